@@ -131,6 +131,10 @@ fn inherit(tx: &Transaction<'_>, base: &Run, run: &mut Run, finish: i64) {
     details.start_request_id.clone_from(&from.start_request_id);
     details.user_metadata.clone_from(&from.user_metadata);
     details.completion_callbacks.clone_from(&from.completion_callbacks);
+    // Whoever waits for a child now: after an import or the loss of a majority, another run or event than its history names.
+    details.parent_run_id.clone_from(&from.parent_run_id);
+    details.parent_initiated_event_id = from.parent_initiated_event_id;
+    details.is_orphan = from.is_orphan;
     details.forks = from.forks.iter().copied().filter(|fork| *fork < finish).chain([finish]).collect();
     run.record.last_reset_ns = run.record.start_ns;
     run.record.scheduled_by.clone_from(&base.record.scheduled_by);

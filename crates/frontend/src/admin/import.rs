@@ -1,13 +1,16 @@
 //! Workflows of the past that go on in this cluster.
 
+use bytes::Bytes;
 use mainstay_access::Caller;
 use mainstay_api::admin::{ImportWorkflowRequest, ImportWorkflowResponse};
 use mainstay_api::log::{ImportWorkflow, command::Op, reply};
 use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::enums::v1::WorkflowExecutionStatus as Status;
+use mainstay_api::temporal::history::v1::{HistoryEvent, history_event::Attributes};
 use mainstay_engine::Error;
 use mainstay_node::service::{Namespace, Service};
 use mainstay_runtime::Runtime;
+use prost::Message;
 
 use super::Admin;
 use crate::status::Answer;
@@ -26,7 +29,10 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         validate::length("Reason", &reason)?;
         validate::length("Identity", &identity)?;
         validate::request_id::<R>(&mut request_id)?;
-        let events = request.history.unwrap_or_default().events;
+        let mut events = request.history.unwrap_or_default().events;
+        if let Some(first) = events.first_mut() {
+            move_parent(first, &namespace);
+        }
         let children = mainstay_engine::check_past(&workflow_id, &events)?;
         if !request.accept_lost_children {
             for child in children {
@@ -40,6 +46,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
             other => unexpected(other),
         }
     }
+
     /// Refuses to go on without a child that has not ended by itself. Usually it was terminated with the workflow that is lost, and goes on
     /// from the same backup. `child` names its first run.
     async fn look_for_child(&self, namespace: &Namespace, child: WorkflowExecution) -> Answer<()> {
@@ -65,5 +72,18 @@ impl<R: Runtime, S: Service> Admin<R, S> {
             Err(error) => Err(error.into()),
             Ok(_) => Ok(()),
         }
+    }
+}
+
+/// A parent is in the namespace of its child, which may be another one now. Else the child would tell its end to a namespace that is gone, or in
+/// which the caller may do nothing.
+fn move_parent(first: &mut Bytes, namespace: &Namespace) {
+    // What is no start is refused with the rest of the history.
+    let Ok(mut event) = HistoryEvent::decode(first.clone()) else { return };
+    let Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) = &mut event.attributes else { return };
+    if started.parent_workflow_execution.is_some() && started.parent_workflow_namespace_id != namespace.id {
+        started.parent_workflow_namespace.clone_from(&namespace.name);
+        started.parent_workflow_namespace_id.clone_from(&namespace.id);
+        *first = event.encode_to_vec().into();
     }
 }
