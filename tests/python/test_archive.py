@@ -3,6 +3,7 @@
 import asyncio
 import json
 import shutil
+import subprocess
 import time
 from collections.abc import Callable
 from datetime import datetime, timezone
@@ -188,3 +189,39 @@ def test_two_histories_and_two_clusters_do_not_mix(tmp_path: Path) -> None:
         assert "is whole" in done(mainstay("backup", "verify", archive, "--cluster", cluster))
     finally:
         server.kill()
+
+
+def test_a_release_beside_another_cluster_must_be_meant(tmp_path: Path) -> None:
+    archive = tmp_path / "archive"
+    archive.mkdir()
+    with Server(data_dir=tmp_path / "old", log=tmp_path / "log") as old:
+        done(mainstay("backup", "start", archive, "--address", old.address))
+        until(lambda: status(old.address)["spans"])
+        done(mainstay("backup", "restore", archive, "--data-dir", tmp_path / "early"))
+        start(old.address, "later")
+        archived_now(old.address)
+        old_id = cluster_id(old)
+    for name in ("first", "second"):
+        done(mainstay("backup", "restore", archive, "--data-dir", tmp_path / name))
+    early, first, second = (Server(data_dir=tmp_path / name, log=tmp_path / "log") for name in ("early", "first", "second"))
+
+    def release(server: Server, *flags: str) -> subprocess.CompletedProcess:
+        return mainstay("cluster", "release", *flags, "--address", server.address)
+    with early, first, second:
+        assert f"cluster {old_id} has worked on after this one was restored" in refused(release(early))
+        assert "will be refused" not in done(release(second, "--dry-run"))
+        assert "works now" in done(release(first)), "neither a refusal nor a look counts as a release"
+        first_id = cluster_id(first)
+        assert f"cluster {first_id} was restored from the same archive and released" in refused(release(second))
+        assert "will be refused" in done(release(second, "--dry-run")), "it is still held"
+        assert f"add --beside {first_id}" in refused(release(early, "--beside", old_id))
+        assert "works now" in done(release(early, "--beside", old_id, "--beside", first_id))
+        assert "is whole" in done(mainstay("backup", "verify", archive))
+        archive.rename(tmp_path / "elsewhere")
+        assert "add --without-archive" in refused(release(second))
+        assert "works now" in done(release(second, "--without-archive"))
+        assert "works since" in done(release(first))
+
+
+def cluster_id(server: Server) -> str:
+    return json.loads(done(mainstay("cluster", "status", "-o", "json", "--address", server.address)))["cluster_id"]

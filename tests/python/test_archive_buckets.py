@@ -13,6 +13,7 @@ import pytest
 from blobs import Blobs
 from buckets import Bucket
 from gcs import Gcs
+from moto.server import ThreadedMotoServer
 from s3 import S3, S3WithRole
 from support import Server, free_port
 from test_archive import archived_now, exists, status, until
@@ -105,6 +106,30 @@ def test_a_bucket_that_fails_is_waited_for(tmp_path: Path, monkeypatch: pytest.M
         lives = [threads.submit(goes_on_though_it_fails, bucket, tmp_path / type(bucket).__name__) for bucket in buckets]
         for life in lives:
             life.result()
+
+
+def test_an_s3_server_that_others_wrote_keeps_an_archive(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The buckets of these tests could share a misunderstanding with the server."""
+    port = free_port()
+    store, endpoint = ThreadedMotoServer(ip_address="127.0.0.1", port=port, verbose=False), f"http://127.0.0.1:{port}"
+    for name, value in {"AWS_ACCESS_KEY_ID": S3.key_id, "AWS_SECRET_ACCESS_KEY": S3.secret, "AWS_ENDPOINT_URL": endpoint,
+                        "AWS_EC2_METADATA_DISABLED": "true"}.items():
+        monkeypatch.setenv(name, value)
+    store.start()
+    try:
+        urllib.request.urlopen(urllib.request.Request(f"{endpoint}/backups", method="PUT"), timeout=60).close()
+        with Server(data_dir=tmp_path / "data", log=tmp_path / "log") as server:
+            done(mainstay("backup", "start", S3.place, "--address", server.address))
+            start(server.address, "first")
+            archived_now(server.address)
+        assert "is whole" in done(mainstay("backup", "verify", S3.place))
+        for name, ends, sentence in ("one", done, "works now"), ("two", refused, "from the same archive and released"):
+            done(mainstay("backup", "restore", S3.place, "--data-dir", tmp_path / name))
+            with Server(data_dir=tmp_path / name, log=tmp_path / "log") as server:
+                assert exists(server.address, "first")
+                assert sentence in ends(mainstay("cluster", "release", "--address", server.address))
+    finally:
+        store.stop()
 
 
 def test_a_role_and_a_signature_are_credentials_too(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

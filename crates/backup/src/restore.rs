@@ -17,7 +17,11 @@ pub fn restore(directory: &Path, key: Option<&Key>, first: FirstNode<'_>) -> Res
     if let (Some(sealed), None) = (&manifest.sealed, &seal) {
         return Err(Problem::NeedsKey { path: directory.to_path_buf(), key: sealed.key.clone() });
     }
-    let of = RestoredRecord { cluster_id: manifest.cluster.clone(), taken_ns: manifest.taken_ns, released_ns: 0 };
+    let of = RestoredRecord {
+        cluster_id: manifest.cluster.clone(),
+        taken_ns: manifest.taken_ns,
+        ..RestoredRecord::default()
+    };
     for group in &manifest.groups {
         let mut blocks = Blocks::open(directory, group, seal.as_ref())?;
         while let Some(rows) = blocks.next()? {

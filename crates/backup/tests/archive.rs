@@ -11,7 +11,7 @@ use mainstay_api::log::{Command, Entry, StartWorkflow, command::Op};
 use mainstay_api::temporal::common::v1::WorkflowType;
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1::StartWorkflowExecutionRequest;
-use mainstay_backup::archive::{Archive, Compared, CopyWriter, End, Listed, Span, Store, StoreError, replay};
+use mainstay_backup::archive::{Archive, Compared, CopyWriter, End, Listed, Rival, Span, Store, StoreError, replay};
 use mainstay_backup::{Key, Problem};
 use mainstay_consensus::read_part;
 use mainstay_node::FirstNode;
@@ -437,4 +437,77 @@ async fn a_command_that_is_not_the_one_that_was_applied_is_found() {
             "it tells nothing of what rows hold: {sentence}"
         );
     }
+}
+
+#[tokio::test]
+async fn of_two_releases_at_one_time_the_second_sees_the_first() {
+    let (store, mut old) = (Arc::<Fake>::default(), Old::new());
+    let (archive, _) = open(&store, Some(&"k".repeat(32))).await.expect("opens");
+    old.grow(2);
+    let end = old.begin(&archive, 0, 10).await;
+    let last = archive.moment(None).await.expect("has one").newest;
+    let without_key = Archive::find(store.clone(), None, None).await.expect("is there");
+    let look = async |own| without_key.rivals(own, last).await.expect("reads");
+    let (of_one, of_two) = (look("one").await, look("two").await);
+    assert_eq!((of_one.known.len(), of_two.known.len()), (0, 0));
+    assert!(without_key.note_release("one", &of_one).await.expect("stores"));
+    assert!(!without_key.note_release("two", &of_two).await.expect("answers"));
+    assert!(without_key.note_release("one", &look("one").await).await.expect("answers"), "it can be repeated");
+    assert_eq!(look("two").await.known, [Rival { cluster: "one".into(), worked_ns: None }]);
+    old.grow(3);
+    old.deliver(&archive, &end, 20).await;
+    assert_eq!(look("one").await.known, [Rival { cluster: CLUSTER.into(), worked_ns: Some(20) }]);
+    archive.expire(i64::MAX, 30).await.expect("removes");
+    assert_eq!(look("two").await.known.len(), 2, "notes do not expire");
+}
+
+#[tokio::test]
+async fn moments_go_on_after_a_clock_that_was_a_day_ahead() {
+    const DAY: i64 = 86_400_000_000_000;
+    let (store, mut old) = (Arc::<Fake>::default(), Old::new());
+    let (archive, _) = open(&store, None).await.expect("opens");
+    old.grow(1);
+    let mut end = old.begin(&archive, 0, 10).await;
+    for (count, taken_ns) in [(2, 20), (3, DAY), (4, 40)] {
+        old.grow(count);
+        end = old.deliver(&archive, &end, taken_ns).await;
+        assert_eq!(restored(&archive, None).await.expect("restores"), count as usize);
+    }
+    old.grow(5);
+    old.copy(&archive, &end, 50).await;
+    old.grow(6);
+    old.deliver(&archive, &end, 60).await;
+    assert_eq!(restored(&archive, None).await.expect("restores"), 6);
+    assert_eq!(restored(&archive, Some(25)).await.expect("restores"), 2);
+}
+
+#[tokio::test]
+async fn a_copy_that_is_under_way_does_not_expire() {
+    let (store, mut old) = (Arc::<Fake>::default(), Old::new());
+    let (archive, _) = open(&store, None).await.expect("opens");
+    old.grow(1);
+    let end = old.begin(&archive, 0, 10).await;
+    old.grow(2);
+    let end = old.deliver(&archive, &end, 20).await;
+    old.copy(&archive, &end, 2_000_000_000).await;
+    let last = store.objects().expect("is there").keys().rfind(|name| name.ends_with("complete")).cloned();
+    let last = last.expect("is written last");
+    let complete = store.objects().expect("is there").remove(&last).expect("is there");
+    archive.expire(i64::MAX, 3_000_000_000).await.expect("removes");
+    store.objects().expect("is there").insert(last, complete);
+    assert_eq!(archive.verify().await.expect("is whole").copies, 2);
+}
+
+#[tokio::test]
+async fn an_archive_of_a_later_release_is_refused_and_left_alone() {
+    let (store, mut old) = (Arc::<Fake>::default(), Old::new());
+    let (archive, _) = open(&store, None).await.expect("opens");
+    old.grow(1);
+    let end = old.begin(&archive, 0, 10).await;
+    archive.create(&archive.pack(end.next(), (20, true), u32::MAX).expect("packs").0).await.expect("stores");
+    let before = store.objects().expect("is there").clone();
+    assert!(matches!(restored(&archive, None).await, Err(Problem::TooNew { .. })));
+    assert!(matches!(archive.verify().await, Err(Problem::TooNew { .. })));
+    assert!(matches!(open(&store, None).await, Err(Problem::TooNew { .. })));
+    assert_eq!(*store.objects().expect("is there"), before);
 }

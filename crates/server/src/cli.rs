@@ -16,6 +16,7 @@ use crate::cluster::release::Release;
 use crate::config::{ConfigCommand, ConfigFlags};
 use crate::data::DataCommand;
 use crate::doctor::DoctorFlags;
+use crate::namespace::NamespaceCommand;
 use crate::query::QueryFlags;
 use crate::serve::callers::CallerFlags;
 use crate::serve::http::HttpFlags;
@@ -123,6 +124,11 @@ pub enum Command {
     Workflow {
         #[command(subcommand)]
         command: WorkflowCommand,
+    },
+    /// Brings a namespace back that is lost in a running server, or what is lost of it.
+    Namespace {
+        #[command(subcommand)]
+        command: NamespaceCommand,
     },
     /// Says whether a server serves, and fails if it does not.
     Health(Asked),

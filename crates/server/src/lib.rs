@@ -15,6 +15,7 @@ mod data;
 mod doctor;
 mod first_words;
 mod health;
+mod namespace;
 mod output;
 mod processes;
 mod query;
@@ -87,6 +88,7 @@ fn run(cli: Cli, sources: Sources, typed: &[OsString]) -> Result<(), Failure> {
         Command::Certs { command } => certs::run(&cli.global, &command),
         Command::Config { command } => config::run(&command, typed),
         Command::Health(flags) => health::run(&flags),
+        Command::Namespace { command } => namespace::run(&command),
         Command::Workflow { command } => workflow::run(&command),
         Command::Bench(arguments) => bench(arguments),
         Command::Completion(flags) => {

@@ -20,8 +20,11 @@ use mainstay_sim_runtime::{SimRuntime, draw, trace};
 use mainstay_storage::{MemoryLog, MemoryState, StateStore};
 
 use crate::client::{CALL_TIMEOUT, Client, insist};
+use crate::fault::Kind;
+use crate::mutant::Mutant;
 use crate::oracle::state_follows_history;
-use crate::violation::{Invariant, violated};
+use crate::shape::Shape;
+use crate::violation::{Invariant, hold, violated};
 
 const ADDRESS: &str = "sim://archive";
 /// Moments that are looked at, beside the one that becomes a new cluster.
@@ -33,6 +36,8 @@ pub struct Bucket {
     objects: Mutex<BTreeMap<String, Bytes>>,
     /// Whether nothing fails any more.
     is_calm: AtomicBool,
+    /// With [`Mutant::CompleteBeforeObjects`]: sizes of parts of copies that are taken to be there, and are not.
+    believed: Option<Mutex<BTreeMap<String, u64>>>,
 }
 
 /// What becomes of a call.
@@ -47,6 +52,14 @@ enum Fate {
 }
 
 impl Bucket {
+    pub fn new(mutant: Option<Mutant>) -> Self {
+        Self { believed: (mutant == Some(Mutant::CompleteBeforeObjects)).then(Mutex::default), ..Self::default() }
+    }
+
+    fn believed(&self) -> Option<MutexGuard<'_, BTreeMap<String, u64>>> {
+        self.believed.as_ref().map(|sizes| sizes.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
     fn objects(&self) -> MutexGuard<'_, BTreeMap<String, Bytes>> {
         self.objects.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -86,6 +99,9 @@ impl Store for Bucket {
         Box::pin(async move {
             let fate = self.fate().await;
             let mut objects = self.objects();
+            if let Some(mut sizes) = self.believed().filter(|_| name.contains("/copies/")) {
+                sizes.insert(name.into(), content.len() as u64);
+            }
             let exists = objects.contains_key(name);
             if !exists && matches!(fate, Fate::Works | Fate::AnswerIsLost) {
                 objects.insert(name.into(), content);
@@ -104,7 +120,8 @@ impl Store for Bucket {
     }
 
     fn size<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<u64>, StoreError>> {
-        Box::pin(self.look(|objects| objects.get(name).map(|content| content.len() as u64)))
+        let believed = self.believed().and_then(|sizes| sizes.get(name).copied());
+        Box::pin(self.look(move |objects| objects.get(name).map(|content| content.len() as u64).or(believed)))
     }
 
     fn list<'a>(&'a self, folder: &'a str) -> BoxFuture<'a, Result<Vec<Listed>, StoreError>> {
@@ -147,10 +164,16 @@ fn right<T>(found: Result<T, Problem>) -> T {
 }
 
 /// Looks at all of the archive, and draws a moment of it. None if the cluster never came to a full copy.
-pub async fn examine(bucket: &Arc<Bucket>, shards: u32) -> Option<(Archive, Moment)> {
+pub async fn examine(bucket: &Arc<Bucket>, shape: &Shape) -> Option<(Archive, Moment)> {
     bucket.is_calm.store(true, Ordering::Relaxed);
     let archive = Archive::find(Arc::<Bucket>::clone(bucket), None, None).await.ok()?;
     let whole = right(archive.verify().await);
+    // A node of a cluster may have been sent the state in place of the log, and the log gives way on a full disk.
+    let may_have_gaps = shape.clocks.len() > 1 || shape.faults.iter().any(|fault| matches!(fault.kind, Kind::FullDisk));
+    let unbroken_since = right(archive.end().await).map_or(1, |end| end.unbroken_since);
+    hold(may_have_gaps || unbroken_since == 1, Invariant::NothingForgotten, || {
+        format!("the archive has a gap before part {unbroken_since}")
+    });
     let stretches = right(archive.stretches().await);
     let compared = right(archive.compare(&stretches, Arc::<MemoryState>::default(), async |_| ()).await);
     trace::event(format!("the archive has {} copies and {} parts; {compared:?}", whole.copies, whole.parts));
@@ -163,7 +186,7 @@ pub async fn examine(bucket: &Arc<Bucket>, shards: u32) -> Option<(Archive, Mome
         let first = FirstNode { node: 1, log: &log, state: Arc::clone(&state) };
         right(replay(&archive, &moment, first).await);
         let splits = Shard::new(0, Arc::clone(&state)).splits().expect("the splits can be read");
-        state_follows_history::check_moment(&state, &Placement::of(shards, &splits));
+        state_follows_history::check_moment(&state, &Placement::of(shape.shards, &splits));
         drawn = Some(moment);
     }
     Some((archive, drawn?))

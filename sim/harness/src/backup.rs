@@ -31,6 +31,8 @@ const NODE_ID: u64 = 1;
 pub struct Copy {
     pub(crate) point: BackupPoint,
     pub(crate) state: Arc<dyn StateStore>,
+    /// What had been acknowledged when it was asked for.
+    pub(crate) promised: Arc<Ledger>,
 }
 
 /// What a new cluster is made of.
@@ -40,11 +42,11 @@ pub enum Source<'a> {
 }
 
 /// Makes backups for so long; answers the last one.
-pub async fn keep_making(client: Client, shards: u32, span: Duration) -> Option<Copy> {
+pub async fn keep_making(client: Client, ledger: Arc<Ledger>, shards: u32, span: Duration) -> Option<Copy> {
     let (until, mut last, mut made) = (SimInstant::now() + span, None, 0);
     while SimInstant::now() < until {
         SimRuntime::sleep(Duration::from_millis(draw(50..3_000))).await;
-        let Some(copy) = make(&client).await else { continue };
+        let Some(copy) = make(&client, Arc::new(ledger.lasting())).await else { continue };
         let splits = Shard::new(0, Arc::clone(&copy.state)).splits().expect("the splits can be read");
         state_follows_history::check_moment(&copy.state, &Placement::of(shards, &splits));
         made += 1;
@@ -55,7 +57,7 @@ pub async fn keep_making(client: Client, shards: u32, span: Duration) -> Option<
 }
 
 /// None if it was refused, or the node died on the way.
-async fn make(client: &Client) -> Option<Copy> {
+async fn make(client: &Client, promised: Arc<Ledger>) -> Option<Copy> {
     let mut admin = client.admin.clone();
     let asked = SimRuntime::timeout(3 * CALL_TIMEOUT, admin.create_backup(CreateBackupRequest {})).await.ok()?;
     let mut parts = asked.inspect_err(|status| _ = passing("create_backup", status)).ok()?.into_inner();
@@ -67,7 +69,7 @@ async fn make(client: &Client) -> Option<Copy> {
             continue;
         }
         if part.rows.is_empty() {
-            return Some(Copy { point: point?, state: Arc::new(state) });
+            return Some(Copy { point: point?, state: Arc::new(state), promised });
         }
         let mut batch = StateBatch::new();
         rows(part.rows).expect("rows can be read").into_iter().for_each(|(key, value)| batch.put(key, value));
@@ -113,8 +115,11 @@ pub async fn restore(old: &World, shape: &Shape, source: &Source<'_>, ledger: &A
 }
 
 fn fill(first: FirstNode<'_>, copy: &Copy) {
-    let of =
-        RestoredRecord { cluster_id: copy.point.cluster_id.clone(), taken_ns: copy.point.taken_ns, released_ns: 0 };
+    let of = RestoredRecord {
+        cluster_id: copy.point.cluster_id.clone(),
+        taken_ns: copy.point.taken_ns,
+        ..RestoredRecord::default()
+    };
     for group in &copy.point.groups {
         let (from, to) = (group.group.to_be_bytes(), (group.group + 1).to_be_bytes());
         let mut rows = Vec::new();

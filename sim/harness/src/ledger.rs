@@ -145,6 +145,38 @@ impl Ledger {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// What a cluster has to keep that is restored to now, or to a later moment.
+    pub fn lasting(&self) -> Self {
+        let now = self.promises();
+        // Others left nothing that a backup could have.
+        let is_in_history = |update: &&ToldUpdate| !matches!(update.told, Told::Rejected | Told::PassedOver);
+        Self(Mutex::new(Promises {
+            seen: now.seen.clone(),
+            starts: now.starts.clone(),
+            activities: now.activities.clone(),
+            workflow_tasks: now.workflow_tasks.clone(),
+            signals: now.signals.clone(),
+            updates: now.updates.iter().filter(is_in_history).cloned().collect(),
+            schedules: now.schedules.clone(),
+            jobs: now.jobs.clone(),
+            doomed: now.doomed.clone(),
+            closed: now.closed.clone(),
+            ..Promises::default()
+        }))
+    }
+
+    /// Adds what a restored cluster may have or lack: all that the old one was asked for until its end.
+    pub fn allow(&self, old: &Self) {
+        let (mut own, old) = (self.promises(), old.promises());
+        for (id, made) in &old.schedules {
+            own.schedules.entry(id.clone()).or_insert(MadeSchedule { acknowledged: false, ..*made });
+        }
+        for run in old.doomed.keys() {
+            own.doomed.entry(run.clone()).or_insert(false);
+        }
+        own.updated.clone_from(&old.updated);
+    }
+
     /// A worker was given this history.
     ///
     /// # Panics

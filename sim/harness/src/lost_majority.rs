@@ -65,7 +65,7 @@ fn recover(node: &SimNode, shape: &Shape) -> (Copy, Mended) {
         groups: (0..).zip(remains.groups.iter().map(|ended| ended.applied)).map(group).collect(),
         ..BackupPoint::default()
     };
-    (Copy { point, state }, mended)
+    (Copy { point, state, promised: Arc::default() }, mended)
 }
 
 /// What the survivor would have if it had been further behind: its logs lose their ends, as far as the state has not applied them.

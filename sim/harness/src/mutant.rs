@@ -88,6 +88,12 @@ pub enum Mutant {
     GoOnEarly,
     /// The node that makes a backup does not wait until its replicas are as far as the leaders.
     BackUpBehind,
+    /// An entry of the log is left out of the archive.
+    SkipArchivedEntry,
+    /// The log is purged before it is in the archive.
+    PurgeBeforeUpload,
+    /// A full copy is called complete though nobody has seen that its objects are there.
+    CompleteBeforeObjects,
     /// After the loss of a majority, shards remember messages of a time that their senders have forgotten.
     KeepMessageOutcomes,
     /// After the loss of a majority, nobody makes the shards fit each other.

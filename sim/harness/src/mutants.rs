@@ -19,6 +19,7 @@ fn scenario(mutant: Mutant, seed: u64) -> Scenario {
             Scenario::Upgrade
         }
         Mutant::GoOnEarly | Mutant::BackUpBehind => Scenario::Backup,
+        Mutant::SkipArchivedEntry | Mutant::PurgeBeforeUpload | Mutant::CompleteBeforeObjects => Scenario::Archive,
         Mutant::KeepMessageOutcomes | Mutant::LeaveShardsApart => Scenario::LostMajority,
         Mutant::ForgetMessageOutcomes => Scenario::Crashes,
         _ if seed.is_multiple_of(2) => Scenario::Faults,

@@ -144,7 +144,8 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
         working.push(world.clients.spawn(performer.perform(own)));
     }
     let keeper = Client::new(&addresses, 0, "keeper");
-    let copying = shape.backups.map(|span| world.clients.spawn(backup::keep_making(keeper, *shards, span)));
+    let copying =
+        shape.backups.map(|span| world.clients.spawn(backup::keep_making(keeper, Arc::clone(&ledger), *shards, span)));
     let operator = || Client::new(&addresses, 0, "operator");
     if shape.archives {
         drop(world.clients.spawn(archive::begin(operator())));
@@ -169,7 +170,7 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
     }
     if shape.loses_majority {
         let (copy, mended) = lost_majority::lose(&world, &shape).await;
-        let runs = go_on_in_another(&shape, &world, &ledger, &Source::Copy(&copy), Some(mended)).await;
+        let runs = go_on_in_another(&shape, &world, &ledger, &journal, &Source::Copy(&copy), Some(mended)).await;
         return Report { runs, faults: shape.faults.len(), tries: journal.all().len(), ..Report::default() };
     }
     trace::event("no more faults");
@@ -222,12 +223,12 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
     if let Some(copying) = copying
         && let Some(copy) = copying.await.expect("the keeper lives")
     {
-        go_on_in_another(&shape, &world, &ledger, &Source::Copy(&copy), None).await;
+        go_on_in_another(&shape, &world, &ledger, &journal, &Source::Copy(&copy), None).await;
     }
     if let Some(bucket) = &world.bucket
-        && let Some((archive, moment)) = archive::examine(bucket, *shards).await
+        && let Some((archive, moment)) = archive::examine(bucket, &shape).await
     {
-        go_on_in_another(&shape, &world, &ledger, &Source::Archive(&archive, &moment), None).await;
+        go_on_in_another(&shape, &world, &ledger, &journal, &Source::Archive(&archive, &moment), None).await;
     }
     report.runs = runs.len();
     report.events = runs.iter().map(|run| run.events.len()).sum();
@@ -244,32 +245,34 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
 async fn go_on_in_another(
     shape: &Shape,
     old: &World,
-    told: &Arc<Ledger>,
+    told: &Ledger,
+    journal: &Journal,
     source: &Source<'_>,
     mended: Option<Mended>,
 ) -> usize {
-    let ledger = Arc::new(Ledger::default());
+    let ledger = match source {
+        Source::Copy(copy) => Arc::clone(&copy.promised),
+        Source::Archive(..) => Arc::default(),
+    };
     // How early timers fire is seen in the old cluster; here, clocks change with the machines.
     ledger.promises().tolerance = PATIENCE;
-    ledger.promises().schedules = told.promises().schedules.clone();
+    ledger.allow(told);
     let world = backup::restore(old, shape, source, &ledger).await;
     let is_recovered = mended.is_some();
     lost_majority::end_orphans(&world, mended.map(|mended| mended.orphans).unwrap_or_default());
-    let Some(End { runs, .. }) = patiently(shape, settle(&world, &ledger)).await else { return 0 };
-    for run in &runs {
-        if let Err(offence) = oracle::event_grammar::check(&run.events) {
-            show(run);
-            violated(Invariant::EventGrammar, format!("after a restore, {:?}: {offence}", run.execution));
-        }
-        result_follows_history(run);
-    }
+    let Some(End { runs, jobs }) = patiently(shape, settle(&world, &ledger)).await else { return 0 };
+    trace::event("the restored cluster is looked at");
+    verify_histories(&ledger, journal, &runs);
     if is_recovered {
         oracle::children::check_recovered(&runs);
     } else {
         oracle::children::check(&runs, None);
         oracle::external::check(&runs);
     }
-    (1..world.groups()).for_each(|group| _ = oracle::state_follows_history::check(&world.nodes[0].disk, group));
+    let apart = told.promises().tolerance;
+    oracle::schedules::check(&ledger, &runs, apart);
+    oracle::jobs::check(&jobs, &runs, false);
+    verify_stored(shape, &world, &ledger, &runs).await;
     runs.len()
 }
 
@@ -290,22 +293,13 @@ async fn patiently<T>(shape: &Shape, work: impl Future<Output = T>) -> Option<T>
 /// Asks every oracle. None if a node refuses to go on when lists are read from it, and may.
 async fn verify(shape: &Shape, world: &World, ledger: &Arc<Ledger>, journal: &Arc<Journal>, end: &End) -> Option<()> {
     let runs = &end.runs[..];
-    for run in runs {
-        if let Err(offence) = oracle::event_grammar::check(&run.events) {
-            show(run);
-            violated(Invariant::EventGrammar, format!("{:?}: {offence}", run.execution));
-        }
-        result_follows_history(run);
-    }
-    oracle::acknowledged_effects::check(ledger, &journal.all(), runs);
+    verify_histories(ledger, journal, runs);
     oracle::linearizable::check(&journal.all(), runs);
     // Servers whose clocks jumped tell other times.
     let quiet_since = ledger.promises().quiet_since;
     let told = ledger.promises().tolerance == oracle::never_early::TOLERANCE;
     oracle::children::check(runs, told.then_some(quiet_since));
     oracle::external::check(runs);
-    oracle::chains::check(ledger, runs);
-    oracle::updates::check(ledger, runs);
     if shape.habits.versioned {
         oracle::versions::check(runs);
         oracle::versions::check_drained(runs, ledger);
@@ -316,6 +310,25 @@ async fn verify(shape: &Shape, world: &World, ledger: &Arc<Ledger>, journal: &Ar
     let apart = if world.nodes.len() > 1 { ledger.promises().tolerance } else { Duration::ZERO };
     oracle::schedules::check(ledger, runs, apart);
     oracle::jobs::check(&end.jobs, runs, told);
+    verify_stored(shape, world, ledger, runs).await
+}
+
+/// What holds of histories in every cluster, also in one that has lost a part of its past.
+fn verify_histories(ledger: &Ledger, journal: &Journal, runs: &[Run]) {
+    for run in runs {
+        if let Err(offence) = oracle::event_grammar::check(&run.events) {
+            show(run);
+            violated(Invariant::EventGrammar, format!("{:?}: {offence}", run.execution));
+        }
+        result_follows_history(run);
+    }
+    oracle::acknowledged_effects::check(ledger, &journal.all(), runs);
+    oracle::chains::check(ledger, runs);
+    oracle::updates::check(ledger, runs);
+}
+
+/// Holds lists and rows against the histories. None as for [`verify`].
+async fn verify_stored(shape: &Shape, world: &World, ledger: &Ledger, runs: &[Run]) -> Option<()> {
     let client = Client::new(&world.addresses(), 0, "reader");
     let copies = runs.to_vec();
     let checking = world.clients.spawn(async move {

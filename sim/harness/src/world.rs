@@ -9,7 +9,7 @@ use mainstay_backup::archive::Store;
 use mainstay_base::features;
 use mainstay_deployments::Settings;
 use mainstay_shard::Placement;
-use mainstay_sim_node::{Cluster, Config, SimNode};
+use mainstay_sim_node::{ArchivistBug, Cluster, Config, SimNode};
 use mainstay_sim_runtime::{Crash, Handle, NetSim, NodeHandle, NodeId, trace};
 
 use crate::archive::Bucket;
@@ -63,9 +63,15 @@ impl World {
         let founders = shape.clocks.len() - shape.joiners;
         let level = if shape.upgrades { features::FIRST } else { features::NEWEST };
         let forgets_locks = shape.mutant == Some(Mutant::ForgetLevelLock);
-        let bucket = shape.archives.then(Arc::<Bucket>::default);
+        let bucket = shape.archives.then(|| Arc::new(Bucket::new(shape.mutant)));
+        let archivist_bug = match shape.mutant {
+            Some(Mutant::SkipArchivedEntry) => Some(ArchivistBug::SkipsEntries),
+            Some(Mutant::PurgeBeforeUpload) => Some(ArchivistBug::PurgesEarly),
+            _ => None,
+        };
         let archive = bucket.clone().map(|bucket| bucket as Arc<dyn Store>);
-        let cluster = Cluster { level, forgets_locks, around, archive, ..Cluster::new(founders as u8, config) };
+        let cluster =
+            Cluster { level, forgets_locks, around, archive, archivist_bug, ..Cluster::new(founders as u8, config) };
         let boot = |(number, clock): (u8, &(i64, i64))| {
             let clock = if shape.mutant == Some(Mutant::FastClock) { (clock.0, 250_000) } else { *clock };
             let node = SimNode::boot(number, &cluster, clock);

@@ -20,12 +20,21 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// Between attempts to store something, and to read what is not applied here yet.
 const AGAIN_AFTER: Duration = Duration::from_millis(50);
 
+/// A deliberate bug of whoever archives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ArchivistBug {
+    /// Now and then an entry is left out.
+    SkipsEntries,
+    /// The log is let go before it is in the archive.
+    PurgesEarly,
+}
+
 /// Archives whenever this node is to do it.
-pub(crate) async fn run(node: Node<SimRuntime>, store: Arc<dyn Store>) {
+pub(crate) async fn run(node: Node<SimRuntime>, store: Arc<dyn Store>, bug: Option<ArchivistBug>) {
     loop {
         SimRuntime::sleep(LOOK_EVERY).await;
         let Some(record) = node.archive_to_write() else { continue };
-        let mut archivist = Archivist { node: node.clone(), record, store: Arc::clone(&store) };
+        let mut archivist = Archivist { node: node.clone(), record, store: Arc::clone(&store), bug };
         if let Err(reason) = archivist.archive().await {
             trace::event(format!("archiving ends: {reason}"));
         }
@@ -37,6 +46,7 @@ struct Archivist {
     node: Node<SimRuntime>,
     record: ArchiveRecord,
     store: Arc<dyn Store>,
+    bug: Option<ArchivistBug>,
 }
 
 /// Why it begins again.
@@ -107,6 +117,9 @@ impl Archivist {
         let (mut end, mut next) = (end.clone(), end.next());
         for group in &moment.groups {
             let mut after = end.upto(group.group);
+            if self.bug == Some(ArchivistBug::SkipsEntries) && draw(0..5) == 0 {
+                after = after.map(|after| after + 1);
+            }
             while after.is_none_or(|after| after < group.applied) {
                 let part = self.node.log_part(group.group, after, group.applied).await.map_err(said)?;
                 let Some(part) = part else { return Ok(None) };
@@ -131,7 +144,8 @@ impl Archivist {
         let (packed, end) = archive.pack(next, (moment.taken_ns, is_whole), moment.level).map_err(said)?;
         self.create(archive, &packed).await?;
         let last = end.groups.iter().map(|group| group.group).max().unwrap_or_default();
-        self.node.note_archived(Some((0..=last).map(|group| end.upto(group).unwrap_or_default()).collect()));
+        let ahead = if self.bug == Some(ArchivistBug::PurgesEarly) { 1_000 } else { 0 };
+        self.node.note_archived(Some((0..=last).map(|group| end.upto(group).unwrap_or_default() + ahead).collect()));
         Ok(end)
     }
 

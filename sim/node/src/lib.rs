@@ -8,6 +8,7 @@ mod archivist;
 mod node;
 mod release;
 
+pub use archivist::ArchivistBug;
 /// How a node is set up.
 pub use mainstay_node::Config;
 pub use node::{Around, Cluster, RESERVE_BYTES, SimNode, USUAL_DISK};

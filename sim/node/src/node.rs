@@ -19,7 +19,7 @@ use mainstay_sim_runtime::{
 use mainstay_storage::{Budget, LogStore, StateStore};
 use tokio::sync::Notify;
 
-use crate::archivist;
+use crate::archivist::{self, ArchivistBug};
 use crate::release::Release;
 
 /// Where frontends listen.
@@ -61,6 +61,8 @@ pub struct Cluster {
     pub around: Option<Arc<dyn Around>>,
     /// Where the cluster can archive itself.
     pub archive: Option<Arc<dyn Store>>,
+    /// What is deliberately wrong with that.
+    pub archivist_bug: Option<ArchivistBug>,
 }
 
 impl Cluster {
@@ -72,7 +74,7 @@ impl Cluster {
     #[must_use]
     pub fn new(size: u8, config: Config) -> Self {
         let (level, told) = (features::NEWEST, Arc::default());
-        Self { size, config, level, told, forgets_locks: false, around: None, archive: None }
+        Self { size, config, level, told, forgets_locks: false, around: None, archive: None, archivist_bug: None }
     }
 
     fn member(number: u8, node_id: u64, incarnation: u64, newest: u32) -> MemberRecord {
@@ -277,7 +279,7 @@ async fn process(
     let listener = listen(number, PORT).await;
     trace::event(format!("node{number}: serves"));
     if let Some(store) = &cluster.archive {
-        drop(SimRuntime::spawn(archivist::run(node.clone(), Arc::clone(store))));
+        drop(SimRuntime::spawn(archivist::run(node.clone(), Arc::clone(store), cluster.archivist_bug)));
     }
     let settings = mainstay_frontend::Config { workflow_pause: true.into(), ..mainstay_frontend::Config::default() };
     mainstay_frontend::serve::<SimRuntime, _>(listener, node.clone(), settings, termination.asked.notified()).await;

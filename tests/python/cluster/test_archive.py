@@ -4,6 +4,7 @@ import json
 import time
 from pathlib import Path
 
+import pytest
 from support import Server
 from temporalio.client import Client
 
@@ -69,3 +70,44 @@ async def test_the_next_leader_goes_on_without_a_gap_also_after_a_split(tmp_path
     finally:
         nodes.kill()
         restored.kill()
+
+
+async def test_a_node_without_the_key_is_named_and_leaves_the_archive_to_another(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    archive, nodes = tmp_path / "archive", Nodes(3, tmp_path)
+    archive.mkdir()
+    keys = [tmp_path / f"machine-{place}" / "key" for place in range(3)]
+
+    def spawn(place: int) -> None:
+        """In a directory of its own, so that one path names another file for each node, as on three machines."""
+        with monkeypatch.context() as there:
+            there.chdir(keys[place].parent)
+            nodes.servers[place].spawn()
+    try:
+        for place, key in enumerate(keys):
+            key.parent.mkdir()
+            key.write_text("k" * 32)
+            spawn(place)
+        for server in nodes.servers:
+            server.await_ready(WITHIN_S)
+        backup("start", archive, "--key-file", "/proc/self/cwd/key", "--address", nodes.servers[0].address)
+        archived(nodes)
+        # The one that leads if it can.
+        first = 0
+        until(lambda: leader(nodes) == first, WITHIN_S)
+        name = nodes.status()["nodes"][first]["name"]
+        place = int(name.removeprefix("node-")) - 1
+        nodes.servers[place].kill()
+        keys[place].unlink()
+        spawn(place)
+        nodes.servers[place].await_ready(WITHIN_S)
+        until(lambda: f"node {name} cannot write the archive: /proc/self/cwd/key" in nodes.command("check").stdout, WITHIN_S)
+        client = await Client.connect(nodes.servers[0].address)
+        for number in range(2):
+            await start(client, f"w-{number}")
+            assert len(archived(nodes)["spans"]) == 1
+        assert leader(nodes) != first
+        keys[place].write_text("k" * 32)
+        until(lambda: leader(nodes) == first, WITHIN_S)
+        assert "cannot write" not in nodes.command("check").stdout
+    finally:
+        nodes.kill()

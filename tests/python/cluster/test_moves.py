@@ -8,6 +8,7 @@ from temporalio.client import Client
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 from .nodes import Nodes
+from .test_backups import mainstay
 from .test_members import done, refused
 from .test_split import AT_ONCE, Child, Patient, double, keep_on
 
@@ -73,5 +74,8 @@ async def test_a_fourth_node_gets_its_share(tmp_path):
             assert counted.count == 2 * sum(numbers)
             listed = [found.id async for found in client.list_workflows(f"TaskQueue = '{queue}'", page_size=50)]
             assert len(listed) == len(set(listed)) == 2 * sum(numbers)
+        # The logs of replicas that a node gave away are whole, and out of date.
+        nodes.kill()
+        assert "no survivor has shard" in refused(mainstay("cluster", "recover", "--data-dir", nodes.directory("node-1")))
     finally:
         nodes.kill()

@@ -6,6 +6,7 @@
 //! CLUSTER/copies/2026-12-18T02-30-07Z-5c1e…/ a full copy
 //!     000000001 …                            its rows
 //!     complete                               written last; without it the copy does not count
+//! CLUSTER/released/000001                    the id of a cluster that was restored from this archive, and released
 //! ```
 //!
 //! Objects are created and never replaced, and numbers of the log have no gaps. So of two that write the next part only one succeeds, and
@@ -17,6 +18,7 @@ mod expire;
 mod log;
 mod object;
 mod restore;
+mod rivals;
 mod store;
 mod times;
 mod verify;
@@ -34,6 +36,7 @@ pub use expire::Expired;
 pub use log::{End, Group, Next, checksum_of};
 pub use object::Block;
 pub use restore::{Moment, replay};
+pub use rivals::{Rival, Rivals};
 pub use store::{Listed, Store, StoreError};
 pub use times::Span;
 pub use verify::Verified;

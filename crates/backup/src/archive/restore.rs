@@ -25,6 +25,8 @@ pub struct Moment {
     pub taken_ns: i64,
     /// The feature level then.
     pub level: u32,
+    /// The last part that the log had when this was looked for. More of them show that the cluster has worked since.
+    pub newest: u64,
 }
 
 impl Archive {
@@ -54,7 +56,9 @@ impl Archive {
                 beyond = middle;
             }
         }
-        let mut moment = Moment { copy: copy.clone(), last: copy.after, taken_ns: copy.taken_ns, level: copy.level };
+        let newest = parts.last().copied().unwrap_or(copy.after);
+        let mut moment =
+            Moment { copy: copy.clone(), last: copy.after, taken_ns: copy.taken_ns, level: copy.level, newest };
         for last in parts.iter().take(reached).rev() {
             let part = self.part(*last).await?;
             if part.content.is_complete {
@@ -93,7 +97,13 @@ pub async fn replay(archive: &Archive, moment: &Moment, first: FirstNode<'_>) ->
         // A leader's clock may have been ahead of that by which the moment was named.
         taken_ns = taken_ns.max(first.settle(group.group)?);
     }
-    let of = RestoredRecord { cluster_id: copy.cluster.clone(), taken_ns, released_ns: 0 };
+    let of = RestoredRecord {
+        cluster_id: copy.cluster.clone(),
+        taken_ns,
+        released_ns: 0,
+        archive: archive.store.address().to_owned(),
+        archive_end: moment.newest,
+    };
     end.groups.iter().try_for_each(|group| first.begin(group.group, group.upto, &of))?;
     first.finish()?;
     Ok(applied)

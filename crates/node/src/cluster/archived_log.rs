@@ -32,7 +32,8 @@ impl<R: Runtime> Node<R> {
     }
 
     /// Where the cluster archives itself, as far as this node has heard.
-    pub(crate) fn archive_record(&self) -> Option<ArchiveRecord> {
+    #[must_use]
+    pub fn archive_record(&self) -> Option<ArchiveRecord> {
         self.shard(METADATA_GROUP).ok()?.archive().ok()?
     }
 
@@ -71,6 +72,11 @@ impl<R: Runtime> Node<R> {
         let asked = peer::ReadLog { from: after.map_or(0, |after| after + 1), upto };
         let read = leader_calls::at_leader(self, ReadLog { group, asked }, Duration::ZERO).await?;
         Ok((!read.is_purged).then_some(LogPart { upto: read.upto, commands: read.commands }))
+    }
+
+    /// Notes what this node lacks to write the archive, such as its key. It leaves that to another one then.
+    pub fn note_archive_hindrance(&self, hindrance: Option<String>) {
+        self.state().archived.note_hindrance(hindrance);
     }
 
     /// Notes up to which entry each group is archived. None: this node archives no more.

@@ -13,7 +13,7 @@ use mainstay_runtime::{Instant, Runtime, select2};
 use mainstay_shard::METADATA_GROUP;
 use mainstay_shard::replicas_of;
 
-use crate::cluster::takeover;
+use crate::cluster::{status, takeover};
 use crate::groups;
 use crate::node::Node;
 use crate::routing::propose;
@@ -189,8 +189,10 @@ pub(crate) async fn balance<R: Runtime>(node: Node<R>) {
         if R::Instant::now() - settled.1 < SETTLED_AFTER {
             continue;
         }
+        let archivist = archivist(&node, &cluster).await;
         let wrong = (0..node.group_count()).filter(|group| node.state().leads(*group)).find_map(|group| {
-            let to = preferred(&node, &cluster, group)?;
+            let by_number = || leader_of_able(group, able(&node, &cluster, group).iter()).copied();
+            let to = archivist.filter(|_| group == METADATA_GROUP).or_else(by_number)?;
             (to != node.id()).then_some((group, to))
         });
         if let Some((group, to)) = wrong
@@ -202,18 +204,35 @@ pub(crate) async fn balance<R: Runtime>(node: Node<R>) {
     }
 }
 
-/// The node that should lead a group.
-fn preferred<R: Runtime>(node: &Node<R>, cluster: &ClusterRecord, group: u32) -> Option<u64> {
-    let voters = node.group(group).ok()?.members().voters;
+/// The node that should lead the metadata group of a cluster that archives itself: the first one that has what the archive needs. If none has,
+/// this one stays. None if there is no archive, or another node leads.
+async fn archivist<R: Runtime>(node: &Node<R>, cluster: &ClusterRecord) -> Option<u64> {
+    node.archive_to_write()?;
+    for id in able(node, cluster, METADATA_GROUP) {
+        let can_write = if id == node.id() {
+            node.state().archived.hindrance().is_none()
+        } else {
+            let status = status::status_of(node, member(cluster, id)?).await;
+            status.answers && status.archive_hindrance.is_empty()
+        };
+        if can_write {
+            return Some(id);
+        }
+    }
+    Some(node.id())
+}
+
+/// The nodes that can lead a group.
+fn able<R: Runtime>(node: &Node<R>, cluster: &ClusterRecord, group: u32) -> Vec<u64> {
+    let voters = node.group(group).map(|group| group.members().voters).unwrap_or_default();
     let assignments = node.state().replica_assignments.now();
     // A node that is to lose its replica must not become the leader.
     let stays = |id: &u64| replicas_of(&assignments, group).is_none_or(|decided| decided.nodes.contains(id));
-    let able: Vec<u64> = mainstay_shard::working(cluster)
+    mainstay_shard::working(cluster)
         .into_iter()
         .map(|member| member.node_id)
         .filter(|id| voters.contains(id) && stays(id))
-        .collect();
-    leader_of_able(group, able.iter()).copied()
+        .collect()
 }
 
 /// Chooses a group's leader from the nodes that can lead it. Groups with consecutive numbers get different leaders.

@@ -56,11 +56,12 @@ pub(crate) fn own_status<R: Runtime>(node: &Node<R>) -> NodeStatus {
         release_ran_s: node.level().record().ran().as_secs(),
         holds_level: node.level().record().is_held(),
         archive: lock(&node.config().archive).clone(),
+        archive_hindrance: node.state().archived.hindrance().unwrap_or_default(),
     }
 }
 
 /// Asks another member for its status.
-async fn status_of<R: Runtime>(node: &Node<R>, member: &MemberRecord) -> NodeStatus {
+pub(super) async fn status_of<R: Runtime>(node: &Node<R>, member: &MemberRecord) -> NodeStatus {
     let (before, begun) = (R::wall_clock().as_nanos(), R::Instant::now());
     let asked = leader_calls::call_node::<_, NodeStatus>(
         node,

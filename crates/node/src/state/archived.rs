@@ -23,12 +23,22 @@ struct Marks {
     since: Option<Timestamp>,
     /// On the node that archives.
     upto: Option<Vec<u64>>,
+    hindrance: Option<String>,
 }
 
 impl Archived {
     /// The archive has each group up to this entry. None: this node archives no more.
     pub(crate) fn note(&self, upto: Option<Vec<u64>>) {
         lock(&self.0).upto = upto;
+    }
+
+    /// Why this node could not go on with the archive.
+    pub(crate) fn hindrance(&self) -> Option<String> {
+        lock(&self.0).hindrance.clone()
+    }
+
+    pub(crate) fn note_hindrance(&self, hindrance: Option<String>) {
+        lock(&self.0).hindrance = hindrance;
     }
 
     /// After which entry each group's log is to stay, if the groups are as far as `last` now; without an entry, all of it. Whoever is to write

@@ -74,6 +74,11 @@ pub fn is_archive(address: &Path) -> bool {
         || address.join(mainstay_backup::archive::MARK).exists()
 }
 
+/// An address that means the same wherever a command is typed.
+pub(super) fn whole_address(place: &str) -> Result<String, Failure> {
+    if mainstay_backup_store::is_remote(place) { Ok(place.to_owned()) } else { absolute(Path::new(place)) }
+}
+
 fn absolute(path: &Path) -> Result<String, Failure> {
     let whole = std::path::absolute(path).map_err(|error| format!("{}: {error}", path.display()))?;
     whole.into_os_string().into_string().map_err(|_| format!("{} is no text", path.display()))
@@ -93,10 +98,7 @@ fn written(status: &GetClusterStatusResponse) -> Option<(&ArchiveRecord, &Archiv
 
 /// Has the cluster archive itself, and waits until that works. If it does not, everything is as it was before.
 pub fn start(flags: &Start) -> Result<(), Failure> {
-    let address = match mainstay_backup_store::is_remote(&flags.place) {
-        true => flags.place.clone(),
-        false => absolute(Path::new(&flags.place))?,
-    };
+    let address = whole_address(&flags.place)?;
     let key_file = flags.key_file.as_deref().map(absolute).transpose()?.unwrap_or_default();
     let record =
         ArchiveRecord { address, keep_s: flags.keep.unwrap_or_default(), key_file, ..ArchiveRecord::default() };
@@ -193,6 +195,10 @@ fn describe(status: &GetClusterStatusResponse, now_ns: i64) -> String {
     }
     if !note.problem.is_empty() {
         text += &format!("problem: {}\n", note.problem);
+    }
+    for node in status.nodes.iter().filter(|node| !node.archive_hindrance.is_empty() && node.archive.is_none()) {
+        let name = node.member.as_ref().map_or("", |member| &member.name);
+        text += &format!("node {name} cannot write the archive: {}\n", node.archive_hindrance);
     }
     text
 }

@@ -86,7 +86,8 @@ fn of_archive(flags: &Restore, key: Option<Key>) -> Result<(), Failure> {
     let at_ns = at.transpose()?.map(|time| time.as_nanos());
     let mut runtime = TokioRuntime::new(2);
     let (archive, moment) = runtime.block_on(async {
-        let archive = super::archive::find(&flags.directory.to_string_lossy(), flags.cluster.as_deref(), key).await?;
+        let address = super::archive::whole_address(&flags.directory.to_string_lossy())?;
+        let archive = super::archive::find(&address, flags.cluster.as_deref(), key).await?;
         let moment = archive.moment(at_ns).await.map_err(|problem| problem.to_string())?;
         Ok::<_, Failure>((archive, moment))
     })?;

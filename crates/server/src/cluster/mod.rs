@@ -8,6 +8,7 @@ mod members;
 mod move_shard;
 pub mod recover;
 pub mod release;
+mod rivals;
 mod split_shard;
 pub mod status;
 mod upgrade;

@@ -7,9 +7,11 @@ use mainstay_calendar::rfc3339;
 use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_runtime_tokio::TokioRuntime;
 
+use super::rivals::Beside;
+use super::status;
 use crate::Failure;
 use crate::client::{Asked, Target};
-use crate::output::print;
+use crate::output::{print, say};
 
 /// Flags of `cluster release`.
 #[derive(Debug, Args)]
@@ -20,6 +22,8 @@ pub struct Release {
     /// What schedules do about the actions that they missed since the backup.
     #[arg(long, value_name = "WHAT")]
     pub missed: Option<Missed>,
+    #[command(flatten)]
+    pub rivals: Beside,
     #[command(flatten)]
     pub asked: Asked,
 }
@@ -39,15 +43,31 @@ pub fn run(flags: &Release) -> Result<(), Failure> {
         Some(Missed::Run) => MissedActions::Run,
         Some(Missed::Skip) => MissedActions::Skip,
     };
-    let request = ReleaseClusterRequest { dry_run: flags.dry_run, missed: missed as i32 };
-    let mut runtime = TokioRuntime::new(1);
-    let answer = runtime.block_on(async {
-        let target = Target::new(&flags.asked.connect, None)?;
-        let answer = target.admin().await?.release_cluster(request).await;
+    let target = Target::new(&flags.asked.connect, None)?;
+    let ask = async |dry_run| {
+        let answer =
+            target.admin().await?.release_cluster(ReleaseClusterRequest { dry_run, missed: missed as i32 }).await;
         Ok::<_, Failure>(answer.map_err(|refusal| target.explain(&refusal))?.into_inner())
-    })?;
-    print(describe(&answer, flags.dry_run, TokioRuntime::wall_clock().as_nanos()));
-    Ok(())
+    };
+    let tell = |answer| print(describe(&answer, flags.dry_run, TokioRuntime::wall_clock().as_nanos()));
+    TokioRuntime::new(1).block_on(async {
+        let foreseen = ask(true).await?;
+        let mut is_alone = Ok(());
+        if let (Some(restored), Some(due)) = (&foreseen.restored, foreseen.due) {
+            // The archive is not told of a release that the server will refuse.
+            let is_meant = !flags.dry_run && (due.schedules == 0 || flags.missed.is_some());
+            is_alone = flags.rivals.check(&status::of(&target).await?.cluster_id, restored, is_meant).await;
+        }
+        if flags.dry_run {
+            tell(foreseen);
+            if let Err(reason) = is_alone {
+                say(format_args!("that will be refused: {reason}"));
+            }
+            return Ok(());
+        }
+        is_alone?;
+        ask(false).await.map(tell)
+    })
 }
 
 fn describe(answer: &ReleaseClusterResponse, dry_run: bool, now_ns: i64) -> String {

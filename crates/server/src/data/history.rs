@@ -15,11 +15,11 @@ use crate::output::{print, tell};
 
 pub fn run(flags: &HistoryFlags) -> Result<(), Failure> {
     let held = Held::take(&flags.data.directory, false)?;
-    let unreadable = |error| format!("{error}; see what else is wrong: mainstay data check {}", held.path.display());
+    let unreadable = |error| held.unreadable(error);
     let log = held.log().map_err(unreadable)?;
     let rows = held.rows(Some(&log as &dyn LogStore)).map_err(unreadable)?;
     let workflow_id = &flags.workflow_id;
-    let entity = EntityKey { namespace_id: rows.namespace(&flags.namespace)?, workflow_id: workflow_id.clone() };
+    let entity = EntityKey { namespace_id: rows.namespace(&flags.namespace)?.id, workflow_id: workflow_id.clone() };
     let slot = Slot::of(&entity.namespace_id, workflow_id).get();
     let group = rows.placement.group_of(slot);
     let shard = rows.shard(group);

@@ -189,7 +189,7 @@ fn drop_workflows(held: &Held, namespace: &str, workflow_ids: &[String]) -> Resu
     let log = held.log().map_err(failed)?;
     // What the log says about a damaged workflow cannot be applied.
     let rows = held.rows(Some(&log as &dyn LogStore)).map_err(failed)?;
-    let namespace_id = rows.namespace(namespace)?;
+    let namespace_id = rows.namespace(namespace)?.id;
     let (mut dropped, mut count, mut is_damaged) = (Dropped::new(), 0, !rows.behind.is_empty());
     for workflow_id in workflow_ids {
         let entity = EntityKey { namespace_id: namespace_id.clone(), workflow_id: workflow_id.clone() };

@@ -1,11 +1,13 @@
 //! The data directory of a node that does not run, open for reading.
 
+use std::fmt::Display;
 use std::fs::File;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use mainstay_api::record::NamespaceRecord;
 use mainstay_node::follow_log;
 use mainstay_shard::{METADATA_GROUP, Placement, Shard};
 use mainstay_storage::{LogStore, Scratch, StateStore, StorageError};
@@ -70,6 +72,11 @@ impl Held {
         let mut at = prost_types::Timestamp::from(at);
         at.nanos = 0;
         Some(at.to_string())
+    }
+
+    /// What to say of something in it that cannot be read.
+    pub fn unreadable(&self, error: impl Display) -> Failure {
+        format!("{error}; see what else is wrong: mainstay data check {}", self.path.display())
     }
 
     pub fn log(&self) -> Result<RocksLog, StorageError> {
@@ -140,12 +147,12 @@ impl Rows {
         found.filter(|_| read.is_ok()).unwrap_or_else(|| namespace_id.to_owned())
     }
 
-    /// The id of a namespace.
-    pub fn namespace(&self, name: &str) -> Result<String, Failure> {
+    /// The namespace of this name.
+    pub fn namespace(&self, name: &str) -> Result<NamespaceRecord, Failure> {
         let (mut found, mut names) = (None, Vec::new());
         let read = self.shard(METADATA_GROUP).namespaces(&mut |record| {
             if record.name == name {
-                found = Some(record.id);
+                found = Some(record);
             } else {
                 names.push(record.name);
             }

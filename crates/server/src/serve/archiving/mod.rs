@@ -6,16 +6,16 @@
 
 mod copying;
 mod delivery;
+mod hindrance;
 mod moments;
 mod note;
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use mainstay_api::record::ArchiveRecord;
+use mainstay_backup::Problem;
 use mainstay_backup::archive::{Archive, End, checksum_of};
-use mainstay_backup::{Key, Problem};
 use mainstay_node::Service;
 use mainstay_node_tokio::{Node, log_part};
 use tokio::task::JoinHandle;
@@ -35,28 +35,32 @@ const CATCH_UP_WITHIN: Duration = Duration::from_secs(10);
 
 /// Archives the cluster whenever this node is to do it, until the task is aborted.
 pub fn start(node: Node) -> JoinHandle<()> {
-    tokio::spawn(run(node))
+    tokio::spawn(async move {
+        tokio::join!(run(node.clone()), hindrance::watch(node));
+    })
 }
 
 async fn run(node: Node) {
     loop {
-        if let Some(record) = node.archive_to_write() {
-            let note = Note::new(&node, &record);
-            let ended = tokio::select! {
-                ended = archive(node.clone(), record.clone(), note.clone()) => ended.err(),
-                () = is_over(&node, &record) => None,
-            };
-            node.note_archived(None);
-            match ended {
-                Some(problem) => {
-                    note.problem(problem);
-                    // Somebody may want it otherwise meanwhile.
-                    let _over = tokio::time::timeout(AGAIN_AFTER, is_over(&node, &record)).await;
-                }
-                None => note.clear(),
+        let Some(record) = node.archive_to_write() else {
+            sleep(LOOK_EVERY).await;
+            continue;
+        };
+        let note = Note::new(&node, &record);
+        let insist = async {
+            while let Err(problem) = archive(node.clone(), &record, note.clone()).await {
+                node.note_archived(None);
+                note.problem(problem);
+                sleep(AGAIN_AFTER).await;
             }
+        };
+        tokio::select! {
+            () = insist => {}
+            () = is_over(&node, &record) => {}
         }
-        sleep(LOOK_EVERY).await;
+        node.note_archived(None);
+        // Also a problem: it would be shown in place of what the next leader says.
+        note.clear();
     }
 }
 
@@ -73,13 +77,11 @@ async fn is_over(node: &Node, record: &ArchiveRecord) {
 }
 
 /// Goes on with an archive until something is wrong with it.
-async fn archive(node: Node, record: ArchiveRecord, note: Arc<Note>) -> Result<(), Failure> {
+async fn archive(node: Node, begun: &ArchiveRecord, note: Arc<Note>) -> Result<(), Failure> {
+    // An earlier attempt may have opened it.
+    let Some(record) = node.archive_to_write().filter(|now| now.begun_ns == begun.begun_ns) else { return Ok(()) };
     let sentence = |problem: Problem| problem.to_string();
-    let key = match record.key_file.as_str() {
-        "" => None,
-        path => Some(Key::read(Path::new(path)).map_err(sentence)?),
-    };
-    let store = mainstay_backup_store::open(&record.address, &|name| std::env::var(name).ok()).map_err(sentence)?;
+    let (store, key) = hindrance::store_and_key(&record).map_err(sentence)?;
     let opened = Archive::open(store, &Service::cluster_id(&node), key, !record.is_open).await;
     let (archive, copies, end) = opened.map_err(sentence)?;
     if let Some(end) = &end {

@@ -1,0 +1,68 @@
+//! Before a restored cluster is released, its archive is asked who else may serve the same workflows.
+//!
+//! The command asks, and not the server: whoever restores has the credentials of the archive, and the new servers need none.
+
+use clap::Args;
+use mainstay_api::record::RestoredRecord;
+use mainstay_backup::archive::Rival;
+use mainstay_base::Timestamp;
+use mainstay_calendar::rfc3339;
+
+use crate::Failure;
+use crate::backup::archive::find;
+
+/// What operators say of other clusters.
+#[derive(Debug, Args)]
+pub struct Beside {
+    /// Goes on though the archive shows that this cluster may serve the same workflows. Repeatable.
+    #[arg(long, value_name = "CLUSTER_ID")]
+    pub beside: Vec<String>,
+    /// Neither asks the archive who else serves the same workflows, nor notes this release there.
+    #[arg(long, conflicts_with = "beside")]
+    pub without_archive: bool,
+}
+
+impl Beside {
+    /// Refuses if there is a rival that was not named. Otherwise the release of the cluster `own` is noted, if it `is_meant`.
+    pub async fn check(&self, own: &str, restored: &RestoredRecord, is_meant: bool) -> Result<(), Failure> {
+        if self.without_archive || restored.archive.is_empty() {
+            return Ok(());
+        }
+        let archive = find(&restored.archive, Some(&restored.cluster_id), None).await.map_err(unusable)?;
+        loop {
+            let rivals = archive.rivals(own, restored.archive_end).await.map_err(unusable)?;
+            let unnamed: Vec<&Rival> =
+                rivals.known.iter().filter(|rival| !self.beside.contains(&rival.cluster)).collect();
+            if !unnamed.is_empty() {
+                return Err(refusal(&unnamed));
+            }
+            if !is_meant || archive.note_release(own, &rivals).await.map_err(unusable)? {
+                return Ok(());
+            }
+        }
+    }
+}
+
+fn unusable(reason: impl std::fmt::Display) -> Failure {
+    format!(
+        "the archive tells whether another cluster serves these workflows, and cannot be used here ({reason}); run this where you \
+         restored, or make sure yourself and add --without-archive"
+    )
+}
+
+fn refusal(rivals: &[&Rival]) -> Failure {
+    let describe = |Rival { cluster, worked_ns }: &&Rival| match worked_ns {
+        Some(nanos) => {
+            let until = rfc3339(Timestamp::from_nanos(*nanos));
+            format!("cluster {cluster} has worked on after this one was restored from it, until {until} at least")
+        }
+        None => format!("cluster {cluster} was restored from the same archive and released"),
+    };
+    let who: Vec<String> = rivals.iter().map(describe).collect();
+    let flags: Vec<String> = rivals.iter().map(|rival| format!("--beside {}", rival.cluster)).collect();
+    format!(
+        "{}, and two clusters do everything twice; see that workers reach only this one, and add {}",
+        who.join(", and "),
+        flags.join(" ")
+    )
+}

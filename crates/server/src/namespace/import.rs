@@ -1,0 +1,123 @@
+//! `namespace import DIRECTORY`. Only what the cluster knows nothing of is brought in. So a workflow that has ended since does not run again, and
+//! the command can be repeated: after it was interrupted, or with the backup of another moment for those that were refused.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use mainstay_runtime::AsyncRuntime;
+use mainstay_runtime_tokio::TokioRuntime;
+use tonic::{Code, Status};
+
+use super::past::Past;
+use super::present::Present;
+use crate::Failure;
+use crate::client::{Asked, Target};
+use crate::output::{Progress, say};
+
+/// For a call, which may have a long history in it.
+const ANSWER_WITHIN: Duration = Duration::from_secs(60);
+
+/// Flags of `namespace import`.
+#[derive(Debug, Args)]
+pub struct ImportFlags {
+    /// A data directory that `mainstay backup restore` has made. No server may run on it.
+    #[arg(value_name = "DIRECTORY")]
+    pub directory: PathBuf,
+    /// The namespace. It is made if the cluster does not have it. Also TEMPORAL_NAMESPACE.
+    #[arg(long, short = 'n', value_name = "NAMESPACE")]
+    pub namespace: Option<String>,
+    /// Names what is missing in the cluster, and changes nothing.
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Parents go on also if children are lost that they waited for. They are told that these ended.
+    #[arg(long)]
+    pub accept_lost_children: bool,
+    #[command(flatten)]
+    pub asked: Asked,
+}
+
+/// What became of all workflows, or all schedules.
+#[derive(Default)]
+struct Counts {
+    missing: usize,
+    there: usize,
+    refused: usize,
+}
+
+pub fn run(flags: &ImportFlags) -> Result<(), Failure> {
+    let target = Target::new(&flags.asked.connect, flags.namespace.as_deref())?;
+    let past = Past::open(&flags.directory, target.namespace())?;
+    TokioRuntime::new(1).block_on(import(flags, &target, &past))
+}
+
+async fn import(flags: &ImportFlags, target: &Target, past: &Past) -> Result<(), Failure> {
+    let (workflows, schedules, name) = (past.workflows()?, past.schedules()?, target.namespace());
+    let present = Present { connection: target.connect(Some(ANSWER_WITHIN)).await?, name: name.to_owned() };
+    let explain = |status| target.explain(&status);
+    match (present.exists().await.map_err(explain)?, flags.dry_run) {
+        (true, _) => {}
+        (false, true) => say(format_args!("namespace {name} is missing")),
+        (false, false) => {
+            present.register(&past.record).await.map_err(explain)?;
+            say(format_args!("namespace {name} is there again"));
+        }
+    }
+    if !flags.dry_run {
+        present.add_search_attributes(&past.record).await.map_err(explain)?;
+    }
+    let each = Each { target, dry_run: flags.dry_run };
+    let take = async |id: &str| Ok(present.take_workflow(id, past.history(id)?, flags.accept_lost_children).await);
+    let workflows = each.bring("workflow", &workflows, async |id| present.has_workflow(id).await, take).await?;
+    let take = async |id: &str| Ok(present.take_schedule(id, past.schedule(id)?).await);
+    let schedules = each.bring("schedule", &schedules, async |id| present.has_schedule(id).await, take).await?;
+    let (went, came) = if flags.dry_run { ("are missing", "are missing") } else { ("go on", "are back, paused") };
+    say(format_args!("open workflows: {} {went}, {} are there already", workflows.missing, workflows.there));
+    say(format_args!("schedules: {} {came}, {} are there already", schedules.missing, schedules.there));
+    match workflows.refused + schedules.refused {
+        0 => Ok(()),
+        refused => {
+            Err(format!("{refused} did not come back, for the reasons above; run this again when these are mended"))
+        }
+    }
+}
+
+/// Goes through workflows, or schedules.
+struct Each<'a> {
+    target: &'a Target,
+    dry_run: bool,
+}
+
+impl Each<'_> {
+    /// One that is refused is named, and keeps no other one out. The outer error of `take` is that of the directory.
+    async fn bring(
+        &self,
+        kind: &str,
+        ids: &[String],
+        is_there: impl AsyncFn(&str) -> Result<bool, Status>,
+        take: impl AsyncFn(&str) -> Result<Result<(), Status>, Failure>,
+    ) -> Result<Counts, Failure> {
+        let (mut counts, mut progress) = (Counts::default(), Progress::new());
+        for (done, id) in ids.iter().enumerate() {
+            progress.tell(|| format!("{done} of {} {kind}s", ids.len()));
+            let ended = |status| format!("at {kind} {id}: {}; run this again to go on", self.target.explain(&status));
+            if is_there(id).await.map_err(ended)? {
+                counts.there += 1;
+            } else if self.dry_run {
+                say(format_args!("{kind} {id} is missing"));
+                counts.missing += 1;
+            } else {
+                match take(id).await? {
+                    Ok(()) => counts.missing += 1,
+                    Err(status) if status.code() == Code::AlreadyExists => counts.there += 1,
+                    Err(status) if matches!(status.code(), Code::InvalidArgument | Code::FailedPrecondition) => {
+                        say(format_args!("{kind} {id} is refused: {}", status.message()));
+                        counts.refused += 1;
+                    }
+                    Err(status) => return Err(ended(status)),
+                }
+            }
+        }
+        Ok(counts)
+    }
+}

@@ -1,0 +1,205 @@
+//! A namespace of a running cluster: what it has, and how something of the past gets there.
+
+use std::time::Duration;
+
+use mainstay_api::RawHistory;
+use mainstay_api::admin::ImportWorkflowRequest;
+use mainstay_api::record::NamespaceRecord;
+use mainstay_api::temporal::common::v1::WorkflowExecution;
+use mainstay_api::temporal::history::v1::{HistoryEvent, history_event::Attributes};
+use mainstay_api::temporal::operatorservice::v1::AddSearchAttributesRequest;
+use mainstay_api::temporal::operatorservice::v1::operator_service_client::OperatorServiceClient;
+use mainstay_api::temporal::workflowservice::v1 as api;
+use mainstay_api::temporal::workflowservice::v1::workflow_service_client::WorkflowServiceClient;
+use mainstay_base::{RunId, Timestamp};
+use mainstay_bench::Connection;
+use mainstay_runtime::Runtime;
+use mainstay_runtime_tokio::TokioRuntime;
+use prost::Message;
+use tonic::{Code, Status};
+
+use crate::client::Admin;
+
+const IDENTITY: &str = "mainstay namespace import";
+const REASON: &str = "goes on from a backup";
+
+/// A namespace as it is, if it is there.
+pub struct Present {
+    pub connection: Connection,
+    pub name: String,
+}
+
+impl Present {
+    fn workflows(&self) -> WorkflowServiceClient<Connection> {
+        WorkflowServiceClient::new(self.connection.clone())
+    }
+
+    pub async fn exists(&self) -> Result<bool, Status> {
+        let request = api::DescribeNamespaceRequest { namespace: self.name.clone(), ..Default::default() };
+        is_found(self.workflows().describe_namespace(request).await)
+    }
+
+    /// Makes the namespace with the settings that it had.
+    pub async fn register(&self, past: &NamespaceRecord) -> Result<(), Status> {
+        let request = api::RegisterNamespaceRequest {
+            namespace: self.name.clone(),
+            description: past.description.clone(),
+            owner_email: past.owner_email.clone(),
+            workflow_execution_retention_period: span(past.retention_ns),
+            data: past.data.clone(),
+            ..Default::default()
+        };
+        self.workflows().register_namespace(request).await.map(drop)
+    }
+
+    /// Those that it has stay as they are.
+    pub async fn add_search_attributes(&self, past: &NamespaceRecord) -> Result<(), Status> {
+        if past.search_attributes.is_empty() {
+            return Ok(());
+        }
+        let request = AddSearchAttributesRequest {
+            namespace: self.name.clone(),
+            search_attributes: past.search_attributes.clone(),
+        };
+        OperatorServiceClient::new(self.connection.clone()).add_search_attributes(request).await.map(drop)
+    }
+
+    /// Whether it has a run of this workflow, open or closed.
+    pub async fn has_workflow(&self, id: &str) -> Result<bool, Status> {
+        let execution = Some(WorkflowExecution { workflow_id: id.to_owned(), run_id: String::new() });
+        let request = api::DescribeWorkflowExecutionRequest { namespace: self.name.clone(), execution };
+        is_found(self.workflows().describe_workflow_execution(request).await)
+    }
+
+    pub async fn has_schedule(&self, id: &str) -> Result<bool, Status> {
+        let request = api::DescribeScheduleRequest { namespace: self.name.clone(), schedule_id: id.to_owned() };
+        is_found(self.workflows().describe_schedule(request).await)
+    }
+
+    pub async fn take_workflow(&self, id: &str, history: RawHistory, accept_lost_children: bool) -> Result<(), Status> {
+        if let Some((first, rest)) = history.events.split_first()
+            && let Some(signals) = rest.iter().map(|event| self.signal_of(id, event)).collect::<Option<Vec<_>>>()
+            && let Some(start) = self.start_of(first)
+        {
+            self.workflows().start_workflow_execution(start).await?;
+            for signal in signals {
+                self.workflows().signal_workflow_execution(signal).await.map_err(|status| {
+                    // The next attempt would find the workflow, and pass it over.
+                    Status::failed_precondition(format!(
+                        "it was started, and lacks signals ({}): delete it first",
+                        status.message()
+                    ))
+                })?;
+            }
+            return Ok(());
+        }
+        // The server looks as well. A history that is too large would not get there.
+        mainstay_engine::check_past(id, &history.events)
+            .map_err(|refusal| Status::invalid_argument(refusal.to_string()))?;
+        let request = ImportWorkflowRequest {
+            namespace: self.name.clone(),
+            workflow_id: id.to_owned(),
+            history: Some(history),
+            reason: REASON.into(),
+            identity: IDENTITY.into(),
+            request_id: request_id(),
+            terminate_running: false,
+            accept_lost_children,
+        };
+        Admin::new(self.connection.clone()).import_workflow(request).await.map(drop)
+    }
+
+    /// It arrives paused: it knows neither what it missed nor which of its workflows run.
+    pub async fn take_schedule(&self, id: &str, past: api::DescribeScheduleResponse) -> Result<(), Status> {
+        let mut schedule = past.schedule.unwrap_or_default();
+        let state = schedule.state.get_or_insert_default();
+        // One that people had paused keeps their reason, by which they know that it is to stay so.
+        if !state.paused {
+            (state.paused, state.notes) = (true, format!("paused by {IDENTITY}"));
+        }
+        let request = api::CreateScheduleRequest {
+            namespace: self.name.clone(),
+            schedule_id: id.to_owned(),
+            schedule: Some(schedule),
+            initial_patch: None,
+            identity: IDENTITY.into(),
+            request_id: request_id(),
+            memo: past.memo,
+            search_attributes: past.search_attributes,
+        };
+        self.workflows().create_schedule(request).await.map(drop)
+    }
+
+    /// What is sent again to a run that is started anew.
+    fn signal_of(&self, id: &str, event: &[u8]) -> Option<api::SignalWorkflowExecutionRequest> {
+        let event = HistoryEvent::decode(event).ok()?;
+        let Attributes::WorkflowExecutionSignaledEventAttributes(signal) = event.attributes? else { return None };
+        Some(api::SignalWorkflowExecutionRequest {
+            namespace: self.name.clone(),
+            workflow_execution: Some(WorkflowExecution { workflow_id: id.to_owned(), run_id: String::new() }),
+            signal_name: signal.signal_name,
+            input: signal.input,
+            identity: signal.identity,
+            request_id: request_id(),
+            header: signal.header,
+            links: event.links,
+            ..Default::default()
+        })
+    }
+
+    /// A run that only waited for its time has nothing to go on from, and is started anew for the same time. Not so a child: its parent would
+    /// not know it.
+    fn start_of(&self, first: &[u8]) -> Option<api::StartWorkflowExecutionRequest> {
+        let event = HistoryEvent::decode(first).ok()?;
+        let Attributes::WorkflowExecutionStartedEventAttributes(started) = event.attributes? else { return None };
+        if started.parent_workflow_execution.is_some() {
+            return None;
+        }
+        let (begun, waits) = (event.event_time?, started.first_workflow_task_backoff.unwrap_or_default());
+        let due =
+            Timestamp::from_parts(begun.seconds.saturating_add(waits.seconds), begun.nanos.saturating_add(waits.nanos));
+        let left_ns = due.as_nanos().saturating_sub(TokioRuntime::wall_clock().as_nanos());
+        Some(api::StartWorkflowExecutionRequest {
+            namespace: self.name.clone(),
+            workflow_id: started.workflow_id,
+            workflow_type: started.workflow_type,
+            task_queue: started.task_queue,
+            input: started.input,
+            workflow_execution_timeout: started.workflow_execution_timeout,
+            workflow_run_timeout: started.workflow_run_timeout,
+            workflow_task_timeout: started.workflow_task_timeout,
+            identity: IDENTITY.into(),
+            request_id: request_id(),
+            retry_policy: started.retry_policy,
+            workflow_start_delay: span(left_ns).filter(|_| started.cron_schedule.is_empty()),
+            cron_schedule: started.cron_schedule,
+            memo: started.memo,
+            search_attributes: started.search_attributes,
+            header: started.header,
+            continued_failure: started.continued_failure,
+            last_completion_result: started.last_completion_result,
+            completion_callbacks: started.completion_callbacks,
+            user_metadata: event.user_metadata,
+            links: event.links,
+            versioning_override: started.versioning_override,
+            priority: started.priority,
+            ..Default::default()
+        })
+    }
+}
+
+fn is_found<T>(answer: Result<T, Status>) -> Result<bool, Status> {
+    match answer {
+        Err(status) if status.code() == Code::NotFound => Ok(false),
+        answer => answer.map(|_| true),
+    }
+}
+
+/// None for less than nothing.
+fn span(nanos: i64) -> Option<prost_types::Duration> {
+    Duration::from_nanos(u64::try_from(nanos).ok()?).try_into().ok()
+}
+
+fn request_id() -> String {
+    RunId::from_random(TokioRuntime::random()).to_string()
+}

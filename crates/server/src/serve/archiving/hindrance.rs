@@ -1,0 +1,56 @@
+//! Every node looks whether it could write the archive, so that a missing key is known before the node is needed, and another node does it.
+//!
+//! A store that does not answer is no hindrance. It is so for all nodes, and only the one that writes keeps the log for as long as that lasts.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mainstay_api::record::ArchiveRecord;
+use mainstay_backup::archive::{Archive, Store};
+use mainstay_backup::{Key, Problem};
+use mainstay_node::Service;
+use mainstay_node_tokio::Node;
+use tokio::time::{sleep, timeout};
+
+use super::{AGAIN_AFTER, LOOK_EVERY};
+
+/// How often a node looks at which all was well. Buckets charge for each call.
+const TRY_EVERY: Duration = Duration::from_secs(60);
+
+/// The store of an archive and its key, as this node has them. Nobody is asked yet.
+pub fn store_and_key(record: &ArchiveRecord) -> Result<(Arc<dyn Store>, Option<Key>), Problem> {
+    let key = (!record.key_file.is_empty()).then(|| Key::read(Path::new(&record.key_file))).transpose()?;
+    Ok((mainstay_backup_store::open(&record.address, &|name| std::env::var(name).ok())?, key))
+}
+
+/// Keeps the node told, for ever.
+pub async fn watch(node: Node) {
+    // Until it is open, the node that leads answers for it: `backup start` waits for that.
+    let current = || node.archive_record().filter(|record| record.is_open);
+    loop {
+        let record = current();
+        let found = match &record {
+            Some(record) => find(record, &Service::cluster_id(&node)).await,
+            None => None,
+        };
+        let pause = if found.is_some() { AGAIN_AFTER } else { TRY_EVERY };
+        node.note_archive_hindrance(found.map(|problem| problem.to_string()));
+        let changed = async {
+            while current() == record {
+                sleep(LOOK_EVERY).await;
+            }
+        };
+        let _changed = timeout(pause, changed).await;
+    }
+}
+
+async fn find(record: &ArchiveRecord, cluster: &str) -> Option<Problem> {
+    let (store, key) = match store_and_key(record) {
+        Ok(both) => both,
+        Err(problem) => return Some(problem),
+    };
+    let read = async { Archive::find(store, Some(cluster), key).await?.copies().await };
+    // The first one is a directory that this machine has for itself, as when a share is not mounted.
+    read.await.err().filter(|problem| matches!(problem, Problem::NoArchive(_) | Problem::OtherKey { .. }))
+}

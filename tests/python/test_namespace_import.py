@@ -1,0 +1,141 @@
+"""A namespace that was deleted by mistake comes back from a backup, in the server that lost it."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from datetime import timedelta
+from pathlib import Path
+
+import pytest
+from conftest import a_worker
+from google.protobuf.duration_pb2 import Duration
+from support import Server
+from temporalio import workflow
+from temporalio.api.common.v1 import WorkflowExecution
+from temporalio.api.enums.v1 import IndexedValueType
+from temporalio.api.operatorservice.v1 import AddSearchAttributesRequest, DeleteNamespaceRequest
+from temporalio.api.workflowservice.v1 import DescribeNamespaceRequest, RegisterNamespaceRequest, ResetWorkflowExecutionRequest
+from temporalio.client import Client, Schedule, ScheduleActionStartWorkflow, ScheduleIntervalSpec, ScheduleSpec
+from temporalio.common import SearchAttributeKey, SearchAttributePair, TypedSearchAttributes
+from test_backups import done, mainstay, refused
+from test_workflows import eventually
+from workflows import Notes
+
+RETENTION_S = 5 * 86_400
+ENDS_WITHIN_S = 60
+
+
+@workflow.defn(sandboxed=False)
+class Family(Notes):
+    """So many generations, of which the last one waits for a signal."""
+
+    @workflow.run
+    async def run(self, below: int) -> list[str]:
+        if below > 0:
+            return await workflow.execute_child_workflow(Family.run, below - 1, id=f"{workflow.info().workflow_id}/child")
+        await workflow.wait_condition(lambda: below < 0 or bool({"end", "anew"} & set(self.notes)))
+        if "anew" in self.notes:
+            workflow.continue_as_new(-1)
+        return self.notes
+
+
+async def register(server: Server, name: str) -> Client:
+    client = await Client.connect(server.address, namespace=name)
+    await client.workflow_service.register_namespace(RegisterNamespaceRequest(
+        namespace=name, description="of the shop", workflow_execution_retention_period=Duration(seconds=RETENTION_S)))
+    return client
+
+
+@asynccontextmanager
+async def a_family(client: Client, below: int) -> AsyncIterator[str]:
+    """Gives the id of its youngest, when that waits."""
+    async with a_worker(client, "families", [Family], []):
+        await client.start_workflow(Family.run, below, id="family", task_queue="families")
+        youngest = "family" + "/child" * below
+
+        async def waits() -> bool:
+            is_there = (await client.count_workflows(f"WorkflowId = '{youngest}'")).count
+            return bool(is_there) and (await client.get_workflow_handle(youngest).describe()).history_length >= 4
+        await eventually(waits)
+        yield youngest
+
+
+def back_up(server: Server, scratch: Path) -> Path:
+    done(mainstay("backup", "create", scratch / "copy", "--address", server.address))
+    done(mainstay("backup", "restore", scratch / "copy", "--data-dir", scratch / "then"))
+    return scratch / "then"
+
+
+async def test_a_deleted_namespace_comes_back(tmp_path: Path) -> None:
+    with Server(data_dir=tmp_path / "data", log=tmp_path / "log") as server:
+        client = await register(server, "shop")
+        await client.operator_service.add_search_attributes(AddSearchAttributesRequest(
+            namespace="shop", search_attributes={"Customer": IndexedValueType.INDEXED_VALUE_TYPE_KEYWORD}))
+        of_ada = TypedSearchAttributes([SearchAttributePair(SearchAttributeKey.for_keyword("Customer"), "Ada")])
+        later = {"start_delay": timedelta(days=1)}
+        for name, options in {"order": {"search_attributes": of_ada}, "delayed": later, "told": later, "cron": {"cron_schedule": "0 0 29 2 *"}}.items():
+            await client.start_workflow(Family.run, 0, id=name, task_queue="families", **options)
+        action = ScheduleActionStartWorkflow(Family.run, -1, id="bill", task_queue="families")
+        await client.create_schedule("billing", Schedule(action, ScheduleSpec(intervals=[ScheduleIntervalSpec(timedelta(days=999))])))
+        async with a_family(client, 2) as youngest:
+            for name in (youngest, "told"):
+                await client.get_workflow_handle(name).signal(Family.note, "early")
+        due = {name: (await client.get_workflow_handle(name).describe()).execution_time for name in ("delayed", "cron")}
+        then = back_up(server, tmp_path)
+        await client.operator_service.delete_namespace(DeleteNamespaceRequest(namespace="shop"))
+
+        bring = ("namespace", "import", then, "--address", server.address, "-n")
+        assert "there is no namespace shob; there are: " in refused(mainstay(*bring, "shob"))
+        for _ in range(2):
+            told = done(mainstay(*bring, "shop", "--dry-run"))
+            assert "namespace shop is missing" in told and "workflows: 7 are missing" in told and "schedule billing is missing" in told
+        told = done(mainstay(*bring, "shop"))
+        assert "workflows: 7 go on" in told and "schedules: 1 are back, paused" in told, told
+
+        described = await client.workflow_service.describe_namespace(DescribeNamespaceRequest(namespace="shop"))
+        assert (described.namespace_info.description, described.config.workflow_execution_retention_ttl.seconds) == ("of the shop", RETENTION_S)
+        assert [run.id async for run in client.list_workflows("Customer = 'Ada'")] == ["order"]
+        assert (await client.get_schedule_handle("billing").describe()).schedule.state.paused
+        for name, time in due.items():
+            assert abs((await client.get_workflow_handle(name).describe()).execution_time - time) < timedelta(seconds=5)
+        events = (await client.get_workflow_handle("told").fetch_history()).events
+        assert [event.workflow_execution_signaled_event_attributes.signal_name for event in events] == ["", "note"]
+        async with a_worker(client, "families", [Family], []), asyncio.timeout(ENDS_WITHIN_S):
+            await client.get_workflow_handle(youngest).signal(Family.note, "end")
+            assert await client.get_workflow_handle("family").result() == ["early", "end"]
+        assert "workflows: 0 go on, 7 are there already" in done(mainstay(*bring, "shop")), "what has ended does not run again"
+
+
+async def test_one_that_is_refused_keeps_no_other_out(tmp_path: Path) -> None:
+    with Server(data_dir=tmp_path / "data", log=tmp_path / "log") as server, Server(log=tmp_path / "log") as other:
+        client = await Client.connect(server.address)
+        async with a_family(client, 1) as youngest:
+            await client.start_workflow(Family.run, 0, id="order", task_queue="families")
+        bring = ("namespace", "import", back_up(server, tmp_path), "--address", other.address)
+        await (await Client.connect(other.address)).start_workflow(Family.run, 0, id=youngest, task_queue="of a stranger")
+        answer = mainstay(*bring)
+        assert "1 did not come back" in refused(answer)
+        assert "workflow family is refused: the workflow waited for its child" in answer.stdout and "1 go on, 1 are there" in answer.stdout
+        assert "1 go on, 2 are there" in done(mainstay(*bring, "--accept-lost-children"))
+
+
+@pytest.mark.parametrize("how", ["continues as new", "is reset"])
+async def test_a_parent_that_came_back_hears_of_a_later_run_of_its_child(tmp_path: Path, how: str) -> None:
+    with Server(data_dir=tmp_path / "data", log=tmp_path / "log") as server:
+        async with a_family(await Client.connect(server.address), 1) as youngest:
+            then = back_up(server, tmp_path)
+        client, file = await register(server, "another"), tmp_path / "history.json"
+        for name in (youngest, "family"):
+            file.write_text(done(mainstay("data", "history", then, name)))
+            done(mainstay("workflow", "import", file, "-n", "another", "--address", server.address))
+        parent, child = client.get_workflow_handle("family"), client.get_workflow_handle(youngest)
+
+        async def is_adopted() -> bool:
+            return (await child.describe()).parent_run_id == (await parent.describe()).run_id
+        await eventually(is_adopted)
+        if how == "is reset":
+            await client.workflow_service.reset_workflow_execution(ResetWorkflowExecutionRequest(
+                namespace="another", workflow_execution=WorkflowExecution(workflow_id=youngest), workflow_task_finish_event_id=4, request_id="r"))
+        async with a_worker(client, "families", [Family], []), asyncio.timeout(ENDS_WITHIN_S):
+            await child.signal(Family.note, "end" if how == "is reset" else "anew")
+            assert await parent.result() == (["end"] if how == "is reset" else [])
