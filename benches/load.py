@@ -6,8 +6,11 @@ import platform
 import shutil
 import statistics
 import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from typing import IO
 
 from servers import Subject, cpu_and_memory
 
@@ -36,22 +39,33 @@ def build() -> Path:
     return program
 
 
-def measure(subject: Subject, load: Path, clients: int, seconds: int) -> Figures:
-    roots = [process.pid for process in subject.processes]
-    command = [load, "-addresses", ",".join(subject.addresses), "-clients", str(clients), "-activities", str(ACTIVITIES), "-duration", f"{seconds}s"]
-    command += subject.credentials
+@contextmanager
+def started(command: list[str | Path]) -> Iterator[IO[str]]:
+    """What a load program prints. It ends with the block."""
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         try:
             assert process.stdout
-            if process.stdout.readline() != "begin\n":
-                raise SystemExit("the load did not begin")
-            before, _ = cpu_and_memory(roots)
-            found = json.loads(process.stdout.readline() or "{}")
-            after, memory = cpu_and_memory(roots)
-        except BaseException:
+            yield process.stdout
+        finally:
             process.kill()
-            raise
-    if process.returncode or found["failed"]:
+
+
+def await_beginning(printed: IO[str]) -> None:
+    if printed.readline() != "begin\n":
+        raise SystemExit("the load did not begin")
+
+
+def measure(subject: Subject, load: Path, clients: int, seconds: int, warmup_s: int = 3) -> Figures:
+    roots = [process.pid for process in subject.processes]
+    command = [load, "-addresses", ",".join(subject.addresses), "-clients", str(clients), "-activities", str(ACTIVITIES), "-duration", f"{seconds}s"]
+    with started([*command, "-warmup", f"{warmup_s}s", *subject.credentials]) as printed:
+        await_beginning(printed)
+        before, _ = cpu_and_memory(roots)
+        found = json.loads(printed.readline() or "{}")
+        after, memory = cpu_and_memory(roots)
+        # Its workers take their leave.
+        printed.read()
+    if not found.get("completed") or found["failed"]:
         raise SystemExit(f"{found.get('failed')} workflows failed: {found.get('failure')}")
     return Figures((after - before) * 1000 / found["completed"], found["per_second"], found["median_ms"], found["p99_ms"], memory)
 

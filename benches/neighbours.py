@@ -8,7 +8,6 @@ The greedy clients have the lowest priority on this machine, so what the others 
 import argparse
 import asyncio
 import json
-import subprocess
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -16,7 +15,7 @@ from datetime import timedelta
 from pathlib import Path
 
 from google.protobuf.duration_pb2 import Duration
-from load import Figures, build, machine, measure
+from load import Figures, await_beginning, build, machine, measure, started
 from servers import Subject, mainstay
 from temporalio.api.workflowservice.v1 import RegisterNamespaceRequest
 from temporalio.client import Client
@@ -45,15 +44,10 @@ def greedy(subject: Subject, load: Path, clients: int, seconds: int) -> Iterator
         return
     command = [load, "-addresses", subject.addresses[0], "-namespace", GREEDY, "-clients", str(clients), "-warmup", f"{BEGINS_WITHIN_S}s",
                "-duration", f"{seconds + AROUND_S}s"]
-    with subprocess.Popen(["nice", "-n", "19", *command], stdout=subprocess.PIPE, text=True) as process:
-        try:
-            assert process.stdout
-            if process.stdout.readline() != "begin\n":
-                raise SystemExit("the greedy clients did not begin")
-            yield had
-            had |= json.loads(process.stdout.readline() or "{}")
-        finally:
-            process.kill()
+    with started(["nice", "-n", "19", *command]) as printed:
+        await_beginning(printed)
+        yield had
+        had |= json.loads(printed.readline() or "{}")
 
 
 def line(clients: int, found: Figures, had: dict[str, float]) -> str:

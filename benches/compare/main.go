@@ -68,8 +68,8 @@ func (given credentials) apply(options *client.Options) error {
 	return err
 }
 
-// temporal calls servers that speak Temporal's API, each from its own share of the clients.
-func temporal(addresses []string, namespace string, activities int, known credentials) (call, start, func(), error) {
+// temporal calls servers that speak Temporal's API, each from its own share of the clients, and has a worker at each if it works.
+func temporal(addresses []string, namespace string, activities int, known credentials, works bool) (call, start, func(), error) {
 	logger := sdklog.NewStructuredLogger(slog.New(slog.DiscardHandler))
 	var clients []client.Client
 	var workers []worker.Worker
@@ -93,6 +93,9 @@ func temporal(addresses []string, namespace string, activities int, known creden
 			return nil, nil, nil, err
 		}
 		clients = append(clients, one)
+		if !works {
+			continue
+		}
 		own := worker.New(one, taskQueue, worker.Options{
 			MaxConcurrentWorkflowTaskPollers: max(4, 16/len(addresses)),
 			MaxConcurrentActivityTaskPollers: max(4, 16/len(addresses)),
@@ -214,27 +217,32 @@ func main() {
 	addresses := flag.String("addresses", "127.0.0.1:7233", "of Temporal's API, or URLs to post to; several with commas")
 	namespace := flag.String("namespace", "default", "to work in, which must exist")
 	activities := flag.Int("activities", 3, "of a workflow")
-	clients := flag.Int("clients", 64, "that are busy at a time")
+	clients := flag.Int("clients", 64, "that are busy at a time; with 0 there are only workers")
 	warmup := flag.Duration("warmup", 3*time.Second, "before the measured time")
 	duration := flag.Duration("duration", 10*time.Second, "measured time")
 	authority := flag.String("authority", "", "a file with the authority of the server's certificate")
 	key := flag.String("key", "", "an API key")
-	times := flag.Float64("overload", 0, "then starts so many times as many workflows a second as completed, and measures what becomes of that")
+	rate := flag.Float64("flood", 0, "has no workers, and starts so many workflows a second, whatever becomes of them")
 	flag.Parse()
 	all := strings.Split(*addresses, ",")
 	run, stop := posted(all, *activities), func() {}
 	var begin start
 	if !strings.HasPrefix(all[0], "http") {
 		var err error
-		if run, begin, stop, err = temporal(all, *namespace, *activities, credentials{*authority, *key}); err != nil {
+		if run, begin, stop, err = temporal(all, *namespace, *activities, credentials{*authority, *key}, *rate == 0); err != nil {
 			fmt.Fprintln(os.Stderr, err)
 			os.Exit(1)
 		}
 	}
-	result := measure(run, *clients, *warmup, *duration)
-	if *times > 0 && begin != nil {
-		overload(begin, &ended, result.PerSecond, result.PerSecond**times, *duration, *duration)
+	switch {
+	case *rate > 0 && begin != nil:
+		flood(begin, *rate, *warmup, *duration)
+		return
+	case *clients == 0:
+		work(*warmup, *duration)
+		return
 	}
+	result := measure(run, *clients, *warmup, *duration)
 	stop()
 	if result.Completed == 0 {
 		fmt.Fprintln(os.Stderr, "no workflow completed:", result.Failure)

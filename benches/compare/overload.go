@@ -19,26 +19,34 @@ type start func(ctx context.Context, id string) error
 
 // What a server does with more than it can bear.
 type overloaded struct {
-	Best      float64 `json:"best_per_second"`
-	Offered   float64 `json:"offered_per_second"`
-	Started   float64 `json:"started_per_second"`
-	Completed float64 `json:"completed_per_second"`
-	MedianMs  float64 `json:"start_median_ms"`
-	P99Ms     float64 `json:"start_p99_ms"`
-	Refused   int     `json:"refused"`
-	Failed    int     `json:"failed"`
-	Failure   string  `json:"failure,omitempty"`
+	Offered  float64 `json:"offered_per_second"`
+	Started  float64 `json:"started_per_second"`
+	MedianMs float64 `json:"start_median_ms"`
+	P99Ms    float64 `json:"start_p99_ms"`
+	Refused  int     `json:"refused"`
+	Failed   int     `json:"failed"`
+	Failure  string  `json:"failure,omitempty"`
 }
 
-// overload starts so many workflows a second, whatever becomes of them, each as patiently as the SDK is. It prints its figures as `measure` does.
-func overload(begin start, completed *atomic.Int64, best, rate float64, warmup, duration time.Duration) {
+// work tells how many workflows the workers of this process complete, whoever starts them.
+func work(warmup, duration time.Duration) {
+	time.Sleep(warmup)
+	before, began := ended.Load(), time.Now()
+	fmt.Println("begin")
+	time.Sleep(duration)
+	count := int(ended.Load() - before)
+	_ = json.NewEncoder(os.Stdout).Encode(figures{Completed: count, PerSecond: float64(count) / time.Since(began).Seconds()})
+}
+
+// flood starts so many workflows a second, whatever becomes of them, each as patiently as the SDK is. It prints its figures as `measure` does.
+func flood(begin start, rate float64, warmup, duration time.Duration) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	var (
 		counts atomic.Bool
 		lock   sync.Mutex
 		took   []time.Duration
-		result = overloaded{Best: best}
+		result overloaded
 	)
 	one := func(id string) {
 		began := time.Now()
@@ -73,7 +81,7 @@ func overload(begin start, completed *atomic.Int64, best, rate float64, warmup, 
 		return offered - first
 	}
 	offer(warmup)
-	before, began := completed.Load(), time.Now()
+	began := time.Now()
 	counts.Store(true)
 	fmt.Println("begin")
 	count := offer(duration)
@@ -83,7 +91,6 @@ func overload(begin start, completed *atomic.Int64, best, rate float64, warmup, 
 	defer lock.Unlock()
 	slices.Sort(took)
 	result.Offered, result.Started = float64(count)/seconds, float64(len(took))/seconds
-	result.Completed = float64(completed.Load()-before) / seconds
 	if len(took) > 0 {
 		result.MedianMs = took[len(took)/2].Seconds() * 1000
 		result.P99Ms = took[len(took)*99/100].Seconds() * 1000

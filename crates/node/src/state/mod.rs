@@ -12,6 +12,7 @@ pub(crate) mod archived;
 pub(crate) mod cluster;
 pub(crate) mod deployments;
 pub(crate) mod group;
+pub(crate) mod lagging_workers;
 pub(crate) mod leaving_workers;
 pub(crate) mod lent_views;
 pub(crate) mod matching;
@@ -52,6 +53,7 @@ use crate::state::archived::Archived;
 use crate::state::cluster::{Members, ReplicaAssignments};
 use crate::state::deployments::KnownDeployments;
 use crate::state::group::GroupState;
+use crate::state::lagging_workers::Lagging;
 use crate::state::leaving_workers::Leaving;
 use crate::state::lent_views::LentViews;
 use crate::state::matching::Dispatch;
@@ -73,6 +75,7 @@ pub(crate) struct NodeState {
     pub(crate) meter: Meter,
     pub(crate) configured: Configured,
     pub(crate) workers: Workers,
+    pub(crate) lagging: Lagging,
     pub(crate) leaving: Leaving,
     pub(crate) members: Members,
     pub(crate) access: KnownAccess,
@@ -119,6 +122,7 @@ impl NodeState {
             meter: Meter::default(),
             configured: Configured::default(),
             workers: Workers::default(),
+            lagging: Lagging::default(),
             leaving: Leaving::default(),
             batches: Jobs::default(),
             slots: Slots::new(shards),

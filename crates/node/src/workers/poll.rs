@@ -162,6 +162,11 @@ pub(crate) async fn poll_workflow<R: Runtime>(
     let deployed = peer_messages::deployed(node.level().now(), request.deployment_options.as_ref());
     let poller = Poller { identity: request.identity.clone(), build_id, deployed, ..Poller::default() };
     let worker = worker_of_poll(node, &namespace, &request.worker_instance_key);
+    let common = if sticky { &queue.normal_name } else { &key.name };
+    let known_as = [&namespace.id, common, &request.identity].map(String::as_str);
+    if !sticky && let Some(pause) = node.state().lagging.pause(known_as, node.now()) {
+        R::sleep(pause.min(timeout / 2)).await;
+    }
     let mut since = node.now();
     while let Some(given) = queue_calls::next_given(node, &key, &poller, &worker, deadline).await {
         let scaling = scaling(node, &key, &mut since);
@@ -196,6 +201,13 @@ pub(crate) async fn poll_workflow<R: Runtime>(
             }
         };
         if let Some(mut task) = task {
+            if let (true, Some(scheduled), Some(started)) =
+                (sticky, task.response.scheduled_time, task.response.started_time)
+            {
+                let [scheduled, started] =
+                    [scheduled, started].map(|time| Timestamp::from_parts(time.seconds, time.nanos));
+                node.state().lagging.took(known_as, started - scheduled, node.now());
+            }
             task.response.poller_scaling_decision = scaling;
             return Ok(Some(task));
         }
