@@ -91,10 +91,11 @@ async def test_a_node_without_the_key_is_named_and_leaves_the_archive_to_another
             server.await_ready(WITHIN_S)
         backup("start", archive, "--key-file", "/proc/self/cwd/key", "--address", nodes.servers[0].address)
         archived(nodes)
-        # The one that leads if it can.
-        first = 0
+        # The one with the least id leads if it can. Ids do not follow names.
+        known = nodes.status()["nodes"]
+        first = min(range(3), key=lambda place: known[place]["id"])
         until(lambda: leader(nodes) == first, WITHIN_S)
-        name = nodes.status()["nodes"][first]["name"]
+        name = known[first]["name"]
         place = int(name.removeprefix("node-")) - 1
         nodes.servers[place].kill()
         keys[place].unlink()
