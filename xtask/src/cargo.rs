@@ -1,12 +1,12 @@
 //! Cargo as every task calls it: one build cache for all checkouts, and RocksDB compiled beforehand.
 
 use std::io::{BufRead, BufReader};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::thread;
 use std::time::Duration;
+use std::{fs, thread};
 
 use crate::progress::{self, Progress};
 use crate::{Failure, checkout, rocksdb, run, setup};
@@ -59,7 +59,18 @@ fn compile_server(release: bool) -> Result<PathBuf, Failure> {
         let step = if release { "server-release" } else { "server" };
         first_build(&mut command, "compiling the server and its libraries", step, SERVER_TO_ROCKSDB)?;
     }
-    Ok(binary)
+    if release { Ok(binary) } else { set_aside(&binary) }
+}
+
+/// `cargo test` puts a server of its own in the same place, without any optimisation, and may do so while suites use this one.
+fn set_aside(built: &Path) -> Result<PathBuf, Failure> {
+    let folder = built.with_file_name("server");
+    let (kept, new) = (folder.join("mainstay"), folder.join(std::process::id().to_string()));
+    let linked = fs::create_dir_all(&folder).and_then(|()| fs::hard_link(built, &new));
+    let renamed = linked.and_then(|()| fs::rename(&new, &kept));
+    // It stays if both are one file already.
+    let _ = fs::remove_file(&new);
+    renamed.map(|()| kept).map_err(|error| format!("{}: {error}", folder.display()))
 }
 
 /// Where cargo puts the server.
@@ -99,4 +110,24 @@ pub fn first_build(command: &mut Command, what: &'static str, step: &str, to_roc
     }
     said.iter().filter(|line| !line.trim_start().starts_with("Compiling ")).for_each(|line| eprintln!("{line}"));
     Err(format!("the server does not build ({status})"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_stays_when_cargo_puts_another_in_its_place() {
+        let scratch = std::env::temp_dir().join(format!("xtask-server-{}", std::process::id()));
+        let built = scratch.join("mainstay");
+        fs::create_dir_all(&scratch).expect("a directory");
+        for text in ["first", "second"] {
+            fs::write(&built, text).expect("written");
+            let kept = set_aside(&built).and_then(|_| set_aside(&built)).expect("set aside");
+            fs::remove_file(&built).expect("removed");
+            assert_eq!(fs::read_to_string(kept).expect("is there"), text);
+        }
+        assert_eq!(fs::read_dir(scratch.join("server")).expect("is there").count(), 1);
+        fs::remove_dir_all(scratch).expect("removed");
+    }
 }

@@ -1,11 +1,10 @@
 //! `cargo xtask demo` and `cargo xtask bench`: a fresh server, something to see on it, and its end.
 
-use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
 use crate::bounded::run;
-use crate::cargo::{build_server, cargo};
+use crate::cargo::{build_server, cargo, server_binary};
 use crate::server::Server;
 use crate::{Failure, restart};
 
@@ -31,13 +30,13 @@ pub fn demo() -> Result<(), Failure> {
 const LAYERS: [&str; 3] = ["transitions", "apply", "lists"];
 
 /// What single layers do alone, on one core.
-fn layers(server: &Path, smoke: bool) -> Result<(), Failure> {
+fn layers(smoke: bool) -> Result<(), Failure> {
     // Of the whole workspace, so that libraries have the features that they have for its tests, and are built once.
     let mut build = vec!["build", "--workspace", "--bin", "mainstay-benches"];
     build.extend((!smoke).then_some("--release"));
     cargo(&build)?;
     for layer in LAYERS {
-        let mut command = Command::new(server.with_file_name("mainstay-benches"));
+        let mut command = Command::new(server_binary(!smoke).with_file_name("mainstay-benches"));
         run(command.arg(layer).args(smoke.then_some("--smoke")), BENCH_WITHIN)?;
     }
     Ok(())
@@ -62,7 +61,7 @@ pub fn bench_smoke() -> Result<(), Failure> {
 
 fn run_all(smoke: bool, mut arguments: Vec<String>) -> Result<(), Failure> {
     let binary = build_server(!smoke)?;
-    layers(&binary, smoke)?;
+    layers(smoke)?;
     if smoke {
         arguments.splice(0..0, ["--duration", "3", "--warmup", "1"].map(str::to_owned));
     }
