@@ -84,7 +84,7 @@ impl FeatureLevel {
     }
 
     /// A cluster was founded, or joined, at this level. Its state is not here yet.
-    pub fn begin_with(&self, level: u32) {
+    pub(crate) fn begin_with(&self, level: u32) {
         self.initial.fetch_max(level, Ordering::AcqRel);
         self.locked.fetch_max(level, Ordering::AcqRel);
     }

@@ -156,6 +156,8 @@ impl<R: Runtime> Forming<R> {
             None => {}
         }
         (self.keep)(cluster)?;
+        // Before the next greeting: another founder may hear of the cluster from this node, and begins with the level that it is told.
+        self.level.begin_with(cluster.level);
         *agreed = Some(cluster.clone());
         self.peers.set_cluster(cluster.cluster_id.clone());
         Ok(())

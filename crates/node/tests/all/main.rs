@@ -7,6 +7,7 @@ mod cluster;
 mod deployments;
 mod faulty;
 mod first_light;
+mod forming;
 mod history_pages;
 mod moves;
 mod overload;

@@ -81,9 +81,7 @@ pub async fn start(
                 expect = settings.expect,
                 "waits for the other nodes of a new cluster"
             );
-            let founding = forming.form(&settings.join).await?;
-            config.level.begin_with(founding.level);
-            founding
+            forming.form(&settings.join).await?
         }
     };
     for founder in &founding.members {

@@ -1,0 +1,41 @@
+//! Nodes find each other and found a cluster.
+
+use std::sync::Arc;
+
+use mainstay_api::peer::Founding;
+use mainstay_api::record::MemberRecord;
+use mainstay_base::features::{FIRST, NEWEST};
+use mainstay_consensus::Peers;
+use mainstay_node::{FeatureLevel, Forming};
+use mainstay_runtime::Runtime;
+use mainstay_runtime_tokio::TokioRuntime;
+
+/// A node with an empty directory, which answers greetings at its address.
+async fn new_node(node_id: u64) -> (Arc<Forming<TokioRuntime>>, String, Arc<FeatureLevel>) {
+    let listener = TokioRuntime::bind("127.0.0.1:0".parse().expect("an address")).await.expect("binds");
+    let address = TokioRuntime::local_address(&listener).expect("is bound").to_string();
+    let level = Arc::new(FeatureLevel::new(("0.1.1", NEWEST), FIRST, Arc::clone(FeatureLevel::default().record())));
+    let me = MemberRecord {
+        node_id,
+        name: format!("node-{node_id}"),
+        peer_address: address.clone(),
+        version: level.binary(),
+        ..MemberRecord::default()
+    };
+    let peers = Peers::new(node_id, String::new());
+    let forming =
+        Forming::open(peers.clone(), me, (2, Founding::default()), None, (Arc::clone(&level), Box::new(|_| Ok(()))));
+    peers.serve(listener);
+    (forming, address, level)
+}
+
+#[tokio::test]
+async fn a_founder_tells_the_level_as_soon_as_it_has_agreed() {
+    let ((first, ..), (_second, address, _), (third, _, level)) =
+        (new_node(1).await, new_node(2).await, new_node(3).await);
+    // The second node only answers: its own search has not noticed the cluster yet.
+    let founded = first.form(std::slice::from_ref(&address)).await.expect("is founded");
+    let joined = third.form(&[address]).await.expect("joins");
+    assert_eq!(joined.cluster_id, founded.cluster_id);
+    assert_eq!((joined.level, level.now()), (NEWEST, NEWEST));
+}
