@@ -245,7 +245,9 @@ fn call_group<R: Runtime, T: Wire>(
 ) -> impl Future<Output = Result<PeerAnswer<T>, PeerError>> + Send {
     // The message is encoded before the future is made, which would be as large as the largest message otherwise.
     let (measured, begun) = (node.state().meter.calls.begin(name, role), R::Instant::now());
-    let within_ms = u64::try_from(within.saturating_sub(SEEK_WITHIN).as_millis()).unwrap_or(u64::MAX);
+    // A call that waits long has time besides to find its leader. A short one has none, and the other node may wait for all of it.
+    let may_wait = within.checked_sub(SEEK_WITHIN).unwrap_or(within);
+    let within_ms = u64::try_from(may_wait.as_millis()).unwrap_or(u64::MAX);
     let slot_and_one = match place {
         Place::Slot(slot) => u32::from(slot) + 1,
         Place::Group(_) => 0,
