@@ -202,6 +202,8 @@ async def test_a_version_ends(tmp_path: Path, task_queue: str, workflow_id: str)
                 assert await drainage() == "draining", "a paused workflow needs its version"
                 await command("delete-version", *of_one, refused="it is draining")
                 await client.workflow_service.unpause_workflow_execution(UnpauseWorkflowExecutionRequest(**pause))
+                # The task after the pause has nothing for the workflow's code.
+                await stays.query("__temporal_workflow_metadata")
                 await stays.signal(Waits.end)
                 assert await stays.result() == "1"
                 await until(is_drained, "the version does not drain")

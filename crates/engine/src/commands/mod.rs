@@ -280,7 +280,8 @@ fn apply(
     let wait = updates::wait_after(tx, run, &task)?;
     let target = task.target.clone();
     workflow_task::write_start(tx, run, &mut task, &request.identity, worker_build::of_completion(request));
-    let said = if tx.has(features::WORKFLOW_VERSIONS) { Completed::of(request) } else { Completed::default() };
+    let said =
+        if tx.has(features::WORKFLOW_VERSIONS) { Completed::of(request, &run.record) } else { Completed::default() };
     let completed_event_id = write_completed(tx, run, &task, request, &said);
     run.record.next_task_attempt = 1;
     run.record.failed_tasks = 0;

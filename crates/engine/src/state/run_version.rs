@@ -140,11 +140,16 @@ pub(crate) struct Completed {
 }
 
 impl Completed {
-    pub(crate) fn of(request: &RespondWorkflowTaskCompletedRequest) -> Self {
+    pub(crate) fn of(request: &RespondWorkflowTaskCompletedRequest, run: &RunRecord) -> Self {
         let options = request.deployment_options.as_ref();
+        let version = of_worker(options);
+        // SDKs on sdk-core answer a task without news, as after a pause, by themselves and name no behaviour. The code has not changed its mind.
+        let is_idle = request.versioning_behavior() == Behavior::Unspecified && request.commands.is_empty();
+        let is_pinned_here = |v: &RunVersioning| v.behavior() == Behavior::Pinned && v.version == version;
+        let stays_pinned = is_idle && version.is_some() && run.versioning.as_ref().is_some_and(is_pinned_here);
         Self {
-            version: of_worker(options),
-            behavior: request.versioning_behavior(),
+            version,
+            behavior: if stays_pinned { Behavior::Pinned } else { request.versioning_behavior() },
             deployment_name: options.map(|options| options.deployment_name.clone()).unwrap_or_default(),
         }
     }
