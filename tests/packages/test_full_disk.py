@@ -1,11 +1,11 @@
 """The service, and a disk that has no room any more because something else has taken it."""
 
-import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 from machine import Machine, Root, until
+from support.disks import small_disk
 from test_service import ADDRESS, DATA, show
 from work import RESULT
 
@@ -18,16 +18,8 @@ FILLER = f"{DATA}/filler"
 @pytest.fixture
 def machine(root: Root) -> Iterator[Machine]:
     """A system whose disk for the service's data is small, and memory. It is there before the first process is, and outlives the service."""
-    disk = root.path / DATA.lstrip("/")
-    disk.mkdir(parents=True)
-    mounted = subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={DISK_MIB}m", "tmpfs", disk], capture_output=True, text=True, check=False)
-    if mounted.returncode != 0:
-        pytest.skip(f"this machine lets nobody mount a small disk: {mounted.stderr.strip()}")
-    try:
-        with Machine(root) as machine:
-            yield machine
-    finally:
-        subprocess.run(["umount", "--lazy", disk], check=True)
+    with small_disk(root.path / DATA.lstrip("/"), DISK_MIB), Machine(root) as machine:
+        yield machine
 
 
 def fill(machine: Machine, mib: int) -> None:

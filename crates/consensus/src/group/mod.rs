@@ -330,6 +330,18 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     /// # Errors
     /// [`Error::Stopped`], or if the durable position cannot be read.
     pub async fn compact(&self) -> Result<(), Error> {
+        self.compact_keeping(self.0.config.keep_entries, self.0.config.hold_entries).await
+    }
+
+    /// The same for a disk that is full: only the last entry stays, and those that a peer needs which is a little behind.
+    ///
+    /// # Errors
+    /// As above.
+    pub async fn compact_tightly(&self) -> Result<(), Error> {
+        self.compact_keeping(1, self.0.config.keep_entries).await
+    }
+
+    async fn compact_keeping(&self, keep_entries: u64, hold_entries: u64) -> Result<(), Error> {
         let Inner { raft, machine, compacting, .. } = &*self.0;
         let _one = compacting.lock().await;
         let before = raft.metrics().borrow_watched().snapshot;
@@ -339,7 +351,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
                 |metrics: &RaftMetrics<Types<R, M::Reply>>| metrics.running_state.is_err() || metrics.snapshot > before;
             raft.wait(None).metrics(made, "a snapshot").await.map_err(|_| Error::Stopped)?;
         }
-        if let Some(upto) = self.not_needed() {
+        if let Some(upto) = self.not_needed(keep_entries, hold_entries) {
             let purged = raft.metrics().borrow_watched().purged.map_or(0, |purged| purged.index);
             self.0.cut.ask(purged, upto);
             raft.trigger().purge_log(upto).await.map_err(|_| Error::Stopped)?;
@@ -351,16 +363,16 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     }
 
     /// The last index that nobody needs any more, if something can be purged.
-    fn not_needed(&self) -> Option<u64> {
-        let Inner { raft, config, transfers, node, .. } = &*self.0;
+    fn not_needed(&self, keep_entries: u64, hold_entries: u64) -> Option<u64> {
+        let Inner { raft, transfers, node, .. } = &*self.0;
         let receiver = raft.metrics();
         let metrics = receiver.borrow_watched();
         let snapshot = metrics.snapshot?.index;
-        let kept = snapshot.checked_sub(config.keep_entries)?;
+        let kept = snapshot.checked_sub(keep_entries)?;
         let matched = metrics.replication.iter().flatten().filter(|(id, _)| *id != node);
         let matched = matched.map(|(_, matched)| matched.map_or(0, |matched| matched.index));
         let wanted = matched.chain(transfers.low_water_mark()).min().unwrap_or(u64::MAX);
-        let upto = kept.min(wanted.max(kept.saturating_sub(config.hold_entries))).min(self.archived(snapshot));
+        let upto = kept.min(wanted.max(kept.saturating_sub(hold_entries))).min(self.archived(snapshot));
         assert!(upto <= snapshot, "the log was to be purged up to {upto}, and the state has {snapshot} durably");
         (metrics.purged.is_none_or(|purged| purged.index < upto)).then_some(upto)
     }

@@ -18,11 +18,15 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// While the stores are full, they are compacted at most this often.
 const RECLAIM_EVERY: Duration = Duration::from_secs(3);
 
+/// Logs keep their last entries, which is little unless these are large. A log of this size gives them up if the disk stays full.
+const LARGE_LOG_BYTES: u64 = 32 << 20;
+
 /// Runs until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     let mut last_flush = R::Instant::now();
+    let (mut is_told_full, mut was_full, mut was_tight) = (false, false, false);
     while !node.is_stopped() {
-        if let Err(error) = look(&node).await {
+        if let Err(error) = look(&node, &mut is_told_full).await {
             // This happens for example when too many files are open for a moment. If the disk is gone for good, the
             // next write fails.
             tracing::warn!(component = "storage", %error, "the stores' size cannot be told now; the last one counts on");
@@ -33,9 +37,15 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
         let due = R::Instant::now() >= last_flush + every;
         if (wanted.is_some() || due) && !node.is_stopped() {
             let flushed = flush(&node).await;
-            if full && flushed {
-                reclaim(&node).await;
+            let is_tight = full && was_full && node.0.log_bytes.load(Ordering::Relaxed) > LARGE_LOG_BYTES;
+            // Nothing may be applied any more while the disk is full.
+            if flushed || (is_tight && !was_tight) {
+                purge(&node, is_tight).await;
+                if full {
+                    reclaim(&node).await;
+                }
             }
+            (was_full, was_tight) = (full, is_tight);
             // Counted from the end of the flush. A slow disk would do nothing but flush otherwise.
             last_flush = R::Instant::now();
         }
@@ -43,7 +53,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
 }
 
 /// Reads how much the stores may still grow. Each proposal subtracts its size from that until the next read.
-async fn look<R: Runtime>(node: &Node<R>) -> Result<(), StorageError> {
+async fn look<R: Runtime>(node: &Node<R>, is_told_full: &mut bool) -> Result<(), StorageError> {
     let stores = node.0.stores.clone();
     let (log, state) = R::disk(move || (stores.log.usage(), stores.state.usage())).await;
     let (log, state) = (log?, state?);
@@ -52,10 +62,11 @@ async fn look<R: Runtime>(node: &Node<R>) -> Result<(), StorageError> {
         available: log.available.min(state.available),
     };
     let room = i64::try_from(node.config().budget.room(both)).unwrap_or(i64::MAX);
-    let before = node.0.room.swap(room, Ordering::Relaxed);
-    if room <= 0 && before > 0 {
+    node.0.room.store(room, Ordering::Relaxed);
+    let was_told_full = std::mem::replace(is_told_full, room <= 0);
+    if room <= 0 && !was_told_full {
         tracing::warn!(component = "storage", used_bytes = both.used, "the disk is full: new work is refused");
-    } else if room > 0 && before <= 0 {
+    } else if room > 0 && was_told_full {
         tracing::info!(component = "storage", room_bytes = room, "there is room on the disk again");
     }
     node.0.used.store(both.used, Ordering::Relaxed);
@@ -72,12 +83,16 @@ async fn flush<R: Runtime>(node: &Node<R>) -> bool {
     if let Err(error) = R::disk(move || state.flush()).await {
         R::fatal(&format!("the state cannot be flushed: {error}"));
     }
+    true
+}
+
+/// Purges the logs behind the state. `is_tight`: also what is kept in case that a peer falls behind.
+async fn purge<R: Runtime>(node: &Node<R>, is_tight: bool) {
     keep_log(node);
     for group in node.groups().cloned().collect::<Vec<_>>() {
         // A refused compaction is tried again after the next flush.
-        let _compacted = group.compact().await;
+        let _compacted = if is_tight { group.compact_tightly().await } else { group.compact().await };
     }
-    true
 }
 
 /// Tells all groups how much of their logs is to stay for the archive. That never fills a disk: if there is not as much room as the log takes,
