@@ -5,7 +5,8 @@ import json
 import shutil
 import subprocess
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from datetime import datetime, timezone
 from pathlib import Path
 from typing import TypeVar
@@ -49,6 +50,16 @@ def exists(address: str, workflow_id: str) -> bool:
     return workflow_id in done(told)
 
 
+@contextmanager
+def unmounted(share: Path) -> Iterator[None]:
+    """An empty directory is in its place, and must stay empty."""
+    away = share.rename(share.with_name("away"))
+    share.mkdir()
+    yield
+    share.rmdir()
+    away.rename(share)
+
+
 async def test_a_killed_server_goes_on_archiving_and_any_moment_can_be_restored(tmp_path: Path, task_queue: str) -> None:
     archive, port = tmp_path / "archive", free_port()
     archive.mkdir()
@@ -66,7 +77,9 @@ async def test_a_killed_server_goes_on_archiving_and_any_moment_can_be_restored(
             await seen(order, "Hello, Ada!", "early")
             start(old.address, "first")
             between = await asyncio.to_thread(archived_now, old.address)
-            start(old.address, "second")
+            with unmounted(archive):
+                start(old.address, "second")
+                await asyncio.to_thread(until, lambda: "there is no archive at" in status(old.address)["problem"])
             await order.signal(Order.note, "late")
             await seen(order, "late")
             # Some of it is not archived yet.

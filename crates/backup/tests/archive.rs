@@ -317,6 +317,10 @@ async fn stores_that_fail_are_found_out() {
     store.is_away.store(true, Ordering::Relaxed);
     assert!(archive.create(&packed).await.is_err_and(|problem| problem.to_string().contains("it is away")));
     store.is_away.store(false, Ordering::Relaxed);
+    let mounted = std::mem::take(&mut *store.objects().expect("is there"));
+    assert!(matches!(archive.create(&packed).await, Err(Problem::NoArchive(_))));
+    assert!(store.objects().expect("is there").is_empty(), "nothing is written where a share was");
+    *store.objects().expect("is there") = mounted;
     assert!(archive.create(&packed).await.expect("is there again"));
 
     let other = Arc::<Fake>::default();
@@ -510,4 +514,38 @@ async fn an_archive_of_a_later_release_is_refused_and_left_alone() {
     assert!(matches!(archive.verify().await, Err(Problem::TooNew { .. })));
     assert!(matches!(open(&store, None).await, Err(Problem::TooNew { .. })));
     assert_eq!(*store.objects().expect("is there"), before);
+}
+
+#[tokio::test]
+async fn a_copy_that_is_ahead_of_the_log_goes_on_behind_its_own_entries() {
+    let (store, mut old) = (Arc::<Fake>::default(), Old::new());
+    let (archive, _) = open(&store, None).await.expect("opens");
+    old.grow(10);
+    let begun = old.begin(&archive, 0, 100).await;
+    old.grow(12);
+    // This moment still waited for the store when the copy was asked for.
+    old.deliver(&archive, &begun, 200).await;
+    old.grow(17);
+    old.copy(&archive, &begun, 300).await;
+    for (at_ns, count) in [(Some(299), 12), (Some(300), 17), (None, 17)] {
+        assert_eq!(restored(&archive, at_ns).await.expect("restores"), count, "at {at_ns:?}");
+    }
+}
+
+#[tokio::test]
+async fn no_time_is_promised_between_a_broken_log_and_its_last_copy() {
+    let (store, mut old) = (Arc::<Fake>::default(), Old::new());
+    let (archive, _) = open(&store, None).await.expect("opens");
+    old.grow(10);
+    let begun = old.begin(&archive, 0, 100).await;
+    old.grow(12);
+    let end = old.deliver(&archive, &begun, 200).await;
+    old.grow(17);
+    old.copy(&archive, &end, 300).await;
+    old.grow(20);
+    old.begin(&archive, end.number, 400).await;
+    let spans = [(100, 200), (300, 300), (400, 400)].map(|(from_ns, to_ns)| Span { from_ns, to_ns });
+    assert_eq!(archive.verify().await.expect("is whole").spans, spans);
+    assert!(matches!(archive.moment(Some(250)).await, Err(Problem::Gap { from_ns: 200, to_ns: Some(300) })));
+    assert_eq!(restored(&archive, Some(300)).await.expect("restores"), 17);
 }

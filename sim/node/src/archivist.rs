@@ -79,12 +79,17 @@ impl Archivist {
                 None => self.begin(&archive, 0).await?,
             };
             let led_to = copies.last().map(|copy: &Copy| copy.unbroken_since);
+            // A moment may have waited for the store, and so be older than the copy that it follows.
+            let waited = match draw(0..3) {
+                0 => Some(self.node.archive_moment().await.map_err(said)?),
+                _ => None,
+            };
             let rows = match led_to != Some(before.unbroken_since) || draw(0..4) == 0 {
                 true => Some(rows(self.node.clone()).await?),
                 false => None,
             };
             // The log goes on while rows are copied.
-            let delivered = self.deliver(&archive, &before).await?;
+            let delivered = self.deliver(&archive, &before, waited).await?;
             if let Some((point, parts)) = rows {
                 copies.push(self.copy(&archive, &before, &point, parts).await?);
             }
@@ -111,9 +116,12 @@ impl Archivist {
         self.put(archive, End::begin(&moment.cluster_id, number, groups), &moment, true).await
     }
 
-    /// Delivers what was logged up to now. None if the log does not reach back so far.
-    async fn deliver(&self, archive: &Archive, end: &End) -> Result<Option<End>, Reason> {
-        let moment = self.node.archive_moment().await.map_err(said)?;
+    /// Delivers what was logged up to a moment, or up to now. None if the log does not reach back so far.
+    async fn deliver(&self, archive: &Archive, end: &End, moment: Option<BackupPoint>) -> Result<Option<End>, Reason> {
+        let moment = match moment {
+            Some(moment) => moment,
+            None => self.node.archive_moment().await.map_err(said)?,
+        };
         let (mut end, mut next) = (end.clone(), end.next());
         for group in &moment.groups {
             let mut after = end.upto(group.group);

@@ -78,11 +78,7 @@ impl Archive {
             if end.unbroken_since != copy.unbroken_since {
                 return Ok(None);
             }
-            let reaches = |(group, upto): (&String, &u64)| {
-                let known = end.groups.iter().find(|known| known.group.to_string() == *group);
-                known.is_some_and(|known| known.upto >= *upto)
-            };
-            if copy.groups.iter().all(reaches) {
+            if copy.is_reached_by(&end) {
                 return Ok(Some(number));
             }
         }

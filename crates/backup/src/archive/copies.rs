@@ -129,6 +129,11 @@ impl CopyWriter {
 }
 
 impl Copy {
+    /// Whether the log up to there has all that this copy has. Parts behind a copy may be of earlier moments, which had waited for the store.
+    pub(super) fn is_reached_by(&self, end: &End) -> bool {
+        self.groups.iter().all(|(group, upto)| group.parse().ok().and_then(|group| end.upto(group)) >= Some(*upto))
+    }
+
     fn object(&self, name: &str) -> String {
         format!("copies/{}/{name}", self.name)
     }

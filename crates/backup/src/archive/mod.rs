@@ -189,7 +189,20 @@ impl Archive {
     ///
     /// # Errors
     /// If the store does not do it.
-    pub async fn create(&self, Packed { name, content }: &Packed) -> Result<bool, Problem> {
+    pub async fn create(&self, packed: &Packed) -> Result<bool, Problem> {
+        self.is_still_there().await?;
+        let is_ours = self.put(packed).await?;
+        self.is_still_there().await?;
+        Ok(is_ours)
+    }
+
+    /// Where a share is not mounted any more there is an empty directory, which would take every object, and hide it when the share is back.
+    async fn is_still_there(&self) -> Result<(), Problem> {
+        let mark = self.store.size(MARK).await.map_err(|error| self.failed(MARK, &error))?;
+        mark.map(drop).ok_or_else(|| Problem::NoArchive(self.path("")))
+    }
+
+    async fn put(&self, Packed { name, content }: &Packed) -> Result<bool, Problem> {
         let name = self.name(name);
         let failed = |error: StoreError| self.failed(&name, &error);
         match self.store.create(&name, content.clone()).await {

@@ -61,6 +61,9 @@ impl Archive {
             Moment { copy: copy.clone(), last: copy.after, taken_ns: copy.taken_ns, level: copy.level, newest };
         for last in parts.iter().take(reached).rev() {
             let part = self.part(*last).await?;
+            if !copy.is_reached_by(&part.content) {
+                break;
+            }
             if part.content.is_complete {
                 let taken_ns = part.content.taken_ns.max(copy.taken_ns);
                 moment = Moment { last: *last, taken_ns, level: part.level, ..moment };

@@ -20,10 +20,15 @@ impl Archive {
     pub async fn spans(&self, copies: &[Copy], end: Option<&End>) -> Result<Vec<Span>, Problem> {
         let mut spans: Vec<Span> = Vec::new();
         for (place, copy) in copies.iter().enumerate() {
-            let next = copies.get(place + 1);
-            let to_ns = match next.filter(|next| next.unbroken_since == copy.unbroken_since) {
-                Some(next) => next.taken_ns,
-                None => self.last_moment(copy, next, end).await?,
+            let mut later = copies.iter().skip(place + 1);
+            let next = later.clone().next().filter(|next| next.unbroken_since == copy.unbroken_since);
+            let is_broken = end.is_some_and(|end| end.unbroken_since != copy.unbroken_since);
+            let to_ns = match next {
+                Some(next) if !is_broken => next.taken_ns,
+                // A log may break before it has come up to its last copy.
+                _ => {
+                    self.last_moment(copy, later.find(|later| later.unbroken_since != copy.unbroken_since), end).await?
+                }
             };
             match spans.last_mut().filter(|last| last.to_ns >= copy.taken_ns) {
                 Some(last) => last.to_ns = last.to_ns.max(to_ns),
@@ -33,7 +38,7 @@ impl Archive {
         Ok(spans)
     }
 
-    /// The last moment that is reached from a copy, whose unbroken log ends before that of the next copy begins, or goes on to the end.
+    /// The last moment that is reached from a copy, whose unbroken log ends before that of `next` begins, or goes on to the end.
     async fn last_moment(&self, copy: &Copy, next: Option<&Copy>, end: Option<&End>) -> Result<i64, Problem> {
         let mut last = match (next, end) {
             (Some(next), _) => next.unbroken_since.saturating_sub(1),
@@ -45,6 +50,8 @@ impl Archive {
             if part.unbroken_since != copy.unbroken_since {
                 // Nothing was copied when that log began.
                 last = part.unbroken_since.saturating_sub(1).min(last - 1);
+            } else if !copy.is_reached_by(&part) {
+                break;
             } else if part.is_complete {
                 return Ok(part.taken_ns.max(copy.taken_ns));
             } else {
