@@ -9,9 +9,11 @@ use crate::{Failure, checkout, run, setup};
 const GATE_SEEDS: &str = "300";
 
 /// Builds and runs `mainstay-sim` with the arguments given after `cargo xtask sim`, and ends with its exit code, which says what it met.
+/// `--release` before them builds it for long runs.
 pub fn command() -> Result<(), Failure> {
-    let mut simulator = simulator();
-    simulator.args(std::env::args().skip(2));
+    let mut words = std::env::args().skip(2).peekable();
+    let mut simulator = simulator(if words.next_if_eq("--release").is_some() { "release" } else { "dev" });
+    simulator.args(words);
     let status = simulator.status().map_err(|error| format!("cargo did not start: {error}"))?;
     std::process::exit(status.code().unwrap_or(1))
 }
@@ -19,11 +21,11 @@ pub fn command() -> Result<(), Failure> {
 /// Clusters under faults, on all cores; how long it took is printed.
 pub fn gate() -> Result<(), Failure> {
     let jobs = std::thread::available_parallelism().map_or(1, usize::from).to_string();
-    run(simulator().args(["run", "--scenario", "cluster", "--seeds", GATE_SEEDS, "--jobs", &jobs]))
+    run(simulator("dev").args(["run", "--scenario", "cluster", "--seeds", GATE_SEEDS, "--jobs", &jobs]))
 }
 
-fn simulator() -> Command {
-    cargo(&["run", "--quiet", "--package", "mainstay-sim", "--"])
+fn simulator(profile: &str) -> Command {
+    cargo(&["run", "--quiet", "--profile", profile, "--package", "mainstay-sim", "--"])
 }
 
 pub fn clippy() -> Result<(), Failure> {

@@ -28,7 +28,7 @@ pub use commands::is_bad_sequence;
 pub use error::Error;
 pub use error_codec::{encoded_outcome, outcome_of, result_of};
 pub use note::{Note, ScheduleNote};
-pub use relations::children::request_id as request_id_of_child;
+pub use relations::children::{request_id as request_id_of_child, row as child_row};
 pub use repairs::{Repair, repair};
 pub use state::event::ends_run;
 pub use state::requests::row_of_start;
@@ -43,6 +43,7 @@ pub use tasks::workflow_task::{is_gone as is_task_gone, unwritten};
 pub use workflow::close_attempt::{Call, closing, remembers, subject};
 pub use workflow::describe::describe;
 pub use workflow::past::check as check_past;
+pub use workflow::reset::RESETTER;
 
 use mainstay_api::log::{self, Reply, command::Op, reply};
 use mainstay_base::{Timestamp, features};

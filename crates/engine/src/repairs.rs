@@ -10,6 +10,7 @@ use std::sync::Arc;
 use mainstay_api::record::{ChildRecord, CloseChild, ReleaseChild, entity_message::Body};
 use mainstay_base::RunId;
 
+use crate::messages::child::release;
 use crate::schedule;
 use crate::state::event::Attributes;
 use crate::state::outbox::{self, Address};
@@ -29,18 +30,16 @@ pub enum Repair {
         /// The event that asked for the child.
         initiated_event_id: i64,
     },
-    /// A child does not know yet that it may begin.
-    ReleaseChild {
-        /// The parent.
+    /// A child does not know that it may begin. Its parent may have no row of it any more, so nothing is sent.
+    Release {
+        /// The child.
         run: RunId,
-        /// As above.
-        initiated_event_id: i64,
     },
     /// A child does not know that its parent has closed.
     CloseChild {
         /// The parent.
         run: RunId,
-        /// As above.
+        /// The event that asked for the child.
         initiated_event_id: i64,
     },
     /// The chain of a run has ended, and who waits for it does not know.
@@ -85,10 +84,7 @@ fn carry_out(tx: &mut Transaction<'_>, repair: Repair) -> Answer<()> {
                 send(tx, &run, &child, Body::StartChild(start));
             }
         }
-        Repair::ReleaseChild { run, initiated_event_id } => {
-            let Some((run, child)) = child(tx, run, initiated_event_id)? else { return Ok(()) };
-            send(tx, &run, &child, Body::ReleaseChild(ReleaseChild { run_id: child.run_id.clone() }));
-        }
+        Repair::Release { run } => drop(release(tx, &ReleaseChild { run_id: run.to_string() })?),
         Repair::CloseChild { run, initiated_event_id } => {
             let Some((run, child)) = child(tx, run, initiated_event_id)? else { return Ok(()) };
             let close = CloseChild { first_run_id: child.run_id.clone(), policy: child.policy };

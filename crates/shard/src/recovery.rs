@@ -13,10 +13,10 @@ use bytes::Bytes;
 use mainstay_api::RawHistory;
 use mainstay_api::record::{ChildRecord, ExecutionRecord, RunDetails, RunRecord, ScheduleRecord};
 use mainstay_api::temporal::enums::v1::{ParentClosePolicy as Policy, WorkflowExecutionStatus as Status};
-use mainstay_api::temporal::history::v1::HistoryEvent;
+use mainstay_api::temporal::history::v1::{HistoryEvent, history_event::Attributes};
 use mainstay_base::{RunId, Slot, Timestamp};
 use mainstay_engine::{
-    self as engine, Context, EntityKey, MessageId, Repair, Row, Table, details_row, request_id_of_child,
+    self as engine, Context, EntityKey, MessageId, Repair, Row, Table, child_row, details_row, request_id_of_child,
 };
 use mainstay_storage::{StateBatch, StorageError};
 
@@ -134,9 +134,8 @@ impl<'a> Comparison<'a> {
     fn compare_child(&mut self, home: &Home<'a>, run: RunId, child: &ChildRecord) -> Result<(), StorageError> {
         let Some(parent) = home.shard.run(&home.entity, run)? else { return Ok(()) };
         let (is_open, initiated_event_id) = (parent.close_ns == 0, child.initiated_event_id);
-        let is_told = child.closed.is_some() || (!is_open && has_made_way(home, run)?);
         let is_under_way = child.run_id.is_empty() && (is_open || is_in_outbox(home, child.sequence)?);
-        if is_told || is_under_way {
+        if is_under_way || is_handed_on(home, run, child)? {
             return Ok(());
         }
         let there = self.home(&home.entity.namespace_id, &child.workflow_id)?;
@@ -151,8 +150,12 @@ impl<'a> Comparison<'a> {
             }
         };
         let last = first.map_or(Ok(None), |first| last_of_chain(&there, first))?;
-        let lives_on = is_open || child.policy() == Policy::Abandon;
+        // A reset takes back the starts that are not recorded, and leaves the other children alone.
+        let made_way = !is_open && has_made_way(home, run, &parent)?;
+        let is_withdrawn = made_way && child.run_id.is_empty();
+        let lives_on = is_open || child.policy() == Policy::Abandon || (made_way && !is_withdrawn);
         match last {
+            None if is_withdrawn || child.closed.is_some() => {}
             None if lives_on && there.shard.now()? <= heard_of_start(home, &parent, run, child)? => {
                 self.found.started_again.push(child.workflow_id.clone());
                 self.repair(home, Repair::StartChild { run, initiated_event_id });
@@ -164,8 +167,9 @@ impl<'a> Comparison<'a> {
             }
             Some((_, record)) if record.close_ns != 0 => {}
             Some(_) if !lives_on => self.repair(home, Repair::CloseChild { run, initiated_event_id }),
-            Some((_, record)) if record.awaits_parent => {
-                self.repair(home, Repair::ReleaseChild { run, initiated_event_id });
+            // A start that is recorded is looked at from the child's side.
+            Some((last, record)) if record.awaits_parent && child.run_id.is_empty() => {
+                self.repair(&there, Repair::Release { run: last });
             }
             Some(_) => {}
         }
@@ -177,20 +181,27 @@ impl<'a> Comparison<'a> {
         let (Ok(run), Ok(first)) = (execution.current_run_id.parse(), execution.first_execution_run_id.parse()) else {
             return Ok(());
         };
-        if !home.shard.run(&home.entity, run)?.is_some_and(|record| record.is_child) {
-            return Ok(());
-        }
+        let Some(record) = home.shard.run(&home.entity, run)?.filter(|record| record.is_child) else { return Ok(()) };
         let details: RunDetails = home.shard.record(&home.entity, &details_row(run))?.unwrap_or_default();
         let parent = self.home(&details.parent_namespace_id, &details.parent_workflow_id)?;
-        // Without its first run, the child is so old that its parent has not forgotten it.
-        let began = home.shard.run(&home.entity, first)?.map_or(i64::MIN, |record| record.start_ns);
-        if parent.group == home.group || began.saturating_add(CLOCKS_DIFFER_NS) < parent.shard.now()? {
+        if parent.group == home.group {
             return Ok(());
         }
-        let known = details.parent_run_id.parse().map_or(Ok(None), |id| parent.shard.run(&parent.entity, id))?;
-        if known.is_none_or(|known| known.next_event_id <= details.parent_initiated_event_id) {
+        let Ok(parent_run) = details.parent_run_id.parse() else { return Ok(()) };
+        // Without its first run, the child is so old that its parent has not forgotten it.
+        let began = home.shard.run(&home.entity, first)?.map_or(i64::MIN, |record| record.start_ns);
+        let is_recent = began.saturating_add(CLOCKS_DIFFER_NS) >= parent.shard.now()?;
+        let known = parent.shard.run(&parent.entity, parent_run)?;
+        if is_recent && known.is_none_or(|known| known.next_event_id <= details.parent_initiated_event_id) {
             self.found.orphans.push(home.entity.workflow_id.clone());
             self.repair(home, Repair::Orphan { run });
+        } else if record.awaits_parent && record.close_ns == 0 {
+            // A parent that has recorded the start, or even the end, never says again that the child may begin.
+            let row = child_row(parent_run, details.parent_initiated_event_id);
+            let child: Option<ChildRecord> = parent.shard.record(&parent.entity, &row)?;
+            if child.is_none_or(|child| !child.run_id.is_empty()) {
+                self.repair(home, Repair::Release { run });
+            }
         }
         Ok(())
     }
@@ -221,10 +232,20 @@ impl<'a> Comparison<'a> {
     }
 }
 
-/// Whether a reset has taken the place of a run: then its children live on with the new one.
-fn has_made_way(home: &Home<'_>, run: RunId) -> Result<bool, StorageError> {
-    let details: Option<RunDetails> = home.shard.record(&home.entity, &details_row(run))?;
-    Ok(details.is_some_and(|details| !details.reset_run_id.is_empty()))
+/// Whether a reset has ended a run. That need not be the run that was reset.
+fn has_made_way(home: &Home<'_>, run: RunId, record: &RunRecord) -> Result<bool, StorageError> {
+    Ok(match event(home, run, record.next_event_id - 1)?.and_then(|event| event.attributes) {
+        Some(Attributes::WorkflowExecutionTerminatedEventAttributes(ended)) => ended.identity == engine::RESETTER,
+        _ => false,
+    })
+}
+
+/// Whether a run was reset to one that has the same child, and answers for it.
+fn is_handed_on(home: &Home<'_>, run: RunId, child: &ChildRecord) -> Result<bool, StorageError> {
+    let details: RunDetails = home.shard.record(&home.entity, &details_row(run))?.unwrap_or_default();
+    let Ok(heir) = details.reset_run_id.parse() else { return Ok(false) };
+    let same: Option<ChildRecord> = home.shard.record(&home.entity, &child_row(heir, child.initiated_event_id))?;
+    Ok(!child.run_id.is_empty() && same.is_some_and(|same| same.run_id == child.run_id))
 }
 
 fn is_in_outbox(home: &Home<'_>, sequence: u64) -> Result<bool, StorageError> {
@@ -264,15 +285,18 @@ fn heard_of_start(home: &Home<'_>, parent: &RunRecord, run: RunId, child: &Child
 }
 
 fn time_of_event(home: &Home<'_>, run: RunId, event_id: i64) -> Result<i64, StorageError> {
+    let time = event(home, run, event_id)?.and_then(|event| event.event_time);
+    Ok(time.map_or(0, |time| time.seconds.saturating_mul(1_000_000_000).saturating_add(i64::from(time.nanos))))
+}
+
+fn event(home: &Home<'_>, run: RunId, event_id: i64) -> Result<Option<HistoryEvent>, StorageError> {
     let mut found: Option<(i64, RawHistory)> = None;
     home.shard.history(&home.entity, run, 0, event_id + 1, true, &mut |batch| {
         found = Some(batch);
         false
     })?;
     let encoded = found.and_then(|(first, batch)| batch.events.into_iter().nth((event_id - first) as usize));
-    let event: Option<HistoryEvent> = encoded.map(|encoded| decode("an event", &encoded)).transpose()?;
-    let time = event.and_then(|event| event.event_time);
-    Ok(time.map_or(0, |time| time.seconds.saturating_mul(1_000_000_000).saturating_add(i64::from(time.nanos))))
+    encoded.map(|encoded| decode("an event", &encoded)).transpose()
 }
 
 impl Shard {

@@ -19,6 +19,7 @@ use mainstay_storage::{LogOp, LogStore, Scratch, StateBatch, StateStore};
 use crate::backup::Copy;
 use crate::client::{CALL_TIMEOUT, Client, NAMESPACE, insist};
 use crate::mutant::Mutant;
+use crate::oracle::Remembered;
 use crate::shape::Shape;
 use crate::world::World;
 
@@ -28,7 +29,7 @@ const BEHIND_MAX: u64 = 300;
 const ORPHANS_END_AFTER: Duration = Duration::from_secs(100);
 
 /// The majority dies, and then the survivor. Answers what was made of the rest.
-pub async fn lose(world: &World, shape: &Shape) -> (Copy, Mended) {
+pub async fn lose(world: &World, shape: &Shape) -> (Copy, Remembered) {
     let survivor = draw(0..world.nodes.len() as u64) as usize;
     for (_, lost) in world.nodes.iter().enumerate().filter(|(number, _)| *number != survivor) {
         lost.lose_disk();
@@ -41,7 +42,7 @@ pub async fn lose(world: &World, shape: &Shape) -> (Copy, Mended) {
     recover(survivor, shape)
 }
 
-fn recover(node: &SimNode, shape: &Shape) -> (Copy, Mended) {
+fn recover(node: &SimNode, shape: &Shape) -> (Copy, Remembered) {
     let (log, stored) = node.disk.open();
     fall_behind(&*log, &stored);
     let view = stored.export().expect("the state can be read");
@@ -50,6 +51,7 @@ fn recover(node: &SimNode, shape: &Shape) -> (Copy, Mended) {
     let mut remains = Remains::of(&[survivor], shape.shards).expect("the survivor has every group");
     assert_eq!(remains.alive(&[node.id()]), 0, "no group has a majority");
     let kept = received(&remains, &*state);
+    let mut remembered = Remembered::by(&remains);
     let mended = match shape.mutant {
         Some(Mutant::LeaveShardsApart) => Mended::default(),
         _ => remains.mend().expect("the state can be read"),
@@ -65,7 +67,8 @@ fn recover(node: &SimNode, shape: &Shape) -> (Copy, Mended) {
         groups: (0..).zip(remains.groups.iter().map(|ended| ended.applied)).map(group).collect(),
         ..BackupPoint::default()
     };
-    (Copy { point, state, promised: Arc::default() }, mended)
+    remembered.orphans = mended.orphans;
+    (Copy { point, state, promised: Arc::default() }, remembered)
 }
 
 /// What the survivor would have if it had been further behind: its logs lose their ends, as far as the state has not applied them.

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use futures_util::future::{Either, join, join_all, select};
 use mainstay_runtime::{AsyncRuntime, Runtime};
-use mainstay_shard::Mended;
 use mainstay_sim_node::SimNode;
 use mainstay_sim_runtime::{Crash, Outcome, Settings, SimRuntime, fatals, run, trace};
 
@@ -21,7 +20,7 @@ use crate::journal::Journal;
 use crate::ledger::Ledger;
 use crate::lost_majority;
 use crate::operation::Operation;
-use crate::oracle::{self, Run};
+use crate::oracle::{self, Remembered, Run};
 use crate::performer::Performer;
 use crate::plan::Plan;
 use crate::progress::Progress;
@@ -169,8 +168,8 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
         world.nodes.iter().for_each(|node| node.slow(STILL_SLOW));
     }
     if shape.loses_majority {
-        let (copy, mended) = lost_majority::lose(&world, &shape).await;
-        let runs = go_on_in_another(&shape, &world, &ledger, &journal, &Source::Copy(&copy), Some(mended)).await;
+        let (copy, left) = lost_majority::lose(&world, &shape).await;
+        let runs = go_on_in_another(&shape, &world, &ledger, &journal, &Source::Copy(&copy), Some(left)).await;
         return Report { runs, faults: shape.faults.len(), tries: journal.all().len(), ..Report::default() };
     }
     trace::event("no more faults");
@@ -240,15 +239,15 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
     report
 }
 
-/// A new cluster is made of a backup or an archive, and everything in it completes. `mended`: what did not fit, if it is what was left after a
-/// loss. Answers how many runs there are.
+/// A new cluster is made of a backup or an archive, and everything in it completes. `left`: if it is what was left after a loss.
+/// Answers how many runs there are.
 async fn go_on_in_another(
     shape: &Shape,
     old: &World,
     told: &Ledger,
     journal: &Journal,
     source: &Source<'_>,
-    mended: Option<Mended>,
+    left: Option<Remembered>,
 ) -> usize {
     let ledger = match source {
         Source::Copy(copy) => Arc::clone(&copy.promised),
@@ -258,19 +257,19 @@ async fn go_on_in_another(
     ledger.promises().tolerance = PATIENCE;
     ledger.allow(told);
     let world = backup::restore(old, shape, source, &ledger).await;
-    let is_recovered = mended.is_some();
-    lost_majority::end_orphans(&world, mended.map(|mended| mended.orphans).unwrap_or_default());
+    lost_majority::end_orphans(&world, left.iter().flat_map(|left| left.orphans.clone()).collect());
     let Some(End { runs, jobs }) = patiently(shape, settle(&world, &ledger)).await else { return 0 };
     trace::event("the restored cluster is looked at");
     verify_histories(&ledger, journal, &runs);
-    if is_recovered {
-        oracle::children::check_recovered(&runs);
+    let apart = told.promises().tolerance;
+    if let Some(left) = left {
+        oracle::children::check_recovered(&runs, &left);
+        oracle::schedules::check_recovered(&ledger, &runs, apart, &left);
     } else {
         oracle::children::check(&runs, None);
         oracle::external::check(&runs);
+        oracle::schedules::check(&ledger, &runs, apart);
     }
-    let apart = told.promises().tolerance;
-    oracle::schedules::check(&ledger, &runs, apart);
     oracle::jobs::check(&jobs, &runs, false);
     verify_stored(shape, &world, &ledger, &runs).await;
     runs.len()

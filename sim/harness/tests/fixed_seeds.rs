@@ -109,6 +109,8 @@ const ONCE_FAILED: &[(Scenario, u64, &str)] = &[
         "the caller of an update that a reset brought back heard that a worker had passed it over",
     ),
     (Scenario::CalmCluster, 2025, "a batch job gave up a target that could not be reached just then"),
+    (Scenario::LostMajority, 34, "a lost child was missed that its closed parent had abandoned"),
+    (Scenario::LostMajority, 72, "a child waited for ever to be told that it may begin"),
     (Scenario::Faults, 138, "a speculative task became void while its worker held it"),
     (Scenario::Faults, 2000, "a process found the address in use that an earlier one had left open"),
     (Scenario::Faults, 2054, "the same, at another moment"),

@@ -91,6 +91,15 @@ def refuses_what_may_still_be_well(nodes: Nodes, left: Path) -> None:
     nodes.servers[1].kill()
 
 
+def decides_nothing_without_a_promise(left: Path, copy: Path) -> None:
+    """A survivor that cannot be kept from starting could make a majority with a lost node, beside the new cluster."""
+    in_the_way = left / "given-up.new"
+    in_the_way.mkdir()
+    assert "cannot write to" in refused(recover("--data-dir", left, "--accept-loss", copy))
+    assert not copy.exists()
+    in_the_way.rmdir()
+
+
 async def test_what_is_left_of_three_nodes_goes_on_in_a_new_cluster(tmp_path: Path) -> None:
     for name in ("old", "new"):
         (tmp_path / name).mkdir()
@@ -102,6 +111,7 @@ async def test_what_is_left_of_three_nodes_goes_on_in_a_new_cluster(tmp_path: Pa
         until(lambda: recover("--data-dir", left).returncode == 0, WITHIN_S)
         told = done(recover("--data-dir", left))
         assert "lost are node-2, node-3" in told and "nothing was changed" in told
+        decides_nothing_without_a_promise(left, copy)
         told = done(recover("--data-dir", left, "--accept-loss", copy))
         assert "will not run in the old cluster any more" in told, told
         print(told)

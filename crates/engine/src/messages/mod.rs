@@ -19,7 +19,7 @@
 //! This file knows ids and outcomes. What a message does at its destination is in `child`, `external` and `schedule`; what its sender does with
 //! the outcome is in `relations` and `schedule`.
 
-mod child;
+pub(crate) mod child;
 mod external;
 
 use std::collections::BTreeMap;

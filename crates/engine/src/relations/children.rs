@@ -30,7 +30,7 @@ use crate::state::event::Attributes;
 use crate::state::inherited_version::{self, OfChild};
 use crate::state::outbox::{self, Address, Sender, done, open_run};
 use crate::state::run::Run;
-use crate::state::store::{Fault, MessageId, Table};
+use crate::state::store::{Fault, MessageId, Row, Table};
 use crate::state::transaction::{Transaction, numbered};
 use crate::tasks::activities::merged_priority;
 use crate::tasks::workflow_task;
@@ -38,8 +38,14 @@ use crate::tasks::workflow_task;
 /// Resets of resets that are followed.
 const RESETS_MAX: usize = 100;
 
+/// Where a run has the child that this event asked for.
+#[must_use]
+pub fn row(run: RunId, initiated_event_id: i64) -> Row {
+    numbered(Table::Child, run, initiated_event_id)
+}
+
 fn get(tx: &Transaction<'_>, run: &Run, initiated_event_id: i64) -> Answer<Option<ChildRecord>> {
-    Ok(tx.get(&numbered(Table::Child, run.id, initiated_event_id))?)
+    Ok(tx.get(&row(run.id, initiated_event_id))?)
 }
 
 /// The children of an open run. Most have none, and a scan costs more than a read.
@@ -48,11 +54,11 @@ fn all(tx: &Transaction<'_>, run: &Run) -> Result<Vec<ChildRecord>, Fault> {
 }
 
 fn put(tx: &mut Transaction<'_>, run: &Run, child: &ChildRecord) {
-    tx.put(numbered(Table::Child, run.id, child.initiated_event_id), child);
+    tx.put(row(run.id, child.initiated_event_id), child);
 }
 
 fn forget(tx: &mut Transaction<'_>, run: &mut Run, child: &ChildRecord) {
-    tx.delete(numbered(Table::Child, run.id, child.initiated_event_id));
+    tx.delete(row(run.id, child.initiated_event_id));
     run.record.child_count -= 1;
 }
 

@@ -35,7 +35,8 @@ use crate::workflow::options;
 use crate::workflow::replay::{Initiated, Replayed};
 use crate::{Answer, Error, reply_of};
 
-const RESETTER: &str = "history-resetter";
+/// Who terminates a run that makes way for a reset.
+pub const RESETTER: &str = "history-resetter";
 /// Request id of a workflow task that nobody polled.
 const NO_POLL: &str = "emptyUuid";
 

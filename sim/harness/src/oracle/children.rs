@@ -13,7 +13,7 @@ use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::temporal::history::v1::history_event::Attributes as Event;
 use mainstay_base::Timestamp;
 
-use super::Run;
+use super::{Remembered, Run};
 use crate::client::text;
 use crate::violation::{Invariant, hold};
 
@@ -70,7 +70,7 @@ pub fn check(runs: &[Run], quiet_since: Option<Timestamp>) {
 ///
 /// # Panics
 /// If they differ.
-pub fn check_recovered(runs: &[Run]) {
+pub fn check_recovered(runs: &[Run], left: &Remembered) {
     let mut begun: BTreeMap<&str, Vec<&Run>> = BTreeMap::new();
     for run in runs {
         let Some(Event::WorkflowExecutionStartedEventAttributes(it)) = first(run) else { continue };
@@ -88,7 +88,8 @@ pub fn check_recovered(runs: &[Run]) {
             let what = || format!("event {initiated} of {:?}", parent.execution);
             must(!told.failed_to_start || found.is_none(), || format!("{} failed, and began a child", what()));
             let Some(first) = told.first_run.as_ref().filter(|_| parent.reset.is_none()) else { continue };
-            let is_over = told.end.is_some() || told.policy != ParentClosePolicy::Abandon;
+            let has_ended = told.end.is_some() || left.ended.contains(&told.workflow_id);
+            let is_over = has_ended || told.policy != ParentClosePolicy::Abandon;
             must(found == Some(first) || (found.is_none() && is_over), || {
                 format!("{} is told to have begun {first}, and began {found:?}", what())
             });

@@ -11,6 +11,7 @@ pub mod jobs;
 pub mod linearizable;
 pub mod lists_follow_histories;
 pub mod never_early;
+mod remembered;
 pub mod replicas_agree;
 mod runs;
 pub mod schedules;
@@ -19,6 +20,7 @@ pub mod state_follows_history;
 pub mod updates;
 pub mod versions;
 
+pub use remembered::Remembered;
 #[cfg(test)]
 pub use runs::Fate;
 pub use runs::Run;

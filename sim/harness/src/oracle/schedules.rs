@@ -2,12 +2,12 @@
 //!
 //! The time that an action stands for is in its workflow's id, as `2026-11-26T04:05:06Z`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use mainstay_api::temporal::history::v1::HistoryEvent;
 
-use super::Run;
+use super::{Remembered, Run};
 use crate::ledger::{Ledger, MadeSchedule};
 use crate::performer::jobs::scheduled_prefix;
 use crate::violation::{Invariant, hold};
@@ -21,20 +21,62 @@ const DAY: i64 = 86_400;
 /// If it acted otherwise than it says.
 pub fn check(ledger: &Ledger, runs: &[Run], apart: Duration) {
     for (id, made) in ledger.promises().schedules.clone() {
-        let prefix = scheduled_prefix(&id);
-        let mut times: BTreeMap<&str, usize> = BTreeMap::new();
-        for run in runs {
-            if let Some(time) = run.execution.workflow_id.strip_prefix(&prefix) {
-                *times.entry(time).or_default() += 1;
-                not_early(run, time, apart);
-            }
-        }
-        one(&id, made, &times);
+        one(&id, made, &times_of(&id, runs, apart));
     }
 }
 
-fn one(id: &str, made: MadeSchedule, times: &BTreeMap<&str, usize>) {
+/// The same after the loss of a majority, in which a schedule may have forgotten some of its actions, and their workflows may be gone.
+///
+/// # Panics
+/// If it acted twice at one time, or otherwise than the loss explains.
+pub fn check_recovered(ledger: &Ledger, runs: &[Run], apart: Duration, left: &Remembered) {
+    for (id, made) in ledger.promises().schedules.clone() {
+        let mut times = times_of(&id, runs, apart);
+        let there = times_in(&id, &left.workflows);
+        let Some(known) = left.schedules.get(&id) else {
+            once_each(&id, &times);
+            must(times.keys().eq(&there), || format!("{id} is lost, left {there:?}, and acted at {times:?}"));
+            continue;
+        };
+        for time in times_in(&id, &left.ended) {
+            times.entry(time).or_insert(1);
+        }
+        // One that has forgotten a pause, or its end, acts at other times than before.
+        let forgotten = there.difference(&times_in(&id, known)).count() as u64;
+        if made.paused && forgotten > 0 {
+            once_each(&id, &times);
+            must((made.count..=made.count + forgotten).contains(&(times.len() as u64)), || {
+                format!("{id} is to act {} times, has forgotten {forgotten}, and acted at {times:?}", made.count)
+            });
+        } else {
+            one(&id, made, &times);
+        }
+    }
+}
+
+/// How often a schedule acted at each time.
+fn times_of<'a>(id: &str, runs: &'a [Run], apart: Duration) -> BTreeMap<&'a str, usize> {
+    let (prefix, mut times) = (scheduled_prefix(id), BTreeMap::new());
+    for run in runs {
+        if let Some(time) = run.execution.workflow_id.strip_prefix(&prefix) {
+            *times.entry(time).or_default() += 1;
+            not_early(run, time, apart);
+        }
+    }
+    times
+}
+
+fn times_in<'a>(id: &str, workflow_ids: &'a BTreeSet<String>) -> BTreeSet<&'a str> {
+    let prefix = scheduled_prefix(id);
+    workflow_ids.iter().filter_map(|workflow_id| workflow_id.strip_prefix(&prefix)).collect()
+}
+
+fn once_each(id: &str, times: &BTreeMap<&str, usize>) {
     must(times.values().all(|count| *count == 1), || format!("{id} acted twice at one time: {times:?}"));
+}
+
+fn one(id: &str, made: MadeSchedule, times: &BTreeMap<&str, usize>) {
+    once_each(id, times);
     let count = times.len() as u64;
     must(count == made.count || (count == 0 && !made.acknowledged), || {
         format!("{id} is to act {} times and acted {count} times: {times:?}", made.count)
