@@ -19,7 +19,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// A worker's namespace, common queue and identity.
 pub(crate) type Worker<'a> = [&'a str; 3];
 
-/// Until when workers get no new workflows. Only those that are behind now are in it.
+/// Until when workers get no new workflows. Those that have caught up are soon forgotten.
 #[derive(Default)]
 pub(crate) struct Lagging(Mutex<BTreeMap<[String; 3], Timestamp>>);
 
@@ -39,7 +39,11 @@ impl Lagging {
 
     /// How long a poll of the common queue waits before it gets in line.
     pub(crate) fn pause(&self, worker: Worker<'_>, now: Timestamp) -> Option<std::time::Duration> {
-        let all = lock(&self.0);
+        let mut all = lock(&self.0);
+        // One at a time, so that no poll goes through all of them.
+        if let Some(first) = all.first_entry().filter(|first| *first.get() <= now) {
+            first.remove();
+        }
         if all.is_empty() {
             return None;
         }
@@ -66,5 +70,6 @@ mod tests {
         lagging.took(other, Duration::from_secs(60), at(200));
         assert_eq!(pause(other, 200), Some(500));
         assert_eq!(lock(&lagging.0).len(), 1, "who has caught up is forgotten");
+        assert_eq!((pause(slow, 701), lock(&lagging.0).len()), (None, 0), "the last one, too");
     }
 }
