@@ -22,7 +22,7 @@ pub const CRATES: [Crate; 3] = [
     },
     Crate {
         name: "engine",
-        order: "due_timers messages repairs → commands batch schedule task_queue_config → workflow → relations → tasks → rules → state
+        order: "repairs → due_timers messages → commands batch schedule task_queue_config → workflow → relations → tasks → rules → state
             → error_codec → error note",
         more: &[],
         circles: &[
