@@ -78,6 +78,17 @@ async def test_signal_query_update_and_stack(ui, page, client, worker, name):
     assert (await order.result())["shipped"]
 
 
+async def test_the_focus_stays_when_the_page_is_drawn_anew(ui, page, client, worker, name):
+    order = await client.start_workflow(Order.run, args=[name, 0, True], id=name, task_queue=QUEUE)
+    await off(lambda: page.go(f"{ui}/namespaces/default/workflows/{name}"))
+    await off(lambda: page.until("document.querySelector('#history').innerText.includes('charge')"))
+    await off(lambda: page.js("window.before = document.querySelector('#history summary'); before.focus()"))
+    await order.signal(Order.approve)
+    await off(lambda: page.until("!before.isConnected"))
+    assert await off(lambda: page.js("document.activeElement === document.querySelector('#history summary')"))
+    await order.result()
+
+
 async def test_pending_activity_and_cancel(ui, page, client, worker, name):
     order = await client.start_workflow(Order.run, args=[name, 1000], id=name, task_queue=QUEUE)
 

@@ -5,6 +5,19 @@ const PAUSE_MS = 1000;
 /** What the reader opened is found again by its text. */
 const opened = region => new Set([...region.querySelectorAll("details[open] > summary")].map(summary => summary.textContent));
 
+const purpose = control => control.getAttribute("href") ?? control.textContent;
+
+/** Answers what gives the focus back to the same control once the region is drawn anew. Several links may lead to one place. */
+function keepFocus(region) {
+  const focused = document.activeElement;
+  if (!region.contains(focused)) return () => {};
+  const ofKind = () => [...region.querySelectorAll(focused.localName)];
+  const alike = () => ofKind().filter(control => purpose(control) === purpose(focused));
+  const [amongAlike, amongKind] = [alike().indexOf(focused), ofKind().indexOf(focused)];
+  // The text of a summary may change with what it tells of. Another link or button would do something else.
+  return () => (alike()[amongAlike] ?? (focused.matches("summary") ? ofKind()[amongKind] : null))?.focus({ preventScroll: true });
+}
+
 function swap(fresh) {
   for (const region of document.querySelectorAll("[data-region]")) {
     const next = fresh.getElementById(region.id);
@@ -18,17 +31,16 @@ function swap(fresh) {
     const before = next.innerHTML;
     const open = opened(region);
     const at = region.querySelector("tr.at a[href]")?.getAttribute("href");
-    const focused = region.contains(document.activeElement) ? document.activeElement.getAttribute("href") : null;
+    const focusAgain = keepFocus(region);
     region.replaceChildren(...document.importNode(next, true).childNodes);
     region.dataset.before = before;
     for (const summary of region.querySelectorAll("details > summary")) {
       if (open.has(summary.textContent)) summary.parentElement.open = true;
     }
     for (const link of region.querySelectorAll("a[href]")) {
-      const href = link.getAttribute("href");
-      if (at && href === at) link.closest("tr")?.classList.add("at");
-      if (focused && href === focused) link.focus({ preventScroll: true });
+      if (at && link.getAttribute("href") === at) link.closest("tr")?.classList.add("at");
     }
+    focusAgain();
   }
 }
 
