@@ -15,8 +15,8 @@ use crate::schedule;
 use crate::state::event::Attributes;
 use crate::state::outbox::{self, Address};
 use crate::state::run::Run;
-use crate::state::store::{Change, EntityKey, Fault, Store, Table};
-use crate::state::transaction::{Transaction, numbered};
+use crate::state::store::{Change, EntityKey, Fault, Store};
+use crate::state::transaction::Transaction;
 use crate::workflow::report;
 use crate::{Answer, Context, Stop, relations::children};
 
@@ -108,7 +108,7 @@ fn carry_out(tx: &mut Transaction<'_>, repair: Repair) -> Answer<()> {
 
 fn child(tx: &Transaction<'_>, run: RunId, initiated_event_id: i64) -> Answer<Option<(Run, ChildRecord)>> {
     let Some(run) = Run::find(tx, run)? else { return Ok(None) };
-    let child = tx.get(&numbered(Table::Child, run.id, initiated_event_id))?;
+    let child = tx.get(&children::row(run.id, initiated_event_id))?;
     Ok(child.map(|child| (run, child)))
 }
 
