@@ -26,7 +26,10 @@ use crate::state::slots::Place;
 pub(crate) const SERVICE: u16 = 3;
 
 /// How much longer than its own wait limit a call looks for a leader.
-pub(crate) const SEEK_WITHIN: Duration = Duration::from_secs(10);
+const SEEK_WITHIN: Duration = Duration::from_secs(10);
+
+/// What a call names that is for a node itself.
+const NO_GROUP: (u32, Place) = (METADATA_GROUP, Place::Group(METADATA_GROUP));
 
 /// This node is cut off if it heard of no majority for so long, and still does not at the next looks.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(2);
@@ -160,7 +163,7 @@ async fn seek<R: Runtime, C: LeaderCall>(node: &Node<R>, call: &C, within: Durat
                 (group, place),
                 (C::NAME, C::ROLE),
                 call.message(),
-                left + SEEK_WITHIN,
+                (left, left + SEEK_WITHIN),
             );
             match select2(asked, groups::another_leader(node, group, leader)).await {
                 Select2::First(Ok(PeerAnswer::Done(result))) => return result,
@@ -231,22 +234,31 @@ pub(crate) fn call_node<R: Runtime, T: Wire>(
     call: call::Call,
     within: Duration,
 ) -> impl Future<Output = Result<PeerAnswer<T>, PeerError>> + Send {
-    call_group(node, to, (METADATA_GROUP, Place::Group(METADATA_GROUP)), operation, call, within)
+    call_group(node, to, NO_GROUP, operation, call, (within, within))
 }
 
-/// Calls another node as the leader of the group of a place.
+/// The same for a call that waits there until its time is up, as a poll does. Its answer is given more time.
+pub(crate) fn wait_at_node<R: Runtime, T: Wire>(
+    node: &Node<R>,
+    to: u64,
+    operation: (&'static str, Role),
+    call: call::Call,
+    may_wait: Duration,
+) -> impl Future<Output = Result<PeerAnswer<T>, PeerError>> + Send {
+    call_group(node, to, NO_GROUP, operation, call, (may_wait, may_wait + SEEK_WITHIN))
+}
+
+/// Calls another node as the leader of the group of a place. It `may_wait` for so long, and must answer `within` the other time.
 fn call_group<R: Runtime, T: Wire>(
     node: &Node<R>,
     to: u64,
     (group, place): (u32, Place),
     (name, role): (&'static str, Role),
     call: call::Call,
-    within: Duration,
+    (may_wait, within): (Duration, Duration),
 ) -> impl Future<Output = Result<PeerAnswer<T>, PeerError>> + Send {
     // The message is encoded before the future is made, which would be as large as the largest message otherwise.
     let (measured, begun) = (node.state().meter.calls.begin(name, role), R::Instant::now());
-    // A call that waits long has time besides to find its leader. A short one has none, and the other node may wait for all of it.
-    let may_wait = within.checked_sub(SEEK_WITHIN).unwrap_or(within);
     let within_ms = u64::try_from(may_wait.as_millis()).unwrap_or(u64::MAX);
     let slot_and_one = match place {
         Place::Slot(slot) => u32::from(slot) + 1,

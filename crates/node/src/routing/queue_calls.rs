@@ -12,7 +12,7 @@ use mainstay_runtime::{Instant, Runtime, Select2, select2};
 use crate::metrics::{Role, SHARED_NAME};
 use crate::node::Node;
 use crate::peer_messages::{self, WorkerKey};
-use crate::routing::leader_calls::{self, SEEK_WITHIN};
+use crate::routing::leader_calls;
 use crate::state::leaving_workers::PollOf;
 use crate::state::matching::given::Given;
 
@@ -73,12 +73,12 @@ async fn poll_at<R: Runtime>(
         epoch,
     };
     let left = deadline - R::Instant::now();
-    let asked = leader_calls::call_node::<_, GivenAway>(
+    let asked = leader_calls::wait_at_node::<_, GivenAway>(
         node,
         owner,
         ("PollTaskQueue", Role::Matching),
         call::Call::Poll(poll),
-        left + SEEK_WITHIN,
+        left,
     )
     .await;
     let offer = asked.map_err(|error| Error::Unavailable(error.to_string()))?.result()?.offer;
