@@ -74,6 +74,9 @@ pub const PRINCIPALS: u32 = 2;
 /// Only entries change rows: no index is added when a shard is opened.
 pub const ROWS_COME_FROM_ENTRIES: u32 = 2;
 
+/// A node tells the others that its disk is full, and they lead its groups meanwhile.
+pub const FULL_DISKS_ARE_TOLD: u32 = 2;
+
 /// Which release was the first to know each level.
 const RELEASES: [(u32, &str); 2] = [(1, "0.1.0"), (2, "0.1.1")];
 

@@ -29,7 +29,7 @@ pub use group::members::{Members, Positions};
 pub use group::still::Still;
 pub use group::{Group, Metrics};
 pub use leadership::Leadership;
-pub use log::{Log, LogFigures};
+pub use log::{Log, LogFigures, Spare};
 pub use peer::{Handler, PeerError, Peers};
 pub use state::given::begin_with_rows;
 pub use state::install::is_being_replaced;

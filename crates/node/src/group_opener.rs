@@ -53,7 +53,10 @@ impl<R: Runtime> Opening<R> {
             );
         }
         let machine = Arc::new(ShardMachine { group, shard, state: Arc::clone(&self.state), clock: self.now.clone() });
-        let settings = mainstay_consensus::Config { founders: self.founders(group)?, ..self.settings.clone() };
+        // Its entries are few and small, and a node without them would not learn of revoked keys or new owners of task queues.
+        let is_vital = group == METADATA_GROUP;
+        let settings =
+            mainstay_consensus::Config { founders: self.founders(group)?, is_vital, ..self.settings.clone() };
         Ok(Group::start(group, self.id, self.log.clone(), machine, settings, self.peers.clone()))
     }
 

@@ -23,6 +23,7 @@ use crate::config::{Clustering, Config, Stores};
 use crate::feature_level::FeatureLevel;
 use crate::group_opener::{Opening, voters_max};
 use crate::state::NodeState;
+use crate::state::full_disks::FullDisks;
 use crate::state::slots::{Place, Shown};
 use crate::state_machine::ShardMachine;
 
@@ -52,6 +53,7 @@ pub(crate) struct Inner<R: Runtime> {
     pub(crate) access_proof: AccessProof<R>,
     /// How many bytes the stores may still grow, as far as is known. At 0 or below, new work is refused.
     pub(crate) room: AtomicI64,
+    pub(crate) full_disks: FullDisks<R::Instant>,
     /// The size of the stores when it was last read.
     pub(crate) used: AtomicU64,
     /// What the log takes of that.

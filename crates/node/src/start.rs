@@ -28,6 +28,7 @@ use crate::node::{AccessProof, Inner, NODE_ID, Node};
 use crate::peer_server::PeerServer;
 use crate::routing::{access, leader_calls, namespaces};
 use crate::state::NodeState;
+use crate::state::full_disks::FullDisks;
 use crate::workers::{send_offers, task_queues};
 use crate::workflows::speculative_tasks;
 
@@ -199,6 +200,7 @@ async fn open<R: Runtime>(
         namespace_changes: tokio::sync::Mutex::new(()),
         access_proof: AccessProof { until: Mutex::default(), looking: tokio::sync::Mutex::default() },
         room: AtomicI64::new(i64::MAX),
+        full_disks: FullDisks::default(),
         used: AtomicU64::new(0),
         log_bytes: AtomicU64::new(0),
         stopped: AtomicBool::new(false),

@@ -117,6 +117,7 @@ const ONCE_FAILED: &[(Scenario, u64, &str)] = &[
     (Scenario::Damage, 2027, "the same, on a node whose disk was damaged"),
     (Scenario::Damage, 2049, "the same"),
     (Scenario::Damage, 2051, "the same"),
+    (Scenario::LostMajority, 1461, "leaders on other nodes filled a full disk until its node stopped"),
 ];
 
 #[test]

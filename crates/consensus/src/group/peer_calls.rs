@@ -21,7 +21,7 @@ use crate::group::members::is_only_member;
 use crate::group::network::{Acknowledged, Sent};
 use crate::leadership::Changes;
 use crate::log::group_log::GroupLog;
-use crate::log::{SYNC_MAX, Syncs};
+use crate::log::{SYNC_MAX, Spare, Syncs};
 use crate::peer::{Answer, Peers, WeakPeers};
 use crate::state::applier::Applier;
 use crate::state::digests::{self, Digests};
@@ -51,6 +51,7 @@ pub(crate) struct PeerCalls<R: Runtime, M: Machine> {
     log: Arc<GroupLog>,
     /// How long the node's disk takes.
     syncs: Arc<Syncs<R>>,
+    spare: Arc<Spare>,
     sent: Arc<Sent<R>>,
     /// The last entry that this replica reported as durable to a leader.
     confirmed: Arc<Acknowledged>,
@@ -82,6 +83,7 @@ impl<R: Runtime, M: Machine> Clone for PeerCalls<R, M> {
             raft: raft.clone(),
             log: self.log.clone(),
             syncs: self.syncs.clone(),
+            spare: self.spare.clone(),
             sent: self.sent.clone(),
             confirmed: self.confirmed.clone(),
             machine: machine.clone(),
@@ -111,9 +113,9 @@ impl<R: Runtime, M: Machine> Replica for PeerCalls<R, M> {
     fn handle(&self, from: u64, method: Method, body: Bytes) -> Answer {
         let own = self.clone();
         match method {
-            Method::Append => match Append::decode(body) {
-                Ok(append) => Box::pin(own.append(append)),
-                Err(error) => refused(error.to_string()),
+            Method::Append => match (body.len(), Append::decode(body)) {
+                (bytes, Ok(append)) => Box::pin(own.append(append, bytes)),
+                (_, Err(error)) => refused(error.to_string()),
             },
             Method::Vote | Method::PreVote => Box::pin(own.vote(method, body)),
             Method::TransferLeader => Box::pin(own.transfer(body)),
@@ -240,6 +242,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
             raft: inner.raft.clone(),
             log: inner.log.clone(),
             syncs: inner.node_log.syncs().clone(),
+            spare: if inner.config.is_vital { Arc::default() } else { inner.node_log.spare().clone() },
             sent: inner.sent.clone(),
             confirmed: Arc::default(),
             machine: inner.machine.clone(),
@@ -276,7 +279,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
 
     /// Gives the call to openraft when it is first polled, so that openraft gets appends in the order in which they
     /// came.
-    async fn append(self, append: Append) -> Result<Bytes, String> {
+    async fn append(self, append: Append, bytes: usize) -> Result<Bytes, String> {
         if append.entries.last().is_some_and(|last| last.log_id.leader_id > append.vote.leader_id) {
             return Err("an entry is of a later leader than the one that sends it".into());
         }
@@ -286,6 +289,9 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         }
         if !append.entries.is_empty() && self.quiescence.is_quiesced() {
             self.quiescence.wake();
+        }
+        if !append.entries.is_empty() {
+            self.spare.take(bytes)?;
         }
         let (vote, prev) = (append.vote, append.prev);
         let last = append.entries.last().map(|entry| entry.log_id).or(prev);
@@ -383,12 +389,15 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         }
         // Held while a state is being installed.
         let mut incoming = self.incoming.try_lock().map_err(|_| "another state is being installed".to_owned())?;
+        *incoming = None;
         self.write(install::discard(self.group)).await.map_err(said)?;
+        self.spare.take(0)?;
         *incoming = Some(Incoming::new(from, transfer, position).map_err(said)?);
         Ok(snapshot::answer(&vote))
     }
 
     async fn part(self, from: u64, body: Bytes) -> Result<Bytes, String> {
+        self.spare.take(body.len())?;
         let part = Part::decode(body).map_err(said)?;
         let mut incoming = self.incoming.lock().await;
         let known = incoming.as_mut().filter(|known| (known.from, known.transfer) == (from, part.transfer));

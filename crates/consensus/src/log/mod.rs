@@ -9,6 +9,7 @@ pub(crate) mod group_log;
 pub(crate) mod health;
 mod queue;
 pub(crate) mod spans;
+mod spare;
 mod tail;
 
 use std::collections::BTreeSet;
@@ -29,6 +30,7 @@ use crate::wire::vote_limit::VOTE_WITHIN;
 use group_log::GroupLog;
 use health::Health;
 use queue::{Item, Queue, Queued};
+pub use spare::Spare;
 
 /// Operations, and bytes of them, in one batch.
 const BATCH_OPERATIONS: usize = 1024;
@@ -46,6 +48,7 @@ pub struct Log<R: Runtime> {
     queue: Queue,
     counters: Arc<Counters>,
     syncs: Arc<Syncs<R>>,
+    spare: Arc<Spare>,
     runtime: PhantomData<fn() -> R>,
 }
 
@@ -56,6 +59,7 @@ impl<R: Runtime> Clone for Log<R> {
             queue: self.queue.clone(),
             counters: self.counters.clone(),
             syncs: self.syncs.clone(),
+            spare: self.spare.clone(),
             runtime: PhantomData,
         }
     }
@@ -85,7 +89,7 @@ impl<R: Runtime> Log<R> {
         let (queue, receiver) = Queue::new();
         let (counters, syncs) = (Arc::<Counters>::default(), Arc::new(Syncs::new()));
         drop(R::spawn(Writer::new(store.clone(), receiver, counters.clone(), syncs.clone()).run()));
-        Self { store, queue, counters, syncs, runtime: PhantomData }
+        Self { store, queue, counters, syncs, spare: Arc::default(), runtime: PhantomData }
     }
 
     /// Returns when everything queued before is durable.
@@ -106,6 +110,12 @@ impl<R: Runtime> Log<R> {
             operations: self.counters.operations.load(Ordering::Relaxed),
             bytes: self.counters.bytes.load(Ordering::Relaxed),
         }
+    }
+
+    /// How much the node may still store of what its leaders send.
+    #[must_use]
+    pub fn spare(&self) -> &Arc<Spare> {
+        &self.spare
     }
 
     /// How long syncs take at present.

@@ -11,6 +11,7 @@ use mainstay_runtime::{Instant, Runtime};
 use mainstay_storage::StorageError;
 
 use crate::node::Node;
+use crate::routing::full_disks;
 
 /// How often the size of the stores is read.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -32,7 +33,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
             tracing::warn!(component = "storage", %error, "the stores' size cannot be told now; the last one counts on");
         }
         let wanted = node.within(R::Instant::now() + LOOK_EVERY, node.state().flush_wanted.notified()).await;
-        let full = node.0.room.load(Ordering::Relaxed) <= 0;
+        let full = full_disks::is_full(&node);
         let every = if full { RECLAIM_EVERY } else { node.config().flush_every };
         let due = R::Instant::now() >= last_flush + every;
         if (wanted.is_some() || due) && !node.is_stopped() {
@@ -63,9 +64,19 @@ async fn look<R: Runtime>(node: &Node<R>, is_told_full: &mut bool) -> Result<(),
     };
     let room = i64::try_from(node.config().budget.room(both)).unwrap_or(i64::MAX);
     node.0.room.store(room, Ordering::Relaxed);
+    node.0.opening.log.spare().set(node.config().budget.spare(both));
     let was_told_full = std::mem::replace(is_told_full, room <= 0);
     if room <= 0 && !was_told_full {
-        tracing::warn!(component = "storage", used_bytes = both.used, "the disk is full: new work is refused");
+        if node.is_single_node() {
+            tracing::warn!(component = "storage", used_bytes = both.used, "the disk is full: new work is refused");
+        } else {
+            tracing::warn!(
+                component = "storage",
+                used_bytes = both.used,
+                "the disk is full: new work needs a majority of nodes with room"
+            );
+            drop(R::spawn(full_disks::tell(node.clone())));
+        }
     } else if room > 0 && was_told_full {
         tracing::info!(component = "storage", room_bytes = room, "there is room on the disk again");
     }

@@ -97,6 +97,10 @@ pub(crate) fn answer<R: Runtime>(node: Node<R>, attempt: Attempt, call: call::Ca
             node_calls::unload(&node, queue);
             at_once(Ok(()))
         }
+        C::DiskFull(said) => {
+            node_calls::note_full_disk(&node, said.node_id);
+            at_once(Ok(()))
+        }
         C::HasPoller(queue) => at_once(Ok(node_calls::has_poller(&node, queue))),
         C::Offers(offers) => {
             node_calls::receive_offers(&node, offers);

@@ -81,6 +81,10 @@ pub(super) fn unload<R: Runtime>(node: &Node<R>, queue: Queue) {
     }
 }
 
+pub(super) fn note_full_disk<R: Runtime>(node: &Node<R>, of: u64) {
+    node.0.full_disks.heard(of, R::Instant::now());
+}
+
 pub(super) fn has_poller<R: Runtime>(node: &Node<R>, queue: Queue) -> Flag {
     let yes = node.state().dispatch.has_recent_poller(&peer_messages::own_queue(queue), node.now());
     Flag { yes }

@@ -2,7 +2,6 @@
 
 use std::collections::VecDeque;
 use std::future::ready;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,6 +17,7 @@ use mainstay_storage::StateView;
 use crate::metrics::Role;
 use crate::node::Node;
 use crate::peer_messages::Wire;
+use crate::routing::full_disks;
 use crate::routing::leader_calls;
 use crate::service::BackupParts;
 use crate::state::lent_views::KEPT_FOR;
@@ -84,7 +84,7 @@ async fn next_part<R: Runtime>(mut rest: Rest<R>) -> Result<Option<(BackupPart, 
     let Some(mut view) = rest.view.take() else { return Ok(None) };
     while let Some(mut range) = rest.ranges.pop_front() {
         // The view keeps files that would be deleted otherwise.
-        if rest.node.0.room.load(Ordering::Relaxed) <= 0 {
+        if full_disks::is_full(&rest.node) {
             return Err(Error::ResourceExhausted {
                 cause: ResourceExhaustedCause::PersistenceStorageLimit,
                 message: "the server's disk is full, so the backup was given up; make room there first".into(),

@@ -13,6 +13,7 @@ use crate::cluster::member_requests::even;
 use crate::cluster::{archived_log, status};
 use crate::lock;
 use crate::node::Node;
+use crate::routing::full_disks;
 
 /// A clock that differs this much from the others is a problem.
 const CLOCKS_APART_NS: i64 = 500_000_000;
@@ -33,6 +34,7 @@ pub(crate) async fn check<R: Runtime>(node: &Node<R>) -> Vec<String> {
     if node.is_single_node() {
         found.extend(lock(&node.config().remarks).problems.iter().cloned());
         found.extend(archived_log::problem(lock(&node.config().archive).as_ref()));
+        found.extend(full_disks::problem(node));
         return found;
     }
     let mut status = status::status_of_all(node).await;

@@ -182,9 +182,14 @@ pub(crate) async fn balance<R: Runtime>(node: Node<R>) {
             continue;
         }
         if member(&cluster, node.id()).is_some_and(|me| me.drained || me.leaving) {
-            let others = mainstay_shard::working(&cluster).into_iter().map(|member| member.node_id).collect();
-            hand_over_to(&node, others).await;
+            let others: Vec<u64> = mainstay_shard::working(&cluster).iter().map(|member| member.node_id).collect();
+            hand_over_to(&node, |_| others.clone()).await;
             continue;
+        }
+        if node.0.full_disks.spared(R::Instant::now()).contains(&node.id()) {
+            // Its groups refuse new work until they are handed over. If all disks are full, they stay.
+            let with_room = |group| Some(able(&node, &cluster, group)).filter(|able| !able.contains(&node.id()));
+            hand_over_to(&node, |group| with_room(group).unwrap_or_default()).await;
         }
         if R::Instant::now() - settled.1 < SETTLED_AFTER {
             continue;
@@ -222,17 +227,17 @@ async fn archivist<R: Runtime>(node: &Node<R>, cluster: &ClusterRecord) -> Optio
     Some(node.id())
 }
 
-/// The nodes that can lead a group.
+/// The nodes that can lead a group. Those with a full disk count only if there is no other.
 fn able<R: Runtime>(node: &Node<R>, cluster: &ClusterRecord, group: u32) -> Vec<u64> {
     let voters = node.group(group).map(|group| group.members().voters).unwrap_or_default();
     let assignments = node.state().replica_assignments.now();
     // A node that is to lose its replica must not become the leader.
     let stays = |id: &u64| replicas_of(&assignments, group).is_none_or(|decided| decided.nodes.contains(id));
-    mainstay_shard::working(cluster)
-        .into_iter()
-        .map(|member| member.node_id)
-        .filter(|id| voters.contains(id) && stays(id))
-        .collect()
+    let working = mainstay_shard::working(cluster).into_iter().map(|member| member.node_id);
+    let spared = node.0.full_disks.spared(R::Instant::now());
+    let (full, with_room): (Vec<u64>, Vec<u64>) =
+        working.filter(|id| voters.contains(id) && stays(id)).partition(|id| spared.contains(id));
+    if with_room.is_empty() { full } else { with_room }
 }
 
 /// Chooses a group's leader from the nodes that can lead it. Groups with consecutive numbers get different leaders.
@@ -256,18 +261,18 @@ pub(crate) async fn hand_over<R: Runtime>(node: &Node<R>) {
         let put = PutMember { member: Some(gone), expected_incarnation: me.incarnation, sets_wishes: false };
         let command = Command { op: Some(Op::PutMember(put)), ..Command::default() };
         let _told = propose::propose(node, METADATA_GROUP, command).await;
-        hand_over_to(node, others).await;
+        hand_over_to(node, |_| others.clone()).await;
     };
     let _in_time = R::timeout(HAND_OVER_WITHIN, handing).await;
 }
 
-/// Hands every group that this node leads to one of these nodes, all at once.
-async fn hand_over_to<R: Runtime>(node: &Node<R>, others: Vec<u64>) {
+/// Hands every group that this node leads to one of the nodes that are named for it, all at once.
+async fn hand_over_to<R: Runtime>(node: &Node<R>, others: impl Fn(u32) -> Vec<u64> + Send) {
     let mut handing = Vec::new();
     for number in (0..node.group_count()).filter(|number| node.state().leads(*number)) {
         let Ok(group) = node.group(number).cloned() else { continue };
         let voters = group.members().voters;
-        let able: Vec<u64> = others.iter().copied().filter(|id| *id != node.id() && voters.contains(id)).collect();
+        let able: Vec<u64> = others(number).into_iter().filter(|id| *id != node.id() && voters.contains(id)).collect();
         if let Some(to) = leader_of_able(number, able.iter()).copied() {
             // If a handover fails, the others elect a leader by themselves.
             handing.push(R::spawn(async move { group.transfer_leader(to).await.is_ok() }));

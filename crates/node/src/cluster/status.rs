@@ -14,7 +14,7 @@ use crate::config::Remarks;
 use crate::lock;
 use crate::metrics::{Role, SHARED_NAME};
 use crate::node::Node;
-use crate::routing::leader_calls;
+use crate::routing::{full_disks, leader_calls};
 
 const ASK_WITHIN: Duration = Duration::from_secs(1);
 
@@ -50,7 +50,7 @@ pub(crate) fn own_status<R: Runtime>(node: &Node<R>) -> NodeStatus {
         groups: groups.collect(),
         clock_ns: R::wall_clock().as_nanos(),
         clock_ahead_ns: 0,
-        notices: notices.into_iter().chain(problems).collect(),
+        notices: notices.into_iter().chain(problems).chain(full_disks::problem(node)).collect(),
         remarks,
         knows_level: node.level().newest(),
         release_ran_s: node.level().record().ran().as_secs(),

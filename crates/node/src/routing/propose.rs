@@ -22,7 +22,7 @@ use tracing::{Instrument, Span};
 use crate::node::Node;
 use crate::routing::admission::{self, UnderWay};
 use crate::routing::leader_calls::{self, Attempt, LeaderCall};
-use crate::routing::{reads, reserved_polls, version_facts};
+use crate::routing::{full_disks, reads, reserved_polls, version_facts};
 use crate::state::slots::Place;
 
 /// The target of spans that belong to traces.
@@ -164,7 +164,7 @@ fn ends_something(op: &Op) -> bool {
 pub(crate) fn admit<R: Runtime>(node: &Node<R>, command: &Command) -> Result<(), Error> {
     admit_work(node, command.op.as_ref())?;
     let frees = matches!(command.op, Some(Op::Delete(_) | Op::Terminate(_) | Op::ResetSticky(_)));
-    if frees || node.0.room.load(Ordering::Relaxed) > 0 {
+    if frees || full_disks::has_room(node, || node.route(&EntityKey::of(command))) {
         return Ok(());
     }
     Err(Error::ResourceExhausted {

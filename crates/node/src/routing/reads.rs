@@ -13,6 +13,7 @@ use mainstay_shard::METADATA_GROUP;
 
 use crate::groups;
 use crate::node::Node;
+use crate::routing::full_disks;
 use crate::routing::leader_calls::{self, Attempt, LeaderCall};
 use crate::service::Namespace;
 use crate::state::slots::Place;
@@ -81,7 +82,9 @@ pub(crate) async fn await_applied<R: Runtime>(node: &Node<R>, group: u32, index:
 /// Whether a read can use the replica here: it has everything that was committed before this call, or will in a moment.
 /// Otherwise the group's leader must be asked.
 pub(crate) async fn is_at_hand<R: Runtime>(node: &Node<R>, group: u32) -> Result<bool, Error> {
-    if !node.has_replica(group) || node.group(group).is_err() {
+    // A follower on a full disk may take no entries.
+    let stands_still = full_disks::is_full(node) && !node.state().leads(group);
+    if !node.has_replica(group) || node.group(group).is_err() || stands_still {
         return Ok(false);
     }
     let index = committed_at_leader(node, group).await?;

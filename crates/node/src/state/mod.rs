@@ -11,6 +11,7 @@ pub(crate) mod admission;
 pub(crate) mod archived;
 pub(crate) mod cluster;
 pub(crate) mod deployments;
+pub(crate) mod full_disks;
 pub(crate) mod group;
 pub(crate) mod lagging_workers;
 pub(crate) mod leaving_workers;
