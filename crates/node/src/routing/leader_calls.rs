@@ -87,7 +87,8 @@ pub(crate) async fn at_leader<R: Runtime, C: LeaderCall>(
         let attempt = Attempt { group: node.group_at(place), time_left: within, may_repeat: false };
         return call.run(node, attempt).await;
     }
-    match select2(seek(node, &call, within), cut_off(node, place)).await {
+    // In a box, or it would be most of the future of every call.
+    match select2(Box::pin(seek(node, &call, within)), cut_off(node, place)).await {
         Select2::First(result) => result,
         Select2::Second(()) => Err(Error::Unavailable(
             "this node does not hear of a majority of the others; ask another node, or try again".into(),

@@ -1,5 +1,8 @@
 //! The way of a command: it is routed to a leader, admitted, stamped with time and randomness, and proposed. Applying
 //! it gives the answer.
+//!
+//! A command is put in a box before the first future is made. It is 1.6 kB, each `async fn` on its way would keep room for it twice, and a
+//! call's future is copied several times before it runs.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -55,14 +58,18 @@ pub(crate) struct Proposal {
 #[derive(Clone)]
 pub(crate) struct Execute {
     place: Place,
-    command: Command,
+    command: Box<Command>,
     command_id: Bytes,
 }
 
 impl Execute {
     /// As another node asks for it.
     pub(crate) fn of_peer(group: u32, asked: peer::Execute) -> Self {
-        Self { place: Place::Group(group), command: asked.command.unwrap_or_default(), command_id: asked.command_id }
+        Self {
+            place: Place::Group(group),
+            command: Box::new(asked.command.unwrap_or_default()),
+            command_id: asked.command_id,
+        }
     }
 }
 
@@ -76,21 +83,26 @@ impl LeaderCall for Execute {
     }
 
     fn message(&self) -> call::Call {
-        let (command, command_id) = (Some(self.command.clone()), self.command_id.clone());
+        let (command, command_id) = (Some(Command::clone(&self.command)), self.command_id.clone());
         call::Call::Execute(peer::Execute { command, command_id })
     }
 
     async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Reply, Error> {
         let proposal = Proposal { command_id: self.command_id, may_repeat: attempt.may_repeat };
-        propose_here(node, attempt.group, self.command, proposal).await
+        propose_as_leader(node, attempt.group, self.command, proposal).await
     }
 }
 
 /// Proposes a command to the shard of its workflow.
-pub(crate) async fn run_command<R: Runtime>(node: &Node<R>, command: Command) -> Result<Reply, Error> {
-    admit(node, &command)?;
-    let place = Place::of(&EntityKey::of(&command));
-    propose(node, place, command).await
+pub(crate) fn run_command<R: Runtime>(
+    node: &Node<R>,
+    command: Command,
+) -> impl Future<Output = Result<Reply, Error>> + Send {
+    let command = Box::new(command);
+    async move {
+        admit(node, &command)?;
+        propose_at(node, Place::of(&EntityKey::of(&command)), command).await
+    }
 }
 
 /// A new command's proposal.
@@ -174,23 +186,36 @@ pub(crate) fn admit<R: Runtime>(node: &Node<R>, command: &Command) -> Result<(),
 }
 
 /// Proposes a command to the group of a place, wherever its leader is.
-pub(crate) async fn propose<R: Runtime>(
+pub(crate) fn propose<R: Runtime>(
     node: &Node<R>,
     place: impl Into<Place> + Send,
     command: Command,
-) -> Result<Reply, Error> {
-    let (place, first) = (place.into(), first_proposal(node, command.op.as_ref()));
+) -> impl Future<Output = Result<Reply, Error>> + Send {
+    propose_at(node, place.into(), Box::new(command))
+}
+
+async fn propose_at<R: Runtime>(node: &Node<R>, place: Place, command: Box<Command>) -> Result<Reply, Error> {
+    let first = first_proposal(node, command.op.as_ref());
     if node.is_single_node() {
-        return propose_here(node, node.group_at(place), command, first).await;
+        return propose_as_leader(node, node.group_at(place), command, first).await;
     }
     leader_calls::at_leader(node, Execute { place, command, command_id: first.command_id }, Duration::ZERO).await
 }
 
 /// Stamps a command and proposes it to a group that this node leads.
-pub(crate) async fn propose_here<R: Runtime>(
+pub(crate) fn propose_here<R: Runtime>(
     node: &Node<R>,
     group: u32,
-    mut command: Command,
+    command: Command,
+    proposal: Proposal,
+) -> impl Future<Output = Result<Reply, Error>> + Send {
+    propose_as_leader(node, group, Box::new(command), proposal)
+}
+
+async fn propose_as_leader<R: Runtime>(
+    node: &Node<R>,
+    group: u32,
+    mut command: Box<Command>,
     proposal: Proposal,
 ) -> Result<Reply, Error> {
     if group == METADATA_GROUP {
@@ -216,7 +241,7 @@ pub(crate) async fn propose_here<R: Runtime>(
     }
     let _pass = admission::let_command_in(node, group, &command).await?;
     let pinned = version_facts::complete(node, group, &mut command)?;
-    let reply = stamp_and_propose(node, group, command, proposal).await;
+    let reply = stamp_and_propose(node, group, *command, proposal).await;
     if let (Some(pinned), Ok(_)) = (pinned, &reply) {
         pinned.tell(node);
     }

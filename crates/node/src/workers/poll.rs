@@ -55,7 +55,7 @@ fn worker_of_poll<'a, R: Runtime>(node: &'a Node<R>, namespace: &Namespace, inst
 }
 
 /// Starts a task at its shard's leader. If that fails the task is offered again. The answer is empty if the task is
-/// gone; then the poll goes on.
+/// gone; then the poll goes on. Callers put it in a box, so that the polls that only wait are small.
 async fn start_row<R: Runtime, C: LeaderCall>(
     node: &Node<R>,
     (group, row): (u32, TaskRow),
@@ -197,7 +197,7 @@ pub(crate) async fn poll_workflow<R: Runtime>(
                     poll: Some(request.clone()),
                     target,
                 };
-                start_row(node, (group, row), Op::StartWorkflowTask(start), BeginWorkflowTask).await?.0
+                Box::pin(start_row(node, (group, row), Op::StartWorkflowTask(start), BeginWorkflowTask)).await?.0
             }
         };
         if let Some(mut task) = task {
@@ -258,7 +258,7 @@ pub(crate) async fn poll_activity<R: Runtime>(
             poll: Some(request.clone()),
             workflow_target: None,
         };
-        let started = start_row(node, (group, row), Op::StartActivityTask(start), BeginActivityTask).await?;
+        let started = Box::pin(start_row(node, (group, row), Op::StartActivityTask(start), BeginActivityTask)).await?;
         if let Some(mut task) = started.0 {
             task.response.get_or_insert_default().poller_scaling_decision = scaling;
             return Ok(Some(task));
