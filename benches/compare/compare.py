@@ -27,6 +27,8 @@ from load import ACTIVITIES, CACHE, Figures, build, machine, measure, spread
 from servers import Subject, free_port, listens, mainstay, running, say, until
 
 RESTATE = ["@restatedev/restate-server@1", "@restatedev/restate-sdk@1"]
+# A cluster of Restate takes calls before its partitions have leaders. It is measured when so many workflows have found theirs.
+FIRST_WORKFLOWS = 48
 # Temporal's server refuses most of such a load otherwise.
 UNLIMITED = ["frontend.rps", "frontend.namespaceRPS", "frontend.namespaceCount", "history.rps", "matching.rps"]
 
@@ -59,7 +61,7 @@ def temporal(data: Path) -> Iterator[Subject]:
         yield Subject([f"127.0.0.1:{port}"], [process])
 
 
-def post(url: str, body: dict[str, str]) -> bool:
+def post(url: str, body: dict[str, str | int]) -> bool:
     request = urllib.request.Request(url, json.dumps(body).encode(), {"content-type": "application/json"})
     try:
         with urllib.request.urlopen(request, timeout=10):
@@ -97,6 +99,9 @@ def restate(nodes: int, data: Path) -> Iterator[Subject]:
             processes.append(stack.enter_context(running(command, log, env)))
         until("Restate", lambda: post(f"http://127.0.0.1:{admins[0]}/deployments", {"uri": f"http://127.0.0.1:{service}"}), log)
         until("Restate's ingress", lambda: all(map(listens, ingresses)), log)
+        numbers = itertools.count()
+        for _ in range(FIRST_WORKFLOWS if nodes > 1 else 0):
+            until("Restate's partitions", lambda: post(f"http://127.0.0.1:{ingresses[0]}/Steps/first-{next(numbers)}/run", {"steps": 0}), log)
         yield Subject([f"http://127.0.0.1:{port}/Steps/ID/run" for port in ingresses], processes)
 
 

@@ -13,6 +13,7 @@ import (
 	"io"
 	"log/slog"
 	"net/http"
+	"net/url"
 	"os"
 	"slices"
 	"strings"
@@ -140,6 +141,10 @@ func posted(addresses []string, activities int) call {
 		}
 		request.Header.Set("content-type", "application/json")
 		answer, err := transport.RoundTrip(request)
+		if err == nil && answer.StatusCode == http.StatusConflict {
+			answer.Body.Close()
+			answer, err = attach(ctx, transport, *request.URL)
+		}
 		if err != nil {
 			return err
 		}
@@ -150,6 +155,16 @@ func posted(addresses []string, activities int) call {
 		}
 		return err
 	}
+}
+
+// attach waits for a workflow of Restate that was begun already: a cluster repeats a call when a leader changes, and then refuses its own repetition.
+func attach(ctx context.Context, transport http.RoundTripper, address url.URL) (*http.Response, error) {
+	address.Path = "/restate/workflow" + strings.TrimSuffix(address.Path, "run") + "attach"
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, address.String(), nil)
+	if err != nil {
+		return nil, err
+	}
+	return transport.RoundTrip(request)
 }
 
 type figures struct {
