@@ -398,6 +398,12 @@ impl<R: Runtime> Peers<R> {
         lock(&self.0.links).get(&node).is_some_and(|link| link.is_down())
     }
 
+    /// Whether that is so of any node whose address is known.
+    #[must_use]
+    pub fn is_any_unreachable(&self) -> bool {
+        lock(&self.0.links).values().any(|link| link.is_down())
+    }
+
     /// Nodes that cannot be reached though they once could, and for how long nothing was heard of them.
     pub(crate) fn unreachable(&self) -> Vec<(u64, Duration)> {
         let down: Vec<u64> =

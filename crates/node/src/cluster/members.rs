@@ -2,6 +2,7 @@
 //! marks dead members. All nodes act on the record: it says where peers are, who owns which task queue, and who should
 //! lead which group.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -46,13 +47,14 @@ fn member(cluster: &ClusterRecord, node: u64) -> Option<&MemberRecord> {
 
 /// Acts on changes of the record until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
-    let mut epoch = 0;
+    let mut known = Arc::<ClusterRecord>::default();
     loop {
         let cluster = node.state().members.now();
-        if cluster.epoch > epoch {
-            epoch = cluster.epoch;
-            act_on(&node, &cluster);
+        if cluster.epoch > known.epoch {
+            act_on(&node, &known, &cluster);
+            known = cluster;
         }
+        let epoch = known.epoch;
         if node.within(R::Instant::now() + Duration::from_secs(60), node.state().members.newer(epoch)).await.is_none()
             && node.is_stopped()
         {
@@ -61,7 +63,15 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     }
 }
 
-fn act_on<R: Runtime>(node: &Node<R>, cluster: &ClusterRecord) {
+/// Whether a record tells where a member is more recently than the one before. If not, a greeting may have told a newer address meanwhile, and the
+/// member may need to be reached there before it can have that written.
+fn tells_address(before: &ClusterRecord, now: &MemberRecord) -> bool {
+    let is_same =
+        |before: &MemberRecord| before.incarnation == now.incarnation && before.peer_address == now.peer_address;
+    !member(before, now.node_id).is_some_and(is_same)
+}
+
+fn act_on<R: Runtime>(node: &Node<R>, before: &ClusterRecord, cluster: &ClusterRecord) {
     let Some(peers) = node.peers() else { return };
     let names = |alive: bool| {
         let members = cluster.members.iter().filter(|member| !member.removed && member.alive == alive);
@@ -78,7 +88,7 @@ fn act_on<R: Runtime>(node: &Node<R>, cluster: &ClusterRecord) {
         peers.set_name(member.node_id, &member.name, &member.peer_address);
         if member.removed {
             peers.ban(member.node_id, REMOVED);
-        } else if member.node_id != node.id() {
+        } else if member.node_id != node.id() && tells_address(before, member) {
             peers.set_address(member.node_id, member.peer_address.clone());
         }
     }

@@ -1,5 +1,6 @@
 //! Three nodes in one process, over real sockets and stores in memory: any node serves any call, and any one may die.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -36,6 +37,8 @@ pub(crate) struct Cluster {
     hosts: Vec<Host>,
     founders: Vec<MemberRecord>,
     replicas: u32,
+    /// Of each node that was started, by id.
+    peers: BTreeMap<u64, Peers<TokioRuntime>>,
 }
 
 impl Cluster {
@@ -56,7 +59,7 @@ impl Cluster {
             let (log, state) = (Arc::<MemoryLog>::default(), Arc::<MemoryState>::default());
             hosts.push(Host { id: number, log, state, damage: Damage::default(), address, node: None });
         }
-        let mut cluster = Self { hosts, founders, replicas };
+        let mut cluster = Self { hosts, founders, replicas, peers: BTreeMap::new() };
         let mut starting = Vec::new();
         for (at, listener) in listeners.into_iter().enumerate() {
             starting.push(tokio::spawn(cluster.start_node(at, listener, at as u64 + 1)));
@@ -68,7 +71,7 @@ impl Cluster {
     }
 
     fn start_node(
-        &self,
+        &mut self,
         at: usize,
         listener: <TokioRuntime as Runtime>::Listener,
         incarnation: u64,
@@ -76,6 +79,7 @@ impl Cluster {
         let host = &self.hosts[at];
         let id = host.id;
         let peers = Peers::new(id, "c".into());
+        self.peers.insert(id, peers.clone());
         for founder in &self.founders {
             peers.set_address(founder.node_id, founder.peer_address.clone());
         }
@@ -435,6 +439,28 @@ async fn a_node_that_lost_its_disk_comes_back_as_another() {
     for id in ["w", "v"] {
         assert_eq!(events(cluster.node(1), id).await, 2);
     }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_address_from_a_greeting_outlasts_news_of_other_members() {
+    let mut cluster = Cluster::new(3).await;
+    let peers = cluster.peers[&1].clone();
+    let knows = async |id| {
+        let begun = Instant::now();
+        while peers.address(id).is_none() {
+            assert!(begun.elapsed() < WAIT, "node {id} is not heard of");
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    cluster.join(3, 4).await;
+    knows(4).await;
+    let greeted = format!("localhost:{}", cluster.hosts[1].address.port());
+    // What a greeting does, which says that the node is somewhere else than the record has it.
+    peers.set_address(2, greeted.clone());
+    cluster.join(4, 5).await;
+    knows(5).await;
+    assert_eq!(peers.address(2), Some(greeted));
     cluster.stop().await;
 }
 

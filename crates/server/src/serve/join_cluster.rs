@@ -124,7 +124,8 @@ async fn greet_patiently(forming: &Form, join: &[String]) -> Result<(), Failure>
     }
 }
 
-/// As long as the process runs, looks for members that are not heard of: they, or this node, may have another address now.
+/// As long as the process runs, looks for members that are not heard of or cannot be reached: they, or this node, may have another address now.
+/// A member that has moved is still heard of, on the connection that it makes itself.
 async fn keep_greeting(peers: Peers<TokioRuntime>, forming: Form, join: Vec<String>, members: Vec<u64>) {
     loop {
         TokioRuntime::sleep(SILENT_AFTER).await;
@@ -132,7 +133,7 @@ async fn keep_greeting(peers: Peers<TokioRuntime>, forming: Form, join: Vec<Stri
             let heard = peers.last_heard(*node);
             *node != peers.me() && heard.is_none_or(|heard| heard.elapsed() > SILENT_AFTER)
         };
-        if members.iter().any(silent) {
+        if members.iter().any(silent) || peers.is_any_unreachable() {
             // Who refuses it logs the reason.
             let _met = forming.greet_all(&join).await;
         }
