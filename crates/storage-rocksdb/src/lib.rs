@@ -66,9 +66,13 @@ fn open_files() -> i32 {
     limit.map_or(OPEN_FILES_MAX, |limit| limit / 8).clamp(32, OPEN_FILES_MAX) as i32
 }
 
+/// Keys of both databases begin with a group and a kind, five bytes, and the next key of a kind is mostly near the last. So the search for its
+/// place in the write buffer begins there. The bindings have no setter for this.
+const INSERT_HINTS: &str = "memtable_insert_with_hint_prefix_extractor=capped:5";
+
 /// Options that both databases share: small in memory, quiet on disk.
-fn options(write_buffer_bytes: usize) -> rocksdb::Options {
-    let mut options = rocksdb::Options::default();
+fn options(write_buffer_bytes: usize) -> Result<rocksdb::Options, StorageError> {
+    let mut options = rocksdb::Options::default().get_options_from_string(INSERT_HINTS).map_err(failed)?;
     options.create_if_missing(true);
     options.set_compression_type(rocksdb::DBCompressionType::Lz4);
     options.set_write_buffer_size(write_buffer_bytes);
@@ -79,7 +83,7 @@ fn options(write_buffer_bytes: usize) -> rocksdb::Options {
     options.set_max_manifest_file_size(MANIFEST_BYTES);
     options.set_max_open_files(open_files());
     options.set_max_background_jobs(2);
-    options
+    Ok(options)
 }
 
 /// The format of tables. It is chosen here, since RocksDB's default rises with its releases, and an older server could not go back to what a

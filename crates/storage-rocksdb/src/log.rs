@@ -83,7 +83,7 @@ impl RocksLog {
     }
 
     fn open_with(directory: &Path, tail: &Tail, synced: bool) -> Result<Self, StorageError> {
-        let mut options = options(WRITE_BUFFER_BYTES);
+        let mut options = options(WRITE_BUFFER_BYTES)?;
         tail::cut(tail)?;
         options.set_wal_recovery_mode(rocksdb::DBRecoveryMode::TolerateCorruptedTailRecords);
         options.set_block_based_table_factory(&table(CACHE_BYTES));
@@ -113,20 +113,21 @@ impl RocksLog {
         if for_reading && !directory.join("CURRENT").exists() {
             return Err(StorageError::Lost(format!("{} is missing or empty", directory.display())));
         }
-        let db = if for_reading { Self::read_only(directory)? } else { crate::open(&Self::up_to_damage(), directory)? };
+        let db =
+            if for_reading { Self::read_only(directory)? } else { crate::open(&Self::up_to_damage()?, directory)? };
         Ok(Self::of(db, directory, true))
     }
 
-    fn up_to_damage() -> rocksdb::Options {
-        let mut options = options(WRITE_BUFFER_BYTES);
+    fn up_to_damage() -> Result<rocksdb::Options, StorageError> {
+        let mut options = options(WRITE_BUFFER_BYTES)?;
         options.set_wal_recovery_mode(rocksdb::DBRecoveryMode::PointInTime);
         options.set_block_based_table_factory(&table(CACHE_BYTES));
-        options
+        Ok(options)
     }
 
     fn read_only(directory: &Path) -> Result<DB, StorageError> {
         // Whoever needs all of it has read the write-ahead logs before: what is torn is at the very end.
-        let mut options = Self::up_to_damage();
+        let mut options = Self::up_to_damage()?;
         options.create_if_missing(false);
         DB::open_for_read_only(&options, directory, false).map_err(failed)
     }

@@ -41,7 +41,7 @@ impl RocksState {
     pub fn open(directory: &Path) -> Result<Self, StorageError> {
         let mut table = table(CACHE_BYTES);
         table.set_bloom_filter(BLOOM_BITS, false);
-        let mut options = options(WRITE_BUFFER_BYTES);
+        let mut options = options(WRITE_BUFFER_BYTES)?;
         options.set_atomic_flush(true);
         options.set_block_based_table_factory(&table);
         let db = crate::open(&options, directory)?;
@@ -62,7 +62,7 @@ pub fn open_for_reading(directory: &Path) -> Result<Box<dyn StateView>, StorageE
 }
 
 fn read_only(directory: &Path) -> Result<DB, StorageError> {
-    let mut options = options(WRITE_BUFFER_BYTES);
+    let mut options = options(WRITE_BUFFER_BYTES)?;
     options.create_if_missing(false);
     options.set_max_open_files(OPEN_FILES_OF_EXPORT);
     options.set_block_based_table_factory(&table(EXPORT_CACHE_BYTES));
