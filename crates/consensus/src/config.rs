@@ -37,6 +37,8 @@ pub struct Config {
     pub hold_entries: u64,
     /// Whether the replica takes what its leader sends even if the disk has nothing to [spare](crate::Spare).
     pub is_vital: bool,
+    /// How long followers may not know that an entry is committed, so that the next entries can tell them.
+    pub tell_commits_within: Duration,
 }
 
 impl Default for Config {
@@ -53,6 +55,7 @@ impl Default for Config {
             snapshot_bytes_per_second: 64 << 20,
             hold_entries: 100_000,
             is_vital: false,
+            tell_commits_within: Duration::from_millis(50),
         }
     }
 }

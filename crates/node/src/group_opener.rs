@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::Arc;
+use std::time::Duration;
 
 use mainstay_api::record::MemberRecord;
 use mainstay_consensus::{Group, Log, Peers};
@@ -55,8 +56,12 @@ impl<R: Runtime> Opening<R> {
         let machine = Arc::new(ShardMachine { group, shard, state: Arc::clone(&self.state), clock: self.now.clone() });
         // Its entries are few and small, and a node without them would not learn of revoked keys or new owners of task queues.
         let is_vital = group == METADATA_GROUP;
-        let settings =
+        let mut settings =
             mainstay_consensus::Config { founders: self.founders(group)?, is_vital, ..self.settings.clone() };
+        if is_vital {
+            // Callers wait until the other nodes act on such entries.
+            settings.tell_commits_within = Duration::ZERO;
+        }
         Ok(Group::start(group, self.id, self.log.clone(), machine, settings, self.peers.clone()))
     }
 

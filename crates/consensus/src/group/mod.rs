@@ -2,6 +2,7 @@
 //! beside this one.
 
 pub(crate) mod archive;
+mod commit_notices;
 pub(crate) mod compare;
 mod dormant;
 pub(crate) mod members;
@@ -173,6 +174,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             machine: machine.clone(),
             transfers: transfers.clone(),
             snapshot_bytes_per_second: config.snapshot_bytes_per_second,
+            tell_commits_within: config.tell_commits_within,
             cut: cut.clone(),
             sent: sent.clone(),
             acknowledged: BTreeMap::new(),

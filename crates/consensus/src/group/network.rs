@@ -24,6 +24,7 @@ use openraft::raft::{
 use openraft::{AnyError, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 
 use crate::Machine;
+use crate::group::commit_notices;
 use crate::log::SYNC_MAX;
 use crate::peer::{PeerError, Peers, RAFT_SERVICE};
 use crate::state::snapshot::{Outgoing, Transfers};
@@ -48,6 +49,7 @@ pub(crate) struct Network<R: Runtime, M> {
     pub machine: Arc<M>,
     pub transfers: Arc<Transfers>,
     pub snapshot_bytes_per_second: u64,
+    pub tell_commits_within: Duration,
     pub cut: Arc<Cut>,
     pub sent: Arc<Sent<R>>,
     /// By node.
@@ -147,6 +149,7 @@ pub(crate) struct Peer<R: Runtime, M> {
     machine: Arc<M>,
     transfers: Arc<Transfers>,
     snapshot_bytes_per_second: u64,
+    tell_commits_within: Duration,
     cut: Arc<Cut>,
     sent: Arc<Sent<R>>,
     acknowledged: Arc<Acknowledged>,
@@ -173,6 +176,7 @@ impl<R: Runtime, M: Machine> RaftNetworkFactory<T<R, M>> for Network<R, M> {
             machine: self.machine.clone(),
             transfers: self.transfers.clone(),
             snapshot_bytes_per_second: self.snapshot_bytes_per_second,
+            tell_commits_within: self.tell_commits_within,
             cut: self.cut.clone(),
             sent: self.sent.clone(),
             acknowledged: self.acknowledged.entry(id).or_default().clone(),
@@ -276,6 +280,8 @@ impl<R: Runtime, M: Machine> RaftNetworkV2<T<R, M>> for Peer<R, M> {
         S: Stream<Item = AppendEntriesRequest<T<R, M>>> + OptionalSend + Unpin + 'static,
     {
         let peer = &*self;
+        let input =
+            commit_notices::thinned::<R, _>(input, |request| request.entries.is_empty(), peer.tell_commits_within);
         let answers = input.map(move |request| peer.append(request)).buffered(PIPELINE);
         Box::pin(async move { Ok(Box::pin(answers) as BoxStream<'s, _>) })
     }
