@@ -13,6 +13,7 @@ mod closing;
 mod compression;
 mod deadline;
 mod health;
+mod lobby;
 mod log;
 mod measure;
 mod operator;

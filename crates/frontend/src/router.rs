@@ -25,6 +25,7 @@ use crate::callers::Last;
 use crate::closing::{Closing, either};
 use crate::deadline::Budget;
 use crate::health::Health;
+use crate::lobby;
 use crate::operator::Operator;
 use crate::reflection::Reflection;
 use crate::status::{response, status_of};
@@ -118,6 +119,12 @@ impl<R: Runtime, S: Service> Router<R, S> {
         let gzip = request.headers().get("grpc-encoding").is_some_and(|encoding| encoding == "gzip");
         let answer = match service {
             WORKFLOW_SERVICE => {
+                if let Some(admitted) = lobby::wait_of(&self.frontend.service, method, &request) {
+                    match Box::pin(lobby::wait(admitted, request)).await {
+                        Ok(waited) => request = waited,
+                        Err(refusal) => return status_of(&refusal).into_http(),
+                    }
+                }
                 let request = if gzip { unpack(request).await } else { request };
                 let server = WorkflowServiceServer::from_arc(self.frontend.clone())
                     .accept_compressed(Gzip)

@@ -48,11 +48,16 @@ impl Frames for Begun {
 }
 
 /// The same request, with its message unpacked if it is small and comes in one piece.
-pub(crate) async fn unpack(request: Request<Body>) -> Request<Body> {
+pub(crate) fn unpack(request: Request<Body>) -> impl Future<Output = Request<Body>> {
+    with_first_piece(request, |piece| unpacked(&piece).unwrap_or(piece))
+}
+
+/// The same request, with the first piece of its body read and changed.
+pub(crate) async fn with_first_piece(request: Request<Body>, change: impl FnOnce(Bytes) -> Bytes) -> Request<Body> {
     let (head, mut rest) = request.into_parts();
     let first = rest.frame().await.map(|frame| {
         frame.map(|frame| match frame.into_data() {
-            Ok(data) => Frame::data(unpacked(&data).unwrap_or(data)),
+            Ok(data) => Frame::data(change(data)),
             Err(trailers) => trailers,
         })
     });

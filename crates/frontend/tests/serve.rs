@@ -160,6 +160,38 @@ async fn a_start_reaches_the_node_complete() {
 }
 
 #[tokio::test]
+async fn starts_that_wait_undecoded_leave_the_connection_to_others() {
+    let server = Server::start().await;
+    let mut client = server.client().await;
+    let start = |bytes| {
+        let mut request = Request::new(StartWorkflowExecutionRequest { input: payload(bytes), ..start_request() });
+        request.metadata_mut().insert("temporal-namespace", "default".parse().unwrap());
+        request
+    };
+    server.node.set_crowded(true);
+    let mut hasty = start(10);
+    hasty.set_timeout(Duration::from_secs(1));
+    assert_eq!(client.start_workflow_execution(hasty).await.unwrap_err().code(), Code::ResourceExhausted);
+    // Together more than the connection's window.
+    let mut calls = Vec::new();
+    for number in 1..=1_300 {
+        let (mut client, request) = (client.clone(), start(3_800));
+        calls.push(tokio::spawn(async move { client.start_workflow_execution(request).await }));
+        if number % 100 == 0 {
+            server.until_waiting(number).await;
+        }
+    }
+    assert!(server.node.commands().is_empty());
+    client.start_workflow_execution(start(100_000)).await.expect("a large one goes on to the node");
+    client.start_workflow_execution(start_request()).await.expect("so does one without the header");
+    assert_eq!(server.node.commands().len(), 2);
+    server.node.set_crowded(false);
+    for call in calls {
+        assert!(call.await.unwrap().unwrap().into_inner().started);
+    }
+}
+
+#[tokio::test]
 async fn refusals_carry_their_details() {
     let server = Server::start().await;
     let mut client = server.client().await;

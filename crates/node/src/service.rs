@@ -25,6 +25,9 @@ use mainstay_engine::Error;
 /// A namespace as the node knows it now.
 pub type Namespace = Arc<NamespaceRecord>;
 
+/// The wait of a call in a lobby. It ends with the call's turn, or with its refusal.
+pub type Admitted<'a> = Pin<Box<dyn Future<Output = Result<(), Error>> + Send + 'a>>;
+
 /// A workflow task for a worker. `response` is complete but for its token and `next_page_token`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct WorkflowTask {
@@ -275,6 +278,11 @@ pub trait Service: Clone + Send + Sync + 'static {
         std::future::ready(Ok(()))
     }
 
+    /// If so much new work of a namespace waits that a further call should not be decoded yet: what it has to wait for. `patience`: how long
+    /// its caller waits. It is refused shortly before that.
+    fn lobby(&self, _: Namespace, _patience: Duration) -> Option<Admitted<'_>> {
+        None
+    }
     /// Replicates a command in the shard of its workflow and returns the result. Retries keep the command's id, so the
     /// command is applied once.
     fn execute(&self, command: Command) -> impl Future<Output = Result<Reply, Error>> + Send;

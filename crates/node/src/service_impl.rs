@@ -34,10 +34,10 @@ use crate::cluster::{
 use crate::lists::{self, schedules};
 use crate::node::Node;
 use crate::peer_messages::{self, WorkerKey};
-use crate::routing::{access, deployments, leader_calls, namespaces, propose, queue_calls};
+use crate::routing::{access, admission, deployments, leader_calls, namespaces, propose, queue_calls};
 use crate::service::{
-    Access, BackupParts, HistoryPage, HistoryQuery, ListPage, MultiError, Namespace, Service, UpdatedWithStart,
-    WaitLimit, WorkflowTask, WorkflowTaskCompletion,
+    Access, Admitted, BackupParts, HistoryPage, HistoryQuery, ListPage, MultiError, Namespace, Service,
+    UpdatedWithStart, WaitLimit, WorkflowTask, WorkflowTaskCompletion,
 };
 use crate::workers::task_queues::{self, key_of};
 use crate::workers::{busy_queues, poll};
@@ -148,6 +148,10 @@ impl<R: Runtime> Service for Node<R> {
         let owner = self.state().dispatch.owners().of(&key_of(namespace, name, kind));
         let cluster = self.state().members.now();
         cluster.members.iter().find(|member| member.node_id == owner).map(|member| member.address.clone())
+    }
+
+    fn lobby(&self, namespace: Namespace, patience: Duration) -> Option<Admitted<'_>> {
+        admission::lobby(self, namespace, patience)
     }
 
     async fn execute(&self, command: Command) -> Result<Reply, Error> {

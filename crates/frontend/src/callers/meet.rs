@@ -359,7 +359,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
 }
 
 /// The namespace that a client says it is about, before anything is decoded.
-fn named_namespace(headers: &HeaderMap) -> &str {
+pub(crate) fn named_namespace(headers: &HeaderMap) -> &str {
     headers.get("temporal-namespace").and_then(|name| name.to_str().ok()).unwrap_or_default()
 }
 

@@ -30,7 +30,7 @@ use mainstay_base::Timestamp;
 
 pub(crate) use admit::By;
 pub(crate) use credentials::end_of;
-pub(crate) use meet::Gate;
+pub(crate) use meet::{Gate, named_namespace};
 pub(crate) use memory::Last;
 pub(crate) use rule::Rule;
 pub(crate) use shown::good_for;

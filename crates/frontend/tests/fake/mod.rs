@@ -11,14 +11,14 @@ use mainstay_api::log::put_access::Row;
 use mainstay_api::log::{self, ActivityTaskStarted, Command, Reply, TaskToken, command::Op, reply, task_token::Kind};
 use mainstay_api::record::{KeyRecord, KeySecret, MemberRecord, NamespaceRecord};
 use mainstay_api::temporal::common::v1::{Principal, WorkflowExecution};
-use mainstay_api::temporal::enums::v1::{NamespaceState, TaskQueueType};
+use mainstay_api::temporal::enums::v1::{NamespaceState, ResourceExhaustedCause, TaskQueueType};
 use mainstay_api::temporal::worker::v1::{WorkerHeartbeat, WorkerInfo};
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::{Timestamp, features};
 use mainstay_engine::Error;
 use mainstay_node::service::{
-    Access, HistoryPage, HistoryPosition, HistoryQuery, ListPage, MultiError, Namespace, Service, UpdatedWithStart,
-    WaitLimit, WorkflowTask, WorkflowTaskCompletion,
+    Access, Admitted, HistoryPage, HistoryPosition, HistoryQuery, ListPage, MultiError, Namespace, Service,
+    UpdatedWithStart, WaitLimit, WorkflowTask, WorkflowTaskCompletion,
 };
 use tokio::sync::watch;
 
@@ -36,6 +36,7 @@ struct State {
     waiting: AtomicUsize,
     access: watch::Sender<Arc<Access>>,
     is_deaf: AtomicBool,
+    is_crowded: watch::Sender<bool>,
     used_keys: Mutex<Vec<String>>,
     /// 0: the newest.
     level: AtomicU32,
@@ -66,6 +67,11 @@ impl Fake {
 
     pub fn commands(&self) -> Vec<Command> {
         self.0.commands.lock().unwrap().clone()
+    }
+
+    /// New work waits in the lobby for as long as this holds.
+    pub fn set_crowded(&self, is_crowded: bool) {
+        self.0.is_crowded.send_replace(is_crowded);
     }
 
     pub fn filters(&self) -> Vec<String> {
@@ -225,6 +231,20 @@ impl Service for Fake {
 
     fn queue_owner(&self, _: &Namespace, _: &str, _: TaskQueueType) -> Option<String> {
         None
+    }
+
+    fn lobby(&self, _: Namespace, patience: Duration) -> Option<Admitted<'_>> {
+        let mut is_crowded = self.0.is_crowded.subscribe();
+        if !*is_crowded.borrow() {
+            return None;
+        }
+        Some(Box::pin(async move {
+            self.0.waiting.fetch_add(1, Ordering::SeqCst);
+            let _waiting = Waiting(self.0.clone());
+            let turn = tokio::time::timeout(patience.mul_f64(0.8), is_crowded.wait_for(|is_so| !is_so)).await;
+            let cause = ResourceExhaustedCause::SystemOverloaded;
+            turn.map(drop).map_err(|_| Error::ResourceExhausted { cause, message: "crowded".into() })
+        }))
     }
 
     async fn execute(&self, command: Command) -> Result<Reply, Error> {

@@ -13,11 +13,21 @@ use mainstay_shard::METADATA_GROUP;
 use prost::Message;
 
 use crate::node::Node;
+use crate::service::{Admitted, Namespace};
 use crate::state::admission::{Answered, Met, Pass};
 
 /// A call that has waited for so long is refused. SDKs mostly give a call ten seconds: there is time for another attempt, and to hear why that
 /// was refused, too.
 const WAITS_WITHIN: Duration = Duration::from_secs(4);
+
+/// Parts of its caller's time after which a call in a lobby has no turn any more, since the rest may not do for line and log, and after which it is
+/// refused. It is refused so late because SDKs come again as long as there is time, and each attempt costs the server.
+const TURN_WITHIN: f64 = 0.8;
+const REFUSED_AFTER: f64 = 0.95;
+
+/// Why a call is refused: for the metric, and for the caller.
+const WAITED: (&str, &str) = ("waited", "its turn did not come in time");
+const FULL: (&str, &str) = ("full", "too many calls wait");
 
 /// Whether a command begins something that could begin later. All others finish what has begun, or end it.
 pub(crate) fn is_new_work(op: Option<&Op>) -> bool {
@@ -53,29 +63,41 @@ pub(crate) async fn let_list_in<R: Runtime>(node: &Node<R>, namespace_id: &str) 
     pass(node, namespace_id, lists.meet(namespace_id, 0)).await
 }
 
+/// The wait of a call that is not decoded yet, if it has to wait. `patience`: how long its caller waits.
+pub(crate) fn lobby<R: Runtime>(node: &Node<R>, namespace: Namespace, patience: Duration) -> Option<Admitted<'_>> {
+    let gate = &node.state().new_commands;
+    let (lobby, begun) = (gate.lobby(&namespace.id)?, R::Instant::now());
+    Some(Box::pin(async move {
+        let turn = gate.turn_in(&lobby, &namespace.id);
+        if R::timeout_at(begun + patience.mul_f64(TURN_WITHIN), turn).await.is_ok() {
+            node.state().meter.admission.let_in(R::Instant::now() - begun);
+            return Ok(());
+        }
+        R::sleep_until(begun + patience.mul_f64(REFUSED_AFTER)).await;
+        Err(refuse(node, &namespace.id, WAITED))
+    }))
+}
+
 async fn pass<R: Runtime>(node: &Node<R>, namespace_id: &str, met: Met) -> Result<Pass, Error> {
     let waiting = match met {
         Met::Open(pass) => return Ok(pass),
         Met::Closed(waiting) => waiting,
     };
     let begun = R::Instant::now();
-    let ended = R::timeout(WAITS_WITHIN, waiting).await;
-    let meter = &node.state().meter.admission;
-    match ended {
+    match R::timeout(WAITS_WITHIN, waiting).await {
         Ok(Some(pass)) => {
-            meter.let_in(R::Instant::now() - begun);
+            node.state().meter.admission.let_in(R::Instant::now() - begun);
             Ok(pass)
         }
-        refused => {
-            let (reason, why) = match refused {
-                Err(_) => ("waited", "its turn did not come in time"),
-                Ok(_) => ("full", "too many calls wait"),
-            };
-            meter.refused(&node.state().registry, namespace_id, reason);
-            let message = format!("the server has more work than it can do, and {why}; try again later");
-            Err(Error::ResourceExhausted { cause: ResourceExhaustedCause::SystemOverloaded, message })
-        }
+        Ok(None) => Err(refuse(node, namespace_id, FULL)),
+        Err(_) => Err(refuse(node, namespace_id, WAITED)),
     }
+}
+
+fn refuse<R: Runtime>(node: &Node<R>, namespace_id: &str, (reason, why): (&'static str, &str)) -> Error {
+    node.state().meter.admission.refused(&node.state().registry, namespace_id, reason);
+    let message = format!("the server has more work than it can do, and {why}; try again later");
+    Error::ResourceExhausted { cause: ResourceExhaustedCause::SystemOverloaded, message }
 }
 
 /// A command on its way through a log. It is over when this is dropped.

@@ -153,6 +153,12 @@ async fn answers_pass_while_starts_are_refused_and_namespaces_share() {
         }
     }
     assert!(refused < WORKFLOWS / 2, "each namespace has its turn");
+    assert!(node.lobby(modest.clone(), WITHIN).is_none(), "only the greedy wait undecoded");
+    let (hasty, begun) = (Duration::from_secs(1), Instant::now());
+    let lobby = std::iter::repeat_with(|| node.lobby(greedy.clone(), hasty).expect("its line is long")).take(CALLS);
+    let turns = futures_util::future::join_all(lobby).await;
+    assert!(matches!(turns.last(), Some(Err(Error::ResourceExhausted { .. }))));
+    assert!(begun.elapsed() > hasty.mul_f64(0.9), "who is refused early comes again");
     assert!(!calls.iter().any(tokio::task::JoinHandle::is_finished), "the flood goes on");
 
     flood.is_over.store(true, Ordering::Relaxed);

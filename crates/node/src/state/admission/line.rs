@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 
-/// What a waiting call costs beside its own bytes.
-const CALL_BYTES: usize = 1 << 10;
+/// What a waiting call costs beside its own bytes: its stream, and the future of its handler.
+const CALL_BYTES: usize = 16 << 10;
 /// All that wait together.
 const BYTES_MAX: usize = 64 << 20;
 
 /// A waiting call: whose it is, and since when it waits in comparison to others.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Place {
-    namespace: String,
+    pub(super) namespace: String,
     number: u64,
 }
 
@@ -48,6 +48,10 @@ impl<T> Line<T> {
 
     pub(super) fn len(&self) -> usize {
         self.namespaces.values().map(|calls| calls.by_number.len()).sum()
+    }
+
+    pub(super) fn len_of(&self, namespace: &str) -> usize {
+        self.namespaces.get(namespace).map_or(0, |calls| calls.by_number.len())
     }
 
     pub(super) fn push(&mut self, namespace: &str, bytes: usize, call: T) -> Place {

@@ -2,6 +2,7 @@
 //! that takes too long. What has begun is never held up: answers of workers, starts of tasks, timers and messages pass by.
 
 mod line;
+mod lobby;
 mod window;
 
 use std::future::Future;
@@ -14,6 +15,7 @@ use tokio::sync::oneshot;
 
 use crate::lock;
 use crate::state::admission::line::{Line, Place};
+use crate::state::admission::lobby::{IN_LINE, Lobbies, Lobby};
 use crate::state::admission::window::Window;
 
 pub(crate) use window::Answered;
@@ -33,6 +35,7 @@ struct Inner {
     under_way: usize,
     bytes: usize,
     line: Line<Called>,
+    lobbies: Lobbies,
 }
 
 /// Tells a waiting call that it is let in. If this is dropped, the call is refused.
@@ -74,8 +77,20 @@ impl Gate {
     }
 
     fn new(size: usize) -> Arc<Self> {
-        let inner = Inner { window: Window::default(), size, under_way: 0, bytes: 0, line: Line::default() };
-        Arc::new(Self(Mutex::new(inner)))
+        let (line, lobbies) = (Line::default(), Lobbies::default());
+        Arc::new(Self(Mutex::new(Inner { window: Window::default(), size, under_way: 0, bytes: 0, line, lobbies })))
+    }
+
+    /// The lobby in which a call has to wait before it is decoded, if any.
+    pub(crate) fn lobby(&self, namespace: &str) -> Option<Arc<Lobby>> {
+        let mut inner = lock(&self.0);
+        let in_line = inner.line.len_of(namespace);
+        inner.lobbies.enter(namespace, in_line)
+    }
+
+    /// Returns when a call may leave the lobby of its namespace.
+    pub(crate) async fn turn_in(&self, lobby: &Lobby, namespace: &str) {
+        lobby.turn(|| lock(&self.0).line.len_of(namespace) < IN_LINE).await;
     }
 
     /// A call of so many bytes wants to be let in.
@@ -105,7 +120,7 @@ impl Gate {
     /// How many calls wait, and how many may be under way.
     pub(crate) fn figures(&self) -> (usize, usize) {
         let inner = lock(&self.0);
-        (inner.line.len(), inner.size)
+        (inner.line.len() + inner.lobbies.len(), inner.size)
     }
 
     /// The gate of lists becomes as narrow as that of commands.
@@ -167,7 +182,10 @@ impl Future for Waiting {
 
 impl Drop for Waiting {
     fn drop(&mut self) {
-        let gone = lock(&self.gate.0).line.remove(&self.place);
+        let mut inner = lock(&self.gate.0);
+        let gone = inner.line.remove(&self.place);
+        inner.lobbies.move_up(&self.place.namespace);
+        drop(inner);
         drop(gone);
     }
 }
@@ -223,6 +241,33 @@ mod tests {
         assert!(matches!((&mut refused).now_or_never(), Some(None)), "more than can be kept");
         drop(large);
         assert!(matches!((&mut waiting).now_or_never(), Some(Some(_))));
+    }
+
+    #[test]
+    fn a_long_line_is_fed_from_the_lobby_one_by_one() {
+        let gate = Gate::new(1);
+        let _pass = open(&gate, "greedy");
+        let mut line: Vec<Waiting> = (1..IN_LINE).map(|_| closed(&gate, "greedy", 10)).collect();
+        assert!(gate.lobby("greedy").is_none());
+        // The line stays long, as it does when other nodes pass calls on.
+        line.extend((0..10).map(|_| closed(&gate, "greedy", 10)));
+        let lobbies = [(); 3].map(|()| gate.lobby("greedy").expect("the line is long"));
+        assert!(gate.lobby("modest").is_none());
+        assert_eq!(gate.figures().0, line.len() + 3);
+        let mut turns = lobbies.each_ref().map(|lobby| Box::pin(gate.turn_in(lobby, "greedy").fuse()));
+        let mut have_turn = || turns.each_mut().map(|turn| turn.now_or_never().is_some());
+        assert_eq!(have_turn(), [false; 3]);
+        drop(closed(&gate, "modest", 10));
+        assert_eq!(have_turn(), [false; 3]);
+        line.pop();
+        assert_eq!(have_turn(), [true, false, false]);
+        line.clear();
+        assert!(gate.lobby("greedy").is_some(), "nobody passes those who wait");
+        assert_eq!(have_turn(), [false, true, true], "also if the first of them never comes to the line");
+        drop(turns);
+        drop(lobbies);
+        assert!(gate.lobby("greedy").is_none());
+        assert_eq!(gate.figures().0, 0);
     }
 
     #[test]
