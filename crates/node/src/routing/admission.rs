@@ -6,7 +6,7 @@ use std::time::Duration;
 use mainstay_api::log::Command;
 use mainstay_api::log::command::Op;
 use mainstay_api::temporal::enums::v1::ResourceExhaustedCause;
-use mainstay_base::Duration as Nanos;
+use mainstay_base::{Duration as Nanos, Timestamp};
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::METADATA_GROUP;
@@ -24,6 +24,8 @@ const WAITS_WITHIN: Duration = Duration::from_secs(4);
 /// refused. It is refused so late because SDKs come again as long as there is time, and each attempt costs the server.
 const TURN_WITHIN: f64 = 0.8;
 const REFUSED_AFTER: f64 = 0.95;
+/// Those times are cut to whole steps of the clock, so that many refusals share one wake-up and one write.
+const STEP: Duration = Duration::from_millis(200);
 
 /// Why a call is refused: for the metric, and for the caller.
 const WAITED: (&str, &str) = ("waited", "its turn did not come in time");
@@ -67,15 +69,24 @@ pub(crate) async fn let_list_in<R: Runtime>(node: &Node<R>, namespace_id: &str) 
 pub(crate) fn lobby<R: Runtime>(node: &Node<R>, namespace: Namespace, patience: Duration) -> Option<Admitted<'_>> {
     let gate = &node.state().new_commands;
     let (lobby, begun) = (gate.lobby(&namespace.id)?, R::Instant::now());
+    let [no_turn, refused] =
+        [TURN_WITHIN, REFUSED_AFTER].map(|part| begun + in_step(node.now(), patience.mul_f64(part)));
     Some(Box::pin(async move {
         let turn = gate.turn_in(&lobby, &namespace.id);
-        if R::timeout_at(begun + patience.mul_f64(TURN_WITHIN), turn).await.is_ok() {
+        if R::timeout_at(no_turn, turn).await.is_ok() {
             node.state().meter.admission.let_in(R::Instant::now() - begun);
             return Ok(());
         }
-        R::sleep_until(begun + patience.mul_f64(REFUSED_AFTER)).await;
+        R::sleep_until(refused).await;
         Err(refuse(node, &namespace.id, WAITED))
     }))
+}
+
+/// A wait that ends at the last step within it, unless it is so short that this would take much of it.
+fn in_step(now: Timestamp, wait: Duration) -> Duration {
+    let end = Duration::from_nanos(now.as_nanos().unsigned_abs()) + wait;
+    let beyond = Duration::from_nanos((end.as_nanos() % STEP.as_nanos()) as u64);
+    if wait < 10 * STEP { wait } else { wait - beyond }
 }
 
 async fn pass<R: Runtime>(node: &Node<R>, namespace_id: &str, met: Met) -> Result<Pass, Error> {
@@ -127,5 +138,20 @@ impl<'a, R: Runtime> UnderWay<'a, R> {
 impl<R: Runtime> Drop for UnderWay<'_, R> {
     fn drop(&mut self) {
         self.node.state().under_way.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_waits_that_begin_at_about_the_same_time_end_together() {
+        let end = |now_ms: u64, wait_ms| {
+            let now = Timestamp::from_nanos(now_ms.cast_signed() * 1_000_000);
+            (Duration::from_millis(now_ms) + in_step(now, Duration::from_millis(wait_ms))).as_millis()
+        };
+        assert_eq!([100, 170, 299, 300].map(|now| end(now, 9_500)), [9_600, 9_600, 9_600, 9_800]);
+        assert_eq!(end(130, 50), 180);
     }
 }
