@@ -1,6 +1,7 @@
 """Servers that are measured: how they are started and ended, and what they take of the machine."""
 
 import itertools
+import json
 import os
 import signal
 import subprocess
@@ -128,3 +129,20 @@ def say(binary: Path, *words: str | Path) -> str:
     if ended.returncode:
         raise SystemExit(f"mainstay {words[0]} {words[1]}: {ended.stderr.strip()}")
     return ended.stdout
+
+
+@contextmanager
+def secured(binary: Path, data: Path, *, with_keys: bool) -> Iterator[Subject]:
+    """A single node of ours with TLS, and with API keys that it asks for."""
+    certs, directory, log, port = data / "certs", data / "mainstay", data / "mainstay.log", free_port()
+    say(binary, "certs", "create-ca", "--dir", certs)
+    say(binary, "certs", "create-node", "one", "--dir", certs, "--to", certs / "one")
+    flags = ["--listen", f"127.0.0.1:{port}", "--certs-dir", certs / "one", "--log-level", "error"]
+    with running([binary, "server", "start", "--data-dir", directory, *flags], log) as process:
+        until("Mainstay", lambda: listens(port) and (directory / "admin.sock").exists(), log)
+        credentials: tuple[str | Path, ...] = ("-authority", certs / "one" / "ca.crt")
+        if with_keys:
+            said = say(binary, "auth", "key", "create", "compare", "--grant", "cluster:admin", "--ttl", "1d", "-o", "json", "--data-dir", directory)
+            say(binary, "auth", "enforce", "--data-dir", directory)
+            credentials += ("-key", json.loads(said)["key"])
+        yield Subject([f"127.0.0.1:{port}"], [process], credentials)

@@ -24,30 +24,13 @@ HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent))
 
 from load import ACTIVITIES, CACHE, Figures, build, machine, measure, spread
-from servers import Subject, free_port, listens, mainstay, running, say, until
+from servers import Subject, free_port, listens, mainstay, running, secured, until
 
 RESTATE = ["@restatedev/restate-server@1", "@restatedev/restate-sdk@1"]
 # A cluster of Restate takes calls before its partitions have leaders. It is measured when so many workflows have found theirs.
 FIRST_WORKFLOWS = 48
 # Temporal's server refuses most of such a load otherwise.
 UNLIMITED = ["frontend.rps", "frontend.namespaceRPS", "frontend.namespaceCount", "history.rps", "matching.rps"]
-
-
-@contextmanager
-def secured(binary: Path, data: Path, *, with_keys: bool) -> Iterator[Subject]:
-    """A single node of ours with TLS, and with API keys that it asks for."""
-    certs, directory, log, port = data / "certs", data / "mainstay", data / "mainstay.log", free_port()
-    say(binary, "certs", "create-ca", "--dir", certs)
-    say(binary, "certs", "create-node", "one", "--dir", certs, "--to", certs / "one")
-    flags = ["--listen", f"127.0.0.1:{port}", "--certs-dir", certs / "one", "--log-level", "error"]
-    with running([binary, "server", "start", "--data-dir", directory, *flags], log) as process:
-        until("Mainstay", lambda: listens(port) and (directory / "admin.sock").exists(), log)
-        credentials: tuple[str | Path, ...] = ("-authority", certs / "one" / "ca.crt")
-        if with_keys:
-            said = say(binary, "auth", "key", "create", "compare", "--grant", "cluster:admin", "--ttl", "1d", "-o", "json", "--data-dir", directory)
-            say(binary, "auth", "enforce", "--data-dir", directory)
-            credentials += ("-key", json.loads(said)["key"])
-        yield Subject([f"127.0.0.1:{port}"], [process], credentials)
 
 
 @contextmanager

@@ -3,9 +3,8 @@
 use std::process::Command;
 use std::time::Duration;
 
-use crate::Failure;
 use crate::bounded::run;
-use crate::cargo::build_server;
+use crate::{Failure, guided};
 
 const WITHIN: Duration = Duration::from_secs(7200);
 
@@ -14,7 +13,7 @@ pub fn compare(words: &[String]) -> Result<(), Failure> {
     let mut command = Command::new("tests/venv");
     command.args(["python", "benches/compare/compare.py"]).args(words);
     if !words.iter().any(|word| word == "--help" || word.starts_with("--server")) {
-        command.arg("--server").arg(build_server(true)?);
+        command.arg("--server").arg(guided::build()?);
     }
     run(&mut command, WITHIN)
 }

@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-use crate::cargo::{build_server, server_binary};
-use crate::{Failure, run, setup};
+use crate::cargo::server_binary;
+use crate::{Failure, guided, run, setup};
 
 /// Builds a server, unless one is given, and packs it.
 pub fn dist(arguments: &[String]) -> Result<(), Failure> {
@@ -14,7 +14,7 @@ pub fn dist(arguments: &[String]) -> Result<(), Failure> {
     let is_given = |word: &String| word == "--help" || word.starts_with("--binary");
     if !arguments.iter().any(is_given) {
         setup::prepare()?;
-        packer.arg("--binary").arg(build_server(true)?);
+        packer.arg("--binary").arg(guided::build()?);
     }
     // The last of two equal flags counts.
     run(packer.args(arguments))

@@ -1,4 +1,4 @@
-//! Automation: `cargo xtask demo | test | lint | ci | fix | tidy | bench | compare | dist | released | sim | fuzz | cargo`. Without dependencies, so
+//! Automation: `cargo xtask demo | test | lint | ci | fix | tidy | bench | compare | guided | dist | released | sim | fuzz | cargo`. Without dependencies, so
 //! that it starts within seconds.
 
 mod bounded;
@@ -7,6 +7,7 @@ mod checkout;
 mod compare;
 mod demo;
 mod dist;
+mod guided;
 mod lint;
 mod progress;
 mod released;
@@ -28,7 +29,7 @@ use report::{Missing, Report};
 /// Anything that stops a task, as the sentence to print.
 type Failure = String;
 
-const USAGE: &str = "usage: cargo xtask demo | test | lint | ci | fix | tidy | bench | compare | dist | released | sim | fuzz | cargo
+const USAGE: &str = "usage: cargo xtask demo | test | lint | ci | fix | tidy | bench | compare | guided | dist | released | sim | fuzz | cargo
   demo   build a server, run one workflow on it, show its history
   test   install what is missing, then run every test, or the suites named behind it; --sdk runs instead the programs of all SDKs:
          Python, Go, TypeScript, Java, and the examples; --long what takes an hour: a cluster under every fault, 100 failovers
@@ -38,6 +39,7 @@ const USAGE: &str = "usage: cargo xtask demo | test | lint | ci | fix | tidy | b
   tidy   check the structure: who may use whom, names in documents, lengths of files
   bench  the layers alone, then load on a fresh server; --smoke is short, --restart measures a start on much data; the rest goes to `mainstay bench`
   compare  the same load on this server, Temporal's development server and Restate, in turn: cargo xtask compare --clients 1 64 --rounds 5
+  guided  build the server of a release, optimised by what it does under load, and print where it is
   dist   make the packages of a release: tarball, deb, wheel, npm package, image; --binary FILE packs a built server
   released  build the server of the first release, which some tests play against today's
   sim    build and run the simulator: cargo xtask sim run --seeds 20
@@ -55,6 +57,7 @@ fn main() -> ExitCode {
         "lint" => setup::prepare().and_then(|()| lint()),
         "ci" => setup::prepare().and_then(|()| ci(rest)),
         "fix" => fix(),
+        "guided" => setup::prepare().and_then(|()| guided::build()).map(|server| println!("{}", server.display())),
         "dist" => dist::dist(rest),
         "released" => {
             setup::prepare().and_then(|()| released::server().unwrap_or_else(|Missing(reason)| Err(reason)).map(drop))

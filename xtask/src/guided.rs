@@ -1,0 +1,74 @@
+//! `cargo xtask guided`: the server of a release, optimised by what it does under load.
+//!
+//! It is built twice. The first server counts which ways its code takes under the loads of `benches/train.py`. With those counts the compiler
+//! lays out the second one. A call passes through so much code that it mostly waits for instructions, and this puts them together.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+use std::{env, fs};
+
+use crate::cargo::{self, server_binary};
+use crate::{Failure, bounded, run};
+
+const TRAINS_WITHIN: Duration = Duration::from_secs(1800);
+
+/// Builds the server, and answers where it is. What has not changed since the last time is not done again.
+pub fn build() -> Result<PathBuf, Failure> {
+    let plain = server_binary(true);
+    let directory = plain.ancestors().nth(2).ok_or("the build has no directory")?.join("guided");
+    // The compiler runs in other directories.
+    let directory = std::path::absolute(&directory).map_err(|error| format!("{}: {error}", directory.display()))?;
+    let (merger, profile) = (merger()?, directory.join("server.profdata"));
+    eprintln!("xtask: building a server that counts");
+    let counting = compile(&directory, "-Cprofile-generate")?;
+    let changed = |file: &Path| fs::metadata(file).and_then(|file| file.modified()).ok();
+    if changed(&profile) < changed(&counting) {
+        train(&counting, &merger, &profile)?;
+    }
+    eprintln!("xtask: building the server by those counts");
+    compile(&directory, &format!("-Cprofile-use={}", profile.display()))
+}
+
+/// Both servers are put in the same place. With the target named, the flag does not reach build scripts and macros.
+fn compile(directory: &Path, flag: &str) -> Result<PathBuf, Failure> {
+    let host = rustc_says("host-tuple")?;
+    let given = env::var("RUSTFLAGS").unwrap_or_default();
+    let flags: Vec<&str> = given.split_whitespace().chain([flag]).collect();
+    let words = ["build", "--release", "--package", "mainstay", "--bin", "mainstay", "--target", &host];
+    run(cargo::command(&words).env("CARGO_TARGET_DIR", directory).env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f")))?;
+    Ok(directory.join(host).join("release/mainstay"))
+}
+
+fn train(counting: &Path, merger: &Path, profile: &Path) -> Result<(), Failure> {
+    let counts = profile.with_file_name("counts");
+    let _none = fs::remove_dir_all(&counts);
+    let mut loads = Command::new("tests/venv");
+    loads.args(["python", "benches/train.py", "--server"]).arg(counting);
+    // With `%m` all processes add to one file.
+    bounded::run(loads.env("LLVM_PROFILE_FILE", counts.join("%m.profraw")), TRAINS_WITHIN)?;
+    let whole = counts.with_extension("profdata");
+    run(Command::new(merger).arg("merge").arg(&counts).arg("--output").arg(&whole))?;
+    fs::rename(&whole, profile).map_err(|error| format!("{}: {error}", profile.display()))
+}
+
+/// The program that makes a profile of counts. It must be of the compiler's own LLVM.
+fn merger() -> Result<PathBuf, Failure> {
+    if let Some(named) = env::var_os("LLVM_PROFDATA") {
+        return Ok(named.into());
+    }
+    let own = Path::new(&rustc_says("target-libdir")?).with_file_name("bin").join("llvm-profdata");
+    if !own.exists() {
+        run(Command::new("rustup").args(["component", "add", "llvm-tools"])).map_err(|why| {
+            format!("llvm-profdata is missing, and {why}; name one of the LLVM that `rustc -vV` shows in LLVM_PROFDATA")
+        })?;
+    }
+    Ok(own)
+}
+
+fn rustc_says(what: &str) -> Result<String, Failure> {
+    let said = Command::new("rustc").args(["--print", what]).output();
+    let said = said.map_err(|error| format!("rustc did not start: {error}"))?;
+    let text = String::from_utf8_lossy(&said.stdout).trim().to_owned();
+    if said.status.success() { Ok(text) } else { Err(format!("rustc does not tell its {what}")) }
+}
