@@ -15,9 +15,9 @@ from servers import Subject, mainstay, say, secured
 SECONDS = 6
 # Workflows as the Go SDK's load does not make them.
 OTHER_WORKFLOWS = [
-    ["--payload", "20000", "--no-sticky"],
-    ["--activities", "40", "--clients", "4"],
-    ["--types", "8", "--search-attributes", "3", "--open", "2000", "--open-delay", "2", "--lists"],
+    ["--count", "200", "--payload", "20000", "--no-sticky"],
+    ["--count", "12", "--activities", "40", "--clients", "4"],
+    ["--count", "200", "--types", "8", "--search-attributes", "3", "--open", "2000", "--open-delay", "2", "--lists"],
 ]
 
 
@@ -31,7 +31,7 @@ def work(server: Path, subject: Subject, load: Path) -> None:
     for clients in (1, 64):
         measure(subject, load, clients, SECONDS, warmup_s=0)
     for flags in OTHER_WORKFLOWS:
-        say(server, "bench", "--address", subject.addresses[0], "--duration", "2", "--warmup", "0", *flags)
+        say(server, "bench", "--address", subject.addresses[0], "--warmup", "0", *flags)
 
 
 def flood(subject: Subject, load: Path) -> None:
