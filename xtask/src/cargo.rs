@@ -75,8 +75,13 @@ fn set_aside(built: &Path) -> Result<PathBuf, Failure> {
 
 /// Where cargo puts the server.
 pub fn server_binary(release: bool) -> PathBuf {
-    let target = setup::target_directory().or_else(|| std::env::var_os("CARGO_TARGET_DIR").map(PathBuf::from));
-    target.unwrap_or_else(|| "target".into()).join(if release { "release" } else { "debug" }).join("mainstay")
+    build_directory().join(if release { "release" } else { "debug" }).join("mainstay")
+}
+
+/// Where cargo puts what it builds.
+pub fn build_directory() -> PathBuf {
+    let named = setup::target_directory().or_else(|| std::env::var_os("CARGO_TARGET_DIR").map(PathBuf::from));
+    named.unwrap_or_else(|| "target".into())
 }
 
 /// A build that takes minutes: a line tells how far it is. Cargo's own output is shown if it fails.

@@ -2,13 +2,12 @@
 
 use std::process::Command;
 
-use crate::cargo::server_binary;
+use crate::cargo::build_directory;
 use crate::{Failure, guided, run, setup};
 
 /// Builds a server, unless one is given, and packs it.
 pub fn dist(arguments: &[String]) -> Result<(), Failure> {
-    let built = server_binary(true);
-    let cache = built.ancestors().nth(2).ok_or("the build has no directory")?;
+    let cache = build_directory();
     let mut packer = Command::new("python3");
     packer.arg("packages/build").arg("--output").arg(cache.join("dist"));
     let is_given = |word: &String| word == "--help" || word.starts_with("--binary");

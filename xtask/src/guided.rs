@@ -8,15 +8,13 @@ use std::process::Command;
 use std::time::Duration;
 use std::{env, fs};
 
-use crate::cargo::{self, server_binary};
-use crate::{Failure, bounded, run};
+use crate::{Failure, bounded, cargo, run};
 
 const TRAINS_WITHIN: Duration = Duration::from_secs(1800);
 
 /// Builds the server, and answers where it is. What has not changed since the last time is not done again.
 pub fn build() -> Result<PathBuf, Failure> {
-    let plain = server_binary(true);
-    let directory = plain.ancestors().nth(2).ok_or("the build has no directory")?.join("guided");
+    let directory = cargo::build_directory().join("guided");
     // The compiler runs in other directories.
     let directory = std::path::absolute(&directory).map_err(|error| format!("{}: {error}", directory.display()))?;
     let (merger, profile) = (merger()?, directory.join("server.profdata"));

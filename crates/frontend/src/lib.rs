@@ -12,6 +12,7 @@ pub mod callers;
 mod closing;
 mod compression;
 mod deadline;
+mod framing;
 mod health;
 mod lobby;
 mod log;

@@ -12,6 +12,7 @@ use tonic::body::Body;
 
 use crate::callers::named_namespace;
 use crate::deadline::Budget;
+use crate::framing::one_message;
 use crate::status::Answer;
 use crate::unpacking::with_first_piece;
 
@@ -39,7 +40,7 @@ pub(crate) fn wait_of<'a>(service: &'a impl Service, method: &str, request: &Req
 pub(crate) async fn wait(admitted: Admitted<'_>, request: Request<Body>) -> Answer<Request<Body>> {
     let mut may_wait = false;
     let keep = |piece: Bytes| {
-        may_wait = is_small_and_whole(&piece);
+        may_wait = one_message(&piece).is_some_and(|(_, message)| message.len() <= MESSAGE_MAX);
         // The piece is part of the connection's buffer, all of which it would keep.
         if may_wait { Bytes::copy_from_slice(&piece) } else { piece }
     };
@@ -48,9 +49,4 @@ pub(crate) async fn wait(admitted: Admitted<'_>, request: Request<Body>) -> Answ
         admitted.await?;
     }
     Ok(request)
-}
-
-fn is_small_and_whole(piece: &[u8]) -> bool {
-    let Some((&[_, length @ ..], message)) = piece.split_first_chunk::<5>() else { return false };
-    message.len() <= MESSAGE_MAX && u32::from_be_bytes(length) as usize == message.len()
 }

@@ -14,6 +14,8 @@ use hyper::body::{Body as Frames, Frame};
 use libdeflater::Decompressor;
 use tonic::body::Body;
 
+use crate::framing::one_message;
+
 /// Messages up to this size, packed and unpacked.
 const SMALL: usize = 16 << 10;
 
@@ -66,11 +68,10 @@ pub(crate) async fn with_first_piece(request: Request<Body>, change: impl FnOnce
 
 /// A message as it would have come without compression. None leaves it to the library.
 fn unpacked(message: &[u8]) -> Option<Bytes> {
-    let (&[is_packed, ref length @ ..], packed) = message.split_first_chunk::<5>()?;
+    let (is_packed, packed) = one_message(message)?;
     // A gzip member ends with the size of what is in it.
     let size = u32::from_le_bytes(*packed.last_chunk()?);
-    let is_one = is_packed == 1 && u32::from_be_bytes(*length) as usize == packed.len();
-    if !is_one || packed.len().max(size as usize) > SMALL {
+    if is_packed != 1 || packed.len().max(size as usize) > SMALL {
         return None;
     }
     let mut plain = vec![0; 5 + size as usize];
