@@ -1,6 +1,6 @@
 """What a server completes when it is given more than it can do.
 
-    tests/venv python benches/overload.py --server path/to/mainstay [--clients 64 320 2048] [--times 2 5] [--small] [--rounds 5]
+    tests/venv python benches/overload.py --server path/to/mainstay [--clients 64 320 2048] [--times 2 5] [--small] [--nodes 3] [--rounds 5]
 
 First come more and more clients that wait for their results. Then a process of its own starts a multiple of the best rate, whatever becomes of it.
 Each line has a new server. Whoever floods shares this machine, and takes processor time from server and workers.
@@ -43,9 +43,9 @@ def on_a_crowded_core() -> Iterator[None]:
 
 
 @contextmanager
-def a_server(binary: Path, *, is_small: bool) -> Iterator[Subject]:
+def a_server(binary: Path, nodes: int = 1, *, is_small: bool) -> Iterator[Subject]:
     place = on_a_crowded_core() if is_small else nullcontext()
-    with place, tempfile.TemporaryDirectory(prefix="mainstay-overload-") as scratch, mainstay(binary, 1, Path(scratch)) as subject:
+    with place, tempfile.TemporaryDirectory(prefix="mainstay-overload-") as scratch, mainstay(binary, nodes, Path(scratch)) as subject:
         if is_small:
             os.sched_setaffinity(0, CORES[1:])
         yield subject
@@ -53,7 +53,7 @@ def a_server(binary: Path, *, is_small: bool) -> Iterator[Subject]:
 
 def flooded(subject: Subject, load: Path, best: float, times: float, seconds: int) -> tuple[float, str]:
     """Which part of the best rate is completed, and a line of the table."""
-    command = [load, "-addresses", subject.addresses[0], "-warmup", f"{WARMUP_S}s", "-duration", f"{seconds}s"]
+    command = [load, "-addresses", ",".join(subject.addresses), "-warmup", f"{WARMUP_S}s", "-duration", f"{seconds}s"]
     with started([*command, "-clients", "0"]) as of_workers, started([*command, "-flood", str(best * times)]) as of_callers:
         await_beginning(of_workers)
         await_beginning(of_callers)
@@ -72,13 +72,13 @@ def one_round(given: argparse.Namespace, load: Path) -> list[float]:
     print(f"{'clients':>8}{'completed':>11}{'processor ms':>14}{'99 % ms':>9}{'MiB':>6}", flush=True)
     best, parts = 0.0, []
     for clients in given.clients:
-        with a_server(given.server, is_small=given.small) as subject:
+        with a_server(given.server, given.nodes, is_small=given.small) as subject:
             found = measure(subject, load, clients, given.seconds, WARMUP_S)
         best = max(best, found.per_second)
         print(f"{clients:>8}{found.per_second:>11.0f}{found.cpu_ms:>14.2f}{found.p99_ms:>9.0f}{found.memory_mib:>6.0f}", flush=True)
     print(f"{'offered':>8}{'started':>9}{'completed':>11}{'of best':>9}{'start 99 % ms':>15}{'refused':>9}{'failed':>8}   MiB, over time", flush=True)
     for times in given.times:
-        with a_server(given.server, is_small=given.small) as subject:
+        with a_server(given.server, given.nodes, is_small=given.small) as subject:
             part, line = flooded(subject, load, best, times, given.seconds)
         parts.append(part)
         print(line, flush=True)
@@ -91,6 +91,7 @@ def main() -> None:
     parser.add_argument("--clients", type=int, nargs="+", default=[64, 320, 2048])
     parser.add_argument("--times", type=float, nargs="*", default=[2, 5], help="multiples of the best rate")
     parser.add_argument("--seconds", type=int, default=15)
+    parser.add_argument("--nodes", type=int, default=1, help="of a cluster, all on this machine")
     parser.add_argument("--rounds", type=int, default=1)
     parser.add_argument("--small", action="store_true", help="give the server so little that it is at its limit first")
     given = parser.parse_args()

@@ -130,8 +130,8 @@ impl<'a, R: Runtime> UnderWay<'a, R> {
         let took = i64::try_from((R::Instant::now() - self.begun).as_nanos()).unwrap_or(i64::MAX);
         let Self { is_new_work, was_alone, .. } = *self;
         let answered = Answered { took: Nanos::from_nanos(took), is_new_work, was_alone };
-        let state = self.node.state();
-        state.new_commands.answered(answered, self.node.now(), || state.dispatch.held().1 > 0);
+        let (state, now) = (self.node.state(), self.node.now());
+        state.new_commands.answered(answered, now, || state.dispatch.do_tasks_wait(now));
     }
 }
 

@@ -3,6 +3,9 @@
 //! A command that is alone takes what disks, network and processors need for it. If half of the others take much longer than that, the server is busy.
 //! Then new work gets a share of it, by how many of the commands under way may be new. The share is small while tasks wait for workers: what is started
 //! then would wait, too.
+//!
+//! Workers send only so many answers at a time. So a server that has no time left need not look slow, once new work is held back. It counts as busy
+//! for a while yet, unless it does much less than before.
 
 use mainstay_base::{Duration, Timestamp};
 
@@ -16,6 +19,9 @@ const ANSWERS_MIN: u32 = 4;
 /// activities takes about as many.
 const OTHERS_WHILE_TASKS_WAIT: f64 = 16.0;
 const OTHERS: f64 = 1.0;
+/// For so long after it was slow a server is busy, while it answers at least this part of the commands that it answered then.
+const BUSY_FOR: Duration = Duration::from_millis(3_000);
+const BUSY_FROM: f64 = 0.5;
 /// However busy the server is, so much new work is always under way. So nothing that goes on for ever keeps it out.
 const LEAST: f64 = 1.0;
 /// As much as is let in before it is known whether the server can bear it, and the most there ever is. Only a long way to other nodes needs that.
@@ -30,7 +36,17 @@ pub(super) struct Window {
     size: f64,
     /// What a command takes that is alone: the average of the last ones.
     alone: Option<Duration>,
+    /// Commands that are answered in a second: the average of the last looks.
+    rate: f64,
+    last_slow: Option<Slow>,
     look: Look,
+}
+
+/// When the other commands were slow, and the rate of that time.
+#[derive(Clone, Copy, Debug)]
+struct Slow {
+    at: Timestamp,
+    rate: f64,
 }
 
 /// What was seen since the window changed.
@@ -68,7 +84,7 @@ pub(crate) struct Answered {
 
 impl Default for Window {
     fn default() -> Self {
-        Self { size: USUAL, alone: None, look: Look::default() }
+        Self { size: USUAL, alone: None, rate: 0.0, last_slow: None, look: Look::default() }
     }
 }
 
@@ -99,9 +115,8 @@ impl Window {
         seen.answers += 1;
         seen.slow += u32::from(is_slow);
         seen.took = seen.took.saturating_add(took.as_nanos());
-        let passed = now - self.look.since;
-        if passed >= LOOK_EVERY {
-            self.change(passed, tasks_wait());
+        if now - self.look.since >= LOOK_EVERY {
+            self.change(now, tasks_wait());
             self.look = Look { since: now, ..Look::default() };
         }
     }
@@ -112,12 +127,19 @@ impl Window {
         Duration::from_nanos(WAIT_MAX.as_nanos() + TIMES_ALONE * alone.as_nanos())
     }
 
-    fn change(&mut self, passed: Duration, tasks_wait: bool) {
-        let Look { new_work, others, reached, .. } = &self.look;
-        let reached = *reached as f64;
-        self.size = if others.are_slow() {
+    fn change(&mut self, now: Timestamp, tasks_wait: bool) {
+        let Look { new_work, others, reached, since } = &self.look;
+        let (reached, passed) = (*reached as f64, (now - *since).as_nanos() as f64);
+        let rate = f64::from(new_work.answers + others.answers) * 1e9 / passed;
+        self.rate += (rate - self.rate) / 8.0;
+        let is_still_busy = |slow: Slow| (slow.at..slow.at + BUSY_FOR).contains(&now) && rate >= BUSY_FROM * slow.rate;
+        self.last_slow = match others.are_slow() {
+            true => Some(Slow { at: now, rate: self.rate }),
+            false => self.last_slow.filter(|slow| others.answers >= ANSWERS_MIN && is_still_busy(*slow)),
+        };
+        self.size = if others.are_slow() || (tasks_wait && self.last_slow.is_some()) {
             // How many commands were under way on average.
-            let others = others.took as f64 / passed.as_nanos() as f64;
+            let others = others.took as f64 / passed;
             (others / if tasks_wait { OTHERS_WHILE_TASKS_WAIT } else { OTHERS }).clamp(LEAST, MOST)
         } else if new_work.are_slow() {
             // New work waits for new work. Others would have to wait behind it.
@@ -248,6 +270,32 @@ mod tests {
             }
             assert!(ended / 60.0 > 0.95 * 2_000.0 / 9.0, "{clients} clients: {} a second", ended / 60.0);
         }
+    }
+
+    #[test]
+    fn a_full_server_that_is_seldom_slow_starts_no_more_than_it_completes() {
+        // Fourteen answers at a time keep it at work. Only with three new commands beside them are they slow.
+        let mut server = Server::new(2_000.0, 0.0016);
+        server.tasks_wait = true;
+        server.run(2, 5_000, 14);
+        let (new, answers) = server.run(30, 5_000, 14);
+        assert!(new < answers / 12, "{new} and {answers}");
+    }
+
+    #[test]
+    fn work_that_was_held_back_for_nothing_is_soon_let_in_again() {
+        // Each signal causes two other commands. The tasks that wait are of a queue without workers.
+        let mut server = Server::new(20_000.0, 0.01);
+        server.tasks_wait = true;
+        server.run(5, 20, 40);
+        server.now = server.now + Duration::from_millis(200);
+        server.answer(1_200, 0.2, false, false);
+        server.run_for(0.2, 1, 2);
+        let sizes = [(); 14].map(|()| {
+            server.run_for(0.2, 20, 2 * server.window.size().min(20));
+            server.window.size()
+        });
+        assert!(sizes[0] < 20 && sizes[6..].iter().all(|size| *size >= 20), "{sizes:?}");
     }
 
     #[test]

@@ -38,6 +38,10 @@ use crate::{lock, peer_messages};
 
 /// A task that a poller took must be started within this time. Otherwise it is offered again.
 const START_WITHIN: Duration = Duration::from_nanos(5_000_000_000);
+/// A leader does not see the queues of other nodes. It takes them to have a backlog while its tasks leave them after so long a wait.
+const BACKLOG_FROM: Duration = Duration::from_millis(500);
+/// So long after such a task, that is.
+const BACKLOG_LASTS: Duration = Duration::from_millis(300);
 
 /// A query that was offered here or to another node.
 pub(crate) struct OfferedQuery {
@@ -99,6 +103,8 @@ struct Inner {
     clustered: bool,
     /// The task that is being offered. If it is matched now, a poller waited for it.
     offering: Option<TaskId>,
+    /// Until when queues of other nodes are taken to have a backlog.
+    backlog_until: Timestamp,
 }
 
 /// The task queues of this node, and the tasks that it offers to other nodes.
@@ -132,6 +138,7 @@ impl Dispatch {
             heard_epoch: 0,
             clustered,
             offering: None,
+            backlog_until: Timestamp::default(),
         };
         Self {
             inner: Mutex::new(inner),
@@ -330,6 +337,9 @@ impl Dispatch {
             let normal = (row.sticky && !row.normal_queue.is_empty()).then_some(&row.normal_queue);
             let queues = [Some(&row.task_queue), normal].into_iter().flatten().map(|name| queue_of(row, name));
             self.tell_owners(&inner, queues, group, &What::Gone(row.sequence));
+            if now - Timestamp::from_nanos(row.created_ns) >= BACKLOG_FROM {
+                inner.backlog_until = now + BACKLOG_LASTS;
+            }
         }
     }
 
@@ -526,6 +536,12 @@ impl Dispatch {
     pub(crate) fn backlog(&self, queue: &QueueKey, now: Timestamp) -> (usize, Duration) {
         let inner = lock(&self.inner);
         (inner.matching.backlog_count(queue), inner.matching.backlog_age(queue, now))
+    }
+
+    /// Whether workers have enough to do without new work: tasks wait here, or those of this node's shards wait elsewhere.
+    pub(crate) fn do_tasks_wait(&self, now: Timestamp) -> bool {
+        let inner = lock(&self.inner);
+        inner.matching.task_count() > 0 || now < inner.backlog_until
     }
 
     /// How many queues, tasks and polls are in memory.
@@ -752,6 +768,24 @@ mod tests {
         let mut sequences = [given(&mut first), given(&mut second), given(&mut third)];
         sequences.sort_unstable();
         assert_eq!(sequences, [0, 7, 8]);
+    }
+
+    #[test]
+    fn a_leader_notices_a_backlog_in_the_queue_of_another_node() {
+        let dispatch = Dispatch::new(4, true, Queues::new(Arc::default()), Arc::default());
+        let at = |ms: i64| Timestamp::from_nanos(ms * 1_000_000);
+        let all = owners(1, &[1, 4]);
+        let key = |number| QueueKey { namespace_id: "n".into(), name: format!("q{number}"), kind: QueueKind::Activity };
+        let queue = (0..).map(key).find(|queue| !all.is_mine(queue)).expect("one of all queues");
+        dispatch.set_owners(all, at(0));
+        for sequence in [7, 8] {
+            dispatch.offer_row(1, row(&queue, sequence), at(0));
+        }
+        dispatch.retract_row(1, &row(&queue, 7), at(50));
+        assert!(!dispatch.do_tasks_wait(at(60)), "a worker was there for it");
+        dispatch.retract_row(1, &row(&queue, 8), at(900));
+        assert!(dispatch.do_tasks_wait(at(1_000)));
+        assert!(!dispatch.do_tasks_wait(at(2_000)), "no other has waited since");
     }
 
     #[test]
