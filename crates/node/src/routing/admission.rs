@@ -1,5 +1,6 @@
 //! New work waits here for its turn when the server has more to do than it can; see [`crate::state::admission`].
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -50,12 +51,21 @@ pub(crate) async fn let_command_in<R: Runtime>(
     node: &Node<R>,
     group: u32,
     command: &Command,
-) -> Result<Option<Pass>, Error> {
+) -> Result<Option<Arc<Pass>>, Error> {
     if group == METADATA_GROUP || !is_new_work(command.op.as_ref()) {
         return Ok(None);
     }
     let met = node.state().new_commands.meet(&command.namespace_id, command.encoded_len());
-    pass(node, &command.namespace_id, met).await.map(Some)
+    let pass = Arc::new(pass(node, &command.namespace_id, met).await?);
+    if let Some(pace) = pass.pace() {
+        // The caller is answered as soon as ever. Only the next one waits.
+        let kept = Arc::clone(&pass);
+        drop(R::spawn(async move {
+            R::sleep(Duration::from_nanos(pace.as_nanos().unsigned_abs())).await;
+            drop(kept);
+        }));
+    }
+    Ok(Some(pass))
 }
 
 /// Lets a list or a count in. What it gives must be kept until that is read.
@@ -131,7 +141,7 @@ impl<'a, R: Runtime> UnderWay<'a, R> {
         let Self { is_new_work, was_alone, .. } = *self;
         let answered = Answered { took: Nanos::from_nanos(took), is_new_work, was_alone };
         let (state, now) = (self.node.state(), self.node.now());
-        state.new_commands.answered(answered, now, || state.dispatch.do_tasks_wait(now));
+        state.new_commands.answered(answered, now, || state.dispatch.workers(now));
     }
 }
 

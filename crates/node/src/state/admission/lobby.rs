@@ -8,8 +8,6 @@ use std::sync::{Arc, Weak};
 
 use tokio::sync::{Mutex, Notify};
 
-/// So many calls of a namespace stand in the line before the next wait in its lobby. The gate must not run dry while those are decoded.
-pub(super) const IN_LINE: usize = 32;
 /// Calls in all lobbies. More go on to the line, which knows whose calls to refuse.
 const CALLS_MAX: usize = 16 << 10;
 
@@ -23,12 +21,15 @@ pub(crate) struct Lobby {
 }
 
 impl Lobby {
-    /// Returns when it is this call's turn: the line is short, or has moved up by one. The second matters in a cluster, where calls that other
-    /// nodes pass on may keep the line long.
-    pub(super) async fn turn(&self, is_line_short: impl FnOnce() -> bool) {
+    /// Returns when it is this call's turn: the line is short, or has moved up by two. The second matters in a cluster, where calls that other
+    /// nodes pass on may keep the line long. If each call that leaves a line let in another, nothing would make long lines shorter.
+    pub(super) async fn turn(&self, is_line_short: impl Fn() -> bool) {
         let _first = self.first.lock().await;
-        let moved_up = self.moved_up.notified();
-        if !is_line_short() {
+        for _ in 0..2 {
+            let moved_up = self.moved_up.notified();
+            if is_line_short() {
+                return;
+            }
             moved_up.await;
         }
     }
@@ -45,9 +46,9 @@ impl Lobbies {
     }
 
     /// The lobby in which a new call has to wait, if any: behind those that wait there, or as the first if the line is long.
-    pub(super) fn enter(&mut self, namespace: &str, in_line: usize) -> Option<Arc<Lobby>> {
+    pub(super) fn enter(&mut self, namespace: &str, is_line_short: bool) -> Option<Arc<Lobby>> {
         let known = self.0.get(namespace).and_then(Weak::upgrade);
-        if (known.is_none() && in_line < IN_LINE) || self.len() > CALLS_MAX {
+        if (known.is_none() && is_line_short) || self.len() > CALLS_MAX {
             return None;
         }
         known.or_else(|| {

@@ -3,6 +3,7 @@
 
 mod line;
 mod lobby;
+mod strain;
 mod window;
 
 use std::future::Future;
@@ -10,20 +11,24 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
-use mainstay_base::Timestamp;
+use mainstay_base::{Duration, Timestamp};
 use tokio::sync::oneshot;
 
 use crate::lock;
 use crate::state::admission::line::{Line, Place};
-use crate::state::admission::lobby::{IN_LINE, Lobbies, Lobby};
+use crate::state::admission::lobby::{Lobbies, Lobby};
 use crate::state::admission::window::Window;
 
-pub(crate) use window::Answered;
+pub(crate) use window::{Answered, Workers};
 
 /// Bytes of new commands that may be under way. A group takes twice as many together, so there is always room for answers.
 const BYTES_MAX: usize = 32 << 20;
 /// Lists that may be read at a time. They keep processors busy, of which no machine has many.
 const LISTS_MAX: usize = 64;
+/// So many calls of a namespace stand in the line before the next wait in its lobby. The gate must not run dry while those are decoded.
+const IN_LINE: usize = 32;
+/// The same while new work is paced. A call that leaves the lobby late must still come through in its caller's time.
+const IN_PACED_LINE: usize = 4;
 
 /// Where new work waits until it is let in.
 pub(crate) struct Gate(Mutex<Inner>);
@@ -48,6 +53,7 @@ struct Called {
 pub(crate) struct Pass {
     gate: Arc<Gate>,
     bytes: usize,
+    pace: Option<Duration>,
 }
 
 /// What a call meets at a gate.
@@ -84,13 +90,13 @@ impl Gate {
     /// The lobby in which a call has to wait before it is decoded, if any.
     pub(crate) fn lobby(&self, namespace: &str) -> Option<Arc<Lobby>> {
         let mut inner = lock(&self.0);
-        let in_line = inner.line.len_of(namespace);
-        inner.lobbies.enter(namespace, in_line)
+        let is_line_short = inner.is_line_short(namespace);
+        inner.lobbies.enter(namespace, is_line_short)
     }
 
     /// Returns when a call may leave the lobby of its namespace.
     pub(crate) async fn turn_in(&self, lobby: &Lobby, namespace: &str) {
-        lobby.turn(|| lock(&self.0).line.len_of(namespace) < IN_LINE).await;
+        lobby.turn(|| lock(&self.0).is_line_short(namespace)).await;
     }
 
     /// A call of so many bytes wants to be let in.
@@ -107,10 +113,10 @@ impl Gate {
         Met::Closed(Waiting { gate: Arc::clone(self), place, receiver })
     }
 
-    /// A command was answered. `tasks_wait`: whether workers have enough to do without new work.
-    pub(crate) fn answered(self: &Arc<Self>, answered: Answered, now: Timestamp, tasks_wait: impl FnOnce() -> bool) {
+    /// A command was answered.
+    pub(crate) fn answered(self: &Arc<Self>, answered: Answered, now: Timestamp, workers: impl FnOnce() -> Workers) {
         let mut inner = lock(&self.0);
-        inner.window.answered(answered, now, tasks_wait);
+        inner.window.answered(answered, now, workers);
         inner.size = inner.window.size();
         if !inner.line.is_empty() {
             self.call_next(inner);
@@ -148,6 +154,10 @@ impl Gate {
 }
 
 impl Inner {
+    fn is_line_short(&self, namespace: &str) -> bool {
+        self.line.len_of(namespace) < if self.window.pace().is_some() { IN_PACED_LINE } else { IN_LINE }
+    }
+
     /// One that is larger than the limit may go alone.
     fn has_room(&self, bytes: usize) -> bool {
         self.under_way < self.size && (self.bytes == 0 || self.bytes + bytes <= BYTES_MAX)
@@ -157,7 +167,14 @@ impl Inner {
         self.under_way += 1;
         self.bytes += bytes;
         self.window.reached(self.under_way);
-        Pass { gate: Arc::clone(gate), bytes }
+        Pass { gate: Arc::clone(gate), bytes, pace: self.window.pace() }
+    }
+}
+
+impl Pass {
+    /// How long it is to be kept at least, however soon its work is done.
+    pub(crate) fn pace(&self) -> Option<Duration> {
+        self.pace
     }
 }
 
@@ -193,7 +210,6 @@ impl Drop for Waiting {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
-    use mainstay_base::Duration;
 
     use super::*;
 
@@ -260,6 +276,8 @@ mod tests {
         drop(closed(&gate, "modest", 10));
         assert_eq!(have_turn(), [false; 3]);
         line.pop();
+        assert_eq!(have_turn(), [false; 3], "the line is to become shorter");
+        line.pop();
         assert_eq!(have_turn(), [true, false, false]);
         line.clear();
         assert!(gate.lobby("greedy").is_some(), "nobody passes those who wait");
@@ -293,11 +311,25 @@ mod tests {
         drop(passes);
     }
 
+    #[test]
+    fn while_workers_are_behind_passes_are_paced_and_the_line_is_short() {
+        let gate = Gate::for_commands();
+        assert_eq!(open(&gate, "a").pace(), None);
+        for ms in (10_000..11_000).step_by(10) {
+            let answered = Answered { took: Duration::from_millis(40), is_new_work: false, was_alone: false };
+            gate.answered(answered, Timestamp::from_nanos(ms * 1_000_000), || Workers::AreBehind);
+        }
+        let pass = open(&gate, "a");
+        assert_eq!(pass.pace(), Some(Duration::from_millis(160)), "one for sixteen answers");
+        let _line: Vec<Waiting> = (0..IN_PACED_LINE).map(|_| closed(&gate, "a", 10)).collect();
+        assert!(gate.lobby("a").is_some());
+    }
+
     /// A worker's command is answered every ten milliseconds, and tasks wait for workers.
     fn answers(gate: &Arc<Gate>, took_ms: i64, during_ms: std::ops::Range<i64>) {
         for ms in during_ms.step_by(10) {
             let answered = Answered { took: Duration::from_millis(took_ms), is_new_work: false, was_alone: false };
-            gate.answered(answered, Timestamp::from_nanos(ms * 1_000_000), || true);
+            gate.answered(answered, Timestamp::from_nanos(ms * 1_000_000), || Workers::HaveTasks);
         }
     }
 }

@@ -4,10 +4,13 @@
 //! Then new work gets a share of it, by how many of the commands under way may be new. The share is small while tasks wait for workers: what is started
 //! then would wait, too.
 //!
-//! Workers send only so many answers at a time. So a server that has no time left need not look slow, once new work is held back. It counts as busy
-//! for a while yet, unless it does much less than before.
+//! While workers are far behind, that is not enough. They send only so many answers at a time, and in bursts. So the server stops looking slow as soon
+//! as new work is held back, and even one new command at a time gets through many times between two bursts. Then it is enough that the server is
+//! [under strain](super::strain), and new work is paced: a place in the window is used no more often than other commands would use it.
 
 use mainstay_base::{Duration, Timestamp};
+
+use crate::state::admission::strain::Strain;
 
 /// So long may commands wait for each other, besides taking twice as long as one that is alone.
 const WAIT_MAX: Duration = Duration::from_millis(5);
@@ -19,11 +22,10 @@ const ANSWERS_MIN: u32 = 4;
 /// activities takes about as many.
 const OTHERS_WHILE_TASKS_WAIT: f64 = 16.0;
 const OTHERS: f64 = 1.0;
-/// For so long after it was slow a server is busy, while it answers at least this part of the commands that it answered then.
-const BUSY_FOR: Duration = Duration::from_millis(3_000);
-const BUSY_FROM: f64 = 0.5;
 /// However busy the server is, so much new work is always under way. So nothing that goes on for ever keeps it out.
 const LEAST: f64 = 1.0;
+/// The same while it is paced: one place, which is used a part of the time.
+const LEAST_PACED: f64 = 0.25;
 /// As much as is let in before it is known whether the server can bear it, and the most there ever is. Only a long way to other nodes needs that.
 const USUAL: f64 = 256.0;
 const MOST: f64 = 4_096.0;
@@ -34,19 +36,11 @@ const SHRINK_TO: f64 = 0.7;
 #[derive(Debug)]
 pub(super) struct Window {
     size: f64,
+    pace: Option<Duration>,
     /// What a command takes that is alone: the average of the last ones.
     alone: Option<Duration>,
-    /// Commands that are answered in a second: the average of the last looks.
-    rate: f64,
-    last_slow: Option<Slow>,
+    strain: Strain,
     look: Look,
-}
-
-/// When the other commands were slow, and the rate of that time.
-#[derive(Clone, Copy, Debug)]
-struct Slow {
-    at: Timestamp,
-    rate: f64,
 }
 
 /// What was seen since the window changed.
@@ -82,15 +76,31 @@ pub(crate) struct Answered {
     pub(crate) was_alone: bool,
 }
 
+/// Whether workers have enough to do without new work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Workers {
+    /// No task waits for them.
+    Wait,
+    /// Tasks wait, or they are of queues that nobody polls.
+    HaveTasks,
+    /// The tasks that they take have waited for long.
+    AreBehind,
+}
+
 impl Default for Window {
     fn default() -> Self {
-        Self { size: USUAL, alone: None, rate: 0.0, last_slow: None, look: Look::default() }
+        Self { size: USUAL, pace: None, alone: None, strain: Strain::default(), look: Look::default() }
     }
 }
 
 impl Window {
     pub(super) fn size(&self) -> usize {
-        self.size as usize
+        self.size.max(1.0) as usize
+    }
+
+    /// How long a new command keeps its place at least.
+    pub(super) fn pace(&self) -> Option<Duration> {
+        self.pace
     }
 
     /// Which part of the usual there may be, if the server is busy; otherwise 1.
@@ -103,8 +113,7 @@ impl Window {
         self.look.reached = self.look.reached.max(under_way);
     }
 
-    /// `tasks_wait`: whether workers have enough to do without new work.
-    pub(super) fn answered(&mut self, answered: Answered, now: Timestamp, tasks_wait: impl FnOnce() -> bool) {
+    pub(super) fn answered(&mut self, answered: Answered, now: Timestamp, workers: impl FnOnce() -> Workers) {
         let Answered { took, is_new_work, was_alone } = answered;
         if was_alone {
             let average = self.alone.map_or(took.as_nanos(), |alone| (7 * alone.as_nanos() + took.as_nanos()) / 8);
@@ -116,7 +125,7 @@ impl Window {
         seen.slow += u32::from(is_slow);
         seen.took = seen.took.saturating_add(took.as_nanos());
         if now - self.look.since >= LOOK_EVERY {
-            self.change(now, tasks_wait());
+            self.change(now, workers());
             self.look = Look { since: now, ..Look::default() };
         }
     }
@@ -127,23 +136,22 @@ impl Window {
         Duration::from_nanos(WAIT_MAX.as_nanos() + TIMES_ALONE * alone.as_nanos())
     }
 
-    fn change(&mut self, now: Timestamp, tasks_wait: bool) {
+    fn change(&mut self, now: Timestamp, workers: Workers) {
         let Look { new_work, others, reached, since } = &self.look;
         let (reached, passed) = (*reached as f64, (now - *since).as_nanos() as f64);
-        let rate = f64::from(new_work.answers + others.answers) * 1e9 / passed;
-        self.rate += (rate - self.rate) / 8.0;
-        let is_still_busy = |slow: Slow| (slow.at..slow.at + BUSY_FOR).contains(&now) && rate >= BUSY_FROM * slow.rate;
-        self.last_slow = match others.are_slow() {
-            true => Some(Slow { at: now, rate: self.rate }),
-            false => self.last_slow.filter(|slow| others.answers >= ANSWERS_MIN && is_still_busy(*slow)),
-        };
-        self.size = if others.are_slow() || (tasks_wait && self.last_slow.is_some()) {
+        let (answers, slow) = (new_work.answers + others.answers, new_work.slow + others.slow);
+        let have_worked = others.answers >= ANSWERS_MIN;
+        let is_strained = self.strain.look(now, f64::from(answers) * 1e9 / passed, have_worked && 4 * slow >= answers);
+        let are_behind = have_worked && workers == Workers::AreBehind;
+        // What was paced is set free step by step.
+        let least = if are_behind { LEAST_PACED } else { LEAST.min(self.size * GROW_TO) };
+        self.size = if others.are_slow() || (are_behind && is_strained) {
             // How many commands were under way on average.
             let others = others.took as f64 / passed;
-            (others / if tasks_wait { OTHERS_WHILE_TASKS_WAIT } else { OTHERS }).clamp(LEAST, MOST)
+            (others / if workers == Workers::Wait { OTHERS } else { OTHERS_WHILE_TASKS_WAIT }).clamp(least, MOST)
         } else if new_work.are_slow() {
             // New work waits for new work. Others would have to wait behind it.
-            (self.size.min(reached) * SHRINK_TO).max(LEAST)
+            (self.size.min(reached) * SHRINK_TO).max(least)
         } else if self.size < USUAL {
             (self.size * GROW_TO).min(USUAL)
         } else if reached + 1.0 > self.size {
@@ -152,6 +160,24 @@ impl Window {
             // What is not used must be tried anew.
             self.size.min(2.0 * reached).max(USUAL)
         };
+        let is_paced = have_worked && self.size < if are_behind { USUAL } else { LEAST };
+        self.pace = is_paced.then(|| {
+            let one_takes = others.took as f64 / f64::from(others.answers);
+            Duration::from_nanos((one_takes * self.size() as f64 / self.size) as i64).min(LOOK_EVERY)
+        });
+        if self.size < USUAL {
+            let (size, pace, slow_from) = (self.size, self.pace, self.slow_from());
+            tracing::debug!(
+                component = "admission",
+                size,
+                ?pace,
+                ?workers,
+                ?slow_from,
+                ?new_work,
+                ?others,
+                "new work is limited"
+            );
+        }
     }
 }
 
@@ -165,7 +191,9 @@ mod tests {
         alone: f64,
         now: Timestamp,
         window: Window,
-        tasks_wait: bool,
+        workers: Workers,
+        /// Which part of the time of another command a new one takes.
+        new_part: f64,
     }
 
     impl Server {
@@ -175,7 +203,8 @@ mod tests {
                 alone,
                 now: Timestamp::from_nanos(1 << 60),
                 window: Window::default(),
-                tasks_wait: false,
+                workers: Workers::Wait,
+                new_part: 1.0,
             };
             server.answer(1, alone, false, true);
             server
@@ -185,7 +214,7 @@ mod tests {
             let took = Duration::from_nanos((seconds * 1e9) as i64);
             for _ in 0..count {
                 let answered = Answered { took, is_new_work, was_alone };
-                self.window.answered(answered, self.now, || self.tasks_wait);
+                self.window.answered(answered, self.now, || self.workers);
             }
         }
 
@@ -199,10 +228,12 @@ mod tests {
                 self.window.reached(under_way);
                 let takes = self.alone.max((under_way + others) as f64 / self.per_second);
                 let before = (new_done as usize, others_done as usize);
-                new_done += under_way as f64 * STEP / takes;
+                let new_takes = takes * self.new_part;
+                let pace = self.window.pace().map_or(0.0, |pace| pace.as_nanos() as f64 / 1e9);
+                new_done += under_way as f64 * STEP / new_takes.max(pace);
                 others_done += others as f64 * STEP / takes;
                 self.now = self.now + Duration::from_nanos((STEP * 1e9) as i64);
-                self.answer(new_done as usize - before.0, takes, true, false);
+                self.answer(new_done as usize - before.0, new_takes, true, false);
                 self.answer(others_done as usize - before.1, takes, false, false);
             }
             (new_done, others_done)
@@ -219,7 +250,7 @@ mod tests {
     fn what_a_server_can_bear_is_let_in() {
         for (per_second, alone) in [(200.0, 0.002), (2_000.0, 0.002), (50_000.0, 0.001), (2_000.0, 0.15)] {
             let mut server = Server::new(per_second, alone);
-            server.tasks_wait = true;
+            server.workers = Workers::HaveTasks;
             let others = (per_second * 0.002) as usize;
             server.run(30, others, others);
             assert!(server.window.size() >= 256, "{per_second} a second, {alone} s");
@@ -234,7 +265,7 @@ mod tests {
     #[test]
     fn starts_alone_may_take_the_whole_server() {
         let mut server = Server::new(2_000.0, 0.002);
-        server.tasks_wait = true;
+        server.workers = Workers::HaveTasks;
         let (started, _) = server.run(30, 5_000, 0);
         assert!(started > 1_800, "{started}");
         assert!(server.window.size() < 60, "an answer that came now would not wait for long");
@@ -248,7 +279,7 @@ mod tests {
             let others = (per_second * 0.04) as usize;
             let (new, answers) = server.run(30, 5_000, others);
             assert!(new > answers / 2, "workers need tasks: {new} and {answers}");
-            server.tasks_wait = true;
+            server.workers = Workers::HaveTasks;
             server.run(2, 5_000, others);
             let (new, answers) = server.run(30, 5_000, others);
             assert!(answers as f64 > 0.9 * per_second, "{answers} of {per_second}");
@@ -263,7 +294,11 @@ mod tests {
             let mut server = Server::new(2_000.0, 0.002);
             let (mut open, mut ended) = (0.0_f64, 0.0);
             for _ in 0..6_000 {
-                server.tasks_wait = open > 40.0;
+                server.workers = match open {
+                    ..=40.0 => Workers::Wait,
+                    ..=150.0 => Workers::HaveTasks,
+                    _ => Workers::AreBehind,
+                };
                 let (started, answered) = server.run_for(0.01, (clients - open) as usize, open.min(40.0) as usize);
                 ended += answered / 8.0;
                 open = (open + started - answered / 8.0).clamp(0.0, clients);
@@ -276,17 +311,29 @@ mod tests {
     fn a_full_server_that_is_seldom_slow_starts_no_more_than_it_completes() {
         // Fourteen answers at a time keep it at work. Only with three new commands beside them are they slow.
         let mut server = Server::new(2_000.0, 0.0016);
-        server.tasks_wait = true;
+        server.workers = Workers::AreBehind;
         server.run(2, 5_000, 14);
         let (new, answers) = server.run(30, 5_000, 14);
         assert!(new < answers / 12, "{new} and {answers}");
     }
 
     #[test]
+    fn starts_that_slip_through_between_answers_are_paced() {
+        let mut server = Server::new(600.0, 0.001);
+        (server.workers, server.new_part) = (Workers::AreBehind, 0.25);
+        server.run(2, 5_000, 6);
+        let (new, answers) = server.run(30, 5_000, 6);
+        assert!((answers / 18..answers / 14).contains(&new), "{new} and {answers}");
+        server.workers = Workers::HaveTasks;
+        server.run(1, 5_000, 6);
+        assert_eq!(server.window.pace(), None, "workers have caught up");
+    }
+
+    #[test]
     fn work_that_was_held_back_for_nothing_is_soon_let_in_again() {
-        // Each signal causes two other commands. The tasks that wait are of a queue without workers.
+        // Each signal causes two other commands. The tasks that wait are of a queue with too few workers.
         let mut server = Server::new(20_000.0, 0.01);
-        server.tasks_wait = true;
+        server.workers = Workers::AreBehind;
         server.run(5, 20, 40);
         server.now = server.now + Duration::from_millis(200);
         server.answer(1_200, 0.2, false, false);

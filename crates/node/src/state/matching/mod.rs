@@ -8,6 +8,7 @@
 //! report its start in time.
 
 pub(crate) mod given;
+mod late_tasks;
 pub(crate) mod offers;
 pub(crate) mod owners;
 pub(crate) mod versions;
@@ -29,8 +30,10 @@ use tokio::sync::{Notify, oneshot};
 
 use crate::clock::Now;
 use crate::metrics::Queues;
+use crate::state::admission::Workers;
 use crate::state::deployments::KnownDeployments;
 use crate::state::matching::given::{Given, Weights, is_sticky, queue_of, queue_of_speculative};
+use crate::state::matching::late_tasks::LateTasks;
 use crate::state::matching::offers::OfferOutbox;
 use crate::state::matching::owners::Owners;
 use crate::state::queries::PendingQuery;
@@ -38,10 +41,6 @@ use crate::{lock, peer_messages};
 
 /// A task that a poller took must be started within this time. Otherwise it is offered again.
 const START_WITHIN: Duration = Duration::from_nanos(5_000_000_000);
-/// A leader does not see the queues of other nodes. It takes them to have a backlog while its tasks leave them after so long a wait.
-const BACKLOG_FROM: Duration = Duration::from_millis(500);
-/// So long after such a task, that is.
-const BACKLOG_LASTS: Duration = Duration::from_millis(300);
 
 /// A query that was offered here or to another node.
 pub(crate) struct OfferedQuery {
@@ -103,8 +102,7 @@ struct Inner {
     clustered: bool,
     /// The task that is being offered. If it is matched now, a poller waited for it.
     offering: Option<TaskId>,
-    /// Until when queues of other nodes are taken to have a backlog.
-    backlog_until: Timestamp,
+    late: LateTasks,
 }
 
 /// The task queues of this node, and the tasks that it offers to other nodes.
@@ -138,7 +136,7 @@ impl Dispatch {
             heard_epoch: 0,
             clustered,
             offering: None,
-            backlog_until: Timestamp::default(),
+            late: LateTasks::default(),
         };
         Self {
             inner: Mutex::new(inner),
@@ -232,7 +230,9 @@ impl Dispatch {
     /// Offers a task row in its own queue. Does nothing if the row waits there already.
     pub(crate) fn offer_row(&self, group: u32, row: TaskRow, now: Timestamp) {
         let queue = queue_of(&row, &row.task_queue);
-        self.offer(Given::Row { group, row }, queue, now);
+        let mut inner = lock(&self.inner);
+        inner.late.came(group, row.sequence, now);
+        self.offer_locked(&mut inner, Given::Row { group, row }, queue, now);
     }
 
     /// Offers a query in a queue.
@@ -252,12 +252,7 @@ impl Dispatch {
     /// Offers a speculative task in its own queue. Does nothing if it waits there already.
     pub(crate) fn offer_speculative(&self, offer: SpeculativeOffer, now: Timestamp) {
         let queue = queue_of_speculative(&offer, &offer.task_queue);
-        self.offer(Given::Speculative(offer), queue, now);
-    }
-
-    fn offer(&self, given: Given, queue: QueueKey, now: Timestamp) {
-        let mut inner = lock(&self.inner);
-        self.offer_locked(&mut inner, given, queue, now);
+        self.offer_locked(&mut lock(&self.inner), Given::Speculative(offer), queue, now);
     }
 
     fn offer_locked(&self, inner: &mut Inner, given: Given, queue: QueueKey, now: Timestamp) {
@@ -337,10 +332,8 @@ impl Dispatch {
             let normal = (row.sticky && !row.normal_queue.is_empty()).then_some(&row.normal_queue);
             let queues = [Some(&row.task_queue), normal].into_iter().flatten().map(|name| queue_of(row, name));
             self.tell_owners(&inner, queues, group, &What::Gone(row.sequence));
-            if now - Timestamp::from_nanos(row.created_ns) >= BACKLOG_FROM {
-                inner.backlog_until = now + BACKLOG_LASTS;
-            }
         }
+        inner.late.left(group, row.sequence, now);
     }
 
     /// Tells the other nodes that own one of a task's queues that the task is gone.
@@ -538,10 +531,14 @@ impl Dispatch {
         (inner.matching.backlog_count(queue), inner.matching.backlog_age(queue, now))
     }
 
-    /// Whether workers have enough to do without new work: tasks wait here, or those of this node's shards wait elsewhere.
-    pub(crate) fn do_tasks_wait(&self, now: Timestamp) -> bool {
+    /// Whether workers have enough to do without new work.
+    pub(crate) fn workers(&self, now: Timestamp) -> Workers {
         let inner = lock(&self.inner);
-        inner.matching.task_count() > 0 || now < inner.backlog_until
+        match (inner.late.are_workers_behind(now), inner.matching.task_count()) {
+            (true, _) => Workers::AreBehind,
+            (false, 0) => Workers::Wait,
+            (false, _) => Workers::HaveTasks,
+        }
     }
 
     /// How many queues, tasks and polls are in memory.
@@ -778,14 +775,18 @@ mod tests {
         let key = |number| QueueKey { namespace_id: "n".into(), name: format!("q{number}"), kind: QueueKind::Activity };
         let queue = (0..).map(key).find(|queue| !all.is_mine(queue)).expect("one of all queues");
         dispatch.set_owners(all, at(0));
-        for sequence in [7, 8] {
+        for sequence in 7..20 {
             dispatch.offer_row(1, row(&queue, sequence), at(0));
         }
-        dispatch.retract_row(1, &row(&queue, 7), at(50));
-        assert!(!dispatch.do_tasks_wait(at(60)), "a worker was there for it");
-        dispatch.retract_row(1, &row(&queue, 8), at(900));
-        assert!(dispatch.do_tasks_wait(at(1_000)));
-        assert!(!dispatch.do_tasks_wait(at(2_000)), "no other has waited since");
+        // As the engine does, which makes the row anew to remove it.
+        let start = |sequence, ms| {
+            dispatch.retract_row(1, &TaskRow { created_ns: at(ms).as_nanos(), ..row(&queue, sequence) }, at(ms));
+        };
+        start(7, 600);
+        assert_eq!(dispatch.workers(at(600)), Workers::Wait, "one task says nothing");
+        (8..20).for_each(|sequence| start(sequence, 1_200));
+        assert_eq!(dispatch.workers(at(1_300)), Workers::AreBehind);
+        assert_eq!(dispatch.workers(at(3_000)), Workers::Wait, "no other has waited since");
     }
 
     #[test]

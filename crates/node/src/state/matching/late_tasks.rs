@@ -1,0 +1,83 @@
+//! Tells whether workers are behind, by how long tasks have waited when they leave their queues.
+//!
+//! A leader sees this of its own tasks, whichever node has their queue. A queue that nobody polls does not count, nor one that is a small part of the work.
+//!
+//! A row that is removed does not say when it was made. But a shard numbers its tasks in order, so it is enough to know how far it had got a while ago.
+
+use std::collections::BTreeMap;
+
+use mainstay_base::{Duration, Timestamp};
+
+/// A task is late if it has waited for so long. Up to twice of that may go unnoticed.
+const LATE_FROM: Duration = Duration::from_millis(500);
+/// Workers are behind if this part of about so many last tasks was late. Often only the first task of a workflow waits.
+const BEHIND_FROM: f64 = 1.0 / 16.0;
+const LAST_TASKS: f64 = 64.0;
+/// For how long after a late task.
+const BEHIND_FOR: Duration = Duration::from_millis(1_000);
+
+/// What the last tasks have shown.
+#[derive(Debug, Default)]
+pub(super) struct LateTasks {
+    groups: BTreeMap<u32, Sequences>,
+    part: f64,
+    behind_until: Timestamp,
+}
+
+/// The highest number of a group's tasks: now, at the last mark, and at the mark before that.
+#[derive(Debug, Default)]
+struct Sequences {
+    newest: u64,
+    marked: u64,
+    marked_at: Timestamp,
+    late: u64,
+}
+
+impl LateTasks {
+    /// A task has come to its queue.
+    pub(super) fn came(&mut self, group: u32, sequence: u64, now: Timestamp) {
+        let sequences = self.sequences(group, now);
+        sequences.newest = sequences.newest.max(sequence);
+    }
+
+    /// A task has left its queue.
+    pub(super) fn left(&mut self, group: u32, sequence: u64, now: Timestamp) {
+        let is_late = sequence <= self.sequences(group, now).late;
+        self.part += (f64::from(is_late) - self.part) / LAST_TASKS;
+        if is_late && self.part >= BEHIND_FROM {
+            self.behind_until = now + BEHIND_FOR;
+        }
+    }
+
+    pub(super) fn are_workers_behind(&self, now: Timestamp) -> bool {
+        now < self.behind_until
+    }
+
+    fn sequences(&mut self, group: u32, now: Timestamp) -> &mut Sequences {
+        let sequences = self.groups.entry(group).or_default();
+        if now - sequences.marked_at >= LATE_FROM {
+            (sequences.late, sequences.marked, sequences.marked_at) = (sequences.marked, sequences.newest, now);
+        }
+        sequences
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_few_late_tasks_among_many_say_nothing() {
+        let at = |ms: u64| Timestamp::from_nanos(ms.cast_signed() * 1_000_000);
+        for (one_of, are_behind) in [(1, true), (4, true), (10, true), (30, false)] {
+            let mut late = LateTasks::default();
+            // A task comes each millisecond.
+            for ms in 5_000..9_000 {
+                late.came(1, ms, at(ms));
+                late.left(1, ms - if ms % one_of == 0 { 1_100 } else { 400 }, at(ms));
+            }
+            assert_eq!(late.are_workers_behind(at(9_000)), are_behind, "one of {one_of}");
+            assert!(!late.are_workers_behind(at(10_000)));
+        }
+    }
+}
