@@ -12,6 +12,7 @@ mod late_tasks;
 pub(crate) mod offers;
 pub(crate) mod owners;
 pub(crate) mod versions;
+mod waiting_poll;
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -22,7 +23,6 @@ use mainstay_api::peer::{Offer, Offers, SpeculativeKey, SpeculativeOffer};
 use mainstay_api::record::TaskRow;
 use mainstay_api::temporal::common::v1::Principal;
 use mainstay_base::{Duration, Timestamp};
-use mainstay_engine::Error;
 use mainstay_matching::{
     Event, Limits, Matching, Output, Poller, PollerId, QueueInfo, QueueKey, Reservation, TaskId, VersionKey,
 };
@@ -36,6 +36,7 @@ use crate::state::matching::given::{Given, Weights, is_sticky, queue_of, queue_o
 use crate::state::matching::late_tasks::LateTasks;
 use crate::state::matching::offers::OfferOutbox;
 use crate::state::matching::owners::Owners;
+use crate::state::matching::waiting_poll::WaitingPoll;
 use crate::state::queries::PendingQuery;
 use crate::{lock, peer_messages};
 
@@ -114,14 +115,6 @@ pub(crate) struct Dispatch {
     deployments: Arc<KnownDeployments>,
     /// Notified when the next deadline is earlier than the last tick returned.
     pub(crate) deadline_moved: Notify,
-}
-
-/// A waiting poll. When it is dropped, the poll ends, and a task that it got but did not take is offered again.
-pub(crate) struct WaitingPoll<'a> {
-    dispatch: &'a Dispatch,
-    id: PollerId,
-    receiver: oneshot::Receiver<Option<Given>>,
-    now: Now,
 }
 
 impl Dispatch {
@@ -638,41 +631,6 @@ impl Tracked {
             Given::Query(_) | Given::Started(_) => {}
         }
         Some(offered)
-    }
-}
-
-impl WaitingPoll<'_> {
-    /// Waits for a task. None if the poll is to end without one.
-    ///
-    /// # Errors
-    /// The queue has another owner now.
-    pub(crate) async fn given(&mut self) -> Result<Option<Given>, Error> {
-        (&mut self.receiver).await.map_err(|_| Error::Moved)
-    }
-
-    /// Ends the poll and returns what it got: nothing, or the task that is being started for it.
-    ///
-    /// # Errors
-    /// The queue has another owner now.
-    pub(crate) async fn ended(&mut self) -> Result<Option<Given>, Error> {
-        self.dispatch.end_poll(self.id, (self.now)());
-        self.given().await
-    }
-}
-
-impl Drop for WaitingPoll<'_> {
-    fn drop(&mut self) {
-        let now = (self.now)();
-        let mut inner = lock(&self.dispatch.inner);
-        if inner.held.pollers.remove(&self.id).is_some() {
-            let outputs = inner.matching.handle(Event::EndPoll { poller: self.id }, now);
-            self.dispatch.carry_out(&mut inner, outputs, now);
-        }
-        drop(inner);
-        self.receiver.close();
-        if let Ok(Some(given)) = self.receiver.try_recv() {
-            self.dispatch.give_back(given, now);
-        }
     }
 }
 

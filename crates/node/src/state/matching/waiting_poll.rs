@@ -1,0 +1,53 @@
+//! A poll in its queue, as its caller holds it.
+
+use mainstay_engine::Error;
+use mainstay_matching::{Event, PollerId};
+use tokio::sync::oneshot;
+
+use crate::clock::Now;
+use crate::lock;
+use crate::state::matching::Dispatch;
+use crate::state::matching::given::Given;
+
+/// A waiting poll. When it is dropped, the poll ends, and a task that it got but did not take is offered again.
+pub(crate) struct WaitingPoll<'a> {
+    pub(super) dispatch: &'a Dispatch,
+    pub(super) id: PollerId,
+    pub(super) receiver: oneshot::Receiver<Option<Given>>,
+    pub(super) now: Now,
+}
+
+impl WaitingPoll<'_> {
+    /// Waits for a task. None if the poll is to end without one.
+    ///
+    /// # Errors
+    /// The queue has another owner now.
+    pub(crate) async fn given(&mut self) -> Result<Option<Given>, Error> {
+        (&mut self.receiver).await.map_err(|_| Error::Moved)
+    }
+
+    /// Ends the poll and returns what it got: nothing, or the task that is being started for it.
+    ///
+    /// # Errors
+    /// The queue has another owner now.
+    pub(crate) async fn ended(&mut self) -> Result<Option<Given>, Error> {
+        self.dispatch.end_poll(self.id, (self.now)());
+        self.given().await
+    }
+}
+
+impl Drop for WaitingPoll<'_> {
+    fn drop(&mut self) {
+        let now = (self.now)();
+        let mut inner = lock(&self.dispatch.inner);
+        if inner.held.pollers.remove(&self.id).is_some() {
+            let outputs = inner.matching.handle(Event::EndPoll { poller: self.id }, now);
+            self.dispatch.carry_out(&mut inner, outputs, now);
+        }
+        drop(inner);
+        self.receiver.close();
+        if let Ok(Some(given)) = self.receiver.try_recv() {
+            self.dispatch.give_back(given, now);
+        }
+    }
+}
