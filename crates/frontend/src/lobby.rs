@@ -23,6 +23,11 @@ const MESSAGE_MAX: usize = 4 << 10;
 /// What SDKs give a call with all its attempts. Who is more patient is told after this time, and comes again.
 const PATIENCE_MAX: Duration = Duration::from_secs(10);
 
+/// The node that tells the caller of new work in time if it has no turn. None for other calls, and for a caller without a deadline.
+pub(crate) fn in_time<S: Service>(service: &S, method: &str, Budget(patience): Budget) -> Option<S> {
+    patience.filter(|_| METHODS.contains(&method)).map(|patience| service.with_patience(patience))
+}
+
 /// What a call has to wait for, if it has to.
 pub(crate) fn wait_of<'a>(service: &'a impl Service, method: &str, request: &Request<Body>) -> Option<Admitted<'a>> {
     if !METHODS.contains(&method) {

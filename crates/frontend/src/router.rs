@@ -99,9 +99,9 @@ impl<R: Runtime, S: Service> Router<R, S> {
         let Some((service, method)) = path.strip_prefix('/').and_then(|path| path.split_once('/')) else {
             return response(Status::unimplemented(format!("malformed method name: \"{path}\"")));
         };
-        let Budget(timeout) = Budget::of(request.headers());
-        let work = self.dispatch(service, method, request);
-        let answer = match timeout {
+        let budget = Budget::of(request.headers());
+        let work = self.dispatch(service, method, request, budget);
+        let answer = match budget.0 {
             Some(timeout) => either(work, R::sleep(timeout)).await,
             None => Some(work.await),
         };
@@ -111,7 +111,7 @@ impl<R: Runtime, S: Service> Router<R, S> {
         }
     }
 
-    async fn dispatch(&self, service: &str, method: &str, mut request: Request<Body>) -> Response<Body> {
+    async fn dispatch(&self, service: &str, method: &str, mut request: Request<Body>, budget: Budget) -> Response<Body> {
         if let Err(refusal) = self.frontend.meet(service, method, &mut request, self.last.as_deref()).await {
             return status_of(&refusal).into_http();
         }
@@ -119,6 +119,10 @@ impl<R: Runtime, S: Service> Router<R, S> {
         let gzip = request.headers().get("grpc-encoding").is_some_and(|encoding| encoding == "gzip");
         let answer = match service {
             WORKFLOW_SERVICE => {
+                let frontend = match lobby::in_time(&self.frontend.service, method, budget) {
+                    Some(service) => Arc::new(self.frontend.with_service(service)),
+                    None => self.frontend.clone(),
+                };
                 if let Some(admitted) = lobby::wait_of(&self.frontend.service, method, &request) {
                     match Box::pin(lobby::wait(admitted, request)).await {
                         Ok(waited) => request = waited,
@@ -126,7 +130,7 @@ impl<R: Runtime, S: Service> Router<R, S> {
                     }
                 }
                 let request = if gzip { unpack(request).await } else { request };
-                let server = WorkflowServiceServer::from_arc(self.frontend.clone())
+                let server = WorkflowServiceServer::from_arc(frontend)
                     .accept_compressed(Gzip)
                     .max_decoding_message_size(GRPC_MESSAGE_SIZE_MAX);
                 if gzip { server.send_compressed(Gzip).call(request).await } else { call(server, request).await }

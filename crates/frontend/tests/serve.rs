@@ -192,6 +192,17 @@ async fn starts_that_wait_undecoded_leave_the_connection_to_others() {
 }
 
 #[tokio::test]
+async fn the_node_is_told_how_long_the_caller_of_a_start_waits() {
+    let server = Server::start().await;
+    let mut client = server.client().await;
+    client.start_workflow_execution(start_request()).await.expect("this one waits for ever");
+    let mut hasty = Request::new(start_request());
+    hasty.set_timeout(Duration::from_secs(30));
+    client.start_workflow_execution(hasty).await.expect("starts");
+    assert_eq!(server.node.patiences(), [Duration::from_secs(30)]);
+}
+
+#[tokio::test]
 async fn refusals_carry_their_details() {
     let server = Server::start().await;
     let mut client = server.client().await;

@@ -62,8 +62,17 @@ pub(crate) struct Inner<R: Runtime> {
     pub(crate) stopping: Notify,
 }
 
-/// A node. All clones are the same node. One may act on behalf of somebody, whom the events name that its commands add.
-pub struct Node<R: Runtime>(pub(crate) Arc<Inner<R>>, Option<Arc<Principal>>);
+/// A node. All clones are the same node. One may act for a caller.
+pub struct Node<R: Runtime>(pub(crate) Arc<Inner<R>>, Caller);
+
+/// What is known of who made a call.
+#[derive(Clone, Default)]
+struct Caller {
+    /// Whom the events name that its commands add.
+    principal: Option<Arc<Principal>>,
+    /// New work that has had no turn by then is refused, so that the caller still hears why.
+    turn_until: Option<Timestamp>,
+}
 
 impl<R: Runtime> Clone for Node<R> {
     fn clone(&self) -> Self {
@@ -82,12 +91,22 @@ impl<R: Runtime> WeakNode<R> {
 
 impl<R: Runtime> Node<R> {
     pub(crate) fn new(inner: Arc<Inner<R>>) -> Self {
-        Self(inner, None)
+        Self(inner, Caller::default())
     }
 
     /// The same node, on behalf of somebody.
     pub(crate) fn for_principal(&self, principal: &Principal) -> Self {
-        Self(Arc::clone(&self.0), Some(Arc::new(principal.clone())))
+        Self(Arc::clone(&self.0), Caller { principal: Some(Arc::new(principal.clone())), ..self.1 })
+    }
+
+    /// The same node, for a caller whose new work can wait for its turn until then.
+    pub(crate) fn with_turn_until(&self, until: Timestamp) -> Self {
+        Self(Arc::clone(&self.0), Caller { turn_until: Some(until), ..self.1.clone() })
+    }
+
+    /// Until when new work of this handle can wait for its turn, if that is known.
+    pub(crate) fn turn_until(&self) -> Option<Timestamp> {
+        self.1.turn_until
     }
 
     /// The same node, for what it does by itself.
@@ -97,7 +116,7 @@ impl<R: Runtime> Node<R> {
 
     /// On whose behalf this handle acts, if it is known.
     pub(crate) fn principal(&self) -> Option<&Principal> {
-        self.1.as_deref()
+        self.1.principal.as_deref()
     }
 
     /// Moves this node's clock forward to a time found in a group's log, so that it never reports an earlier one.

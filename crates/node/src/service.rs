@@ -278,6 +278,11 @@ pub trait Service: Clone + Send + Sync + 'static {
         std::future::ready(Ok(()))
     }
 
+    /// The same node, for a caller who waits for so long from now. If its new work has no turn, it is refused before that time is over.
+    #[must_use]
+    fn with_patience(&self, _: Duration) -> Self {
+        self.clone()
+    }
     /// If so much new work of a namespace waits that a further call should not be decoded yet: what it has to wait for. `patience`: how long
     /// its caller waits. It is refused shortly before that.
     fn lobby(&self, _: Namespace, _patience: Duration) -> Option<Admitted<'_>> {

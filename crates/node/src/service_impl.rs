@@ -150,6 +150,10 @@ impl<R: Runtime> Service for Node<R> {
         cluster.members.iter().find(|member| member.node_id == owner).map(|member| member.address.clone())
     }
 
+    fn with_patience(&self, patience: Duration) -> Self {
+        admission::with_patience(self, patience)
+    }
+
     fn lobby(&self, namespace: Namespace, patience: Duration) -> Option<Admitted<'_>> {
         admission::lobby(self, namespace, patience)
     }

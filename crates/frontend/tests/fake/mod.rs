@@ -33,6 +33,7 @@ struct State {
     namespaces: Mutex<BTreeMap<String, NamespaceRecord>>,
     commands: Mutex<Vec<Command>>,
     filters: Mutex<Vec<String>>,
+    patiences: Mutex<Vec<Duration>>,
     waiting: AtomicUsize,
     access: watch::Sender<Arc<Access>>,
     is_deaf: AtomicBool,
@@ -72,6 +73,11 @@ impl Fake {
     /// New work waits in the lobby for as long as this holds.
     pub fn set_crowded(&self, is_crowded: bool) {
         self.0.is_crowded.send_replace(is_crowded);
+    }
+
+    /// How long the callers of new work have said they wait.
+    pub fn patiences(&self) -> Vec<Duration> {
+        self.0.patiences.lock().unwrap().clone()
     }
 
     pub fn filters(&self) -> Vec<String> {
@@ -231,6 +237,11 @@ impl Service for Fake {
 
     fn queue_owner(&self, _: &Namespace, _: &str, _: TaskQueueType) -> Option<String> {
         None
+    }
+
+    fn with_patience(&self, patience: Duration) -> Self {
+        self.0.patiences.lock().unwrap().push(patience);
+        self.clone()
     }
 
     fn lobby(&self, _: Namespace, patience: Duration) -> Option<Admitted<'_>> {

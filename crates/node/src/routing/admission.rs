@@ -20,9 +20,11 @@ use crate::state::admission::{Answered, Met, Pass};
 /// A call that has waited for so long is refused. SDKs mostly give a call ten seconds: there is time for another attempt, and to hear why that
 /// was refused, too.
 const WAITS_WITHIN: Duration = Duration::from_secs(4);
+/// The least that a leader is told to wait. Calls between nodes count in milliseconds, and 0 says nothing.
+const HASTE_MIN: Duration = Duration::from_millis(10);
 
 /// Parts of its caller's time after which a call in a lobby has no turn any more, since the rest may not do for line and log, and after which it is
-/// refused. It is refused so late because SDKs come again as long as there is time, and each attempt costs the server.
+/// refused wherever it waits. It is refused so late because SDKs come again as long as there is time, and each attempt costs the server.
 const TURN_WITHIN: f64 = 0.8;
 const REFUSED_AFTER: f64 = 0.95;
 /// Those times are cut to whole steps of the clock, so that many refusals share one wake-up and one write.
@@ -46,17 +48,35 @@ pub(crate) fn is_new_work(op: Option<&Op>) -> bool {
     )
 }
 
+/// The same node, for a caller who waits for so long from now.
+pub(crate) fn with_patience<R: Runtime>(node: &Node<R>, patience: Duration) -> Node<R> {
+    node.with_turn_until(node.now() + nanos(patience.mul_f64(REFUSED_AFTER)))
+}
+
+/// How long new work of a caller may stand in a line, if that is shorter than usual. Otherwise zero, which is also what nodes of the first
+/// release always say.
+pub(crate) fn haste<R: Runtime>(node: &Node<R>) -> Duration {
+    let left = node.turn_until().map(|until| Duration::from_nanos((until - node.now()).as_nanos().max(0).unsigned_abs()));
+    left.filter(|left| *left < WAITS_WITHIN).map_or(Duration::ZERO, |left| left.max(HASTE_MIN))
+}
+
+fn nanos(duration: Duration) -> Nanos {
+    Nanos::from_nanos(i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX))
+}
+
 /// Lets a command in that is about to be proposed to a group. What it gives must be kept until the command is answered.
 pub(crate) async fn let_command_in<R: Runtime>(
     node: &Node<R>,
     group: u32,
     command: &Command,
+    haste: Duration,
 ) -> Result<Option<Arc<Pass>>, Error> {
     if group == METADATA_GROUP || !is_new_work(command.op.as_ref()) {
         return Ok(None);
     }
     let met = node.state().new_commands.meet(&command.namespace_id, command.encoded_len());
-    let pass = Arc::new(pass(node, &command.namespace_id, met).await?);
+    let within = if haste.is_zero() { WAITS_WITHIN } else { haste.min(WAITS_WITHIN) };
+    let pass = Arc::new(pass(node, &command.namespace_id, met, within).await?);
     if let Some(pace) = pass.pace() {
         // The caller is answered as soon as ever. Only the next one waits.
         let kept = Arc::clone(&pass);
@@ -72,7 +92,7 @@ pub(crate) async fn let_command_in<R: Runtime>(
 pub(crate) async fn let_list_in<R: Runtime>(node: &Node<R>, namespace_id: &str) -> Result<Pass, Error> {
     let lists = &node.state().lists;
     lists.follow(&node.state().new_commands);
-    pass(node, namespace_id, lists.meet(namespace_id, 0)).await
+    pass(node, namespace_id, lists.meet(namespace_id, 0), WAITS_WITHIN).await
 }
 
 /// The wait of a call that is not decoded yet, if it has to wait. `patience`: how long its caller waits.
@@ -99,13 +119,13 @@ fn in_step(now: Timestamp, wait: Duration) -> Duration {
     if wait < 10 * STEP { wait } else { wait - beyond }
 }
 
-async fn pass<R: Runtime>(node: &Node<R>, namespace_id: &str, met: Met) -> Result<Pass, Error> {
+async fn pass<R: Runtime>(node: &Node<R>, namespace_id: &str, met: Met, within: Duration) -> Result<Pass, Error> {
     let waiting = match met {
         Met::Open(pass) => return Ok(pass),
         Met::Closed(waiting) => waiting,
     };
     let begun = R::Instant::now();
-    match R::timeout(WAITS_WITHIN, waiting).await {
+    match R::timeout(within, waiting).await {
         Ok(Some(pass)) => {
             node.state().meter.admission.let_in(R::Instant::now() - begun);
             Ok(pass)

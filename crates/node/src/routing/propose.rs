@@ -89,7 +89,7 @@ impl LeaderCall for Execute {
 
     async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Reply, Error> {
         let proposal = Proposal { command_id: self.command_id, may_repeat: attempt.may_repeat };
-        propose_as_leader(node, attempt.group, self.command, proposal).await
+        propose_as_leader(node, attempt.group, self.command, proposal, attempt.time_left).await
     }
 }
 
@@ -196,10 +196,11 @@ pub(crate) fn propose<R: Runtime>(
 
 async fn propose_at<R: Runtime>(node: &Node<R>, place: Place, command: Box<Command>) -> Result<Reply, Error> {
     let first = first_proposal(node, command.op.as_ref());
+    let haste = admission::haste(node);
     if node.is_single_node() {
-        return propose_as_leader(node, node.group_at(place), command, first).await;
+        return propose_as_leader(node, node.group_at(place), command, first, haste).await;
     }
-    leader_calls::at_leader(node, Execute { place, command, command_id: first.command_id }, Duration::ZERO).await
+    leader_calls::at_leader(node, Execute { place, command, command_id: first.command_id }, haste).await
 }
 
 /// Stamps a command and proposes it to a group that this node leads.
@@ -209,14 +210,16 @@ pub(crate) fn propose_here<R: Runtime>(
     command: Command,
     proposal: Proposal,
 ) -> impl Future<Output = Result<Reply, Error>> + Send {
-    propose_as_leader(node, group, Box::new(command), proposal)
+    propose_as_leader(node, group, Box::new(command), proposal, Duration::ZERO)
 }
 
+/// `haste`: see [`admission::haste`].
 async fn propose_as_leader<R: Runtime>(
     node: &Node<R>,
     group: u32,
     mut command: Box<Command>,
     proposal: Proposal,
+    haste: Duration,
 ) -> Result<Reply, Error> {
     if group == METADATA_GROUP {
         admit_level(node, &command)?;
@@ -239,7 +242,7 @@ async fn propose_as_leader<R: Runtime>(
             }
         }
     }
-    let _pass = admission::let_command_in(node, group, &command).await?;
+    let _pass = admission::let_command_in(node, group, &command, haste).await?;
     let pinned = version_facts::complete(node, group, &mut command)?;
     let reply = stamp_and_propose(node, group, *command, proposal).await;
     if let (Some(pinned), Ok(_)) = (pinned, &reply) {

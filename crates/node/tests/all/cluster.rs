@@ -37,6 +37,7 @@ pub(crate) struct Cluster {
     hosts: Vec<Host>,
     founders: Vec<MemberRecord>,
     replicas: u32,
+    row_takes: Duration,
     /// Of each node that was started, by id.
     peers: BTreeMap<u64, Peers<TokioRuntime>>,
 }
@@ -48,6 +49,15 @@ impl Cluster {
 
     /// `replicas`: how many each shard has.
     pub(crate) async fn with_replicas(size: u64, replicas: u32) -> Self {
+        Self::start(size, replicas, Duration::ZERO).await
+    }
+
+    /// `row_takes`: how long its stores take to write a row.
+    pub(crate) async fn slow(size: u64, row_takes: Duration) -> Self {
+        Self::start(size, REPLICAS, row_takes).await
+    }
+
+    async fn start(size: u64, replicas: u32, row_takes: Duration) -> Self {
         let mut hosts = Vec::new();
         let mut listeners = Vec::new();
         let mut founders = Vec::new();
@@ -59,7 +69,7 @@ impl Cluster {
             let (log, state) = (Arc::<MemoryLog>::default(), Arc::<MemoryState>::default());
             hosts.push(Host { id: number, log, state, damage: Damage::default(), address, node: None });
         }
-        let mut cluster = Self { hosts, founders, replicas, peers: BTreeMap::new() };
+        let mut cluster = Self { hosts, founders, replicas, row_takes, peers: BTreeMap::new() };
         let mut starting = Vec::new();
         for (at, listener) in listeners.into_iter().enumerate() {
             starting.push(tokio::spawn(cluster.start_node(at, listener, at as u64 + 1)));
@@ -86,7 +96,7 @@ impl Cluster {
         let name = format!("node-{}", at + 1);
         let member = MemberRecord { name, ..member(id, &host.address.to_string(), incarnation) };
         let clustering = Clustering { peers: peers.clone(), member, founders: self.founders.clone() };
-        let state = Faulty { disk: host.state.clone(), damage: host.damage.clone() };
+        let state = Faulty { disk: host.state.clone(), damage: host.damage.clone(), row_takes: self.row_takes };
         let stores = Stores { log: host.log.clone(), state: Arc::new(state) };
         let config = Config { cluster_id: "c".into(), replicas: self.replicas, ..Config::default() };
         async move {

@@ -1,6 +1,7 @@
-//! A store in which some rows are damaged until they are overwritten.
+//! A store in which some rows are damaged until they are overwritten, or that is slow.
 
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use bytes::Bytes;
 use mainstay_storage::{MemoryState, StateBatch, StateOp, StateStore, StateView, StorageError, Usage};
@@ -44,6 +45,8 @@ impl Damage {
 pub struct Faulty {
     pub disk: Arc<MemoryState>,
     pub damage: Damage,
+    /// How long writing a row takes. With that a node is slow on every machine.
+    pub row_takes: Duration,
 }
 
 struct FaultyView<'a>(Box<dyn StateView + 'a>, Damage);
@@ -81,6 +84,7 @@ impl StateView for Faulty {
 
 impl StateStore for Faulty {
     fn write(&self, batch: StateBatch) -> Result<(), StorageError> {
+        std::thread::sleep(self.row_takes * u32::try_from(batch.ops().len()).unwrap_or(u32::MAX));
         self.damage.mend(&batch);
         self.disk.write(batch)
     }

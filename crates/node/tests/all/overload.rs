@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use mainstay_api::log::{Command, StartWorkflow, command::Op};
 use mainstay_api::temporal::common::v1::WorkflowType;
 use mainstay_api::temporal::enums::v1::ResourceExhaustedCause;
@@ -14,62 +13,16 @@ use mainstay_engine::Error;
 use mainstay_node::service::{Namespace, WorkflowTask};
 use mainstay_node::{Config, Node, Service, Stores};
 use mainstay_runtime_tokio::TokioRuntime;
-use mainstay_storage::{MemoryLog, MemoryState, StateBatch, StateStore, StateView, StorageError, Usage};
+use mainstay_storage::{MemoryLog, MemoryState};
+
+use crate::cluster::{Cluster, namespace};
+use crate::faulty::{Damage, Faulty};
 
 /// Calls of the greedy namespace that are always open. So slow a node needs many times longer for them than a call waits.
 const CALLS: usize = 4_000;
 const ROW_TAKES: Duration = Duration::from_micros(500);
 const WORKFLOWS: usize = 12;
 const WITHIN: Duration = Duration::from_secs(120);
-
-/// A store that takes its time for each row, so that the node is slow on every machine.
-struct Slow(MemoryState);
-
-impl StateView for Slow {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        self.0.get(key)
-    }
-
-    fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), StorageError> {
-        self.0.scan(from, to, visit)
-    }
-
-    fn scan_reverse(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StorageError> {
-        self.0.scan_reverse(from, to, visit)
-    }
-}
-
-impl StateStore for Slow {
-    fn write(&self, batch: StateBatch) -> Result<(), StorageError> {
-        std::thread::sleep(ROW_TAKES * u32::try_from(batch.ops().len()).unwrap_or(u32::MAX));
-        self.0.write(batch)
-    }
-
-    fn flush(&self) -> Result<(), StorageError> {
-        self.0.flush()
-    }
-
-    fn get_persisted(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        self.0.get_persisted(key)
-    }
-
-    fn view(&self) -> Box<dyn StateView + '_> {
-        self.0.view()
-    }
-
-    fn export(&self) -> Result<Box<dyn StateView>, StorageError> {
-        self.0.export()
-    }
-
-    fn usage(&self) -> Result<Usage, StorageError> {
-        self.0.usage()
-    }
-}
 
 type Host = Node<TokioRuntime>;
 
@@ -124,7 +77,8 @@ async fn take(node: &Host, namespace: &Namespace) -> WorkflowTask {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn answers_pass_while_starts_are_refused_and_namespaces_share() {
-    let stores = Stores { log: Arc::new(MemoryLog::default()), state: Arc::new(Slow(MemoryState::default())) };
+    let state = Faulty { disk: Arc::<MemoryState>::default(), damage: Damage::default(), row_takes: ROW_TAKES };
+    let stores = Stores { log: Arc::new(MemoryLog::default()), state: Arc::new(state) };
     let namespaces = vec!["modest".into(), "greedy".into()];
     let config = Config { cluster_id: "c".into(), namespaces, ..Config::default() };
     let node = mainstay_node_tokio::start(config, stores).await.expect("starts");
@@ -167,4 +121,25 @@ async fn answers_pass_while_starts_are_refused_and_namespaces_share() {
     }
     start(&node, &greedy, "after".into()).await.expect("nothing is refused afterwards");
     node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 8)]
+async fn a_leader_refuses_before_the_caller_of_another_node_gives_up() {
+    /// After which a call is refused whose caller's time is not known.
+    const USUALLY: Duration = Duration::from_secs(4);
+    let cluster = Cluster::slow(3, ROW_TAKES).await;
+    // It leads half of the shards at most.
+    let node = cluster.node((cluster.busiest().await + 1) % 3);
+    let call = |number| {
+        let node = node.clone();
+        tokio::spawn(async move {
+            let (hasty, begun) = (node.with_patience(Duration::from_millis(500)), Instant::now());
+            let answer = start(&hasty, &namespace(&node), format!("hasty-{number}")).await;
+            matches!(answer, Err(Error::ResourceExhausted { .. })) && begun.elapsed() < USUALLY
+        })
+    };
+    let answers = futures_util::future::join_all((0..CALLS).map(call)).await;
+    let in_time = answers.iter().filter(|is_in_time| matches!(is_in_time, Ok(true))).count();
+    assert!(in_time > CALLS / 2, "{in_time} were refused in time");
+    cluster.stop().await;
 }
