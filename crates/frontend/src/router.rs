@@ -111,7 +111,13 @@ impl<R: Runtime, S: Service> Router<R, S> {
         }
     }
 
-    async fn dispatch(&self, service: &str, method: &str, mut request: Request<Body>, budget: Budget) -> Response<Body> {
+    async fn dispatch(
+        &self,
+        service: &str,
+        method: &str,
+        mut request: Request<Body>,
+        budget: Budget,
+    ) -> Response<Body> {
         if let Err(refusal) = self.frontend.meet(service, method, &mut request, self.last.as_deref()).await {
             return status_of(&refusal).into_http();
         }

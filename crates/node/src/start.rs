@@ -16,7 +16,7 @@ use mainstay_shard::{Placement, SPLITS_MAX, Shard};
 use mainstay_storage::{RecentRows, StorageError};
 use tokio::sync::Notify;
 
-use crate::background::{batches, delete_namespace, drainage, flush, outbox, timers};
+use crate::background::{batches, delete_namespace, drainage, flush, outbox, scheduling_lag, timers};
 use crate::clock::Clock;
 use crate::cluster::splits::{self, IDLE_FOR};
 use crate::cluster::{local_replicas, members, replica_check, replica_planner, replica_reconciler, takeover, upgrade};
@@ -221,6 +221,7 @@ fn begin<R: Runtime>(node: &Node<R>) {
     drop(R::spawn(timers::run_matching(node.clone())));
     drop(R::spawn(speculative_tasks::run(node.clone())));
     drop(R::spawn(flush::run(node.clone())));
+    drop(R::spawn(scheduling_lag::run(node.clone())));
     drop(R::spawn(access::note_use(node.clone())));
     drop(R::spawn(upgrade::run(node.clone())));
     drop(R::spawn(batches::run(node.clone())));

@@ -6,4 +6,5 @@ pub(crate) mod delete_namespace;
 pub(crate) mod drainage;
 pub(crate) mod flush;
 pub(crate) mod outbox;
+pub(crate) mod scheduling_lag;
 pub(crate) mod timers;

@@ -56,11 +56,13 @@ pub(crate) fn with_patience<R: Runtime>(node: &Node<R>, patience: Duration) -> N
 /// How long new work of a caller may stand in a line, if that is shorter than usual. Otherwise zero, which is also what nodes of the first
 /// release always say.
 pub(crate) fn haste<R: Runtime>(node: &Node<R>) -> Duration {
-    let left = node.turn_until().map(|until| Duration::from_nanos((until - node.now()).as_nanos().max(0).unsigned_abs()));
+    let left =
+        node.turn_until().map(|until| Duration::from_nanos((until - node.now()).as_nanos().max(0).unsigned_abs()));
     left.filter(|left| *left < WAITS_WITHIN).map_or(Duration::ZERO, |left| left.max(HASTE_MIN))
 }
 
-fn nanos(duration: Duration) -> Nanos {
+/// A time span as state machines count it.
+pub(crate) fn nanos(duration: Duration) -> Nanos {
     Nanos::from_nanos(i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX))
 }
 
@@ -157,9 +159,8 @@ impl<'a, R: Runtime> UnderWay<'a, R> {
 
     /// The command was answered. From how long that took follows how much new work is let in.
     pub(crate) fn answered(&self) {
-        let took = i64::try_from((R::Instant::now() - self.begun).as_nanos()).unwrap_or(i64::MAX);
         let Self { is_new_work, was_alone, .. } = *self;
-        let answered = Answered { took: Nanos::from_nanos(took), is_new_work, was_alone };
+        let answered = Answered { took: nanos(R::Instant::now() - self.begun), is_new_work, was_alone };
         let (state, now) = (self.node.state(), self.node.now());
         state.new_commands.answered(answered, now, || state.dispatch.workers(now));
     }

@@ -1,9 +1,9 @@
 //! Lets new work in: starts, signals, lists. If the server has more to do than it can, they wait here for their turn, and are refused when
 //! that takes too long. What has begun is never held up: answers of workers, starts of tasks, timers and messages pass by.
 
+mod lag;
 mod line;
 mod lobby;
-mod strain;
 mod window;
 
 use std::future::Future;
@@ -121,6 +121,11 @@ impl Gate {
         if !inner.line.is_empty() {
             self.call_next(inner);
         }
+    }
+
+    /// A task has run so long after it was due.
+    pub(crate) fn woke(&self, after: Duration) {
+        lock(&self.0).window.woke(after);
     }
 
     /// How many calls wait, and how many may be under way.

@@ -5,12 +5,12 @@
 //! then would wait, too.
 //!
 //! While workers are far behind, that is not enough. They send only so many answers at a time, and in bursts. So the server stops looking slow as soon
-//! as new work is held back, and even one new command at a time gets through many times between two bursts. Then it is enough that the server is
-//! [under strain](super::strain), and new work is paced: a place in the window is used no more often than other commands would use it.
+//! as new work is held back, and even one new command at a time gets through many times between two bursts. Then new work gets only what
+//! the [processors have left](super::lag), and it is paced: a place in the window is used no more often than other commands would use it.
 
 use mainstay_base::{Duration, Timestamp};
 
-use crate::state::admission::strain::Strain;
+use crate::state::admission::lag::Lag;
 
 /// So long may commands wait for each other, besides taking twice as long as one that is alone.
 const WAIT_MAX: Duration = Duration::from_millis(5);
@@ -31,6 +31,8 @@ const USUAL: f64 = 256.0;
 const MOST: f64 = 4_096.0;
 const GROW_TO: f64 = 1.5;
 const SHRINK_TO: f64 = 0.7;
+/// While workers are behind it shrinks faster than it grows: a few looks at processors that seem to have room must not let a flood in.
+const GIVE_WAY_TO: f64 = 0.5;
 
 /// The most new work that may be under way, as it is now.
 #[derive(Debug)]
@@ -39,7 +41,7 @@ pub(super) struct Window {
     pace: Option<Duration>,
     /// What a command takes that is alone: the average of the last ones.
     alone: Option<Duration>,
-    strain: Strain,
+    lag: Lag,
     look: Look,
 }
 
@@ -65,6 +67,11 @@ impl Seen {
     fn are_slow(&self) -> bool {
         self.answers >= ANSWERS_MIN && 2 * self.slow >= self.answers
     }
+
+    /// The nanoseconds that one took.
+    fn average(&self) -> Option<f64> {
+        (self.answers > 0).then(|| self.took as f64 / f64::from(self.answers))
+    }
 }
 
 /// A command that was answered.
@@ -89,7 +96,7 @@ pub(crate) enum Workers {
 
 impl Default for Window {
     fn default() -> Self {
-        Self { size: USUAL, pace: None, alone: None, strain: Strain::default(), look: Look::default() }
+        Self { size: USUAL, pace: None, alone: None, lag: Lag::default(), look: Look::default() }
     }
 }
 
@@ -111,6 +118,11 @@ impl Window {
     /// So much new work is under way.
     pub(super) fn reached(&mut self, under_way: usize) {
         self.look.reached = self.look.reached.max(under_way);
+    }
+
+    /// A task has run so long after it was due.
+    pub(super) fn woke(&mut self, after: Duration) {
+        self.lag.woke(after);
     }
 
     pub(super) fn answered(&mut self, answered: Answered, now: Timestamp, workers: impl FnOnce() -> Workers) {
@@ -139,16 +151,16 @@ impl Window {
     fn change(&mut self, now: Timestamp, workers: Workers) {
         let Look { new_work, others, reached, since } = &self.look;
         let (reached, passed) = (*reached as f64, (now - *since).as_nanos() as f64);
-        let (answers, slow) = (new_work.answers + others.answers, new_work.slow + others.slow);
-        let have_worked = others.answers >= ANSWERS_MIN;
-        let is_strained = self.strain.look(now, f64::from(answers) * 1e9 / passed, have_worked && 4 * slow >= answers);
-        let are_behind = have_worked && workers == Workers::AreBehind;
-        // What was paced is set free step by step.
-        let least = if are_behind { LEAST_PACED } else { LEAST.min(self.size * GROW_TO) };
-        self.size = if others.are_slow() || (are_behind && is_strained) {
-            // How many commands were under way on average.
-            let others = others.took as f64 / passed;
-            (others / if workers == Workers::Wait { OTHERS } else { OTHERS_WHILE_TASKS_WAIT }).clamp(least, MOST)
+        let are_behind = workers == Workers::AreBehind;
+        let given_way = (self.size.min(reached.max(LEAST)) * GIVE_WAY_TO).max(LEAST_PACED);
+        // Pacing begins and ends step by step.
+        let least = LEAST.min(if are_behind { given_way } else { self.size * GROW_TO });
+        let others_under_way = others.took as f64 / passed;
+        let share = others_under_way / if workers == Workers::Wait { OTHERS } else { OTHERS_WHILE_TASKS_WAIT };
+        self.size = if others.are_slow() {
+            share.clamp(least, MOST)
+        } else if are_behind && self.lag.are_processors_full() {
+            share.clamp(given_way, MOST)
         } else if new_work.are_slow() {
             // New work waits for new work. Others would have to wait behind it.
             (self.size.min(reached) * SHRINK_TO).max(least)
@@ -160,9 +172,10 @@ impl Window {
             // What is not used must be tried anew.
             self.size.min(2.0 * reached).max(USUAL)
         };
-        let is_paced = have_worked && self.size < if are_behind { USUAL } else { LEAST };
+        let is_paced = self.size < if are_behind { USUAL } else { LEAST };
         self.pace = is_paced.then(|| {
-            let one_takes = others.took as f64 / f64::from(others.answers);
+            // Workers may be busy with the tasks of other leaders.
+            let one_takes = others.average().or(new_work.average()).unwrap_or_default();
             Duration::from_nanos((one_takes * self.size() as f64 / self.size) as i64).min(LOOK_EVERY)
         });
         if self.size < USUAL {
@@ -173,6 +186,7 @@ impl Window {
                 ?pace,
                 ?workers,
                 ?slow_from,
+                lag = ?self.lag,
                 ?new_work,
                 ?others,
                 "new work is limited"
@@ -194,6 +208,8 @@ mod tests {
         workers: Workers,
         /// Which part of the time of another command a new one takes.
         new_part: f64,
+        /// Which part of its processors it needs for the shards that other nodes lead.
+        follows: f64,
     }
 
     impl Server {
@@ -205,6 +221,7 @@ mod tests {
                 window: Window::default(),
                 workers: Workers::Wait,
                 new_part: 1.0,
+                follows: 0.0,
             };
             server.answer(1, alone, false, true);
             server
@@ -230,8 +247,11 @@ mod tests {
                 let before = (new_done as usize, others_done as usize);
                 let new_takes = takes * self.new_part;
                 let pace = self.window.pace().map_or(0.0, |pace| pace.as_nanos() as f64 / 1e9);
-                new_done += under_way as f64 * STEP / new_takes.max(pace);
-                others_done += others as f64 * STEP / takes;
+                let (new_rate, others_rate) = (under_way as f64 / new_takes.max(pace), others as f64 / takes);
+                new_done += new_rate * STEP;
+                others_done += others_rate * STEP;
+                let is_full = self.follows + (new_rate + others_rate) / self.per_second > 0.9;
+                self.window.woke(Duration::from_millis(if is_full { 5 } else { 1 }));
                 self.now = self.now + Duration::from_nanos((STEP * 1e9) as i64);
                 self.answer(new_done as usize - before.0, new_takes, true, false);
                 self.answer(others_done as usize - before.1, takes, false, false);
@@ -330,13 +350,44 @@ mod tests {
     }
 
     #[test]
+    fn a_node_that_is_full_as_a_follower_takes_few_starts() {
+        // Its own commands are never slow, and none of them is of a worker.
+        let mut server = Server::new(2_000.0, 0.02);
+        (server.workers, server.follows) = (Workers::AreBehind, 0.95);
+        server.run(3, 5_000, 0);
+        let (new, _) = server.run(30, 5_000, 0);
+        assert!((10..15).contains(&new), "{new}");
+    }
+
+    #[test]
+    fn starts_get_the_room_that_slow_workers_leave() {
+        let mut server = Server::new(10_000.0, 0.002);
+        server.workers = Workers::AreBehind;
+        server.run(1, 10, 1);
+        assert_eq!(server.window.pace(), None, "half of what it can do");
+        let (new, _) = server.run(30, 5_000, 1);
+        assert!(new > 4_000, "{new}");
+    }
+
+    #[test]
+    fn a_stall_does_not_pace_a_server_with_room() {
+        let mut server = Server::new(20_000.0, 0.002);
+        server.workers = Workers::AreBehind;
+        server.run(1, 2, 2);
+        server.now = server.now + Duration::from_millis(200);
+        server.answer(400, 0.02, false, false);
+        let (new, _) = server.run(1, 2, 2);
+        assert!(new > 600, "{new} of 1,000");
+    }
+
+    #[test]
     fn work_that_was_held_back_for_nothing_is_soon_let_in_again() {
         // Each signal causes two other commands. The tasks that wait are of a queue with too few workers.
         let mut server = Server::new(20_000.0, 0.01);
         server.workers = Workers::AreBehind;
         server.run(5, 20, 40);
         server.now = server.now + Duration::from_millis(200);
-        server.answer(1_200, 0.2, false, false);
+        server.answer(1_200, 0.03, false, false);
         server.run_for(0.2, 1, 2);
         let sizes = [(); 14].map(|()| {
             server.run_for(0.2, 20, 2 * server.window.size().min(20));
