@@ -63,7 +63,7 @@ def flooded(subject: Subject, load: Path, best: float, times: float, seconds: in
             memory += f"{cpu_and_memory([subject.processes[0].pid])[1]:>6.0f}"
         completed, calls = json.loads(of_workers.readline())["per_second"], json.loads(of_callers.readline())
     line = (f"{calls['offered_per_second']:>8.0f}{calls['started_per_second']:>9.0f}{completed:>11.0f}{completed / best:>9.0%}"
-            f"{calls['start_p99_ms']:>15.0f}{calls['refused']:>9}{calls['failed']:>8}{memory}  {calls.get('failure', '')}")
+            f"{calls['start_p99_ms']:>15.0f}{calls['refused']:>9}{calls['failed']:>8}{calls['cores']:>16.2f}{memory}  {calls.get('failure', '')}")
     return completed / best, line
 
 
@@ -76,7 +76,8 @@ def one_round(given: argparse.Namespace, load: Path) -> list[float]:
             found = measure(subject, load, clients, given.seconds, WARMUP_S)
         best = max(best, found.per_second)
         print(f"{clients:>8}{found.per_second:>11.0f}{found.cpu_ms:>14.2f}{found.p99_ms:>9.0f}{found.memory_mib:>6.0f}", flush=True)
-    print(f"{'offered':>8}{'started':>9}{'completed':>11}{'of best':>9}{'start 99 % ms':>15}{'refused':>9}{'failed':>8}   MiB, over time", flush=True)
+    print(f"{'offered':>8}{'started':>9}{'completed':>11}{'of best':>9}{'start 99 % ms':>15}{'refused':>9}{'failed':>8}"
+          f"{'callers, cores':>16}   MiB, over time", flush=True)
     for times in given.times:
         with a_server(given.server, given.nodes, is_small=given.small) as subject:
             part, line = flooded(subject, load, best, times, given.seconds)

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"go.temporal.io/api/serviceerror"
@@ -26,6 +27,15 @@ type overloaded struct {
 	Refused  int     `json:"refused"`
 	Failed   int     `json:"failed"`
 	Failure  string  `json:"failure,omitempty"`
+	// Of this process, which server and workers lack if they share the machine.
+	Cores float64 `json:"cores"`
+}
+
+// processorSeconds are those that this process has taken.
+func processorSeconds() float64 {
+	var usage syscall.Rusage
+	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &usage)
+	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano()).Seconds()
 }
 
 // work tells how many workflows the workers of this process complete, whoever starts them.
@@ -81,7 +91,7 @@ func flood(begin start, rate float64, warmup, duration time.Duration) {
 		return offered - first
 	}
 	offer(warmup)
-	began := time.Now()
+	began, taken := time.Now(), processorSeconds()
 	counts.Store(true)
 	fmt.Println("begin")
 	count := offer(duration)
@@ -89,6 +99,7 @@ func flood(begin start, rate float64, warmup, duration time.Duration) {
 	seconds := time.Since(began).Seconds()
 	lock.Lock()
 	defer lock.Unlock()
+	result.Cores = (processorSeconds() - taken) / seconds
 	slices.Sort(took)
 	result.Offered, result.Started = float64(count)/seconds, float64(len(took))/seconds
 	if len(took) > 0 {
