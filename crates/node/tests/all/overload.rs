@@ -15,7 +15,7 @@ use mainstay_node::{Config, Node, Service, Stores};
 use mainstay_runtime_tokio::TokioRuntime;
 use mainstay_storage::{MemoryLog, MemoryState};
 
-use crate::cluster::{Cluster, namespace};
+use crate::cluster::{Cluster, execution, namespace, start_workflow};
 use crate::faulty::{Damage, Faulty};
 
 /// Calls of the greedy namespace that are always open. So slow a node needs many times longer for them than a call waits.
@@ -123,23 +123,33 @@ async fn answers_pass_while_starts_are_refused_and_namespaces_share() {
     node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 8)]
-async fn a_leader_refuses_before_the_caller_of_another_node_gives_up() {
-    /// After which a call is refused whose caller's time is not known.
+/// Whether a signal of a caller with little time is refused sooner than one whose caller's time is not known.
+async fn is_refused_in_time(node: Host) -> bool {
     const USUALLY: Duration = Duration::from_secs(4);
-    let cluster = Cluster::slow(3, ROW_TAKES).await;
-    // It leads half of the shards at most.
-    let node = cluster.node((cluster.busiest().await + 1) % 3);
-    let call = |number| {
-        let node = node.clone();
-        tokio::spawn(async move {
-            let (hasty, begun) = (node.with_patience(Duration::from_millis(500)), Instant::now());
-            let answer = start(&hasty, &namespace(&node), format!("hasty-{number}")).await;
-            matches!(answer, Err(Error::ResourceExhausted { .. })) && begun.elapsed() < USUALLY
-        })
+    let request = api::SignalWorkflowExecutionRequest {
+        workflow_execution: Some(execution("w")),
+        signal_name: "s".into(),
+        ..Default::default()
     };
-    let answers = futures_util::future::join_all((0..CALLS).map(call)).await;
-    let in_time = answers.iter().filter(|is_in_time| matches!(is_in_time, Ok(true))).count();
-    assert!(in_time > CALLS / 2, "{in_time} were refused in time");
+    let op = Some(Op::SignalWorkflow(request));
+    let command =
+        Command { namespace_id: namespace(&node).id.clone(), workflow_id: "w".into(), op, ..Command::default() };
+    let begun = Instant::now();
+    let answer = node.with_patience(Duration::from_millis(300)).execute(command).await;
+    matches!(answer, Err(Error::ResourceExhausted { .. })) && begun.elapsed() < USUALLY
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 8)]
+async fn a_leader_refuses_before_the_caller_of_any_node_gives_up() {
+    let cluster = Cluster::slow(3, 4 * ROW_TAKES).await;
+    start_workflow(cluster.node(0), "w").await;
+    // All are for one workflow, so two of the nodes pass them on.
+    let calls: Vec<_> =
+        (0..1_500).map(|number| tokio::spawn(is_refused_in_time(cluster.node(number % 3).clone()))).collect();
+    let mut refused = [0; 3];
+    for (number, call) in calls.into_iter().enumerate() {
+        refused[number % 3] += usize::from(call.await.expect("does not panic"));
+    }
+    assert!(!refused.contains(&0), "{refused:?} were refused in time");
     cluster.stop().await;
 }
