@@ -238,6 +238,7 @@ func main() {
 	authority := flag.String("authority", "", "a file with the authority of the server's certificate")
 	key := flag.String("key", "", "an API key")
 	rate := flag.Float64("flood", 0, "has no workers, and starts so many workflows a second, whatever becomes of them")
+	parts := flag.Int("parts", 1, "of the measured time, which workers without clients tell one by one")
 	flag.Parse()
 	all := strings.Split(*addresses, ",")
 	run, stop := posted(all, *activities), func() {}
@@ -254,7 +255,7 @@ func main() {
 		flood(begin, *rate, *warmup, *duration)
 		return
 	case *clients == 0:
-		work(*warmup, *duration)
+		work(*warmup, *duration, *parts)
 		return
 	}
 	result := measure(run, *clients, *warmup, *duration)

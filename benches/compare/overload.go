@@ -38,14 +38,16 @@ func processorSeconds() float64 {
 	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano()).Seconds()
 }
 
-// work tells how many workflows the workers of this process complete, whoever starts them.
-func work(warmup, duration time.Duration) {
+// work tells how many workflows the workers of this process complete, whoever starts them: a line for each part of the time.
+func work(warmup, duration time.Duration, parts int) {
 	time.Sleep(warmup)
-	before, began := ended.Load(), time.Now()
 	fmt.Println("begin")
-	time.Sleep(duration)
-	count := int(ended.Load() - before)
-	_ = json.NewEncoder(os.Stdout).Encode(figures{Completed: count, PerSecond: float64(count) / time.Since(began).Seconds()})
+	for range parts {
+		before, began := ended.Load(), time.Now()
+		time.Sleep(duration / time.Duration(parts))
+		count := int(ended.Load() - before)
+		_ = json.NewEncoder(os.Stdout).Encode(figures{Completed: count, PerSecond: float64(count) / time.Since(began).Seconds()})
+	}
 }
 
 // flood starts so many workflows a second, whatever becomes of them, each as patiently as the SDK is. It prints its figures as `measure` does.
