@@ -29,12 +29,16 @@ pub(crate) fn in_time<S: Service>(service: &S, method: &str, Budget(patience): B
 }
 
 /// What a call has to wait for, if it has to.
-pub(crate) fn wait_of<'a>(service: &'a impl Service, method: &str, request: &Request<Body>) -> Option<Admitted<'a>> {
+pub(crate) fn wait_of<'a>(
+    service: &'a impl Service,
+    method: &str,
+    request: &Request<Body>,
+    Budget(patience): Budget,
+) -> Option<Admitted<'a>> {
     if !METHODS.contains(&method) {
         return None;
     }
     let namespace = service.namespace(named_namespace(request.headers()))?;
-    let Budget(patience) = Budget::of(request.headers());
     service.lobby(namespace, patience.map_or(PATIENCE_MAX, |given| given.min(PATIENCE_MAX)))
 }
 

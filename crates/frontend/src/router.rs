@@ -129,7 +129,7 @@ impl<R: Runtime, S: Service> Router<R, S> {
                     Some(service) => Arc::new(self.frontend.with_service(service)),
                     None => self.frontend.clone(),
                 };
-                if let Some(admitted) = lobby::wait_of(&self.frontend.service, method, &request) {
+                if let Some(admitted) = lobby::wait_of(&self.frontend.service, method, &request, budget) {
                     match Box::pin(lobby::wait(admitted, request)).await {
                         Ok(waited) => request = waited,
                         Err(refusal) => return status_of(&refusal).into_http(),

@@ -283,6 +283,7 @@ pub trait Service: Clone + Send + Sync + 'static {
     fn with_patience(&self, _: Duration) -> Self {
         self.clone()
     }
+
     /// If so much new work of a namespace waits that a further call should not be decoded yet: what it has to wait for. `patience`: how long
     /// its caller waits. It is refused shortly before that.
     fn lobby(&self, _: Namespace, _patience: Duration) -> Option<Admitted<'_>> {
