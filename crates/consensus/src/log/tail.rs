@@ -10,8 +10,9 @@ use std::ops::Range;
 
 use crate::wire::types::{LogEntry, LogId, Vote, size};
 
-/// Entries kept though they are durable, and bytes of them.
-const KEEP_ENTRIES: usize = 4096;
+/// Entries kept though they are durable, and bytes of them. They serve apply and followers that are a moment behind; whoever is
+/// further behind reads the store. A node pays for them with memory once for each of its groups.
+const KEEP_ENTRIES: usize = 512;
 const KEEP_BYTES: usize = 4 << 20;
 
 struct Held {
