@@ -3,6 +3,9 @@
 //! Payloads become `Bytes` (zero copy from the wire), maps become `BTreeMap` (equal messages encode to equal bytes, which
 //! replication and digests rely on), and `History` stays a list of encoded events.
 
+#[path = "build/schema.rs"]
+mod schema;
+
 use std::collections::BTreeSet;
 use std::error::Error;
 
@@ -13,11 +16,12 @@ use protox::Compiler;
 use protox::file::{ChainFileResolver, DescriptorSetFileResolver, IncludeFileResolver};
 
 const OWN_PROTOS: &str = "../../proto";
-const OWN_FILES: [&str; 9] = [
+const OWN_FILES: [&str; 10] = [
     "mainstay/log/v1/command.proto",
     "mainstay/record/v1/access.proto",
     "mainstay/record/v1/batch.proto",
     "mainstay/record/v1/deployment.proto",
+    "mainstay/record/v1/isolation.proto",
     "mainstay/record/v1/message.proto",
     "mainstay/record/v1/record.proto",
     "mainstay/record/v1/schedule.proto",
@@ -32,7 +36,7 @@ const BOXED: [&str; 5] = [
     ".temporal.api.workflowservice.v1.StartWorkflowExecutionResponse.eager_workflow_task",
     ".temporal.api.workflowservice.v1.RespondWorkflowTaskCompletedResponse.workflow_task",
 ];
-const ROOTS: [&str; 14] = [
+const ROOTS: [&str; 15] = [
     OWN_FILES[0],
     OWN_FILES[1],
     OWN_FILES[2],
@@ -42,6 +46,7 @@ const ROOTS: [&str; 14] = [
     OWN_FILES[6],
     OWN_FILES[7],
     OWN_FILES[8],
+    OWN_FILES[9],
     "temporal/api/workflowservice/v1/service.proto",
     "temporal/api/operatorservice/v1/service.proto",
     "temporal/api/errordetails/v1/message.proto",
@@ -57,6 +62,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     let out = std::env::var("OUT_DIR")?;
     std::fs::write(format!("{out}/reflection.bin"), set.encode_to_vec())?;
     std::fs::write(format!("{out}/addressed.rs"), addressed(&set))?;
+    std::fs::write(format!("{out}/schema.rs"), schema::table(&set)?)?;
+    let mut config = tonic_prost_build::Config::new();
+    config.enable_type_names();
     let generator = tonic_prost_build::configure();
     BOXED
         .into_iter()
@@ -66,8 +74,9 @@ fn main() -> Result<(), Box<dyn Error>> {
         .bytes(".")
         .btree_map(".")
         .extern_path(".temporal.api.history.v1.History", "crate::RawHistory")
+        .codec_path("crate::wire::Codec")
         .include_file("all.rs")
-        .compile_fds(set)?;
+        .compile_fds_with_config(set, config)?;
     Ok(())
 }
 

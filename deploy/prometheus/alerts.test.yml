@@ -31,6 +31,31 @@ tests:
               summary: b:9233 does not answer
               description: Start it again, or look at why it ends. A cluster of three goes on with two nodes, and stops with one.
 
+  - name: a workflow that the server fails on
+    interval: 15s
+    input_series:
+      - series: mainstay_workflows_set_aside{instance="a:9233"}
+        values: 0x8 1x32
+      - series: mainstay_apply_failures_total{instance="a:9233"}
+        values: 0x8 3x32
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: MainstayCommandsDiscarded
+      - eval_time: 5m
+        alertname: MainstayCommandsDiscarded
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: "a:9233" }
+            exp_annotations:
+              summary: a:9233 failed to apply a command and discarded it
+              description: This is a bug in the server. Its log names the workflow and the reason; please report both.
+      - eval_time: 5m
+        alertname: MainstayWorkflowsSetAside
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations:
+              summary: "Workflows that are set aside because the server keeps failing on them: 1"
+              description: "`mainstay cluster check` names them. Terminate them, or upgrade and run `mainstay workflow resume`."
+
   - name: a task queue without workers
     interval: 15s
     input_series:

@@ -18,6 +18,21 @@ groups:
           summary: "Group {{ $labels.group }} has no leader, so its workflows stand still"
           description: Most of its nodes are down, or do not reach each other. `mainstay cluster check` names them.
 
+      - alert: MainstayWorkflowsSetAside
+        expr: sum(mainstay_workflows_set_aside) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Workflows that are set aside because the server keeps failing on them: {{ $value }}"
+          description: "`mainstay cluster check` names them. Terminate them, or upgrade and run `mainstay workflow resume`."
+
+      - alert: MainstayCommandsDiscarded
+        expr: increase(mainstay_apply_failures_total[15m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} failed to apply a command and discarded it"
+          description: This is a bug in the server. Its log names the workflow and the reason; please report both.
+
       - alert: MainstayErrors
         expr: sum(rate(service_errors{service_name="frontend"}[5m])) / sum(rate(service_requests{service_name="frontend"}[5m])) > 0.01
         for: 5m

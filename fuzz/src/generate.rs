@@ -14,6 +14,12 @@ pub struct Generator {
     pool: DescriptorPool,
 }
 
+impl Default for Generator {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl Generator {
     /// Of everything that the server serves.
     ///

@@ -4,9 +4,7 @@
 //! in a new way is kept and changed further. A panic, an answer that no input may have, or a long silence is a finding: the input is
 //! made smaller and written to the target's corpus, whose every file is played first, each time.
 
-mod generate;
 mod mutate;
-mod targets;
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -17,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use mainstay_base::Prng;
-use targets::Target;
+use mainstay_fuzz::targets::{self, Target};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Fuzzes every parser of bytes from outside.
@@ -37,6 +35,9 @@ struct Arguments {
     /// Where inputs are kept, by target. The default is the one of the checkout in which this runs.
     #[arg(long, default_value = "fuzz/corpus")]
     corpus: PathBuf,
+    /// Fuzzes nothing, and writes the first inputs to this directory, for another fuzzer.
+    #[arg(long, value_name = "DIRECTORY")]
+    write_seeds: Option<PathBuf>,
 }
 
 /// An input must be answered within this time.
@@ -65,7 +66,15 @@ fn main() -> ExitCode {
     };
     let mut found = false;
     for target in targets::all().iter_mut().filter(|target| chosen(target.as_ref())) {
-        found |= hunt(target.as_mut(), &arguments);
+        let Some(directory) = &arguments.write_seeds else {
+            found |= hunt(target.as_mut(), &arguments);
+            continue;
+        };
+        let write = |seed: &Vec<u8>| std::fs::write(directory.join(format!("{:016x}", xxh3_64(seed))), seed);
+        if let Err(error) = target.seeds().iter().try_for_each(write) {
+            eprintln!("{}: {error}", directory.display());
+            return ExitCode::from(2);
+        }
     }
     ExitCode::from(u8::from(found))
 }

@@ -15,7 +15,7 @@ from cluster.nodes import Nodes
 from support import Server, binary
 
 ALL = Path(__file__).parent / "recordings"
-FIRST_RELEASE = "b00438e"
+RELEASES = {"b00438e": "0.1.0", "level-2": "0.1.1", "level-3": "0.1.2"}
 
 
 @dataclass(frozen=True)
@@ -27,8 +27,8 @@ class Recording:
         return f"{self.path.parent.name}-{self.path.name}"
 
     @property
-    def is_of_first_release(self) -> bool:
-        return self.path.parent.name == FIRST_RELEASE
+    def release(self) -> str:
+        return RELEASES[self.path.parent.name]
 
     @property
     def is_cluster(self) -> bool:

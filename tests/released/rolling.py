@@ -51,7 +51,7 @@ class RollingCluster(Nodes):
         await self._await_ready(last)
         await self._ask("upgrade", "--finalize")
         told = await asyncio.to_thread(lambda: self.command("upgrade", "-o", "json"))
-        assert json.loads(told.stdout)["level"] > 1, told
+        assert json.loads(told.stdout)["level"] == 3, told
         versions = [node["version"] for node in self.status()["nodes"]]
         assert all(re.fullmatch(r"\d+\.\d+\.\d+", version) for version in versions), f"programs read three numbers: {versions}"
 

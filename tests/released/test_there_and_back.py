@@ -1,4 +1,4 @@
-"""A cluster goes from the first release to today's server, back, and there again, while workers and clients are busy.
+"""A cluster goes from an earlier release to today's server, back, and there again, while workers and clients are busy.
 
 Work, ledger and judge are those of the tests that kill servers; here they look at each replica. Nothing acknowledged is lost, nothing
 runs twice, and no call fails that an SDK does not repeat by itself.
@@ -11,6 +11,7 @@ import asyncio
 import json
 import os
 import random
+import re
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -35,6 +36,7 @@ from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 OLD = os.environ.get("MAINSTAY_RELEASED_BIN", "")
 TURNS = int(os.environ.get("MAINSTAY_RELEASED_TURNS", "3"))
+OLD_VERSION = re.search(r"\d+\.\d+\.\d+", subprocess.check_output([OLD, "--version"], text=True))[0] if OLD else ""
 IN_FLIGHT = 16
 PAUSES_S = (0.1, 1.0)
 SETTLE_S = 60.0
@@ -44,9 +46,9 @@ needs_old = pytest.mark.skipif(not OLD, reason="MAINSTAY_RELEASED_BIN names no r
 
 @needs_old
 @pytest.mark.parametrize(
-    "recording", [recording for recording in recordings() if recording.is_of_first_release], ids=lambda recording: recording.name
+    "recording", [recording for recording in recordings() if recording.release <= OLD_VERSION], ids=lambda recording: recording.name
 )
-async def test_the_first_release_opens_what_this_one_left(tmp_path: Path, recording: Recording) -> None:
+async def test_an_earlier_release_opens_what_this_one_left(tmp_path: Path, recording: Recording) -> None:
     """Each server works on the directories for a while and is killed; the next one finds what the last one told."""
     recording.unpack(tmp_path)
     told = recording.answers()
@@ -93,9 +95,9 @@ async def test_a_cluster_goes_there_and_back(tmp_path: Path) -> None:
 
 
 async def check_newcomer(nodes: RollingCluster, old_node: subprocess.Popen) -> None:
-    """A new node with the first release was told what it needs, and nothing else has happened: with that, it joins."""
+    """A new node with the earlier release was told what it needs, and nothing else has happened: with that, it joins."""
     _, said = await asyncio.to_thread(old_node.communicate, timeout=SETTLE_S)
-    assert old_node.returncode == 1 and "node newcomer runs release 0.1.0" in said and "start it with release 0.1.1 or a newer one" in said, said
+    assert old_node.returncode == 1 and f"node newcomer runs release {OLD_VERSION}" in said and "start it with release 0.1.2 or a newer one" in said, said
     members = nodes.members()
     assert "newcomer" not in members
     await nodes.let_join()
@@ -165,7 +167,7 @@ async def turn(nodes: RollingCluster) -> None:
     """Ends with today's server on every node, and its feature level in force: no node can go back."""
     for number in range(TURNS):
         await asyncio.sleep(1.0)
-        await (nodes.roll_to(Path(OLD), "first") if number % 2 else nodes.roll_to(Path(binary()), "new"))
+        await (nodes.roll_to(Path(OLD), "earlier") if number % 2 else nodes.roll_to(Path(binary()), "new"))
     await nodes.finalize()
 
 

@@ -8,6 +8,7 @@ mod compare;
 mod demo;
 mod dist;
 mod guided;
+mod libfuzzer;
 mod lint;
 mod progress;
 mod released;
@@ -41,9 +42,9 @@ const USAGE: &str = "usage: cargo xtask demo | test | lint | ci | fix | tidy | b
   compare  the same load on this server, Temporal's development server and Restate, in turn: cargo xtask compare --clients 1 64 --rounds 5
   guided  build the server of a release, optimised by what it does under load, and print where it is
   dist   make the packages of a release: tarball, deb, wheel, npm package, image; --binary FILE packs a built server
-  released  build the server of the first release, which some tests play against today's
+  released  build the server of the latest release, which some tests play against today's
   sim    build and run the simulator: cargo xtask sim run --seeds 20
-  fuzz   fuzz every parser of bytes from outside: cargo xtask fuzz [TARGET…] [--seconds N]
+  fuzz   fuzz every parser of bytes from outside: cargo xtask fuzz [TARGET…] [--seconds N]; --libfuzzer [SECONDS] is coverage-guided
   cargo  any command of cargo's with this project's build cache: cargo xtask cargo test -p mainstay-engine";
 
 fn main() -> ExitCode {
@@ -59,10 +60,10 @@ fn main() -> ExitCode {
         "fix" => fix(),
         "guided" => setup::prepare().and_then(|()| guided::build()).map(|server| println!("{}", server.display())),
         "dist" => dist::dist(rest),
-        "released" => {
-            setup::prepare().and_then(|()| released::server().unwrap_or_else(|Missing(reason)| Err(reason)).map(drop))
-        }
+        "released" => setup::prepare()
+            .and_then(|()| released::server(&released::LATEST).unwrap_or_else(|Missing(reason)| Err(reason)).map(drop)),
         "sim" => sim::command(),
+        "fuzz" if rest.first().is_some_and(|word| word == "--libfuzzer") => libfuzzer::command(&rest[1..]),
         "fuzz" => fuzz(rest),
         "tidy" => tidy::check(),
         "cargo" => setup::prepare().and_then(|()| cargo::pass_on(rest)),

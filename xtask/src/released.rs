@@ -1,4 +1,4 @@
-//! The server of the first release, which tests play against today's. It is built once from its commit and kept in the build cache.
+//! The servers of earlier releases, which tests play against today's. Each is built once from its commit and kept in the build cache.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -9,40 +9,51 @@ use crate::cargo::{first_build, server_binary};
 use crate::report::Missing;
 use crate::{Failure, rocksdb, run, setup};
 
-/// Release 0.1.0.
-const COMMIT: &str = "b00438e7df8bf78a97edc13e2678f46b67d0dbc6";
-/// As its directory in the cache is called.
-const NAME: &str = "b00438e";
+/// A released commit.
+pub struct Release {
+    version: &'static str,
+    commit: &'static str,
+    /// The package that has its binary.
+    package: &'static str,
+}
+
+/// Feature level 1.
+pub const FIRST: Release =
+    Release { version: "0.1.0", commit: "b00438e7df8bf78a97edc13e2678f46b67d0dbc6", package: "mainstay-server" };
+/// Feature level 2.
+pub const LATEST: Release =
+    Release { version: "0.1.1", commit: "491048c2bca25f2c10fa698dd23b23350b0ac141", package: "mainstay" };
+
 /// About how much longer its build takes than that of RocksDB: eight processor minutes, most of them one after the other.
 const TO_ROCKSDB: f64 = 1.8;
 
 /// Where the server is, after it was built if need be. A clone without the release's commit misses it.
-pub fn server() -> Result<Result<PathBuf, Failure>, Missing> {
+pub fn server(release: &Release) -> Result<Result<PathBuf, Failure>, Missing> {
     let cache =
         setup::cache().ok_or(Missing("there is no cache directory: neither XDG_CACHE_HOME nor HOME is set".into()))?;
-    let directory = cache.join("released").join(NAME);
+    let directory = cache.join("released").join(&release.commit[..7]);
     let binary = directory.join("mainstay");
     if !binary.exists() {
-        look_for_commit()?;
-        if let Err(failure) = build(&directory, &binary) {
+        look_for_commit(release)?;
+        if let Err(failure) = build(release, &directory, &binary) {
             return Ok(Err(failure));
         }
     }
     Ok(Ok(binary))
 }
 
-fn look_for_commit() -> Result<(), Missing> {
-    let found = Command::new("git").args(["cat-file", "-e", &format!("{COMMIT}^{{commit}}")]).output();
+fn look_for_commit(Release { version, commit, .. }: &Release) -> Result<(), Missing> {
+    let found = Command::new("git").args(["cat-file", "-e", &format!("{commit}^{{commit}}")]).output();
     if found.is_ok_and(|found| found.status.success()) {
         return Ok(());
     }
     Err(Missing(format!(
-        "this clone does not have the commit of release 0.1.0, {NAME}; `git fetch --unshallow` brings it"
+        "this clone does not have the commit of release {version}, {commit}; `git fetch --unshallow` brings it"
     )))
 }
 
 /// Everything happens below `directory`. Only the binary stays there.
-fn build(directory: &Path, binary: &Path) -> Result<(), Failure> {
+fn build(release: &Release, directory: &Path, binary: &Path) -> Result<(), Failure> {
     let failed = |error: io::Error| format!("{}: {error}", directory.display());
     fs::create_dir_all(directory).map_err(failed)?;
     let lock = fs::File::create(directory.join("lock")).map_err(failed)?;
@@ -55,17 +66,22 @@ fn build(directory: &Path, binary: &Path) -> Result<(), Failure> {
     let clean = || [&source, &target].into_iter().filter(|path| path.exists()).try_for_each(fs::remove_dir_all);
     // An earlier try may have been interrupted.
     clean().map_err(failed)?;
-    unpack(directory, &source)?;
+    unpack(release, directory, &source)?;
     adopt_profiles(&source).map_err(failed)?;
     if let Some(today) = server_binary(false).parent() {
         // What cannot be shared is compiled.
         let _ = share_libraries(today, &target.join("debug"));
     }
     let mut cargo = Command::new("cargo");
-    cargo.args(["build", "--locked", "--package", "mainstay-server", "--bin", "mainstay"]);
+    cargo.args(["build", "--locked", "--package", release.package, "--bin", "mainstay"]);
     cargo.current_dir(&source).env("CARGO_TARGET_DIR", &target);
     rocksdb::link_into(&mut cargo);
-    first_build(&mut cargo, "compiling the server of release 0.1.0, once for this machine", "released", TO_ROCKSDB)?;
+    first_build(
+        &mut cargo,
+        "compiling the server of an earlier release, once for this machine",
+        "released",
+        TO_ROCKSDB,
+    )?;
     let built = target.join("debug/mainstay");
     // Two thirds of the file are for debuggers.
     let _ = Command::new("strip").arg("--strip-debug").arg(&built).status();
@@ -73,10 +89,10 @@ fn build(directory: &Path, binary: &Path) -> Result<(), Failure> {
 }
 
 /// The release's files, without a trace in the checkout.
-fn unpack(directory: &Path, source: &Path) -> Result<(), Failure> {
+fn unpack(release: &Release, directory: &Path, source: &Path) -> Result<(), Failure> {
     let archive = directory.join("source.tar");
     fs::create_dir_all(source).map_err(|error| format!("{}: {error}", source.display()))?;
-    run(Command::new("git").args(["archive", "--format", "tar", "--output"]).arg(&archive).arg(COMMIT))?;
+    run(Command::new("git").args(["archive", "--format", "tar", "--output"]).arg(&archive).arg(release.commit))?;
     run(Command::new("tar").arg("-xf").arg(&archive).arg("-C").arg(source))?;
     fs::remove_file(&archive).map_err(|error| format!("{}: {error}", archive.display()))
 }

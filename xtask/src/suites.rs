@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::bounded::{Beside, run, run_and_read};
 use crate::cargo::{build_server, command as cargo};
 use crate::report::{Counts, Missing, Outcome, Report};
-use crate::{Failure, demo, fuzz, lint, released, setup, sim, tidy};
+use crate::{Failure, demo, fuzz, libfuzzer, lint, released, setup, sim, tidy};
 
 /// Twice what the longest one takes on a slow machine whose compilers are at work.
 const WITHIN: Duration = Duration::from_secs(1_200);
@@ -45,7 +45,7 @@ const SUITES: [Suite; 18] = [
         in_venv(&["python", "-m", "pytest", "-q", "-rfEs", "tests/packages"], WITHIN, counts)
     }),
     ("browser", browser),
-    (RELEASED, with_first_release),
+    (RELEASED, with_releases),
     (RUST, |counts| {
         Ok(run_and_read(&mut cargo(&["test", "--workspace", "--no-fail-fast"]), RUST_WITHIN, |line| counts.read(line)))
     }),
@@ -53,6 +53,9 @@ const SUITES: [Suite; 18] = [
     ("bench", |_| Ok(demo::bench_smoke())),
     (SIMULATOR, |counts| Ok(run_and_read(&mut simulator(), RUST_WITHIN, |line| counts.read(line)))),
 ];
+
+const WITH_RELEASED_SERVER: [&str; 2] =
+    ["tests/released/test_there_and_back.py", "tests/released/test_deep_entries.py"];
 
 const FIRST_THAT_WAITS: &str = "python";
 /// Also the task that builds what the suite needs.
@@ -119,11 +122,15 @@ pub fn long() -> Result<(), Failure> {
     let mut failover = Command::new("tests/venv");
     failover.args(["python", "tests/python/cluster/failover.py", "100"]);
     run(failover.env("MAINSTAY_BIN", &binary), LONG_WITHIN)?;
-    let old = released::server().map_err(|Missing(reason)| reason)??;
-    let mut turns = Command::new("tests/venv");
-    turns.args(["python", "-m", "pytest", "-q", "-s", "tests/released/test_there_and_back.py"]);
-    turns.env("MAINSTAY_BIN", &binary).env("MAINSTAY_RELEASED_BIN", old).env("MAINSTAY_RELEASED_TURNS", "101");
-    run(&mut turns, LONG_WITHIN)
+    for release in [&released::FIRST, &released::LATEST] {
+        let old = released::server(release).map_err(|Missing(reason)| reason)??;
+        let mut turns = Command::new("tests/venv");
+        turns.args(["python", "-m", "pytest", "-q", "-s"]).args(WITH_RELEASED_SERVER);
+        turns.env("MAINSTAY_BIN", &binary).env("MAINSTAY_RELEASED_BIN", old).env("MAINSTAY_RELEASED_TURNS", "101");
+        run(&mut turns, LONG_WITHIN)?;
+    }
+    run(cargo(&["test", "--workspace", "--test", "round_trip"]).env("PROPTEST_CASES", "20"), LONG_WITHIN)?;
+    libfuzzer::command(&[])
 }
 
 /// The programs of all SDKs, and the examples in all languages: `test` has those of Python and Go and a sample of TypeScript, here are also
@@ -157,19 +164,19 @@ fn in_venv(words: &[&str], within: Duration, counts: &mut Counts) -> Outcome {
     against_server(Command::new("tests/venv").args(words), within, counts)
 }
 
-/// What the first release stored, and a cluster that goes from it to today's server and back. Only the second needs its server.
-fn with_first_release(counts: &mut Counts) -> Outcome {
+/// What earlier releases stored, and a cluster that goes from the latest one to today's server and back. Only the second needs its server.
+fn with_releases(counts: &mut Counts) -> Outcome {
     let pytest = ["python", "-m", "pytest", "-q", "-rfEs"];
     let stored = ["tests/released/test_recordings.py", "tests/released/test_damaged.py"];
     if let Err(failure) = in_venv(&[&pytest[..], &stored[..]].concat(), WITHIN, counts)? {
         return Ok(Err(failure));
     }
-    let old = match released::server()? {
+    let old = match released::server(&released::LATEST)? {
         Ok(old) => old,
         Err(failure) => return Ok(Err(failure)),
     };
     let mut turns = Command::new("tests/venv");
-    turns.args(pytest).arg("tests/released/test_there_and_back.py").env("MAINSTAY_RELEASED_BIN", old);
+    turns.args(pytest).args(WITH_RELEASED_SERVER).env("MAINSTAY_RELEASED_BIN", old);
     against_server(&mut turns, WITHIN, counts)
 }
 

@@ -202,6 +202,7 @@ pub const ADMIN_SERVICE: Table = &[
     (Needs::Namespace(Rights::READ), &["ExplainQuery"]),
     // A history says who did what, and what came of it: whoever brings one could make that up.
     (Needs::Namespace(Rights::ADMIN), &["ImportWorkflow"]),
+    (Needs::Namespace(Rights::ADMIN), &["ResumeWorkflow"]),
     (Needs::Cluster(Rights::READ), &["CheckCluster", "GetClusterStatus"]),
     (
         Needs::Cluster(Rights::ADMIN),

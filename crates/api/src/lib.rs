@@ -7,6 +7,7 @@ mod addressed;
 mod limits;
 mod names;
 mod raw_history;
+pub mod wire;
 
 pub use addressed::Addressed;
 pub use names::camel;

@@ -52,7 +52,7 @@ mod tests {
     fn an_entry_carries_limits_in_the_bytes_that_it_always_had() {
         let default = Limits::default();
         assert_eq!(Entry::default().limits(), default);
-        assert_eq!(Entry::default().with_limits(&default).encode_to_vec(), []);
+        assert_eq!(Entry::default().with_limits(&default).encode_to_vec(), [0_u8; 0]);
         let set = Limits { blob_size: 10_240, history_count_suggest: 50, ..default };
         let suggest_from = Some(SuggestFrom { history_count: 50, history_size: 0 });
         let as_before = Entry { suggest_from, blob_size_max: 10_240, ..Entry::default() };

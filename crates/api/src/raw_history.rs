@@ -43,6 +43,11 @@ impl Message for RawHistory {
     }
 }
 
+impl prost::Name for RawHistory {
+    const NAME: &'static str = "History";
+    const PACKAGE: &'static str = "temporal.api.history.v1";
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -8,7 +8,7 @@
 pub const FIRST: u32 = 1;
 
 /// The highest level that this binary knows.
-pub const NEWEST: u32 = 2;
+pub const NEWEST: u32 = 3;
 
 /// A request that is repeated is known by its workflow, whichever of the workflow's runs did what it asked.
 pub const REQUESTS_PER_WORKFLOW: u32 = 2;
@@ -77,8 +77,11 @@ pub const ROWS_COME_FROM_ENTRIES: u32 = 2;
 /// A node tells the others that its disk is full, and they lead its groups meanwhile.
 pub const FULL_DISKS_ARE_TOLD: u32 = 2;
 
+/// An entry that fails in apply is discarded by agreement of the replicas, and a workflow whose entries keep failing is set aside.
+pub const FAULT_ISOLATION: u32 = 3;
+
 /// Which release was the first to know each level.
-const RELEASES: [(u32, &str); 2] = [(1, "0.1.0"), (2, "0.1.1")];
+const RELEASES: [(u32, &str); 3] = [(1, "0.1.0"), (2, "0.1.1"), (3, "0.1.2")];
 
 /// The oldest release that knows a level, if this binary has heard of it.
 #[must_use]

@@ -3,6 +3,7 @@
 //! No clock and no I/O live here: a `Timestamp` is always something that the caller was given. Keep it small.
 
 pub mod certificate;
+pub mod failpoint;
 pub mod features;
 pub mod id;
 pub mod limits;
@@ -13,6 +14,7 @@ pub mod sync;
 pub mod time;
 
 pub use certificate::Certificate;
+pub use failpoint::Failpoint;
 pub use id::RunId;
 pub use limits::Limits;
 pub use live::Live;

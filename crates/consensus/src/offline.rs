@@ -167,6 +167,18 @@ pub fn set_aside(group: u32, range: &StateRange) -> Result<Option<String>, Stora
     crate::state::install::stored_quarantine(group, range)
 }
 
+/// Why the replica with this state is quarantined, if it is: not dormant, and not in the middle of an install.
+///
+/// # Errors
+/// If that cannot be read.
+pub fn quarantined(group: u32, range: &StateRange) -> Result<Option<String>, StorageError> {
+    use crate::state::install::{interrupted, is_dormant, stored_quarantine};
+    if is_dormant(group, range)? || interrupted(group, range)?.is_some() {
+        return Ok(None);
+    }
+    stored_quarantine(group, range)
+}
+
 /// Sets a replica aside: the node gets its state from the group's leader when it runs again. Durable when this returns.
 ///
 /// # Errors

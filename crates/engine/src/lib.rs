@@ -114,7 +114,7 @@ pub(crate) type Answer<T> = Result<T, Stop>;
 /// Applies a command to its entity.
 ///
 /// # Errors
-/// Only if the store fails or holds bytes that do not decode; then nothing may be written and the replica must stop.
+/// Only if the store fails or holds bytes that do not decode; then nothing may be written.
 pub fn apply<'a>(context: &Context, store: &'a dyn Store, command: &'a log::Command) -> Result<Outcome, Fault> {
     let mut tx = Transaction::new(*context, store, Arc::new(EntityKey::of(command)));
     tx.speculative = &command.speculative_tasks;
@@ -144,6 +144,13 @@ pub fn apply<'a>(context: &Context, store: &'a dyn Store, command: &'a log::Comm
 
 fn dispatch(tx: &mut Transaction<'_>, command: &log::Command) -> Answer<Reply> {
     let Some(op) = &command.op else { return Err(newer().into()) };
+    if command.force && tx.has(features::FAULT_ISOLATION) {
+        // The shard removes rows by force itself.
+        return if let Op::Terminate(c) = op { cancellation::terminate_by_force(tx, c) } else { Ok(empty()) };
+    }
+    if !matches!(op, Op::ResumeWorkflow(_)) {
+        tx.hit_failpoint();
+    }
     match op {
         Op::StartWorkflow(c) => start::start_workflow(tx, c),
         Op::SignalWorkflow(c) => signals::signal(tx, c),
@@ -180,7 +187,10 @@ fn dispatch(tx: &mut Transaction<'_>, command: &log::Command) -> Answer<Reply> {
         Op::ReleaseCluster(_) | Op::ReportBackup(_) if !tx.has(features::BACKUPS) => Err(newer().into()),
         Op::PutArchive(_) if !tx.has(features::OPERATION_PUT_ARCHIVE) => Err(newer().into()),
         Op::ChangeDeployment(_) if !tx.has(features::OPERATION_CHANGE_DEPLOYMENT) => Err(newer().into()),
-        Op::RaiseLevel(_)
+        Op::ConfirmDiscards(_) | Op::ResumeWorkflow(_) if !tx.has(features::FAULT_ISOLATION) => Err(newer().into()),
+        Op::ConfirmDiscards(_)
+        | Op::ResumeWorkflow(_)
+        | Op::RaiseLevel(_)
         | Op::PutAccess(_)
         | Op::ReleaseCluster(_)
         | Op::ReportBackup(_)

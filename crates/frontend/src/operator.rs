@@ -11,6 +11,7 @@ use mainstay_api::record::NamespaceRecord;
 use mainstay_api::temporal::enums::v1::{IndexedValueType as Type, NamespaceState};
 use mainstay_api::temporal::operatorservice::v1::operator_service_server::OperatorService;
 use mainstay_api::temporal::operatorservice::v1::*;
+use mainstay_base::limits::ID_LENGTH_MAX;
 use mainstay_node::service::{Namespace, Service};
 use mainstay_runtime::Runtime;
 use tonic::{Request, Response, Status};
@@ -20,6 +21,7 @@ use crate::compression;
 use crate::log::About;
 use crate::measure::Calls;
 use crate::status::{Answer, invalid, not_found, precondition, status_of};
+use crate::validate;
 use crate::workflow_service::{CLUSTER, Frontend, SYSTEM_NAMESPACE};
 use mainstay_engine::search_attributes::{PREDEFINED, SYSTEM, type_name};
 
@@ -167,6 +169,7 @@ fn add_attribute(record: &mut NamespaceRecord, name: &str, kind: Type) -> Answer
     if name.is_empty() || record.search_attributes.contains_key(name) {
         return Ok(());
     }
+    validate::at_most("a name in search_attributes", name.len(), "bytes", ID_LENGTH_MAX)?;
     let limit = POOL.iter().find(|(of, _)| *of == kind).map_or(0, |(_, count)| *count);
     let used = record.search_attributes.values().filter(|of| **of == kind as i32).count();
     if used >= limit {
@@ -215,6 +218,8 @@ pub(crate) fn update_aliases(record: &mut NamespaceRecord, update: &BTreeMap<Str
                 return Err(invalid("Custom search attribute field name already allocated."));
             }
             (None, alias) if !alias.is_empty() && !present.values().any(|name| name == alias) => {
+                let longest = alias.len().max(column.len());
+                validate::at_most("a name in custom_search_attribute_aliases", longest, "bytes", ID_LENGTH_MAX)?;
                 present.insert(column.clone(), alias.to_string());
                 if let Some((_, kind)) = columns().find(|(name, _)| name == column) {
                     record.search_attributes.insert(alias.to_string(), kind as i32);

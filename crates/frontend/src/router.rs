@@ -5,11 +5,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
+use mainstay_access::methods;
 use mainstay_api::admin::admin_service_server::AdminServiceServer;
 use mainstay_api::pb::grpc::health::v1::health_server::HealthServer;
 use mainstay_api::temporal::operatorservice::v1::operator_service_server::OperatorServiceServer;
 use mainstay_api::temporal::workflowservice::v1::workflow_service_server::WorkflowServiceServer;
-use mainstay_base::limits::{GRPC_MESSAGE_SIZE_MAX, IMPORT_SIZE_MAX};
+use mainstay_base::limits::{ANONYMOUS_MESSAGE_SIZE_MAX, GRPC_MESSAGE_SIZE_MAX, IMPORT_SIZE_MAX};
 use mainstay_node::Service;
 use mainstay_runtime::Runtime;
 use tonic::body::Body;
@@ -123,6 +124,7 @@ impl<R: Runtime, S: Service> Router<R, S> {
         }
         // As grpc-go: an answer is compressed only for who sends compressed requests.
         let gzip = request.headers().get("grpc-encoding").is_some_and(|encoding| encoding == "gzip");
+        let size_max = size_max(service, method);
         let answer = match service {
             WORKFLOW_SERVICE => {
                 let frontend = match lobby::in_time(&self.frontend.service, method, budget) {
@@ -138,22 +140,23 @@ impl<R: Runtime, S: Service> Router<R, S> {
                 let request = if gzip { unpack(request).await } else { request };
                 let server = WorkflowServiceServer::from_arc(frontend)
                     .accept_compressed(Gzip)
-                    .max_decoding_message_size(GRPC_MESSAGE_SIZE_MAX);
+                    .max_decoding_message_size(size_max);
                 if gzip { server.send_compressed(Gzip).call(request).await } else { call(server, request).await }
             }
             OPERATOR_SERVICE => {
                 let server = OperatorServiceServer::from_arc(self.operator.clone())
                     .accept_compressed(Gzip)
-                    .max_decoding_message_size(GRPC_MESSAGE_SIZE_MAX);
+                    .max_decoding_message_size(size_max);
                 if gzip { server.send_compressed(Gzip).call(request).await } else { call(server, request).await }
             }
             ADMIN_SERVICE => {
-                // A whole history comes in one request. Its caller has shown credentials by now.
-                let size_max = if method == "ImportWorkflow" { IMPORT_SIZE_MAX } else { 0 } + GRPC_MESSAGE_SIZE_MAX;
                 let server = AdminServiceServer::new(Admin(self.frontend.clone()));
                 call(server.max_decoding_message_size(size_max), request).await
             }
-            HEALTH => call(HealthServer::from_arc(self.health.clone()).accept_compressed(Gzip), request).await,
+            HEALTH => {
+                let server = HealthServer::from_arc(self.health.clone()).accept_compressed(Gzip);
+                call(server.max_decoding_message_size(size_max), request).await
+            }
             REFLECTION => call(ServerReflectionServer::new(self.reflection.clone()), request).await,
             REFLECTION_ALPHA => {
                 call(reflection_alpha::ServerReflectionServer::new(self.reflection.clone()), request).await
@@ -162,6 +165,16 @@ impl<R: Runtime, S: Service> Router<R, S> {
         };
         let Ok(answer) = answer;
         answer
+    }
+}
+
+/// The largest request of a method, in bytes.
+fn size_max(service: &str, method: &str) -> usize {
+    match (service, method) {
+        // A whole history comes in one request. Its caller has shown credentials by now.
+        (ADMIN_SERVICE, "ImportWorkflow") => IMPORT_SIZE_MAX + GRPC_MESSAGE_SIZE_MAX,
+        _ if methods::needs_nothing(service, method) => ANONYMOUS_MESSAGE_SIZE_MAX,
+        _ => GRPC_MESSAGE_SIZE_MAX,
     }
 }
 
@@ -191,7 +204,7 @@ fn not_grpc() -> Response<Body> {
 fn translate(answer: Response<Body>, service: &str, method: &str) -> Response<Body> {
     let Some(status) = Status::from_header_map(answer.headers()) else { return answer };
     let text = status.message();
-    let limit = GRPC_MESSAGE_SIZE_MAX;
+    let limit = size_max(service, method);
     match status.code() {
         Code::Unimplemented if text == STUB_MESSAGE => {
             response(Status::unimplemented(format!("method {method} is not implemented")))

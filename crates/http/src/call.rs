@@ -2,11 +2,14 @@
 
 use std::future::Future;
 use std::net::SocketAddr;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderName, TE, USER_AGENT};
 use http::{Extensions, HeaderMap, HeaderValue, Request, Response};
+use http_body::Frame;
 use http_body_util::{BodyExt, Full};
 use mainstay_access::Caller;
 use mainstay_base::Certificate;
@@ -15,6 +18,7 @@ use mainstay_node::Service;
 use mainstay_runtime::Runtime;
 use prost::Message;
 use prost_reflect::MethodDescriptor;
+use tokio::sync::oneshot;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -93,8 +97,61 @@ pub(crate) async fn call<B: Backend>(
     message: &impl Message,
     headers: HeaderMap,
 ) -> Result<Bytes, Status> {
+    send(backend, rpc, Body::new(Full::new(framed(message))), headers).await
+}
+
+/// The same with a message that is costly to make. It is made only when the services ask for it, which is after they have authenticated
+/// the caller.
+///
+/// # Errors
+/// The status with which the services refuse, or why there is no message.
+pub(crate) async fn call_lazily<B: Backend, M: Message, E: From<Status>>(
+    backend: &B,
+    rpc: &MethodDescriptor,
+    message: impl Future<Output = Result<M, E>>,
+    headers: HeaderMap,
+) -> Result<Bytes, E> {
+    let ((want, wanted), (give, given)) = (oneshot::channel(), oneshot::channel());
+    let mut answer = pin!(send(backend, rpc, Body::new(Lazy { want: Some(want), given: Some(given) }), headers));
+    tokio::select! {
+        biased;
+        answer = &mut answer => return Ok(answer?),
+        Ok(()) = wanted => {}
+    }
+    // If the call has ended meanwhile, its answer says why.
+    let _given = give.send(framed(&message.await?));
+    Ok(answer.await?)
+}
+
+/// A body that asks for its one frame when it is first read.
+struct Lazy {
+    want: Option<oneshot::Sender<()>>,
+    given: Option<oneshot::Receiver<Bytes>>,
+}
+
+impl http_body::Body for Lazy {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        if let Some(want) = self.want.take() {
+            let _wanted = want.send(());
+        }
+        let Some(given) = &mut self.given else { return Poll::Ready(None) };
+        let frame = ready!(Pin::new(given).poll(context));
+        self.given = None;
+        Poll::Ready(Some(frame.map(Frame::data).map_err(|_| Status::cancelled("the request has no message"))))
+    }
+}
+
+async fn send<B: Backend>(
+    backend: &B,
+    rpc: &MethodDescriptor,
+    body: Body,
+    headers: HeaderMap,
+) -> Result<Bytes, Status> {
     let path = format!("/{}/{}", rpc.parent_service().full_name(), rpc.name());
-    let mut request = Request::new(Body::new(Full::new(framed(message))));
+    let mut request = Request::new(body);
     *request.uri_mut() = path.parse().map_err(|_| Status::internal("the RPC has no path"))?;
     *request.method_mut() = http::Method::POST;
     *request.headers_mut() = headers;

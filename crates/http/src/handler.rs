@@ -28,6 +28,9 @@ const BODY_SIZE_DRAINED: usize = 4 * BODY_SIZE_MAX;
 /// A client that has not sent its body in this time is refused.
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// How long the body of a refused request is read and dropped, for the same clients.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// What is answered beside the RPCs.
 enum Document {
     /// What Temporal's web interface asks first.
@@ -141,10 +144,14 @@ impl<B: Backend> Handler<B> {
             return assets::serve(root, path).await;
         }
         if let Some(found) = api.routes.find(&verb, path)? {
-            let message = request_message(found, head.uri.query().unwrap_or_default(), &head.headers, body, dialect);
-            let (rpc, message) = message.await?;
-            let answer = call::call(&backend, &rpc, &message, call::headers(&head.headers)).await?;
-            let answer = DynamicMessage::decode(rpc.output(), answer)
+            let (rpc, mut body) = (found.route.rpc.clone(), Some(body));
+            let query = head.uri.query().unwrap_or_default();
+            let message = async { request_message(found, query, &head.headers, body.take(), dialect).await };
+            let answer = call::call_lazily(&backend, &rpc, message, call::headers(&head.headers)).await;
+            if let Some(unread) = body {
+                let _drained = timeout(DRAIN_TIMEOUT, collect(unread, 0)).await;
+            }
+            let answer = DynamicMessage::decode(rpc.output(), answer?)
                 .map_err(|error| Problem::new(Code::Internal, error.to_string()))?;
             return Ok(json_answer(json::write(&answer, dialect)));
         }
@@ -196,9 +203,9 @@ async fn request_message<T>(
     found: Found<'_>,
     query: &str,
     headers: &HeaderMap,
-    body: T,
+    body: Option<T>,
     dialect: Dialect,
-) -> Result<(prost_reflect::MethodDescriptor, DynamicMessage), Problem>
+) -> Result<DynamicMessage, Problem>
 where
     T: http_body::Body<Data = Bytes> + Send,
     T::Error: std::error::Error + Send + Sync + 'static,
@@ -232,23 +239,25 @@ where
     for (fields, text) in &fields {
         query::set(&mut message, fields, text)?;
     }
-    Ok((route.rpc.clone(), message))
+    Ok(message)
 }
 
-async fn read_body<T>(headers: &HeaderMap, body: T) -> Result<Bytes, Problem>
+async fn read_body<T>(headers: &HeaderMap, body: Option<T>) -> Result<Bytes, Problem>
 where
     T: http_body::Body<Data = Bytes> + Send,
     T::Error: std::error::Error + Send + Sync + 'static,
 {
+    let Some(body) = body else { return Ok(Bytes::new()) };
     let late = || Problem::invalid("the request body did not come in time").with(StatusCode::REQUEST_TIMEOUT);
-    let text = timeout(BODY_TIMEOUT, collect(body)).await.map_err(|_| late())??;
+    let text = timeout(BODY_TIMEOUT, collect(body, BODY_SIZE_MAX)).await.map_err(|_| late())??;
     if !text.is_empty() {
         expect_json(headers)?;
     }
     Ok(text)
 }
 
-async fn collect<T>(body: T) -> Result<Bytes, Problem>
+/// Reads a body, and keeps it if it has at most `size_max` bytes.
+async fn collect<T>(body: T, size_max: usize) -> Result<Bytes, Problem>
 where
     T: http_body::Body<Data = Bytes> + Send,
     T::Error: std::error::Error + Send + Sync + 'static,
@@ -259,14 +268,14 @@ where
         let frame = frame.map_err(|error| Problem::invalid(format!("the request body: {error}")))?;
         let Ok(data) = frame.into_data() else { continue };
         length += data.len();
-        if length <= BODY_SIZE_MAX {
+        if length <= size_max {
             text.extend_from_slice(&data);
         } else if length > BODY_SIZE_DRAINED {
             break;
         }
     }
-    if length > BODY_SIZE_MAX {
-        let text = format!("the request body is larger than {BODY_SIZE_MAX} bytes");
+    if length > size_max {
+        let text = format!("the request body is larger than {size_max} bytes");
         return Err(Problem::invalid(text).with(StatusCode::PAYLOAD_TOO_LARGE));
     }
     Ok(text.into())

@@ -11,9 +11,11 @@ use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::workflowservice::v1::{
     GetWorkflowExecutionHistoryRequest, GetWorkflowExecutionHistoryResponse,
 };
+use mainstay_base::limits::{HISTORY_COUNT_MAX, IMPORT_SIZE_MAX};
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, MethodDescriptor};
-use serde_json::Value;
+use serde::Deserialize;
+use serde_json::value::RawValue;
 use tonic::{Code, Status};
 
 use crate::call::{self, Backend};
@@ -83,9 +85,17 @@ pub(crate) async fn download<B: Backend>(
     Ok(answer)
 }
 
-/// The fields of a history as JSON: its events, and those that had arrived while a worker had a workflow task, and are not in it yet.
-const EVENTS: &str = "events";
-const WAITING: &str = "waiting";
+/// Editors on Windows put it before UTF-8.
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+
+/// The fields of a history as JSON.
+#[derive(Deserialize)]
+struct Lists<'a> {
+    #[serde(borrow)]
+    events: &'a RawValue,
+    /// Events that had arrived while a worker had a workflow task, and are not in the history yet.
+    waiting: Option<&'a RawValue>,
+}
 
 /// Writes and reads events as the elements of such an array, for whoever has a history without a server.
 pub struct Events(MessageDescriptor);
@@ -112,23 +122,35 @@ impl Events {
     /// The encoded events of a history: of an object with `events`, behind which those that are `waiting` come, or of an array.
     ///
     /// # Errors
-    /// What is wrong with the text.
+    /// What is wrong with the text. Reading stops at the first event that exceeds the limits of an import.
     pub fn read_history(&self, text: &[u8]) -> Result<Vec<Bytes>, String> {
-        let history: Value = serde_json::from_slice(text).map_err(|error| format!("this is no JSON: {error}"))?;
-        let events = match history {
-            Value::Array(events) => events,
-            Value::Object(mut fields) => match (fields.remove(EVENTS), fields.remove(WAITING)) {
-                (Some(Value::Array(events)), None) => events,
-                (Some(Value::Array(events)), Some(Value::Array(waiting))) => {
-                    events.into_iter().chain(waiting).collect()
-                }
-                _ => return Err(format!("this is no history: it has no list of {EVENTS}")),
-            },
+        let text = text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text);
+        let history: &RawValue = serde_json::from_slice(text).map_err(|error| format!("this is no JSON: {error}"))?;
+        let lists = match history.get().as_bytes().first() {
+            Some(b'[') => Some(Lists { events: history, waiting: None }),
+            Some(b'{') => serde_json::from_str(history.get()).ok(),
             _ => return Err("this is no history".into()),
         };
-        let encoded = events.iter().zip(1..).map(|(event, number)| {
-            let event = json::read(self.0.clone(), event.to_string().as_bytes(), false);
-            event.map(|event| event.encode_to_vec().into()).map_err(|wrong| format!("event {number}: {wrong}"))
+        let no_list = || "this is no history: it has no list of events".to_owned();
+        let Lists { events, waiting } = lists.ok_or_else(no_list)?;
+        let (max, mut all) = (HISTORY_COUNT_MAX as usize, Vec::new());
+        for list in [Some(events), waiting].into_iter().flatten() {
+            all.extend(json::elements(list, max).ok_or_else(no_list)?);
+        }
+        if all.len() > max {
+            return Err(format!("the history is too long: it has more than {max} events, which is the limit"));
+        }
+        let mut size = 0;
+        let encoded = all.into_iter().zip(1..).map(|(event, number)| {
+            let event = json::read(self.0.clone(), event.get().as_bytes(), false);
+            let event = event.map_err(|wrong| format!("event {number}: {wrong}"))?.encode_to_vec();
+            size += event.len();
+            if size > IMPORT_SIZE_MAX {
+                return Err(format!(
+                    "the history is too large: event {number} exceeds the limit of {IMPORT_SIZE_MAX} bytes"
+                ));
+            }
+            Ok(event.into())
         });
         encoded.collect()
     }

@@ -7,13 +7,14 @@ use std::time::Duration;
 use mainstay_api::admin::ArchiveStatus;
 use mainstay_api::record::MemberRecord;
 use mainstay_api::temporal::enums::v1::IndexedValueType;
-use mainstay_base::{Limits, Live};
+use mainstay_base::{Failpoint, Limits, Live};
 use mainstay_consensus::Peers;
 use mainstay_deployments::Settings;
 use mainstay_engine::Error;
 use mainstay_runtime::Runtime;
 use mainstay_storage::{Budget, LogStore, StateStore, StorageError};
 
+use crate::discard_log::DiscardLog;
 use crate::feature_level::FeatureLevel;
 
 /// The default number of replicas of a shard. All of them vote.
@@ -68,6 +69,10 @@ pub struct Config {
     pub keep_entries: u64,
     /// How many more entries it leaves for a peer that needs them. A peer that is further behind gets the whole state.
     pub hold_entries: u64,
+    /// Where the node notes entries that failed in apply.
+    pub discards: DiscardLog,
+    /// Fault injection for tests.
+    pub failpoint: Failpoint,
 }
 
 impl Default for Config {
@@ -90,6 +95,8 @@ impl Default for Config {
             flush_every: Duration::from_secs(30),
             keep_entries: log.keep_entries,
             hold_entries: log.hold_entries,
+            discards: DiscardLog::default(),
+            failpoint: Failpoint::default(),
         }
     }
 }

@@ -1,18 +1,21 @@
 //! Opens the replica of a Raft group from what the stores hold, at a start and after a split.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
 use mainstay_api::record::MemberRecord;
-use mainstay_consensus::{Group, Log, Peers};
+use mainstay_base::Failpoint;
+use mainstay_consensus::{Group, Log, Peers, offline};
 use mainstay_runtime::Runtime;
 use mainstay_shard::Shard;
-use mainstay_shard::{METADATA_GROUP, METADATA_VOTERS_MAX};
-use mainstay_storage::{StateStore, StorageError};
+use mainstay_shard::{METADATA_GROUP, METADATA_VOTERS_MAX, confirmed_by};
+use mainstay_storage::{LogStore, StorageError};
 
 use crate::clock::Now;
+use crate::config::Stores;
+use crate::discard_log::DiscardLog;
 use crate::state::NodeState;
 use crate::state_machine::ShardMachine;
 
@@ -27,7 +30,9 @@ pub(crate) struct Opening<R: Runtime> {
     pub(crate) shards: u32,
     pub(crate) replicas: usize,
     pub(crate) log: Log<R>,
-    pub(crate) store: Arc<dyn StateStore>,
+    pub(crate) stores: Stores,
+    pub(crate) failpoint: Failpoint,
+    pub(crate) discards: DiscardLog,
     /// The newest feature level that this node knows.
     pub(crate) newest_level: u32,
     pub(crate) state: Arc<NodeState>,
@@ -43,7 +48,9 @@ impl<R: Runtime> Opening<R> {
         impl Future<Output = Result<Group<R, ShardMachine>, mainstay_consensus::Error>> + Send + use<R>,
         StorageError,
     > {
-        let shard = Shard::new(group, Arc::clone(&self.store)).knowing(self.newest_level);
+        let shard = Shard::new(group, Arc::clone(&self.stores.state)).knowing(self.newest_level);
+        let shard = with_verdicts(shard, &*self.stores.log, group);
+        let shard = shard.replicated(self.peers.is_some()).with_failpoint(self.failpoint.clone());
         let indexed = shard.complete_index()?;
         if indexed > 0 {
             tracing::info!(
@@ -53,7 +60,8 @@ impl<R: Runtime> Opening<R> {
                 "an index was made of rows that had none"
             );
         }
-        let machine = Arc::new(ShardMachine { group, shard, state: Arc::clone(&self.state), clock: self.now.clone() });
+        let (state, clock, discards) = (Arc::clone(&self.state), self.now.clone(), self.discards.clone());
+        let machine = Arc::new(ShardMachine { group, shard, state, clock, discards });
         // Its entries are few and small, and a node without them would not learn of revoked keys or new owners of task queues.
         let is_vital = group == METADATA_GROUP;
         let mut settings =
@@ -72,13 +80,26 @@ impl<R: Runtime> Opening<R> {
             let voters = self.founders.iter().take(voters_max(group, self.replicas));
             voters.map(|member| (member.node_id, member.peer_address.clone())).collect()
         } else {
-            let splits = Shard::new(METADATA_GROUP, Arc::clone(&self.store)).splits()?;
+            let splits = Shard::new(METADATA_GROUP, Arc::clone(&self.stores.state)).splits()?;
             let split = splits.splits.into_iter().find(|split| split.target == group);
             let voters = split.map(|split| split.voters).unwrap_or_default();
             voters.into_iter().map(|voter| (voter.node_id, voter.peer_address)).collect()
         };
         Ok(if voters.contains_key(&self.id) { voters } else { BTreeMap::new() })
     }
+}
+
+/// Tells a shard which of the entries that it has yet to apply were discarded by its group, so that a binary with a fix discards them, too.
+pub(crate) fn with_verdicts(shard: Shard, log: &dyn LogStore, group: u32) -> Shard {
+    let mut discarded = BTreeSet::new();
+    // Whoever applies the log reports what is wrong with it.
+    let _read = shard.applied().and_then(|position| {
+        offline::replay(log, group, position, &mut |entries, _| {
+            discarded.extend(entries.iter().filter_map(|entry| entry.data.as_deref()).flat_map(confirmed_by));
+            Ok(())
+        })
+    });
+    shard.discarding(discarded)
 }
 
 /// How many members vote in a group.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mainstay_api::peer::Call;
+use mainstay_api::wire::decode_stored;
 use mainstay_consensus::Handler;
 use mainstay_engine::Error;
 use mainstay_runtime::Runtime;
@@ -24,7 +25,7 @@ impl<R: Runtime> Handler for PeerServer<R> {
         let node = self.0.upgrade();
         Box::pin(async move {
             let node = node.filter(|node| !node.is_stopped()).ok_or("the node is stopping")?;
-            let call = Call::decode(body).map_err(|error| format!("a call that cannot be read: {error}"))?;
+            let call = decode_stored::<Call>(body).map_err(|error| format!("a call that cannot be read: {error}"))?;
             Ok(answer(node, call).await.encode_to_vec().into())
         })
     }

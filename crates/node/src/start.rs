@@ -16,10 +16,12 @@ use mainstay_shard::{Placement, SPLITS_MAX, Shard};
 use mainstay_storage::{RecentRows, StorageError};
 use tokio::sync::Notify;
 
-use crate::background::{batches, delete_namespace, drainage, flush, outbox, scheduling_lag, timers};
+use crate::background::{batches, delete_namespace, discards, drainage, flush, outbox, scheduling_lag, timers};
 use crate::clock::Clock;
 use crate::cluster::splits::{self, IDLE_FOR};
-use crate::cluster::{local_replicas, members, replica_check, replica_planner, replica_reconciler, takeover, upgrade};
+use crate::cluster::{
+    local_replicas, members, replica_check, replica_planner, replica_reconciler, takeover, upgrade, usable,
+};
 use crate::config::{Clustering, Config, StartError, Stores};
 use crate::damage::Guard;
 use crate::group_opener::Opening;
@@ -68,6 +70,7 @@ impl<R: Runtime> Node<R> {
             drop(R::spawn(takeover::follow(node.clone(), group)));
         }
         drop(R::spawn(replica_check::run(node.clone())));
+        drop(R::spawn(usable::watch(node.clone())));
         drop(R::spawn(send_offers::run(node.clone())));
         drop(R::spawn(access::keep_current(node.clone())));
         drop(R::spawn(members::run(node.clone())));
@@ -171,7 +174,9 @@ async fn open<R: Runtime>(
         shards: config.shards,
         replicas: config.replicas as usize,
         log: Log::<R>::start(Arc::clone(&stores.log)),
-        store: Arc::clone(&stores.state),
+        stores: stores.clone(),
+        failpoint: config.failpoint.clone(),
+        discards: config.discards.clone(),
         newest_level: config.level.newest(),
         state: Arc::clone(&state),
         now: clock.reader(),
@@ -218,6 +223,7 @@ async fn open<R: Runtime>(
 /// Begins the work in the background that every node does.
 fn begin<R: Runtime>(node: &Node<R>) {
     (1..node.group_count()).for_each(|group| begin_shard(node, group));
+    drop(R::spawn(discards::run(node.clone(), METADATA_GROUP)));
     drop(R::spawn(timers::run_matching(node.clone())));
     drop(R::spawn(speculative_tasks::run(node.clone())));
     drop(R::spawn(flush::run(node.clone())));
@@ -232,6 +238,7 @@ fn begin<R: Runtime>(node: &Node<R>) {
 fn begin_shard<R: Runtime>(node: &Node<R>, group: u32) {
     drop(R::spawn(timers::run(node.clone(), group)));
     drop(R::spawn(outbox::run(node.clone(), group)));
+    drop(R::spawn(discards::run(node.clone(), group)));
 }
 
 /// Opens the group that a split has created.

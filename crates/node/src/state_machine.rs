@@ -14,6 +14,7 @@ use mainstay_shard::{Effect, METADATA_GROUP, Shard};
 use mainstay_storage::StorageError;
 
 use crate::clock::Now;
+use crate::discard_log::DiscardLog;
 use crate::state::NodeState;
 
 /// The state is flushed after this many applied bytes, so that a start has little of the log to apply again.
@@ -25,25 +26,42 @@ pub(crate) struct ShardMachine {
     pub(crate) shard: Shard,
     pub(crate) state: Arc<NodeState>,
     pub(crate) clock: Now,
+    pub(crate) discards: DiscardLog,
 }
 
 impl ShardMachine {
+    /// Logs and counts an entry that failed.
+    fn report_discard(&self, effects: &[Effect]) {
+        let Some(Effect::Discarded(discard)) = effects.first() else { return };
+        let Some(reason) = &discard.reason else { return };
+        let workflows: Vec<&str> = discard.culprits.iter().map(|entity| entity.workflow_id.as_str()).collect();
+        tracing::error!(
+            component = "shard",
+            "shard-id" = self.group,
+            index = discard.index,
+            ?workflows,
+            ?reason,
+            "an entry failed and was discarded; please report this as a bug"
+        );
+        self.state.meter.shards.apply_failures.increment(1);
+        self.discards.add(reason);
+    }
+
     /// An update that came with the start of its run is admitted before the run's first task is offered, so that the
     /// task carries it.
-    fn admit_started(&self, effects: &[Effect]) -> Result<(), StorageError> {
+    fn admit_started(&self, effects: &[Effect]) {
         if !self.state.updates.expects_starts() {
-            return Ok(());
+            return;
         }
         for effect in effects {
             let Effect::TaskAdded(row) = effect else { continue };
             let entity = EntityKey { namespace_id: row.namespace_id.clone(), workflow_id: row.workflow_id.clone() };
             let Ok(run) = row.run_id.parse::<RunId>() else { continue };
-            let details: Option<RunDetails> = self.shard.record(&entity, &mainstay_engine::details_row(run))?;
-            if let Some(details) = details {
+            // A row that does not decode is its workflow's problem, not the replica's. The store reports damage by itself.
+            if let Ok(Some::<RunDetails>(details)) = self.shard.record(&entity, &mainstay_engine::details_row(run)) {
                 self.state.updates.started(self.group, &entity, run, &details.start_request_id);
             }
         }
-        Ok(())
     }
 }
 
@@ -71,7 +89,8 @@ impl Machine for ShardMachine {
         let now = (self.clock)();
         let mut replies = Vec::with_capacity(applied.len());
         for one in applied {
-            self.admit_started(&one.effects)?;
+            self.report_discard(&one.effects);
+            self.admit_started(&one.effects);
             self.state.carry_out(self.group, one.effects, now);
             replies.push(one.reply);
         }

@@ -449,7 +449,13 @@ pub const METRICS: &[Metric] = &[
         When::Always,
         "1 if this node leads the group and has applied all that was committed before.",
     ),
-    metric("mainstay_raft_has_leader", Kind::Gauge, GROUP, When::Always, "1 if a leader is known."),
+    metric(
+        "mainstay_raft_has_leader",
+        Kind::Gauge,
+        GROUP,
+        When::Always,
+        "1 if a leader is known and a replica is usable.",
+    ),
     metric("mainstay_raft_last_log_index", Kind::Gauge, GROUP, When::Always, "Index of the last entry of the log."),
     metric(
         "mainstay_raft_commit_index",
@@ -475,6 +481,20 @@ pub const METRICS: &[Metric] = &[
         &[],
         When::Always,
         "Starts, signals, lists and other new work that waits for its turn, because the server has more work than it can do.",
+    ),
+    metric(
+        "mainstay_apply_failures_total",
+        Kind::Counter,
+        &[],
+        When::Always,
+        "Log entries that failed on this node and were discarded. Each is a bug; the log has the reason.",
+    ),
+    metric(
+        "mainstay_workflows_set_aside",
+        Kind::Gauge,
+        &[],
+        When::Always,
+        "Workflows that are set aside because the server keeps failing on them, in the shards that this node leads.",
     ),
     metric(
         "mainstay_admission_window",

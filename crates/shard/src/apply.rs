@@ -2,21 +2,27 @@
 //!
 //! An entry's `now` is a proposal: the shard's time never runs back. What the leader must do afterwards is returned as effects. Each effect can
 //! also be found as a row, so a new leader can start without those that the old one received.
+//!
+//! If an entry fails, the batch is applied again from its beginning with that entry discarded (`isolation`). So entries that succeed pay
+//! nothing for the possibility of a rollback.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use mainstay_api::log::{Command, Entry, Reply, command::Op};
 use mainstay_api::record::{
-    AccessRecord, ClusterRecord, DeploymentRecord, KeyRecord, NamespaceRecord, ReplicasRecord, RestoredRecord,
-    SplitsRecord, TaskRow, VisibilityRecord,
+    AccessRecord, ClusterRecord, DeploymentRecord, DiscardsRecord, KeyRecord, MessageOutcome, NamespaceRecord,
+    ReplicasRecord, RestoredRecord, SetAsideRecord, SplitsRecord, TaskRow, VisibilityRecord,
 };
-use mainstay_base::{RunId, Slot, Timestamp, features};
+use mainstay_api::wire::decode_stored;
+use mainstay_base::limits::ROW_SIZE_MAX;
+use mainstay_base::{Failpoint, RunId, Slot, Timestamp, features};
 use mainstay_engine::{self as engine, Change, Context, EntityKey, Error, MessageId, Note, Table};
 use mainstay_storage::{StateStore, StateView, StorageError};
-use prost::Message;
 
 use crate::index::ListSpace;
+use crate::isolation::{self, Discard};
 use crate::keys::Keys;
 use crate::overlay::Overlay;
 use crate::serving::{Admitted, Serving, leave_gaps};
@@ -77,6 +83,12 @@ pub enum Effect {
     RunClosed(Box<VisibilityRecord>),
     /// Entries are applied at this feature level from here on. That of the metadata group is the cluster's.
     LevelRaised(u32),
+    /// The entry failed here, and changed nothing. Every replica must find out whether the others agree.
+    Discarded(Box<Discard>),
+    /// Discarded entries were confirmed: the entities that they name go on, but for these, which are set aside.
+    DiscardsConfirmed(Vec<SetAsideRecord>),
+    /// An entity is no longer set aside.
+    Resumed,
     /// Something to count.
     Noted(Note),
 }
@@ -92,17 +104,39 @@ pub struct Applied {
 
 /// The state machine of one shard over a store that it shares with others.
 pub struct Shard {
-    keys: Keys,
-    store: Arc<dyn StateStore>,
+    pub(crate) keys: Keys,
+    pub(crate) store: Arc<dyn StateStore>,
     /// The newest feature level that is known here.
     pub(crate) newest: u32,
+    /// Whether other replicas apply the same log meanwhile.
+    pub(crate) is_replicated: bool,
+    /// Entries that are discarded without being tried.
+    pub(crate) known_discards: BTreeSet<u64>,
+    pub(crate) failpoint: Failpoint,
+}
+
+/// What one pass over a batch works on.
+#[derive(Clone)]
+pub(crate) struct Pass<'a> {
+    pub(crate) overlay: Overlay<'a>,
+    pub(crate) serving: Serving,
+    pub(crate) discards: DiscardsRecord,
+    pub(crate) level: u32,
+    pub(crate) now_ns: i64,
 }
 
 impl Shard {
     /// The shard with this number.
     #[must_use]
     pub fn new(number: u32, store: Arc<dyn StateStore>) -> Self {
-        Self { keys: Keys(number), store, newest: features::NEWEST }
+        Self {
+            keys: Keys(number),
+            store,
+            newest: features::NEWEST,
+            is_replicated: false,
+            known_discards: BTreeSet::new(),
+            failpoint: Failpoint::default(),
+        }
     }
 
     /// The same as a release has it that knows no level after this one.
@@ -166,68 +200,113 @@ impl Shard {
     /// Applies entries (log index and encoded [`Entry`]) in order, and stores `mark` as the position with them.
     ///
     /// # Errors
-    /// If the store fails, or an entry or a row does not decode. Then nothing was written, and the replica must stop.
+    /// If the store fails, or this replica has diverged from the others. Then nothing was written, and the replica must stop.
     pub fn apply(&self, entries: &[(u64, Bytes)], mark: Bytes) -> Result<Vec<Applied>, StorageError> {
         // Positions between them hold what concerns the group alone, such as a change of its members.
         assert!(
             entries.is_sorted_by(|(one, _), (next, _)| one < next),
             "entries are applied in the log's order, each once"
         );
-        let mut overlay = Overlay::new(self.keys, self.store.as_ref());
-        let mut now = self.now()?;
-        let mut serving = Serving::read(&overlay)?;
-        let mut level = self.level()?;
-        let mut applied = Vec::with_capacity(entries.len());
-        for (log_index, bytes) in entries {
-            let entry = Entry::decode(bytes.clone()).map_err(|e| corrupt("an entry of the log", e))?;
-            now = now.max(entry.now_ns);
-            if let Some(Op::EndArrival(end)) = entry.command.as_ref().and_then(|command| command.op.as_ref()) {
-                now = now.max(end.now_ns);
+        let mut failed = BTreeMap::new();
+        'pass: loop {
+            let mut pass = self.begin_pass()?;
+            let mut applied = Vec::with_capacity(entries.len());
+            for (log_index, bytes) in entries {
+                match self.apply_or_discard(&mut pass, *log_index, bytes, failed.get(log_index))? {
+                    Ok(done) => applied.push(done),
+                    Err(reason) => {
+                        failed.insert(*log_index, reason);
+                        continue 'pass;
+                    }
+                }
             }
-            let raised = level::raise(&mut overlay, &mut level, self.newest, &entry)?;
-            let entry = Entry { version: level, ..entry };
-            let mut done = self.apply_entry(&mut overlay, &mut serving, *log_index, now, entry)?;
-            done.effects.extend(raised);
-            applied.push(done);
+            let Pass { mut overlay, now_ns, .. } = pass;
+            debug_assert!(now_ns >= self.now()?, "the shard's time never goes back");
+            overlay.put(self.keys.now(), Bytes::copy_from_slice(&now_ns.to_be_bytes()));
+            overlay.put(self.keys.applied(), mark);
+            self.store.write(overlay.into_batch())?;
+            return Ok(applied);
         }
-        assert!(applied.len() == entries.len(), "every entry has its answer");
-        debug_assert!(now >= self.now()?, "the shard's time never goes back");
-        overlay.put(self.keys.now(), Bytes::copy_from_slice(&now.to_be_bytes()));
-        overlay.put(self.keys.applied(), mark);
-        self.store.write(overlay.into_batch())?;
-        Ok(applied)
     }
 
-    fn apply_entry(
+    fn begin_pass(&self) -> Result<Pass<'_>, StorageError> {
+        let mut overlay = Overlay::new(self.keys, self.store.as_ref());
+        overlay.failpoint = self.failpoint.get();
+        let (now_ns, serving, level) = (self.now()?, Serving::read(&overlay)?, self.level()?);
+        Ok(Pass { discards: isolation::discards(&overlay)?, overlay, serving, level, now_ns })
+    }
+
+    /// `failure`: why the entry failed in an earlier pass. The inner error says why it failed in this one, which is spoilt then.
+    fn apply_or_discard(
         &self,
-        overlay: &mut Overlay<'_>,
-        serving: &mut Serving,
+        pass: &mut Pass<'_>,
         log_index: u64,
-        now_ns: i64,
+        bytes: &Bytes,
+        failure: Option<&String>,
+    ) -> Result<Result<Applied, String>, StorageError> {
+        let entry: Entry = match decode_stored(bytes.clone()) {
+            Ok(entry) => entry,
+            Err(error) => {
+                let reason = format!("the entry does not decode: {error}");
+                return self.discard(pass, log_index, Entry::default(), Some(&reason)).map(Ok);
+            }
+        };
+        pass.now_ns = pass.now_ns.max(entry.now_ns);
+        if let Some(Op::EndArrival(end)) = op_of(&entry) {
+            pass.now_ns = pass.now_ns.max(end.now_ns);
+        }
+        let raised = level::raise(&mut pass.overlay, &mut pass.level, self.newest, &entry)?;
+        let entry = Entry { version: pass.level, ..entry };
+        let mut done = match op_of(&entry) {
+            Some(Op::ConfirmDiscards(verdict)) if pass.isolates() => Ok(isolation::confirm(pass, verdict)?),
+            _ if failure.is_some() || self.known_discards.contains(&log_index) => {
+                Ok(self.discard(pass, log_index, entry, failure)?)
+            }
+            _ => isolation::guard(pass, |pass| self.apply_entry(pass, log_index, entry))?,
+        };
+        done.iter_mut().for_each(|done| done.effects.extend(raised.clone()));
+        Ok(done)
+    }
+
+    pub(crate) fn apply_entry(
+        &self,
+        pass: &mut Pass<'_>,
+        log_index: u64,
         entry: Entry,
     ) -> Result<Applied, StorageError> {
         assert!(entry.version <= self.newest, "an entry of a level that is not known here stops the replica");
+        let (now_ns, isolates) = (pass.now_ns, pass.isolates());
         let context = Context {
             now: Timestamp::from_nanos(now_ns),
             seed: (u128::from(entry.seed_high) << 64) | u128::from(entry.seed_low),
-            log_index: log_index + serving.sequence_base(),
+            log_index: log_index + pass.serving.sequence_base(),
             version: entry.version,
             limits: entry.limits(),
         };
-        if let Some(reply) = outcomes::recall(overlay, &entry)? {
+        if let Some(reply) = outcomes::recall(&pass.overlay, &entry)? {
             return Ok(Applied { reply, effects: Vec::new() });
         }
-        outcomes::forget(overlay, log_index, now_ns)?;
+        outcomes::forget(&mut pass.overlay, log_index, now_ns)?;
         let mut command = entry.command.unwrap_or_default();
         // Not remembered: the shard that serves the entity answers.
-        let Admitted::But(left_out) = serving.admit(&mut command) else {
+        let Admitted::But(left_out) = pass.serving.admit(&mut command) else {
             return Ok(Applied { reply: Err(Error::Moved), effects: Vec::new() });
         };
+        let mut effects = Vec::new();
+        // Not remembered either: a retry may come after the hold.
+        let deferred = match isolation::admit(pass, &mut command, &mut effects)? {
+            Ok(deferred) => deferred,
+            Err(refusal) => return Ok(Applied { reply: Err(refusal), effects }),
+        };
+        let Pass { overlay, serving, .. } = pass;
         debug_assert!(concerns(serving, &command), "an entity of another shard's slot would be changed");
-        let mut effects = own_effects(overlay, serving, command.op.as_ref())?;
+        effects.extend(own_effects(overlay, serving, command.op.as_ref())?);
         let mut outcome = engine::apply(&context, overlay, &command).map_err(|fault| corrupt("apply", fault))?;
         for change in outcome.changes {
             debug_assert!(is_served(serving, &change), "a row of another shard's slot would be written");
+            if isolates {
+                check_size(&change)?;
+            }
             index::write(overlay, &change)?;
             effects.extend(effect(change));
         }
@@ -260,11 +339,18 @@ impl Shard {
         if let Some(Op::RemoveNamespace(removed)) = &command.op {
             effects.extend(deployments::remove_all(overlay, &removed.namespace_id)?);
         }
+        if isolates
+            && outcome.reply.is_ok()
+            && let Err(refusal) = isolation::finish(overlay, &command, &mut effects)?
+        {
+            outcome.reply = Err(refusal);
+        }
         debug_assert!(
             effects.iter().all(|effect| has_row(overlay, effect, &effects)),
             "a new leader, who has only the rows, would not carry it out"
         );
-        leave_gaps(&mut outcome.reply, &left_out);
+        leave_gaps(&mut outcome.reply, &deferred, &isolation::DEFERRED);
+        leave_gaps(&mut outcome.reply, &left_out, &MessageOutcome::default());
         outcomes::remember(overlay, &entry.command_id, &outcome.reply);
         Ok(Applied { reply: outcome.reply, effects })
     }
@@ -292,6 +378,31 @@ impl Shard {
             true
         })?;
         Ok(hash.digest())
+    }
+}
+
+impl Pass<'_> {
+    /// Whether the feature level has the rows and entries of fault isolation.
+    pub(crate) fn isolates(&self) -> bool {
+        self.level >= features::FAULT_ISOLATION
+    }
+}
+
+fn op_of(entry: &Entry) -> Option<&Op> {
+    entry.command.as_ref()?.op.as_ref()
+}
+
+/// Fails an entry that would write a row which no split, snapshot or backup could carry.
+fn check_size(change: &Change) -> Result<(), StorageError> {
+    match change {
+        Change::Put { row, value, .. } if value.len() > ROW_SIZE_MAX => {
+            let (table, size) = (row.table, value.len());
+            Err(corrupt(
+                "apply",
+                format!("a row of table {table:?} would have {size} bytes, and the limit is {ROW_SIZE_MAX}"),
+            ))
+        }
+        _ => Ok(()),
     }
 }
 
@@ -387,6 +498,7 @@ mod tests {
     use mainstay_api::temporal::taskqueue::v1::TaskQueue;
     use mainstay_api::temporal::workflowservice::v1::StartWorkflowExecutionRequest;
     use mainstay_storage::MemoryState;
+    use prost::Message;
 
     fn entry(now_ns: i64, seed: u64, workflow_id: &str, op: Op) -> Bytes {
         let command =

@@ -19,6 +19,8 @@ use crate::{Shard, corrupt, listed};
 /// Entries that a stream reads first, and at most at a time: each time it reads twice as many.
 const READ_FIRST: usize = 32;
 const READ_MAX: usize = 1_024;
+/// A row holds its memo, which may have megabytes.
+const READ_BYTES_MAX: usize = 1 << 20;
 
 /// Where a row is in its list.
 pub type ListPlace = (Reverse<i64>, String);
@@ -259,7 +261,7 @@ impl Stream {
         }
         let begun = self.from.clone();
         let mut failed = None;
-        let mut last = None;
+        let (mut last, mut bytes) = (None, 0);
         let Self { from, to, has_rows, count, buffer } = self;
         view.scan(from, to, &mut |key, value| {
             let entry = if *has_rows {
@@ -276,13 +278,14 @@ impl Stream {
                 Err(error) => failed = Some(error),
             }
             last = Some(key.to_vec());
-            failed.is_none() && buffer.len() < *count
+            bytes += value.len();
+            failed.is_none() && buffer.len() < *count && bytes < READ_BYTES_MAX
         })?;
         if let Some(error) = failed {
             return Err(error);
         }
         *from = match last {
-            Some(last) if buffer.len() >= *count => after(&last),
+            Some(last) if buffer.len() >= *count || bytes >= READ_BYTES_MAX => after(&last),
             _ => to.clone(),
         };
         *count = (*count * 2).min(READ_MAX);

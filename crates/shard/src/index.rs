@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use mainstay_api::record::{EntityMessage, ListSpace as Space, TaskRow, TimerRow, VisibilityRecord};
+use mainstay_api::wire::Known;
 use mainstay_engine::{Change, MessageId};
 use mainstay_storage::StorageError;
 use mainstay_visibility::Openness;
@@ -192,7 +193,7 @@ impl Shard {
         self.records("a namespace", &from, &after(&from), visit)
     }
 
-    pub(crate) fn records<M: Message + Default>(
+    pub(crate) fn records<M: Known>(
         &self,
         what: &str,
         from: &[u8],

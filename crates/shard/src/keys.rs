@@ -20,6 +20,8 @@ pub(crate) const NAMESPACE: u8 = 7;
 pub(crate) const OUTBOX: u8 = 8;
 pub(crate) const MESSAGE_OUTCOME: u8 = 9;
 pub(crate) const MESSAGE_LOW_WATER_MARK: u8 = 10;
+/// Entities that are set aside, by slot.
+pub(crate) const SET_ASIDE: u8 = 11;
 /// What came of commands that may be retried, by command id, which begins with a time.
 pub(crate) const OUTCOME: u8 = 30;
 /// Index entries of listed runs.
@@ -32,7 +34,7 @@ pub(crate) const ACCESS_KEY: u8 = 35;
 pub(crate) const DEPLOYMENT: u8 = 36;
 pub(crate) const META: u8 = 0;
 
-const SPACES: [u8; 16] = [
+const SPACES: [u8; 17] = [
     META,
     ENTITY,
     TASK,
@@ -44,6 +46,7 @@ const SPACES: [u8; 16] = [
     OUTBOX,
     MESSAGE_OUTCOME,
     MESSAGE_LOW_WATER_MARK,
+    SET_ASIDE,
     OUTCOME,
     POSTING,
     COUNTER,
@@ -132,6 +135,13 @@ pub(crate) fn read_posting(key: &[u8]) -> Option<(i64, String)> {
     let (_, end) = key.split_at_checked(key.len().checked_sub(POSTING_END)?)?;
     let (time, run) = end.split_first_chunk::<8>()?;
     Some((read_descending(*time), RunId::from_bytes(<[u8; 16]>::try_from(run).ok()?).to_string()))
+}
+
+fn by_entity(mut key: Vec<u8>, entity: &EntityKey) -> Vec<u8> {
+    key.extend_from_slice(&Slot::of(&entity.namespace_id, &entity.workflow_id).get().to_be_bytes());
+    name(&mut key, entity.namespace_id.as_bytes());
+    name(&mut key, entity.workflow_id.as_bytes());
+    key
 }
 
 fn by_message(mut key: Vec<u8>, id: MessageId) -> Vec<u8> {
@@ -274,11 +284,21 @@ impl Keys {
 
     /// How the keys of an entity's rows begin.
     pub(crate) fn entity(self, entity: &EntityKey) -> Vec<u8> {
-        let mut key = self.space(ENTITY);
-        key.extend_from_slice(&Slot::of(&entity.namespace_id, &entity.workflow_id).get().to_be_bytes());
-        name(&mut key, entity.namespace_id.as_bytes());
-        name(&mut key, entity.workflow_id.as_bytes());
-        key
+        by_entity(self.space(ENTITY), entity)
+    }
+
+    /// The entries that failed in apply.
+    pub(crate) fn discards(self) -> Vec<u8> {
+        self.meta(b"discards")
+    }
+
+    /// All entities that are set aside.
+    pub(crate) fn all_set_aside(self) -> Vec<u8> {
+        self.space(SET_ASIDE)
+    }
+
+    pub(crate) fn set_aside(self, entity: &EntityKey) -> Vec<u8> {
+        by_entity(self.all_set_aside(), entity)
     }
 
     /// All rows of a table of a run: what their ids are appended to.

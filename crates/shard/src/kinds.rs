@@ -15,6 +15,7 @@ pub fn kind_of_row(key: &[u8]) -> &'static str {
         keys::NAMESPACE => "a namespace",
         keys::OUTBOX => "a message to another workflow",
         keys::MESSAGE_OUTCOME | keys::MESSAGE_LOW_WATER_MARK => "the outcome of a message",
+        keys::SET_ASIDE => "the mark of a workflow that is set aside",
         keys::OUTCOME => "the outcome of a command",
         keys::ACCESS_KEY => "an API key",
         keys::DEPLOYMENT => "a worker deployment",

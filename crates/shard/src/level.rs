@@ -11,6 +11,7 @@ use mainstay_engine::Error;
 use mainstay_storage::StorageError;
 
 use crate::apply::Effect;
+use crate::isolation::is_deferred;
 use crate::overlay::Overlay;
 use crate::{Shard, corrupt};
 
@@ -40,6 +41,7 @@ fn level_of(op: &Op) -> u32 {
         Op::PutArchive(_) => features::OPERATION_PUT_ARCHIVE,
         Op::ChangeDeployment(_) => features::OPERATION_CHANGE_DEPLOYMENT,
         Op::ImportWorkflow(_) => features::OPERATION_IMPORT_WORKFLOW,
+        Op::ConfirmDiscards(_) | Op::ResumeWorkflow(_) => features::FAULT_ISOLATION,
         _ => features::FIRST,
     }
 }
@@ -50,6 +52,12 @@ fn level_of(op: &Op) -> u32 {
 /// # Errors
 /// If the whole operation is of a later level.
 pub fn fit(level: u32, command: &mut Command) -> Result<(), Error> {
+    command.force &= level >= features::FAULT_ISOLATION;
+    if level < features::FAULT_ISOLATION
+        && let Some(Op::AcknowledgeMessages(acknowledged)) = &mut command.op
+    {
+        acknowledged.messages.retain(|message| !message.outcome.as_ref().is_some_and(is_deferred));
+    }
     if level < features::PRINCIPALS {
         command.principal = None;
         command.reserved_polls.iter_mut().for_each(|poll| poll.principal = None);

@@ -11,6 +11,7 @@ mod audit;
 mod cursor;
 mod deployments;
 mod index;
+mod isolation;
 mod keys;
 mod kinds;
 mod last_backup;
@@ -34,6 +35,7 @@ pub use apply::{Applied, Effect, Shard};
 pub use audit::{About, Audit, DAMAGED_MAX};
 pub use cursor::{Cursor, ListPlace, Lists, Section};
 pub use index::{ListPosition, ListSpace};
+pub use isolation::{Discard, Holds, confirmed_by, is_deferred, is_discarded, is_on_hold, takes_force};
 pub use keys::is_looked_up;
 pub use kinds::kind_of_row;
 pub use level::fit;
@@ -48,9 +50,9 @@ pub use serving::{Serving, slot_of_row, slot_of_task, slot_of_timer};
 pub use splits::{Placement, SPLITS_MAX};
 
 use bytes::Bytes;
+use mainstay_api::wire::{Known, decode_stored};
 use mainstay_engine::Fault;
 use mainstay_storage::StorageError;
-use prost::Message;
 
 /// The group of namespaces and cluster configuration. All other groups are shards.
 pub const METADATA_GROUP: u32 = 0;
@@ -71,11 +73,11 @@ fn corrupt(what: &str, why: impl std::fmt::Display) -> StorageError {
 }
 
 /// What a row holds.
-fn decode<M: Message + Default>(what: &str, value: &[u8]) -> Result<M, StorageError> {
-    M::decode(value).map_err(|error| corrupt(what, error))
+fn decode<M: Known>(what: &str, value: &[u8]) -> Result<M, StorageError> {
+    decode_stored(value).map_err(|error| corrupt(what, error))
 }
 
 /// As [`decode`], of a row that need not be there.
-fn decode_or_default<M: Message + Default>(what: &str, value: Option<Bytes>) -> Result<M, StorageError> {
+fn decode_or_default<M: Known>(what: &str, value: Option<Bytes>) -> Result<M, StorageError> {
     value.map_or_else(|| Ok(M::default()), |value| decode(what, &value))
 }

@@ -49,7 +49,7 @@ impl Slots {
     }
 
     /// What is to be moved, in the order of keys.
-    fn sections(self) -> [Section; 9] {
+    fn sections(self) -> [Section; 10] {
         let by_slot = |space: u8| {
             let key = |slot: u16| [&[space][..], &slot.to_be_bytes()].concat();
             Section { from: key(self.from), to: key(self.to), is_exact: true }
@@ -64,6 +64,7 @@ impl Slots {
             by_slot(keys::OUTBOX),
             whole(keys::MESSAGE_OUTCOME, false),
             whole(keys::MESSAGE_LOW_WATER_MARK, false),
+            by_slot(keys::SET_ASIDE),
             whole(keys::OUTCOME, false),
         ];
         debug_assert!(

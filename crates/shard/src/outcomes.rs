@@ -7,9 +7,9 @@
 
 use bytes::Bytes;
 use mainstay_api::log::{Entry, Outcome, Reply};
+use mainstay_api::wire::decode_stored;
 use mainstay_engine::{self as engine, Error};
 use mainstay_storage::StorageError;
-use prost::Message;
 
 use crate::corrupt;
 use crate::keys::after;
@@ -38,7 +38,7 @@ pub(crate) fn recall(overlay: &Overlay<'_>, entry: &Entry) -> Result<Option<Resu
         return Ok(None);
     }
     let Some(value) = overlay.value(&overlay.keys.outcome(&entry.command_id))? else { return Ok(None) };
-    let outcome = Outcome::decode(value).map_err(|error| corrupt("an outcome", error))?;
+    let outcome: Outcome = decode_stored(value).map_err(|error| corrupt("an outcome", error))?;
     Ok(Some(engine::result_of(outcome)))
 }
 

@@ -1,12 +1,13 @@
 //! What a batch has changed so far, over what the store holds: later entries of a batch see earlier ones.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use mainstay_api::record::{EntityMessage, MessageOutcome, NamespaceRecord, TimerRow};
+use mainstay_api::wire::{Known, decode_stored};
 use mainstay_base::RunId;
 use mainstay_engine::{EntityKey, Fault, MessageId, Row, Store, Table};
 use mainstay_storage::{StateBatch, StateView, StorageError};
@@ -16,6 +17,7 @@ use crate::keys::{self, Keys, after};
 use crate::{corrupt, fault};
 
 /// A store and the changes of one batch over it.
+#[derive(Clone)]
 pub(crate) struct Overlay<'a> {
     pub(crate) keys: Keys,
     view: &'a dyn StateView,
@@ -24,6 +26,10 @@ pub(crate) struct Overlay<'a> {
     entity: RefCell<(EntityKey, Vec<u8>)>,
     /// Those that this batch has looked at.
     namespaces: RefCell<BTreeMap<String, Arc<NamespaceRecord>>>,
+    /// Whether a read of the store failed, or panicked. That is this replica's disk, and not the fault of an entry.
+    store_failed: Cell<bool>,
+    /// See [`mainstay_base::Failpoint`].
+    pub(crate) failpoint: Option<String>,
 }
 
 impl<'a> Overlay<'a> {
@@ -35,7 +41,21 @@ impl<'a> Overlay<'a> {
             written: BTreeMap::new(),
             entity: RefCell::new((nobody, Vec::new())),
             namespaces: RefCell::default(),
+            store_failed: Cell::new(false),
+            failpoint: None,
         }
+    }
+
+    pub(crate) fn has_store_failed(&self) -> bool {
+        self.store_failed.get()
+    }
+
+    /// Reads the store. The flag is set first, so that it stays set after a panic.
+    fn read<T>(&self, read: impl FnOnce() -> Result<T, StorageError>) -> Result<T, StorageError> {
+        let had_failed = self.store_failed.replace(true);
+        let done = read();
+        self.store_failed.set(had_failed || done.is_err());
+        done
     }
 
     /// The key of a row. An entry's rows are mostly of one entity.
@@ -68,12 +88,12 @@ impl<'a> Overlay<'a> {
         debug_assert!(self.keys.owns(key), "a shard reads below its own number");
         match self.written.get(key) {
             Some(value) => Ok(value.clone()),
-            None => self.view.get(key),
+            None => self.read(|| self.view.get(key)),
         }
     }
 
-    fn record<M: Message + Default>(&self, key: &[u8], what: &str) -> Result<Option<M>, StorageError> {
-        self.value(key)?.map(|bytes| M::decode(bytes).map_err(|e| corrupt(what, e))).transpose()
+    pub(crate) fn record<M: Known>(&self, key: &[u8], what: &str) -> Result<Option<M>, StorageError> {
+        self.value(key)?.map(|bytes| decode_stored(bytes).map_err(|e| corrupt(what, e))).transpose()
     }
 
     /// Visits the keys in `from..to` in order, as they are with this batch's changes, until `visit` answers false.
@@ -86,7 +106,7 @@ impl<'a> Overlay<'a> {
         debug_assert!(self.keys.owns(from), "a shard looks through its own rows");
         let mut own = self.written.range::<[u8], _>((Bound::Included(from), Bound::Excluded(to.max(from)))).peekable();
         let mut go_on = true;
-        self.view.scan(from, to, &mut |key, value| {
+        let each = &mut |key: &[u8], value: &[u8]| {
             while go_on && let Some((written, change)) = own.next_if(|(written, _)| written.as_slice() < key) {
                 if let Some(value) = change {
                     go_on = visit(written, value.clone());
@@ -101,7 +121,8 @@ impl<'a> Overlay<'a> {
                 None => visit(key, Bytes::copy_from_slice(value)),
             };
             go_on
-        })?;
+        };
+        self.read(|| self.view.scan(from, to, each))?;
         for (key, change) in own {
             if let Some(value) = change
                 && go_on
@@ -196,6 +217,10 @@ impl Store for Overlay<'_> {
         let bytes =
             <[u8; 8]>::try_from(value.as_ref()).map_err(|e| fault(corrupt("a low-water mark of messages", e)))?;
         Ok(u64::from_be_bytes(bytes))
+    }
+
+    fn failpoint(&self) -> Option<&str> {
+        self.failpoint.as_deref()
     }
 }
 

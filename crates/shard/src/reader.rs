@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use mainstay_api::RawHistory;
 use mainstay_api::record::{ExecutionRecord, RunRecord};
+use mainstay_api::wire::{Known, decode_stored};
 use mainstay_base::RunId;
 use mainstay_engine::{EntityKey, Row, Table};
 use mainstay_storage::StorageError;
@@ -22,9 +23,9 @@ impl Shard {
     ///
     /// # Errors
     /// If the store fails or holds bytes that do not decode.
-    pub fn record<M: Message + Default>(&self, entity: &EntityKey, row: &Row) -> Result<Option<M>, StorageError> {
+    pub fn record<M: Known>(&self, entity: &EntityKey, row: &Row) -> Result<Option<M>, StorageError> {
         let value = self.store().get(&self.keys().row(entity, row))?;
-        value.map(|bytes| M::decode(bytes).map_err(|e| corrupt("a row", e))).transpose()
+        value.map(|bytes| decode_stored(bytes).map_err(|e| corrupt("a row", e))).transpose()
     }
 
     /// The run that a start request began or was attached to, whichever run is current now.
@@ -41,7 +42,7 @@ impl Shard {
     ///
     /// # Errors
     /// If the store fails or holds bytes that do not decode.
-    pub fn records_of<M: Message + Default>(
+    pub fn records_of<M: Known>(
         &self,
         entity: &EntityKey,
         table: Table,
@@ -50,7 +51,7 @@ impl Shard {
         let prefix = self.keys().rows(entity, table, run);
         let mut found = Vec::new();
         let mut failed = None;
-        self.store().scan(&prefix, &after(&prefix), &mut |key, value| match M::decode(value) {
+        self.store().scan(&prefix, &after(&prefix), &mut |key, value| match decode_stored(value) {
             Ok(record) => {
                 found.push((key.get(prefix.len()..).unwrap_or_default().to_vec(), record));
                 true

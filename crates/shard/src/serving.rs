@@ -189,15 +189,15 @@ impl Serving {
     }
 }
 
-/// Puts empty outcomes where messages were left out, so that each outcome has the place of its message.
-pub(crate) fn leave_gaps(reply: &mut Result<Reply, Error>, left_out: &[usize]) {
+/// Puts `gap` where messages were left out, so that each outcome has the place of its message.
+pub(crate) fn leave_gaps(reply: &mut Result<Reply, Error>, left_out: &[usize], gap: &MessageOutcome) {
     let Ok(Reply { reply: Some(reply::Reply::MessageOutcomes(MessageOutcomes { outcomes })), .. }) = reply else {
         return;
     };
     debug_assert!(left_out.is_sorted(), "each gap moves the outcomes behind it");
     for at in left_out {
         debug_assert!(*at <= outcomes.len(), "the outcomes before this one are there");
-        outcomes.insert((*at).min(outcomes.len()), MessageOutcome::default());
+        outcomes.insert((*at).min(outcomes.len()), gap.clone());
     }
 }
 

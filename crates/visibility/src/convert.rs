@@ -53,7 +53,7 @@ pub struct Converter<'a> {
     /// Whether the filter names the division, so that rows of the system are not hidden.
     pub names_division: bool,
     /// Whether a value must have the type of its attribute.
-    checks_types: bool,
+    pub checks_types: bool,
 }
 
 impl<'a> Converter<'a> {

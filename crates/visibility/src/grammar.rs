@@ -3,6 +3,8 @@
 //! A filter is read as the tail of a whole statement, as Temporal reads it, so that positions in error texts agree. The
 //! first token that cannot continue the statement is the error. Nesting is bounded, chains are loops: any text is safe.
 
+use mainstay_base::limits::FILTER_OPERATORS_MAX;
+
 use crate::ast::{Ast, Form};
 use crate::lexer::{Kind, Lexer, Token};
 
@@ -55,6 +57,22 @@ fn parse_tail(statement: &str, filter: &str) -> Parsed<Statement> {
 /// What is wrong, and where.
 pub fn parse_where(filter: &str) -> Parsed<Statement> {
     parse_source(&format!("{STATEMENT}{WHERE}{filter}"))
+}
+
+/// Refuses a filter with too many operators. Each is evaluated for every row. Filters that are stored already are not checked.
+///
+/// # Errors
+/// The limit.
+pub fn check_operators(filter: &str) -> Parsed<()> {
+    if filter.len() < FILTER_OPERATORS_MAX {
+        return Ok(());
+    }
+    let mut lexer = Lexer::new(filter);
+    let tokens = std::iter::repeat_with(|| lexer.next().kind).take_while(|kind| !matches!(kind, Kind::End | Kind::Bad));
+    match tokens.filter(|kind| matches!(kind, Kind::Word("and" | "or"))).count() {
+        0..=FILTER_OPERATORS_MAX => Ok(()),
+        count => Err(format!("query has {count} AND and OR operators, and the limit is {FILTER_OPERATORS_MAX}")),
+    }
 }
 
 fn parse_source(source: &str) -> Parsed<Statement> {

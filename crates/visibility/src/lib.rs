@@ -104,6 +104,7 @@ impl Query {
     /// # Errors
     /// What is wrong and where.
     pub fn check_syntax_of_batch(filter: &str) -> Result<(), String> {
+        grammar::check_operators(filter)?;
         grammar::parse_of_batch(filter).map(drop)
     }
 
@@ -114,6 +115,10 @@ impl Query {
 
     fn read(filter: &str, mut converter: Converter<'_>, may_order: bool) -> Result<Self, Refusal> {
         let malformed = |error| Refusal::Query(format!("malformed SQL query: {error}"));
+        // Not for the filter of a batch job that an earlier release began.
+        if converter.checks_types {
+            grammar::check_operators(filter).map_err(Refusal::Query)?;
+        }
         let statement = grammar::parse(filter).map_err(malformed)?;
         if !statement.order_by.is_empty() && !may_order {
             return Err(refuse_clause("ORDER BY"));

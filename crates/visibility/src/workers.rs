@@ -34,6 +34,7 @@ impl WorkerQuery {
         if filter.trim().is_empty() {
             return Ok(Self(None));
         }
+        grammar::check_operators(filter)?;
         let statement = grammar::parse_where(filter).map_err(|error| format!("malformed query: {error}"))?;
         Ok(Self(statement.filter))
     }

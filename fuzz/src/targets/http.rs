@@ -12,9 +12,9 @@ use mainstay_base::Prng;
 use mainstay_http::Handler;
 use prost_reflect::MessageDescriptor;
 
-use super::frontend::{Routes, Server};
 use super::{Target, shape};
 use crate::generate::Generator;
+use crate::server::{Routes, Server};
 
 /// A server that does not answer in this time counts as hanging.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(10);

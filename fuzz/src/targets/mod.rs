@@ -9,6 +9,8 @@ mod stored;
 
 use mainstay_base::Prng;
 
+pub use frontend::Requests;
+
 /// A parser of bytes from outside.
 pub trait Target {
     /// As on the command line, and the name of its corpus.

@@ -179,6 +179,7 @@ async fn fail(client: &Client, task_token: Bytes) -> Result<(), Status> {
     let failure = Failure {
         message: "this attempt fails by plan".into(),
         failure_info: Some(FailureInfo::ApplicationFailureInfo(application)),
+        cause: crate::commands::causes(),
         ..Failure::default()
     };
     let request = api::RespondActivityTaskFailedRequest {

@@ -111,6 +111,7 @@ pub async fn restore(old: &World, shape: &Shape, source: &Source<'_>, ledger: &A
         latency,
         loss: old.loss,
         bucket: None,
+        config: cluster.config,
     }
 }
 

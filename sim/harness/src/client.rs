@@ -89,7 +89,7 @@ pub fn decode(history: Option<&RawHistory>) -> Vec<HistoryEvent> {
 #[must_use]
 pub fn passing(name: &str, status: &Status) -> bool {
     match status.code() {
-        Code::Internal if is_of_failing_disk(status) => true,
+        Code::Internal if is_of_failing_disk(status) || crate::engine_bug::explains(status) => true,
         Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::ResourceExhausted | Code::Aborted => true,
         Code::Internal | Code::Unknown | Code::DataLoss | Code::Unimplemented => {
             let what = format!("{name} answered {:?}: {}", status.code(), status.message());

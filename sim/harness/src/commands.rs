@@ -15,6 +15,7 @@ use mainstay_api::temporal::command::v1::{
 use mainstay_api::temporal::common::v1::{ActivityType, Memo, RetryPolicy, WorkflowExecution, WorkflowType};
 use mainstay_api::temporal::enums::v1::CommandType;
 use mainstay_api::temporal::failure::v1::Failure;
+use mainstay_sim_runtime::draw;
 
 use crate::client::{WORKFLOW_TYPE, payloads, task_queue};
 use crate::operation::workflow_id;
@@ -92,8 +93,14 @@ pub(crate) fn complete(result: &str) -> Command {
     command(CommandType::CompleteWorkflowExecution, Attributes::CompleteWorkflowExecutionCommandAttributes(attributes))
 }
 
+/// The cause of a failure: mostly none, and else a chain around the depths at which servers shorten it and decoders give up.
+pub(crate) fn causes() -> Option<Box<Failure>> {
+    let depth = [0, 0, 0, draw(60..66), draw(90..102), 300][draw(0..6) as usize];
+    (0..depth).fold(None, |cause, _| Some(Box::new(Failure { message: "a cause".into(), cause, ..Failure::default() })))
+}
+
 pub(crate) fn fail(message: &str) -> Command {
-    let failure = Failure { message: message.into(), ..Failure::default() };
+    let failure = Failure { message: message.into(), cause: causes(), ..Failure::default() };
     let attributes = FailWorkflowExecutionCommandAttributes { failure: Some(failure) };
     command(CommandType::FailWorkflowExecution, Attributes::FailWorkflowExecutionCommandAttributes(attributes))
 }

@@ -8,8 +8,8 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_node::{RESERVE_BYTES, SimNode, USUAL_DISK};
 use mainstay_sim_runtime::{Crash, NetSim, NodeId, SimRuntime, draw, reset_connections, trace};
 
-use crate::coverage;
 use crate::world::World;
+use crate::{coverage, engine_bug};
 
 /// What breaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,6 +63,8 @@ pub enum Kind {
     PlannedStop,
     /// A node is stopped and started with another release, one that knows feature levels up to this one.
     Release(u32),
+    /// The engine panics for the workflow of this number, on all nodes.
+    EngineBug(u64),
 }
 
 /// All names that [`Kind::name`] gives.
@@ -88,6 +90,7 @@ pub const NAMES: &[&str] = &[
     "join",
     "planned-stop",
     "release",
+    "engine-bug",
 ];
 
 /// A fault: from a moment on, for some time.
@@ -129,6 +132,7 @@ impl Kind {
             Self::Join => "join",
             Self::PlannedStop => "planned-stop",
             Self::Release(_) => "release",
+            Self::EngineBug(_) => "engine-bug",
         }
     }
 
@@ -275,6 +279,7 @@ impl Fault {
             Kind::Join => node.restart().await,
             Kind::PlannedStop => world.stop(node).await,
             Kind::Release(newest) => replace_release(world, node, newest).await,
+            Kind::EngineBug(workflow) => engine_bug::begin(world, workflow),
         }
     }
 
@@ -295,6 +300,7 @@ impl Fault {
             Kind::SlowNetwork => network(|config| config.send_latency = world.latency.clone()),
             Kind::Pause => node.resume(),
             Kind::WorkersDie => world.restart_workers(),
+            Kind::EngineBug(_) => engine_bug::end(world),
             // Nobody stays with an old release.
             Kind::Release(newest) if newest < features::NEWEST => replace_release(world, node, features::NEWEST).await,
             Kind::Release(_)

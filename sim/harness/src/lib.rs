@@ -13,6 +13,7 @@ pub mod client;
 mod commands;
 pub mod coverage;
 mod decide;
+mod engine_bug;
 pub mod fault;
 mod journal;
 mod ledger;

@@ -15,6 +15,7 @@ use crate::archive;
 use crate::backup::{self, Source};
 use crate::client::Client;
 use crate::coverage;
+use crate::engine_bug;
 use crate::fault::Kind;
 use crate::journal::Journal;
 use crate::ledger::Ledger;
@@ -149,7 +150,7 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
     if shape.archives {
         drop(world.clients.spawn(archive::begin(operator())));
     }
-    let upgraded = shape.upgrades.then(|| world.clients.spawn(upgrade::finalize(operator())));
+    let upgraded = shape.upgrades_from.map(|_| world.clients.spawn(upgrade::finalize(operator())));
     let promoted = shape.habits.versioned.then(|| {
         let promoting = versions::promote(operator(), world.workers.id(), Arc::clone(&ledger));
         [world.clients.spawn(promoting), world.clients.spawn(retirement::come_and_go(operator()))]
@@ -328,6 +329,7 @@ fn verify_histories(ledger: &Ledger, journal: &Journal, runs: &[Run]) {
 
 /// Holds lists and rows against the histories. None as for [`verify`].
 async fn verify_stored(shape: &Shape, world: &World, ledger: &Ledger, runs: &[Run]) -> Option<()> {
+    engine_bug::check_no_other(world);
     let client = Client::new(&world.addresses(), 0, "reader");
     let copies = runs.to_vec();
     let checking = world.clients.spawn(async move {

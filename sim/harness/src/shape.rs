@@ -58,6 +58,8 @@ pub enum Scenario {
     LostMajority,
     /// As `faults`, on one or three nodes, with workers of three versions that are ramped up and made current one after the other.
     Versions,
+    /// As `faults`, on one, three or five nodes, while the engine panics for one workflow id. Some runs archive themselves, some split shards.
+    EngineBug,
 }
 
 /// What is drawn before a run begins.
@@ -90,8 +92,8 @@ pub struct Shape {
     pub beyond: bool,
     /// How long each operation of every disk takes, if not as usual.
     pub disks: Option<Range<Duration>>,
-    /// Whether the nodes begin with the first release, and an operator has the newest feature level as soon as all know it.
-    pub upgrades: bool,
+    /// The feature level of the old release that the nodes begin with. An operator has the newest level as soon as all know it.
+    pub upgrades_from: Option<u32>,
     /// For how long backups are made.
     pub backups: Option<Duration>,
     /// Whether the cluster archives itself.
@@ -160,7 +162,8 @@ impl Shape {
             Scenario::Upgrade => {
                 let span = Duration::from_secs(18);
                 let mut shape = Self::of(prng, seed, span).on(prng, 3);
-                shape.upgrades = true;
+                let old = features::FIRST + (seed % u64::from(features::NEWEST - features::FIRST)) as u32;
+                shape.upgrades_from = Some(old);
                 // How the first release takes repeated requests is one of the faults that level 2 corrects.
                 let repeats = |it: &&mut Operation| matches!(it.manner, Manner::Late(_) | Manner::Twice);
                 for operation in shape.operations.iter_mut().filter(repeats) {
@@ -177,7 +180,7 @@ impl Shape {
                     shape.faults.push(Fault { at, lasts, node, kind: Kind::Release(features::NEWEST) });
                     if prng.below(2) == 0 {
                         let at = at + Duration::from_micros(prng.below(8_000_000));
-                        shape.faults.push(Fault { at, lasts, node, kind: Kind::Release(features::FIRST) });
+                        shape.faults.push(Fault { at, lasts, node, kind: Kind::Release(old) });
                     }
                 }
                 shape.faults.sort_by_key(|fault| fault.at);
@@ -204,6 +207,29 @@ impl Shape {
                 let count = prng.below(9);
                 // Versions end after the work.
                 shape.faults = Fault::draw(prng, count, nodes, span * 2);
+                shape
+            }
+            Scenario::EngineBug => {
+                let (nodes, span) = ([1, 3, 3, 5][prng.below(4) as usize], Duration::from_secs(15));
+                let mut shape = Self::of(prng, seed, span).on(prng, nodes);
+                let count = prng.below(5);
+                shape.faults = Fault::draw(prng, count, nodes, span);
+                let workflow = shape.operations[prng.below(shape.operations.len() as u64) as usize].workflow;
+                let (at, lasts) = (prng.below(12_000_000), Duration::from_millis(500 + prng.below(20_000)));
+                shape.faults.push(Fault {
+                    at: Duration::from_micros(at),
+                    lasts,
+                    node: 0,
+                    kind: Kind::EngineBug(workflow),
+                });
+                shape.faults.sort_by_key(|fault| fault.at);
+                if nodes > 1 && prng.below(4) == 0 {
+                    shape.split(prng, nodes, span);
+                }
+                if prng.below(2) == 0 {
+                    shape.purge(prng);
+                }
+                shape.archives = prng.below(4) == 0;
                 shape
             }
             Scenario::Cluster => {
@@ -338,7 +364,7 @@ impl Shape {
             operations: Operation::draw(prng, count, clients, workflows, span),
             beyond: false,
             disks: None,
-            upgrades: false,
+            upgrades_from: None,
             backups: None,
             archives: false,
             loses_majority: false,
@@ -477,7 +503,7 @@ impl Shape {
             seed,
             beyond: false,
             disks: None,
-            upgrades: false,
+            upgrades_from: None,
             backups: None,
             archives: false,
             loses_majority: false,

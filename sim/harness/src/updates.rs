@@ -12,7 +12,7 @@ use prost::Message as _;
 use prost_types::Any;
 
 use crate::client::payloads;
-use crate::commands::{message, start_timer};
+use crate::commands::{causes, message, start_timer};
 use crate::progress::{Progress, wish};
 
 /// What an update asks for.
@@ -86,7 +86,7 @@ impl Answers {
             _ => 0,
         };
         if wish == Wish::Reject {
-            let failure = Failure { message: "rejected by plan".into(), ..Failure::default() };
+            let failure = Failure { message: "rejected by plan".into(), cause: causes(), ..Failure::default() };
             let body = Rejection {
                 rejected_request_message_id: sent.id.clone(),
                 rejected_request_sequencing_event_id: event_id,
@@ -114,7 +114,9 @@ impl Answers {
                 }
                 return;
             }
-            Wish::Fail => Value::Failure(Failure { message: "failed by plan".into(), ..Failure::default() }),
+            Wish::Fail => {
+                Value::Failure(Failure { message: "failed by plan".into(), cause: causes(), ..Failure::default() })
+            }
             _ => Value::Success(payloads(&answer(id)).unwrap_or_default()),
         };
         let body = Response {

@@ -36,6 +36,8 @@ pub enum Invariant {
     NothingForgotten,
     /// The server never answers what tells of a fault inside it.
     NoInternalErrors,
+    /// No entry fails in apply, unless a fault makes it.
+    EntriesApply,
     /// A node stops itself only for a reason that the disk gave.
     NoNeedlessStop,
     /// A full disk refuses commands; it does not stop the node.

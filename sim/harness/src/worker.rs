@@ -345,6 +345,7 @@ impl Worker {
             task_token: task.task_token,
             identity: self.client.identity.clone(),
             cause: WorkflowTaskFailedCause::WorkflowWorkerUnhandledFailure as i32,
+            failure: crate::commands::causes().map(|failure| *failure),
             ..Default::default()
         };
         match insist!(self.client.stub, CALL_TIMEOUT, respond_workflow_task_failed, request.clone()) {

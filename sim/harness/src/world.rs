@@ -38,6 +38,8 @@ pub struct World {
     pub loss: f64,
     /// Where the cluster archives itself, if it does.
     pub bucket: Option<Arc<Bucket>>,
+    /// The settings of all nodes, with the failpoint and the log of discards that they share.
+    pub config: Config,
 }
 
 impl World {
@@ -61,7 +63,7 @@ impl World {
         }
         let around = store_mutant::around(shape.mutant);
         let founders = shape.clocks.len() - shape.joiners;
-        let level = if shape.upgrades { features::FIRST } else { features::NEWEST };
+        let level = shape.upgrades_from.unwrap_or(features::NEWEST);
         let forgets_locks = shape.mutant == Some(Mutant::ForgetLevelLock);
         let bucket = shape.archives.then(|| Arc::new(Bucket::new(shape.mutant)));
         let archivist_bug = match shape.mutant {
@@ -99,6 +101,7 @@ impl World {
             latency: settings.latency,
             loss: settings.loss,
             bucket,
+            config: cluster.config,
         }
     }
 

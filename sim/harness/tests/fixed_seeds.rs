@@ -81,6 +81,21 @@ fn workflows_stay_on_the_versions_where_they_belong() {
 }
 
 #[test]
+fn a_bug_in_the_engine_costs_one_workflow_until_it_is_fixed() {
+    let resumed = (1..=12).filter(|seed| {
+        let outcome = play(&Shape::draw(Scenario::EngineBug, *seed), false);
+        assert!(outcome.result.is_ok(), "seed {seed}: {:?}", outcome.result);
+        outcome.trace.events.iter().any(|event| event.what.contains("was set aside"))
+    });
+    assert!(resumed.count() >= 2);
+}
+
+#[test]
+fn a_cluster_is_upgraded_from_each_earlier_level() {
+    (1..=4).for_each(|seed| _ = passes(Scenario::Upgrade, seed));
+}
+
+#[test]
 fn leaders_are_found_on_slow_disks() {
     (1..=4).for_each(|seed| _ = passes(Scenario::SlowDisks, seed));
 }

@@ -45,3 +45,10 @@ export async function untilCancelled(): Promise<string> {
 export async function elsewhere(): Promise<string> {
   throw new CompleteAsyncError();
 }
+
+/** Fails with a chain of 95 errors. */
+export async function failDeeply(): Promise<void> {
+  let cause = ApplicationFailure.create({ message: 'root' });
+  for (let link = 1; link < 95; link++) cause = ApplicationFailure.create({ message: 'link', nonRetryable: true, cause });
+  throw cause;
+}

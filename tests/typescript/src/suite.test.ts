@@ -322,3 +322,10 @@ test('workflows go on while the server is killed and restarted', { timeout: 240_
     rmSync(directory, { recursive: true, force: true });
   }
 });
+
+test('children pass a deep failure on, shortened', BOUNDED, async () => {
+  const failed = await run(wf.deep, [1]).catch((error) => error);
+  const messages: string[] = [];
+  for (let cause = failed.cause; cause; cause = cause.cause) messages.push(cause.message);
+  assert.deepEqual(messages.slice(62), ['34 causes omitted by the server', 'root']);
+});

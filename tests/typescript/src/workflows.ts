@@ -2,7 +2,7 @@
 import * as wf from '@temporalio/workflow';
 import type * as activities from './activities';
 
-const { greet, refuse, elsewhere } = wf.proxyActivities<typeof activities>({ startToCloseTimeout: '20s' });
+const { greet, refuse, elsewhere, failDeeply } = wf.proxyActivities<typeof activities>({ startToCloseTimeout: '20s' });
 const { flaky, resume } = wf.proxyActivities<typeof activities>({
   startToCloseTimeout: '20s',
   retry: { initialInterval: '100ms', backoffCoefficient: 1 },
@@ -177,4 +177,9 @@ export async function longWay(turns: number): Promise<number> {
     sum += (await greet(`${turn}`)).length;
   }
   return sum;
+}
+
+/** Fails by an activity, below so many generations of children. */
+export async function deep(generations: number): Promise<void> {
+  await (generations > 0 ? wf.executeChild(deep, { args: [generations - 1] }) : failDeeply());
 }

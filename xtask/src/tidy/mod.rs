@@ -4,6 +4,7 @@
 mod documents;
 mod imports;
 mod layers;
+mod limits;
 mod markdown;
 mod modules;
 mod rust;
@@ -23,5 +24,6 @@ pub fn check() -> Result<(), Failure> {
     layers::check(&tree, &mut offences);
     modules::CRATES.iter().for_each(|rules| imports::check(rules, &tree, &mut offences));
     documents::check(&tree, &mut offences);
+    limits::check(&tree, &mut offences);
     if offences.is_empty() { Ok(()) } else { Err(format!("tidy found:\n  {}", offences.join("\n  "))) }
 }

@@ -16,7 +16,7 @@ pub const CRATES: [Crate; 3] = [
         name: "node",
         order: "start → service_impl peer_server → calls → background cluster workers lists → workflows → routing
             → groups → node → group_opener → state_machine → state → metrics → namespace_registry peer_messages
-            → service → config → feature_level clock damage",
+            → service → config → feature_level clock damage discard_log",
         more: &[("background", "lists", "a batch job finds its workflows by a list")],
         circles: &[],
     },

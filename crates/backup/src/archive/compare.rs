@@ -10,9 +10,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mainstay_node::FirstNode;
 use mainstay_shard::{METADATA_GROUP, Shard, kind_of_row};
-use mainstay_storage::{MemoryLog, StateBatch, StateStore, StorageError};
+use mainstay_storage::{MemoryLog, StateStore, StorageError};
 
-use super::restore::{read_log, read_rows};
+use super::restore::{Verdicts, read_log, read_rows};
 use super::{Archive, Copy};
 use crate::Problem;
 
@@ -101,38 +101,56 @@ impl Archive {
         let (mut done, mut there) = (Compared::default(), None);
         for stretch in stretches {
             // Where the log has led to the copy, its rows are there already.
-            if there != Some(&stretch.from.name) {
-                let mut all = StateBatch::new();
-                all.delete_range(Vec::new(), vec![u8::MAX; 4]);
-                first.state.write(all)?;
-                read_rows(self, &stretch.from, async |_, rows| {
-                    tell(done).await;
-                    Ok(first.take_unsettled(rows)?)
-                })
-                .await?;
+            let (is_there, before) = (there == Some(&stretch.from.name), done);
+            if let Err(problem) =
+                self.follow(stretch, &first, (is_there, &Verdicts::default()), &mut done, &mut tell).await
+            {
+                let verdicts = Verdicts::read(self, &stretch.from, stretch.last).await.ok_or(problem)?;
+                done = before;
+                self.follow(stretch, &first, (false, &verdicts), &mut done, &mut tell).await?;
             }
-            read_log(self, &stretch.from, stretch.last, async |group, commands| {
-                let upto = stretch.to.upto(group).unwrap_or_default();
-                let commands = &commands[..commands.partition_point(|(index, _)| *index <= upto)];
-                if commands.is_empty() {
-                    return Ok(());
-                }
-                first.apply(group, commands).map_err(|error| match error {
-                    StorageError::Corrupt(reason) => {
-                        self.differs(stretch, group, &format!("a command cannot be applied ({reason})"))
-                    }
-                    error => error.into(),
-                })?;
-                done.commands += commands.len() as u64;
-                tell(done).await;
-                Ok(())
-            })
-            .await?;
             self.compare_rows(stretch, &first.state, &mut done, &mut tell).await?;
             done.copies += 1;
             there = Some(&stretch.to.name);
         }
         Ok(done)
+    }
+
+    /// Takes the rows of the earlier copy, unless they are there, and applies the log up to the later one.
+    async fn follow(
+        &self,
+        stretch: &Stretch,
+        first: &FirstNode<'_>,
+        (is_there, verdicts): (bool, &Verdicts),
+        done: &mut Compared,
+        tell: &mut impl AsyncFnMut(Compared),
+    ) -> Result<(), Problem> {
+        if !is_there {
+            first.clear()?;
+            read_rows(self, &stretch.from, async |_, rows| {
+                tell(*done).await;
+                Ok(first.take_unsettled(rows)?)
+            })
+            .await?;
+        }
+        read_log(self, &stretch.from, stretch.last, async |group, commands| {
+            let upto = stretch.to.upto(group).unwrap_or_default();
+            let commands = &commands[..commands.partition_point(|(index, _)| *index <= upto)];
+            if commands.is_empty() {
+                return Ok(());
+            }
+            first.apply(group, commands, verdicts.of(group)).map_err(|error| match error {
+                StorageError::Corrupt(reason) => {
+                    self.differs(stretch, group, &format!("a command cannot be applied ({reason})"))
+                }
+                error => error.into(),
+            })?;
+            done.commands += commands.len() as u64;
+            tell(*done).await;
+            Ok(())
+        })
+        .await
+        .map(drop)
     }
 
     /// Compares what the log has led to with the later copy.

@@ -1,9 +1,12 @@
 //! Makes the stores of a new cluster out of a full copy and the log behind it.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use mainstay_api::record::RestoredRecord;
 use mainstay_node::FirstNode;
+use mainstay_shard::confirmed_by;
 
 use super::{Archive, Copy, End, Group};
 use crate::Problem;
@@ -88,13 +91,14 @@ impl Archive {
 /// If the archive cannot be read, or the stores cannot be written or are not empty. Then they are of no use.
 pub async fn replay(archive: &Archive, moment: &Moment, first: FirstNode<'_>) -> Result<u64, Problem> {
     let copy = &moment.copy;
-    read_rows(archive, copy, async |_, rows| Ok(first.take_unsettled(rows)?)).await?;
-    let mut applied = 0;
-    let end = read_log(archive, copy, moment.last, async |group, commands| {
-        applied += commands.len() as u64;
-        Ok(first.apply(group, commands)?)
-    });
-    let end = end.await?;
+    let (end, applied) = match replay_log(archive, moment, &first, &Verdicts::default()).await {
+        Ok(replayed) => replayed,
+        Err(problem) => {
+            let verdicts = Verdicts::read(archive, copy, moment.last).await.ok_or(problem)?;
+            first.clear()?;
+            replay_log(archive, moment, &first, &verdicts).await?
+        }
+    };
     let mut taken_ns = moment.taken_ns;
     for group in &end.groups {
         // A leader's clock may have been ahead of that by which the moment was named.
@@ -110,6 +114,45 @@ pub async fn replay(archive: &Archive, moment: &Moment, first: FirstNode<'_>) ->
     end.groups.iter().try_for_each(|group| first.begin(group.group, group.upto, &of))?;
     first.finish()?;
     Ok(applied)
+}
+
+/// Takes the rows of a moment's full copy and applies the log. Answers where it ends, and how many commands it had.
+async fn replay_log(
+    archive: &Archive,
+    moment: &Moment,
+    first: &FirstNode<'_>,
+    verdicts: &Verdicts,
+) -> Result<(End, u64), Problem> {
+    read_rows(archive, &moment.copy, async |_, rows| Ok(first.take_unsettled(rows)?)).await?;
+    let mut applied = 0;
+    let end = read_log(archive, &moment.copy, moment.last, async |group, commands| {
+        applied += commands.len() as u64;
+        Ok(first.apply(group, commands, verdicts.of(group))?)
+    });
+    Ok((end.await?, applied))
+}
+
+/// The entries that each group discarded. A binary with a fix would apply them, and then fail at the group's verdict. They are rare, so the
+/// log is searched for them only after a replay has failed.
+#[derive(Default)]
+pub(super) struct Verdicts(BTreeMap<u32, BTreeSet<u64>>);
+
+impl Verdicts {
+    /// None if there are none, or the log cannot be read.
+    pub(super) async fn read(archive: &Archive, copy: &Copy, last: u64) -> Option<Self> {
+        let mut found = Self::default();
+        let read = read_log(archive, copy, last, async |group, commands| {
+            for index in commands.iter().flat_map(|(_, entry)| confirmed_by(entry)) {
+                found.0.entry(group).or_default().insert(index);
+            }
+            Ok(())
+        });
+        (read.await.is_ok() && !found.0.is_empty()).then_some(found)
+    }
+
+    pub(super) fn of(&self, group: u32) -> BTreeSet<u64> {
+        self.0.get(&group).cloned().unwrap_or_default()
+    }
 }
 
 /// Gives all rows of a full copy to `take`, some of one group at a time, in the order of their keys.

@@ -35,6 +35,10 @@ const QUARANTINE: u8 = 2;
 /// The replica is dormant.
 const DORMANT: u8 = 3;
 
+/// Releases up to 0.1.1 quarantined every replica that met a deeply nested entry, so none could be rebuilt. Nothing is wrong with such a
+/// replica: its state ends before the entry, its log has the rest, and the entry can be applied now.
+const OBSOLETE_REASON: &str = "recursion limit reached";
+
 fn key(group: u32, kind: u8, number: u64) -> Vec<u8> {
     let mut key = Vec::with_capacity(17);
     key.extend_from_slice(&SPACE);
@@ -94,7 +98,8 @@ impl Incoming {
 /// Why the replica was in quarantine when the process ended, if it was.
 pub(crate) fn stored_quarantine(group: u32, range: &StateRange) -> Result<Option<String>, StorageError> {
     let reason = range.store.get(&key(group, QUARANTINE, 0))?;
-    Ok(reason.map(|reason| String::from_utf8_lossy(&reason).into_owned()))
+    let reason = reason.map(|reason| String::from_utf8_lossy(&reason).into_owned());
+    Ok(reason.filter(|reason| !reason.ends_with(OBSOLETE_REASON)))
 }
 
 /// Stores that the replica is in quarantine.

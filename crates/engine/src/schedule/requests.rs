@@ -18,6 +18,11 @@ struct Requests {
     ids: Vec<String>,
 }
 
+impl prost::Name for Requests {
+    const NAME: &'static str = "ScheduleRequests";
+    const PACKAGE: &'static str = "mainstay.record.v1";
+}
+
 fn row() -> Row {
     Row { table: Table::Schedule, run: None, id: b"requests".to_vec() }
 }

@@ -3,8 +3,8 @@
 //! Rows that cannot be read prove nothing here: the read that the transition needs itself reports the failure.
 
 use mainstay_api::record::{ActivityRecord, RunRecord};
+use mainstay_api::wire::Known;
 use mainstay_base::RunId;
-use prost::Message;
 
 use crate::state::run::Run;
 use crate::state::store::{Row, Table};
@@ -89,12 +89,7 @@ fn no_activity_is_forgotten(tx: &Transaction<'_>, run: &Run) -> bool {
 }
 
 /// Whether something holds of a row that is being written, if it did of what is there.
-pub(crate) fn row_stays<M: Message + Default>(
-    tx: &Transaction<'_>,
-    row: &Row,
-    new: &M,
-    holds: impl Fn(&M) -> bool,
-) -> bool {
+pub(crate) fn row_stays<M: Known>(tx: &Transaction<'_>, row: &Row, new: &M, holds: impl Fn(&M) -> bool) -> bool {
     holds(new) || tx.before().get::<M>(row).map_or(true, |known| known.is_some_and(|known| !holds(&known)))
 }
 

@@ -136,7 +136,7 @@ pub struct MessageId {
     pub sequence: u64,
 }
 
-/// A failure below the engine: an I/O error, or bytes that do not decode. Apply cannot go on after one.
+/// A failure below the engine: an I/O error, or bytes that do not decode. Nothing of the command may be written after one.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Fault(pub String);
@@ -170,6 +170,11 @@ pub trait Store {
 
     /// Messages of this source slot below this sequence are settled and never executed again; 0 at first.
     fn low_water_mark(&self, source_slot: u16) -> Result<u64, Fault>;
+
+    /// The workflow id for which a test wants the engine to panic: see [`mainstay_base::Failpoint`].
+    fn failpoint(&self) -> Option<&str> {
+        None
+    }
 }
 
 /// What apply writes. All changes of one entry become one atomic batch.

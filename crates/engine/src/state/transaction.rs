@@ -12,7 +12,8 @@ use mainstay_api::record::{
 };
 use mainstay_api::temporal::common::v1::Principal;
 use mainstay_api::temporal::deployment::v1::WorkerDeploymentVersion;
-use mainstay_base::{Prng, RunId, Slot, limits};
+use mainstay_api::wire::{Known, decode_stored};
+use mainstay_base::{Prng, RunId, Slot, failpoint, limits};
 use prost::Message;
 
 use crate::state::store::{Change, EntityKey, Fault, MessageId, Row, Store, Table};
@@ -145,6 +146,12 @@ impl<'a> Transaction<'a> {
             self.flush_rows();
             self.entity = Arc::new(entity);
         }
+        self.hit_failpoint();
+    }
+
+    /// Panics if a test asks for that, for the entity at hand.
+    pub(crate) fn hit_failpoint(&self) {
+        assert!(self.store.failpoint() != Some(&self.entity.workflow_id), "{}", failpoint::PANIC);
     }
 
     /// All that was written, in order.
@@ -169,7 +176,7 @@ impl<'a> Transaction<'a> {
         }
     }
 
-    pub(crate) fn get<M: Message + Default>(&self, row: &Row) -> Result<Option<M>, Fault> {
+    pub(crate) fn get<M: Known>(&self, row: &Row) -> Result<Option<M>, Fault> {
         let value = match self.rows.get(row) {
             Some(value) => value.clone(),
             None => self.store.get(&self.entity, row)?,
@@ -220,7 +227,7 @@ impl<'a> Transaction<'a> {
         Ok(found.into_iter().collect())
     }
 
-    pub(crate) fn scan_records<M: Message + Default>(&self, table: Table, run: RunId) -> Result<Vec<M>, Fault> {
+    pub(crate) fn scan_records<M: Known>(&self, table: Table, run: RunId) -> Result<Vec<M>, Fault> {
         self.scan(table, run)?.into_iter().map(|(_, value)| decode(table, value)).collect()
     }
 
@@ -420,6 +427,6 @@ pub(crate) fn named(table: Table, run: RunId, id: &str) -> Row {
     Row { table, run: Some(run), id: id.as_bytes().to_vec() }
 }
 
-pub(crate) fn decode<M: Message + Default>(table: Table, bytes: Bytes) -> Result<M, Fault> {
-    M::decode(bytes).map_err(|e| Fault(format!("a stored row of table {table:?} does not decode: {e}")))
+pub(crate) fn decode<M: Known>(table: Table, bytes: Bytes) -> Result<M, Fault> {
+    decode_stored(bytes).map_err(|e| Fault(format!("a stored row of table {table:?} does not decode: {e}")))
 }

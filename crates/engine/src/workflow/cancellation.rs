@@ -21,6 +21,7 @@ use crate::state::store::EntityKey;
 use crate::state::transaction::Transaction;
 use crate::tasks::workflow_task;
 use crate::workflow::lifecycle::{self, Termination};
+use crate::workflow::salvage;
 use crate::{Answer, empty};
 
 const TERMINATE_REASON: &str = "terminated by user via frontend";
@@ -98,21 +99,39 @@ pub(crate) fn add_request(tx: &mut Transaction<'_>, run: &mut Run, request: Canc
 }
 
 pub(crate) fn terminate(tx: &mut Transaction<'_>, request: &TerminateWorkflowExecutionRequest) -> Answer<Reply> {
-    let mut run = meant(tx, request.workflow_execution.as_ref(), &request.first_execution_run_id)?;
-    if !run.is_open() {
-        return Err(already_completed().into());
-    }
+    let mut run = open_run(tx, request)?;
+    lifecycle::terminate(tx, &mut run, termination(request))?;
+    run.save(tx);
+    Ok(empty())
+}
+
+/// Terminates a run that the usual way fails on.
+pub(crate) fn terminate_by_force(
+    tx: &mut Transaction<'_>,
+    request: &TerminateWorkflowExecutionRequest,
+) -> Answer<Reply> {
+    let mut run = open_run(tx, request)?;
+    let activities = salvage::strip(tx, &mut run)?;
+    lifecycle::terminate(tx, &mut run, termination(request))?;
+    run.record.activity_count = activities;
+    run.save(tx);
+    Ok(empty())
+}
+
+fn open_run(tx: &Transaction<'_>, request: &TerminateWorkflowExecutionRequest) -> Answer<Run> {
+    let run = meant(tx, request.workflow_execution.as_ref(), &request.first_execution_run_id)?;
+    if run.is_open() { Ok(run) } else { Err(already_completed().into()) }
+}
+
+fn termination(request: &TerminateWorkflowExecutionRequest) -> Termination {
     let or = |text: &str, default: &str| if text.is_empty() { default.to_string() } else { text.to_string() };
-    let how = Termination {
+    Termination {
         reason: or(&request.reason, TERMINATE_REASON),
         details: request.details.clone(),
         identity: or(&request.identity, TERMINATE_IDENTITY),
         links: request.links.clone(),
         by_reset: false,
-    };
-    lifecycle::terminate(tx, &mut run, how)?;
-    run.save(tx);
-    Ok(empty())
+    }
 }
 
 /// A closed run is erased; an open one is terminated and then erased.

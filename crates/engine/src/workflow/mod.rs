@@ -12,5 +12,6 @@ pub(crate) mod pause;
 pub(crate) mod replay;
 pub(crate) mod report;
 pub(crate) mod reset;
+mod salvage;
 pub(crate) mod signals;
 pub(crate) mod start;

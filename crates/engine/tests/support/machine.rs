@@ -136,6 +136,7 @@ impl Machine {
             version: self.level,
         };
         let command = Command {
+            force: false,
             namespace_id: NAMESPACE.into(),
             workflow_id: workflow_id.to_string(),
             op: Some(op),

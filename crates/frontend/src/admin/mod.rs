@@ -12,6 +12,7 @@ use std::sync::Arc;
 use mainstay_access::{Caller, methods};
 use mainstay_api::admin::admin_service_server::AdminService;
 use mainstay_api::admin::*;
+use mainstay_api::log::{self, command::Op};
 use mainstay_base::features;
 use mainstay_node::Service;
 use mainstay_runtime::Runtime;
@@ -22,6 +23,7 @@ use crate::callers::{By, Rule, caller_of};
 use crate::compression;
 use crate::log::About;
 use crate::status::{Answer, status_of};
+use crate::validate;
 use crate::workflow_service::Frontend;
 
 /// Answers operators.
@@ -48,6 +50,14 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         let namespace = self.0.service.namespace(&name).ok_or_else(|| self.0.service.no_namespace(&name))?;
         let (list, count) = self.0.service.explain(namespace, query).await?;
         Ok(ExplainQueryResponse { list, count })
+    }
+
+    async fn resume_workflow(&self, _: &Caller, request: ResumeWorkflowRequest) -> Answer<ResumeWorkflowResponse> {
+        let namespace = self.0.namespace(&request.namespace)?;
+        // Not `validate::workflow_id`: schedules and batch jobs are set aside, too, and their ids are reserved.
+        validate::required("WorkflowId", &request.workflow_id)?;
+        self.0.execute(&namespace, &request.workflow_id, Op::ResumeWorkflow(log::Empty {})).await?;
+        Ok(ResumeWorkflowResponse {})
     }
 
     async fn change_member(&self, _: &Caller, request: ChangeMemberRequest) -> Answer<ChangeMemberResponse> {
@@ -135,6 +145,7 @@ register! {
     put_archive(PutArchiveRequest) -> PutArchiveResponse,
     release_cluster(ReleaseClusterRequest) -> ReleaseClusterResponse,
     report_backup(ReportBackupRequest) -> ReportBackupResponse,
+    resume_workflow(ResumeWorkflowRequest) -> ResumeWorkflowResponse,
     revoke_key(RevokeKeyRequest) -> RevokeKeyResponse,
     rotate_key(RotateKeyRequest) -> RotateKeyResponse,
     split_shard(SplitShardRequest) -> SplitShardResponse,

@@ -30,6 +30,14 @@ pub(crate) fn length(field: &str, value: &str) -> Answer<()> {
     Ok(())
 }
 
+/// A size or a count that Temporal has no limit for. `unit`: what is counted.
+pub(crate) fn at_most(field: &str, amount: usize, unit: &str, limit: usize) -> Answer<()> {
+    if amount > limit {
+        return Err(invalid(format!("{field} has {amount} {unit}, and the limit is {limit}")));
+    }
+    Ok(())
+}
+
 /// A field that must be there.
 pub(crate) fn required(field: &str, value: &str) -> Answer<()> {
     if value.is_empty() {

@@ -4,13 +4,14 @@ use mainstay_api::record::NamespaceRecord;
 use mainstay_api::temporal::enums::v1::WorkflowIdReusePolicy as Reuse;
 use mainstay_api::temporal::schedule::v1::{Schedule, SchedulePatch, schedule_action::Action};
 use mainstay_api::temporal::workflow::v1::NewWorkflowExecutionInfo;
+use mainstay_base::limits::SCHEDULE_RULES_MAX;
 use mainstay_calendar::Spec;
 use mainstay_engine::Error;
 use mainstay_engine::schedule::entity_id;
 
 use crate::status::{Answer, Refusal, invalid};
 use crate::validate::sizes::{self, Blobs};
-use crate::validate::{search_attributes, start, task_queue, versioning, workflow_id_length};
+use crate::validate::{at_most, search_attributes, start, task_queue, versioning, workflow_id_length};
 
 const NOTES_LENGTH_MAX: usize = 1_000;
 /// What the time of an action adds to the workflow id.
@@ -27,6 +28,10 @@ pub(crate) fn id(schedule_id: &str) -> Answer<()> {
 /// Checks a schedule, as the feature level in force reads it, and completes its action.
 pub(crate) fn definition(schedule: &mut Schedule, namespace: &NamespaceRecord, blobs: Blobs, level: u32) -> Answer<()> {
     let spec = schedule.spec.clone().unwrap_or_default();
+    #[allow(deprecated)]
+    let excluded = spec.exclude_calendar.len() + spec.exclude_structured_calendar.len();
+    let rules = spec.cron_string.len() + spec.calendar.len() + spec.structured_calendar.len() + spec.interval.len();
+    at_most("schedule.spec", rules + excluded, "cron lines, calendars and intervals", SCHEDULE_RULES_MAX)?;
     Spec::compile_at(level, &spec).map_err(|error| Refusal::from(Error::invalid(error.to_string())))?;
     if schedule.state.as_ref().is_some_and(|state| state.remaining_actions < 0) {
         return Err(invalid("Invalid schedule state: RemainingActions is negative"));
@@ -52,7 +57,12 @@ pub(crate) fn patch(patch: Option<&SchedulePatch>) -> Answer<()> {
     if patch.pause.len() > NOTES_LENGTH_MAX || patch.unpause.len() > NOTES_LENGTH_MAX {
         return Err(invalid("Schedule notes exceeds limit."));
     }
-    Ok(())
+    backfills(patch)
+}
+
+/// The backfills of a patch, also of the one that comes with a new schedule.
+pub(crate) fn backfills(patch: &SchedulePatch) -> Answer<()> {
+    at_most("backfill_request", patch.backfill_request.len(), "elements", SCHEDULE_RULES_MAX)
 }
 
 fn action(workflow: &mut NewWorkflowExecutionInfo, namespace: &NamespaceRecord, blobs: Blobs) -> Answer<()> {

@@ -6,6 +6,7 @@ use mainstay_api::temporal::workflowservice::v1::{
     GetWorkflowExecutionHistoryReverseResponse,
 };
 use mainstay_base::limits::HISTORY_PAGE_MAX;
+use mainstay_engine::Error;
 use mainstay_node::service::{HistoryQuery, Service};
 use mainstay_runtime::Runtime;
 
@@ -42,6 +43,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let read = self.service.history(namespace, query);
         let page = if waits { self.closing.unless(read).await } else { Some(read.await) };
         let Some(page) = page else {
+            // An empty page without a token would say that the history is over. SDKs retry UNAVAILABLE.
+            if request.next_page_token.is_empty() {
+                return Err(Error::Unavailable("server is shutting down".into()).into());
+            }
             // The server stops: the caller goes on from where it was, at another node or later.
             let history = Some(Default::default());
             let next_page_token = request.next_page_token;

@@ -12,12 +12,13 @@ use mainstay_api::temporal::workflowservice::v1::{
     ListNamespacesRequest, ListNamespacesResponse, RegisterNamespaceRequest, RegisterNamespaceResponse,
     UpdateNamespaceRequest, UpdateNamespaceResponse,
 };
-use mainstay_base::limits::MEMO_SIZE_MAX;
+use mainstay_base::limits::{LIST_PAGE_SIZE_MAX, MEMO_SIZE_MAX, NAMESPACE_SIZE_MAX};
 use mainstay_base::time::NANOS_PER_SECOND as SECOND;
 use mainstay_base::{RunId, Timestamp};
 use mainstay_engine::Error;
 use mainstay_node::service::{Namespace, Service};
 use mainstay_runtime::Runtime;
+use prost::Message;
 use prost_types::Duration;
 
 use super::{Call, Frontend};
@@ -34,6 +35,8 @@ const RETENTION_MIN: i64 = 3600 * SECOND;
 /// Longer ones are cut to a hundred years.
 const RETENTION_MAX: i64 = 876_000 * 3600 * SECOND;
 const PAGE_SIZE_MAX: usize = 1_000;
+/// What a description has beyond its namespace's record, in bytes.
+const DESCRIPTION_OVERHEAD: usize = 256;
 /// How often a change is tried when others change the same namespace, and how long it rests between.
 const CHANGE_TRIES: u32 = 20;
 const CHANGE_PAUSE: std::time::Duration = std::time::Duration::from_millis(20);
@@ -67,6 +70,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             created_ns: R::wall_clock().as_nanos(),
             ..NamespaceRecord::default()
         };
+        check_size(&record)?;
         self.service.put_namespace(record).await?;
         Ok(RegisterNamespaceResponse::default())
     }
@@ -105,6 +109,12 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         listed.sort_by(|a, b| a.name.cmp(&b.name));
         let size = usize::try_from(r.page_size).ok().filter(|size| (1..=PAGE_SIZE_MAX).contains(size));
         let size = size.unwrap_or(PAGE_SIZE_MAX);
+        let mut bytes = 0;
+        let fits = |namespace: &&Namespace| {
+            bytes += namespace.encoded_len() + DESCRIPTION_OVERHEAD;
+            bytes <= LIST_PAGE_SIZE_MAX
+        };
+        let size = listed.iter().take(size).take_while(fits).count().max(1);
         let more = listed.len() > size;
         listed.truncate(size);
         let next = listed.last().filter(|_| more).map(|last| last.name.clone().into_bytes()).unwrap_or_default();
@@ -155,6 +165,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             if record == *found {
                 return Ok(found);
             }
+            // One that an earlier release let grow can still be changed and deleted.
+            if record.state() != NamespaceState::Deleted && given_size(&record) > given_size(&found) {
+                check_size(&record)?;
+            }
             tries -= 1;
             match self.service.put_namespace(record).await {
                 Err(Error::Unavailable(_)) if tries > 0 => R::sleep(CHANGE_PAUSE).await,
@@ -186,6 +200,16 @@ fn system_namespace() -> Namespace {
         retention_ns: 7 * 24 * RETENTION_MIN,
         ..NamespaceRecord::default()
     })
+}
+
+/// The encoded size of what users put into a namespace.
+fn given_size(record: &NamespaceRecord) -> usize {
+    NamespaceRecord { retention_ns: 0, revision: 0, ..record.clone() }.encoded_len()
+}
+
+fn check_size(record: &NamespaceRecord) -> Answer<()> {
+    let field = "the namespace with its description, data and bad_binaries";
+    validate::at_most(field, given_size(record), "bytes", NAMESPACE_SIZE_MAX)
 }
 
 fn name_is_set(name: &str) -> Answer<()> {

@@ -21,6 +21,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         validate::length("Identity", &request.identity)?;
         let (asked, level) = (request.schedule.get_or_insert_default(), self.service.feature_level());
         schedule::definition(asked, &namespace, self.blobs(), level)?;
+        request.initial_patch.as_ref().map_or(Ok(()), schedule::backfills)?;
         sizes::memo(request.memo.as_ref())?;
         search_attributes::normalise(&mut request.search_attributes, &namespace)?;
         let entity = entity_id(&request.schedule_id);

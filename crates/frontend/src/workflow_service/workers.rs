@@ -5,11 +5,14 @@ use mainstay_api::temporal::workflowservice::v1::{
     ListWorkersResponse, RecordWorkerHeartbeatRequest, RecordWorkerHeartbeatResponse, ShutdownWorkerRequest,
     ShutdownWorkerResponse,
 };
+use mainstay_base::limits::WORKER_HEARTBEAT_SIZE_MAX;
 use mainstay_node::Service;
 use mainstay_runtime::Runtime;
+use prost::Message;
 
 use super::{Call, Frontend};
 use crate::status::Answer;
+use crate::validate;
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn shutdown_worker(&self, call: Call<ShutdownWorkerRequest>) -> Answer<ShutdownWorkerResponse> {
@@ -22,6 +25,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         call: Call<RecordWorkerHeartbeatRequest>,
     ) -> Answer<RecordWorkerHeartbeatResponse> {
         let namespace = self.namespace(&call.request.namespace)?;
+        for heartbeat in &call.request.worker_heartbeat {
+            validate::at_most("worker_heartbeat", heartbeat.encoded_len(), "bytes", WORKER_HEARTBEAT_SIZE_MAX)?;
+        }
         self.service.record_workers(namespace, call.request.worker_heartbeat).await?;
         Ok(RecordWorkerHeartbeatResponse::default())
     }

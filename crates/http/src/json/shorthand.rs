@@ -4,12 +4,15 @@
 //! with `_protoMessageType` for one whose encoding is `json/protobuf`. Everything else is written, and can always be given, as what
 //! it is: an object of `metadata` and `data`.
 
+use std::collections::BTreeMap;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use prost_reflect::{DynamicMessage, MapKey, MessageDescriptor, Value as Field};
 use serde_json::value::RawValue;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
+use super::compact::compact;
 use super::read::is_base64;
 
 const PAYLOAD: &str = "temporal.api.common.v1.Payload";
@@ -43,15 +46,21 @@ pub(super) enum Held<'a> {
     /// The payload's data as it is.
     Text(&'a str),
     /// With the type of its message added.
-    Object(Map<String, Value>),
+    Object(Members<'a>, &'a str),
 }
 
 impl Held<'_> {
     pub(super) fn write(&self, out: &mut Vec<u8>) {
         match self {
             Self::Text(text) => out.extend_from_slice(text.as_bytes()),
-            // Writing into memory does not fail.
-            Self::Object(object) => drop(serde_json::to_writer(out, object)),
+            Self::Object(object, kind) => {
+                // Writing into memory does not fail.
+                let Ok(kind) = serde_json::value::to_raw_value(kind) else { return };
+                let mut object: Members<'_> = object.clone();
+                object.insert(MESSAGE_TYPE_KEY.into(), &kind);
+                let text = serde_json::to_string(&object).unwrap_or_default();
+                out.extend(compact(&text, None).unwrap_or_else(|_| text.into_bytes()));
+            }
         }
     }
 }
@@ -73,68 +82,57 @@ pub(super) fn held(payload: &DynamicMessage) -> Option<Held<'_>> {
         (PLAIN, 1) => Some(Held::Text(serde_json::from_slice::<&RawValue>(data).ok()?.get())),
         (PROTOBUF, 2) => {
             let kind = std::str::from_utf8(value(MESSAGE_TYPE)?).ok().filter(|kind| !kind.is_empty())?;
-            let mut object: Map<String, Value> = serde_json::from_slice(data).ok()?;
-            object.insert(MESSAGE_TYPE_KEY.into(), kind.into());
-            Some(Held::Object(object))
+            Some(Held::Object(serde_json::from_slice(data).ok()?, kind))
         }
         _ => None,
     }
 }
 
-/// Makes the JSON of a [`Kind::Payload`] canonical. `eager` takes every value for what the payload shall hold that does not look
-/// exactly like a payload; otherwise every object is a payload that has no other fields than one.
-pub(super) fn expand_payload(value: &mut Value, eager: bool) {
-    let is_payload = if eager { looks_like_payload(value) } else { may_be_payload(value) };
-    if is_payload {
-        return;
+/// The members of an object, unparsed.
+type Members<'a> = BTreeMap<String, &'a RawValue>;
+
+/// The canonical JSON of a [`Kind::Payload`] that is given as shorthand; none if it is given as what it is. `eager` takes every value for
+/// what the payload shall hold that does not look exactly like a payload; otherwise every object is a payload that has no other fields than
+/// one.
+pub(super) fn expanded(value: &RawValue, eager: bool) -> serde_json::Result<Option<Value>> {
+    let text = value.get();
+    if text == "null" {
+        return Ok(Some(json!({"metadata": {ENCODING: STANDARD.encode(NULL)}})));
     }
-    let (encoding, kind) = match value {
-        Value::Null => {
-            *value = json!({"metadata": {ENCODING: STANDARD.encode(NULL)}});
-            return;
+    let mut kind = None;
+    if text.starts_with('{') {
+        let object: Members<'_> = serde_json::from_str(text)?;
+        if if eager { looks_like_payload(&object) } else { may_be_payload(&object) } {
+            return Ok(None);
         }
-        Value::Object(object) => match object.get(MESSAGE_TYPE_KEY).and_then(Value::as_str) {
-            Some(kind) if !kind.is_empty() => {
-                let kind = kind.to_owned();
-                object.remove(MESSAGE_TYPE_KEY);
-                (PROTOBUF, Some(kind))
-            }
-            _ => (PLAIN, None),
-        },
-        _ => (PLAIN, None),
-    };
-    let mut metadata = json!({ENCODING: STANDARD.encode(encoding)});
-    if let Some(kind) = kind {
-        metadata[MESSAGE_TYPE] = STANDARD.encode(kind).into();
+        kind = object.get(MESSAGE_TYPE_KEY).and_then(|kind| string(kind)).filter(|kind| !kind.is_empty());
     }
-    *value = json!({"metadata": metadata, "data": STANDARD.encode(value.to_string())});
+    let data = compact(text, kind.as_ref().map(|_| MESSAGE_TYPE_KEY))?;
+    let metadata = match kind {
+        Some(kind) => json!({ENCODING: STANDARD.encode(PROTOBUF), MESSAGE_TYPE: STANDARD.encode(kind)}),
+        None => json!({ENCODING: STANDARD.encode(PLAIN)}),
+    };
+    Ok(Some(json!({"metadata": metadata, "data": STANDARD.encode(data)})))
 }
 
-/// Makes the JSON of a [`Kind::Payloads`] canonical.
-pub(super) fn expand_payloads(value: &mut Value, eager: bool) {
-    if let Value::Array(payloads) = value {
-        payloads.iter_mut().for_each(|payload| expand_payload(payload, eager));
-        *value = json!({"payloads": std::mem::take(payloads)});
-    } else if let Some(Value::Array(payloads)) = value.get_mut("payloads") {
-        payloads.iter_mut().for_each(|payload| expand_payload(payload, eager));
-    }
+fn string(value: &RawValue) -> Option<String> {
+    serde_json::from_str(value.get()).ok()
 }
 
 /// An object of nothing but fields of a payload.
-fn may_be_payload(value: &Value) -> bool {
-    let Value::Object(object) = value else { return false };
+fn may_be_payload(object: &Members<'_>) -> bool {
     object.keys().all(|name| ["metadata", "data", "externalPayloads", "external_payloads"].contains(&name.as_str()))
 }
 
 /// An object of nothing but metadata with an encoding, and data unless the encoding needs none.
-fn looks_like_payload(value: &Value) -> bool {
-    let Value::Object(object) = value else { return false };
-    let Some(Value::Object(metadata)) = object.get("metadata") else { return false };
+fn looks_like_payload(object: &Members<'_>) -> bool {
+    let metadata = object.get("metadata").and_then(|metadata| serde_json::from_str::<Members<'_>>(metadata.get()).ok());
+    let Some(metadata) = metadata else { return false };
     let Some(encoding) = metadata.get(ENCODING) else { return false };
-    let is_bytes = |value: &Value| value.as_str().is_some_and(is_base64);
+    let is_bytes = |value: &&RawValue| string(value).is_some_and(|text| is_base64(&text));
     metadata.values().all(is_bytes)
         && match object.get("data") {
             Some(data) => object.len() == 2 && is_bytes(data),
-            None => object.len() == 1 && *encoding == STANDARD.encode(NULL),
+            None => object.len() == 1 && string(encoding) == Some(STANDARD.encode(NULL)),
         }
 }

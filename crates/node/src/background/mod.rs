@@ -3,6 +3,7 @@
 pub(crate) mod batch_size;
 pub(crate) mod batches;
 pub(crate) mod delete_namespace;
+pub(crate) mod discards;
 pub(crate) mod drainage;
 pub(crate) mod flush;
 pub(crate) mod outbox;

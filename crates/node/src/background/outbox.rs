@@ -12,9 +12,10 @@ use std::time::Duration;
 
 use mainstay_api::log::command::Op;
 use mainstay_api::log::{AcknowledgeMessages, AcknowledgedMessage, Command, DeliverMessages, reply};
-use mainstay_api::record::EntityMessage;
+use mainstay_api::record::{EntityMessage, MessageOutcome};
 use mainstay_engine::{EntityKey, Error, MessageId};
 use mainstay_runtime::{Instant, Runtime};
+use mainstay_shard::is_deferred;
 use prost::Message;
 
 use crate::metrics::message_operation;
@@ -28,6 +29,24 @@ const BATCH_BYTES: usize = 1 << 20;
 const LOW_WATER_MARKS_AFTER: Duration = Duration::from_secs(10);
 const BACKOFF_FIRST: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
+
+/// What delivery needs to know of a message after it was sent.
+struct Envelope {
+    id: MessageId,
+    sender: EntityKey,
+    receiver: EntityKey,
+}
+
+impl Envelope {
+    fn of(id: MessageId, message: &EntityMessage) -> Self {
+        let key = |namespace_id: &str, workflow_id: &str| EntityKey {
+            namespace_id: namespace_id.to_owned(),
+            workflow_id: workflow_id.to_owned(),
+        };
+        let sender = key(&message.source_namespace_id, &message.source_workflow_id);
+        Self { id, sender, receiver: key(&message.namespace_id, &message.workflow_id) }
+    }
+}
 
 /// Runs until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>, source: u32) {
@@ -72,16 +91,10 @@ async fn drain<R: Runtime>(node: Node<R>, source: u32, destination: u32, tell_lo
 
 /// Proposes one batch at the destination, and its outcomes at the source.
 async fn exchange<R: Runtime>(node: &Node<R>, source: u32, destination: u32, batch: Batch) -> Result<(), Error> {
-    let messages = read(node, source, &batch.ids)?;
-    let ids: Vec<(u32, u64)> = messages.iter().map(|message| (message.source_slot, message.sequence)).collect();
-    if ids.is_empty() && batch.floors.is_empty() {
+    let (envelopes, messages) = read(node, source, destination, &batch.ids)?;
+    if envelopes.is_empty() && batch.floors.is_empty() {
         return Ok(());
     }
-    let senders = messages.iter().map(|message| EntityKey {
-        namespace_id: message.source_namespace_id.clone(),
-        workflow_id: message.source_workflow_id.clone(),
-    });
-    let senders: BTreeSet<EntityKey> = senders.collect();
     let operations: Vec<_> = messages.iter().map(|message| message_operation(message.body.as_ref())).collect();
     let (begun, tasks) = (R::Instant::now(), &node.state().meter.tasks);
     let floors = batch.floors.clone();
@@ -97,45 +110,94 @@ async fn exchange<R: Runtime>(node: &Node<R>, source: u32, destination: u32, bat
     let Some(reply::Reply::MessageOutcomes(answered)) = reply.reply else {
         return Err(Error::Internal("a delivery was answered with something else than outcomes".into()));
     };
-    if ids.is_empty() {
-        return Ok(());
-    }
     // A message without an outcome belongs to another shard now, or soon. The table of slots tells where to send it
     // next.
     let moved = answered.outcomes.iter().any(|outcome| outcome.outcome.is_none());
-    let outcomes = ids.into_iter().zip(answered.outcomes).filter(|(_, outcome)| outcome.outcome.is_some());
-    let messages: Vec<_> = outcomes
-        .map(|((source_slot, sequence), outcome)| AcknowledgedMessage { source_slot, sequence, outcome: Some(outcome) })
-        .collect();
-    if messages.is_empty() {
-        return Err(Error::Moved);
+    let mut executed = Vec::new();
+    for (envelope, outcome) in envelopes.into_iter().zip(answered.outcomes) {
+        if is_deferred(&outcome) {
+            park(node, source, destination, envelope.id, Some(envelope.receiver));
+        } else if outcome.outcome.is_some() {
+            executed.push((envelope, outcome));
+        }
     }
+    if !executed.is_empty() {
+        acknowledge(node, source, destination, executed).await?;
+        let took = R::Instant::now() - begun;
+        operations.iter().for_each(|operation| tasks.done(operation, took, None));
+    }
+    if moved { Err(Error::Moved) } else { Ok(()) }
+}
+
+/// Proposes the outcomes of messages at their source.
+async fn acknowledge<R: Runtime>(
+    node: &Node<R>,
+    source: u32,
+    destination: u32,
+    executed: Vec<(Envelope, MessageOutcome)>,
+) -> Result<(), Error> {
+    let acknowledged = |(envelope, outcome): (Envelope, MessageOutcome)| {
+        let (source_slot, sequence) = (u32::from(envelope.id.source_slot), envelope.id.sequence);
+        (envelope, AcknowledgedMessage { source_slot, sequence, outcome: Some(outcome) })
+    };
+    let (envelopes, messages): (Vec<_>, Vec<_>) = executed.into_iter().map(acknowledged).unzip();
+    let senders: BTreeSet<EntityKey> = envelopes.iter().map(|envelope| envelope.sender.clone()).collect();
     let acknowledge = Op::AcknowledgeMessages(AcknowledgeMessages { messages });
     let mut command = Command { op: Some(acknowledge), ..Command::default() };
     node.state().updates.attach_of(&mut command, &senders);
     propose::propose(node, source, command).await?;
-    let took = R::Instant::now() - begun;
-    operations.iter().for_each(|operation| tasks.done(operation, took, None));
-    if moved { Err(Error::Moved) } else { Ok(()) }
+    // A sender on hold has not taken its outcomes, so its messages are still in the outbox.
+    let holds = node.shard(source)?.holds().map_err(crate::unreadable)?;
+    for Envelope { id, sender, .. } in envelopes {
+        if holds.has(&sender.namespace_id, &sender.workflow_id).map_err(crate::unreadable)? {
+            park(node, source, destination, id, None);
+        }
+    }
+    Ok(())
 }
 
-/// The messages of a batch, as far as they fit and still exist.
-fn read<R: Runtime>(node: &Node<R>, source: u32, ids: &[MessageId]) -> Result<Vec<EntityMessage>, Error> {
-    let shard = node.shard(source)?;
-    let (mut messages, mut bytes) = (Vec::with_capacity(ids.len()), 0);
+/// Parks a message, and sees to it that it is tried again.
+fn park<R: Runtime>(node: &Node<R>, source: u32, destination: u32, id: MessageId, receiver: Option<EntityKey>) {
+    let Some(backoff) = node.state().group(source).and_then(|state| state.outbox.park(destination, id, receiver))
+    else {
+        return;
+    };
+    let node = node.clone();
+    drop(R::spawn(async move {
+        node.rest_until(R::Instant::now() + backoff).await;
+        if let Some(state) = node.state().group(source) {
+            state.outbox.unpark(destination);
+        }
+    }));
+}
+
+/// The messages of a batch, as far as they fit, still exist, and are not behind a parked one.
+fn read<R: Runtime>(
+    node: &Node<R>,
+    source: u32,
+    destination: u32,
+    ids: &[MessageId],
+) -> Result<(Vec<Envelope>, Vec<EntityMessage>), Error> {
+    let (shard, Some(state)) = (node.shard(source)?, node.state().group(source)) else { return Err(Error::Moved) };
+    let blocked = state.outbox.blocked(destination);
+    let (mut envelopes, mut messages, mut bytes) = (Vec::new(), Vec::with_capacity(ids.len()), 0);
     for id in ids {
         let Some(message) = shard.message(*id).map_err(crate::unreadable)? else {
             // The message was acknowledged while the outbox was loaded.
-            if let Some(state) = node.state().group(source) {
-                state.outbox.removed(*id);
-            }
+            state.outbox.removed(*id);
             continue;
         };
+        let envelope = Envelope::of(*id, &message);
+        if blocked.contains(&envelope.receiver) {
+            park(node, source, destination, *id, None);
+            continue;
+        }
         bytes += message.encoded_len();
         if bytes > BATCH_BYTES && !messages.is_empty() {
             break;
         }
+        envelopes.push(envelope);
         messages.push(message);
     }
-    Ok(messages)
+    Ok((envelopes, messages))
 }

@@ -76,23 +76,31 @@ async fn step<R: Runtime>(
     let mut runs = 0;
     let mut next_ns = i64::MAX;
     let serving = node.state().serving(group);
-    let visit = &mut |row: TimerRow| {
-        if !serving.serves_all() && !serving.serves(slot_of_timer(&row)) {
-            return true;
-        }
-        next_ns = row.due_ns;
-        if row.due_ns > now_ns || rows.len() >= ROWS_MAX {
-            return false;
-        }
-        let same_run = rows.last().is_some_and(|last| last.run_id == row.run_id);
-        runs += usize::from(!same_run);
-        let fits = runs <= batch_size.size();
-        if fits {
-            rows.push(row);
-        }
-        fits
-    };
-    shard.timers_from(*low_water_ns, visit).map_err(crate::unreadable)?;
+    // `Holds` must not live across an await.
+    {
+        let holds = shard.holds().map_err(crate::unreadable)?;
+        let visit = &mut |row: TimerRow| {
+            if !serving.serves_all() && !serving.serves(slot_of_timer(&row)) {
+                return true;
+            }
+            // The whole index is read again when a hold ends.
+            if row.due_ns <= now_ns && holds.has(&row.namespace_id, &row.workflow_id) == Ok(true) {
+                return true;
+            }
+            next_ns = row.due_ns;
+            if row.due_ns > now_ns || rows.len() >= ROWS_MAX {
+                return false;
+            }
+            let same_run = rows.last().is_some_and(|last| last.run_id == row.run_id);
+            runs += usize::from(!same_run);
+            let fits = runs <= batch_size.size();
+            if fits {
+                rows.push(row);
+            }
+            fits
+        };
+        shard.timers_from(*low_water_ns, visit).map_err(crate::unreadable)?;
+    }
     if rows.is_empty() {
         *low_water_ns = next_ns;
         return Ok(Step::Idle(next_ns));

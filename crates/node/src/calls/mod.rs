@@ -27,6 +27,7 @@ use mainstay_engine::Error;
 use mainstay_runtime::{Runtime, Select2, select2};
 
 use crate::background::batches::operations::FindResetPoint;
+use crate::background::discards;
 use crate::calls::answer_query::AnswerQuery;
 use crate::calls::describe_batch::DescribeBatch;
 use crate::calls::describe_schedule::DescribeSchedule;
@@ -101,6 +102,7 @@ pub(crate) fn answer<R: Runtime>(node: Node<R>, attempt: Attempt, call: call::Ca
             node_calls::note_full_disk(&node, said.node_id);
             at_once(Ok(()))
         }
+        C::ReadDiscards(asked) => at_once(discards::of_replica(&node, asked.group)),
         C::HasPoller(queue) => at_once(Ok(node_calls::has_poller(&node, queue))),
         C::Offers(offers) => {
             node_calls::receive_offers(&node, offers);

@@ -10,7 +10,7 @@ use mainstay_runtime::Runtime;
 use mainstay_shard::METADATA_GROUP;
 
 use crate::cluster::member_requests::even;
-use crate::cluster::{archived_log, status};
+use crate::cluster::{archived_log, set_aside, status, usable};
 use crate::lock;
 use crate::node::Node;
 use crate::routing::full_disks;
@@ -35,6 +35,7 @@ pub(crate) async fn check<R: Runtime>(node: &Node<R>) -> Vec<String> {
         found.extend(lock(&node.config().remarks).problems.iter().cloned());
         found.extend(archived_log::problem(lock(&node.config().archive).as_ref()));
         found.extend(full_disks::problem(node));
+        found.extend(set_aside::problems(status::own_status(node).groups.iter()));
         return found;
     }
     let mut status = status::status_of_all(node).await;
@@ -68,6 +69,15 @@ fn problems(status: &GetClusterStatusResponse) -> Vec<String> {
     let mut found = Vec::new();
     of_members(&nodes, &mut found);
     of_clocks(&nodes, &mut found);
+    let unusable = Vec::from_iter(usable::without_usable_replica(status));
+    if !unusable.is_empty() {
+        found.push(format!(
+            "no usable replica of {}: it is quarantined on every node that answers. Start the nodes that do not answer; \
+             if there are none: mainstay backup restore",
+            list(&unusable)
+        ));
+    }
+    found.extend(set_aside::problems(status.nodes.iter().flat_map(|node| &node.groups)));
     of_groups(&nodes, status.replicas_per_shard as usize, &mut found);
     for node in &nodes {
         found.extend(archived_log::problem(node.status.archive.as_ref()));
@@ -238,6 +248,16 @@ mod tests {
         let mut behind = three();
         behind[2].groups[0].applied = 5;
         assert!(found(behind).contains("node c is 19995 entries behind in shard 1"));
+        let mut damaged = three();
+        damaged[0].groups[0].fenced = "damaged".into();
+        assert!(!found(damaged.clone()).contains("no usable replica"));
+        (damaged[1].groups[0].fenced, damaged[2]) = ("damaged".into(), node("c", false));
+        assert!(found(damaged).contains("no usable replica of shard 1"));
+        let mut failing = three();
+        let workflow = mainstay_api::admin::SetAsideWorkflow { workflow_id: "a\x1b[2J".into(), ..Default::default() };
+        (failing[0].groups[0].set_aside, failing[0].groups[0].set_aside_count) = (vec![workflow], 3);
+        let lines = found(failing);
+        assert!(lines.contains(r#"workflow "a\u{1b}[2J""#) && lines.contains("2 more workflows"), "{lines}");
         let mut refused = three();
         refused[0].notices.push("a stranger".into());
         assert!(found(refused).contains("node a: a stranger"));

@@ -9,6 +9,8 @@ use metrics::gauge;
 
 use crate::cluster::archived_log::archived_until;
 use crate::cluster::restore_point::last_backup;
+use crate::cluster::set_aside;
+use crate::lock;
 use crate::node::Node;
 
 /// A leader that was not heard of for this long counts as unreachable.
@@ -39,11 +41,14 @@ impl<R: Runtime> Node<R> {
         gauge!("mainstay_namespaces").set(self.state().registry.all().len() as f64);
     }
 
-    /// Whether every group has a leader that can be reached from here.
+    /// Whether every group has a usable replica, and a leader that can be reached from here.
     #[must_use]
     pub fn readiness(&self) -> Vec<GroupReadiness> {
         let now = R::Instant::now();
         let problem = |number: u32, leader: Option<u64>| {
+            if lock(&self.state().unusable).contains(&number) {
+                return Some("it has no usable replica".to_owned());
+            }
             let Some(leader) = leader else { return Some("no leader is known".to_owned()) };
             if leader == self.id() {
                 return (!self.state().leads(number)).then(|| "this node begins to lead it".to_owned());
@@ -58,7 +63,7 @@ impl<R: Runtime> Node<R> {
 }
 
 fn set_groups<R: Runtime>(node: &Node<R>) {
-    let mut leads = 0;
+    let (mut leads, mut set_aside) = (0, 0);
     for (number, group) in (0u32..).zip(node.groups()) {
         let metrics = group.metrics();
         let label = [("group", number.to_string())];
@@ -66,9 +71,11 @@ fn set_groups<R: Runtime>(node: &Node<R>) {
         leads += u32::from(is_led && number != METADATA_GROUP);
         let last = metrics.last.unwrap_or_default();
         let applied = metrics.applied.unwrap_or_default();
+        let has_leader = metrics.leader.is_some() && !lock(&node.state().unusable).contains(&number);
+        set_aside += set_aside::of_group(node, number).0;
         gauge!("mainstay_raft_term", &label).set(metrics.term as f64);
         gauge!("mainstay_raft_leader", &label).set(f64::from(u8::from(is_led)));
-        gauge!("mainstay_raft_has_leader", &label).set(f64::from(u8::from(metrics.leader.is_some())));
+        gauge!("mainstay_raft_has_leader", &label).set(f64::from(u8::from(has_leader)));
         gauge!("mainstay_raft_last_log_index", &label).set(last as f64);
         gauge!("mainstay_raft_commit_index", &label).set(metrics.committed.unwrap_or_default() as f64);
         gauge!("mainstay_raft_applied_index", &label).set(applied as f64);
@@ -80,6 +87,7 @@ fn set_groups<R: Runtime>(node: &Node<R>) {
     let ((commands, window), (lists, _)) = (node.state().new_commands.figures(), node.state().lists.figures());
     gauge!("mainstay_admission_waiting").set((commands + lists) as f64);
     gauge!("mainstay_admission_window").set(window as f64);
+    gauge!("mainstay_workflows_set_aside").set(set_aside as f64);
     gauge!("numshards_gauge", "service_name" => "history").set(f64::from(leads));
 }
 

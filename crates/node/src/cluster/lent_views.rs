@@ -34,6 +34,10 @@ pub(crate) fn stand_of<R: Runtime>(node: &Node<R>, view: &dyn StateView, group: 
         return Err(Error::Aborted(format!("the replica of shard {group} is being replaced")));
     }
     let shard = node.shard(group)?;
+    // Another replica may have applied that entry. Then these rows are not what the log leads to.
+    if !shard.discards_in(view).map_err(unreadable)?.unconfirmed.is_empty() {
+        return Err(Error::Aborted(format!("the replicas of shard {group} have not agreed on a failed entry yet")));
+    }
     let (.., mark) = shard.range();
     Ok((position(view.get(&mark))?, shard.now().map_err(unreadable)?))
 }

@@ -14,12 +14,13 @@ use mainstay_runtime::{Instant, Runtime, select2};
 use mainstay_shard::METADATA_GROUP;
 use mainstay_shard::replicas_of;
 
-use crate::cluster::{status, takeover};
+use crate::cluster::status;
 use crate::groups;
 use crate::node::Node;
 use crate::routing::propose;
 use crate::service::Service;
 use crate::state::matching::owners::Owners;
+use crate::workflows::offers;
 
 /// A member that was silent for this long counts as dead. The shorter time applies if its address refuses connections.
 const DEAD_AFTER: Duration = Duration::from_millis(1_500);
@@ -98,7 +99,7 @@ fn act_on<R: Runtime>(node: &Node<R>, before: &ClusterRecord, cluster: &ClusterR
     members.queues_assigned.notify_waiters();
     for group in 0..node.group_count() {
         if node.state().leads(group)
-            && let Err(error) = takeover::offer_again(node, group)
+            && let Err(error) = offers::offer_again(node, group)
         {
             groups::cannot_read(node, group, &error);
         }

@@ -13,6 +13,8 @@ use mainstay_consensus::{StateRange, offline};
 use mainstay_shard::{Ended, METADATA_GROUP, Mended, Placement, Shard, is_torn, mend};
 use mainstay_storage::{LogStore, StateStore, StorageError};
 
+use crate::group_opener::with_verdicts;
+
 /// A node that does not run, and whose data are left.
 pub struct Survivor {
     /// Its id.
@@ -98,6 +100,7 @@ pub fn follow_log(log: &dyn LogStore, shard: &Shard, group: u32) -> Result<(), S
     if offline::set_aside(group, &range_of(shard))?.is_some() {
         return Ok(());
     }
+    let shard = with_verdicts(Shard::new(group, shard.range().0), log, group);
     offline::replay(log, group, shard.applied()?, &mut |entries, position| {
         let commands: Vec<_> = entries.into_iter().filter_map(|entry| Some((entry.index, entry.data?))).collect();
         shard.apply(&commands, position).map(drop)

@@ -3,6 +3,7 @@
 //! The log means what it meant only on the rows as they were. So these are taken unchanged, the commands are applied, and then the rows become
 //! those of a new cluster.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -25,13 +26,24 @@ impl FirstNode<'_> {
         self.state.write(batch)
     }
 
-    /// Applies commands of a group's log, each with its index, to rows that are not settled yet.
+    /// Removes all rows that were taken.
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub fn clear(&self) -> Result<(), StorageError> {
+        let mut all = StateBatch::new();
+        all.delete_range(Vec::new(), vec![u8::MAX; 4]);
+        self.state.write(all)
+    }
+
+    /// Applies commands of a group's log, each with its index, to rows that are not settled yet. `discarded`: entries that the group
+    /// discarded, as far as is known ([`mainstay_shard::confirmed_by`]).
     ///
     /// # Errors
     /// If one of them or a row does not decode, or the store fails.
-    pub fn apply(&self, group: u32, commands: &[(u64, Bytes)]) -> Result<(), StorageError> {
+    pub fn apply(&self, group: u32, commands: &[(u64, Bytes)], discarded: BTreeSet<u64>) -> Result<(), StorageError> {
         // The position is written when the group begins.
-        Shard::new(group, Arc::clone(&self.state)).apply(commands, Bytes::new()).map(drop)
+        Shard::new(group, Arc::clone(&self.state)).discarding(discarded).apply(commands, Bytes::new()).map(drop)
     }
 
     /// Makes the rows of a group those of a new cluster. Answers the group's time. After this it can begin.

@@ -8,8 +8,8 @@ use mainstay_api::record::MemberRecord;
 use mainstay_consensus::Peers;
 use mainstay_runtime::{Instant, Runtime};
 
-use crate::cluster::replica_planner;
 use crate::cluster::restore_point::last_backup;
+use crate::cluster::{replica_planner, set_aside};
 use crate::config::Remarks;
 use crate::lock;
 use crate::metrics::{Role, SHARED_NAME};
@@ -27,7 +27,10 @@ pub(crate) fn own_status<R: Runtime>(node: &Node<R>) -> NodeStatus {
     let groups = held.map(|(number, group)| {
         let metrics = group.metrics();
         let members = group.members();
+        let (set_aside_count, set_aside) = set_aside::of_group(node, number);
         GroupStatus {
+            set_aside_count,
+            set_aside,
             group: number,
             term: metrics.term,
             leader: metrics.leader.unwrap_or_default(),
@@ -51,7 +54,7 @@ pub(crate) fn own_status<R: Runtime>(node: &Node<R>) -> NodeStatus {
         clock_ns: R::wall_clock().as_nanos(),
         clock_ahead_ns: 0,
         notices: notices.into_iter().chain(problems).chain(full_disks::problem(node)).collect(),
-        remarks,
+        remarks: remarks.into_iter().chain(node.config().discards.remark()).collect(),
         knows_level: node.level().newest(),
         release_ran_s: node.level().record().ran().as_secs(),
         holds_level: node.level().record().is_held(),

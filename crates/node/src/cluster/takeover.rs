@@ -13,7 +13,7 @@ use mainstay_storage::StorageError;
 
 use crate::groups;
 use crate::node::Node;
-use crate::workflows::speculative_tasks;
+use crate::workflows::offers::offer_rows;
 
 /// This node leads the group and has applied an entry of its own term. Takes up the tasks and messages in the group's
 /// rows.
@@ -25,24 +25,6 @@ pub(crate) fn gain<R: Runtime>(node: &Node<R>, group: u32) -> Result<(), Storage
     node.state().set_leads(group, true, node.now());
     offer_rows(node, group)?;
     load_outbox(node, group)
-}
-
-/// Offers all tasks of a group again, because their queues may have other owners now.
-pub(crate) fn offer_again<R: Runtime>(node: &Node<R>, group: u32) -> Result<(), StorageError> {
-    offer_rows(node, group)?;
-    speculative_tasks::offer_speculative_again(node, group)
-}
-
-/// Offers every task row of a group. Those that are offered already are ignored.
-fn offer_rows<R: Runtime>(node: &Node<R>, group: u32) -> Result<(), StorageError> {
-    let now = node.now();
-    let (Ok(shard), serving) = (node.shard(group), node.state().serving(group)) else { return Ok(()) };
-    shard.tasks(&mut |row| {
-        if serving.serves_all() || serving.serves(slot_of_task(&row)) {
-            node.state().dispatch.offer_row(group, row, now);
-        }
-        true
-    })
 }
 
 /// Loads the ids of all messages that a group must deliver.

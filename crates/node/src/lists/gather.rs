@@ -13,11 +13,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use mainstay_api::peer::{self, RowRead, RowsRead, call, read_rows};
 use mainstay_api::temporal::workflowservice::v1::CountWorkflowExecutionsResponse;
+use mainstay_base::limits::LIST_PAGE_SIZE_MAX;
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::METADATA_GROUP;
-use mainstay_shard::{ListSpace, Placement};
+use mainstay_shard::{ListSpace, OrderedPosition, Placement};
 use mainstay_visibility::Query;
+use prost::Message;
 
 use crate::groups;
 use crate::lists::request::{self, Ask, Listed, Part, RowPage};
@@ -68,8 +70,32 @@ async fn gather_page<R: Runtime>(node: &Node<R>, mut ask: Ask) -> Result<RowsRea
     }
     match <[RowsRead; 1]>::try_from(pages) {
         Ok([page]) => Ok(page),
-        Err(pages) => merge(&query, &ask, pages),
+        Err(pages) => cut_to_size(&query, &ask, node.now().as_nanos(), merge(&query, &ask, pages)?),
     }
+}
+
+/// Ends a page before the row that takes it past [`LIST_PAGE_SIZE_MAX`].
+fn cut_to_size(query: &Query, ask: &Ask, now_ns: i64, mut page: RowsRead) -> Result<RowsRead, Error> {
+    let mut bytes = 0;
+    let fits = |read: &&RowRead| {
+        bytes += read.encoded_len();
+        bytes <= LIST_PAGE_SIZE_MAX
+    };
+    let count = page.rows.iter().take_while(fits).count().max(1);
+    if count >= page.rows.len() {
+        return Ok(page);
+    }
+    page.rows.truncate(count);
+    let Some(last) = page.rows.last().and_then(|read| read.row.as_ref()) else { return Ok(page) };
+    let token = match query.order() {
+        None => request::write_token(last),
+        Some(order) => {
+            let known = ordered::read_token(&page.token)?.or(ordered::read_token(&ask.token)?);
+            let as_of_ns = known.map_or(if ask.as_of_ns == 0 { now_ns } else { ask.as_of_ns }, |end| end.as_of_ns());
+            ordered::write_token(&OrderedPosition::of(query, order, last, as_of_ns))
+        }
+    };
+    Ok(RowsRead { token: token.into(), ..page })
 }
 
 /// Counts rows, by group if the filter asks for that.
@@ -241,7 +267,7 @@ fn read_page<R: Runtime>(node: &Node<R>, ask: &Ask, part: &Part) -> Result<RowsR
         read.rows.extend(shown.map(|shown| RowRead { row: Some(row), shown }));
     }
     are_whole(node, part)?;
-    Ok(read)
+    cut_to_size(&query, ask, node.now().as_nanos(), read)
 }
 
 /// Refuses rows of a replica that was quarantined meanwhile. A replica is quarantined before its first row is deleted.

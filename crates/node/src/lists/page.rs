@@ -7,9 +7,11 @@
 use std::sync::Arc;
 
 use mainstay_api::record::VisibilityRecord;
+use mainstay_base::limits::LIST_PAGE_SIZE_MAX;
 use mainstay_engine::Error;
 use mainstay_runtime::Runtime;
 use mainstay_shard::ListSpace;
+use prost::Message;
 
 use crate::lists::merged_rows::Moment;
 use crate::lists::request::{LOOKED_AT_MAX, Part, RowPage, read_token, write_token};
@@ -28,15 +30,17 @@ pub(crate) fn row_page<R: Runtime>(
     let plan = lists.plan(page.query, spaces)?;
     let mut rows = lists.rows(&plan, spaces, position);
     let mut found: Vec<VisibilityRecord> = Vec::new();
-    let mut looked_at = 0;
+    let (mut looked_at, mut bytes) = (0, 0);
     let mut end = Vec::new();
     while let Some(row) = rows.next()? {
         looked_at += 1;
-        let is_last = looked_at >= LOOKED_AT_MAX;
+        let matches = page.query.matches(&row);
+        bytes += if matches { row.encoded_len() } else { 0 };
+        let is_last = looked_at >= LOOKED_AT_MAX || bytes > LIST_PAGE_SIZE_MAX;
         if is_last {
             end = write_token(&row);
         }
-        if page.query.matches(&row) {
+        if matches {
             found.push(row);
         }
         if is_last || found.len() >= size {

@@ -144,6 +144,8 @@ fn names(op: &Op) -> (&'static str, &'static str) {
         Op::ReleaseCluster(_) => ("ReleaseCluster", "UpdateClusterMetadata"),
         Op::ReportBackup(_) => ("ReportBackup", "UpdateClusterMetadata"),
         Op::PutArchive(_) => ("PutArchive", "UpdateClusterMetadata"),
+        Op::ConfirmDiscards(_) => ("ConfirmDiscards", "UpdateShard"),
+        Op::ResumeWorkflow(_) => ("ResumeWorkflow", UPDATE),
         Op::PutReplicas(_) => ("MoveShard", "UpdateShard"),
         Op::PutSplit(_) | Op::HoldSlots(_) | Op::DropSlots(_) => ("SplitShard", "UpdateShard"),
         Op::BeginArrival(_) | Op::ImportRows(_) | Op::EndArrival(_) => ("SplitShard", "UpdateShard"),

@@ -76,11 +76,12 @@ pub fn camel(name: &str) -> String {
     name.split('_').map(word).collect()
 }
 
-/// Changes of leaderships and of the cluster's members.
+/// Changes of leaderships and of the cluster's members, and entries that failed.
 pub(crate) struct Shards {
     pub(crate) gained: Counter,
     pub(crate) lost: Counter,
     pub(crate) members_changed: Counter,
+    pub(crate) apply_failures: Counter,
 }
 
 impl Shards {
@@ -89,6 +90,7 @@ impl Shards {
             gained: counter!("sharditem_created_count", "service_name" => "history"),
             lost: counter!("sharditem_removed_count", "service_name" => "history"),
             members_changed: counter!("membership_changed_count", "service_name" => "history"),
+            apply_failures: counter!("mainstay_apply_failures_total"),
         }
     }
 }

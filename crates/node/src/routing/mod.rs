@@ -3,6 +3,7 @@
 pub(crate) mod access;
 pub(crate) mod admission;
 pub(crate) mod deployments;
+pub(crate) mod force;
 pub(crate) mod full_disks;
 pub(crate) mod leader_calls;
 pub(crate) mod namespaces;

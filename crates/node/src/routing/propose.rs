@@ -25,7 +25,7 @@ use tracing::{Instrument, Span};
 use crate::node::Node;
 use crate::routing::admission::{self, UnderWay};
 use crate::routing::leader_calls::{self, Attempt, LeaderCall};
-use crate::routing::{full_disks, reads, reserved_polls, version_facts};
+use crate::routing::{force, full_disks, reads, reserved_polls, version_facts};
 use crate::state::slots::Place;
 
 /// The target of spans that belong to traces.
@@ -195,6 +195,17 @@ pub(crate) fn propose<R: Runtime>(
 }
 
 async fn propose_at<R: Runtime>(node: &Node<R>, place: Place, command: Box<Command>) -> Result<Reply, Error> {
+    if mainstay_shard::takes_force(&command) && node.level().now() >= features::FAULT_ISOLATION {
+        return Box::pin(force::end_entity(node, place, command)).await;
+    }
+    propose_once(node, place, command).await
+}
+
+pub(super) async fn propose_once<R: Runtime>(
+    node: &Node<R>,
+    place: Place,
+    command: Box<Command>,
+) -> Result<Reply, Error> {
     let first = first_proposal(node, command.op.as_ref());
     let haste = admission::haste(node);
     if node.is_single_node() {

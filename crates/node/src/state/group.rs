@@ -7,6 +7,7 @@ use mainstay_shard::Serving;
 use tokio::sync::Notify;
 
 use crate::lock;
+use crate::state::discards::Discards;
 use crate::state::outbox::Outbox;
 
 /// The memory of one group.
@@ -23,6 +24,7 @@ pub(crate) struct GroupState {
     pub(crate) serves_other_slots: Notify,
     pub(crate) next_timer: NextTimer,
     pub(crate) outbox: Outbox,
+    pub(crate) discards: Discards,
 }
 
 impl GroupState {

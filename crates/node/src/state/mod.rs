@@ -11,6 +11,7 @@ pub(crate) mod admission;
 pub(crate) mod archived;
 pub(crate) mod cluster;
 pub(crate) mod deployments;
+pub(crate) mod discards;
 pub(crate) mod full_disks;
 pub(crate) mod group;
 pub(crate) mod lagging_workers;
@@ -32,7 +33,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use mainstay_api::record::split_record::Phase;
-use mainstay_api::record::{RestoredRecord, SplitRecord};
+use mainstay_api::record::{RestoredRecord, SetAsideRecord, SplitRecord};
 use mainstay_api::temporal::enums::v1::TaskQueueType;
 use mainstay_api::temporal::taskqueue::v1::TaskQueueConfig;
 use mainstay_base::Timestamp;
@@ -88,6 +89,8 @@ pub(crate) struct NodeState {
     pub(crate) restored: Restored,
     pub(crate) archived: Archived,
     pub(crate) lent_views: LentViews,
+    /// The groups that had no usable replica when `cluster::usable` last asked.
+    pub(crate) unusable: Mutex<BTreeSet<u32>>,
     /// By number of the group. There is one for every group that can ever exist.
     groups: Vec<GroupState>,
     /// Where new commands and lists wait for their turn.
@@ -131,6 +134,7 @@ impl NodeState {
             restored: Restored::default(),
             archived: Archived::default(),
             lent_views: LentViews::default(),
+            unusable: Mutex::default(),
             groups: (0..groups).map(|_| GroupState::default()).collect(),
             new_commands: Gate::for_commands(),
             lists: Gate::for_lists(),
@@ -207,6 +211,7 @@ impl NodeState {
         }
         if let Some(state) = self.group(group) {
             state.set_serving(shard.serving()?);
+            state.discards.changed.notify_one();
         }
         Ok(())
     }
@@ -247,7 +252,19 @@ impl NodeState {
                     }
                 }
                 Effect::NamespaceRemoved(id) => self.registry.removed(group, &id),
+                Effect::Discarded(discard) => {
+                    if let Some(state) = self.group(group) {
+                        state.discards.discarded(*discard, leads.then(|| state.leadership_epoch()));
+                    }
+                }
+                Effect::DiscardsConfirmed(set_aside) => self.confirmed(group, set_aside),
                 _ if !leads => {}
+                Effect::Resumed => {
+                    if let Some(state) = self.group(group) {
+                        state.next_timer.read_all_again();
+                        state.discards.resumed();
+                    }
+                }
                 Effect::TaskAdded(row) => self.dispatch.offer_row(group, row, now),
                 Effect::TaskRemoved(row) => self.dispatch.retract_row(group, &row, now),
                 Effect::TimerAdded(due_ns) => {
@@ -272,6 +289,22 @@ impl NodeState {
                 Effect::Noted(note) => self.meter.outcomes.noted(&self.registry, &note),
             }
         }
+    }
+
+    /// Discarded entries were confirmed: the timers that waited for that go on.
+    fn confirmed(&self, group: u32, set_aside: Vec<SetAsideRecord>) {
+        let Some(state) = self.group(group) else { return };
+        for record in set_aside {
+            tracing::error!(
+                component = "shard",
+                "shard-id" = group,
+                "wf-id" = ?record.workflow_id,
+                reason = ?record.reason,
+                "a workflow keeps failing and was set aside; after a fix: mainstay workflow resume"
+            );
+            state.discards.set_aside(record);
+        }
+        state.next_timer.read_all_again();
     }
 
     /// The metadata group says whether the cluster was restored, and whether it works yet.

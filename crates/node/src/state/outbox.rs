@@ -5,12 +5,16 @@
 //! A destination remembers which messages it executed, so that it executes none twice. The *low-water mark* of a source
 //! slot tells it what it may forget: every message below the mark is acknowledged. The destination ignores messages
 //! below the mark, so a mark must never pass a message that still waits here.
+//!
+//! A message whose sender or receiver is on hold (`mainstay_shard::Holds`) is *parked*, so that it holds up no others. Parked messages are
+//! tried again with backoff.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
+use std::time::Duration;
 
 use mainstay_api::log::MessageFloor;
-use mainstay_engine::MessageId;
+use mainstay_engine::{EntityKey, MessageId};
 use tokio::sync::Notify;
 
 use crate::lock;
@@ -18,6 +22,8 @@ use crate::lock;
 /// What one batch holds at most. A message that is too large for a batch travels by itself.
 const BATCH_MESSAGES: usize = 256;
 const BATCH_LOW_WATER_MARKS: usize = 1_024;
+const PARKED_FIRST: Duration = Duration::from_millis(20);
+const PARKED_MAX: Duration = Duration::from_secs(5);
 
 /// The outbox of one shard, as far as delivery needs it.
 #[derive(Default)]
@@ -44,6 +50,19 @@ struct Channel {
     low_water_marks: BTreeMap<u16, u64>,
     /// Whether a task delivers to this group.
     busy: bool,
+    parked: Parked,
+}
+
+#[derive(Default)]
+struct Parked {
+    /// As `Channel::pending`. They stay in `Channel::slots`, and hold the low-water marks back.
+    messages: BTreeSet<(u64, u16)>,
+    /// Receivers with a parked message that they have not executed. Their later messages are parked behind it.
+    receivers: BTreeSet<EntityKey>,
+    /// How long the last ones were parked.
+    backoff: Duration,
+    /// Whether they join the next batch.
+    is_over: bool,
 }
 
 #[derive(Default)]
@@ -56,16 +75,19 @@ struct SourceSlot {
 impl Channel {
     /// Whether there is something to deliver.
     fn wants(&self, tell_low_water_marks: bool) -> bool {
-        !self.pending.is_empty() || (tell_low_water_marks && !self.low_water_marks.is_empty())
+        !self.pending.is_empty() || self.parked.is_over || (tell_low_water_marks && !self.low_water_marks.is_empty())
     }
 
     fn add(&mut self, id: MessageId) {
-        self.pending.insert((id.sequence, id.source_slot));
+        if !self.parked.messages.contains(&(id.sequence, id.source_slot)) {
+            self.pending.insert((id.sequence, id.source_slot));
+        }
         self.slots.entry(id.source_slot).or_default().pending.insert(id.sequence);
     }
 
     fn remove(&mut self, id: MessageId) {
-        if !self.pending.remove(&(id.sequence, id.source_slot)) {
+        let key = (id.sequence, id.source_slot);
+        if !self.pending.remove(&key) && !self.parked.messages.remove(&key) {
             return;
         }
         let Some(slot) = self.slots.get_mut(&id.source_slot) else { return };
@@ -136,7 +158,15 @@ impl Outbox {
         let mut channels = lock(&self.channels);
         let is_loaded = channels.is_loaded;
         let channel = channels.by_group.get_mut(&group)?;
+        // Only here, between two batches: no later message is under way that could overtake them.
+        if std::mem::take(&mut channel.parked.is_over) {
+            channel.pending.append(&mut channel.parked.messages);
+            channel.parked.receivers.clear();
+        }
         if !is_loaded || !channel.wants(tell_low_water_marks) {
+            if channel.parked.messages.is_empty() && channel.parked.receivers.is_empty() {
+                channel.parked.backoff = Duration::ZERO;
+            }
             channel.busy = false;
             return None;
         }
@@ -147,6 +177,33 @@ impl Outbox {
             ids: channel.pending.iter().take(BATCH_MESSAGES).map(id).collect(),
             floors: channel.low_water_marks.iter().take(BATCH_LOW_WATER_MARKS).map(floor).collect(),
         })
+    }
+
+    /// Parks a message, and with a `receiver` all later ones for it. If it is the first, returns after how long to call [`Outbox::unpark`].
+    pub(crate) fn park(&self, group: u32, id: MessageId, receiver: Option<EntityKey>) -> Option<Duration> {
+        let mut channels = lock(&self.channels);
+        let Channel { pending, parked, .. } = channels.by_group.get_mut(&group)?;
+        let is_first = parked.messages.is_empty() && parked.receivers.is_empty();
+        parked.messages.insert(pending.take(&(id.sequence, id.source_slot))?);
+        parked.receivers.extend(receiver);
+        is_first.then(|| {
+            parked.backoff = (parked.backoff * 2).clamp(PARKED_FIRST, PARKED_MAX);
+            parked.backoff
+        })
+    }
+
+    /// The receivers whose messages must be parked instead of sent.
+    pub(crate) fn blocked(&self, group: u32) -> BTreeSet<EntityKey> {
+        let channels = lock(&self.channels);
+        channels.by_group.get(&group).map(|channel| channel.parked.receivers.clone()).unwrap_or_default()
+    }
+
+    /// Has the parked messages tried again.
+    pub(crate) fn unpark(&self, group: u32) {
+        if let Some(channel) = lock(&self.channels).by_group.get_mut(&group) {
+            channel.parked.is_over = true;
+        }
+        self.added.notify_one();
     }
 
     /// The destination has taken these low-water marks.
@@ -220,6 +277,25 @@ mod tests {
         assert_eq!(floors(&last), [(7, 31)]);
         outbox.told(1, &last.floors);
         assert!(outbox.next(1, true).is_none());
+    }
+
+    #[test]
+    fn a_parked_message_holds_back_its_low_water_mark_and_no_other_message() {
+        let outbox = Outbox::default();
+        outbox.loaded();
+        outbox.added(id(7, 10), 1);
+        outbox.added(id(7, 20), 1);
+        let receiver = EntityKey { namespace_id: "n".into(), workflow_id: "w".into() };
+        assert_eq!(outbox.park(1, id(7, 10), Some(receiver.clone())), Some(PARKED_FIRST));
+        assert_eq!(outbox.blocked(1), [receiver].into());
+        assert_eq!(outbox.next(1, false).expect("the other is pending").ids, [id(7, 20)]);
+        outbox.removed(id(7, 20));
+        assert_eq!(floors(&outbox.next(1, true).expect("has a mark")), [(7, 10)]);
+        assert!(outbox.next(1, false).is_none());
+        outbox.unpark(1);
+        assert_eq!(outbox.begin(false), [1]);
+        assert_eq!(outbox.next(1, false).expect("it is tried again").ids, [id(7, 10)]);
+        assert_eq!((outbox.blocked(1).len(), outbox.park(1, id(7, 10), None)), (0, Some(PARKED_FIRST * 2)));
     }
 
     #[test]

@@ -7,9 +7,11 @@ use std::sync::Mutex;
 use mainstay_api::temporal::enums::v1::WorkerStatus;
 use mainstay_api::temporal::worker::v1::{WorkerHeartbeat, WorkerInfo, WorkerListInfo};
 use mainstay_api::temporal::workflowservice::v1::ListWorkersResponse;
+use mainstay_base::limits::LIST_PAGE_SIZE_MAX;
 use mainstay_base::{Duration, Timestamp};
 use mainstay_engine::Error;
 use mainstay_visibility::WorkerQuery;
+use prost::Message;
 
 use crate::lock;
 
@@ -18,6 +20,8 @@ const KEPT: Duration = Duration::from_secs(300);
 
 /// Workers remembered. The one that has been silent the longest is forgotten first.
 const WORKERS_MAX: usize = 100_000;
+/// The same for the encoded size of their heartbeats.
+const BYTES_MAX: usize = 64 << 20;
 const PAGE_DEFAULT: usize = 100;
 
 /// Namespace id and worker instance key.
@@ -27,18 +31,20 @@ type Key = (String, String);
 struct Known {
     workers: BTreeMap<Key, (Timestamp, WorkerHeartbeat)>,
     by_age: BTreeMap<(Timestamp, Key), ()>,
+    bytes: usize,
 }
 
 impl Known {
     fn forget(&mut self, key: &Key) {
-        if let Some((at, _)) = self.workers.remove(key) {
+        if let Some((at, heartbeat)) = self.workers.remove(key) {
+            self.bytes -= heartbeat.encoded_len();
             self.by_age.remove(&(at, key.clone()));
         }
     }
 
     fn forget_old(&mut self, now: Timestamp) {
         while let Some(((at, key), ())) = self.by_age.first_key_value() {
-            if *at + KEPT >= now && self.workers.len() <= WORKERS_MAX {
+            if *at + KEPT >= now && self.workers.len() <= WORKERS_MAX && self.bytes <= BYTES_MAX {
                 break;
             }
             let key = key.clone();
@@ -62,6 +68,7 @@ impl Workers {
         known.forget(&key);
         if heartbeat.status() != WorkerStatus::Shutdown {
             known.by_age.insert((now, key.clone()), ());
+            known.bytes += heartbeat.encoded_len();
             known.workers.insert(key, (now, heartbeat));
         }
         known.forget_old(now);
@@ -79,7 +86,12 @@ impl Workers {
 
     /// How many workers match a filter.
     pub(crate) fn count(&self, namespace_id: &str, filter: &str, now: Timestamp) -> Result<i64, Error> {
-        Ok(self.matching(namespace_id, filter, "", usize::MAX, now)?.len() as i64)
+        let mut count = 0;
+        self.visit(namespace_id, filter, "", now, |_| {
+            count += 1;
+            true
+        })?;
+        Ok(count)
     }
 
     /// A page of the workers that match a filter, in the order of their keys. The token is the last key of the page
@@ -95,9 +107,14 @@ impl Workers {
     ) -> Result<ListWorkersResponse, Error> {
         let size = usize::try_from(page_size).ok().filter(|size| *size > 0).unwrap_or(PAGE_DEFAULT);
         let after = std::str::from_utf8(token).map_err(|_| Error::invalid("invalid next_page_token"))?;
-        let mut page = self.matching(namespace_id, filter, after, size.saturating_add(1), now)?;
-        let more = page.len() > size;
-        page.truncate(size);
+        let (mut page, mut bytes, mut more) = (Vec::new(), 0, false);
+        self.visit(namespace_id, filter, after, now, |heartbeat| {
+            // The response has each worker in two forms.
+            bytes += 2 * heartbeat.encoded_len();
+            more = page.len() >= size || (bytes > LIST_PAGE_SIZE_MAX && !page.is_empty());
+            page.extend((!more).then(|| heartbeat.clone()));
+            !more
+        })?;
         let last = page.last().filter(|_| more).map(|heartbeat| heartbeat.worker_instance_key.clone());
         Ok(ListWorkersResponse {
             workers: page.iter().map(list_info).collect(),
@@ -106,22 +123,24 @@ impl Workers {
         })
     }
 
-    fn matching(
+    /// Visits the workers that match a filter, until `visit` answers false.
+    fn visit(
         &self,
         namespace_id: &str,
         filter: &str,
         after: &str,
-        max: usize,
         now: Timestamp,
-    ) -> Result<Vec<WorkerHeartbeat>, Error> {
+        visit: impl FnMut(&WorkerHeartbeat) -> bool,
+    ) -> Result<(), Error> {
         let query = WorkerQuery::parse(filter).map_err(Error::InvalidArgument)?;
         let mut known = lock(&self.0);
         known.forget_old(now);
         let from = (namespace_id.to_string(), after.to_string());
         let own = known.workers.range(from..).take_while(|((namespace, _), _)| namespace == namespace_id);
         let rest = own.filter(|((_, key), _)| after.is_empty() || key != after);
-        let found = rest.map(|(_, (_, heartbeat))| heartbeat).filter(|heartbeat| query.matches(heartbeat));
-        Ok(found.take(max).cloned().collect())
+        let mut found = rest.map(|(_, (_, heartbeat))| heartbeat).filter(|heartbeat| query.matches(heartbeat));
+        found.all(visit);
+        Ok(())
     }
 }
 

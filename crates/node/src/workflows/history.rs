@@ -207,6 +207,7 @@ pub(crate) fn read_events<R: Runtime>(
         }
     };
     node.state().meter.reads.history.ended(R::Instant::now() - begun, done.is_err());
+    read.events = read.events.into_iter().map(mainstay_api::wire::readable_event).collect();
     done.map(|()| read)
 }
 

@@ -1,6 +1,7 @@
 //! Serves calls about one workflow, at the leader of its shard.
 
 pub(crate) mod history;
+pub(crate) mod offers;
 pub(crate) mod query;
 pub(crate) mod speculative_tasks;
 pub(crate) mod update;

@@ -353,6 +353,8 @@ pub(crate) fn end_updates<R: Runtime>(
         // The task was over before its worker answered. That need not be the worker's fault, so the next task carries
         // the updates again.
         Some(error) if mainstay_engine::is_task_gone(error) => None,
+        // No task has failed: the worker sends its answer again, or the task times out.
+        Some(error) if mainstay_shard::is_discarded(error) || mainstay_shard::is_on_hold(error) => None,
         Some(_) => {
             let text = "Unable to perform workflow execution update due to unexpected workflow task failure.";
             open.then(|| Fate::Aborted(Error::WorkflowNotReady(text.into())))

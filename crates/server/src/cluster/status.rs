@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use mainstay_api::admin::{GetClusterStatusRequest, GetClusterStatusResponse, GroupStatus, NodeStatus, ShardSlots};
 use mainstay_api::record::{ShardReplicas, SplitRecord, split_record::Phase};
+use mainstay_node::without_usable_replica;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 
@@ -146,7 +147,7 @@ pub fn shards(status: &GetClusterStatusResponse) -> String {
     for split in status.splits.iter().filter(|split| split.phase() != Phase::Done) {
         text += &format!("{}\n", split_shard::progress(split));
     }
-    text
+    text + &unusable(status)
 }
 
 /// One line for each node.
@@ -165,17 +166,26 @@ pub fn nodes(status: &GetClusterStatusResponse) -> String {
             Some(_) => "learner",
             None => "-",
         };
-        let state = state(node);
+        let state = state(status, node);
         let behind = behind(status, node);
         text += &format!(
             "{:<12} {state:<8} {:<22} {:<22} {leads:>6} {behind:>7}  {metadata}\n",
             member.name, member.address, member.peer_address
         );
     }
-    text
+    text + &unusable(status)
 }
 
-fn state(node: &NodeStatus) -> &'static str {
+/// A line for each group that has no usable replica.
+fn unusable(status: &GetClusterStatusResponse) -> String {
+    let line = |group| {
+        let name = if group == 0 { "the metadata group".to_owned() } else { format!("shard {group}") };
+        format!("{name} has no usable replica, so its workflows stand still: mainstay cluster check\n")
+    };
+    without_usable_replica(status).into_iter().map(line).collect()
+}
+
+fn state(status: &GetClusterStatusResponse, node: &NodeStatus) -> &'static str {
     if node.member.as_ref().is_some_and(|member| member.leaving) {
         return "leaves";
     }
@@ -184,6 +194,7 @@ fn state(node: &NodeStatus) -> &'static str {
     }
     let alive = node.member.as_ref().is_some_and(|member| member.alive);
     match (node.answers, alive) {
+        (true, true) if !without_usable_replica(status).is_empty() => "impaired",
         (true, true) => "serves",
         (true, false) => "joins",
         (false, true) => "silent",
@@ -240,7 +251,7 @@ pub fn json(status: &GetClusterStatusResponse) -> String {
                 r#"{{"id":{},"name":{},"state":"{}","address":{},"peer_address":{},"version":{},"clock_ahead_ms":{},"groups":[{}]}}"#,
                 member.node_id,
                 quoted(&member.name),
-                state(node),
+                state(status, node),
                 quoted(&member.address),
                 quoted(&member.peer_address),
                 quoted(&member.version),
@@ -272,7 +283,7 @@ pub fn json(status: &GetClusterStatusResponse) -> String {
         })
         .collect();
     format!(
-        r#"{{"cluster_id":{},"epoch":{},"asked_node":{},"shards":[{}],"splits":[{}],"replicas":[{}],"next_move":{},"nodes":[{}]}}"#,
+        r#"{{"cluster_id":{},"epoch":{},"asked_node":{},"shards":[{}],"splits":[{}],"replicas":[{}],"next_move":{},"without_usable_replica":{:?},"nodes":[{}]}}"#,
         quoted(&status.cluster_id),
         status.epoch,
         status.asked_node,
@@ -280,6 +291,7 @@ pub fn json(status: &GetClusterStatusResponse) -> String {
         splits.join(","),
         replicas.join(","),
         quoted(&status.next_move),
+        Vec::from_iter(without_usable_replica(status)),
         nodes.join(",")
     )
 }

@@ -187,6 +187,15 @@ fn check_state(rows: &Rows, advice: &Advice, found: &mut Findings) {
             Ok(None) => {}
             Ok(Some(reason)) => {
                 found.facts.push(("state", format!("{} is not used: {reason}", name(group))));
+                if offline::quarantined(group, &range_of(&shard)).is_ok_and(|reason| reason.is_some()) {
+                    let next = "start the node: it gets the shard from another replica. If `mainstay cluster check` then finds \
+                                no usable replica: mainstay backup restore";
+                    found.add(
+                        Severity::Damage,
+                        format!("the replica of {} is quarantined: {reason}", name(group)),
+                        next,
+                    );
+                }
                 continue;
             }
             Err(error) => found.add(Severity::Damage, error.to_string(), advice.shard(group)),
@@ -195,6 +204,13 @@ fn check_state(rows: &Rows, advice: &Advice, found: &mut Findings) {
         (all, open, closed) = (all + audit.rows, open + audit.open, closed + audit.closed);
         damaged.extend(audit.damaged.iter().cloned());
         tell_problems(group, &audit, advice, found);
+        // The audit has told of rows that cannot be read.
+        let _read = shard.set_aside(&mut |record| {
+            let (id, namespace) = (record.workflow_id, rows.name_of(&record.namespace_id));
+            let text = format!("workflow {id:?} in namespace {namespace:?} is set aside ({:?})", record.reason);
+            found.add(Severity::Remark, text, "terminate or delete it, or after a fix: mainstay workflow resume");
+            true
+        });
     }
     tell_damaged(rows, damaged, advice, found);
     let how = if found.wrong.len() == before {

@@ -33,7 +33,7 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
 
-use mainstay_base::{RunId, features};
+use mainstay_base::{Failpoint, RunId, features};
 use mainstay_frontend as frontend;
 use mainstay_frontend::callers::Callers;
 use mainstay_node::{Config, FeatureLevel, Service, StartError};
@@ -282,8 +282,17 @@ fn config(settings: &Settings, data: &DataDirectory) -> Config {
         search_attributes: settings.search_attributes.clone(),
         limits: settings.reload.tuning.limits.clone(),
         deployments: settings.reload.tuning.deployments.clone(),
+        failpoint: failpoint(),
         ..Config::default()
     }
+}
+
+/// Tests make the engine panic for the workflow id in `TEST_ENGINE_FAILPOINT`. A release build does not read it.
+fn failpoint() -> Failpoint {
+    let failpoint = Failpoint::default();
+    #[cfg(debug_assertions)]
+    failpoint.set(std::env::var("TEST_ENGINE_FAILPOINT").ok());
+    failpoint
 }
 
 /// Becomes true at the first SIGINT or SIGTERM; the second ends the process at once.

@@ -9,6 +9,7 @@ use mainstay_api::RawHistory;
 use mainstay_api::admin::ImportWorkflowRequest;
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::temporal::history::v1::history_event::Attributes;
+use mainstay_base::limits::IMPORT_FILE_SIZE_MAX;
 use mainstay_http::Events;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
@@ -72,12 +73,18 @@ pub fn run(flags: &ImportFlags) -> Result<(), Failure> {
 }
 
 fn read(file: &Path) -> io::Result<Vec<u8>> {
-    if file != Path::new("-") {
-        return fs::read(file);
+    let (max, mut text) = (IMPORT_FILE_SIZE_MAX as u64, Vec::new());
+    let too_large =
+        || io::Error::other(format!("it has more than {max} bytes, which is the limit for a history as JSON"));
+    if file == Path::new("-") {
+        io::stdin().lock().take(max + 1).read_to_end(&mut text)?;
+    } else if fs::metadata(file)?.len() > max {
+        return Err(too_large());
+    } else {
+        // A pipe has no length.
+        fs::File::open(file)?.take(max + 1).read_to_end(&mut text)?;
     }
-    let mut text = Vec::new();
-    io::stdin().lock().read_to_end(&mut text)?;
-    Ok(text)
+    if text.len() as u64 > max { Err(too_large()) } else { Ok(text) }
 }
 
 /// The workflow that a Started event begins.

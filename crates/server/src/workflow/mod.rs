@@ -1,6 +1,7 @@
 //! `mainstay workflow …`: what operators do to single workflows of a running server that `temporal workflow` has no word for.
 
 mod import;
+mod resume;
 
 use clap::Subcommand;
 
@@ -10,11 +11,14 @@ use crate::Failure;
 pub enum WorkflowCommand {
     /// Has a workflow go on that was open in a backup, from its history as `mainstay data history` prints it.
     Import(import::ImportFlags),
+    /// Lets a workflow go on that was set aside because the server kept failing on it.
+    Resume(resume::ResumeFlags),
 }
 
 /// Does what one of the commands says.
 pub fn run(command: &WorkflowCommand) -> Result<(), Failure> {
     match command {
         WorkflowCommand::Import(flags) => import::run(flags),
+        WorkflowCommand::Resume(flags) => resume::run(flags),
     }
 }

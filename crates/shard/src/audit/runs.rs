@@ -5,10 +5,10 @@ use mainstay_api::record::{
     ActivityRecord, RunRecord, ScheduleRecord, TaskRow, TimerRow, UserTimerRecord, task_row, timer_row,
 };
 use mainstay_api::temporal::history::v1::HistoryEvent;
+use mainstay_api::wire::Known;
 use mainstay_base::RunId;
 use mainstay_engine::{EntityKey, Row, Table, ends_run};
 use mainstay_storage::StorageError;
-use prost::Message;
 
 use super::{About, Auditor};
 use crate::{Shard, decode};
@@ -257,7 +257,7 @@ impl Run {
 
 impl Shard {
     /// A row of a run, if the run and the row are there.
-    pub(super) fn row_of_run<M: Message + Default>(
+    pub(super) fn row_of_run<M: Known>(
         &self,
         (namespace_id, workflow_id, run_id): (&str, &str, &str),
         table: Table,

@@ -25,8 +25,9 @@ fn shards() -> Vec<(String, Arc<MemoryState>, Shard)> {
                 continue;
             }
             let state = Arc::new(MemoryState::default());
-            let shard = Shard::new(recorded::shard_of(&path), state.clone());
-            shard.apply(&recorded::read(&path), Bytes::from_static(b"mark")).expect("applies");
+            let entries = recorded::read(&path);
+            let shard = crate::released::replaying(Shard::new(recorded::shard_of(&path), state.clone()), &entries);
+            shard.apply(&entries, Bytes::from_static(b"mark")).expect("applies");
             shards.push((name, state, shard));
         }
     }

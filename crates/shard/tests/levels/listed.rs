@@ -14,7 +14,7 @@ use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, Va
 use crate::fields::{ENTRY, pool};
 
 /// Messages that rows hold, besides what those contain.
-const ROWS: [&str; 33] = [
+const ROWS: [&str; 35] = [
     "mainstay.log.v1.Outcome",
     "mainstay.record.v1.AccessRecord",
     "mainstay.record.v1.ActivityRecord",
@@ -24,6 +24,7 @@ const ROWS: [&str; 33] = [
     "mainstay.record.v1.ChildRecord",
     "mainstay.record.v1.ClusterRecord",
     "mainstay.record.v1.DeploymentRecord",
+    "mainstay.record.v1.DiscardsRecord",
     "mainstay.record.v1.EntityMessage",
     "mainstay.record.v1.ExecutionRecord",
     "mainstay.record.v1.ExternalRecord",
@@ -37,6 +38,7 @@ const ROWS: [&str; 33] = [
     "mainstay.record.v1.RunRecord",
     "mainstay.record.v1.ScheduleDefinition",
     "mainstay.record.v1.ScheduleRecord",
+    "mainstay.record.v1.SetAsideRecord",
     "mainstay.record.v1.SlotsRecord",
     "mainstay.record.v1.SplitsRecord",
     "mainstay.record.v1.TaskRow",

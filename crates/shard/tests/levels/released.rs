@@ -62,9 +62,14 @@ fn blocks(logs: &Path) -> BTreeMap<String, Vec<Block>> {
     all
 }
 
+/// Entries that failed when the log was written are discarded again.
+pub fn replaying(shard: Shard, entries: &[(u64, Bytes)]) -> Shard {
+    shard.discarding(entries.iter().flat_map(|(_, entry)| mainstay_shard::confirmed_by(entry)).collect())
+}
+
 /// Applies entries, and answers a digest of all rows after every `step` of them.
 fn digests(number: u32, entries: &[(u64, Bytes)], step: usize) -> Vec<String> {
-    let shard = Shard::new(number, Arc::new(MemoryState::default()));
+    let shard = replaying(Shard::new(number, Arc::new(MemoryState::default())), entries);
     let after = |batch: &[(u64, Bytes)]| {
         shard.apply(batch, Bytes::from_static(b"mark")).expect("applies");
         format!("{:016x}", shard.digest().expect("reads"))
@@ -159,7 +164,7 @@ fn fields_of_logs(level: u32) -> Fields {
             let store = Noting::new();
             let entries = recorded::read(&path);
             entries.iter().for_each(|(_, bytes)| fields::add(&pool, ENTRY, bytes.clone(), &mut found));
-            let shard = Shard::new(recorded::shard_of(&path), store.clone());
+            let shard = replaying(Shard::new(recorded::shard_of(&path), store.clone()), &entries);
             // One by one: what a batch writes and removes again is not seen.
             for entry in entries.chunks(1) {
                 shard.apply(entry, Bytes::from_static(b"mark")).expect("applies");

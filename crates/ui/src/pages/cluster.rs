@@ -102,6 +102,7 @@ impl<'a> Map<'a> {
         let nodes = &self.status.nodes;
         let answering = nodes.iter().filter(|node| node.answers).count();
         let leaderless: Vec<u32> = self.groups.iter().copied().filter(|group| !self.has_leader(*group)).collect();
+        let unusable: Vec<u32> = self.groups.iter().copied().filter(|group| !self.is_usable(*group)).collect();
         html! {
             section.summary {
                 dl.facts {
@@ -110,10 +111,14 @@ impl<'a> Map<'a> {
                     (fact("Without a leader", &html! {
                         @if leaderless.is_empty() { "none" } @else { span.bad { @for group in &leaderless { (name(*group)) " " } } }
                     }))
+                    @if !unusable.is_empty() {
+                        (fact("Without a usable replica", &html! { span.bad { @for group in &unusable { (name(*group)) " " } } }))
+                    }
                     (fact("Members' epoch", &html! { (self.status.epoch) }))
                     (fact("Cluster id", &html! { span.mono { (self.status.cluster_id) } }))
                 }
             }
+            (self.set_aside())
             @if nodes.len() == 1 {
                 p.muted.note { "This server is a single node. " code { "mainstay cluster dev --nodes 3" } " shows a cluster on this machine." }
             }
@@ -140,6 +145,32 @@ impl<'a> Map<'a> {
 
     fn has_leader(&self, group: u32) -> bool {
         self.status.nodes.iter().flat_map(|node| &node.groups).any(|other| other.group == group && other.leads)
+    }
+
+    fn is_usable(&self, group: u32) -> bool {
+        let mut replicas = self.status.nodes.iter().flat_map(|node| &node.groups);
+        replicas.any(|other| other.group == group && other.fenced.is_empty())
+    }
+
+    /// The workflows that the server keeps failing on, if there are any.
+    fn set_aside(&self) -> Markup {
+        let groups = self.status.nodes.iter().flat_map(|node| &node.groups);
+        let all: u64 = groups.clone().map(|group| group.set_aside_count).sum();
+        html! {
+            @if all > 0 {
+                h2.bad { "Workflows that are set aside: " (all) }
+                p.note {
+                    "The server keeps failing on them, so their timers, messages and tasks wait. Terminate or delete them, or after a fix: "
+                    code { "mainstay workflow resume" }
+                }
+                div.scroll { table.list #set-aside {
+                    thead { tr { th scope="col" { "Namespace" } th scope="col" { "Workflow id" } th scope="col" { "Reason" } } }
+                    tbody { @for workflow in groups.flat_map(|group| &group.set_aside) {
+                        tr { td { (workflow.namespace) } td.mono { (workflow.workflow_id) } td { (workflow.reason) } }
+                    } }
+                } }
+            }
+        }
     }
 
     fn row(&self, node: &NodeStatus) -> Markup {
@@ -237,6 +268,20 @@ mod tests {
         assert!(page.contains("2 of 3 answer") && page.contains("400 behind"), "{page}");
         assert!(page.contains("replica leads") && page.contains("replica late") && page.contains(">down<"));
         assert!(page.contains("none"), "group 1 has a leader");
+    }
+
+    #[test]
+    fn the_map_names_workflows_that_are_set_aside_and_shards_without_a_usable_replica() {
+        let workflow = mainstay_api::admin::SetAsideWorkflow { workflow_id: "<b>w".into(), ..Default::default() };
+        let failing = GroupStatus { group: 1, set_aside_count: 1, set_aside: vec![workflow], ..GroupStatus::default() };
+        let damaged = GroupStatus { group: 2, fenced: "damaged".into(), ..GroupStatus::default() };
+        let page = |groups| {
+            let nodes = vec![node(1, true, groups)];
+            Map::of("", GetClusterStatusResponse { nodes, ..Default::default() }, None).markup().into_string()
+        };
+        let (first, second) = (page(vec![failing]), page(vec![damaged]));
+        assert!(first.contains("set aside: 1") && first.contains("&lt;b&gt;w") && !first.contains("usable"), "{first}");
+        assert!(second.contains("Without a usable replica") && !second.contains("set aside"), "{second}");
     }
 
     #[test]

@@ -7,6 +7,7 @@ use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::temporal::history::v1::history_event::Attributes as Event;
 
 use super::Run;
+use crate::engine_bug::has_struck;
 use crate::performer::signal_name;
 use crate::settle::Job;
 use crate::violation::{Invariant, hold};
@@ -24,7 +25,9 @@ pub fn check(jobs: &BTreeMap<String, Job>, runs: &[Run], told_times: bool) {
         let (total, complete) = (job.described.total_operation_count, job.described.complete_operation_count);
         let failed = job.described.failure_operation_count;
         must(state == BatchOperationState::Completed, || format!("job {id} is {state:?}"));
-        must(failed == 0, || format!("job {id} did {complete} and failed {failed} of {total}"));
+        // A job reports the runs that the engine panics for as failed, and no others.
+        let struck = runs.iter().filter(|run| has_struck(&run.execution.workflow_id)).count();
+        must(failed <= struck as i64, || format!("job {id} did {complete} and failed {failed} of {total}"));
         if !job.begun.cancels {
             signals(id, job, runs, told_times);
         }
@@ -52,7 +55,8 @@ fn signals(id: &str, job: &Job, runs: &[Run], told_times: bool) {
         // What is paused is not running.
         let paused = run.events.iter().any(|event| event.event_type() == EventType::WorkflowExecutionPaused);
         // What was reset began by another's history.
-        if told_times && !paused && concerns && open && run.reset.is_none() {
+        let is_reported = job.described.failure_operation_count > 0 && has_struck(&run.execution.workflow_id);
+        if told_times && !is_reported && !paused && concerns && open && run.reset.is_none() {
             must(times == 1, || format!("job {id} left out {:?}, which was open all the time", run.execution));
         }
     }

@@ -64,6 +64,27 @@ final class Programs {
     }
   }
 
+  /** Fails with a chain of 95 exceptions, below so many generations of children. */
+  @WorkflowInterface
+  public interface Deep {
+    @WorkflowMethod
+    void run(int generations);
+  }
+
+  public static final class DeepImpl implements Deep {
+    @Override
+    public void run(int generations) {
+      if (generations > 0) {
+        Workflow.newChildWorkflowStub(Deep.class).run(generations - 1);
+      }
+      ApplicationFailure last = ApplicationFailure.newFailure("root", "Deep");
+      for (int link = 1; link < 95; link++) {
+        last = ApplicationFailure.newFailureWithCause("link", "Deep", last);
+      }
+      throw last;
+    }
+  }
+
   static final RetryOptions QUICK =
       RetryOptions.newBuilder().setInitialInterval(Duration.ofMillis(100)).setBackoffCoefficient(1).build();
 

@@ -28,6 +28,7 @@ import io.temporal.client.WorkflowOptions;
 import io.temporal.client.WorkflowStub;
 import io.temporal.client.WorkflowUpdateException;
 import io.temporal.failure.CanceledFailure;
+import io.temporal.failure.TemporalFailure;
 import io.temporal.failure.TerminatedFailure;
 import io.temporal.serviceclient.WorkflowServiceStubs;
 import io.temporal.serviceclient.WorkflowServiceStubsOptions;
@@ -51,7 +52,7 @@ class SuiteTest {
   private static final Class<?>[] WORKFLOWS = {
     Programs.StepsImpl.class, Programs.BasketImpl.class, Programs.ParentImpl.class, Programs.WaitingImpl.class,
     Programs.CountdownImpl.class, Programs.LongWayImpl.class, Programs.ElsewhereImpl.class, Programs.FailsTwiceImpl.class,
-    Programs.PatientImpl.class,
+    Programs.PatientImpl.class, Programs.DeepImpl.class,
   };
 
   private static Server server;
@@ -120,6 +121,16 @@ class SuiteTest {
   void children() {
     List<String> told = stub(Programs.Parent.class).run();
     assertEquals(List.of("Hello, local! 2 1 Refused", "from the parent", "cancelled"), told);
+  }
+
+  @Test
+  void aDeepFailureIsShortened() {
+    Throwable error = assertThrows(WorkflowFailedException.class, () -> stub(Programs.Deep.class).run(1));
+    List<String> messages = new ArrayList<>();
+    while ((error = error.getCause()) != null) {
+      messages.add(assertInstanceOf(TemporalFailure.class, error).getOriginalMessage());
+    }
+    assertEquals(List.of("33 causes omitted by the server", "root"), messages.subList(62, messages.size()));
   }
 
   @Test

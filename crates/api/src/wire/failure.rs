@@ -1,0 +1,115 @@
+//! Shortens a chain of causes: the outermost failures and the root cause stay, and one failure between them says how many were omitted.
+//!
+//! It loops instead of recursing, since a request can nest a million failures.
+
+use mainstay_base::limits::FAILURE_DEPTH_MAX;
+use prost::Message;
+use prost::encoding::{WireType, encoded_len_varint, key_len};
+
+use super::fields::{fields, put_head};
+use crate::temporal::failure::v1::{Failure, ServerFailureInfo, failure::FailureInfo};
+
+/// Field numbers of `Failure`.
+const MESSAGE: u32 = 1;
+pub(super) const CAUSE: u32 = 4;
+
+const OMITTED: &str = " causes omitted by the server";
+
+/// Failures that stay at the outer end of a chain that is shortened.
+pub const OUTERMOST_KEPT: usize = FAILURE_DEPTH_MAX - 2;
+
+/// The failure that stands for so many omitted ones.
+#[must_use]
+pub fn omission(count: u64) -> Failure {
+    Failure {
+        message: format!("{count}{OMITTED}"),
+        source: "Server".into(),
+        failure_info: Some(FailureInfo::ServerFailureInfo(ServerFailureInfo::default())),
+        ..Failure::default()
+    }
+}
+
+/// How many failures the one with this message stands for. A parent wraps its child's failure, so a chain is shortened again and again.
+#[must_use]
+pub fn omitted_by(message: &str) -> u64 {
+    message.strip_suffix(OMITTED).and_then(|count| count.parse().ok()).unwrap_or(1)
+}
+
+/// One failure of a chain.
+#[derive(Clone, Copy)]
+pub(super) struct Link<'a> {
+    /// With its causes.
+    pub(super) encoded: &'a [u8],
+    /// Its own fields, before and after its cause.
+    own: [&'a [u8]; 2],
+    message: &'a [u8],
+    cause: Option<&'a [u8]>,
+}
+
+impl<'a> Link<'a> {
+    fn of(encoded: &'a [u8]) -> Self {
+        let mut link = Self { encoded, own: [encoded, &[]], message: &[], cause: None };
+        for field in fields(encoded).filter(|field| field.wire_type == WireType::LengthDelimited) {
+            match field.number {
+                MESSAGE => link.message = field.content,
+                CAUSE => {
+                    link.own = [&encoded[..field.span.start], &encoded[field.span.end..]];
+                    link.cause = Some(field.content);
+                }
+                _ => {}
+            }
+        }
+        link
+    }
+}
+
+/// The failures of a chain that stay.
+pub(super) struct Chain<'a> {
+    /// Outermost first. The last one is the root cause.
+    pub(super) kept: Vec<Link<'a>>,
+    /// How many were left out before the root cause.
+    omitted: u64,
+}
+
+impl<'a> Chain<'a> {
+    /// Keeps all failures of a chain of at most `depth_max`, and [`OUTERMOST_KEPT`] and the root cause of a longer one.
+    pub(super) fn of(failure: &'a [u8], depth_max: usize) -> Self {
+        let links = || std::iter::successors(Some(Link::of(failure)), |link| link.cause.map(Link::of));
+        let mut kept: Vec<Link<'a>> = links().take(depth_max + 1).collect();
+        if kept.len() <= depth_max {
+            return Self { kept, omitted: 0 };
+        }
+        kept.truncate(OUTERMOST_KEPT);
+        let mut omitted = 0_u64;
+        for link in links().skip(OUTERMOST_KEPT) {
+            match link.cause {
+                Some(_) => omitted = omitted.saturating_add(str::from_utf8(link.message).map_or(1, omitted_by)),
+                None => kept.push(link),
+            }
+        }
+        // A client can write any number into a message.
+        Self { kept, omitted: omitted.max(1) }
+    }
+
+    /// The encoded chain, if it was shortened.
+    pub(super) fn shortened(&self) -> Option<Vec<u8>> {
+        let (root, outer) = self.kept.split_last().filter(|_| self.omitted > 0)?;
+        let omission = omission(self.omitted).encode_to_vec();
+        let parts: Vec<[&[u8]; 2]> = outer.iter().map(|link| link.own).chain([[&omission[..], &[]]]).collect();
+        // The length of each failure's cause, innermost first.
+        let mut lengths = Vec::with_capacity(parts.len());
+        let mut length = root.encoded.len();
+        for [before, after] in parts.iter().rev() {
+            lengths.push(length);
+            length += before.len() + after.len() + key_len(CAUSE) + encoded_len_varint(length as u64);
+        }
+        let mut out = Vec::with_capacity(length);
+        for ([before, after], length) in parts.iter().zip(lengths.into_iter().rev()) {
+            out.extend_from_slice(before);
+            out.extend_from_slice(after);
+            put_head(&mut out, CAUSE, length);
+        }
+        out.extend_from_slice(root.encoded);
+        Some(out)
+    }
+}

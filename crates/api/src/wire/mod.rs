@@ -1,0 +1,91 @@
+//! Checks and repairs of encoded messages before they are decoded.
+//!
+//! A protobuf decoder has two weaknesses. It allocates for every element, so two bytes of input can cost a kilobyte. And it refuses more than
+//! 100 nested messages, so a `Failure` that just fits in a request no longer fits in the log entry around it. Both are dealt with on the
+//! encoded bytes, for every message type at once:
+//!
+//! - [`decode_request`] enforces the limits on repeated fields and strings, and shortens long chains of causes. The gRPC [`Codec`] calls it.
+//! - [`decode_stored`] reads what earlier releases stored without that step.
+
+mod codec;
+mod failure;
+mod fields;
+mod scan;
+mod schema;
+#[cfg(test)]
+mod tests;
+
+use bytes::Bytes;
+use mainstay_base::limits::FAILURE_DEPTH_MAX;
+use prost::{DecodeError, Message, Name};
+
+pub use codec::Codec;
+pub use failure::{OUTERMOST_KEPT, omission, omitted_by};
+pub use scan::{Violation, repeated_max};
+
+use crate::temporal::history::v1::HistoryEvent;
+use scan::Scan;
+use schema::Schema;
+
+/// The longest chain of causes that clients can decode in every response. The deepest place is an update's outcome in the history of an
+/// inline workflow task: 6 levels above the failure, and 4 below it for the metadata of its details.
+const READABLE_DEPTH_MAX: usize = 90;
+
+const _: () = assert!(FAILURE_DEPTH_MAX + 16 < READABLE_DEPTH_MAX, "entries, peer messages and SDKs add levels");
+
+/// A message whose type is known by name, so that it can be found in the schema.
+pub trait Known: Message + Name + Default {}
+
+impl<M: Message + Name + Default> Known for M {}
+
+/// Why a request was not decoded.
+#[derive(Debug, thiserror::Error)]
+pub enum RequestError {
+    /// It exceeds a limit.
+    #[error(transparent)]
+    Limit(#[from] Violation),
+    /// It is not a message of its type.
+    #[error(transparent)]
+    Malformed(#[from] DecodeError),
+}
+
+/// Decodes a request within its limits, with every chain of causes shortened to [`FAILURE_DEPTH_MAX`]. Other messages are decoded as they are.
+///
+/// # Errors
+/// If it exceeds a limit, or is malformed.
+pub fn decode_request<M: Known>(bytes: Bytes) -> Result<M, RequestError> {
+    let shortened = match Schema::of::<M>().filter(|schema| schema.is_request) {
+        Some(schema) => Scan::of_request().message(schema, &bytes)?,
+        None => None,
+    };
+    Ok(M::decode(shortened.map_or(bytes, Bytes::from))?)
+}
+
+/// Decodes a log entry, a row or a peer message. If it is nested too deeply for that, its chains of causes are shortened first.
+///
+/// What decodes as it is stays as it is, so old logs give the rows that they always gave.
+///
+/// # Errors
+/// If it is malformed.
+pub fn decode_stored<M: Known>(bytes: impl bytes::Buf + Clone) -> Result<M, DecodeError> {
+    let mut original = bytes.clone();
+    M::decode(bytes).or_else(|error| {
+        let original = original.copy_to_bytes(original.remaining());
+        shorten::<M>(&original, FAILURE_DEPTH_MAX).map_or(Err(error), M::decode)
+    })
+}
+
+/// A stored history event as clients can decode it. Earlier releases stored chains of causes that are too deep for some responses.
+#[must_use]
+pub fn readable_event(event: Bytes) -> Bytes {
+    // Each link of a chain takes two bytes at least.
+    if event.len() < 2 * READABLE_DEPTH_MAX {
+        return event;
+    }
+    shorten::<HistoryEvent>(&event, READABLE_DEPTH_MAX).unwrap_or(event)
+}
+
+/// The message with its chains of more than `depth_max` failures shortened. None if it has no such chain.
+fn shorten<M: Name>(bytes: &[u8], depth_max: usize) -> Option<Bytes> {
+    Scan::of_stored(depth_max).message(Schema::of::<M>()?, bytes).ok().flatten().map(Bytes::from)
+}

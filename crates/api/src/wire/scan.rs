@@ -1,0 +1,192 @@
+//! One pass over an encoded message by its schema: counts what a decoder would allocate, and rewrites chains of causes that are too long.
+//!
+//! `Failure.cause` is walked in a loop. The schema's other cycles, such as the failures of Nexus, are refused beyond [`NESTING_MAX`].
+
+use mainstay_base::limits::{
+    FAILURE_DEPTH_MAX, LONG_REPEATED_MAX, NESTING_MAX, REPEATED_MAX, REQUEST_ELEMENTS_MAX, STRING_SIZE_MAX,
+};
+use prost::encoding::WireType;
+
+use super::failure::{CAUSE, Chain};
+use super::fields::{RawField, fields, put_head};
+use super::schema::{Field, Kind, Schema};
+
+/// Fields of one message type. A test holds the schema to it.
+pub(super) const FIELDS_MAX: usize = 128;
+
+/// Repeated fields that users fill with more than [`REPEATED_MAX`] elements.
+const LONG_REPEATED: [&str; 4] = ["commands", "events", "executions", "target_executions"];
+/// Strings that the blob size limit applies to. A worker that is refused one would only send it again, so they are cut or fail its task.
+const BLOB_STRINGS: [&str; 4] = ["control", "error_message", "message", "stack_trace"];
+
+/// The messages in an `Any` that the server decodes: a worker's answers to updates.
+const UPDATE_PACKAGE: &str = "temporal.api.update.v1";
+const UPDATE_ANSWERS: [&str; 3] = ["Acceptance", "Rejection", "Response"];
+/// Field numbers of `Any`.
+const TYPE_URL: u32 = 1;
+const VALUE: u32 = 2;
+
+/// How many elements the repeated field of this name may have.
+#[must_use]
+pub fn repeated_max(field: &str) -> usize {
+    if LONG_REPEATED.contains(&field) { LONG_REPEATED_MAX } else { REPEATED_MAX }
+}
+
+/// A limit that a request exceeds.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{} {problem}", if path.is_empty() { "the request".into() } else { path.join(".") })]
+pub struct Violation {
+    /// Field names from the request down.
+    path: Vec<&'static str>,
+    problem: Problem,
+}
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum Problem {
+    #[error("has more than {0} elements, which is the limit")]
+    Repeated(usize),
+    #[error("exceeds the limit of {REQUEST_ELEMENTS_MAX} elements in all repeated fields and maps of a request")]
+    Elements,
+    #[error("has {0} bytes, and the limit is {STRING_SIZE_MAX}")]
+    String(usize),
+    #[error("is nested more than {NESTING_MAX} messages deep, which is the limit")]
+    Nesting,
+    /// A decoder would merge them, and each would be within the limits by itself.
+    #[error("is encoded more than once, and the limit is 1")]
+    Duplicate,
+    /// No message of the API has one, and they nest without a length.
+    #[error("has a protobuf group, and the limit is 0")]
+    Group,
+}
+
+impl From<Problem> for Violation {
+    fn from(problem: Problem) -> Self {
+        Self { path: Vec::new(), problem }
+    }
+}
+
+/// A message with its chains shortened. None if it stays as it is.
+type Rewritten = Result<Option<Vec<u8>>, Violation>;
+
+/// The state of one pass.
+pub(super) struct Scan {
+    depth_max: usize,
+    checks_counts: bool,
+    checks_strings: bool,
+    elements: usize,
+    /// Messages around the one that is read.
+    nesting: usize,
+}
+
+impl Scan {
+    pub(super) fn of_request() -> Self {
+        Self { depth_max: FAILURE_DEPTH_MAX, checks_counts: true, checks_strings: true, elements: 0, nesting: 0 }
+    }
+
+    /// Enforces no limit: what is stored stays readable.
+    pub(super) fn of_stored(depth_max: usize) -> Self {
+        Self { depth_max, checks_counts: false, checks_strings: false, elements: 0, nesting: 0 }
+    }
+
+    pub(super) fn message(&mut self, schema: &Schema, bytes: &[u8]) -> Rewritten {
+        if !schema.holds_failure {
+            return if self.checks_counts { self.fields(schema, bytes, |_, field| field.message()) } else { Ok(None) };
+        }
+        if schema.is("temporal.api.failure.v1", "Failure") {
+            self.failure(schema, bytes)
+        } else if schema.is("google.protobuf", "Any") {
+            let packed = packed_in(bytes);
+            self.fields(schema, bytes, |number, _| packed.filter(|_| number == VALUE))
+        } else if schema.is("temporal.api.history.v1", "HistoryEvent") {
+            // Imported events were stored once, and are decoded one at a time.
+            let mut own = Self { elements: 0, checks_strings: false, ..*self };
+            own.fields(schema, bytes, |_, field| field.message())
+        } else {
+            self.fields(schema, bytes, |_, field| field.message())
+        }
+    }
+
+    fn failure(&mut self, schema: &Schema, bytes: &[u8]) -> Rewritten {
+        let chain = Chain::of(bytes, self.depth_max);
+        for link in &chain.kept {
+            self.fields(schema, link.encoded, |number, field| field.message().filter(|_| number != CAUSE))?;
+        }
+        Ok(chain.shortened())
+    }
+
+    /// `inner` says which fields are entered, and as which type.
+    fn fields(
+        &mut self,
+        schema: &Schema,
+        bytes: &[u8],
+        inner: impl Fn(u32, &Field) -> Option<&'static Schema>,
+    ) -> Rewritten {
+        let mut counts = [0_u16; FIELDS_MAX];
+        let (mut out, mut copied): (Option<Vec<u8>>, usize) = (None, 0);
+        for raw in fields(bytes) {
+            if matches!(raw.wire_type, WireType::StartGroup | WireType::EndGroup) {
+                return Err(Problem::Group.into());
+            }
+            // A decoder skips unknown fields.
+            let Some((at, field)) = schema.field(raw.number) else { continue };
+            let within = |mut violation: Violation| {
+                if violation.path.first() != Some(&field.name) || violation.problem != Problem::Nesting {
+                    violation.path.insert(0, field.name);
+                }
+                violation
+            };
+            if let Some(count) = counts.get_mut(at).filter(|_| self.checks_counts) {
+                self.check(field, &raw, count).map_err(|problem| within(problem.into()))?;
+            }
+            let Some(inner) = inner(raw.number, field) else { continue };
+            if self.nesting == NESTING_MAX {
+                return Err(within(Problem::Nesting.into()));
+            }
+            self.nesting += 1;
+            let rewritten = self.message(inner, raw.content).map_err(within)?;
+            self.nesting -= 1;
+            if let Some(content) = rewritten {
+                let out = out.get_or_insert_default();
+                out.extend_from_slice(&bytes[copied..raw.span.start]);
+                put_head(out, raw.number, content.len());
+                out.extend_from_slice(&content);
+                copied = raw.span.end;
+            }
+        }
+        if let Some(out) = &mut out {
+            out.extend_from_slice(&bytes[copied..]);
+        }
+        Ok(out)
+    }
+
+    /// `count`: how many elements of the field came before.
+    fn check(&mut self, field: &Field, raw: &RawField<'_>, count: &mut u16) -> Result<(), Problem> {
+        const { assert!(LONG_REPEATED_MAX < u16::MAX as usize && REPEATED_MAX < LONG_REPEATED_MAX) };
+        let is_long = raw.content.len() > STRING_SIZE_MAX && matches!(field.kind, Kind::String);
+        if is_long && self.checks_strings && !BLOB_STRINGS.contains(&field.name) {
+            return Err(Problem::String(raw.content.len()));
+        }
+        let elements = match (field.kind, raw.wire_type) {
+            // Packed: each varint ends with a byte below 128.
+            (Kind::Number, WireType::LengthDelimited) => raw.content.iter().filter(|byte| **byte < 0x80).count(),
+            _ => 1,
+        };
+        let total = usize::from(*count) + elements;
+        *count = u16::try_from(total).unwrap_or(u16::MAX);
+        if !field.is_repeated {
+            return if total > 1 && matches!(field.kind, Kind::Message(_)) { Err(Problem::Duplicate) } else { Ok(()) };
+        }
+        if total > REPEATED_MAX && total > repeated_max(field.name) {
+            return Err(Problem::Repeated(repeated_max(field.name)));
+        }
+        self.elements += elements;
+        if self.elements > REQUEST_ELEMENTS_MAX { Err(Problem::Elements) } else { Ok(()) }
+    }
+}
+
+/// The type of what an `Any` holds, if the server decodes that.
+fn packed_in(any: &[u8]) -> Option<&'static Schema> {
+    let url = str::from_utf8(fields(any).filter(|field| field.number == TYPE_URL).last()?.content).ok()?;
+    let name = url.rsplit('/').next()?.strip_prefix(UPDATE_PACKAGE)?.strip_prefix('.')?;
+    Schema::named(UPDATE_PACKAGE, name).filter(|_| UPDATE_ANSWERS.contains(&name))
+}

@@ -1,0 +1,259 @@
+//! Parses the JSON of a message into its canonical tree, led by the message's descriptor. Limits hold while it parses, and what a payload
+//! holds never becomes a tree, so memory stays in proportion to the text.
+
+use std::cell::{Cell, RefCell};
+use std::fmt;
+
+use mainstay_api::wire::repeated_max;
+use mainstay_base::limits::JSON_ELEMENTS_MAX;
+use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
+use serde::de::{Deserialize, DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
+use serde_json::value::RawValue;
+use serde_json::{Map, Value, json};
+
+use super::{causes, shorthand};
+
+const FAILURE: &str = "temporal.api.failure.v1.Failure";
+/// A payload is two objects and an entry.
+const ELEMENTS_OF_PAYLOAD: usize = 3;
+
+/// The canonical JSON of a message. `eager`: see [`crate::Dialect::reads_shorthand`].
+pub(super) fn read(message: &MessageDescriptor, text: &[u8], eager: bool) -> Result<Value, String> {
+    let reading = Reading { eager, elements: Cell::new(0), exceeded: RefCell::new(None) };
+    let mut parser = serde_json::Deserializer::from_slice(text);
+    let root = Node { reading: &reading, shape: Shape::Message(message.clone()), field: "the request" };
+    let read = root.deserialize(&mut parser).and_then(|value| parser.end().map(|()| value));
+    read.map_err(|error| reading.exceeded.take().unwrap_or_else(|| format!("invalid JSON: {error}")))
+}
+
+/// The first elements of an array, unparsed: one more than `max` if it has more. None if it is no array.
+pub(crate) fn elements(array: &RawValue, max: usize) -> Option<Vec<&RawValue>> {
+    struct First(usize);
+    impl<'de> Visitor<'de> for First {
+        type Value = Vec<&'de RawValue>;
+
+        fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+            formatter.write_str("an array")
+        }
+
+        fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<Self::Value, A::Error> {
+            let mut first = Vec::new();
+            while let Some(element) = elements.next_element()? {
+                first.extend((first.len() <= self.0).then_some::<&RawValue>(element));
+            }
+            Ok(first)
+        }
+    }
+    serde_json::Deserializer::from_str(array.get()).deserialize_seq(First(max)).ok()
+}
+
+/// What all nodes of one tree share.
+struct Reading {
+    eager: bool,
+    elements: Cell<usize>,
+    /// The limit that ended the parse. It is kept here, since the parser would add a position to it.
+    exceeded: RefCell<Option<String>>,
+}
+
+/// What a value stands for.
+#[derive(Clone)]
+enum Shape {
+    /// Nothing that has a shorthand in it.
+    Plain,
+    Message(MessageDescriptor),
+    /// A message whose own shorthand, or chain of causes, has been seen to.
+    Fields(MessageDescriptor),
+    List(Box<Shape>),
+    Map(Box<Shape>),
+}
+
+impl Shape {
+    fn of_kind(kind: Kind) -> Self {
+        match kind {
+            Kind::Message(message) if !message.full_name().starts_with("google.protobuf.") => Self::Message(message),
+            _ => Self::Plain,
+        }
+    }
+
+    fn of_field(field: &FieldDescriptor) -> Self {
+        match field.kind() {
+            Kind::Message(entry) if field.is_map() => {
+                Self::Map(Self::of_kind(entry.map_entry_value_field().kind()).into())
+            }
+            kind if field.is_list() => Self::List(Self::of_kind(kind).into()),
+            Kind::Message(cause) if cause.full_name() == FAILURE && cause == *field.parent_message() => {
+                Self::Fields(cause)
+            }
+            kind => Self::of_kind(kind),
+        }
+    }
+}
+
+/// One value that is about to be parsed.
+#[derive(Clone)]
+struct Node<'a> {
+    reading: &'a Reading,
+    shape: Shape,
+    /// The field that it is, or is in.
+    field: &'a str,
+}
+
+impl Node<'_> {
+    fn with(&self, shape: Shape) -> Self {
+        Self { shape, ..*self }
+    }
+
+    fn exceeds<E: Error>(&self, problem: &str) -> E {
+        self.reading.exceeded.replace(Some(format!("{} {problem}", self.field)));
+        E::custom(problem)
+    }
+
+    /// Counts elements of the tree.
+    fn count<E: Error>(&self, more: usize) -> Result<(), E> {
+        self.reading.elements.update(|elements| elements + more);
+        if self.reading.elements.get() > JSON_ELEMENTS_MAX {
+            return Err(
+                self.exceeds(&format!("exceeds the limit of {JSON_ELEMENTS_MAX} elements in the JSON of a request"))
+            );
+        }
+        Ok(())
+    }
+
+    /// Counts the element that makes an array or map this long. Objects have counted themselves.
+    fn count_element<E: Error>(&self, length: usize, element: &Value) -> Result<(), E> {
+        let max = repeated_max(self.field);
+        if length > max {
+            return Err(self.exceeds(&format!("has more than {max} elements, which is the limit")));
+        }
+        self.count(usize::from(!element.is_object()))
+    }
+
+    fn parse<E: Error>(self, text: &str) -> Result<Value, E> {
+        self.deserialize(&mut serde_json::Deserializer::from_str(text)).map_err(E::custom)
+    }
+}
+
+impl<'de> DeserializeSeed<'de> for Node<'_> {
+    type Value = Value;
+
+    fn deserialize<D: Deserializer<'de>>(self, parser: D) -> Result<Value, D::Error> {
+        match &self.shape {
+            Shape::Message(message) if shorthand::Kind::of(message) == Some(shorthand::Kind::Payload) => {
+                let raw = <&RawValue>::deserialize(parser)?;
+                match shorthand::expanded(raw, self.reading.eager).map_err(D::Error::custom)? {
+                    Some(payload) => self.count(ELEMENTS_OF_PAYLOAD).map(|()| payload),
+                    None => self.with(Shape::Plain).parse(raw.get()),
+                }
+            }
+            Shape::Message(message) if message.full_name() == FAILURE => {
+                let raw = <&RawValue>::deserialize(parser)?;
+                self.with(Shape::Fields(message.clone())).parse(&causes::shortened(raw.get()))
+            }
+            _ => parser.deserialize_any(self),
+        }
+    }
+}
+
+/// The value of a field. A null there means that it is not set, while an element cannot be missing: a null is a payload there.
+struct Nullable<'a>(Node<'a>);
+
+impl<'de> DeserializeSeed<'de> for Nullable<'_> {
+    type Value = Value;
+
+    fn deserialize<D: Deserializer<'de>>(self, parser: D) -> Result<Value, D::Error> {
+        parser.deserialize_option(self)
+    }
+}
+
+impl<'de> Visitor<'de> for Nullable<'_> {
+    type Value = Value;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("JSON")
+    }
+
+    fn visit_none<E: Error>(self) -> Result<Value, E> {
+        Ok(Value::Null)
+    }
+
+    fn visit_some<D: Deserializer<'de>>(self, parser: D) -> Result<Value, D::Error> {
+        self.0.deserialize(parser)
+    }
+}
+
+impl<'de> Visitor<'de> for Node<'_> {
+    type Value = Value;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("JSON")
+    }
+
+    fn visit_unit<E: Error>(self) -> Result<Value, E> {
+        Ok(Value::Null)
+    }
+
+    fn visit_bool<E: Error>(self, value: bool) -> Result<Value, E> {
+        Ok(value.into())
+    }
+
+    fn visit_i64<E: Error>(self, value: i64) -> Result<Value, E> {
+        Ok(value.into())
+    }
+
+    fn visit_u64<E: Error>(self, value: u64) -> Result<Value, E> {
+        Ok(value.into())
+    }
+
+    fn visit_f64<E: Error>(self, value: f64) -> Result<Value, E> {
+        Ok(value.into())
+    }
+
+    fn visit_str<E: Error>(self, value: &str) -> Result<Value, E> {
+        Ok(value.into())
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<Value, A::Error> {
+        let shape = match &self.shape {
+            Shape::List(shape) => Shape::clone(shape),
+            Shape::Message(message) if shorthand::Kind::of(message) == Some(shorthand::Kind::Payloads) => {
+                let list = message.get_field_by_name("payloads").map_or(Shape::Plain, |field| Shape::of_field(&field));
+                let mut payloads = json!({});
+                payloads["payloads"] = self.with(list).visit_seq(elements)?;
+                return Ok(payloads);
+            }
+            _ => Shape::Plain,
+        };
+        let mut list = Vec::new();
+        while let Some(element) = elements.next_element_seed(self.with(shape.clone()))? {
+            self.count_element(list.len() + 1, &element)?;
+            list.push(element);
+        }
+        Ok(list.into())
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Value, A::Error> {
+        self.count(1)?;
+        let mut object = Map::new();
+        while let Some(key) = entries.next_key::<String>()? {
+            let field = match &self.shape {
+                Shape::Message(message) | Shape::Fields(message) => {
+                    message.get_field_by_json_name(&key).or_else(|| message.get_field_by_name(&key))
+                }
+                _ => None,
+            };
+            let value = match (&field, &self.shape) {
+                (Some(field), _) => {
+                    let node = Node { reading: self.reading, shape: Shape::of_field(field), field: field.name() };
+                    entries.next_value_seed(Nullable(node))?
+                }
+                (None, Shape::Map(shape)) => entries.next_value_seed(self.with(Shape::clone(shape)))?,
+                (None, _) => entries.next_value_seed(self.with(Shape::Plain))?,
+            };
+            if field.is_none() {
+                self.count_element(object.len() + 1, &value)?;
+            }
+            object.insert(key, value);
+        }
+        Ok(object.into())
+    }
+}

@@ -1,0 +1,153 @@
+//! Gets the replicas of a group to agree on discarded entries, and sets aside the entities that keep failing.
+//!
+//! An entry that fails on every replica is a bug in the engine. One that fails on some is damage, or a difference between binaries: then
+//! those replicas are rebuilt from one that applied it. `docs/internals/fault-isolation.md` has the design.
+
+use std::time::Duration;
+
+use mainstay_api::log::command::Op;
+use mainstay_api::log::{Command, ConfirmDiscards};
+use mainstay_api::peer::{ReadDiscards, ReplicaDiscards, call};
+use mainstay_consensus::{applied_index, is_being_replaced};
+use mainstay_engine::Error;
+use mainstay_runtime::{Instant, Runtime, select2};
+use mainstay_storage::StorageError;
+
+use crate::metrics::{Role, SHARED_NAME};
+use crate::node::Node;
+use crate::routing::leader_calls;
+use crate::routing::propose::{self, Proposal};
+use crate::workflows::offers;
+use crate::{groups, unreadable};
+
+const BACKOFF_FIRST: Duration = Duration::from_millis(10);
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
+const ASK_WITHIN: Duration = Duration::from_secs(1);
+
+/// What another replica made of the entries that this one discarded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Opinion {
+    /// It discarded the first so many, too, and has not reached the rest.
+    Agrees(usize),
+    /// It applied this one.
+    Applied(u64),
+}
+
+/// Runs until the node stops.
+pub(crate) async fn run<R: Runtime>(node: Node<R>, group: u32) {
+    let Some(state) = node.state().group(group) else { return };
+    let mut backoff = BACKOFF_FIRST;
+    while !node.is_stopped() {
+        if state.discards.take_resumed()
+            && state.leads()
+            && let Err(error) = offers::offer_again(&node, group)
+        {
+            groups::cannot_read(&node, group, &error);
+        }
+        let changed = state.discards.changed.notified();
+        if settle(&node, group).await == Ok(true) {
+            backoff = BACKOFF_FIRST;
+            select2(changed, node.stopping()).await;
+        } else if node.within(R::Instant::now() + backoff, changed).await.is_none() {
+            backoff = (backoff * 2).min(BACKOFF_MAX);
+        }
+    }
+}
+
+/// Takes one step. Returns whether nothing is left to do.
+async fn settle<R: Runtime>(node: &Node<R>, group: u32) -> Result<bool, Error> {
+    let own = of_replica(node, group)?.discards.unwrap_or_default();
+    let mut indexes: Vec<u64> = own.unconfirmed.iter().map(|entry| entry.index).collect();
+    if indexes.is_empty() {
+        return Ok(true);
+    }
+    let (leads, voters) = (node.state().leads(group), node.group(group)?.members().voters);
+    // A follower waits for the verdict. It asks only to learn that there will be none.
+    let others: Vec<u64> = match leads {
+        true => voters.iter().copied().collect(),
+        false => groups::known_leader(node, group).into_iter().collect(),
+    };
+    let mut agreed = vec![indexes.len()];
+    for other in others.into_iter().filter(|other| *other != node.id()) {
+        match ask(node, other, group).await.map(|theirs| opinion(&indexes, &theirs)) {
+            Some(Opinion::Agrees(count)) => agreed.push(count),
+            Some(Opinion::Applied(index)) => {
+                let reason = format!("entry {index} failed here, and node {other} applied it");
+                return Ok(groups::quarantine(node, group, &reason));
+            }
+            None => {}
+        }
+    }
+    agreed.sort_unstable_by(|one, other| other.cmp(one));
+    let Some(state) = node.state().group(group).filter(|_| leads) else { return Ok(false) };
+    // An earlier leader may have applied its entry and told the caller so. Only its own answer rules that out.
+    let is_own = indexes.first().is_some_and(|first| state.discards.is_own(*first, state.leadership_epoch()));
+    let quorum = if is_own { voters.len() / 2 + 1 } else { voters.len().max(1) };
+    indexes.truncate(agreed.get(quorum - 1).copied().unwrap_or_default());
+    if !indexes.is_empty() {
+        let set_aside = state.discards.failing();
+        let op = Some(Op::ConfirmDiscards(ConfirmDiscards { indexes, set_aside }));
+        propose::stamp_and_propose(node, group, Command { op, ..Command::default() }, Proposal::default()).await?;
+    }
+    Ok(false)
+}
+
+async fn ask<R: Runtime>(node: &Node<R>, other: u64, group: u32) -> Option<ReplicaDiscards> {
+    let call = call::Call::ReadDiscards(ReadDiscards { group });
+    leader_calls::call_node(node, other, (SHARED_NAME, Role::History), call, ASK_WITHIN).await.ok()?.result().ok()
+}
+
+fn opinion(indexes: &[u64], theirs: &ReplicaDiscards) -> Opinion {
+    let Some(discards) = &theirs.discards else { return Opinion::Agrees(0) };
+    let reached = indexes.iter().take_while(|index| **index <= theirs.applied);
+    // The verdict on what they have confirmed is on its way here, and is checked when it is applied.
+    let is_discarded = |index: u64| {
+        index <= discards.confirmed_through || discards.unconfirmed.iter().any(|entry| entry.index == index)
+    };
+    match reached.clone().find(|index| !is_discarded(**index)) {
+        Some(index) => Opinion::Applied(*index),
+        None => Opinion::Agrees(reached.count()),
+    }
+}
+
+/// What the replica here has applied and discarded, as of one moment. Empty if it is not usable.
+pub(crate) fn of_replica<R: Runtime>(node: &Node<R>, group: u32) -> Result<ReplicaDiscards, Error> {
+    let shard = node.shard(group)?;
+    let (store, .., mark) = shard.range();
+    let read = || -> Result<ReplicaDiscards, StorageError> {
+        let view = store.view();
+        // Looked at after the view was taken: a quarantined replica counts entries as applied that it has skipped.
+        if groups::is_quarantined(node, group) || is_being_replaced(&*view, group)? {
+            return Ok(ReplicaDiscards::default());
+        }
+        let applied = view.get(&mark)?.map_or(Ok(None), applied_index)?.unwrap_or_default();
+        Ok(ReplicaDiscards { applied, discards: Some(shard.discards_in(&*view)?) })
+    };
+    read().map_err(unreadable)
+}
+
+#[cfg(test)]
+mod tests {
+    use mainstay_api::record::{DiscardedEntry, DiscardsRecord};
+
+    use super::*;
+
+    fn replica(applied: u64, confirmed_through: u64, unconfirmed: &[u64]) -> ReplicaDiscards {
+        let entry = |index: &u64| DiscardedEntry { index: *index, entities: Vec::new() };
+        let discards = DiscardsRecord { confirmed_through, unconfirmed: unconfirmed.iter().map(entry).collect() };
+        ReplicaDiscards { applied, discards: Some(discards) }
+    }
+
+    #[test]
+    fn a_replica_agrees_as_far_as_it_has_come() {
+        assert_eq!(opinion(&[5, 9], &replica(4, 0, &[])), Opinion::Agrees(0));
+        assert_eq!(opinion(&[5, 9], &replica(8, 0, &[5])), Opinion::Agrees(1));
+        assert_eq!(opinion(&[5, 9], &replica(20, 5, &[9])), Opinion::Agrees(2));
+        assert_eq!(opinion(&[5, 9], &ReplicaDiscards::default()), Opinion::Agrees(0), "it is being rebuilt");
+    }
+
+    #[test]
+    fn a_replica_that_applied_the_entry_proves_damage_here() {
+        assert_eq!(opinion(&[5, 9], &replica(9, 0, &[5])), Opinion::Applied(9));
+    }
+}

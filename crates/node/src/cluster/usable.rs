@@ -1,0 +1,41 @@
+//! Finds the groups that have no usable replica. Quarantined replicas still vote, so such a group may have a leader and look healthy.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use mainstay_api::admin::GetClusterStatusResponse;
+use mainstay_runtime::{Instant, Runtime};
+
+use crate::cluster::status;
+use crate::node::Node;
+use crate::{groups, lock};
+
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// A node that only lacks a replica of some shard asks at every so many looks.
+const LOOKS_WITHOUT_REPLICA: u64 = 10;
+
+/// The groups whose replicas are quarantined on all nodes that answer.
+#[must_use]
+pub fn without_usable_replica(status: &GetClusterStatusResponse) -> BTreeSet<u32> {
+    let replicas = status.nodes.iter().flat_map(|node| &node.groups);
+    let usable: BTreeSet<u32> =
+        replicas.clone().filter(|replica| replica.fenced.is_empty()).map(|replica| replica.group).collect();
+    replicas.map(|replica| replica.group).filter(|group| !usable.contains(group)).collect()
+}
+
+/// Keeps `NodeState::unusable` current until the node stops. Other nodes are asked only while a replica here is quarantined or missing.
+pub(crate) async fn watch<R: Runtime>(node: Node<R>) {
+    let mut looks = 0_u64;
+    while !node.is_stopped() {
+        node.rest_until(R::Instant::now() + LOOK_EVERY).await;
+        looks += 1;
+        let is_in_doubt = |group: u32| match node.has_replica(group) {
+            true => groups::is_quarantined(&node, group),
+            false => looks.is_multiple_of(LOOKS_WITHOUT_REPLICA),
+        };
+        if (0..node.group_count()).any(is_in_doubt) || !lock(&node.state().unusable).is_empty() {
+            let unusable = without_usable_replica(&status::status_of_all(&node).await);
+            *lock(&node.state().unusable) = unusable;
+        }
+    }
+}

@@ -1,0 +1,54 @@
+//! Terminates and deletes what the engine fails on: a command that was discarded is proposed again with `force`.
+
+use std::time::Duration;
+
+use mainstay_api::log::command::Op;
+use mainstay_api::log::{Command, Reply};
+use mainstay_api::temporal::workflowservice::v1::TerminateWorkflowExecutionRequest;
+use mainstay_engine::Error;
+use mainstay_runtime::{Instant, Runtime};
+use mainstay_shard::{is_discarded, is_on_hold};
+
+use crate::node::Node;
+use crate::routing::propose::propose_once;
+use crate::state::slots::Place;
+
+/// How long a command waits for the replicas to confirm an earlier discard.
+const HOLD_WAIT_MAX: Duration = Duration::from_secs(10);
+const BACKOFF_FIRST: Duration = Duration::from_millis(10);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
+
+/// Proposes a command that ends its entity, by force if the usual way fails.
+pub(super) async fn end_entity<R: Runtime>(
+    node: &Node<R>,
+    place: Place,
+    command: Box<Command>,
+) -> Result<Reply, Error> {
+    match after_hold(node, place, &command).await {
+        Err(error) if is_discarded(&error) => {}
+        answer => return answer,
+    }
+    let forced = Command { force: true, ..*command };
+    if let Some(Op::Delete(delete)) = &forced.op {
+        // So that its parent and its children are told. The run may be closed already, or too damaged for it.
+        let op = Some(Op::Terminate(TerminateWorkflowExecutionRequest {
+            namespace: delete.namespace.clone(),
+            workflow_execution: delete.workflow_execution.clone(),
+            reason: "Delete workflow execution".into(),
+            ..TerminateWorkflowExecutionRequest::default()
+        }));
+        let _terminated = after_hold(node, place, &Command { op, ..forced.clone() }).await;
+    }
+    after_hold(node, place, &forced).await
+}
+
+async fn after_hold<R: Runtime>(node: &Node<R>, place: Place, command: &Command) -> Result<Reply, Error> {
+    let (begun, mut backoff) = (R::Instant::now(), BACKOFF_FIRST);
+    loop {
+        match propose_once(node, place, Box::new(command.clone())).await {
+            Err(error) if is_on_hold(&error) && R::Instant::now() - begun < HOLD_WAIT_MAX => R::sleep(backoff).await,
+            answer => return answer,
+        }
+        backoff = (backoff * 2).min(BACKOFF_MAX);
+    }
+}

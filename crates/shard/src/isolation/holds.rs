@@ -1,0 +1,181 @@
+//! Entities that are on hold, and what becomes of commands for them.
+//!
+//! | an entity | commands of clients and workers | its timers, messages and tasks |
+//! |---|---|---|
+//! | is named by an unconfirmed discard | are refused with UNAVAILABLE | wait |
+//! | is set aside | are tried | wait, until it is resumed, terminated or deleted |
+//!
+//! Whatever waits keeps its row, so nothing is lost.
+
+use mainstay_api::log::{Command, command::Op};
+use mainstay_api::record::{
+    DiscardsRecord, Done, MessageOutcome, SetAsideRecord, TaskRow, message_outcome::Outcome, task_row::Kind,
+};
+use mainstay_engine::{EntityKey, Error};
+use mainstay_storage::StorageError;
+
+use super::discard::discards;
+use super::{entities, purge};
+use crate::apply::{Effect, Pass};
+use crate::keys::after;
+use crate::overlay::Overlay;
+use crate::{Shard, decode};
+
+const WHAT: &str = "the mark of a workflow that is set aside";
+const ON_HOLD: &str =
+    "an earlier command for this workflow failed, and the replicas have not confirmed that yet; try again";
+
+/// What the sender of a message is told whose destination is on hold.
+pub(crate) const DEFERRED: MessageOutcome = MessageOutcome { outcome: Some(Outcome::Deferred(Done {})) };
+
+/// Whether a message was not executed, because its destination is on hold.
+#[must_use]
+pub fn is_deferred(outcome: &MessageOutcome) -> bool {
+    *outcome == DEFERRED
+}
+
+/// Whether a command was refused only until a discard is confirmed.
+#[must_use]
+pub fn is_on_hold(error: &Error) -> bool {
+    matches!(error, Error::Unavailable(text) if text == ON_HOLD)
+}
+
+/// Whether the server proposes a command by itself, again and again until it is applied.
+pub(super) fn is_background(command: &Command) -> bool {
+    matches!(
+        command.op,
+        Some(Op::FireTimers(_) | Op::DeliverMessages(_) | Op::AcknowledgeMessages(_) | Op::EraseRuns(_))
+            | Some(Op::StartWorkflowTask(_) | Op::StartActivityTask(_))
+    )
+}
+
+/// Tells a leader whose timers, messages and tasks it need not propose.
+pub struct Holds<'a> {
+    overlay: Overlay<'a>,
+    discards: DiscardsRecord,
+}
+
+impl Holds<'_> {
+    /// Whether an entity is on hold.
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub fn has(&self, namespace_id: &str, workflow_id: &str) -> Result<bool, StorageError> {
+        is_held(&self.overlay, &self.discards, &entities::key(namespace_id, workflow_id))
+    }
+}
+
+impl Shard {
+    /// The entities that are on hold now.
+    ///
+    /// # Errors
+    /// If the store fails or holds bytes that do not decode.
+    pub fn holds(&self) -> Result<Holds<'_>, StorageError> {
+        let overlay = Overlay::new(self.keys(), self.store());
+        Ok(Holds { discards: discards(&overlay)?, overlay })
+    }
+
+    /// Visits the entities that are set aside, until `visit` answers false.
+    ///
+    /// # Errors
+    /// If the store fails or holds bytes that do not decode.
+    pub fn set_aside(&self, visit: &mut dyn FnMut(SetAsideRecord) -> bool) -> Result<(), StorageError> {
+        let from = self.keys().all_set_aside();
+        self.records(WHAT, &from, &after(&from), visit)
+    }
+}
+
+fn is_unconfirmed(discards: &DiscardsRecord, entity: &EntityKey) -> bool {
+    let mut named = discards.unconfirmed.iter().flat_map(|entry| &entry.entities);
+    named.any(|name| name.workflow_id == entity.workflow_id && name.namespace_id == entity.namespace_id)
+}
+
+fn is_set_aside(overlay: &Overlay<'_>, entity: &EntityKey) -> Result<bool, StorageError> {
+    Ok(overlay.value(&overlay.keys.set_aside(entity))?.is_some())
+}
+
+fn is_held(overlay: &Overlay<'_>, discards: &DiscardsRecord, entity: &EntityKey) -> Result<bool, StorageError> {
+    Ok(is_unconfirmed(discards, entity) || is_set_aside(overlay, entity)?)
+}
+
+/// Takes the parts of entities on hold out of a command, and returns the places that they had. Or refuses the whole command.
+pub(crate) fn admit(
+    pass: &mut Pass<'_>,
+    command: &mut Command,
+    effects: &mut Vec<Effect>,
+) -> Result<Result<Vec<usize>, Error>, StorageError> {
+    let is_background = is_background(command);
+    if !pass.isolates() || (!is_background && pass.discards.unconfirmed.is_empty()) {
+        return Ok(Ok(Vec::new()));
+    }
+    let Pass { overlay, discards, .. } = pass;
+    if let Some(Op::EraseRuns(erase)) = &mut command.op {
+        // Nobody will resume a workflow of a deleted namespace.
+        for execution in &erase.executions {
+            let entity = entities::key(&command.namespace_id, &execution.workflow_id);
+            if is_set_aside(overlay, &entity)? && !is_unconfirmed(discards, &entity) {
+                purge::run(overlay, &entity, &execution.run_id, effects)?;
+            }
+        }
+    }
+    if let Some(removed) = entities::retain(overlay, command, &mut |entity| Ok(!is_held(overlay, discards, &entity)?))?
+    {
+        return Ok(Ok(removed));
+    }
+    let entity = EntityKey::of(command);
+    if is_unconfirmed(discards, &entity) {
+        return Ok(Err(Error::Unavailable(ON_HOLD.into())));
+    }
+    if is_background && is_set_aside(overlay, &entity)? {
+        // The task leaves its queue and keeps its row, from which it is offered again when the workflow is resumed.
+        effects.extend(polled_task(command).map(Effect::TaskRemoved));
+        return Ok(Err(Error::not_found("the workflow is set aside")));
+    }
+    Ok(Ok(Vec::new()))
+}
+
+/// As much of the task that a command starts as its queue needs to find it.
+fn polled_task(command: &Command) -> Option<TaskRow> {
+    let (kind, sequence, queue) = match command.op.as_ref()? {
+        Op::StartWorkflowTask(start) => (Kind::Workflow, start.task_sequence, &start.poll.as_ref()?.task_queue),
+        Op::StartActivityTask(start) => (Kind::Activity, start.task_sequence, &start.poll.as_ref()?.task_queue),
+        _ => return None,
+    };
+    let (namespace_id, task_queue) = (command.namespace_id.clone(), queue.as_ref()?.name.clone());
+    Some(TaskRow { kind: kind as i32, namespace_id, task_queue, sequence, ..TaskRow::default() })
+}
+
+/// The shard's part of a command that the engine has accepted: what is done by force, and the end of being set aside.
+pub(crate) fn finish(
+    overlay: &mut Overlay<'_>,
+    command: &Command,
+    effects: &mut Vec<Effect>,
+) -> Result<Result<(), Error>, StorageError> {
+    if let Some(Op::RemoveNamespace(removed)) = &command.op {
+        return forget_namespace(overlay, &removed.namespace_id).map(Ok);
+    }
+    let resumes = matches!(command.op, Some(Op::ResumeWorkflow(_)));
+    if !resumes && !purge::takes_force(command) {
+        return Ok(Ok(()));
+    }
+    let entity = EntityKey::of(command);
+    if command.force && !purge::by_force(overlay, &entity, command, effects)? {
+        return Ok(Err(Error::not_found("workflow execution not found")));
+    }
+    if is_set_aside(overlay, &entity)? {
+        overlay.delete(overlay.keys.set_aside(&entity));
+        effects.push(Effect::Resumed);
+    } else if resumes {
+        return Ok(Err(Error::FailedPrecondition(format!("workflow {:?} is not set aside", entity.workflow_id))));
+    }
+    Ok(Ok(()))
+}
+
+fn forget_namespace(overlay: &mut Overlay<'_>, namespace_id: &str) -> Result<(), StorageError> {
+    for (key, value) in purge::rows_below(overlay, &overlay.keys.all_set_aside())? {
+        if decode::<SetAsideRecord>(WHAT, &value)?.namespace_id == namespace_id {
+            overlay.delete(key);
+        }
+    }
+    Ok(())
+}

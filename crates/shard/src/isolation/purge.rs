@@ -1,0 +1,147 @@
+//! Removes an entity's rows by their keys, without the engine and without decoding them.
+//!
+//! Usually an entity's own rows say which tasks and timers it has. Here they are found by a scan of the shard's indexes, which is slow and
+//! depends on nothing that could be wrong with the entity.
+
+use bytes::Bytes;
+use mainstay_api::log::{Command, command::Op};
+use mainstay_api::record::{ExecutionRecord, TaskRow, TimerRow, VisibilityRecord, timer_row};
+use mainstay_api::wire::Known;
+use mainstay_base::RunId;
+use mainstay_engine::{EntityKey, Table, batch};
+use mainstay_storage::StorageError;
+
+use crate::apply::Effect;
+use crate::index::ListSpace;
+use crate::keys::after;
+use crate::overlay::Overlay;
+use crate::{decode, listed};
+
+/// Whether a command ends its entity, so that it is tried again with `force` if it is discarded.
+#[must_use]
+pub fn takes_force(command: &Command) -> bool {
+    matches!(command.op, Some(Op::Terminate(_) | Op::Delete(_) | Op::DeleteSchedule(_) | Op::EraseEntity(_)))
+}
+
+/// Does what a command with `force` needs of the shard. Returns whether there was anything to do it to.
+pub(super) fn by_force(
+    overlay: &mut Overlay<'_>,
+    entity: &EntityKey,
+    command: &Command,
+    effects: &mut Vec<Effect>,
+) -> Result<bool, StorageError> {
+    match &command.op {
+        // Only the open run had tasks, and timers other than those of retention.
+        Some(Op::Terminate(_)) => {
+            remove_work(overlay, entity, None, |timer| timer.kind() != timer_row::Kind::Retention, effects)?;
+            Ok(true)
+        }
+        Some(Op::Delete(request)) => {
+            let named = request.workflow_execution.as_ref().map(|execution| execution.run_id.clone());
+            let run_id = match named.filter(|run_id| !run_id.is_empty()) {
+                Some(run_id) => run_id,
+                None => current_run(overlay, entity)?.unwrap_or_default(),
+            };
+            run(overlay, entity, &run_id, effects)
+        }
+        _ => whole(overlay, entity, effects),
+    }
+}
+
+/// Removes a run. Returns whether it had rows.
+pub(super) fn run(
+    overlay: &mut Overlay<'_>,
+    entity: &EntityKey,
+    run_id: &str,
+    effects: &mut Vec<Effect>,
+) -> Result<bool, StorageError> {
+    let Ok(id) = run_id.parse::<RunId>() else { return Ok(false) };
+    let (keys, run_id) = (overlay.keys, id.to_string());
+    let mut found = false;
+    for table in Table::ALL.iter().filter(|table| table.is_of_run()) {
+        for (key, _) in rows_below(overlay, &keys.rows(entity, *table, Some(id)))? {
+            overlay.delete(key);
+            found = true;
+        }
+    }
+    for (key, value) in rows_below(overlay, &keys.rows(entity, Table::Request, None))? {
+        if value[..] == id.to_bytes() {
+            overlay.delete(key);
+        }
+    }
+    if found && current_run(overlay, entity)?.is_none_or(|current| current == run_id) {
+        overlay.delete(keys.rows(entity, Table::Execution, None));
+    }
+    remove_work(overlay, entity, Some(&run_id), |timer| timer.run_id == run_id, effects)?;
+    let EntityKey { namespace_id, workflow_id } = entity.clone();
+    listed::remove(overlay, &VisibilityRecord { namespace_id, workflow_id, run_id, ..VisibilityRecord::default() })?;
+    effects.push(Effect::RunChanged(entity.clone(), id));
+    Ok(found)
+}
+
+/// Removes a schedule or a batch job. Returns whether it had rows.
+fn whole(overlay: &mut Overlay<'_>, entity: &EntityKey, effects: &mut Vec<Effect>) -> Result<bool, StorageError> {
+    let (keys, id) = (overlay.keys, &entity.workflow_id);
+    let rows = rows_below(overlay, &keys.entity(entity))?;
+    let found = !rows.is_empty();
+    rows.into_iter().for_each(|(key, _)| overlay.delete(key));
+    remove_work(overlay, entity, None, |_| true, effects)?;
+    let list = |space| keys.list_space(&entity.namespace_id, space);
+    let mut shown = find(overlay, &list(ListSpace::Schedules), |row: &VisibilityRecord| row.workflow_id == *id)?;
+    shown.extend(find(overlay, &list(ListSpace::Batches), |row: &VisibilityRecord| {
+        batch::entity_id(&row.workflow_id) == *id
+    })?);
+    shown.iter().try_for_each(|row| listed::remove(overlay, row))?;
+    Ok(found)
+}
+
+/// None if there is none, or the row that names it does not decode.
+fn current_run(overlay: &Overlay<'_>, entity: &EntityKey) -> Result<Option<String>, StorageError> {
+    let value = overlay.value(&overlay.keys.rows(entity, Table::Execution, None))?;
+    let record = value.and_then(|value| decode::<ExecutionRecord>("a workflow", &value).ok());
+    Ok(record.map(|record| record.current_run_id))
+}
+
+/// Removes the tasks of one run or of all, and the timers that `goes` picks.
+fn remove_work(
+    overlay: &mut Overlay<'_>,
+    entity: &EntityKey,
+    run_id: Option<&str>,
+    goes: impl Fn(&TimerRow) -> bool,
+    effects: &mut Vec<Effect>,
+) -> Result<(), StorageError> {
+    let keys = overlay.keys;
+    let is_its = |namespace_id: &str, workflow_id: &str| {
+        workflow_id == entity.workflow_id && namespace_id == entity.namespace_id
+    };
+    let is_its_task =
+        |row: &TaskRow| is_its(&row.namespace_id, &row.workflow_id) && run_id.is_none_or(|id| id == row.run_id);
+    for row in find(overlay, &keys.tasks(), is_its_task)? {
+        overlay.delete(keys.task(&row));
+        effects.push(Effect::TaskRemoved(row));
+    }
+    for row in find(overlay, &keys.timers(), |row: &TimerRow| is_its(&row.namespace_id, &row.workflow_id) && goes(row))?
+    {
+        overlay.delete(keys.timer(&row));
+    }
+    Ok(())
+}
+
+/// The rows of an index that are wanted.
+fn find<M: Known>(overlay: &Overlay<'_>, prefix: &[u8], wanted: impl Fn(&M) -> bool) -> Result<Vec<M>, StorageError> {
+    let mut found = Vec::new();
+    overlay.visit(prefix, &after(prefix), &mut |_, value| {
+        found.extend(decode("a row of an index", &value).ok().filter(&wanted));
+        true
+    })?;
+    Ok(found)
+}
+
+pub(super) fn rows_below(overlay: &Overlay<'_>, prefix: &[u8]) -> Result<Vec<(Vec<u8>, Bytes)>, StorageError> {
+    let mut rows = Vec::new();
+    overlay.visit(prefix, &after(prefix), &mut |key, value| {
+        rows.push((key.to_vec(), value));
+        true
+    })?;
+    Ok(rows)
+}

@@ -1,0 +1,71 @@
+//! A bug in the engine: it panics for one workflow id until a fix arrives. Then an operator resumes what was set aside.
+//!
+//! The bug comes and goes at one instant on all nodes, while their replicas are at different entries. So some entries fail on all replicas
+//! and some on a part of them.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use mainstay_api::admin::{GetClusterStatusRequest, ResumeWorkflowRequest};
+use mainstay_base::failpoint;
+use mainstay_runtime::AsyncRuntime;
+use mainstay_sim_runtime::{SimRuntime, trace};
+use tonic::Status;
+
+use crate::client::{CALL_TIMEOUT, Client};
+use crate::operation::workflow_id;
+use crate::violation::{Invariant, hold};
+use crate::world::World;
+
+const LOOK_EVERY: Duration = Duration::from_secs(2);
+
+thread_local! {
+    /// The workflow that the bug has struck in this run. Each run has a thread of its own.
+    static STRUCK: Cell<Option<u64>> = const { Cell::new(None) };
+}
+
+pub(crate) fn begin(world: &World, workflow: u64) {
+    STRUCK.set(Some(workflow));
+    world.config.failpoint.set(Some(workflow_id(workflow)));
+}
+
+pub(crate) fn end(world: &World) {
+    world.config.failpoint.set(None);
+    drop(world.clients.spawn(keep_resuming(Client::new(&world.addresses(), 0, "operator"))));
+}
+
+pub(crate) fn has_struck(id: &str) -> bool {
+    STRUCK.get().is_some_and(|workflow| workflow_id(workflow) == id)
+}
+
+/// Whether an INTERNAL is the answer to a command that the bug has struck.
+pub(crate) fn explains(status: &Status) -> bool {
+    let said = "failed to apply this command and discarded it";
+    STRUCK.get().is_some()
+        && (status.message().contains(said) || String::from_utf8_lossy(status.details()).contains(said))
+}
+
+/// A verdict may be logged long after the fix, so this never ends.
+async fn keep_resuming(client: Client) {
+    let mut admin = client.admin;
+    loop {
+        SimRuntime::sleep(LOOK_EVERY).await;
+        let status = SimRuntime::timeout(CALL_TIMEOUT, admin.get_cluster_status(GetClusterStatusRequest {})).await;
+        let Ok(Ok(status)) = status else { continue };
+        let groups = status.into_inner().nodes.into_iter().flat_map(|node| node.groups);
+        for workflow in groups.flat_map(|group| group.set_aside) {
+            trace::event(format!("{} was set aside, and is resumed", workflow.workflow_id));
+            let request = ResumeWorkflowRequest { namespace: workflow.namespace, workflow_id: workflow.workflow_id };
+            let _asked = SimRuntime::timeout(CALL_TIMEOUT, admin.resume_workflow(request)).await;
+        }
+    }
+}
+
+/// Nodes survive a panic in the engine, so the run must look for it: no entry fails but by this bug.
+pub(crate) fn check_no_other(world: &World) {
+    for (reason, _) in world.config.discards.reasons() {
+        hold(reason.contains(failpoint::PANIC), Invariant::EntriesApply, || {
+            format!("an entry was discarded: {reason}")
+        });
+    }
+}
