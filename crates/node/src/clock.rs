@@ -1,47 +1,127 @@
 //! The time in the log's entries: the wall clock, but without jumps.
 //!
 //! Somebody may set the wall clock, and then timers must neither fire an hour early nor stop for an hour. So the time
-//! follows the monotonic clock and approaches the wall clock slowly: by half a second per second if the wall clock is
-//! ahead, and by a tenth of a second per second if it is behind. Only at the start of a node is the wall clock taken as
-//! it is. The time is never earlier than the last entry of a group that this node leads.
+//! follows the monotonic clock and approaches its target slowly: by half a second per second if the target is
+//! ahead, and by a tenth of a second per second if it is behind. It is never earlier than the last entry of a group that this node leads.
+//!
+//! The target of a single node is its wall clock, which it takes as it is at a start. In a cluster it is the wall clock only while that is
+//! near the clocks of the other nodes (`cluster::clock_check`), and their time otherwise.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use mainstay_base::Timestamp;
 use mainstay_runtime::{Instant, Runtime};
+use tokio::sync::Notify;
 
 use crate::lock;
 
-/// Which part of the elapsed time is added if the wall clock is ahead, and subtracted if it is behind.
+/// Which part of the elapsed time is added if the target is ahead, and subtracted if it is behind.
 const GAIN_DIVISOR: i64 = 2;
 const LOSS_DIVISOR: i64 = 10;
+
+/// Clocks that are this near each other agree. It covers a slow round trip.
+pub(crate) const TOLERANCE_NS: u64 = 2_000_000_000;
 
 /// Returns the time. For code that does not know the runtime.
 pub(crate) type Now = Arc<dyn Fn() -> Timestamp + Send + Sync>;
 
 /// The clock of a node.
-pub(crate) struct Clock<R: Runtime>(Mutex<Reading<R>>);
+pub(crate) struct Clock<R: Runtime> {
+    state: Mutex<State<R>>,
+    checked: Notify,
+}
 
-/// The last returned time, and when it was returned.
-struct Reading<R: Runtime> {
-    at: R::Instant,
-    now_ns: i64,
+struct State<R: Runtime> {
+    /// The last returned time.
+    last: Reading<R>,
+    source: Source<R>,
+}
+
+/// What the target is.
+enum Source<R: Runtime> {
+    WallClock,
+    /// There is none: the other nodes have not been asked yet.
+    Unchecked,
+    Cluster(Reading<R>),
+}
+
+/// A time, and when it was read.
+pub(crate) struct Reading<R: Runtime> {
+    pub(crate) at: R::Instant,
+    pub(crate) ns: i64,
+}
+
+impl<R: Runtime> Reading<R> {
+    /// What it has become by then.
+    pub(crate) fn ns_at(&self, then: R::Instant) -> i64 {
+        self.ns.saturating_add(nanos(then.saturating_duration_since(self.at)))
+    }
+}
+
+impl<R: Runtime> State<R> {
+    fn target(&self, at: R::Instant) -> i64 {
+        let wall_ns = R::wall_clock().as_nanos();
+        match &self.source {
+            Source::WallClock => wall_ns,
+            Source::Unchecked => self.last.ns_at(at),
+            Source::Cluster(theirs) if theirs.ns_at(at).abs_diff(wall_ns) > TOLERANCE_NS => theirs.ns_at(at),
+            Source::Cluster(_) => wall_ns,
+        }
+    }
 }
 
 impl<R: Runtime> Clock<R> {
-    /// Starts with the time of the wall clock.
-    pub(crate) fn new() -> Self {
-        Self(Mutex::new(Reading { at: R::Instant::now(), now_ns: R::wall_clock().as_nanos() }))
+    /// That of a single node starts with the wall clock. That of a member starts with the time in its logs, since it can only go forward.
+    pub(crate) fn new(is_member: bool) -> Self {
+        let (ns, source) =
+            if is_member { (0, Source::Unchecked) } else { (R::wall_clock().as_nanos(), Source::WallClock) };
+        Self {
+            state: Mutex::new(State { last: Reading { at: R::Instant::now(), ns }, source }),
+            checked: Notify::new(),
+        }
     }
 
     /// The time now. Never earlier than before.
     pub(crate) fn now(&self) -> Timestamp {
-        let (at, wall_ns) = (R::Instant::now(), R::wall_clock().as_nanos());
-        let mut last = lock(&self.0);
-        last.now_ns = step(last.now_ns, at.saturating_duration_since(last.at), wall_ns);
-        last.at = at;
-        Timestamp::from_nanos(last.now_ns)
+        let mut state = lock(&self.state);
+        let at = R::Instant::now();
+        let ns = step(state.last.ns, at.saturating_duration_since(state.last.at), state.target(at));
+        state.last = Reading { at, ns };
+        Timestamp::from_nanos(ns)
+    }
+
+    /// Takes the time that the nodes have agreed on. `at_once`: the clock jumps forward to it.
+    pub(crate) fn set_cluster_time(&self, theirs: Reading<R>, at_once: bool) {
+        let mut state = lock(&self.state);
+        state.source = Source::Cluster(theirs);
+        if at_once {
+            let at = R::Instant::now();
+            state.last = Reading { at, ns: state.last.ns.max(state.target(at)) };
+        }
+        drop(state);
+        self.checked.notify_waiters();
+    }
+
+    /// Returns when entries may be stamped with this clock.
+    pub(crate) async fn until_checked(&self) {
+        let checked = self.checked.notified();
+        if matches!(lock(&self.state).source, Source::Unchecked) {
+            checked.await;
+        }
+    }
+
+    /// How far the wall clock is from the cluster's time, in nanoseconds.
+    pub(crate) fn wall_error_ns(&self) -> u64 {
+        match &lock(&self.state).source {
+            Source::Cluster(theirs) => theirs.ns_at(R::Instant::now()).abs_diff(R::wall_clock().as_nanos()),
+            Source::WallClock | Source::Unchecked => 0,
+        }
+    }
+
+    /// How far the time is ahead of its target, in nanoseconds.
+    pub(crate) fn ahead_ns(&self) -> i64 {
+        self.now().as_nanos().saturating_sub(lock(&self.state).target(R::Instant::now()))
     }
 
     /// The same clock for code that does not know the runtime.
@@ -52,14 +132,18 @@ impl<R: Runtime> Clock<R> {
 
     /// Moves the clock forward to a time that was found in a log.
     pub(crate) fn at_least(&self, ns: i64) {
-        let mut last = lock(&self.0);
-        last.now_ns = last.now_ns.max(ns);
+        let last = &mut lock(&self.state).last;
+        last.ns = last.ns.max(ns);
     }
 }
 
-/// The time after `passed`, if the wall clock shows `wall_ns`.
+fn nanos(span: Duration) -> i64 {
+    i64::try_from(span.as_nanos()).unwrap_or(i64::MAX)
+}
+
+/// The time after `passed`, if the target is `wall_ns`.
 fn step(now_ns: i64, passed: Duration, wall_ns: i64) -> i64 {
-    let passed = i64::try_from(passed.as_nanos()).unwrap_or(i64::MAX);
+    let passed = nanos(passed);
     let steady = now_ns.saturating_add(passed);
     if wall_ns >= steady {
         wall_ns.min(steady.saturating_add(passed / GAIN_DIVISOR))

@@ -31,6 +31,14 @@ pub trait ReleaseRecord: Debug + Send + Sync {
     /// # Errors
     /// A sentence: it could not be written.
     fn hold(&self, held: bool) -> Result<(), String>;
+
+    /// Whether the logs may end with entries that another release has applied, and this one has not.
+    fn is_inherited(&self) -> bool {
+        false
+    }
+
+    /// This release has applied them.
+    fn end_inheritance(&self) {}
 }
 
 /// What a node knows about feature levels.

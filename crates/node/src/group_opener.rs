@@ -31,6 +31,8 @@ pub(crate) struct Opening<R: Runtime> {
     pub(crate) replicas: usize,
     pub(crate) log: Log<R>,
     pub(crate) stores: Stores,
+    /// Whether another release may have written the end of the logs.
+    pub(crate) is_inherited: bool,
     pub(crate) failpoint: Failpoint,
     pub(crate) discards: DiscardLog,
     /// The newest feature level that this node knows.
@@ -50,7 +52,8 @@ impl<R: Runtime> Opening<R> {
     > {
         let shard = Shard::new(group, Arc::clone(&self.stores.state)).knowing(self.newest_level);
         let shard = with_verdicts(shard, &*self.stores.log, group);
-        let shard = shard.replicated(self.peers.is_some()).with_failpoint(self.failpoint.clone());
+        let last = self.is_inherited.then(|| self.stores.log.bounds(group)).transpose()?.and_then(|bounds| bounds.last);
+        let shard = shard.inheriting(last.unwrap_or_default()).with_failpoint(self.failpoint.clone());
         let indexed = shard.complete_index()?;
         if indexed > 0 {
             tracing::info!(

@@ -20,7 +20,7 @@ use crate::background::{batches, delete_namespace, discards, drainage, flush, ou
 use crate::clock::Clock;
 use crate::cluster::splits::{self, IDLE_FOR};
 use crate::cluster::{
-    local_replicas, members, replica_check, replica_planner, replica_reconciler, takeover, upgrade, usable,
+    clock_check, local_replicas, members, replica_check, replica_planner, replica_reconciler, takeover, upgrade, usable,
 };
 use crate::config::{Clustering, Config, StartError, Stores};
 use crate::damage::Guard;
@@ -69,6 +69,7 @@ impl<R: Runtime> Node<R> {
         for group in 0..node.group_count() {
             drop(R::spawn(takeover::follow(node.clone(), group)));
         }
+        drop(R::spawn(clock_check::run(node.clone())));
         drop(R::spawn(replica_check::run(node.clone())));
         drop(R::spawn(usable::watch(node.clone())));
         drop(R::spawn(send_offers::run(node.clone())));
@@ -160,7 +161,7 @@ async fn open<R: Runtime>(
     let clustered = clustering.is_some();
     let id = clustering.as_ref().map_or(NODE_ID, |clustering| clustering.member.node_id);
     let state = Arc::new(NodeState::new(most, config.shards, (id, clustered), Arc::clone(&config.level)));
-    let clock = Arc::new(Clock::<R>::new());
+    let clock = Arc::new(Clock::<R>::new(clustered));
     let opening = Opening {
         id,
         settings: mainstay_consensus::Config {
@@ -175,6 +176,7 @@ async fn open<R: Runtime>(
         replicas: config.replicas as usize,
         log: Log::<R>::start(Arc::clone(&stores.log)),
         stores: stores.clone(),
+        is_inherited: config.level.record().is_inherited(),
         failpoint: config.failpoint.clone(),
         discards: config.discards.clone(),
         newest_level: config.level.newest(),
@@ -230,6 +232,7 @@ fn begin<R: Runtime>(node: &Node<R>) {
     drop(R::spawn(scheduling_lag::run(node.clone())));
     drop(R::spawn(access::note_use(node.clone())));
     drop(R::spawn(upgrade::run(node.clone())));
+    drop(R::spawn(upgrade::apply_inherited(node.clone())));
     drop(R::spawn(batches::run(node.clone())));
     drop(R::spawn(delete_namespace::run(node.clone())));
     drop(R::spawn(drainage::run(node.clone())));

@@ -108,8 +108,8 @@ pub struct Shard {
     pub(crate) store: Arc<dyn StateStore>,
     /// The newest feature level that is known here.
     pub(crate) newest: u32,
-    /// Whether other replicas apply the same log meanwhile.
-    pub(crate) is_replicated: bool,
+    /// Entries up to this one are never discarded for a failure here.
+    pub(crate) inherited_through: u64,
     /// Entries that are discarded without being tried.
     pub(crate) known_discards: BTreeSet<u64>,
     pub(crate) failpoint: Failpoint,
@@ -133,7 +133,7 @@ impl Shard {
             keys: Keys(number),
             store,
             newest: features::NEWEST,
-            is_replicated: false,
+            inherited_through: 0,
             known_discards: BTreeSet::new(),
             failpoint: Failpoint::default(),
         }

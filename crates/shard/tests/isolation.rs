@@ -30,7 +30,7 @@ impl Replica {
     /// With the workflows "good" and "bad", which time out after a minute.
     fn at(level: u32) -> Self {
         let (store, failpoint) = (Arc::new(MemoryState::default()), Failpoint::default());
-        let shard = Shard::new(1, store.clone()).replicated(true).with_failpoint(failpoint.clone());
+        let shard = Shard::new(1, store.clone()).with_failpoint(failpoint.clone());
         let mut replica = Self { store, shard, failpoint, level, now_ns: 1, log: Vec::new() };
         let namespace = NamespaceRecord { id: "n".into(), revision: 1, retention_ns: 24 * HOUR, ..Default::default() };
         replica.done("", Op::PutNamespace(PutNamespace { namespace: Some(namespace) }));
@@ -198,7 +198,7 @@ fn a_replica_that_applied_a_discarded_entry_stops_unless_it_has_looked_ahead() {
     let mut replica = Replica::with_bug();
     replica.refusal("bad", terminate("bad"));
     replica.confirm(&[]);
-    let fixed = || Shard::new(1, Arc::new(MemoryState::default())).replicated(true);
+    let fixed = || Shard::new(1, Arc::new(MemoryState::default()));
     assert!(matches!(fixed().apply(&replica.log, Bytes::new()), Err(StorageError::Corrupt(_))));
     let told = fixed().discarding(replica.log.iter().flat_map(|(_, entry)| confirmed_by(entry)).collect());
     told.apply(&replica.log, Bytes::new()).expect("applies");
@@ -219,4 +219,14 @@ fn below_its_level_a_failure_stops_the_replica_as_older_releases_expect() {
     let mut replica = Replica::at(features::FAULT_ISOLATION - 1);
     replica.failpoint.set(Some("bad".into()));
     assert!(matches!(replica.apply_all(vec![command("bad", terminate("bad"))]), Err(StorageError::Corrupt(_))));
+}
+
+#[test]
+fn an_entry_that_another_release_may_have_acknowledged_is_not_discarded() {
+    let mut before = Replica::at(features::FAULT_ISOLATION);
+    before.done("bad", terminate("bad"));
+    let store = Arc::new(MemoryState::default());
+    let upgraded = Shard::new(1, store).inheriting(4).with_failpoint(Replica::with_bug().failpoint);
+    assert!(matches!(upgraded.apply(&before.log, Bytes::new()), Err(StorageError::TooNew(_))));
+    assert_eq!(upgraded.applied(), Ok(None));
 }

@@ -12,7 +12,7 @@ pub enum StorageError {
     /// Something that was acknowledged is not there any more, or what is there is another store's. The text names the file.
     #[error("{0}")]
     Lost(String),
-    /// What was read is of a later release than this one. Nothing is damaged: that release can go on with it.
+    /// What was read is of another release than this one, mostly a later one. Nothing is damaged: that release can go on with it.
     #[error("{0}")]
     TooNew(String),
     /// A log operation that does not fit the log, such as entries that leave a gap. Nothing was written.

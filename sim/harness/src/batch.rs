@@ -133,7 +133,8 @@ pub(crate) fn show(what: What, line: &Line) {
         Some((_, reason)) => {
             let mutant = what.mutant.map(|mutant| format!(" --mutant {}", name(&mutant))).unwrap_or_default();
             println!("seed {seed} FAILED at {seconds:.3} s: {reason}");
-            println!("  {}{mutant}", report::replay(&name(&what.scenario), seed));
+            let level = what.level.map(|level| format!(" --level {level}")).unwrap_or_default();
+            println!("  {}{mutant}{level}", report::replay(&name(&what.scenario), seed));
         }
     }
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use mainstay_api::admin::{GetClusterStatusRequest, ResumeWorkflowRequest};
 use mainstay_base::failpoint;
 use mainstay_runtime::AsyncRuntime;
+use mainstay_sim_node::SimNode;
 use mainstay_sim_runtime::{SimRuntime, trace};
 use tonic::Status;
 
@@ -26,12 +27,20 @@ thread_local! {
 
 pub(crate) fn begin(world: &World, workflow: u64) {
     STRUCK.set(Some(workflow));
+    world.nodes.iter().for_each(SimNode::change_engine);
     world.config.failpoint.set(Some(workflow_id(workflow)));
 }
 
 pub(crate) fn end(world: &World) {
     world.config.failpoint.set(None);
-    drop(world.clients.spawn(keep_resuming(Client::new(&world.addresses(), 0, "operator"))));
+    resume_in(world);
+}
+
+/// Also for a cluster that was restored from a time when the bug was there.
+pub(crate) fn resume_in(world: &World) {
+    if STRUCK.get().is_some() {
+        drop(world.clients.spawn(keep_resuming(Client::new(&world.addresses(), 0, "operator"))));
+    }
 }
 
 pub(crate) fn has_struck(id: &str) -> bool {

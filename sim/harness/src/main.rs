@@ -33,6 +33,9 @@ struct What {
     /// With this deliberate bug.
     #[arg(long, value_enum)]
     mutant: Option<Mutant>,
+    /// With nodes that know no feature level after this one.
+    #[arg(long)]
+    level: Option<u32>,
 }
 
 /// Which seeds.
@@ -141,7 +144,8 @@ pub(crate) fn name(value: &impl ValueEnum) -> String {
 
 /// The shape of a seed.
 pub(crate) fn shape(what: What, seed: u64) -> Shape {
-    Shape { mutant: what.mutant, ..Shape::draw(what.scenario, seed) }
+    let drawn = Shape::draw(what.scenario, seed);
+    Shape { mutant: what.mutant, level: what.level.unwrap_or(drawn.level), ..drawn }
 }
 
 fn run(what: What, seeds: Seeds, coverage: bool) -> Code {

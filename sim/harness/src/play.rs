@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{Either, join, join_all, select};
+use mainstay_base::failpoint;
 use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_sim_node::SimNode;
 use mainstay_sim_runtime::{Crash, Outcome, Settings, SimRuntime, fatals, run, trace};
@@ -103,7 +104,7 @@ pub fn play_with(shape: &Shape, print: bool, kept: Kept) -> Outcome<Report> {
     outcome
 }
 
-/// A node may stop itself when its disk fails, and only then.
+/// A node may stop itself when its disk fails, or rather than lose an entry, and only then.
 fn needless(shape: &Shape, reason: &str) -> Option<String> {
     let failing = shape.faults.iter().any(|fault| matches!(fault.kind, Kind::DiskError(_)));
     if reason.contains("the store is full") {
@@ -114,6 +115,8 @@ fn needless(shape: &Shape, reason: &str) -> Option<String> {
     let excused = is_given_up
         || (failing && reason.contains("the medium does not answer"))
         || (shape.beyond && reason.contains("checksum"))
+        // It does not discard what it may have acknowledged before the bug came.
+        || (reason.contains(failpoint::PANIC) && reason.contains("may have acknowledged"))
         // A task of a process that is dead already.
         || reason.contains("the process that opened this store is dead");
     (!excused).then(|| format!("[{}] {reason}", Invariant::NoNeedlessStop))
@@ -150,7 +153,7 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
     if shape.archives {
         drop(world.clients.spawn(archive::begin(operator())));
     }
-    let upgraded = shape.upgrades_from.map(|_| world.clients.spawn(upgrade::finalize(operator())));
+    let upgraded = shape.upgrades.then(|| world.clients.spawn(upgrade::finalize(operator())));
     let promoted = shape.habits.versioned.then(|| {
         let promoting = versions::promote(operator(), world.workers.id(), Arc::clone(&ledger));
         [world.clients.spawn(promoting), world.clients.spawn(retirement::come_and_go(operator()))]
@@ -258,6 +261,7 @@ async fn go_on_in_another(
     ledger.promises().tolerance = PATIENCE;
     ledger.allow(told);
     let world = backup::restore(old, shape, source, &ledger).await;
+    engine_bug::resume_in(&world);
     lost_majority::end_orphans(&world, left.iter().flat_map(|left| left.orphans.clone()).collect());
     let Some(End { runs, jobs }) = patiently(shape, settle(&world, &ledger)).await else { return 0 };
     trace::event("the restored cluster is looked at");

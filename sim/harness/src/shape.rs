@@ -4,6 +4,7 @@
 //! shape does not depend on how tasks interleave; everything else is drawn by the world as it goes. A shape can be made
 //! smaller and played again with the same seed.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -18,6 +19,9 @@ use crate::worker::Habits;
 
 /// A run that takes longer than this spins. Long, since the machine may have other work.
 const PATIENCE: Duration = Duration::from_secs(600);
+
+/// A node believes its own clock while that is so near those of the others.
+const CLOCKS_AGREE_WITHIN: Duration = Duration::from_secs(2);
 
 /// The scenarios by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -60,6 +64,8 @@ pub enum Scenario {
     Versions,
     /// As `faults`, on one, three or five nodes, while the engine panics for one workflow id. Some runs archive themselves, some split shards.
     EngineBug,
+    /// As `faults`, on three or five nodes, of which one starts again with its clock a day ahead or behind.
+    WrongClock,
 }
 
 /// What is drawn before a run begins.
@@ -92,8 +98,10 @@ pub struct Shape {
     pub beyond: bool,
     /// How long each operation of every disk takes, if not as usual.
     pub disks: Option<Range<Duration>>,
-    /// The feature level of the old release that the nodes begin with. An operator has the newest level as soon as all know it.
-    pub upgrades_from: Option<u32>,
+    /// The newest feature level that the nodes know at first.
+    pub level: u32,
+    /// Whether an operator has the newest feature level as soon as all nodes know it.
+    pub upgrades: bool,
     /// For how long backups are made.
     pub backups: Option<Duration>,
     /// Whether the cluster archives itself.
@@ -163,7 +171,7 @@ impl Shape {
                 let span = Duration::from_secs(18);
                 let mut shape = Self::of(prng, seed, span).on(prng, 3);
                 let old = features::FIRST + (seed % u64::from(features::NEWEST - features::FIRST)) as u32;
-                shape.upgrades_from = Some(old);
+                (shape.level, shape.upgrades) = (old, true);
                 // How the first release takes repeated requests is one of the faults that level 2 corrects.
                 let repeats = |it: &&mut Operation| matches!(it.manner, Manner::Late(_) | Manner::Twice);
                 for operation in shape.operations.iter_mut().filter(repeats) {
@@ -230,6 +238,22 @@ impl Shape {
                     shape.purge(prng);
                 }
                 shape.archives = prng.below(4) == 0;
+                shape
+            }
+            Scenario::WrongClock => {
+                let (nodes, span) = (if prng.below(4) == 0 { 5 } else { 3 }, Duration::from_secs(15));
+                let mut shape = Self::of(prng, seed, span).on(prng, nodes);
+                let count = prng.below(5);
+                shape.faults = Fault::draw(prng, count, nodes, span);
+                shape.faults.retain(|fault| !matches!(fault.kind, Kind::ClockJump(_)));
+                let crash = Fault { node: prng.below(nodes as u64) as usize, ..Fault::crash(prng, span / 2) };
+                let day = if prng.below(4) == 0 { -86_400_000 } else { 86_400_000 };
+                shape.faults.extend([crash, Fault { kind: Kind::ClockJump(day), ..crash }]);
+                if prng.below(2) == 0 {
+                    let at = crash.at + crash.lasts + Duration::from_millis(prng.below(10_000));
+                    shape.faults.push(Fault { at, kind: Kind::ClockJump(-day), ..crash });
+                }
+                shape.faults.sort_by_key(|fault| fault.at);
                 shape
             }
             Scenario::Cluster => {
@@ -364,7 +388,8 @@ impl Shape {
             operations: Operation::draw(prng, count, clients, workflows, span),
             beyond: false,
             disks: None,
-            upgrades_from: None,
+            level: features::NEWEST,
+            upgrades: false,
             backups: None,
             archives: false,
             loses_majority: false,
@@ -503,7 +528,8 @@ impl Shape {
             seed,
             beyond: false,
             disks: None,
-            upgrades_from: None,
+            level: features::NEWEST,
+            upgrades: false,
             backups: None,
             archives: false,
             loses_majority: false,
@@ -523,21 +549,24 @@ impl Shape {
     /// How long what was dated by a clock that was ahead may wait for its time.
     #[must_use]
     pub fn ahead(&self) -> Duration {
-        let jumps = self.faults.iter().filter_map(|fault| match fault.kind {
-            Kind::ClockJump(millis) => u64::try_from(millis).ok(),
-            _ => None,
-        });
-        Duration::from_millis(jumps.sum())
+        self.believed(|millis| u64::try_from(millis).unwrap_or_default())
     }
 
     /// How far a wall clock may be ahead of true time at a start, beyond its usual distance: a node that starts after a
-    /// jump can only believe its clock.
+    /// jump can only believe its clock, unless the others outvote it.
     #[must_use]
     pub fn believed_jump(&self) -> Duration {
+        self.believed(i64::unsigned_abs)
+    }
+
+    /// The sum of the clocks' jumps, each as large as `size` says, as far as the servers cannot tell that it is wrong.
+    fn believed(&self, size: impl Fn(i64) -> u64) -> Duration {
         let jumps = self.faults.iter().filter_map(|fault| match fault.kind {
-            Kind::ClockJump(millis) => Some(millis.unsigned_abs()),
+            Kind::ClockJump(millis) => Some((fault.node, size(millis))),
             _ => None,
         });
-        Duration::from_millis(jumps.sum())
+        let (nodes, sizes): (BTreeSet<usize>, Vec<u64>) = jumps.unzip();
+        let sum = Duration::from_millis(sizes.iter().sum());
+        if self.clocks.len() - self.joiners >= 3 && nodes.len() == 1 { sum.min(CLOCKS_AGREE_WITHIN) } else { sum }
     }
 }

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mainstay_backup::archive::Store;
-use mainstay_base::features;
 use mainstay_deployments::Settings;
 use mainstay_shard::Placement;
 use mainstay_sim_node::{ArchivistBug, Cluster, Config, SimNode};
@@ -63,7 +62,7 @@ impl World {
         }
         let around = store_mutant::around(shape.mutant);
         let founders = shape.clocks.len() - shape.joiners;
-        let level = shape.upgrades_from.unwrap_or(features::NEWEST);
+        let level = shape.level;
         let forgets_locks = shape.mutant == Some(Mutant::ForgetLevelLock);
         let bucket = shape.archives.then(|| Arc::new(Bucket::new(shape.mutant)));
         let archivist_bug = match shape.mutant {

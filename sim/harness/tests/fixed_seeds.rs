@@ -96,6 +96,11 @@ fn a_cluster_is_upgraded_from_each_earlier_level() {
 }
 
 #[test]
+fn one_wrong_clock_fires_nothing_early() {
+    (1..=6).for_each(|seed| _ = passes(Scenario::WrongClock, seed));
+}
+
+#[test]
 fn leaders_are_found_on_slow_disks() {
     (1..=4).for_each(|seed| _ = passes(Scenario::SlowDisks, seed));
 }

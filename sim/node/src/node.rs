@@ -196,6 +196,11 @@ impl SimNode {
         self.release.install(newest);
     }
 
+    /// Its engine is that of another release from now on, and every later process knows that.
+    pub fn change_engine(&self) {
+        self.release.change_engine();
+    }
+
     /// Starts a new process on the same disk.
     pub async fn restart(&self) {
         // One that had stopped itself before the crash may have been started again by its supervisor.

@@ -16,6 +16,8 @@ pub struct Release {
     /// The level that its data directory is locked for; 0: there is none yet.
     locked: AtomicU32,
     held: AtomicBool,
+    /// Whether the engine behaves differently than it did earlier in the run.
+    has_changed: AtomicBool,
     /// The highest level that any node is locked for: what others tell a node that joins.
     told: Arc<AtomicU32>,
     /// A deliberate bug: nothing is locked.
@@ -25,7 +27,7 @@ pub struct Release {
 impl Release {
     pub(crate) fn new(newest: u32, told: Arc<AtomicU32>, lies: bool) -> Arc<Self> {
         let (newest, locked, held) = (AtomicU32::new(newest), AtomicU32::new(0), AtomicBool::new(false));
-        Arc::new(Self { newest, locked, held, told, lies })
+        Arc::new(Self { newest, locked, held, has_changed: AtomicBool::new(false), told, lies })
     }
 
     pub(crate) fn newest(&self) -> u32 {
@@ -34,6 +36,10 @@ impl Release {
 
     pub(crate) fn install(&self, newest: u32) {
         self.newest.store(newest, Ordering::Relaxed);
+    }
+
+    pub(crate) fn change_engine(&self) {
+        self.has_changed.store(true, Ordering::Relaxed);
     }
 
     /// The disk is lost.
@@ -70,6 +76,10 @@ impl ReleaseRecord for Release {
     }
 
     fn remember(&self) {}
+
+    fn is_inherited(&self) -> bool {
+        self.has_changed.load(Ordering::Relaxed)
+    }
 
     fn is_held(&self) -> bool {
         self.held.load(Ordering::Relaxed)

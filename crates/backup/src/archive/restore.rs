@@ -94,7 +94,7 @@ pub async fn replay(archive: &Archive, moment: &Moment, first: FirstNode<'_>) ->
     let (end, applied) = match replay_log(archive, moment, &first, &Verdicts::default()).await {
         Ok(replayed) => replayed,
         Err(problem) => {
-            let verdicts = Verdicts::read(archive, copy, moment.last).await.ok_or(problem)?;
+            let verdicts = Verdicts::read(archive, copy, moment.newest).await.ok_or(problem)?;
             first.clear()?;
             replay_log(archive, moment, &first, &verdicts).await?
         }

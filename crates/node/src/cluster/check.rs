@@ -10,7 +10,7 @@ use mainstay_runtime::Runtime;
 use mainstay_shard::METADATA_GROUP;
 
 use crate::cluster::member_requests::even;
-use crate::cluster::{archived_log, set_aside, status, usable};
+use crate::cluster::{archived_log, clock_check, set_aside, status, usable};
 use crate::lock;
 use crate::node::Node;
 use crate::routing::full_disks;
@@ -35,6 +35,7 @@ pub(crate) async fn check<R: Runtime>(node: &Node<R>) -> Vec<String> {
         found.extend(lock(&node.config().remarks).problems.iter().cloned());
         found.extend(archived_log::problem(lock(&node.config().archive).as_ref()));
         found.extend(full_disks::problem(node));
+        found.extend(clock_check::problem(node));
         found.extend(set_aside::problems(status::own_status(node).groups.iter()));
         return found;
     }

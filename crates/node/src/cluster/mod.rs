@@ -3,6 +3,7 @@
 pub(crate) mod archived_log;
 pub(crate) mod backup_rows;
 pub(crate) mod check;
+pub(crate) mod clock_check;
 pub(crate) mod first_node;
 pub(crate) mod forming;
 pub(crate) mod gauges;

@@ -100,7 +100,7 @@ pub fn follow_log(log: &dyn LogStore, shard: &Shard, group: u32) -> Result<(), S
     if offline::set_aside(group, &range_of(shard))?.is_some() {
         return Ok(());
     }
-    let shard = with_verdicts(Shard::new(group, shard.range().0), log, group);
+    let shard = with_verdicts(Shard::new(group, shard.range().0), log, group).inheriting(u64::MAX);
     offline::replay(log, group, shard.applied()?, &mut |entries, position| {
         let commands: Vec<_> = entries.into_iter().filter_map(|entry| Some((entry.index, entry.data?))).collect();
         shard.apply(&commands, position).map(drop)

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mainstay_shard::{Shard, settled};
+use mainstay_shard::{Effect, Shard, settled};
 use mainstay_storage::{StateBatch, StorageError};
 
 use super::first_node::FirstNode;
@@ -42,8 +42,15 @@ impl FirstNode<'_> {
     /// # Errors
     /// If one of them or a row does not decode, or the store fails.
     pub fn apply(&self, group: u32, commands: &[(u64, Bytes)], discarded: BTreeSet<u64>) -> Result<(), StorageError> {
+        let shard = Shard::new(group, Arc::clone(&self.state)).discarding(discarded);
         // The position is written when the group begins.
-        Shard::new(group, Arc::clone(&self.state)).discarding(discarded).apply(commands, Bytes::new()).map(drop)
+        let applied = shard.apply(commands, Bytes::new())?;
+        // The cluster may have applied and acknowledged what fails here.
+        let failure = applied.into_iter().flat_map(|applied| applied.effects).find_map(|effect| match effect {
+            Effect::Discarded(discard) => discard.reason,
+            _ => None,
+        });
+        failure.map_or(Ok(()), |reason| Err(StorageError::Corrupt(reason)))
     }
 
     /// Makes the rows of a group those of a new cluster. Answers the group's time. After this it can begin.

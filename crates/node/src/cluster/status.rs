@@ -9,7 +9,7 @@ use mainstay_consensus::Peers;
 use mainstay_runtime::{Instant, Runtime};
 
 use crate::cluster::restore_point::last_backup;
-use crate::cluster::{replica_planner, set_aside};
+use crate::cluster::{clock_check, replica_planner, set_aside};
 use crate::config::Remarks;
 use crate::lock;
 use crate::metrics::{Role, SHARED_NAME};
@@ -53,7 +53,12 @@ pub(crate) fn own_status<R: Runtime>(node: &Node<R>) -> NodeStatus {
         groups: groups.collect(),
         clock_ns: R::wall_clock().as_nanos(),
         clock_ahead_ns: 0,
-        notices: notices.into_iter().chain(problems).chain(full_disks::problem(node)).collect(),
+        notices: notices
+            .into_iter()
+            .chain(problems)
+            .chain(full_disks::problem(node))
+            .chain(clock_check::problem(node))
+            .collect(),
         remarks: remarks.into_iter().chain(node.config().discards.remark()).collect(),
         knows_level: node.level().newest(),
         release_ran_s: node.level().record().ran().as_secs(),

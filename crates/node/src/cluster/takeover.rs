@@ -65,6 +65,9 @@ fn regain<R: Runtime>(node: &Node<R>, group: u32) -> Result<(), StorageError> {
 pub(crate) async fn follow<R: Runtime>(node: Node<R>, group: u32) {
     let Ok(followed) = node.group(group).cloned() else { return };
     let Some(state) = node.state().group(group) else { return };
+    if let Select2::Second(()) = select2(node.0.clock.until_checked(), node.stopping()).await {
+        return;
+    }
     let mut known = Leadership::default();
     while !node.is_stopped() {
         let either = select2(followed.leadership_after(known), state.serves_other_slots.notified());

@@ -155,6 +155,23 @@ pub(crate) async fn obey<R: Runtime>(node: &Node<R>, change: Change) -> Result<(
     done.await.map_err(Error::FailedPrecondition)
 }
 
+/// Waits until this release has applied what another one left in the logs, and has that noted for the next start.
+pub(crate) async fn apply_inherited<R: Runtime>(node: Node<R>) {
+    let record = node.level().record();
+    let ends: Vec<_> = node.groups().map(|group| group.metrics().last).collect();
+    // A new leader may cut the end off.
+    let is_applied = |(number, end): (u32, &Option<u64>)| {
+        let Ok(metrics) = node.group(number).map(mainstay_consensus::Group::metrics) else { return true };
+        !node.has_replica(number) || metrics.applied >= metrics.last.min(*end)
+    };
+    while record.is_inherited() && !node.is_stopped() {
+        if (0..).zip(&ends).all(is_applied) {
+            return record.end_inheritance();
+        }
+        node.rest_until(R::Instant::now() + Duration::from_millis(100)).await;
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -120,7 +120,8 @@ pub(crate) fn first_proposal<R: Runtime>(node: &Node<R>, op: Option<&Op>) -> Pro
     if node.is_single_node() || harmless {
         return Proposal::default();
     }
-    let command_id = mainstay_shard::command_id(node.now().as_nanos(), R::random() as u64);
+    // Its outcome is forgotten by this time, so it must not be too early, as that of a node that has just started may be.
+    let command_id = mainstay_shard::command_id(node.now().max(R::wall_clock()).as_nanos(), R::random() as u64);
     Proposal { command_id, may_repeat: false }
 }
 

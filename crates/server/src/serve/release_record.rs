@@ -5,6 +5,7 @@
 //! ran = 7200              for how many seconds, without another release in between
 //! lock = 1797717355…      when that one took the lock, in nanoseconds
 //! held = no               whether an operator keeps the way back to the release before
+//! inherited = no          whether the logs may end with entries that only another release has applied
 //! ```
 //!
 //! Release 0.1.0 does not know the file. But it takes the lock as every release does, and that changes the time of the lock file.
@@ -33,6 +34,7 @@ pub struct ReleaseFile {
     before: Duration,
     begun: Instant,
     held: AtomicBool,
+    inherited: AtomicBool,
 }
 
 impl ReleaseFile {
@@ -50,6 +52,7 @@ impl ReleaseFile {
             before: Duration::from_secs(ran.unwrap_or_default()),
             begun: Instant::now(),
             held: AtomicBool::new(value_of(&text, "held") == Some("yes")),
+            inherited: AtomicBool::new(!is_unbroken || value_of(&text, "inherited") == Some("yes")),
         };
         file.remember();
         file
@@ -57,7 +60,8 @@ impl ReleaseFile {
 
     fn write(&self, held: bool) -> std::io::Result<()> {
         let (ran, lock, held) = (self.ran().as_secs(), self.lock, if held { "yes" } else { "no" });
-        let text = format!("release = {RELEASE}\nran = {ran}\nlock = {lock}\nheld = {held}\n");
+        let inherited = if self.is_inherited() { "yes" } else { "no" };
+        let text = format!("release = {RELEASE}\nran = {ran}\nlock = {lock}\nheld = {held}\ninherited = {inherited}\n");
         write_whole(&self.directory, FILE, &text)
     }
 }
@@ -75,6 +79,15 @@ impl ReleaseRecord for ReleaseFile {
         if let Err(error) = self.write(self.is_held()) {
             tracing::debug!(%error, "how long this release has run is not noted");
         }
+    }
+
+    fn is_inherited(&self) -> bool {
+        self.inherited.load(Ordering::Acquire)
+    }
+
+    fn end_inheritance(&self) {
+        self.inherited.store(false, Ordering::Release);
+        self.remember();
     }
 
     fn is_held(&self) -> bool {

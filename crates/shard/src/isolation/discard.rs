@@ -60,10 +60,11 @@ pub fn confirmed_by(entry: &[u8]) -> Vec<u64> {
 }
 
 impl Shard {
-    /// The same as one of several replicas. Below the feature level that has verdicts, an entry that fails stops such a replica.
+    /// The same for a log that another release has written up to this index. That release may have applied and acknowledged an entry which
+    /// fails in this one, so such an entry stops the replica instead of being discarded.
     #[must_use]
-    pub fn replicated(self, is_replicated: bool) -> Self {
-        Self { is_replicated, ..self }
+    pub fn inheriting(self, inherited_through: u64) -> Self {
+        Self { inherited_through, ..self }
     }
 
     /// The same for a log that is replayed: these entries are discarded, whether they fail today or not. See [`confirmed_by`].
@@ -102,17 +103,21 @@ impl Shard {
         entry: Entry,
         reason: Option<&String>,
     ) -> Result<Applied, StorageError> {
-        if self.is_replicated && !pass.isolates() {
+        if let Some(reason) = reason.filter(|_| index <= self.inherited_through) {
+            return Err(StorageError::TooNew(format!(
+                "entry {index} of the log fails in this release ({reason:?}), and the release that ran here before may have acknowledged \
+                 it; nothing is lost: start that release, stop it in order, and report this as a bug"
+            )));
+        }
+        if !pass.isolates() {
             return Err(corrupt("an entry of the log", reason.map_or("it was discarded", String::as_str)));
         }
         let command = entry.command.clone().unwrap_or_default();
         let named = entities::named_by(&pass.overlay, &command)?;
         let culprits = if reason.is_some() { self.culprits(pass, index, &entry, &named)? } else { Vec::new() };
-        if pass.isolates() {
-            let name = |EntityKey { namespace_id, workflow_id }| EntityName { namespace_id, workflow_id };
-            pass.discards.unconfirmed.push(DiscardedEntry { index, entities: named.into_iter().map(name).collect() });
-            write(pass);
-        }
+        let name = |EntityKey { namespace_id, workflow_id }| EntityName { namespace_id, workflow_id };
+        pass.discards.unconfirmed.push(DiscardedEntry { index, entities: named.into_iter().map(name).collect() });
+        write(pass);
         let reply = Err(Error::Internal(DISCARDED.into()));
         outcomes::remember(&mut pass.overlay, &entry.command_id, &reply);
         let reason = reason.map(|reason| reason.chars().take(REASON_LENGTH_MAX).collect());

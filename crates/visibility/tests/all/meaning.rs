@@ -279,8 +279,15 @@ fn groups_are_keywords() {
 #[test]
 fn long_chains_and_deep_nests_are_safe() {
     let terms = vec!["CustomIntField = 1"; 100_000];
-    assert!(query(&terms.join(" OR ")).matches(&row("a", json!({ "CustomIntField": 1 }))));
-    assert!(query(&terms.join(" and ")).matches(&row("a", json!({ "CustomIntField": 1 }))));
+    for operator in [" OR ", " and "] {
+        let one = row("a", json!({ "CustomIntField": 1 }));
+        assert!(query(&terms[..=5_000].join(operator)).matches(&one));
+        assert!(
+            Query::parse(&terms[..=5_001].join(operator), &custom()).is_err_and(|why| why.contains("limit is 5000"))
+        );
+        // A batch job that an earlier release began goes on.
+        assert!(Query::parse_begun(&terms.join(operator), &custom()).expect("parses").matches(&one));
+    }
     for text in ["(", "NOT ", "- ", "CASE ", "f(", "a in (", "~"] {
         assert!(Query::parse(&text.repeat(100_000), &custom()).is_err(), "{text}");
     }

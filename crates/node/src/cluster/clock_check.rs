@@ -1,0 +1,100 @@
+//! Compares this node's wall clock with those of the other nodes, so that one wrong clock cannot fire timers or delete histories.
+//!
+//! A node takes up no leadership before the first comparison. From then on it stamps entries with the median clock if its own is far from
+//! that. Of two clocks that disagree the earlier one counts: a late timer can be made up for, and an early one cannot.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use mainstay_api::record::MemberRecord;
+use mainstay_runtime::{Instant, Runtime};
+use mainstay_shard::METADATA_GROUP;
+
+use crate::clock::{Reading, TOLERANCE_NS};
+use crate::cluster::status;
+use crate::node::Node;
+
+const RETRY_FIRST: Duration = Duration::from_millis(10);
+/// A shard has no leader for so much longer after a majority is back.
+const RETRY_MAX: Duration = Duration::from_millis(200);
+const LOOK_EVERY: Duration = Duration::from_secs(2);
+/// The time of the log is a problem if it is this far ahead of the clocks.
+const AHEAD_MAX_NS: i64 = 60_000_000_000;
+
+/// Runs until the node stops. While a majority has agreed and the wall clock keeps to that, nobody is asked.
+pub(crate) async fn run<R: Runtime>(node: Node<R>) {
+    let (mut was_agreed, mut is_agreed, mut retry) = (false, false, Some(RETRY_FIRST));
+    while !node.is_stopped() {
+        let is_due = !is_agreed || node.0.clock.wall_error_ns() > TOLERANCE_NS / 2;
+        if is_due && let Some((time, has_majority)) = compare(&node).await {
+            // Until a majority has agreed, the clock may have been held back by one that is behind.
+            node.0.clock.set_cluster_time(time, !was_agreed);
+            (was_agreed, is_agreed, retry) = (was_agreed || has_majority, has_majority, None);
+        }
+        node.rest_until(R::Instant::now() + retry.unwrap_or(LOOK_EVERY)).await;
+        retry = retry.map(|retry| (retry * 2).min(RETRY_MAX));
+    }
+}
+
+/// The median of the clocks that answer, and whether a majority agrees with it. None if too few answer for this node to lead anything.
+async fn compare<R: Runtime>(node: &Node<R>) -> Option<(Reading<R>, bool)> {
+    let voters: Vec<BTreeSet<u64>> = node.groups().map(|group| group.members().voters).collect();
+    let needed = voters.iter().filter(|voters| voters.contains(&node.id())).map(|voters| voters.len() / 2 + 1).min()?;
+    let mut others: BTreeSet<u64> = voters.into_iter().flatten().collect();
+    others.remove(&node.id());
+    let majority = node.group(METADATA_GROUP).ok()?.members().voters.len() / 2 + 1;
+    let ask = async |node_id| status::status_of(node, &MemberRecord { node_id, ..MemberRecord::default() }).await;
+    let mut asked: FuturesUnordered<_> = others.into_iter().map(ask).collect();
+    let mut readings: Vec<Reading<R>> = Vec::new();
+    loop {
+        let at = R::Instant::now();
+        let clocks = readings.iter().map(|reading| reading.ns_at(at)).chain([R::wall_clock().as_nanos()]);
+        let (ns, agreeing) = median(clocks.collect());
+        let found = (readings.len() + 1 >= needed).then_some((Reading { at, ns }, agreeing >= majority));
+        if found.as_ref().is_some_and(|(_, has_majority)| *has_majority) {
+            return found;
+        }
+        // An answer counts as of its arrival, so a slow one is never ahead.
+        match asked.next().await {
+            Some(status) => {
+                readings.extend(status.answers.then(|| Reading { at: R::Instant::now(), ns: status.clock_ns }))
+            }
+            None => return found,
+        }
+    }
+}
+
+/// The lower median, and how many clocks agree with it.
+fn median(mut clocks: Vec<i64>) -> (i64, usize) {
+    clocks.sort_unstable();
+    let median = clocks.get(clocks.len().saturating_sub(1) / 2).copied().unwrap_or_default();
+    (median, clocks.iter().filter(|clock| clock.abs_diff(median) <= TOLERANCE_NS).count())
+}
+
+/// A sentence for operators if a wrong clock has left its time in the log.
+pub(crate) fn problem<R: Runtime>(node: &Node<R>) -> Option<String> {
+    let ahead_ns = node.0.clock.ahead_ns();
+    (ahead_ns > AHEAD_MAX_NS).then(|| {
+        format!(
+            "its log is {} minutes ahead of the clock. If the clock is behind, set it. If it is right, another one was ahead and has fired \
+             timers early: the difference wears off by a tenth of a second each second, or restore a backup from before",
+            ahead_ns / 60_000_000_000
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DAY: i64 = 86_400_000_000_000;
+
+    #[test]
+    fn one_wrong_clock_is_outvoted_and_of_two_the_earlier_counts() {
+        assert_eq!(median(vec![DAY, 5, 7]), (7, 2));
+        assert_eq!(median(vec![5, -DAY, 7]), (5, 2));
+        assert_eq!(median(vec![DAY, 5]), (5, 1));
+    }
+}

@@ -1,0 +1,77 @@
+"""One of three nodes starts again with its clock two days ahead. No workflow times out, and no history is deleted."""
+
+import asyncio
+import subprocess
+from datetime import datetime, timedelta, timezone
+from pathlib import Path
+
+import pytest
+from support import Server
+from temporalio.client import Client, WorkflowExecutionStatus
+from test_backups import mainstay
+
+from .nodes import Nodes
+
+WORKFLOWS = 40
+
+
+@pytest.fixture(scope="module")
+def shifted(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
+    """The environment of a process whose clock is ahead."""
+    library = tmp_path_factory.mktemp("clock") / "clock_shift.so"
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("clock_shift.c")], check=True)
+    return {"LD_PRELOAD": str(library), "CLOCK_SHIFT_S": str(2 * 86_400)}
+
+
+def spawn_with(server: Server, environment: dict[str, str]) -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        for name, value in environment.items():
+            patch.setenv(name, value)
+        server.spawn()
+    server.await_ready(60)
+
+
+def shards_led(nodes: Nodes, name: str) -> int:
+    return sum(group["leads"] for node in nodes.status(1)["nodes"] if node["name"] == name for group in node["groups"] if group["group"])
+
+
+async def test_one_clock_that_is_ahead_is_outvoted(tmp_path: Path, shifted: dict[str, str]) -> None:
+    nodes = Nodes(3, tmp_path)
+    try:
+        await asyncio.to_thread(nodes.start)
+        client = await Client.connect(nodes.servers[1].address)
+        handles = [await client.start_workflow("Any", id=f"w{n}", task_queue="nobody", run_timeout=timedelta(minutes=40)) for n in range(WORKFLOWS)]
+        for handle in handles[::2]:
+            await handle.terminate()
+        nodes.servers[0].kill()
+        await asyncio.to_thread(spawn_with, nodes.servers[0], shifted)
+        for _ in range(120):
+            if await asyncio.to_thread(shards_led, nodes, "node-1") >= 3:
+                break
+            await asyncio.sleep(0.5)
+        else:
+            pytest.fail("the node leads too little to show anything")
+        await asyncio.sleep(1)
+
+        for handle in handles[::2]:
+            assert (await handle.describe()).status == WorkflowExecutionStatus.TERMINATED
+        for handle in handles[1::2]:
+            await handle.terminate()
+            assert abs((await handle.describe()).close_time - datetime.now(timezone.utc)) < timedelta(minutes=1)
+        checked = nodes.command("check", asked=1)
+        assert "the clock of node node-1 is" in checked.stdout + checked.stderr
+    finally:
+        nodes.kill()
+
+
+async def test_a_single_node_says_that_its_log_is_ahead(tmp_path: Path, shifted: dict[str, str]) -> None:
+    server = Server(data_dir=tmp_path / "data", log=tmp_path / "log")
+    try:
+        await asyncio.to_thread(spawn_with, server, shifted)
+        await (await Client.connect(server.address)).start_workflow("Any", id="w", task_queue="nobody")
+        server.stop()
+        server.start()
+        checked = mainstay("cluster", "check", "--address", server.address)
+        assert "minutes ahead of the clock" in checked.stdout + checked.stderr
+    finally:
+        server.kill()
