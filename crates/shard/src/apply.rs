@@ -283,7 +283,11 @@ impl Shard {
             version: entry.version,
             limits: entry.limits(),
         };
-        if let Some(reply) = outcomes::recall(&pass.overlay, &entry)? {
+        // A command comes with `force` because it was discarded without.
+        let is_forced = isolates && entry.command.as_ref().is_some_and(|command| command.force);
+        let recalled = outcomes::recall(&pass.overlay, &entry)?;
+        if let Some(reply) = recalled.filter(|reply| !(is_forced && reply.as_ref().is_err_and(isolation::is_discarded)))
+        {
             return Ok(Applied { reply, effects: Vec::new() });
         }
         outcomes::forget(&mut pass.overlay, log_index, now_ns)?;

@@ -137,6 +137,10 @@ const ONCE_FAILED: &[(Scenario, u64, &str)] = &[
     (Scenario::Damage, 2027, "the same, on a node whose disk was damaged"),
     (Scenario::Damage, 2049, "the same"),
     (Scenario::Damage, 2051, "the same"),
+    (Scenario::EngineBug, 29, "a replica that differed in its very first batch stopped its node"),
+    (Scenario::EngineBug, 32, "a terminate that was forced ended two runs"),
+    (Scenario::EngineBug, 121, "a release with a new bug discarded, on replay, what the one before had acknowledged"),
+    (Scenario::EngineBug, 290, "a replica that had refused an entry for its own hold was believed to have applied it"),
     (Scenario::LostMajority, 1461, "leaders on other nodes filled a full disk until its node stopped"),
 ];
 

@@ -68,8 +68,11 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
             return Ok(());
         };
         if !self.quarantine.is_active() {
+            // The first batch of a new group says itself who the members are.
+            let names_others = |entry: &LogEntry| matches!(&entry.payload, EntryPayload::Membership(members) if members.nodes().count() > 1);
+            let can_be_rebuilt = self.can_be_rebuilt() || entries.iter().any(names_others);
             match self.apply_batch(entries, waiting).await {
-                Err(StorageError::Corrupt(reason)) if self.can_be_rebuilt() => {
+                Err(StorageError::Corrupt(reason)) if can_be_rebuilt => {
                     self.quarantine.begin(&reason);
                     self.changes.notify();
                 }

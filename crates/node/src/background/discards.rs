@@ -8,6 +8,7 @@ use std::time::Duration;
 use mainstay_api::log::command::Op;
 use mainstay_api::log::{Command, ConfirmDiscards};
 use mainstay_api::peer::{ReadDiscards, ReplicaDiscards, call};
+use mainstay_api::record::DiscardsRecord;
 use mainstay_consensus::{applied_index, is_being_replaced};
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime, select2};
@@ -27,7 +28,7 @@ const ASK_WITHIN: Duration = Duration::from_secs(1);
 /// What another replica made of the entries that this one discarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Opinion {
-    /// It discarded the first so many, too, and has not reached the rest.
+    /// It discarded the first so many, too, and says nothing about the rest.
     Agrees(usize),
     /// It applied this one.
     Applied(u64),
@@ -69,7 +70,7 @@ async fn settle<R: Runtime>(node: &Node<R>, group: u32) -> Result<bool, Error> {
     };
     let mut agreed = vec![indexes.len()];
     for other in others.into_iter().filter(|other| *other != node.id()) {
-        match ask(node, other, group).await.map(|theirs| opinion(&indexes, &theirs)) {
+        match ask(node, other, group).await.map(|theirs| opinion(&own, &theirs)) {
             Some(Opinion::Agrees(count)) => agreed.push(count),
             Some(Opinion::Applied(index)) => {
                 let reason = format!("entry {index} failed here, and node {other} applied it");
@@ -97,16 +98,19 @@ async fn ask<R: Runtime>(node: &Node<R>, other: u64, group: u32) -> Option<Repli
     leader_calls::call_node(node, other, (SHARED_NAME, Role::History), call, ASK_WITHIN).await.ok()?.result().ok()
 }
 
-fn opinion(indexes: &[u64], theirs: &ReplicaDiscards) -> Opinion {
-    let Some(discards) = &theirs.discards else { return Opinion::Agrees(0) };
-    let reached = indexes.iter().take_while(|index| **index <= theirs.applied);
-    // The verdict on what they have confirmed is on its way here, and is checked when it is applied.
-    let is_discarded = |index: u64| {
-        index <= discards.confirmed_through || discards.unconfirmed.iter().any(|entry| entry.index == index)
+/// The first difference decides. Behind it an entry may have been refused for a hold on one replica, which is neither applied nor discarded.
+fn opinion(own: &DiscardsRecord, theirs: &ReplicaDiscards) -> Opinion {
+    // One of the two has a verdict to apply first.
+    let Some(discards) = theirs.discards.as_ref().filter(|theirs| theirs.confirmed_through == own.confirmed_through)
+    else {
+        return Opinion::Agrees(0);
     };
-    match reached.clone().find(|index| !is_discarded(**index)) {
-        Some(index) => Opinion::Applied(*index),
-        None => Opinion::Agrees(reached.count()),
+    let pairs = own.unconfirmed.iter().zip(&discards.unconfirmed);
+    let same = pairs.take_while(|(own, theirs)| own.index == theirs.index).count();
+    let their_next = discards.unconfirmed.get(same).map_or(u64::MAX, |entry| entry.index);
+    match own.unconfirmed.get(same) {
+        Some(next) if next.index <= theirs.applied && next.index < their_next => Opinion::Applied(next.index),
+        _ => Opinion::Agrees(same),
     }
 }
 
@@ -128,7 +132,7 @@ pub(crate) fn of_replica<R: Runtime>(node: &Node<R>, group: u32) -> Result<Repli
 
 #[cfg(test)]
 mod tests {
-    use mainstay_api::record::{DiscardedEntry, DiscardsRecord};
+    use mainstay_api::record::DiscardedEntry;
 
     use super::*;
 
@@ -138,16 +142,23 @@ mod tests {
         ReplicaDiscards { applied, discards: Some(discards) }
     }
 
-    #[test]
-    fn a_replica_agrees_as_far_as_it_has_come() {
-        assert_eq!(opinion(&[5, 9], &replica(4, 0, &[])), Opinion::Agrees(0));
-        assert_eq!(opinion(&[5, 9], &replica(8, 0, &[5])), Opinion::Agrees(1));
-        assert_eq!(opinion(&[5, 9], &replica(20, 5, &[9])), Opinion::Agrees(2));
-        assert_eq!(opinion(&[5, 9], &ReplicaDiscards::default()), Opinion::Agrees(0), "it is being rebuilt");
+    /// Of a replica that has discarded entries 5 and 9.
+    fn of(theirs: &ReplicaDiscards) -> Opinion {
+        opinion(&replica(20, 0, &[5, 9]).discards.expect("has them"), theirs)
     }
 
     #[test]
-    fn a_replica_that_applied_the_entry_proves_damage_here() {
-        assert_eq!(opinion(&[5, 9], &replica(9, 0, &[5])), Opinion::Applied(9));
+    fn a_replica_agrees_as_far_as_it_has_come() {
+        assert_eq!(of(&replica(4, 0, &[])), Opinion::Agrees(0));
+        assert_eq!(of(&replica(8, 0, &[5])), Opinion::Agrees(1));
+        assert_eq!(of(&replica(20, 0, &[5, 9, 12])), Opinion::Agrees(2));
+        assert_eq!(of(&replica(20, 5, &[9])), Opinion::Agrees(0), "a verdict is on its way here");
+        assert_eq!(of(&ReplicaDiscards::default()), Opinion::Agrees(0), "it is being rebuilt");
+    }
+
+    #[test]
+    fn only_a_replica_that_has_not_diverged_before_proves_damage_here() {
+        assert_eq!(of(&replica(9, 0, &[5])), Opinion::Applied(9));
+        assert_eq!(of(&replica(20, 0, &[5, 7])), Opinion::Agrees(1), "it may have refused entry 9 for its own hold");
     }
 }

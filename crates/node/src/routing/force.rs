@@ -10,7 +10,7 @@ use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::{is_discarded, is_on_hold};
 
 use crate::node::Node;
-use crate::routing::propose::propose_once;
+use crate::routing::propose::{Proposal, first_proposal, propose_as};
 use crate::state::slots::Place;
 
 /// How long a command waits for the replicas to confirm an earlier discard.
@@ -24,7 +24,9 @@ pub(super) async fn end_entity<R: Runtime>(
     place: Place,
     command: Box<Command>,
 ) -> Result<Reply, Error> {
-    match after_hold(node, place, &command).await {
+    // All attempts have one id. A replica that applied an earlier one may outvote the leader, and must not end the next run, too.
+    let mut proposal = first_proposal(node, command.op.as_ref());
+    match after_hold(node, place, &command, &mut proposal).await {
         Err(error) if is_discarded(&error) => {}
         answer => return answer,
     }
@@ -37,15 +39,23 @@ pub(super) async fn end_entity<R: Runtime>(
             reason: "Delete workflow execution".into(),
             ..TerminateWorkflowExecutionRequest::default()
         }));
-        let _terminated = after_hold(node, place, &Command { op, ..forced.clone() }).await;
+        let mut own = first_proposal(node, op.as_ref());
+        let _terminated = after_hold(node, place, &Command { op, ..forced.clone() }, &mut own).await;
     }
-    after_hold(node, place, &forced).await
+    after_hold(node, place, &forced, &mut proposal).await
 }
 
-async fn after_hold<R: Runtime>(node: &Node<R>, place: Place, command: &Command) -> Result<Reply, Error> {
+async fn after_hold<R: Runtime>(
+    node: &Node<R>,
+    place: Place,
+    command: &Command,
+    proposal: &mut Proposal,
+) -> Result<Reply, Error> {
     let (begun, mut backoff) = (R::Instant::now(), BACKOFF_FIRST);
     loop {
-        match propose_once(node, place, Box::new(command.clone())).await {
+        let answer = propose_as(node, place, Box::new(command.clone()), proposal.clone()).await;
+        proposal.may_repeat = true;
+        match answer {
             Err(error) if is_on_hold(&error) && R::Instant::now() - begun < HOLD_WAIT_MAX => R::sleep(backoff).await,
             answer => return answer,
         }

@@ -59,7 +59,7 @@ pub(crate) struct Proposal {
 pub(crate) struct Execute {
     place: Place,
     command: Box<Command>,
-    command_id: Bytes,
+    proposal: Proposal,
 }
 
 impl Execute {
@@ -68,7 +68,7 @@ impl Execute {
         Self {
             place: Place::Group(group),
             command: Box::new(asked.command.unwrap_or_default()),
-            command_id: asked.command_id,
+            proposal: Proposal { command_id: asked.command_id, may_repeat: true },
         }
     }
 }
@@ -83,12 +83,12 @@ impl LeaderCall for Execute {
     }
 
     fn message(&self) -> call::Call {
-        let (command, command_id) = (Some(Command::clone(&self.command)), self.command_id.clone());
+        let (command, command_id) = (Some(Command::clone(&self.command)), self.proposal.command_id.clone());
         call::Call::Execute(peer::Execute { command, command_id })
     }
 
     async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Reply, Error> {
-        let proposal = Proposal { command_id: self.command_id, may_repeat: attempt.may_repeat };
+        let proposal = Proposal { may_repeat: self.proposal.may_repeat || attempt.may_repeat, ..self.proposal };
         propose_as_leader(node, attempt.group, self.command, proposal, attempt.time_left).await
     }
 }
@@ -199,20 +199,21 @@ async fn propose_at<R: Runtime>(node: &Node<R>, place: Place, command: Box<Comma
     if mainstay_shard::takes_force(&command) && node.level().now() >= features::FAULT_ISOLATION {
         return Box::pin(force::end_entity(node, place, command)).await;
     }
-    propose_once(node, place, command).await
+    let first = first_proposal(node, command.op.as_ref());
+    propose_as(node, place, command, first).await
 }
 
-pub(super) async fn propose_once<R: Runtime>(
+pub(super) async fn propose_as<R: Runtime>(
     node: &Node<R>,
     place: Place,
     command: Box<Command>,
+    proposal: Proposal,
 ) -> Result<Reply, Error> {
-    let first = first_proposal(node, command.op.as_ref());
     let haste = admission::haste(node);
     if node.is_single_node() {
-        return propose_as_leader(node, node.group_at(place), command, first, haste).await;
+        return propose_as_leader(node, node.group_at(place), command, proposal, haste).await;
     }
-    leader_calls::at_leader(node, Execute { place, command, command_id: first.command_id }, haste).await
+    leader_calls::at_leader(node, Execute { place, command, proposal }, haste).await
 }
 
 /// Stamps a command and proposes it to a group that this node leads.

@@ -5,7 +5,7 @@
 //!
 //! Logs of the first release are what servers recorded, shortened: any part of a log is a log. `crafted` and `walk` have what clients seldom
 //! do, and were composed of the rows that the release itself made of the entries before. Logs of a later feature level are those of
-//! simulated clusters (`sim replay SEED --logs DIRECTORY`), and `crafted` is written here.
+//! simulated clusters (`sim replay SEED --logs DIRECTORY`), and `crafted` ones, which are written here or were composed once.
 //!
 //! What the newest level means may change until a release has it. Then `MAINSTAY_RECORD=1 cargo test -p mainstay-shard --test levels` writes
 //! its digests anew.
@@ -130,8 +130,15 @@ fn logs_of_releases_give_the_same_rows() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// What the first release never writes, and why.
-const NEVER: [(&str, &str); 5] = [
+/// What no entry of the field's level writes, and why.
+const NEVER: [(&str, &str); 12] = [
+    ("mainstay.record.v1.RestoredRecord.archive", "a restore writes this row, and entries only change it"),
+    ("mainstay.record.v1.RestoredRecord.archive_end", "the same"),
+    ("mainstay.record.v1.RestoredRecord.cluster_id", "the same"),
+    ("mainstay.record.v1.RestoredRecord.released_ns", "the same"),
+    ("mainstay.record.v1.RestoredRecord.taken_ns", "the same"),
+    ("mainstay.record.v1.RunDetails.is_orphan", "the recovery from a lost majority sets it, without an entry"),
+    ("mainstay.record.v1.TaskVersioning.target", "it is only on the way to a worker"),
     ("mainstay.log.v1.Refusal.failure", "only queries are refused with one, and no query is logged"),
     ("mainstay.log.v1.TaskToken.query_id", "the same"),
     ("mainstay.record.v1.ActivityRecord.scheduled_batch_event_id", "nothing has ever set it"),
