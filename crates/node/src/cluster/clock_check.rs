@@ -38,10 +38,12 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     }
 }
 
-/// The median of the clocks that answer, and whether a majority agrees with it. None if too few answer for this node to lead anything.
+/// The median of the clocks that answer, and whether a majority agrees with it. None if fewer answer than could elect this node.
 async fn compare<R: Runtime>(node: &Node<R>) -> Option<(Reading<R>, bool)> {
     let voters: Vec<BTreeSet<u64>> = node.groups().map(|group| group.members().voters).collect();
-    let needed = voters.iter().filter(|voters| voters.contains(&node.id())).map(|voters| voters.len() / 2 + 1).min()?;
+    let needed = voters.iter().filter(|voters| voters.contains(&node.id())).map(|voters| voters.len() / 2 + 1).min();
+    // A node without a vote leads nothing, but needs the time for its task queues.
+    let needed = needed.unwrap_or(2);
     let mut others: BTreeSet<u64> = voters.into_iter().flatten().collect();
     others.remove(&node.id());
     let majority = node.group(METADATA_GROUP).ok()?.members().voters.len() / 2 + 1;
