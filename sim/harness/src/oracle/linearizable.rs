@@ -44,6 +44,10 @@ pub fn check(entries: &[Entry], runs: &[Run]) {
     }
 }
 
+fn is_same_unanswered(one: &Entry, other: &Entry) -> bool {
+    one.returned.is_none() && other.returned.is_none() && one.label == other.label && one.call == other.call
+}
+
 /// What the model knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct State {
@@ -82,7 +86,15 @@ impl<'a> Search<'a> {
                 best = placed.clone();
             }
             stack.extend(self.ends(state).map(|next| (placed.clone(), next)));
-            for place in self.eligible(&placed) {
+            let eligible = self.eligible(&placed);
+            for (count, place) in eligible.iter().copied().enumerate() {
+                // Unanswered tries of one operation are alike. With each tried by itself, the search would grow exponentially.
+                if eligible[..count]
+                    .iter()
+                    .any(|earlier| is_same_unanswered(self.entries[*earlier], self.entries[place]))
+                {
+                    continue;
+                }
                 for next in self.changes(state, self.entries[place]) {
                     let mut more = placed.clone();
                     more.insert(place);
