@@ -13,9 +13,10 @@ thread_local! {
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     TARGET.with_borrow_mut(|target| {
-        // Coverage must depend on this input alone.
+        let answer = target.run(input);
+        // Coverage must depend on one input alone. And a server could not stop once the process is ending.
         target.reset();
-        if let Err(problem) = target.run(input) {
+        if let Err(problem) = answer {
             panic!("{problem}");
         }
     });

@@ -83,7 +83,7 @@ async def test_a_cluster_goes_there_and_back(tmp_path: Path) -> None:
                 breaches += await judge_all(address, loads, ledger, go)
         await check_newcomer(nodes, old_node)
         nodes.kill()
-        assert "written by a newer version" in nodes.refusal(Path(OLD))
+        assert ("written by a newer version" if OLD_VERSION == "0.1.0" else "start release 0.1.2") in nodes.refusal(Path(OLD))
     finally:
         nodes.kill()
         ledger.close()
