@@ -141,6 +141,7 @@ const ONCE_FAILED: &[(Scenario, u64, &str)] = &[
     (Scenario::EngineBug, 32, "a terminate that was forced ended two runs"),
     (Scenario::EngineBug, 121, "a release with a new bug discarded, on replay, what the one before had acknowledged"),
     (Scenario::EngineBug, 290, "a replica that had refused an entry for its own hold was believed to have applied it"),
+    (Scenario::EngineBug, 529, "a follower that had discarded what its leader applied answered a list"),
     (Scenario::LostMajority, 1461, "leaders on other nodes filled a full disk until its node stopped"),
 ];
 

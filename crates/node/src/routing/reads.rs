@@ -92,7 +92,9 @@ pub(crate) async fn is_at_hand<R: Runtime>(node: &Node<R>, group: u32) -> Result
     if !is_near(node.applied(group)?) || groups::is_quarantined(node, group) {
         return Ok(false);
     }
-    await_applied(node, group, index).await
+    // Until a discard is confirmed, the leader may have applied what this replica has not.
+    let agrees = |shard: &mainstay_shard::Shard| shard.discards().is_ok_and(|discards| discards.unconfirmed.is_empty());
+    Ok(await_applied(node, group, index).await? && node.shard(group).is_ok_and(agrees))
 }
 
 /// Finds a namespace that another node or a stored record names. This node may have started a moment ago and know less,
