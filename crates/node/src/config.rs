@@ -14,6 +14,7 @@ use mainstay_engine::Error;
 use mainstay_runtime::Runtime;
 use mainstay_storage::{Budget, LogStore, StateStore, StorageError};
 
+use crate::clock::jumps::{ClockHistory, ClockHistoryStore};
 use crate::discard_log::DiscardLog;
 use crate::feature_level::FeatureLevel;
 
@@ -45,6 +46,8 @@ pub struct Config {
     pub replicas: u32,
     /// The feature level of the data directory, and how it rises.
     pub level: Arc<FeatureLevel>,
+    /// Where the node keeps what it needs to detect a jump of its clock across a restart.
+    pub clock_history: Arc<dyn ClockHistoryStore>,
     /// What operators should know of this node.
     pub remarks: Arc<Mutex<Remarks>>,
     /// What whoever archives the cluster on this node says of the archive.
@@ -83,6 +86,7 @@ impl Default for Config {
             shards: 4,
             replicas: REPLICAS,
             level: Arc::default(),
+            clock_history: Arc::new(Mutex::new(ClockHistory::default())),
             remarks: Arc::default(),
             archive: Arc::default(),
             budget: Budget::default(),

@@ -40,6 +40,7 @@ mod state_machine;
 mod workers;
 mod workflows;
 
+pub use clock::jumps::{ClockHistory, ClockHistoryStore, ClockJump, RETENTION_GRACE};
 pub use cluster::first_node::FirstNode;
 pub use cluster::forming::Forming;
 pub use cluster::members::REMOVED;

@@ -18,6 +18,7 @@ use mainstay_shard::METADATA_GROUP;
 use mainstay_shard::{Shard, replicas_of};
 use tokio::sync::Notify;
 
+use crate::clock::retention::RetentionClock;
 use crate::clock::{Clock, Now};
 use crate::config::{Clustering, Config, Stores};
 use crate::feature_level::FeatureLevel;
@@ -49,6 +50,7 @@ pub(crate) struct Inner<R: Runtime> {
     pub(crate) opening: Opening<R>,
     pub(crate) stores: Stores,
     pub(crate) clock: Arc<Clock<R>>,
+    pub(crate) retention_clock: RetentionClock<R>,
     pub(crate) namespace_changes: tokio::sync::Mutex<()>,
     pub(crate) access_proof: AccessProof<R>,
     /// How many bytes the stores may still grow, as far as is known. At 0 or below, new work is refused.
@@ -222,6 +224,14 @@ impl<R: Runtime> Node<R> {
     /// The time for new log entries.
     pub(crate) fn now(&self) -> Timestamp {
         self.0.clock.now()
+    }
+
+    /// The time by which data may be deleted for its age: earlier than the log's time while that is in doubt.
+    #[must_use]
+    pub fn retention_time(&self) -> Timestamp {
+        let is_only_voter = || self.group(METADATA_GROUP).is_ok_and(|group| group.members().voters.len() <= 1);
+        let time = |clock_ns| self.0.retention_clock.time(self.now().as_nanos(), clock_ns, is_only_voter);
+        Timestamp::from_nanos(self.0.clock.target_ns().map_or(0, time))
     }
 
     /// The clock, for code that does not know the runtime.

@@ -16,8 +16,11 @@ use mainstay_shard::{Placement, SPLITS_MAX, Shard};
 use mainstay_storage::{RecentRows, StorageError};
 use tokio::sync::Notify;
 
-use crate::background::{batches, delete_namespace, discards, drainage, flush, outbox, scheduling_lag, timers};
+use crate::background::{
+    batches, clock_history, delete_namespace, discards, drainage, flush, outbox, scheduling_lag, timers,
+};
 use crate::clock::Clock;
+use crate::clock::retention::RetentionClock;
 use crate::cluster::splits::{self, IDLE_FOR};
 use crate::cluster::{
     clock_check, local_replicas, members, replica_check, replica_planner, replica_reconciler, takeover, upgrade, usable,
@@ -189,11 +192,15 @@ async fn open<R: Runtime>(
         starting.push(R::spawn(opening.group(group)?));
     }
     let groups: Vec<OnceLock<_>> = (0..most).map(|_| OnceLock::new()).collect();
+    let mut log_ns = 0;
     for ((group, place), started) in (0..).zip(&groups).zip(starting) {
         let started = started.await.unwrap_or(Err(mainstay_consensus::Error::Stopped));
         let started = started.map_err(|source| StartError::Group { group, source })?;
+        log_ns = log_ns.max(started.machine().shard.now()?);
         let _first = place.set(started);
     }
+    let retention_clock =
+        RetentionClock::new(clock_history::load::<R>(Arc::clone(&config.clock_history), log_ns).await);
     let inner = Inner {
         config,
         clustering,
@@ -204,6 +211,7 @@ async fn open<R: Runtime>(
         opening,
         stores,
         clock,
+        retention_clock,
         namespace_changes: tokio::sync::Mutex::new(()),
         access_proof: AccessProof { until: Mutex::default(), looking: tokio::sync::Mutex::default() },
         room: AtomicI64::new(i64::MAX),
@@ -236,6 +244,7 @@ fn begin<R: Runtime>(node: &Node<R>) {
     drop(R::spawn(batches::run(node.clone())));
     drop(R::spawn(delete_namespace::run(node.clone())));
     drop(R::spawn(drainage::run(node.clone())));
+    drop(R::spawn(clock_history::run(node.clone())));
 }
 
 fn begin_shard<R: Runtime>(node: &Node<R>, group: u32) {

@@ -11,7 +11,7 @@ use mainstay_api::record::MemberRecord;
 use mainstay_backup::archive::Store;
 use mainstay_base::features;
 use mainstay_consensus::Peers;
-use mainstay_node::{Clustering, Config, FeatureLevel, Node, StartError, Stores};
+use mainstay_node::{ClockHistory, Clustering, Config, FeatureLevel, Node, StartError, Stores};
 use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_sim_runtime::{
     Crash, Disk, FATAL, Handle, Listener, NodeHandle, SimRuntime, close_sockets, set_clock, set_disk_delay, trace,
@@ -146,7 +146,9 @@ impl SimNode {
         let name = format!("node{number}");
         let address = Cluster::address(number, PORT);
         let disk = Disk::new();
-        let (own_disk, own_cluster) = (disk.clone(), Arc::new(cluster.clone()));
+        // A file of each machine, which outlives its processes.
+        let config = Config { clock_history: Arc::new(Mutex::new(ClockHistory::default())), ..cluster.config.clone() };
+        let (own_disk, own_cluster) = (disk.clone(), Arc::new(Cluster { config, ..cluster.clone() }));
         let id = Arc::new(AtomicU64::new(u64::from(number)));
         let (own_id, termination) = (id.clone(), Current::default());
         cluster.told.fetch_max(cluster.level, Ordering::Relaxed);

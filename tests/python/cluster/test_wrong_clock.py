@@ -1,4 +1,4 @@
-"""One of three nodes starts again with its clock two days ahead. No workflow times out, and no history is deleted."""
+"""A node starts again with its clock two days ahead. No history is deleted, and in a cluster no workflow times out."""
 
 import asyncio
 import subprocess
@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from support import Server
-from temporalio.client import Client, WorkflowExecutionStatus
+from temporalio.client import Client, WorkflowExecutionStatus, WorkflowFailureError
 from test_backups import mainstay
 
 from .nodes import Nodes
@@ -73,5 +73,31 @@ async def test_a_single_node_says_that_its_log_is_ahead(tmp_path: Path, shifted:
         server.start()
         checked = mainstay("cluster", "check", "--address", server.address)
         assert "minutes ahead of the clock" in checked.stdout + checked.stderr
+    finally:
+        server.kill()
+
+
+async def test_a_single_node_deletes_nothing_after_a_jump(tmp_path: Path, shifted: dict[str, str]) -> None:
+    server = Server(data_dir=tmp_path / "data", log=tmp_path / "log")
+    try:
+        server.start()
+        client = await Client.connect(server.address)
+        for n in range(WORKFLOWS):
+            await (await client.start_workflow("Any", id=f"closed{n}", task_queue="nobody")).terminate()
+            # These are due after the deletions, so their shard's timer task has passed those when they time out.
+            await client.start_workflow("Any", id=f"open{n}", task_queue="nobody", run_timeout=timedelta(hours=30))
+        # The second start finds the wrong time in its log; the third has the right clock again.
+        for environment, says in [(shifted, "retention is paused"), (shifted, "retention is paused"), ({}, "minutes ahead of the clock")]:
+            server.stop()
+            await asyncio.to_thread(spawn_with, server, environment)
+            client = await Client.connect(server.address)
+            for n in range(WORKFLOWS):
+                with pytest.raises(WorkflowFailureError):
+                    await client.get_workflow_handle(f"open{n}").result()
+            for n in range(WORKFLOWS):
+                assert (await client.get_workflow_handle(f"closed{n}").describe()).status == WorkflowExecutionStatus.TERMINATED
+            checked = mainstay("cluster", "check", "--address", server.address)
+            assert says in checked.stdout + checked.stderr
+        assert "the node was off, or the clock is wrong" in (tmp_path / "log").read_text()
     finally:
         server.kill()

@@ -2,6 +2,7 @@
 
 pub(crate) mod batch_size;
 pub(crate) mod batches;
+pub(crate) mod clock_history;
 pub(crate) mod delete_namespace;
 pub(crate) mod discards;
 pub(crate) mod drainage;

@@ -3,18 +3,22 @@
 //!
 //! Applying the proposal decides whether a timer still exists and is due. The index is read from where the last read
 //! ended; applying entries reports every timer that was added before that point. Only the leader's task fires timers.
+//!
+//! Timers that delete go by the retention clock. While that is behind the log's time they are passed over, and a second cursor
+//! follows it through the index.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use mainstay_api::log::command::Op;
 use mainstay_api::log::{Command, FireTimers};
-use mainstay_api::record::TimerRow;
+use mainstay_api::record::{TimerRow, timer_row::Kind};
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::slot_of_timer;
 
 use crate::background::batch_size::BatchSize;
+use crate::clock::AHEAD_MAX_NS;
 use crate::metrics::{self, timer_operation};
 use crate::node::Node;
 use crate::routing::propose;
@@ -22,6 +26,8 @@ use crate::routing::propose;
 /// How many runs one entry fires timers for: at least and at most.
 const RUNS: [usize; 2] = [32, 256];
 const ROWS_MAX: usize = 1_024;
+/// Bounds one read of the index when it passes over deletions.
+const DEFERRED_MAX: usize = 4_096;
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
 /// A sleep is never longer than this, since clocks may jump.
@@ -29,15 +35,15 @@ const SLEEP_MAX: Duration = Duration::from_secs(10);
 
 /// Fires the timers of a shard until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>, group: u32) {
-    let mut low_water_ns = i64::MIN;
+    let mut cursors = Cursors { low_water_ns: i64::MIN, deferred_ns: i64::MAX };
     let mut batch_size = BatchSize::from_most(RUNS[0], RUNS[1]);
     while !node.is_stopped() {
         let Some(state) = node.state().group(group) else { return };
         let timer = &state.next_timer;
         // Reset before the index is read: from here on applying entries reports every added timer.
         timer.armed_ns.store(i64::MAX, Ordering::Release);
-        low_water_ns = low_water_ns.min(timer.lowest_ns.swap(i64::MAX, Ordering::AcqRel));
-        let wait = match step(&node, group, &mut low_water_ns, &mut batch_size).await {
+        cursors.low_water_ns = cursors.low_water_ns.min(timer.lowest_ns.swap(i64::MAX, Ordering::AcqRel));
+        let wait = match step(&node, group, &mut cursors, &mut batch_size).await {
             Ok(Step::Fired) => continue,
             Ok(Step::Idle(next_ns)) => {
                 timer.armed_ns.store(next_ns, Ordering::Release);
@@ -61,51 +67,99 @@ enum Step {
     Idle(i64),
 }
 
+/// Where the index is read from.
+struct Cursors {
+    low_water_ns: i64,
+    /// No deletion before this was passed over.
+    deferred_ns: i64,
+}
+
+/// What one read of the index found.
+struct DueTimers {
+    rows: Vec<TimerRow>,
+    /// How many runs have rows that are due; one more than the batch size if not all fit.
+    runs: usize,
+    /// Where the next read begins.
+    next_ns: i64,
+    /// The first deletion that was passed over.
+    deferred_ns: i64,
+}
+
 async fn step<R: Runtime>(
     node: &Node<R>,
     group: u32,
-    low_water_ns: &mut i64,
+    cursors: &mut Cursors,
     batch_size: &mut BatchSize,
 ) -> Result<Step, Error> {
     if !node.state().leads(group) || node.state().restored.is_held() {
         return Ok(Step::Idle(i64::MAX));
     }
-    let shard = node.shard(group)?;
-    let now_ns = node.now().as_nanos().max(shard.now().map_err(crate::unreadable)?);
-    let mut rows: Vec<TimerRow> = Vec::new();
-    let mut runs = 0;
-    let mut next_ns = i64::MAX;
-    let serving = node.state().serving(group);
-    // `Holds` must not live across an await.
-    {
-        let holds = shard.holds().map_err(crate::unreadable)?;
-        let visit = &mut |row: TimerRow| {
-            if !serving.serves_all() && !serving.serves(slot_of_timer(&row)) {
-                return true;
-            }
-            // The whole index is read again when a hold ends.
-            if row.due_ns <= now_ns && holds.has(&row.namespace_id, &row.workflow_id) == Ok(true) {
-                return true;
-            }
-            next_ns = row.due_ns;
-            if row.due_ns > now_ns || rows.len() >= ROWS_MAX {
-                return false;
-            }
-            let same_run = rows.last().is_some_and(|last| last.run_id == row.run_id);
-            runs += usize::from(!same_run);
-            let fits = runs <= batch_size.size();
-            if fits {
-                rows.push(row);
-            }
-            fits
-        };
-        shard.timers_from(*low_water_ns, visit).map_err(crate::unreadable)?;
+    let now_ns = node.now().as_nanos().max(node.shard(group)?.now().map_err(crate::unreadable)?);
+    let retention_ns = node.retention_time().as_nanos();
+    let retention_ns = if now_ns.saturating_sub(retention_ns) > AHEAD_MAX_NS { retention_ns } else { now_ns };
+    let mut due = read(node, group, cursors.low_water_ns, (now_ns, retention_ns), batch_size.size())?;
+    cursors.low_water_ns = due.next_ns;
+    cursors.deferred_ns = cursors.deferred_ns.min(due.deferred_ns);
+    if due.rows.is_empty() && cursors.deferred_ns <= retention_ns {
+        due = read(node, group, cursors.deferred_ns, (retention_ns, retention_ns), batch_size.size())?;
+        cursors.deferred_ns = if due.next_ns < cursors.low_water_ns { due.next_ns } else { i64::MAX };
     }
-    if rows.is_empty() {
-        *low_water_ns = next_ns;
-        return Ok(Step::Idle(next_ns));
+    if due.rows.is_empty() {
+        return Ok(Step::Idle(cursors.low_water_ns));
     }
-    *low_water_ns = rows.first().map_or(*low_water_ns, |row| row.due_ns);
+    fire(node, group, due, batch_size).await.map(|()| Step::Fired)
+}
+
+fn read<R: Runtime>(
+    node: &Node<R>,
+    group: u32,
+    from_ns: i64,
+    (now_ns, retention_ns): (i64, i64),
+    runs_max: usize,
+) -> Result<DueTimers, Error> {
+    let (shard, serving) = (node.shard(group)?, node.state().serving(group));
+    let holds = shard.holds().map_err(crate::unreadable)?;
+    let mut due = DueTimers { rows: Vec::new(), runs: 0, next_ns: i64::MAX, deferred_ns: i64::MAX };
+    let mut deferred = 0;
+    let visit = &mut |row: TimerRow| {
+        if !serving.serves_all() && !serving.serves(slot_of_timer(&row)) {
+            return true;
+        }
+        // The whole index is read again when a hold ends.
+        if row.due_ns <= now_ns && holds.has(&row.namespace_id, &row.workflow_id) == Ok(true) {
+            return true;
+        }
+        // The next read must begin further on than this one.
+        let has_read_enough = deferred >= DEFERRED_MAX && row.due_ns > due.deferred_ns;
+        if row.due_ns > now_ns || due.rows.len() >= ROWS_MAX || has_read_enough {
+            due.next_ns = row.due_ns;
+            return false;
+        }
+        if row.due_ns > retention_ns && matches!(row.kind(), Kind::Retention | Kind::Batch) {
+            due.deferred_ns = due.deferred_ns.min(row.due_ns);
+            deferred += 1;
+            return true;
+        }
+        let same_run = due.rows.last().is_some_and(|last| last.run_id == row.run_id);
+        due.runs += usize::from(!same_run);
+        let fits = due.runs <= runs_max;
+        if fits {
+            due.rows.push(row);
+        }
+        fits
+    };
+    shard.timers_from(from_ns, visit).map_err(crate::unreadable)?;
+    // The proposal may fail.
+    due.next_ns = due.rows.first().map_or(due.next_ns, |row| row.due_ns);
+    Ok(due)
+}
+
+async fn fire<R: Runtime>(
+    node: &Node<R>,
+    group: u32,
+    DueTimers { rows, runs, .. }: DueTimers,
+    batch_size: &mut BatchSize,
+) -> Result<(), Error> {
     let due: Vec<_> = rows.iter().map(|row| (timer_operation(row.kind()), row.due_ns)).collect();
     let command =
         Command { op: Some(Op::FireTimers(FireTimers { rows, ..FireTimers::default() })), ..Command::default() };
@@ -121,7 +175,7 @@ async fn step<R: Runtime>(
     for (operation, due_ns) in due {
         tasks.done(operation, took, metrics::span(now_ns - due_ns));
     }
-    Ok(Step::Fired)
+    Ok(())
 }
 
 fn until<R: Runtime>(node: &Node<R>, next_ns: i64) -> Duration {

@@ -134,10 +134,8 @@ fn of_members(nodes: &[NodeReport<'_>], found: &mut Vec<String>) {
 
 fn of_clocks(nodes: &[NodeReport<'_>], found: &mut Vec<String>) {
     // Offsets are relative to the asked node, whose own offset is 0.
-    let mut offsets: Vec<i64> =
-        nodes.iter().filter(|node| node.status.answers).map(|node| node.status.clock_ahead_ns).collect();
-    offsets.sort_unstable();
-    let Some(median) = offsets.get(offsets.len().saturating_sub(1) / 2).copied() else { return };
+    let offsets = nodes.iter().filter(|node| node.status.answers).map(|node| node.status.clock_ahead_ns);
+    let (median, _) = clock_check::median(offsets.collect());
     for NodeReport { member, status } in nodes.iter().filter(|node| node.status.answers) {
         let off = status.clock_ahead_ns - median;
         if off.abs() > CLOCKS_APART_NS {

@@ -12,7 +12,7 @@ use mainstay_api::record::MemberRecord;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::METADATA_GROUP;
 
-use crate::clock::{Reading, TOLERANCE_NS};
+use crate::clock::{AHEAD_MAX_NS, Reading, TOLERANCE_NS};
 use crate::cluster::status;
 use crate::node::Node;
 
@@ -20,8 +20,6 @@ const RETRY_FIRST: Duration = Duration::from_millis(10);
 /// A shard has no leader for so much longer after a majority is back.
 const RETRY_MAX: Duration = Duration::from_millis(200);
 const LOOK_EVERY: Duration = Duration::from_secs(2);
-/// The time of the log is a problem if it is this far ahead of the clocks.
-const AHEAD_MAX_NS: i64 = 60_000_000_000;
 
 /// Runs until the node stops. While a majority has agreed and the wall clock keeps to that, nobody is asked.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
@@ -69,7 +67,7 @@ async fn compare<R: Runtime>(node: &Node<R>) -> Option<(Reading<R>, bool)> {
 }
 
 /// The lower median, and how many clocks agree with it.
-fn median(mut clocks: Vec<i64>) -> (i64, usize) {
+pub(super) fn median(mut clocks: Vec<i64>) -> (i64, usize) {
     clocks.sort_unstable();
     let median = clocks.get(clocks.len().saturating_sub(1) / 2).copied().unwrap_or_default();
     (median, clocks.iter().filter(|clock| clock.abs_diff(median) <= TOLERANCE_NS).count())
@@ -81,7 +79,8 @@ pub(crate) fn problem<R: Runtime>(node: &Node<R>) -> Option<String> {
     (ahead_ns > AHEAD_MAX_NS).then(|| {
         format!(
             "its log is {} minutes ahead of the clock. If the clock is behind, set it. If it is right, another one was ahead and has fired \
-             timers early: the difference wears off by a tenth of a second each second, or restore a backup from before",
+             timers early. Retention follows the clock. The difference shrinks by a tenth of a second each second, or restore a backup \
+             from before",
             ahead_ns / 60_000_000_000
         )
     })

@@ -59,7 +59,11 @@ pub(crate) fn own_status<R: Runtime>(node: &Node<R>) -> NodeStatus {
             .chain(full_disks::problem(node))
             .chain(clock_check::problem(node))
             .collect(),
-        remarks: remarks.into_iter().chain(node.config().discards.remark()).collect(),
+        remarks: remarks
+            .into_iter()
+            .chain(node.config().discards.remark())
+            .chain(node.0.retention_clock.history().remark())
+            .collect(),
         knows_level: node.level().newest(),
         release_ran_s: node.level().record().ran().as_secs(),
         holds_level: node.level().record().is_held(),

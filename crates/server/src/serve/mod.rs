@@ -8,6 +8,7 @@ mod archiving;
 pub mod audit;
 pub mod callers;
 mod certificates;
+mod clock_file;
 pub mod data_directory;
 pub mod dynamic_config;
 mod hangup;
@@ -276,6 +277,7 @@ fn config(settings: &Settings, data: &DataDirectory) -> Config {
             identity.level,
             data.record(),
         )),
+        clock_history: Arc::new(clock_file::ClockFile::new(data.path())),
         shards: identity.shards,
         budget: settings.budget,
         namespaces: settings.namespaces.clone(),

@@ -228,7 +228,7 @@ impl Delivery {
     /// Removes what is older than it has to be kept. That is no reason to stop: another one may be allowed to do it.
     async fn expire(&mut self) {
         let Some(keep) = self.keep else { return };
-        let now = TokioRuntime::wall_clock().as_nanos();
+        let now = self.node.retention_time().as_nanos();
         let from = now.saturating_sub(i64::try_from(keep.as_nanos()).unwrap_or(i64::MAX));
         match self.archive.expire(from, now).await {
             Ok(expired) => self.copies.retain(|copy| Some(copy.taken_ns) >= expired.first_ns),

@@ -7,6 +7,9 @@
 //! The target of a single node is its wall clock, which it takes as it is at a start. In a cluster it is the wall clock only while that is
 //! near the clocks of the other nodes (`cluster::clock_check`), and their time otherwise.
 
+pub(crate) mod jumps;
+pub(crate) mod retention;
+
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -22,6 +25,8 @@ const LOSS_DIVISOR: i64 = 10;
 
 /// Clocks that are this near each other agree. It covers a slow round trip.
 pub(crate) const TOLERANCE_NS: u64 = 2_000_000_000;
+/// The time of the log is a problem if it is this far ahead of the clocks.
+pub(crate) const AHEAD_MAX_NS: i64 = 60_000_000_000;
 
 /// Returns the time. For code that does not know the runtime.
 pub(crate) type Now = Arc<dyn Fn() -> Timestamp + Send + Sync>;
@@ -117,6 +122,12 @@ impl<R: Runtime> Clock<R> {
             Source::Cluster(theirs) => theirs.ns_at(R::Instant::now()).abs_diff(R::wall_clock().as_nanos()),
             Source::WallClock | Source::Unchecked => 0,
         }
+    }
+
+    /// The wall clock, or the cluster's time if that differs. None until a member has asked the others.
+    pub(crate) fn target_ns(&self) -> Option<i64> {
+        let state = lock(&self.state);
+        (!matches!(state.source, Source::Unchecked)).then(|| state.target(R::Instant::now()))
     }
 
     /// How far the time is ahead of its target, in nanoseconds.

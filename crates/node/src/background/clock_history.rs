@@ -1,0 +1,40 @@
+//! Loads and saves the clock history, by which the next start detects a jump of the clock (`clock::jumps`).
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use mainstay_runtime::{Instant, Runtime};
+
+use crate::clock::jumps::{ClockHistory, ClockHistoryStore, SAVE_EVERY};
+use crate::node::Node;
+
+/// The saved history. A directory without one starts from the time of its logs.
+pub(crate) async fn load<R: Runtime>(store: Arc<dyn ClockHistoryStore>, log_ns: i64) -> ClockHistory {
+    let history = store.load();
+    if history.last_ns != 0 || log_ns == 0 {
+        return history;
+    }
+    let history = ClockHistory { last_ns: log_ns, ..history };
+    // Before the first entry overwrites that time.
+    save::<R>(store, history.clone()).await;
+    history
+}
+
+/// Saves the history now and then, and after each jump, until the node stops.
+pub(crate) async fn run<R: Runtime>(node: Node<R>) {
+    while !node.is_stopped() {
+        // Takes a reading.
+        let _ = node.retention_time();
+        save::<R>(Arc::clone(&node.config().clock_history), node.0.retention_clock.history()).await;
+        node.within(R::Instant::now() + SAVE_EVERY, node.0.retention_clock.must_save.notified()).await;
+    }
+}
+
+// Not an `async fn`: the compiler would not find the future of a node's start to be `Send`.
+fn save<R: Runtime>(store: Arc<dyn ClockHistoryStore>, history: ClockHistory) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        if let Err(error) = R::disk(move || store.save(&history)).await {
+            tracing::warn!(component = "clock", %error, "the clock history was not saved; a restart may pause retention");
+        }
+    })
+}
