@@ -1,6 +1,6 @@
-# Three nodes with Prometheus and Grafana, to see a cluster at work on one machine:
+# A three-node demo cluster with Prometheus and Grafana, on one machine:
 #   docker load --input mainstay-…-image.tar && docker compose --file compose.cluster.yaml up --detach
-# Workers connect to 127.0.0.1:7233, 7234 or 7235. Web interface: http://127.0.0.1:8233. Grafana: http://127.0.0.1:3000.
+# Workers connect to 127.0.0.1:7233, 7234 or 7235. Web UI: http://127.0.0.1:8233. Grafana: http://127.0.0.1:3000.
 name: mainstay-cluster
 
 x-node: &node
@@ -14,7 +14,7 @@ x-node: &node
     nofile: 1048576
 
 x-settings: &settings
-  # Only containers of this file, and this machine, reach the nodes.
+  # No TLS or authentication: only this machine and the containers in this file can reach the nodes.
   MAINSTAY_INSECURE: "true"
   MAINSTAY_PEER_LISTEN: 0.0.0.0:7333
   MAINSTAY_JOIN: a:7333,b:7333,c:7333
@@ -66,7 +66,7 @@ services:
     image: grafana/grafana:12.0.0
     restart: unless-stopped
     environment:
-      # Whoever uses this machine may look.
+      # Any user of this machine can view the dashboard without logging in.
       GF_AUTH_ANONYMOUS_ENABLED: "true"
       GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /etc/grafana/dashboards/mainstay.json
     ports:

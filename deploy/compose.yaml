@@ -1,4 +1,4 @@
-# One server that keeps its data, for this machine alone:
+# One server with a persistent volume, reachable from this machine only:
 #   docker load --input mainstay-…-image.tar && docker compose up --detach
 # Workers connect to 127.0.0.1:7233, browsers to http://127.0.0.1:8233.
 name: mainstay
@@ -7,7 +7,7 @@ services:
   mainstay:
     image: mainstay:latest
     environment:
-      # No certificates and keys: the ports below are open on this machine's loopback address only.
+      # No TLS or authentication: the ports below are published on the loopback address only.
       MAINSTAY_INSECURE: "true"
     ports:
       - 127.0.0.1:7233:7233

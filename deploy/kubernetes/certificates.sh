@@ -1,6 +1,6 @@
 #!/bin/sh
-# Makes certificates for the nodes in ./certs, and the secret that the nodes read: ./certificates.sh NAMESPACE [NODES]
-# Run it again with more NODES before you scale up. The authorities' keys stay in ./certs: keep that directory safe.
+# Creates the nodes' TLS certificates in ./certs, and the Secret that the pods mount: ./certificates.sh NAMESPACE [NODES]
+# Run it again with more NODES before you scale up. The CAs' private keys stay in ./certs: keep that directory safe.
 set -eu
 namespace=${1:?"usage: ./certificates.sh NAMESPACE [NODES]"}
 nodes=${2:-3}

@@ -1,4 +1,4 @@
-# Three nodes that survive the loss of any one of them: see docs/using/containers.md.
+# A highly available three-node cluster that tolerates the loss of one node: see docs/using/containers.md.
 #   ./certificates.sh NAMESPACE && kubectl apply --namespace NAMESPACE --kustomize .
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
@@ -8,13 +8,13 @@ resources:
   - services.yaml
 
 configMapGenerator:
-  # A change of the file gives it a new name, and so restarts one node after the other.
+  # Editing the file changes the ConfigMap's name, which triggers a rolling restart.
   - name: mainstay
     files:
       - mainstay.toml
 
 images:
-  # Where you pushed the image, and its version.
+  # Set these to the registry path and version of the image that you pushed.
   - name: mainstay
     newName: mainstay
     newTag: latest

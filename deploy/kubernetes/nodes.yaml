@@ -7,7 +7,7 @@ metadata:
 spec:
   serviceName: mainstay-nodes
   replicas: 3
-  # A new cluster begins when all have met, so none may wait for another to be ready.
+  # A new cluster bootstraps only once all nodes are up, so no pod may wait for another to become ready.
   podManagementPolicy: Parallel
   selector:
     matchLabels:
@@ -17,7 +17,7 @@ spec:
       labels:
         app.kubernetes.io/name: mainstay
     spec:
-      # A node that stops hands over what it leads within seconds; no hook is needed for that.
+      # On SIGTERM a node transfers its leaderships within seconds, so no preStop hook is needed.
       terminationGracePeriodSeconds: 30
       automountServiceAccountToken: false
       enableServiceLinks: false
@@ -29,7 +29,7 @@ spec:
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile:
           type: RuntimeDefault
-      # One machine may fail, so no two nodes belong on the same. On a cluster with fewer machines: ScheduleAnyway.
+      # Spread the pods so that a machine failure takes down only one. With fewer machines, use ScheduleAnyway.
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -71,7 +71,8 @@ spec:
               containerPort: 8233
             - name: metrics
               containerPort: 9233
-          # Alive from the start on, also while it reads its log after a crash. Ready when it has caught up: then the next one may stop.
+          # /livez succeeds from the start, even while the node replays its log after a crash. /readyz succeeds once
+          # the node has caught up, and only then does a rolling update stop the next pod.
           startupProbe:
             httpGet: { scheme: HTTPS, path: /livez, port: metrics }
             periodSeconds: 2
@@ -113,7 +114,7 @@ spec:
           requests:
             storage: 20Gi
 ---
-# Whoever drains machines takes one node at a time.
+# Draining machines evicts one pod at a time, which preserves quorum.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

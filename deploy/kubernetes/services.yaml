@@ -1,4 +1,4 @@
-# For workers, clients and browsers: any node answers.
+# For workers, clients and browsers: any node can serve any request.
 apiVersion: v1
 kind: Service
 metadata:
@@ -12,7 +12,8 @@ spec:
     - { name: grpc, port: 7233, targetPort: grpc }
     - { name: web, port: 8233, targetPort: web }
 ---
-# For the nodes: each has a name of its own, also while it is not ready. Without that, nodes that are all down would not find each other.
+# Headless Service for traffic between nodes. Each pod has a DNS name even while it is not ready; otherwise the nodes
+# could not find each other after a full outage.
 apiVersion: v1
 kind: Service
 metadata:

@@ -21,15 +21,15 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, group: "0" }
             exp_annotations:
-              summary: Group 0 has no leader, so its workflows stand still
-              description: Most of its nodes are down, or do not reach each other. `mainstay cluster check` names them.
+              summary: Group 0 has no leader, so its workflows make no progress
+              description: The group has lost quorum, because most of its nodes are down or cannot reach each other. `mainstay cluster check` lists them.
       - eval_time: 5m
         alertname: MainstayNodeDown
         exp_alerts:
           - exp_labels: { severity: warning, job: mainstay, instance: "b:9233" }
             exp_annotations:
-              summary: b:9233 does not answer
-              description: Start it again, or look at why it ends. A cluster of three goes on with two nodes, and stops with one.
+              summary: b:9233 is down
+              description: Restart it, or check its log for why it exits. A three-node cluster keeps serving with two nodes, but not with one.
 
   - name: a workflow that the server fails on
     interval: 15s
@@ -53,8 +53,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical }
             exp_annotations:
-              summary: "Workflows that are set aside because the server keeps failing on them: 1"
-              description: "`mainstay cluster check` names them. Terminate them, or upgrade and run `mainstay workflow resume`."
+              summary: "Workflows set aside because the server keeps failing to process them: 1"
+              description: "`mainstay cluster check` lists them. Terminate them, or upgrade and run `mainstay workflow resume`."
 
   - name: a task queue without workers
     interval: 15s
@@ -69,16 +69,17 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, namespace: default, taskqueue: orders, task_type: Workflow }
             exp_annotations:
-              summary: Tasks of orders (default) wait for 15m 0s
-              description: No worker takes them, or too few. Look at the workers of this task queue.
+              summary: Tasks of orders (default) have been waiting for 15m 0s
+              description: The task queue has a backlog. Check that its workers are running, or add more.
 
   - name: backups that stopped
-    interval: 1h
+    # Samples must be less than five minutes apart, or the series is stale between them and the alert never fires.
+    interval: 4m
     input_series:
       - series: mainstay_last_backup_timestamp_seconds{job="mainstay", instance="a:9233"}
-        values: 3600x80
+        values: 3600x800
       - series: mainstay_last_backup_timestamp_seconds{job="mainstay", instance="b:9233"}
-        values: 0x80
+        values: 0x800
     alert_rule_test:
       - eval_time: 24h
         alertname: MainstayBackupOld
@@ -88,7 +89,7 @@ tests:
           - exp_labels: { severity: warning }
             exp_annotations:
               summary: The last backup is 2d 1h 0m 0s old
-              description: Backups were made, and are not any more. `systemctl status mainstay-backup`, or the log of the last job, says why.
+              description: Backups have stopped. Check `systemctl status mainstay-backup`, or the log of the last backup job.
 
   - name: an archive that stopped
     interval: 1m
@@ -105,5 +106,5 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning }
             exp_annotations:
-              summary: The archive lacks what happened within the last 19m 0s
-              description: "`mainstay backup status` says what is wrong with it."
+              summary: Continuous backup is behind by 19m 0s
+              description: "Run `mainstay backup status` to see why the archive is not being written."

@@ -4,30 +4,70 @@ use std::fmt::Write;
 
 use crate::registry::{ABSENT, METRICS, Metric, Origin};
 
-const HEAD: &str = "# Metrics
+const HEAD: &str = "# Prometheus metrics and health probes
 
-`--metrics-port PORT` serves them at `/metrics` as Prometheus text. This page is made from `crates/ops/src/registry.rs`
-(`MAINSTAY_WRITE=1 cargo test -p mainstay-ops`), and a test runs a server under a small load and compares both ways: what
-is listed is there, and what is there is listed.
+This page is generated from `crates/ops/src/registry.rs` by `MAINSTAY_WRITE=1 cargo test -p mainstay-ops`. A test checks
+it against what a server exports under load. See also the ready-made
+[alerts and Grafana dashboard](containers.md#prometheus-alerts-and-grafana-dashboard), and
+[OpenTelemetry tracing and logs](tracing.md).
 
-Names, labels and units are those of Temporal's server where the meaning is the same, so that dashboards made for it draw:
-counters have no `_total`, times are in seconds. A node plays the roles `frontend`, `history` and `matching` in one process; the
-label `service_name` tells which of them is meant. Ours begin with `mainstay_` and follow Prometheus' own conventions.
+## Scrape with Prometheus
 
-Labels are bounded, so that a scrape stays short: 100 namespaces, 200 workflow types and 200 task queues have series of their own, and
-the first 20, 50 and 20 of them histograms of their own, which take twenty lines each; what comes later shares the value `__other__`;
-sticky task queues share `__sticky__`; a namespace that does not exist is `_unknown_`. Where a scrape's own label
-`namespace` collides, keep ours as `temporal_namespace`, which is what Temporal's dashboards group by:
+`--metrics-port PORT` serves `/metrics` in the Prometheus text format, on the address of the gRPC API. If the server has
+TLS certificates, scrape with `scheme: https`. If it requires authentication, send an
+[API key](security.md#manage-api-keys) with the role `cluster:read` as the bearer token.
+
+Where a metric means the same as one of Temporal's, it has Temporal's name, labels and unit, so that existing dashboards
+work: counters have no `_total` suffix, and times are in seconds. One node plays the roles `frontend`, `history` and
+`matching`, which the label `service_name` distinguishes. Mainstay's own metrics start with `mainstay_` and follow
+Prometheus naming conventions.
+
+If your scrape configuration adds its own `namespace` label, keep the server's as `temporal_namespace`, which Temporal's
+dashboards group by:
 
 ```yaml
 metric_relabel_configs:
-  - source_labels: [namespace]
+  - source_labels: [exported_namespace]
     target_label: temporal_namespace
 ```
 
-What a shard's leader counts (outcomes of workflows, transitions, time-outs, schedules) is counted once in a cluster; sum it over
-the nodes. When: *always* means that a server shows it from its start; *when it happens*, once there was a first time; *in a cluster*,
-if there are other nodes; *with TLS*, if it has certificates; *when something fails*, hopefully never.
+Prometheus renames the colliding label to `exported_namespace`. Without a collision, or with `honor_labels`, use
+`namespace` as the source label.
+
+Events that a shard's leader counts (workflow outcomes, state transitions, timeouts, schedule actions) are counted on
+one node only, so sum them over the cluster.
+
+## Health probes
+
+The metrics port also serves these paths, which need no credentials:
+
+| path | response |
+|---|---|
+| `/livez` | liveness: 200 as long as the process responds |
+| `/readyz`, `/healthz` | readiness: 200 if the node can serve requests, otherwise 503 with the reasons. `?verbose` lists every check |
+| `/version` | the versions of Mainstay and of the Temporal API, as JSON |
+
+## Label cardinality
+
+Label values are capped to keep scrapes small. Histograms have a lower cap, because each takes about twenty series.
+
+| label | values with their own series | of those, with their own histograms |
+|---|---|---|
+| namespace | the first 100 | the first 20 |
+| workflow type | the first 200 | the first 50 |
+| task queue | the first 200 | the first 20 |
+
+Later values are reported as `__other__`, sticky task queues as `__sticky__`, and nonexistent namespaces as `_unknown_`.
+
+## When a metric appears
+
+| *exported* column | the metric appears |
+|---|---|
+| always | at startup |
+| when it happens | after the first such event |
+| when something fails | after the first such failure |
+| in a cluster | if there are other nodes |
+| with TLS | if the server has certificates |
 ";
 
 /// The page.
@@ -35,16 +75,17 @@ if there are other nodes; *with TLS*, if it has certificates; *when something fa
 pub fn page() -> String {
     let mut text = HEAD.to_owned();
     for (title, origin) in [
-        ("Temporal's", Origin::Temporal),
-        ("Mainstay's own", Origin::Own),
-        ("Of the process, by Prometheus' conventions", Origin::Process),
+        ("Temporal-compatible metrics", Origin::Temporal),
+        ("Mainstay metrics", Origin::Own),
+        ("Process metrics", Origin::Process),
     ] {
-        let _ = write!(text, "\n## {title}\n\n| name | kind | labels | when | meaning |\n|---|---|---|---|---|\n");
+        let _ =
+            write!(text, "\n## {title}\n\n| name | type | labels | exported | description |\n|---|---|---|---|---|\n");
         for metric in METRICS.iter().filter(|metric| metric.origin() == origin) {
             text += &row(metric);
         }
     }
-    text += "\n## What Temporal has and Mainstay has not\n\n| name | why |\n|---|---|\n";
+    text += "\n## Temporal metrics that do not exist\n\n| name | reason |\n|---|---|\n";
     for (name, why) in ABSENT {
         let _ = writeln!(text, "| `{name}` | {why} |");
     }

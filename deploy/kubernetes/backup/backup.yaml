@@ -1,4 +1,4 @@
-# A backup every night, of which the last 14 are kept: see docs/using/backups.md. Apply it once the cluster runs:
+# Nightly backups, keeping the last 14: see docs/using/backups.md. Apply this once the cluster is running:
 #
 #   kubectl exec --namespace NAMESPACE mainstay-0 -- mainstay auth key create backup --grant cluster:admin --no-expiry
 #   openssl rand -hex 32 > backup.key          # keep a copy of it elsewhere: without it, no backup can be restored
