@@ -56,6 +56,22 @@ tests:
               summary: "Workflows set aside because the server keeps failing to process them: 1"
               description: "`mainstay cluster check` lists them. Terminate them, or upgrade and run `mainstay workflow resume`."
 
+  - name: a server whose clock jumped ahead
+    interval: 15s
+    input_series:
+      - series: mainstay_retention_delay_seconds{instance="a:9233"}
+        values: 0x8 172800+15x32
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: MainstayClockInDoubt
+      - eval_time: 5m
+        alertname: MainstayClockInDoubt
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: "a:9233" }
+            exp_annotations:
+              summary: a:9233 was off, or its clock is or was wrong
+              description: "Check its clock before histories are deleted early. `mainstay cluster check` has the details."
+
   - name: a task queue without workers
     interval: 15s
     input_series:

@@ -96,6 +96,14 @@ groups:
           summary: "Continuous backup is behind by {{ $value | humanizeDuration }}"
           description: "Run `mainstay backup status` to see why the archive is not being written."
 
+      - alert: MainstayClockInDoubt
+        expr: mainstay_retention_delay_seconds > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} was off, or its clock is or was wrong"
+          description: "Check its clock before histories are deleted early. `mainstay cluster check` has the details."
+
       - alert: MainstayRestarts
         expr: changes(process_start_time_seconds{job="mainstay"}[15m]) > 2
         labels: { severity: warning }

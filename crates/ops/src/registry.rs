@@ -478,6 +478,13 @@ pub const METRICS: &[Metric] = &[
         "Log entries that failed to apply on this node and were discarded. Each is a bug; the server log has the cause.",
     ),
     metric(
+        "mainstay_retention_delay_seconds",
+        Kind::Gauge,
+        &[],
+        When::Always,
+        "How far deletion by age lags the time in the log. Above 0 after downtime of a single server, or after a wrong clock.",
+    ),
+    metric(
         "mainstay_workflows_set_aside",
         Kind::Gauge,
         &[],

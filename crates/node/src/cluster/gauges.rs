@@ -38,6 +38,7 @@ impl<R: Runtime> Node<R> {
         let last_backup = last_backup(self).map_or(0, |backup| backup.taken_ns / 1_000_000_000);
         gauge!("mainstay_last_backup_timestamp_seconds").set(last_backup as f64);
         gauge!("mainstay_archive_timestamp_seconds").set((archived_until(self) / 1_000_000_000) as f64);
+        gauge!("mainstay_retention_delay_seconds").set(retention_delay_s(self) as f64);
         gauge!("mainstay_namespaces").set(self.state().registry.all().len() as f64);
     }
 
@@ -60,6 +61,12 @@ impl<R: Runtime> Node<R> {
         let groups = (0u32..).zip(self.groups());
         groups.map(|(group, raft)| GroupReadiness { group, problem: problem(group, raft.metrics().leader) }).collect()
     }
+}
+
+fn retention_delay_s<R: Runtime>(node: &Node<R>) -> i64 {
+    // The earlier reading first, so that the difference is never above 0 without a reason.
+    let now = node.now();
+    node.0.clock.target_ns().map_or(0, |_| (now - node.retention_time()).as_nanos().max(0) / 1_000_000_000)
 }
 
 fn set_groups<R: Runtime>(node: &Node<R>) {
