@@ -1,11 +1,17 @@
 //! Spans of time as people write them: `90d`.
 
+use std::time::Duration;
+
 use mainstay_base::Timestamp;
 use mainstay_calendar::rfc3339;
 
-const UNITS: [(char, u64); 5] = [('s', 1), ('m', 60), ('h', 3_600), ('d', 86_400), ('w', 7 * 86_400)];
+pub const DAY: Duration = Duration::from_hours(24);
+pub const DAY_S: u64 = DAY.as_secs();
+pub const DAY_NS: i64 = DAY.as_nanos() as i64;
+
+const UNITS: [(char, u64); 5] = [('s', 1), ('m', 60), ('h', 3_600), ('d', DAY_S), ('w', 7 * DAY_S)];
 /// Whatever is longer is a slip of the hand.
-const LONGEST_S: u64 = 100 * 365 * 86_400;
+const LONGEST_S: u64 = 100 * 365 * DAY_S;
 
 /// Seconds of a text such as `90d`.
 pub fn seconds(text: &str) -> Result<u64, String> {

@@ -4,38 +4,34 @@
 
 #![deny(clippy::print_stdout, clippy::print_stderr, reason = "they panic if nobody reads; see `output`")]
 
-mod auth;
-mod backup;
-mod certs;
 mod cli;
 mod client;
-mod cluster;
+mod commands;
 mod config;
-mod data;
-mod doctor;
+mod data_dir;
+mod durations;
 mod first_words;
-mod health;
-mod namespace;
+mod global_flags;
 mod output;
 mod processes;
-mod query;
 mod serve;
 mod shell;
 #[cfg(test)]
 mod surface;
 mod telemetry;
-mod workflow;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
-use std::sync::Arc;
 
-use cli::{BenchArguments, BenchCommand, BenchPlace, Cli, Command, Global, LogLevel, ServerCommand};
-use client::Target;
+use clap::{CommandFactory, FromArgMatches};
+
+use cli::{Cli, Command};
+use commands::{auth, backup, bench, certs, cluster, data, doctor, health, namespace, query, workflow};
 use config::{Refused, Sources};
-use output::{print, tell};
+use output::tell;
+use processes::Variables;
 use serve::settings::Settings;
-use telemetry::LogFlags;
+use telemetry::{LogFlags, LogLevel};
 
 /// What stops a command, as the sentence to print: what is wrong, and how to fix it.
 type Failure = String;
@@ -52,15 +48,15 @@ pub fn main() -> ExitCode {
         output::tell(first_words::FIRST_WORDS.trim_end());
         return ExitCode::from(USAGE);
     }
-    let (cli, sources) = match Sources::read(typed.clone(), config::of_process()) {
+    let (cli, sources) = match parse(typed.clone(), config::of_process()) {
         Ok(read) => read,
-        Err(refused) => return refused.print(),
+        Err(refused) => return refused.print(&Cli::command()),
     };
     if let Command::Query(flags) = &cli.command {
         return query::run(&cli.global, flags);
     }
     if let Command::Doctor(flags) = &cli.command {
-        return doctor::run(&cli.global, flags);
+        return doctor::run(&Cli::command(), &cli.global, flags);
     }
     if let Command::Data { command } = &cli.command {
         return data::run(&cli.global, command);
@@ -74,10 +70,17 @@ pub fn main() -> ExitCode {
     }
 }
 
+/// Parses a command line, completed by the configuration file and the environment.
+fn parse(typed: Vec<OsString>, variables: Variables) -> Result<(Cli, Sources), Refused> {
+    let (matches, sources) = Sources::read(&Cli::command(), typed, variables)?;
+    let cli = Cli::from_arg_matches(&matches);
+    Ok((cli.map_err(|error| Refused::Usage(error.format(&mut Cli::command()), String::new()))?, sources))
+}
+
 fn run(cli: Cli, sources: Sources, typed: &[OsString]) -> Result<(), Failure> {
     match cli.command {
         Command::Server { command } => {
-            let settings = settings(&cli.global, command).map_err(|wrong| sources.located(wrong))?;
+            let settings = Settings::of(&cli.global, command).map_err(|wrong| sources.located(wrong))?;
             settings.reload.settings_from(sources);
             serve::run(settings)
         }
@@ -86,26 +89,18 @@ fn run(cli: Cli, sources: Sources, typed: &[OsString]) -> Result<(), Failure> {
         Command::Auth { command } => auth::run(&cli.global, &command),
         Command::Ui { command } => auth::link::run(&cli.global, &command),
         Command::Certs { command } => certs::run(&cli.global, &command),
-        Command::Config { command } => config::run(&command, typed),
+        Command::Config { command } => config::run(&Cli::command(), &command, typed),
         Command::Health(flags) => health::run(&flags),
         Command::Namespace { command } => namespace::run(&command),
         Command::Workflow { command } => workflow::run(&command),
-        Command::Bench(arguments) => bench(arguments),
+        Command::Bench(arguments) => bench::run(arguments),
         Command::Completion(flags) => {
-            shell::completion(&flags);
+            shell::completion(Cli::command(), &flags);
             Ok(())
         }
-        Command::Man(flags) => shell::man(&flags),
+        Command::Man(flags) => shell::man(Cli::command(), &flags),
         // They say themselves how they end, see `main`.
         Command::Query(_) | Command::Doctor(_) | Command::Data { .. } => Ok(()),
-    }
-}
-
-/// What a start command says.
-fn settings(global: &Global, command: ServerCommand) -> Result<Settings, Failure> {
-    match command {
-        ServerCommand::StartDev(flags) => Settings::dev(global, *flags),
-        ServerCommand::Start(flags) => Settings::start(global, *flags),
     }
 }
 
@@ -115,9 +110,11 @@ fn settings(global: &Global, command: ServerCommand) -> Result<Settings, Failure
 /// What would be printed.
 pub fn check<T: Into<OsString> + Clone>(arguments: impl IntoIterator<Item = T>) -> Result<(), String> {
     let typed = arguments.into_iter().map(Into::into).collect();
-    let (cli, sources) = Sources::read(typed, config::variables::Variables::new()).map_err(Refused::into_sentence)?;
+    let (cli, sources) = parse(typed, Variables::new()).map_err(Refused::into_sentence)?;
     match cli.command {
-        Command::Server { command } => settings(&cli.global, command).map(drop).map_err(|wrong| sources.located(wrong)),
+        Command::Server { command } => {
+            Settings::of(&cli.global, command).map(drop).map_err(|wrong| sources.located(wrong))
+        }
         _ => Ok(()),
     }
 }
@@ -127,7 +124,7 @@ pub fn check<T: Into<OsString> + Clone>(arguments: impl IntoIterator<Item = T>) 
 /// # Errors
 /// What is wrong in it.
 pub fn check_file(content: &[u8]) -> Result<(), String> {
-    config::check_content(content)
+    config::check_content(&Cli::command(), content)
 }
 
 /// Reads the environment's settings as [`main`] does; `value` tells what a variable holds.
@@ -136,28 +133,4 @@ pub fn check_file(content: &[u8]) -> Result<(), String> {
 /// What would be printed.
 pub fn check_environment(value: impl Fn(&str) -> Option<String>) -> Result<(), String> {
     LogFlags::default().settings_in(LogLevel::Warn, value).map(drop)
-}
-
-fn bench(arguments: BenchArguments) -> Result<(), Failure> {
-    let is_good = match arguments.what {
-        Some(BenchCommand::Schedules(flags)) => {
-            let (mut options, way) = (flags.options, place(&flags.place)?);
-            options.namespace = way.namespace().to_owned();
-            let measured = mainstay_bench::schedules::run(options, &(Arc::new(way) as _))?;
-            print(&measured);
-            measured.is_good()
-        }
-        None => {
-            let (mut options, way) = (arguments.options, place(&arguments.place)?);
-            options.namespace = way.namespace().to_owned();
-            let report = mainstay_bench::run(options, &(Arc::new(way) as _))?;
-            print(format_args!("{report}{}\n", report.json()));
-            report.is_good()
-        }
-    };
-    if is_good { Ok(()) } else { Err("the run is not clean, see above".into()) }
-}
-
-fn place(flags: &BenchPlace) -> Result<Target, Failure> {
-    Target::new(&flags.asked.connect, flags.namespace.typed())
 }

@@ -1,14 +1,27 @@
 //! What commands print. Whoever reads it may go away before the end, as `head` does. Then nobody is left to tell, and the command goes on as if it
 //! had been read. `println!` would panic.
 
+mod json;
+
 use std::fmt::Display;
 use std::io::{self, ErrorKind, Write};
 use std::time::{Duration, Instant};
 
-use crate::FAILED;
+use crate::global_flags::Global;
+use crate::{FAILED, Failure};
+pub use json::to_json;
 
 /// How often a long command says how far it is.
 const TELL_EVERY: Duration = Duration::from_secs(5);
+
+/// Whether programs read the output: `-o json`.
+pub fn wants_json(global: &Global) -> Result<bool, Failure> {
+    match global.ignored.output.as_deref() {
+        None | Some("table" | "text") => Ok(false),
+        Some("json") => Ok(true),
+        Some(other) => Err(format!("-o {other} is not table or json")),
+    }
+}
 
 /// Writes a text to stdout, for whoever wants to know whether that went well.
 pub fn write(text: impl Display) -> io::Result<()> {

@@ -1,13 +1,15 @@
 //! Processes of this machine and the ports on which they listen, as Linux tells it in `/proc`. Other systems tell nothing here, and a user
 //! learns little of the processes of others.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
-use crate::config::variables::Variables;
+/// Environment variables by name; an error for those that are not UTF-8.
+pub type Variables = BTreeMap<String, Result<String, OsString>>;
 
 /// How `/proc/net/tcp` calls a socket that listens.
 const LISTENS: &str = "0A";

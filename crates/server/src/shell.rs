@@ -3,11 +3,10 @@
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use clap::{Args, CommandFactory};
+use clap::{Args, Command};
 use clap_complete::Shell;
 
 use crate::Failure;
-use crate::cli::Cli;
 
 /// Flags of `completion`.
 #[derive(Debug, Args)]
@@ -29,34 +28,37 @@ pub struct ManFlags {
 }
 
 /// Prints the script for a shell.
-pub fn completion(flags: &CompletionFlags) {
+pub fn completion(mut cli: Command, flags: &CompletionFlags) {
     let mut script = Vec::new();
-    clap_complete::generate(flags.shell, &mut Cli::command(), "mainstay", &mut script);
+    clap_complete::generate(flags.shell, &mut cli, "mainstay", &mut script);
     // The reader may have closed the pipe, as `head` does.
     drop(std::io::stdout().write_all(&script));
 }
 
 /// Writes a page for each command.
-pub fn man(flags: &ManFlags) -> Result<(), Failure> {
+pub fn man(cli: Command, flags: &ManFlags) -> Result<(), Failure> {
     let directory: &Path = &flags.directory;
-    let written = std::fs::create_dir_all(directory).and_then(|()| clap_mangen::generate_to(Cli::command(), directory));
+    let written = std::fs::create_dir_all(directory).and_then(|()| clap_mangen::generate_to(cli, directory));
     written.map_err(|error| format!("the pages cannot be written to {}: {error}", directory.display()))
 }
 
 #[cfg(test)]
 mod tests {
+    use clap::CommandFactory;
+
     use super::*;
+    use crate::cli::Cli;
 
     #[test]
     fn every_command_has_its_page() {
         let parent = tempfile::tempdir().expect("a directory");
         let directory = parent.path().join("share/man1");
-        man(&ManFlags { directory: directory.clone() }).expect("writes");
+        man(Cli::command(), &ManFlags { directory: directory.clone() }).expect("writes");
         let page = |name: &str| std::fs::read_to_string(directory.join(name)).expect(name);
         assert!(page("mainstay.1").contains("mainstay\\-server(1)"));
         assert!(page("mainstay-server-start.1").contains("data\\-dir"));
         let file = directory.join("mainstay.1");
-        let sentence = man(&ManFlags { directory: file }).expect_err("a file");
+        let sentence = man(Cli::command(), &ManFlags { directory: file }).expect_err("a file");
         assert!(sentence.contains("mainstay.1: "), "{sentence}");
     }
 }

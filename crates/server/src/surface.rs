@@ -18,13 +18,14 @@ use mainstay_ops::registry::METRICS;
 use serde_json::Value;
 use tonic::{Code, Status};
 
-use crate::cli::{Cli, LogLevel};
+use crate::cli::Cli;
 use crate::client::profile;
+use crate::commands::query::{self, Export, Trouble, rows};
+use crate::commands::{auth, backup, cluster, data, doctor};
 use crate::config::definitions::{Definitions, Which};
 use crate::config::variables;
-use crate::query::{self, Export, Trouble, rows};
-use crate::telemetry::{LogFlags, line};
-use crate::{FAILED, auth, backup, cluster, config, data, doctor, serve};
+use crate::telemetry::{LogFlags, LogLevel, line};
+use crate::{FAILED, config, serve};
 
 type Lines = BTreeSet<String>;
 
@@ -110,7 +111,7 @@ fn settings_stay() {
     }
     lines.extend(asked.into_inner().iter().map(|name| format!("environment {name}")));
     for which in [Which::Start, Which::Dev] {
-        let all = Definitions::of(which);
+        let all = Definitions::of(&Cli::command(), which);
         let all: Vec<_> = all.iter().filter(|setting| setting.which == which).collect();
         lines.extend(all.iter().map(|setting| format!("file for server {}: {}", setting.which.word(), setting.name)));
         lines.extend(all.iter().map(|setting| format!("environment {}", variables::variable(&setting.name))));
@@ -133,7 +134,7 @@ fn keys_of_json_stay() {
     let version = mainstay_ops::Version { version: "", server_version: "" };
     let mut lines = Lines::new();
     for (what, json) in [
-        ("cluster status|nodes|shards -o json", cluster::status::json(&status)),
+        ("cluster status|nodes|shards -o json", cluster::json::status(&status)),
         ("cluster check -o json", cluster::check::json(&["a problem".to_owned()], &["a remark".to_owned()])),
         ("auth key create|list|rotate|revoke -o json", auth::keys::json(&KeyRecord::default(), Some("")).to_string()),
         ("auth whoami -o json", auth::whoami::json(&WhoAmIResponse::default()).to_string()),
@@ -147,7 +148,7 @@ fn keys_of_json_stay() {
         ("data show -o json", data::show_example()),
         ("GET /version", version.json()),
         ("--audit-log", serve::audit::example()),
-        ("config show -o json", config::json_example()),
+        ("config show -o json", config::json_example(&Cli::command())),
     ] {
         keys(&serde_json::from_str(&json).expect(what), what, "", &mut lines);
     }

@@ -22,9 +22,9 @@ use tonic::transport::Endpoint;
 use tonic::{Code, Request, Status, TimeoutExpired};
 
 use super::Admin;
+use super::socket;
 use super::target::{Address, Target, Way};
 use crate::Failure;
-use crate::serve::admin_socket;
 
 /// For the connection and, with TLS, the handshake.
 const CONNECT_WITHIN: Duration = Duration::from_secs(5);
@@ -131,7 +131,7 @@ impl Target {
     /// A connection with all that the flags ask for.
     pub(super) async fn dial(&self) -> io::Result<Box<dyn Io>> {
         match &self.way {
-            Way::Socket(directory) => Ok(Box::new(admin_socket::connect(directory).await?)),
+            Way::Socket(directory) => Ok(Box::new(socket::connect(directory).await?)),
             Way::Network(address, None) => Ok(Box::new(address.open().await?)),
             Way::Network(address, Some(secure)) => {
                 let stream = address.open().await?;

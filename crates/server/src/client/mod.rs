@@ -5,6 +5,7 @@
 //! profile   what the environment and a file of profiles say, as for `temporal` and the SDKs
 //! target    all of them together: where the server is, and how it is spoken to
 //! connect   a connection, and a sentence for each refusal
+//! socket    the admin socket in a data directory
 //! reason    why there is no connection: a second look at the server
 //! ```
 
@@ -13,6 +14,7 @@ mod flags;
 mod pem;
 pub mod profile;
 mod reason;
+pub mod socket;
 mod target;
 #[cfg(test)]
 mod tests;

@@ -45,7 +45,7 @@ impl Target {
     pub(super) async fn reason(&self) -> String {
         match &self.way {
             Way::Socket(directory) => {
-                let path = directory.join(crate::serve::admin_socket::NAME);
+                let path = directory.join(super::socket::NAME);
                 let path = path.display();
                 match self.dial().await {
                     Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {

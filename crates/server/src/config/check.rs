@@ -3,24 +3,23 @@
 use std::ffi::OsString;
 use std::path::Path;
 
+use clap::Command;
 use clap::error::ErrorKind;
-use clap::{CommandFactory, Parser};
 
-use super::completed::complete;
+use super::completed::{complete, settings};
 use super::definitions::{Definitions, Which};
 use super::file::{self, Mistake};
 use super::layers::{Given, Layers, Origin};
 use super::sources::Refused;
-use super::variables::Variables;
-use crate::cli::{Cli, Command};
-use crate::{Failure, settings};
+use crate::Failure;
+use crate::processes::Variables;
 
 /// Says what is wrong, and how many values are fine if nothing is.
-pub fn run(path: &Path) -> Result<String, Failure> {
+pub fn run(cli: &Command, path: &Path) -> Result<String, Failure> {
     let name = path.display();
-    match layers(&file::read(path)?) {
+    match layers(cli, &file::read(path)?) {
         Ok(layers) => {
-            let missing = together(path, &layers)?.map(|missing| format!("\n{missing}")).unwrap_or_default();
+            let missing = together(cli, path, &layers)?.map(|missing| format!("\n{missing}")).unwrap_or_default();
             Ok(format!("{name} is fine; settings in it: {}{missing}", layers.given.len()))
         }
         Err(mistakes) => {
@@ -31,10 +30,10 @@ pub fn run(path: &Path) -> Result<String, Failure> {
 }
 
 /// The values of a file, or all that is wrong with single ones.
-pub fn layers(content: &[u8]) -> Result<Layers, Vec<Mistake>> {
+pub fn layers(cli: &Command, content: &[u8]) -> Result<Layers, Vec<Mistake>> {
     let mut layers = Layers::default();
     let home = std::env::var("HOME").ok();
-    layers.add_file(&Definitions::of(Which::Start), file::entries(content)?, home.as_deref());
+    layers.add_file(&Definitions::of(cli, Which::Start), file::entries(content)?, home.as_deref());
     let mistakes = mistakes(&layers);
     if mistakes.is_empty() { Ok(layers) } else { Err(mistakes) }
 }
@@ -48,27 +47,23 @@ fn mistakes(layers: &Layers) -> Vec<Mistake> {
 }
 
 /// Whether a server would start with the file. Answers what it needs besides, which may come from flags or variables.
-fn together(path: &Path, layers: &Layers) -> Result<Option<String>, Failure> {
-    let definitions = Definitions::of(Which::Start);
+fn together(cli: &Command, path: &Path, layers: &Layers) -> Result<Option<String>, Failure> {
+    let definitions = Definitions::of(cli, Which::Start);
     let which = |given: &Given| definitions.find(&given.name).map(|setting| setting.which);
     let is_for_dev = layers.given.values().any(|given| which(given) == Some(Which::Dev));
     let which = if is_for_dev { Which::Dev } else { Which::Start };
     let mut arguments: Vec<OsString> = ["mainstay", "server", which.word(), "--config"].map(OsString::from).into();
     arguments.push(path.into());
-    let completed = complete(&arguments, &Variables::new())?;
+    let completed = complete(cli, &arguments, &Variables::new())?;
     let given = completed.effective();
-    let cli = Cli::command();
     let command = cli.find_subcommand("server").and_then(|server| server.find_subcommand(which.word()));
-    let needed = command.into_iter().flat_map(clap::Command::get_arguments).filter(|arg| arg.is_required_set());
+    let needed = command.into_iter().flat_map(Command::get_arguments).filter(|arg| arg.is_required_set());
     let needed = needed.filter_map(clap::Arg::get_long);
     let missing = needed.filter(|name| given.iter().any(|setting| setting.name == *name && setting.values.is_none()));
     let missing = missing.map(|name| OsString::from(format!("--{name}=…")));
     let arguments: Vec<_> = completed.arguments.iter().cloned().chain(missing).collect();
-    match Cli::try_parse_from(arguments) {
-        Ok(Cli { global, command: Command::Server { command } }) => {
-            settings(&global, command).map(|_| None).map_err(|wrong| completed.located(wrong))
-        }
-        Ok(_) => Ok(None),
+    match cli.clone().try_get_matches_from(arguments) {
+        Ok(matches) => settings(&matches).transpose().map(|_| None).map_err(|wrong| completed.located(wrong)),
         Err(error) if error.kind() == ErrorKind::MissingRequiredArgument => {
             let places = completed.places(&error.to_string());
             Ok(Some(Refused::Usage(error, places).into_sentence()))
@@ -79,13 +74,16 @@ fn together(path: &Path, layers: &Layers) -> Result<Option<String>, Failure> {
 
 #[cfg(test)]
 mod tests {
+    use clap::CommandFactory;
+
     use super::*;
+    use crate::cli::Cli;
 
     fn check(text: &str) -> Result<String, Failure> {
         let file = tempfile::NamedTempFile::new().expect("there is room");
         std::fs::write(file.path(), text).expect("can be written");
         let named = |said: String| said.replace(&file.path().display().to_string(), "F");
-        run(file.path()).map(named).map_err(named)
+        run(&Cli::command(), file.path()).map(named).map_err(named)
     }
 
     #[test]

@@ -6,17 +6,22 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use clap::parser::ValueSource;
-use clap::{ArgMatches, CommandFactory};
+use clap::{ArgMatches, Command, FromArgMatches};
 
 use super::definitions::{DYNAMIC, Definitions, Setting, Which};
 use super::file;
 use super::layers::{Given, Layers, Origin, Remark, dynamic_slot};
-use super::variables::{self, Variables};
+use super::variables;
 use crate::Failure;
-use crate::cli::Cli;
+use crate::global_flags::Global;
+use crate::processes::Variables;
+use crate::serve::flags::ServerCommand;
+use crate::serve::settings::Settings;
 
 /// What a server would be started with.
 pub struct Completed {
+    /// The definition of the command line.
+    pub cli: Command,
     pub arguments: Vec<OsString>,
     pub file: Option<PathBuf>,
     /// What the file holds.
@@ -45,8 +50,9 @@ pub struct Effective {
 }
 
 /// Completes a command line. Those that start no server stay as they are.
-pub fn complete(arguments: &[OsString], variables: &Variables) -> Result<Completed, Failure> {
+pub fn complete(cli: &Command, arguments: &[OsString], variables: &Variables) -> Result<Completed, Failure> {
     let unchanged = Completed {
+        cli: cli.clone(),
         arguments: arguments.to_vec(),
         file: None,
         content: Vec::new(),
@@ -54,12 +60,12 @@ pub fn complete(arguments: &[OsString], variables: &Variables) -> Result<Complet
         warnings: Vec::new(),
         notes: Vec::new(),
     };
-    let matches = lenient(arguments);
+    let matches = lenient(cli, arguments);
     let Some((which, flags)) = matches.as_ref().and_then(start) else { return Ok(unchanged) };
     let variable = variables.get(variables::CONFIG).and_then(|value| value.as_ref().ok());
     let file = flags.get_one::<PathBuf>("config").cloned();
     let file = file.or_else(|| variable.filter(|name| !name.trim().is_empty()).map(PathBuf::from));
-    let definitions = Definitions::of(which);
+    let definitions = Definitions::of(cli, which);
     // It is read once: it may be a pipe.
     let content = file.as_deref().map(file::read).transpose()?.unwrap_or_default();
     let layers = layers(&definitions, file.as_deref(), &content, variables)?;
@@ -87,15 +93,15 @@ pub fn complete(arguments: &[OsString], variables: &Variables) -> Result<Complet
     // What stands behind `--` is no flag.
     let end = arguments.iter().position(|argument| argument == "--").unwrap_or(arguments.len());
     let arguments = [&arguments[..end], &more, &arguments[end..]].concat();
-    Ok(Completed { arguments, file, content, given, warnings, notes })
+    Ok(Completed { cli: unchanged.cli, arguments, file, content, given, warnings, notes })
 }
 
 /// The name that clap has for the flag of the dynamic configuration.
 const DYNAMIC_ID: &str = "dynamic_config_value";
 
 /// What can be read of a command line, though flags may be missing or wrong; none if it asks for help.
-fn lenient(arguments: &[OsString]) -> Option<ArgMatches> {
-    Cli::command().ignore_errors(true).try_get_matches_from(arguments).ok()
+fn lenient(cli: &Command, arguments: &[OsString]) -> Option<ArgMatches> {
+    cli.clone().ignore_errors(true).try_get_matches_from(arguments).ok()
 }
 
 /// The start command of a command line, and its flags.
@@ -153,10 +159,23 @@ fn typed(setting: &Setting, given: &Given) -> Vec<OsString> {
     given.values.iter().map(|value| OsString::from(format!("{name}={value}"))).collect()
 }
 
+/// The settings of a parsed command line; none if it starts no server.
+pub fn settings(matches: &ArgMatches) -> Option<Result<Settings, Failure>> {
+    let command = ServerCommand::from_arg_matches(matches.subcommand_matches("server")?);
+    let both = command.and_then(|command| Ok((Global::from_arg_matches(matches)?, command)));
+    Some(both.map_err(|error| error.to_string()).and_then(|(global, command)| Settings::of(&global, command)))
+}
+
 impl Completed {
+    /// Parses the completed command line.
+    pub fn parse(&self) -> Result<ArgMatches, clap::Error> {
+        self.cli.clone().try_get_matches_from(&self.arguments)
+    }
+
     /// Whether `-o json` was typed.
     pub fn wants_json(&self) -> bool {
-        let output = lenient(&self.arguments).and_then(|matches| matches.get_one::<String>("output").cloned());
+        let output =
+            lenient(&self.cli, &self.arguments).and_then(|matches| matches.get_one::<String>("output").cloned());
         output.as_deref() == Some("json")
     }
 
@@ -180,10 +199,10 @@ impl Completed {
 
     /// Every setting with its value. Hidden ones are left out unless they are given.
     pub fn effective(&self) -> Vec<Effective> {
-        let matches = lenient(&self.arguments);
+        let matches = lenient(&self.cli, &self.arguments);
         let Some((which, flags)) = matches.as_ref().and_then(start) else { return Vec::new() };
         let mut all = Vec::new();
-        for setting in Definitions::of(which).iter().filter(|setting| setting.which == which) {
+        for setting in Definitions::of(&self.cli, which).iter().filter(|setting| setting.which == which) {
             let raw = flags.try_get_raw(setting.arg.get_id().as_str()).ok().flatten();
             let mut values = raw.map(|raw| raw.map(|value| value.to_string_lossy().into_owned()).collect::<Vec<_>>());
             if setting.name == DYNAMIC {
@@ -230,12 +249,15 @@ impl Completed {
 
 #[cfg(test)]
 mod tests {
+    use clap::CommandFactory;
+
     use super::*;
+    use crate::cli::Cli;
 
     fn completed(line: &str, variables: &[(&str, &str)]) -> Result<Completed, Failure> {
         let arguments: Vec<OsString> = line.split(' ').map(OsString::from).collect();
         let variables = variables.iter().map(|(name, value)| ((*name).to_owned(), Ok((*value).to_owned()))).collect();
-        complete(&arguments, &variables)
+        complete(&Cli::command(), &arguments, &variables)
     }
 
     fn line(completed: &Completed) -> String {

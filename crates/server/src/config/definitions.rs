@@ -3,11 +3,10 @@
 //! A setting has the flag's name. In the file a table may hold the beginning of it: `http-port` at the top is `port` in the table `[http]`.
 
 use std::error::Error;
+use std::rc::Rc;
 
 use clap::error::ErrorKind;
-use clap::{Arg, ArgAction, Command, CommandFactory, ValueHint};
-
-use crate::cli::Cli;
+use clap::{Arg, ArgAction, Command, ValueHint};
 
 /// The two commands that start a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,6 +50,8 @@ pub struct Setting {
     /// The command that has it; the one that was asked for, if it does.
     pub which: Which,
     pub arg: Arg,
+    /// The whole command line, which validates values.
+    cli: Rc<Command>,
 }
 
 impl Setting {
@@ -80,7 +81,8 @@ impl Setting {
     /// Why the flag does not take this value; none if it does.
     pub fn refusal(&self, value: &str) -> Option<String> {
         let flag = format!("--{}={value}", self.name);
-        let error = Cli::command().try_get_matches_from(["mainstay", "server", self.which.word(), &flag]).err()?;
+        let error =
+            Command::clone(&self.cli).try_get_matches_from(["mainstay", "server", self.which.word(), &flag]).err()?;
         match error.kind() {
             ErrorKind::InvalidValue | ErrorKind::ValueValidation if value.trim().is_empty() => {
                 Some("it is empty".into())
@@ -115,14 +117,21 @@ fn plain(said: &str) -> String {
 pub struct Definitions(Vec<Setting>);
 
 impl Definitions {
-    pub fn of(which: Which) -> Self {
-        let (own, other) = (flags(which), flags(which.other()));
+    pub fn of(cli: &Command, which: Which) -> Self {
+        let (own, other) = (flags(cli, which), flags(cli, which.other()));
+        let cli = Rc::new(cli.clone());
         let is_new = |(name, _): &(String, Arg)| own.iter().all(|(known, _)| known != name);
         let more = other.into_iter().filter(is_new).map(|(name, arg)| (name, arg, which.other())).collect::<Vec<_>>();
         let all: Vec<_> = own.into_iter().map(|(name, arg)| (name, arg, which)).chain(more).collect();
         let shown: Vec<_> =
             all.iter().filter(|(_, arg, _)| !arg.is_hide_set()).map(|(name, ..)| name.clone()).collect();
-        let setting = |(name, arg, which): (String, Arg, Which)| Setting { key: key(&name, &shown), name, which, arg };
+        let setting = |(name, arg, which): (String, Arg, Which)| Setting {
+            key: key(&name, &shown),
+            name,
+            which,
+            arg,
+            cli: cli.clone(),
+        };
         Self(all.into_iter().map(setting).collect())
     }
 
@@ -154,8 +163,7 @@ impl Definitions {
 }
 
 /// The flags that are settings of a start command, by name.
-fn flags(which: Which) -> Vec<(String, Arg)> {
-    let cli = Cli::command();
+fn flags(cli: &Command, which: Which) -> Vec<(String, Arg)> {
     let command = cli.find_subcommand("server").and_then(|server| server.find_subcommand(which.word()));
     let own = command.into_iter().flat_map(Command::get_arguments);
     // Hidden ones that stand everywhere say nothing about a server.
@@ -174,11 +182,14 @@ fn key(name: &str, all: &[String]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use clap::CommandFactory;
+
     use super::*;
+    use crate::cli::Cli;
 
     #[test]
     fn names_are_those_of_the_flags() {
-        let all = Definitions::of(Which::Start);
+        let all = Definitions::of(&Cli::command(), Which::Start);
         let key = |name: &str| all.find(name).map(|setting| setting.key.clone());
         assert_eq!(key("http-port").as_deref(), Some("http.port"));
         assert_eq!(key("data-dir").as_deref(), Some("data-dir"));
@@ -189,7 +200,7 @@ mod tests {
 
     #[test]
     fn what_was_meant_is_found() {
-        let all = Definitions::of(Which::Start);
+        let all = Definitions::of(&Cli::command(), Which::Start);
         let nearest = |name| all.nearest(name).map(|setting| setting.name.as_str());
         assert_eq!(nearest("data-directory"), Some("data-dir"));
         assert_eq!(nearest("http-prot"), Some("http-port"));
@@ -200,7 +211,7 @@ mod tests {
 
     #[test]
     fn values_are_judged_as_on_the_command_line() {
-        let all = Definitions::of(Which::Start);
+        let all = Definitions::of(&Cli::command(), Which::Start);
         let refusal = |name, value| all.find(name).expect("is a setting").refusal(value);
         assert_eq!(refusal("http-port", "7243"), None);
         assert_eq!(refusal("http-port", "70000").as_deref(), Some("it must be 0 to 65535"));

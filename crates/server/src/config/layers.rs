@@ -8,6 +8,7 @@ use super::definitions::{DYNAMIC, Definitions, Setting};
 use super::file::{Entry, Value};
 use super::mistakes::truth;
 use super::variables;
+use crate::processes::Variables;
 use crate::serve::dynamic_config::{DynamicConfig, KEYS};
 
 /// The table of the file with values of Temporal's dynamic configuration.
@@ -121,7 +122,7 @@ impl Layers {
     }
 
     /// Adds what variables say; `variables` has those whose names begin with `MAINSTAY_`.
-    pub fn add_variables(&mut self, definitions: &Definitions, variables: &variables::Variables, home: Home<'_>) {
+    pub fn add_variables(&mut self, definitions: &Definitions, variables: &Variables, home: Home<'_>) {
         for (variable, value) in variables.iter().filter(|(name, value)| variables::is_meant(name, value)) {
             let (name, origin) = (variables::setting(variable), Origin::Variable(variable.clone()));
             let Some(setting) = definitions.find(&name) else {
@@ -231,12 +232,15 @@ fn at_home(path: String, home: Home<'_>) -> Result<String, String> {
 
 #[cfg(test)]
 mod tests {
+    use clap::CommandFactory;
+
     use super::super::definitions::Which;
     use super::super::file::entries;
     use super::*;
+    use crate::cli::Cli;
 
     fn layers(file: &str, variables: &[(&str, &str)]) -> Layers {
-        let definitions = Definitions::of(Which::Start);
+        let definitions = Definitions::of(&Cli::command(), Which::Start);
         let mut layers = Layers::default();
         layers.add_file(&definitions, entries(file.as_bytes()).expect("is TOML"), Some("/home/me"));
         let variables = variables.iter().map(|(name, value)| ((*name).to_owned(), Ok((*value).to_owned()))).collect();

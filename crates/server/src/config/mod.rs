@@ -16,23 +16,15 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::error::ErrorKind;
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, Command, Subcommand};
 
 use crate::Failure;
-use crate::cli::{Cli, Command};
 use crate::output::{print, tell};
+use crate::processes::Variables;
 use crate::serve::settings::Settings;
 use definitions::Which;
 pub use sources::{Refused, Sources};
 pub use variables::of_process;
-
-/// The flag that names a file with settings.
-#[derive(Clone, Debug, Default, Args)]
-pub struct ConfigFlags {
-    /// A file with settings: `mainstay config example` prints one. Also MAINSTAY_CONFIG.
-    #[arg(long, value_name = "FILE")]
-    pub config: Option<PathBuf>,
-}
 
 #[derive(Debug, Subcommand)]
 pub enum ConfigCommand {
@@ -63,17 +55,17 @@ pub struct ShowFlags {
 }
 
 /// Names what is wrong with single values of a file.
-pub fn check_content(content: &[u8]) -> Result<(), Failure> {
+pub fn check_content(cli: &Command, content: &[u8]) -> Result<(), Failure> {
     let said =
         |mistakes: Vec<file::Mistake>| mistakes.into_iter().map(|mistake| mistake.what).collect::<Vec<_>>().join("; ");
-    check::layers(content).map(drop).map_err(said)
+    check::layers(cli, content).map(drop).map_err(said)
 }
 
 /// What `config show -o json` prints for a single setting.
 #[cfg(test)]
-pub fn json_example() -> String {
+pub fn json_example(cli: &Command) -> String {
     let typed = ["mainstay", "server", "start-dev", "--port", "1"].map(OsString::from);
-    let completed = completed::complete(&typed, &variables::Variables::new()).expect("is fine");
+    let completed = completed::complete(cli, &typed, &Variables::new()).expect("is fine");
     text::json(&completed.effective()[..1], None)
 }
 
@@ -89,12 +81,11 @@ pub struct Looked {
 }
 
 /// Looks at a start command.
-pub fn look(typed: &[OsString], variables: &variables::Variables) -> Result<Looked, Failure> {
-    let completed = completed::complete(typed, variables)?;
+pub fn look(cli: &Command, typed: &[OsString], variables: &Variables) -> Result<Looked, Failure> {
+    let completed = completed::complete(cli, typed, variables)?;
     let lines = text::lines(&completed.effective(), completed.file.as_deref());
-    let settings = match Cli::try_parse_from(&completed.arguments) {
-        Ok(Cli { global, command: Command::Server { command } }) => crate::settings(&global, command),
-        Ok(_) => Err("this command starts no server".into()),
+    let settings = match completed.parse() {
+        Ok(matches) => completed::settings(&matches).unwrap_or_else(|| Err("this command starts no server".into())),
         Err(error) => Err(Refused::Usage(error, String::new()).into_sentence()),
     };
     let settings = settings.map_err(|wrong| completed.located(wrong));
@@ -102,19 +93,19 @@ pub fn look(typed: &[OsString], variables: &variables::Variables) -> Result<Look
 }
 
 /// Does what one of the commands says; `typed` is the whole command line.
-pub fn run(command: &ConfigCommand, typed: &[OsString]) -> Result<(), Failure> {
+pub fn run(cli: &Command, command: &ConfigCommand, typed: &[OsString]) -> Result<(), Failure> {
     let text = match command {
-        ConfigCommand::Check { file } => check::run(file)? + "\n",
-        ConfigCommand::Example { dev } => text::example(if *dev { Which::Dev } else { Which::Start }),
-        ConfigCommand::Show(_) => return show(typed),
+        ConfigCommand::Check { file } => check::run(cli, file)? + "\n",
+        ConfigCommand::Example { dev } => text::example(cli, if *dev { Which::Dev } else { Which::Start }),
+        ConfigCommand::Show(_) => return show(cli, typed),
     };
     print(&text);
     Ok(())
 }
 
-fn show(typed: &[OsString]) -> Result<(), Failure> {
-    let completed = completed::complete(&as_start(typed), &of_process())?;
-    let problem = Cli::try_parse_from(&completed.arguments).err();
+fn show(cli: &Command, typed: &[OsString]) -> Result<(), Failure> {
+    let completed = completed::complete(cli, &as_start(typed), &of_process())?;
+    let problem = completed.parse().err();
     if let Some(error) = problem.as_ref().filter(|error| error.kind() != ErrorKind::MissingRequiredArgument) {
         error.exit();
     }

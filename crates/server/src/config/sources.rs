@@ -4,18 +4,18 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::error::{ContextKind, ContextValue};
-use clap::{CommandFactory, Parser};
+use clap::{ArgMatches, Command};
 
-use super::completed::{Completed, Effective, complete};
+use super::completed::{Completed, Effective, complete, settings};
 use super::definitions::DYNAMIC;
 use super::file;
 use super::text::shown;
-use super::variables::Variables;
-use crate::cli::{Cli, Command};
 use crate::first_words::tip;
 use crate::output::tell;
+use crate::processes::Variables;
+use crate::serve::reload::SettingsSource;
 use crate::serve::settings::Settings;
-use crate::{FAILED, Failure, settings};
+use crate::{FAILED, Failure};
 
 /// Settings that a running server takes over.
 const LIVE: [&str; 5] = ["log-level", "log-format", "log-filter", "log-slow-ms", DYNAMIC];
@@ -40,39 +40,38 @@ pub enum Refused {
 
 impl Sources {
     /// Reads a command line with the file that it names and with variables.
-    pub fn read(typed: Vec<OsString>, variables: Variables) -> Result<(Cli, Self), Refused> {
-        let completed = complete(&typed, &variables).map_err(Refused::Sentence)?;
-        let cli = Cli::try_parse_from(&completed.arguments).map_err(|error| {
+    pub fn read(cli: &Command, typed: Vec<OsString>, variables: Variables) -> Result<(ArgMatches, Self), Refused> {
+        let completed = complete(cli, &typed, &variables).map_err(Refused::Sentence)?;
+        let matches = completed.parse().map_err(|error| {
             let places = if error.use_stderr() { completed.places(&error.to_string()) } else { String::new() };
             Refused::Usage(error, places)
         })?;
         let seen = Ok(completed.content.clone());
         let in_use = completed.effective();
-        Ok((cli, Self { typed, variables, completed, seen, in_use }))
-    }
-
-    /// Logs what was odd and is no reason not to start.
-    pub fn log(&self) {
-        self.completed.warnings.iter().for_each(|warning| tracing::warn!(component = "settings", "{warning}"));
-        self.completed.notes.iter().for_each(|note| tracing::info!(component = "settings", "{note}"));
-    }
-
-    /// Logs every setting with its value, but for secrets; in one line, since the log leaves out what comes again and again.
-    pub fn log_all(&self) {
-        let line = |setting: &Effective| format!("{} = {}", setting.key, shown(setting, setting.values.as_deref()));
-        let all = self.in_use.iter().map(line).collect::<Vec<_>>().join(", ");
-        // The log would put a backslash before each double quote.
-        tracing::info!(component = "settings", "{}", all.replace('"', "'"));
+        Ok((matches, Self { typed, variables, completed, seen, in_use }))
     }
 
     /// Adds to a sentence that names flags where they were set, if nobody typed them.
     pub fn located(&self, sentence: Failure) -> Failure {
         self.completed.located(sentence)
     }
+}
 
-    /// Looks at the file, and uses what it says if that has changed. With `asked`, also if it has not: whoever asks wants to hear what is wrong.
-    /// Answers whether anything was read.
-    pub fn again(&mut self, asked: bool, take_over: impl FnOnce(&Settings)) -> Result<bool, Failure> {
+impl SettingsSource for Sources {
+    fn log(&self) {
+        self.completed.warnings.iter().for_each(|warning| tracing::warn!(component = "settings", "{warning}"));
+        self.completed.notes.iter().for_each(|note| tracing::info!(component = "settings", "{note}"));
+    }
+
+    fn log_all(&self) {
+        // One line, since the log drops lines that repeat.
+        let line = |setting: &Effective| format!("{} = {}", setting.key, shown(setting, setting.values.as_deref()));
+        let all = self.in_use.iter().map(line).collect::<Vec<_>>().join(", ");
+        // The log would put a backslash before each double quote.
+        tracing::info!(component = "settings", "{}", all.replace('"', "'"));
+    }
+
+    fn again(&mut self, asked: bool, take_over: &dyn Fn(&Settings)) -> Result<bool, Failure> {
         // A pipe can be read once.
         let Some(path) = self.completed.file.as_ref().filter(|path| !path.exists() || path.is_file()) else {
             return Ok(false);
@@ -84,9 +83,10 @@ impl Sources {
         }
         self.seen = now.clone();
         now?;
-        let (cli, new) = Self::read(self.typed.clone(), self.variables.clone()).map_err(Refused::into_sentence)?;
-        let Command::Server { command } = cli.command else { return Ok(false) };
-        let settings = settings(&cli.global, command).map_err(|wrong| new.located(wrong))?;
+        let read = Self::read(&self.completed.cli, self.typed.clone(), self.variables.clone());
+        let (matches, new) = read.map_err(Refused::into_sentence)?;
+        let Some(settings) = settings(&matches) else { return Ok(false) };
+        let settings = settings.map_err(|wrong| new.located(wrong))?;
         take_over(&settings);
         new.log();
         let changes = changes(&self.in_use, &new.in_use);
@@ -100,7 +100,7 @@ impl Sources {
 
 impl Refused {
     /// Prints it; answers how the command ends.
-    pub fn print(self) -> ExitCode {
+    pub fn print(self, cli: &Command) -> ExitCode {
         match self {
             Self::Sentence(sentence) => {
                 tell(format_args!("mainstay: {sentence}"));
@@ -113,7 +113,7 @@ impl Refused {
                     tell(format_args!("\n{places}"));
                 }
                 if let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidSubcommand) {
-                    tip(&Cli::command(), word).iter().for_each(|tip| tell(format_args!("\n{tip}")));
+                    tip(cli, word).iter().for_each(|tip| tell(format_args!("\n{tip}")));
                 }
                 ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(FAILED))
             }
@@ -179,8 +179,11 @@ fn changes(old: &[Effective], new: &[Effective]) -> Vec<Change> {
 
 #[cfg(test)]
 mod tests {
+    use clap::CommandFactory;
+
     use super::super::layers::Origin;
     use super::*;
+    use crate::cli::Cli;
 
     fn setting(key: &str, value: Option<&str>) -> Effective {
         Effective {
@@ -201,8 +204,8 @@ mod tests {
         save("[log]\nlevel = 'info'\n");
         let typed = ["mainstay", "server", "start-dev", "--config"].map(OsString::from);
         let typed = typed.into_iter().chain([file.path().into()]).collect();
-        let (_, mut sources) = Sources::read(typed, Variables::new()).ok().expect("is fine");
-        let again = |sources: &mut Sources, asked| sources.again(asked, |_| {});
+        let (_, mut sources) = Sources::read(&Cli::command(), typed, Variables::new()).ok().expect("is fine");
+        let again = |sources: &mut Sources, asked| sources.again(asked, &|_| {});
         assert_eq!((again(&mut sources, false), again(&mut sources, true)), (Ok(false), Ok(false)));
         save("[log]\nlevel = 'debug'\nformat = 'xml'\n");
         let wrong = again(&mut sources, false).expect_err("xml is no format");

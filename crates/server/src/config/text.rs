@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use clap::Command;
 use serde_json::{Value, json};
 
 use super::completed::Effective;
@@ -83,8 +84,8 @@ pub fn json(settings: &[Effective], file: Option<&Path>) -> String {
 }
 
 /// A file with all settings of a command and their defaults. Each value is behind a `#`, so the file changes nothing as it is.
-pub fn example(which: Which) -> String {
-    let definitions = Definitions::of(which);
+pub fn example(cli: &Command, which: Which) -> String {
+    let definitions = Definitions::of(cli, which);
     let is_shown = |setting: &&Setting| setting.which == which && !setting.is_hidden() && setting.name != DYNAMIC;
     let shown = || definitions.iter().filter(is_shown);
     let mut text = format!(
@@ -153,8 +154,11 @@ fn comment(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use clap::CommandFactory;
+
     use super::super::file::entries;
     use super::*;
+    use crate::cli::Cli;
 
     fn setting(value: &str) -> Effective {
         Effective {
@@ -186,7 +190,7 @@ mod tests {
     #[test]
     fn the_example_is_a_file_with_every_setting() {
         for which in [Which::Start, Which::Dev] {
-            let example = example(which);
+            let example = example(&Cli::command(), which);
             assert_eq!(entries(example.as_bytes()), Ok(Vec::new()));
             assert!(example.lines().all(|line| line.chars().count() <= WIDTH), "{example}");
             // Without the marks it says what the server does by itself, but for numbers that somebody has to choose.
@@ -196,7 +200,7 @@ mod tests {
             let given: Vec<_> =
                 lines.filter(|line| !line.ends_with(|c: char| c == '…' || c.is_ascii_uppercase())).collect();
             let found = entries(given.join("\n").as_bytes()).expect("is TOML");
-            let definitions = Definitions::of(which);
+            let definitions = Definitions::of(&Cli::command(), which);
             for entry in &found {
                 let name = entry.path.join("-");
                 assert!(definitions.find(&name).is_some_and(|setting| setting.which == which), "{name}");

@@ -1,16 +1,14 @@
 //! Settings in the environment: `MAINSTAY_HTTP_PORT` is the flag `--http-port`. An empty variable counts as absent.
 
-use std::collections::BTreeMap;
 use std::ffi::OsString;
+
+use crate::processes::Variables;
 
 const PREFIX: &str = "MAINSTAY_";
 /// Names the file with settings.
 pub const CONFIG: &str = "MAINSTAY_CONFIG";
 /// Logging reads this one itself.
 pub const LOG_FILTER: &str = "MAINSTAY_LOG_FILTER";
-
-/// Variables by name; an error for those that are not UTF-8.
-pub type Variables = BTreeMap<String, Result<String, OsString>>;
 
 /// Those of this process that may be meant for a server.
 pub fn of_process() -> Variables {

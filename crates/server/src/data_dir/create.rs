@@ -7,8 +7,7 @@ use std::fs;
 use std::path::Path;
 
 use crate::Failure;
-use crate::serve::data_directory::{self, Founder, Identity, MARK};
-use crate::serve::{join_cluster, new_cluster_id};
+use crate::data_dir::{self, Founder, Identity, MARK, new_cluster_id, new_node_id};
 
 /// What the cluster begins with.
 pub struct Beginning {
@@ -22,8 +21,8 @@ pub struct Beginning {
 /// Whether data can be put there; changes nothing.
 pub fn examine(path: &Path) -> Result<(), Failure> {
     // Before the marks are looked at: somebody may begin to fill it at this moment.
-    let examined = data_directory::examine(path);
-    if path.join(data_directory::IDENTITY).exists() {
+    let examined = data_dir::examine(path);
+    if path.join(data_dir::IDENTITY).exists() {
         return Err(format!("{} holds the data of a server; choose a new or empty directory", path.display()));
     }
     if path.join(MARK).exists() { Ok(()) } else { examined }
@@ -38,18 +37,18 @@ pub fn make(
 ) -> Result<(), Failure> {
     examine(path)?;
     let is_new = !path.exists();
-    fs::create_dir_all(path).map_err(|error| data_directory::cannot("create", path, &error))?;
-    let _lock = data_directory::lock(path)?;
+    fs::create_dir_all(path).map_err(|error| data_dir::cannot("create", path, &error))?;
+    let _lock = data_dir::lock(path)?;
     // Somebody may have been quicker.
     examine(path)?;
     clear(path);
-    let node_id = if beginning.name.is_empty() { 1 } else { join_cluster::new_node_id() };
+    let node_id = if beginning.name.is_empty() { 1 } else { new_node_id() };
     let made = fs::write(path.join(MARK), "")
-        .map_err(|error| data_directory::cannot("write to", path, &error))
+        .map_err(|error| data_dir::cannot("write to", path, &error))
         .and_then(|()| fill(node_id, &path.join("log"), &path.join("state")))
         .and_then(|()| {
-            data_directory::write_identity(path, &identity(beginning, node_id))
-                .map_err(|error| data_directory::cannot("write to", path, &error))
+            data_dir::write_identity(path, &identity(beginning, node_id))
+                .map_err(|error| data_dir::cannot("write to", path, &error))
         });
     if made.is_err() {
         clear(path);
@@ -57,7 +56,7 @@ pub fn make(
     // The mark means nothing where there is an identity, so it may stay.
     let _removed = fs::remove_file(path.join(MARK));
     if made.is_err() {
-        let _removed = fs::remove_file(path.join(data_directory::LOCK));
+        let _removed = fs::remove_file(path.join(data_dir::LOCK));
         if is_new {
             let _removed = fs::remove_dir(path);
         }
@@ -83,7 +82,7 @@ fn identity(beginning: Beginning, node_id: u64) -> Identity {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::serve::data_directory::DataDirectory;
+    use crate::data_dir::DataDirectory;
 
     fn beginning(name: &str) -> Beginning {
         Beginning { name: name.into(), level: 2, shards: 16, replicas: 3 }

@@ -3,29 +3,36 @@
 //! ```text
 //! identity   text: format version, feature level, cluster id, node id, shards, of a cluster's node also replicas, its name and who founded the cluster;
 //!            written whole or not at all, and once more when a cluster is founded
-//! release    which release ran here last, and for how long: see [`crate::release_record`]
+//! release    which release ran here last, and for how long: see `release_record`
 //! lock       held while a server runs
 //! stores     which log and state belong here, and how far the log was synced: see `mainstay_storage_rocksdb::Pair`
 //! given-up   there if the cluster was recovered without this node: then no server starts here
-//! admin.sock where operators on this machine are answered while a server runs: see [`crate::serve::admin_socket`]
+//! admin.sock where operators on this machine are answered while a server runs: see `serve::admin_socket`
 //! log/       the log store
 //! state/     the state store
 //! ```
 //!
 //! A directory that is not ours, or not ours to use, is left as it was found.
 
+pub mod create;
+pub mod offline;
+mod release_record;
+pub mod stores;
+
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
-use mainstay_base::features;
+use mainstay_base::{RunId, features, sync};
 use mainstay_node::REPLICAS;
+use mainstay_runtime::Runtime;
+use mainstay_runtime_tokio::TokioRuntime;
 
 use crate::Failure;
-use crate::serve::release_record::ReleaseFile;
+use release_record::ReleaseFile;
 
 /// Format of a single-node server's directory, and of a cluster node's, at the first feature level.
 const FORMAT_SINGLE_NODE: u32 = 1;
@@ -37,7 +44,7 @@ const TITLE: &str = "mainstay data directory";
 pub const IDENTITY: &str = "identity";
 const NEW: &str = ".new";
 pub const LOCK: &str = "lock";
-/// Beside stores that a restore has not completed yet: see [`crate::serve::new_directory`].
+/// Beside stores that a restore has not completed yet: see [`crate::data_dir::create`].
 pub const MARK: &str = "restoring";
 /// Says that the node is not to run in its cluster any more: see [`give_up`].
 const GIVEN_UP: &str = "given-up";
@@ -60,6 +67,16 @@ pub struct Identity {
     pub name: String,
     /// Who founded the cluster, by name.
     pub founders: Vec<Founder>,
+}
+
+/// A node id that no other node has: random, and small enough for JSON.
+pub fn new_node_id() -> u64 {
+    (TokioRuntime::random() as u64 >> 11).max(1)
+}
+
+/// A v4 UUID.
+pub fn new_cluster_id() -> String {
+    RunId::from_random(TokioRuntime::random()).to_string()
 }
 
 /// One of the nodes that founded a cluster.
@@ -181,7 +198,7 @@ pub struct IdentityFile {
 impl IdentityFile {
     /// Changes it, durably.
     pub fn change(&self, change: impl FnOnce(&mut Identity)) -> Result<(), Failure> {
-        let mut now = self.now.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut now = sync::lock(&self.now);
         let mut new = now.clone();
         change(&mut new);
         write_identity(&self.directory, &new).map_err(|error| cannot("write to", &self.directory, &error))?;
@@ -450,154 +467,4 @@ fn is_abandoned(path: &Path) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use mainstay_node::ReleaseRecord;
-
-    fn new() -> Identity {
-        Identity {
-            level: 1,
-            cluster_id: "c-1".into(),
-            node_id: 1,
-            shards: 4,
-            replicas: REPLICAS,
-            ..Identity::default()
-        }
-    }
-
-    fn named(name: &str) -> Identity {
-        Identity { level: 1, node_id: 77, shards: 16, replicas: 5, name: name.into(), ..Identity::default() }
-    }
-
-    #[test]
-    fn an_identity_is_kept() {
-        let parent = tempfile::tempdir().expect("a directory");
-        let path = parent.path().join("a/b");
-        DataDirectory::open(&path, &new()).expect("opens").close();
-        let other = Identity { cluster_id: "c-2".into(), node_id: 2, shards: 16, ..new() };
-        assert_eq!(*DataDirectory::open(&path, &other).expect("opens").identity(), new());
-    }
-
-    #[test]
-    fn a_cluster_is_kept_when_it_is_founded() {
-        let parent = tempfile::tempdir().expect("a directory");
-        let directory = DataDirectory::open(parent.path(), &named("a")).expect("opens");
-        let founder = |node_id, name: &str| Founder { node_id, name: name.into(), peer_address: "h:1".into() };
-        let founded =
-            Identity { cluster_id: "c".into(), founders: vec![founder(1, "a"), founder(2, "b")], ..named("a") };
-        directory.identity_writer()(&founded).expect("keeps");
-        directory.close();
-        assert_eq!(*DataDirectory::open(parent.path(), &named("a")).expect("opens").identity(), founded);
-    }
-
-    #[test]
-    fn another_nodes_directory_is_refused() {
-        let parent = tempfile::tempdir().expect("a directory");
-        let (cluster, single) = (parent.path().join("cluster"), parent.path().join("single"));
-        DataDirectory::open(&cluster, &named("a")).expect("opens").close();
-        DataDirectory::open(&single, &new()).expect("opens").close();
-        let refused = |path: &Path, new: &Identity| DataDirectory::open(path, new).expect_err("is refused");
-        assert!(refused(&cluster, &named("b")).contains("data of a, not of b"));
-        assert!(refused(&cluster, &new()).contains("--node-name a"));
-        assert!(refused(&single, &named("a")).contains("single-node server"));
-    }
-
-    #[test]
-    fn what_is_not_ours_is_refused_and_left_alone() {
-        let parent = tempfile::tempdir().expect("a directory");
-        let file = parent.path().join("temporal.db");
-        fs::write(&file, "sqlite").expect("writes");
-        let sentence = DataDirectory::open(&file, &new()).expect_err("a file");
-        assert!(sentence.contains("is a file"), "{sentence}");
-        let sentence = DataDirectory::open(parent.path(), &new()).expect_err("foreign");
-        assert!(sentence.contains("temporal.db"), "{sentence}");
-        assert_eq!(fs::read_dir(parent.path()).expect("lists").count(), 1);
-    }
-
-    #[test]
-    fn a_second_server_is_refused_and_told_of_the_first() {
-        let parent = tempfile::tempdir().expect("a directory");
-        let first = DataDirectory::open(parent.path(), &new()).expect("opens");
-        let sentence = DataDirectory::open(parent.path(), &new()).expect_err("locked");
-        assert!(sentence.contains(&format!("process {}", std::process::id())), "{sentence}");
-        first.close();
-        DataDirectory::open(parent.path(), &new()).expect("opens");
-    }
-
-    #[test]
-    fn newer_and_damaged_directories_are_refused() {
-        let parent = tempfile::tempdir().expect("a directory");
-        DataDirectory::open(parent.path(), &new()).expect("opens").close();
-        let identity = parent.path().join(IDENTITY);
-        fs::write(&identity, "format = 4\nsomething = else\n").expect("writes");
-        let sentence = DataDirectory::open(parent.path(), &new()).expect_err("newer");
-        assert!(sentence.contains("newer version"), "{sentence}");
-        fs::write(&identity, "format = 1\n").expect("writes");
-        let sentence = DataDirectory::open(parent.path(), &new()).expect_err("damaged");
-        assert!(sentence.contains("damaged"), "{sentence}");
-    }
-
-    #[test]
-    fn a_level_locks_out_older_releases_for_good() {
-        let parent = tempfile::tempdir().expect("a directory");
-        let text = || fs::read_to_string(parent.path().join(IDENTITY)).expect("reads");
-        let directory = DataDirectory::open(parent.path(), &named("a")).expect("opens");
-        assert!(text().contains("format = 2\n"), "release 0.1.0 opens it: {}", text());
-        directory.record().lock(2).expect("locks");
-        assert!(text().contains("format = 3\nlevel = 2\n"), "{}", text());
-        // What is written later about the cluster does not lower it.
-        directory.identity_writer()(&named("a")).expect("writes");
-        directory.close();
-        assert_eq!(DataDirectory::open(parent.path(), &named("a")).expect("opens").identity().level, 2);
-        let newer = text().replace("level = 2", "level = 7").replace(RELEASE, "0.1.9");
-        fs::write(parent.path().join(IDENTITY), newer).expect("writes");
-        let sentence = DataDirectory::open(parent.path(), &named("a")).expect_err("unknown level");
-        assert!(sentence.contains("feature level 7") && sentence.contains("start release 0.1.9"), "{sentence}");
-    }
-
-    #[test]
-    fn another_release_in_between_ends_the_count_of_days() {
-        let parent = tempfile::tempdir().expect("a directory");
-        let note = parent.path().join("release");
-        let open = || DataDirectory::open(parent.path(), &new()).expect("opens");
-        open().record().hold(true).expect("holds");
-        let day_ago = fs::read_to_string(&note).expect("reads").replace("ran = 0", "ran = 86400");
-        fs::write(&note, &day_ago).expect("writes");
-        let directory = open();
-        assert!(directory.record().ran() >= Duration::from_secs(86_400) && directory.record().is_held());
-        directory.close();
-        // A release that does not know the file takes the lock.
-        fs::write(parent.path().join(LOCK), "1\n").expect("writes");
-        assert!(open().record().ran() < Duration::from_secs(60));
-    }
-
-    #[test]
-    fn what_killed_servers_left_is_removed_and_what_is_in_use_or_young_is_not() {
-        let parent = tempfile::tempdir().expect("a directory");
-        let make = |name: &str, age: u64| {
-            let path = parent.path().join(format!("{TEMPORARY_PREFIX}{name}"));
-            let directory = DataDirectory::open(&path, &new()).expect("opens");
-            let at = SystemTime::now() - Duration::from_secs(age);
-            File::open(path).and_then(|file| file.set_modified(at)).expect("dates back");
-            directory
-        };
-        let _used = make("used", 100);
-        drop((make("young", 1), make("left", 100), make("half", 100)));
-        let half = parent.path().join("mainstay-dev-half");
-        let made = fs::metadata(&half).and_then(|metadata| metadata.modified()).expect("tells");
-        ["identity", "lock"].iter().for_each(|name| fs::remove_file(half.join(name)).expect("removes"));
-        File::open(half).and_then(|file| file.set_modified(made)).expect("dates back");
-        remove_abandoned(parent.path());
-        let mut names: Vec<_> = fs::read_dir(parent.path()).expect("lists").flatten().map(|e| e.file_name()).collect();
-        names.sort();
-        assert_eq!(names, ["mainstay-dev-used", "mainstay-dev-young"]);
-    }
-
-    #[test]
-    fn a_start_that_was_cut_short_is_repeated() {
-        let parent = tempfile::tempdir().expect("a directory");
-        fs::write(parent.path().join(LOCK), "").expect("writes");
-        fs::write(parent.path().join("identity.new"), "form").expect("writes");
-        DataDirectory::open(parent.path(), &new()).expect("opens");
-    }
-}
+mod tests;

@@ -14,8 +14,8 @@ use mainstay_storage::{LogStore, Scratch, StateStore, StorageError};
 use mainstay_storage_rocksdb::{RocksLog, open_for_reading};
 
 use crate::Failure;
-use crate::serve::data_directory::{self, Identity};
-use crate::serve::stores;
+use crate::data_dir::stores;
+use crate::data_dir::{self, Identity};
 
 /// A directory that no server uses as long as this exists.
 pub struct Held {
@@ -43,8 +43,8 @@ impl Held {
         if !path.exists() {
             return Err(format!("{} does not exist", path.display()));
         }
-        let lock = data_directory::hold(path, alone)?;
-        match data_directory::look(path)? {
+        let lock = data_dir::hold(path, alone)?;
+        match data_dir::look(path)? {
             Some(identity) => Ok(Self { path: path.to_path_buf(), identity, _lock: lock }),
             None => Err(format!("{} is empty: no node has run on it", path.display())),
         }

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use mainstay_node::ReleaseRecord;
 
 use crate::Failure;
-use crate::serve::data_directory::{IdentityFile, cannot, value_of, write_whole};
+use crate::data_dir::{IdentityFile, cannot, value_of, write_whole};
 
 const FILE: &str = "release";
 const RELEASE: &str = env!("CARGO_PKG_VERSION");

@@ -7,7 +7,7 @@ use mainstay_node::Stores;
 use mainstay_storage::StorageError;
 use mainstay_storage_rocksdb::{Pair, Place, RocksLog, RocksState};
 
-use super::data_directory::DataDirectory;
+use super::DataDirectory;
 use crate::Failure;
 
 /// The stores of a starting node.

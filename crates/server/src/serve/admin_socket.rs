@@ -4,10 +4,9 @@
 //! of the cluster.
 
 use std::convert::Infallible;
-use std::fs::{self, File, Permissions};
+use std::fs::{self, Permissions};
 use std::future::Future;
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
@@ -24,12 +23,9 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::watch;
 use tonic::body::Body;
 
-use super::asked;
+use super::signals::stop_requested;
+use crate::client::socket::{NAME, with_short_path};
 
-/// The socket's name in the data directory.
-pub const NAME: &str = "admin.sock";
-/// The kernel takes no longer paths of sockets; Linux has room for a few bytes more.
-const PATH_MAX_BYTES: usize = 100;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// How long open calls may go on when the server stops.
 const DRAIN: Duration = Duration::from_secs(1);
@@ -79,31 +75,6 @@ fn listen(directory: &Path) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
-/// Connects to the server that keeps its data in a directory of this machine.
-pub async fn connect(directory: &Path) -> io::Result<UnixStream> {
-    let stream = with_short_path(directory, |short| std::os::unix::net::UnixStream::connect(short))?;
-    stream.set_nonblocking(true)?;
-    UnixStream::from_std(stream)
-}
-
-/// Uses the socket's path. If it is too long for the kernel, the way goes through the open directory.
-fn with_short_path<T>(directory: &Path, use_path: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
-    let path = directory.join(NAME);
-    if path.as_os_str().len() <= PATH_MAX_BYTES {
-        return use_path(&path);
-    }
-    let open = File::open(directory)?;
-    let short = PathBuf::from(format!("/proc/self/fd/{}", open.as_raw_fd()));
-    if !short.exists() {
-        let text = format!(
-            "the path {} is too long for a socket on this system; keep it below {PATH_MAX_BYTES} bytes",
-            path.display()
-        );
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
-    }
-    use_path(&short.join(NAME))
-}
-
 async fn accept_all(listener: UnixListener, router: Router, stop: watch::Receiver<bool>) {
     let accept = async {
         loop {
@@ -112,14 +83,16 @@ async fn accept_all(listener: UnixListener, router: Router, stop: watch::Receive
                 continue;
             };
             match operator(&stream) {
-                Ok(caller) => drop(tokio::spawn(converse(stream, router.clone(), caller, asked(stop.clone())))),
+                Ok(caller) => {
+                    drop(tokio::spawn(converse(stream, router.clone(), caller, stop_requested(stop.clone()))))
+                }
                 Err(reason) => tracing::warn!("a connection to the socket for operators was closed: {reason}"),
             }
         }
     };
     tokio::select! {
         biased;
-        () = asked(stop.clone()) => {}
+        () = stop_requested(stop.clone()) => {}
         () = accept => {}
     }
 }
@@ -171,6 +144,7 @@ async fn converse(stream: UnixStream, router: Router, caller: Arc<Caller>, stop:
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::socket::connect;
 
     #[test]
     fn a_user_has_a_name() {

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use clap::ValueEnum;
 use mainstay_base::Timestamp;
+use mainstay_base::sync::lock;
 use mainstay_frontend::callers::{Audit, Deed, DeedKind};
 
 use crate::Failure;
@@ -112,7 +113,7 @@ impl Audit for AuditLog {
     }
 
     fn trouble(&self) -> Option<String> {
-        self.shared.trouble.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.shared.trouble).clone()
     }
 }
 
@@ -186,7 +187,7 @@ impl Writer {
             self.add(&Entry::lost(lost, now));
         }
         let trouble = self.output.write().err();
-        let mut known = self.shared.trouble.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = lock(&self.shared.trouble);
         match (&*known, &trouble) {
             (None, Some(new)) => {
                 tracing::error!("{new}; changes by administrators are refused until it can be written")

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use mainstay_base::Timestamp;
+use mainstay_base::sync::lock;
 use mainstay_calendar::rfc3339;
 use mainstay_node::Remarks;
 use mainstay_runtime::{AsyncRuntime, Instant, Runtime};
@@ -16,11 +17,11 @@ use metrics::gauge;
 
 use super::reload::Reload;
 use super::tls::{Files, Ports};
-use crate::Failure;
+use crate::{Failure, durations};
 
 /// How often the log repeats what is wrong.
-const SAY_EVERY: Duration = Duration::from_secs(86_400);
-const DAY_S: i64 = 86_400;
+const SAY_EVERY: Duration = durations::DAY;
+const DAY_S: i64 = durations::DAY_S.cast_signed();
 /// From here on it is said that a certificate expires, and from here on it is a problem.
 const SAID_DAYS: i64 = 30;
 const PROBLEM_DAYS: i64 = 7;
@@ -160,7 +161,7 @@ impl Keeper {
         let mut reminders = self.reminders.clone();
         reminders.extend(self.named.as_ref().and_then(|(name, host)| is_nameless(&self.ports, name, host)));
         let found = look(&self.ports, reminders);
-        *self.remarks.lock().unwrap_or_else(PoisonError::into_inner) = found.clone();
+        *lock(&self.remarks) = found.clone();
         found
     }
 }

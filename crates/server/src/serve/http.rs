@@ -8,9 +8,9 @@ use mainstay_http::{Backend, Config, Socket, serve};
 use mainstay_tls::Port;
 use tokio::task::JoinHandle;
 
+use super::flags::{IgnoredDev, Ui};
 use super::not_bound;
 use crate::Failure;
-use crate::cli::{IgnoredDev, Ui};
 
 /// Flags of both start commands.
 #[derive(Debug, Default, Args)]

@@ -13,12 +13,12 @@ use mainstay_runtime::{AsyncRuntime, Instant, Runtime};
 use mainstay_runtime_tokio::TokioRuntime;
 use mainstay_tls::Port;
 
-use super::data_directory::{DataDirectory, Founder, Identity};
 use super::not_started;
 use super::settings::ClusterSettings;
 use crate::Failure;
+use crate::data_dir::{DataDirectory, Founder, Identity};
 
-type Form = Arc<Forming<TokioRuntime>>;
+pub type Form = Arc<Forming<TokioRuntime>>;
 
 /// A node that restarts may find that its former process still counts as running. It tries again for so long.
 const RESTART_RETRY: Duration = Duration::from_secs(5);
@@ -27,11 +27,6 @@ const CHECK_EVERY: Duration = Duration::from_secs(15);
 const GREET_EVERY: Duration = Duration::from_millis(500);
 /// If a member is not heard of for so long, this node looks for it at the addresses of `--join`.
 const SILENT_AFTER: Duration = Duration::from_secs(2);
-
-/// A node id that no other node has: random, and small enough for JSON.
-pub fn new_node_id() -> u64 {
-    (TokioRuntime::random() as u64 >> 11).max(1)
-}
 
 /// Starts the node as part of its cluster; founds the cluster with the others if there is none yet.
 pub async fn start(

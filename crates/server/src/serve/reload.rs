@@ -2,23 +2,36 @@
 //! at SIGHUP. `certificates` looks after its files itself, since it also knows their dates.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use mainstay_base::Live;
+use mainstay_base::sync::lock;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 
 use super::dynamic_config::Tuning;
 use super::hangup::Hangups;
 use super::settings::Settings;
-use crate::config::Sources;
 use crate::{Failure, telemetry};
 
 const EVERY: Duration = Duration::from_secs(10);
 
 /// Uses what has changed, and answers whether anything had. What cannot be used is refused with a sentence, once; what was in use stays.
 type Again = Box<dyn FnMut() -> Result<bool, Failure> + Send>;
+
+/// Where the settings came from: the configuration file, the environment and the flags.
+pub trait SettingsSource: Send {
+    /// Logs the warnings that are no reason not to start.
+    fn log(&self);
+
+    /// Logs every setting with its value, except secrets.
+    fn log_all(&self);
+
+    /// Reads the file, and passes the settings to `take_over` if it changed. With `asked` (SIGHUP) also if it did not,
+    /// so that its errors are reported again. Returns whether anything changed.
+    fn again(&mut self, asked: bool, take_over: &dyn Fn(&Settings)) -> Result<bool, Failure>;
+}
 
 /// All that can be read again. Clones share it.
 #[derive(Clone, Default)]
@@ -31,7 +44,7 @@ pub struct Reload {
 
 #[derive(Default)]
 struct Inner {
-    settings: Option<Sources>,
+    settings: Option<Box<dyn SettingsSource>>,
     others: Vec<(String, Again)>,
 }
 
@@ -43,12 +56,12 @@ impl fmt::Debug for Reload {
 
 impl Reload {
     fn inner(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.inner)
     }
 
     /// Has the settings read again from where they came from.
-    pub fn settings_from(&self, sources: Sources) {
-        self.inner().settings = Some(sources);
+    pub fn settings_from(&self, sources: impl SettingsSource + 'static) {
+        self.inner().settings = Some(Box::new(sources));
     }
 
     /// Has `again` called from time to time, on a thread that may wait for files. `what` names it in the log.
@@ -90,7 +103,7 @@ impl Reload {
             self.tune(settings);
         };
         let settings = inner.settings.as_mut();
-        let mut changed = settings.is_some_and(|settings| told("the settings", settings.again(asked, take_over)));
+        let mut changed = settings.is_some_and(|settings| told("the settings", settings.again(asked, &take_over)));
         for (what, again) in &mut inner.others {
             changed |= told(what, again());
         }

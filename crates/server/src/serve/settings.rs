@@ -12,13 +12,14 @@ use mainstay_storage::Budget;
 
 use super::callers::CallerFlags;
 use super::dynamic_config::DynamicConfig;
+use super::flags::{Disk, ServerCommand, Start, StartDev};
 use super::http::HttpSettings;
 use super::reload::Reload;
 use super::tls::{Guard, TlsFlags};
 use super::ui::UiSettings;
 use crate::Failure;
-use crate::cli::{Disk, Global, LogLevel, Start, StartDev};
-use crate::telemetry::LogSettings;
+use crate::global_flags::Global;
+use crate::telemetry::{LogLevel, LogSettings};
 
 const DEV_SHARDS: u32 = 4;
 /// Free disk space at which new commands are refused. It is needed for work that was already accepted, and for compaction.
@@ -77,8 +78,16 @@ pub struct ClusterSettings {
 }
 
 impl Settings {
+    /// From either start command.
+    pub fn of(global: &Global, command: ServerCommand) -> Result<Self, Failure> {
+        match command {
+            ServerCommand::StartDev(flags) => Self::dev(global, *flags),
+            ServerCommand::Start(flags) => Self::start(global, *flags),
+        }
+    }
+
     /// From the flags of `server start-dev`.
-    pub fn dev(global: &Global, flags: StartDev) -> Result<Self, Failure> {
+    fn dev(global: &Global, flags: StartDev) -> Result<Self, Failure> {
         let dynamic = DynamicConfig::parse(&flags.dynamic_config_value)?;
         let mut remarks = dynamic.remarks();
         remarks.extend(flags.ignored.given().iter().map(|flag| format!("{flag} has no effect so far")));
@@ -110,7 +119,7 @@ impl Settings {
     }
 
     /// From the flags of `server start`.
-    pub fn start(global: &Global, flags: Start) -> Result<Self, Failure> {
+    fn start(global: &Global, flags: Start) -> Result<Self, Failure> {
         let dynamic = DynamicConfig::parse(&flags.dynamic_config_value)?;
         let listen = address("--listen", &flags.listen)?;
         let guard = Guard::new(&flags.tls, flags.insecure)?;

@@ -14,11 +14,11 @@ use mainstay_tls::Port;
 use mainstay_ui as ui;
 use tokio::task::JoinHandle;
 
+use super::flags::Ui;
 use super::settings::resolve;
 use super::web_login::WebLogin;
 use super::{not_bound, scheme};
 use crate::Failure;
-use crate::cli;
 
 type Router = mainstay_frontend::Router<TokioRuntime, Node<TokioRuntime>>;
 
@@ -35,18 +35,18 @@ pub struct UiSettings {
 
 impl UiSettings {
     /// For `server start-dev`, which has a web interface unless `--headless` is given.
-    pub fn dev(flags: &cli::Ui, api: SocketAddr) -> Result<Self, Failure> {
+    pub fn dev(flags: &Ui, api: SocketAddr) -> Result<Self, Failure> {
         // With port 0 the system picks a free one, for the web interface as well.
         let default = if api.port() == 0 { 0 } else { api.port().checked_add(PORT_ABOVE).unwrap_or(0) };
         Self::new(flags, api, flags.ui_port.unwrap_or(default))
     }
 
     /// For `server start`, which has a web interface only if `--ui-port` is given.
-    pub fn start(flags: &cli::Ui, api: SocketAddr) -> Result<Option<Self>, Failure> {
+    pub fn start(flags: &Ui, api: SocketAddr) -> Result<Option<Self>, Failure> {
         flags.ui_port.map(|port| Self::new(flags, api, port)).transpose()
     }
 
-    fn new(flags: &cli::Ui, api: SocketAddr, port: u16) -> Result<Self, Failure> {
+    fn new(flags: &Ui, api: SocketAddr, port: u16) -> Result<Self, Failure> {
         let listen = match &flags.ui_ip {
             Some(host) => resolve(host, port)?,
             None => SocketAddr::new(api.ip(), port),
@@ -92,18 +92,23 @@ impl UiSocket {
     }
 
     /// What knows who may open the pages. `tls_outside`: browsers speak TLS with what stands in front of this server.
-    pub fn door(&self, node: Node<TokioRuntime>, callers: Callers, tls_outside: bool) -> Result<WebLogin, Failure> {
+    pub fn web_login(
+        &self,
+        node: Node<TokioRuntime>,
+        callers: Callers,
+        tls_outside: bool,
+    ) -> Result<WebLogin, Failure> {
         WebLogin::new(node, callers, self.open_id.clone(), (self.address, tls_outside || self.scheme == "https"))
     }
 
     /// Serves the pages; their calls go to `router`.
     pub fn serve(
         self,
-        (router, door): (Router, WebLogin),
+        (router, login): (Router, WebLogin),
         connections: usize,
         stop: impl Future<Output = ()> + Send + 'static,
     ) -> JoinHandle<()> {
-        let pages = ui::answers(Arc::new(InProcess(router, door)), self.config);
+        let pages = ui::answers(Arc::new(InProcess(router, login)), self.config);
         // When the server stops, open pages are dropped at once.
         let bounds = Bounds { connections, shutdown_timeout: Duration::ZERO };
         tokio::spawn(serve_with(self.socket, pages, bounds, stop))

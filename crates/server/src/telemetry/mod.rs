@@ -10,7 +10,7 @@ use std::io::{IsTerminal, Write};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::{Duration, SystemTime};
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use tracing::level_filters::LevelFilter;
 use tracing::{Event, Subscriber};
 use tracing_subscriber::filter::Targets;
@@ -18,13 +18,29 @@ use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::reload;
 
 use crate::Failure;
-use crate::cli::{LogFormat, LogLevel};
 use line::{Fields, Style};
 use otlp::{Otlp, OtlpSettings};
 use repeats::{Repeats, Verdict};
 
 /// Spans with this target are exported as traces, and never logged.
 const TRACE: &str = "mainstay::trace";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum LogLevel {
+    Debug,
+    Info,
+    Warn,
+    Error,
+    Never,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+pub enum LogFormat {
+    #[default]
+    Text,
+    Json,
+    Pretty,
+}
 
 /// Flags that every command takes.
 #[derive(Clone, Debug, Default, Args)]

@@ -3,9 +3,10 @@
 //! What fails once often fails a thousand times a second. The first lines tell all there is; the count tells how bad it is.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, SystemTime};
 
+use mainstay_base::sync::lock;
 use tracing::callsite::Identifier;
 
 /// How many lines each place in the code may write in one interval.
@@ -35,7 +36,7 @@ pub enum Verdict {
 impl Repeats {
     /// Asks whether a line of this place in the code may be written.
     pub fn ask(&self, place: Identifier, now: SystemTime) -> Verdict {
-        let mut places = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut places = lock(&self.0);
         let place = places.entry(place).or_insert(Place { since: now, written: 0, dropped: 0 });
         place.ask(now)
     }

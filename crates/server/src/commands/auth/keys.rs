@@ -10,12 +10,11 @@ use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime;
 use serde_json::{Value, json};
 
-use super::{programs, say, span};
+use super::{programs, say};
 use crate::Failure;
 use crate::client::{Asked, Target};
+use crate::durations;
 use crate::output::tell;
-
-const DAY_NANOS: i64 = 86_400_000_000_000;
 
 #[derive(Debug, Subcommand)]
 pub enum KeyCommand {
@@ -44,7 +43,7 @@ pub struct Create {
     #[arg(long, value_name = "SCOPE:ROLE")]
     pub grant: Vec<String>,
     /// For how long it is good, as 90d or 12h.
-    #[arg(long, value_name = "TIME", value_parser = span::some_seconds, conflicts_with = "no_expiry")]
+    #[arg(long, value_name = "TIME", value_parser = durations::some_seconds, conflicts_with = "no_expiry")]
     pub ttl: Option<u64>,
     /// It is good until it is revoked.
     #[arg(long)]
@@ -62,7 +61,7 @@ pub struct Rotate {
     /// The key's name or id.
     pub key: String,
     /// How long the secret that it has now stays good. 0s ends it at once, as after a leak.
-    #[arg(long, value_name = "TIME", value_parser = span::seconds, default_value = "7d")]
+    #[arg(long, value_name = "TIME", value_parser = durations::seconds, default_value = "7d")]
     pub overlap: u64,
     #[command(flatten)]
     pub asked: Asked,
@@ -141,7 +140,7 @@ async fn show(target: &Target, key: &str, record: &KeyRecord, json_wanted: bool)
     let KeyRecord { name, grants, .. } = record;
     tell(format_args!("\nThis is {name}, {}: {}. It is shown only now.", grants.join(" "), expiry(record)));
     if let Some(until) = older_until(record) {
-        tell(format_args!("The secret that it had before is good until {}.", span::shown(until)));
+        tell(format_args!("The secret that it had before is good until {}.", durations::shown(until)));
     }
     let lines = programs::lines(target, grants).await;
     tell(format_args!("\n{}", lines.trim_end()));
@@ -179,9 +178,11 @@ fn table(keys: &[KeyRecord], now: Timestamp) -> String {
     let mut text = format!("{:<wide$}  {:<12}  {:<32}  {:<10}  roles\n", "name", "id", "state", "last used");
     for key in keys {
         let state = match (key.revoked_ns, key.expires_ns) {
-            (0, expires) if expires != 0 && expires <= now.as_nanos() => format!("expired {}", span::shown(expires)),
+            (0, expires) if expires != 0 && expires <= now.as_nanos() => {
+                format!("expired {}", durations::shown(expires))
+            }
             (0, _) => expiry(key),
-            (revoked, _) => format!("revoked {}", span::shown(revoked)),
+            (revoked, _) => format!("revoked {}", durations::shown(revoked)),
         };
         let used = last_used(key).unwrap_or_else(|| "never".into());
         text += &format!("{:<wide$}  {:<12}  {state:<32}  {used:<10}  {}\n", key.name, key.id, key.grants.join(" "));
@@ -192,13 +193,13 @@ fn table(keys: &[KeyRecord], now: Timestamp) -> String {
 fn expiry(key: &KeyRecord) -> String {
     match key.expires_ns {
         0 => "does not expire".into(),
-        expires => format!("good until {}", span::shown(expires)),
+        expires => format!("good until {}", durations::shown(expires)),
     }
 }
 
 /// The day, as `2026-12-20`.
 fn last_used(key: &KeyRecord) -> Option<String> {
-    let day = rfc3339(Timestamp::from_nanos(i64::from(key.last_used_day).saturating_mul(DAY_NANOS)));
+    let day = rfc3339(Timestamp::from_nanos(i64::from(key.last_used_day).saturating_mul(durations::DAY_NS)));
     (key.last_used_day != 0).then(|| day.get(..10).unwrap_or(&day).to_owned())
 }
 

@@ -10,10 +10,10 @@ use serde_json::json;
 
 use super::say;
 use crate::Failure;
-use crate::cli::Global;
 use crate::client::{Asked, Target};
-use crate::cluster::status::wants_json;
+use crate::global_flags::Global;
 use crate::output::tell;
+use crate::output::wants_json;
 
 #[derive(Debug, Subcommand)]
 pub enum UiCommand {

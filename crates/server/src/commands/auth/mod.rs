@@ -6,7 +6,6 @@ mod hash;
 pub mod keys;
 pub mod link;
 mod programs;
-pub mod span;
 mod try_rules;
 pub mod whoami;
 
@@ -17,10 +16,10 @@ use mainstay_runtime_tokio::TokioRuntime;
 use serde_json::json;
 
 use crate::Failure;
-use crate::cli::Global;
 use crate::client::{Asked, Target};
-use crate::cluster::status::wants_json;
+use crate::global_flags::Global;
 use crate::output::say;
+use crate::output::wants_json;
 
 #[derive(Debug, Subcommand)]
 pub enum AuthCommand {

@@ -3,7 +3,7 @@
 use mainstay_access::{Grant, Scope};
 
 use crate::client::{LOCAL, LOCAL_NAMESPACE, Target};
-use crate::cluster::status;
+use crate::commands::cluster::status;
 
 /// The lines, for the server that made the key.
 pub async fn lines(target: &Target, grants: &[String]) -> String {

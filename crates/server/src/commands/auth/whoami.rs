@@ -5,9 +5,10 @@ use mainstay_base::Timestamp;
 use mainstay_calendar::rfc3339;
 use serde_json::{Value, json};
 
-use super::{say, span};
+use super::say;
 use crate::Failure;
 use crate::client::{Asked, Target};
+use crate::durations;
 
 pub async fn run(flags: &Asked, json_wanted: bool) -> Result<(), Failure> {
     let answer = ask(&Target::new(&flags.connect, None)?).await?;
@@ -32,7 +33,7 @@ fn describe(who: &WhoAmIResponse) -> String {
         "local" => "as a user of the server's machine",
         other => other,
     };
-    let until = if who.until_ns == 0 { String::new() } else { format!(", until {}", span::shown(who.until_ns)) };
+    let until = if who.until_ns == 0 { String::new() } else { format!(", until {}", durations::shown(who.until_ns)) };
     let roles = if who.grants.is_empty() { "no role".to_owned() } else { who.grants.join(" ") };
     let open =
         if who.asked_for_credentials { "" } else { "\nothers need no credentials here; see `mainstay auth enforce`" };

@@ -17,11 +17,11 @@ use serde_json::json;
 
 use super::key_of;
 use crate::Failure;
-use crate::auth::span;
-use crate::cli::Global;
 use crate::client::{Asked, Target};
-use crate::cluster::status;
-use crate::output::{print, say};
+use crate::commands::cluster::status;
+use crate::durations;
+use crate::global_flags::Global;
+use crate::output::{print, say, wants_json};
 
 /// How long a server may take to open an archive.
 const BEGIN_WITHIN: Duration = Duration::from_secs(120);
@@ -35,7 +35,7 @@ pub struct Start {
     #[arg(value_name = "DIRECTORY|URL")]
     pub place: String,
     /// How far back one can restore, as 14d. What is older is removed. Default: for ever.
-    #[arg(long, value_name = "SPAN", value_parser = span::some_seconds)]
+    #[arg(long, value_name = "SPAN", value_parser = durations::some_seconds)]
     pub keep: Option<u64>,
     /// Encrypts the archive with the key in this file, which every node has at the same path: 32 random characters or more.
     #[arg(long, value_name = "FILE")]
@@ -51,7 +51,7 @@ pub struct Expire {
     #[arg(value_name = "DIRECTORY|URL")]
     pub place: String,
     /// How far back one can still restore afterwards, as 14d.
-    #[arg(long, value_name = "SPAN", value_parser = span::seconds)]
+    #[arg(long, value_name = "SPAN", value_parser = durations::seconds)]
     pub keep: u64,
     /// Whose archive, if there are those of several clusters.
     #[arg(long, value_name = "ID")]
@@ -148,7 +148,7 @@ pub fn stop(asked: &Asked) -> Result<(), Failure> {
 
 /// Prints to which times one can restore.
 pub fn status(global: &Global, asked: &Asked) -> Result<(), Failure> {
-    let is_json = status::wants_json(global)?;
+    let is_json = wants_json(global)?;
     let target = Target::new(&asked.connect, None)?;
     let status = TokioRuntime::new(1).block_on(status::of(&target))?;
     let now_ns = TokioRuntime::wall_clock().as_nanos();
@@ -166,7 +166,7 @@ pub fn age(nanos: i64) -> String {
         seconds @ 0..120 => format!("{seconds} seconds"),
         seconds @ 120..7_200 => format!("{} minutes", seconds / 60),
         seconds @ 7_200..172_800 => format!("{} hours", seconds / 3_600),
-        seconds => format!("{} days", seconds / 86_400),
+        seconds => format!("{} days", seconds / durations::DAY_S.cast_signed()),
     }
 }
 

@@ -15,8 +15,8 @@ use mainstay_base::Timestamp;
 use mainstay_calendar::rfc3339;
 
 use crate::Failure;
-use crate::cli::Global;
 use crate::client::Asked;
+use crate::global_flags::Global;
 
 #[derive(Debug, Subcommand)]
 pub enum BackupCommand {

@@ -20,8 +20,8 @@ use mainstay_storage_rocksdb::{RocksLog, RocksState};
 
 use super::{describe, key_of, pace};
 use crate::Failure;
+use crate::data_dir::create::{self, Beginning};
 use crate::output::{print, say};
-use crate::serve::new_directory::{self, Beginning};
 
 /// Rows that stay in memory while commands are applied, as in a server.
 const RECENT_BYTES: usize = 2 << 20;
@@ -51,7 +51,7 @@ pub struct Restore {
 /// Restores a backup, or a moment of an archive.
 pub fn run(flags: &Restore) -> Result<(), Failure> {
     let key = key_of(flags.key_file.as_deref())?;
-    new_directory::examine(&flags.data_dir)?;
+    create::examine(&flags.data_dir)?;
     if super::archive::is_archive(&flags.directory) { of_archive(flags, key) } else { of_backup(flags, key.as_ref()) }
 }
 
@@ -123,7 +123,7 @@ fn make(
     fill: impl FnOnce(FirstNode<'_>) -> Result<(), Problem>,
 ) -> Result<(), Failure> {
     let beginning = Beginning { name: flags.node_name.clone().unwrap_or_default(), level, shards, replicas };
-    new_directory::make(&flags.data_dir, beginning, |node, log, state| {
+    create::make(&flags.data_dir, beginning, |node, log, state| {
         let log = RocksLog::open(log).map_err(|error| error.to_string())?;
         let state: Arc<dyn StateStore> = Arc::new(RocksState::open(state).map_err(|error| error.to_string())?);
         fill(FirstNode { node, log: &log, state }).map_err(|problem| explain(problem, &flags.data_dir))

@@ -17,8 +17,8 @@ use mainstay_storage_rocksdb::RocksState;
 use super::restore::{check_room, explain, with_recent_rows};
 use super::{archive, create, describe, key_of};
 use crate::Failure;
+use crate::data_dir::{DataDirectory, Identity};
 use crate::output::{Progress, say, tell};
-use crate::serve::data_directory::{DataDirectory, Identity};
 
 /// Flags of `backup verify`.
 #[derive(Debug, Args)]

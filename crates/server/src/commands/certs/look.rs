@@ -10,8 +10,8 @@ use mainstay_tls::{ClientCertificates, Dated, Pair, Server, ServerFiles, read_ce
 use super::files::{self, CA, CLIENT_CA, NODE, PEER, PEER_CA};
 use super::make::day;
 use crate::Failure;
+use crate::durations::DAY_NS;
 
-const DAY_NS: i64 = 86_400_000_000_000;
 /// From here on it is said that a certificate expires, and from here on it is a problem.
 const SAID_DAYS: i64 = 30;
 const PROBLEM_DAYS: i64 = 7;

@@ -17,12 +17,12 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use crate::Failure;
-use crate::cli::Global;
+use crate::durations::DAY_S;
+use crate::global_flags::Global;
 use crate::output::say;
 
-const DAY: u64 = 86_400;
 /// How long a certificate is good.
-pub const YEAR: Duration = Duration::from_secs(365 * DAY);
+pub const YEAR: Duration = Duration::from_secs(365 * DAY_S);
 
 #[derive(Debug, Subcommand)]
 pub enum CertsCommand {
@@ -136,14 +136,14 @@ pub struct Made {
 fn span(text: &str) -> Result<Duration, String> {
     let wrong = || format!("{text} is no time such as 90d, 12h, 30m or 45s");
     let unit = match text.chars().last() {
-        Some('d') => DAY,
+        Some('d') => DAY_S,
         Some('h') => 3_600,
         Some('m') => 60,
         Some('s') => 1,
         _ => return Err(wrong()),
     };
     let count: u64 = text[..text.len() - 1].parse().map_err(|_| wrong())?;
-    let seconds = count.checked_mul(unit).filter(|seconds| (1..=3_650 * DAY).contains(seconds));
+    let seconds = count.checked_mul(unit).filter(|seconds| (1..=3_650 * DAY_S).contains(seconds));
     seconds.map(Duration::from_secs).ok_or_else(|| format!("{text} is not between 1s and 3650d"))
 }
 

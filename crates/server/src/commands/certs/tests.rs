@@ -132,7 +132,7 @@ fn renewing_keeps_names_and_old_certificates_good() {
 fn what_is_wrong_is_shown() {
     let made = directory(&ALL);
     let at = made.path();
-    let (now, day) = (issue::now(), Duration::from_secs(DAY));
+    let (now, day) = (issue::now(), Duration::from_secs(DAY_S));
     let of_node = |now| problems(at, files::NODE, now).join("\n");
     assert!(of_node(now + YEAR + day).contains("expired on"));
     assert!(of_node(now + YEAR - 3 * day).contains("`mainstay certs create-node a --renew"));
@@ -149,7 +149,7 @@ fn what_is_wrong_is_shown() {
 
 #[test]
 fn spans_are_read() {
-    assert_eq!(span("90d"), Ok(Duration::from_secs(90 * DAY)));
+    assert_eq!(span("90d"), Ok(Duration::from_secs(90 * DAY_S)));
     assert_eq!(span("12h"), Ok(Duration::from_secs(43_200)));
     for wrong in ["", "d", "0s", "5", "5w", "99999d", "-1d", "99999999999999999999d", "1ä"] {
         assert!(span(wrong).is_err(), "{wrong}");

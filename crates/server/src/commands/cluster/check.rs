@@ -3,12 +3,12 @@
 use mainstay_api::admin::{CheckClusterRequest, GetClusterStatusRequest, NodeStatus};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
+use serde::Serialize;
 
-use super::status::quoted;
 use crate::Failure;
-use crate::cli::Global;
 use crate::client::{Asked, Target};
-use crate::output::say;
+use crate::global_flags::Global;
+use crate::output::{say, to_json};
 
 /// Prints what is wrong, and what may become so; fails if something is wrong.
 pub fn run(global: &Global, flags: &Asked) -> Result<(), Failure> {
@@ -47,7 +47,12 @@ pub fn remarks(node: NodeStatus) -> impl Iterator<Item = String> {
     node.remarks.into_iter().map(move |remark| format!("{begin}{remark}"))
 }
 
+/// What `-o json` prints.
 pub fn json(problems: &[String], remarks: &[String]) -> String {
-    let list = |texts: &[String]| texts.iter().map(|text| quoted(text)).collect::<Vec<_>>().join(",");
-    format!(r#"{{"problems":[{}],"remarks":[{}]}}"#, list(problems), list(remarks))
+    #[derive(Serialize)]
+    struct Report<'a> {
+        problems: &'a [String],
+        remarks: &'a [String],
+    }
+    to_json(&Report { problems, remarks })
 }

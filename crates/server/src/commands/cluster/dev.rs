@@ -17,11 +17,13 @@ use mainstay_runtime_tokio::TokioRuntime;
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::secure::Secured;
+use super::flags::ClusterDev;
 use super::status;
 use crate::Failure;
-use crate::cli::{ClusterDev, Global, LogFormat, LogLevel};
 use crate::config::{self, variables::LOG_FILTER};
+use crate::global_flags::Global;
 use crate::output::{print, say, tell};
+use crate::telemetry::{LogFormat, LogLevel};
 
 /// The port for other nodes is so far above the one for clients.
 const PEER_PORTS: u16 = 100;

@@ -8,9 +8,9 @@ use mainstay_api::admin::{ChangeMemberRequest, GetClusterStatusResponse, MemberC
 use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 
+use super::flags::MemberFlags;
 use super::status;
 use crate::Failure;
-use crate::cli::MemberFlags;
 use crate::client::Target;
 use crate::output::say;
 

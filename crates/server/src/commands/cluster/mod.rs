@@ -4,6 +4,8 @@
 
 pub mod check;
 mod dev;
+pub mod flags;
+pub mod json;
 mod members;
 mod move_shard;
 pub mod recover;
@@ -16,7 +18,8 @@ mod upgrade;
 use mainstay_api::admin::MemberChange;
 
 use crate::Failure;
-use crate::cli::{ClusterCommand, Global};
+use crate::global_flags::Global;
+use flags::ClusterCommand;
 
 /// Does what one of the commands says.
 pub fn run(global: &Global, command: ClusterCommand) -> Result<(), Failure> {

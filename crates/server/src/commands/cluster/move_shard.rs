@@ -6,9 +6,9 @@ use mainstay_api::admin::{GetClusterStatusResponse, MoveShardRequest};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 
+use super::flags::MoveShard;
 use super::status;
 use crate::Failure;
-use crate::cli::MoveShard;
 use crate::client::Target;
 
 /// Asks for the move, and waits until it is done or the time is up.

@@ -21,10 +21,10 @@ use mainstay_runtime_tokio::TokioRuntime;
 use mainstay_shard::Mended;
 
 use crate::Failure;
-use crate::backup::{describe, key_of};
-use crate::data::stopped::Held;
+use crate::commands::backup::{describe, key_of};
+use crate::data_dir::offline::Held;
+use crate::data_dir::{give_up, take_back};
 use crate::output::{print, say};
-use crate::serve::data_directory::{give_up, take_back};
 
 /// A majority that is gone for less than this may come back by itself.
 const GONE_FOR: i64 = 60 * NANOS_PER_SECOND;

@@ -9,7 +9,7 @@ use mainstay_base::Timestamp;
 use mainstay_calendar::rfc3339;
 
 use crate::Failure;
-use crate::backup::archive::find;
+use crate::commands::backup::archive::find;
 
 /// What operators say of other clusters.
 #[derive(Debug, Args)]

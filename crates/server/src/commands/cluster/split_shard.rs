@@ -7,9 +7,9 @@ use mainstay_api::record::{SplitRecord, split_record::Phase};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 
+use super::flags::SplitShard;
 use super::status;
 use crate::Failure;
-use crate::cli::SplitShard;
 use crate::client::Target;
 
 /// Asks for the split, and waits until it is done or the time is up.

@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use mainstay_api::admin::{GetClusterStatusRequest, GetClusterStatusResponse, GroupStatus, NodeStatus, ShardSlots};
-use mainstay_api::record::{ShardReplicas, SplitRecord, split_record::Phase};
+use mainstay_api::admin::{GetClusterStatusRequest, GetClusterStatusResponse, GroupStatus, NodeStatus};
+use mainstay_api::record::split_record::Phase;
 use mainstay_node::without_usable_replica;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 
-use super::split_shard;
+use super::{json, split_shard};
 use crate::Failure;
-use crate::cli::Global;
 use crate::client::{Asked, Target};
-use crate::output::{self, print, say};
+use crate::global_flags::Global;
+use crate::output::{self, print, say, wants_json};
 
 const WATCH_EVERY: Duration = Duration::from_secs(1);
 const FOLLOW_EVERY: Duration = Duration::from_millis(400);
@@ -33,7 +33,7 @@ pub fn run(
     runtime.block_on(async {
         loop {
             let status = of(&target).await?;
-            let text = if json_wanted { json(&status) + "\n" } else { table(&status) };
+            let text = if json_wanted { json::status(&status) + "\n" } else { table(&status) };
             let clear = if watch && !json_wanted { CLEAR } else { "" };
             if !watch {
                 print(text);
@@ -46,15 +46,6 @@ pub fn run(
             TokioRuntime::sleep(WATCH_EVERY).await;
         }
     })
-}
-
-/// Whether programs read the output: `-o json`.
-pub fn wants_json(global: &Global) -> Result<bool, Failure> {
-    match global.ignored.output.as_deref() {
-        None | Some("table" | "text") => Ok(false),
-        Some("json") => Ok(true),
-        Some(other) => Err(format!("-o {other} is not table or json")),
-    }
 }
 
 /// Asks a node.
@@ -185,7 +176,7 @@ fn unusable(status: &GetClusterStatusResponse) -> String {
     without_usable_replica(status).into_iter().map(line).collect()
 }
 
-fn state(status: &GetClusterStatusResponse, node: &NodeStatus) -> &'static str {
+pub(super) fn state(status: &GetClusterStatusResponse, node: &NodeStatus) -> &'static str {
     if node.member.as_ref().is_some_and(|member| member.leaving) {
         return "leaves";
     }
@@ -218,103 +209,4 @@ pub fn behind_of(status: &GetClusterStatusResponse, name: &str, group: u32) -> O
 fn missed(status: &GetClusterStatusResponse, group: &GroupStatus) -> u64 {
     let all = status.nodes.iter().flat_map(|node| &node.groups).filter(|other| other.group == group.group);
     all.map(|other| other.applied).max().unwrap_or_default().saturating_sub(group.applied)
-}
-
-pub fn json(status: &GetClusterStatusResponse) -> String {
-    let nodes: Vec<String> = status
-        .nodes
-        .iter()
-        .map(|node| {
-            let member = node.member.clone().unwrap_or_default();
-            let groups: Vec<String> = node
-                .groups
-                .iter()
-                .map(|group| {
-                    format!(
-                        r#"{{"group":{},"term":{},"leader":{},"leads":{},"voter":{},"learner":{},"last":{},"applied":{},"durable":{},"quiet":{},"voters":{:?},"fenced":{}}}"#,
-                        group.group,
-                        group.term,
-                        group.leader,
-                        group.leads,
-                        group.voter,
-                        group.learner,
-                        group.last,
-                        group.applied,
-                        group.durable,
-                        group.quiet,
-                        group.voters,
-                        quoted(&group.fenced)
-                    )
-                })
-                .collect();
-            format!(
-                r#"{{"id":{},"name":{},"state":"{}","address":{},"peer_address":{},"version":{},"clock_ahead_ms":{},"groups":[{}]}}"#,
-                member.node_id,
-                quoted(&member.name),
-                state(status, node),
-                quoted(&member.address),
-                quoted(&member.peer_address),
-                quoted(&member.version),
-                node.clock_ahead_ns / 1_000_000,
-                groups.join(",")
-            )
-        })
-        .collect();
-    let range = |range: &ShardSlots| format!(r#"{{"group":{},"from":{},"to":{}}}"#, range.group, range.from, range.to);
-    let shards: Vec<String> = status.shards.iter().map(range).collect();
-    let splits: Vec<String> = status
-        .splits
-        .iter()
-        .map(|split| {
-            let SplitRecord { source, target, from, to, .. } = split;
-            let phase = quoted(split.phase().as_str_name());
-            format!(r#"{{"source":{source},"target":{target},"from":{from},"to":{to},"phase":{phase}}}"#)
-        })
-        .collect();
-    let replicas: Vec<String> = status
-        .replicas
-        .iter()
-        .map(|known| {
-            let ShardReplicas { group, nodes, version, placed, reason, by_operator } = known;
-            let reason = quoted(reason);
-            format!(
-                r#"{{"group":{group},"nodes":{nodes:?},"version":{version},"placed":{placed},"by_operator":{by_operator},"reason":{reason}}}"#
-            )
-        })
-        .collect();
-    format!(
-        r#"{{"cluster_id":{},"epoch":{},"asked_node":{},"shards":[{}],"splits":[{}],"replicas":[{}],"next_move":{},"without_usable_replica":{:?},"nodes":[{}]}}"#,
-        quoted(&status.cluster_id),
-        status.epoch,
-        status.asked_node,
-        shards.join(","),
-        splits.join(","),
-        replicas.join(","),
-        quoted(&status.next_move),
-        Vec::from_iter(without_usable_replica(status)),
-        nodes.join(",")
-    )
-}
-
-/// Text as JSON has it.
-pub fn quoted(text: &str) -> String {
-    let mut quoted = String::from('"');
-    for c in text.chars() {
-        match c {
-            '"' | '\\' => quoted.extend(['\\', c]),
-            c if c.is_control() => quoted += &format!("\\u{:04x}", u32::from(c)),
-            c => quoted.push(c),
-        }
-    }
-    quoted + "\""
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn names_are_quoted() {
-        assert_eq!(quoted("a\"b\\\n"), r#""a\"b\\\u000a""#);
-    }
 }

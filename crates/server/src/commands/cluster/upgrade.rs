@@ -5,12 +5,14 @@ use mainstay_base::features;
 use mainstay_node::LEVEL_RISES_AFTER;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
+use serde::Serialize;
 
+use super::flags::Upgrade;
+use super::status;
 use crate::Failure;
-use crate::cli::{Global, Upgrade};
 use crate::client::Target;
-use crate::cluster::status::{self, quoted};
-use crate::output::{print, say};
+use crate::global_flags::Global;
+use crate::output::{print, say, to_json};
 
 /// Shows how far the upgrade of a cluster is, or has its level raised, held or released.
 pub fn run(global: &Global, flags: &Upgrade) -> Result<(), Failure> {
@@ -97,22 +99,30 @@ fn describe(status: &GetClusterStatusResponse) -> String {
     text
 }
 
-/// The same for programs.
+#[derive(Serialize)]
+struct Report<'a> {
+    level: u32,
+    nodes: Vec<NodeReport<'a>>,
+}
+
+#[derive(Serialize)]
+struct NodeReport<'a> {
+    name: &'a str,
+    release: &'a str,
+    answers: bool,
+    knows: u32,
+    ran_s: u64,
+    held: bool,
+}
+
+/// What `-o json` prints.
 fn json(status: &GetClusterStatusResponse) -> String {
     let nodes = status.nodes.iter().map(|node| {
         let (name, release) = name_and_release(node);
-        format!(
-            r#"{{"name":{},"release":{},"answers":{},"knows":{},"ran_s":{},"held":{}}}"#,
-            quoted(name),
-            quoted(release),
-            node.answers,
-            knows(node),
-            node.release_ran_s,
-            node.holds_level
-        )
+        let (answers, ran_s, held) = (node.answers, node.release_ran_s, node.holds_level);
+        NodeReport { name, release, answers, knows: knows(node), ran_s, held }
     });
-    let nodes: Vec<String> = nodes.collect();
-    format!(r#"{{"level":{},"nodes":[{}]}}"#, status.level.max(features::FIRST), nodes.join(","))
+    to_json(&Report { level: status.level.max(features::FIRST), nodes: nodes.collect() })
 }
 
 #[cfg(test)]

@@ -10,12 +10,12 @@ use mainstay_shard::{About, Audit, DAMAGED_MAX};
 use mainstay_storage::{LogStore, StorageError};
 
 use super::findings::{Findings, Severity, number};
-use super::stopped::{Held, Rows};
 use crate::Failure;
-use crate::cli::Global;
-use crate::cluster::status::wants_json;
+use crate::data_dir::offline::{Held, Rows};
+use crate::data_dir::{self, stores};
+use crate::global_flags::Global;
+use crate::output::wants_json;
 use crate::output::{Progress, print};
-use crate::serve::{data_directory, stores};
 
 pub fn run(global: &Global, path: &Path) -> Result<ExitCode, Failure> {
     let is_json = wants_json(global)?;
@@ -98,7 +98,7 @@ impl Advice {
 fn check(path: &Path) -> Result<Findings, Failure> {
     let mut found = Findings { title: path.display().to_string(), ..Findings::default() };
     // A server that runs is no finding.
-    drop(data_directory::hold(path, false)?);
+    drop(data_dir::hold(path, false)?);
     let held = match Held::take(path, false) {
         Ok(held) => held,
         Err(sentence) if path.join("identity").exists() => {

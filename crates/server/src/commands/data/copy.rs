@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::Failure;
-use crate::serve::data_directory::cannot;
+use crate::data_dir::cannot;
 
 /// What is copied.
 const PARTS: [&str; 3] = ["log", "state", "stores"];

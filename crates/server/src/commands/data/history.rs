@@ -9,8 +9,8 @@ use mainstay_storage::LogStore;
 use prost::Message;
 
 use super::HistoryFlags;
-use super::stopped::Held;
 use crate::Failure;
+use crate::data_dir::offline::Held;
 use crate::output::{print, tell};
 
 pub fn run(flags: &HistoryFlags) -> Result<(), Failure> {

@@ -8,7 +8,6 @@ mod findings;
 mod history;
 mod repair;
 mod show;
-pub mod stopped;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -16,7 +15,7 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 
 use crate::FAILED;
-use crate::cli::Global;
+use crate::global_flags::Global;
 use crate::output::tell;
 
 #[cfg(test)]

@@ -14,11 +14,11 @@ use mainstay_storage::{LogStore, StateStore, StorageError};
 use mainstay_storage_rocksdb::{Place, RocksLog, RocksState};
 
 use super::findings::number;
-use super::stopped::Held;
 use super::{RepairFlags, Repairs, copy};
 use crate::Failure;
+use crate::data_dir::offline::{Held, catch_up};
+use crate::data_dir::stores;
 use crate::output::{say, tell};
-use crate::serve::stores;
 
 /// What is to be done, and what it costs.
 struct Plan {
@@ -175,7 +175,7 @@ fn caught_up(held: &Held) -> Result<Arc<dyn StateStore>, Failure> {
     let place = stores::place(&held.path);
     let log = held.log().map_err(failed)?;
     let state: Arc<dyn StateStore> = Arc::new(RocksState::open(&place.state).map_err(failed)?);
-    let behind = super::stopped::catch_up(&state, &log, held.identity.shards).map_err(failed)?.1;
+    let behind = catch_up(&state, &log, held.identity.shards).map_err(failed)?.1;
     match behind.into_iter().next() {
         Some((_, error)) => Err(failed(error)),
         None => Ok(state),
@@ -264,8 +264,7 @@ fn salvage(held: &Held, dropped: &Dropped, new: &Path) -> Result<u64, Failure> {
     // Before the log is applied, since it may change them, and after it, since it may start them again.
     drop_all(&state, dropped)?;
     let log = held.log().map_err(|error| error.to_string())?;
-    let (placement, behind) =
-        super::stopped::catch_up(&state, &log, held.identity.shards).map_err(|error| error.to_string())?;
+    let (placement, behind) = catch_up(&state, &log, held.identity.shards).map_err(|error| error.to_string())?;
     if let Some((_, error)) = behind.into_iter().next() {
         return Err(error.to_string());
     }

@@ -15,11 +15,11 @@ use mainstay_storage::{LogStore, StorageError};
 use serde_json::{Value, json};
 
 use super::findings::number;
-use super::stopped::{Held, Rows};
 use crate::Failure;
-use crate::cli::Global;
-use crate::cluster::status::wants_json;
+use crate::data_dir::offline::{Held, Rows};
+use crate::global_flags::Global;
 use crate::output::print;
+use crate::output::wants_json;
 
 /// How many histories are shown.
 const LARGEST: usize = 10;

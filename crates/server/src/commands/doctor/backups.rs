@@ -6,7 +6,7 @@ use mainstay_api::record::ArchiveRecord;
 use mainstay_base::Timestamp;
 
 use super::findings::Findings;
-use crate::backup::archive::age;
+use crate::commands::backup::archive::age;
 
 const ABOUT: &str = "backups";
 const HOUR_NS: i64 = 3_600_000_000_000;

@@ -20,7 +20,7 @@ use super::subject::Subject;
 use super::{ports, secrets};
 use crate::Failure;
 use crate::client::Target;
-use crate::cluster::status;
+use crate::commands::cluster::json;
 use crate::processes::{Listener, Process};
 
 /// The directory that the archive unpacks to.
@@ -48,7 +48,7 @@ pub async fn write(path: &Path, known: &Known<'_>) -> Result<Vec<&'static str>, 
     if let Some(Ok(looked)) = &known.subject.start {
         files.push(("settings.txt", looked.lines.clone()));
     }
-    files.extend(known.status.map(|found| ("status.json", status::json(found))));
+    files.extend(known.status.map(|found| ("status.json", json::status(found))));
     files.push(("metrics.txt", metrics(known).await));
     files.extend(log(known)?.map(|text| ("log.txt", text)));
     let written = archive(path, &files);

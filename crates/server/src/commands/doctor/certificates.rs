@@ -1,7 +1,7 @@
 //! The certificates that a server's settings name: until when they are good, whether each has its key, and who signed them.
 
 use super::findings::Findings;
-use crate::certs::{files, issue, look};
+use crate::commands::certs::{files, issue, look};
 use crate::serve::tls::{Ports, TlsFlags};
 
 const ABOUT: &str = "certificates";

@@ -7,7 +7,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use super::findings::Findings;
-use crate::serve::{admin_socket, data_directory};
+use crate::data_dir;
+use crate::serve::admin_socket;
 
 const ABOUT: &str = "data";
 const ROOT: u32 = 0;
@@ -18,7 +19,7 @@ pub fn check(data: &Path, found: &mut Findings) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             return found.fact(ABOUT, format!("{shown} does not exist yet; the first start makes it"));
         }
-        Err(error) => return found.remark(ABOUT, data_directory::cannot("use", data, &error)),
+        Err(error) => return found.remark(ABOUT, data_dir::cannot("use", data, &error)),
         Ok(metadata) => metadata,
     };
     let (owner, user) = (metadata.uid(), rustix::process::geteuid().as_raw());
@@ -33,7 +34,7 @@ pub fn check(data: &Path, found: &mut Findings) {
             ),
         );
     }
-    match data_directory::look(data) {
+    match data_dir::look(data) {
         Err(wrong) => found.remark(ABOUT, wrong),
         Ok(None) => found.fact(ABOUT, format!("{shown} is empty")),
         Ok(Some(identity)) => {

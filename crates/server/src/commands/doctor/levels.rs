@@ -6,11 +6,11 @@ use mainstay_api::admin::{GetClusterStatusResponse, NodeStatus};
 use mainstay_base::features;
 
 use super::findings::Findings;
+use crate::durations::DAY_S;
 
 const ABOUT: &str = "release";
 /// Who keeps the way back for longer has forgotten it.
 const HELD_FOR_DAYS: u64 = 30;
-const DAY_S: u64 = 86_400;
 
 pub fn check(status: &GetClusterStatusResponse, found: &mut Findings) {
     let releases: BTreeSet<&str> = status.nodes.iter().filter_map(release).collect();

@@ -20,16 +20,16 @@ mod subject;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::Args;
+use clap::{Args, Command};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 
-use crate::cli::Global;
 use crate::client::{Asked, Target};
-use crate::cluster::status::wants_json;
-use crate::config::ConfigFlags;
+use crate::global_flags::Global;
+use crate::output::wants_json;
 use crate::output::{print, tell};
 use crate::processes;
+use crate::serve::flags::ConfigFlags;
 use crate::{FAILED, Failure};
 use bundle::Known;
 use findings::Findings;
@@ -52,9 +52,9 @@ pub struct DoctorFlags {
 }
 
 /// Prints what was found. Fails if there is something to do.
-pub fn run(global: &Global, flags: &DoctorFlags) -> ExitCode {
+pub fn run(cli: &Command, global: &Global, flags: &DoctorFlags) -> ExitCode {
     let mut runtime = TokioRuntime::new(1);
-    match runtime.block_on(look(global, flags)) {
+    match runtime.block_on(look(cli, global, flags)) {
         Ok(found) if found.remarks.is_empty() => ExitCode::SUCCESS,
         Ok(_) => ExitCode::from(FAILED),
         Err(sentence) => {
@@ -64,7 +64,7 @@ pub fn run(global: &Global, flags: &DoctorFlags) -> ExitCode {
     }
 }
 
-async fn look(global: &Global, flags: &DoctorFlags) -> Result<Findings, Failure> {
+async fn look(cli: &Command, global: &Global, flags: &DoctorFlags) -> Result<Findings, Failure> {
     let is_json = wants_json(global)?;
     let [path, log] = [&flags.bundle, &flags.log].map(|path| path.as_ref().map(subject::whole));
     let mut found = Findings::default();
@@ -72,7 +72,7 @@ async fn look(global: &Global, flags: &DoctorFlags) -> Result<Findings, Failure>
     // Before anything else: its files are named from here.
     let typed = Target::new(&flags.asked.connect, None)?;
     let asked = typed.address().map(|(address, _)| address);
-    let subject = Subject::find(flags, asked.as_deref(), &listeners);
+    let subject = Subject::find(cli, flags, asked.as_deref(), &listeners);
     let is_named = subject::is_named(&flags.asked.connect, &typed);
     let target = subject.target(&flags.asked.connect, typed)?;
 

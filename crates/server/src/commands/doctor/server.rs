@@ -8,7 +8,7 @@ use mainstay_runtime_tokio::TokioRuntime;
 use super::findings::Findings;
 use super::{backups, levels, quorum};
 use crate::client::Target;
-use crate::cluster::check::remarks;
+use crate::commands::cluster::check::remarks;
 
 const ABOUT: &str = "server";
 /// Tokens and certificates have times in them, which both sides must see alike.

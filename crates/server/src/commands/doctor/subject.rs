@@ -6,14 +6,16 @@ use std::ffi::OsString;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+use clap::Command;
+
 use super::DoctorFlags;
 use crate::Failure;
-use crate::client::{ConnectFlags, LOCAL, Target, profile};
-use crate::config::variables::{self, Variables};
+use crate::client::{ConnectFlags, LOCAL, Target, profile, socket};
+use crate::config::variables;
 use crate::config::{self, Looked};
-use crate::processes::{Listener, Process};
+use crate::data_dir;
+use crate::processes::{Listener, Process, Variables};
 use crate::serve::settings::Settings;
-use crate::serve::{admin_socket, data_directory};
 
 /// A server on this machine, as far as it is known.
 #[derive(Default)]
@@ -27,7 +29,7 @@ pub struct Subject {
 
 impl Subject {
     /// Looks for it. `asked` is the address at which the server is spoken to.
-    pub fn find(flags: &DoctorFlags, asked: Option<&str>, listeners: &[Listener]) -> Self {
+    pub fn find(cli: &Command, flags: &DoctorFlags, asked: Option<&str>, listeners: &[Listener]) -> Self {
         let variables = config::of_process();
         let said =
             |name: &str| variables.get(name).and_then(|value| value.clone().ok()).filter(|value| !value.is_empty());
@@ -38,13 +40,13 @@ impl Subject {
             Some(file) => {
                 let mut words = vec![OsString::from("--config"), whole(file).into()];
                 words.extend(data.iter().flat_map(|data| [OsString::from("--data-dir"), data.into()]));
-                Self::started(&words, &variables)
+                Self::started(cli, &words, &variables)
             }
             None => Self::default(),
         };
         found.data = data.or(found.data);
         found.process = match &found.data {
-            Some(data) => data_directory::holder(data).and_then(Process::of).filter(Process::is_server),
+            Some(data) => data_dir::holder(data).and_then(Process::of).filter(Process::is_server),
             None if found.start.is_some() => None,
             None => listeners
                 .iter()
@@ -52,31 +54,31 @@ impl Subject {
                 .and_then(|known| known.process.clone().filter(Process::is_server)),
         };
         if let Some(process) = found.process.clone().filter(|_| found.start.is_none()) {
-            found.read(&process);
+            found.read(cli, &process);
         }
         found
     }
 
     /// From the flags of `server start`.
-    fn started(words: &[OsString], variables: &Variables) -> Self {
+    fn started(cli: &Command, words: &[OsString], variables: &Variables) -> Self {
         let typed = ["mainstay", "server", "start"].map(OsString::from).into_iter().chain(words.iter().cloned());
-        Self::look(&typed.collect::<Vec<_>>(), variables)
+        Self::look(cli, &typed.collect::<Vec<_>>(), variables)
     }
 
     /// From the command line of a server that runs.
-    fn read(&mut self, process: &Process) {
+    fn read(&mut self, cli: &Command, process: &Process) {
         let arguments = process.arguments();
         if arguments.is_empty() {
             return;
         }
         // Its paths begin where it was started. If this user may not go there, whole paths are found all the same.
         let _ = process.directory().map(std::env::set_current_dir);
-        let found = Self::look(&arguments, &process.variables());
+        let found = Self::look(cli, &arguments, &process.variables());
         (self.start, self.data) = (found.start, self.data.take().or(found.data));
     }
 
-    fn look(typed: &[OsString], variables: &Variables) -> Self {
-        let start = config::look(typed, variables);
+    fn look(cli: &Command, typed: &[OsString], variables: &Variables) -> Self {
+        let start = config::look(cli, typed, variables);
         let settings = start.as_ref().ok().and_then(|looked| looked.settings.as_ref().ok());
         let data = settings.and_then(|settings| settings.data.clone()).map(whole);
         Self { process: None, start: Some(start), data }
@@ -89,8 +91,7 @@ impl Subject {
 
     /// The way to the server: that of the flags, or if they name none, the socket beside the data, where nobody needs a key.
     pub fn target(&self, flags: &ConnectFlags, target: Target) -> Result<Target, Failure> {
-        let near =
-            self.data.as_ref().filter(|data| !is_named(flags, &target) && data.join(admin_socket::NAME).exists());
+        let near = self.data.as_ref().filter(|data| !is_named(flags, &target) && data.join(socket::NAME).exists());
         match near {
             Some(data) => Target::new(&ConnectFlags { data_dir: Some(data.clone()), ..ConnectFlags::default() }, None),
             None => Ok(target),

@@ -15,7 +15,7 @@ use mainstay_storage::LogStore;
 use prost::Message;
 
 use crate::Failure;
-use crate::data::stopped::{Held, Rows};
+use crate::data_dir::offline::{Held, Rows};
 
 /// A namespace as it was.
 pub struct Past {

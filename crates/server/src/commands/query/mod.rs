@@ -20,8 +20,8 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 use tonic::{Code, Status};
 
-use crate::cli::Global;
 use crate::client::{ConnectFlags, Problem, Target};
+use crate::global_flags::Global;
 use crate::output::tell;
 use rows::Writer;
 

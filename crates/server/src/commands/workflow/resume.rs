@@ -9,7 +9,7 @@ use mainstay_runtime_tokio::TokioRuntime;
 
 use crate::Failure;
 use crate::client::{Asked, Target};
-use crate::cluster::status;
+use crate::commands::cluster::status;
 use crate::output::say;
 
 /// Flags of `workflow resume`.

@@ -16,9 +16,10 @@ use super::copying::Rows;
 use super::moments::{self, Moments};
 use super::note::Note;
 use crate::Failure;
+use crate::durations::DAY_NS;
 
 /// Everything is copied again after this time, if there is anything new.
-const COPY_EVERY_NS: i64 = 86_400_000_000_000;
+const COPY_EVERY_NS: i64 = DAY_NS;
 /// Less than this is nothing new: each full copy is noted in the cluster itself.
 const NEW_BYTES: u64 = 64 << 10;
 /// A log that is shorter than this is applied in a moment.

@@ -2,10 +2,11 @@
 
 use std::collections::VecDeque;
 use std::fmt::Display;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use mainstay_api::admin::BackupPoint;
+use mainstay_base::sync::lock;
 use mainstay_node_tokio::{Node, archive_moment};
 use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime;
@@ -32,10 +33,6 @@ pub struct Moments {
     /// The last entries of all groups at the last moment.
     last: Mutex<Vec<u64>>,
     added: Notify,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn ends(moment: &BackupPoint) -> Vec<u64> {

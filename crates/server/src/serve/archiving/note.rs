@@ -1,11 +1,12 @@
 //! What operators see of the archive, in `backup status`, `doctor`, `cluster check` and the metrics.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use mainstay_api::admin::{ArchiveStatus, ArchivedSpan};
 use mainstay_api::record::ArchiveRecord;
 use mainstay_backup::archive::Span;
+use mainstay_base::sync::lock;
 use mainstay_node::ArchiveNote;
 use mainstay_node_tokio::Node;
 
@@ -16,10 +17,6 @@ pub struct Note {
     of_copy: Mutex<String>,
     /// Whether a full copy leads to the end of the log. Without one, what is in the archive is of no use.
     is_reached: AtomicBool,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Note {

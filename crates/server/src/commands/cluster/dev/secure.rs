@@ -13,10 +13,10 @@ use mainstay_runtime_tokio::TokioRuntime;
 use tonic::Status;
 
 use crate::Failure;
-use crate::certs::sdk::{self, Way};
-use crate::certs::{CreateNode, Directory, Kept, YEAR, files, make};
 use crate::client::{Admin, ConnectFlags, Target};
-use crate::cluster::status;
+use crate::commands::certs::sdk::{self, Way};
+use crate::commands::certs::{CreateNode, Directory, Kept, YEAR, files, make};
+use crate::commands::cluster::status;
 
 /// The name of the first key.
 const KEY: &str = "cluster-dev";

@@ -1,0 +1,14 @@
+//! One module for each top-level command, with its flags. `server` and `config` stand below, since `doctor` and
+//! `cluster dev` use them.
+
+pub mod auth;
+pub mod backup;
+pub mod bench;
+pub mod certs;
+pub mod cluster;
+pub mod data;
+pub mod doctor;
+pub mod health;
+pub mod namespace;
+pub mod query;
+pub mod workflow;

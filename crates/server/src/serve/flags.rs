@@ -1,0 +1,187 @@
+//! The two start commands and their flags. `server start-dev` takes every flag of `temporal server start-dev`, since
+//! SDKs and scripts pass them; those that have no meaning here are accepted and ignored.
+
+use std::path::PathBuf;
+
+use bytesize::ByteSize;
+use clap::{Args, Subcommand};
+
+use super::callers::CallerFlags;
+use super::http::HttpFlags;
+use super::ops::OpsFlags;
+use super::tls::TlsFlags;
+use super::web_login::WebLoginFlags;
+
+#[derive(Debug, Subcommand)]
+pub enum ServerCommand {
+    /// Starts a server for development: one node on this machine, ready within a second.
+    StartDev(Box<StartDev>),
+    /// Starts a node that keeps its data in a directory.
+    Start(Box<Start>),
+}
+
+/// Flags of `server start-dev`.
+#[derive(Debug, Default, Args)]
+pub struct StartDev {
+    /// The directory that keeps the data. Without it, everything is gone when the server stops.
+    #[arg(long, short = 'f', value_name = "DIRECTORY")]
+    pub db_filename: Option<PathBuf>,
+    /// A namespace to create besides `default`. Repeatable.
+    #[arg(long, short = 'n')]
+    pub namespace: Vec<String>,
+    /// Port of the gRPC API.
+    #[arg(long, short = 'p', default_value_t = 7233)]
+    pub port: u16,
+    /// Address to listen on.
+    #[arg(long, default_value = "localhost")]
+    pub ip: String,
+    /// A search attribute of the default namespace, as Name=Type. Repeatable.
+    /// Types: Text, Keyword, Int, Double, Bool, Datetime, KeywordList.
+    #[arg(long, value_name = "NAME=TYPE")]
+    pub search_attribute: Vec<String>,
+    /// A setting of Temporal's dynamic configuration, as KEY=JSON. Unknown ones are ignored. Repeatable.
+    #[arg(long, value_name = "KEY=JSON")]
+    pub dynamic_config_value: Vec<String>,
+    #[command(flatten)]
+    pub http: HttpFlags,
+    #[command(flatten)]
+    pub disk: Disk,
+    #[command(flatten)]
+    pub ops: OpsFlags,
+    /// No web interface.
+    #[arg(long)]
+    pub headless: bool,
+    #[command(flatten)]
+    pub ui: Ui,
+    #[command(flatten)]
+    pub tls: TlsFlags,
+    #[command(flatten)]
+    pub callers: CallerFlags,
+    #[command(flatten)]
+    pub config: ConfigFlags,
+    /// Logs the settings at the start.
+    #[arg(long)]
+    pub log_config: bool,
+    #[command(flatten)]
+    pub ignored: IgnoredDev,
+}
+
+/// Flags without a meaning here, so far or for ever.
+#[derive(Debug, Default, Args)]
+pub struct IgnoredDev {
+    #[arg(long, hide = true)]
+    pub ui_asset_path: Option<String>,
+    #[arg(long, hide = true)]
+    pub ui_disable_news_fetch: bool,
+    #[arg(long, hide = true)]
+    pub sqlite_pragma: Vec<String>,
+}
+
+impl IgnoredDev {
+    /// The names of those that were given and that a user might miss.
+    pub fn given(&self) -> Vec<&'static str> {
+        let given = [("--sqlite-pragma", !self.sqlite_pragma.is_empty())];
+        given.into_iter().filter_map(|(name, given)| given.then_some(name)).collect()
+    }
+}
+
+/// Flags of the web interface.
+#[derive(Clone, Debug, Default, Args)]
+pub struct Ui {
+    /// Port of the web interface. Default: that of the gRPC API and 1000 for start-dev; none for start.
+    #[arg(long)]
+    pub ui_port: Option<u16>,
+    /// Address of the web interface. Default: that of the gRPC API.
+    #[arg(long, value_name = "ADDRESS")]
+    pub ui_ip: Option<String>,
+    /// Path below which the web interface is, as /mainstay.
+    #[arg(long, value_name = "PATH", default_value = "")]
+    pub ui_public_path: String,
+    /// A codec server that browsers ask to decode payloads.
+    #[arg(long, value_name = "URL", default_value = "")]
+    pub ui_codec_endpoint: String,
+    /// A name, besides localhost and IP addresses, at which browsers may open the web interface. Repeatable.
+    #[arg(long, value_name = "NAME")]
+    pub ui_allowed_host: Vec<String>,
+    #[command(flatten)]
+    pub login: WebLoginFlags,
+}
+
+/// Flags of `server start`.
+#[derive(Debug, Args)]
+pub struct Start {
+    /// The directory that keeps the data; created if it does not exist.
+    #[arg(long, value_name = "DIRECTORY")]
+    pub data_dir: PathBuf,
+    /// Address and port to listen on.
+    #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:7233")]
+    pub listen: String,
+    /// The node's name, unique in its cluster and kept for ever. With it, --peer-listen and --join a node is part of a cluster.
+    #[arg(long, value_name = "NAME", requires = "peer_listen")]
+    pub node_name: Option<String>,
+    /// Address and port to listen on for the other nodes.
+    #[arg(long, value_name = "ADDRESS:PORT", requires = "node_name")]
+    pub peer_listen: Option<String>,
+    /// The host, or host and peer port, at which the others and clients reach this node. Default: as it listens.
+    #[arg(long, value_name = "HOST[:PORT]", requires = "peer_listen")]
+    pub advertise: Option<String>,
+    /// Where the other nodes listen for each other, separated by commas; this node may be among them.
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', requires = "peer_listen")]
+    pub join: Vec<String>,
+    /// How many nodes a new cluster begins with.
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=5))]
+    pub bootstrap_expect: u32,
+    #[command(flatten)]
+    pub new: NewCluster,
+    /// Stops when stdin ends, as with whoever started it.
+    #[arg(long, hide = true)]
+    pub stop_with_stdin: bool,
+    /// Allows addresses that other machines can reach without TLS, and asks nobody who they are. For networks that are trusted.
+    #[arg(long)]
+    pub insecure: bool,
+    #[command(flatten)]
+    pub http: HttpFlags,
+    #[command(flatten)]
+    pub disk: Disk,
+    #[command(flatten)]
+    pub ui: Ui,
+    #[command(flatten)]
+    pub ops: OpsFlags,
+    #[command(flatten)]
+    pub tls: TlsFlags,
+    #[command(flatten)]
+    pub callers: CallerFlags,
+    #[command(flatten)]
+    pub config: ConfigFlags,
+    /// A setting of Temporal's dynamic configuration, as KEY=JSON. Unknown ones are ignored. Repeatable.
+    #[arg(long, value_name = "KEY=JSON")]
+    pub dynamic_config_value: Vec<String>,
+}
+
+/// What a new data directory or cluster begins with. What is there already stays as it is.
+#[derive(Debug, Args)]
+pub struct NewCluster {
+    /// Shards to begin with. They can be split later: mainstay cluster split-shard.
+    #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=256))]
+    pub shards: u32,
+    /// Replicas of each shard in a cluster of as many nodes or more: 3 or 5.
+    #[arg(long, value_name = "N", default_value_t = 3)]
+    pub replicas: u32,
+}
+
+/// How much of the disk a server may take.
+#[derive(Debug, Default, Args)]
+pub struct Disk {
+    /// Most bytes that the data may take, as 500MiB or 20GB. Beyond it new work is refused, while reads and deletes go on.
+    /// Default: all of the disk but a reserve.
+    #[arg(long, value_name = "SIZE")]
+    pub disk_budget: Option<ByteSize>,
+}
+
+/// The flag that names a file with settings.
+#[derive(Clone, Debug, Default, Args)]
+pub struct ConfigFlags {
+    /// A file with settings: `mainstay config example` prints one. Also MAINSTAY_CONFIG.
+    #[arg(long, value_name = "FILE")]
+    pub config: Option<PathBuf>,
+}
