@@ -36,62 +36,62 @@ pub enum Command {
         #[command(subcommand)]
         command: ServerCommand,
     },
-    /// Runs and shows clusters.
+    /// Runs a local cluster, shows a cluster's status, and manages its nodes, shards and upgrades.
     Cluster {
         #[command(subcommand)]
         command: ClusterCommand,
     },
-    /// Copies a running cluster into a directory, and makes a new cluster of such a copy.
+    /// Creates, verifies and restores backups, including continuous backup for point-in-time recovery.
     Backup {
         #[command(subcommand)]
         command: BackupCommand,
     },
-    /// Makes, lists and revokes API keys, and says who may do what.
+    /// Manages authentication and authorization: API keys, roles (RBAC) and web sessions.
     Auth {
         #[command(subcommand)]
         command: AuthCommand,
     },
-    /// Opens the web interface.
+    /// Logs in to the web interface.
     Ui {
         #[command(subcommand)]
         command: UiCommand,
     },
-    /// Makes and shows certificates.
+    /// Creates and inspects the CAs and certificates for TLS and mTLS.
     Certs {
         #[command(subcommand)]
         command: CertsCommand,
     },
-    /// Checks and shows settings.
+    /// Validates and shows the configuration.
     Config {
         #[command(subcommand)]
         command: ConfigCommand,
     },
-    /// Checks, shows and repairs the data directory of a node that does not run.
+    /// Checks, inspects and repairs the data directory of a stopped node.
     Data {
         #[command(subcommand)]
         command: DataCommand,
     },
-    /// Brings a workflow back that is lost in a running server and was open in a backup.
+    /// Imports a lost workflow from a backup, or resumes one that was set aside.
     Workflow {
         #[command(subcommand)]
         command: WorkflowCommand,
     },
-    /// Brings a namespace back that is lost in a running server, or what is lost of it.
+    /// Imports a lost namespace, or what is missing of it, from a backup.
     Namespace {
         #[command(subcommand)]
         command: NamespaceCommand,
     },
-    /// Says whether a server serves, and fails if it does not.
+    /// Checks whether a server is serving. Exits with 1 if it is not.
     Health(Asked),
     /// Lists, counts or exports the workflows of a running server that match a filter.
     Query(QueryFlags),
-    /// Puts load on a running server and reports its rate, latencies and costs.
+    /// Generates load on a running server and reports throughput, latency and CPU cost.
     Bench(BenchArguments),
-    /// Looks at this machine and at its server, and says what to do. Fails if there is something.
+    /// Diagnoses this machine and its server, and says what to do. Exits with 1 if there is something to do.
     Doctor(DoctorFlags),
-    /// Prints a script with which a shell completes commands.
+    /// Prints a shell completion script.
     Completion(CompletionFlags),
-    /// Writes manual pages, one for each command.
+    /// Writes man pages, one for each command.
     Man(ManFlags),
 }
 

@@ -15,7 +15,7 @@ const LONGEST_S: u64 = 100 * 365 * DAY_S;
 
 /// Seconds of a text such as `90d`.
 pub fn seconds(text: &str) -> Result<u64, String> {
-    let wrong = || "write a number with s, m, h, d or w behind it, as 90d".to_owned();
+    let wrong = || "write a number followed by s, m, h, d or w, such as 90d".to_owned();
     let unit = text.chars().next_back().ok_or_else(wrong)?;
     let (_, each) = UNITS.iter().find(|(known, _)| *known == unit).ok_or_else(wrong)?;
     let number: u64 = text[..text.len() - unit.len_utf8()].parse().map_err(|_| wrong())?;
@@ -25,7 +25,7 @@ pub fn seconds(text: &str) -> Result<u64, String> {
 
 /// A span that is not empty.
 pub fn some_seconds(text: &str) -> Result<u64, String> {
-    seconds(text).and_then(|span| if span == 0 { Err("it must be longer than nothing".to_owned()) } else { Ok(span) })
+    seconds(text).and_then(|span| if span == 0 { Err("it must be greater than zero".to_owned()) } else { Ok(span) })
 }
 
 /// A time for people: `2027-12-20 01:24 UTC`.

@@ -8,7 +8,7 @@ Mainstay runs durable workflows: code that goes on where it was when its machine
 
   mainstay server start-dev      starts a server to try things with; Temporal's SDKs find it by themselves
   mainstay query                 lists the workflows of a running server
-  mainstay doctor                looks at this machine and its server, and says what to do
+  mainstay doctor                diagnoses this machine and its server, and says what to do
   mainstay --help                shows all commands
 ";
 

@@ -15,7 +15,7 @@ use crate::Failure;
   zsh   mainstay completion zsh > DIRECTORY/_mainstay, with a directory that $fpath names
   fish  mainstay completion fish > ~/.config/fish/completions/mainstay.fish")]
 pub struct CompletionFlags {
-    /// The shell that is to complete commands.
+    /// The shell.
     pub shell: Shell,
 }
 

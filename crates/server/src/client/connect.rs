@@ -62,7 +62,7 @@ impl Target {
             Way::Socket(_) => ("localhost".to_owned(), "http"),
         };
         let called = if self.authority.is_empty() { &authority } else { &self.authority };
-        let unusable = |_| Problem::Unreachable(format!("{called:?} is no name of a server"));
+        let unusable = |_| Problem::Unreachable(format!("{called:?} is not a valid server name"));
         // The connector encrypts by itself, so the library sees no TLS.
         let endpoint = Endpoint::from_shared(format!("http://{authority}")).map_err(|_| unusable(()))?;
         let origin: Uri = format!("{scheme}://{called}").parse().map_err(|_| unusable(()))?;
@@ -102,7 +102,7 @@ impl Target {
                 Some(reason) => reason.to_owned(),
                 None => text.to_owned(),
             },
-            _ if is_late(status) => format!("{self} did not answer in time"),
+            _ if is_late(status) => format!("{self} did not respond in time"),
             Code::Unimplemented => {
                 format!("{self} does not know this command: is it a Mainstay server of this release?")
             }
@@ -118,13 +118,13 @@ impl Target {
         let near = "on the server's own machine, --data-dir DIRECTORY needs none";
         match &self.authorization {
             Some(value) if value.starts_with("Bearer mainstay_") => format!(
-                "{self} refuses this API key: it is unknown, expired or revoked. Make another with `mainstay auth key create`; {near}"
+                "{self} rejects this API key: it is unknown, expired or revoked. Create another with `mainstay auth key create`; {near}"
             ),
-            Some(_) => format!("{self} refuses this token; its log says why"),
+            Some(_) => format!("{self} rejects this token; its log says why"),
             None if shows_certificate => {
-                format!("{self} gives your certificate no role; a rule of the server does that, or an API key")
+                format!("{self} grants your certificate no role; add an access rule for it, or use an API key")
             }
-            None => format!("{self} wants to know who you are: add --api-key, or set TEMPORAL_API_KEY; {near}"),
+            None => format!("{self} requires authentication: add --api-key, or set TEMPORAL_API_KEY; {near}"),
         }
     }
 

@@ -11,32 +11,33 @@ use clap::{Arg, Args, Command};
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Connection")]
 pub struct ConnectFlags {
-    /// Where a node of the server listens. Also TEMPORAL_ADDRESS.
+    /// The gRPC address of any node. Also TEMPORAL_ADDRESS.
     #[arg(long, value_name = "ADDRESS:PORT")]
     pub address: Option<Said>,
-    /// The data directory of a server on this machine. Its owner and root are let in there without a key. Also MAINSTAY_DATA_DIR.
+    /// Connects through the admin socket in this data directory, where the server's user and root need no API key. Also
+    /// MAINSTAY_DATA_DIR.
     #[arg(long, value_name = "DIRECTORY", conflicts_with_all = ["address", "api_key"])]
     pub data_dir: Option<PathBuf>,
-    /// An API key, or a token of your login system. Turns TLS on, unless --tls=false is given. Also TEMPORAL_API_KEY, which other users
-    /// of this machine do not see.
+    /// An API key, or a JWT from your identity provider. Enables TLS unless --tls=false is given. Also
+    /// TEMPORAL_API_KEY, which other users of this machine cannot see.
     #[arg(long, value_name = "KEY")]
     pub api_key: Option<String>,
-    /// Speaks TLS; --tls=false does not. Also TEMPORAL_TLS.
+    /// Enables TLS; --tls=false disables it. Also TEMPORAL_TLS.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub tls: Option<bool>,
-    /// The authority that signed the server's certificate. Default: those of the system. Also TEMPORAL_TLS_SERVER_CA_CERT_PATH.
+    /// The CA that signed the server's certificate. Default: the system's CAs. Also TEMPORAL_TLS_SERVER_CA_CERT_PATH.
     #[arg(long, value_name = "FILE")]
     pub tls_ca_path: Option<String>,
-    /// Your certificate, if the server knows you by one. Also TEMPORAL_TLS_CLIENT_CERT_PATH.
+    /// The client certificate for mTLS. Also TEMPORAL_TLS_CLIENT_CERT_PATH.
     #[arg(long, value_name = "FILE")]
     pub tls_cert_path: Option<String>,
-    /// Its key. Also TEMPORAL_TLS_CLIENT_KEY_PATH.
+    /// The private key of the client certificate. Also TEMPORAL_TLS_CLIENT_KEY_PATH.
     #[arg(long, value_name = "FILE")]
     pub tls_key_path: Option<String>,
-    /// The name in the server's certificate, if it is not that of the address. Also TEMPORAL_TLS_SERVER_NAME.
+    /// The name expected in the server's certificate, if it differs from the address. Also TEMPORAL_TLS_SERVER_NAME.
     #[arg(long, value_name = "NAME")]
     pub tls_server_name: Option<String>,
-    /// Believes any certificate. Also TEMPORAL_TLS_DISABLE_HOST_VERIFICATION.
+    /// Skips verification of the server's certificate (insecure). Also TEMPORAL_TLS_DISABLE_HOST_VERIFICATION.
     #[arg(long)]
     pub tls_disable_host_verification: bool,
     /// A profile of the configuration file. Also TEMPORAL_PROFILE.

@@ -57,12 +57,12 @@ impl Target {
                         if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused) =>
                     {
                         format!(
-                            "no server answers at {path}; start the one that keeps its data there, or name another --data-dir"
+                            "no server is listening at {path}; start the one that keeps its data there, or name another --data-dir"
                         )
                     }
                     Err(error) => format!("{path} cannot be used: {error}"),
                     Ok(_) => format!(
-                        "the server at {path} does not let this user in; run this command as its owner, or as root"
+                        "the server at {path} denies this user access; run this command as its owner, or as root"
                     ),
                 }
             }
@@ -71,9 +71,9 @@ impl Target {
                 Ok(_) => match secure {
                     Some(secure) => self.reason_with_tls(address, secure).await,
                     None if speaks_tls(address).await => format!(
-                        "{address} speaks TLS: add --tls-ca-path FILE with the authority of its certificate, or --tls if a public one signed it"
+                        "{address} requires TLS: add --tls-ca-path FILE with the CA of its certificate, or --tls if a public CA signed it"
                     ),
-                    None => format!("{address} answers, but not as a server does; is it the port for gRPC?"),
+                    None => format!("{address} responds, but not with gRPC; is this the gRPC port?"),
                 },
             },
         }
@@ -83,7 +83,7 @@ impl Target {
         let error = match self.dial().await {
             Ok(mut stream) => match greet(&mut stream).await {
                 Ok(true) => return format!("the connection to {address} broke; try again"),
-                Ok(false) => return format!("{address} answers, but not as a server does; is it the port for gRPC?"),
+                Ok(false) => return format!("{address} responds, but not with gRPC; is this the gRPC port?"),
                 Err(error) => error,
             },
             Err(error) => error,
@@ -92,12 +92,12 @@ impl Target {
         match tls_error {
             Some(TlsError::InvalidCertificate(problem)) => bad_certificate(address, &secure.said, problem).await,
             Some(TlsError::AlertReceived(AlertDescription::CertificateRequired)) => {
-                format!("{address} lets in nobody without a certificate: add --tls-cert-path and --tls-key-path")
+                format!("{address} requires a client certificate (mTLS): add --tls-cert-path and --tls-key-path")
             }
             _ if speaks_plain(address).await => {
                 let because = if self.authorization.is_some() { ", and an API key turns it on" } else { "" };
                 format!(
-                    "{address} speaks no TLS{because}: add --tls=false if the network between is trusted, or give the server a certificate"
+                    "{address} does not use TLS{because}: add --tls=false if the network between is trusted, or give the server a certificate"
                 )
             }
             Some(TlsError::AlertReceived(alert)) if !secure.said.client_cert_path.is_empty() => {
@@ -112,13 +112,13 @@ fn unreachable(address: &Address, error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::ConnectionRefused => {
             format!(
-                "no server answers at {address}; start one with `mainstay server start-dev`, or say another --address"
+                "no server is listening at {address}; start one with `mainstay server start-dev`, or pass another --address"
             )
         }
         io::ErrorKind::TimedOut => {
             format!("{address} does not answer: is the machine up, and does a firewall let this port through?")
         }
-        _ => format!("{address} cannot be reached: {error}; say another --address"),
+        _ => format!("{address} cannot be reached: {error}; pass another --address"),
     }
 }
 
@@ -127,9 +127,9 @@ async fn bad_certificate(address: &Address, said: &Tls, problem: &CertificateErr
     match problem {
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
             let whose = match (said.server_ca_cert_path.as_str(), said.server_ca_cert_data.is_empty()) {
-                ("", true) => "no authority that this system knows has signed".to_owned(),
-                ("", false) => "the given authority has not signed".to_owned(),
-                (path, _) => format!("the authority in {path} has not signed"),
+                ("", true) => "no CA that this system trusts has signed".to_owned(),
+                ("", false) => "the given CA has not signed".to_owned(),
+                (path, _) => format!("the CA in {path} has not signed"),
             };
             format!("{whose} the certificate of {address}; name the file of the one that has with --tls-ca-path")
         }
@@ -144,7 +144,7 @@ async fn bad_certificate(address: &Address, said: &Tls, problem: &CertificateErr
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
             format!("the certificate of {address} is not valid yet: is the clock of this machine right?")
         }
-        problem => format!("the certificate of {address} cannot be believed: {problem}"),
+        problem => format!("the certificate of {address} cannot be trusted: {problem}"),
     }
 }
 

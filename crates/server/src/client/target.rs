@@ -102,7 +102,7 @@ impl Target {
 
     fn add_key(&mut self, key: &str) -> Result<(), String> {
         if is_api_key(key) {
-            ApiKey::parse(key).map_err(|problem| format!("the API key is damaged: {problem}; copy it once more"))?;
+            ApiKey::parse(key).map_err(|problem| format!("the API key is malformed: {problem}; copy it again"))?;
         }
         let value = format!("Bearer {key}");
         self.add_header("authorization", &value)?;
@@ -112,7 +112,7 @@ impl Target {
 
     fn add_header(&mut self, name: &str, value: &str) -> Result<(), String> {
         let parsed = AsciiMetadataKey::from_bytes(name.as_bytes());
-        let parsed = parsed.map_err(|_| format!("{name:?} is no name of a header"))?;
+        let parsed = parsed.map_err(|_| format!("{name:?} is not a valid header name"))?;
         let mut value = AsciiMetadataValue::try_from(value).map_err(|_| {
             format!("the value of {name} has a character that no header can carry, such as a line's end")
         })?;
@@ -165,7 +165,7 @@ impl Tls {
     /// A client that speaks so. `verify` may ask for less than the profile does.
     pub(super) fn client(&self, verify: Verify, protocol: &'static [u8]) -> Result<Client, String> {
         let failed = |error| format!("a certificate cannot be handed over: {error}");
-        let authorities = Pem::new(&self.server_ca_cert_path, &self.server_ca_cert_data, "the authority's certificate");
+        let authorities = Pem::new(&self.server_ca_cert_path, &self.server_ca_cert_data, "the CA certificate");
         let certificate = Pem::new(&self.client_cert_path, &self.client_cert_data, "your certificate");
         let key = Pem::new(&self.client_key_path, &self.client_key_data, "the key of your certificate");
         let (authorities, certificate, key) =

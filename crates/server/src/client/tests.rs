@@ -85,10 +85,10 @@ async fn each_mistake_has_its_sentence() {
     for (port, flags, part) in [
         (plain, ConnectFlags::default(), "connected"),
         (secure, ca("ca"), "connected"),
-        (closed, ConnectFlags::default(), "no server answers at"),
+        (closed, ConnectFlags::default(), "no server is listening at"),
         (secure, ConnectFlags::default(), "speaks TLS: add --tls-ca-path"),
-        (plain, ca("ca"), "speaks no TLS: add --tls=false"),
-        (plain, key, "speaks no TLS, and an API key turns it on: add --tls=false"),
+        (plain, ca("ca"), "does not use TLS: add --tls=false"),
+        (plain, key, "does not use TLS, and an API key turns it on: add --tls=false"),
         (secure, ca("other"), "/other has not signed the certificate"),
         (elsewhere, ca("other"), "is not for 127.0.0.1, but for a.example;"),
         (expired, ca("old"), "expired at 2020-01-01T00:00:00Z"),

@@ -43,7 +43,7 @@ pub struct BenchSchedules {
 /// What else can be measured.
 #[derive(Debug, Subcommand)]
 pub enum BenchCommand {
-    /// Many schedules: their creation, their cost at rest, and a minute in which many of them act.
+    /// Creates many schedules, and measures their creation, their idle cost, and a minute in which many of them fire.
     Schedules(Box<BenchSchedules>),
 }
 

@@ -43,12 +43,12 @@ pub fn read(path: &Path) -> Result<Vec<u8>, Failure> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(LONGEST + 1).read_to_end(&mut bytes));
     match read.map_err(|error| (error.kind(), error)) {
-        Ok(_) if bytes.len() as u64 > LONGEST => Err(format!("{name} is larger than 1 MiB: no file with settings")),
+        Ok(_) if bytes.len() as u64 > LONGEST => Err(format!("{name} is larger than 1 MiB, so it is not a configuration file")),
         Ok(_) => Ok(bytes),
-        Err((ErrorKind::NotFound, _)) => Err(format!("the settings' file {name} does not exist")),
+        Err((ErrorKind::NotFound, _)) => Err(format!("the configuration file {name} does not exist")),
         Err((ErrorKind::IsADirectory, _)) => Err(format!("{name} is a directory; name the file in it")),
-        Err((ErrorKind::PermissionDenied, _)) => Err(format!("this user may not read the settings' file {name}")),
-        Err((_, error)) => Err(format!("the settings' file {name} cannot be read: {error}")),
+        Err((ErrorKind::PermissionDenied, _)) => Err(format!("this user may not read the configuration file {name}")),
+        Err((_, error)) => Err(format!("the configuration file {name} cannot be read: {error}")),
     }
 }
 

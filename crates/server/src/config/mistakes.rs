@@ -16,7 +16,7 @@ pub fn explain(line: &str, said: &str) -> String {
         return "this line belongs to a page about the file; delete it".into();
     }
     if code.starts_with('{') {
-        return "this is no TOML; `mainstay config example` prints a file to begin with".into();
+        return "this is not TOML; `mainstay config example` prints a file to begin with".into();
     }
     let Some((key, value)) = code.split_once('=') else { return without_equals_sign(code, said) };
     let (key, value) = (key.trim(), value.trim());
@@ -103,7 +103,7 @@ mod tests {
             ("data-dir: /data", "a text needs quotes; write data-dir = \"/data\""),
             ("```toml", "this line belongs to a page about the file; delete it"),
             ("http:", "write the name of a table as [http]"),
-            (r#"{"port": 1}"#, "this is no TOML; `mainstay config example` prints a file to begin with"),
+            (r#"{"port": 1}"#, "this is not TOML; `mainstay config example` prints a file to begin with"),
             (r#"data-dir = "C:\data""#, r"a backslash needs single quotes; write data-dir = 'C:\data'"),
             ("port =", "port has no value; delete the line, or write port = \"…\""),
             ("[http", "unclosed"),

@@ -28,16 +28,16 @@ pub use variables::of_process;
 
 #[derive(Debug, Subcommand)]
 pub enum ConfigCommand {
-    /// Says what is wrong in a file with settings, line by line. Fails if anything is.
+    /// Validates a configuration file and reports each error with its line. Exits with 1 if there is one.
     Check {
-        /// The file.
+        /// The configuration file.
         file: PathBuf,
     },
     /// Shows each setting that a server would start with, and where it comes from.
     Show(ShowFlags),
-    /// Prints a file with all settings and their defaults.
+    /// Prints a configuration file with all settings and their defaults, for `server start --config FILE`.
     Example {
-        /// Those of `server start-dev`.
+        /// Uses the settings of `server start-dev` instead of `server start`.
         #[arg(long)]
         dev: bool,
     },
@@ -46,10 +46,10 @@ pub enum ConfigCommand {
 /// Flags of `config show`.
 #[derive(Debug, Args)]
 pub struct ShowFlags {
-    /// Those of `server start-dev`.
+    /// Uses the settings of `server start-dev` instead of `server start`.
     #[arg(long)]
     pub dev: bool,
-    /// What the start command is given, as --config FILE.
+    /// The flags of the start command, such as --config FILE.
     #[arg(value_name = "FLAGS", trailing_var_arg = true, allow_hyphen_values = true)]
     pub flags: Vec<OsString>,
 }

@@ -41,7 +41,7 @@ impl AdminSocket {
         let path = directory.join(NAME);
         match listen(directory) {
             Ok(listener) => {
-                tracing::info!(path = %path.display(), "operators on this machine need no key here");
+                tracing::info!(path = %path.display(), "the admin socket is ready; local operators need no API key there");
                 tokio::spawn(accept_all(listener, router, stop));
                 Self(Some(path))
             }
@@ -49,7 +49,7 @@ impl AdminSocket {
                 tracing::warn!(
                     path = %path.display(),
                     %error,
-                    "there is no socket for operators on this machine; they need an API key, or a data directory that can hold a socket"
+                    "the admin socket cannot be created; local operators need an API key, or a data directory that can hold a socket"
                 );
                 Self(None)
             }
@@ -86,7 +86,7 @@ async fn accept_all(listener: UnixListener, router: Router, stop: watch::Receive
                 Ok(caller) => {
                     drop(tokio::spawn(converse(stream, router.clone(), caller, stop_requested(stop.clone()))))
                 }
-                Err(reason) => tracing::warn!("a connection to the socket for operators was closed: {reason}"),
+                Err(reason) => tracing::warn!("a connection to the admin socket was closed: {reason}"),
             }
         }
     };
@@ -99,7 +99,7 @@ async fn accept_all(listener: UnixListener, router: Router, stop: watch::Receive
 
 /// Who is at the other end, if it may be there. The socket's permissions keep others out already, but some systems do not look at them.
 fn operator(stream: &UnixStream) -> Result<Arc<Caller>, String> {
-    let user = stream.peer_cred().map_err(|error| format!("who it is cannot be found out: {error}"))?.uid();
+    let user = stream.peer_cred().map_err(|error| format!("its user cannot be determined: {error}"))?.uid();
     if user != ROOT && user != rustix::process::geteuid().as_raw() {
         return Err(format!("user {user} neither runs this server nor is root"));
     }

@@ -36,10 +36,11 @@ const LAST_LINES: Duration = Duration::from_secs(1);
 /// What is worth a line.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum AuditLevel {
-    /// What ends, deletes or resets something, batches, namespaces, keys, logins, the cluster; and every refusal.
+    /// Terminations, deletions, resets, batches, logins, changes to namespaces, keys and the cluster, and every denied
+    /// call.
     #[default]
     Changes,
-    /// Also starts, signals and everything else that changes workflows.
+    /// Also starts, signals and all other writes to workflows.
     Writes,
     /// Every call, those of workers included.
     All,

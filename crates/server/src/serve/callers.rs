@@ -24,34 +24,34 @@ const LOOK: Duration = Duration::from_secs(10);
 /// Flags of both start commands.
 #[derive(Clone, Debug, Default, Args)]
 pub struct CallerFlags {
-    /// A file with rules that give roles to tokens and client certificates. Read again when it changes.
+    /// A file of rules that map JWTs and client certificates to roles (RBAC). Reloaded when it changes.
     #[arg(long, value_name = "FILE")]
     pub access_rules: Option<PathBuf>,
-    /// Where a login system publishes the keys of its tokens: https:, http: or file:. Repeatable.
+    /// The JWKS URL with the signing keys of your identity provider: https:, http: or file:. Repeatable.
     #[arg(long, value_name = "URL")]
     pub jwt_key_source: Vec<String>,
-    /// For whom tokens must be made. Without it, all tokens of the login system are good.
+    /// The audience (aud) that a JWT must have. Without it, every token of the identity provider is accepted.
     #[arg(long, value_name = "NAME")]
     pub jwt_audience: Option<String>,
-    /// The claim of a token that lists NAMESPACE:ROLE. Default: permissions.
+    /// The JWT claim that lists NAMESPACE:ROLE. Default: permissions.
     #[arg(long, value_name = "NAME")]
     pub jwt_permissions_claim: Option<String>,
-    /// How a permission is written, if not as NAMESPACE:ROLE: a regular expression with the groups namespace and role.
+    /// A regular expression with the groups namespace and role, for permissions that are not written as NAMESPACE:ROLE.
     #[arg(long, value_name = "REGEX")]
     pub jwt_permissions_regex: Option<String>,
-    /// How often the keys of tokens are fetched, as 10m or 1h. Default: 10m. An unknown key is looked for at once.
+    /// How often the JWKS is refreshed, such as 10m or 1h. Default: 10m. An unknown key id triggers a refresh at once.
     #[arg(long, value_name = "TIME")]
     pub jwt_refresh: Option<String>,
-    /// A file with the authorities that key sources are checked with. Default: those of the system.
+    /// The CA bundle that verifies the JWKS URLs. Default: the system's CAs.
     #[arg(long, value_name = "FILE")]
     pub jwt_ca: Option<PathBuf>,
-    /// A file with hashes of API keys, made by `mainstay auth hash`, that are administrators while they stand there.
+    /// A file of API key hashes from `mainstay auth hash`. Each key is an administrator while the file lists it.
     #[arg(long, value_name = "FILE")]
     pub admin_key_hash: Option<PathBuf>,
-    /// A file that gets a line of JSON for what callers do.
+    /// Writes the audit log to this file: one JSON line for each audited call, without payloads.
     #[arg(long, value_name = "FILE")]
     pub audit_log: Option<PathBuf>,
-    /// What the audit log is told.
+    /// Which calls the audit log records.
     #[arg(long, value_enum, default_value_t, requires = "audit_log")]
     pub audit_level: AuditLevel,
 }
@@ -66,7 +66,7 @@ pub fn open(flags: &CallerFlags, node: &str, reload: &Reload) -> Result<Callers,
     };
     let Some(mut files) = files else { return Ok(Callers { audit, ..Callers::default() }) };
     let login = files.login.clone();
-    reload.add("the rules for callers", move || files.again());
+    reload.add("the access rules", move || files.again());
     let identify = Some(login.clone() as _);
     tokio::spawn(async move {
         loop {
@@ -95,7 +95,7 @@ impl CallerFiles {
         let CallerFlags { access_rules, jwt_key_source, admin_key_hash, .. } = flags;
         if access_rules.is_none() && jwt_key_source.is_empty() && admin_key_hash.is_none() {
             let alone =
-                |flag| format!("{flag} says something of tokens, but not where their keys are; add --jwt-key-source");
+                |flag| format!("{flag} configures JWTs, but no JWKS URL is given; add --jwt-key-source");
             return flags.of_tokens().map_or(Ok(None), |flag| Err(alone(flag)));
         }
         // Before they are read, so that a change meanwhile is seen.
@@ -167,7 +167,7 @@ impl CallerFlags {
         };
         let refresh = match &self.jwt_refresh {
             Some(text) => {
-                let wrong = || format!("--jwt-refresh {text} is no span of time; write it as 10m or 1h");
+                let wrong = || format!("--jwt-refresh {text} is not a duration; write it as 10m or 1h");
                 Some(read_span(text).ok_or_else(wrong)?)
             }
             None => None,

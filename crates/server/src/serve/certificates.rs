@@ -94,7 +94,7 @@ impl Look {
             let (begin, now) = (rfc3339(self.certificate.not_before), rfc3339(now));
             return Some((
                 true,
-                format!("{path} is good only from {begin} on, and the clock here says {now}: set the clock"),
+                format!("{path} is valid only from {begin} on, and the clock here says {now}: set the clock"),
             ));
         }
         match self.seconds_left(now) {
@@ -217,7 +217,7 @@ fn refresh(ports: &Ports) -> Result<bool, Failure> {
                 closed += refreshed.closed;
                 if refreshed.changed {
                     let until = rfc3339(server.certificate().holder.not_after);
-                    news.insert(format!("{}, good until {until}", server.files().pair.certificate.display()));
+                    news.insert(format!("{}, valid until {until}", server.files().pair.certificate.display()));
                 }
             }
             Err(problem) => {
@@ -231,7 +231,7 @@ fn refresh(ports: &Ports) -> Result<bool, Failure> {
     news.iter().for_each(|new| tracing::info!(component = "security", "in use from now on: {new}"));
     if closed > 0 {
         let why =
-            "connections were closed: their clients' certificates expired, or their authority is not believed any more";
+            "connections were closed: their clients' certificates expired, or their CA is no longer trusted";
         tracing::warn!(component = "security", closed, "{why}");
     }
     match problems.is_empty() {

@@ -14,16 +14,17 @@ use super::web_login::WebLoginFlags;
 
 #[derive(Debug, Subcommand)]
 pub enum ServerCommand {
-    /// Starts a server for development: one node on this machine, ready within a second.
+    /// Starts a development server: one node on this machine, ready within a second. Takes the flags of `temporal
+    /// server start-dev`.
     StartDev(Box<StartDev>),
-    /// Starts a node that keeps its data in a directory.
+    /// Starts a production server, alone or as a node of a cluster, with its data in a directory.
     Start(Box<Start>),
 }
 
 /// Flags of `server start-dev`.
 #[derive(Debug, Default, Args)]
 pub struct StartDev {
-    /// The directory that keeps the data. Without it, everything is gone when the server stops.
+    /// Persists the data in this directory. Without it, the data is deleted when the server stops.
     #[arg(long, short = 'f', value_name = "DIRECTORY")]
     pub db_filename: Option<PathBuf>,
     /// A namespace to create besides `default`. Repeatable.
@@ -39,7 +40,8 @@ pub struct StartDev {
     /// Types: Text, Keyword, Int, Double, Bool, Datetime, KeywordList.
     #[arg(long, value_name = "NAME=TYPE")]
     pub search_attribute: Vec<String>,
-    /// A setting of Temporal's dynamic configuration, as KEY=JSON. Unknown ones are ignored. Repeatable.
+    /// A value of Temporal's dynamic configuration, as KEY=JSON, such as the rate limit frontend.namespaceRPS=1000.
+    /// Unknown keys are ignored. Repeatable.
     #[arg(long, value_name = "KEY=JSON")]
     pub dynamic_config_value: Vec<String>,
     #[command(flatten)]
@@ -48,7 +50,7 @@ pub struct StartDev {
     pub disk: Disk,
     #[command(flatten)]
     pub ops: OpsFlags,
-    /// No web interface.
+    /// Disables the web interface.
     #[arg(long)]
     pub headless: bool,
     #[command(flatten)]
@@ -59,7 +61,7 @@ pub struct StartDev {
     pub callers: CallerFlags,
     #[command(flatten)]
     pub config: ConfigFlags,
-    /// Logs the settings at the start.
+    /// Logs all settings at startup.
     #[arg(long)]
     pub log_config: bool,
     #[command(flatten)]
@@ -88,19 +90,19 @@ impl IgnoredDev {
 /// Flags of the web interface.
 #[derive(Clone, Debug, Default, Args)]
 pub struct Ui {
-    /// Port of the web interface. Default: that of the gRPC API and 1000 for start-dev; none for start.
+    /// Port of the web interface. Default: the gRPC port plus 1000 for start-dev, disabled for start.
     #[arg(long)]
     pub ui_port: Option<u16>,
     /// Address of the web interface. Default: that of the gRPC API.
     #[arg(long, value_name = "ADDRESS")]
     pub ui_ip: Option<String>,
-    /// Path below which the web interface is, as /mainstay.
+    /// Path prefix of the web interface, such as /mainstay.
     #[arg(long, value_name = "PATH", default_value = "")]
     pub ui_public_path: String,
-    /// A codec server that browsers ask to decode payloads.
+    /// The codec server that browsers call to decode payloads.
     #[arg(long, value_name = "URL", default_value = "")]
     pub ui_codec_endpoint: String,
-    /// A name, besides localhost and IP addresses, at which browsers may open the web interface. Repeatable.
+    /// A host name under which browsers may open the web interface, besides localhost and IP addresses. Repeatable.
     #[arg(long, value_name = "NAME")]
     pub ui_allowed_host: Vec<String>,
     #[command(flatten)]
@@ -110,25 +112,25 @@ pub struct Ui {
 /// Flags of `server start`.
 #[derive(Debug, Args)]
 pub struct Start {
-    /// The directory that keeps the data; created if it does not exist.
+    /// The data directory; created if it does not exist.
     #[arg(long, value_name = "DIRECTORY")]
     pub data_dir: PathBuf,
     /// Address and port to listen on.
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:7233")]
     pub listen: String,
-    /// The node's name, unique in its cluster and kept for ever. With it, --peer-listen and --join a node is part of a cluster.
+    /// The node's name: unique in its cluster, and permanent. A node of a cluster needs this, --peer-listen and --join.
     #[arg(long, value_name = "NAME", requires = "peer_listen")]
     pub node_name: Option<String>,
     /// Address and port to listen on for the other nodes.
     #[arg(long, value_name = "ADDRESS:PORT", requires = "node_name")]
     pub peer_listen: Option<String>,
-    /// The host, or host and peer port, at which the others and clients reach this node. Default: as it listens.
+    /// The host, or host and peer port, at which other nodes and clients reach this node. Default: the listen address.
     #[arg(long, value_name = "HOST[:PORT]", requires = "peer_listen")]
     pub advertise: Option<String>,
-    /// Where the other nodes listen for each other, separated by commas; this node may be among them.
+    /// The peer addresses of the other nodes, separated by commas. May include this node.
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', requires = "peer_listen")]
     pub join: Vec<String>,
-    /// How many nodes a new cluster begins with.
+    /// How many nodes a new cluster waits for before it forms.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=5))]
     pub bootstrap_expect: u32,
     #[command(flatten)]
@@ -136,7 +138,8 @@ pub struct Start {
     /// Stops when stdin ends, as with whoever started it.
     #[arg(long, hide = true)]
     pub stop_with_stdin: bool,
-    /// Allows addresses that other machines can reach without TLS, and asks nobody who they are. For networks that are trusted.
+    /// Allows listening on addresses other than loopback without TLS and without authentication. Only for trusted
+    /// networks.
     #[arg(long)]
     pub insecure: bool,
     #[command(flatten)]
@@ -153,7 +156,8 @@ pub struct Start {
     pub callers: CallerFlags,
     #[command(flatten)]
     pub config: ConfigFlags,
-    /// A setting of Temporal's dynamic configuration, as KEY=JSON. Unknown ones are ignored. Repeatable.
+    /// A value of Temporal's dynamic configuration, as KEY=JSON, such as the rate limit frontend.namespaceRPS=1000.
+    /// Unknown keys are ignored. Repeatable.
     #[arg(long, value_name = "KEY=JSON")]
     pub dynamic_config_value: Vec<String>,
 }
@@ -161,10 +165,10 @@ pub struct Start {
 /// What a new data directory or cluster begins with. What is there already stays as it is.
 #[derive(Debug, Args)]
 pub struct NewCluster {
-    /// Shards to begin with. They can be split later: mainstay cluster split-shard.
+    /// The initial number of shards. To add more later: mainstay cluster split-shard.
     #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=256))]
     pub shards: u32,
-    /// Replicas of each shard in a cluster of as many nodes or more: 3 or 5.
+    /// The replication factor: 3 or 5 replicas of each shard, once the cluster has that many nodes.
     #[arg(long, value_name = "N", default_value_t = 3)]
     pub replicas: u32,
 }
@@ -172,8 +176,8 @@ pub struct NewCluster {
 /// How much of the disk a server may take.
 #[derive(Debug, Default, Args)]
 pub struct Disk {
-    /// Most bytes that the data may take, as 500MiB or 20GB. Beyond it new work is refused, while reads and deletes go on.
-    /// Default: all of the disk but a reserve.
+    /// The disk space that the data may use, such as 500MiB or 20GB. Beyond it new work is rejected; reads and deletes
+    /// still work. Default: the whole disk minus a reserve.
     #[arg(long, value_name = "SIZE")]
     pub disk_budget: Option<ByteSize>,
 }
@@ -181,7 +185,7 @@ pub struct Disk {
 /// The flag that names a file with settings.
 #[derive(Clone, Debug, Default, Args)]
 pub struct ConfigFlags {
-    /// A file with settings: `mainstay config example` prints one. Also MAINSTAY_CONFIG.
+    /// The configuration file (TOML); `mainstay config example` prints one. Also MAINSTAY_CONFIG.
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
 }

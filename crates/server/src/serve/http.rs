@@ -15,11 +15,11 @@ use crate::Failure;
 /// Flags of both start commands.
 #[derive(Debug, Default, Args)]
 pub struct HttpFlags {
-    /// Port of the HTTP/JSON API. Default: one that is free for start-dev, none for start.
+    /// Port of the HTTP/JSON API. Default: a free port for start-dev, disabled for start.
     #[arg(long, value_name = "PORT")]
     pub http_port: Option<u16>,
-    /// Names by which the HTTP API may be called besides IP addresses and localhost, as flow.example.com or *.example.com;
-    /// * is any. Others are refused, since they may be a web page's trick. Separated by commas.
+    /// Host names that the HTTP API accepts besides IP addresses and localhost, separated by commas, such as
+    /// flow.example.com or *.example.com; * accepts any. Others are rejected, against DNS rebinding.
     #[arg(long, value_name = "HOST", value_delimiter = ',')]
     pub http_allowed_hosts: Vec<String>,
 }

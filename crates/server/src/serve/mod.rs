@@ -158,7 +158,7 @@ fn report_ready(settings: &Settings, sockets: &Sockets, node: &Node, supervisor:
     if settings.asks_callers && Service::access(node).keys.is_empty() {
         let path = settings.data.as_deref().unwrap_or(Path::new("DIRECTORY")).display();
         tracing::warn!(
-            "callers must prove who they are, and there is no API key yet; make the first one on this machine: \
+            "authentication is required, and there is no API key yet; create the first one on this machine: \
              mainstay auth key create admin --grant cluster:admin --no-expiry --data-dir {path}"
         );
     }

@@ -33,8 +33,8 @@ const UNAUTHORIZED: &str = "Request unauthorized.";
 /// Flags of either start command.
 #[derive(Clone, Debug, Default, Args)]
 pub struct OpsFlags {
-    /// Port of /metrics, /livez, /readyz and /version, at the address of the gRPC API.
-    /// Default: a free one for start-dev, none for start.
+    /// Port of the Prometheus /metrics, /livez, /readyz and /version, on the address of the gRPC API. Default: a free
+    /// port for start-dev, disabled for start.
     #[arg(long, value_name = "PORT")]
     pub metrics_port: Option<u16>,
 }
@@ -144,7 +144,7 @@ impl Host for Told {
             return Box::pin(async { Ok(()) });
         }
         let Some(router) = self.router.get().cloned() else {
-            let reason = "callers cannot be checked yet: the node has not started".to_owned();
+            let reason = "callers cannot be authenticated yet: the node has not started".to_owned();
             return Box::pin(async { Err((StatusCode::SERVICE_UNAVAILABLE, reason)) });
         };
         // An empty message of a call that needs the same role.

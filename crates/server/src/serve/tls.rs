@@ -22,35 +22,37 @@ use crate::Failure;
 /// Flags of both start commands.
 #[derive(Clone, Debug, Default, Args)]
 pub struct TlsFlags {
-    /// Uses the certificates in this directory: node.crt and node.key for clients, client-ca.crt to know theirs, and peer.crt, peer.key
-    /// and peer-ca.crt between nodes. `mainstay certs` makes them. Files that are replaced are used within 10 seconds.
+    /// Enables TLS with the certificates in this directory: node.crt and node.key for clients, client-ca.crt for mTLS
+    /// with clients, and peer.crt, peer.key and peer-ca.crt for mTLS between nodes. `mainstay certs` creates them.
+    /// Replaced files are reloaded within 10 seconds.
     #[arg(long, value_name = "DIR")]
     pub certs_dir: Option<PathBuf>,
-    /// The certificate that clients see, in place of node.crt.
+    /// The server certificate, instead of node.crt.
     #[arg(long, value_name = "FILE", conflicts_with = "tls_outside")]
     pub tls_cert: Option<PathBuf>,
-    /// Its key, in place of node.key.
+    /// The private key of the server certificate, instead of node.key.
     #[arg(long, value_name = "FILE", conflicts_with = "tls_outside")]
     pub tls_key: Option<PathBuf>,
-    /// Who signs the certificates of clients, in place of client-ca.crt.
+    /// The CA that verifies client certificates (mTLS), instead of client-ca.crt.
     #[arg(long, value_name = "FILE", conflicts_with = "tls_outside")]
     pub client_ca: Option<PathBuf>,
-    /// Refuses clients of the gRPC and HTTP APIs that show no certificate.
+    /// Requires mTLS: rejects gRPC and HTTP API clients without a client certificate.
     #[arg(long, conflicts_with = "tls_outside")]
     pub require_client_cert: bool,
-    /// The certificate that other nodes see, in place of peer.crt.
+    /// The certificate for mTLS between nodes, instead of peer.crt.
     #[arg(long, value_name = "FILE")]
     pub peer_cert: Option<PathBuf>,
-    /// Its key, in place of peer.key.
+    /// The private key of the peer certificate, instead of peer.key.
     #[arg(long, value_name = "FILE")]
     pub peer_key: Option<PathBuf>,
-    /// Who signs the certificates of nodes, in place of peer-ca.crt.
+    /// The CA that verifies other nodes, instead of peer-ca.crt.
     #[arg(long, value_name = "FILE")]
     pub peer_ca: Option<PathBuf>,
-    /// Whether other nodes must use TLS. With optional, a cluster goes from plain to encrypted one node after the other.
+    /// Whether other nodes must use mTLS. With optional, a cluster moves from plaintext to TLS in a rolling restart.
     #[arg(long, value_name = "WHEN", value_enum, default_value_t)]
     pub peer_tls: PeerTls,
-    /// TLS ends in front of this server, at a balancer or in a mesh. Clients speak plainly here, and prove who they are.
+    /// TLS is terminated in front of this server, by a load balancer or service mesh. Clients connect in plaintext, and
+    /// must authenticate.
     #[arg(long)]
     pub tls_outside: bool,
 }
@@ -87,7 +89,7 @@ impl TlsFlags {
         let server = server.filter(|_| !self.tls_outside);
         let client_ca = self.find(&self.client_ca, "client-ca.crt");
         if self.require_client_cert && (client_ca.is_none() || server.is_none()) {
-            return Err("--require-client-cert needs a certificate of this server and the authority that signs those of clients: \
+            return Err("--require-client-cert needs a server certificate and the CA of the client certificates: \
                         --certs-dir with node.crt and client-ca.crt, or --tls-cert, --tls-key and --client-ca"
                 .into());
         }
@@ -96,7 +98,7 @@ impl TlsFlags {
             (Some(pair), Some(authority)) => Some((pair, authority)),
             (Some(pair), None) => {
                 return Err(format!(
-                    "{} is there, but not the authority by which nodes know each other: copy peer-ca.crt beside it, or name it with --peer-ca",
+                    "{} is there, but not the CA that verifies other nodes: copy peer-ca.crt beside it, or name it with --peer-ca",
                     pair.certificate.display()
                 ));
             }
@@ -236,7 +238,7 @@ impl Guard {
         }
         if self.nodes && nodes.is_some() && peer_tls == PeerTls::Optional {
             found.push(
-                "speaks to other nodes without TLS if they have none; once all have certificates, start each without --peer-tls=optional"
+                "connects to other nodes without TLS if they have no certificate; once all have certificates, start each without --peer-tls=optional"
                     .into(),
             );
         }

@@ -26,20 +26,20 @@ const METHOD: &str = "LogIn";
 /// Flags of the web interface.
 #[derive(Clone, Debug, Default, Args)]
 pub struct WebLoginFlags {
-    /// A login system for the web interface that speaks OpenID Connect, as https://login.example. Whoever logs in there gets the roles that
-    /// --access-rules gives. People come back to /login/return, which the login system must allow.
+    /// The OIDC identity provider for single sign-on (SSO) to the web interface, such as `https://login.example`. Users
+    /// get their roles from --access-rules. The provider must allow the redirect URI /login/return.
     #[arg(long, value_name = "URL", requires = "oidc_client_id")]
     pub oidc_issuer: Option<String>,
-    /// The name of this server at the login system.
+    /// The OIDC client id of this server.
     #[arg(long, value_name = "NAME", requires = "oidc_issuer")]
     pub oidc_client_id: Option<String>,
-    /// A file with the secret that the login system gave this server, if it gave one.
+    /// A file with the OIDC client secret. Leave it out for a public client.
     #[arg(long, value_name = "FILE", requires = "oidc_issuer")]
     pub oidc_client_secret_file: Option<PathBuf>,
-    /// A file with the authorities that the login system is checked with. Default: those of the system.
+    /// The CA bundle that verifies the identity provider. Default: the system's CAs.
     #[arg(long, value_name = "FILE", requires = "oidc_issuer")]
     pub oidc_ca: Option<PathBuf>,
-    /// What the login system is asked to tell, separated by commas. Default: profile,email.
+    /// The OIDC scopes to request, separated by commas. Default: profile,email.
     #[arg(long, value_name = "NAME", value_delimiter = ',', requires = "oidc_issuer")]
     pub oidc_scopes: Vec<String>,
 }
@@ -64,7 +64,7 @@ impl WebLoginFlags {
             scopes,
         };
         let open_id =
-            OpenId::new(settings).map_err(|problem| format!("the login system of --oidc-issuer: {problem}"))?;
+            OpenId::new(settings).map_err(|problem| format!("the identity provider of --oidc-issuer: {problem}"))?;
         Ok(Some(Arc::new(open_id)))
     }
 }
@@ -90,7 +90,7 @@ impl WebLogin {
         (listen, encrypted): (SocketAddr, bool),
     ) -> Result<Self, Failure> {
         if open_id.as_ref().is_some_and(|system| system.is_open_to_others()) {
-            tracing::warn!("--oidc-issuer has no encryption: whoever is between could log in as anybody; use https:");
+            tracing::warn!("--oidc-issuer is not encrypted: an attacker on the network could log in as any user; use https:");
         }
         let rules = match &callers.identify {
             Some(rules) => rules.clone(),
@@ -167,12 +167,12 @@ impl Door for WebLogin {
     }
 
     fn welcome(&self, caller: &Caller) {
-        tracing::info!(caller = caller.name, kind = caller.kind.name(), "somebody logged in to the web interface");
+        tracing::info!(caller = caller.name, kind = caller.kind.name(), "a user logged in to the web interface");
         self.record(Some(caller), None);
     }
 
     fn turn_away(&self, reason: &str) {
-        tracing::warn!("somebody could not log in to the web interface: {reason}");
+        tracing::warn!("a login to the web interface failed: {reason}");
         self.record(None, Some(reason));
     }
 }
@@ -198,7 +198,7 @@ mod tests {
         std::fs::write(&secret, "hush\n").expect("writes");
         assert_eq!(flags.open_id().expect("is right").expect("is one").name(), "login.example");
         let odd = WebLoginFlags { oidc_issuer: Some("login.example".into()), ..flags };
-        assert!(wrong(&odd).starts_with("the login system of --oidc-issuer: "));
+        assert!(wrong(&odd).starts_with("the identity provider of --oidc-issuer: "));
         assert!(WebLoginFlags::default().open_id().expect("is right").is_none());
     }
 }

@@ -45,22 +45,23 @@ pub enum LogFormat {
 /// Flags that every command takes.
 #[derive(Clone, Debug, Default, Args)]
 pub struct LogFlags {
-    /// What to log to stderr. Default: warn for start-dev, info for start.
+    /// The level of the log on stderr. Default: warn for start-dev, info for start.
     #[arg(long, global = true, value_enum, ignore_case = true)]
     pub log_level: Option<LogLevel>,
-    /// How log lines look.
+    /// The format of log lines.
     #[arg(long, global = true, value_enum, ignore_case = true, default_value = "text")]
     pub log_format: LogFormat,
-    /// Levels of single modules, as mainstay_node=debug,openraft=info. Also MAINSTAY_LOG_FILTER.
+    /// Log levels for single modules, such as mainstay_node=debug,openraft=info. Also MAINSTAY_LOG_FILTER.
     #[arg(long, global = true, value_name = "MODULE=LEVEL,...")]
     pub log_filter: Option<String>,
-    /// Calls that take longer are logged, long polls apart; 0 for none.
+    /// Logs calls with a higher latency than this, except long polls. 0 disables it.
     #[arg(long, global = true, value_name = "MILLISECONDS", default_value_t = 2_000)]
     pub log_slow_ms: u64,
-    /// Where an OpenTelemetry collector takes traces by HTTP, as http://127.0.0.1:4318. Also OTEL_EXPORTER_OTLP_ENDPOINT.
+    /// Exports traces to this OpenTelemetry collector over OTLP/HTTP, such as `http://127.0.0.1:4318`. Also
+    /// OTEL_EXPORTER_OTLP_ENDPOINT.
     #[arg(long, global = true, value_name = "URL")]
     pub otlp_endpoint: Option<String>,
-    /// Calls traced in a second besides those that their callers trace, which all are.
+    /// How many calls per second are sampled for tracing. Calls that the client traces are always traced.
     #[arg(long, global = true, value_name = "CALLS", default_value_t = 100)]
     pub otlp_calls_per_second: u32,
 }

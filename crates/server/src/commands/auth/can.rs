@@ -14,9 +14,9 @@ const SERVICES: [&str; 3] = ["WorkflowService", "OperatorService", "AdminService
 /// Flags of `auth can`.
 #[derive(Debug, Args)]
 pub struct Can {
-    /// The method, as TerminateWorkflowExecution.
+    /// The method, such as TerminateWorkflowExecution.
     pub method: String,
-    /// Where. Also TEMPORAL_NAMESPACE.
+    /// The namespace. Also TEMPORAL_NAMESPACE.
     #[arg(long, short = 'n')]
     pub namespace: Option<String>,
     #[command(flatten)]

@@ -11,10 +11,10 @@ use crate::client::{Asked, Target};
 /// Flags of `auth enforce`.
 #[derive(Debug, Args)]
 pub struct Enforce {
-    /// Changes nothing, and says who would be refused.
+    /// Lists the recent callers that would be denied, and changes nothing.
     #[arg(long, conflicts_with = "off")]
     pub dry_run: bool,
-    /// Callers need no credentials any more where only this machine reaches the server.
+    /// Stops requiring authentication on ports that only the server's own machine can reach.
     #[arg(long)]
     pub off: bool,
     #[command(flatten)]
@@ -32,10 +32,10 @@ pub async fn run(flags: &Enforce, json_wanted: bool) -> Result<(), Failure> {
     }
     remarks.iter().for_each(say);
     match (flags.dry_run, flags.off) {
-        (true, _) if remarks.is_empty() => say("nobody who called lately would be refused"),
+        (true, _) if remarks.is_empty() => say("no recent caller would be denied"),
         (true, _) => {}
-        (_, true) => say("callers need no credentials any more on ports that only their own machine reaches"),
-        _ => say("from now on callers must prove who they are on every port"),
+        (_, true) => say("authentication is no longer required on loopback ports"),
+        _ => say("authentication is now required on every port"),
     }
     Ok(())
 }

@@ -19,7 +19,7 @@ const INPUT_MAX_BYTES: u64 = 4_096;
 /// Flags of `auth hash`.
 #[derive(Debug, Args)]
 pub struct Hash {
-    /// Makes a new key instead of reading one, and prints it on stderr.
+    /// Generates a new key instead of reading one, and prints it on stderr.
     #[arg(long)]
     pub new: bool,
 }

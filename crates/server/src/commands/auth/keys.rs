@@ -18,37 +18,37 @@ use crate::output::tell;
 
 #[derive(Debug, Subcommand)]
 pub enum KeyCommand {
-    /// Makes a key, and shows it once.
+    /// Creates an API key, and shows it once.
     Create(Create),
-    /// Lists the keys whose roles you could give, without their secrets.
+    /// Lists the API keys whose roles you could grant, without their secrets.
     List(Asked),
-    /// Gives a key another secret, and shows it once. Name and roles stay.
+    /// Rotates an API key: creates a new secret and shows it once. Name and roles stay.
     Rotate(Rotate),
-    /// Ends a key at once, with all that waits under it.
+    /// Revokes an API key, and ends the long polls that use it.
     Revoke(Revoke),
 }
 
 /// Flags of `auth key create`.
 #[derive(Debug, Args)]
 pub struct Create {
-    /// Who will use it, as billing-workers. Histories and the audit log show this name.
+    /// The key's name, such as billing-workers. Histories and the audit log show it.
     pub name: String,
-    /// What its holder may do in the namespaces that --namespace names: read, worker, write or admin.
+    /// The role in the namespaces of --namespace: read, worker, write or admin.
     #[arg(long, value_name = "ROLE", requires = "namespace")]
     pub role: Option<String>,
-    /// A namespace, or all that begin alike, as 'billing-*'. Repeatable.
+    /// A namespace, or a prefix such as 'billing-*'. Repeatable.
     #[arg(long, short = 'n', value_name = "NAMESPACE", requires = "role")]
     pub namespace: Vec<String>,
-    /// A role somewhere, as billing:worker or cluster:read. Repeatable.
+    /// A role in a scope, such as billing:worker or cluster:read. Repeatable.
     #[arg(long, value_name = "SCOPE:ROLE")]
     pub grant: Vec<String>,
-    /// For how long it is good, as 90d or 12h.
+    /// How long the key is valid, such as 90d or 12h.
     #[arg(long, value_name = "TIME", value_parser = durations::some_seconds, conflicts_with = "no_expiry")]
     pub ttl: Option<u64>,
-    /// It is good until it is revoked.
+    /// The key is valid until it is revoked.
     #[arg(long)]
     pub no_expiry: bool,
-    /// Most calls in a second. Default: no limit.
+    /// The key's rate limit, in calls per second. Default: no limit.
     #[arg(long, value_name = "CALLS", default_value_t = 0, hide_default_value = true)]
     pub calls_per_second: u32,
     #[command(flatten)]
@@ -60,7 +60,7 @@ pub struct Create {
 pub struct Rotate {
     /// The key's name or id.
     pub key: String,
-    /// How long the secret that it has now stays good. 0s ends it at once, as after a leak.
+    /// How long the old secret stays valid. Use 0s after a leak, to invalidate it at once.
     #[arg(long, value_name = "TIME", value_parser = durations::seconds, default_value = "7d")]
     pub overlap: u64,
     #[command(flatten)]
@@ -106,7 +106,7 @@ fn grants(flags: &Create) -> Result<Vec<String>, Failure> {
     let all = by_namespace.chain(flags.grant.iter().cloned());
     let all = all.map(|text| text.parse::<Grant>().map(|grant| grant.to_string())).collect::<Result<Vec<_>, _>>()?;
     if all.is_empty() {
-        return Err("what may its holder do? Say --role worker --namespace NAMESPACE, or --grant cluster:admin".into());
+        return Err("the key needs a role: pass --role worker --namespace NAMESPACE, or --grant cluster:admin".into());
     }
     Ok(all)
 }
@@ -117,7 +117,7 @@ fn lifetime(flags: &Create) -> Result<u64, Failure> {
         (Some(seconds), _) => Ok(seconds),
         (None, true) => Ok(0),
         (None, false) => {
-            Err("for how long is the key good? Say --ttl 90d, or --no-expiry: workers end when their key does".into())
+            Err("the key needs a lifetime: pass --ttl 90d, or --no-expiry; workers stop when their key expires".into())
         }
     }
 }
@@ -140,7 +140,7 @@ async fn show(target: &Target, key: &str, record: &KeyRecord, json_wanted: bool)
     let KeyRecord { name, grants, .. } = record;
     tell(format_args!("\nThis is {name}, {}: {}. It is shown only now.", grants.join(" "), expiry(record)));
     if let Some(until) = older_until(record) {
-        tell(format_args!("The secret that it had before is good until {}.", durations::shown(until)));
+        tell(format_args!("Its previous secret is valid until {}.", durations::shown(until)));
     }
     let lines = programs::lines(target, grants).await;
     tell(format_args!("\n{}", lines.trim_end()));
@@ -166,7 +166,7 @@ async fn list(flags: &Asked, json_wanted: bool) -> Result<(), Failure> {
         let keys: Vec<Value> = keys.iter().map(|key| json(key, None)).collect();
         say(json!({ "keys": keys }).to_string());
     } else if keys.is_empty() {
-        say("there are no keys whose roles you could give; make one: mainstay auth key create");
+        say("there are no keys whose roles you could grant; create one: mainstay auth key create");
     } else {
         say(table(&keys, TokioRuntime::wall_clock()).trim_end());
     }
@@ -193,7 +193,7 @@ fn table(keys: &[KeyRecord], now: Timestamp) -> String {
 fn expiry(key: &KeyRecord) -> String {
     match key.expires_ns {
         0 => "does not expire".into(),
-        expires => format!("good until {}", durations::shown(expires)),
+        expires => format!("valid until {}", durations::shown(expires)),
     }
 }
 

@@ -17,14 +17,14 @@ use crate::output::wants_json;
 
 #[derive(Debug, Subcommand)]
 pub enum UiCommand {
-    /// Prints a link that logs a browser in as you. It is good for one login within five minutes.
+    /// Prints a link that logs a browser in as you. It is valid for one login within five minutes.
     Login(LoginFlags),
 }
 
 /// Flags of `ui login`.
 #[derive(Debug, Args)]
 pub struct LoginFlags {
-    /// Where your browser finds the web interface, if not where the server says.
+    /// The URL of the web interface, if it differs from the one that the server reports.
     #[arg(long, value_name = "URL")]
     pub ui: Option<String>,
     #[command(flatten)]
@@ -53,8 +53,8 @@ pub fn run(global: &Global, command: &UiCommand) -> Result<(), Failure> {
         say(&link);
         // Not on stdout, so that the link alone can be given to another program.
         match made.ttl_s {
-            0 => tell("Nobody has to log in there."),
-            seconds => tell(format_args!("Good for one login within {} minutes.", seconds / 60)),
+            0 => tell("No login is required there."),
+            seconds => tell(format_args!("Valid for one login within {} minutes.", seconds / 60)),
         }
         Ok(())
     })

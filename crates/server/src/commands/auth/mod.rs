@@ -23,22 +23,22 @@ use crate::output::wants_json;
 
 #[derive(Debug, Subcommand)]
 pub enum AuthCommand {
-    /// Makes, lists, renews and revokes API keys.
+    /// Creates, lists, rotates and revokes API keys.
     Key {
         #[command(subcommand)]
         command: keys::KeyCommand,
     },
-    /// Says who you are to the server, and what you may do.
+    /// Shows the identity that the server authenticates you as, and your roles.
     Whoami(Asked),
-    /// Says whether you may call a method. Fails if not.
+    /// Checks whether you are authorized to call a method. Exits with 1 if not.
     Can(can::Can),
-    /// From now on callers prove who they are on every port, also on loopback.
+    /// Requires authentication on every port, including loopback.
     Enforce(enforce::Enforce),
     /// Prints the hash of an API key that is read from stdin, for `server start --admin-key-hash`.
     Hash(hash::Hash),
-    /// Says which rules apply to a token or a certificate, and what they give. No server is asked.
+    /// Tests access rules offline: shows which rules match a JWT or a certificate, and the roles they grant.
     Try(try_rules::TryRules),
-    /// Ends the web sessions of people.
+    /// Manages the sessions of the web interface.
     Sessions {
         #[command(subcommand)]
         command: SessionsCommand,
@@ -47,14 +47,14 @@ pub enum AuthCommand {
 
 #[derive(Debug, Subcommand)]
 pub enum SessionsCommand {
-    /// Ends the sessions that somebody has now. Who may log in can do so again.
+    /// Logs a user out everywhere. The user can log in again.
     End(EndSessions),
 }
 
 /// Flags of `auth sessions end`.
 #[derive(Debug, Args)]
 pub struct EndSessions {
-    /// The person's name, as `auth whoami` and the audit log show it.
+    /// The user's name, as `auth whoami` and the audit log show it.
     pub name: String,
     #[command(flatten)]
     pub asked: Asked,

@@ -44,7 +44,7 @@ fn for_server(address: &str, has_tls: bool, namespace: &str) -> String {
     let net = choose("new()", "new() { Disabled = true }");
     let ca = if has_tls {
         format!(
-            "If its certificate is not from a public authority, `mainstay certs show {address}` says what to add.\n"
+            "If its certificate is not from a public CA, `mainstay certs show {address}` says what to add.\n"
         )
     } else {
         String::new()

@@ -24,10 +24,10 @@ pub struct TryRules {
     /// The file of rules, as for --access-rules.
     #[arg(long, value_name = "FILE")]
     pub rules: PathBuf,
-    /// A file with a token of a login system; - reads it from stdin. Its signature is not checked.
+    /// A file with a JWT; - reads it from stdin. Its signature is not verified.
     #[arg(long, value_name = "FILE", required_unless_present = "cert", conflicts_with = "cert")]
     pub token: Option<PathBuf>,
-    /// A file with a client's certificate.
+    /// A file with a client certificate.
     #[arg(long, value_name = "FILE")]
     pub cert: Option<PathBuf>,
 }
@@ -65,8 +65,8 @@ fn token(rules: &Rules, text: &str, now: Timestamp) -> Result<String, Failure> {
     let jwt = &rules.jwt;
     let permissions = Permissions::new(jwt.permissions_claim.as_deref(), jwt.permissions_regex.as_deref())?;
     let mut told = match token.check_claims(jwt.audience.as_deref(), now) {
-        Ok(until) => format!("The token of {name} is good until {}, if its signature is.\n", rfc3339(until)),
-        Err(why) => format!("The token of {name} would be refused now: {}. If it were good:\n", refused(why)),
+        Ok(until) => format!("The token of {name} is valid until {}, if its signature is.\n", rfc3339(until)),
+        Err(why) => format!("The token of {name} would be refused now: {}. If it were valid:\n", refused(why)),
     };
     let (mut grants, remarks) = permissions.read(&token.claims);
     if !grants.is_empty() {
@@ -88,8 +88,8 @@ fn certificate(rules: &Rules, path: &Path, now: Timestamp) -> Result<String, Fai
     let name = mainstay_login::identify::name_of(holder);
     let until = rfc3339(holder.not_after);
     let mut told = match holder.not_after > now {
-        true => format!("The certificate of {name} is good until {until}, if the server believes its authority.\n"),
-        false => format!("The certificate of {name} expired at {until}. If it were good:\n"),
+        true => format!("The certificate of {name} is valid until {until}, if the server trusts its CA.\n"),
+        false => format!("The certificate of {name} expired at {until}. If it were valid:\n"),
     };
     let verdicts = rules.explain_certificate(holder);
     explain(&mut told, &verdicts);

@@ -25,10 +25,10 @@ pub async fn ask(target: &Target) -> Result<WhoAmIResponse, Failure> {
 fn describe(who: &WhoAmIResponse) -> String {
     let known_by = match who.kind.as_str() {
         "anybody" => {
-            return "you are anybody: nobody is asked for credentials here, and everybody may do everything".into();
+            return "you are anonymous: authentication is not required here, and every caller may do everything".into();
         }
         "key" => "by an API key",
-        "jwt" => "by a token of the login system",
+        "jwt" => "by a JWT",
         "certificate" => "by a client certificate",
         "local" => "as a user of the server's machine",
         other => other,
@@ -37,7 +37,7 @@ fn describe(who: &WhoAmIResponse) -> String {
     let roles = if who.grants.is_empty() { "no role".to_owned() } else { who.grants.join(" ") };
     let open =
         if who.asked_for_credentials { "" } else { "\nothers need no credentials here; see `mainstay auth enforce`" };
-    format!("you are {}, known {known_by}{until}\nroles: {roles}{open}", who.name)
+    format!("you are {}, authenticated {known_by}{until}\nroles: {roles}{open}", who.name)
 }
 
 pub fn json(who: &WhoAmIResponse) -> Value {
@@ -65,7 +65,7 @@ mod tests {
         };
         assert_eq!(
             describe(&who),
-            "you are billing-workers, known by an API key, until 1970-01-01 00:01 UTC\nroles: billing:worker"
+            "you are billing-workers, authenticated by an API key, until 1970-01-01 00:01 UTC\nroles: billing:worker"
         );
     }
 }

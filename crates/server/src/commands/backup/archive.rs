@@ -31,13 +31,15 @@ const SECOND_NS: i64 = 1_000_000_000;
 /// Flags of `backup start`.
 #[derive(Debug, Args)]
 pub struct Start {
-    /// A directory that all nodes of the cluster share, or s3://bucket/prefix, gs://bucket/prefix or az://container/prefix. The servers take their credentials from their own environment.
+    /// A directory that all nodes share, or s3://bucket/prefix, gs://bucket/prefix or az://container/prefix. Each node
+    /// takes the credentials from its own environment.
     #[arg(value_name = "DIRECTORY|URL")]
     pub place: String,
-    /// How far back one can restore, as 14d. What is older is removed. Default: for ever.
+    /// The retention: how far back you can restore, such as 14d. Older data is deleted. Default: forever.
     #[arg(long, value_name = "SPAN", value_parser = durations::some_seconds)]
     pub keep: Option<u64>,
-    /// Encrypts the archive with the key in this file, which every node has at the same path: 32 random characters or more.
+    /// Encrypts the archive with the key in this file: 32 or more random characters. Every node needs it at the same
+    /// path.
     #[arg(long, value_name = "FILE")]
     pub key_file: Option<PathBuf>,
     #[command(flatten)]
@@ -50,13 +52,13 @@ pub struct Expire {
     /// The archive: a directory, or s3://bucket/prefix, gs://bucket/prefix or az://container/prefix.
     #[arg(value_name = "DIRECTORY|URL")]
     pub place: String,
-    /// How far back one can still restore afterwards, as 14d.
+    /// The retention: how far back you can still restore afterwards, such as 14d.
     #[arg(long, value_name = "SPAN", value_parser = durations::seconds)]
     pub keep: u64,
-    /// Whose archive, if there are those of several clusters.
+    /// The cluster id, if the location holds archives of several clusters.
     #[arg(long, value_name = "ID")]
     pub cluster: Option<String>,
-    /// The file with its key, if it is encrypted.
+    /// The file with the encryption key, if the archive is encrypted.
     #[arg(long, value_name = "FILE")]
     pub key_file: Option<PathBuf>,
 }
@@ -126,8 +128,8 @@ pub fn start(flags: &Start) -> Result<(), Failure> {
             };
         }
     })?;
-    say(format_args!("the cluster archives itself to {} from now on, every 10 seconds", record.address));
-    say("The first full copy has begun; one can restore as soon as it is complete: mainstay backup status");
+    say(format_args!("continuous backup to {} has started, with a restore point every 10 seconds", record.address));
+    say("The first full copy has begun; you can restore as soon as it is complete: mainstay backup status");
     if !record.key_file.is_empty() {
         say("Keep a copy of the key away from the archive and from the servers: without it nobody can restore.");
     }
@@ -138,11 +140,11 @@ pub fn start(flags: &Start) -> Result<(), Failure> {
 pub fn stop(asked: &Asked) -> Result<(), Failure> {
     let target = Target::new(&asked.connect, None)?;
     let address = TokioRuntime::new(1).block_on(async {
-        let archive = status::of(&target).await?.archive.ok_or("this cluster does not archive itself")?;
+        let archive = status::of(&target).await?.archive.ok_or("continuous backup is off")?;
         put(&target, ArchiveRecord::default()).await?;
         Ok::<_, Failure>(archive.address)
     })?;
-    say(format_args!("the cluster archives itself no more; what there is stays at {address}"));
+    say(format_args!("continuous backup has stopped; the archive stays at {address}"));
     Ok(())
 }
 
@@ -172,14 +174,14 @@ pub fn age(nanos: i64) -> String {
 
 fn describe(status: &GetClusterStatusResponse, now_ns: i64) -> String {
     let Some(record) = &status.archive else {
-        return "this cluster does not archive itself; mainstay backup start DIRECTORY|URL has it do so\n".into();
+        return "continuous backup is off; to start it: mainstay backup start DIRECTORY|URL\n".into();
     };
     let Some((_, note)) = written(status) else {
-        return format!("{}: the node that writes it has not said anything yet\n", record.address);
+        return format!("{}: the node that writes it has not reported yet\n", record.address);
     };
     let mut text = format!("{}: ", record.address);
     match note.spans.split_last() {
-        None => text += "one cannot restore from it yet, since there is no full copy\n",
+        None => text += "you cannot restore from it yet, since there is no full copy\n",
         Some((last, earlier)) => {
             text += "you can restore to any time\n";
             for span in earlier {
@@ -191,7 +193,7 @@ fn describe(status: &GetClusterStatusResponse, now_ns: i64) -> String {
         }
     }
     if note.base_bytes > 0 {
-        text += &format!("a full copy is under way, and has {}\n", ByteSize(note.base_bytes));
+        text += &format!("a full copy is in progress, and has written {}\n", ByteSize(note.base_bytes));
     }
     if !note.problem.is_empty() {
         text += &format!("problem: {}\n", note.problem);

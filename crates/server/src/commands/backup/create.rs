@@ -26,13 +26,14 @@ pub struct Create {
     /// A new or empty directory for the backup, on this machine.
     #[arg(required_unless_present = "into")]
     pub directory: Option<PathBuf>,
-    /// Makes a new directory for the backup in this folder, named by its moment.
+    /// Creates the backup in a new subdirectory of this folder, named by its time.
     #[arg(long, value_name = "FOLDER", conflicts_with = "directory")]
     pub into: Option<PathBuf>,
-    /// Keeps so many backups of the cluster in the folder. Older ones are removed once every byte of the new one was read again.
+    /// Keeps this many backups of the cluster in the folder. Older ones are deleted after the new one is verified.
     #[arg(long, value_name = "COUNT", requires = "into", value_parser = clap::value_parser!(u32).range(1..))]
     pub keep: Option<u32>,
-    /// Encrypts the backup with the key in this file: 32 random characters or more. Nobody can restore it without them.
+    /// Encrypts the backup with the key in this file: 32 or more random characters. It cannot be restored without the
+    /// key.
     #[arg(long, value_name = "FILE")]
     pub key_file: Option<PathBuf>,
     #[command(flatten)]
@@ -67,11 +68,11 @@ pub fn run(flags: &Create) -> Result<(), Failure> {
         mainstay_backup::verify(&directory, key.as_ref()).map_err(sentence)?;
     }
     if let Err(reason) = runtime.block_on(report(&target, &manifest)) {
-        tell(format_args!("the backup is whole, but metrics and `doctor` do not count it: {reason}"));
+        tell(format_args!("the backup is complete, but metrics and `doctor` do not count it: {reason}"));
     }
     if let (Some(folder), Some(keep)) = (&flags.into, flags.keep) {
         let removed = series::keep_newest(folder, &manifest.cluster, keep as usize).map_err(sentence)?;
-        say("every byte of it was read again");
+        say("the new backup was verified");
         removed.iter().for_each(|old| say(format_args!("removed {}", old.display())));
     }
     Ok(())

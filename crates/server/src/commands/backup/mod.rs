@@ -20,19 +20,20 @@ use crate::global_flags::Global;
 
 #[derive(Debug, Subcommand)]
 pub enum BackupCommand {
-    /// Copies everything that a running cluster holds into a directory, as of one moment.
+    /// Creates one consistent backup of a running cluster in a directory.
     Create(Box<create::Create>),
-    /// Has a cluster archive itself from now on, so that one can restore it to any moment.
+    /// Starts continuous backup to an archive in a directory or a bucket, for point-in-time recovery.
     Start(archive::Start),
-    /// Says to which moments one can restore, how old the last one is, and what is wrong with the archive.
+    /// Shows the times that can be restored, the age of the last restore point, and any problem with the archive.
     Status(Asked),
-    /// Ends the archiving of a cluster. The archive stays as it is.
+    /// Stops continuous backup. The archive is kept.
     Stop(Asked),
-    /// Removes from an archive what is older than it has to be kept.
+    /// Deletes the parts of an archive that are older than the retention.
     Expire(archive::Expire),
-    /// Reads a backup and says whether it is as it was written. No server is asked.
+    /// Verifies the integrity of a backup or an archive, offline.
     Verify(verify::Verify),
-    /// Makes the data directory of a new cluster out of a backup, or of a moment in an archive. It does nothing until `cluster release`.
+    /// Restores a backup, or an archive to a point in time, into the data directory of a new cluster. That cluster is
+    /// held, and can only be read, until `cluster release`.
     Restore(restore::Restore),
 }
 

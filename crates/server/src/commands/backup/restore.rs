@@ -37,13 +37,14 @@ pub struct Restore {
     /// The name of the first node, if the new cluster is to have more than one.
     #[arg(long, value_name = "NAME")]
     pub node_name: Option<String>,
-    /// The file with the key of the backup, if it is encrypted.
+    /// The file with the encryption key, if the backup is encrypted.
     #[arg(long, value_name = "FILE")]
     pub key_file: Option<PathBuf>,
-    /// To which moment of an archive, as 2026-12-18T11:59, in UTC. The last one that is not later is taken. Default: the last one of all.
+    /// The point in time to restore an archive to, in UTC, such as 2026-12-18T11:59. The last restore point at or
+    /// before it is used. Default: the latest.
     #[arg(long, value_name = "TIME")]
     pub at: Option<String>,
-    /// Whose archive, if there are those of several clusters.
+    /// The cluster id, if the location holds archives of several clusters.
     #[arg(long, value_name = "ID")]
     pub cluster: Option<String>,
 }
@@ -60,7 +61,7 @@ fn of_backup(flags: &Restore, key: Option<&Key>) -> Result<(), Failure> {
     let directory = &flags.directory;
     if flags.at.is_some() || flags.cluster.is_some() {
         return Err(format!(
-            "{} is no archive, so it has one moment of one cluster: leave out --at and --cluster",
+            "{} is not an archive, so it has only one restore point: leave out --at and --cluster",
             directory.display()
         ));
     }
@@ -81,7 +82,7 @@ fn of_backup(flags: &Restore, key: Option<&Key>) -> Result<(), Failure> {
 /// Checks each object of the archive as it is read. If one is damaged, the new directory is removed again.
 fn of_archive(flags: &Restore, key: Option<Key>) -> Result<(), Failure> {
     let at = flags.at.as_deref().map(|text| {
-        read_time(text).ok_or_else(|| format!("--at {text} is no time; write it as 2026-12-18T11:59, in UTC"))
+        read_time(text).ok_or_else(|| format!("--at {text} is not a time; write it as 2026-12-18T11:59, in UTC"))
     });
     let at_ns = at.transpose()?.map(|time| time.as_nanos());
     let mut runtime = TokioRuntime::new(2);
@@ -134,7 +135,7 @@ fn tell_next_steps(flags: &Restore) {
     let path = flags.data_dir.display();
     let cluster = flags.node_name.as_ref().map(|name| format!(" --node-name {name} …")).unwrap_or_default();
     print(format_args!(
-        "It is a new cluster. Until you release it, it can be read, and nothing goes on in it:\n\
+        "It is a new cluster. Until you release it, it can only be read, and no workflow runs:\n\
          \x20 mainstay server start --data-dir {path}{cluster}\n\
          \x20 mainstay cluster release --dry-run      tells what will happen\n\
          \x20 mainstay cluster release                after the old cluster has stopped: two would do everything twice\n"

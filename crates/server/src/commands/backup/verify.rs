@@ -25,13 +25,14 @@ use crate::output::{Progress, say, tell};
 pub struct Verify {
     /// The backup, or an archive: a directory, or s3://bucket/prefix, gs://bucket/prefix or az://container/prefix.
     pub directory: PathBuf,
-    /// The file with its key, if it is encrypted. Without it, only checksums are compared.
+    /// The file with the encryption key, if it is encrypted. Without it, only checksums are verified.
     #[arg(long, value_name = "FILE")]
     pub key_file: Option<PathBuf>,
-    /// Whose archive, if there are those of several clusters.
+    /// The cluster id, if the location holds archives of several clusters.
     #[arg(long, value_name = "ID")]
     pub cluster: Option<String>,
-    /// Also applies an archive's log to each full copy, and compares the result with the next one. Takes room for a copy in TMPDIR meanwhile.
+    /// Also replays an archive's log on each full copy, and compares the result with the next copy. Needs space for one
+    /// copy in TMPDIR.
     #[arg(long)]
     pub replay: bool,
 }
@@ -46,12 +47,12 @@ fn of_backup(flags: &Verify, key: Option<&Key>) -> Result<(), Failure> {
     let directory = &flags.directory;
     if flags.replay {
         Manifest::read(directory).map_err(sentence)?;
-        return Err(format!("{} is no archive, so it has no log to apply: leave out --replay", directory.display()));
+        return Err(format!("{} is not an archive, so it has no log to replay: leave out --replay", directory.display()));
     }
     let manifest = mainstay_backup::verify(directory, key).map_err(sentence)?;
-    say(format_args!("{} is whole: {}", directory.display(), describe(&manifest)));
+    say(format_args!("{} is intact: {}", directory.display(), describe(&manifest)));
     if manifest.sealed.is_some() && key.is_none() {
-        say("only its checksums were compared; with --key-file it is opened as well");
+        say("only its checksums were verified; with --key-file it is decrypted as well");
     }
     Ok(())
 }
@@ -86,13 +87,13 @@ fn of_archive(flags: &Verify, key: Option<Key>) -> Result<(), Failure> {
 
 fn tell_whole(address: &str, found: &Verified) {
     let (copies, parts, bytes) = (found.copies, found.parts, ByteSize(found.bytes));
-    say(format_args!("{address} is whole: full copies: {copies}, parts of the log: {parts}, together {bytes}"));
+    say(format_args!("{address} is intact: full copies: {copies}, parts of the log: {parts}, together {bytes}"));
     let time = |nanos| rfc3339(Timestamp::from_nanos(nanos));
     for span in &found.spans {
-        say(format_args!("  one can restore to any time from {} to {}", time(span.from_ns), time(span.to_ns)));
+        say(format_args!("  you can restore to any time from {} to {}", time(span.from_ns), time(span.to_ns)));
     }
     if !found.is_opened {
-        say("only its checksums were compared; with --key-file it is opened as well");
+        say("only its checksums were verified; with --key-file it is decrypted as well");
     }
 }
 

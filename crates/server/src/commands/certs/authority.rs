@@ -21,7 +21,7 @@ pub fn create(directory: &Path, renew: bool) -> Result<Made, Failure> {
     let there = [CA, PEER_CA].into_iter().find(|name| files::certificate(directory, name).exists());
     if let Some(name) = there.filter(|_| !renew) {
         return Err(format!(
-            "{} is there already, and what it signed would no longer be believed; --renew makes another beside it",
+            "{} is there already, and what it signed would no longer be trusted; --renew makes another beside it",
             files::certificate(directory, name).display()
         ));
     }
@@ -46,16 +46,16 @@ fn told(directory: &Path, was_there: bool) -> String {
     let (at, flag) = (directory.display(), files::flag(directory));
     if was_there {
         return format!(
-            "{at} has new authorities, and those before are still believed. Now, one after the other:\n\
+            "{at} has new CAs, and the old ones are still trusted. Now, one after the other:\n\
              1. copy ca.crt, client-ca.crt and peer-ca.crt to every node, and ca.crt to the clients\n\
              2. renew each certificate, as with `mainstay certs create-node NAME --renew{flag}`\n\
              3. `mainstay certs create-ca --retire-old{flag}`, and copy the three files once more"
         );
     }
     format!(
-        "{at}/ca.crt       who signs for servers and clients; clients need this file\n\
-         {at}/peer-ca.crt  who signs for nodes\n\
-         Keep ca.key and peer-ca.key away from the nodes: whoever has them can be anybody.\n\
+        "{at}/ca.crt       the CA of servers and clients; clients need this file\n\
+         {at}/peer-ca.crt  the CA of nodes\n\
+         Keep ca.key and peer-ca.key away from the nodes: whoever has them can impersonate any client or node.\n\
          Next: mainstay certs create-node NAME --host HOST{flag}"
     )
 }
@@ -64,7 +64,7 @@ fn told(directory: &Path, was_there: bool) -> String {
 fn retire(directory: &Path) -> Result<Made, Failure> {
     if let Some((path, holder)) = signed_by_old(directory)? {
         return Err(format!(
-            "{} was signed by an old authority and would no longer be believed; renew {holder} first",
+            "{} was signed by an old CA and would no longer be trusted; renew {holder} first",
             path.display()
         ));
     }
@@ -81,9 +81,9 @@ fn retire(directory: &Path) -> Result<Made, Failure> {
         }
     }
     let told = if retired.is_empty() {
-        "There is no old authority.".to_owned()
+        "There is no old CA.".to_owned()
     } else {
-        "Only the newest authorities are believed. Copy ca.crt, client-ca.crt and peer-ca.crt to every node.".to_owned()
+        "Only the newest CAs are trusted. Copy ca.crt, client-ca.crt and peer-ca.crt to every node.".to_owned()
     };
     Ok(Made { files: retired, told })
 }

@@ -53,7 +53,7 @@ pub fn authority(what: &str, lifetime: Duration) -> Result<Pair, Failure> {
     let mut wanted = params(&format!("Mainstay {what} {mark}"), now() + lifetime);
     wanted.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     wanted.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    let made = wanted.self_signed(&key).map_err(|error| format!("the authority cannot be made: {error}"))?;
+    let made = wanted.self_signed(&key).map_err(|error| format!("the CA cannot be created: {error}"))?;
     Ok(Pair { certificate: made.pem(), key: key.serialize_pem() })
 }
 
@@ -64,7 +64,7 @@ impl Authority {
         if !key.exists() {
             let flag = files::flag(directory);
             return Err(format!(
-                "there is no {}: make the authorities first, with `mainstay certs create-ca{flag}`",
+                "there is no {}: create the CAs first, with `mainstay certs create-ca{flag}`",
                 key.display()
             ));
         }
@@ -129,7 +129,7 @@ fn subject(host: &str) -> Result<SanType, Failure> {
     if let Ok(address) = host.parse::<IpAddr>() {
         return Ok(SanType::IpAddress(address));
     }
-    host.to_owned().try_into().map(SanType::DnsName).map_err(|_| format!("--host {host} is no host name"))
+    host.to_owned().try_into().map(SanType::DnsName).map_err(|_| format!("--host {host} is not a host name"))
 }
 
 fn seconds(at: Timestamp) -> Duration {

@@ -108,7 +108,7 @@ impl Look {
         let today = day(Timestamp::from_nanos(nanos(now)));
         if begins.as_nanos() > nanos(now) {
             self.problems.push(format!(
-                "{at} is good only from {} on, and this machine's clock says {today}: set the clock, or make the certificate again",
+                "{at} is valid only from {} on, and this machine's clock says {today}: set the clock, or make the certificate again",
                 day(begins)
             ));
             return;
@@ -162,10 +162,10 @@ impl Look {
             Kind::Client => (there(CLIENT_CA).or_else(|| there(CA)), &[Side::Client][..]),
         };
         let Some(authority) = authority else {
-            let missing = "no authority beside it, so nobody can tell here who signed it";
+            let missing = "no CA beside it, so its issuer cannot be verified here";
             match self.kind {
                 Kind::Peer => self.problems.push(format!(
-                    "there is no {}, by which nodes know each other: copy it from where the certificates are made",
+                    "there is no {}, the CA that verifies other nodes: copy it from where the certificates are made",
                     files::certificate(directory, PEER_CA).display()
                 )),
                 _ => self.remarks.push(format!("{} has {missing}", self.at)),
@@ -183,7 +183,7 @@ impl Look {
     fn authority(&mut self, path: &Path, of_nodes: Option<PathBuf>) {
         if !self.certificate.is_authority {
             self.problems.push(format!(
-                "{} is no authority: it may not sign others. Was a node's or client's certificate copied there?",
+                "{} is not a CA: it may not sign certificates. Was a node's or client's certificate copied there?",
                 self.at
             ));
         }
@@ -192,7 +192,7 @@ impl Look {
         if nodes.iter().any(|node| node.holder.fingerprint == self.certificate.holder.fingerprint) {
             let of_nodes = of_nodes.display();
             self.problems.push(format!(
-                "{of_nodes} is the same authority as {}: whoever may make clients could make nodes. Put the peer-ca.crt \
+                "{of_nodes} is the same CA as {}: whoever may issue client certificates could impersonate nodes. Put the peer-ca.crt \
                  of `mainstay certs create-ca` there",
                 self.at
             ));

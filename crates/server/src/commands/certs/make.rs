@@ -73,10 +73,10 @@ fn which_go_where(authorities: &Path, directory: &Path, name: &str) -> String {
     }
     let mut told = format!("On this machine, start it with --certs-dir {at}. On another it needs of these files:\n");
     let of_node = [
-        ("node.crt, node.key", "what it shows clients"),
-        ("peer.crt, peer.key", "what it shows other nodes"),
-        ("peer-ca.crt", "who signs for nodes"),
-        ("client-ca.crt", "who signs for clients; without it the node asks them for no certificate"),
+        ("node.crt, node.key", "its server certificate"),
+        ("peer.crt, peer.key", "its certificate for mTLS between nodes"),
+        ("peer-ca.crt", "the CA of nodes"),
+        ("client-ca.crt", "the CA of clients; without it the node does not ask for client certificates"),
     ];
     for (file, what) in of_node {
         let _ = writeln!(told, "  {file:<20} {what}");
@@ -129,7 +129,7 @@ fn must_be_name(name: &str, also: &str) -> Result<(), Failure> {
         return Ok(());
     }
     let also: Vec<String> = also.chars().map(|c| format!("'{c}'")).collect();
-    Err(format!("{name:?} is no name: it may have letters, digits and {}", also.join(", ")))
+    Err(format!("{name:?} is not a valid name: it may have letters, digits and {}", also.join(", ")))
 }
 
 /// A host as it stands in certificates.
@@ -149,7 +149,7 @@ fn host_of(text: &str) -> Result<String, Failure> {
     if plain.len() <= 253 && plain.split('.').all(is_label) {
         return Ok(host.to_ascii_lowercase());
     }
-    Err(format!("--host {text} is no host name or address; say it without a scheme or port, as a.example or 10.0.0.7"))
+    Err(format!("--host {text} is not a host name or address; say it without a scheme or port, as a.example or 10.0.0.7"))
 }
 
 fn until(certificate: &Path) -> Result<String, Failure> {

@@ -26,13 +26,13 @@ pub const YEAR: Duration = Duration::from_secs(365 * DAY_S);
 
 #[derive(Debug, Subcommand)]
 pub enum CertsCommand {
-    /// Makes the authorities that sign certificates: one for servers and clients, another for the connections between nodes.
+    /// Creates two CAs: one for server and client certificates, and one for mTLS between nodes.
     CreateCa(CreateCa),
-    /// Makes the certificates of a node: one for its clients, another for the other nodes.
+    /// Creates a node's certificates: a server certificate for clients, and a peer certificate for other nodes.
     CreateNode(CreateNode),
-    /// Makes the certificate of a client.
+    /// Creates a client certificate for mTLS.
     CreateClient(CreateClient),
-    /// Shows whose certificates these are, until when they are good, what is wrong with them, and how clients connect.
+    /// Shows the subject, expiry and problems of certificates, and how clients connect with them.
     Show(Show),
 }
 
@@ -49,10 +49,10 @@ pub struct Directory {
 pub struct CreateCa {
     #[command(flatten)]
     pub directory: Directory,
-    /// Makes new authorities beside those that are there; both are believed until --retire-old.
+    /// Starts a CA rotation: creates new CAs. The old ones stay trusted until --retire-old.
     #[arg(long)]
     pub renew: bool,
-    /// Ends a renewal: the authorities before the newest ones are no longer believed.
+    /// Ends a CA rotation: only the newest CAs stay trusted.
     #[arg(long, conflicts_with = "renew")]
     pub retire_old: bool,
 }
@@ -60,12 +60,12 @@ pub struct CreateCa {
 /// Flags of `certs create-node`.
 #[derive(Debug, Args)]
 pub struct CreateNode {
-    /// The node's name, as --node-name says it.
+    /// The node's name, as in --node-name.
     pub name: String,
     /// A host name or address at which clients or other nodes reach the node, besides localhost. Repeatable.
     #[arg(long, value_name = "HOST", num_args = 1.., value_delimiter = ',')]
     pub host: Vec<String>,
-    /// Puts everything that the node needs into this directory, which then is copied to it. Default: beside the authorities.
+    /// Writes all files that the node needs to this directory, to be copied to it. Default: the directory of the CAs.
     #[arg(long, value_name = "DIRECTORY")]
     pub to: Option<PathBuf>,
     #[command(flatten)]
@@ -86,10 +86,10 @@ pub struct CreateClient {
 pub struct Kept {
     #[command(flatten)]
     pub directory: Directory,
-    /// How long the certificate is good, as 90d or 12h.
+    /// How long the certificate is valid, such as 90d or 12h.
     #[arg(long, value_name = "TIME", default_value = "365d", value_parser = span)]
     pub ttl: Duration,
-    /// Replaces what is there. A running server takes it within 10 seconds.
+    /// Replaces an existing certificate. A running server reloads it within 10 seconds.
     #[arg(long)]
     pub renew: bool,
 }
@@ -134,7 +134,7 @@ pub struct Made {
 
 /// Reads a span of time as `90d`, `12h`, `30m` or `45s`.
 fn span(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("{text} is no time such as 90d, 12h, 30m or 45s");
+    let wrong = || format!("{text} is not a duration such as 90d, 12h, 30m or 45s");
     let unit = match text.chars().last() {
         Some('d') => DAY_S,
         Some('h') => 3_600,

@@ -24,7 +24,7 @@ pub fn look(address: &str, directory: &Path, now: Duration) -> Result<Look, Fail
         let stream =
             shake(address, host, ClientOptions { verify: Verify::Nothing, ..ClientOptions::default() }).await?;
         let shown = stream.shown().into_iter().next();
-        let certificate = shown.ok_or_else(|| format!("{address} shows no certificate"))?;
+        let certificate = shown.ok_or_else(|| format!("{address} presents no certificate"))?;
         Ok::<_, Failure>((certificate, believed(address, host, &authorities).await))
     })?;
     let kind = if is_peer(&certificate, &believed) { Kind::Peer } else { Kind::Node };
@@ -66,15 +66,15 @@ async fn shake(address: &str, host: &str, mut options: ClientOptions) -> Result<
     let authority = options
         .authorities
         .as_ref()
-        .map_or("the system's authorities".to_owned(), |path| format!("the authority in {}", path.display()));
+        .map_or("the system's CAs".to_owned(), |path| format!("the CA in {}", path.display()));
     let client = Client::new(&options)?;
     let connected = async {
         let plain = TcpStream::connect(address).await;
         let plain = plain.map_err(|error| format!("nothing answers at {address}: {error}"))?;
         client.connect(host, plain).await.map_err(|error| match options.verify {
-            _ if is_without_tls(&error) => format!("{address} answers, but does not speak TLS: it has no certificate"),
-            Verify::Nothing => format!("{address} shows no certificate: {error}"),
-            _ => format!("a client that believes {authority} refuses {address}: {error}"),
+            _ if is_without_tls(&error) => format!("{address} responds, but does not use TLS: it has no certificate"),
+            Verify::Nothing => format!("{address} presents no certificate: {error}"),
+            _ => format!("a client that trusts {authority} rejects {address}: {error}"),
         })
     };
     let late = || format!("{address} does not answer within {} s", WITHIN.as_secs());

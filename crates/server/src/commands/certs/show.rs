@@ -113,10 +113,10 @@ fn is_for_clients(shown: &Shown) -> bool {
 
 fn what(kind: Kind) -> &'static str {
     match kind {
-        Kind::Authority => "signs others",
-        Kind::Node => "what the node shows clients",
-        Kind::Peer => "what the node shows other nodes",
-        Kind::Client => "what the client shows",
+        Kind::Authority => "CA",
+        Kind::Node => "server certificate",
+        Kind::Peer => "peer certificate",
+        Kind::Client => "client certificate",
     }
 }
 

@@ -88,7 +88,7 @@ fn mistakes_are_told_with_their_cure() {
     assert!(refused("create-node a --host https://a.example").contains("without a scheme or port"));
     assert!(refused("create-node a --host a.example:7233").contains("without a scheme or port"));
     assert!(refused("create-node a --host 0.0.0.0").contains("all addresses"));
-    assert!(refused("create-node a/b").contains("is no name"));
+    assert!(refused("create-node a/b").contains("is not a valid name"));
     assert!(refused("create-client c --ttl soon").contains("90d"));
 }
 
@@ -143,7 +143,7 @@ fn what_is_wrong_is_shown() {
     std::fs::copy(files::key(at, files::PEER), &key).expect("is copied");
     assert!(of_node(now).contains("is not the key of"));
     std::fs::copy(files::certificate(at, files::CA), files::certificate(at, files::PEER_CA)).expect("is copied");
-    assert!(problems(at, files::CLIENT_CA, now).join("\n").contains("could make nodes"));
+    assert!(problems(at, files::CLIENT_CA, now).join("\n").contains("could impersonate nodes"));
     assert!(problems(at, files::PEER, now).join("\n").contains("was not signed by an authority"));
 }
 

@@ -13,45 +13,46 @@ use crate::serve::flags::NewCluster;
 pub enum ClusterCommand {
     /// Runs a cluster on this machine, one process for each node, until Ctrl-C.
     Dev(ClusterDev),
-    /// Shows the nodes of a cluster and what each of them leads.
+    /// Shows the nodes of a cluster, their state and how many shards each leads.
     Status(Asked),
-    /// The same, as a table that is kept up to date with --watch.
+    /// Shows the nodes as `cluster status` does; --watch keeps the table up to date.
     Nodes(Watched),
-    /// Shows the shards of a cluster: who leads, who votes, how far each replica is.
+    /// Shows the shards of a cluster: leader, voters, and the progress of each replica.
     Shards(Watched),
-    /// Says what is wrong with a cluster, and what to do about it. Fails if something is.
+    /// Checks the health of a cluster, and says what to do about each problem. Exits with 1 if there is one.
     Check(Asked),
-    /// Waits until a node that was started has a replica of everything.
+    /// Waits until a newly started node has caught up on all its replicas.
     Add(MemberFlags),
-    /// Waits until a node votes, or says why it cannot.
+    /// Waits until a node is a voter, or says why it cannot become one.
     Promote(MemberFlags),
-    /// Takes a node out of the cluster for good.
+    /// Removes a node from the cluster permanently.
     Remove(Remove),
-    /// Takes a node out of the cluster, and another gets its votes.
+    /// Removes a node, and moves its votes to another node.
     Replace(Replace),
-    /// Hands over everything that a node leads, and keeps it so.
+    /// Drains a node for maintenance: transfers all its leaderships, and keeps it from leading.
     Drain(MemberFlags),
-    /// Ends a drain.
+    /// Ends a drain, so that the node can lead again.
     Resume(MemberFlags),
-    /// Makes a new shard that takes over half of a shard's slots, while both serve.
+    /// Splits a shard online: a new shard takes over half of its slots.
     SplitShard(SplitShard),
-    /// Moves a shard's replica from one node to another, while the shard serves.
+    /// Moves a shard's replica to another node, online.
     MoveShard(MoveShard),
-    /// Shows which releases the nodes run, and when the cluster begins to use what the newest one brings.
+    /// Shows and controls a rolling upgrade: the release of each node, and when the new feature level takes effect.
     Upgrade(Upgrade),
-    /// Lets a cluster that was restored from a backup begin to work.
+    /// Releases the hold on a restored cluster, so that its workflows, timers and schedules run.
     Release(Release),
-    /// Makes a backup of what is left when the majority of a cluster's nodes is lost for good. Without --accept-loss it only says what that is.
+    /// Recovers from permanent quorum loss: writes the surviving replicas as a backup. Without --accept-loss it only
+    /// reports what is left.
     Recover(Recover),
 }
 
 /// Flags of `cluster upgrade`.
 #[derive(Debug, Args)]
 pub struct Upgrade {
-    /// Begins now. No node can go back to the release before.
+    /// Raises the feature level now. After that no node can be downgraded.
     #[arg(long, conflicts_with_all = ["hold", "resume"])]
     pub finalize: bool,
-    /// Keeps the way back to the release before until --resume or --finalize.
+    /// Keeps the feature level, so that a downgrade stays possible, until --resume or --finalize.
     #[arg(long, conflicts_with = "resume")]
     pub hold: bool,
     /// Ends --hold.
@@ -93,7 +94,7 @@ pub struct MoveShard {
     /// The node that has a replica now.
     #[arg(long, value_name = "NODE")]
     pub from: String,
-    /// The node that is to have it.
+    /// The node that receives it.
     #[arg(long, value_name = "NODE")]
     pub to: String,
     /// How many seconds to wait until it is done.
@@ -106,7 +107,7 @@ pub struct MoveShard {
 /// Flags of `cluster remove`.
 #[derive(Debug, Args)]
 pub struct Remove {
-    /// Removes it though the rest cannot lose another node. Needs --cluster.
+    /// Removes the node even if one more failure would then lose the quorum. Needs --cluster.
     #[arg(long, requires = "cluster")]
     pub force_quorum_loss: bool,
     /// The id of the cluster, as `cluster status` shows it.
@@ -119,7 +120,7 @@ pub struct Remove {
 /// Flags of `cluster replace`.
 #[derive(Debug, Args)]
 pub struct Replace {
-    /// The node that takes its place; it is part of the cluster already.
+    /// The replacement node, which must have joined the cluster already.
     #[arg(long, value_name = "NODE")]
     pub by: String,
     #[command(flatten)]
@@ -129,7 +130,7 @@ pub struct Replace {
 /// Flags of `cluster nodes` and `cluster shards`.
 #[derive(Debug, Args)]
 pub struct Watched {
-    /// Shows it again every second until Ctrl-C.
+    /// Refreshes every second until Ctrl-C.
     #[arg(long, short = 'w')]
     pub watch: bool,
     #[command(flatten)]
@@ -142,17 +143,18 @@ pub struct ClusterDev {
     /// How many nodes.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub nodes: u16,
-    /// The directory that keeps the data of all nodes. Without it, everything is gone when the cluster stops.
+    /// Persists the data of all nodes in this directory. Without it, the data is deleted when the cluster stops.
     #[arg(long, value_name = "DIRECTORY")]
     pub data_dir: Option<PathBuf>,
-    /// Port of the first node's gRPC API. The others have the next ones; for each other nodes use ports 100 above,
-    /// for metrics 300 above.
+    /// The gRPC port of the first node; the others use the following ports. A node's peer port is 100 higher, and its
+    /// metrics port 300.
     #[arg(long, short = 'p', default_value_t = 7233)]
     pub port: u16,
-    /// No web interface. Otherwise each node has one, on a port 1000 above that of its gRPC API.
+    /// Disables the web interface. Otherwise each node serves it on its gRPC port plus 1000.
     #[arg(long)]
     pub headless: bool,
-    /// With TLS on every port and between the nodes. Callers need a key; the first one is made and shown.
+    /// Enables TLS on every port, mTLS between nodes, and authentication. Creates the certificates and prints the first
+    /// API key.
     #[arg(long)]
     pub secure: bool,
     #[command(flatten)]

@@ -35,16 +35,17 @@ const NAMED_MAX: usize = 20;
 /// Flags of `cluster recover`.
 #[derive(Debug, Args)]
 pub struct Recover {
-    /// The data directory of a node that is left, and has stopped. Repeatable: name all that are left.
+    /// The data directory of a surviving node, which must be stopped. Repeatable: name all survivors.
     #[arg(long, value_name = "DIRECTORY", required = true)]
     pub data_dir: Vec<PathBuf>,
-    /// Goes on without the lost nodes: writes what is left as a backup into this new or empty directory. What only they had is lost.
+    /// Writes the surviving replicas as a backup into this new or empty directory. Changes that only the lost nodes had
+    /// are lost.
     #[arg(long, value_name = "BACKUP")]
     pub accept_loss: Option<PathBuf>,
     /// Encrypts the backup with the key in this file.
     #[arg(long, value_name = "FILE", requires = "accept_loss")]
     pub key_file: Option<PathBuf>,
-    /// Lets the nodes run in the old cluster again, as long as nothing works that was recovered from it.
+    /// Lets the surviving nodes run in the old cluster again. Safe only if no recovered cluster was released.
     #[arg(long, conflicts_with = "accept_loss")]
     pub undo: bool,
 }
@@ -78,8 +79,8 @@ pub fn run(flags: &Recover) -> Result<(), Failure> {
             "{} of cluster {}: left are {}, lost are {lost}\n\
              the last change that is left is of {}; what only the lost nodes had after it is gone\n\
              better than to go on without them:\n\
-             \x20 start one of them again, if its disk is whole: then nothing is lost\n\
-             \x20 restore a backup, if it is young enough: it is all of one moment\n\
+             \x20 start one of them again, if its disk is intact: then nothing is lost\n\
+             \x20 restore a backup, if it is recent enough: it is consistent across shards\n\
              nothing was changed; to go on without them, add --accept-loss BACKUP (a new directory)\n",
             count(remains.groups.len(), "group"),
             cluster_of(&held),
@@ -207,7 +208,7 @@ fn check(remains: &Remains, held: &[Held], lost: &[Lost]) -> Result<(), Failure>
     }
     if let Some(Lost { name, address }) = lost.iter().find(|lost| answers(&lost.address)) {
         return Err(format!(
-            "{name} is not lost: somebody answers at {address}. Start {} again, and the cluster may have its majority; if that is another \
+            "{name} is not lost: something is listening at {address}. Start {} again, and the cluster may have its majority; if that is another \
              server, stop it for as long as this command runs",
             title(held)
         ));
@@ -282,7 +283,7 @@ fn describe_mended(mended: &Mended) -> String {
     if text.is_empty() {
         return text;
     }
-    format!("the shards were not all of one moment, and were made to fit:\n{text}")
+    format!("the shards ended at different times, and were reconciled:\n{text}")
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use crate::output::{print, say};
 /// Flags of `cluster release`.
 #[derive(Debug, Args)]
 pub struct Release {
-    /// Only tells what will happen.
+    /// Shows what would happen, and changes nothing.
     #[arg(long)]
     pub dry_run: bool,
     /// What schedules do about the actions that they missed since the backup.
@@ -30,9 +30,9 @@ pub struct Release {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Missed {
-    /// They act late, as after any other stop.
+    /// Runs them late, as after any other downtime.
     Run,
-    /// They pass over them, since the old cluster may have acted.
+    /// Skips them, since the old cluster may have run them.
     Skip,
 }
 

@@ -14,10 +14,11 @@ use crate::commands::backup::archive::find;
 /// What operators say of other clusters.
 #[derive(Debug, Args)]
 pub struct Beside {
-    /// Goes on though the archive shows that this cluster may serve the same workflows. Repeatable.
+    /// Overrides the split-brain check for this cluster, which the archive shows may serve the same workflows.
+    /// Repeatable.
     #[arg(long, value_name = "CLUSTER_ID")]
     pub beside: Vec<String>,
-    /// Neither asks the archive who else serves the same workflows, nor notes this release there.
+    /// Skips the split-brain check, and does not record this release in the archive.
     #[arg(long, conflicts_with = "beside")]
     pub without_archive: bool,
 }

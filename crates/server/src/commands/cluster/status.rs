@@ -171,7 +171,7 @@ pub fn nodes(status: &GetClusterStatusResponse) -> String {
 fn unusable(status: &GetClusterStatusResponse) -> String {
     let line = |group| {
         let name = if group == 0 { "the metadata group".to_owned() } else { format!("shard {group}") };
-        format!("{name} has no usable replica, so its workflows stand still: mainstay cluster check\n")
+        format!("{name} has no usable replica, so its workflows are unavailable: mainstay cluster check\n")
     };
     without_usable_replica(status).into_iter().map(line).collect()
 }

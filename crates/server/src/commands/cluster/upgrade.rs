@@ -92,7 +92,7 @@ fn describe(status: &GetClusterStatusResponse) -> String {
     } else {
         text += &format!(
             "level {next} starts when every node has run its release for {}. Until then each node can go back to release {before}.\n  \
-             start it now: mainstay cluster upgrade --finalize      keep the way back: mainstay cluster upgrade --hold\n",
+             start it now: mainstay cluster upgrade --finalize      keep a downgrade possible: mainstay cluster upgrade --hold\n",
             hours(LEVEL_RISES_AFTER.as_secs())
         );
     }

@@ -26,7 +26,7 @@ pub fn run(flags: &HistoryFlags) -> Result<(), Failure> {
     let execution = shard.execution(&entity).map_err(unreadable)?;
     let missing = || format!("namespace {} has no workflow {workflow_id} in this directory", flags.namespace);
     let run_id = flags.run_id.clone().or(execution.map(|execution| execution.current_run_id)).ok_or_else(missing)?;
-    let run: RunId = run_id.parse().map_err(|_| format!("--run-id {run_id} is no run id"))?;
+    let run: RunId = run_id.parse().map_err(|_| format!("--run-id {run_id} is not a run id"))?;
     if shard.run(&entity, run).map_err(unreadable)?.is_none() {
         return Err(format!("workflow {workflow_id} has no run {run_id} in this directory"));
     }

@@ -25,20 +25,21 @@ pub use show::json_example as show_example;
 
 #[derive(Debug, Subcommand)]
 pub enum DataCommand {
-    /// Reads everything, and says what is wrong and what to do. Ends with 0 if all is well, 1 for remarks, 2 for damage.
+    /// Checks all data for corruption, as when a node does not start, and says what to do. Exits with 0 if all is well,
+    /// 1 for remarks, 2 for damage.
     Check(Directory),
-    /// Shows whose data it is, its shards, namespaces and largest histories.
+    /// Shows the node's identity, shards, namespaces and largest histories.
     Show(Directory),
     /// Prints the history of a workflow as JSON, which SDKs can replay.
     History(HistoryFlags),
-    /// Repairs one thing, after a copy and a question.
+    /// Runs one repair. Asks for confirmation, and keeps a copy of the data.
     Repair(RepairFlags),
 }
 
 /// Whose data.
 #[derive(Debug, Args)]
 pub struct Directory {
-    /// The data directory of a node that does not run.
+    /// The data directory of a stopped node.
     #[arg(value_name = "DIRECTORY")]
     pub directory: PathBuf,
 }
@@ -48,10 +49,10 @@ pub struct Directory {
 pub struct HistoryFlags {
     #[command(flatten)]
     pub data: Directory,
-    /// The workflow.
+    /// The workflow id.
     #[arg(value_name = "WORKFLOW_ID")]
     pub workflow_id: String,
-    /// The run. Default: the last one.
+    /// The run id. Default: the latest run.
     #[arg(long, short = 'r', value_name = "ID")]
     pub run_id: Option<String>,
     /// The namespace.
@@ -69,10 +70,10 @@ pub struct RepairFlags {
     /// The namespace of --drop-workflow.
     #[arg(long, short = 'n', value_name = "NAMESPACE", default_value = "default")]
     pub namespace: String,
-    /// Says what would be done and lost, and does nothing.
+    /// Shows what would be done and lost, and changes nothing.
     #[arg(long)]
     pub dry_run: bool,
-    /// Does not ask.
+    /// Skips the confirmation.
     #[arg(long, short = 'y')]
     pub yes: bool,
 }
@@ -81,13 +82,13 @@ pub struct RepairFlags {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 pub struct Repairs {
-    /// Lets a single node start though the end of its log is lost, without what was in it.
+    /// Lets a single node start although the end of its log is lost. The changes in it are lost.
     #[arg(long)]
     pub accept_loss: bool,
-    /// Makes lists, counts and filters of a single node again from its workflows. Loses nothing.
+    /// Rebuilds the visibility index (lists, counts and filters) of a single node from its workflows. Loses nothing.
     #[arg(long)]
     pub rebuild_lists: bool,
-    /// Has a cluster's node get this shard from the other nodes at its next start. Loses nothing.
+    /// Makes a cluster node fetch this shard from the other nodes at its next start. Loses nothing.
     #[arg(long, value_name = "SHARD")]
     pub rebuild_shard: Option<u32>,
     /// Removes a damaged workflow from a single node, with all its runs. Repeatable.

@@ -53,7 +53,7 @@ pub fn run(flags: &RepairFlags) -> Result<(), Failure> {
 
 fn agrees() -> Result<bool, Failure> {
     if !io::stdin().is_terminal() {
-        return Err("nobody can be asked here; add --yes if this is what you want".into());
+        return Err("there is no terminal to confirm on; add --yes if this is what you want".into());
     }
     tell("Go on? Type yes:");
     let mut answer = String::new();
@@ -82,7 +82,7 @@ fn plan(held: &Held, flags: &RepairFlags) -> Result<Plan, Failure> {
 }
 
 fn failed(error: StorageError) -> Failure {
-    format!("that cannot be repaired so: {error}")
+    format!("this repair is not possible: {error}")
 }
 
 /// The end of the log is lost.

@@ -42,7 +42,7 @@ fn of_archive(status: &GetClusterStatusResponse, record: &ArchiveRecord, now: Ti
     let until = note.map_or(0, |note| note.complete_ns).max(record.begun_ns);
     let behind = now.as_nanos().saturating_sub(until);
     let (address, old) = (&record.address, age(behind));
-    found.fact(ABOUT, format!("the cluster archives itself to {address}, which has everything until {old} ago"));
+    found.fact(ABOUT, format!("continuous backup goes to {address}, which has everything until {old} ago"));
     match note.map(|note| note.problem.as_str()).filter(|problem| !problem.is_empty()) {
         Some(problem) => found.remark(ABOUT, format!("the archive: {problem}")),
         None if behind > ARCHIVE_OLD_NS => found.remark(

@@ -77,7 +77,7 @@ fn versions() -> String {
     let memory = read("/proc/meminfo").lines().next().unwrap_or_default().to_owned();
     let processors = std::thread::available_parallelism().map_or(0, usize::from);
     format!(
-        "mainstay {}, which knows feature level {}\nsystem {} {} {}\nkernel {}processors {processors}\n{memory}\n",
+        "mainstay {}, which knows feature level {}\nsystem {} {} {}\nkernel {}CPUs {processors}\n{memory}\n",
         env!("CARGO_PKG_VERSION"),
         features::NEWEST,
         std::env::consts::OS,

@@ -23,13 +23,13 @@ pub fn check(flags: &TlsFlags, found: &mut Findings) {
     let named = files.iter().filter(|path| !folder.contains(path)).map(|path| look::dated(path, issue::now()));
     let looks: Vec<_> = folder.iter().map(|path| look::file(path, issue::now())).chain(named).collect();
     if looks.is_empty() {
-        found.fact(ABOUT, "none, so clients speak without TLS");
+        found.fact(ABOUT, "none, so clients connect without TLS");
     }
     for look in looks {
         match look {
             Err(wrong) => found.remark(ABOUT, wrong),
             Ok(look) => {
-                found.fact(ABOUT, format!("{} is good for {} days", look.at, look.days_left(issue::now())));
+                found.fact(ABOUT, format!("{} is valid for {} days", look.at, look.days_left(issue::now())));
                 look.problems.into_iter().chain(look.remarks).for_each(|wrong| found.remark(ABOUT, wrong));
             }
         }

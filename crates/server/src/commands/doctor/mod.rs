@@ -40,11 +40,11 @@ use subject::Subject;
 pub struct DoctorFlags {
     #[command(flatten)]
     pub config: ConfigFlags,
-    /// Writes an archive for a bug report, as report.tar.gz: this report, versions, settings, status, metrics and the log's end. It has no
-    /// payloads and no secrets.
+    /// Writes a support bundle, such as report.tar.gz: this report, versions, settings, status, metrics and the end of
+    /// the log. It contains no payloads and no secrets.
     #[arg(long, value_name = "FILE")]
     pub bundle: Option<PathBuf>,
-    /// The server's log, for the archive. Default: where the server on this machine writes it, if that can be found.
+    /// The server's log file, for the bundle. Default: the log of the server on this machine, if it can be found.
     #[arg(long, value_name = "FILE", requires = "bundle")]
     pub log: Option<PathBuf>,
     #[command(flatten)]

@@ -21,16 +21,16 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 /// Flags of `namespace import`.
 #[derive(Debug, Args)]
 pub struct ImportFlags {
-    /// A data directory that `mainstay backup restore` has made. No server may run on it.
+    /// A data directory that `mainstay backup restore` created. No server may be running on it.
     #[arg(value_name = "DIRECTORY")]
     pub directory: PathBuf,
-    /// The namespace. It is made if the cluster does not have it. Also TEMPORAL_NAMESPACE.
+    /// The namespace; created if the cluster does not have it. Also TEMPORAL_NAMESPACE.
     #[arg(long, short = 'n', value_name = "NAMESPACE")]
     pub namespace: Option<String>,
-    /// Names what is missing in the cluster, and changes nothing.
+    /// Lists what is missing in the cluster, and changes nothing.
     #[arg(long)]
     pub dry_run: bool,
-    /// Parents go on also if children are lost that they waited for. They are told that these ended.
+    /// Imports parents even if children that they wait for are lost. The parents see those children as ended.
     #[arg(long)]
     pub accept_lost_children: bool,
     #[command(flatten)]
@@ -77,7 +77,7 @@ async fn import(flags: &ImportFlags, target: &Target, past: &Past) -> Result<(),
     match workflows.refused + schedules.refused {
         0 => Ok(()),
         refused => {
-            Err(format!("{refused} did not come back, for the reasons above; run this again when these are mended"))
+            Err(format!("{refused} did not come back, for the reasons above; run this again when these are fixed"))
         }
     }
 }

@@ -16,7 +16,8 @@ use crate::Failure;
 
 #[derive(Debug, Subcommand)]
 pub enum NamespaceCommand {
-    /// Brings in settings, open workflows and schedules from a directory that `backup restore` made. What the cluster has stays as it is.
+    /// Imports a namespace's settings, open workflows and schedules from a directory that `backup restore` created.
+    /// What the cluster already has is not changed.
     Import(import::ImportFlags),
 }
 

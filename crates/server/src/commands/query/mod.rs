@@ -30,10 +30,10 @@ const PAGE: i32 = 500;
 /// Flags of `query`.
 #[derive(Clone, Debug, Args)]
 pub struct QueryFlags {
-    /// The filter, as WorkflowType = 'Order' AND ExecutionStatus = 'Running'. Without it, all.
+    /// The visibility filter, such as WorkflowType = 'Order' AND ExecutionStatus = 'Running'. Default: all workflows.
     #[arg(value_name = "FILTER", default_value = "")]
     pub filter: String,
-    /// Sorts by an attribute; add DESC for the other direction.
+    /// Sorts by an attribute; add DESC for descending order.
     #[arg(long, value_name = "ATTRIBUTE [DESC]")]
     pub order_by: Option<String>,
     /// Counts by the values of an attribute instead of listing.
@@ -42,19 +42,19 @@ pub struct QueryFlags {
     /// Counts instead of listing.
     #[arg(long, conflicts_with_all = ["order_by", "limit"])]
     pub count: bool,
-    /// Shows how the rows would be found, instead of finding them.
+    /// Shows the query plan instead of running the query.
     #[arg(long, conflicts_with_all = ["order_by", "limit", "export"])]
     pub explain: bool,
-    /// Writes for machines instead of a table.
+    /// Exports in a machine-readable format instead of a table.
     #[arg(long, value_enum)]
     pub export: Option<Export>,
-    /// At most so many rows.
+    /// The maximum number of rows.
     #[arg(long, value_name = "ROWS")]
     pub limit: Option<usize>,
     /// The namespace. Also TEMPORAL_NAMESPACE.
     #[arg(long, short = 'n')]
     pub namespace: Option<String>,
-    /// Seconds for each call.
+    /// The timeout of each call.
     #[arg(long, value_name = "SECONDS", default_value_t = 30)]
     pub timeout: u64,
     #[command(flatten)]
@@ -64,9 +64,9 @@ pub struct QueryFlags {
 /// Forms for machines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Export {
-    /// A line of names, then a line for each row.
+    /// A header line, then one line for each row.
     Csv,
-    /// A JSON object a line.
+    /// One JSON object per line.
     Jsonl,
 }
 
@@ -117,7 +117,7 @@ fn refused(status: &Status, query: &str) -> (u8, String) {
         Code::NotFound | Code::FailedPrecondition => (5, text),
         Code::Unauthenticated | Code::PermissionDenied => (4, text),
         Code::Unavailable => (3, text),
-        Code::DeadlineExceeded | Code::Cancelled => (124, "the server did not answer in time; see --timeout".into()),
+        Code::DeadlineExceeded | Code::Cancelled => (124, "the server did not respond in time; see --timeout".into()),
         _ => (1, text),
     }
 }

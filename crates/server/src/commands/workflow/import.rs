@@ -25,17 +25,17 @@ pub struct ImportFlags {
     /// The file with the history; - reads it from the standard input.
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
-    /// The namespace in which it goes on. Also TEMPORAL_NAMESPACE.
+    /// The namespace to import into. Also TEMPORAL_NAMESPACE.
     #[arg(long, short = 'n', value_name = "NAMESPACE")]
     pub namespace: Option<String>,
-    /// Terminates the run of this workflow that is open now. Without this, nothing is done if there is one.
+    /// Terminates the workflow's open run, if it has one. Without this flag the import is then rejected.
     #[arg(long)]
     pub terminate_running: bool,
-    /// Goes on also if children are lost that the workflow waited for. It is told that they ended. Without this, nothing is done then: bring them
-    /// back first.
+    /// Imports the workflow even if children that it waits for are lost; it sees them as ended. Without this flag,
+    /// import the children first.
     #[arg(long)]
     pub accept_lost_children: bool,
-    /// What the new history says of it.
+    /// The reason that the new history records.
     #[arg(long, value_name = "TEXT", default_value = "goes on from a backup")]
     pub reason: String,
     #[command(flatten)]

@@ -9,9 +9,9 @@ use crate::Failure;
 
 #[derive(Debug, Subcommand)]
 pub enum WorkflowCommand {
-    /// Has a workflow go on that was open in a backup, from its history as `mainstay data history` prints it.
+    /// Continues a lost workflow that was open in a backup, from its history as `mainstay data history` prints it.
     Import(import::ImportFlags),
-    /// Lets a workflow go on that was set aside because the server kept failing on it.
+    /// Resumes a workflow that was set aside because the server kept failing on it.
     Resume(resume::ResumeFlags),
 }
 

@@ -86,7 +86,7 @@ async fn create(archive: &Archive, packed: &Packed) -> Result<(), Failure> {
     loop {
         match archive.create(packed).await {
             Ok(true) => return Ok(()),
-            Ok(false) => return Err("somebody else writes the same full copy".into()),
+            Ok(false) => return Err("another node is writing the same full copy".into()),
             Err(problem) if tries == TRIES => return Err(problem.to_string()),
             Err(_) => sleep(AGAIN_AFTER * tries).await,
         }

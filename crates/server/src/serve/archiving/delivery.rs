@@ -119,7 +119,7 @@ impl Delivery {
         if let Some(ended) = self.copying.try_join_next() {
             match ended.unwrap_or_else(|_| Err("the full copy was given up".into())) {
                 Ok(copy) => {
-                    tracing::info!(component = "archive", bytes = copy.bytes, "has a full copy");
+                    tracing::info!(component = "archive", bytes = copy.bytes, "completed a full copy");
                     self.log_bytes = 0;
                     self.note.is_copied();
                     self.copies.push(copy);
@@ -235,7 +235,7 @@ impl Delivery {
             Ok(expired) => self.copies.retain(|copy| Some(copy.taken_ns) >= expired.first_ns),
             Err(problem) => tracing::warn!(
                 component = "archive",
-                "what is older than it has to be kept was not removed: {problem}; somebody who may do that can: mainstay backup expire"
+                "data older than the retention was not deleted: {problem}; with permission to delete, run: mainstay backup expire"
             ),
         }
     }

@@ -40,7 +40,7 @@ fn ends(moment: &BackupPoint) -> Vec<u64> {
 }
 
 fn no_moment(error: &impl Display) -> Failure {
-    format!("the cluster finds no moment to which one could restore: {error}")
+    format!("the cluster cannot create a restore point: {error}")
 }
 
 /// The first moment, for a log that begins with it.
@@ -74,7 +74,7 @@ impl Moments {
             }
             match archive_moment(node.clone()).await {
                 Ok(moment) => {
-                    tracing::debug!(component = "archive", stood_still_ms = moment.stood_still_ms, "has a moment");
+                    tracing::debug!(component = "archive", stood_still_ms = moment.stood_still_ms, "created a restore point");
                     self.add(moment);
                     failures = 0;
                     sleep(EVERY).await;

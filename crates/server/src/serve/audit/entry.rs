@@ -93,7 +93,7 @@ impl Entry {
 
     /// Says that some deeds are missing.
     pub fn lost(count: u64, now: Timestamp) -> Self {
-        let reason = format!("{count} deeds could not be written, and are missing here");
+        let reason = format!("{count} audit events could not be written, and are missing here");
         Self { at: now, address: None, repeated: 0, what: What { outcome: "lost", reason, ..What::default() } }
     }
 

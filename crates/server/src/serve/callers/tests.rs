@@ -74,7 +74,7 @@ fn flags_go_first_and_errors_say_where_they_are() {
     assert!(CallerFiles::open(&flags).is_ok());
     let wrong = CallerFlags { jwt_refresh: Some("often".into()), ..flags.clone() };
     let said = CallerFiles::open(&wrong).err().expect("refused");
-    assert_eq!(said, "--jwt-refresh often is no span of time; write it as 10m or 1h");
+    assert_eq!(said, "--jwt-refresh often is not a duration; write it as 10m or 1h");
     let wrong = CallerFlags { jwt_key_source: vec!["login.example".into()], ..flags };
     let said = CallerFiles::open(&wrong).err().expect("refused");
     assert!(said.starts_with("--jwt-key-source: \"login.example\" must begin with https://"), "{said}");

@@ -44,7 +44,7 @@ fn a_token_is_explained() {
     let told = token(&rules, &format!("Bearer {HEADER}.{CLAIMS}.x\n"), NOW).expect("reads");
     assert_eq!(
         told,
-        r#"The token of ada is good until 2027-01-15T09:01:00Z, if its signature is.
+        r#"The token of ada is valid until 2027-01-15T09:01:00Z, if its signature is.
 its permissions: billing:read
 the permission "cluster:read" is left out: write temporal-system for the cluster
 line 3, claim = "groups", has = "{ns}": gives ops:write, billing:read

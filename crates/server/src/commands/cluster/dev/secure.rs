@@ -74,7 +74,7 @@ impl Secured {
 
     fn told(&self, data: &Path, address: &str, key: Option<&str>) -> String {
         let ca = files::certificate(&self.certificates, files::CA);
-        let mut told = format!("\naddress    {address}, with TLS\nauthority  {}\n", ca.display());
+        let mut told = format!("\naddress    {address}, with TLS\nCA         {}\n", ca.display());
         let _ = match key {
             Some(key) => writeln!(told, "key        {key}\n           may do everything, and is shown only now"),
             None => writeln!(
