@@ -2,7 +2,7 @@
 
 use clap::{Parser, Subcommand};
 
-use crate::client::Asked;
+use crate::client::ClientFlags;
 use crate::commands::auth::AuthCommand;
 use crate::commands::auth::link::UiCommand;
 use crate::commands::backup::BackupCommand;
@@ -82,8 +82,9 @@ pub enum Command {
         command: NamespaceCommand,
     },
     /// Checks whether a server is serving. Exits with 1 if it is not.
-    Health(Asked),
-    /// Lists, counts or exports the workflows of a running server that match a filter.
+    Health(ClientFlags),
+    /// Lists, counts, groups or exports the workflows of a running server that match a filter. Exits with 2 for an
+    /// invalid filter, 3 if no server responds, 4 if not authorized, 5 for an unknown namespace, and 124 on a timeout.
     Query(QueryFlags),
     /// Generates load on a running server and reports throughput, latency and CPU cost.
     Bench(BenchArguments),

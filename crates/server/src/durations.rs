@@ -1,4 +1,4 @@
-//! Spans of time as people write them: `90d`.
+//! Durations as people write them (`90d`), and the length of a day.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ pub const DAY_S: u64 = DAY.as_secs();
 pub const DAY_NS: i64 = DAY.as_nanos() as i64;
 
 const UNITS: [(char, u64); 5] = [('s', 1), ('m', 60), ('h', 3_600), ('d', DAY_S), ('w', 7 * DAY_S)];
-/// Whatever is longer is a slip of the hand.
+/// Anything longer is a typo.
 const LONGEST_S: u64 = 100 * 365 * DAY_S;
 
 /// Seconds of a text such as `90d`.

@@ -5,6 +5,8 @@
 #![deny(clippy::print_stdout, clippy::print_stderr, reason = "they panic if nobody reads; see `output`")]
 
 mod cli;
+#[cfg(test)]
+mod cli_reference;
 mod client;
 mod commands;
 mod config;
@@ -104,7 +106,8 @@ fn run(cli: Cli, sources: Sources, typed: &[OsString]) -> Result<(), Failure> {
     }
 }
 
-/// Reads a command line as [`main`] does, and starts nothing: for whoever tries what can be typed. Host names are looked up.
+/// Reads a command line as [`main`] does, and starts nothing: for whoever tries what can be typed. Host names are
+/// looked up.
 ///
 /// # Errors
 /// What would be printed.

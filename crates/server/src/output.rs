@@ -1,5 +1,5 @@
-//! What commands print. Whoever reads it may go away before the end, as `head` does. Then nobody is left to tell, and the command goes on as if it
-//! had been read. `println!` would panic.
+//! What commands print. Whoever reads it may go away before the end, as `head` does. Then nobody is left to tell, and
+//! the command goes on as if it had been read. `println!` would panic.
 
 mod json;
 
@@ -30,7 +30,8 @@ pub fn write(text: impl Display) -> io::Result<()> {
     out.flush()
 }
 
-/// Prints a text. If it cannot be written, as on a full disk, the command ends: it may be a key that is shown only once.
+/// Prints a text. If it cannot be written, as on a full disk, the command ends: it may be a key that is shown only
+/// once.
 pub fn print(text: impl Display) {
     match write(text) {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => {

@@ -1,5 +1,5 @@
-//! Processes of this machine and the ports on which they listen, as Linux tells it in `/proc`. Other systems tell nothing here, and a user
-//! learns little of the processes of others.
+//! Processes of this machine and the ports on which they listen, as Linux tells it in `/proc`. Other systems tell
+//! nothing here, and a user learns little of the processes of others.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;

@@ -22,7 +22,8 @@ pub struct CompletionFlags {
 /// Flags of `man`.
 #[derive(Debug, Args)]
 pub struct ManFlags {
-    /// Where to write them; created if it does not exist. `man` finds them in DIRECTORY/man1 with `man -M DIRECTORY mainstay`.
+    /// Where to write them; created if it does not exist. `man` finds them in DIRECTORY/man1 with `man -M DIRECTORY
+    /// mainstay`.
     #[arg(value_name = "DIRECTORY")]
     pub directory: PathBuf,
 }

@@ -1,5 +1,6 @@
-//! What a program or a person that uses this binary holds on to, compared with `tests/surface/`, where it is written down as one line a
-//! thing. Nothing of it may go: a script that works with a released server must work with the next one.
+//! What a program or a person that uses this binary holds on to, compared with `tests/surface/`, where it is written
+//! down as one line a thing. Nothing of it may go: a script that works with a released server must work with the next
+//! one.
 //!
 //! The lines are made from the definitions: clap's commands, the tables of routes, the registry of metrics.
 
@@ -138,7 +139,7 @@ fn keys_of_json_stay() {
         ("cluster check -o json", cluster::check::json(&["a problem".to_owned()], &["a remark".to_owned()])),
         ("auth key create|list|rotate|revoke -o json", auth::keys::json(&KeyRecord::default(), Some("")).to_string()),
         ("auth whoami -o json", auth::whoami::json(&WhoAmIResponse::default()).to_string()),
-        ("auth can -o json", auth::can::Answer::default().json().to_string()),
+        ("auth can -o json", auth::can::Decision::default().json().to_string()),
         ("query --count --export jsonl", counts(Vec::new())),
         ("query --group-by --export jsonl", counts(vec![group])),
         ("bench", mainstay_bench::Report::default().json()),

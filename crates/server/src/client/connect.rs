@@ -30,7 +30,7 @@ use crate::Failure;
 const CONNECT_WITHIN: Duration = Duration::from_secs(5);
 /// For a call of an operator.
 const ANSWER_WITHIN: Duration = Duration::from_secs(12);
-/// What servers say to whoever is not allowed to do something. The reason may follow.
+/// The server's message for a denied call. The reason may follow.
 const UNAUTHORIZED: &str = "Request unauthorized.";
 
 /// Why there is no connection.

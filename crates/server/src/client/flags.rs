@@ -13,7 +13,7 @@ use clap::{Arg, Args, Command};
 pub struct ConnectFlags {
     /// The gRPC address of any node. Also TEMPORAL_ADDRESS.
     #[arg(long, value_name = "ADDRESS:PORT")]
-    pub address: Option<Said>,
+    pub address: Option<FlagValue>,
     /// Connects through the admin socket in this data directory, where the server's user and root need no API key. Also
     /// MAINSTAY_DATA_DIR.
     #[arg(long, value_name = "DIRECTORY", conflicts_with_all = ["address", "api_key"])]
@@ -51,41 +51,42 @@ pub struct ConnectFlags {
 /// The same flags, for commands whose help names the address that they ask by default.
 #[derive(Clone, Debug, Default, Args)]
 #[command(mut_arg("address", |address| address.default_value(super::LOCAL)))]
-pub struct Asked {
+pub struct ClientFlags {
     #[command(flatten)]
     pub connect: ConnectFlags,
 }
 
-/// The text of a flag, and whether somebody typed it: a default that the help names counts less than the environment and a profile.
+/// The text of a flag, and whether somebody typed it: a default that the help names counts less than the environment
+/// and a profile.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Said {
+pub struct FlagValue {
     text: String,
     is_typed: bool,
 }
 
-impl Said {
+impl FlagValue {
     /// The text, if it was typed.
     pub fn typed(&self) -> Option<&str> {
         self.is_typed.then_some(&self.text)
     }
 }
 
-impl ValueParserFactory for Said {
-    type Parser = SaidParser;
+impl ValueParserFactory for FlagValue {
+    type Parser = FlagValueParser;
 
-    fn value_parser() -> SaidParser {
-        SaidParser
+    fn value_parser() -> FlagValueParser {
+        FlagValueParser
     }
 }
 
-/// Reads a [`Said`].
+/// Reads a [`FlagValue`].
 #[derive(Clone)]
-pub struct SaidParser;
+pub struct FlagValueParser;
 
-impl TypedValueParser for SaidParser {
-    type Value = Said;
+impl TypedValueParser for FlagValueParser {
+    type Value = FlagValue;
 
-    fn parse_ref(&self, command: &Command, argument: Option<&Arg>, value: &OsStr) -> Result<Said, clap::Error> {
+    fn parse_ref(&self, command: &Command, argument: Option<&Arg>, value: &OsStr) -> Result<FlagValue, clap::Error> {
         self.parse_ref_(command, argument, value, ValueSource::CommandLine)
     }
 
@@ -95,9 +96,9 @@ impl TypedValueParser for SaidParser {
         argument: Option<&Arg>,
         value: &OsStr,
         source: ValueSource,
-    ) -> Result<Said, clap::Error> {
+    ) -> Result<FlagValue, clap::Error> {
         let text = StringValueParser::new().parse_ref(command, argument, value)?;
-        Ok(Said { text, is_typed: source == ValueSource::CommandLine })
+        Ok(FlagValue { text, is_typed: source == ValueSource::CommandLine })
     }
 }
 
@@ -110,7 +111,7 @@ mod tests {
     #[derive(Parser)]
     struct One {
         #[command(flatten)]
-        asked: Asked,
+        asked: ClientFlags,
     }
 
     fn read(arguments: &[&str]) -> Result<ConnectFlags, clap::Error> {

@@ -1,4 +1,5 @@
-//! The way of every command to a running server: over the network with or without TLS, or over a socket on the server's own machine.
+//! The way of every command to a running server: over the network with or without TLS, or over a socket on the server's
+//! own machine.
 //!
 //! ```text
 //! flags     what is typed; the names are those of the `temporal` command
@@ -23,7 +24,7 @@ use mainstay_api::admin::admin_service_client::AdminServiceClient;
 use mainstay_bench::Connection;
 
 pub use connect::Problem;
-pub use flags::{Asked, ConnectFlags, Said};
+pub use flags::{ClientFlags, ConnectFlags, FlagValue};
 pub use target::Target;
 
 /// A client of the service for operators.

@@ -1,5 +1,5 @@
-//! What is said about servers outside of the command line: a file with profiles and variables of the environment. Names and order are
-//! those of the `temporal` command and the SDKs, so that what was written for them works here.
+//! What is said about servers outside of the command line: a file with profiles and variables of the environment. Names
+//! and order are those of the `temporal` command and the SDKs, so that what was written for them works here.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -37,7 +37,7 @@ pub struct Profile {
     pub tls: Option<Tls>,
 }
 
-/// How TLS is spoken.
+/// The TLS settings of a profile.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Tls {
@@ -73,16 +73,16 @@ pub const VARIABLES: [(&str, Set); 19] = [
     }),
     ("TEMPORAL_TLS_SERVER_CA_CERT_PATH", |profile, value| profile.tls().trust_file(value)),
     ("TEMPORAL_TLS_SERVER_CA_CERT_DATA", |profile, value| profile.tls().trust_text(value)),
-    ("TEMPORAL_TLS_CLIENT_CERT_PATH", |profile, value| profile.tls().show_file(value)),
-    ("TEMPORAL_TLS_CLIENT_CERT_DATA", |profile, value| profile.tls().show_text(value)),
-    ("TEMPORAL_TLS_CLIENT_KEY_PATH", |profile, value| profile.tls().prove_by_file(value)),
-    ("TEMPORAL_TLS_CLIENT_KEY_DATA", |profile, value| profile.tls().prove_by_text(value)),
+    ("TEMPORAL_TLS_CLIENT_CERT_PATH", |profile, value| profile.tls().set_cert_file(value)),
+    ("TEMPORAL_TLS_CLIENT_CERT_DATA", |profile, value| profile.tls().set_cert_text(value)),
+    ("TEMPORAL_TLS_CLIENT_KEY_PATH", |profile, value| profile.tls().set_key_file(value)),
+    ("TEMPORAL_TLS_CLIENT_KEY_DATA", |profile, value| profile.tls().set_key_text(value)),
     ("TEMPORAL_TLS_CA", |profile, value| profile.tls().trust_file(value)),
     ("TEMPORAL_TLS_CA_DATA", |profile, value| profile.tls().trust_text(value)),
-    ("TEMPORAL_TLS_CERT", |profile, value| profile.tls().show_file(value)),
-    ("TEMPORAL_TLS_CERT_DATA", |profile, value| profile.tls().show_text(value)),
-    ("TEMPORAL_TLS_KEY", |profile, value| profile.tls().prove_by_file(value)),
-    ("TEMPORAL_TLS_KEY_DATA", |profile, value| profile.tls().prove_by_text(value)),
+    ("TEMPORAL_TLS_CERT", |profile, value| profile.tls().set_cert_file(value)),
+    ("TEMPORAL_TLS_CERT_DATA", |profile, value| profile.tls().set_cert_text(value)),
+    ("TEMPORAL_TLS_KEY", |profile, value| profile.tls().set_key_file(value)),
+    ("TEMPORAL_TLS_KEY_DATA", |profile, value| profile.tls().set_key_text(value)),
 ];
 
 /// Sets something if a text says yes or no; what says neither is passed over, as everywhere.
@@ -95,7 +95,7 @@ fn set_switch(text: &str, set: impl FnOnce(bool)) {
 }
 
 impl Tls {
-    /// Believes the authorities of a file, and no others.
+    /// Trusts only the CAs in this file.
     pub fn trust_file(&mut self, path: String) {
         (self.server_ca_cert_path, self.server_ca_cert_data) = (path, String::new());
     }
@@ -104,21 +104,21 @@ impl Tls {
         (self.server_ca_cert_path, self.server_ca_cert_data) = (String::new(), text);
     }
 
-    /// Shows the certificate of a file.
-    pub fn show_file(&mut self, path: String) {
+    /// Presents the client certificate in this file.
+    pub fn set_cert_file(&mut self, path: String) {
         (self.client_cert_path, self.client_cert_data) = (path, String::new());
     }
 
-    fn show_text(&mut self, text: String) {
+    fn set_cert_text(&mut self, text: String) {
         (self.client_cert_path, self.client_cert_data) = (String::new(), text);
     }
 
-    /// Proves that the certificate is its own with the key of a file.
-    pub fn prove_by_file(&mut self, path: String) {
+    /// Uses the private key in this file.
+    pub fn set_key_file(&mut self, path: String) {
         (self.client_key_path, self.client_key_data) = (path, String::new());
     }
 
-    fn prove_by_text(&mut self, text: String) {
+    fn set_key_text(&mut self, text: String) {
         (self.client_key_path, self.client_key_data) = (String::new(), text);
     }
 }
@@ -129,7 +129,8 @@ impl Profile {
         self.tls.get_or_insert_default()
     }
 
-    /// The profile that the flags or the environment choose, or the default one if there is one; and over it the environment.
+    /// The profile that the flags or the environment choose, or the default one if there is one; and over it the
+    /// environment.
     ///
     /// # Errors
     /// If the file cannot be read, or has no such profile.

@@ -1,4 +1,4 @@
-//! Why a server cannot be spoken to. Whoever finds that out looks once more, step by step, since libraries tell little of what happened
+//! Diagnoses a failed connection by probing the server step by step, since the libraries report little of what failed
 //! below them.
 
 use std::io;
@@ -159,7 +159,7 @@ fn wrong_name(address: &Address, name: &str, shown: &Certificate) -> String {
     }
 }
 
-/// The certificate that is shown at an address, whoever signed it.
+/// The certificate that an address presents, unverified.
 async fn certificate(address: &Address) -> Option<Certificate> {
     let client = Tls::default().client(Verify::Nothing, HTTP_2).ok()?;
     let stream = address.open().await.ok()?;

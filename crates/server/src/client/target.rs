@@ -8,7 +8,7 @@ use mainstay_bench::Headers;
 use mainstay_tls::{Client, ClientOptions, HTTP_2, Pair, Verify};
 use tonic::metadata::{AsciiMetadataKey, AsciiMetadataValue};
 
-use super::flags::{ConnectFlags, Said};
+use super::flags::{ConnectFlags, FlagValue};
 use super::pem::Pem;
 use super::profile::{self, Environment, Profile, Tls};
 use super::{LOCAL, LOCAL_NAMESPACE};
@@ -20,7 +20,7 @@ const PORT: u16 = 7233;
 pub struct Target {
     pub(super) way: Way,
     pub(super) headers: Headers,
-    /// The value of the header that says who asks.
+    /// The value of the `authorization` header.
     pub(super) authorization: Option<String>,
     /// How the server is called, if not by its address.
     pub(super) authority: String,
@@ -73,7 +73,7 @@ impl Target {
 
     pub(super) fn of(flags: &ConnectFlags, namespace: Option<&str>, environment: &Environment) -> Result<Self, String> {
         let profile = Profile::load(flags, environment)?;
-        let typed = flags.address.as_ref().and_then(Said::typed);
+        let typed = flags.address.as_ref().and_then(FlagValue::typed);
         let namespace = namespace.unwrap_or(&profile.namespace);
         let namespace = if namespace.is_empty() { LOCAL_NAMESPACE } else { namespace }.to_owned();
         let has_address = typed.is_some()
@@ -141,8 +141,8 @@ fn tls(flags: &ConnectFlags, profile: &Profile, has_key: bool) -> Option<Tls> {
     type SetText = fn(&mut Tls, String);
     let texts: [(&Option<String>, SetText); 4] = [
         (&flags.tls_ca_path, Tls::trust_file),
-        (&flags.tls_cert_path, Tls::show_file),
-        (&flags.tls_key_path, Tls::prove_by_file),
+        (&flags.tls_cert_path, Tls::set_cert_file),
+        (&flags.tls_key_path, Tls::set_key_file),
         (&flags.tls_server_name, |tls, name| tls.server_name = name),
     ];
     let typed = texts.iter().filter_map(|(text, set)| Some(((*text).clone()?, set)));
@@ -244,7 +244,7 @@ mod tests {
         (target.to_string(), has_tls)
     }
 
-    const KEY: &str = "a token of a login system";
+    const KEY: &str = "a token of an identity provider";
 
     #[test]
     fn a_key_turns_tls_on_unless_somebody_says_otherwise() {

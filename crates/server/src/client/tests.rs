@@ -42,7 +42,7 @@ async fn serve(tls: Option<Server>) -> u16 {
     port
 }
 
-/// An authority's file, and a server with a certificate of it for a name.
+/// Writes a CA file, and opens a server with a certificate of that CA for a host.
 fn certified(folder: &Path, authority: &str, host: &str, until: i32, clients: bool) -> Server {
     let mut params = CertificateParams::new(Vec::new()).expect("is sound");
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -86,7 +86,7 @@ async fn each_mistake_has_its_sentence() {
         (plain, ConnectFlags::default(), "connected"),
         (secure, ca("ca"), "connected"),
         (closed, ConnectFlags::default(), "no server is listening at"),
-        (secure, ConnectFlags::default(), "speaks TLS: add --tls-ca-path"),
+        (secure, ConnectFlags::default(), "requires TLS: add --tls-ca-path"),
         (plain, ca("ca"), "does not use TLS: add --tls=false"),
         (plain, key, "does not use TLS, and an API key turns it on: add --tls=false"),
         (secure, ca("other"), "/other has not signed the certificate"),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use clap::{Args, Subcommand};
 
 use crate::Failure;
-use crate::client::{Asked, LOCAL_NAMESPACE, Said, Target};
+use crate::client::{ClientFlags, FlagValue, LOCAL_NAMESPACE, Target};
 use crate::output::print;
 
 /// Workflows in a closed loop, or something else.
@@ -26,9 +26,9 @@ pub struct BenchArguments {
 pub struct BenchPlace {
     /// The namespace to work in; it must exist.
     #[arg(long, short = 'n', default_value = LOCAL_NAMESPACE)]
-    pub namespace: Said,
+    pub namespace: FlagValue,
     #[command(flatten)]
-    pub asked: Asked,
+    pub client: ClientFlags,
 }
 
 /// Flags of `bench schedules`.
@@ -69,5 +69,5 @@ pub fn run(arguments: BenchArguments) -> Result<(), Failure> {
 }
 
 fn place(flags: &BenchPlace) -> Result<Target, Failure> {
-    Target::new(&flags.asked.connect, flags.namespace.typed())
+    Target::new(&flags.client.connect, flags.namespace.typed())
 }

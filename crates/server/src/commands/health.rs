@@ -7,14 +7,14 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 
 use crate::Failure;
-use crate::client::{Asked, Target};
+use crate::client::{ClientFlags, Target};
 use crate::output::say;
 
 /// For the connection and for the answer. Whoever asks does so again soon.
 const WITHIN: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// Fails if the server does not serve.
-pub fn run(flags: &Asked) -> Result<(), Failure> {
+pub fn run(flags: &ClientFlags) -> Result<(), Failure> {
     let mut runtime = TokioRuntime::new(1);
     runtime.block_on(async {
         let target = Target::new(&flags.connect, None)?;

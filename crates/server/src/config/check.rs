@@ -46,7 +46,7 @@ fn mistakes(layers: &Layers) -> Vec<Mistake> {
     all
 }
 
-/// Whether a server would start with the file. Answers what it needs besides, which may come from flags or variables.
+/// Whether a server would start with the file. Returns what it needs besides, which may come from flags or variables.
 fn together(cli: &Command, path: &Path, layers: &Layers) -> Result<Option<String>, Failure> {
     let definitions = Definitions::of(cli, Which::Start);
     let which = |given: &Given| definitions.find(&given.name).map(|setting| setting.which);

@@ -1,5 +1,5 @@
-//! A command line, completed by what file and variables say: their values stand in front of clap as flags that nobody typed, so all
-//! sources are judged by the same rules.
+//! A command line, completed by what file and variables say: their values stand in front of clap as flags that nobody
+//! typed, so all sources are judged by the same rules.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;

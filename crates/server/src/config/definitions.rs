@@ -1,6 +1,8 @@
-//! What can be set: every flag of the two start commands, as clap knows them. So a new flag is a setting without a further line of code.
+//! What can be set: every flag of the two start commands, as clap knows them. So a new flag is a setting without a
+//! further line of code.
 //!
-//! A setting has the flag's name. In the file a table may hold the beginning of it: `http-port` at the top is `port` in the table `[http]`.
+//! A setting has the flag's name. In the file a table may hold the beginning of it: `http-port` at the top is `port` in
+//! the table `[http]`.
 
 use std::error::Error;
 use std::rc::Rc;

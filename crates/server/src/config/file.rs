@@ -1,5 +1,5 @@
-//! The bytes of a settings' file as a list of values, each with its line. People save files in many ways; what marks itself is
-//! understood (a byte-order mark, UTF-16), and the rest is named with its line and the cure.
+//! The bytes of a settings' file as a list of values, each with its line. People save files in many ways; what marks
+//! itself is understood (a byte-order mark, UTF-16), and the rest is named with its line and the cure.
 
 use std::fs::File;
 use std::io::{ErrorKind, Read};
@@ -43,7 +43,9 @@ pub fn read(path: &Path) -> Result<Vec<u8>, Failure> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(LONGEST + 1).read_to_end(&mut bytes));
     match read.map_err(|error| (error.kind(), error)) {
-        Ok(_) if bytes.len() as u64 > LONGEST => Err(format!("{name} is larger than 1 MiB, so it is not a configuration file")),
+        Ok(_) if bytes.len() as u64 > LONGEST => {
+            Err(format!("{name} is larger than 1 MiB, so it is not a configuration file"))
+        }
         Ok(_) => Ok(bytes),
         Err((ErrorKind::NotFound, _)) => Err(format!("the configuration file {name} does not exist")),
         Err((ErrorKind::IsADirectory, _)) => Err(format!("{name} is a directory; name the file in it")),

@@ -1,5 +1,5 @@
-//! Values from the file and from variables, under the names of flags. Each is judged by itself here, so that what is wrong is told with
-//! its place; whether all fits together is judged later, as if it had been typed.
+//! Values from the file and from variables, under the names of flags. Each is judged by itself here, so that what is
+//! wrong is told with its place; whether all fits together is judged later, as if it had been typed.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -70,7 +70,7 @@ pub fn json_example(cli: &Command) -> String {
 }
 
 /// A start command that was looked at and not carried out.
-pub struct Looked {
+pub struct Inspection {
     /// What the server works with, or why it would not start.
     pub settings: Result<Settings, Failure>,
     pub file: Option<PathBuf>,
@@ -81,7 +81,7 @@ pub struct Looked {
 }
 
 /// Looks at a start command.
-pub fn look(cli: &Command, typed: &[OsString], variables: &Variables) -> Result<Looked, Failure> {
+pub fn look(cli: &Command, typed: &[OsString], variables: &Variables) -> Result<Inspection, Failure> {
     let completed = completed::complete(cli, typed, variables)?;
     let lines = text::lines(&completed.effective(), completed.file.as_deref());
     let settings = match completed.parse() {
@@ -89,7 +89,7 @@ pub fn look(cli: &Command, typed: &[OsString], variables: &Variables) -> Result<
         Err(error) => Err(Refused::Usage(error, String::new()).into_sentence()),
     };
     let settings = settings.map_err(|wrong| completed.located(wrong));
-    Ok(Looked { settings, file: completed.file, lines, warnings: completed.warnings })
+    Ok(Inspection { settings, file: completed.file, lines, warnings: completed.warnings })
 }
 
 /// Does what one of the commands says; `typed` is the whole command line.

@@ -1,4 +1,5 @@
-//! Where a running server's settings came from, to look there again. What can change while it runs does; the rest is named in the log.
+//! Where a running server's settings came from, to look there again. What can change while it runs does; the rest is
+//! named in the log.
 
 use std::ffi::OsString;
 use std::process::ExitCode;

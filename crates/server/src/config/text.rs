@@ -83,7 +83,8 @@ pub fn json(settings: &[Effective], file: Option<&Path>) -> String {
     json!({ "settings": settings.iter().map(one).collect::<Vec<_>>() }).to_string()
 }
 
-/// A file with all settings of a command and their defaults. Each value is behind a `#`, so the file changes nothing as it is.
+/// A file with all settings of a command and their defaults. Each value is behind a `#`, so the file changes nothing as
+/// it is.
 pub fn example(cli: &Command, which: Which) -> String {
     let definitions = Definitions::of(cli, which);
     let is_shown = |setting: &&Setting| setting.which == which && !setting.is_hidden() && setting.name != DYNAMIC;

@@ -32,8 +32,8 @@ pub fn is_meant(name: &str, value: &Result<String, OsString>) -> bool {
     !is_empty && name != CONFIG && !is_of_a_service(name, value.as_deref().unwrap_or_default())
 }
 
-/// Whether Kubernetes made it: each container is told where the cluster's services are, and for one with the name `mainstay` it is told
-/// `MAINSTAY_PORT=tcp://10.0.0.1:7233` and more.
+/// Whether Kubernetes made it: each container is told where the cluster's services are, and for one with the name
+/// `mainstay` it is told `MAINSTAY_PORT=tcp://10.0.0.1:7233` and more.
 fn is_of_a_service(name: &str, value: &str) -> bool {
     let is_address = ["tcp://", "udp://", "sctp://"].iter().any(|scheme| value.starts_with(scheme));
     let has_number = name.split_once("_PORT_").is_some_and(|(_, rest)| rest.starts_with(|c: char| c.is_ascii_digit()));

@@ -1,7 +1,7 @@
-//! Makes a data directory that has data from the start, as out of a backup.
+//! Creates a data directory that starts with data, for a restore.
 //!
-//! The file `identity` comes last, and without it no server starts there. Until then a mark says that somebody is at work: what a process left
-//! that was killed is removed by the next one.
+//! The file `identity` is written last, and no server starts without it. Until then a marker file shows that a restore
+//! is running, so that the next one removes what a killed process left.
 
 use std::fs;
 use std::path::Path;
@@ -9,8 +9,8 @@ use std::path::Path;
 use crate::Failure;
 use crate::data_dir::{self, Founder, Identity, MARK, new_cluster_id, new_node_id};
 
-/// What the cluster begins with.
-pub struct Beginning {
+/// The shape of the new cluster.
+pub struct ClusterShape {
     /// Of its first node; empty for a single-node server.
     pub name: String,
     pub level: u32,
@@ -28,11 +28,11 @@ pub fn examine(path: &Path) -> Result<(), Failure> {
     if path.join(MARK).exists() { Ok(()) } else { examined }
 }
 
-/// Has `fill` fill the stores of a new data directory: it gets the node's id, and the directories of log and state. If it fails, the directory is
-/// as it was before.
+/// Has `fill` fill the stores of a new data directory: it gets the node's id, and the directories of log and state. If
+/// it fails, the directory is as it was before.
 pub fn make(
     path: &Path,
-    beginning: Beginning,
+    beginning: ClusterShape,
     fill: impl FnOnce(u64, &Path, &Path) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     examine(path)?;
@@ -71,8 +71,8 @@ fn clear(path: &Path) {
     }
 }
 
-fn identity(beginning: Beginning, node_id: u64) -> Identity {
-    let Beginning { name, level, shards, replicas } = beginning;
+fn identity(beginning: ClusterShape, node_id: u64) -> Identity {
+    let ClusterShape { name, level, shards, replicas } = beginning;
     // Where it is reached is known when it starts.
     let founder = || Founder { node_id, name: name.clone(), peer_address: "-".into() };
     let founders = if name.is_empty() { Vec::new() } else { vec![founder()] };
@@ -84,8 +84,8 @@ mod tests {
     use super::*;
     use crate::data_dir::DataDirectory;
 
-    fn beginning(name: &str) -> Beginning {
-        Beginning { name: name.into(), level: 2, shards: 16, replicas: 3 }
+    fn beginning(name: &str) -> ClusterShape {
+        ClusterShape { name: name.into(), level: 2, shards: 16, replicas: 3 }
     }
 
     #[test]

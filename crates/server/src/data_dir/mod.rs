@@ -269,7 +269,7 @@ fn belongs(path: &Path, found: &Identity, wanted: &Identity) -> Result<(), Failu
     }
 }
 
-/// Takes the lock. Answers also when it was taken before, and now, in nanoseconds.
+/// Takes the lock. Returns also when it was taken before, and now, in nanoseconds.
 pub fn lock(path: &Path) -> Result<(File, (u128, u128)), Failure> {
     let mut options = OpenOptions::new();
     let file = options.read(true).write(true).create(true).truncate(false).open(path.join(LOCK));
@@ -294,8 +294,8 @@ pub fn lock(path: &Path) -> Result<(File, (u128, u128)), Failure> {
     Ok((file, (before, now)))
 }
 
-/// Keeps servers away from a directory as long as the file is open, and changes nothing; `alone` keeps others away that only look, too. None if no
-/// server was ever there.
+/// Keeps servers away from a directory as long as the file is open, and changes nothing; `alone` keeps others away that
+/// only look, too. None if no server was ever there.
 pub fn hold(path: &Path, alone: bool) -> Result<Option<File>, Failure> {
     let file = match File::open(path.join(LOCK)) {
         Ok(file) => file,
@@ -320,13 +320,14 @@ pub fn holder(path: &Path) -> Option<u32> {
     fs::read_to_string(path.join(LOCK)).ok()?.trim().parse().ok()
 }
 
-/// Notes, durably, that no server is to start here any more: its cluster goes on in another, which is made of this backup.
+/// Notes, durably, that no server is to start here any more: its cluster goes on in another, which is made of this
+/// backup.
 pub fn give_up(path: &Path, backup: &Path) -> Result<(), Failure> {
     let text = format!("{}\n", backup.display());
     write_whole(path, GIVEN_UP, &text).map_err(|error| cannot("write to", path, &error))
 }
 
-/// Lets servers start again. Answers whether they were kept from it.
+/// Lets servers start again. Returns whether they were kept from it.
 pub fn take_back(path: &Path) -> Result<bool, Failure> {
     match fs::remove_file(path.join(GIVEN_UP)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),

@@ -1,4 +1,4 @@
-//! The data directory of a node that does not run, open for reading.
+//! Offline access: the data directory of a stopped node, locked and open for reading.
 
 use std::fmt::Display;
 use std::fs::File;
@@ -17,8 +17,8 @@ use crate::Failure;
 use crate::data_dir::stores;
 use crate::data_dir::{self, Identity};
 
-/// A directory that no server uses as long as this exists.
-pub struct Held {
+/// A data directory that is locked against servers while this exists.
+pub struct OfflineDirectory {
     pub path: PathBuf,
     pub identity: Identity,
     _lock: Option<File>,
@@ -34,7 +34,7 @@ pub struct Rows {
 /// Groups whose log could not be applied to its end, and why.
 type Behind = Vec<(u32, StorageError)>;
 
-impl Held {
+impl OfflineDirectory {
     /// Takes a directory, without a change to it.
     ///
     /// # Errors
@@ -104,7 +104,7 @@ impl Held {
     }
 }
 
-/// Applies to a state what the log has beyond it. Answers the shards, and which groups could not follow their log.
+/// Applies to a state what the log has beyond it. Returns the shards, and which groups could not follow their log.
 pub fn catch_up(
     state: &Arc<dyn StateStore>,
     log: &dyn LogStore,

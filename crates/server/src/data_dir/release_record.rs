@@ -8,7 +8,8 @@
 //! inherited = no          whether the logs may end with entries that only another release has applied
 //! ```
 //!
-//! Release 0.1.0 does not know the file. But it takes the lock as every release does, and that changes the time of the lock file.
+//! Release 0.1.0 does not know the file. But it takes the lock as every release does, and that changes the time of the
+//! lock file.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -38,7 +39,8 @@ pub struct ReleaseFile {
 }
 
 impl ReleaseFile {
-    /// Opens the record of a directory that this process has just locked: `before` and `now` are the times of its lock file.
+    /// Opens the record of a directory that this process has just locked: `before` and `now` are the times of its lock
+    /// file.
     pub fn open(directory: &Path, identity: Arc<IdentityFile>, (before, now): (u128, u128)) -> Self {
         // Without the file, or with one that cannot be read, the count begins anew.
         let text = std::fs::read_to_string(directory.join(FILE)).unwrap_or_default();

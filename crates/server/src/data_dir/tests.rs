@@ -1,4 +1,3 @@
-
 use super::*;
 use mainstay_node::ReleaseRecord;
 

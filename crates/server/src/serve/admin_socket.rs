@@ -1,7 +1,8 @@
-//! The socket in the data directory, for operators on the node's own machine: the first API key is made there, and a lost one replaced.
+//! The admin socket: a Unix socket in the data directory, for operators on the node's own machine. The first API key is
+//! created through it, and a lost one replaced.
 //!
-//! It is for the user who runs the server, and for root. Both can read the data anyway, so no credentials are asked for, and each is an admin
-//! of the cluster.
+//! Callers are authenticated by their peer credentials. Only the server's user and root are accepted; both can read the
+//! data anyway, so each is a cluster admin.
 
 use std::convert::Infallible;
 use std::fs::{self, Permissions};
@@ -35,8 +36,9 @@ const ROOT: u32 = 0;
 pub struct AdminSocket(Option<PathBuf>);
 
 impl AdminSocket {
-    /// Serves the socket of a data directory until `stop` is true. The directory is this process's own, so a socket that is there already
-    /// was left by one that was killed. A server runs without a socket where there can be none, as on some shared file systems.
+    /// Serves the socket of a data directory until `stop` is true. The directory is this process's own, so a socket
+    /// that is there already was left by one that was killed. A server runs without a socket where there can be none,
+    /// as on some shared file systems.
     pub fn serve(directory: &Path, router: Router, stop: watch::Receiver<bool>) -> Self {
         let path = directory.join(NAME);
         match listen(directory) {
@@ -82,9 +84,9 @@ async fn accept_all(listener: UnixListener, router: Router, stop: watch::Receive
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             };
-            match operator(&stream) {
+            match authenticate(&stream) {
                 Ok(caller) => {
-                    drop(tokio::spawn(converse(stream, router.clone(), caller, stop_requested(stop.clone()))))
+                    drop(tokio::spawn(serve_connection(stream, router.clone(), caller, stop_requested(stop.clone()))))
                 }
                 Err(reason) => tracing::warn!("a connection to the admin socket was closed: {reason}"),
             }
@@ -97,8 +99,9 @@ async fn accept_all(listener: UnixListener, router: Router, stop: watch::Receive
     }
 }
 
-/// Who is at the other end, if it may be there. The socket's permissions keep others out already, but some systems do not look at them.
-fn operator(stream: &UnixStream) -> Result<Arc<Caller>, String> {
+/// Authenticates the peer by its user id. The socket's permissions already keep others out, but some systems ignore
+/// them.
+fn authenticate(stream: &UnixStream) -> Result<Arc<Caller>, String> {
     let user = stream.peer_cred().map_err(|error| format!("its user cannot be determined: {error}"))?.uid();
     if user != ROOT && user != rustix::process::geteuid().as_raw() {
         return Err(format!("user {user} neither runs this server nor is root"));
@@ -106,7 +109,7 @@ fn operator(stream: &UnixStream) -> Result<Arc<Caller>, String> {
     Ok(Arc::new(Caller::admin(CallerKind::Local, name(user))))
 }
 
-/// How a user is called; by the number if it has no name.
+/// A user's name, or the user id if it has none.
 pub fn name(user: u32) -> String {
     let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
     name_of(user, &users).unwrap_or_else(|| user.to_string())
@@ -121,7 +124,7 @@ fn name_of(user: u32, users: &str) -> Option<String> {
     })
 }
 
-async fn converse(stream: UnixStream, router: Router, caller: Arc<Caller>, stop: impl Future<Output = ()>) {
+async fn serve_connection(stream: UnixStream, router: Router, caller: Arc<Caller>, stop: impl Future<Output = ()>) {
     let service = service_fn(move |mut request: hyper::Request<Incoming>| {
         let router = router.clone();
         request.extensions_mut().insert(caller.clone());
@@ -166,7 +169,7 @@ mod tests {
             let (server, _) = listener.accept().await.expect("accepts");
             let mode = fs::metadata(directory.join(NAME)).expect("is there").permissions().mode();
             assert_eq!(mode & 0o777, 0o600);
-            let caller = operator(&server).expect("this user runs the server");
+            let caller = authenticate(&server).expect("this user runs the server");
             assert_eq!((caller.kind, caller.name.is_empty()), (CallerKind::Local, false));
             drop(client);
         }

@@ -1,7 +1,7 @@
-//! The audit log: who did what, as one line of JSON for each deed, and never what was in it.
+//! The audit log: one JSON line for each audit event, without payloads.
 //!
-//! A thread of its own writes the lines, so no call waits for the disk. If the disk is full, lines wait in memory, and changes of what
-//! belongs to administrators are refused until they are written; workflows go on.
+//! A dedicated thread writes the lines, so no call waits for the disk. While the disk is full, lines are buffered in
+//! memory and administrative changes are rejected; workflows continue.
 
 mod entry;
 mod output;
@@ -26,14 +26,14 @@ pub use entry::example;
 use output::Output;
 use repeats::Repeats;
 
-/// Deeds on their way to the file.
+/// The capacity of the queue to the writer.
 const QUEUE: usize = 10_000;
-/// How often what waits is looked at: counted refusals, a file that was moved, a disk that was full.
+/// How often the writer checks for counted denials, a rotated file, and space on a full disk.
 const TICK: Duration = Duration::from_secs(1);
 /// How long the last lines may take when the server stops.
 const LAST_LINES: Duration = Duration::from_secs(1);
 
-/// What is worth a line.
+/// Which calls are audited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum AuditLevel {
     /// Terminations, deletions, resets, batches, logins, changes to namespaces, keys and the cluster, and every denied
@@ -47,31 +47,31 @@ pub enum AuditLevel {
 }
 
 impl AuditLevel {
-    fn takes(self, deed: &Deed<'_>) -> bool {
-        deed.refusal.is_some()
+    fn takes(self, event: &Deed<'_>) -> bool {
+        event.refusal.is_some()
             || match self {
-                Self::Changes => deed.kind == DeedKind::Change,
-                Self::Writes => matches!(deed.kind, DeedKind::Change | DeedKind::Write),
+                Self::Changes => event.kind == DeedKind::Change,
+                Self::Writes => matches!(event.kind, DeedKind::Change | DeedKind::Write),
                 Self::All => true,
             }
     }
 }
 
-/// Takes deeds, and has them written.
+/// Queues audit events for the writer.
 pub struct AuditLog {
     level: AuditLevel,
     /// None when the log is being closed.
     queue: Option<SyncSender<Entry>>,
     shared: Arc<Shared>,
-    /// Hears when the last line is written.
+    /// Signals that the last line is written.
     closed: Mutex<Receiver<()>>,
 }
 
-/// What those who tell and the one who writes know of each other.
+/// State that the producers share with the writer.
 #[derive(Default)]
 struct Shared {
     waiting: AtomicUsize,
-    /// Deeds that had no place in the queue.
+    /// Events dropped because the queue was full.
     lost: AtomicU64,
     /// Why the file cannot be written, if so.
     trouble: Mutex<Option<String>>,
@@ -99,15 +99,15 @@ impl AuditLog {
 }
 
 impl Audit for AuditLog {
-    fn record(&self, deed: &Deed<'_>) {
-        if !self.level.takes(deed) {
+    fn record(&self, event: &Deed<'_>) {
+        if !self.level.takes(event) {
             return;
         }
         let Some(queue) = &self.queue else { return };
-        // Half of the places are for what was done: nobody hides a deed behind many refusals.
-        let is_crowded = deed.refusal.is_some() && self.shared.waiting.load(Ordering::Relaxed) > QUEUE / 2;
+        // Half of the queue is reserved for authorized calls, so that a flood of denials cannot hide one.
+        let is_crowded = event.refusal.is_some() && self.shared.waiting.load(Ordering::Relaxed) > QUEUE / 2;
         self.shared.waiting.fetch_add(1, Ordering::Relaxed);
-        if is_crowded || queue.try_send(Entry::of(deed)).is_err() {
+        if is_crowded || queue.try_send(Entry::of(event)).is_err() {
             self.shared.waiting.fetch_sub(1, Ordering::Relaxed);
             self.shared.lost.fetch_add(1, Ordering::Relaxed);
         }
@@ -141,7 +141,7 @@ impl Writer {
     fn run(mut self) {
         loop {
             let is_open = if self.output.is_full() {
-                // Deeds wait in the queue now. Whether anybody is left to tell of some is seen when there is room again.
+                // Events wait in the queue now, so a closed queue shows only in the reference count.
                 thread::sleep(TICK);
                 Arc::strong_count(&self.shared) > 1
             } else {
@@ -156,7 +156,7 @@ impl Writer {
         }
     }
 
-    /// Takes what is there, and waits a while if nothing is. Answers whether more may come.
+    /// Drains the queue, waiting briefly if it is empty. Returns whether it is still open.
     fn receive(&mut self) -> bool {
         let mut next = match self.entries.recv_timeout(TICK) {
             Ok(entry) => Some(entry),

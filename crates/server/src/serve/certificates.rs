@@ -1,4 +1,4 @@
-//! Looks after the certificates while the server runs: files that are replaced are used, and operators hear early of those that expire.
+//! Certificate reloading: applies replaced files while the server runs, and warns early of expiry.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
@@ -20,10 +20,10 @@ use super::tls::{Files, Ports};
 use crate::{Failure, durations};
 
 /// How often the log repeats what is wrong.
-const SAY_EVERY: Duration = durations::DAY;
+const LOG_INTERVAL: Duration = durations::DAY;
 const DAY_S: i64 = durations::DAY_S.cast_signed();
-/// From here on it is said that a certificate expires, and from here on it is a problem.
-const SAID_DAYS: i64 = 30;
+/// Days before expiry from which it is a warning, and from which it is a problem.
+const WARNING_DAYS: i64 = 30;
 const PROBLEM_DAYS: i64 = 7;
 
 /// What a file of certificates is for: its name where `--certs-dir` finds it.
@@ -45,8 +45,8 @@ impl Role {
         }
     }
 
-    /// The command that makes another one.
-    fn cure(self, holder: &Dated) -> String {
+    /// The command that renews it.
+    fn renew_command(self, holder: &Dated) -> String {
         match self {
             Self::ClientCa | Self::PeerCa => "mainstay certs create-ca --renew".into(),
             Self::Node | Self::Peer => {
@@ -57,15 +57,15 @@ impl Role {
 }
 
 /// A file, and the certificate in it that counts.
-struct Look {
+struct CertificateFile {
     role: Role,
     path: PathBuf,
     certificate: Dated,
 }
 
-impl Look {
-    /// Of all files that can be read; the others were complained about when they were to be used.
-    fn at_all(files: &Files) -> Vec<Self> {
+impl CertificateFile {
+    /// Reads all readable files; the others were reported when they were loaded.
+    fn read_all(files: &Files) -> Vec<Self> {
         let server = files.server.iter().map(|pair| (Role::Node, &pair.certificate));
         let clients = files.client_ca.iter().filter(|_| files.server.is_some()).map(|path| (Role::ClientCa, path));
         let peers = files.peer.iter().flat_map(|(pair, ca)| [(Role::Peer, &pair.certificate), (Role::PeerCa, ca)]);
@@ -76,7 +76,7 @@ impl Look {
         let all = read_certificates(path).ok()?.into_iter();
         let certificate = match role {
             Role::Node | Role::Peer => all.into_iter().next(),
-            // While authorities change there are two, and the newest one stays.
+            // During a CA rotation there are two, and the newest one stays.
             Role::ClientCa | Role::PeerCa => all.max_by_key(|one| one.holder.not_after),
         };
         Some(Self { role, path: path.to_owned(), certificate: certificate? })
@@ -86,10 +86,10 @@ impl Look {
         (self.certificate.holder.not_after.as_nanos() - now.as_nanos()).div_euclid(1_000_000_000)
     }
 
-    /// What is to be said of its dates, and whether that is a problem.
+    /// A warning about its validity period, and whether it is a problem.
     fn remark(&self, now: Timestamp) -> Option<(bool, String)> {
         let (path, end) = (self.path.display(), rfc3339(self.certificate.holder.not_after));
-        let cure = self.role.cure(&self.certificate);
+        let renew_command = self.role.renew_command(&self.certificate);
         if self.certificate.not_before > now {
             let (begin, now) = (rfc3339(self.certificate.not_before), rfc3339(now));
             return Some((
@@ -98,9 +98,9 @@ impl Look {
             ));
         }
         match self.seconds_left(now) {
-            ..=0 => Some((true, format!("{path} expired at {end}; renew it: {cure}"))),
-            left if left < SAID_DAYS * DAY_S => {
-                let text = format!("{path} expires at {end}, in {} days; renew it: {cure}", left / DAY_S);
+            ..=0 => Some((true, format!("{path} expired at {end}; renew it: {renew_command}"))),
+            left if left < WARNING_DAYS * DAY_S => {
+                let text = format!("{path} expires at {end}, in {} days; renew it: {renew_command}", left / DAY_S);
                 Some((left < PROBLEM_DAYS * DAY_S, text))
             }
             _ => None,
@@ -108,13 +108,14 @@ impl Look {
     }
 }
 
-/// What must be right before the server starts: other nodes would refuse it. Clients decide for themselves what they make of an expired
-/// certificate.
+/// Refuses to start with a peer certificate outside its validity period, since other nodes would reject it. Clients
+/// decide for themselves about an expired server certificate.
 pub fn check(files: &Files) -> Result<(), Failure> {
     let now = TokioRuntime::wall_clock();
-    let peers = Look::at_all(files).into_iter().filter(|look| matches!(look.role, Role::Peer | Role::PeerCa));
-    let wrong = peers.filter(|look| look.certificate.not_before > now || look.seconds_left(now) <= 0);
-    match wrong.filter_map(|look| look.remark(now)).next() {
+    let peers =
+        CertificateFile::read_all(files).into_iter().filter(|file| matches!(file.role, Role::Peer | Role::PeerCa));
+    let wrong = peers.filter(|file| file.certificate.not_before > now || file.seconds_left(now) <= 0);
+    match wrong.filter_map(|file| file.remark(now)).next() {
         Some((_, problem)) => Err(problem),
         None => Ok(()),
     }
@@ -128,8 +129,8 @@ fn open_keys(files: &Files) -> Vec<String> {
     open.map(|key| format!("{key} can be read by every user of this machine: chmod 600 {key}")).collect()
 }
 
-/// Looks after the certificates of a running server.
-pub struct Keeper {
+/// Reloads the certificates of a running server.
+pub struct CertificateReloader {
     pub ports: Ports,
     /// This node, and the host at which clients reach it, if that was said.
     pub named: Option<(String, String)>,
@@ -138,41 +139,41 @@ pub struct Keeper {
     pub remarks: Arc<Mutex<Remarks>>,
 }
 
-impl Keeper {
-    /// Tells operators what they should know now, and from now on whenever the server looks at its files.
+impl CertificateReloader {
+    /// Logs the warnings now, and registers the certificates for reload.
     pub fn start(self, reload: &Reload) {
-        let mut said = (self.look(), <TokioRuntime as AsyncRuntime>::Instant::now());
-        tell(&said.0);
+        let mut logged = (self.inspect(), <TokioRuntime as AsyncRuntime>::Instant::now());
+        log_remarks(&logged.0);
         if self.ports.servers().next().is_none() {
             return;
         }
         reload.add("certificates", move || {
             let refreshed = refresh(&self.ports);
-            let found = self.look();
-            if found != said.0 || said.1.elapsed() > SAY_EVERY {
-                tell(&found);
-                said = (found, <TokioRuntime as AsyncRuntime>::Instant::now());
+            let found = self.inspect();
+            if found != logged.0 || logged.1.elapsed() > LOG_INTERVAL {
+                log_remarks(&found);
+                logged = (found, <TokioRuntime as AsyncRuntime>::Instant::now());
             }
             refreshed
         });
     }
 
-    fn look(&self) -> Remarks {
+    fn inspect(&self) -> Remarks {
         let mut reminders = self.reminders.clone();
-        reminders.extend(self.named.as_ref().and_then(|(name, host)| is_nameless(&self.ports, name, host)));
-        let found = look(&self.ports, reminders);
+        reminders.extend(self.named.as_ref().and_then(|(name, host)| missing_host(&self.ports, name, host)));
+        let found = inspect(&self.ports, reminders);
         *lock(&self.remarks) = found.clone();
         found
     }
 }
 
-fn tell(found: &Remarks) {
+fn log_remarks(found: &Remarks) {
     let all = found.problems.iter().chain(&found.remarks);
     all.for_each(|remark| tracing::warn!(component = "security", "{remark}"));
 }
 
-/// Clients look for the host in the certificate, and refuse the server if it is missing.
-fn is_nameless(ports: &Ports, name: &str, host: &str) -> Option<String> {
+/// Clients verify the host name, and reject the server if the certificate lacks it.
+fn missing_host(ports: &Ports, name: &str, host: &str) -> Option<String> {
     let server = ports.api.server()?;
     let (holder, file) = (server.certificate().holder, server.files().pair.certificate.display());
     let host = host.trim_matches(['[', ']']);
@@ -187,28 +188,28 @@ fn is_nameless(ports: &Ports, name: &str, host: &str) -> Option<String> {
     })
 }
 
-/// Looks at all dates, and sets the gauges.
-fn look(ports: &Ports, standing: Vec<String>) -> Remarks {
+/// Checks all expiry dates, and sets the gauges.
+fn inspect(ports: &Ports, standing: Vec<String>) -> Remarks {
     let now = TokioRuntime::wall_clock();
-    let looks = Look::at_all(&ports.files);
+    let certificates = CertificateFile::read_all(&ports.files);
     let mut found = Remarks { problems: Vec::new(), remarks: standing };
     found.remarks.extend(open_keys(&ports.files));
-    for (is_problem, text) in looks.iter().filter_map(|look| look.remark(now)) {
+    for (is_problem, text) in certificates.iter().filter_map(|file| file.remark(now)) {
         if is_problem { found.problems.push(text) } else { found.remarks.push(text) }
     }
-    for look in &looks {
-        gauge!("mainstay_certificate_seconds_left", "certificate" => look.role.name())
-            .set(look.seconds_left(now) as f64);
+    for file in &certificates {
+        gauge!("mainstay_certificate_seconds_left", "certificate" => file.role.name())
+            .set(file.seconds_left(now) as f64);
     }
-    if !looks.is_empty() {
-        let within = |seconds: i64| looks.iter().filter(|look| look.seconds_left(now) <= seconds).count();
+    if !certificates.is_empty() {
+        let within = |seconds: i64| certificates.iter().filter(|file| file.seconds_left(now) <= seconds).count();
         gauge!("certificates_expired").set(within(0) as f64);
-        gauge!("certificates_expiring").set((within(SAID_DAYS * DAY_S) - within(0)) as f64);
+        gauge!("certificates_expiring").set((within(WARNING_DAYS * DAY_S) - within(0)) as f64);
     }
     found
 }
 
-/// Uses files that have changed. Each port has its own view of them; what is the same for several is said once.
+/// Reloads changed files. Each port loads them separately; what is the same for several is logged once.
 fn refresh(ports: &Ports) -> Result<bool, Failure> {
     let (mut news, mut problems, mut closed) = (BTreeSet::new(), BTreeSet::new(), 0);
     for server in ports.servers() {
@@ -226,12 +227,11 @@ fn refresh(ports: &Ports) -> Result<bool, Failure> {
         }
     }
     if !news.is_empty() {
-        problems.extend(ports.prove().err());
+        problems.extend(ports.load_peer_identity().err());
     }
     news.iter().for_each(|new| tracing::info!(component = "security", "in use from now on: {new}"));
     if closed > 0 {
-        let why =
-            "connections were closed: their clients' certificates expired, or their CA is no longer trusted";
+        let why = "connections were closed: their clients' certificates expired, or their CA is no longer trusted";
         tracing::warn!(component = "security", closed, "{why}");
     }
     match problems.is_empty() {
@@ -255,13 +255,13 @@ mod tests {
     fn whoever_must_renew_hears_of_it_in_time_and_how() {
         let holder = Certificate { uris: vec![uri_of_node("a")], not_after: at(365), ..Certificate::default() };
         let certificate = Dated { holder, not_before: at(0), issuer: String::new(), is_authority: false };
-        let look = Look { role: Role::Peer, path: "certs/peer.crt".into(), certificate };
-        assert_eq!(look.remark(at(300)), None);
-        let (is_problem, text) = look.remark(at(340)).expect("it is said");
+        let file = CertificateFile { role: Role::Peer, path: "certs/peer.crt".into(), certificate };
+        assert_eq!(file.remark(at(300)), None);
+        let (is_problem, text) = file.remark(at(340)).expect("it is said");
         assert!(!is_problem && text.contains("in 25 days") && text.contains("create-node a --renew"), "{text}");
-        assert!(look.remark(at(360)).expect("it is said").0);
-        let (is_problem, text) = look.remark(at(366)).expect("it is said");
+        assert!(file.remark(at(360)).expect("it is said").0);
+        let (is_problem, text) = file.remark(at(366)).expect("it is said");
         assert!(is_problem && text.contains("expired at 1971-01-01"), "{text}");
-        assert!(look.remark(at(-1)).expect("it is said").1.contains("set the clock"));
+        assert!(file.remark(at(-1)).expect("it is said").1.contains("set the clock"));
     }
 }

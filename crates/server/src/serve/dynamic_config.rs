@@ -1,4 +1,5 @@
-//! What `--dynamic-config-value` may change: a few settings of Temporal's dynamic configuration that clients and workers notice.
+//! What `--dynamic-config-value` may change: a few settings of Temporal's dynamic configuration that clients and
+//! workers notice.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -17,7 +18,7 @@ pub const KEYS: [(&str, Set); 14] = [
         config.workflow_pause = parsed(key, value, "true or false")?;
         Ok(())
     }),
-    // Calls a second that a namespace may make of all nodes together; 0 for no limit.
+    // The rate limit of a namespace over all nodes, in calls per second; 0 for no limit.
     ("frontend.namespaceRPS", |config, key, value| {
         config.namespace_rps = parsed(key, value, "a number of calls a second")?;
         Ok(())

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use bytesize::ByteSize;
 use clap::{Args, Subcommand};
 
-use super::callers::CallerFlags;
+use super::auth::AuthFlags;
 use super::http::HttpFlags;
 use super::ops::OpsFlags;
 use super::tls::TlsFlags;
@@ -58,7 +58,7 @@ pub struct StartDev {
     #[command(flatten)]
     pub tls: TlsFlags,
     #[command(flatten)]
-    pub callers: CallerFlags,
+    pub callers: AuthFlags,
     #[command(flatten)]
     pub config: ConfigFlags,
     /// Logs all settings at startup.
@@ -153,7 +153,7 @@ pub struct Start {
     #[command(flatten)]
     pub tls: TlsFlags,
     #[command(flatten)]
-    pub callers: CallerFlags,
+    pub callers: AuthFlags,
     #[command(flatten)]
     pub config: ConfigFlags,
     /// A value of Temporal's dynamic configuration, as KEY=JSON, such as the rate limit frontend.namespaceRPS=1000.

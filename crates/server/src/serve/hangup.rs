@@ -1,5 +1,5 @@
-//! SIGHUP asks a service to read its files again. It also comes when a terminal closes; a server that was started there must end then, as
-//! every other program does, and not stay behind with its port.
+//! SIGHUP asks a service to read its files again. It also comes when a terminal closes; a server that was started there
+//! must end then, as every other program does, and not stay behind with its port.
 
 use std::fs::File;
 use std::future::pending;

@@ -1,4 +1,5 @@
-//! A node's way into its cluster: its listener for other nodes, its identity, the forming of a new cluster, the node itself.
+//! A node's way into its cluster: its listener for other nodes, its identity, the forming of a new cluster, the node
+//! itself.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -107,7 +108,8 @@ fn check_certificate(port: &Port, name: &str, address: &str) -> Result<(), Failu
     }
 }
 
-/// Introduces this node to the others before it sends them anything else: they may refuse it, or have other addresses by now.
+/// Introduces this node to the others before it sends them anything else: they may refuse it, or have other addresses
+/// by now.
 async fn greet_patiently(forming: &Form, join: &[String]) -> Result<(), Failure> {
     let begun = <TokioRuntime as AsyncRuntime>::Instant::now();
     loop {
@@ -119,8 +121,8 @@ async fn greet_patiently(forming: &Form, join: &[String]) -> Result<(), Failure>
     }
 }
 
-/// As long as the process runs, looks for members that are not heard of or cannot be reached: they, or this node, may have another address now.
-/// A member that has moved is still heard of, on the connection that it makes itself.
+/// As long as the process runs, looks for members that are not heard of or cannot be reached: they, or this node, may
+/// have another address now. A member that has moved is still heard of, on the connection that it makes itself.
 async fn keep_greeting(peers: Peers<TokioRuntime>, forming: Form, join: Vec<String>, members: Vec<u64>) {
     loop {
         TokioRuntime::sleep(SILENT_AFTER).await;

@@ -1,12 +1,13 @@
 //! One server from start to stop: bind the sockets, open the data and the node, start the services, and stop them.
 //!
-//! The socket comes first, so that a port in use leaves the data untouched, and clients that connect while the node starts wait
-//! in its queue. A stop is bounded: what does not end in time is left to the next start, which recovers from a crash anyway.
+//! The socket comes first, so that a port in use leaves the data untouched, and clients that connect while the node
+//! starts wait in its queue. A stop is bounded: what does not end in time is left to the next start, which recovers
+//! from a crash anyway.
 
 pub mod admin_socket;
 mod archiving;
 pub mod audit;
-pub mod callers;
+pub mod auth;
 mod certificates;
 pub mod dynamic_config;
 pub mod flags;
@@ -45,7 +46,7 @@ use tokio::task::JoinHandle;
 use crate::data_dir::{DataDirectory, Identity, new_cluster_id, new_node_id, stores};
 use crate::{Failure, output, processes, telemetry};
 use admin_socket::AdminSocket;
-use certificates::Keeper;
+use certificates::CertificateReloader;
 use ops::Ops;
 use settings::{ClusterSettings, Settings};
 use signals::{stop_requested, stop_signal};
@@ -119,7 +120,7 @@ async fn open_node(
     let config = config(settings, data);
     let named = settings.cluster.as_ref().and_then(|own| Some((own.name.clone(), own.advertise.as_ref()?.0.clone())));
     let (reminders, remarks) = (settings.reminders.clone(), config.remarks.clone());
-    Keeper { ports: sockets.ports.clone(), named, reminders, remarks }.start(&settings.reload);
+    CertificateReloader { ports: sockets.ports.clone(), named, reminders, remarks }.start(&settings.reload);
 
     let started = match &settings.cluster {
         None => {
@@ -155,7 +156,7 @@ fn report_ready(settings: &Settings, sockets: &Sockets, node: &Node, supervisor:
         ops.watch(node.clone());
         announce("Temporal Metrics:", format_args!("{}://{}/metrics", scheme(&sockets.ports.ops), ops.address()));
     }
-    if settings.asks_callers && Service::access(node).keys.is_empty() {
+    if settings.requires_auth && Service::access(node).keys.is_empty() {
         let path = settings.data.as_deref().unwrap_or(Path::new("DIRECTORY")).display();
         tracing::warn!(
             "authentication is required, and there is no API key yet; create the first one on this machine: \
@@ -187,14 +188,14 @@ impl Services {
     ) -> Result<Self, Failure> {
         let archiving = archiving::start(node.clone());
         let router = Router::new(node.clone(), frontend_config(settings, &sockets));
-        let Sockets { callers, places, http, ui, ops, .. } = sockets;
+        let Sockets { callers, limits, http, ui, ops, .. } = sockets;
         let admin_socket = AdminSocket::serve(data.path(), router.clone(), stop.clone());
-        ops.iter().for_each(|ops| ops.ask(router.clone()));
+        ops.iter().for_each(|ops| ops.authorize_with(router.clone()));
         let http = http.map(|http| http.spawn(router.clone(), stop_requested(stop.clone())));
         let ui = match ui {
             Some(socket) => {
                 let login = socket.web_login(node.clone(), callers, settings.tls.tls_outside)?;
-                Some(socket.serve((router.clone(), login), places.ui, stop_requested(stop.clone())))
+                Some(socket.serve((router.clone(), login), limits.ui, stop_requested(stop.clone())))
             }
             None => None,
         };
@@ -220,7 +221,7 @@ impl Services {
 }
 
 fn frontend_config(settings: &Settings, sockets: &Sockets) -> frontend::Config {
-    let (tuning, address) = (settings.reload.tuning.clone(), sockets.address);
+    let (tuning, address, callers) = (settings.reload.tuning.clone(), sockets.address, &sockets.callers);
     frontend::Config {
         shutdown_timeout: DRAIN,
         address: settings.cluster.as_ref().map_or_else(|| address.to_string(), |own| advertised(own, address)),
@@ -232,7 +233,7 @@ fn frontend_config(settings: &Settings, sockets: &Sockets) -> frontend::Config {
         deployments: tuning.deployments,
         slow_call: settings.reload.slow_call.clone(),
         traced_per_second: settings.log.traced_per_second,
-        callers: sockets.callers.clone(),
+        callers: callers.clone(),
         ..frontend::Config::default()
     }
 }

@@ -1,7 +1,8 @@
 //! The limit of open files, and how the ports share it.
 //!
-//! Connections and the files of the stores count against the same limit. A store cannot go on when none is left, so connections are
-//! limited below what the system allows, and for each port apart: however many connections clients open, probes are still answered.
+//! Connections and the files of the stores count against the same limit. A store cannot go on when none is left, so
+//! connections are limited below what the system allows, and for each port apart: however many connections clients
+//! open, probes are still answered.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -14,33 +15,33 @@ const HTTP_MAX: u64 = 1_024;
 const UI_MAX: u64 = 512;
 const OPS_MAX: u64 = 64;
 
-/// Connections that each port may have open at a time.
+/// The connection limit of each port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Places {
+pub struct ConnectionLimits {
     pub grpc: usize,
     pub http: usize,
     pub ui: usize,
     pub ops: usize,
 }
 
-/// Raises the limit of open files as far as the system allows, and divides it. The usual soft limit of 1,024 is there for programs that
-/// use `select`, which fails with more; other programs may raise it.
-pub fn share(has_http: bool, has_ui: bool) -> Places {
+/// Raises the limit of open files as far as the system allows, and divides it. The usual soft limit of 1,024 is there
+/// for programs that use `select`, which fails with more; other programs may raise it.
+pub fn share(has_http: bool, has_ui: bool) -> ConnectionLimits {
     let limit = getrlimit(Resource::Nofile);
     let (current, wanted) = (limit.current.unwrap_or(ENOUGH), limit.maximum.unwrap_or(ENOUGH).min(ENOUGH));
     let raised = Rlimit { current: Some(wanted), ..limit };
     let files = if current < wanted && setrlimit(Resource::Nofile, raised).is_ok() { wanted } else { current };
-    let places = Places::of(files, has_http, has_ui);
-    tracing::info!(component = "network", files, connections = places.grpc, "files that may be open");
-    places
+    let limits = ConnectionLimits::of(files, has_http, has_ui);
+    tracing::info!(component = "network", files, connections = limits.grpc, "files that may be open");
+    limits
 }
 
-impl Places {
+impl ConnectionLimits {
     fn of(files: u64, has_http: bool, has_ui: bool) -> Self {
         let all = files - RESERVE.min(files / 2);
         let part = |wanted: bool, most: u64, share: u64| if wanted { most.min(all / share).max(1) } else { 0 };
         let (http, ui, ops) = (part(has_http, HTTP_MAX, 4), part(has_ui, UI_MAX, 8), part(true, OPS_MAX, 16));
-        let count = |places: u64| usize::try_from(places).unwrap_or(usize::MAX);
+        let count = |limits: u64| usize::try_from(limits).unwrap_or(usize::MAX);
         let grpc = all.saturating_sub(http + ui + ops).max(1);
         Self { grpc: count(grpc), http: count(http), ui: count(ui), ops: count(ops) }
     }
@@ -52,10 +53,13 @@ mod tests {
 
     #[test]
     fn the_stores_always_have_some_left() {
-        assert_eq!(Places::of(20_000, true, true), Places { grpc: 16_352, http: 1_024, ui: 512, ops: 64 });
-        assert_eq!(Places::of(1_024, true, false), Places { grpc: 352, http: 128, ui: 0, ops: 32 });
+        assert_eq!(
+            ConnectionLimits::of(20_000, true, true),
+            ConnectionLimits { grpc: 16_352, http: 1_024, ui: 512, ops: 64 }
+        );
+        assert_eq!(ConnectionLimits::of(1_024, true, false), ConnectionLimits { grpc: 352, http: 128, ui: 0, ops: 32 });
         for files in [16, 100, 256, 4_096, 1 << 20] {
-            let Places { grpc, http, ui, ops } = Places::of(files, true, true);
+            let ConnectionLimits { grpc, http, ui, ops } = ConnectionLimits::of(files, true, true);
             assert!(((grpc + http + ui + ops) as u64) <= files - files.min(2 * RESERVE) / 2 + 3, "{files}");
         }
     }

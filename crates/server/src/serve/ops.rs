@@ -1,5 +1,5 @@
-//! The port of metrics and probes. It opens before the data does, so that a long recovery can be seen, and tells the `ops` crate
-//! about the node once there is one.
+//! The port of metrics and probes. It opens before the data does, so that a long recovery can be seen, and tells the
+//! `ops` crate about the node once there is one.
 
 use std::future::Future;
 use std::net::{IpAddr, SocketAddr};
@@ -25,9 +25,9 @@ use tonic::{Code, Status};
 use super::not_bound;
 use crate::Failure;
 
-/// A call that whoever may see metrics may make.
+/// A call that needs the same role as reading metrics.
 const READS_THE_CLUSTER: &str = "/temporal.api.operatorservice.v1.OperatorService/ListClusters";
-/// What the frontend answers to whoever it does not know.
+/// The frontend's message for an unauthenticated caller.
 const UNAUTHORIZED: &str = "Request unauthorized.";
 
 /// Flags of either start command.
@@ -54,7 +54,7 @@ impl OpsFlags {
 /// The port of metrics and probes, once it is open.
 pub struct Ops {
     address: SocketAddr,
-    told: Arc<Told>,
+    probes: Arc<Probes>,
     served: JoinHandle<()>,
 }
 
@@ -63,15 +63,15 @@ impl Ops {
     pub async fn open(
         listen: SocketAddr,
         connections: usize,
-        (port, asks_callers): (Port, bool),
+        (port, requires_auth): (Port, bool),
         stop: watch::Receiver<bool>,
     ) -> Result<Self, Failure> {
         let socket = Socket::bind(listen, port).await.map_err(|error| not_bound(listen, &error))?;
         let address = socket.local_address().map_err(|error| error.to_string())?;
         let recorder = mainstay_ops::install()?;
-        let told = Arc::new(Told { asks_callers, node: OnceLock::new(), router: OnceLock::new(), stop });
-        let served = tokio::spawn(run(socket, connections, recorder, Arc::clone(&told)));
-        Ok(Self { address, told, served })
+        let probes = Arc::new(Probes { requires_auth, node: OnceLock::new(), router: OnceLock::new(), stop });
+        let served = tokio::spawn(run(socket, connections, recorder, Arc::clone(&probes)));
+        Ok(Self { address, probes, served })
     }
 
     pub fn address(&self) -> SocketAddr {
@@ -80,12 +80,12 @@ impl Ops {
 
     /// Shows this node's metrics and readiness from now on.
     pub fn watch(&self, node: Node<TokioRuntime>) {
-        let _first = self.told.node.set(node);
+        let _first = self.probes.node.set(node);
     }
 
-    /// From now on the frontend says who may see metrics, if callers must prove who they are.
-    pub fn ask(&self, router: Router) {
-        let _first = self.told.router.set(router);
+    /// From now on the frontend authorizes access to the metrics, if authentication is required.
+    pub fn authorize_with(&self, router: Router) {
+        let _first = self.probes.router.set(router);
     }
 
     /// Closes the port and drops the node.
@@ -95,22 +95,22 @@ impl Ops {
     }
 }
 
-async fn run(socket: Socket, connections: usize, recorder: Recorder, told: Arc<Told>) {
-    let answers = mainstay_ops::answers(recorder.clone(), told);
+async fn run(socket: Socket, connections: usize, recorder: Recorder, probes: Arc<Probes>) {
+    let answers = mainstay_ops::answers(recorder.clone(), probes);
     let bounds = Bounds { connections, shutdown_timeout: Duration::ZERO };
     tokio::join!(serve_with(socket, answers, bounds, std::future::pending()), mainstay_ops::keep_up(recorder));
 }
 
-/// What the answers are made from.
-struct Told {
-    /// Whether callers must prove who they are, whatever the cluster says.
-    asks_callers: bool,
+/// The state from which probes and metrics are served.
+struct Probes {
+    /// Whether this node requires authentication, whatever the cluster's setting is.
+    requires_auth: bool,
     node: OnceLock<Node<TokioRuntime>>,
     router: OnceLock<Router>,
     stop: watch::Receiver<bool>,
 }
 
-impl Told {
+impl Probes {
     fn checks(&self) -> Vec<Check> {
         let stopping = self.stop.borrow().then(|| "the server is stopping".to_owned());
         let Some(node) = self.node.get() else {
@@ -127,7 +127,7 @@ impl Told {
     }
 }
 
-impl Host for Told {
+impl Host for Probes {
     fn measure(&self) {
         if let Some(node) = self.node.get() {
             node.set_gauges();
@@ -140,7 +140,7 @@ impl Host for Told {
 
     fn admit<'a>(&'a self, headers: &'a HeaderMap) -> Admission<'a> {
         let is_enforced = self.node.get().is_some_and(|node| Service::access(node).settings.enforced);
-        if !self.asks_callers && !is_enforced {
+        if !self.requires_auth && !is_enforced {
             return Box::pin(async { Ok(()) });
         }
         let Some(router) = self.router.get().cloned() else {
@@ -158,7 +158,7 @@ impl Host for Told {
             let Some(refusal) = Status::from_header_map(answer.headers()) else { return Ok(()) };
             let status = match refusal.code() {
                 Code::Ok => return Ok(()),
-                // Only those who are known hear more.
+                // Only authenticated callers are told a reason.
                 Code::PermissionDenied if refusal.message() == UNAUTHORIZED => StatusCode::UNAUTHORIZED,
                 Code::PermissionDenied => StatusCode::FORBIDDEN,
                 _ => StatusCode::SERVICE_UNAVAILABLE,

@@ -1,5 +1,5 @@
-//! What is read again while the server runs: the file with settings, and what others add here. All of it is looked at every 10 seconds and
-//! at SIGHUP. `certificates` looks after its files itself, since it also knows their dates.
+//! Hot reload of the configuration file, and of what other modules register here: access rules and certificates. All
+//! are checked every 10 seconds and on SIGHUP.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -17,7 +17,8 @@ use crate::{Failure, telemetry};
 
 const EVERY: Duration = Duration::from_secs(10);
 
-/// Uses what has changed, and answers whether anything had. What cannot be used is refused with a sentence, once; what was in use stays.
+/// Uses what has changed, and answers whether anything had. What cannot be used is refused with a sentence, once; what
+/// was in use stays.
 type Again = Box<dyn FnMut() -> Result<bool, Failure> + Send>;
 
 /// Where the settings came from: the configuration file, the environment and the flags.

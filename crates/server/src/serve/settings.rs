@@ -1,5 +1,5 @@
-//! What a server needs to know, made from the flags of either start command. Everything that can be wrong with a flag is found
-//! here, before anything is touched.
+//! What a server needs to know, made from the flags of either start command. Everything that can be wrong with a flag
+//! is found here, before anything is touched.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
@@ -10,19 +10,20 @@ use mainstay_api::temporal::enums::v1::IndexedValueType;
 use mainstay_node::REPLICAS;
 use mainstay_storage::Budget;
 
-use super::callers::CallerFlags;
+use super::auth::AuthFlags;
 use super::dynamic_config::DynamicConfig;
 use super::flags::{Disk, ServerCommand, Start, StartDev};
 use super::http::HttpSettings;
 use super::reload::Reload;
-use super::tls::{Guard, TlsFlags};
+use super::tls::{ExposurePolicy, TlsFlags};
 use super::ui::UiSettings;
 use crate::Failure;
 use crate::global_flags::Global;
 use crate::telemetry::{LogLevel, LogSettings};
 
 const DEV_SHARDS: u32 = 4;
-/// Free disk space at which new commands are refused. It is needed for work that was already accepted, and for compaction.
+/// Free disk space at which new commands are refused. It is needed for work that was already accepted, and for
+/// compaction.
 const RESERVE_BYTES: u64 = 256 << 20;
 /// The smallest budget: the write buffers already take as much.
 const BUDGET_LEAST_BYTES: u64 = 48 << 20;
@@ -53,9 +54,9 @@ pub struct Settings {
     /// None for a server without a web interface.
     pub ui: Option<UiSettings>,
     pub tls: TlsFlags,
-    /// Whether callers must prove who they are.
-    pub asks_callers: bool,
-    pub callers: CallerFlags,
+    /// Whether authentication is required.
+    pub requires_auth: bool,
+    pub callers: AuthFlags,
     /// What operators should be reminded of, at each start and in `cluster check`.
     pub reminders: Vec<String>,
     /// Whether all settings are logged at the start.
@@ -108,7 +109,7 @@ impl Settings {
             stop_with_stdin: false,
             dynamic,
             log: global.log.settings(LogLevel::Warn)?,
-            asks_callers: flags.tls.tls_outside,
+            requires_auth: flags.tls.tls_outside,
             tls: flags.tls,
             callers: flags.callers,
             reminders: Vec::new(),
@@ -122,20 +123,20 @@ impl Settings {
     fn start(global: &Global, flags: Start) -> Result<Self, Failure> {
         let dynamic = DynamicConfig::parse(&flags.dynamic_config_value)?;
         let listen = address("--listen", &flags.listen)?;
-        let guard = Guard::new(&flags.tls, flags.insecure)?;
-        guard.check("--listen", listen)?;
+        let policy = ExposurePolicy::new(&flags.tls, flags.insecure)?;
+        policy.check("--listen", listen)?;
         let cluster = cluster(&flags)?;
         if let Some(cluster) = &cluster {
-            guard.check("--peer-listen", cluster.peer_listen)?;
+            policy.check("--peer-listen", cluster.peer_listen)?;
         }
         let ui = UiSettings::start(&flags.ui, listen)?;
         if let Some(ui) = &ui {
-            guard.check("--ui-ip", ui.listen)?;
+            policy.check("--ui-ip", ui.listen)?;
         }
         let ports: Vec<SocketAddr> = [listen].into_iter().chain(ui.as_ref().map(|ui| ui.listen)).collect();
-        let asks_callers = ports.iter().any(|port| guard.asks(*port, flags.tls.tls_outside));
+        let requires_auth = ports.iter().any(|port| policy.requires_auth(*port, flags.tls.tls_outside));
         let peers = cluster.as_ref().map(|cluster| cluster.peer_listen);
-        let reminders = guard.reminders(&ports, peers, flags.tls.peer_tls);
+        let reminders = policy.reminders(&ports, peers, flags.tls.peer_tls);
         let advertised = cluster.as_ref().and_then(|cluster| Some(cluster.advertise.as_ref()?.0.clone()));
         Ok(Self {
             listen,
@@ -151,7 +152,7 @@ impl Settings {
             cluster,
             stop_with_stdin: flags.stop_with_stdin,
             log: global.log.settings(LogLevel::Info)?,
-            asks_callers,
+            requires_auth,
             tls: flags.tls,
             callers: flags.callers,
             reminders,

@@ -10,12 +10,12 @@ use mainstay_tls::Port;
 use tokio::sync::watch;
 
 use super::http::Http;
-use super::open_files::{self, Places};
+use super::open_files::{self, ConnectionLimits};
 use super::ops::Ops;
 use super::settings::Settings;
 use super::tls::Ports;
 use super::ui::UiSocket;
-use super::{callers, not_bound};
+use super::{auth, not_bound};
 use crate::Failure;
 
 /// The listener of the gRPC API.
@@ -26,7 +26,7 @@ pub struct Sockets {
     /// Of the gRPC API.
     pub address: SocketAddr,
     pub ports: Ports,
-    pub places: Places,
+    pub limits: ConnectionLimits,
     pub callers: Callers,
     pub http: Option<Http>,
     pub ui: Option<UiSocket>,
@@ -36,15 +36,15 @@ pub struct Sockets {
 impl Sockets {
     /// The gRPC listener is returned separately, since a node closes it while it joins its cluster.
     pub async fn bind(settings: &Settings, stop: &watch::Receiver<bool>) -> Result<(Self, Listener), Failure> {
-        let places = open_files::share(settings.http.is_some(), settings.ui.is_some());
+        let limits = open_files::share(settings.http.is_some(), settings.ui.is_some());
         let ports = Ports::open(&settings.tls)?;
         let name = settings.cluster.as_ref().map_or("", |own| &own.name);
-        let callers = callers::open(&settings.callers, name, &settings.reload)?;
-        let callers = Callers { are_asked: callers.are_asked || settings.asks_callers, ..callers };
-        let listener = bind_grpc(settings.listen, places.grpc, &ports.api).await?;
+        let callers = auth::open(&settings.callers, name, &settings.reload)?;
+        let callers = Callers { are_asked: callers.are_asked || settings.requires_auth, ..callers };
+        let listener = bind_grpc(settings.listen, limits.grpc, &ports.api).await?;
         let address = TokioRuntime::local_address(&listener).map_err(|error| error.to_string())?;
         let http = match &settings.http {
-            Some(http) => Some(Http::bind(http, places.http, ports.http.clone()).await?),
+            Some(http) => Some(Http::bind(http, limits.http, ports.http.clone()).await?),
             None => None,
         };
         let ui = match &settings.ui {
@@ -53,16 +53,16 @@ impl Sockets {
         };
         let ops = match settings.ops {
             Some(listen) => {
-                Some(Ops::open(listen, places.ops, (ports.ops.clone(), settings.asks_callers), stop.clone()).await?)
+                Some(Ops::open(listen, limits.ops, (ports.ops.clone(), settings.requires_auth), stop.clone()).await?)
             }
             None => None,
         };
-        Ok((Self { address, ports, places, callers, http, ui, ops }, listener))
+        Ok((Self { address, ports, limits, callers, http, ui, ops }, listener))
     }
 
     /// Binds the same port again after its listener was dropped.
     pub async fn bind_grpc_again(&self) -> Result<Listener, Failure> {
-        bind_grpc(self.address, self.places.grpc, &self.ports.api).await
+        bind_grpc(self.address, self.limits.grpc, &self.ports.api).await
     }
 }
 

@@ -1,5 +1,5 @@
-//! What started the server may want to hear how far it is. systemd names a socket in `NOTIFY_SOCKET` for that, and takes a line for each
-//! thing; see sd_notify(3).
+//! What started the server may want to hear how far it is. systemd names a socket in `NOTIFY_SOCKET` for that, and
+//! takes a line for each thing; see sd_notify(3).
 
 use std::ffi::OsStr;
 use std::io;
@@ -14,7 +14,8 @@ const SOCKET: &str = "NOTIFY_SOCKET";
 pub struct Supervisor(Option<UnixDatagram>);
 
 impl Supervisor {
-    /// The one that this process's environment names. One that cannot be reached is as good as none: the server serves all the same.
+    /// The one that this process's environment names. One that cannot be reached is as good as none: the server serves
+    /// all the same.
     pub fn of_process() -> Self {
         let name = std::env::var_os(SOCKET).filter(|name| !name.is_empty());
         let connected = name.map(|name| connect(&name)).transpose();

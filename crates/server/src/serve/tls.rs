@@ -1,6 +1,6 @@
-//! Certificates of the server's ports: which files there are, and what each port asks of whoever connects.
+//! TLS and mTLS settings: which certificate files there are, and what each port requires of its clients.
 //!
-//! | port | shows | asks for |
+//! | port | presents | requires |
 //! |---|---|---|
 //! | gRPC, HTTP API | `node.crt` | a client's certificate, if `client-ca.crt` is there; it may be required |
 //! | web interface | `node.crt` | the same, never required |
@@ -70,7 +70,7 @@ pub enum PeerTls {
 pub struct Files {
     pub server: Option<Pair>,
     pub client_ca: Option<PathBuf>,
-    /// The certificate of the node, and who signs those of all nodes.
+    /// The peer certificate, and the CA of all peer certificates.
     pub peer: Option<(Pair, PathBuf)>,
 }
 
@@ -132,7 +132,7 @@ impl TlsFlags {
     }
 }
 
-/// What each port expects of whoever connects.
+/// The TLS configuration of each port.
 #[derive(Clone, Default)]
 pub struct Ports {
     pub files: Files,
@@ -150,10 +150,10 @@ impl Ports {
         certificates::check(&files)?;
         let mut ports = Self { files: files.clone(), ..Self::default() };
         if let Some(pair) = &files.server {
-            let welcome = files.client_ca.clone().map_or(ClientCertificates::No, ClientCertificates::Welcome);
+            let optional = files.client_ca.clone().map_or(ClientCertificates::No, ClientCertificates::Welcome);
             let clients = match &files.client_ca {
                 Some(authority) if flags.require_client_cert => ClientCertificates::Required(authority.clone()),
-                _ => welcome.clone(),
+                _ => optional.clone(),
             };
             let port = |clients: &ClientCertificates, protocols: &[&'static [u8]]| {
                 let (pair, clients, protocols) = (pair.clone(), clients.clone(), protocols.to_vec());
@@ -161,7 +161,7 @@ impl Ports {
             };
             ports.api = port(&clients, &[HTTP_2])?;
             ports.http = port(&clients, &[HTTP_2, HTTP_1])?;
-            ports.pages = port(&welcome, &[HTTP_2, HTTP_1])?;
+            ports.pages = port(&optional, &[HTTP_2, HTTP_1])?;
             ports.ops = port(&ClientCertificates::No, &[HTTP_2, HTTP_1])?;
         }
         if let Some((pair, authority)) = &files.peer {
@@ -171,13 +171,13 @@ impl Ports {
                 PeerTls::Optional => Port::Both(server),
                 PeerTls::Required => Port::Tls(server),
             };
-            ports.prove()?;
+            ports.load_peer_identity()?;
         }
         Ok(ports)
     }
 
-    /// Connects to other nodes with what the files hold now.
-    pub fn prove(&self) -> Result<(), Failure> {
+    /// Loads the current peer certificate for outgoing connections to other nodes.
+    pub fn load_peer_identity(&self) -> Result<(), Failure> {
         let Some(files) = self.peers.server().map(Server::files) else { return Ok(()) };
         let ClientCertificates::Nodes(authority) = &files.clients else { return Ok(()) };
         let options = ClientOptions {
@@ -190,15 +190,15 @@ impl Ports {
         Ok(())
     }
 
-    /// Every certificate that is shown, once.
+    /// The TLS server of each port that has one.
     pub fn servers(&self) -> impl Iterator<Item = &Server> {
         [&self.api, &self.http, &self.pages, &self.ops, &self.peers].into_iter().filter_map(Port::server)
     }
 }
 
-/// How a start command guards the ports that other machines can reach.
+/// What a start command requires of ports that other machines can reach: TLS and authentication, or --insecure.
 #[derive(Clone, Copy, Debug)]
-pub struct Guard {
+pub struct ExposurePolicy {
     /// Whether clients use TLS, here or in front of the server.
     pub clients: bool,
     /// Whether nodes do.
@@ -207,7 +207,7 @@ pub struct Guard {
     pub insecure: bool,
 }
 
-impl Guard {
+impl ExposurePolicy {
     pub fn new(flags: &TlsFlags, insecure: bool) -> Result<Self, Failure> {
         let files = flags.files()?;
         Ok(Self { clients: files.server.is_some() || flags.tls_outside, nodes: files.peer.is_some(), insecure })
@@ -245,9 +245,9 @@ impl Guard {
         found
     }
 
-    /// Whether the callers of a port must prove who they are.
-    pub fn asks(self, listen: SocketAddr, tls_outside: bool) -> bool {
-        // Whatever is in front of the server may pass on strangers to the loopback address.
+    /// Whether a port requires authentication.
+    pub fn requires_auth(self, listen: SocketAddr, tls_outside: bool) -> bool {
+        // A proxy in front of the server may forward anonymous clients to the loopback address.
         tls_outside || (!listen.ip().is_loopback() && !self.insecure)
     }
 }
@@ -289,14 +289,16 @@ mod tests {
     #[test]
     fn other_machines_need_tls_or_trust() {
         let (near, far) = ("127.0.0.1:1".parse().expect("parses"), "0.0.0.0:1".parse().expect("parses"));
-        let open = Guard { clients: false, nodes: false, insecure: false };
-        assert!(open.check("--listen", near).is_ok() && !open.asks(near, false) && open.asks(near, true));
+        let open = ExposurePolicy { clients: false, nodes: false, insecure: false };
+        assert!(
+            open.check("--listen", near).is_ok() && !open.requires_auth(near, false) && open.requires_auth(near, true)
+        );
         let refused = open.check("--listen", far).expect_err("is refused");
         assert!(refused.contains("--certs-dir") && refused.contains("--insecure"), "{refused}");
-        let trusted = Guard { insecure: true, ..open };
-        assert!(trusted.check("--listen", far).is_ok() && !trusted.asks(far, false));
-        let tls = Guard { clients: true, ..open };
-        assert!(tls.check("--listen", far).is_ok() && tls.asks(far, false));
+        let trusted = ExposurePolicy { insecure: true, ..open };
+        assert!(trusted.check("--listen", far).is_ok() && !trusted.requires_auth(far, false));
+        let tls = ExposurePolicy { clients: true, ..open };
+        assert!(tls.check("--listen", far).is_ok() && tls.requires_auth(far, false));
         assert!(tls.check("--peer-listen", far).is_err(), "nodes have certificates of their own");
     }
 }

@@ -91,7 +91,7 @@ impl UiSocket {
         format!("{}://{}/{path}", self.scheme, self.address)
     }
 
-    /// What knows who may open the pages. `tls_outside`: browsers speak TLS with what stands in front of this server.
+    /// The authentication backend of the pages. `tls_outside`: a proxy in front of this server terminates TLS.
     pub fn web_login(
         &self,
         node: Node<TokioRuntime>,

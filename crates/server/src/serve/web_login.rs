@@ -1,4 +1,4 @@
-//! Logins in the web interface: the flags of a login system, and what the pages need of the node.
+//! Authentication for the web interface: the OIDC flags, and the backend that the pages use.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -45,7 +45,7 @@ pub struct WebLoginFlags {
 }
 
 impl WebLoginFlags {
-    /// The login system, if one is named.
+    /// The identity provider, if one is configured.
     pub fn open_id(&self) -> Result<Option<Arc<OpenId>>, Failure> {
         let Some(issuer) = &self.oidc_issuer else { return Ok(None) };
         let secret = self.oidc_client_secret_file.as_ref().map(|path| {
@@ -69,14 +69,14 @@ impl WebLoginFlags {
     }
 }
 
-/// Who may open pages, as the node knows it.
+/// Authenticates users of the web interface against the node's keys and rules.
 pub struct WebLogin {
     node: Node<TokioRuntime>,
     callers: Callers,
     open_id: Option<Arc<OpenId>>,
-    /// What the claims of the login system are worth.
+    /// Maps the identity provider's claims to roles.
     rules: Arc<dyn Identify>,
-    /// Whether browsers come by HTTPS, to us or to what stands in front of us.
+    /// Whether browsers use HTTPS, to this server or to a proxy in front of it.
     encrypted: bool,
     /// Whether the pages are for this machine only.
     local: bool,
@@ -90,7 +90,9 @@ impl WebLogin {
         (listen, encrypted): (SocketAddr, bool),
     ) -> Result<Self, Failure> {
         if open_id.as_ref().is_some_and(|system| system.is_open_to_others()) {
-            tracing::warn!("--oidc-issuer is not encrypted: an attacker on the network could log in as any user; use https:");
+            tracing::warn!(
+                "--oidc-issuer is not encrypted: an attacker on the network could log in as any user; use https:"
+            );
         }
         let rules = match &callers.identify {
             Some(rules) => rules.clone(),

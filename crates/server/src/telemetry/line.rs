@@ -1,5 +1,6 @@
-//! How a line looks: as JSON with the keys that pipelines made for Temporal know (`level`, `ts`, `msg`, `component`, `wf-id`, ...), or as
-//! text with `key=value`. Line breaks and control characters are escaped in both, so that an event is one line whatever is in it.
+//! How a line looks: as JSON with the keys that pipelines made for Temporal know (`level`, `ts`, `msg`, `component`,
+//! `wf-id`, ...), or as text with `key=value`. Line breaks and control characters are escaped in both, so that an event
+//! is one line whatever is in it.
 
 use std::fmt::{Debug, Write};
 use std::time::SystemTime;

@@ -1,5 +1,5 @@
-//! Logging to stderr, since stdout is for the banner: one line for each event, and never a payload. `repeats` limits how often the same line comes.
-//! `otlp` sends traces to a collector, if there is one.
+//! Logging to stderr, since stdout is for the banner: one line for each event, and never a payload. `repeats` limits
+//! how often the same line comes. `otlp` sends traces to a collector, if there is one.
 
 pub mod line;
 mod otlp;

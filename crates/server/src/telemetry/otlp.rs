@@ -1,8 +1,8 @@
 //! Spans to an OpenTelemetry collector: OTLP over HTTP, protobuf, one request for a batch.
 //!
-//! Off unless an endpoint is given, by `--otlp-endpoint` or the standard variables; then nothing here exists and spans are never made.
-//! It is for a collector beside the server: no TLS. The wire format is five messages, so they are written here; the libraries for it
-//! are a dozen crates that change together.
+//! Off unless an endpoint is given, by `--otlp-endpoint` or the standard variables; then nothing here exists and spans
+//! are never made. It is for a collector beside the server: no TLS. The wire format is five messages, so they are
+//! written here; the libraries for it are a dozen crates that change together.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -43,8 +43,9 @@ pub struct OtlpSettings {
 impl OtlpSettings {
     /// From the flag and the environment; none if neither names a collector.
     ///
-    /// Operators give the standard variables to all containers alike. So what cannot be used there is no reason not to start: it becomes a
-    /// warning, and only the flag refuses. Empty variables count as absent, as OpenTelemetry wants it.
+    /// Operators give the standard variables to all containers alike. So what cannot be used there is no reason not to
+    /// start: it becomes a warning, and only the flag refuses. Empty variables count as absent, as OpenTelemetry wants
+    /// it.
     pub fn of(
         flag: Option<&str>,
         env: impl Fn(&str) -> Option<String>,

@@ -1,6 +1,7 @@
 //! Limits how often one place in the code may log. The first line after a pause says how many were left out.
 //!
-//! What fails once often fails a thousand times a second. The first lines tell all there is; the count tells how bad it is.
+//! What fails once often fails a thousand times a second. The first lines tell all there is; the count tells how bad it
+//! is.
 
 use std::collections::HashMap;
 use std::sync::Mutex;

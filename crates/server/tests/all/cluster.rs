@@ -1,4 +1,5 @@
-//! Clusters as people start them: one command, or one process for each node; what does not belong is refused in a sentence.
+//! Clusters as people start them: one command, or one process for each node; what does not belong is refused in a
+//! sentence.
 
 use std::io::{BufRead, BufReader, Read};
 use std::net::TcpListener;

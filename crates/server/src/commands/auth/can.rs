@@ -1,4 +1,5 @@
-//! `auth can METHOD`: whether the caller may make a call. Who it is says the server; what a method needs is known here.
+//! `auth can METHOD`: whether the caller is authorized for a method. The server reports the caller's roles; what a
+//! method needs is known here.
 
 use clap::Args;
 use mainstay_access::{Caller, CallerKind, Needs, Rights, methods};
@@ -7,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::{say, whoami};
 use crate::Failure;
-use crate::client::{Asked, Target};
+use crate::client::{ClientFlags, Target};
 
 const SERVICES: [&str; 3] = ["WorkflowService", "OperatorService", "AdminService"];
 
@@ -20,17 +21,17 @@ pub struct Can {
     #[arg(long, short = 'n')]
     pub namespace: Option<String>,
     #[command(flatten)]
-    pub asked: Asked,
+    pub client: ClientFlags,
 }
 
-/// What was found out.
+/// The result of the authorization check.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Answer {
+pub struct Decision {
     allowed: bool,
     method: String,
     /// Empty for calls that are about no namespace.
     namespace: String,
-    /// The least role that may, if one is needed.
+    /// The lowest role that is authorized, if one is needed.
     needs: String,
     /// What the caller has there.
     has: String,
@@ -38,19 +39,19 @@ pub struct Answer {
 
 pub async fn run(flags: &Can, json_wanted: bool) -> Result<(), Failure> {
     let (method, needs) = find(&flags.method)?;
-    let target = Target::new(&flags.asked.connect, flags.namespace.as_deref())?;
+    let target = Target::new(&flags.client.connect, flags.namespace.as_deref())?;
     let who = whoami::ask(&target).await?;
-    let answer = Answer::of(&who, method, needs, target.namespace())?;
+    let answer = Decision::of(&who, method, needs, target.namespace())?;
     if json_wanted {
         say(answer.json().to_string());
     } else if answer.allowed {
         say("yes");
     }
-    let Answer { method, needs, has, .. } = &answer;
+    let Decision { method, needs, has, .. } = &answer;
     if answer.allowed { Ok(()) } else { Err(format!("no: {} has {has}; {method} needs {needs}", who.name)) }
 }
 
-impl Answer {
+impl Decision {
     fn of(who: &WhoAmIResponse, method: &str, needs: Needs, namespace: &str) -> Result<Self, Failure> {
         let grants = who.grants.iter().map(|grant| grant.parse()).collect::<Result<_, _>>();
         let grants =
@@ -96,15 +97,15 @@ fn find(text: &str) -> Result<(&'static str, Needs), Failure> {
         return Ok((method, needs));
     }
     let name = name.to_lowercase();
-    // A part of the name is meant more often than a slip of the hand.
-    let distance = |method: &str| (!method.contains(&name), steps(method, &name));
+    // A substring of the name is more likely than a typo.
+    let distance = |method: &str| (!method.contains(&name), edit_distance(method, &name));
     let near = all().map(|(_, method, _)| (distance(&method.to_lowercase()), method)).min();
     let near = near.map_or("", |(_, method)| method);
     Err(format!("there is no method {text}; did you mean {near}?"))
 }
 
-/// How many letters must be added, taken away or changed to make one text of the other.
-fn steps(one: &str, other: &str) -> usize {
+/// The Levenshtein distance.
+fn edit_distance(one: &str, other: &str) -> usize {
     let mut row: Vec<usize> = (0..=other.chars().count()).collect();
     for (line, a) in one.chars().enumerate() {
         let mut before = row[0];
@@ -137,7 +138,10 @@ mod tests {
         assert!(near("terminate").contains("did you mean Terminate"));
         assert!(near("CreateKye").ends_with("did you mean CreateKey?"));
         assert!(find("OperatorService/CreateKey").is_err());
-        assert_eq!((steps("abc", "abc"), steps("", "ab"), steps("kitten", "sitting")), (0, 2, 3));
+        assert_eq!(
+            (edit_distance("abc", "abc"), edit_distance("", "ab"), edit_distance("kitten", "sitting")),
+            (0, 2, 3)
+        );
     }
 
     #[test]
@@ -145,7 +149,7 @@ mod tests {
         let who = WhoAmIResponse { grants: vec!["billing:worker".into()], ..WhoAmIResponse::default() };
         let answer = |method: &str, namespace: &str| {
             let (method, needs) = find(method).expect("is one");
-            Answer::of(&who, method, needs, namespace).expect("answers")
+            Decision::of(&who, method, needs, namespace).expect("answers")
         };
         assert!(answer("PollWorkflowTaskQueue", "billing").allowed && answer("GetSystemInfo", "other").allowed);
         let refused = answer("TerminateWorkflowExecution", "billing");

@@ -1,4 +1,4 @@
-//! `auth enforce`: whether callers must prove who they are.
+//! `auth enforce`: whether the cluster requires authentication.
 
 use clap::Args;
 use mainstay_api::admin::EnforceAccessRequest;
@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::say;
 use crate::Failure;
-use crate::client::{Asked, Target};
+use crate::client::{ClientFlags, Target};
 
 /// Flags of `auth enforce`.
 #[derive(Debug, Args)]
@@ -18,11 +18,11 @@ pub struct Enforce {
     #[arg(long)]
     pub off: bool,
     #[command(flatten)]
-    pub asked: Asked,
+    pub client: ClientFlags,
 }
 
 pub async fn run(flags: &Enforce, json_wanted: bool) -> Result<(), Failure> {
-    let target = Target::new(&flags.asked.connect, None)?;
+    let target = Target::new(&flags.client.connect, None)?;
     let request = EnforceAccessRequest { enforce: !flags.off, dry_run: flags.dry_run };
     let answer = target.admin().await?.enforce_access(request).await;
     let remarks = answer.map_err(|refusal| target.explain(&refusal))?.into_inner().remarks;

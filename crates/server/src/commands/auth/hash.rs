@@ -13,7 +13,7 @@ use super::say;
 use crate::Failure;
 use crate::output::tell;
 
-/// Nobody has a longer key.
+/// Longer input is not a key.
 const INPUT_MAX_BYTES: u64 = 4_096;
 
 /// Flags of `auth hash`.

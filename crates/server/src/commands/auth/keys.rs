@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::{programs, say};
 use crate::Failure;
-use crate::client::{Asked, Target};
+use crate::client::{ClientFlags, Target};
 use crate::durations;
 use crate::output::tell;
 
@@ -21,7 +21,7 @@ pub enum KeyCommand {
     /// Creates an API key, and shows it once.
     Create(Create),
     /// Lists the API keys whose roles you could grant, without their secrets.
-    List(Asked),
+    List(ClientFlags),
     /// Rotates an API key: creates a new secret and shows it once. Name and roles stay.
     Rotate(Rotate),
     /// Revokes an API key, and ends the long polls that use it.
@@ -52,7 +52,7 @@ pub struct Create {
     #[arg(long, value_name = "CALLS", default_value_t = 0, hide_default_value = true)]
     pub calls_per_second: u32,
     #[command(flatten)]
-    pub asked: Asked,
+    pub client: ClientFlags,
 }
 
 /// Flags of `auth key rotate`.
@@ -64,7 +64,7 @@ pub struct Rotate {
     #[arg(long, value_name = "TIME", value_parser = durations::seconds, default_value = "7d")]
     pub overlap: u64,
     #[command(flatten)]
-    pub asked: Asked,
+    pub client: ClientFlags,
 }
 
 /// Flags of `auth key revoke`.
@@ -73,7 +73,7 @@ pub struct Revoke {
     /// The key's name or id.
     pub key: String,
     #[command(flatten)]
-    pub asked: Asked,
+    pub client: ClientFlags,
 }
 
 pub async fn run(command: &KeyCommand, json_wanted: bool) -> Result<(), Failure> {
@@ -92,7 +92,7 @@ async fn create(flags: &Create, json_wanted: bool) -> Result<(), Failure> {
         ttl_s: lifetime(flags)?,
         calls_per_second: flags.calls_per_second,
     };
-    let target = Target::new(&flags.asked.connect, None)?;
+    let target = Target::new(&flags.client.connect, None)?;
     let made = target.admin().await?.create_key(request).await;
     let made = made.map_err(|refusal| target.explain(&refusal))?.into_inner();
     show(&target, &made.key, &made.record.unwrap_or_default(), json_wanted).await;
@@ -111,7 +111,7 @@ fn grants(flags: &Create) -> Result<Vec<String>, Failure> {
     Ok(all)
 }
 
-/// Seconds, or 0 for a key that does not expire. Nobody gets that by leaving something out.
+/// Seconds, or 0 for a key that does not expire, which must be asked for explicitly.
 fn lifetime(flags: &Create) -> Result<u64, Failure> {
     match (flags.ttl, flags.no_expiry) {
         (Some(seconds), _) => Ok(seconds),
@@ -123,7 +123,7 @@ fn lifetime(flags: &Create) -> Result<u64, Failure> {
 }
 
 async fn rotate(flags: &Rotate, json_wanted: bool) -> Result<(), Failure> {
-    let target = Target::new(&flags.asked.connect, None)?;
+    let target = Target::new(&flags.client.connect, None)?;
     let request = RotateKeyRequest { key: flags.key.clone(), overlap_s: flags.overlap };
     let made = target.admin().await?.rotate_key(request).await;
     let made = made.map_err(|refusal| target.explain(&refusal))?.into_inner();
@@ -147,7 +147,7 @@ async fn show(target: &Target, key: &str, record: &KeyRecord, json_wanted: bool)
 }
 
 async fn revoke(flags: &Revoke, json_wanted: bool) -> Result<(), Failure> {
-    let target = Target::new(&flags.asked.connect, None)?;
+    let target = Target::new(&flags.client.connect, None)?;
     let revoked = target.admin().await?.revoke_key(RevokeKeyRequest { key: flags.key.clone() }).await;
     let record = revoked.map_err(|refusal| target.explain(&refusal))?.into_inner().record.unwrap_or_default();
     say(match json_wanted {
@@ -157,7 +157,7 @@ async fn revoke(flags: &Revoke, json_wanted: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn list(flags: &Asked, json_wanted: bool) -> Result<(), Failure> {
+async fn list(flags: &ClientFlags, json_wanted: bool) -> Result<(), Failure> {
     let target = Target::new(&flags.connect, None)?;
     let answer = target.admin().await?.list_keys(ListKeysRequest {}).await;
     let mut keys = answer.map_err(|refusal| target.explain(&refusal))?.into_inner().keys;
@@ -203,7 +203,7 @@ fn last_used(key: &KeyRecord) -> Option<String> {
     (key.last_used_day != 0).then(|| day.get(..10).unwrap_or(&day).to_owned())
 }
 
-/// When the secret before the newest one ends, if it still lives.
+/// When the previous secret expires, if it is still valid.
 fn older_until(key: &KeyRecord) -> Option<i64> {
     let until = key.secrets.get(1).map(|secret| secret.until_ns)?;
     let until = if key.expires_ns == 0 { until } else { until.min(key.expires_ns) };

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::say;
 use crate::Failure;
-use crate::client::{Asked, Target};
+use crate::client::{ClientFlags, Target};
 use crate::global_flags::Global;
 use crate::output::tell;
 use crate::output::wants_json;
@@ -28,7 +28,7 @@ pub struct LoginFlags {
     #[arg(long, value_name = "URL")]
     pub ui: Option<String>,
     #[command(flatten)]
-    pub asked: Asked,
+    pub client: ClientFlags,
 }
 
 /// Does what the command says.
@@ -36,7 +36,7 @@ pub fn run(global: &Global, command: &UiCommand) -> Result<(), Failure> {
     let UiCommand::Login(flags) = command;
     let json_wanted = wants_json(global)?;
     TokioRuntime::new(1).block_on(async {
-        let target = Target::new(&flags.asked.connect, None)?;
+        let target = Target::new(&flags.client.connect, None)?;
         let made = target.admin().await?.create_login_link(CreateLoginLinkRequest {}).await;
         let made = made.map_err(|refusal| target.explain(&refusal))?.into_inner();
         let asked = target.address().map(|(address, _)| address);

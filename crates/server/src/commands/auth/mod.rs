@@ -1,4 +1,5 @@
-//! `mainstay auth …`: keys, and what their holders may do. But for `auth hash` and `auth try`, each command asks a running server.
+//! `mainstay auth …`: API keys, roles and sessions. All commands except `auth hash` and `auth try` call a running
+//! server.
 
 pub mod can;
 mod enforce;
@@ -16,7 +17,7 @@ use mainstay_runtime_tokio::TokioRuntime;
 use serde_json::json;
 
 use crate::Failure;
-use crate::client::{Asked, Target};
+use crate::client::{ClientFlags, Target};
 use crate::global_flags::Global;
 use crate::output::say;
 use crate::output::wants_json;
@@ -29,7 +30,7 @@ pub enum AuthCommand {
         command: keys::KeyCommand,
     },
     /// Shows the identity that the server authenticates you as, and your roles.
-    Whoami(Asked),
+    Whoami(ClientFlags),
     /// Checks whether you are authorized to call a method. Exits with 1 if not.
     Can(can::Can),
     /// Requires authentication on every port, including loopback.
@@ -57,7 +58,7 @@ pub struct EndSessions {
     /// The user's name, as `auth whoami` and the audit log show it.
     pub name: String,
     #[command(flatten)]
-    pub asked: Asked,
+    pub client: ClientFlags,
 }
 
 /// Does what one of the commands says.
@@ -81,7 +82,7 @@ pub fn run(global: &Global, command: &AuthCommand) -> Result<(), Failure> {
 }
 
 async fn end_sessions(flags: &EndSessions, json_wanted: bool) -> Result<(), Failure> {
-    let target = Target::new(&flags.asked.connect, None)?;
+    let target = Target::new(&flags.client.connect, None)?;
     let ended = target.admin().await?.end_sessions(EndSessionsRequest { name: flags.name.clone() }).await;
     ended.map_err(|refusal| target.explain(&refusal))?;
     say(match json_wanted {

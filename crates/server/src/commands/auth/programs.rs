@@ -1,4 +1,5 @@
-//! How programs use a new key: a line to paste for each SDK. The key itself is not in them, since programs read it from the environment.
+//! How programs use a new key: a line to paste for each SDK. The key itself is not in them, since programs read it from
+//! the environment.
 
 use mainstay_access::{Grant, Scope};
 
@@ -43,9 +44,7 @@ fn for_server(address: &str, has_tls: bool, namespace: &str) -> String {
     let go = choose("", ", ConnectionOptions: client.ConnectionOptions{TLSDisabled: true}");
     let net = choose("new()", "new() { Disabled = true }");
     let ca = if has_tls {
-        format!(
-            "If its certificate is not from a public CA, `mainstay certs show {address}` says what to add.\n"
-        )
+        format!("If its certificate is not from a public CA, `mainstay certs show {address}` says what to add.\n")
     } else {
         String::new()
     };

@@ -1,4 +1,4 @@
-//! `auth try`: what a file of rules makes of a token or a certificate, without a server.
+//! `auth try`: evaluates access rules against a JWT or a certificate, offline.
 
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! `auth whoami`: who the caller is to the server.
+//! `auth whoami`: the caller's authenticated identity and roles.
 
 use mainstay_api::admin::{WhoAmIRequest, WhoAmIResponse};
 use mainstay_base::Timestamp;
@@ -7,10 +7,10 @@ use serde_json::{Value, json};
 
 use super::say;
 use crate::Failure;
-use crate::client::{Asked, Target};
+use crate::client::{ClientFlags, Target};
 use crate::durations;
 
-pub async fn run(flags: &Asked, json_wanted: bool) -> Result<(), Failure> {
+pub async fn run(flags: &ClientFlags, json_wanted: bool) -> Result<(), Failure> {
     let answer = ask(&Target::new(&flags.connect, None)?).await?;
     say(if json_wanted { json(&answer).to_string() } else { describe(&answer) });
     Ok(())

@@ -1,4 +1,4 @@
-//! `backup start|status|stop|expire`: has a cluster archive itself, and tells how that goes.
+//! `backup start|status|stop|expire`: controls continuous backup, and shows its status.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ use serde_json::json;
 
 use super::key_of;
 use crate::Failure;
-use crate::client::{Asked, Target};
+use crate::client::{ClientFlags, Target};
 use crate::commands::cluster::status;
 use crate::durations;
 use crate::global_flags::Global;
@@ -43,7 +43,7 @@ pub struct Start {
     #[arg(long, value_name = "FILE")]
     pub key_file: Option<PathBuf>,
     #[command(flatten)]
-    pub asked: Asked,
+    pub client: ClientFlags,
 }
 
 /// Flags of `backup expire`.
@@ -91,20 +91,20 @@ async fn put(target: &Target, archive: ArchiveRecord) -> Result<(), Failure> {
     answer.map(|_| ()).map_err(|refusal| target.explain(&refusal))
 }
 
-/// How the archive is that the cluster has now, if the node that writes it has said something.
+/// The cluster's current archive and its status, once the archiver has reported.
 fn written(status: &GetClusterStatusResponse) -> Option<(&ArchiveRecord, &ArchiveStatus)> {
     let record = status.archive.as_ref()?;
     let mut notes = status.nodes.iter().filter_map(|node| node.archive.as_ref());
     Some((record, notes.find(|note| note.begun_ns == record.begun_ns)?))
 }
 
-/// Has the cluster archive itself, and waits until that works. If it does not, everything is as it was before.
+/// Starts continuous backup, and waits until the archive is open. On failure it is stopped again.
 pub fn start(flags: &Start) -> Result<(), Failure> {
     let address = whole_address(&flags.place)?;
     let key_file = flags.key_file.as_deref().map(absolute).transpose()?.unwrap_or_default();
     let record =
         ArchiveRecord { address, keep_s: flags.keep.unwrap_or_default(), key_file, ..ArchiveRecord::default() };
-    let target = Target::new(&flags.asked.connect, None)?;
+    let target = Target::new(&flags.client.connect, None)?;
     TokioRuntime::new(1).block_on(async {
         put(&target, record.clone()).await?;
         let begun = Instant::now();
@@ -136,9 +136,9 @@ pub fn start(flags: &Start) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Ends it. What is archived stays.
-pub fn stop(asked: &Asked) -> Result<(), Failure> {
-    let target = Target::new(&asked.connect, None)?;
+/// Stops continuous backup. The archive stays.
+pub fn stop(client: &ClientFlags) -> Result<(), Failure> {
+    let target = Target::new(&client.connect, None)?;
     let address = TokioRuntime::new(1).block_on(async {
         let archive = status::of(&target).await?.archive.ok_or("continuous backup is off")?;
         put(&target, ArchiveRecord::default()).await?;
@@ -149,9 +149,9 @@ pub fn stop(asked: &Asked) -> Result<(), Failure> {
 }
 
 /// Prints to which times one can restore.
-pub fn status(global: &Global, asked: &Asked) -> Result<(), Failure> {
+pub fn status(global: &Global, client: &ClientFlags) -> Result<(), Failure> {
     let is_json = wants_json(global)?;
-    let target = Target::new(&asked.connect, None)?;
+    let target = Target::new(&client.connect, None)?;
     let status = TokioRuntime::new(1).block_on(status::of(&target))?;
     let now_ns = TokioRuntime::wall_clock().as_nanos();
     print(if is_json { json(&status) + "\n" } else { describe(&status, now_ns) });
@@ -187,7 +187,7 @@ fn describe(status: &GetClusterStatusResponse, now_ns: i64) -> String {
             for span in earlier {
                 text += &format!("  from {} to {}, and then there is a gap\n", time(span.from_ns), time(span.to_ns));
             }
-            // Nothing happened since the last moment.
+            // Nothing has happened since the last restore point.
             let until = last.to_ns.max(note.complete_ns);
             text += &format!("  from {} to {} ({} ago)\n", time(last.from_ns), time(until), age(now_ns - until));
         }
@@ -231,7 +231,7 @@ pub fn json_example() -> String {
     json(&GetClusterStatusResponse { nodes: vec![node], archive, ..GetClusterStatusResponse::default() })
 }
 
-/// Removes what is older than it has to be kept.
+/// Deletes what is older than the retention.
 pub fn expire(flags: &Expire) -> Result<(), Failure> {
     let key = key_of(flags.key_file.as_deref())?;
     let now_ns = TokioRuntime::wall_clock().as_nanos();

@@ -14,7 +14,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::{describe, key_of, pace};
 use crate::Failure;
-use crate::client::{Asked, Target};
+use crate::client::{ClientFlags, Target};
 use crate::output::{say, tell};
 
 /// A part is about a megabyte, unless a single row is larger.
@@ -37,20 +37,20 @@ pub struct Create {
     #[arg(long, value_name = "FILE")]
     pub key_file: Option<PathBuf>,
     #[command(flatten)]
-    pub asked: Asked,
+    pub client: ClientFlags,
 }
 
 /// Writes the backup, and removes what it wrote if something goes wrong.
 pub fn run(flags: &Create) -> Result<(), Failure> {
     let sentence = |problem: Problem| problem.to_string();
     let key = key_of(flags.key_file.as_deref())?;
-    // Before the cluster is made to stand still for it.
+    // Before the cluster raises a write barrier for it.
     match (&flags.directory, &flags.into) {
         (Some(directory), _) => Writer::examine(directory),
         (None, folder) => series::examine(folder.as_deref().unwrap_or(Path::new("."))),
     }
     .map_err(sentence)?;
-    let target = Target::new(&flags.asked.connect, None)?;
+    let target = Target::new(&flags.client.connect, None)?;
     let mut runtime = TokioRuntime::new(1);
     let (directory, manifest, took) = runtime.block_on(async {
         tokio::select! {
@@ -78,7 +78,7 @@ pub fn run(flags: &Create) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Answers where the backup is, what it is of, and how long it took to write.
+/// Returns where the backup is, what it is of, and how long it took to write.
 async fn copy(flags: &Create, target: &Target, key: Option<&Key>) -> Result<(PathBuf, Manifest, Duration), Failure> {
     // Without a time limit: the whole takes as long as it takes.
     let mut admin = AdminServiceClient::new(target.connect(None).await?).max_decoding_message_size(PART_MAX);
@@ -99,7 +99,7 @@ async fn copy(flags: &Create, target: &Target, key: Option<&Key>) -> Result<(Pat
     Ok((directory, manifest, begun.elapsed()))
 }
 
-/// Returns when somebody wants the command to end.
+/// Returns on SIGINT or SIGTERM.
 pub(super) async fn stopped() {
     let wait = async |kind| match signal(kind) {
         Ok(mut signal) => drop(signal.recv().await),

@@ -1,4 +1,4 @@
-//! `mainstay backup …`: copies a running cluster into a directory, or has it archive itself; checks what there is, and makes new clusters of it.
+//! `mainstay backup …`: single backups, continuous backup to an archive, verification and restore.
 
 pub mod archive;
 mod create;
@@ -15,7 +15,7 @@ use mainstay_base::Timestamp;
 use mainstay_calendar::rfc3339;
 
 use crate::Failure;
-use crate::client::Asked;
+use crate::client::ClientFlags;
 use crate::global_flags::Global;
 
 #[derive(Debug, Subcommand)]
@@ -25,15 +25,14 @@ pub enum BackupCommand {
     /// Starts continuous backup to an archive in a directory or a bucket, for point-in-time recovery.
     Start(archive::Start),
     /// Shows the times that can be restored, the age of the last restore point, and any problem with the archive.
-    Status(Asked),
+    Status(ClientFlags),
     /// Stops continuous backup. The archive is kept.
-    Stop(Asked),
+    Stop(ClientFlags),
     /// Deletes the parts of an archive that are older than the retention.
     Expire(archive::Expire),
     /// Verifies the integrity of a backup or an archive, offline.
     Verify(verify::Verify),
-    /// Restores a backup, or an archive to a point in time, into the data directory of a new cluster. That cluster is
-    /// held, and can only be read, until `cluster release`.
+    /// Restores a backup, or a restore point of an archive.
     Restore(restore::Restore),
 }
 
@@ -42,8 +41,8 @@ pub fn run(global: &Global, command: &BackupCommand) -> Result<(), Failure> {
     match command {
         BackupCommand::Create(flags) => create::run(flags),
         BackupCommand::Start(flags) => archive::start(flags),
-        BackupCommand::Status(asked) => archive::status(global, asked),
-        BackupCommand::Stop(asked) => archive::stop(asked),
+        BackupCommand::Status(client) => archive::status(global, client),
+        BackupCommand::Stop(client) => archive::stop(client),
         BackupCommand::Expire(flags) => archive::expire(flags),
         BackupCommand::Verify(flags) => verify::run(flags),
         BackupCommand::Restore(flags) => restore::run(flags),

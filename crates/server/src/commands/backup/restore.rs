@@ -1,6 +1,7 @@
 //! `backup restore`: makes the data directory of a new cluster.
 //!
-//! The cluster has one node at first, also if the old one had more: others join it with empty directories, and get everything from it.
+//! The cluster has one node at first, also if the old one had more: others join it with empty directories, and get
+//! everything from it.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,10 +21,10 @@ use mainstay_storage_rocksdb::{RocksLog, RocksState};
 
 use super::{describe, key_of, pace};
 use crate::Failure;
-use crate::data_dir::create::{self, Beginning};
+use crate::data_dir::create::{self, ClusterShape};
 use crate::output::{print, say};
 
-/// Rows that stay in memory while commands are applied, as in a server.
+/// The size of the row cache during replay, as in a server.
 const RECENT_BYTES: usize = 2 << 20;
 
 /// Flags of `backup restore`.
@@ -49,7 +50,7 @@ pub struct Restore {
     pub cluster: Option<String>,
 }
 
-/// Restores a backup, or a moment of an archive.
+/// Restores a backup, or a restore point of an archive.
 pub fn run(flags: &Restore) -> Result<(), Failure> {
     let key = key_of(flags.key_file.as_deref())?;
     create::examine(&flags.data_dir)?;
@@ -112,7 +113,7 @@ fn of_archive(flags: &Restore, key: Option<Key>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A store for applying commands, which read again what those before them wrote.
+/// Adds a row cache, since replayed commands read what earlier ones wrote.
 pub(super) fn with_recent_rows(state: Arc<dyn StateStore>) -> Arc<dyn StateStore> {
     Arc::new(RecentRows::new(state, mainstay_shard::is_looked_up, RECENT_BYTES))
 }
@@ -123,7 +124,7 @@ fn make(
     (level, shards, replicas): (u32, u32, u32),
     fill: impl FnOnce(FirstNode<'_>) -> Result<(), Problem>,
 ) -> Result<(), Failure> {
-    let beginning = Beginning { name: flags.node_name.clone().unwrap_or_default(), level, shards, replicas };
+    let beginning = ClusterShape { name: flags.node_name.clone().unwrap_or_default(), level, shards, replicas };
     create::make(&flags.data_dir, beginning, |node, log, state| {
         let log = RocksLog::open(log).map_err(|error| error.to_string())?;
         let state: Arc<dyn StateStore> = Arc::new(RocksState::open(state).map_err(|error| error.to_string())?);

@@ -1,5 +1,5 @@
-//! `backup verify`: reads a backup or an archive, and says whether it is as it was written. With `--replay` also whether what an archive logged
-//! after each full copy leads to the next one.
+//! `backup verify`: checks the integrity of a backup or an archive. With `--replay` it also checks that the log after
+//! each full copy produces the next copy.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -47,7 +47,10 @@ fn of_backup(flags: &Verify, key: Option<&Key>) -> Result<(), Failure> {
     let directory = &flags.directory;
     if flags.replay {
         Manifest::read(directory).map_err(sentence)?;
-        return Err(format!("{} is not an archive, so it has no log to replay: leave out --replay", directory.display()));
+        return Err(format!(
+            "{} is not an archive, so it has no log to replay: leave out --replay",
+            directory.display()
+        ));
     }
     let manifest = mainstay_backup::verify(directory, key).map_err(sentence)?;
     say(format_args!("{} is intact: {}", directory.display(), describe(&manifest)));
@@ -97,7 +100,8 @@ fn tell_whole(address: &str, found: &Verified) {
     }
 }
 
-/// Compares full copies in a directory that nobody else can read, and that is removed at the end. What a killed process left, the next one removes.
+/// Compares full copies in a directory that nobody else can read, and that is removed at the end. What a killed process
+/// left, the next one removes.
 fn replay(runtime: &mut TokioRuntime, archive: &Archive, stretches: &[Stretch]) -> Result<Compared, Failure> {
     let name = RunId::from_random(TokioRuntime::random()).to_string();
     let scratch = DataDirectory::temporary(&name, &Identity { shards: 1, ..Identity::default() })?;

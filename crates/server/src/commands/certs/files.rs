@@ -9,13 +9,13 @@ use crate::Failure;
 
 /// Signs the certificates of servers and clients.
 pub const CA: &str = "ca";
-/// Whom servers believe when a client shows a certificate. A node asks for certificates if this one is there.
+/// The CA that servers trust for client certificates. A node asks for them if this file exists.
 pub const CLIENT_CA: &str = "client-ca";
-/// Signs what nodes show each other.
+/// Signs the peer certificates.
 pub const PEER_CA: &str = "peer-ca";
-/// What a node shows its clients.
+/// A node's server certificate.
 pub const NODE: &str = "node";
-/// What a node shows the others.
+/// A node's certificate for mTLS between nodes.
 pub const PEER: &str = "peer";
 /// Names that no client can have.
 pub const FIXED: [&str; 5] = [CA, CLIENT_CA, PEER_CA, NODE, PEER];

@@ -1,5 +1,4 @@
-//! Certificates as such: who they are for, what they may be used for, and their signature. ECDSA with the curve P-256 throughout, which
-//! every SDK knows.
+//! Issues X.509 certificates. All use ECDSA with the curve P-256, which every SDK supports.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -15,7 +14,7 @@ use rcgen::{
 use super::files;
 use crate::Failure;
 
-/// Clocks that are a little behind take a new certificate, too.
+/// Certificates are backdated by this much, to tolerate clock skew.
 const EARLIER: Duration = Duration::from_secs(3_600);
 
 /// A certificate and its key, as their files have them.
@@ -24,20 +23,20 @@ pub struct Pair {
     pub key: String,
 }
 
-/// Who a certificate is for.
+/// The subject of a certificate.
 #[derive(Clone, Copy)]
-pub enum Holder<'a> {
-    /// What a node shows clients; with its hosts.
+pub enum Subject<'a> {
+    /// A node's server certificate, with its hosts.
     Node(&'a str, &'a [String]),
-    /// What a node shows others, whether it connects or is connected to.
+    /// A node's peer certificate, for both ends of a connection.
     Peer(&'a str, &'a [String]),
     Client(&'a str),
 }
 
-/// Who signs.
+/// A CA with its private key.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
-    /// Nothing that it signed is good for longer.
+    /// The CA's expiry, which caps that of its certificates.
     until: Duration,
 }
 
@@ -45,10 +44,10 @@ pub fn now() -> Duration {
     SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
 }
 
-/// Makes an authority that signs itself.
+/// Creates a self-signed CA.
 pub fn authority(what: &str, lifetime: Duration) -> Result<Pair, Failure> {
     let key = new_key()?;
-    // Two authorities never have the same name, so that it is clear which one signed.
+    // Each CA has a unique name, so that the issuer is unambiguous.
     let mark: String = key.public_key_raw().iter().rev().take(4).map(|byte| format!("{byte:02x}")).collect();
     let mut wanted = params(&format!("Mainstay {what} {mark}"), now() + lifetime);
     wanted.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -58,7 +57,7 @@ pub fn authority(what: &str, lifetime: Duration) -> Result<Pair, Failure> {
 }
 
 impl Authority {
-    /// Reads an authority and its key.
+    /// Reads a CA and its key.
     pub fn read(directory: &Path, name: &str) -> Result<Self, Failure> {
         let (certificate, key) = (files::certificate(directory, name), files::key(directory, name));
         if !key.exists() {
@@ -68,7 +67,7 @@ impl Authority {
                 key.display()
             ));
         }
-        super::look::fit(&certificate, &key)?;
+        super::inspect::fit(&certificate, &key)?;
         let dated = mainstay_tls::read_certificates(&certificate)?.into_iter().next();
         let until = dated.map(|authority| seconds(authority.holder.not_after)).unwrap_or_default();
         if until <= now() {
@@ -85,21 +84,21 @@ impl Authority {
     }
 
     /// Makes a certificate with a key of its own.
-    pub fn issue(&self, holder: Holder<'_>, lifetime: Duration) -> Result<Pair, Failure> {
+    pub fn issue(&self, holder: Subject<'_>, lifetime: Duration) -> Result<Pair, Failure> {
         let (name, hosts) = match holder {
-            Holder::Node(name, hosts) | Holder::Peer(name, hosts) => (name, hosts),
-            Holder::Client(name) => (name, &[][..]),
+            Subject::Node(name, hosts) | Subject::Peer(name, hosts) => (name, hosts),
+            Subject::Client(name) => (name, &[][..]),
         };
         let mut wanted = params(name, (now() + lifetime).min(self.until));
         wanted.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         wanted.use_authority_key_identifier_extension = true;
         let (server, client) = (ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth);
         wanted.extended_key_usages = match holder {
-            Holder::Node(..) => vec![server],
-            Holder::Peer(..) => vec![server, client],
-            Holder::Client(_) => vec![client],
+            Subject::Node(..) => vec![server],
+            Subject::Peer(..) => vec![server, client],
+            Subject::Client(_) => vec![client],
         };
-        if !matches!(holder, Holder::Client(_)) {
+        if !matches!(holder, Subject::Client(_)) {
             wanted.subject_alt_names = hosts.iter().map(|host| subject(host)).collect::<Result<_, _>>()?;
             let uri = uri_of_node(name).try_into().map_err(|_| format!("{name} cannot be written into a URI"))?;
             wanted.subject_alt_names.push(SanType::URI(uri));

@@ -8,32 +8,32 @@ use mainstay_calendar::rfc3339;
 use mainstay_tls::read_certificates;
 
 use super::files::{self, CA, CLIENT_CA, NODE, PEER, PEER_CA};
-use super::issue::{Authority, Holder};
-use super::{CreateClient, CreateNode, Made, authority, issue, look};
+use super::issue::{Authority, Subject};
+use super::{CreateClient, CreateNode, Outcome, ca, inspect, issue};
 use crate::Failure;
 
 /// At which every node can be reached from its own machine.
 const LOCAL: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
-/// Makes the authorities of a directory that has none.
-pub fn authorities(directory: &Path) -> Result<Made, Failure> {
-    authority::create(directory, false)
+/// Creates the CAs of a directory that has none.
+pub fn authorities(directory: &Path) -> Result<Outcome, Failure> {
+    ca::create(directory, false)
 }
 
 /// Whether a directory has a node's certificates, and nothing is to be said about them.
 pub fn is_good_for_long(directory: &Path) -> bool {
     [NODE, PEER].into_iter().all(|name| {
-        let look = look::file(&files::certificate(directory, name), issue::now());
-        look.is_ok_and(|look| look.problems.is_empty() && look.remarks.is_empty())
+        let inspection = inspect::file(&files::certificate(directory, name), issue::now());
+        inspection.is_ok_and(|inspection| inspection.problems.is_empty() && inspection.remarks.is_empty())
     })
 }
 
-pub fn node(flags: &CreateNode) -> Result<Made, Failure> {
-    let (name, authorities) = (&flags.name, &flags.kept.directory.dir);
+pub fn node(flags: &CreateNode) -> Result<Outcome, Failure> {
+    let (name, authorities) = (&flags.name, &flags.issue.directory.dir);
     must_be_name(name, "-_.")?;
     let (for_clients, for_nodes) = (Authority::read(authorities, CA)?, Authority::read(authorities, PEER_CA)?);
     let directory = flags.to.as_ref().unwrap_or(authorities);
-    let known = hosts_there(directory, name, flags.kept.renew)?;
+    let known = hosts_there(directory, name, flags.issue.renew)?;
     let asked = flags.host.iter().map(|host| host_of(host)).collect::<Result<Vec<_>, _>>()?;
     let mut hosts: Vec<String> = LOCAL.map(str::to_owned).to_vec();
     for host in if asked.is_empty() { known } else { asked } {
@@ -43,9 +43,9 @@ pub fn node(flags: &CreateNode) -> Result<Made, Failure> {
     }
     files::prepare(directory)?;
     let mut made = Vec::new();
-    let pair = for_clients.issue(Holder::Node(name, &hosts), flags.kept.ttl)?;
+    let pair = for_clients.issue(Subject::Node(name, &hosts), flags.issue.ttl)?;
     made.extend(files::write_pair(directory, NODE, &pair)?);
-    let pair = for_nodes.issue(Holder::Peer(name, &hosts), flags.kept.ttl)?;
+    let pair = for_nodes.issue(Subject::Peer(name, &hosts), flags.issue.ttl)?;
     made.extend(files::write_pair(directory, PEER, &pair)?);
     if directory != authorities {
         for authority in [CA, CLIENT_CA, PEER_CA] {
@@ -63,7 +63,7 @@ pub fn node(flags: &CreateNode) -> Result<Made, Failure> {
             "Other machines cannot reach it by these names; add --host HOST for each name or address that they use.\n";
     }
     told += &which_go_where(authorities, directory, name);
-    Ok(Made { files: made, told })
+    Ok(Outcome { files: made, told })
 }
 
 fn which_go_where(authorities: &Path, directory: &Path, name: &str) -> String {
@@ -84,24 +84,24 @@ fn which_go_where(authorities: &Path, directory: &Path, name: &str) -> String {
     told + "ca.key and peer-ca.key stay here. For the next node, --to DIRECTORY gathers its files."
 }
 
-pub fn client(flags: &CreateClient) -> Result<Made, Failure> {
-    let (name, directory) = (&flags.name, &flags.kept.directory.dir);
+pub fn client(flags: &CreateClient) -> Result<Outcome, Failure> {
+    let (name, directory) = (&flags.name, &flags.issue.directory.dir);
     must_be_name(name, "-_.@")?;
     if files::FIXED.contains(&name.as_str()) {
         return Err(format!("{name}.crt is another file of this directory; choose another name"));
     }
     let authority = Authority::read(directory, CA)?;
     let path = files::certificate(directory, name);
-    if path.exists() && !flags.kept.renew {
+    if path.exists() && !flags.issue.renew {
         return Err(format!("{} is there already; --renew replaces it", path.display()));
     }
-    let made = files::write_pair(directory, name, &authority.issue(Holder::Client(name), flags.kept.ttl)?)?;
+    let made = files::write_pair(directory, name, &authority.issue(Subject::Client(name), flags.issue.ttl)?)?;
     let (at, until) = (directory.display(), until(&path)?);
     let told = format!(
         "Client {name}, until {until}. It needs {at}/{name}.crt, {at}/{name}.key and {at}/ca.crt.\n\
          A [[rule]] of the server's file says what it may do; `mainstay certs show {at}/{name}.crt` has the lines for SDKs."
     );
-    Ok(Made { files: made.to_vec(), told })
+    Ok(Outcome { files: made.to_vec(), told })
 }
 
 /// The hosts that a node's certificate names already, if it may be replaced.
@@ -149,7 +149,9 @@ fn host_of(text: &str) -> Result<String, Failure> {
     if plain.len() <= 253 && plain.split('.').all(is_label) {
         return Ok(host.to_ascii_lowercase());
     }
-    Err(format!("--host {text} is not a host name or address; say it without a scheme or port, as a.example or 10.0.0.7"))
+    Err(format!(
+        "--host {text} is not a host name or address; say it without a scheme or port, as a.example or 10.0.0.7"
+    ))
 }
 
 fn until(certificate: &Path) -> Result<String, Failure> {

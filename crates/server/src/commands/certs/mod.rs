@@ -2,10 +2,10 @@
 //!
 //! All files lie in one directory under fixed names, see [`files`]; a server finds them there with `--certs-dir`.
 
-mod authority;
+mod ca;
 pub mod files;
+pub mod inspect;
 pub mod issue;
-pub mod look;
 pub mod make;
 pub mod sdk;
 mod server;
@@ -69,7 +69,7 @@ pub struct CreateNode {
     #[arg(long, value_name = "DIRECTORY")]
     pub to: Option<PathBuf>,
     #[command(flatten)]
-    pub kept: Kept,
+    pub issue: IssueFlags,
 }
 
 /// Flags of `certs create-client`.
@@ -78,12 +78,12 @@ pub struct CreateClient {
     /// The client's name: the certificate's common name, and that of its files.
     pub name: String,
     #[command(flatten)]
-    pub kept: Kept,
+    pub issue: IssueFlags,
 }
 
-/// What both have.
+/// The flags that node and client certificates share.
 #[derive(Debug, Args)]
-pub struct Kept {
+pub struct IssueFlags {
     #[command(flatten)]
     pub directory: Directory,
     /// How long the certificate is valid, such as 90d or 12h.
@@ -112,7 +112,7 @@ pub fn run(global: &Global, command: &CertsCommand) -> Result<(), Failure> {
         Some(other) => return Err(format!("-o {other} is not text or json")),
     };
     let made = match command {
-        CertsCommand::CreateCa(flags) => authority::run(flags)?,
+        CertsCommand::CreateCa(flags) => ca::run(flags)?,
         CertsCommand::CreateNode(flags) => make::node(flags)?,
         CertsCommand::CreateClient(flags) => make::client(flags)?,
         CertsCommand::Show(flags) => return show::run(flags, is_json),
@@ -127,7 +127,7 @@ pub fn run(global: &Global, command: &CertsCommand) -> Result<(), Failure> {
 
 /// What a command wrote, and what it says to people.
 #[derive(Debug)]
-pub struct Made {
+pub struct Outcome {
     pub files: Vec<PathBuf>,
     pub told: String,
 }

@@ -7,7 +7,7 @@ use std::path::Path;
 pub struct Way<'a> {
     /// HOST:PORT of the gRPC API.
     pub address: &'a str,
-    /// The authority's file; without it the system's are believed.
+    /// The CA file; without it the system's CAs are trusted.
     pub ca: Option<&'a Path>,
     /// The client's certificate, and its key beside it.
     pub certificate: Option<&'a Path>,

@@ -1,4 +1,4 @@
-//! What a running server shows: its certificate, and whether a client would believe it.
+//! Inspects the certificate that a running server presents, and whether a client would trust it.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -9,59 +9,65 @@ use mainstay_tls::{Client, ClientOptions, Dated, HTTP_1, HTTP_2, Stream, Verify,
 use tokio::net::TcpStream;
 
 use super::files::{self, CA, PEER_CA};
-use super::look::{Kind, Look};
+use super::inspect::{Inspection, Kind};
 use crate::Failure;
 
 const WITHIN: Duration = Duration::from_secs(10);
 
-/// Connects to HOST:PORT, once to see what it shows and then as a client that believes the authorities of this directory, or, if it has
-/// none, those of the system.
-pub fn look(address: &str, directory: &Path, now: Duration) -> Result<Look, Failure> {
+/// Connects to HOST:PORT twice: to read its certificate, then to verify it against the CAs of this directory, or those
+/// of the system if it has none.
+pub fn inspect(address: &str, directory: &Path, now: Duration) -> Result<Inspection, Failure> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let authorities = [CA, PEER_CA].map(|name| files::certificate(directory, name));
     let authorities: Vec<PathBuf> = authorities.into_iter().filter(|path| path.exists()).collect();
-    let (certificate, believed) = TokioRuntime::new(1).block_on(async {
+    let (certificate, trusted) = TokioRuntime::new(1).block_on(async {
         let stream =
-            shake(address, host, ClientOptions { verify: Verify::Nothing, ..ClientOptions::default() }).await?;
+            handshake(address, host, ClientOptions { verify: Verify::Nothing, ..ClientOptions::default() }).await?;
         let shown = stream.shown().into_iter().next();
         let certificate = shown.ok_or_else(|| format!("{address} presents no certificate"))?;
-        Ok::<_, Failure>((certificate, believed(address, host, &authorities).await))
+        Ok::<_, Failure>((certificate, trusted(address, host, &authorities).await))
     })?;
-    let kind = if is_peer(&certificate, &believed) { Kind::Peer } else { Kind::Node };
-    let mut look =
-        Look { at: address.to_owned(), kind, certificate, signed_by: None, problems: Vec::new(), remarks: Vec::new() };
-    look.dates(now, directory);
-    match believed {
-        Ok(authority) => look.signed_by = authority,
+    let kind = if is_peer(&certificate, &trusted) { Kind::Peer } else { Kind::Node };
+    let mut inspection = Inspection {
+        at: address.to_owned(),
+        kind,
+        certificate,
+        signed_by: None,
+        problems: Vec::new(),
+        remarks: Vec::new(),
+    };
+    inspection.dates(now, directory);
+    match trusted {
+        Ok(authority) => inspection.signed_by = authority,
         // What is wrong with the dates is said already.
-        Err(_) if !look.problems.is_empty() => {}
-        Err(problem) => look.problems.push(problem),
+        Err(_) if !inspection.problems.is_empty() => {}
+        Err(problem) => inspection.problems.push(problem),
     }
-    Ok(look)
+    Ok(inspection)
 }
 
-fn is_peer(certificate: &Dated, believed: &Result<Option<PathBuf>, Failure>) -> bool {
-    let signed_by_peers = matches!(believed, Ok(Some(path)) if path.file_stem().is_some_and(|name| name == PEER_CA));
+fn is_peer(certificate: &Dated, trusted: &Result<Option<PathBuf>, Failure>) -> bool {
+    let signed_by_peers = matches!(trusted, Ok(Some(path)) if path.file_stem().is_some_and(|name| name == PEER_CA));
     signed_by_peers && certificate.holder.nodes().next().is_some()
 }
 
-/// The file of the authority by which a client believes the server; none if the system's do.
-async fn believed(address: &str, host: &str, authorities: &[PathBuf]) -> Result<Option<PathBuf>, Failure> {
+/// The file of the CA that verifies the server; none if a system CA does.
+async fn trusted(address: &str, host: &str, authorities: &[PathBuf]) -> Result<Option<PathBuf>, Failure> {
     let mut refused = Vec::new();
     for path in authorities {
         let options = ClientOptions { authorities: Some(path.clone()), ..ClientOptions::default() };
-        match shake(address, host, options).await {
+        match handshake(address, host, options).await {
             Ok(_) => return Ok(Some(path.clone())),
             Err(reason) => refused.push(reason),
         }
     }
     match refused.into_iter().next() {
         Some(reason) => Err(reason),
-        None => shake(address, host, ClientOptions::default()).await.map(|_| None),
+        None => handshake(address, host, ClientOptions::default()).await.map(|_| None),
     }
 }
 
-async fn shake(address: &str, host: &str, mut options: ClientOptions) -> Result<Stream<TcpStream>, Failure> {
+async fn handshake(address: &str, host: &str, mut options: ClientOptions) -> Result<Stream<TcpStream>, Failure> {
     options.protocols = vec![HTTP_2, HTTP_1];
     let authority = options
         .authorities

@@ -8,7 +8,7 @@ use mainstay_calendar::rfc3339;
 use serde_json::{Value, json};
 
 use super::files::{self, CA};
-use super::look::{self, Kind, Look};
+use super::inspect::{self, Inspection, Kind};
 use super::sdk::{self, Way};
 use super::{Show, issue, server};
 use crate::Failure;
@@ -20,8 +20,8 @@ const PORT: u16 = 7233;
 const KEY: &str = "API_KEY";
 
 /// All that is shown.
-struct Shown {
-    looks: Vec<Look>,
+struct Report {
+    inspections: Vec<Inspection>,
     /// What is wrong with files that could not be looked at.
     unreadable: Vec<String>,
     ca: Option<PathBuf>,
@@ -33,23 +33,28 @@ pub fn run(flags: &Show, is_json: bool) -> Result<(), Failure> {
     let now = issue::now();
     let shown = shown(flags, now)?;
     say(if is_json { json(&shown, now).to_string() } else { text(&shown, now) });
-    match shown.looks.iter().map(|look| look.problems.len()).sum::<usize>() + shown.unreadable.len() {
+    match shown.inspections.iter().map(|inspection| inspection.problems.len()).sum::<usize>() + shown.unreadable.len() {
         0 => Ok(()),
         1 => Err("one thing is wrong".into()),
         count => Err(format!("{count} things are wrong")),
     }
 }
 
-fn shown(flags: &Show, now: Duration) -> Result<Shown, Failure> {
+fn shown(flags: &Show, now: Duration) -> Result<Report, Failure> {
     let directory = &flags.directory.dir;
     let what = flags.what.as_deref().map_or(directory.as_path(), Path::new);
     if what.is_dir() {
         return of_directory(what, now);
     }
     if what.is_file() {
-        let look = look::file(what, now)?;
+        let inspection = inspect::file(what, now)?;
         let ca = Some(files::certificate(what.parent().unwrap_or(Path::new("")), CA)).filter(|ca| ca.exists());
-        return Ok(Shown { address: address_of(&[&look]), looks: vec![look], unreadable: Vec::new(), ca });
+        return Ok(Report {
+            address: address_of(&[&inspection]),
+            inspections: vec![inspection],
+            unreadable: Vec::new(),
+            ca,
+        });
     }
     let Some(text) = flags.what.as_deref() else {
         let flag = files::flag(directory);
@@ -60,40 +65,48 @@ fn shown(flags: &Show, now: Duration) -> Result<Shown, Failure> {
     if !matches!(port, Some(Ok(_))) {
         return Err(format!("there is no file or directory {text}; of a running server, say HOST:PORT"));
     }
-    let look = server::look(text, directory, now)?;
-    Ok(Shown { ca: look.signed_by.clone(), address: text.to_owned(), looks: vec![look], unreadable: Vec::new() })
+    let inspection = server::inspect(text, directory, now)?;
+    Ok(Report {
+        ca: inspection.signed_by.clone(),
+        address: text.to_owned(),
+        inspections: vec![inspection],
+        unreadable: Vec::new(),
+    })
 }
 
-fn of_directory(directory: &Path, now: Duration) -> Result<Shown, Failure> {
+fn of_directory(directory: &Path, now: Duration) -> Result<Report, Failure> {
     let paths = files::certificates(directory)?;
     if paths.is_empty() {
         return Err(format!("{} has no certificate: no file there ends with .crt", directory.display()));
     }
-    let (mut looks, mut unreadable) = (Vec::new(), Vec::new());
+    let (mut inspections, mut unreadable) = (Vec::new(), Vec::new());
     for path in paths {
-        match look::file(&path, now) {
-            Ok(look) => looks.push(look),
+        match inspect::file(&path, now) {
+            Ok(inspection) => inspections.push(inspection),
             Err(problem) => unreadable.push(problem),
         }
     }
     let ca = Some(files::certificate(directory, CA)).filter(|ca| ca.exists());
-    let address = address_of(&looks.iter().collect::<Vec<_>>());
-    Ok(Shown { looks, unreadable, ca, address })
+    let address = address_of(&inspections.iter().collect::<Vec<_>>());
+    Ok(Report { inspections, unreadable, ca, address })
 }
 
 /// Where clients find the node: the first name that other machines know, or localhost.
-fn address_of(looks: &[&Look]) -> String {
-    let node = looks.iter().find(|look| look.kind == Kind::Node).map(|look| &look.certificate.holder);
+fn address_of(inspections: &[&Inspection]) -> String {
+    let node = inspections
+        .iter()
+        .find(|inspection| inspection.kind == Kind::Node)
+        .map(|inspection| &inspection.certificate.holder);
     let hosts = node.into_iter().flat_map(|holder| holder.dns_names.iter().chain(&holder.addresses));
     let mut known =
         hosts.filter(|host| !matches!(host.as_str(), "localhost" | "127.0.0.1" | "::1") && !host.contains('*'));
     format!("{}:{PORT}", known.next().map_or("localhost", String::as_str))
 }
 
-impl Shown {
+impl Report {
     /// The certificate of a client, if it is all that is shown.
     fn client(&self) -> Option<&Path> {
-        match &self.looks[..] {
+        match &self.inspections[..] {
             [only] if only.kind == Kind::Client => Some(Path::new(&only.at)),
             _ => None,
         }
@@ -101,14 +114,14 @@ impl Shown {
 }
 
 /// The lines for SDKs, with an API key or a client's certificate.
-fn sdks(shown: &Shown) -> [sdk::Lines; 5] {
+fn sdks(shown: &Report) -> [sdk::Lines; 5] {
     let certificate = shown.client();
     let key = if certificate.is_none() { Some(KEY) } else { None };
     sdk::lines(&Way { address: &shown.address, ca: shown.ca.as_deref(), certificate, key })
 }
 
-fn is_for_clients(shown: &Shown) -> bool {
-    shown.looks.iter().any(|look| matches!(look.kind, Kind::Node | Kind::Client))
+fn is_for_clients(shown: &Report) -> bool {
+    shown.inspections.iter().any(|inspection| matches!(inspection.kind, Kind::Node | Kind::Client))
 }
 
 fn what(kind: Kind) -> &'static str {
@@ -120,21 +133,22 @@ fn what(kind: Kind) -> &'static str {
     }
 }
 
-fn text(shown: &Shown, now: Duration) -> String {
+fn text(shown: &Report, now: Duration) -> String {
     let mut text = String::new();
-    for look in &shown.looks {
-        let until = rfc3339(look.certificate.holder.not_after);
-        let _ = writeln!(text, "{}: {}, {}", look.at, look.name(), what(look.kind));
-        let _ = writeln!(text, "  until      {until}, {} days", look.days_left(now));
-        if !look.names().is_empty() {
-            let _ = writeln!(text, "  names      {}", look.names().join(", "));
+    for inspection in &shown.inspections {
+        let until = rfc3339(inspection.certificate.holder.not_after);
+        let _ = writeln!(text, "{}: {}, {}", inspection.at, inspection.name(), what(inspection.kind));
+        let _ = writeln!(text, "  until      {until}, {} days", inspection.days_left(now));
+        if !inspection.names().is_empty() {
+            let _ = writeln!(text, "  names      {}", inspection.names().join(", "));
         }
-        if look.kind != Kind::Authority {
-            let by = look.signed_by.as_ref().map(|path| format!(", as {} shows", path.display())).unwrap_or_default();
-            let _ = writeln!(text, "  signed by  {}{by}", look.certificate.issuer);
+        if inspection.kind != Kind::Authority {
+            let by =
+                inspection.signed_by.as_ref().map(|path| format!(", as {} shows", path.display())).unwrap_or_default();
+            let _ = writeln!(text, "  signed by  {}{by}", inspection.certificate.issuer);
         }
-        look.remarks.iter().for_each(|remark| text += &format!("  note       {remark}\n"));
-        look.problems.iter().for_each(|problem| text += &format!("  wrong      {problem}\n"));
+        inspection.remarks.iter().for_each(|remark| text += &format!("  note       {remark}\n"));
+        inspection.problems.iter().for_each(|problem| text += &format!("  wrong      {problem}\n"));
     }
     shown.unreadable.iter().for_each(|problem| text += &format!("wrong: {problem}\n"));
     if is_for_clients(shown) {
@@ -148,22 +162,22 @@ fn text(shown: &Shown, now: Duration) -> String {
     text.trim_end().to_owned()
 }
 
-fn json(shown: &Shown, now: Duration) -> Value {
-    let certificates = shown.looks.iter().map(|look| {
-        let holder = &look.certificate.holder;
+fn json(shown: &Report, now: Duration) -> Value {
+    let certificates = shown.inspections.iter().map(|inspection| {
+        let holder = &inspection.certificate.holder;
         json!({
-            "at": look.at,
-            "kind": format!("{:?}", look.kind).to_lowercase(),
-            "name": look.name(),
-            "names": look.names(),
-            "not_before": rfc3339(look.certificate.not_before),
+            "at": inspection.at,
+            "kind": format!("{:?}", inspection.kind).to_lowercase(),
+            "name": inspection.name(),
+            "names": inspection.names(),
+            "not_before": rfc3339(inspection.certificate.not_before),
             "not_after": rfc3339(holder.not_after),
-            "days_left": look.days_left(now),
-            "issuer": look.certificate.issuer,
-            "signed_by": look.signed_by,
+            "days_left": inspection.days_left(now),
+            "issuer": inspection.certificate.issuer,
+            "signed_by": inspection.signed_by,
             "public_key_sha256": holder.fingerprint.iter().map(|byte| format!("{byte:02x}")).collect::<String>(),
-            "remarks": look.remarks,
-            "problems": look.problems,
+            "remarks": inspection.remarks,
+            "problems": inspection.problems,
         })
     });
     let lines = is_for_clients(shown).then(|| sdks(shown).into_iter().collect::<std::collections::BTreeMap<_, _>>());

@@ -12,12 +12,12 @@ use super::*;
 use crate::cli::{Cli, Command};
 
 /// Types a command about the certificates of a directory.
-fn type_in(directory: &Path, words: &str) -> Result<Made, Failure> {
+fn type_in(directory: &Path, words: &str) -> Result<Outcome, Failure> {
     let line = format!("mainstay certs {words} --dir {}", directory.display());
     let cli = Cli::try_parse_from(line.split(' ')).map_err(|error| error.to_string())?;
     let Command::Certs { command } = cli.command else { panic!("{line}") };
     match command {
-        CertsCommand::CreateCa(flags) => authority::run(&flags),
+        CertsCommand::CreateCa(flags) => ca::run(&flags),
         CertsCommand::CreateNode(flags) => make::node(&flags),
         CertsCommand::CreateClient(flags) => make::client(&flags),
         CertsCommand::Show(_) => panic!("{line} makes nothing"),
@@ -33,7 +33,7 @@ fn directory(commands: &[&str]) -> TempDir {
 }
 
 fn problems(directory: &Path, name: &str, now: Duration) -> Vec<String> {
-    look::file(&files::certificate(directory, name), now).expect("it can be read").problems
+    inspect::file(&files::certificate(directory, name), now).expect("it can be read").problems
 }
 
 const ALL: [&str; 3] =
@@ -113,7 +113,7 @@ fn renewing_keeps_names_and_old_certificates_good() {
     let at = made.path();
     let before = std::fs::read_to_string(files::certificate(at, files::NODE)).expect("is there");
     type_in(at, "create-ca --renew").expect("renewed");
-    assert_eq!(problems(at, files::NODE, issue::now()), Vec::<String>::new(), "the old authority is still believed");
+    assert_eq!(problems(at, files::NODE, issue::now()), Vec::<String>::new(), "the old CA is still trusted");
     type_in(at, "create-node a --renew").expect("renewed");
     let node = &read_certificates(&files::certificate(at, files::NODE)).expect("it can be read")[0].holder;
     assert_eq!(node.dns_names, ["localhost", "a.example"], "the names are those from before");

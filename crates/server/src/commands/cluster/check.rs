@@ -6,12 +6,12 @@ use mainstay_runtime_tokio::TokioRuntime;
 use serde::Serialize;
 
 use crate::Failure;
-use crate::client::{Asked, Target};
+use crate::client::{ClientFlags, Target};
 use crate::global_flags::Global;
 use crate::output::{say, to_json};
 
 /// Prints what is wrong, and what may become so; fails if something is wrong.
-pub fn run(global: &Global, flags: &Asked) -> Result<(), Failure> {
+pub fn run(global: &Global, flags: &ClientFlags) -> Result<(), Failure> {
     let mut runtime = TokioRuntime::new(1);
     let (problems, remarks) = runtime.block_on(async {
         let target = Target::new(&flags.connect, None)?;

@@ -1,7 +1,7 @@
 //! `cluster dev`: a cluster on this machine, one process for each node, until Ctrl-C.
 //!
-//! Each process is this binary with `server start`. It stops when its stdin ends, so no node outlives the command, however that ends.
-//! With `--secure` they get certificates, and callers need a key.
+//! Each process is this binary with `server start`. It stops when its stdin ends, so no node outlives the command,
+//! however that ends. With `--secure` they get certificates, and callers need a key.
 
 mod secure;
 
@@ -16,7 +16,7 @@ use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_runtime_tokio::TokioRuntime;
 use tokio::signal::unix::{SignalKind, signal};
 
-use self::secure::Secured;
+use self::secure::SecureSetup;
 use super::flags::ClusterDev;
 use super::status;
 use crate::Failure;
@@ -61,7 +61,7 @@ async fn run_in(global: &Global, flags: &ClusterDev, path: &Path) -> Result<(), 
     let failed = |error: io::Error| format!("signals cannot be handled: {error}");
     let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
     let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
-    let secured = flags.secure.then(|| Secured::prepare(path, &names(flags))).transpose()?;
+    let secured = flags.secure.then(|| SecureSetup::prepare(path, &names(flags))).transpose()?;
     let mut nodes = Vec::new();
     let started = tokio::select! {
         biased;
@@ -122,7 +122,7 @@ async fn start_all(
     global: &Global,
     flags: &ClusterDev,
     path: &Path,
-    secured: Option<&Secured>,
+    secured: Option<&SecureSetup>,
     nodes: &mut Vec<Running>,
 ) -> Result<(), Failure> {
     let binary = std::env::current_exe().map_err(|error| format!("the binary cannot be found: {error}"))?;

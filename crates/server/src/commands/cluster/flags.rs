@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 
 use super::recover::Recover;
 use super::release::Release;
-use crate::client::Asked;
+use crate::client::ClientFlags;
 use crate::serve::flags::NewCluster;
 
 #[derive(Debug, Subcommand)]
@@ -14,13 +14,13 @@ pub enum ClusterCommand {
     /// Runs a cluster on this machine, one process for each node, until Ctrl-C.
     Dev(ClusterDev),
     /// Shows the nodes of a cluster, their state and how many shards each leads.
-    Status(Asked),
+    Status(ClientFlags),
     /// Shows the nodes as `cluster status` does; --watch keeps the table up to date.
     Nodes(Watched),
     /// Shows the shards of a cluster: leader, voters, and the progress of each replica.
     Shards(Watched),
     /// Checks the health of a cluster, and says what to do about each problem. Exits with 1 if there is one.
-    Check(Asked),
+    Check(ClientFlags),
     /// Waits until a newly started node has caught up on all its replicas.
     Add(MemberFlags),
     /// Waits until a node is a voter, or says why it cannot become one.
@@ -59,7 +59,7 @@ pub struct Upgrade {
     #[arg(long)]
     pub resume: bool,
     #[command(flatten)]
-    pub asked: Asked,
+    pub client: ClientFlags,
 }
 
 /// Flags of the commands about one member.
@@ -71,7 +71,7 @@ pub struct MemberFlags {
     #[arg(long, value_name = "SECONDS", default_value_t = 600)]
     pub wait_s: u64,
     #[command(flatten)]
-    pub asked: Asked,
+    pub client: ClientFlags,
 }
 
 /// Flags of `cluster split-shard`.
@@ -83,7 +83,7 @@ pub struct SplitShard {
     #[arg(long, value_name = "SECONDS", default_value_t = 600)]
     pub wait_s: u64,
     #[command(flatten)]
-    pub asked: Asked,
+    pub client: ClientFlags,
 }
 
 /// Flags of `cluster move-shard`.
@@ -101,7 +101,7 @@ pub struct MoveShard {
     #[arg(long, value_name = "SECONDS", default_value_t = 600)]
     pub wait_s: u64,
     #[command(flatten)]
-    pub asked: Asked,
+    pub client: ClientFlags,
 }
 
 /// Flags of `cluster remove`.
@@ -134,7 +134,7 @@ pub struct Watched {
     #[arg(long, short = 'w')]
     pub watch: bool,
     #[command(flatten)]
-    pub asked: Asked,
+    pub client: ClientFlags,
 }
 
 /// Flags of `cluster dev`.

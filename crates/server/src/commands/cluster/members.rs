@@ -33,7 +33,7 @@ async fn change_member(
         force_quorum_loss: force.is_some(),
         cluster: force.unwrap_or_default().to_owned(),
     };
-    let target = Target::new(&flags.asked.connect, None)?;
+    let target = Target::new(&flags.client.connect, None)?;
     let before = status::of(&target).await?;
     let meant = find(&before, &flags.node).and_then(|node| node.member.as_ref()).map(|member| member.node_id);
     let decided = target.admin().await?.change_member(request).await.map_err(|refusal| target.explain(&refusal))?;

@@ -1,6 +1,7 @@
 //! `mainstay cluster …`: runs a cluster on this machine, shows one, and changes its members and shards.
 //!
-//! But for `cluster dev` and `cluster recover`, each command is a client of a running node: it asks, prints, and may be interrupted without harm.
+//! But for `cluster dev` and `cluster recover`, each command is a client of a running node: it asks, prints, and may be
+//! interrupted without harm.
 
 pub mod check;
 mod dev;
@@ -10,7 +11,7 @@ mod members;
 mod move_shard;
 pub mod recover;
 pub mod release;
-mod rivals;
+mod split_brain;
 mod split_shard;
 pub mod status;
 mod upgrade;
@@ -26,8 +27,8 @@ pub fn run(global: &Global, command: ClusterCommand) -> Result<(), Failure> {
     match command {
         ClusterCommand::Dev(flags) => dev::run(global, &flags),
         ClusterCommand::Status(flags) => status::run(global, &flags, false, status::nodes),
-        ClusterCommand::Nodes(flags) => status::run(global, &flags.asked, flags.watch, status::nodes),
-        ClusterCommand::Shards(flags) => status::run(global, &flags.asked, flags.watch, status::shards),
+        ClusterCommand::Nodes(flags) => status::run(global, &flags.client, flags.watch, status::nodes),
+        ClusterCommand::Shards(flags) => status::run(global, &flags.client, flags.watch, status::shards),
         ClusterCommand::Check(flags) => check::run(global, &flags),
         ClusterCommand::Add(flags) => members::run(MemberChange::Add, &flags, None, None),
         ClusterCommand::Promote(flags) => members::run(MemberChange::Promote, &flags, None, None),

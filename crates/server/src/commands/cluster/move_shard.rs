@@ -18,9 +18,9 @@ pub fn run(flags: &MoveShard) -> Result<(), Failure> {
 }
 
 async fn move_replica(flags: &MoveShard) -> Result<(), Failure> {
-    let MoveShard { shard, from, to, asked, wait_s } = flags;
+    let MoveShard { shard, from, to, client, wait_s } = flags;
     let request = MoveShardRequest { shard: *shard, from: from.clone(), to: to.clone() };
-    let target = Target::new(&asked.connect, None)?;
+    let target = Target::new(&client.connect, None)?;
     let decided = target.admin().await?.move_shard(request).await;
     let decided = decided.map_err(|refusal| target.explain(&refusal))?.into_inner().replicas.unwrap_or_default();
     let progress = |status: &GetClusterStatusResponse| {

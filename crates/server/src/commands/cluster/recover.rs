@@ -1,7 +1,8 @@
-//! `cluster recover`: writes what is left of a cluster that has lost a majority as a backup, which becomes a new cluster.
+//! `cluster recover`: recovery from quorum loss. Writes the surviving replicas as a backup, from which a new cluster is
+//! restored.
 //!
-//! The surviving nodes must have stopped, and this command has their directories to itself. Before it writes anything, it notes in each that the
-//! node is not to run in the old cluster any more: a lost node that comes back must not find a majority with it.
+//! The surviving nodes must be stopped; this command locks their directories. Before it writes anything it fences each
+//! of them off from the old cluster: a lost node that returns must not form a quorum with them.
 
 use std::net::{TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
@@ -22,7 +23,7 @@ use mainstay_shard::Mended;
 
 use crate::Failure;
 use crate::commands::backup::{describe, key_of};
-use crate::data_dir::offline::Held;
+use crate::data_dir::offline::OfflineDirectory;
 use crate::data_dir::{give_up, take_back};
 use crate::output::{print, say};
 
@@ -51,7 +52,7 @@ pub struct Recover {
 }
 
 /// A node of the cluster that is not among the survivors.
-struct Lost {
+struct LostNode {
     name: String,
     address: String,
 }
@@ -72,7 +73,7 @@ pub fn run(flags: &Recover) -> Result<(), Failure> {
     let lost = lost(&remains, &held)?;
     check(&remains, &held, &lost)?;
     let end_ns = remains.replicas.iter().map(|replica| replica.end_ns).max().unwrap_or_default();
-    let names = |lost: &[Lost]| lost.iter().map(|lost| lost.name.as_str()).collect::<Vec<_>>().join(", ");
+    let names = |lost: &[LostNode]| lost.iter().map(|lost| lost.name.as_str()).collect::<Vec<_>>().join(", ");
     let lost = names(&lost);
     let Some(backup) = &flags.accept_loss else {
         print(format_args!(
@@ -92,17 +93,17 @@ pub fn run(flags: &Recover) -> Result<(), Failure> {
     for held in &held {
         give_up(&held.path, backup)?;
     }
-    let written = remains.mend().map_err(|error| error.to_string()).and_then(|mended| {
+    let written = remains.mend().map_err(|error| error.to_string()).and_then(|reconciled| {
         let manifest = write(&remains, &held, end_ns, backup, key.as_ref())?;
-        Ok((mended, manifest))
+        Ok((reconciled, manifest))
     });
-    let (mended, manifest) = written.map_err(|reason| {
+    let (reconciled, manifest) = written.map_err(|reason| {
         format!(
             "{reason}. There is no backup yet: run this command again, or let the nodes go on as before with --undo"
         )
     })?;
     say(format_args!("{} has {}", backup.display(), describe(&manifest)));
-    print(describe_mended(&mended));
+    print(describe_reconciliation(&reconciled));
     print(format_args!(
         "{} will not run in the old cluster any more. See that {lost} never run again: two clusters would do everything twice\n\
          It becomes a new cluster, as every backup does:\n\
@@ -113,11 +114,11 @@ pub fn run(flags: &Recover) -> Result<(), Failure> {
     Ok(())
 }
 
-fn title(held: &[Held]) -> String {
+fn title(held: &[OfflineDirectory]) -> String {
     held.iter().map(|held| held.identity.name.as_str()).collect::<Vec<_>>().join(", ")
 }
 
-fn cluster_of(held: &[Held]) -> &str {
+fn cluster_of(held: &[OfflineDirectory]) -> &str {
     held.first().map_or("", |held| held.identity.cluster_id.as_str())
 }
 
@@ -126,13 +127,13 @@ fn count(number: usize, what: &str) -> String {
 }
 
 /// Takes the directories, which must be of different nodes of one cluster.
-fn take(paths: &[PathBuf]) -> Result<Vec<Held>, Failure> {
-    let mut all: Vec<Held> = Vec::new();
+fn take(paths: &[PathBuf]) -> Result<Vec<OfflineDirectory>, Failure> {
+    let mut all: Vec<OfflineDirectory> = Vec::new();
     for path in paths {
         if all.iter().any(|other| other.path.canonicalize().ok() == path.canonicalize().ok()) {
             return Err(format!("{} is named twice; name each node once", path.display()));
         }
-        let held = Held::take(path, true)?;
+        let held = OfflineDirectory::take(path, true)?;
         let (path, name) = (path.display(), &held.identity.name);
         if held.is_single() {
             return Err(format!(
@@ -158,7 +159,7 @@ fn take(paths: &[PathBuf]) -> Result<Vec<Held>, Failure> {
     Ok(all)
 }
 
-fn undo(held: &[Held]) -> Result<(), Failure> {
+fn undo(held: &[OfflineDirectory]) -> Result<(), Failure> {
     let mut undone = false;
     for held in held {
         undone |= take_back(&held.path)?;
@@ -174,7 +175,7 @@ fn undo(held: &[Held]) -> Result<(), Failure> {
     Ok(())
 }
 
-fn survivor(held: &Held) -> Result<Survivor, Failure> {
+fn survivor(held: &OfflineDirectory) -> Result<Survivor, Failure> {
     let failed = |error: mainstay_storage::StorageError| {
         let path = held.path.display();
         format!("the data in {path} cannot be used as they are: {error}; see mainstay data check {path}")
@@ -184,29 +185,29 @@ fn survivor(held: &Held) -> Result<Survivor, Failure> {
     Ok(Survivor { node: held.identity.node_id, log: Arc::new(log), state: rows })
 }
 
-/// Who has voted and is not here.
-fn lost(remains: &Remains, held: &[Held]) -> Result<Vec<Lost>, Failure> {
+/// The voters that are not among the survivors.
+fn lost(remains: &Remains, held: &[OfflineDirectory]) -> Result<Vec<LostNode>, Failure> {
     let members = remains.members().map_err(|error| error.to_string())?.members;
     let mut voters: Vec<(u64, String)> = remains.replicas.iter().flat_map(|replica| replica.voters.clone()).collect();
     voters.sort();
     voters.dedup_by_key(|(id, _)| *id);
     voters.retain(|(id, _)| held.iter().all(|held| held.identity.node_id != *id));
     let named = voters.into_iter().map(|(id, address)| match members.iter().find(|member| member.node_id == id) {
-        Some(member) => Lost { name: member.name.clone(), address: member.peer_address.clone() },
-        None => Lost { name: format!("node {id}"), address },
+        Some(member) => LostNode { name: member.name.clone(), address: member.peer_address.clone() },
+        None => LostNode { name: format!("node {id}"), address },
     });
-    let mut named: Vec<Lost> = named.collect();
+    let mut named: Vec<LostNode> = named.collect();
     named.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(named)
 }
 
 /// Refuses if nothing is lost, or may come back.
-fn check(remains: &Remains, held: &[Held], lost: &[Lost]) -> Result<(), Failure> {
+fn check(remains: &Remains, held: &[OfflineDirectory], lost: &[LostNode]) -> Result<(), Failure> {
     let ids: Vec<u64> = held.iter().map(|held| held.identity.node_id).collect();
     if remains.alive(&ids) == remains.groups.len() {
         return Err(format!("{} are a majority: start them, and the cluster goes on without a loss", title(held)));
     }
-    if let Some(Lost { name, address }) = lost.iter().find(|lost| answers(&lost.address)) {
+    if let Some(LostNode { name, address }) = lost.iter().find(|lost| answers(&lost.address)) {
         return Err(format!(
             "{name} is not lost: something is listening at {address}. Start {} again, and the cluster may have its majority; if that is another \
              server, stop it for as long as this command runs",
@@ -233,7 +234,7 @@ fn answers(address: &str) -> bool {
 
 fn write(
     remains: &Remains,
-    held: &[Held],
+    held: &[OfflineDirectory],
     taken_ns: i64,
     backup: &Path,
     key: Option<&mainstay_backup::Key>,
@@ -262,9 +263,9 @@ fn write(
     writer.finish().map_err(sentence)
 }
 
-/// What did not fit, if anything did not.
-fn describe_mended(mended: &Mended) -> String {
-    let Mended { started_again, orphans, missing, messages } = mended;
+/// Describes what was reconciled, if anything.
+fn describe_reconciliation(reconciled: &Mended) -> String {
+    let Mended { started_again, orphans, missing, messages } = reconciled;
     let mut text = String::new();
     let mut list = |ids: &[String], what: &str| {
         if !ids.is_empty() {
@@ -292,9 +293,9 @@ mod tests {
 
     #[test]
     fn what_did_not_fit_is_told() {
-        assert_eq!(describe_mended(&Mended::default()), "");
+        assert_eq!(describe_reconciliation(&Mended::default()), "");
         let orphans = (0..25).map(|number| format!("w-{number}")).collect();
-        let text = describe_mended(&Mended { orphans, messages: 1, ..Mended::default() });
+        let text = describe_reconciliation(&Mended { orphans, messages: 1, ..Mended::default() });
         assert!(text.contains("25 workflows are children") && text.contains("w-19 and 5 more\n"), "{text}");
         assert!(text.contains("1 message between"), "{text}");
     }

@@ -1,4 +1,4 @@
-//! `cluster release`: lets a cluster that was restored from a backup begin to work, and tells what will happen then.
+//! `cluster release`: ends the hold on a restored cluster, and shows what will happen then.
 
 use clap::{Args, ValueEnum};
 use mainstay_api::admin::{DueWork, MissedActions, ReleaseClusterRequest, ReleaseClusterResponse};
@@ -7,10 +7,10 @@ use mainstay_calendar::rfc3339;
 use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_runtime_tokio::TokioRuntime;
 
-use super::rivals::Beside;
+use super::split_brain::SplitBrainFlags;
 use super::status;
 use crate::Failure;
-use crate::client::{Asked, Target};
+use crate::client::{ClientFlags, Target};
 use crate::output::{print, say};
 
 /// Flags of `cluster release`.
@@ -23,9 +23,9 @@ pub struct Release {
     #[arg(long, value_name = "WHAT")]
     pub missed: Option<Missed>,
     #[command(flatten)]
-    pub rivals: Beside,
+    pub split_brain: SplitBrainFlags,
     #[command(flatten)]
-    pub asked: Asked,
+    pub client: ClientFlags,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -43,7 +43,7 @@ pub fn run(flags: &Release) -> Result<(), Failure> {
         Some(Missed::Run) => MissedActions::Run,
         Some(Missed::Skip) => MissedActions::Skip,
     };
-    let target = Target::new(&flags.asked.connect, None)?;
+    let target = Target::new(&flags.client.connect, None)?;
     let ask = async |dry_run| {
         let answer =
             target.admin().await?.release_cluster(ReleaseClusterRequest { dry_run, missed: missed as i32 }).await;
@@ -56,7 +56,7 @@ pub fn run(flags: &Release) -> Result<(), Failure> {
         if let (Some(restored), Some(due)) = (&foreseen.restored, foreseen.due) {
             // The archive is not told of a release that the server will refuse.
             let is_meant = !flags.dry_run && (due.schedules == 0 || flags.missed.is_some());
-            is_alone = flags.rivals.check(&status::of(&target).await?.cluster_id, restored, is_meant).await;
+            is_alone = flags.split_brain.check(&status::of(&target).await?.cluster_id, restored, is_meant).await;
         }
         if flags.dry_run {
             tell(foreseen);

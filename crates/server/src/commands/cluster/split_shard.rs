@@ -19,7 +19,7 @@ pub fn run(flags: &SplitShard) -> Result<(), Failure> {
 }
 
 async fn split(flags: &SplitShard) -> Result<(), Failure> {
-    let target = Target::new(&flags.asked.connect, None)?;
+    let target = Target::new(&flags.client.connect, None)?;
     let decided = target.admin().await?.split_shard(SplitShardRequest { shard: flags.shard }).await;
     let split = decided.map_err(|refusal| target.explain(&refusal))?.into_inner().split.unwrap_or_default();
     let progress = |status: &GetClusterStatusResponse| {

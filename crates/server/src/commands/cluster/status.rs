@@ -11,7 +11,7 @@ use mainstay_runtime_tokio::TokioRuntime;
 
 use super::{json, split_shard};
 use crate::Failure;
-use crate::client::{Asked, Target};
+use crate::client::{ClientFlags, Target};
 use crate::global_flags::Global;
 use crate::output::{self, print, say, wants_json};
 
@@ -23,7 +23,7 @@ const CLEAR: &str = "\x1b[2J\x1b[H";
 /// Prints the status of the cluster that the node at an address is part of; again and again, if it is watched.
 pub fn run(
     global: &Global,
-    flags: &Asked,
+    flags: &ClientFlags,
     watch: bool,
     table: fn(&GetClusterStatusResponse) -> String,
 ) -> Result<(), Failure> {
@@ -59,8 +59,9 @@ pub async fn ask(address: &str) -> Result<GetClusterStatusResponse, Failure> {
     of(&Target::plain(address)?).await
 }
 
-/// Shows the progress of a change that the cluster makes: prints a line whenever it changes, until it is done or `wait_s`
-/// seconds are over. `progress` says whether it is done, and describes how far it is; `also` names a command that shows it later.
+/// Shows the progress of a change that the cluster makes: prints a line whenever it changes, until it is done or
+/// `wait_s` seconds are over. `progress` says whether it is done, and describes how far it is; `also` names a command
+/// that shows it later.
 pub async fn follow(
     target: &Target,
     wait_s: u64,

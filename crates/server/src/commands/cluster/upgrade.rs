@@ -1,4 +1,5 @@
-//! `cluster upgrade`: which releases the nodes run, and when the feature level of the cluster rises; `--finalize` has it now.
+//! `cluster upgrade`: which releases the nodes run, and when the feature level of the cluster rises; `--finalize` has
+//! it now.
 
 use mainstay_api::admin::{GetClusterStatusResponse, NodeStatus, UpgradeAction, UpgradeClusterRequest};
 use mainstay_base::features;
@@ -24,7 +25,7 @@ pub fn run(global: &Global, flags: &Upgrade) -> Result<(), Failure> {
         _ => None,
     };
     let status = runtime.block_on(async {
-        let target = Target::new(&flags.asked.connect, None)?;
+        let target = Target::new(&flags.client.connect, None)?;
         if let Some(action) = action {
             let asked = target.admin().await?.upgrade_cluster(UpgradeClusterRequest { action: action as i32 }).await;
             asked.map_err(|refusal| target.explain(&refusal))?;

@@ -11,7 +11,7 @@ use mainstay_storage::{LogStore, StorageError};
 
 use super::findings::{Findings, Severity, number};
 use crate::Failure;
-use crate::data_dir::offline::{Held, Rows};
+use crate::data_dir::offline::{OfflineDirectory, Rows};
 use crate::data_dir::{self, stores};
 use crate::global_flags::Global;
 use crate::output::wants_json;
@@ -99,7 +99,7 @@ fn check(path: &Path) -> Result<Findings, Failure> {
     let mut found = Findings { title: path.display().to_string(), ..Findings::default() };
     // A server that runs is no finding.
     drop(data_dir::hold(path, false)?);
-    let held = match Held::take(path, false) {
+    let held = match OfflineDirectory::take(path, false) {
         Ok(held) => held,
         Err(sentence) if path.join("identity").exists() => {
             found.add(Severity::Damage, sentence, "restore the file `identity` from a copy of this directory");

@@ -1,4 +1,4 @@
-//! A copy of both stores, before something in them is changed. RocksDB never changes its tables, so these are linked and take no room.
+//! Copies both stores before a repair. RocksDB's tables are immutable, so they are hard-linked and take no space.
 
 use std::fs;
 use std::io;

@@ -1,4 +1,5 @@
-//! `mainstay data history`: a history from the disk of a stopped node, as `temporal workflow show -o json` prints it and SDKs replay it.
+//! `mainstay data history`: a history from the disk of a stopped node, as `temporal workflow show -o json` prints it
+//! and SDKs replay it.
 
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_base::{RunId, Slot};
@@ -10,11 +11,11 @@ use prost::Message;
 
 use super::HistoryFlags;
 use crate::Failure;
-use crate::data_dir::offline::Held;
+use crate::data_dir::offline::OfflineDirectory;
 use crate::output::{print, tell};
 
 pub fn run(flags: &HistoryFlags) -> Result<(), Failure> {
-    let held = Held::take(&flags.data.directory, false)?;
+    let held = OfflineDirectory::take(&flags.data.directory, false)?;
     let unreadable = |error| held.unreadable(error);
     let log = held.log().map_err(unreadable)?;
     let rows = held.rows(Some(&log as &dyn LogStore)).map_err(unreadable)?;

@@ -1,6 +1,7 @@
-//! `mainstay data …`: looks at the data directory of a node that does not run, and repairs what can be repaired.
+//! `mainstay data …`: offline inspection and repair of a stopped node's data directory.
 //!
-//! Looking changes nothing: the stores are opened for reading, and what the state has not applied of the log is applied in memory.
+//! Looking changes nothing: the stores are opened for reading, and what the state has not applied of the log is applied
+//! in memory.
 
 mod check;
 mod copy;

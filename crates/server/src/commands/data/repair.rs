@@ -1,4 +1,4 @@
-//! `mainstay data repair`: one repair, after it was said what is lost, and after a copy.
+//! `mainstay data repair`: runs one repair, after saying what it loses and copying the stores.
 
 use std::fs;
 use std::io::{self, BufRead, IsTerminal};
@@ -16,7 +16,7 @@ use mainstay_storage_rocksdb::{Place, RocksLog, RocksState};
 use super::findings::number;
 use super::{RepairFlags, Repairs, copy};
 use crate::Failure;
-use crate::data_dir::offline::{Held, catch_up};
+use crate::data_dir::offline::{OfflineDirectory, catch_up};
 use crate::data_dir::stores;
 use crate::output::{say, tell};
 
@@ -28,10 +28,10 @@ struct Plan {
 }
 
 /// Does it, and says what was done.
-type Act = Box<dyn FnOnce(&Held) -> Result<String, Failure>>;
+type Act = Box<dyn FnOnce(&OfflineDirectory) -> Result<String, Failure>>;
 
 pub fn run(flags: &RepairFlags) -> Result<(), Failure> {
-    let held = Held::take(&flags.data.directory, true)?;
+    let held = OfflineDirectory::take(&flags.data.directory, true)?;
     let plan = plan(&held, flags)?;
     say(held.title());
     say(&plan.loses);
@@ -61,7 +61,7 @@ fn agrees() -> Result<bool, Failure> {
     Ok(answer.trim() == "yes")
 }
 
-fn plan(held: &Held, flags: &RepairFlags) -> Result<Plan, Failure> {
+fn plan(held: &OfflineDirectory, flags: &RepairFlags) -> Result<Plan, Failure> {
     let Repairs { accept_loss, rebuild_lists, rebuild_shard, drop_workflow } = &flags.what;
     if let Some(group) = rebuild_shard {
         return rebuild(held, *group);
@@ -86,7 +86,7 @@ fn failed(error: StorageError) -> Failure {
 }
 
 /// The end of the log is lost.
-fn accept(held: &Held) -> Result<Plan, Failure> {
+fn accept(held: &OfflineDirectory) -> Result<Plan, Failure> {
     let place = stores::place(&held.path);
     let lost = match place.check() {
         Err(error) => error.to_string(),
@@ -108,7 +108,7 @@ fn accept(held: &Held) -> Result<Plan, Failure> {
             format!("the logs of {} groups end before their rows", short.len())
         }
     };
-    // Whoever has no state to go on from cannot be helped so.
+    // This repair needs a readable state.
     let rows = held.rows(None).map_err(failed)?;
     let log = match RocksLog::open_up_to_damage(&place.log, true) {
         Err(StorageError::Lost(_)) => None,
@@ -135,7 +135,7 @@ fn accept(held: &Held) -> Result<Plan, Failure> {
     })
 }
 
-fn go_on(held: &Held) -> Result<String, Failure> {
+fn go_on(held: &OfflineDirectory) -> Result<String, Failure> {
     let place = stores::place(&held.path);
     fs::create_dir_all(&place.log).map_err(|error| error.to_string())?;
     let log = RocksLog::open_up_to_damage(&place.log, false).map_err(failed)?;
@@ -149,7 +149,7 @@ fn go_on(held: &Held) -> Result<String, Failure> {
     Ok("the node starts again with what is left".into())
 }
 
-fn lists(held: &Held) -> Result<Plan, Failure> {
+fn lists(held: &OfflineDirectory) -> Result<Plan, Failure> {
     let log = held.log().map_err(failed)?;
     let rows = held.rows(Some(&log as &dyn LogStore)).map_err(failed)?;
     let groups = rows.groups();
@@ -170,8 +170,9 @@ fn lists(held: &Held) -> Result<Plan, Failure> {
     })
 }
 
-/// Opens the state for changes. It must have all of its log: what is applied later would meet rows that it did not expect.
-fn caught_up(held: &Held) -> Result<Arc<dyn StateStore>, Failure> {
+/// Opens the state for changes. It must have all of its log: what is applied later would meet rows that it did not
+/// expect.
+fn caught_up(held: &OfflineDirectory) -> Result<Arc<dyn StateStore>, Failure> {
     let place = stores::place(&held.path);
     let log = held.log().map_err(failed)?;
     let state: Arc<dyn StateStore> = Arc::new(RocksState::open(&place.state).map_err(failed)?);
@@ -185,7 +186,7 @@ fn caught_up(held: &Held) -> Result<Arc<dyn StateStore>, Failure> {
 /// Workflows with the groups that have them.
 type Dropped = Vec<(u32, EntityKey)>;
 
-fn drop_workflows(held: &Held, namespace: &str, workflow_ids: &[String]) -> Result<Plan, Failure> {
+fn drop_workflows(held: &OfflineDirectory, namespace: &str, workflow_ids: &[String]) -> Result<Plan, Failure> {
     let log = held.log().map_err(failed)?;
     // What the log says about a damaged workflow cannot be applied.
     let rows = held.rows(Some(&log as &dyn LogStore)).map_err(failed)?;
@@ -230,8 +231,9 @@ fn drop_all(state: &Arc<dyn StateStore>, dropped: &Dropped) -> Result<(), Failur
         .map_err(failed)
 }
 
-/// Writes a new state without the dropped workflows. In the old one the damage would stay, and stop the node when RocksDB comes upon it.
-fn rewrite(held: &Held, dropped: &Dropped) -> Result<String, Failure> {
+/// Writes a new state without the dropped workflows. In the old one the damage would stay, and stop the node when
+/// RocksDB comes upon it.
+fn rewrite(held: &OfflineDirectory, dropped: &Dropped) -> Result<String, Failure> {
     let place = stores::place(&held.path);
     let new = held.path.join("state.new");
     // Of a repair that was interrupted.
@@ -254,7 +256,7 @@ fn rewrite(held: &Held, dropped: &Dropped) -> Result<String, Failure> {
 }
 
 /// Fills a new state with what is left. It is as sound as any other, or this fails.
-fn salvage(held: &Held, dropped: &Dropped, new: &Path) -> Result<u64, Failure> {
+fn salvage(held: &OfflineDirectory, dropped: &Dropped, new: &Path) -> Result<u64, Failure> {
     let old = held.rows(None).map_err(|error| error.to_string())?;
     let state: Arc<dyn StateStore> = Arc::new(RocksState::open(new).map_err(|error| error.to_string())?);
     let mut count = 0;
@@ -286,7 +288,7 @@ fn forget_pair(place: &Place) -> io::Result<()> {
     }
 }
 
-fn rebuild(held: &Held, group: u32) -> Result<Plan, Failure> {
+fn rebuild(held: &OfflineDirectory, group: u32) -> Result<Plan, Failure> {
     if held.is_single() {
         return Err(
             "this is the data of a single node, and nobody else has its shards: restore a backup (`mainstay backup restore`) or a copy of the directory"

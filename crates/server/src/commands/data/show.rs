@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::findings::number;
 use crate::Failure;
-use crate::data_dir::offline::{Held, Rows};
+use crate::data_dir::offline::{OfflineDirectory, Rows};
 use crate::global_flags::Global;
 use crate::output::print;
 use crate::output::wants_json;
@@ -66,7 +66,7 @@ struct History {
 
 pub fn run(global: &Global, path: &Path) -> Result<(), Failure> {
     let is_json = wants_json(global)?;
-    let held = Held::take(path, false)?;
+    let held = OfflineDirectory::take(path, false)?;
     let shown = look(&held)
         .map_err(|error| format!("{error}; see what else is wrong: mainstay data check {}", path.display()))?;
     print(if is_json { shown.json() + "\n" } else { shown.text() });
@@ -85,7 +85,7 @@ pub fn json_example() -> String {
     shown.json()
 }
 
-fn look(held: &Held) -> Result<Shown, StorageError> {
+fn look(held: &OfflineDirectory) -> Result<Shown, StorageError> {
     let log = held.log()?;
     let rows = held.rows(Some(&log as &dyn LogStore))?;
     let mut shown = Shown {

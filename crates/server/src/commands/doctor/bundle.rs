@@ -1,5 +1,5 @@
-//! An archive for a bug report: what `doctor` found, versions, settings, status, metrics and the newest lines of the log. No payload comes
-//! near it: neither logs nor metrics nor the status have any.
+//! The support bundle: doctor's findings, versions, settings, status, metrics and the end of the log. None of these
+//! contains payloads.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -32,7 +32,7 @@ const FOR_OWNER: u32 = 0o600;
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
 /// What is known, for the archive.
-pub struct Known<'a> {
+pub struct Evidence<'a> {
     pub found: &'a Findings,
     pub subject: &'a Subject,
     pub target: &'a Target,
@@ -42,7 +42,7 @@ pub struct Known<'a> {
 }
 
 /// Writes the archive; answers the names of its files.
-pub async fn write(path: &Path, known: &Known<'_>) -> Result<Vec<&'static str>, Failure> {
+pub async fn write(path: &Path, known: &Evidence<'_>) -> Result<Vec<&'static str>, Failure> {
     let mut files =
         vec![("doctor.txt", known.found.text()), ("doctor.json", known.found.json()), ("versions.txt", versions())];
     if let Some(Ok(looked)) = &known.subject.start {
@@ -88,7 +88,7 @@ fn versions() -> String {
 }
 
 /// From the port that the settings name, or from whichever port of the server's process has them.
-async fn metrics(known: &Known<'_>) -> String {
+async fn metrics(known: &Evidence<'_>) -> String {
     let named = known.subject.settings().into_iter().flat_map(ports::of);
     let named = named.filter(|(_, purpose)| *purpose == "metrics").map(|(address, _)| address);
     let process = known.subject.process.as_ref();
@@ -106,7 +106,7 @@ async fn metrics(known: &Known<'_>) -> String {
 }
 
 /// The newest lines of the named log, or of where the server's process writes to.
-fn log(known: &Known<'_>) -> Result<Option<String>, Failure> {
+fn log(known: &Evidence<'_>) -> Result<Option<String>, Failure> {
     let process = known.subject.process.as_ref();
     if let Some(path) = known.log {
         return tail(path).map(Some).map_err(|error| format!("the log {} cannot be read: {error}", path.display()));

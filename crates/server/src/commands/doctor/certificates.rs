@@ -1,7 +1,8 @@
-//! The certificates that a server's settings name: until when they are good, whether each has its key, and who signed them.
+//! The certificates that a server's settings name: until when they are good, whether each has its key, and who signed
+//! them.
 
 use super::findings::Findings;
-use crate::commands::certs::{files, issue, look};
+use crate::commands::certs::{files, inspect, issue};
 use crate::serve::tls::{Ports, TlsFlags};
 
 const ABOUT: &str = "certificates";
@@ -19,9 +20,9 @@ pub fn check(flags: &TlsFlags, found: &mut Findings) {
         }
     };
     let folder = flags.certs_dir.as_deref().and_then(|folder| files::certificates(folder).ok()).unwrap_or_default();
-    // Keys and authorities are where flags name them; in a directory they lie beside the certificates.
-    let named = files.iter().filter(|path| !folder.contains(path)).map(|path| look::dated(path, issue::now()));
-    let looks: Vec<_> = folder.iter().map(|path| look::file(path, issue::now())).chain(named).collect();
+    // Flags may name keys and CAs anywhere; in a directory they are beside the certificates.
+    let named = files.iter().filter(|path| !folder.contains(path)).map(|path| inspect::dated(path, issue::now()));
+    let looks: Vec<_> = folder.iter().map(|path| inspect::file(path, issue::now())).chain(named).collect();
     if looks.is_empty() {
         found.fact(ABOUT, "none, so clients connect without TLS");
     }

@@ -1,4 +1,5 @@
-//! The disk below a data directory: what kind it is, how much room it has, and how long it takes until data are safe there.
+//! The disk below a data directory: what kind it is, how much room it has, and how long it takes until data are safe
+//! there.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};

@@ -1,4 +1,5 @@
-//! What the checks have found: facts, which are only told, and remarks, each of which says what is wrong and what to do.
+//! What the checks have found: facts, which are only told, and remarks, each of which says what is wrong and what to
+//! do.
 
 use serde_json::{Value, json};
 

@@ -9,7 +9,7 @@ use super::findings::Findings;
 use crate::durations::DAY_S;
 
 const ABOUT: &str = "release";
-/// Who keeps the way back for longer has forgotten it.
+/// A feature level that is held for longer was probably forgotten.
 const HELD_FOR_DAYS: u64 = 30;
 
 pub fn check(status: &GetClusterStatusResponse, found: &mut Findings) {

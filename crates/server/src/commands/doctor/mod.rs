@@ -24,14 +24,14 @@ use clap::{Args, Command};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 
-use crate::client::{Asked, Target};
+use crate::client::{ClientFlags, Target};
 use crate::global_flags::Global;
 use crate::output::wants_json;
 use crate::output::{print, tell};
 use crate::processes;
 use crate::serve::flags::ConfigFlags;
 use crate::{FAILED, Failure};
-use bundle::Known;
+use bundle::Evidence;
 use findings::Findings;
 use subject::Subject;
 
@@ -48,7 +48,7 @@ pub struct DoctorFlags {
     #[arg(long, value_name = "FILE", requires = "bundle")]
     pub log: Option<PathBuf>,
     #[command(flatten)]
-    pub asked: Asked,
+    pub client: ClientFlags,
 }
 
 /// Prints what was found. Fails if there is something to do.
@@ -70,11 +70,11 @@ async fn look(cli: &Command, global: &Global, flags: &DoctorFlags) -> Result<Fin
     let mut found = Findings::default();
     let listeners = processes::listeners();
     // Before anything else: its files are named from here.
-    let typed = Target::new(&flags.asked.connect, None)?;
+    let typed = Target::new(&flags.client.connect, None)?;
     let asked = typed.address().map(|(address, _)| address);
     let subject = Subject::find(cli, flags, asked.as_deref(), &listeners);
-    let is_named = subject::is_named(&flags.asked.connect, &typed);
-    let target = subject.target(&flags.asked.connect, typed)?;
+    let is_named = subject::is_named(&flags.client.connect, &typed);
+    let target = subject.target(&flags.client.connect, typed)?;
 
     let status = server::check(&target, is_named, &mut found).await;
     settings::check(&subject, &mut found);
@@ -92,7 +92,7 @@ async fn look(cli: &Command, global: &Global, flags: &DoctorFlags) -> Result<Fin
 
     print(if is_json { found.json() + "\n" } else { found.text() });
     if let Some(path) = &path {
-        let known = Known {
+        let known = Evidence {
             found: &found,
             subject: &subject,
             target: &target,

@@ -1,4 +1,4 @@
-//! How many nodes each group can still lose. Without a majority of its voters a group stands still.
+//! Quorum check: how many nodes each group can still lose. Without a majority of its voters a group is unavailable.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Takes secrets out of a text. Nothing here should have any; a log is a file that anybody may have written to.
+//! Redacts secrets. No input should have any, but anybody may have written to a log file.
 
 /// Stands for what was taken out.
 const GONE: &str = "[removed]";

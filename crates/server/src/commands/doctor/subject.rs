@@ -12,7 +12,7 @@ use super::DoctorFlags;
 use crate::Failure;
 use crate::client::{ConnectFlags, LOCAL, Target, profile, socket};
 use crate::config::variables;
-use crate::config::{self, Looked};
+use crate::config::{self, Inspection};
 use crate::data_dir;
 use crate::processes::{Listener, Process, Variables};
 use crate::serve::settings::Settings;
@@ -22,7 +22,7 @@ use crate::serve::settings::Settings;
 pub struct Subject {
     pub process: Option<Process>,
     /// What its start command says, or why that cannot be read.
-    pub start: Option<Result<Looked, Failure>>,
+    pub start: Option<Result<Inspection, Failure>>,
     /// Where it keeps its data; none if that is not known, or gone when it stops.
     pub data: Option<PathBuf>,
 }
@@ -34,7 +34,7 @@ impl Subject {
         let said =
             |name: &str| variables.get(name).and_then(|value| value.clone().ok()).filter(|value| !value.is_empty());
         let file = flags.config.config.clone().or_else(|| said(variables::CONFIG).map(PathBuf::from));
-        let data = flags.asked.connect.data_dir.clone().or_else(|| said(profile::DATA_DIR).map(PathBuf::from));
+        let data = flags.client.connect.data_dir.clone().or_else(|| said(profile::DATA_DIR).map(PathBuf::from));
         let data = data.map(whole);
         let mut found = match file {
             Some(file) => {
@@ -89,7 +89,8 @@ impl Subject {
         self.start.as_ref()?.as_ref().ok()?.settings.as_ref().ok()
     }
 
-    /// The way to the server: that of the flags, or if they name none, the socket beside the data, where nobody needs a key.
+    /// The way to the server: that of the flags, or if they name none, the socket beside the data, where nobody needs a
+    /// key.
     pub fn target(&self, flags: &ConnectFlags, target: Target) -> Result<Target, Failure> {
         let near = self.data.as_ref().filter(|data| !is_named(flags, &target) && data.join(socket::NAME).exists());
         match near {

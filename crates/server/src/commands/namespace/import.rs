@@ -1,5 +1,6 @@
-//! `namespace import DIRECTORY`. Only what the cluster knows nothing of is brought in. So a workflow that has ended since does not run again, and
-//! the command can be repeated: after it was interrupted, or with the backup of another moment for those that were refused.
+//! `namespace import DIRECTORY`. Only what the cluster does not have is imported. So a workflow that has ended since
+//! does not run again, and the command is idempotent: it can be repeated after an interruption, or with another restore
+//! point for what was rejected.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,10 +10,10 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 use tonic::{Code, Status};
 
-use super::past::Past;
-use super::present::Present;
+use super::destination::Destination;
+use super::source::Source;
 use crate::Failure;
-use crate::client::{Asked, Target};
+use crate::client::{ClientFlags, Target};
 use crate::output::{Progress, say};
 
 /// For a call, which may have a long history in it.
@@ -34,7 +35,7 @@ pub struct ImportFlags {
     #[arg(long)]
     pub accept_lost_children: bool,
     #[command(flatten)]
-    pub asked: Asked,
+    pub client: ClientFlags,
 }
 
 /// What became of all workflows, or all schedules.
@@ -46,31 +47,34 @@ struct Counts {
 }
 
 pub fn run(flags: &ImportFlags) -> Result<(), Failure> {
-    let target = Target::new(&flags.asked.connect, flags.namespace.as_deref())?;
-    let past = Past::open(&flags.directory, target.namespace())?;
-    TokioRuntime::new(1).block_on(import(flags, &target, &past))
+    let target = Target::new(&flags.client.connect, flags.namespace.as_deref())?;
+    let source = Source::open(&flags.directory, target.namespace())?;
+    TokioRuntime::new(1).block_on(import(flags, &target, &source))
 }
 
-async fn import(flags: &ImportFlags, target: &Target, past: &Past) -> Result<(), Failure> {
-    let (workflows, schedules, name) = (past.workflows()?, past.schedules()?, target.namespace());
-    let present = Present { connection: target.connect(Some(ANSWER_WITHIN)).await?, name: name.to_owned() };
+async fn import(flags: &ImportFlags, target: &Target, source: &Source) -> Result<(), Failure> {
+    let (workflows, schedules, name) = (source.workflows()?, source.schedules()?, target.namespace());
+    let destination = Destination { connection: target.connect(Some(ANSWER_WITHIN)).await?, name: name.to_owned() };
     let explain = |status| target.explain(&status);
-    match (present.exists().await.map_err(explain)?, flags.dry_run) {
+    match (destination.exists().await.map_err(explain)?, flags.dry_run) {
         (true, _) => {}
         (false, true) => say(format_args!("namespace {name} is missing")),
         (false, false) => {
-            present.register(&past.record).await.map_err(explain)?;
+            destination.register(&source.record).await.map_err(explain)?;
             say(format_args!("namespace {name} is there again"));
         }
     }
     if !flags.dry_run {
-        present.add_search_attributes(&past.record).await.map_err(explain)?;
+        destination.add_search_attributes(&source.record).await.map_err(explain)?;
     }
-    let each = Each { target, dry_run: flags.dry_run };
-    let take = async |id: &str| Ok(present.take_workflow(id, past.history(id)?, flags.accept_lost_children).await);
-    let workflows = each.bring("workflow", &workflows, async |id| present.has_workflow(id).await, take).await?;
-    let take = async |id: &str| Ok(present.take_schedule(id, past.schedule(id)?).await);
-    let schedules = each.bring("schedule", &schedules, async |id| present.has_schedule(id).await, take).await?;
+    let importer = Importer { target, dry_run: flags.dry_run };
+    let take =
+        async |id: &str| Ok(destination.import_workflow(id, source.history(id)?, flags.accept_lost_children).await);
+    let workflows =
+        importer.import_all("workflow", &workflows, async |id| destination.has_workflow(id).await, take).await?;
+    let take = async |id: &str| Ok(destination.import_schedule(id, source.schedule(id)?).await);
+    let schedules =
+        importer.import_all("schedule", &schedules, async |id| destination.has_schedule(id).await, take).await?;
     let (went, came) = if flags.dry_run { ("are missing", "are missing") } else { ("go on", "are back, paused") };
     say(format_args!("open workflows: {} {went}, {} are there already", workflows.missing, workflows.there));
     say(format_args!("schedules: {} {came}, {} are there already", schedules.missing, schedules.there));
@@ -83,14 +87,14 @@ async fn import(flags: &ImportFlags, target: &Target, past: &Past) -> Result<(),
 }
 
 /// Goes through workflows, or schedules.
-struct Each<'a> {
+struct Importer<'a> {
     target: &'a Target,
     dry_run: bool,
 }
 
-impl Each<'_> {
-    /// One that is refused is named, and keeps no other one out. The outer error of `take` is that of the directory.
-    async fn bring(
+impl Importer<'_> {
+    /// A rejected one is reported, and does not stop the others. The outer error of `take` is that of the directory.
+    async fn import_all(
         &self,
         kind: &str,
         ids: &[String],

@@ -1,14 +1,15 @@
-//! `mainstay namespace import`: what a namespace had open in a backup goes on in a running cluster, as far as it is missing there.
+//! `mainstay namespace import`: continues a namespace's open workflows and schedules from a backup, where a running
+//! cluster lacks them.
 //!
 //! ```text
-//! past       what the namespace had, read from a restored directory
-//! present    the calls that look for it in the cluster, and bring it in
-//! import     the order of it all, and what people are told
+//! source       reads the namespace from a restored directory
+//! destination  the calls that check for it in the cluster, and import it
+//! import       the order of the steps, and the report
 //! ```
 
+mod destination;
 mod import;
-mod past;
-mod present;
+mod source;
 
 use clap::Subcommand;
 

@@ -1,7 +1,8 @@
-//! `mainstay query`: the workflows of a running server that match a filter, as a table, as CSV or as JSON lines; or how many there are.
+//! `mainstay query`: the workflows of a running server that match a filter, as a table, as CSV or as JSON lines; or how
+//! many there are.
 //!
-//! Pages are written as they come, so a list of any length takes no memory. Exit codes: 0 done, 1 failed, 2 the query or the usage is
-//! wrong, 3 no server answers, 4 not allowed, 5 the namespace does not exist, 124 out of time.
+//! Pages are written as they come, so a list of any length takes no memory. Exit codes: 0 done, 1 failed, 2 the query
+//! or the usage is wrong, 3 no server answers, 4 not allowed, 5 the namespace does not exist, 124 out of time.
 
 mod point;
 pub mod rows;

@@ -1,6 +1,7 @@
 //! Where a query is wrong, shown under it.
 
-/// How a server reads a filter: as the end of a statement. Positions in its texts count from that statement's beginning.
+/// How a server reads a filter: as the end of a statement. Positions in its texts count from that statement's
+/// beginning.
 const STATEMENT: usize = "select * from table1 ".len();
 const WHERE: usize = "where ".len();
 

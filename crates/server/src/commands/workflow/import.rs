@@ -1,4 +1,4 @@
-//! `workflow import FILE`: a workflow that is lost here and was open in a backup goes on, as a new run.
+//! `workflow import FILE`: continues a lost workflow from its history in a backup, as a new run.
 
 use std::fs;
 use std::io::{self, Read};
@@ -16,7 +16,7 @@ use mainstay_runtime_tokio::TokioRuntime;
 use prost::Message;
 
 use crate::Failure;
-use crate::client::{Asked, Target};
+use crate::client::{ClientFlags, Target};
 use crate::output::say;
 
 /// Flags of `workflow import`.
@@ -39,7 +39,7 @@ pub struct ImportFlags {
     #[arg(long, value_name = "TEXT", default_value = "goes on from a backup")]
     pub reason: String,
     #[command(flatten)]
-    pub asked: Asked,
+    pub client: ClientFlags,
 }
 
 pub fn run(flags: &ImportFlags) -> Result<(), Failure> {
@@ -49,9 +49,9 @@ pub fn run(flags: &ImportFlags) -> Result<(), Failure> {
     let workflow_id = events.first().and_then(|first| HistoryEvent::decode(first.clone()).ok()).and_then(workflow_of);
     let workflow_id =
         workflow_id.ok_or_else(|| of_file("this is no history that begins with a workflow's start".into()))?;
-    // The server looks as well. A history that is too large would not get there.
+    // The server checks too, but a history that is too large would not reach it.
     mainstay_engine::check_past(&workflow_id, &events).map_err(|refusal| of_file(refusal.to_string()))?;
-    let target = Target::new(&flags.asked.connect, flags.namespace.as_deref())?;
+    let target = Target::new(&flags.client.connect, flags.namespace.as_deref())?;
     let namespace = target.namespace().to_owned();
     let request = ImportWorkflowRequest {
         namespace: namespace.clone(),

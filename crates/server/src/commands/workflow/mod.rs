@@ -1,4 +1,5 @@
-//! `mainstay workflow …`: what operators do to single workflows of a running server that `temporal workflow` has no word for.
+//! `mainstay workflow …`: what operators do to single workflows of a running server that `temporal workflow` has no
+//! word for.
 
 mod import;
 mod resume;

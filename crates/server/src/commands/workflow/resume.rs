@@ -8,7 +8,7 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 
 use crate::Failure;
-use crate::client::{Asked, Target};
+use crate::client::{ClientFlags, Target};
 use crate::commands::cluster::status;
 use crate::output::say;
 
@@ -25,11 +25,11 @@ pub struct ResumeFlags {
     #[arg(long, conflicts_with_all = ["workflow_id", "namespace"])]
     pub all: bool,
     #[command(flatten)]
-    pub asked: Asked,
+    pub client: ClientFlags,
 }
 
 pub fn run(flags: &ResumeFlags) -> Result<(), Failure> {
-    let target = Target::new(&flags.asked.connect, flags.namespace.as_deref())?;
+    let target = Target::new(&flags.client.connect, flags.namespace.as_deref())?;
     TokioRuntime::new(1).block_on(async {
         match &flags.workflow_id {
             Some(workflow_id) => resume(&target, target.namespace(), workflow_id).await,
@@ -45,7 +45,8 @@ async fn resume(target: &Target, namespace: &str, workflow_id: &str) -> Result<(
     Ok(())
 }
 
-/// A status names only the first workflows of each shard, so it is asked until it names no new ones. Each is tried once.
+/// A status names only the first workflows of each shard, so it is asked until it names no new ones. Each is tried
+/// once.
 async fn resume_all(target: &Target) -> Result<(), Failure> {
     let (mut tried, mut refusals) = (BTreeSet::new(), Vec::new());
     loop {

@@ -1,14 +1,15 @@
-//! Archives the cluster, on the node that leads its metadata group: one is enough, and the next leader goes on where the archive ends.
+//! Continuous backup (log archiving). It runs on the leader of the metadata group; after a failover the next leader
+//! continues where the archive ends.
 //!
-//! Three things happen beside each other. Moments are found, whatever becomes of them ([`moments`]). The log between them is delivered, and
-//! waits while the store is away ([`delivery`]). Now and then everything is copied ([`copying`]). None of it makes a caller wait, but for the
-//! milliseconds in which the groups stand still for a moment.
+//! Three tasks run concurrently. [`restore_points`] creates a restore point every few seconds. [`log_upload`] uploads
+//! the log between them, and waits while the object store is unreachable. [`full_copy`] copies all rows now and then.
+//! Callers wait only for the milliseconds of a restore point's write barrier.
 
-mod copying;
-mod delivery;
-mod hindrance;
-mod moments;
-mod note;
+mod full_copy;
+mod log_upload;
+mod preflight;
+mod restore_points;
+mod status;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,12 +23,12 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use crate::Failure;
-use delivery::Delivery;
-use moments::Moments;
-use note::Note;
+use log_upload::LogUploader;
+use restore_points::RestorePoints;
+use status::StatusReporter;
 
-/// How often it is looked whether this node is still the one.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// How often the node checks whether it is still the archiver.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// After something went wrong.
 const AGAIN_AFTER: Duration = Duration::from_secs(5);
 /// How long a replica may take to have what the archive has.
@@ -36,73 +37,73 @@ const CATCH_UP_WITHIN: Duration = Duration::from_secs(10);
 /// Archives the cluster whenever this node is to do it, until the task is aborted.
 pub fn start(node: Node) -> JoinHandle<()> {
     tokio::spawn(async move {
-        tokio::join!(run(node.clone()), hindrance::watch(node));
+        tokio::join!(run(node.clone()), preflight::watch(node));
     })
 }
 
 async fn run(node: Node) {
     loop {
         let Some(record) = node.archive_to_write() else {
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
             continue;
         };
-        let note = Note::new(&node, &record);
-        let insist = async {
-            while let Err(problem) = archive(node.clone(), &record, note.clone()).await {
+        let reporter = StatusReporter::new(&node, &record);
+        let retry = async {
+            while let Err(problem) = archive(node.clone(), &record, reporter.clone()).await {
                 node.note_archived(None);
-                note.problem(problem);
+                reporter.problem(problem);
                 sleep(AGAIN_AFTER).await;
             }
         };
         tokio::select! {
-            () = insist => {}
+            () = retry => {}
             () = is_over(&node, &record) => {}
         }
         node.note_archived(None);
-        // Also a problem: it would be shown in place of what the next leader says.
-        note.clear();
+        // The problem too, or it would hide the status of the next leader.
+        reporter.clear();
     }
 }
 
-/// Does something that takes a while, away from the threads that serve.
-async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Failure> {
+/// Runs CPU-heavy work off the threads that serve calls.
+async fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Failure> {
     tokio::task::spawn_blocking(work).await.map_err(|_| "the server is shutting down".into())
 }
 
-/// Returns when this node is not the one any more, or the cluster is to be archived elsewhere.
+/// Returns when this node is no longer the archiver, or the archive was stopped or replaced.
 async fn is_over(node: &Node, record: &ArchiveRecord) {
     while node.archive_to_write().is_some_and(|now| now.begun_ns == record.begun_ns) {
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Goes on with an archive until something is wrong with it.
-async fn archive(node: Node, begun: &ArchiveRecord, note: Arc<Note>) -> Result<(), Failure> {
+/// Continues an archive until an error occurs.
+async fn archive(node: Node, begun: &ArchiveRecord, reporter: Arc<StatusReporter>) -> Result<(), Failure> {
     // An earlier attempt may have opened it.
     let Some(record) = node.archive_to_write().filter(|now| now.begun_ns == begun.begun_ns) else { return Ok(()) };
     let sentence = |problem: Problem| problem.to_string();
-    let (store, key) = hindrance::store_and_key(&record).map_err(sentence)?;
+    let (store, key) = preflight::store_and_key(&record).map_err(sentence)?;
     let opened = Archive::open(store, &Service::cluster_id(&node), key, !record.is_open).await;
     let (archive, copies, end) = opened.map_err(sentence)?;
     if let Some(end) = &end {
-        belongs_to(&node, end).await?;
+        check_not_diverged(&node, end).await?;
     }
     if !record.is_open {
         let open = ArchiveRecord { is_open: true, ..record.clone() };
         mainstay_node_tokio::put_archive(node.clone(), open).await.map_err(|error| error.to_string())?;
     }
-    let moments = Arc::new(Moments::default());
+    let points = Arc::new(RestorePoints::default());
     let keep = (record.keep_s > 0).then(|| Duration::from_secs(record.keep_s));
-    let delivery = Delivery::new(node.clone(), archive, (copies, end), keep, note.clone(), moments.clone());
+    let uploader = LogUploader::new(node.clone(), archive, (copies, end), keep, reporter.clone(), points.clone());
     tokio::select! {
-        ended = delivery.run() => ended,
-        () = moments.find(&node, &note) => Ok(()),
+        ended = uploader.run() => ended,
+        () = points.run(&node, &reporter) => Ok(()),
     }
 }
 
-/// Whether the log that was archived is the one of this cluster. It is not if the machines were put back to an earlier time, or if a copy of
-/// them runs elsewhere: then two histories would be mixed.
-async fn belongs_to(node: &Node, end: &End) -> Result<(), Failure> {
+/// Checks that the archived log has not diverged from the cluster's. It has if the machines were rolled back to a
+/// snapshot, or if a clone of them runs elsewhere; continuing would mix two histories.
+async fn check_not_diverged(node: &Node, end: &End) -> Result<(), Failure> {
     let until = Instant::now() + CATCH_UP_WITHIN;
     let is_behind = |ends: &[u64]| {
         let place = |group: u32| ends.get(group as usize).copied().unwrap_or_default();
@@ -115,7 +116,7 @@ async fn belongs_to(node: &Node, end: &End) -> Result<(), Failure> {
                  If it stays so, end this archive and begin another one elsewhere: mainstay backup stop"
             ));
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
     for known in end.groups.iter().filter(|known| known.last > 0) {
         let part = log_part(node.clone(), known.group, Some(known.last - 1), known.last).await;

@@ -7,19 +7,19 @@ use mainstay_calendar::rfc3339_millis;
 use mainstay_frontend::callers::Deed;
 use serde::Serialize;
 
-/// What is kept of a deed.
+/// An owned copy of an audit event.
 #[derive(Clone, Debug)]
 pub struct Entry {
     pub at: Timestamp,
     pub address: Option<SocketAddr>,
     /// How often the same happened since the line before it.
     pub repeated: u64,
-    pub what: What,
+    pub what: Details,
 }
 
-/// What makes two refusals the same.
+/// The fields by which repeated denials are recognized.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct What {
+pub struct Details {
     caller: String,
     how: &'static str,
     key_id: String,
@@ -68,33 +68,33 @@ fn is_zero(number: &u64) -> bool {
 }
 
 impl Entry {
-    pub fn of(deed: &Deed<'_>) -> Self {
-        let (outcome, reason) = match (deed.refusal, deed.failure) {
+    pub fn of(event: &Deed<'_>) -> Self {
+        let (outcome, reason) = match (event.refusal, event.failure) {
             (Some(reason), _) => ("refused", reason),
             (None, Some(reason)) => ("failed", reason),
             (None, None) => ("done", ""),
         };
-        // Whoever did something without a caller was asked for no credentials.
+        // A call that was allowed without a caller was anonymous.
         let nobody = if outcome == "refused" { "" } else { "anybody" };
-        let what = What {
-            caller: deed.caller.map(|caller| caller.name.clone()).unwrap_or_default(),
-            how: deed.caller.map_or(nobody, |caller| caller.kind.name()),
-            key_id: deed.caller.map(|caller| caller.key_id.clone()).unwrap_or_default(),
-            method: deed.method.to_owned(),
-            namespace: deed.namespace.to_owned(),
-            subject: deed.subject.to_owned(),
-            workflow_id: deed.workflow_id.to_owned(),
-            run_id: deed.run_id.to_owned(),
+        let what = Details {
+            caller: event.caller.map(|caller| caller.name.clone()).unwrap_or_default(),
+            how: event.caller.map_or(nobody, |caller| caller.kind.name()),
+            key_id: event.caller.map(|caller| caller.key_id.clone()).unwrap_or_default(),
+            method: event.method.to_owned(),
+            namespace: event.namespace.to_owned(),
+            subject: event.subject.to_owned(),
+            workflow_id: event.workflow_id.to_owned(),
+            run_id: event.run_id.to_owned(),
             outcome,
             reason: reason.to_owned(),
         };
-        Self { at: deed.at, address: deed.address, repeated: 0, what }
+        Self { at: event.at, address: event.address, repeated: 0, what }
     }
 
-    /// Says that some deeds are missing.
+    /// A line that reports dropped events.
     pub fn lost(count: u64, now: Timestamp) -> Self {
         let reason = format!("{count} audit events could not be written, and are missing here");
-        Self { at: now, address: None, repeated: 0, what: What { outcome: "lost", reason, ..What::default() } }
+        Self { at: now, address: None, repeated: 0, what: Details { outcome: "lost", reason, ..Details::default() } }
     }
 
     pub fn is_refusal(&self) -> bool {
@@ -134,7 +134,7 @@ impl Entry {
 #[cfg(test)]
 pub fn example() -> String {
     let word = || "a".to_owned();
-    let what = What {
+    let what = Details {
         caller: word(),
         how: "key",
         key_id: word(),

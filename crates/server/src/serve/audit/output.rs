@@ -1,5 +1,5 @@
-//! The file of the audit log. It may be moved away at any time, and the disk may be full for a while: no line is cut, and none is written
-//! twice to the same file.
+//! The audit log's file. It may be rotated at any time, and the disk may be full for a while: no line is truncated, and
+//! none is written twice to the same file.
 
 use std::fs::{File, Metadata, OpenOptions};
 use std::io::{self, Write};
@@ -21,7 +21,7 @@ pub struct Output {
 }
 
 fn open(path: &Path) -> Result<File, Failure> {
-    // Who did what is for the owner, and for the group that collects logs.
+    // Readable by the owner, and by the group that collects logs.
     let file = OpenOptions::new().append(true).create(true).mode(0o640).open(path);
     file.map_err(|error| format!("the audit log {} cannot be opened: {error}", path.display()))
 }

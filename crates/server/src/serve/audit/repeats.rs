@@ -1,19 +1,19 @@
-//! Counts refusals that repeat: a worker with an old key asks many times a second. The first one is written at once, the others as one line
-//! a minute with their number.
+//! Deduplicates repeated denials: a worker with an expired key retries many times a second. The first is written at
+//! once, the rest as one line a minute with their count.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use super::entry::{Entry, What};
+use super::entry::{Details, Entry};
 
 const WHILE: Duration = Duration::from_secs(60);
 /// How many different ones are told apart. Beyond it each has a line of its own.
 const KINDS_MAX: usize = 1_000;
 
-/// Refusals of the last minute.
+/// The denials of the last minute.
 #[derive(Default)]
-pub struct Repeats(BTreeMap<(Option<IpAddr>, What), Repeat>);
+pub struct Repeats(BTreeMap<(Option<IpAddr>, Details), Repeat>);
 
 struct Repeat {
     since: Instant,
@@ -22,7 +22,7 @@ struct Repeat {
 }
 
 impl Repeats {
-    /// Answers what is to be written now.
+    /// Returns what is to be written now.
     pub fn take(&mut self, entry: Entry, now: Instant) -> Option<Entry> {
         if !entry.is_refusal() {
             return Some(entry);

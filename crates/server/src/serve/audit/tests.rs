@@ -7,7 +7,7 @@ use super::*;
 
 const AT: Timestamp = Timestamp::from_nanos(1_800_000_000_007_000_000);
 
-fn deed<'a>(kind: DeedKind, method: &'a str, refusal: Option<&'a str>) -> Deed<'a> {
+fn event<'a>(kind: DeedKind, method: &'a str, refusal: Option<&'a str>) -> Deed<'a> {
     Deed {
         at: AT,
         caller: None,
@@ -39,16 +39,16 @@ fn await_lines(path: &Path, count: usize) -> Vec<Value> {
 }
 
 #[test]
-fn a_deed_is_one_line() {
+fn an_event_is_one_line() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("audit.jsonl");
     let log = AuditLog::open(&path, AuditLevel::Changes, "a").expect("opens");
     let caller = Caller { key_id: "k1".into(), ..Caller::admin(CallerKind::Key, "ops \"1\"\n") };
-    let terminate = deed(DeedKind::Change, "TerminateWorkflowExecution", None);
+    let terminate = event(DeedKind::Change, "TerminateWorkflowExecution", None);
     log.record(&Deed { caller: Some(&caller), workflow_id: "order-7", ..terminate });
-    log.record(&Deed { failure: Some("no such namespace"), ..deed(DeedKind::Change, "DeleteNamespace", None) });
-    log.record(&deed(DeedKind::Write, "StartWorkflowExecution", None));
-    log.record(&deed(DeedKind::Read, "ListWorkflowExecutions", Some("no credentials")));
+    log.record(&Deed { failure: Some("no such namespace"), ..event(DeedKind::Change, "DeleteNamespace", None) });
+    log.record(&event(DeedKind::Write, "StartWorkflowExecution", None));
+    log.record(&event(DeedKind::Read, "ListWorkflowExecutions", Some("no credentials")));
     drop(log);
     let text = fs::read_to_string(&path).expect("was written");
     let expected = [
@@ -63,7 +63,7 @@ fn a_deed_is_one_line() {
 fn levels_take_more_and_more() {
     let takes = |level: AuditLevel| {
         let kinds = [DeedKind::Change, DeedKind::Write, DeedKind::Work, DeedKind::Read];
-        kinds.map(|kind| level.takes(&deed(kind, "", None)))
+        kinds.map(|kind| level.takes(&event(kind, "", None)))
     };
     assert_eq!(takes(AuditLevel::Changes), [true, false, false, false]);
     assert_eq!(takes(AuditLevel::Writes), [true, true, false, false]);
@@ -71,7 +71,7 @@ fn levels_take_more_and_more() {
 }
 
 fn refused(method: &str) -> Entry {
-    Entry::of(&deed(DeedKind::Work, method, Some("expired")))
+    Entry::of(&event(DeedKind::Work, method, Some("expired")))
 }
 
 #[test]
@@ -90,7 +90,10 @@ fn refusals_that_repeat_are_counted() {
     for n in 0..2_000 {
         assert!(repeats.take(refused(&n.to_string()), at(62)).is_some());
     }
-    assert!(repeats.take(Entry::of(&deed(DeedKind::Change, "0", None)), at(62)).is_some(), "deeds are never counted");
+    assert!(
+        repeats.take(Entry::of(&event(DeedKind::Change, "0", None)), at(62)).is_some(),
+        "allowed calls are never counted"
+    );
 }
 
 #[test]
@@ -98,10 +101,10 @@ fn a_file_that_was_moved_is_left_alone() {
     let directory = tempfile::tempdir().expect("a directory");
     let (path, moved) = (directory.path().join("audit.jsonl"), directory.path().join("audit.jsonl.1"));
     let log = AuditLog::open(&path, AuditLevel::Changes, "").expect("opens");
-    log.record(&deed(DeedKind::Change, "one", None));
+    log.record(&event(DeedKind::Change, "one", None));
     await_lines(&path, 1);
     fs::rename(&path, &moved).expect("moves");
-    log.record(&deed(DeedKind::Change, "two", None));
+    log.record(&event(DeedKind::Change, "two", None));
     assert_eq!(await_lines(&path, 1)[0]["method"], "two");
     assert_eq!(lines(&moved).len(), 1);
 }
@@ -111,7 +114,7 @@ fn a_full_disk_is_told_and_nothing_is_lost_that_has_room() {
     // Every write to this device fails as on a full disk.
     let log = AuditLog::open(Path::new("/dev/full"), AuditLevel::All, "").expect("opens");
     assert_eq!(log.trouble(), None);
-    log.record(&deed(DeedKind::Change, "one", None));
+    log.record(&event(DeedKind::Change, "one", None));
     let begin = Instant::now();
     while log.trouble().is_none() {
         assert!(begin.elapsed() < Duration::from_secs(10), "nobody heard of it");
@@ -121,7 +124,7 @@ fn a_full_disk_is_told_and_nothing_is_lost_that_has_room() {
     // However many come, nobody waits.
     let reason = "x".repeat(1_000);
     for _ in 0..20_000 {
-        log.record(&Deed { failure: Some(&reason), ..deed(DeedKind::Change, "more", None) });
+        log.record(&Deed { failure: Some(&reason), ..event(DeedKind::Change, "more", None) });
     }
     assert!(log.shared.lost.load(Ordering::Relaxed) > 0);
 }

@@ -1,4 +1,5 @@
-//! What `cluster dev --secure` does besides: certificates for each node, the first key, and the lines with which clients connect.
+//! What `cluster dev --secure` does besides: certificates for each node, the first key, and the lines with which
+//! clients connect.
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -15,7 +16,7 @@ use tonic::Status;
 use crate::Failure;
 use crate::client::{Admin, ConnectFlags, Target};
 use crate::commands::certs::sdk::{self, Way};
-use crate::commands::certs::{CreateNode, Directory, Kept, YEAR, files, make};
+use crate::commands::certs::{CreateNode, Directory, IssueFlags, YEAR, files, make};
 use crate::commands::cluster::status;
 
 /// The name of the first key.
@@ -23,12 +24,12 @@ const KEY: &str = "cluster-dev";
 const READY_WITHIN: Duration = Duration::from_secs(30);
 const AGAIN: Duration = Duration::from_millis(50);
 
-/// A cluster's certificates: those of the authorities in one directory, and in it a directory for each node.
-pub struct Secured {
+/// A cluster's certificates: the CAs in one directory, and in it a directory for each node.
+pub struct SecureSetup {
     certificates: PathBuf,
 }
 
-impl Secured {
+impl SecureSetup {
     /// Makes what is missing, and renews what expires soon.
     pub fn prepare(data: &Path, nodes: &[String]) -> Result<Self, Failure> {
         let secured = Self { certificates: data.join("certs") };
@@ -42,8 +43,8 @@ impl Secured {
                 continue;
             }
             let directory = Directory { dir: certificates.clone() };
-            let kept = Kept { directory, ttl: YEAR, renew: true };
-            make::node(&CreateNode { name: name.clone(), host: Vec::new(), to: Some(to), kept })?;
+            let issue = IssueFlags { directory, ttl: YEAR, renew: true };
+            make::node(&CreateNode { name: name.clone(), host: Vec::new(), to: Some(to), issue })?;
         }
         Ok(secured)
     }
@@ -52,8 +53,8 @@ impl Secured {
         self.certificates.join(node)
     }
 
-    /// Has callers asked for keys from now on, makes the first one if there is none, and says how to connect. `data` is the directory of
-    /// a node, whose owner is let in without a key.
+    /// Enforces authentication, creates the first API key if there is none, and says how to connect. `data` is a node's
+    /// directory, whose admin socket needs no key.
     pub async fn open(&self, data: &Path, address: &str) -> Result<String, Failure> {
         let socket = ConnectFlags { data_dir: Some(data.to_owned()), ..ConnectFlags::default() };
         let target = Target::new(&socket, None)?;
@@ -98,8 +99,8 @@ impl Secured {
     }
 }
 
-/// Waits until keys can be made. The node listens for its clients a moment before it opens its socket, and a new cluster first finds out
-/// what all its nodes know.
+/// Waits until keys can be made. The node listens for its clients a moment before it opens its socket, and a new
+/// cluster first finds out what all its nodes know.
 async fn ready(target: &Target) -> Result<(Admin, GetClusterStatusResponse), Failure> {
     let begun = Instant::now();
     loop {

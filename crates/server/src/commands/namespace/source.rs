@@ -1,4 +1,4 @@
-//! What a namespace has in the directory of a node that does not run.
+//! The source of an import: a namespace in a restored data directory.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -15,24 +15,24 @@ use mainstay_storage::LogStore;
 use prost::Message;
 
 use crate::Failure;
-use crate::data_dir::offline::{Held, Rows};
+use crate::data_dir::offline::{OfflineDirectory, Rows};
 
 /// A namespace as it was.
-pub struct Past {
+pub struct Source {
     pub record: NamespaceRecord,
     rows: Rows,
-    held: Held,
+    held: OfflineDirectory,
 }
 
-impl Past {
+impl Source {
     pub fn open(directory: &Path, name: &str) -> Result<Self, Failure> {
-        let held = Held::take(directory, false)?;
+        let held = OfflineDirectory::take(directory, false)?;
         let log = held.log().map_err(|error| held.unreadable(error))?;
         let rows = held.rows(Some(&log as &dyn LogStore)).map_err(|error| held.unreadable(error))?;
         if let Some((_, error)) = rows.behind.first() {
             return Err(held.unreadable(error));
         }
-        // A node of a cluster lacks shards, or has them of different moments. Workflows would be missing without a word.
+        // A node of a cluster may lack shards, or have them at different times. Workflows would be missing silently.
         let members = rows.shard(METADATA_GROUP).members().map_err(|error| held.unreadable(error))?.members;
         if members.len() > 1 {
             let path = directory.display();

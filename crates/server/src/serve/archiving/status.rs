@@ -1,4 +1,4 @@
-//! What operators see of the archive, in `backup status`, `doctor`, `cluster check` and the metrics.
+//! The archive's status, as `backup status`, `doctor`, `cluster check` and the metrics show it.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -10,8 +10,8 @@ use mainstay_base::sync::lock;
 use mainstay_node::ArchiveNote;
 use mainstay_node_tokio::Node;
 
-/// Says how the archive is.
-pub struct Note {
+/// Updates the node's archive status.
+pub struct StatusReporter {
     status: ArchiveNote,
     /// Why there is no new full copy, if one is due.
     of_copy: Mutex<String>,
@@ -19,8 +19,8 @@ pub struct Note {
     is_reached: AtomicBool,
 }
 
-impl Note {
-    /// About this record. What was said of it before stays until there is something new.
+impl StatusReporter {
+    /// For this archive. Its earlier status stays until there is a new one.
     pub fn new(node: &Node, record: &ArchiveRecord) -> Arc<Self> {
         let status = node.archive_note();
         let mut known = lock(&status);
@@ -37,7 +37,7 @@ impl Note {
         }
     }
 
-    /// This node has nothing to say any more.
+    /// This node is no longer the archiver.
     pub fn clear(&self) {
         *lock(&self.status) = None;
     }
@@ -52,8 +52,8 @@ impl Note {
         });
     }
 
-    /// The log is delivered again. What is wrong with the full copy stays.
-    pub fn is_delivered(&self) {
+    /// Uploads work again. A problem with the full copy stays.
+    pub fn upload_succeeded(&self) {
         let of_copy = lock(&self.of_copy).clone();
         self.change(|status| status.problem = of_copy);
     }
@@ -65,19 +65,19 @@ impl Note {
     }
 
     /// There is a new full copy.
-    pub fn is_copied(&self) {
+    pub fn copy_succeeded(&self) {
         lock(&self.of_copy).clear();
         self.copied(0);
-        self.is_delivered();
+        self.upload_succeeded();
     }
 
-    /// The log ends at this moment. One can restore to it if the last full copy `leads` there.
-    pub fn reaches(&self, moment_ns: i64, leads: bool) {
+    /// The log ends at this restore point. It can be restored if the last full copy `leads` there.
+    pub fn reaches(&self, point_ns: i64, leads: bool) {
         self.is_reached.store(leads, Ordering::Relaxed);
-        self.complete(moment_ns);
+        self.complete(point_ns);
         self.change(|status| {
             if let Some(last) = status.spans.last_mut().filter(|_| leads) {
-                last.to_ns = last.to_ns.max(moment_ns);
+                last.to_ns = last.to_ns.max(point_ns);
             }
         });
     }
@@ -89,13 +89,13 @@ impl Note {
         }
     }
 
-    /// To these times one can restore.
+    /// The time ranges that can be restored.
     pub fn spans(&self, spans: &[Span]) {
         let spans = spans.iter().map(|span| ArchivedSpan { from_ns: span.from_ns, to_ns: span.to_ns }).collect();
         self.change(|status| status.spans = spans);
     }
 
-    /// A full copy has written so much, or there is none under way.
+    /// The bytes that the running full copy has written; 0 if none is running.
     pub fn copied(&self, bytes: u64) {
         self.change(|status| status.base_bytes = bytes);
     }

@@ -1,6 +1,8 @@
-//! Every node looks whether it could write the archive, so that a missing key is known before the node is needed, and another node does it.
+//! Preflight check: every node tests whether it could write the archive, so that a missing key is reported before a
+//! failover and another node can archive instead.
 //!
-//! A store that does not answer is no hindrance. It is so for all nodes, and only the one that writes keeps the log for as long as that lasts.
+//! An unreachable store is not a preflight error. It affects all nodes alike, and only the archiver retains the log
+//! while it lasts.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,20 +15,20 @@ use mainstay_node::Service;
 use mainstay_node_tokio::Node;
 use tokio::time::{sleep, timeout};
 
-use super::{AGAIN_AFTER, LOOK_EVERY};
+use super::{AGAIN_AFTER, POLL_INTERVAL};
 
-/// How often a node looks at which all was well. Buckets charge for each call.
+/// The interval after a successful check. Object stores charge for each request.
 const TRY_EVERY: Duration = Duration::from_secs(60);
 
-/// The store of an archive and its key, as this node has them. Nobody is asked yet.
+/// Opens an archive's store and reads its key, without a request to the store.
 pub fn store_and_key(record: &ArchiveRecord) -> Result<(Arc<dyn Store>, Option<Key>), Problem> {
     let key = (!record.key_file.is_empty()).then(|| Key::read(Path::new(&record.key_file))).transpose()?;
     Ok((mainstay_backup_store::open(&record.address, &|name| std::env::var(name).ok())?, key))
 }
 
-/// Keeps the node told, for ever.
+/// Reports the result of each check to the node, forever.
 pub async fn watch(node: Node) {
-    // Until it is open, the node that leads answers for it: `backup start` waits for that.
+    // Until the archive is open, only the leader reports on it, and `backup start` waits for that.
     let current = || node.archive_record().filter(|record| record.is_open);
     loop {
         let record = current();
@@ -38,7 +40,7 @@ pub async fn watch(node: Node) {
         node.note_archive_hindrance(found.map(|problem| problem.to_string()));
         let changed = async {
             while current() == record {
-                sleep(LOOK_EVERY).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
         let _changed = timeout(pause, changed).await;

@@ -1,4 +1,4 @@
-//! What a certificate's file says, and what is wrong with it: dates, key, chain, authorities that are mixed up.
+//! Inspects a certificate file: validity period, key, chain, and CAs that are mixed up.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,30 +12,30 @@ use super::make::day;
 use crate::Failure;
 use crate::durations::DAY_NS;
 
-/// From here on it is said that a certificate expires, and from here on it is a problem.
-const SAID_DAYS: i64 = 30;
+/// Days before expiry from which it is a warning, and from which it is a problem.
+const WARNING_DAYS: i64 = 30;
 const PROBLEM_DAYS: i64 = 7;
 
 /// What a certificate is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// It signs others.
+    /// A CA.
     Authority,
-    /// A node shows it to its clients.
+    /// A node's server certificate.
     Node,
-    /// A node shows it to other nodes.
+    /// A node's peer certificate.
     Peer,
     Client,
 }
 
-/// A certificate and what is to be said of it.
+/// A certificate, and what its inspection found.
 #[derive(Debug)]
-pub struct Look {
+pub struct Inspection {
     /// Its file, or the address of the server that showed it.
     pub at: String,
     pub kind: Kind,
     pub certificate: Dated,
-    /// Where its authority was found.
+    /// The file of its CA.
     pub signed_by: Option<PathBuf>,
     pub problems: Vec<String>,
     pub remarks: Vec<String>,
@@ -47,21 +47,21 @@ pub fn fit(certificate: &Path, key: &Path) -> Result<(), Failure> {
     Server::open(ServerFiles { pair, clients: ClientCertificates::No, protocols: Vec::new() }).map(drop)
 }
 
-/// Looks at a file, and at its key and its authority, which are expected in the same directory.
-pub fn file(path: &Path, now: Duration) -> Result<Look, Failure> {
-    let mut look = dated(path, now)?;
-    look.key(path);
-    look.chain(path, now);
-    Ok(look)
+/// Inspects a file, with its key and its CA, which are expected in the same directory.
+pub fn file(path: &Path, now: Duration) -> Result<Inspection, Failure> {
+    let mut inspection = dated(path, now)?;
+    inspection.key(path);
+    inspection.chain(path, now);
+    Ok(inspection)
 }
 
-/// Looks at the dates of a file alone.
-pub fn dated(path: &Path, now: Duration) -> Result<Look, Failure> {
+/// Inspects only the validity period.
+pub fn dated(path: &Path, now: Duration) -> Result<Inspection, Failure> {
     let Some(certificate) = read_certificates(path)?.into_iter().next() else {
         return Err(format!("{} holds no certificate", path.display()));
     };
     let kind = kind(path, &certificate);
-    let mut look = Look {
+    let mut inspection = Inspection {
         at: path.display().to_string(),
         kind,
         certificate,
@@ -69,8 +69,8 @@ pub fn dated(path: &Path, now: Duration) -> Result<Look, Failure> {
         problems: Vec::new(),
         remarks: Vec::new(),
     };
-    look.dates(now, path.parent().unwrap_or(Path::new("")));
-    Ok(look)
+    inspection.dates(now, path.parent().unwrap_or(Path::new("")));
+    Ok(inspection)
 }
 
 /// What a file is for, by its name, and if that says nothing, by what it holds.
@@ -84,8 +84,8 @@ fn kind(path: &Path, certificate: &Dated) -> Kind {
     }
 }
 
-impl Look {
-    /// Who holds it.
+impl Inspection {
+    /// The name of its subject.
     pub fn name(&self) -> &str {
         let holder = &self.certificate.holder;
         let names = holder.nodes().chain([holder.common_name.as_str()]);
@@ -102,7 +102,7 @@ impl Look {
         (self.certificate.holder.not_after.as_nanos() - nanos(now)).div_euclid(DAY_NS)
     }
 
-    /// Says what is wrong with the dates, and which command mends it.
+    /// Reports problems with the validity period, and the command that fixes them.
     pub fn dates(&mut self, now: Duration, directory: &Path) {
         let (at, begins, ends) = (&self.at, self.certificate.not_before, self.certificate.holder.not_after);
         let today = day(Timestamp::from_nanos(nanos(now)));
@@ -115,20 +115,21 @@ impl Look {
         }
         let name = self.name();
         let flag = files::flag(directory);
-        let cure = match self.kind {
+        let renew_command = match self.kind {
             Kind::Authority => format!("`mainstay certs create-ca --renew{flag}`"),
             Kind::Node | Kind::Peer => format!("`mainstay certs create-node {name} --renew{flag}`"),
             Kind::Client => format!("`mainstay certs create-client {name} --renew{flag}`"),
         };
         if ends.as_nanos() <= nanos(now) {
-            self.problems.push(format!("{at} expired on {}, and today is {today}: renew it with {cure}", day(ends)));
+            self.problems
+                .push(format!("{at} expired on {}, and today is {today}: renew it with {renew_command}", day(ends)));
             return;
         }
         let left = self.days_left(now);
-        let line = format!("{at} expires on {}: renew it with {cure}", day(ends));
+        let line = format!("{at} expires on {}: renew it with {renew_command}", day(ends));
         if left < PROBLEM_DAYS {
             self.problems.push(line);
-        } else if left < SAID_DAYS {
+        } else if left < WARNING_DAYS {
             self.remarks.push(line);
         }
     }
@@ -179,7 +180,7 @@ impl Look {
         }
     }
 
-    /// Whoever may sign for clients must not be able to make a node.
+    /// Whoever may sign client certificates must not be able to impersonate a node.
     fn authority(&mut self, path: &Path, of_nodes: Option<PathBuf>) {
         if !self.certificate.is_authority {
             self.problems.push(format!(

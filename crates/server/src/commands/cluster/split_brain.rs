@@ -1,6 +1,7 @@
-//! Before a restored cluster is released, its archive is asked who else may serve the same workflows.
+//! Split-brain check: before a restored cluster is released, its archive shows whether another cluster may serve the
+//! same workflows.
 //!
-//! The command asks, and not the server: whoever restores has the credentials of the archive, and the new servers need none.
+//! The command checks, not the server: whoever restores has the archive's credentials, and the new servers need none.
 
 use clap::Args;
 use mainstay_api::record::RestoredRecord;
@@ -11,9 +12,9 @@ use mainstay_calendar::rfc3339;
 use crate::Failure;
 use crate::commands::backup::archive::find;
 
-/// What operators say of other clusters.
+/// The flags that override the check.
 #[derive(Debug, Args)]
-pub struct Beside {
+pub struct SplitBrainFlags {
     /// Overrides the split-brain check for this cluster, which the archive shows may serve the same workflows.
     /// Repeatable.
     #[arg(long, value_name = "CLUSTER_ID")]
@@ -23,8 +24,9 @@ pub struct Beside {
     pub without_archive: bool,
 }
 
-impl Beside {
-    /// Refuses if there is a rival that was not named. Otherwise the release of the cluster `own` is noted, if it `is_meant`.
+impl SplitBrainFlags {
+    /// Fails if there is a conflicting cluster that was not named. Otherwise records the release of the cluster `own`,
+    /// if it `is_meant`.
     pub async fn check(&self, own: &str, restored: &RestoredRecord, is_meant: bool) -> Result<(), Failure> {
         if self.without_archive || restored.archive.is_empty() {
             return Ok(());

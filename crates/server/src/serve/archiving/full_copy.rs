@@ -1,4 +1,4 @@
-//! Copies everything that the cluster holds into the archive, while the log goes on.
+//! Full copy (base backup): writes all rows of the cluster into the archive, while the log upload continues.
 
 use std::time::Duration;
 
@@ -12,23 +12,23 @@ use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::aside;
-use super::note::Note;
+use super::spawn_blocking;
+use super::status::StatusReporter;
 use crate::Failure;
 
-/// A copy may take long, and shall not be felt.
+/// The rate limit of a copy, so that it does not add to the latency of calls.
 const BYTES_PER_SECOND: u64 = 64 << 20;
-/// The rows of a copy take room on the server's disk until they are read, so a store that is away is not waited for.
+/// The checkpoint occupies the node's disk until it is read, so an unreachable store is retried only a few times.
 const TRIES: u32 = 4;
 const AGAIN_AFTER: Duration = Duration::from_secs(5);
 
-/// Rows that a node is ready to send, and their moment.
-pub struct Rows {
+/// The stream of all rows at one restore point.
+pub struct FullCopy {
     pub point: BackupPoint,
     parts: BackupParts,
 }
 
-impl Rows {
+impl FullCopy {
     /// Asks a node for everything that the cluster holds.
     pub async fn ask(node: &Node) -> Result<Self, Failure> {
         let mut parts = mainstay_node_tokio::back_up(node.clone()).await.map_err(|error| error.to_string())?;
@@ -39,13 +39,13 @@ impl Rows {
         }
     }
 
-    /// Writes them as a full copy. `end`: where the log ended before their moment.
+    /// Writes them as a full copy. `end` is where the archived log ended before their restore point.
     pub async fn copy(
         mut self,
         node: Node,
         archive: Archive,
         end: End,
-        note: std::sync::Arc<Note>,
+        reporter: std::sync::Arc<StatusReporter>,
     ) -> Result<Copy, Failure> {
         let begun = Instant::now();
         let mut writer = CopyWriter::new(&self.point, &end, TokioRuntime::random() as u64);
@@ -59,7 +59,7 @@ impl Rows {
                 continue;
             }
             let of = archive.clone();
-            let (back, packed) = aside(move || {
+            let (back, packed) = spawn_blocking(move || {
                 let packed = writer.pack(&of);
                 (writer, packed)
             })
@@ -68,7 +68,7 @@ impl Rows {
             let packed = packed.map_err(|problem| problem.to_string())?;
             create(&archive, &packed).await?;
             written += packed.bytes();
-            note.copied(written);
+            reporter.copied(written);
             sleep_until(begun + Duration::from_secs_f64(read as f64 / BYTES_PER_SECOND as f64)).await;
         }
         let (packed, copy) = writer.complete(&archive).map_err(|problem| problem.to_string())?;

@@ -1,6 +1,7 @@
-//! How callers prove who they are: flags, the files that they name, and the audit log.
+//! Authentication settings: the flags, the files that they name, and the audit log.
 //!
-//! The files are read again when they change. One with an error is refused, and what was in use stays: a typing error locks nobody out.
+//! The files are reloaded when they change. An invalid one is rejected and the old settings stay, so a typo locks
+//! nobody out.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,12 +19,12 @@ use super::audit::{AuditLevel, AuditLog};
 use super::reload::Reload;
 use crate::Failure;
 
-/// How often it is seen whether keys of tokens are to be fetched.
-const LOOK: Duration = Duration::from_secs(10);
+/// How often the server checks whether a JWKS refresh is due.
+const REFRESH_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Flags of both start commands.
 #[derive(Clone, Debug, Default, Args)]
-pub struct CallerFlags {
+pub struct AuthFlags {
     /// A file of rules that map JWTs and client certificates to roles (RBAC). Reloaded when it changes.
     #[arg(long, value_name = "FILE")]
     pub access_rules: Option<PathBuf>,
@@ -56,32 +57,32 @@ pub struct CallerFlags {
     pub audit_level: AuditLevel,
 }
 
-/// Opens what the flags name. Files are read again with all others; key sources are asked from now on, in a task of their own. `node` is
+/// Opens what the flags name, registers the files for reload, and starts the task that refreshes the JWKS. `node` is
 /// the name of this node, or empty.
-pub fn open(flags: &CallerFlags, node: &str, reload: &Reload) -> Result<Callers, Failure> {
-    let files = CallerFiles::open(flags)?;
+pub fn open(flags: &AuthFlags, node: &str, reload: &Reload) -> Result<Callers, Failure> {
+    let files = AuthFiles::open(flags)?;
     let audit = match &flags.audit_log {
         Some(path) => Some(Arc::new(AuditLog::open(path, flags.audit_level, node)?) as Arc<dyn Audit>),
         None => None,
     };
     let Some(mut files) = files else { return Ok(Callers { audit, ..Callers::default() }) };
     let login = files.login.clone();
-    reload.add("the access rules", move || files.again());
+    reload.add("the access rules", move || files.reload_changed());
     let identify = Some(login.clone() as _);
     tokio::spawn(async move {
         loop {
             login.refresh(TokioRuntime::wall_clock()).await;
-            TokioRuntime::sleep(LOOK).await;
+            TokioRuntime::sleep(REFRESH_CHECK_INTERVAL).await;
         }
     });
     Ok(Callers { identify, audit, ..Callers::default() })
 }
 
-/// The files that say who callers are.
-struct CallerFiles {
-    flags: CallerFlags,
+/// The files that configure authentication.
+struct AuthFiles {
+    flags: AuthFlags,
     login: Arc<Login>,
-    /// The authorities of key sources, which flags or rules name.
+    /// The CA bundle for JWKS URLs, from the flags or the rules.
     ca: Option<PathBuf>,
     /// What the files held when they were last looked at.
     seen: Contents,
@@ -89,14 +90,13 @@ struct CallerFiles {
 
 type Contents = [Option<Vec<u8>>; 3];
 
-impl CallerFiles {
-    /// None if no flag says anything of callers.
-    fn open(flags: &CallerFlags) -> Result<Option<Self>, Failure> {
-        let CallerFlags { access_rules, jwt_key_source, admin_key_hash, .. } = flags;
+impl AuthFiles {
+    /// None if no flag configures authentication.
+    fn open(flags: &AuthFlags) -> Result<Option<Self>, Failure> {
+        let AuthFlags { access_rules, jwt_key_source, admin_key_hash, .. } = flags;
         if access_rules.is_none() && jwt_key_source.is_empty() && admin_key_hash.is_none() {
-            let alone =
-                |flag| format!("{flag} configures JWTs, but no JWKS URL is given; add --jwt-key-source");
-            return flags.of_tokens().map_or(Ok(None), |flag| Err(alone(flag)));
+            let alone = |flag| format!("{flag} configures JWTs, but no JWKS URL is given; add --jwt-key-source");
+            return flags.first_jwt_flag().map_or(Ok(None), |flag| Err(alone(flag)));
         }
         // Before they are read, so that a change meanwhile is seen.
         let mut seen = flags.contents(None);
@@ -108,8 +108,8 @@ impl CallerFiles {
         Ok(Some(Self { flags: flags.clone(), login: Arc::new(login), ca: jwt.ca, seen }))
     }
 
-    /// Uses what has changed, and answers whether anything had.
-    fn again(&mut self) -> Result<bool, Failure> {
+    /// Applies what has changed, and returns whether anything had.
+    fn reload_changed(&mut self) -> Result<bool, Failure> {
         let now = self.flags.contents(self.ca.as_ref());
         if now == self.seen {
             return Ok(false);
@@ -135,7 +135,7 @@ impl CallerFiles {
         Ok(())
     }
 
-    /// A key is good for as long as the file names it, so a file that is gone ends all of them.
+    /// A key is valid while the file lists it, so deleting the file revokes all of them.
     fn read_admin_keys(&self) -> Result<(), Failure> {
         let is_gone = self.flags.admin_key_hash.as_ref().is_some_and(|path| !path.exists());
         self.login.set_admin_keys(if is_gone { AdminKeys::default() } else { self.flags.admin_keys()? });
@@ -143,9 +143,9 @@ impl CallerFiles {
     }
 }
 
-impl CallerFlags {
-    /// A flag that says how tokens are read, if one is given.
-    fn of_tokens(&self) -> Option<&'static str> {
+impl AuthFlags {
+    /// The first JWT flag that is given, if any.
+    fn first_jwt_flag(&self) -> Option<&'static str> {
         let given = [
             ("--jwt-audience", self.jwt_audience.is_some()),
             ("--jwt-permissions-claim", self.jwt_permissions_claim.is_some()),
@@ -156,7 +156,7 @@ impl CallerFlags {
         given.into_iter().find_map(|(flag, given)| given.then_some(flag))
     }
 
-    /// The rules, and what flags and file together say of tokens. Flags go first.
+    /// The rules, and the JWT settings of flags and file together. Flags take precedence.
     fn rules(&self) -> Result<(Rules, JwtSettings), Failure> {
         let rules = match &self.access_rules {
             Some(path) => {
@@ -196,7 +196,7 @@ impl CallerFlags {
         [self.access_rules.as_ref(), self.admin_key_hash.as_ref(), ca].map(content)
     }
 
-    /// Says where a wrong setting stands.
+    /// Names the flag or the line of an invalid setting.
     fn explain(&self, wrong: &WrongSetting, jwt: &JwtSettings) -> Failure {
         let (flag, is_given) = match wrong.name {
             "key_sources" => ("--jwt-key-source", !self.jwt_key_source.is_empty()),

@@ -1,4 +1,5 @@
-//! `certs create-ca`: two authorities with keys of their own, so that nobody who may sign a client's certificate can make a node.
+//! `certs create-ca`: two CAs with separate keys, so that whoever may sign client certificates cannot impersonate a
+//! node.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -6,18 +7,19 @@ use std::time::Duration;
 use mainstay_tls::read_certificates;
 
 use super::files::{self, CA, CLIENT_CA, PEER_CA};
-use super::{CreateCa, Made, YEAR, issue};
+use super::{CreateCa, Outcome, YEAR, issue};
 use crate::Failure;
 
 const AUTHORITIES_FOR_YEARS: u32 = 10;
 
-pub fn run(flags: &CreateCa) -> Result<Made, Failure> {
+pub fn run(flags: &CreateCa) -> Result<Outcome, Failure> {
     let directory = &flags.directory.dir;
     if flags.retire_old { retire(directory) } else { create(directory, flags.renew) }
 }
 
-/// Makes the authorities. With `renew` those that are there stay behind the new ones: what they signed is good until it is replaced.
-pub fn create(directory: &Path, renew: bool) -> Result<Made, Failure> {
+/// Creates the CAs. With `renew` the old ones stay in the files after the new ones, so their certificates remain
+/// trusted.
+pub fn create(directory: &Path, renew: bool) -> Result<Outcome, Failure> {
     let there = [CA, PEER_CA].into_iter().find(|name| files::certificate(directory, name).exists());
     if let Some(name) = there.filter(|_| !renew) {
         return Err(format!(
@@ -27,7 +29,7 @@ pub fn create(directory: &Path, renew: bool) -> Result<Made, Failure> {
     }
     files::prepare(directory)?;
     let clients = files::certificate(directory, CLIENT_CA);
-    // Whom clients' certificates come from may be somebody else's choice.
+    // The client CA may be an external one.
     let is_ours = !clients.exists() && there.is_none() || same(&clients, &files::certificate(directory, CA));
     let mut made = Vec::new();
     for (name, what) in [(CA, "CA"), (PEER_CA, "CA of nodes")] {
@@ -39,7 +41,7 @@ pub fn create(directory: &Path, renew: bool) -> Result<Made, Failure> {
         files::write_certificates(&clients, &files::read(&files::certificate(directory, CA))?)?;
         made.push(clients);
     }
-    Ok(Made { told: told(directory, there.is_some()), files: made })
+    Ok(Outcome { told: told(directory, there.is_some()), files: made })
 }
 
 fn told(directory: &Path, was_there: bool) -> String {
@@ -60,8 +62,8 @@ fn told(directory: &Path, was_there: bool) -> String {
     )
 }
 
-/// Leaves of each authority's file only the newest.
-fn retire(directory: &Path) -> Result<Made, Failure> {
+/// Keeps only the newest CA in each file.
+fn retire(directory: &Path) -> Result<Outcome, Failure> {
     if let Some((path, holder)) = signed_by_old(directory)? {
         return Err(format!(
             "{} was signed by an old CA and would no longer be trusted; renew {holder} first",
@@ -85,10 +87,10 @@ fn retire(directory: &Path) -> Result<Made, Failure> {
     } else {
         "Only the newest CAs are trusted. Copy ca.crt, client-ca.crt and peer-ca.crt to every node.".to_owned()
     };
-    Ok(Made { files: retired, told })
+    Ok(Outcome { files: retired, told })
 }
 
-/// A certificate of this directory that hangs on an authority that is not the newest, and its holder.
+/// A certificate in this directory that an old CA signed, and its subject.
 fn signed_by_old(directory: &Path) -> Result<Option<(PathBuf, String)>, Failure> {
     let mut old = Vec::new();
     for name in [CA, PEER_CA] {

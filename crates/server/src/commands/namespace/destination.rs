@@ -1,4 +1,4 @@
-//! A namespace of a running cluster: what it has, and how something of the past gets there.
+//! The destination of an import: a namespace of a running cluster.
 
 use std::time::Duration;
 
@@ -24,12 +24,12 @@ const IDENTITY: &str = "mainstay namespace import";
 const REASON: &str = "goes on from a backup";
 
 /// A namespace as it is, if it is there.
-pub struct Present {
+pub struct Destination {
     pub connection: Connection,
     pub name: String,
 }
 
-impl Present {
+impl Destination {
     fn workflows(&self) -> WorkflowServiceClient<Connection> {
         WorkflowServiceClient::new(self.connection.clone())
     }
@@ -40,26 +40,26 @@ impl Present {
     }
 
     /// Makes the namespace with the settings that it had.
-    pub async fn register(&self, past: &NamespaceRecord) -> Result<(), Status> {
+    pub async fn register(&self, source: &NamespaceRecord) -> Result<(), Status> {
         let request = api::RegisterNamespaceRequest {
             namespace: self.name.clone(),
-            description: past.description.clone(),
-            owner_email: past.owner_email.clone(),
-            workflow_execution_retention_period: span(past.retention_ns),
-            data: past.data.clone(),
+            description: source.description.clone(),
+            owner_email: source.owner_email.clone(),
+            workflow_execution_retention_period: span(source.retention_ns),
+            data: source.data.clone(),
             ..Default::default()
         };
         self.workflows().register_namespace(request).await.map(drop)
     }
 
     /// Those that it has stay as they are.
-    pub async fn add_search_attributes(&self, past: &NamespaceRecord) -> Result<(), Status> {
-        if past.search_attributes.is_empty() {
+    pub async fn add_search_attributes(&self, source: &NamespaceRecord) -> Result<(), Status> {
+        if source.search_attributes.is_empty() {
             return Ok(());
         }
         let request = AddSearchAttributesRequest {
             namespace: self.name.clone(),
-            search_attributes: past.search_attributes.clone(),
+            search_attributes: source.search_attributes.clone(),
         };
         OperatorServiceClient::new(self.connection.clone()).add_search_attributes(request).await.map(drop)
     }
@@ -76,7 +76,12 @@ impl Present {
         is_found(self.workflows().describe_schedule(request).await)
     }
 
-    pub async fn take_workflow(&self, id: &str, history: RawHistory, accept_lost_children: bool) -> Result<(), Status> {
+    pub async fn import_workflow(
+        &self,
+        id: &str,
+        history: RawHistory,
+        accept_lost_children: bool,
+    ) -> Result<(), Status> {
         if let Some((first, rest)) = history.events.split_first()
             && let Some(signals) = rest.iter().map(|event| self.signal_of(id, event)).collect::<Option<Vec<_>>>()
             && let Some(start) = self.start_of(first)
@@ -93,7 +98,7 @@ impl Present {
             }
             return Ok(());
         }
-        // The server looks as well. A history that is too large would not get there.
+        // The server checks too, but a history that is too large would not reach it.
         mainstay_engine::check_past(id, &history.events)
             .map_err(|refusal| Status::invalid_argument(refusal.to_string()))?;
         let request = ImportWorkflowRequest {
@@ -110,8 +115,8 @@ impl Present {
     }
 
     /// It arrives paused: it knows neither what it missed nor which of its workflows run.
-    pub async fn take_schedule(&self, id: &str, past: api::DescribeScheduleResponse) -> Result<(), Status> {
-        let mut schedule = past.schedule.unwrap_or_default();
+    pub async fn import_schedule(&self, id: &str, source: api::DescribeScheduleResponse) -> Result<(), Status> {
+        let mut schedule = source.schedule.unwrap_or_default();
         let state = schedule.state.get_or_insert_default();
         // One that people had paused keeps their reason, by which they know that it is to stay so.
         if !state.paused {
@@ -124,8 +129,8 @@ impl Present {
             initial_patch: None,
             identity: IDENTITY.into(),
             request_id: request_id(),
-            memo: past.memo,
-            search_attributes: past.search_attributes,
+            memo: source.memo,
+            search_attributes: source.search_attributes,
         };
         self.workflows().create_schedule(request).await.map(drop)
     }
@@ -147,8 +152,8 @@ impl Present {
         })
     }
 
-    /// A run that only waited for its time has nothing to go on from, and is started anew for the same time. Not so a child: its parent would
-    /// not know it.
+    /// A run that only waited for its time has nothing to go on from, and is started anew for the same time. Not so a
+    /// child: its parent would not know it.
     fn start_of(&self, first: &[u8]) -> Option<api::StartWorkflowExecutionRequest> {
         let event = HistoryEvent::decode(first).ok()?;
         let Attributes::WorkflowExecutionStartedEventAttributes(started) = event.attributes? else { return None };
