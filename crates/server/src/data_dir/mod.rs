@@ -1,8 +1,8 @@
 //! The directory that keeps a node's data: whose it is, and that only one process uses it.
 //!
 //! ```text
-//! identity   text: format version, feature level, cluster id, node id, shards, of a cluster's node also replicas, its name and who founded the cluster;
-//!            written whole or not at all, and once more when a cluster is founded
+//! identity   text: format version, feature level, cluster id, node id, shards, of a cluster's node also replicas,
+//!            its name and the founders; written atomically, and once more when a cluster is founded
 //! release    which release ran here last, and for how long: see `release_record`
 //! lock       held while a server runs
 //! stores     which log and state belong here, and how far the log was synced: see `mainstay_storage_rocksdb::Pair`

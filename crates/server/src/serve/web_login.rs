@@ -103,7 +103,7 @@ impl WebLogin {
     }
 
     fn record(&self, caller: Option<&Caller>, refusal: Option<&str>) {
-        let deed = Deed {
+        let event = Deed {
             at: TokioRuntime::wall_clock(),
             caller,
             address: None,
@@ -116,7 +116,7 @@ impl WebLogin {
             refusal,
             failure: None,
         };
-        self.callers.audit.iter().for_each(|audit| audit.record(&deed));
+        self.callers.audit.iter().for_each(|audit| audit.record(&event));
     }
 }
 

@@ -87,22 +87,22 @@ fn of_archive(flags: &Restore, key: Option<Key>) -> Result<(), Failure> {
     });
     let at_ns = at.transpose()?.map(|time| time.as_nanos());
     let mut runtime = TokioRuntime::new(2);
-    let (archive, moment) = runtime.block_on(async {
+    let (archive, point) = runtime.block_on(async {
         let address = super::archive::whole_address(&flags.directory.to_string_lossy())?;
         let archive = super::archive::find(&address, flags.cluster.as_deref(), key).await?;
-        let moment = archive.moment(at_ns).await.map_err(|problem| problem.to_string())?;
-        Ok::<_, Failure>((archive, moment))
+        let point = archive.moment(at_ns).await.map_err(|problem| problem.to_string())?;
+        Ok::<_, Failure>((archive, point))
     })?;
-    let copy = &moment.copy;
+    let copy = &point.copy;
     check_room(copy.bytes, &flags.data_dir)?;
     let begun = Instant::now();
     let mut commands = 0;
-    make(flags, (moment.level, copy.shards, copy.replicas), |first| {
+    make(flags, (point.level, copy.shards, copy.replicas), |first| {
         let state = with_recent_rows(first.state);
-        commands = runtime.block_on(replay(&archive, &moment, FirstNode { state, ..first }))?;
+        commands = runtime.block_on(replay(&archive, &point, FirstNode { state, ..first }))?;
         Ok(())
     })?;
-    let time = rfc3339_nanos(Timestamp::from_nanos(moment.taken_ns));
+    let time = rfc3339_nanos(Timestamp::from_nanos(point.taken_ns));
     say(format_args!("{} has cluster {} as of {time}", flags.data_dir.display(), copy.cluster));
     say(format_args!(
         "restored in {:.1} s, from a full copy of {} and {commands} commands that were logged after it",

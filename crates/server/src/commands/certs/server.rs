@@ -69,7 +69,7 @@ async fn trusted(address: &str, host: &str, authorities: &[PathBuf]) -> Result<O
 
 async fn handshake(address: &str, host: &str, mut options: ClientOptions) -> Result<Stream<TcpStream>, Failure> {
     options.protocols = vec![HTTP_2, HTTP_1];
-    let authority = options
+    let ca = options
         .authorities
         .as_ref()
         .map_or("the system's CAs".to_owned(), |path| format!("the CA in {}", path.display()));
@@ -80,7 +80,7 @@ async fn handshake(address: &str, host: &str, mut options: ClientOptions) -> Res
         client.connect(host, plain).await.map_err(|error| match options.verify {
             _ if is_without_tls(&error) => format!("{address} responds, but does not use TLS: it has no certificate"),
             Verify::Nothing => format!("{address} presents no certificate: {error}"),
-            _ => format!("a client that trusts {authority} rejects {address}: {error}"),
+            _ => format!("a client that trusts {ca} rejects {address}: {error}"),
         })
     };
     let late = || format!("{address} does not answer within {} s", WITHIN.as_secs());

@@ -33,13 +33,13 @@ impl SplitBrainFlags {
         }
         let archive = find(&restored.archive, Some(&restored.cluster_id), None).await.map_err(unusable)?;
         loop {
-            let rivals = archive.rivals(own, restored.archive_end).await.map_err(unusable)?;
+            let conflicts = archive.rivals(own, restored.archive_end).await.map_err(unusable)?;
             let unnamed: Vec<&Rival> =
-                rivals.known.iter().filter(|rival| !self.beside.contains(&rival.cluster)).collect();
+                conflicts.known.iter().filter(|conflict| !self.beside.contains(&conflict.cluster)).collect();
             if !unnamed.is_empty() {
                 return Err(refusal(&unnamed));
             }
-            if !is_meant || archive.note_release(own, &rivals).await.map_err(unusable)? {
+            if !is_meant || archive.note_release(own, &conflicts).await.map_err(unusable)? {
                 return Ok(());
             }
         }
@@ -53,7 +53,7 @@ fn unusable(reason: impl std::fmt::Display) -> Failure {
     )
 }
 
-fn refusal(rivals: &[&Rival]) -> Failure {
+fn refusal(conflicts: &[&Rival]) -> Failure {
     let describe = |Rival { cluster, worked_ns }: &&Rival| match worked_ns {
         Some(nanos) => {
             let until = rfc3339(Timestamp::from_nanos(*nanos));
@@ -61,8 +61,8 @@ fn refusal(rivals: &[&Rival]) -> Failure {
         }
         None => format!("cluster {cluster} was restored from the same archive and released"),
     };
-    let who: Vec<String> = rivals.iter().map(describe).collect();
-    let flags: Vec<String> = rivals.iter().map(|rival| format!("--beside {}", rival.cluster)).collect();
+    let who: Vec<String> = conflicts.iter().map(describe).collect();
+    let flags: Vec<String> = conflicts.iter().map(|conflict| format!("--beside {}", conflict.cluster)).collect();
     format!(
         "{}, and two clusters do everything twice; see that workers reach only this one, and add {}",
         who.join(", and "),

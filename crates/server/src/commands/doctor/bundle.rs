@@ -75,9 +75,9 @@ fn versions() -> String {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let system = read("/etc/os-release").lines().find_map(|line| line.strip_prefix("PRETTY_NAME=").map(str::to_owned));
     let memory = read("/proc/meminfo").lines().next().unwrap_or_default().to_owned();
-    let processors = std::thread::available_parallelism().map_or(0, usize::from);
+    let cpus = std::thread::available_parallelism().map_or(0, usize::from);
     format!(
-        "mainstay {}, which knows feature level {}\nsystem {} {} {}\nkernel {}CPUs {processors}\n{memory}\n",
+        "mainstay {}, which knows feature level {}\nsystem {} {} {}\nkernel {}CPUs {cpus}\n{memory}\n",
         env!("CARGO_PKG_VERSION"),
         features::NEWEST,
         std::env::consts::OS,

@@ -43,8 +43,8 @@ pub fn check(data: &Path, found: &mut Findings) {
             found.fact(ABOUT, format!("of {whose}, at feature level {}", identity.level.max(1)));
         }
     }
-    let strangers: BTreeSet<u32> = owners(data).into_iter().filter(|other| *other != owner).collect();
-    for other in strangers.into_iter().filter(|_| owner != ROOT) {
+    let other_owners: BTreeSet<u32> = owners(data).into_iter().filter(|other| *other != owner).collect();
+    for other in other_owners.into_iter().filter(|_| owner != ROOT) {
         let (name, owner) = (admin_socket::name(other), admin_socket::name(owner));
         found.remark(
             ABOUT,
