@@ -67,9 +67,9 @@ async def test_a_killed_server_goes_on_archiving_and_any_moment_can_be_restored(
     address = ("--address", old.address)
     try:
         old.start()
-        assert "does not archive itself" in done(mainstay("backup", "status", *address))
+        assert "continuous backup is off" in done(mainstay("backup", "status", *address))
         told = done(mainstay("backup", "start", archive, "--keep", "14d", *address))
-        assert "archives itself" in told, told
+        assert "has started, with a restore point" in told, told
         client = await Client.connect(old.address)
         async with a_worker(client, task_queue, [Order], [greet]):
             order = await client.start_workflow(Order.run, id="order", task_queue=task_queue)
@@ -91,7 +91,7 @@ async def test_a_killed_server_goes_on_archiving_and_any_moment_can_be_restored(
             old.kill()
 
             told = done(mainstay("backup", "verify", archive))
-            assert "is whole: full copies: 1" in told and told.count("one can restore to any time from") == 1
+            assert "is intact: full copies: 1" in told and told.count("you can restore to any time from") == 1
             done(mainstay("backup", "restore", archive, "--at", between, "--data-dir", tmp_path / "new"))
             new.start()
             done(mainstay("cluster", "release", *address))
@@ -102,7 +102,7 @@ async def test_a_killed_server_goes_on_archiving_and_any_moment_can_be_restored(
                 assert unknown.value.status == RPCStatusCode.NOT_FOUND
             await order.signal(Order.note, "end")
             assert set(await order.result()) == {"Hello, Ada!", "early", "end"}, "the worker does not remember what never happened"
-            assert "does not archive itself" in done(mainstay("backup", "status", *address)), "that is the old cluster's"
+            assert "continuous backup is off" in done(mainstay("backup", "status", *address)), "that is the old cluster's"
         new.stop()
 
         done(mainstay("backup", "restore", archive, "--at", last, "--data-dir", tmp_path / "newest"))
@@ -131,7 +131,7 @@ def test_mistakes_are_told_in_a_sentence_and_change_nothing(tmp_path: Path) -> N
         assert "has other files" in refused(mainstay("backup", "start", other, *address))
         assert "32 random characters" in refused(mainstay(*begin, "--key-file", tmp_path / "short"))
         assert "gs://bucket/prefix" in refused(mainstay("backup", "start", "ftp://bucket/prefix", *address))
-        assert "does not archive itself" in refused(mainstay("backup", "stop", *address))
+        assert "continuous backup is off" in refused(mainstay("backup", "stop", *address))
         assert status(server.address)["address"] is None and not list(archive.iterdir())
 
         start(server.address, "secret-1")
@@ -148,7 +148,7 @@ def test_mistakes_are_told_in_a_sentence_and_change_nothing(tmp_path: Path) -> N
     with_key = (*restore, "--key-file", key)
     assert "name the file with the key" in refused(mainstay(*restore))
     assert "the archive begins at" in refused(mainstay(*with_key, "--at", "2020-01-01"))
-    assert "is no time" in refused(mainstay(*with_key, "--at", "yesterday"))
+    assert "is not a time" in refused(mainstay(*with_key, "--at", "yesterday"))
     assert "say by --cluster" in refused(mainstay(*with_key, "--cluster", "x"))
     assert "is no backup" in refused(mainstay("backup", "restore", other, "--data-dir", new))
     assert "only its checksums" in done(mainstay("backup", "verify", archive))
@@ -199,7 +199,7 @@ def test_two_histories_and_two_clusters_do_not_mix(tmp_path: Path) -> None:
             done(mainstay("backup", "start", archive, "--address", new.address))
             archived_now(new.address)
         assert cluster in refused(mainstay("backup", "verify", archive))
-        assert "is whole" in done(mainstay("backup", "verify", archive, "--cluster", cluster))
+        assert "is intact" in done(mainstay("backup", "verify", archive, "--cluster", cluster))
     finally:
         server.kill()
 
@@ -229,7 +229,7 @@ def test_a_release_beside_another_cluster_must_be_meant(tmp_path: Path) -> None:
         assert "will be refused" in done(release(second, "--dry-run")), "it is still held"
         assert f"add --beside {first_id}" in refused(release(early, "--beside", old_id))
         assert "works now" in done(release(early, "--beside", old_id, "--beside", first_id))
-        assert "is whole" in done(mainstay("backup", "verify", archive))
+        assert "is intact" in done(mainstay("backup", "verify", archive))
         archive.rename(tmp_path / "elsewhere")
         assert "add --without-archive" in refused(release(second))
         assert "works now" in done(release(second, "--without-archive"))

@@ -86,7 +86,7 @@ def goes_on_though_it_fails(bucket: Bucket, scratch: Path) -> None:
         until(lambda: abs(archived_until(metrics) - time.time()) < 30)
     assert bucket.secret not in (scratch / "log").read_text()
 
-    assert "is whole" in done(mainstay("backup", "verify", place))
+    assert "is intact" in done(mainstay("backup", "verify", place))
     done(mainstay("backup", "restore", place, "--at", last, "--data-dir", scratch / "new"))
     with Server(data_dir=scratch / "new", log=scratch / "log") as server:
         assert all(exists(server.address, name) for name in ("first", "second", "third"))
@@ -95,7 +95,7 @@ def goes_on_though_it_fails(bucket: Bucket, scratch: Path) -> None:
     bucket.objects[given_up] = b"part of a copy"
     assert "removed: full copies: 1," in done(mainstay("backup", "expire", place, "--keep", "1d"))
     assert given_up not in bucket.objects
-    assert "is whole" in done(mainstay("backup", "verify", place))
+    assert "is intact" in done(mainstay("backup", "verify", place))
 
 
 def test_a_bucket_that_fails_is_waited_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -122,7 +122,7 @@ def test_an_s3_server_that_others_wrote_keeps_an_archive(tmp_path: Path, monkeyp
             done(mainstay("backup", "start", S3.place, "--address", server.address))
             start(server.address, "first")
             archived_now(server.address)
-        assert "is whole" in done(mainstay("backup", "verify", S3.place))
+        assert "is intact" in done(mainstay("backup", "verify", S3.place))
         for name, ends, sentence in ("one", done, "works now"), ("two", refused, "from the same archive and released"):
             done(mainstay("backup", "restore", S3.place, "--data-dir", tmp_path / name))
             with Server(data_dir=tmp_path / name, log=tmp_path / "log") as server:

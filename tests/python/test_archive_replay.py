@@ -100,5 +100,5 @@ def test_a_single_backup_has_no_log(tmp_path: Path, scratch: Path) -> None:
     with Server(data_dir=tmp_path / "data", log=tmp_path / "log") as server:
         start(server.address, "first")
         done(mainstay("backup", "create", tmp_path / "copy", "--address", server.address))
-    assert "is no archive" in refused(mainstay("backup", "verify", tmp_path / "copy", "--replay"))
+    assert "is not an archive" in refused(mainstay("backup", "verify", tmp_path / "copy", "--replay"))
     assert "it does not exist" in refused(mainstay("backup", "verify", tmp_path / "nothing", "--replay"))

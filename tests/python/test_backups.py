@@ -230,7 +230,7 @@ def test_backups_of_every_night_are_encrypted_verified_and_counted(tmp_path: Pat
             start(server.address, f"secret-{number}")
             told = done(mainstay(*create))
             made.append(Path(told.split(" has cluster")[0]))
-            assert ("removed" in told) == (number >= 2) and "MiB/s" in told and "read again" in told
+            assert ("removed" in told) == (number >= 2) and "MiB/s" in told and "the new backup was verified" in told
             time.sleep(1.1)  # They are named by the second.
         assert sorted(folder.iterdir()) == [*made[2:], folder / "notes"]
         assert abs(last_backup() - time.time()) < 60 and "the last one is 0 hours old" in mainstay("doctor", *address).stdout

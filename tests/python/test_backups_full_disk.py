@@ -95,7 +95,7 @@ def test_a_store_that_stays_away_costs_a_gap_and_not_the_disk(tmp_path: Path, mo
             assert "and then there is a gap" in done(mainstay("backup", "status", "--address", server.address))
             start(server.address, "last")
             archived_now(server.address)
-        assert "is whole" in done(mainstay("backup", "verify", bucket.place))
+        assert "is intact" in done(mainstay("backup", "verify", bucket.place))
         done(mainstay("backup", "restore", bucket.place, "--data-dir", tmp_path / "new"))
     with Server(data_dir=tmp_path / "new", log=tmp_path / "log") as new:
         assert exists(new.address, "last")

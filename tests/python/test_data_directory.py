@@ -112,7 +112,7 @@ def test_what_is_not_there_is_named(data: Path, tmp_path: Path) -> None:
     for words, sentence in [
         (("history", data, "nobody"), "namespace default has no workflow nobody"),
         (("history", data, "open-1", "-n", "other"), "there is no namespace other; there are: "),
-        (("history", data, "open-1", "--run-id", "7"), "--run-id 7 is no run id"),
+        (("history", data, "open-1", "--run-id", "7"), "--run-id 7 is not a run id"),
         (("history", data, "open-1", "-r", "00000000-0000-4000-8000-000000000000"), "has no run 0000"),
         (("check", tmp_path / "none"), "does not exist"),
         (("show", tmp_path), "holds other files"),

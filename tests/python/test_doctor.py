@@ -32,7 +32,7 @@ async def test_a_running_server_and_a_stopped_one(tmp_path: Path) -> None:
             assert set(about(*way)) <= {"disk", "open files"}, way
         assert "at feature level" in doctor("--data-dir", data).stdout
     assert set(about("--data-dir", data)) <= {"disk", "open files"}
-    assert "no server answers" in about("--address", server.address)["server"]
+    assert "no server is listening" in about("--address", server.address)["server"]
 
 
 def test_settings_and_a_directory_of_something_else(tmp_path: Path) -> None:

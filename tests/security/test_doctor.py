@@ -17,7 +17,7 @@ def test_it_looks_at_a_secured_server(site: Site, tmp_path: Path) -> None:
     way = site.way("cluster:admin")
     # A single node of a cluster is a problem by itself.
     assert set(remarks(environment=way.environment())) <= {"cluster", "disk", "open files"}
-    assert "who you are" in remarks(environment=site.way().environment())["server"]
+    assert "requires authentication" in remarks(environment=site.way().environment())["server"]
     near = remarks("--data-dir", site.first.data)
     assert set(near) <= {"cluster", "disk", "open files"}, near
 

@@ -32,7 +32,7 @@ def test_the_authority_of_clients_given_for_nodes(stopped: Site) -> None:
     told = stopped.first.refusal()
     assert "peer-ca.crt" in told, told
     problems = [problem for look in shown(certs)["certificates"] for problem in look["problems"]]
-    assert any("could make nodes" in problem for problem in problems)
+    assert any("could impersonate nodes" in problem for problem in problems)
 
 
 def test_a_certificate_without_the_advertised_name(tmp_path: Path) -> None:
@@ -124,7 +124,7 @@ def test_a_key_pasted_with_a_blank_or_without_its_end(site: Site) -> None:
     with_blank = way.environment() | {"TEMPORAL_API_KEY": f" {way.key} "}
     assert json.loads(mainstay("auth", "whoami", "-o", "json", environment=with_blank).stdout)["kind"] == "key"
     cut = way.environment() | {"TEMPORAL_API_KEY": way.key[:-1]}
-    assert "copy it once more" in refused("auth", "whoami", environment=cut)
+    assert "copy it again" in refused("auth", "whoami", environment=cut)
 
 
 def test_tls_against_a_plain_port_and_the_reverse(site: Site, tmp_path: Path) -> None:

@@ -1,5 +1,6 @@
-//! What a program or a person that uses this binary holds on to, compared with `tests/surface/`, where it is written down as one line a
-//! thing. Nothing of it may go: a script that works with a released server must work with the next one.
+//! What a program or a person that uses this binary holds on to, compared with `tests/surface/`, where it is written
+//! down as one line a thing. Nothing of it may go: a script that works with a released server must work with the next
+//! one.
 //!
 //! The lines are made from the definitions: clap's commands, the tables of routes, the registry of metrics.
 
@@ -18,13 +19,14 @@ use mainstay_ops::registry::METRICS;
 use serde_json::Value;
 use tonic::{Code, Status};
 
-use crate::cli::{Cli, LogLevel};
+use crate::cli::Cli;
 use crate::client::profile;
+use crate::commands::query::{self, Export, Trouble, rows};
+use crate::commands::{auth, backup, cluster, data, doctor};
 use crate::config::definitions::{Definitions, Which};
 use crate::config::variables;
-use crate::query::{self, Export, Trouble, rows};
-use crate::telemetry::{LogFlags, line};
-use crate::{FAILED, auth, backup, cluster, config, data, doctor, serve};
+use crate::telemetry::{LogFlags, LogLevel, line};
+use crate::{FAILED, config, serve};
 
 type Lines = BTreeSet<String>;
 
@@ -110,7 +112,7 @@ fn settings_stay() {
     }
     lines.extend(asked.into_inner().iter().map(|name| format!("environment {name}")));
     for which in [Which::Start, Which::Dev] {
-        let all = Definitions::of(which);
+        let all = Definitions::of(&Cli::command(), which);
         let all: Vec<_> = all.iter().filter(|setting| setting.which == which).collect();
         lines.extend(all.iter().map(|setting| format!("file for server {}: {}", setting.which.word(), setting.name)));
         lines.extend(all.iter().map(|setting| format!("environment {}", variables::variable(&setting.name))));
@@ -133,11 +135,11 @@ fn keys_of_json_stay() {
     let version = mainstay_ops::Version { version: "", server_version: "" };
     let mut lines = Lines::new();
     for (what, json) in [
-        ("cluster status|nodes|shards -o json", cluster::status::json(&status)),
+        ("cluster status|nodes|shards -o json", cluster::json::status(&status)),
         ("cluster check -o json", cluster::check::json(&["a problem".to_owned()], &["a remark".to_owned()])),
         ("auth key create|list|rotate|revoke -o json", auth::keys::json(&KeyRecord::default(), Some("")).to_string()),
         ("auth whoami -o json", auth::whoami::json(&WhoAmIResponse::default()).to_string()),
-        ("auth can -o json", auth::can::Answer::default().json().to_string()),
+        ("auth can -o json", auth::can::Decision::default().json().to_string()),
         ("query --count --export jsonl", counts(Vec::new())),
         ("query --group-by --export jsonl", counts(vec![group])),
         ("bench", mainstay_bench::Report::default().json()),
@@ -147,7 +149,7 @@ fn keys_of_json_stay() {
         ("data show -o json", data::show_example()),
         ("GET /version", version.json()),
         ("--audit-log", serve::audit::example()),
-        ("config show -o json", config::json_example()),
+        ("config show -o json", config::json_example(&Cli::command())),
     ] {
         keys(&serde_json::from_str(&json).expect(what), what, "", &mut lines);
     }

@@ -156,7 +156,7 @@ async def test_a_secured_cluster_is_backed_up_with_its_key_and_has_it_afterwards
         for number in range(5):
             await start(client, f"w-{number}")
         refused = mainstay("backup", "create", tmp_path / "copy", known=stranger)
-        assert refused.returncode == 1 and "who you are" in refused.stderr and not (tmp_path / "copy").exists()
+        assert refused.returncode == 1 and "requires authentication" in refused.stderr and not (tmp_path / "copy").exists()
         done(mainstay("backup", "create", tmp_path / "copy", known=known))
     finally:
         cluster.send_signal(signal.SIGINT)
@@ -170,7 +170,7 @@ async def test_a_secured_cluster_is_backed_up_with_its_key_and_has_it_afterwards
         restored.spawn()
         until(lambda: "is held" in mainstay("cluster", "check", known=known).stdout, WITHIN_S)
         refused = mainstay("cluster", "check", known=stranger)
-        assert refused.returncode == 1 and "who you are" in refused.stderr
+        assert refused.returncode == 1 and "requires authentication" in refused.stderr
         await all_there(await Client.connect(restored.address, tls=tls, api_key=known["TEMPORAL_API_KEY"]), 5)
     finally:
         restored.kill()

@@ -87,7 +87,7 @@ def refuses_what_may_still_be_well(nodes: Nodes, left: Path) -> None:
     assert "name each node once" in refused(recover("--data-dir", left, "--data-dir", left))
     # Somebody is where a lost node was.
     nodes.servers[1].spawn()
-    until(lambda: "is not lost: somebody answers at" in recover("--data-dir", left).stderr, WITHIN_S)
+    until(lambda: "is not lost: something is listening at" in recover("--data-dir", left).stderr, WITHIN_S)
     nodes.servers[1].kill()
 
 

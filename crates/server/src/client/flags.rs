@@ -11,32 +11,33 @@ use clap::{Arg, Args, Command};
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Connection")]
 pub struct ConnectFlags {
-    /// Where a node of the server listens. Also TEMPORAL_ADDRESS.
+    /// The gRPC address of any node. Also TEMPORAL_ADDRESS.
     #[arg(long, value_name = "ADDRESS:PORT")]
-    pub address: Option<Said>,
-    /// The data directory of a server on this machine. Its owner and root are let in there without a key. Also MAINSTAY_DATA_DIR.
+    pub address: Option<FlagValue>,
+    /// Connects through the admin socket in this data directory, where the server's user and root need no API key. Also
+    /// MAINSTAY_DATA_DIR.
     #[arg(long, value_name = "DIRECTORY", conflicts_with_all = ["address", "api_key"])]
     pub data_dir: Option<PathBuf>,
-    /// An API key, or a token of your login system. Turns TLS on, unless --tls=false is given. Also TEMPORAL_API_KEY, which other users
-    /// of this machine do not see.
+    /// An API key, or a JWT from your identity provider. Enables TLS unless --tls=false is given. Also
+    /// TEMPORAL_API_KEY, which other users of this machine cannot see.
     #[arg(long, value_name = "KEY")]
     pub api_key: Option<String>,
-    /// Speaks TLS; --tls=false does not. Also TEMPORAL_TLS.
+    /// Enables TLS; --tls=false disables it. Also TEMPORAL_TLS.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub tls: Option<bool>,
-    /// The authority that signed the server's certificate. Default: those of the system. Also TEMPORAL_TLS_SERVER_CA_CERT_PATH.
+    /// The CA that signed the server's certificate. Default: the system's CAs. Also TEMPORAL_TLS_SERVER_CA_CERT_PATH.
     #[arg(long, value_name = "FILE")]
     pub tls_ca_path: Option<String>,
-    /// Your certificate, if the server knows you by one. Also TEMPORAL_TLS_CLIENT_CERT_PATH.
+    /// The client certificate for mTLS. Also TEMPORAL_TLS_CLIENT_CERT_PATH.
     #[arg(long, value_name = "FILE")]
     pub tls_cert_path: Option<String>,
-    /// Its key. Also TEMPORAL_TLS_CLIENT_KEY_PATH.
+    /// The private key of the client certificate. Also TEMPORAL_TLS_CLIENT_KEY_PATH.
     #[arg(long, value_name = "FILE")]
     pub tls_key_path: Option<String>,
-    /// The name in the server's certificate, if it is not that of the address. Also TEMPORAL_TLS_SERVER_NAME.
+    /// The name expected in the server's certificate, if it differs from the address. Also TEMPORAL_TLS_SERVER_NAME.
     #[arg(long, value_name = "NAME")]
     pub tls_server_name: Option<String>,
-    /// Believes any certificate. Also TEMPORAL_TLS_DISABLE_HOST_VERIFICATION.
+    /// Skips verification of the server's certificate (insecure). Also TEMPORAL_TLS_DISABLE_HOST_VERIFICATION.
     #[arg(long)]
     pub tls_disable_host_verification: bool,
     /// A profile of the configuration file. Also TEMPORAL_PROFILE.
@@ -50,41 +51,42 @@ pub struct ConnectFlags {
 /// The same flags, for commands whose help names the address that they ask by default.
 #[derive(Clone, Debug, Default, Args)]
 #[command(mut_arg("address", |address| address.default_value(super::LOCAL)))]
-pub struct Asked {
+pub struct ClientFlags {
     #[command(flatten)]
     pub connect: ConnectFlags,
 }
 
-/// The text of a flag, and whether somebody typed it: a default that the help names counts less than the environment and a profile.
+/// The text of a flag, and whether somebody typed it: a default that the help names counts less than the environment
+/// and a profile.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Said {
+pub struct FlagValue {
     text: String,
     is_typed: bool,
 }
 
-impl Said {
+impl FlagValue {
     /// The text, if it was typed.
     pub fn typed(&self) -> Option<&str> {
         self.is_typed.then_some(&self.text)
     }
 }
 
-impl ValueParserFactory for Said {
-    type Parser = SaidParser;
+impl ValueParserFactory for FlagValue {
+    type Parser = FlagValueParser;
 
-    fn value_parser() -> SaidParser {
-        SaidParser
+    fn value_parser() -> FlagValueParser {
+        FlagValueParser
     }
 }
 
-/// Reads a [`Said`].
+/// Reads a [`FlagValue`].
 #[derive(Clone)]
-pub struct SaidParser;
+pub struct FlagValueParser;
 
-impl TypedValueParser for SaidParser {
-    type Value = Said;
+impl TypedValueParser for FlagValueParser {
+    type Value = FlagValue;
 
-    fn parse_ref(&self, command: &Command, argument: Option<&Arg>, value: &OsStr) -> Result<Said, clap::Error> {
+    fn parse_ref(&self, command: &Command, argument: Option<&Arg>, value: &OsStr) -> Result<FlagValue, clap::Error> {
         self.parse_ref_(command, argument, value, ValueSource::CommandLine)
     }
 
@@ -94,9 +96,9 @@ impl TypedValueParser for SaidParser {
         argument: Option<&Arg>,
         value: &OsStr,
         source: ValueSource,
-    ) -> Result<Said, clap::Error> {
+    ) -> Result<FlagValue, clap::Error> {
         let text = StringValueParser::new().parse_ref(command, argument, value)?;
-        Ok(Said { text, is_typed: source == ValueSource::CommandLine })
+        Ok(FlagValue { text, is_typed: source == ValueSource::CommandLine })
     }
 }
 
@@ -109,7 +111,7 @@ mod tests {
     #[derive(Parser)]
     struct One {
         #[command(flatten)]
-        asked: Asked,
+        asked: ClientFlags,
     }
 
     fn read(arguments: &[&str]) -> Result<ConnectFlags, clap::Error> {

@@ -1,10 +1,12 @@
-//! The way of every command to a running server: over the network with or without TLS, or over a socket on the server's own machine.
+//! The way of every command to a running server: over the network with or without TLS, or over a socket on the server's
+//! own machine.
 //!
 //! ```text
 //! flags     what is typed; the names are those of the `temporal` command
 //! profile   what the environment and a file of profiles say, as for `temporal` and the SDKs
 //! target    all of them together: where the server is, and how it is spoken to
 //! connect   a connection, and a sentence for each refusal
+//! socket    the admin socket in a data directory
 //! reason    why there is no connection: a second look at the server
 //! ```
 
@@ -13,6 +15,7 @@ mod flags;
 mod pem;
 pub mod profile;
 mod reason;
+pub mod socket;
 mod target;
 #[cfg(test)]
 mod tests;
@@ -21,7 +24,7 @@ use mainstay_api::admin::admin_service_client::AdminServiceClient;
 use mainstay_bench::Connection;
 
 pub use connect::Problem;
-pub use flags::{Asked, ConnectFlags, Said};
+pub use flags::{ClientFlags, ConnectFlags, FlagValue};
 pub use target::Target;
 
 /// A client of the service for operators.

@@ -8,7 +8,7 @@ use mainstay_bench::Headers;
 use mainstay_tls::{Client, ClientOptions, HTTP_2, Pair, Verify};
 use tonic::metadata::{AsciiMetadataKey, AsciiMetadataValue};
 
-use super::flags::{ConnectFlags, Said};
+use super::flags::{ConnectFlags, FlagValue};
 use super::pem::Pem;
 use super::profile::{self, Environment, Profile, Tls};
 use super::{LOCAL, LOCAL_NAMESPACE};
@@ -20,7 +20,7 @@ const PORT: u16 = 7233;
 pub struct Target {
     pub(super) way: Way,
     pub(super) headers: Headers,
-    /// The value of the header that says who asks.
+    /// The value of the `authorization` header.
     pub(super) authorization: Option<String>,
     /// How the server is called, if not by its address.
     pub(super) authority: String,
@@ -73,7 +73,7 @@ impl Target {
 
     pub(super) fn of(flags: &ConnectFlags, namespace: Option<&str>, environment: &Environment) -> Result<Self, String> {
         let profile = Profile::load(flags, environment)?;
-        let typed = flags.address.as_ref().and_then(Said::typed);
+        let typed = flags.address.as_ref().and_then(FlagValue::typed);
         let namespace = namespace.unwrap_or(&profile.namespace);
         let namespace = if namespace.is_empty() { LOCAL_NAMESPACE } else { namespace }.to_owned();
         let has_address = typed.is_some()
@@ -102,7 +102,7 @@ impl Target {
 
     fn add_key(&mut self, key: &str) -> Result<(), String> {
         if is_api_key(key) {
-            ApiKey::parse(key).map_err(|problem| format!("the API key is damaged: {problem}; copy it once more"))?;
+            ApiKey::parse(key).map_err(|problem| format!("the API key is malformed: {problem}; copy it again"))?;
         }
         let value = format!("Bearer {key}");
         self.add_header("authorization", &value)?;
@@ -112,7 +112,7 @@ impl Target {
 
     fn add_header(&mut self, name: &str, value: &str) -> Result<(), String> {
         let parsed = AsciiMetadataKey::from_bytes(name.as_bytes());
-        let parsed = parsed.map_err(|_| format!("{name:?} is no name of a header"))?;
+        let parsed = parsed.map_err(|_| format!("{name:?} is not a valid header name"))?;
         let mut value = AsciiMetadataValue::try_from(value).map_err(|_| {
             format!("the value of {name} has a character that no header can carry, such as a line's end")
         })?;
@@ -141,8 +141,8 @@ fn tls(flags: &ConnectFlags, profile: &Profile, has_key: bool) -> Option<Tls> {
     type SetText = fn(&mut Tls, String);
     let texts: [(&Option<String>, SetText); 4] = [
         (&flags.tls_ca_path, Tls::trust_file),
-        (&flags.tls_cert_path, Tls::show_file),
-        (&flags.tls_key_path, Tls::prove_by_file),
+        (&flags.tls_cert_path, Tls::set_cert_file),
+        (&flags.tls_key_path, Tls::set_key_file),
         (&flags.tls_server_name, |tls, name| tls.server_name = name),
     ];
     let typed = texts.iter().filter_map(|(text, set)| Some(((*text).clone()?, set)));
@@ -165,7 +165,7 @@ impl Tls {
     /// A client that speaks so. `verify` may ask for less than the profile does.
     pub(super) fn client(&self, verify: Verify, protocol: &'static [u8]) -> Result<Client, String> {
         let failed = |error| format!("a certificate cannot be handed over: {error}");
-        let authorities = Pem::new(&self.server_ca_cert_path, &self.server_ca_cert_data, "the authority's certificate");
+        let authorities = Pem::new(&self.server_ca_cert_path, &self.server_ca_cert_data, "the CA certificate");
         let certificate = Pem::new(&self.client_cert_path, &self.client_cert_data, "your certificate");
         let key = Pem::new(&self.client_key_path, &self.client_key_data, "the key of your certificate");
         let (authorities, certificate, key) =
@@ -244,7 +244,7 @@ mod tests {
         (target.to_string(), has_tls)
     }
 
-    const KEY: &str = "a token of a login system";
+    const KEY: &str = "a token of an identity provider";
 
     #[test]
     fn a_key_turns_tls_on_unless_somebody_says_otherwise() {

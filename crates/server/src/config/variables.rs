@@ -1,16 +1,14 @@
 //! Settings in the environment: `MAINSTAY_HTTP_PORT` is the flag `--http-port`. An empty variable counts as absent.
 
-use std::collections::BTreeMap;
 use std::ffi::OsString;
+
+use crate::processes::Variables;
 
 const PREFIX: &str = "MAINSTAY_";
 /// Names the file with settings.
 pub const CONFIG: &str = "MAINSTAY_CONFIG";
 /// Logging reads this one itself.
 pub const LOG_FILTER: &str = "MAINSTAY_LOG_FILTER";
-
-/// Variables by name; an error for those that are not UTF-8.
-pub type Variables = BTreeMap<String, Result<String, OsString>>;
 
 /// Those of this process that may be meant for a server.
 pub fn of_process() -> Variables {
@@ -34,8 +32,8 @@ pub fn is_meant(name: &str, value: &Result<String, OsString>) -> bool {
     !is_empty && name != CONFIG && !is_of_a_service(name, value.as_deref().unwrap_or_default())
 }
 
-/// Whether Kubernetes made it: each container is told where the cluster's services are, and for one with the name `mainstay` it is told
-/// `MAINSTAY_PORT=tcp://10.0.0.1:7233` and more.
+/// Whether Kubernetes made it: each container is told where the cluster's services are, and for one with the name
+/// `mainstay` it is told `MAINSTAY_PORT=tcp://10.0.0.1:7233` and more.
 fn is_of_a_service(name: &str, value: &str) -> bool {
     let is_address = ["tcp://", "udp://", "sctp://"].iter().any(|scheme| value.starts_with(scheme));
     let has_number = name.split_once("_PORT_").is_some_and(|(_, rest)| rest.starts_with(|c: char| c.is_ascii_digit()));

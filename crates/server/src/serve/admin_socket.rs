@@ -1,13 +1,13 @@
-//! The socket in the data directory, for operators on the node's own machine: the first API key is made there, and a lost one replaced.
+//! The admin socket: a Unix socket in the data directory, for operators on the node's own machine. The first API key is
+//! created through it, and a lost one replaced.
 //!
-//! It is for the user who runs the server, and for root. Both can read the data anyway, so no credentials are asked for, and each is an admin
-//! of the cluster.
+//! Callers are authenticated by their peer credentials. Only the server's user and root are accepted; both can read the
+//! data anyway, so each is a cluster admin.
 
 use std::convert::Infallible;
-use std::fs::{self, File, Permissions};
+use std::fs::{self, Permissions};
 use std::future::Future;
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
@@ -24,12 +24,9 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::watch;
 use tonic::body::Body;
 
-use super::asked;
+use super::signals::stop_requested;
+use crate::client::socket::{NAME, with_short_path};
 
-/// The socket's name in the data directory.
-pub const NAME: &str = "admin.sock";
-/// The kernel takes no longer paths of sockets; Linux has room for a few bytes more.
-const PATH_MAX_BYTES: usize = 100;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// How long open calls may go on when the server stops.
 const DRAIN: Duration = Duration::from_secs(1);
@@ -39,13 +36,14 @@ const ROOT: u32 = 0;
 pub struct AdminSocket(Option<PathBuf>);
 
 impl AdminSocket {
-    /// Serves the socket of a data directory until `stop` is true. The directory is this process's own, so a socket that is there already
-    /// was left by one that was killed. A server runs without a socket where there can be none, as on some shared file systems.
+    /// Serves the socket of a data directory until `stop` is true. The directory is this process's own, so a socket
+    /// that is there already was left by one that was killed. A server runs without a socket where there can be none,
+    /// as on some shared file systems.
     pub fn serve(directory: &Path, router: Router, stop: watch::Receiver<bool>) -> Self {
         let path = directory.join(NAME);
         match listen(directory) {
             Ok(listener) => {
-                tracing::info!(path = %path.display(), "operators on this machine need no key here");
+                tracing::info!(path = %path.display(), "the admin socket is ready; local operators need no API key there");
                 tokio::spawn(accept_all(listener, router, stop));
                 Self(Some(path))
             }
@@ -53,7 +51,7 @@ impl AdminSocket {
                 tracing::warn!(
                     path = %path.display(),
                     %error,
-                    "there is no socket for operators on this machine; they need an API key, or a data directory that can hold a socket"
+                    "the admin socket cannot be created; local operators need an API key, or a data directory that can hold a socket"
                 );
                 Self(None)
             }
@@ -79,31 +77,6 @@ fn listen(directory: &Path) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
-/// Connects to the server that keeps its data in a directory of this machine.
-pub async fn connect(directory: &Path) -> io::Result<UnixStream> {
-    let stream = with_short_path(directory, |short| std::os::unix::net::UnixStream::connect(short))?;
-    stream.set_nonblocking(true)?;
-    UnixStream::from_std(stream)
-}
-
-/// Uses the socket's path. If it is too long for the kernel, the way goes through the open directory.
-fn with_short_path<T>(directory: &Path, use_path: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
-    let path = directory.join(NAME);
-    if path.as_os_str().len() <= PATH_MAX_BYTES {
-        return use_path(&path);
-    }
-    let open = File::open(directory)?;
-    let short = PathBuf::from(format!("/proc/self/fd/{}", open.as_raw_fd()));
-    if !short.exists() {
-        let text = format!(
-            "the path {} is too long for a socket on this system; keep it below {PATH_MAX_BYTES} bytes",
-            path.display()
-        );
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
-    }
-    use_path(&short.join(NAME))
-}
-
 async fn accept_all(listener: UnixListener, router: Router, stop: watch::Receiver<bool>) {
     let accept = async {
         loop {
@@ -111,29 +84,32 @@ async fn accept_all(listener: UnixListener, router: Router, stop: watch::Receive
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             };
-            match operator(&stream) {
-                Ok(caller) => drop(tokio::spawn(converse(stream, router.clone(), caller, asked(stop.clone())))),
-                Err(reason) => tracing::warn!("a connection to the socket for operators was closed: {reason}"),
+            match authenticate(&stream) {
+                Ok(caller) => {
+                    drop(tokio::spawn(serve_connection(stream, router.clone(), caller, stop_requested(stop.clone()))))
+                }
+                Err(reason) => tracing::warn!("a connection to the admin socket was closed: {reason}"),
             }
         }
     };
     tokio::select! {
         biased;
-        () = asked(stop.clone()) => {}
+        () = stop_requested(stop.clone()) => {}
         () = accept => {}
     }
 }
 
-/// Who is at the other end, if it may be there. The socket's permissions keep others out already, but some systems do not look at them.
-fn operator(stream: &UnixStream) -> Result<Arc<Caller>, String> {
-    let user = stream.peer_cred().map_err(|error| format!("who it is cannot be found out: {error}"))?.uid();
+/// Authenticates the peer by its user id. The socket's permissions already keep others out, but some systems ignore
+/// them.
+fn authenticate(stream: &UnixStream) -> Result<Arc<Caller>, String> {
+    let user = stream.peer_cred().map_err(|error| format!("its user cannot be determined: {error}"))?.uid();
     if user != ROOT && user != rustix::process::geteuid().as_raw() {
         return Err(format!("user {user} neither runs this server nor is root"));
     }
     Ok(Arc::new(Caller::admin(CallerKind::Local, name(user))))
 }
 
-/// How a user is called; by the number if it has no name.
+/// A user's name, or the user id if it has none.
 pub fn name(user: u32) -> String {
     let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
     name_of(user, &users).unwrap_or_else(|| user.to_string())
@@ -148,7 +124,7 @@ fn name_of(user: u32, users: &str) -> Option<String> {
     })
 }
 
-async fn converse(stream: UnixStream, router: Router, caller: Arc<Caller>, stop: impl Future<Output = ()>) {
+async fn serve_connection(stream: UnixStream, router: Router, caller: Arc<Caller>, stop: impl Future<Output = ()>) {
     let service = service_fn(move |mut request: hyper::Request<Incoming>| {
         let router = router.clone();
         request.extensions_mut().insert(caller.clone());
@@ -171,6 +147,7 @@ async fn converse(stream: UnixStream, router: Router, caller: Arc<Caller>, stop:
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::socket::connect;
 
     #[test]
     fn a_user_has_a_name() {
@@ -192,7 +169,7 @@ mod tests {
             let (server, _) = listener.accept().await.expect("accepts");
             let mode = fs::metadata(directory.join(NAME)).expect("is there").permissions().mode();
             assert_eq!(mode & 0o777, 0o600);
-            let caller = operator(&server).expect("this user runs the server");
+            let caller = authenticate(&server).expect("this user runs the server");
             assert_eq!((caller.kind, caller.name.is_empty()), (CallerKind::Local, false));
             drop(client);
         }

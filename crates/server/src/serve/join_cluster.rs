@@ -1,4 +1,5 @@
-//! A node's way into its cluster: its listener for other nodes, its identity, the forming of a new cluster, the node itself.
+//! A node's way into its cluster: its listener for other nodes, its identity, the forming of a new cluster, the node
+//! itself.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,12 +14,12 @@ use mainstay_runtime::{AsyncRuntime, Instant, Runtime};
 use mainstay_runtime_tokio::TokioRuntime;
 use mainstay_tls::Port;
 
-use super::data_directory::{DataDirectory, Founder, Identity};
 use super::not_started;
 use super::settings::ClusterSettings;
 use crate::Failure;
+use crate::data_dir::{DataDirectory, Founder, Identity};
 
-type Form = Arc<Forming<TokioRuntime>>;
+pub type Form = Arc<Forming<TokioRuntime>>;
 
 /// A node that restarts may find that its former process still counts as running. It tries again for so long.
 const RESTART_RETRY: Duration = Duration::from_secs(5);
@@ -27,11 +28,6 @@ const CHECK_EVERY: Duration = Duration::from_secs(15);
 const GREET_EVERY: Duration = Duration::from_millis(500);
 /// If a member is not heard of for so long, this node looks for it at the addresses of `--join`.
 const SILENT_AFTER: Duration = Duration::from_secs(2);
-
-/// A node id that no other node has: random, and small enough for JSON.
-pub fn new_node_id() -> u64 {
-    (TokioRuntime::random() as u64 >> 11).max(1)
-}
 
 /// Starts the node as part of its cluster; founds the cluster with the others if there is none yet.
 pub async fn start(
@@ -112,7 +108,8 @@ fn check_certificate(port: &Port, name: &str, address: &str) -> Result<(), Failu
     }
 }
 
-/// Introduces this node to the others before it sends them anything else: they may refuse it, or have other addresses by now.
+/// Introduces this node to the others before it sends them anything else: they may refuse it, or have other addresses
+/// by now.
 async fn greet_patiently(forming: &Form, join: &[String]) -> Result<(), Failure> {
     let begun = <TokioRuntime as AsyncRuntime>::Instant::now();
     loop {
@@ -124,8 +121,8 @@ async fn greet_patiently(forming: &Form, join: &[String]) -> Result<(), Failure>
     }
 }
 
-/// As long as the process runs, looks for members that are not heard of or cannot be reached: they, or this node, may have another address now.
-/// A member that has moved is still heard of, on the connection that it makes itself.
+/// As long as the process runs, looks for members that are not heard of or cannot be reached: they, or this node, may
+/// have another address now. A member that has moved is still heard of, on the connection that it makes itself.
 async fn keep_greeting(peers: Peers<TokioRuntime>, forming: Form, join: Vec<String>, members: Vec<u64>) {
     loop {
         TokioRuntime::sleep(SILENT_AFTER).await;

@@ -1,6 +1,6 @@
-//! Certificates of the server's ports: which files there are, and what each port asks of whoever connects.
+//! TLS and mTLS settings: which certificate files there are, and what each port requires of its clients.
 //!
-//! | port | shows | asks for |
+//! | port | presents | requires |
 //! |---|---|---|
 //! | gRPC, HTTP API | `node.crt` | a client's certificate, if `client-ca.crt` is there; it may be required |
 //! | web interface | `node.crt` | the same, never required |
@@ -22,35 +22,37 @@ use crate::Failure;
 /// Flags of both start commands.
 #[derive(Clone, Debug, Default, Args)]
 pub struct TlsFlags {
-    /// Uses the certificates in this directory: node.crt and node.key for clients, client-ca.crt to know theirs, and peer.crt, peer.key
-    /// and peer-ca.crt between nodes. `mainstay certs` makes them. Files that are replaced are used within 10 seconds.
+    /// Enables TLS with the certificates in this directory: node.crt and node.key for clients, client-ca.crt for mTLS
+    /// with clients, and peer.crt, peer.key and peer-ca.crt for mTLS between nodes. `mainstay certs` creates them.
+    /// Replaced files are reloaded within 10 seconds.
     #[arg(long, value_name = "DIR")]
     pub certs_dir: Option<PathBuf>,
-    /// The certificate that clients see, in place of node.crt.
+    /// The server certificate, instead of node.crt.
     #[arg(long, value_name = "FILE", conflicts_with = "tls_outside")]
     pub tls_cert: Option<PathBuf>,
-    /// Its key, in place of node.key.
+    /// The private key of the server certificate, instead of node.key.
     #[arg(long, value_name = "FILE", conflicts_with = "tls_outside")]
     pub tls_key: Option<PathBuf>,
-    /// Who signs the certificates of clients, in place of client-ca.crt.
+    /// The CA that verifies client certificates (mTLS), instead of client-ca.crt.
     #[arg(long, value_name = "FILE", conflicts_with = "tls_outside")]
     pub client_ca: Option<PathBuf>,
-    /// Refuses clients of the gRPC and HTTP APIs that show no certificate.
+    /// Requires mTLS: rejects gRPC and HTTP API clients without a client certificate.
     #[arg(long, conflicts_with = "tls_outside")]
     pub require_client_cert: bool,
-    /// The certificate that other nodes see, in place of peer.crt.
+    /// The certificate for mTLS between nodes, instead of peer.crt.
     #[arg(long, value_name = "FILE")]
     pub peer_cert: Option<PathBuf>,
-    /// Its key, in place of peer.key.
+    /// The private key of the peer certificate, instead of peer.key.
     #[arg(long, value_name = "FILE")]
     pub peer_key: Option<PathBuf>,
-    /// Who signs the certificates of nodes, in place of peer-ca.crt.
+    /// The CA that verifies other nodes, instead of peer-ca.crt.
     #[arg(long, value_name = "FILE")]
     pub peer_ca: Option<PathBuf>,
-    /// Whether other nodes must use TLS. With optional, a cluster goes from plain to encrypted one node after the other.
+    /// Whether other nodes must use mTLS. With optional, a cluster moves from plaintext to TLS in a rolling restart.
     #[arg(long, value_name = "WHEN", value_enum, default_value_t)]
     pub peer_tls: PeerTls,
-    /// TLS ends in front of this server, at a balancer or in a mesh. Clients speak plainly here, and prove who they are.
+    /// TLS is terminated in front of this server, by a load balancer or service mesh. Clients connect in plaintext, and
+    /// must authenticate.
     #[arg(long)]
     pub tls_outside: bool,
 }
@@ -68,7 +70,7 @@ pub enum PeerTls {
 pub struct Files {
     pub server: Option<Pair>,
     pub client_ca: Option<PathBuf>,
-    /// The certificate of the node, and who signs those of all nodes.
+    /// The peer certificate, and the CA of all peer certificates.
     pub peer: Option<(Pair, PathBuf)>,
 }
 
@@ -87,7 +89,7 @@ impl TlsFlags {
         let server = server.filter(|_| !self.tls_outside);
         let client_ca = self.find(&self.client_ca, "client-ca.crt");
         if self.require_client_cert && (client_ca.is_none() || server.is_none()) {
-            return Err("--require-client-cert needs a certificate of this server and the authority that signs those of clients: \
+            return Err("--require-client-cert needs a server certificate and the CA of the client certificates: \
                         --certs-dir with node.crt and client-ca.crt, or --tls-cert, --tls-key and --client-ca"
                 .into());
         }
@@ -96,7 +98,7 @@ impl TlsFlags {
             (Some(pair), Some(authority)) => Some((pair, authority)),
             (Some(pair), None) => {
                 return Err(format!(
-                    "{} is there, but not the authority by which nodes know each other: copy peer-ca.crt beside it, or name it with --peer-ca",
+                    "{} is there, but not the CA that verifies other nodes: copy peer-ca.crt beside it, or name it with --peer-ca",
                     pair.certificate.display()
                 ));
             }
@@ -130,7 +132,7 @@ impl TlsFlags {
     }
 }
 
-/// What each port expects of whoever connects.
+/// The TLS configuration of each port.
 #[derive(Clone, Default)]
 pub struct Ports {
     pub files: Files,
@@ -148,10 +150,10 @@ impl Ports {
         certificates::check(&files)?;
         let mut ports = Self { files: files.clone(), ..Self::default() };
         if let Some(pair) = &files.server {
-            let welcome = files.client_ca.clone().map_or(ClientCertificates::No, ClientCertificates::Welcome);
+            let optional = files.client_ca.clone().map_or(ClientCertificates::No, ClientCertificates::Welcome);
             let clients = match &files.client_ca {
                 Some(authority) if flags.require_client_cert => ClientCertificates::Required(authority.clone()),
-                _ => welcome.clone(),
+                _ => optional.clone(),
             };
             let port = |clients: &ClientCertificates, protocols: &[&'static [u8]]| {
                 let (pair, clients, protocols) = (pair.clone(), clients.clone(), protocols.to_vec());
@@ -159,7 +161,7 @@ impl Ports {
             };
             ports.api = port(&clients, &[HTTP_2])?;
             ports.http = port(&clients, &[HTTP_2, HTTP_1])?;
-            ports.pages = port(&welcome, &[HTTP_2, HTTP_1])?;
+            ports.pages = port(&optional, &[HTTP_2, HTTP_1])?;
             ports.ops = port(&ClientCertificates::No, &[HTTP_2, HTTP_1])?;
         }
         if let Some((pair, authority)) = &files.peer {
@@ -169,13 +171,13 @@ impl Ports {
                 PeerTls::Optional => Port::Both(server),
                 PeerTls::Required => Port::Tls(server),
             };
-            ports.prove()?;
+            ports.load_peer_identity()?;
         }
         Ok(ports)
     }
 
-    /// Connects to other nodes with what the files hold now.
-    pub fn prove(&self) -> Result<(), Failure> {
+    /// Loads the current peer certificate for outgoing connections to other nodes.
+    pub fn load_peer_identity(&self) -> Result<(), Failure> {
         let Some(files) = self.peers.server().map(Server::files) else { return Ok(()) };
         let ClientCertificates::Nodes(authority) = &files.clients else { return Ok(()) };
         let options = ClientOptions {
@@ -188,15 +190,15 @@ impl Ports {
         Ok(())
     }
 
-    /// Every certificate that is shown, once.
+    /// The TLS server of each port that has one.
     pub fn servers(&self) -> impl Iterator<Item = &Server> {
         [&self.api, &self.http, &self.pages, &self.ops, &self.peers].into_iter().filter_map(Port::server)
     }
 }
 
-/// How a start command guards the ports that other machines can reach.
+/// What a start command requires of ports that other machines can reach: TLS and authentication, or --insecure.
 #[derive(Clone, Copy, Debug)]
-pub struct Guard {
+pub struct ExposurePolicy {
     /// Whether clients use TLS, here or in front of the server.
     pub clients: bool,
     /// Whether nodes do.
@@ -205,7 +207,7 @@ pub struct Guard {
     pub insecure: bool,
 }
 
-impl Guard {
+impl ExposurePolicy {
     pub fn new(flags: &TlsFlags, insecure: bool) -> Result<Self, Failure> {
         let files = flags.files()?;
         Ok(Self { clients: files.server.is_some() || flags.tls_outside, nodes: files.peer.is_some(), insecure })
@@ -236,16 +238,16 @@ impl Guard {
         }
         if self.nodes && nodes.is_some() && peer_tls == PeerTls::Optional {
             found.push(
-                "speaks to other nodes without TLS if they have none; once all have certificates, start each without --peer-tls=optional"
+                "connects to other nodes without TLS if they have no certificate; once all have certificates, start each without --peer-tls=optional"
                     .into(),
             );
         }
         found
     }
 
-    /// Whether the callers of a port must prove who they are.
-    pub fn asks(self, listen: SocketAddr, tls_outside: bool) -> bool {
-        // Whatever is in front of the server may pass on strangers to the loopback address.
+    /// Whether a port requires authentication.
+    pub fn requires_auth(self, listen: SocketAddr, tls_outside: bool) -> bool {
+        // A proxy in front of the server may forward anonymous clients to the loopback address.
         tls_outside || (!listen.ip().is_loopback() && !self.insecure)
     }
 }
@@ -287,14 +289,16 @@ mod tests {
     #[test]
     fn other_machines_need_tls_or_trust() {
         let (near, far) = ("127.0.0.1:1".parse().expect("parses"), "0.0.0.0:1".parse().expect("parses"));
-        let open = Guard { clients: false, nodes: false, insecure: false };
-        assert!(open.check("--listen", near).is_ok() && !open.asks(near, false) && open.asks(near, true));
+        let open = ExposurePolicy { clients: false, nodes: false, insecure: false };
+        assert!(
+            open.check("--listen", near).is_ok() && !open.requires_auth(near, false) && open.requires_auth(near, true)
+        );
         let refused = open.check("--listen", far).expect_err("is refused");
         assert!(refused.contains("--certs-dir") && refused.contains("--insecure"), "{refused}");
-        let trusted = Guard { insecure: true, ..open };
-        assert!(trusted.check("--listen", far).is_ok() && !trusted.asks(far, false));
-        let tls = Guard { clients: true, ..open };
-        assert!(tls.check("--listen", far).is_ok() && tls.asks(far, false));
+        let trusted = ExposurePolicy { insecure: true, ..open };
+        assert!(trusted.check("--listen", far).is_ok() && !trusted.requires_auth(far, false));
+        let tls = ExposurePolicy { clients: true, ..open };
+        assert!(tls.check("--listen", far).is_ok() && tls.requires_auth(far, false));
         assert!(tls.check("--peer-listen", far).is_err(), "nodes have certificates of their own");
     }
 }

@@ -1,0 +1,170 @@
+//! `backup restore`: makes the data directory of a new cluster.
+//!
+//! The cluster has one node at first, also if the old one had more: others join it with empty directories, and get
+//! everything from it.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytesize::ByteSize;
+use clap::Args;
+use mainstay_backup::archive::replay;
+use mainstay_backup::{Key, Problem};
+use mainstay_base::Timestamp;
+use mainstay_calendar::{read_time, rfc3339_nanos};
+use mainstay_node::FirstNode;
+use mainstay_runtime::AsyncRuntime;
+use mainstay_runtime_tokio::TokioRuntime;
+use mainstay_storage::{RecentRows, StateStore, StorageError};
+use mainstay_storage_rocksdb::{RocksLog, RocksState};
+
+use super::{describe, key_of, pace};
+use crate::Failure;
+use crate::data_dir::create::{self, ClusterShape};
+use crate::output::{print, say};
+
+/// The size of the row cache during replay, as in a server.
+const RECENT_BYTES: usize = 2 << 20;
+
+/// Flags of `backup restore`.
+#[derive(Debug, Args)]
+pub struct Restore {
+    /// The backup, or an archive: a directory, or s3://bucket/prefix, gs://bucket/prefix or az://container/prefix.
+    pub directory: PathBuf,
+    /// A new or empty directory for the new cluster's data.
+    #[arg(long, value_name = "DIRECTORY")]
+    pub data_dir: PathBuf,
+    /// The name of the first node, if the new cluster is to have more than one.
+    #[arg(long, value_name = "NAME")]
+    pub node_name: Option<String>,
+    /// The file with the encryption key, if the backup is encrypted.
+    #[arg(long, value_name = "FILE")]
+    pub key_file: Option<PathBuf>,
+    /// The point in time to restore an archive to, in UTC, such as 2026-12-18T11:59. The last restore point at or
+    /// before it is used. Default: the latest.
+    #[arg(long, value_name = "TIME")]
+    pub at: Option<String>,
+    /// The cluster id, if the location holds archives of several clusters.
+    #[arg(long, value_name = "ID")]
+    pub cluster: Option<String>,
+}
+
+/// Restores a backup, or a restore point of an archive.
+pub fn run(flags: &Restore) -> Result<(), Failure> {
+    let key = key_of(flags.key_file.as_deref())?;
+    create::examine(&flags.data_dir)?;
+    if super::archive::is_archive(&flags.directory) { of_archive(flags, key) } else { of_backup(flags, key.as_ref()) }
+}
+
+/// Checks the whole backup before anything is written.
+fn of_backup(flags: &Restore, key: Option<&Key>) -> Result<(), Failure> {
+    let directory = &flags.directory;
+    if flags.at.is_some() || flags.cluster.is_some() {
+        return Err(format!(
+            "{} is not an archive, so it has only one restore point: leave out --at and --cluster",
+            directory.display()
+        ));
+    }
+    let manifest = mainstay_backup::verify(directory, key).map_err(|problem| problem.to_string())?;
+    if let (Some(sealed), None) = (&manifest.sealed, &key) {
+        return Err(Problem::NeedsKey { path: directory.clone(), key: sealed.key.clone() }.to_string());
+    }
+    check_room(manifest.bytes(), &flags.data_dir)?;
+    let begun = Instant::now();
+    let (level, shards, replicas) = (manifest.level, manifest.shards, manifest.replicas);
+    make(flags, (level, shards, replicas), |first| mainstay_backup::restore(directory, key, first))?;
+    say(format_args!("{} has {}", flags.data_dir.display(), describe(&manifest)));
+    say(format_args!("restored {}", pace(manifest.unpacked(), begun.elapsed())));
+    tell_next_steps(flags);
+    Ok(())
+}
+
+/// Checks each object of the archive as it is read. If one is damaged, the new directory is removed again.
+fn of_archive(flags: &Restore, key: Option<Key>) -> Result<(), Failure> {
+    let at = flags.at.as_deref().map(|text| {
+        read_time(text).ok_or_else(|| format!("--at {text} is not a time; write it as 2026-12-18T11:59, in UTC"))
+    });
+    let at_ns = at.transpose()?.map(|time| time.as_nanos());
+    let mut runtime = TokioRuntime::new(2);
+    let (archive, point) = runtime.block_on(async {
+        let address = super::archive::whole_address(&flags.directory.to_string_lossy())?;
+        let archive = super::archive::find(&address, flags.cluster.as_deref(), key).await?;
+        let point = archive.moment(at_ns).await.map_err(|problem| problem.to_string())?;
+        Ok::<_, Failure>((archive, point))
+    })?;
+    let copy = &point.copy;
+    check_room(copy.bytes, &flags.data_dir)?;
+    let begun = Instant::now();
+    let mut commands = 0;
+    make(flags, (point.level, copy.shards, copy.replicas), |first| {
+        let state = with_recent_rows(first.state);
+        commands = runtime.block_on(replay(&archive, &point, FirstNode { state, ..first }))?;
+        Ok(())
+    })?;
+    let time = rfc3339_nanos(Timestamp::from_nanos(point.taken_ns));
+    say(format_args!("{} has cluster {} as of {time}", flags.data_dir.display(), copy.cluster));
+    say(format_args!(
+        "restored in {:.1} s, from a full copy of {} and {commands} commands that were logged after it",
+        begun.elapsed().as_secs_f64(),
+        ByteSize(copy.unpacked)
+    ));
+    tell_next_steps(flags);
+    Ok(())
+}
+
+/// Adds a row cache, since replayed commands read what earlier ones wrote.
+pub(super) fn with_recent_rows(state: Arc<dyn StateStore>) -> Arc<dyn StateStore> {
+    Arc::new(RecentRows::new(state, mainstay_shard::is_looked_up, RECENT_BYTES))
+}
+
+/// Makes the data directory, with stores that `fill` fills.
+fn make(
+    flags: &Restore,
+    (level, shards, replicas): (u32, u32, u32),
+    fill: impl FnOnce(FirstNode<'_>) -> Result<(), Problem>,
+) -> Result<(), Failure> {
+    let beginning = ClusterShape { name: flags.node_name.clone().unwrap_or_default(), level, shards, replicas };
+    create::make(&flags.data_dir, beginning, |node, log, state| {
+        let log = RocksLog::open(log).map_err(|error| error.to_string())?;
+        let state: Arc<dyn StateStore> = Arc::new(RocksState::open(state).map_err(|error| error.to_string())?);
+        fill(FirstNode { node, log: &log, state }).map_err(|problem| explain(problem, &flags.data_dir))
+    })
+}
+
+fn tell_next_steps(flags: &Restore) {
+    let path = flags.data_dir.display();
+    let cluster = flags.node_name.as_ref().map(|name| format!(" --node-name {name} …")).unwrap_or_default();
+    print(format_args!(
+        "It is a new cluster. Until you release it, it can only be read, and no workflow runs:\n\
+         \x20 mainstay server start --data-dir {path}{cluster}\n\
+         \x20 mainstay cluster release --dry-run      tells what will happen\n\
+         \x20 mainstay cluster release                after the old cluster has stopped: two would do everything twice\n"
+    ));
+}
+
+/// The stores take at least as much room as the files, since they are compressed in the same way.
+pub(super) fn check_room(bytes: u64, data_dir: &Path) -> Result<(), Failure> {
+    let place = data_dir.ancestors().find(|path| path.is_dir()).unwrap_or(Path::new("."));
+    let Ok(disk) = rustix::fs::statvfs(place) else { return Ok(()) };
+    let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+    if free >= bytes {
+        return Ok(());
+    }
+    Err(format!(
+        "{} needs more than {}, and only {} are free there; choose another disk, or make room",
+        data_dir.display(),
+        ByteSize(bytes),
+        ByteSize(free)
+    ))
+}
+
+pub(super) fn explain(problem: Problem, data_dir: &Path) -> Failure {
+    match problem {
+        // What the system says of a full disk; the store adds which file it was.
+        Problem::Store(StorageError::Io(reason)) if reason.contains("No space left on device") => {
+            Problem::Full(data_dir.to_path_buf()).to_string()
+        }
+        problem => problem.to_string(),
+    }
+}

@@ -1,0 +1,151 @@
+//! `mainstay certs …`: makes the certificates of a cluster and its clients, and shows what certificates say.
+//!
+//! All files lie in one directory under fixed names, see [`files`]; a server finds them there with `--certs-dir`.
+
+mod ca;
+pub mod files;
+pub mod inspect;
+pub mod issue;
+pub mod make;
+pub mod sdk;
+mod server;
+mod show;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+
+use crate::Failure;
+use crate::durations::DAY_S;
+use crate::global_flags::Global;
+use crate::output::say;
+
+/// How long a certificate is good.
+pub const YEAR: Duration = Duration::from_secs(365 * DAY_S);
+
+#[derive(Debug, Subcommand)]
+pub enum CertsCommand {
+    /// Creates two CAs: one for server and client certificates, and one for mTLS between nodes.
+    CreateCa(CreateCa),
+    /// Creates a node's certificates: a server certificate for clients, and a peer certificate for other nodes.
+    CreateNode(CreateNode),
+    /// Creates a client certificate for mTLS.
+    CreateClient(CreateClient),
+    /// Shows the subject, expiry and problems of certificates, and how clients connect with them.
+    Show(Show),
+}
+
+/// Where certificates are.
+#[derive(Clone, Debug, Args)]
+pub struct Directory {
+    /// The directory of the certificates.
+    #[arg(long, value_name = "DIRECTORY", default_value = "certs")]
+    pub dir: PathBuf,
+}
+
+/// Flags of `certs create-ca`.
+#[derive(Debug, Args)]
+pub struct CreateCa {
+    #[command(flatten)]
+    pub directory: Directory,
+    /// Starts a CA rotation: creates new CAs. The old ones stay trusted until --retire-old.
+    #[arg(long)]
+    pub renew: bool,
+    /// Ends a CA rotation: only the newest CAs stay trusted.
+    #[arg(long, conflicts_with = "renew")]
+    pub retire_old: bool,
+}
+
+/// Flags of `certs create-node`.
+#[derive(Debug, Args)]
+pub struct CreateNode {
+    /// The node's name, as in --node-name.
+    pub name: String,
+    /// A host name or address at which clients or other nodes reach the node, besides localhost. Repeatable.
+    #[arg(long, value_name = "HOST", num_args = 1.., value_delimiter = ',')]
+    pub host: Vec<String>,
+    /// Writes all files that the node needs to this directory, to be copied to it. Default: the directory of the CAs.
+    #[arg(long, value_name = "DIRECTORY")]
+    pub to: Option<PathBuf>,
+    #[command(flatten)]
+    pub issue: IssueFlags,
+}
+
+/// Flags of `certs create-client`.
+#[derive(Debug, Args)]
+pub struct CreateClient {
+    /// The client's name: the certificate's common name, and that of its files.
+    pub name: String,
+    #[command(flatten)]
+    pub issue: IssueFlags,
+}
+
+/// The flags that node and client certificates share.
+#[derive(Debug, Args)]
+pub struct IssueFlags {
+    #[command(flatten)]
+    pub directory: Directory,
+    /// How long the certificate is valid, such as 90d or 12h.
+    #[arg(long, value_name = "TIME", default_value = "365d", value_parser = span)]
+    pub ttl: Duration,
+    /// Replaces an existing certificate. A running server reloads it within 10 seconds.
+    #[arg(long)]
+    pub renew: bool,
+}
+
+/// Flags of `certs show`.
+#[derive(Debug, Args)]
+pub struct Show {
+    /// A directory, a certificate's file, or the HOST:PORT of a server. Default: the directory of --dir.
+    #[arg(value_name = "WHAT")]
+    pub what: Option<String>,
+    #[command(flatten)]
+    pub directory: Directory,
+}
+
+/// Does what one of the commands says.
+pub fn run(global: &Global, command: &CertsCommand) -> Result<(), Failure> {
+    let is_json = match global.ignored.output.as_deref() {
+        None | Some("text" | "table") => false,
+        Some("json") => true,
+        Some(other) => return Err(format!("-o {other} is not text or json")),
+    };
+    let made = match command {
+        CertsCommand::CreateCa(flags) => ca::run(flags)?,
+        CertsCommand::CreateNode(flags) => make::node(flags)?,
+        CertsCommand::CreateClient(flags) => make::client(flags)?,
+        CertsCommand::Show(flags) => return show::run(flags, is_json),
+    };
+    if is_json {
+        say(serde_json::json!({ "files": made.files }));
+    } else {
+        say(made.told);
+    }
+    Ok(())
+}
+
+/// What a command wrote, and what it says to people.
+#[derive(Debug)]
+pub struct Outcome {
+    pub files: Vec<PathBuf>,
+    pub told: String,
+}
+
+/// Reads a span of time as `90d`, `12h`, `30m` or `45s`.
+fn span(text: &str) -> Result<Duration, String> {
+    let wrong = || format!("{text} is not a duration such as 90d, 12h, 30m or 45s");
+    let unit = match text.chars().last() {
+        Some('d') => DAY_S,
+        Some('h') => 3_600,
+        Some('m') => 60,
+        Some('s') => 1,
+        _ => return Err(wrong()),
+    };
+    let count: u64 = text[..text.len() - 1].parse().map_err(|_| wrong())?;
+    let seconds = count.checked_mul(unit).filter(|seconds| (1..=3_650 * DAY_S).contains(seconds));
+    seconds.map(Duration::from_secs).ok_or_else(|| format!("{text} is not between 1s and 3650d"))
+}
+
+#[cfg(test)]
+mod tests;

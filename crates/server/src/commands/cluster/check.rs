@@ -1,0 +1,58 @@
+//! `cluster check`: what is wrong with a cluster, and what to do about it.
+
+use mainstay_api::admin::{CheckClusterRequest, GetClusterStatusRequest, NodeStatus};
+use mainstay_runtime::AsyncRuntime;
+use mainstay_runtime_tokio::TokioRuntime;
+use serde::Serialize;
+
+use crate::Failure;
+use crate::client::{ClientFlags, Target};
+use crate::global_flags::Global;
+use crate::output::{say, to_json};
+
+/// Prints what is wrong, and what may become so; fails if something is wrong.
+pub fn run(global: &Global, flags: &ClientFlags) -> Result<(), Failure> {
+    let mut runtime = TokioRuntime::new(1);
+    let (problems, remarks) = runtime.block_on(async {
+        let target = Target::new(&flags.connect, None)?;
+        let mut admin = target.admin().await?;
+        let answer = admin.check_cluster(CheckClusterRequest {}).await.map_err(|refusal| target.explain(&refusal))?;
+        let status = admin.get_cluster_status(GetClusterStatusRequest {}).await;
+        let remarks =
+            status.map_err(|refusal| target.explain(&refusal))?.into_inner().nodes.into_iter().flat_map(remarks);
+        Ok::<_, Failure>((answer.into_inner().problems, remarks.collect::<Vec<_>>()))
+    })?;
+    if global.ignored.output.as_deref() == Some("json") {
+        say(json(&problems, &remarks));
+    } else {
+        problems.iter().for_each(|problem| say(format_args!("- {problem}")));
+        remarks.iter().for_each(|remark| say(format_args!("  no problem yet: {remark}")));
+    }
+    match problems.len() {
+        0 => {
+            if global.ignored.output.as_deref() != Some("json") {
+                say("nothing is wrong");
+            }
+            Ok(())
+        }
+        1 => Err("one thing is wrong".into()),
+        count => Err(format!("{count} things are wrong")),
+    }
+}
+
+/// What is no problem of a node yet.
+pub fn remarks(node: NodeStatus) -> impl Iterator<Item = String> {
+    let name = node.member.map(|member| member.name).filter(|name| !name.is_empty());
+    let begin = name.map(|name| format!("node {name}: ")).unwrap_or_default();
+    node.remarks.into_iter().map(move |remark| format!("{begin}{remark}"))
+}
+
+/// What `-o json` prints.
+pub fn json(problems: &[String], remarks: &[String]) -> String {
+    #[derive(Serialize)]
+    struct Report<'a> {
+        problems: &'a [String],
+        remarks: &'a [String],
+    }
+    to_json(&Report { problems, remarks })
+}

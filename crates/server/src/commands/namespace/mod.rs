@@ -1,0 +1,30 @@
+//! `mainstay namespace import`: continues a namespace's open workflows and schedules from a backup, where a running
+//! cluster lacks them.
+//!
+//! ```text
+//! source       reads the namespace from a restored directory
+//! destination  the calls that check for it in the cluster, and import it
+//! import       the order of the steps, and the report
+//! ```
+
+mod destination;
+mod import;
+mod source;
+
+use clap::Subcommand;
+
+use crate::Failure;
+
+#[derive(Debug, Subcommand)]
+pub enum NamespaceCommand {
+    /// Imports a namespace's settings, open workflows and schedules from a directory that `backup restore` created.
+    /// What the cluster already has is not changed.
+    Import(import::ImportFlags),
+}
+
+/// Does what one of the commands says.
+pub fn run(command: &NamespaceCommand) -> Result<(), Failure> {
+    match command {
+        NamespaceCommand::Import(flags) => import::run(flags),
+    }
+}

@@ -1,0 +1,25 @@
+//! `mainstay workflow …`: what operators do to single workflows of a running server that `temporal workflow` has no
+//! word for.
+
+mod import;
+mod resume;
+
+use clap::Subcommand;
+
+use crate::Failure;
+
+#[derive(Debug, Subcommand)]
+pub enum WorkflowCommand {
+    /// Continues a lost workflow that was open in a backup, from its history as `mainstay data history` prints it.
+    Import(import::ImportFlags),
+    /// Resumes a workflow that was set aside because the server kept failing on it.
+    Resume(resume::ResumeFlags),
+}
+
+/// Does what one of the commands says.
+pub fn run(command: &WorkflowCommand) -> Result<(), Failure> {
+    match command {
+        WorkflowCommand::Import(flags) => import::run(flags),
+        WorkflowCommand::Resume(flags) => resume::run(flags),
+    }
+}
