@@ -180,6 +180,8 @@ pub type BackupParts = Pin<Box<dyn Stream<Item = Result<BackupPart, Error>> + Se
 
 /// The operations of a node. A caller may drop any of these futures at any time; what was acknowledged is not lost by
 /// that.
+///
+/// No method has a default body: a default for access control or admission control would fail open.
 pub trait Service: Clone + Send + Sync + 'static {
     /// A namespace by name.
     fn namespace(&self, name: &str) -> Option<Namespace>;
@@ -194,101 +196,69 @@ pub trait Service: Clone + Send + Sync + 'static {
     /// A UUID that belongs to the data directory.
     fn cluster_id(&self) -> String;
     /// The feature level in force: the engine reads commands with it, so whoever checks them before does so, too.
-    fn feature_level(&self) -> u32 {
-        mainstay_base::features::NEWEST
-    }
+    fn feature_level(&self) -> u32;
 
     /// Keys and settings of access control.
-    fn access(&self) -> Arc<Access> {
-        Arc::default()
-    }
+    fn access(&self) -> Arc<Access>;
     /// Resolves when they are newer than of this epoch.
-    fn access_after(&self, _epoch: u64) -> impl Future<Output = ()> + Send {
-        std::future::pending()
-    }
+    fn access_after(&self, epoch: u64) -> impl Future<Output = ()> + Send;
     /// Whether this node would have heard if a key had been revoked more than a few seconds ago.
-    fn hears_of_access(&self) -> bool {
-        true
-    }
+    fn hears_of_access(&self) -> bool;
     /// A key was used just now.
-    fn key_used(&self, _: &str) {}
+    fn key_used(&self, id: &str);
     /// How many nodes live that clients may call, this one included.
-    fn living_nodes(&self) -> u32 {
-        1
-    }
+    fn living_nodes(&self) -> u32;
     /// Stores a row of access control, if its revision is the stored one. Returns when this node knows it, and the others that can be
     /// reached.
-    fn put_access(&self, _: PutAccess) -> impl Future<Output = Result<Arc<Access>, Error>> + Send {
-        std::future::ready(Err(Error::Unimplemented("keys are not kept here".into())))
-    }
+    fn put_access(&self, put: PutAccess) -> impl Future<Output = Result<Arc<Access>, Error>> + Send;
     /// The same node, on behalf of somebody: events that its commands add name them.
     #[must_use]
-    fn on_behalf_of(&self, _: &Principal) -> Self {
-        self.clone()
-    }
+    fn on_behalf_of(&self, principal: &Principal) -> Self;
     /// Keys and settings with every change that was acknowledged before this call, wherever that was. To be asked before a key is refused that
     /// this node does not know: it may be new.
-    fn newest_access(&self) -> impl Future<Output = Result<Arc<Access>, Error>> + Send {
-        std::future::ready(Ok(self.access()))
-    }
+    fn newest_access(&self) -> impl Future<Output = Result<Arc<Access>, Error>> + Send;
     /// Refuses the node with this public key from now on, by the key's SHA-256: it was removed from the cluster.
-    fn refuse_node(&self, _fingerprint: [u8; 32]) -> impl Future<Output = Result<(), Error>> + Send {
-        std::future::ready(Err(Error::Unimplemented("there is no cluster here".into())))
-    }
+    fn refuse_node(&self, fingerprint: [u8; 32]) -> impl Future<Output = Result<(), Error>> + Send;
 
     /// A worker deployment, with every change that was acknowledged before this call.
     fn deployment(
         &self,
-        _: &Namespace,
-        _name: &str,
-    ) -> impl Future<Output = Result<Option<Arc<DeploymentRecord>>, Error>> + Send {
-        std::future::ready(Ok(None))
-    }
+        namespace: &Namespace,
+        name: &str,
+    ) -> impl Future<Output = Result<Option<Arc<DeploymentRecord>>, Error>> + Send;
     /// The worker deployments of a namespace, by name.
-    fn deployments(&self, _: &Namespace) -> Vec<Arc<DeploymentRecord>> {
-        Vec::new()
-    }
+    fn deployments(&self, namespace: &Namespace) -> Vec<Arc<DeploymentRecord>>;
     /// Changes a worker deployment. Returns when the nodes know it that can be reached. `guards_queues`: a version that is to get workflows
     /// must have the task queues that are in use.
     fn change_deployment(
         &self,
-        _: Namespace,
-        _: ChangeDeployment,
-        _guards_queues: bool,
-    ) -> impl Future<Output = Result<DeploymentChanged, Error>> + Send {
-        std::future::ready(Err(Error::Unimplemented("worker deployments are not kept here".into())))
-    }
+        namespace: Namespace,
+        change: ChangeDeployment,
+        guards_queues: bool,
+    ) -> impl Future<Output = Result<DeploymentChanged, Error>> + Send;
     /// The tasks of a queue that wait for workers of one version: the `stats` of the answer.
     fn version_backlog(
         &self,
-        _: Namespace,
-        _: &Version,
-        _: api::DescribeTaskQueueRequest,
-    ) -> impl Future<Output = Result<api::DescribeTaskQueueResponse, Error>> + Send {
-        std::future::ready(Ok(api::DescribeTaskQueueResponse::default()))
-    }
+        namespace: Namespace,
+        version: &Version,
+        request: api::DescribeTaskQueueRequest,
+    ) -> impl Future<Output = Result<api::DescribeTaskQueueResponse, Error>> + Send;
     /// A worker of a version polls a task queue. Returns when the version is known to have it.
     fn register_worker(
         &self,
-        _: &Namespace,
-        _: &Version,
-        _task_queue: &str,
-        _: TaskQueueType,
-    ) -> impl Future<Output = Result<(), Error>> + Send {
-        std::future::ready(Ok(()))
-    }
+        namespace: &Namespace,
+        version: &Version,
+        task_queue: &str,
+        queue_type: TaskQueueType,
+    ) -> impl Future<Output = Result<(), Error>> + Send;
 
     /// The same node, for a caller who waits for so long from now. If its new work has no turn, it is refused before that time is over.
     #[must_use]
-    fn with_patience(&self, _: Duration) -> Self {
-        self.clone()
-    }
+    fn with_patience(&self, patience: Duration) -> Self;
 
     /// If so much new work of a namespace waits that a further call should not be decoded yet: what it has to wait for. `patience`: how long
     /// its caller waits. It is refused shortly before that.
-    fn lobby(&self, _: Namespace, _patience: Duration) -> Option<Admitted<'_>> {
-        None
-    }
+    fn lobby(&self, namespace: Namespace, patience: Duration) -> Option<Admitted<'_>>;
     /// Replicates a command in the shard of its workflow and returns the result. Retries keep the command's id, so the
     /// command is applied once.
     fn execute(&self, command: Command) -> impl Future<Output = Result<Reply, Error>> + Send;
@@ -531,40 +501,28 @@ pub trait Service: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Result<u32, Error>> + Send;
 
     /// Everything that the cluster holds, as of one moment.
-    fn back_up(&self) -> impl Future<Output = Result<BackupParts, Error>> + Send {
-        std::future::ready(Err(Error::Unimplemented("nothing is kept here".into())))
-    }
+    fn back_up(&self) -> impl Future<Output = Result<BackupParts, Error>> + Send;
 
     /// Notes that a backup is whole where it was written.
-    fn report_backup(&self, _: BackupRecord) -> impl Future<Output = Result<(), Error>> + Send {
-        std::future::ready(Err(Error::Unimplemented("nothing is kept here".into())))
-    }
+    fn report_backup(&self, backup: BackupRecord) -> impl Future<Output = Result<(), Error>> + Send;
 
     /// Has the cluster archive itself from now on, or not any more. Answers what is decided.
-    fn put_archive(&self, _: ArchiveRecord) -> impl Future<Output = Result<Option<ArchiveRecord>, Error>> + Send {
-        std::future::ready(Err(Error::Unimplemented("nothing is kept here".into())))
-    }
+    fn put_archive(&self, archive: ArchiveRecord) -> impl Future<Output = Result<Option<ArchiveRecord>, Error>> + Send;
 
     /// Lets a restored cluster begin to work, or tells what would happen.
     fn release_cluster(
         &self,
-        _: ReleaseClusterRequest,
-    ) -> impl Future<Output = Result<ReleaseClusterResponse, Error>> + Send {
-        std::future::ready(Err(Error::Unimplemented("nothing was restored here".into())))
-    }
+        request: ReleaseClusterRequest,
+    ) -> impl Future<Output = Result<ReleaseClusterResponse, Error>> + Send;
 
     /// The id of the cluster whose backup this one was made of, if it was. Its tokens still count.
-    fn restored_from(&self) -> Option<String> {
-        None
-    }
+    fn restored_from(&self) -> Option<String>;
 
     /// The problems of the cluster, one sentence each.
     fn check_cluster(&self) -> impl Future<Output = Vec<String>> + Send;
 
     /// Whether every shard has a leader that this node can reach.
-    fn is_ready(&self) -> bool {
-        true
-    }
+    fn is_ready(&self) -> bool;
 
     /// The cluster as this node sees it.
     fn cluster_status(&self) -> impl Future<Output = mainstay_api::admin::GetClusterStatusResponse> + Send;

@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use mainstay_api::log::Command;
-use mainstay_api::log::command::Op;
 use mainstay_api::temporal::enums::v1::ResourceExhaustedCause;
 use mainstay_base::{Duration as Nanos, Timestamp};
 use mainstay_engine::Error;
@@ -14,6 +13,7 @@ use mainstay_shard::METADATA_GROUP;
 use prost::Message;
 
 use crate::node::Node;
+use crate::routing::op_class::OpClass;
 use crate::service::{Admitted, Namespace};
 use crate::state::admission::{Answered, Met, Pass};
 
@@ -33,20 +33,6 @@ const STEP: Duration = Duration::from_millis(200);
 /// Why a call is refused: for the metric, and for the caller.
 const WAITED: (&str, &str) = ("waited", "its turn did not come in time");
 const FULL: (&str, &str) = ("full", "too many calls wait");
-
-/// Whether a command begins something that could begin later. All others finish what has begun, or end it.
-pub(crate) fn is_new_work(op: Option<&Op>) -> bool {
-    matches!(
-        op,
-        Some(
-            Op::StartWorkflow(_)
-                | Op::SignalWithStart(_)
-                | Op::SignalWorkflow(_)
-                | Op::Reset(_)
-                | Op::ImportWorkflow(_)
-        ) | Some(Op::CreateSchedule(_) | Op::UpdateSchedule(_) | Op::PatchSchedule(_) | Op::StartBatch(_))
-    )
-}
 
 /// The same node, for a caller who waits for so long from now.
 pub(crate) fn with_patience<R: Runtime>(node: &Node<R>, patience: Duration) -> Node<R> {
@@ -73,7 +59,7 @@ pub(crate) async fn let_command_in<R: Runtime>(
     command: &Command,
     haste: Duration,
 ) -> Result<Option<Arc<Pass>>, Error> {
-    if group == METADATA_GROUP || !is_new_work(command.op.as_ref()) {
+    if group == METADATA_GROUP || !OpClass::of(command.op.as_ref()).is_new_work {
         return Ok(None);
     }
     let met = node.state().new_commands.meet(&command.namespace_id, command.encoded_len());

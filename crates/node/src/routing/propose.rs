@@ -25,6 +25,7 @@ use tracing::{Instrument, Span};
 use crate::node::Node;
 use crate::routing::admission::{self, UnderWay};
 use crate::routing::leader_calls::{self, Attempt, LeaderCall};
+use crate::routing::op_class::OpClass;
 use crate::routing::{force, full_disks, reads, reserved_polls, version_facts};
 use crate::state::slots::Place;
 
@@ -107,17 +108,7 @@ pub(crate) fn run_command<R: Runtime>(
 
 /// A new command's proposal.
 pub(crate) fn first_proposal<R: Runtime>(node: &Node<R>, op: Option<&Op>) -> Proposal {
-    // Applied twice, these change nothing the second time: fired timers have no rows, a task's start recognises its
-    // poll, and an entity recognises its messages.
-    let harmless = matches!(
-        op,
-        Some(Op::FireTimers(_) | Op::PutNamespace(_) | Op::PutMember(_))
-            | Some(Op::StartWorkflowTask(_) | Op::StartActivityTask(_))
-            | Some(Op::DeliverMessages(_) | Op::AcknowledgeMessages(_))
-            | Some(Op::PutReplicas(_) | Op::PutSplit(_) | Op::HoldSlots(_) | Op::DropSlots(_))
-            | Some(Op::BeginArrival(_) | Op::ImportRows(_) | Op::EndArrival(_))
-    );
-    if node.is_single_node() || harmless {
+    if node.is_single_node() || OpClass::of(op).is_idempotent {
         return Proposal::default();
     }
     // Its outcome is forgotten by this time, so it must not be too early, as that of a node that has just started may be.
@@ -151,7 +142,7 @@ pub(crate) fn drop_memory<R: Runtime>(node: &Node<R>, entity: &EntityKey, run: R
 /// Refuses what clients want of a cluster that was restored from a backup, until it is released. They try again. People can already say what
 /// is not to go on.
 pub(crate) fn admit_work<R: Runtime>(node: &Node<R>, op: Option<&Op>) -> Result<(), Error> {
-    if !node.state().restored.is_held() || op.is_some_and(ends_something) {
+    if !node.state().restored.is_held() || OpClass::of(op).allowed_while_held {
         return Ok(());
     }
     Err(Error::Unavailable(
@@ -159,25 +150,12 @@ pub(crate) fn admit_work<R: Runtime>(node: &Node<R>, op: Option<&Op>) -> Result<
     ))
 }
 
-fn ends_something(op: &Op) -> bool {
-    match op {
-        Op::Terminate(_) | Op::RequestCancel(_) | Op::Delete(_) | Op::Reset(_) => true,
-        Op::PauseWorkflow(_) | Op::UnpauseWorkflow(_) | Op::OperateActivities(_) | Op::UpdateOptions(_) => true,
-        Op::DeleteSchedule(_) | Op::StopBatch(_) => true,
-        // Whatever else a patch does, the schedule would act on what it missed.
-        Op::PatchSchedule(patch) => patch.patch.as_ref().is_some_and(|patch| {
-            let acts = patch.trigger_immediately.is_some() || !patch.backfill_request.is_empty();
-            !patch.pause.is_empty() && patch.unpause.is_empty() && !acts
-        }),
-        _ => false,
-    }
-}
-
 /// Refuses commands that would let a full store grow. Commands that free space are still accepted.
 pub(crate) fn admit<R: Runtime>(node: &Node<R>, command: &Command) -> Result<(), Error> {
     admit_work(node, command.op.as_ref())?;
-    let frees = matches!(command.op, Some(Op::Delete(_) | Op::Terminate(_) | Op::ResetSticky(_)));
-    if frees || full_disks::has_room(node, || node.route(&EntityKey::of(command))) {
+    if OpClass::of(command.op.as_ref()).frees_space
+        || full_disks::has_room(node, || node.route(&EntityKey::of(command)))
+    {
         return Ok(());
     }
     Err(Error::ResourceExhausted {
@@ -297,7 +275,7 @@ pub(crate) fn stamp_and_propose<R: Runtime>(
     let reserved = reserved_polls::reserve(node, &mut command);
     let subject = if node.state().watchers.is_empty() { None } else { subject(&command) };
     let measured = node.state().meter.commands.begin(command.op.as_ref());
-    let (begun, is_new_work) = (R::Instant::now(), admission::is_new_work(command.op.as_ref()));
+    let (begun, is_new_work) = (R::Instant::now(), OpClass::of(command.op.as_ref()).is_new_work);
     let entry = stamped(node, command, proposal);
     // The bytes are written twice: to the log and to the state.
     node.0.room.fetch_sub(2 * entry.len() as i64, Ordering::Relaxed);
