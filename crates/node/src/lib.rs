@@ -10,12 +10,13 @@
 //! 2. `service_impl` and `peer_server`: calls of the frontend and of other nodes
 //! 3. `calls`: one file for each call that a shard's leader carries out
 //! 4. `background`, `cluster`, `workers`
-//! 5. `lists`, `workflows`
+//! 5. `backup`, `lists`, `workflows`
 //! 6. `routing`: brings calls and commands to leaders
 //! 7. `groups`, `node`: the handle that everybody has
 //! 8. `state`: what is in memory. It can be tested without a runtime.
 
 mod background;
+mod backup;
 mod calls;
 mod clock;
 mod cluster;
@@ -40,10 +41,10 @@ mod state_machine;
 mod workers;
 mod workflows;
 
-pub use cluster::first_node::FirstNode;
+pub use backup::first_node::FirstNode;
+pub use backup::remains::{Hopeless, Remains, Replica, Survivor, follow_log, range_of};
 pub use cluster::forming::Forming;
 pub use cluster::members::REMOVED;
-pub use cluster::remains::{Hopeless, Remains, Replica, Survivor, follow_log, range_of};
 pub use cluster::upgrade::LEVEL_RISES_AFTER;
 pub use cluster::usable::without_usable_replica;
 pub use config::{ArchiveNote, Clustering, Config, REPLICAS, Remarks, StartError, Stores};

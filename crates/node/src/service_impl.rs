@@ -25,12 +25,11 @@ use mainstay_matching::{QueueKey, QueueKind};
 use mainstay_runtime::Runtime;
 
 use crate::background::batches;
+use crate::backup::{archived_log, release, restore_point};
 use crate::calls::answer_query::AnswerQuery;
 use crate::calls::describe_batch::DescribeBatch;
 use crate::calls::describe_schedule::DescribeSchedule;
-use crate::cluster::{
-    archived_log, check, member_requests, release, replica_planner, restore_point, splits, status, upgrade,
-};
+use crate::cluster::{check, member_requests, replica_planner, splits, status, upgrade};
 use crate::lists::{self, schedules};
 use crate::node::Node;
 use crate::peer_messages::{self, WorkerKey};

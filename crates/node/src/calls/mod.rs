@@ -28,13 +28,13 @@ use mainstay_runtime::{Runtime, Select2, select2};
 
 use crate::background::batches::operations::FindResetPoint;
 use crate::background::discards;
+use crate::backup::archived_log::ReadLog;
+use crate::backup::lent_views::{self, LendView};
+use crate::backup::release::CountDue;
+use crate::backup::restore_point::StandStill;
 use crate::calls::answer_query::AnswerQuery;
 use crate::calls::describe_batch::DescribeBatch;
 use crate::calls::describe_schedule::DescribeSchedule;
-use crate::cluster::archived_log::ReadLog;
-use crate::cluster::lent_views::{self, LendView};
-use crate::cluster::release::CountDue;
-use crate::cluster::restore_point::StandStill;
 use crate::lists::gather::{CountRows, ReadRows};
 use crate::node::Node;
 use crate::routing::access::StoreAccess;

@@ -9,8 +9,9 @@ use mainstay_base::features;
 use mainstay_runtime::Runtime;
 use mainstay_shard::METADATA_GROUP;
 
+use crate::backup::archived_log;
 use crate::cluster::member_requests::even;
-use crate::cluster::{archived_log, clock_check, set_aside, status, usable};
+use crate::cluster::{clock_check, set_aside, status, usable};
 use crate::lock;
 use crate::node::Node;
 use crate::routing::full_disks;

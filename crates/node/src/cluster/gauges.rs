@@ -7,8 +7,8 @@ use mainstay_shard::METADATA_GROUP;
 use mainstay_storage::StoreFigures;
 use metrics::gauge;
 
-use crate::cluster::archived_log::archived_until;
-use crate::cluster::restore_point::last_backup;
+use crate::backup::archived_log::archived_until;
+use crate::backup::restore_point::last_backup;
 use crate::cluster::set_aside;
 use crate::lock;
 use crate::node::Node;

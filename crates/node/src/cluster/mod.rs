@@ -1,24 +1,16 @@
 //! The cluster: its members, where replicas are, who leads, and what operators see and change.
 
-pub(crate) mod archived_log;
-pub(crate) mod backup_rows;
 pub(crate) mod check;
 pub(crate) mod clock_check;
-pub(crate) mod first_node;
 pub(crate) mod forming;
 pub(crate) mod gauges;
-pub(crate) mod lent_views;
 pub(crate) mod local_replicas;
 pub(crate) mod member_keys;
 pub(crate) mod member_requests;
 pub(crate) mod members;
-pub(crate) mod release;
-pub mod remains;
-mod replay;
 pub(crate) mod replica_check;
 pub(crate) mod replica_planner;
 pub(crate) mod replica_reconciler;
-pub(crate) mod restore_point;
 pub(crate) mod set_aside;
 pub(crate) mod splits;
 pub(crate) mod status;

@@ -8,7 +8,7 @@ use mainstay_api::record::MemberRecord;
 use mainstay_consensus::Peers;
 use mainstay_runtime::{Instant, Runtime};
 
-use crate::cluster::restore_point::last_backup;
+use crate::backup::restore_point::last_backup;
 use crate::cluster::{clock_check, replica_planner, set_aside};
 use crate::config::Remarks;
 use crate::lock;

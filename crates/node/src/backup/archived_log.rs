@@ -13,7 +13,7 @@ use mainstay_engine::Error;
 use mainstay_runtime::Runtime;
 use mainstay_shard::METADATA_GROUP;
 
-use crate::cluster::restore_point;
+use crate::backup::restore_point;
 use crate::config::ArchiveNote;
 use crate::node::Node;
 use crate::routing::leader_calls::{self, Attempt, LeaderCall};

@@ -22,8 +22,8 @@ use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::{METADATA_GROUP, Placement};
 
-use crate::cluster::backup_rows::{self, Lender, View};
-use crate::cluster::lent_views::{self, LendView};
+use crate::backup::backup_rows::{self, Lender, View};
+use crate::backup::lent_views::{self, LendView};
 use crate::groups;
 use crate::node::Node;
 use crate::routing::leader_calls::{self, Attempt, LeaderCall};

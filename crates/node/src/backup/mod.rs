@@ -1,0 +1,10 @@
+//! Backup and disaster recovery: restore points, the log for the archive, and the first node of a restored cluster.
+
+pub(crate) mod archived_log;
+pub(crate) mod backup_rows;
+pub(crate) mod first_node;
+pub(crate) mod lent_views;
+pub(crate) mod release;
+pub(crate) mod remains;
+mod replay;
+pub(crate) mod restore_point;
