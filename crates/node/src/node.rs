@@ -70,8 +70,8 @@ pub struct Node<R: Runtime>(pub(crate) Arc<Inner<R>>, Caller);
 struct Caller {
     /// Whom the events name that its commands add.
     principal: Option<Arc<Principal>>,
-    /// New work that has had no turn by then is refused, so that the caller still hears why.
-    turn_until: Option<Timestamp>,
+    /// New work that is still queued then is rejected, so that the caller hears why before its own deadline.
+    queue_deadline: Option<Timestamp>,
 }
 
 impl<R: Runtime> Clone for Node<R> {
@@ -99,14 +99,14 @@ impl<R: Runtime> Node<R> {
         Self(Arc::clone(&self.0), Caller { principal: Some(Arc::new(principal.clone())), ..self.1 })
     }
 
-    /// The same node, for a caller whose new work can wait for its turn until then.
-    pub(crate) fn with_turn_until(&self, until: Timestamp) -> Self {
-        Self(Arc::clone(&self.0), Caller { turn_until: Some(until), ..self.1.clone() })
+    /// The same node, for a caller whose new work may be queued until then.
+    pub(crate) fn with_queue_deadline(&self, until: Timestamp) -> Self {
+        Self(Arc::clone(&self.0), Caller { queue_deadline: Some(until), ..self.1.clone() })
     }
 
-    /// Until when new work of this handle can wait for its turn, if that is known.
-    pub(crate) fn turn_until(&self) -> Option<Timestamp> {
-        self.1.turn_until
+    /// Until when new work of this handle may be queued, if that is known.
+    pub(crate) fn queue_deadline(&self) -> Option<Timestamp> {
+        self.1.queue_deadline
     }
 
     /// The same node, for what it does by itself.

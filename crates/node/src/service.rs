@@ -25,8 +25,8 @@ use mainstay_engine::Error;
 /// A namespace as the node knows it now.
 pub type Namespace = Arc<NamespaceRecord>;
 
-/// The wait of a call in a lobby. It ends with the call's turn, or with its refusal.
-pub type Admitted<'a> = Pin<Box<dyn Future<Output = Result<(), Error>> + Send + 'a>>;
+/// The wait of a call in the pre-decode queue of admission control. It ends when the call may go on, or is rejected.
+pub type PreDecodeWait<'a> = Pin<Box<dyn Future<Output = Result<(), Error>> + Send + 'a>>;
 
 /// A workflow task for a worker. `response` is complete but for its token and `next_page_token`.
 #[derive(Clone, Debug, PartialEq)]
@@ -252,13 +252,14 @@ pub trait Service: Clone + Send + Sync + 'static {
         queue_type: TaskQueueType,
     ) -> impl Future<Output = Result<(), Error>> + Send;
 
-    /// The same node, for a caller who waits for so long from now. If its new work has no turn, it is refused before that time is over.
+    /// The same node, for a caller whose deadline is `timeout` from now. If admission control has no permit for its new
+    /// work, it rejects the call before that deadline.
     #[must_use]
-    fn with_patience(&self, patience: Duration) -> Self;
+    fn with_deadline(&self, timeout: Duration) -> Self;
 
-    /// If so much new work of a namespace waits that a further call should not be decoded yet: what it has to wait for. `patience`: how long
-    /// its caller waits. It is refused shortly before that.
-    fn lobby(&self, namespace: Namespace, patience: Duration) -> Option<Admitted<'_>>;
+    /// What a call has to wait for before it is decoded, if much new work of its namespace is queued. `timeout`: the
+    /// time until the caller's deadline. The call is rejected shortly before that.
+    fn pre_decode_wait(&self, namespace: Namespace, timeout: Duration) -> Option<PreDecodeWait<'_>>;
     /// Replicates a command in the shard of its workflow and returns the result. Retries keep the command's id, so the
     /// command is applied once.
     fn execute(&self, command: Command) -> impl Future<Output = Result<Reply, Error>> + Send;

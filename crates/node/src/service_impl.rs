@@ -35,7 +35,7 @@ use crate::node::Node;
 use crate::peer_messages::{self, WorkerKey};
 use crate::routing::{access, admission, deployments, leader_calls, namespaces, propose, queue_calls};
 use crate::service::{
-    Access, Admitted, BackupParts, HistoryPage, HistoryQuery, ListPage, MultiError, Namespace, Service,
+    Access, BackupParts, HistoryPage, HistoryQuery, ListPage, MultiError, Namespace, PreDecodeWait, Service,
     UpdatedWithStart, WaitLimit, WorkflowTask, WorkflowTaskCompletion,
 };
 use crate::workers::task_queues::{self, key_of};
@@ -149,12 +149,12 @@ impl<R: Runtime> Service for Node<R> {
         cluster.members.iter().find(|member| member.node_id == owner).map(|member| member.address.clone())
     }
 
-    fn with_patience(&self, patience: Duration) -> Self {
-        admission::with_patience(self, patience)
+    fn with_deadline(&self, timeout: Duration) -> Self {
+        admission::with_deadline(self, timeout)
     }
 
-    fn lobby(&self, namespace: Namespace, patience: Duration) -> Option<Admitted<'_>> {
-        admission::lobby(self, namespace, patience)
+    fn pre_decode_wait(&self, namespace: Namespace, timeout: Duration) -> Option<PreDecodeWait<'_>> {
+        admission::pre_decode_wait(self, namespace, timeout)
     }
 
     async fn execute(&self, command: Command) -> Result<Reply, Error> {

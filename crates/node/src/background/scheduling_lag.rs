@@ -1,6 +1,7 @@
-//! Measures how long tasks wait for a processor: it sleeps for a moment, and sees how much later it runs.
+//! Scheduling lag probe: sleeps briefly and measures how late it wakes up, which is how long tasks wait for a CPU.
 //!
-//! Only the [gate of new work](crate::state::admission) wants to know, and only while workers are behind. Otherwise this rests.
+//! Only [admission control](crate::state::admission) needs this, and only while workers are behind. Otherwise the probe
+//! is idle.
 
 use std::time::Duration;
 
@@ -11,21 +12,21 @@ use crate::routing::admission::nanos;
 use crate::state::admission::Workers;
 
 const SLEEP: Duration = Duration::from_millis(10);
-/// How often it is asked whether workers are behind.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// How often the probe checks whether workers are behind.
+const CHECK_EVERY: Duration = Duration::from_millis(250);
 
 /// Runs until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     while !node.is_stopped() {
-        let next_look = R::Instant::now() + LOOK_EVERY;
+        let next_check = R::Instant::now() + CHECK_EVERY;
         if node.state().dispatch.workers(node.now()) != Workers::AreBehind {
-            node.rest_until(next_look).await;
+            node.rest_until(next_check).await;
             continue;
         }
-        while R::Instant::now() < next_look && !node.is_stopped() {
+        while R::Instant::now() < next_check && !node.is_stopped() {
             let due = R::Instant::now() + SLEEP;
             node.rest_until(due).await;
-            node.state().new_commands.woke(nanos(R::Instant::now().saturating_duration_since(due)));
+            node.state().command_limiter.record_lag(nanos(R::Instant::now().saturating_duration_since(due)));
         }
     }
 }

@@ -84,7 +84,8 @@ fn set_groups<R: Runtime>(node: &Node<R>) {
         gauge!("mainstay_raft_purged_index", &label).set(metrics.purged.unwrap_or_default() as f64);
         gauge!("mainstay_raft_pending_proposals", &label).set(metrics.pending as f64);
     }
-    let ((commands, window), (lists, _)) = (node.state().new_commands.figures(), node.state().lists.figures());
+    let ((commands, window), (lists, _)) =
+        (node.state().command_limiter.queued_and_limit(), node.state().list_limiter.queued_and_limit());
     gauge!("mainstay_admission_waiting").set((commands + lists) as f64);
     gauge!("mainstay_admission_window").set(window as f64);
     gauge!("mainstay_workflows_set_aside").set(set_aside as f64);
@@ -105,7 +106,9 @@ fn set_queues<R: Runtime>(node: &Node<R>) {
 }
 
 fn set_stores<R: Runtime>(node: &Node<R>) {
-    for (store, figures) in [("log", node.0.stores.log.figures()), ("state", node.0.stores.state.figures())] {
+    for (store, figures) in
+        [("log", node.0.stores.log.queued_and_limit()), ("state", node.0.stores.state.queued_and_limit())]
+    {
         set_store(store, &figures);
     }
     let room = node.0.room.load(Ordering::Relaxed);

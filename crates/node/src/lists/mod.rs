@@ -37,7 +37,7 @@ pub(crate) async fn list_page<R: Runtime>(
     page_token: Vec<u8>,
 ) -> Result<ListPage, Error> {
     let ask = Ask::new(&namespace, Listed::Workflows, filter).page(page_size, page_token);
-    let _pass = admission::let_list_in(node, &namespace.id).await?;
+    let _permit = admission::acquire_for_list(node, &namespace.id).await?;
     let read = gather::gather_rows(node, ask).await?;
     let next_page_token = read.token.to_vec();
     Ok(ListPage { executions: request::rows(read).map(info).collect(), next_page_token })
@@ -79,7 +79,7 @@ pub(crate) async fn count_rows<R: Runtime>(
     namespace: Namespace,
     filter: String,
 ) -> Result<CountWorkflowExecutionsResponse, Error> {
-    let _pass = admission::let_list_in(node, &namespace.id).await?;
+    let _permit = admission::acquire_for_list(node, &namespace.id).await?;
     gather::gather_counts(node, Ask::new(&namespace, Listed::Workflows, filter)).await
 }
 

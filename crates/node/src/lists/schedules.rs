@@ -58,7 +58,7 @@ pub(crate) async fn schedule_page<R: Runtime>(
     page_token: Vec<u8>,
 ) -> Result<ListSchedulesResponse, Error> {
     let ask = Ask::new(&namespace, Listed::Schedules, filter).page(page_size, page_token);
-    let _pass = admission::let_list_in(node, &namespace.id).await?;
+    let _permit = admission::acquire_for_list(node, &namespace.id).await?;
     let read = gather::gather_rows(node, ask).await?;
     let entries = read.rows.into_iter().map(|row| ScheduleListEntry::decode(row.shown));
     let schedules = entries.collect::<Result<_, _>>().map_err(unreadable)?;
@@ -70,7 +70,7 @@ pub(crate) async fn schedule_count<R: Runtime>(
     namespace: Namespace,
     filter: String,
 ) -> Result<CountSchedulesResponse, Error> {
-    let _pass = admission::let_list_in(node, &namespace.id).await?;
+    let _permit = admission::acquire_for_list(node, &namespace.id).await?;
     let counted = gather::gather_counts(node, Ask::new(&namespace, Listed::Schedules, filter)).await?;
     Ok(CountSchedulesResponse { count: counted.count, ..CountSchedulesResponse::default() })
 }

@@ -1,4 +1,4 @@
-//! New work that had to wait for its turn, and what was refused because its turn did not come.
+//! Metrics of admission control: time in the queue, and rejections.
 
 use std::time::Duration;
 
@@ -10,30 +10,30 @@ use crate::namespace_registry::Registry;
 
 const NAMESPACES: usize = 100;
 
-/// What happens at the gates for new work.
+/// The metrics of all limiters.
 pub(crate) struct Admission {
     waited: Histogram,
-    refused: Cached<(String, &'static str), Counter>,
+    rejected: Cached<(String, &'static str), Counter>,
 }
 
 impl Default for Admission {
     fn default() -> Self {
-        Self { waited: histogram!("mainstay_admission_wait_seconds"), refused: Cached::new(2 * NAMESPACES) }
+        Self { waited: histogram!("mainstay_admission_wait_seconds"), rejected: Cached::new(2 * NAMESPACES) }
     }
 }
 
 impl Admission {
-    /// A call was let in that had to wait.
-    pub(crate) fn let_in(&self, waited: Duration) {
+    /// A queued call was admitted.
+    pub(crate) fn admitted(&self, waited: Duration) {
         self.waited.record(waited.as_secs_f64());
     }
 
-    /// A call was refused. `reason`: its time was up (`waited`), or there were too many (`full`).
-    pub(crate) fn refused(&self, registry: &Registry, namespace_id: &str, reason: &'static str) {
-        let refused = self.refused.get(&(namespace_id.to_owned(), reason), |key| {
+    /// A call was rejected. `reason`: it timed out in the queue (`waited`), or the queue was full (`full`).
+    pub(crate) fn rejected(&self, registry: &Registry, namespace_id: &str, reason: &'static str) {
+        let rejected = self.rejected.get(&(namespace_id.to_owned(), reason), |key| {
             let namespace = label(registry, key.map(|(id, _)| id.as_str()));
             counter!("mainstay_admission_refused_total", "namespace" => namespace, "reason" => reason)
         });
-        refused.increment(1);
+        rejected.increment(1);
     }
 }

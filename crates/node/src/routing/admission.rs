@@ -1,4 +1,5 @@
-//! New work waits here for its turn when the server has more to do than it can; see [`crate::state::admission`].
+//! Admission control on the path of a call: deadlines, queue timeouts and rejections. The limiter itself is
+//! [`crate::state::admission`].
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,37 +15,39 @@ use prost::Message;
 
 use crate::node::Node;
 use crate::routing::op_class::OpClass;
-use crate::service::{Admitted, Namespace};
-use crate::state::admission::{Answered, Met, Pass};
+use crate::service::{Namespace, PreDecodeWait};
+use crate::state::admission::{Acquisition, Completion, Permit};
 
-/// A call that has waited for so long is refused. SDKs mostly give a call ten seconds: there is time for another attempt, and to hear why that
-/// was refused, too.
-const WAITS_WITHIN: Duration = Duration::from_secs(4);
-/// The least that a leader is told to wait. Calls between nodes count in milliseconds, and 0 says nothing.
-const HASTE_MIN: Duration = Duration::from_millis(10);
+/// A call that has been queued for so long is rejected. SDKs mostly give a call ten seconds, which leaves time for a
+/// retry, and for hearing why that was rejected too.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(4);
+/// The shortest queue timeout that is sent to a leader. Calls between nodes count in milliseconds, and 0 means that
+/// there is none.
+const QUEUE_TIMEOUT_MIN: Duration = Duration::from_millis(10);
 
-/// Parts of its caller's time after which a call in a lobby has no turn any more, since the rest may not do for line and log, and after which it is
-/// refused wherever it waits. It is refused so late because SDKs come again as long as there is time, and each attempt costs the server.
-const TURN_WITHIN: f64 = 0.8;
-const REFUSED_AFTER: f64 = 0.95;
-/// Those times are cut to whole steps of the clock, so that many refusals share one wake-up and one write.
+/// Fractions of the caller's timeout. After the first, a call no longer leaves the pre-decode queue, since the rest may
+/// not suffice for the limiter and the log. After the second it is rejected wherever it waits. That is so late because
+/// SDKs retry for as long as there is time, and each attempt costs CPU.
+const PRE_DECODE_WITHIN: f64 = 0.8;
+const REJECT_AFTER: f64 = 0.95;
+/// Those times are rounded down to whole steps of the clock, so that many rejections share one wake-up and one write.
 const STEP: Duration = Duration::from_millis(200);
 
-/// Why a call is refused: for the metric, and for the caller.
-const WAITED: (&str, &str) = ("waited", "its turn did not come in time");
-const FULL: (&str, &str) = ("full", "too many calls wait");
+/// Why a call is rejected: the metric's label, and the text for the caller.
+const TIMED_OUT: (&str, &str) = ("waited", "the call timed out in the admission queue");
+const FULL: (&str, &str) = ("full", "the admission queue is full");
 
-/// The same node, for a caller who waits for so long from now.
-pub(crate) fn with_patience<R: Runtime>(node: &Node<R>, patience: Duration) -> Node<R> {
-    node.with_turn_until(node.now() + nanos(patience.mul_f64(REFUSED_AFTER)))
+/// The same node, for a caller whose deadline is `timeout` from now.
+pub(crate) fn with_deadline<R: Runtime>(node: &Node<R>, timeout: Duration) -> Node<R> {
+    node.with_queue_deadline(node.now() + nanos(timeout.mul_f64(REJECT_AFTER)))
 }
 
-/// How long new work of a caller may stand in a line, if that is shorter than usual. Otherwise zero, which is also what nodes of the first
-/// release always say.
-pub(crate) fn haste<R: Runtime>(node: &Node<R>) -> Duration {
+/// How long the caller's new work may be queued, if that is less than the default. Otherwise zero, which is also what
+/// nodes of the first release always send.
+pub(crate) fn queue_timeout<R: Runtime>(node: &Node<R>) -> Duration {
     let left =
-        node.turn_until().map(|until| Duration::from_nanos((until - node.now()).as_nanos().max(0).unsigned_abs()));
-    left.filter(|left| *left < WAITS_WITHIN).map_or(Duration::ZERO, |left| left.max(HASTE_MIN))
+        node.queue_deadline().map(|until| Duration::from_nanos((until - node.now()).as_nanos().max(0).unsigned_abs()));
+    left.filter(|left| *left < QUEUE_TIMEOUT).map_or(Duration::ZERO, |left| left.max(QUEUE_TIMEOUT_MIN))
 }
 
 /// A time span as state machines count it.
@@ -52,109 +55,119 @@ pub(crate) fn nanos(duration: Duration) -> Nanos {
     Nanos::from_nanos(i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX))
 }
 
-/// Lets a command in that is about to be proposed to a group. What it gives must be kept until the command is answered.
-pub(crate) async fn let_command_in<R: Runtime>(
+/// Acquires a permit for a command that is about to be proposed to a group, if it needs one. The caller holds the
+/// permit until the command completes.
+pub(crate) async fn acquire_for_command<R: Runtime>(
     node: &Node<R>,
     group: u32,
     command: &Command,
-    haste: Duration,
-) -> Result<Option<Arc<Pass>>, Error> {
+    queue_timeout: Duration,
+) -> Result<Option<Arc<Permit>>, Error> {
     if group == METADATA_GROUP || !OpClass::of(command.op.as_ref()).is_new_work {
         return Ok(None);
     }
-    let met = node.state().new_commands.meet(&command.namespace_id, command.encoded_len());
-    let within = if haste.is_zero() { WAITS_WITHIN } else { haste.min(WAITS_WITHIN) };
-    let pass = Arc::new(pass(node, &command.namespace_id, met, within).await?);
-    if let Some(pace) = pass.pace() {
-        // The caller is answered as soon as ever. Only the next one waits.
-        let kept = Arc::clone(&pass);
+    let acquisition = node.state().command_limiter.acquire(&command.namespace_id, command.encoded_len());
+    let timeout = if queue_timeout.is_zero() { QUEUE_TIMEOUT } else { queue_timeout.min(QUEUE_TIMEOUT) };
+    let permit = Arc::new(await_permit(node, &command.namespace_id, acquisition, timeout).await?);
+    if let Some(pace) = permit.pace() {
+        // Pacing does not delay this caller's response, only the next permit.
+        let kept = Arc::clone(&permit);
         drop(R::spawn(async move {
             R::sleep(Duration::from_nanos(pace.as_nanos().unsigned_abs())).await;
             drop(kept);
         }));
     }
-    Ok(Some(pass))
+    Ok(Some(permit))
 }
 
-/// Lets a list or a count in. What it gives must be kept until that is read.
-pub(crate) async fn let_list_in<R: Runtime>(node: &Node<R>, namespace_id: &str) -> Result<Pass, Error> {
-    let lists = &node.state().lists;
-    lists.follow(&node.state().new_commands);
-    pass(node, namespace_id, lists.meet(namespace_id, 0), WAITS_WITHIN).await
+/// Acquires a permit for a list or a count. The caller holds the permit while it reads.
+pub(crate) async fn acquire_for_list<R: Runtime>(node: &Node<R>, namespace_id: &str) -> Result<Permit, Error> {
+    let lists = &node.state().list_limiter;
+    lists.scale_with(&node.state().command_limiter);
+    await_permit(node, namespace_id, lists.acquire(namespace_id, 0), QUEUE_TIMEOUT).await
 }
 
-/// The wait of a call that is not decoded yet, if it has to wait. `patience`: how long its caller waits.
-pub(crate) fn lobby<R: Runtime>(node: &Node<R>, namespace: Namespace, patience: Duration) -> Option<Admitted<'_>> {
-    let gate = &node.state().new_commands;
-    let (lobby, begun) = (gate.lobby(&namespace.id)?, R::Instant::now());
-    let [no_turn, refused] =
-        [TURN_WITHIN, REFUSED_AFTER].map(|part| begun + in_step(node.now(), patience.mul_f64(part)));
+/// The wait of a call in the pre-decode queue, if it has to wait. `timeout`: the time until the caller's deadline.
+pub(crate) fn pre_decode_wait<R: Runtime>(
+    node: &Node<R>,
+    namespace: Namespace,
+    timeout: Duration,
+) -> Option<PreDecodeWait<'_>> {
+    let limiter = &node.state().command_limiter;
+    let (queue, begun) = (limiter.pre_decode_queue(&namespace.id)?, R::Instant::now());
+    let [give_up_at, reject_at] =
+        [PRE_DECODE_WITHIN, REJECT_AFTER].map(|part| begun + round_to_step(node.now(), timeout.mul_f64(part)));
     Some(Box::pin(async move {
-        let turn = gate.turn_in(&lobby, &namespace.id);
-        if R::timeout_at(no_turn, turn).await.is_ok() {
-            node.state().meter.admission.let_in(R::Instant::now() - begun);
+        let wait = limiter.wait_pre_decode(&queue, &namespace.id);
+        if R::timeout_at(give_up_at, wait).await.is_ok() {
+            node.state().meter.admission.admitted(R::Instant::now() - begun);
             return Ok(());
         }
-        R::sleep_until(refused).await;
-        Err(refuse(node, &namespace.id, WAITED))
+        R::sleep_until(reject_at).await;
+        Err(reject(node, &namespace.id, TIMED_OUT))
     }))
 }
 
-/// A wait that ends at the last step within it, unless it is so short that this would take much of it.
-fn in_step(now: Timestamp, wait: Duration) -> Duration {
+/// Shortens a wait so that it ends on a step of the clock, unless it is so short that this would take much of it.
+fn round_to_step(now: Timestamp, wait: Duration) -> Duration {
     let end = Duration::from_nanos(now.as_nanos().unsigned_abs()) + wait;
     let beyond = Duration::from_nanos((end.as_nanos() % STEP.as_nanos()) as u64);
     if wait < 10 * STEP { wait } else { wait - beyond }
 }
 
-async fn pass<R: Runtime>(node: &Node<R>, namespace_id: &str, met: Met, within: Duration) -> Result<Pass, Error> {
-    let waiting = match met {
-        Met::Open(pass) => return Ok(pass),
-        Met::Closed(waiting) => waiting,
+async fn await_permit<R: Runtime>(
+    node: &Node<R>,
+    namespace_id: &str,
+    acquisition: Acquisition,
+    timeout: Duration,
+) -> Result<Permit, Error> {
+    let queued = match acquisition {
+        Acquisition::Granted(permit) => return Ok(permit),
+        Acquisition::Queued(queued) => queued,
     };
     let begun = R::Instant::now();
-    match R::timeout(within, waiting).await {
-        Ok(Some(pass)) => {
-            node.state().meter.admission.let_in(R::Instant::now() - begun);
-            Ok(pass)
+    match R::timeout(timeout, queued).await {
+        Ok(Some(permit)) => {
+            node.state().meter.admission.admitted(R::Instant::now() - begun);
+            Ok(permit)
         }
-        Ok(None) => Err(refuse(node, namespace_id, FULL)),
-        Err(_) => Err(refuse(node, namespace_id, WAITED)),
+        Ok(None) => Err(reject(node, namespace_id, FULL)),
+        Err(_) => Err(reject(node, namespace_id, TIMED_OUT)),
     }
 }
 
-fn refuse<R: Runtime>(node: &Node<R>, namespace_id: &str, (reason, why): (&'static str, &str)) -> Error {
-    node.state().meter.admission.refused(&node.state().registry, namespace_id, reason);
-    let message = format!("the server has more work than it can do, and {why}; try again later");
+fn reject<R: Runtime>(node: &Node<R>, namespace_id: &str, (reason, why): (&'static str, &str)) -> Error {
+    node.state().meter.admission.rejected(&node.state().registry, namespace_id, reason);
+    let message = format!("the server is overloaded: {why}; try again later");
     Error::ResourceExhausted { cause: ResourceExhaustedCause::SystemOverloaded, message }
 }
 
-/// A command on its way through a log. It is over when this is dropped.
-pub(crate) struct UnderWay<'a, R: Runtime> {
+/// Counts a command as in flight, from its proposal until this is dropped.
+pub(crate) struct InFlight<'a, R: Runtime> {
     node: &'a Node<R>,
     begun: R::Instant,
     is_new_work: bool,
     was_alone: bool,
 }
 
-impl<'a, R: Runtime> UnderWay<'a, R> {
+impl<'a, R: Runtime> InFlight<'a, R> {
     pub(crate) fn begin(node: &'a Node<R>, is_new_work: bool) -> Self {
-        let was_alone = node.state().under_way.fetch_add(1, Ordering::Relaxed) == 0;
+        let was_alone = node.state().in_flight.fetch_add(1, Ordering::Relaxed) == 0;
         Self { node, begun: R::Instant::now(), is_new_work, was_alone }
     }
 
-    /// The command was answered. From how long that took follows how much new work is let in.
-    pub(crate) fn answered(&self) {
+    /// The command has completed. Its latency feeds the adaptive concurrency limit.
+    pub(crate) fn completed(&self) {
         let Self { is_new_work, was_alone, .. } = *self;
-        let answered = Answered { took: nanos(R::Instant::now() - self.begun), is_new_work, was_alone };
+        let completion = Completion { latency: nanos(R::Instant::now() - self.begun), is_new_work, was_alone };
         let (state, now) = (self.node.state(), self.node.now());
-        state.new_commands.answered(answered, now, || state.dispatch.workers(now));
+        state.command_limiter.record_completion(completion, now, || state.dispatch.workers(now));
     }
 }
 
-impl<R: Runtime> Drop for UnderWay<'_, R> {
+impl<R: Runtime> Drop for InFlight<'_, R> {
     fn drop(&mut self) {
-        self.node.state().under_way.fetch_sub(1, Ordering::Relaxed);
+        self.node.state().in_flight.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -166,7 +179,7 @@ mod tests {
     fn long_waits_that_begin_at_about_the_same_time_end_together() {
         let end = |now_ms: u64, wait_ms| {
             let now = Timestamp::from_nanos(now_ms.cast_signed() * 1_000_000);
-            (Duration::from_millis(now_ms) + in_step(now, Duration::from_millis(wait_ms))).as_millis()
+            (Duration::from_millis(now_ms) + round_to_step(now, Duration::from_millis(wait_ms))).as_millis()
         };
         assert_eq!([100, 170, 299, 300].map(|now| end(now, 9_500)), [9_600, 9_600, 9_600, 9_800]);
         assert_eq!(end(130, 50), 180);

@@ -23,7 +23,7 @@ use prost::Message;
 use tracing::{Instrument, Span};
 
 use crate::node::Node;
-use crate::routing::admission::{self, UnderWay};
+use crate::routing::admission::{self, InFlight};
 use crate::routing::leader_calls::{self, Attempt, LeaderCall};
 use crate::routing::op_class::OpClass;
 use crate::routing::{force, full_disks, reads, reserved_polls, version_facts};
@@ -187,11 +187,11 @@ pub(super) async fn propose_as<R: Runtime>(
     command: Box<Command>,
     proposal: Proposal,
 ) -> Result<Reply, Error> {
-    let haste = admission::haste(node);
+    let queue_timeout = admission::queue_timeout(node);
     if node.is_single_node() {
-        return propose_as_leader(node, node.group_at(place), command, proposal, haste).await;
+        return propose_as_leader(node, node.group_at(place), command, proposal, queue_timeout).await;
     }
-    leader_calls::at_leader(node, Execute { place, command, proposal }, haste).await
+    leader_calls::at_leader(node, Execute { place, command, proposal }, queue_timeout).await
 }
 
 /// Stamps a command and proposes it to a group that this node leads.
@@ -204,13 +204,13 @@ pub(crate) fn propose_here<R: Runtime>(
     propose_as_leader(node, group, Box::new(command), proposal, Duration::ZERO)
 }
 
-/// `haste`: see [`admission::haste`].
+/// `queue_timeout`: see [`admission::queue_timeout`].
 async fn propose_as_leader<R: Runtime>(
     node: &Node<R>,
     group: u32,
     mut command: Box<Command>,
     proposal: Proposal,
-    haste: Duration,
+    queue_timeout: Duration,
 ) -> Result<Reply, Error> {
     if group == METADATA_GROUP {
         admit_level(node, &command)?;
@@ -233,7 +233,7 @@ async fn propose_as_leader<R: Runtime>(
             }
         }
     }
-    let _pass = admission::let_command_in(node, group, &command, haste).await?;
+    let _permit = admission::acquire_for_command(node, group, &command, queue_timeout).await?;
     let pinned = version_facts::complete(node, group, &mut command)?;
     let reply = stamp_and_propose(node, group, *command, proposal).await;
     if let (Some(pinned), Ok(_)) = (pinned, &reply) {
@@ -286,7 +286,7 @@ pub(crate) fn stamp_and_propose<R: Runtime>(
         false => Span::none(),
     };
     async move {
-        let under_way = UnderWay::begin(node, is_new_work);
+        let in_flight = InFlight::begin(node, is_new_work);
         let consensus = node.group(group)?;
         let outcome = match reserved {
             None => answered(node, group, consensus.propose(entry).instrument(span).await, subject),
@@ -303,7 +303,7 @@ pub(crate) fn stamp_and_propose<R: Runtime>(
             }
         };
         if outcome.is_ok() {
-            under_way.answered();
+            in_flight.completed();
         }
         measured.ended(R::Instant::now() - begun, outcome.as_ref().err());
         outcome

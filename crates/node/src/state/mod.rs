@@ -50,7 +50,7 @@ use crate::lock;
 use crate::metrics::{Meter, Queues};
 use crate::namespace_registry::Registry;
 use crate::state::access::KnownAccess;
-use crate::state::admission::Gate;
+use crate::state::admission::Limiter;
 use crate::state::archived::Archived;
 use crate::state::cluster::{Members, ReplicaAssignments};
 use crate::state::deployments::KnownDeployments;
@@ -93,11 +93,11 @@ pub(crate) struct NodeState {
     pub(crate) unusable: Mutex<BTreeSet<u32>>,
     /// By number of the group. There is one for every group that can ever exist.
     groups: Vec<GroupState>,
-    /// Where new commands and lists wait for their turn.
-    pub(crate) new_commands: Arc<Gate>,
-    pub(crate) lists: Arc<Gate>,
-    /// Commands that were proposed and are not answered yet.
-    pub(crate) under_way: AtomicUsize,
+    /// Admission control for new commands, and for lists and counts.
+    pub(crate) command_limiter: Arc<Limiter>,
+    pub(crate) list_limiter: Arc<Limiter>,
+    /// Commands that were proposed and have not completed yet.
+    pub(crate) in_flight: AtomicUsize,
     /// Bytes applied since the last flush.
     pub(crate) unflushed_bytes: AtomicU64,
     pub(crate) flush_wanted: Notify,
@@ -136,9 +136,9 @@ impl NodeState {
             lent_views: LentViews::default(),
             unusable: Mutex::default(),
             groups: (0..groups).map(|_| GroupState::default()).collect(),
-            new_commands: Gate::for_commands(),
-            lists: Gate::for_lists(),
-            under_way: AtomicUsize::new(0),
+            command_limiter: Limiter::for_commands(),
+            list_limiter: Limiter::for_lists(),
+            in_flight: AtomicUsize::new(0),
             unflushed_bytes: AtomicU64::new(0),
             flush_wanted: Notify::new(),
             level,

@@ -1,4 +1,4 @@
-//! A node that has more to do than it can: what has begun goes on, new work waits for its turn, and one namespace does not keep another waiting.
+//! Overload: work that has begun goes on, new work is queued or rejected, and one namespace does not starve another.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -18,7 +18,7 @@ use mainstay_storage::{MemoryLog, MemoryState};
 use crate::cluster::{Cluster, execution, namespace, start_workflow};
 use crate::faulty::{Damage, Faulty};
 
-/// Calls of the greedy namespace that are always open. So slow a node needs many times longer for them than a call waits.
+/// Concurrent calls of the greedy namespace. So slow a node needs many times the queue timeout for them.
 const CALLS: usize = 4_000;
 const ROW_TAKES: Duration = Duration::from_micros(500);
 const WORKFLOWS: usize = 12;
@@ -46,7 +46,7 @@ async fn start(node: &Host, namespace: &Namespace, id: String) -> Result<(), Err
     node.execute(command).await.map(drop)
 }
 
-/// Starts workflows from many callers at once, each of which comes again when it is refused.
+/// Starts workflows from many callers at once, each of which retries when it is rejected.
 struct Flood {
     is_over: AtomicBool,
     refused: AtomicU64,
@@ -76,7 +76,7 @@ async fn take(node: &Host, namespace: &Namespace) -> WorkflowTask {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn answers_pass_while_starts_are_refused_and_namespaces_share() {
+async fn workers_go_on_while_starts_are_rejected_and_namespaces_share() {
     let state = Faulty { disk: Arc::<MemoryState>::default(), damage: Damage::default(), row_takes: ROW_TAKES };
     let stores = Stores { log: Arc::new(MemoryLog::default()), state: Arc::new(state) };
     let namespaces = vec!["modest".into(), "greedy".into()];
@@ -101,18 +101,21 @@ async fn answers_pass_while_starts_are_refused_and_namespaces_share() {
     let mut refused = 0;
     for (number, task) in tasks.into_iter().enumerate() {
         let request = api::RespondWorkflowTaskCompletedRequest::default();
-        node.complete_workflow_task(modest.clone(), task.token, request).await.expect("answers are never refused");
+        node.complete_workflow_task(modest.clone(), task.token, request)
+            .await
+            .expect("responses of workers are never rejected");
         while start(&node, &modest, format!("during-{number}")).await.is_err() {
             refused += 1;
         }
     }
     assert!(refused < WORKFLOWS / 2, "each namespace has its turn");
-    assert!(node.lobby(modest.clone(), WITHIN).is_none(), "only the greedy wait undecoded");
-    let (hasty, begun) = (Duration::from_secs(1), Instant::now());
-    let lobby = std::iter::repeat_with(|| node.lobby(greedy.clone(), hasty).expect("its line is long")).take(CALLS);
-    let turns = futures_util::future::join_all(lobby).await;
-    assert!(matches!(turns.last(), Some(Err(Error::ResourceExhausted { .. }))));
-    assert!(begun.elapsed() > hasty.mul_f64(0.9), "who is refused early comes again");
+    assert!(node.pre_decode_wait(modest.clone(), WITHIN).is_none(), "only the greedy wait undecoded");
+    let (timeout, begun) = (Duration::from_secs(1), Instant::now());
+    let waits = std::iter::repeat_with(|| node.pre_decode_wait(greedy.clone(), timeout).expect("its queue is long"))
+        .take(CALLS);
+    let outcomes = futures_util::future::join_all(waits).await;
+    assert!(matches!(outcomes.last(), Some(Err(Error::ResourceExhausted { .. }))));
+    assert!(begun.elapsed() > timeout.mul_f64(0.9), "a caller that is rejected early retries");
     assert!(!calls.iter().any(tokio::task::JoinHandle::is_finished), "the flood goes on");
 
     flood.is_over.store(true, Ordering::Relaxed);
@@ -123,7 +126,7 @@ async fn answers_pass_while_starts_are_refused_and_namespaces_share() {
     node.stop().await;
 }
 
-/// Whether a signal of a caller with little time is refused sooner than one whose caller's time is not known.
+/// Whether a signal with a short deadline is rejected sooner than one without a deadline.
 async fn is_refused_in_time(node: Host) -> bool {
     const USUALLY: Duration = Duration::from_secs(4);
     let request = api::SignalWorkflowExecutionRequest {
@@ -135,15 +138,15 @@ async fn is_refused_in_time(node: Host) -> bool {
     let command =
         Command { namespace_id: namespace(&node).id.clone(), workflow_id: "w".into(), op, ..Command::default() };
     let begun = Instant::now();
-    let answer = node.with_patience(Duration::from_millis(300)).execute(command).await;
-    matches!(answer, Err(Error::ResourceExhausted { .. })) && begun.elapsed() < USUALLY
+    let response = node.with_deadline(Duration::from_millis(300)).execute(command).await;
+    matches!(response, Err(Error::ResourceExhausted { .. })) && begun.elapsed() < USUALLY
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 8)]
-async fn a_leader_refuses_before_the_caller_of_any_node_gives_up() {
+async fn a_leader_rejects_before_the_deadline_whichever_node_is_called() {
     let cluster = Cluster::slow(3, 4 * ROW_TAKES).await;
     start_workflow(cluster.node(0), "w").await;
-    // All are for one workflow, so two of the nodes pass them on.
+    // All are for one workflow, so two of the nodes forward them.
     let calls: Vec<_> =
         (0..1_500).map(|number| tokio::spawn(is_refused_in_time(cluster.node(number % 3).clone()))).collect();
     let mut refused = [0; 3];

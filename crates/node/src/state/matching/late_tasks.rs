@@ -1,8 +1,10 @@
-//! Tells whether workers are behind, by how long tasks have waited when they leave their queues.
+//! Worker backlog detection, by how long tasks have waited when they leave their queues.
 //!
-//! A leader sees this of its own tasks, whichever node has their queue. A queue that nobody polls does not count, nor one that is a small part of the work.
+//! A leader sees this for its own tasks, whichever node owns their queue. A queue that nobody polls does not count, nor
+//! one that is a small part of the work.
 //!
-//! A row that is removed does not say when it was made. But a shard numbers its tasks in order, so it is enough to know how far it had got a while ago.
+//! A removed row does not say when it was created. But a shard numbers its tasks in order, so it is enough to know how
+//! far it had got a while ago.
 
 use std::collections::BTreeMap;
 
