@@ -52,8 +52,8 @@ pub const OPERATION_RAISE_LEVEL: u32 = 2;
 /// `PutAccess`, the operation that sets API keys and other rows of access control.
 pub const OPERATION_PUT_ACCESS: u32 = 2;
 
-/// Clusters are backed up and restored: groups stand still for it, schedules can pass over what they missed, `ReleaseCluster` lets a restored
-/// cluster work, and `ReportBackup` notes the last backup.
+/// Clusters are backed up and restored: groups have write barriers, schedules can skip what they missed,
+/// `ReleaseCluster` lets a restored cluster work, and `ReportBackup` records the last backup.
 pub const BACKUPS: u32 = 2;
 
 /// `PutArchive`, the operation that says where the cluster archives itself.

@@ -56,7 +56,7 @@ pub fn back_up(node: Node) -> Boxed<Result<BackupParts, Error>> {
     of(node)
 }
 
-/// [`Service::report_backup`]: there is a whole backup.
+/// [`Service::report_backup`]: a backup is complete.
 #[must_use]
 pub fn report_backup(node: Node, backup: BackupRecord) -> Boxed<Result<(), Error>> {
     Box::pin(async move { Service::report_backup(&node, backup).await })
@@ -68,10 +68,10 @@ pub fn put_archive(node: Node, archive: ArchiveRecord) -> Boxed<Result<Option<Ar
     Box::pin(async move { Service::put_archive(&node, archive).await })
 }
 
-/// [`mainstay_node::Node::archive_moment`]: how far all groups are.
+/// [`mainstay_node::Node::archive_restore_point`]: the log positions of all groups.
 #[must_use]
-pub fn archive_moment(node: Node) -> Boxed<Result<BackupPoint, Error>> {
-    Box::pin(async move { node.archive_moment().await })
+pub fn archive_restore_point(node: Node) -> Boxed<Result<BackupPoint, Error>> {
+    Box::pin(async move { node.archive_restore_point().await })
 }
 
 /// [`mainstay_node::Node::log_part`]: what a group logged behind an entry.

@@ -24,13 +24,13 @@ const DAY_NS: i64 = 86_400_000_000_000;
 /// What operators should know of a node, for as long as it is so. Whoever starts the node finds it out.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Remarks {
-    /// What must be mended.
+    /// What must be fixed.
     pub problems: Vec<String>,
     /// What is no problem yet.
     pub remarks: Vec<String>,
 }
 
-/// How the archive is, as the node says that writes it. On other nodes there is nothing in it.
+/// The status of the archive, on the node that writes it. Empty on other nodes.
 pub type ArchiveNote = Arc<Mutex<Option<ArchiveStatus>>>;
 
 /// The settings of a node.
@@ -47,7 +47,7 @@ pub struct Config {
     pub level: Arc<FeatureLevel>,
     /// What operators should know of this node.
     pub remarks: Arc<Mutex<Remarks>>,
-    /// What whoever archives the cluster on this node says of the archive.
+    /// The status that the archiver on this node reports.
     pub archive: ArchiveNote,
     /// How large the stores may become.
     pub budget: Budget,

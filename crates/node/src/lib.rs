@@ -42,7 +42,7 @@ mod workers;
 mod workflows;
 
 pub use backup::first_node::FirstNode;
-pub use backup::remains::{Hopeless, Remains, Replica, Survivor, follow_log, range_of};
+pub use backup::surviving_replicas::{RecoveryError, Replica, SurvivingReplicas, Survivor, follow_log, range_of};
 pub use cluster::forming::Forming;
 pub use cluster::members::REMOVED;
 pub use cluster::upgrade::LEVEL_RISES_AFTER;

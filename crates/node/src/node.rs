@@ -132,10 +132,11 @@ impl<R: Runtime> Node<R> {
         }
     }
 
-    /// Returns when the cluster works, since one that was restored from a backup does nothing at first. False if the node stops before.
-    pub(crate) async fn until_it_works(&self) -> bool {
+    /// Returns when the cluster is not held, as one that was restored from a backup is at first. False if the node
+    /// stops before.
+    pub(crate) async fn until_released(&self) -> bool {
         let restored = &self.state().restored;
-        !restored.is_held() || matches!(select2(restored.works(), self.stopping()).await, Select2::First(()))
+        !restored.is_held() || matches!(select2(restored.released(), self.stopping()).await, Select2::First(()))
     }
 
     pub(crate) fn is_stopped(&self) -> bool {

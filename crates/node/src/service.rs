@@ -175,7 +175,7 @@ pub struct Access {
     pub settings: AccessRecord,
 }
 
-/// What a cluster held at one moment, part by part.
+/// The contents of a cluster at one restore point, as a stream of parts.
 pub type BackupParts = Pin<Box<dyn Stream<Item = Result<BackupPart, Error>> + Send>>;
 
 /// The operations of a node. A caller may drop any of these futures at any time; what was acknowledged is not lost by
@@ -501,16 +501,16 @@ pub trait Service: Clone + Send + Sync + 'static {
         action: mainstay_api::admin::UpgradeAction,
     ) -> impl Future<Output = Result<u32, Error>> + Send;
 
-    /// Everything that the cluster holds, as of one moment.
+    /// Everything that the cluster holds, as of one restore point.
     fn back_up(&self) -> impl Future<Output = Result<BackupParts, Error>> + Send;
 
-    /// Notes that a backup is whole where it was written.
+    /// Records that a backup was written completely.
     fn report_backup(&self, backup: BackupRecord) -> impl Future<Output = Result<(), Error>> + Send;
 
-    /// Has the cluster archive itself from now on, or not any more. Answers what is decided.
+    /// Starts or stops continuous archiving. Returns the stored setting.
     fn put_archive(&self, archive: ArchiveRecord) -> impl Future<Output = Result<Option<ArchiveRecord>, Error>> + Send;
 
-    /// Lets a restored cluster begin to work, or tells what would happen.
+    /// Releases a restored cluster, or reports what a release would do.
     fn release_cluster(
         &self,
         request: ReleaseClusterRequest,

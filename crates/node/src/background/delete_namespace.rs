@@ -56,7 +56,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     let mut all: BTreeMap<String, Progress> = BTreeMap::new();
     let mut batch_size = BatchSize::new(ROWS[0], ROWS[1]);
     while !node.is_stopped() {
-        if !node.until_it_works().await {
+        if !node.until_released().await {
             return;
         }
         let mut more = false;

@@ -112,7 +112,7 @@ fn keep_log<R: Runtime>(node: &Node<R>) {
     let log_bytes = i64::try_from(node.0.log_bytes.load(Ordering::Relaxed)).unwrap_or(i64::MAX);
     let is_kept = node.archive_record().is_some() && node.0.room.load(Ordering::Relaxed) > log_bytes;
     let is_writer = node.archive_to_write().is_some();
-    let after = node.state().archived.keep_after(node.now(), node.log_ends(), is_writer);
+    let after = node.state().log_retention.keep_after(node.now(), node.log_ends(), is_writer);
     for (number, group) in node.groups().enumerate() {
         group.keep_log_after(is_kept.then(|| after.get(number).copied().unwrap_or_default()));
     }

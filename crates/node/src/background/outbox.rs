@@ -52,7 +52,7 @@ impl Envelope {
 pub(crate) async fn run<R: Runtime>(node: Node<R>, source: u32) {
     let mut tell_low_water_marks = false;
     while !node.is_stopped() {
-        if !node.until_it_works().await {
+        if !node.until_released().await {
             return;
         }
         let Some(state) = node.state().group(source) else { return };

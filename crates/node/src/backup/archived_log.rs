@@ -1,5 +1,5 @@
-//! What whoever archives the cluster needs of a node: where to, moments, and the log between them. That the log is kept until it is archived
-//! is seen to where logs are purged ([`crate::background`]).
+//! Log archiving for point-in-time recovery, the node's part: the archive's settings, restore points, and the log
+//! between them. [`crate::background`] keeps the log until it is archived.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,31 +24,31 @@ use crate::{lock, unreadable};
 const ADDRESS_MAX: usize = 2_000;
 
 impl<R: Runtime> Node<R> {
-    /// Where the cluster archives itself, if this node is the one to do it now.
+    /// The archive's settings, if this node is the one to write it now.
     #[must_use]
     pub fn archive_to_write(&self) -> Option<ArchiveRecord> {
         let works = self.state().leads(METADATA_GROUP) && !self.state().restored.is_held() && !self.is_stopped();
         self.archive_record().filter(|_| works)
     }
 
-    /// Where the cluster archives itself, as far as this node has heard.
+    /// The archive's settings, as far as this node has applied them.
     #[must_use]
     pub fn archive_record(&self) -> Option<ArchiveRecord> {
         self.shard(METADATA_GROUP).ok()?.archive().ok()?
     }
 
-    /// What this node tells operators of the archive, for whoever writes it.
+    /// Where the archiver puts the status that this node reports.
     #[must_use]
     pub fn archive_note(&self) -> ArchiveNote {
         Arc::clone(&self.config().archive)
     }
 
-    /// A moment at which the states of all groups fit each other.
+    /// A restore point: log positions at which the states of all groups are consistent.
     ///
     /// # Errors
-    /// If there is none now.
-    pub async fn archive_moment(&self) -> Result<BackupPoint, Error> {
-        restore_point::moment(self).await
+    /// If the write barrier fails, or the cluster cannot be backed up now.
+    pub async fn archive_restore_point(&self) -> Result<BackupPoint, Error> {
+        restore_point::log_positions(self).await
     }
 
     /// The last entry of each group, as far as this node knows. The greatest number stands for a group that has no replica here: there may
@@ -69,19 +69,19 @@ impl<R: Runtime> Node<R> {
         if self.has_replica(group) {
             return self.group(group)?.log_part(after, upto).await.map_err(unreadable);
         }
-        let asked = peer::ReadLog { from: after.map_or(0, |after| after + 1), upto };
-        let read = leader_calls::at_leader(self, ReadLog { group, asked }, Duration::ZERO).await?;
+        let request = peer::ReadLog { from: after.map_or(0, |after| after + 1), upto };
+        let read = leader_calls::at_leader(self, ReadLog { group, request }, Duration::ZERO).await?;
         Ok((!read.is_purged).then_some(LogPart { upto: read.upto, commands: read.commands }))
     }
 
-    /// Notes what this node lacks to write the archive, such as its key. It leaves that to another one then.
-    pub fn note_archive_hindrance(&self, hindrance: Option<String>) {
-        self.state().archived.note_hindrance(hindrance);
+    /// Records why this node could not write the archive, such as a missing key. Another node is then preferred.
+    pub fn note_archive_preflight_error(&self, preflight_error: Option<String>) {
+        self.state().log_retention.note_preflight_error(preflight_error);
     }
 
-    /// Notes up to which entry each group is archived. None: this node archives no more.
+    /// Records up to which entry each group is archived. `None`: this node no longer archives.
     pub fn note_archived(&self, upto: Option<Vec<u64>>) {
-        self.state().archived.note(upto);
+        self.state().log_retention.note_archived(upto);
     }
 }
 
@@ -89,7 +89,7 @@ impl<R: Runtime> Node<R> {
 #[derive(Clone)]
 pub(crate) struct ReadLog {
     pub(crate) group: u32,
-    pub(crate) asked: peer::ReadLog,
+    pub(crate) request: peer::ReadLog,
 }
 
 impl LeaderCall for ReadLog {
@@ -101,11 +101,11 @@ impl LeaderCall for ReadLog {
     }
 
     fn message(&self) -> call::Call {
-        call::Call::ReadLog(self.asked)
+        call::Call::ReadLog(self.request)
     }
 
     async fn run<R: Runtime>(self, node: &Node<R>, _: Attempt) -> Result<peer::LogRead, Error> {
-        let peer::ReadLog { from, upto } = self.asked;
+        let peer::ReadLog { from, upto } = self.request;
         let part = node.group(self.group)?.log_part(from.checked_sub(1), upto).await.map_err(unreadable)?;
         Ok(match part {
             Some(LogPart { upto, commands }) => peer::LogRead { is_purged: false, upto, commands },
@@ -114,8 +114,9 @@ impl LeaderCall for ReadLog {
     }
 }
 
-/// Up to when everything is in the archive, in nanoseconds since 1970, if this node is to write it; 0 if not. A node that did not come to it
-/// yet tells when the archive was begun, so that an archive which nobody can write to looks as old as it is.
+/// The time up to which the archive is complete, in nanoseconds since 1970, if this node is to write it; otherwise 0.
+/// Until its archiver reports, that is the archive's beginning, so an archive that nobody can write looks as old as it
+/// is.
 pub(crate) fn archived_until<R: Runtime>(node: &Node<R>) -> i64 {
     let noted = lock(&node.config().archive).as_ref().map_or(0, |note| note.complete_ns);
     node.archive_to_write().map_or(0, |record| noted.max(record.begun_ns))
@@ -127,7 +128,7 @@ pub(crate) fn problem(note: Option<&ArchiveStatus>) -> Option<String> {
     Some(format!("the archive: {}; more: mainstay backup status", note.problem))
 }
 
-/// Says where the cluster archives itself. Answers what is decided.
+/// Starts or stops continuous archiving. Returns the stored setting.
 pub(crate) async fn decide<R: Runtime>(node: &Node<R>, wanted: ArchiveRecord) -> Result<Option<ArchiveRecord>, Error> {
     restore_point::check_level(node)?;
     let now = node.archive_record();

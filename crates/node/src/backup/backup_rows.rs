@@ -1,4 +1,4 @@
-//! The rows of a backup, read from one moment's views while the cluster works on.
+//! Streams the rows of a backup from the checkpoints of one restore point, while the cluster serves.
 
 use std::collections::VecDeque;
 use std::future::ready;
@@ -20,36 +20,35 @@ use crate::peer_messages::Wire;
 use crate::routing::full_disks;
 use crate::routing::leader_calls;
 use crate::service::BackupParts;
-use crate::state::lent_views::KEPT_FOR;
+use crate::state::remote_checkpoints::LEASE;
 use crate::unreadable;
 
-/// How often lenders are asked to keep their views, so that none is closed while rows of others are read.
-const KEEP_EVERY: Duration = Duration::from_secs(30);
-const _: () =
-    assert!(3 * KEEP_EVERY.as_nanos() < KEPT_FOR.as_nanos() as u128, "a view would be closed in a short pause");
-/// How long another node may take to answer.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(30);
+/// How often the leases of remote checkpoints are renewed, so that none expires while other rows are read.
+const RENEW_EVERY: Duration = Duration::from_secs(30);
+const _: () = assert!(3 * RENEW_EVERY.as_nanos() < LEASE.as_nanos() as u128, "a lease would expire in a short pause");
+/// The timeout of calls to other nodes.
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A node that lends a view, for a group that has no replica here.
-pub(crate) struct Lender {
+/// The node that has the checkpoint of a group without a usable replica here.
+pub(crate) struct RemoteSource {
     pub(crate) group: u32,
     pub(crate) node: u64,
 }
 
-/// What all groups hold at one moment.
-pub(crate) struct View<R: Runtime> {
-    pub(crate) own: Box<dyn StateView>,
-    pub(crate) lenders: Vec<Lender>,
-    /// By which lenders know what they lent.
+/// The state of all groups at one restore point.
+pub(crate) struct Checkpoints<R: Runtime> {
+    pub(crate) local: Box<dyn StateView>,
+    pub(crate) remote: Vec<RemoteSource>,
+    /// The id by which other nodes find their checkpoints for this backup.
     pub(crate) backup: u64,
-    /// When the lenders were asked last to keep their views.
-    kept: R::Instant,
+    /// When the leases of the remote checkpoints were last renewed.
+    renewed: R::Instant,
 }
 
-impl<R: Runtime> View<R> {
-    /// A view of this node's store. Lenders are added.
-    pub(crate) fn new(own: Box<dyn StateView>) -> Self {
-        Self { own, lenders: Vec::new(), backup: R::random() as u64, kept: R::Instant::now() }
+impl<R: Runtime> Checkpoints<R> {
+    /// Begins with the checkpoint of this node's store. The caller adds the remote ones.
+    pub(crate) fn new(local: Box<dyn StateView>) -> Self {
+        Self { local, remote: Vec::new(), backup: R::random() as u64, renewed: R::Instant::now() }
     }
 }
 
@@ -61,100 +60,100 @@ struct Range {
 }
 
 /// The rows that are still to be sent.
-struct Rest<R: Runtime> {
+struct Cursor<R: Runtime> {
     node: Node<R>,
     /// None once everything was sent.
-    view: Option<View<R>>,
+    checkpoints: Option<Checkpoints<R>>,
     ranges: VecDeque<Range>,
 }
 
-/// The point first, then all rows, then an empty part.
-pub(crate) fn parts<R: Runtime>(node: Node<R>, view: View<R>, point: BackupPoint) -> BackupParts {
+/// The restore point first, then all rows, then an empty part.
+pub(crate) fn parts<R: Runtime>(node: Node<R>, checkpoints: Checkpoints<R>, point: BackupPoint) -> BackupParts {
     let range = |group: &BackupGroup| {
         let (_, from, to, _) = node.shard(group.group).ok()?.range();
         Some(Range { group: group.group, from, to })
     };
     let ranges = point.groups.iter().filter_map(range).collect();
-    let rest = stream::try_unfold(Rest { node, view: Some(view), ranges }, next_part);
+    let rows = stream::try_unfold(Cursor { node, checkpoints: Some(checkpoints), ranges }, next_part);
     let first = BackupPart { point: Some(point), ..BackupPart::default() };
-    Box::pin(stream::once(ready(Ok(first))).chain(rest))
+    Box::pin(stream::once(ready(Ok(first))).chain(rows))
 }
 
-async fn next_part<R: Runtime>(mut rest: Rest<R>) -> Result<Option<(BackupPart, Rest<R>)>, Error> {
-    let Some(mut view) = rest.view.take() else { return Ok(None) };
-    while let Some(mut range) = rest.ranges.pop_front() {
-        // The view keeps files that would be deleted otherwise.
-        if full_disks::is_full(&rest.node) {
+async fn next_part<R: Runtime>(mut cursor: Cursor<R>) -> Result<Option<(BackupPart, Cursor<R>)>, Error> {
+    let Some(mut checkpoints) = cursor.checkpoints.take() else { return Ok(None) };
+    while let Some(mut range) = cursor.ranges.pop_front() {
+        // The checkpoint pins files that would be deleted otherwise.
+        if full_disks::is_full(&cursor.node) {
             return Err(Error::ResourceExhausted {
                 cause: ResourceExhaustedCause::PersistenceStorageLimit,
-                message: "the server's disk is full, so the backup was given up; make room there first".into(),
+                message: "the server's disk is full, so the backup was aborted; free disk space first".into(),
             });
         }
-        let lender = view.lenders.iter().find(|lender| lender.group == range.group).map(|lender| lender.node);
-        let part = match lender {
-            Some(lender) => read_lent(&rest.node, lender, view.backup, &range).await?,
+        let source = checkpoints.remote.iter().find(|source| source.group == range.group).map(|source| source.node);
+        let part = match source {
+            Some(source) => read_remote(&cursor.node, source, checkpoints.backup, &range).await?,
             None => {
-                let (own, from, to) = (view.own, range.from.clone(), range.to.clone());
-                let (own, part) = R::disk(move || {
-                    let part = read_part(&*own, &from, &to);
-                    (own, part)
+                let (local, from, to) = (checkpoints.local, range.from.clone(), range.to.clone());
+                let (local, part) = R::disk(move || {
+                    let part = read_part(&*local, &from, &to);
+                    (local, part)
                 })
                 .await;
-                view.own = own;
+                checkpoints.local = local;
                 part.map_err(unreadable)?
             }
         };
-        if view.kept + KEEP_EVERY < R::Instant::now() {
-            keep_lent(&rest.node, &view, false).await?;
-            view.kept = R::Instant::now();
+        if checkpoints.renewed + RENEW_EVERY < R::Instant::now() {
+            renew_remote(&cursor.node, &checkpoints, false).await?;
+            checkpoints.renewed = R::Instant::now();
         }
         if let Some((rows, next)) = part {
             let group = range.group;
             range.from = next;
-            rest.ranges.push_front(range);
-            rest.view = Some(view);
-            return Ok(Some((BackupPart { point: None, group, rows }, rest)));
+            cursor.ranges.push_front(range);
+            cursor.checkpoints = Some(checkpoints);
+            return Ok(Some((BackupPart { point: None, group, rows }, cursor)));
         }
     }
-    // Who cannot be told lets its view go by itself.
-    let _told = keep_lent(&rest.node, &view, true).await;
-    // Away from the async workers: files are removed.
-    R::disk(move || drop(view.own)).await;
-    Ok(Some((BackupPart::default(), rest)))
+    // If a node cannot be reached, its lease expires.
+    let _ended = renew_remote(&cursor.node, &checkpoints, true).await;
+    // On a blocking thread, because this deletes files.
+    R::disk(move || drop(checkpoints.local)).await;
+    Ok(Some((BackupPart::default(), cursor)))
 }
 
 /// Rows of a group that has no replica here, and the key at which those after them begin.
-async fn read_lent<R: Runtime>(
+async fn read_remote<R: Runtime>(
     node: &Node<R>,
-    lender: u64,
+    source: u64,
     backup: u64,
     range: &Range,
 ) -> Result<Option<(Bytes, Vec<u8>)>, Error> {
-    let asked = ReadView { backup, group: range.group, from: range.from.clone().into() };
-    let ViewRows { rows, next } = ask(node, lender, "ReadView", call::Call::ReadView(asked)).await?;
+    let request = ReadView { backup, group: range.group, from: range.from.clone().into() };
+    let ViewRows { rows, next } = call_source(node, source, "ReadView", call::Call::ReadView(request)).await?;
     Ok((!rows.is_empty()).then(|| (rows, next.into())))
 }
 
-/// Has all lenders keep their views, or let them go.
-async fn keep_lent<R: Runtime>(node: &Node<R>, view: &View<R>, ends: bool) -> Result<(), Error> {
-    let mut lenders: Vec<u64> = view.lenders.iter().map(|lender| lender.node).collect();
-    lenders.sort_unstable();
-    lenders.dedup();
-    for lender in lenders {
-        let asked = KeepView { backup: view.backup, ends };
-        ask::<R, ()>(node, lender, "KeepView", call::Call::KeepView(asked)).await?;
+/// Renews the leases of all remote checkpoints, or ends them.
+async fn renew_remote<R: Runtime>(node: &Node<R>, checkpoints: &Checkpoints<R>, ends: bool) -> Result<(), Error> {
+    let mut nodes: Vec<u64> = checkpoints.remote.iter().map(|source| source.node).collect();
+    nodes.sort_unstable();
+    nodes.dedup();
+    for source in nodes {
+        let request = KeepView { backup: checkpoints.backup, ends };
+        call_source::<R, ()>(node, source, "KeepView", call::Call::KeepView(request)).await?;
     }
     Ok(())
 }
 
-async fn ask<R: Runtime, T: Wire>(
+async fn call_source<R: Runtime, T: Wire>(
     node: &Node<R>,
-    lender: u64,
+    source: u64,
     name: &'static str,
     call: call::Call,
 ) -> Result<T, Error> {
     let lost = |error: PeerError| {
-        Error::Unavailable(format!("a node that took part in the backup does not answer any more ({error}); try again"))
+        Error::Unavailable(format!("a node that took part in the backup no longer responds ({error}); try again"))
     };
-    leader_calls::call_node(node, lender, (name, Role::History), call, ANSWERS_WITHIN).await.map_err(lost)?.result()
+    leader_calls::call_node(node, source, (name, Role::History), call, CALL_TIMEOUT).await.map_err(lost)?.result()
 }

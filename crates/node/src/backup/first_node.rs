@@ -1,7 +1,8 @@
-//! The stores of a new cluster's first node, which begins with the rows of a backup.
+//! Restore: fills the empty stores of a new cluster's first node with the rows of a backup.
 //!
-//! Every group begins with its rows, and with a log that begins behind them. The rows are those of the backup but for what tells of the old
-//! cluster's nodes and logs ([`mainstay_shard::settled`]). The new cluster is held until somebody releases it.
+//! Every group begins with its rows, and with a log that begins after them. The rows are those of the backup, without
+//! what refers to the old cluster's nodes and logs ([`mainstay_shard::settled`]). The new cluster is held until an
+//! operator releases it.
 
 use std::sync::Arc;
 

@@ -3,8 +3,9 @@
 pub(crate) mod archived_log;
 pub(crate) mod backup_rows;
 pub(crate) mod first_node;
-pub(crate) mod lent_views;
 pub(crate) mod release;
-pub(crate) mod remains;
+pub(crate) mod remote_checkpoints;
 mod replay;
 pub(crate) mod restore_point;
+pub(crate) mod surviving_replicas;
+pub(crate) mod write_barrier;

@@ -1,4 +1,4 @@
-//! Lets a cluster that was restored from a backup begin to work, after it was told what will happen then.
+//! Releases a cluster that is held after a restore. A dry run reports the work that is overdue.
 
 use std::time::Duration;
 
@@ -17,16 +17,16 @@ use crate::routing::propose::{self, Proposal};
 use crate::state::slots::Place;
 use crate::unreadable;
 
-/// Schedules that one entry has pass over what they missed.
-const TOGETHER: usize = 256;
+/// How many schedules skip their missed actions in one entry.
+const SKIP_BATCH: usize = 256;
 /// The metadata group's leader knows of the release before this node may.
 const HEARD_WITHIN: Duration = Duration::from_secs(2);
 
-/// Counts what is due in a group, and has schedules pass over what they missed, if that is wanted.
+/// Counts what is due in a group and, if requested, has schedules skip their missed actions.
 #[derive(Clone)]
 pub(crate) struct CountDue {
     pub(crate) group: u32,
-    pub(crate) asked: peer::CountDue,
+    pub(crate) request: peer::CountDue,
 }
 
 impl LeaderCall for CountDue {
@@ -38,13 +38,13 @@ impl LeaderCall for CountDue {
     }
 
     fn message(&self) -> call::Call {
-        call::Call::CountDue(self.asked)
+        call::Call::CountDue(self.request)
     }
 
     async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<DueWork, Error> {
         let (due, schedules) = due_now(node, attempt.group)?;
-        if self.asked.pass_over {
-            for rows in schedules.chunks(TOGETHER) {
+        if self.request.pass_over {
+            for rows in schedules.chunks(SKIP_BATCH) {
                 let fire = FireTimers { rows: rows.to_vec(), missed_until_ns: node.now().as_nanos() };
                 let command = Command { op: Some(Op::FireTimers(fire)), ..Command::default() };
                 propose::propose_here(node, attempt.group, command, Proposal::default()).await?;
@@ -81,9 +81,9 @@ fn due_now<R: Runtime>(node: &Node<R>, group: u32) -> Result<(DueWork, Vec<Timer
 async fn due_everywhere<R: Runtime>(node: &Node<R>, pass_over: bool) -> Result<DueWork, Error> {
     let mut all = DueWork::default();
     for group in 1..node.group_count() {
-        let asked = peer::CountDue { pass_over };
+        let request = peer::CountDue { pass_over };
         let DueWork { timers, schedules, closed } =
-            leader_calls::at_leader(node, CountDue { group, asked }, Duration::ZERO).await?;
+            leader_calls::at_leader(node, CountDue { group, request }, Duration::ZERO).await?;
         all.timers += timers;
         all.schedules += schedules;
         all.closed += closed;
@@ -91,15 +91,15 @@ async fn due_everywhere<R: Runtime>(node: &Node<R>, pass_over: bool) -> Result<D
     Ok(all)
 }
 
-/// Releases the cluster, or tells what would happen. Can be repeated.
+/// Releases the cluster, or reports what would happen. Idempotent.
 pub(crate) async fn release<R: Runtime>(
     node: &Node<R>,
     request: &ReleaseClusterRequest,
 ) -> Result<ReleaseClusterResponse, Error> {
     let restored = || node.state().restored.record().map(|record| (*record).clone());
     let Some(record) = restored() else {
-        let sentence = "this cluster was not restored from a backup: there is nothing to release";
-        return Err(Error::FailedPrecondition(sentence.into()));
+        let message = "this cluster was not restored from a backup: there is nothing to release";
+        return Err(Error::FailedPrecondition(message.into()));
     };
     if record.released_ns != 0 {
         return Ok(ReleaseClusterResponse { restored: Some(record), due: None });
@@ -111,7 +111,7 @@ pub(crate) async fn release<R: Runtime>(
     match request.missed() {
         MissedActions::Unspecified if due.schedules > 0 => {
             return Err(Error::FailedPrecondition(format!(
-                "{} schedules have missed actions; say whether they are to act late (--missed run) or to pass over them (--missed skip), since the \
+                "{} schedules have missed actions; say whether to run them late (--missed run) or to skip them (--missed skip), since the \
                  old cluster may have acted",
                 due.schedules
             )));
@@ -123,6 +123,6 @@ pub(crate) async fn release<R: Runtime>(
     }
     let command = Command { op: Some(Op::ReleaseCluster(Empty {})), ..Command::default() };
     propose::propose(node, METADATA_GROUP, command).await?;
-    let _heard = node.within(R::Instant::now() + HEARD_WITHIN, node.state().restored.works()).await;
+    let _heard = node.within(R::Instant::now() + HEARD_WITHIN, node.state().restored.released()).await;
     Ok(ReleaseClusterResponse { restored: restored(), due: Some(due) })
 }

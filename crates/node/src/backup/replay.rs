@@ -1,7 +1,7 @@
-//! A new cluster's first node that begins with the rows of a backup, and with what was logged after them.
+//! Point-in-time recovery: replays the archived log on the rows of a backup, in a new cluster's first node.
 //!
-//! The log means what it meant only on the rows as they were. So these are taken unchanged, the commands are applied, and then the rows become
-//! those of a new cluster.
+//! The log can be replayed only on the rows as they were. So they are written unchanged, the commands are applied, and
+//! only then are the rows converted for a new cluster.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -53,7 +53,7 @@ impl FirstNode<'_> {
         failure.map_or(Ok(()), |reason| Err(StorageError::Corrupt(reason)))
     }
 
-    /// Makes the rows of a group those of a new cluster. Answers the group's time. After this it can begin.
+    /// Converts the rows of a group for a new cluster, after which the group can begin. Returns the group's time.
     ///
     /// # Errors
     /// If a row does not decode, or the store fails.

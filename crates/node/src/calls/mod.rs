@@ -29,9 +29,9 @@ use mainstay_runtime::{Runtime, Select2, select2};
 use crate::background::batches::operations::FindResetPoint;
 use crate::background::discards;
 use crate::backup::archived_log::ReadLog;
-use crate::backup::lent_views::{self, LendView};
 use crate::backup::release::CountDue;
-use crate::backup::restore_point::StandStill;
+use crate::backup::remote_checkpoints::{self, CheckpointCall};
+use crate::backup::write_barrier::BarrierCall;
 use crate::calls::answer_query::AnswerQuery;
 use crate::calls::describe_batch::DescribeBatch;
 use crate::calls::describe_schedule::DescribeSchedule;
@@ -63,10 +63,10 @@ pub(crate) fn answer<R: Runtime>(node: Node<R>, attempt: Attempt, call: call::Ca
         C::ReadRows(asked) => lead(node, attempt, ReadRows { group, asked }),
         C::CountRows(asked) => lead(node, attempt, CountRows { group, asked }),
         C::ResetPoint(asked) => lead(node, attempt, FindResetPoint(asked)),
-        C::StandStill(asked) => lead(node, attempt, StandStill { group, asked }),
-        C::CountDue(asked) => lead(node, attempt, CountDue { group, asked }),
-        C::ReadLog(asked) => lead(node, attempt, ReadLog { group, asked }),
-        C::LendView(asked) => lead(node, attempt, LendView { group, asked }),
+        C::StandStill(asked) => lead(node, attempt, BarrierCall { group, request: asked }),
+        C::CountDue(asked) => lead(node, attempt, CountDue { group, request: asked }),
+        C::ReadLog(asked) => lead(node, attempt, ReadLog { group, request: asked }),
+        C::LendView(asked) => lead(node, attempt, CheckpointCall { group, request: asked }),
 
         C::CompleteTask(started) => lead(node, attempt, started),
         C::CompleteWorkflowTask(asked) => lead(node, attempt, asked),
@@ -90,8 +90,8 @@ pub(crate) fn answer<R: Runtime>(node: Node<R>, attempt: Attempt, call: call::Ca
         C::AwaitMetadata(asked) => {
             Box::pin(async move { own(node_calls::await_metadata(&node, &asked, attempt.time_left).await) })
         }
-        C::ReadView(asked) => Box::pin(async move { own(lent_views::read(&node, &asked).await) }),
-        C::KeepView(asked) => Box::pin(async move { own(lent_views::keep(&node, &asked).await) }),
+        C::ReadView(asked) => Box::pin(async move { own(remote_checkpoints::read(&node, &asked).await) }),
+        C::KeepView(asked) => Box::pin(async move { own(remote_checkpoints::renew_or_close(&node, &asked).await) }),
         C::PolledBuilds(asked) => at_once(Ok(node_calls::polled_builds(&node, &asked))),
         C::DescribeQueue(asked) => Box::pin(async move { own(node_calls::describe_queue(&node, asked).await) }),
         C::Unload(queue) => {

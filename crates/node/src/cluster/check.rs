@@ -83,9 +83,9 @@ fn problems(status: &GetClusterStatusResponse) -> Vec<String> {
     of_groups(&nodes, status.replicas_per_shard as usize, &mut found);
     for node in &nodes {
         found.extend(archived_log::problem(node.status.archive.as_ref()));
-        let (name, hindrance) = (&node.member.name, &node.status.archive_hindrance);
-        if !hindrance.is_empty() {
-            found.push(format!("node {name} cannot write the archive: {hindrance}"));
+        let (name, preflight_error) = (&node.member.name, &node.status.archive_hindrance);
+        if !preflight_error.is_empty() {
+            found.push(format!("node {name} cannot write the archive: {preflight_error}"));
         }
         found.extend(node.status.notices.iter().map(|notice| format!("node {}: {notice}", node.member.name)));
     }

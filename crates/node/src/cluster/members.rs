@@ -205,10 +205,10 @@ pub(crate) async fn balance<R: Runtime>(node: Node<R>) {
         if R::Instant::now() - settled.1 < SETTLED_AFTER {
             continue;
         }
-        let archivist = archivist(&node, &cluster).await;
+        let archiver = archiver(&node, &cluster).await;
         let wrong = (0..node.group_count()).filter(|group| node.state().leads(*group)).find_map(|group| {
             let by_number = || leader_of_able(group, able(&node, &cluster, group).iter()).copied();
-            let to = archivist.filter(|_| group == METADATA_GROUP).or_else(by_number)?;
+            let to = archiver.filter(|_| group == METADATA_GROUP).or_else(by_number)?;
             (to != node.id()).then_some((group, to))
         });
         if let Some((group, to)) = wrong
@@ -220,13 +220,13 @@ pub(crate) async fn balance<R: Runtime>(node: Node<R>) {
     }
 }
 
-/// The node that should lead the metadata group of a cluster that archives itself: the first one that has what the archive needs. If none has,
-/// this one stays. None if there is no archive, or another node leads.
-async fn archivist<R: Runtime>(node: &Node<R>, cluster: &ClusterRecord) -> Option<u64> {
+/// The node that should lead the metadata group of a cluster with an archive: the first one without a preflight error.
+/// If all have one, this node stays. `None` if there is no archive, or another node leads.
+async fn archiver<R: Runtime>(node: &Node<R>, cluster: &ClusterRecord) -> Option<u64> {
     node.archive_to_write()?;
     for id in able(node, cluster, METADATA_GROUP) {
         let can_write = if id == node.id() {
-            node.state().archived.hindrance().is_none()
+            node.state().log_retention.preflight_error().is_none()
         } else {
             let status = status::status_of(node, member(cluster, id)?).await;
             status.answers && status.archive_hindrance.is_empty()

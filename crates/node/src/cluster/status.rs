@@ -64,7 +64,7 @@ pub(crate) fn own_status<R: Runtime>(node: &Node<R>) -> NodeStatus {
         release_ran_s: node.level().record().ran().as_secs(),
         holds_level: node.level().record().is_held(),
         archive: lock(&node.config().archive).clone(),
-        archive_hindrance: node.state().archived.hindrance().unwrap_or_default(),
+        archive_hindrance: node.state().log_retention.preflight_error().unwrap_or_default(),
     }
 }
 

@@ -8,7 +8,6 @@
 
 pub(crate) mod access;
 pub(crate) mod admission;
-pub(crate) mod archived;
 pub(crate) mod cluster;
 pub(crate) mod deployments;
 pub(crate) mod discards;
@@ -16,10 +15,11 @@ pub(crate) mod full_disks;
 pub(crate) mod group;
 pub(crate) mod lagging_workers;
 pub(crate) mod leaving_workers;
-pub(crate) mod lent_views;
+pub(crate) mod log_retention;
 pub(crate) mod matching;
 pub(crate) mod outbox;
 pub(crate) mod queries;
+pub(crate) mod remote_checkpoints;
 pub(crate) mod restored;
 pub(crate) mod run_watchers;
 pub(crate) mod slots;
@@ -51,16 +51,16 @@ use crate::metrics::{Meter, Queues};
 use crate::namespace_registry::Registry;
 use crate::state::access::KnownAccess;
 use crate::state::admission::Limiter;
-use crate::state::archived::Archived;
 use crate::state::cluster::{Members, ReplicaAssignments};
 use crate::state::deployments::KnownDeployments;
 use crate::state::group::GroupState;
 use crate::state::lagging_workers::Lagging;
 use crate::state::leaving_workers::Leaving;
-use crate::state::lent_views::LentViews;
+use crate::state::log_retention::LogRetention;
 use crate::state::matching::Dispatch;
 use crate::state::queries::PendingQueries;
-use crate::state::restored::Restored;
+use crate::state::remote_checkpoints::RemoteCheckpoints;
+use crate::state::restored::RestoreState;
 use crate::state::run_watchers::RunWatchers;
 use crate::state::slots::Slots;
 use crate::state::updates::Updates;
@@ -86,9 +86,9 @@ pub(crate) struct NodeState {
     pub(crate) batches: Jobs,
     pub(crate) slots: Slots,
     pub(crate) replica_assignments: ReplicaAssignments,
-    pub(crate) restored: Restored,
-    pub(crate) archived: Archived,
-    pub(crate) lent_views: LentViews,
+    pub(crate) restored: RestoreState,
+    pub(crate) log_retention: LogRetention,
+    pub(crate) remote_checkpoints: RemoteCheckpoints,
     /// The groups that had no usable replica when `cluster::usable` last asked.
     pub(crate) unusable: Mutex<BTreeSet<u32>>,
     /// By number of the group. There is one for every group that can ever exist.
@@ -131,9 +131,9 @@ impl NodeState {
             batches: Jobs::default(),
             slots: Slots::new(shards),
             replica_assignments: ReplicaAssignments::default(),
-            restored: Restored::default(),
-            archived: Archived::default(),
-            lent_views: LentViews::default(),
+            restored: RestoreState::default(),
+            log_retention: LogRetention::default(),
+            remote_checkpoints: RemoteCheckpoints::default(),
             unusable: Mutex::default(),
             groups: (0..groups).map(|_| GroupState::default()).collect(),
             command_limiter: Limiter::for_commands(),

@@ -1,5 +1,5 @@
-//! Whether the cluster was restored from a backup, and whether it works yet. One that was restored is held at first: it does nothing to the
-//! outside world until somebody releases it.
+//! Whether the cluster was restored from a backup, and whether it was released. A restored cluster is held at first: it
+//! has no effect on the outside world until an operator releases it.
 //!
 //! A node that has not heard from the metadata group yet cannot tell, and does nothing either.
 
@@ -13,31 +13,32 @@ use tokio::sync::Notify;
 
 use crate::lock;
 
-/// Workers' answers that are remembered. If there were more, all are forgotten: then each is refused once more, which does no harm.
-const ANSWERS_MAX: usize = 100_000;
+/// How many responses of workers are remembered. Beyond that all are forgotten, and each is rejected once more, which
+/// is harmless.
+const RESPONSES_MAX: usize = 100_000;
 
-/// What a node knows of it.
+/// The restore state of the cluster, as this node knows it.
 #[derive(Default)]
-pub(crate) struct Restored {
+pub(crate) struct RestoreState {
     record: Mutex<Option<Arc<RestoredRecord>>>,
     is_known: AtomicBool,
-    works: AtomicBool,
+    is_released: AtomicBool,
     was_restored: AtomicBool,
-    began_to_work: Notify,
-    /// Which workers have answered about which runs.
-    answers: Mutex<BTreeSet<(RunId, String)>>,
+    on_release: Notify,
+    /// Which workers have responded about which runs.
+    responses: Mutex<BTreeSet<(RunId, String)>>,
 }
 
-impl Restored {
+impl RestoreState {
     /// What the metadata group says: none if the cluster was never restored.
     pub(super) fn learn(&self, record: Option<RestoredRecord>) {
-        let works = record.as_ref().is_none_or(|record| record.released_ns != 0);
+        let is_released = record.as_ref().is_none_or(|record| record.released_ns != 0);
         self.was_restored.store(record.is_some(), Ordering::Release);
         *lock(&self.record) = record.map(Arc::new);
-        self.works.store(works, Ordering::Release);
+        self.is_released.store(is_released, Ordering::Release);
         self.is_known.store(true, Ordering::Release);
-        if works {
-            self.began_to_work.notify_waiters();
+        if is_released {
+            self.on_release.notify_waiters();
         }
     }
 
@@ -48,7 +49,7 @@ impl Restored {
 
     /// Whether nothing may be done to the outside world.
     pub(crate) fn is_held(&self) -> bool {
-        !self.works.load(Ordering::Acquire)
+        !self.is_released.load(Ordering::Acquire)
     }
 
     /// Which backup the cluster was restored from, if it was.
@@ -57,9 +58,9 @@ impl Restored {
     }
 
     /// Returns when the cluster is not held.
-    pub(crate) async fn works(&self) {
+    pub(crate) async fn released(&self) {
         loop {
-            let began = self.began_to_work.notified();
+            let began = self.on_release.notified();
             if !self.is_held() {
                 return;
             }
@@ -67,13 +68,13 @@ impl Restored {
         }
     }
 
-    /// Notes that a worker answers about a run, and says whether it is the first time.
-    pub(crate) fn is_first_answer(&self, run: RunId, worker: &str) -> bool {
-        let mut answers = lock(&self.answers);
-        if answers.len() >= ANSWERS_MAX {
-            answers.clear();
+    /// Records a worker's response about a run. Returns whether it is the first.
+    pub(crate) fn is_first_response(&self, run: RunId, worker: &str) -> bool {
+        let mut responses = lock(&self.responses);
+        if responses.len() >= RESPONSES_MAX {
+            responses.clear();
         }
-        answers.insert((run, worker.to_owned()))
+        responses.insert((run, worker.to_owned()))
     }
 }
 
@@ -85,27 +86,27 @@ mod tests {
 
     #[test]
     fn nothing_is_done_before_it_is_known_that_it_may_be() {
-        let restored = Restored::default();
+        let restored = RestoreState::default();
         assert!(restored.is_held() && !restored.is_known() && restored.record().is_none());
         restored.learn(Some(RestoredRecord { taken_ns: 5, ..RestoredRecord::default() }));
-        let works = restored.works();
+        let released = restored.released();
         assert!(restored.is_held() && restored.is_known());
         restored.learn(Some(RestoredRecord { taken_ns: 5, released_ns: 9, ..RestoredRecord::default() }));
-        assert!(!restored.is_held() && works.now_or_never().is_some());
+        assert!(!restored.is_held() && released.now_or_never().is_some());
         assert_eq!(restored.record().map(|record| record.taken_ns), Some(5));
     }
 
     #[test]
     fn a_cluster_that_was_never_restored_works_at_once() {
-        let restored = Restored::default();
+        let restored = RestoreState::default();
         restored.learn(None);
         assert!(!restored.is_held() && restored.record().is_none());
     }
 
     #[test]
-    fn each_worker_answers_about_each_run_for_the_first_time() {
-        let (restored, run) = (Restored::default(), RunId::from_bytes);
-        assert!(restored.is_first_answer(run([1; 16]), "a") && !restored.is_first_answer(run([1; 16]), "a"));
-        assert!(restored.is_first_answer(run([1; 16]), "b") && restored.is_first_answer(run([2; 16]), "a"));
+    fn the_first_response_is_tracked_by_worker_and_run() {
+        let (restored, run) = (RestoreState::default(), RunId::from_bytes);
+        assert!(restored.is_first_response(run([1; 16]), "a") && !restored.is_first_response(run([1; 16]), "a"));
+        assert!(restored.is_first_response(run([1; 16]), "b") && restored.is_first_response(run([2; 16]), "a"));
     }
 }

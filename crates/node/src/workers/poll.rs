@@ -141,7 +141,7 @@ async fn begin_here<R: Runtime>(node: &Node<R>, group: u32, begin: BeginTask) ->
 
 /// Whether the cluster works before a poll ends: one that was restored from a backup gives out no tasks at first.
 async fn works_in_time<R: Runtime>(node: &Node<R>, deadline: R::Instant) -> bool {
-    !node.state().restored.is_held() || node.within(deadline, node.state().restored.works()).await.is_some()
+    !node.state().restored.is_held() || node.within(deadline, node.state().restored.released()).await.is_some()
 }
 
 pub(crate) async fn poll_workflow<R: Runtime>(

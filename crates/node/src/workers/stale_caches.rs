@@ -1,10 +1,12 @@
-//! Workers that went on running while their cluster was restored remember runs as they were after the backup.
+//! Cache invalidation after a restore: workers that kept running remember runs as they were after the backup.
 //!
-//! An SDK that has a run in its cache skips events with ids that it has seen, although they are others now. The workflow would stand still, or
-//! go on by what is no longer true. So each worker's first answer about a run that is older than the backup is refused as if its task were gone.
-//! On that SDKs drop the run from their cache. The task fails, and is given out again with the whole history.
+//! An SDK that has a run in its cache skips events with ids that it has seen, although they are different events now.
+//! The workflow would hang, or go on from a state that is no longer true. So each worker's first response about a run
+//! that is older than the backup is rejected as if its task were gone, which makes SDKs evict the run. The task fails,
+//! and is dispatched again with the whole history.
 //!
-//! Which workers have answered is only in the leader's memory: under the next leader each is refused once more. That costs an attempt.
+//! Only the leader's memory says which workers have responded: the next leader rejects each once more. That costs an
+//! attempt.
 
 use mainstay_api::log::command::Op;
 use mainstay_api::log::{Command, FailWorkflowTask, TaskToken};
@@ -18,8 +20,8 @@ use crate::routing::propose::{self, Proposal};
 use crate::workers::workflow_task::entity_of;
 use crate::workflows::history;
 
-/// Refuses an answer that may come from such a cache.
-pub(crate) async fn refuse_first_answer<R: Runtime>(
+/// Rejects a response that may come from such a cache.
+pub(crate) async fn reject_first_response<R: Runtime>(
     node: &Node<R>,
     group: u32,
     token: &TaskToken,
@@ -30,7 +32,7 @@ pub(crate) async fn refuse_first_answer<R: Runtime>(
     let worker = if request.worker_instance_key.is_empty() { &request.identity } else { &request.worker_instance_key };
     let record = history::read_record(node, group, &entity, run)?;
     let is_newer = record.start_ns > restored.taken_ns;
-    if is_newer || restored.released_ns == 0 || !node.state().restored.is_first_answer(run, worker) {
+    if is_newer || restored.released_ns == 0 || !node.state().restored.is_first_response(run, worker) {
         return Ok(());
     }
     let failure = api::RespondWorkflowTaskFailedRequest {

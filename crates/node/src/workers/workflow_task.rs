@@ -179,7 +179,7 @@ pub(crate) async fn complete_workflow<R: Runtime>(
     let (entity, run) = entity_of(&token)?;
     let group = node.route(&entity);
     if node.state().restored.record().is_some() {
-        Box::pin(stale_caches::refuse_first_answer(node, group, &token, &request)).await?;
+        Box::pin(stale_caches::reject_first_response(node, group, &token, &request)).await?;
     }
     let results = std::mem::take(&mut request.query_results);
     let held = node.state().queries.hold(&entity, run);

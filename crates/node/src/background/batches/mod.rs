@@ -58,7 +58,7 @@ const TRIES_MAX: u32 = 50;
 /// Makes sure that every running job has a task, until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     while !node.is_stopped() {
-        if !node.until_it_works().await {
+        if !node.until_released().await {
             return;
         }
         // If a shard cannot be read now, the next look reads it.

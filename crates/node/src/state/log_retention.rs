@@ -1,7 +1,7 @@
-//! How much of the log is to stay for the archive.
+//! Log retention for the archive: how much of each group's log must not be purged yet.
 //!
-//! One node archives, and only it knows how far it has come. Another one may have to go on with that at any time, so every node keeps what
-//! was logged within the last minutes.
+//! One node archives, and only it knows its progress. Another may have to take over at any time, so every node keeps
+//! the log of the last minutes.
 
 use std::sync::Mutex;
 
@@ -12,9 +12,9 @@ use crate::lock;
 /// What was logged within this time stays on every node, and at most within twice of it.
 const KEEP_FOR: Duration = Duration::from_secs(600);
 
-/// The last indexes of all groups at two moments, and in the archive.
+/// The last indexes of all groups at two past times, and in the archive.
 #[derive(Default)]
-pub(crate) struct Archived(Mutex<Marks>);
+pub(crate) struct LogRetention(Mutex<Marks>);
 
 #[derive(Default)]
 struct Marks {
@@ -23,26 +23,27 @@ struct Marks {
     since: Option<Timestamp>,
     /// On the node that archives.
     upto: Option<Vec<u64>>,
-    hindrance: Option<String>,
+    preflight_error: Option<String>,
 }
 
-impl Archived {
-    /// The archive has each group up to this entry. None: this node archives no more.
-    pub(crate) fn note(&self, upto: Option<Vec<u64>>) {
+impl LogRetention {
+    /// The archive has each group up to this entry. `None`: this node no longer archives.
+    pub(crate) fn note_archived(&self, upto: Option<Vec<u64>>) {
         lock(&self.0).upto = upto;
     }
 
-    /// Why this node could not go on with the archive.
-    pub(crate) fn hindrance(&self) -> Option<String> {
-        lock(&self.0).hindrance.clone()
+    /// Why this node could not write the archive.
+    pub(crate) fn preflight_error(&self) -> Option<String> {
+        lock(&self.0).preflight_error.clone()
     }
 
-    pub(crate) fn note_hindrance(&self, hindrance: Option<String>) {
-        lock(&self.0).hindrance = hindrance;
+    pub(crate) fn note_preflight_error(&self, preflight_error: Option<String>) {
+        lock(&self.0).preflight_error = preflight_error;
     }
 
-    /// After which entry each group's log is to stay, if the groups are as far as `last` now; without an entry, all of it. Whoever is to write
-    /// the archive, and does not know yet how far that is, keeps everything. So does a node that started lately.
+    /// After which entry each group's log must be kept, given the groups' `last` entries; a group without a number
+    /// keeps all. A node that is to write the archive and does not know its progress yet keeps everything. So does one
+    /// that started recently.
     pub(crate) fn keep_after(&self, now: Timestamp, last: Vec<u64>, is_writer: bool) -> Vec<u64> {
         let mut marks = lock(&self.0);
         if now - *marks.since.get_or_insert(now) >= KEEP_FOR {
@@ -63,18 +64,18 @@ mod tests {
 
     #[test]
     fn minutes_of_the_log_stay_unless_it_is_known_what_is_archived() {
-        let archived = Archived::default();
+        let retention = LogRetention::default();
         let keep = |minutes: i64, is_writer| {
-            archived.keep_after(Timestamp::from_parts(minutes * 60, 0), vec![minutes.unsigned_abs()], is_writer)
+            retention.keep_after(Timestamp::from_parts(minutes * 60, 0), vec![minutes.unsigned_abs()], is_writer)
         };
         for minutes in [100, 109, 110, 119] {
             assert_eq!(keep(minutes, false), [0_u64; 0], "a node that started lately keeps all");
         }
         assert_eq!((keep(120, false), keep(129, false), keep(130, false)), (vec![110], vec![110], vec![120]));
         assert_eq!(keep(131, true), [0_u64; 0]);
-        archived.note(Some(vec![7]));
+        retention.note_archived(Some(vec![7]));
         assert_eq!((keep(132, true), keep(133, false)), (vec![7], vec![7]));
-        archived.note(None);
+        retention.note_archived(None);
         assert_eq!(keep(134, false), [120]);
     }
 }

@@ -1,9 +1,10 @@
-//! What is left of a cluster that has lost a majority, as one state: of each group the best log among the surviving nodes, which do not run.
+//! Recovery from quorum loss: builds one state from the stopped surviving nodes, with the best log of each group.
 //!
-//! The best log is that which Raft would let lead: of the last term, and then the longest. All of it is applied, also what was not committed. So it
-//! has everything that was acknowledged and that any survivor has; what only lost nodes had is gone.
+//! The best log is the one that Raft would elect: that of the last term, and then the longest. All of it is applied,
+//! uncommitted entries too. So it has every acknowledged entry that any survivor has; what only the lost nodes had is
+//! gone.
 //!
-//! The groups end at different moments. [`Remains::mend`] makes them fit each other.
+//! The groups end at different times. [`SurvivingReplicas::reconcile`] makes them consistent.
 
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use mainstay_storage::{LogStore, StateStore, StorageError};
 
 use crate::group_opener::with_verdicts;
 
-/// A node that does not run, and whose data are left.
+/// A stopped node whose data survived.
 pub struct Survivor {
     /// Its id.
     pub node: u64,
@@ -25,10 +26,10 @@ pub struct Survivor {
     pub state: Arc<dyn StateStore>,
 }
 
-/// Why a cluster cannot be put together from what is left. A sentence for people.
+/// Why a cluster cannot be recovered from its survivors. The text is for operators.
 #[derive(Debug, thiserror::Error)]
-pub enum Hopeless {
-    /// Nobody has a group.
+pub enum RecoveryError {
+    /// No survivor has a replica of a group.
     #[error(
         "no survivor has {}{why}: add the directory of a node that had it, or restore a backup (`mainstay backup restore`)",
         name(*.group)
@@ -41,7 +42,7 @@ pub enum Hopeless {
     },
     /// A shard had moved a part of its slots, and not all groups know of it.
     #[error(
-        "{} was being split when the majority was lost, and its parts do not fit: restore a backup (`mainstay backup restore`)",
+        "{} was being split when the majority was lost, and its parts are inconsistent: restore a backup (`mainstay backup restore`)",
         name(*.0)
     )]
     Splitting(u32),
@@ -59,14 +60,14 @@ pub enum Hopeless {
     Store(#[from] StorageError),
 }
 
-/// How people call a group.
+/// A group's name in messages.
 fn name(group: u32) -> String {
     if group == METADATA_GROUP { "the metadata group".into() } else { format!("shard {group}") }
 }
 
-/// What is left of one group.
+/// The best surviving replica of one group.
 pub struct Replica {
-    /// The place of the survivor that has it.
+    /// The index of the survivor that has it.
     pub survivor: usize,
     /// Who voted, by node id, with addresses.
     pub voters: Vec<(u64, String)>,
@@ -74,8 +75,8 @@ pub struct Replica {
     pub end_ns: i64,
 }
 
-/// What is left of a cluster.
-pub struct Remains {
+/// The best surviving replica of every group.
+pub struct SurvivingReplicas {
     /// Rows of the metadata group and of all shards, in order.
     pub groups: Vec<Ended>,
     /// Where they come from.
@@ -107,23 +108,23 @@ pub fn follow_log(log: &dyn LogStore, shard: &Shard, group: u32) -> Result<(), S
     })
 }
 
-impl Remains {
-    /// Puts together what the survivors have. `shards`: of the cluster when it was founded.
+impl SurvivingReplicas {
+    /// Chooses the best replicas and applies their logs. `shards`: the number with which the cluster was founded.
     ///
     /// # Errors
     /// If something is missing or cannot be read.
-    pub fn of(survivors: &[Survivor], shards: u32) -> Result<Self, Hopeless> {
+    pub fn of(survivors: &[Survivor], shards: u32) -> Result<Self, RecoveryError> {
         let (metadata, replica) = best(survivors, METADATA_GROUP)?;
         let level = metadata.shard.level()?;
         if level < features::LOST_MAJORITIES {
-            return Err(Hopeless::Level { level });
+            return Err(RecoveryError::Level { level });
         }
         let placement = Placement::of(shards, &metadata.shard.splits()?);
         let (mut groups, mut replicas) = (vec![metadata], vec![replica]);
         for group in 1..=placement.shards() {
             let (ended, replica) = best(survivors, group)?;
             if is_torn(group, &ended.shard, &placement)? {
-                return Err(Hopeless::Splitting(group));
+                return Err(RecoveryError::Splitting(group));
             }
             groups.push(ended);
             replicas.push(replica);
@@ -149,35 +150,35 @@ impl Remains {
         self.groups.first().map_or_else(|| Ok(ClusterRecord::default()), |metadata| metadata.shard.members())
     }
 
-    /// Makes the groups fit each other.
+    /// Makes the groups consistent with each other.
     ///
     /// # Errors
     /// If the data cannot be read.
-    pub fn mend(&mut self) -> Result<Mended, StorageError> {
+    pub fn reconcile(&mut self) -> Result<Mended, StorageError> {
         mend(&mut self.groups, &self.placement)
     }
 }
 
 /// The replica of a group with the best log, after it was applied.
-fn best(survivors: &[Survivor], group: u32) -> Result<(Ended, Replica), Hopeless> {
+fn best(survivors: &[Survivor], group: u32) -> Result<(Ended, Replica), RecoveryError> {
     let (mut found, mut why) = (None, String::new());
-    for (place, survivor) in survivors.iter().enumerate() {
+    for (index, survivor) in survivors.iter().enumerate() {
         let stand = offline::stand(&*survivor.log, group)?;
         let end = (stand.last_term, stand.last);
         if stand.last.is_none() || found.is_some_and(|(best, _)| end <= best) {
             continue;
         }
         match offline::set_aside(group, &range_of(&Shard::new(group, Arc::clone(&survivor.state))))? {
-            None => found = Some((end, place)),
+            None => found = Some((end, index)),
             Some(reason) => why = format!(" ({reason})"),
         }
     }
-    let Some((place, survivor)) = found.and_then(|(_, place)| Some((place, survivors.get(place)?))) else {
-        return Err(Hopeless::NoReplica { group, why });
+    let Some((index, survivor)) = found.and_then(|(_, index)| Some((index, survivors.get(index)?))) else {
+        return Err(RecoveryError::NoReplica { group, why });
     };
     let shard = Shard::new(group, Arc::clone(&survivor.state));
     follow_log(&*survivor.log, &shard, group)?;
     let applied = offline::applied(shard.applied()?)?;
-    let replica = Replica { survivor: place, voters: applied.voters, end_ns: shard.now()? };
+    let replica = Replica { survivor: index, voters: applied.voters, end_ns: shard.now()? };
     Ok((Ended { shard, applied: applied.index.unwrap_or_default() }, replica))
 }

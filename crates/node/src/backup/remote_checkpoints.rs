@@ -1,0 +1,134 @@
+//! Remote checkpoints: a node that takes a backup and has no usable replica of a group reads that group from a
+//! checkpoint at its leader. The local checkpoint is taken by the same functions.
+//!
+//! All checkpoints are taken under the write barrier, so those of several nodes show one restore point.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use mainstay_api::peer::{self, ViewLent, ViewRows, call};
+use mainstay_consensus::{applied_index, is_being_replaced, read_part};
+use mainstay_engine::Error;
+use mainstay_runtime::{Instant, Runtime};
+use mainstay_storage::{StateView, StorageError};
+
+use crate::node::Node;
+use crate::routing::leader_calls::{Attempt, LeaderCall};
+use crate::state::slots::Place;
+use crate::unreadable;
+
+/// Flushes the store before the write barrier is raised, so that the checkpoint is fast.
+pub(crate) async fn prepare<R: Runtime>(node: &Node<R>) -> Result<(), Error> {
+    let state = Arc::clone(&node.0.stores.state);
+    R::disk(move || state.flush()).await.map_err(unreadable)
+}
+
+/// A checkpoint of the store.
+pub(crate) async fn take<R: Runtime>(node: &Node<R>) -> Result<Box<dyn StateView>, Error> {
+    let store = Arc::clone(&node.0.stores.state);
+    R::disk(move || store.export()).await.map_err(unreadable)
+}
+
+/// The last entry of a group that a checkpoint contains, and the time of that entry.
+pub(crate) fn position_in<R: Runtime>(
+    node: &Node<R>,
+    checkpoint: &dyn StateView,
+    group: u32,
+) -> Result<(u64, i64), Error> {
+    if is_being_replaced(checkpoint, group).map_err(unreadable)? {
+        return Err(Error::Aborted(format!("the replica of shard {group} is being replaced")));
+    }
+    let shard = node.shard(group)?;
+    // Another replica may have applied that entry. Then these rows are not what the log leads to.
+    if !shard.discards_in(checkpoint).map_err(unreadable)?.unconfirmed.is_empty() {
+        return Err(Error::Aborted(format!("the replicas of shard {group} have not agreed on a failed entry yet")));
+    }
+    let (.., mark) = shard.range();
+    Ok((position(checkpoint.get(&mark))?, shard.now().map_err(unreadable)?))
+}
+
+/// The index of the last entry that rows contain.
+pub(crate) fn position(stored: Result<Option<bytes::Bytes>, StorageError>) -> Result<u64, Error> {
+    let index = stored.and_then(|stored| stored.map_or(Ok(None), applied_index)).map_err(unreadable)?;
+    Ok(index.unwrap_or_default())
+}
+
+/// Takes a checkpoint at a group's leader, or only prepares for it.
+#[derive(Clone)]
+pub(crate) struct CheckpointCall {
+    pub(crate) group: u32,
+    pub(crate) request: peer::LendView,
+}
+
+impl LeaderCall for CheckpointCall {
+    const NAME: &'static str = "LendView";
+    const READS: bool = false;
+    type Answer = ViewLent;
+
+    fn place(&self) -> Place {
+        Place::Group(self.group)
+    }
+
+    fn message(&self) -> call::Call {
+        call::Call::LendView(self.request)
+    }
+
+    async fn run<R: Runtime>(self, node: &Node<R>, _: Attempt) -> Result<ViewLent, Error> {
+        if self.request.prepare {
+            return prepare(node).await.map(|()| ViewLent::default());
+        }
+        let checkpoint = get_or_take(node, self.request.backup).await?;
+        let (applied, now_ns) = position_in(node, &*checkpoint, self.group)?;
+        Ok(ViewLent { node: node.id(), applied, now_ns })
+    }
+}
+
+/// The checkpoint for a backup, which the first call creates.
+async fn get_or_take<R: Runtime>(node: &Node<R>, backup: u64) -> Result<Arc<dyn StateView>, Error> {
+    let checkpoints = &node.state().remote_checkpoints;
+    let _one_at_a_time = checkpoints.creating.lock().await;
+    if let Some(checkpoint) = checkpoints.renew(backup, node.now()) {
+        return Ok(checkpoint);
+    }
+    let checkpoint: Arc<dyn StateView> = Arc::from(take(node).await?);
+    checkpoints.insert(backup, Arc::clone(&checkpoint), node.now());
+    drop(R::spawn(close_on_expiry(node.for_itself(), backup)));
+    Ok(checkpoint)
+}
+
+/// Closes a checkpoint when its lease expires, or the node stops.
+async fn close_on_expiry<R: Runtime>(node: Node<R>, backup: u64) {
+    while let Some(left) = node.state().remote_checkpoints.time_left(backup, node.now()).filter(|_| !node.is_stopped())
+    {
+        node.rest_until(R::Instant::now() + Duration::from_nanos(left.as_nanos().unsigned_abs())).await;
+    }
+    close::<R>(node.state().remote_checkpoints.remove(backup)).await;
+}
+
+/// On a blocking thread, because this deletes files.
+async fn close<R: Runtime>(checkpoint: Option<Arc<dyn StateView>>) {
+    R::disk(move || drop(checkpoint)).await;
+}
+
+/// Reads the next rows of a group.
+pub(crate) async fn read<R: Runtime>(node: &Node<R>, request: &peer::ReadView) -> Result<ViewRows, Error> {
+    let checkpoint = leased(node, request.backup)?;
+    let (_, begin, to, _) = node.shard(request.group)?.range();
+    let from = if request.from.is_empty() { begin } else { request.from.to_vec() };
+    let part = R::disk(move || read_part(&*checkpoint, &from, &to)).await.map_err(unreadable)?;
+    Ok(part.map_or_else(ViewRows::default, |(rows, next)| ViewRows { rows, next: next.into() }))
+}
+
+/// Renews the lease of a checkpoint, or closes it.
+pub(crate) async fn renew_or_close<R: Runtime>(node: &Node<R>, request: &peer::KeepView) -> Result<(), Error> {
+    if request.ends {
+        close::<R>(node.state().remote_checkpoints.remove(request.backup)).await;
+        return Ok(());
+    }
+    leased(node, request.backup).map(drop)
+}
+
+fn leased<R: Runtime>(node: &Node<R>, backup: u64) -> Result<Arc<dyn StateView>, Error> {
+    let lost = || Error::Aborted("a node that took part in the backup has restarted; try again".into());
+    node.state().remote_checkpoints.renew(backup, node.now()).ok_or_else(lost)
+}
