@@ -1,8 +1,9 @@
-//! What a certificate says of its holder. Whoever makes one of these has checked the chain and the dates.
+//! The identity in a verified X.509 certificate. Whoever creates one of these has checked the chain and the validity
+//! period.
 
 use crate::Timestamp;
 
-/// The holder of a certificate that was found good.
+/// The subject of a verified certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Certificate {
     /// The subject's common name.

@@ -116,7 +116,7 @@ impl StateStore for Watched {
     }
 
     fn figures(&self) -> StoreFigures {
-        self.store.queued_and_limit()
+        self.store.figures()
     }
 
     fn usage(&self) -> Result<Usage, StorageError> {

@@ -30,12 +30,12 @@ use crate::state_machine::ShardMachine;
 /// The id of a single node.
 pub(crate) const NODE_ID: u64 = 1;
 
-/// Since when this node may have missed a change of access control; see [`crate::routing::access`].
-pub(crate) struct AccessProof<R: Runtime> {
+/// The lease on this node's copy of API keys and access settings; see [`crate::routing::access`].
+pub(crate) struct AccessLease<R: Runtime> {
     /// Everything that was acknowledged before this time is known here.
-    pub(crate) until: Mutex<Option<R::Instant>>,
-    /// One looks for a proof, and the others wait for it.
-    pub(crate) looking: tokio::sync::Mutex<()>,
+    pub(crate) renewed_at: Mutex<Option<R::Instant>>,
+    /// Held during a renewal, which concurrent callers share.
+    pub(crate) renewing: tokio::sync::Mutex<()>,
 }
 
 pub(crate) struct Inner<R: Runtime> {
@@ -50,7 +50,7 @@ pub(crate) struct Inner<R: Runtime> {
     pub(crate) stores: Stores,
     pub(crate) clock: Arc<Clock<R>>,
     pub(crate) namespace_changes: tokio::sync::Mutex<()>,
-    pub(crate) access_proof: AccessProof<R>,
+    pub(crate) access_lease: AccessLease<R>,
     /// How many bytes the stores may still grow, as far as is known. At 0 or below, new work is refused.
     pub(crate) room: AtomicI64,
     pub(crate) full_disks: FullDisks<R::Instant>,
@@ -65,10 +65,10 @@ pub(crate) struct Inner<R: Runtime> {
 /// A node. All clones are the same node. One may act for a caller.
 pub struct Node<R: Runtime>(pub(crate) Arc<Inner<R>>, Caller);
 
-/// What is known of who made a call.
+/// The context of a call.
 #[derive(Clone, Default)]
 struct Caller {
-    /// Whom the events name that its commands add.
+    /// The authenticated caller, whom the events of its commands name.
     principal: Option<Arc<Principal>>,
     /// New work that is still queued then is rejected, so that the caller hears why before its own deadline.
     queue_deadline: Option<Timestamp>,

@@ -164,14 +164,14 @@ pub struct WorkflowTaskCompletion {
     pub activity_tasks: Vec<ActivityTaskStarted>,
 }
 
-/// Keys and settings of access control, as a node knows them.
+/// API keys and access settings, as a node has applied them.
 #[derive(Clone, Debug, Default)]
 pub struct Access {
-    /// Grows with each change that this node hears of and that may matter to anybody's rights.
+    /// Rises with each applied change that may affect permissions.
     pub epoch: u64,
     /// All keys by their ids, those that were revoked lately included.
     pub keys: BTreeMap<String, Arc<KeyRecord>>,
-    /// What holds for the whole cluster.
+    /// The settings of the whole cluster.
     pub settings: AccessRecord,
 }
 
@@ -198,26 +198,26 @@ pub trait Service: Clone + Send + Sync + 'static {
     /// The feature level in force: the engine reads commands with it, so whoever checks them before does so, too.
     fn feature_level(&self) -> u32;
 
-    /// Keys and settings of access control.
+    /// API keys and access settings.
     fn access(&self) -> Arc<Access>;
     /// Resolves when they are newer than of this epoch.
     fn access_after(&self, epoch: u64) -> impl Future<Output = ()> + Send;
-    /// Whether this node would have heard if a key had been revoked more than a few seconds ago.
-    fn hears_of_access(&self) -> bool;
+    /// Whether this node knows of every revocation that is more than a few seconds old.
+    fn is_access_current(&self) -> bool;
     /// A key was used just now.
     fn key_used(&self, id: &str);
-    /// How many nodes live that clients may call, this one included.
+    /// The number of live nodes that clients may call, this one included.
     fn living_nodes(&self) -> u32;
-    /// Stores a row of access control, if its revision is the stored one. Returns when this node knows it, and the others that can be
-    /// reached.
+    /// Stores a row of access control, if its revision is the stored one. Returns when this node has applied it, and
+    /// the others that can be reached.
     fn put_access(&self, put: PutAccess) -> impl Future<Output = Result<Arc<Access>, Error>> + Send;
-    /// The same node, on behalf of somebody: events that its commands add name them.
+    /// The same node, on behalf of an authenticated caller, whom the events of its commands name.
     #[must_use]
     fn on_behalf_of(&self, principal: &Principal) -> Self;
-    /// Keys and settings with every change that was acknowledged before this call, wherever that was. To be asked before a key is refused that
-    /// this node does not know: it may be new.
+    /// API keys and settings with every change that any node acknowledged before this call. Call this before rejecting
+    /// an unknown key: it may be new.
     fn newest_access(&self) -> impl Future<Output = Result<Arc<Access>, Error>> + Send;
-    /// Refuses the node with this public key from now on, by the key's SHA-256: it was removed from the cluster.
+    /// Revokes a node's public key, given by its SHA-256, because the node was removed from the cluster.
     fn refuse_node(&self, fingerprint: [u8; 32]) -> impl Future<Output = Result<(), Error>> + Send;
 
     /// A worker deployment, with every change that was acknowledged before this call.

@@ -83,7 +83,7 @@ impl<R: Runtime> Service for Node<R> {
         self.state().access.until(|access| access.epoch > epoch).await;
     }
 
-    fn hears_of_access(&self) -> bool {
+    fn is_access_current(&self) -> bool {
         access::is_current(self)
     }
 
@@ -105,7 +105,7 @@ impl<R: Runtime> Service for Node<R> {
     }
 
     async fn newest_access(&self) -> Result<Arc<Access>, Error> {
-        access::prove(self).await?;
+        access::renew_lease(self).await?;
         Ok(self.access())
     }
 

@@ -26,7 +26,7 @@ use crate::config::{Clustering, Config, StartError, Stores};
 use crate::damage::Guard;
 use crate::group_opener::Opening;
 use crate::groups;
-use crate::node::{AccessProof, Inner, NODE_ID, Node};
+use crate::node::{AccessLease, Inner, NODE_ID, Node};
 use crate::peer_server::PeerServer;
 use crate::routing::{access, leader_calls, namespaces};
 use crate::state::NodeState;
@@ -138,7 +138,7 @@ async fn meet<R: Runtime>(node: &Node<R>) {
         let known = node.state().members.now();
         let registered =
             known.members.iter().any(|member| node.clustering().is_some_and(|clustering| clustering.member == *member));
-        if registered && ensure_configured_namespaces(node).await.is_ok() && access::prove(node).await.is_ok() {
+        if registered && ensure_configured_namespaces(node).await.is_ok() && access::renew_lease(node).await.is_ok() {
             node.state().has_met.store(true, Ordering::Release);
             return;
         }
@@ -205,7 +205,7 @@ async fn open<R: Runtime>(
         stores,
         clock,
         namespace_changes: tokio::sync::Mutex::new(()),
-        access_proof: AccessProof { until: Mutex::default(), looking: tokio::sync::Mutex::default() },
+        access_lease: AccessLease { renewed_at: Mutex::default(), renewing: tokio::sync::Mutex::default() },
         room: AtomicI64::new(i64::MAX),
         full_disks: FullDisks::default(),
         used: AtomicU64::new(0),

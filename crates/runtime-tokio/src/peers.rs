@@ -1,4 +1,5 @@
-//! Connections to other nodes. Certificates are set once for the process, and again when their files are replaced.
+//! Outgoing connections to other nodes, with mTLS. Certificates are set once for the process, and again when their
+//! files are replaced.
 
 use std::io;
 use std::net::SocketAddr;
@@ -9,29 +10,30 @@ use tokio::net::TcpStream;
 
 use crate::net::Stream;
 
-static PROOF: RwLock<Option<Proof>> = RwLock::new(None);
+static PEER_TLS: RwLock<Option<PeerTls>> = RwLock::new(None);
 
-/// How this process proves to other nodes who it is.
+/// How this process authenticates to other nodes.
 #[derive(Clone)]
-pub struct Proof {
-    /// Knows the certificate and the nodes' authority. It looks at no names: whoever connects knows which node it means.
+pub struct PeerTls {
+    /// Has this node's certificate and the nodes' CA. It does not verify host names: the caller knows which node it
+    /// means.
     pub client: Client,
-    /// Whether nodes without TLS are spoken to as well.
-    pub is_plain_fine: bool,
+    /// Whether to fall back to plaintext for nodes without TLS.
+    pub allows_plaintext: bool,
 }
 
-/// From now on connections to other nodes use TLS with this proof.
-pub fn prove_with(proof: Proof) {
-    *PROOF.write().unwrap_or_else(PoisonError::into_inner) = Some(proof);
+/// From now on, connections to other nodes use these TLS settings.
+pub fn set_peer_tls(tls: PeerTls) {
+    *PEER_TLS.write().unwrap_or_else(PoisonError::into_inner) = Some(tls);
 }
 
 pub(crate) async fn connect(address: SocketAddr) -> io::Result<Stream> {
-    let proof = PROOF.read().unwrap_or_else(PoisonError::into_inner).clone();
-    let Some(proof) = proof else { return Ok(Stream::new(dial(address).await?.into())) };
+    let tls = PEER_TLS.read().unwrap_or_else(PoisonError::into_inner).clone();
+    let Some(tls) = tls else { return Ok(Stream::new(dial(address).await?.into())) };
     let host = address.ip().to_string();
-    match proof.client.connect(&host, dial(address).await?).await {
+    match tls.client.connect(&host, dial(address).await?).await {
         Ok(stream) => Ok(Stream::new(stream)),
-        Err(error) if proof.is_plain_fine && mainstay_tls::is_without_tls(&error) => {
+        Err(error) if tls.allows_plaintext && mainstay_tls::is_without_tls(&error) => {
             Ok(Stream::new(dial(address).await?.into()))
         }
         Err(error) => Err(error),

@@ -1,4 +1,5 @@
-//! Connections to other nodes while a cluster goes from plain to encrypted. One test, since the proof belongs to the process.
+//! Connections to other nodes while a cluster migrates from plaintext to mTLS. One test, since the TLS settings belong
+//! to the process.
 
 #[allow(clippy::unwrap_used)]
 #[path = "../../tls/tests/made/mod.rs"]
@@ -7,7 +8,7 @@ mod made;
 use std::net::SocketAddr;
 
 use mainstay_runtime::{AsyncRuntime, Runtime};
-use mainstay_runtime_tokio::{Proof, TokioRuntime, prove_with};
+use mainstay_runtime_tokio::{PeerTls, TokioRuntime, set_peer_tls};
 use mainstay_tls::{Client, ClientCertificates, ClientOptions, Port, Server, ServerFiles, Verify};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -60,7 +61,7 @@ fn a_cluster_goes_from_plain_to_encrypted_without_a_stop() {
         let (plain, both, strict) =
             (node(Port::Plain).await, node(Port::Both(server.clone())).await, node(Port::Tls(server)).await);
         assert_eq!([greet(plain).await, greet(both).await, greet(strict).await], [Some(false), Some(false), None]);
-        prove_with(Proof { client: client.clone(), is_plain_fine: true });
+        set_peer_tls(PeerTls { client: client.clone(), allows_plaintext: true });
         assert_eq!([greet(plain).await, greet(both).await, greet(strict).await], [Some(false), Some(true), Some(true)]);
         // The first release reads the first bytes, and goes without an answer.
         let old = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("binds");
@@ -73,7 +74,7 @@ fn a_cluster_goes_from_plain_to_encrypted_without_a_stop() {
             }
         }));
         assert_eq!(greet(address).await, Some(false));
-        prove_with(Proof { client, is_plain_fine: false });
+        set_peer_tls(PeerTls { client, allows_plaintext: false });
         assert_eq!([greet(plain).await, greet(both).await, greet(strict).await], [None, Some(true), Some(true)]);
     });
 }

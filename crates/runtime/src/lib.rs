@@ -39,12 +39,14 @@ pub trait Runtime: AsyncRuntime<JoinError: Send> + Send + Sync + Sized + 'static
     }
     /// Connects, without a time-out of its own.
     fn connect(address: SocketAddr) -> impl Future<Output = io::Result<Self::Stream>> + Send;
-    /// Who is at the other end of a stream, if it proved that by a certificate. Known once bytes were read from it.
+    /// The verified client certificate of a stream, if it has one. Known once bytes were read from the stream.
     fn certificate(_: &Self::Stream) -> Option<Arc<Certificate>> {
         None
     }
 
-    /// The wall clock of this node. It may jump, so it is only used to stamp proposals.
+    /// The wall clock of this node, for what people and other machines read as a date: stamps of proposals, the expiry
+    /// of API keys, tokens and certificates, audit events. Rate limits use it too. It may jump, so timeouts use
+    /// [`AsyncRuntime::Instant`].
     fn wall_clock() -> Timestamp;
     /// 128 random bits, for seeds and ids. Never used inside apply.
     fn random() -> u128;

@@ -106,9 +106,7 @@ fn set_queues<R: Runtime>(node: &Node<R>) {
 }
 
 fn set_stores<R: Runtime>(node: &Node<R>) {
-    for (store, figures) in
-        [("log", node.0.stores.log.queued_and_limit()), ("state", node.0.stores.state.queued_and_limit())]
-    {
+    for (store, figures) in [("log", node.0.stores.log.figures()), ("state", node.0.stores.state.figures())] {
         set_store(store, &figures);
     }
     let room = node.0.room.load(Ordering::Relaxed);

@@ -1,8 +1,8 @@
-//! The keys with which members prove who they are. A node that was removed on purpose must not come back with an empty directory and its old
+//! Revocation of node certificates, by public key. A removed node must not rejoin with an empty directory and its old
 //! certificate.
 //!
-//! A key is seen only while its node is connected. A node may be down long before it is removed, and all others may have started again since. So
-//! the metadata group's leader writes down which keys it sees.
+//! A key is seen only while its node is connected. A node may be down long before it is removed, and all others may
+//! have restarted since. So the metadata group's leader records the keys that it sees.
 
 use bytes::Bytes;
 use mainstay_api::record::{AccessRecord, ClusterRecord, MemberRecord, NodeKey};
@@ -12,10 +12,10 @@ use mainstay_runtime::Runtime;
 use crate::node::Node;
 use crate::routing::access;
 
-/// Keys that are remembered of each member. A certificate is renewed once a year, and good for as long.
+/// How many keys of each member are recorded. A certificate is valid for a year, and renewed as often.
 const KEYS_MAX: usize = 8;
 
-/// What this node saw of members since it started.
+/// The keys with which members have authenticated to this node since it started.
 fn seen<R: Runtime>(node: &Node<R>, cluster: &ClusterRecord) -> Vec<NodeKey> {
     let Some(peers) = node.peers() else { return Vec::new() };
     let members = cluster.members.iter().filter(|member| !member.removed).map(|member| member.node_id);
@@ -23,17 +23,17 @@ fn seen<R: Runtime>(node: &Node<R>, cluster: &ClusterRecord) -> Vec<NodeKey> {
     keys.map(|(node_id, key)| NodeKey { node_id, key: Bytes::copy_from_slice(&key) }).collect()
 }
 
-/// Writes down keys that are new, as the metadata group's leader.
-pub(crate) async fn note<R: Runtime>(node: &Node<R>, cluster: &ClusterRecord) {
+/// Records new keys, as the metadata group's leader.
+pub(crate) async fn record<R: Runtime>(node: &Node<R>, cluster: &ClusterRecord) {
     let seen = seen(node, cluster);
     if seen.is_empty() || node.level().now() < features::OPERATION_PUT_ACCESS {
         return;
     }
-    // If it fails, the next look tries again.
-    let _noted = access::change_settings(node, |settings| note_in(settings, cluster, &seen)).await;
+    // If it fails, the next round tries again.
+    let _recorded = access::change_settings(node, |settings| record_in(settings, cluster, &seen)).await;
 }
 
-fn note_in(settings: &mut AccessRecord, cluster: &ClusterRecord, seen: &[NodeKey]) {
+fn record_in(settings: &mut AccessRecord, cluster: &ClusterRecord, seen: &[NodeKey]) {
     let keys = &mut settings.node_keys;
     keys.retain(|known| cluster.members.iter().any(|member| member.node_id == known.node_id && !member.removed));
     for new in seen {
@@ -49,18 +49,18 @@ fn note_in(settings: &mut AccessRecord, cluster: &ClusterRecord, seen: &[NodeKey
     }
 }
 
-/// Refuses the keys of a member that leaves for good.
-pub(crate) async fn refuse<R: Runtime>(node: &Node<R>, cluster: &ClusterRecord, member: &MemberRecord) {
+/// Revokes the keys of a member that is removed.
+pub(crate) async fn revoke<R: Runtime>(node: &Node<R>, cluster: &ClusterRecord, member: &MemberRecord) {
     let seen = seen(node, cluster);
-    let refused = access::change_settings(node, |settings| refuse_in(settings, cluster, &seen, member)).await;
-    if let Err(error) = refused {
+    let revoked = access::change_settings(node, |settings| revoke_in(settings, cluster, &seen, member)).await;
+    if let Err(error) = revoked {
         let name = &member.name;
-        tracing::warn!(component = "members", name, %error, "the certificate of a removed node is not refused");
+        tracing::warn!(component = "members", name, %error, "the certificate of a removed node could not be revoked");
     }
 }
 
-fn refuse_in(settings: &mut AccessRecord, cluster: &ClusterRecord, seen: &[NodeKey], member: &MemberRecord) {
-    note_in(settings, cluster, seen);
+fn revoke_in(settings: &mut AccessRecord, cluster: &ClusterRecord, seen: &[NodeKey], member: &MemberRecord) {
+    record_in(settings, cluster, seen);
     let of_others = |key: &Bytes| {
         let holders = settings.node_keys.iter().filter(|known| known.key == *key).map(|known| known.node_id);
         let mut holders = holders.filter_map(|id| cluster.members.iter().find(|other| other.node_id == id));
@@ -73,7 +73,7 @@ fn refuse_in(settings: &mut AccessRecord, cluster: &ClusterRecord, seen: &[NodeK
         let name = &member.name;
         tracing::warn!(
             component = "members",
-            "the certificate of the removed node {name} is also that of others, so it is not refused; give each node one of its own"
+            "the certificate of the removed node {name} is shared with other nodes, so it is not revoked; give each node its own"
         );
     }
     let new = own.into_iter().filter(|key| !settings.refused_nodes.contains(key)).collect::<Vec<_>>();
@@ -99,30 +99,30 @@ mod tests {
     #[test]
     fn the_last_keys_of_each_member_are_remembered() {
         let (mut settings, all) = (AccessRecord::default(), cluster(&[member(1, "a"), member(2, "b")]));
-        note_in(&mut settings, &all, &[key(2, 99)]);
-        (0..10).for_each(|number| note_in(&mut settings, &all, &[key(1, number), key(2, 99)]));
+        record_in(&mut settings, &all, &[key(2, 99)]);
+        (0..10).for_each(|number| record_in(&mut settings, &all, &[key(1, number), key(2, 99)]));
         let mut expected = vec![key(2, 99)];
         expected.extend((2..10).map(|number| key(1, number)));
         assert_eq!(settings.node_keys, expected);
         let gone = MemberRecord { removed: true, ..member(1, "a") };
-        note_in(&mut settings, &cluster(&[gone, member(2, "b")]), &[]);
+        record_in(&mut settings, &cluster(&[gone, member(2, "b")]), &[]);
         assert_eq!(settings.node_keys, [key(2, 99)]);
     }
 
     #[test]
-    fn a_removed_node_is_known_by_what_was_written_down() {
+    fn the_recorded_keys_of_a_removed_node_are_revoked() {
         let all = cluster(&[member(1, "a"), member(2, "b"), member(3, "b"), member(4, "c")]);
         let node_keys = vec![key(1, 1), key(2, 2), key(3, 2), key(4, 4)];
         let mut settings = AccessRecord { node_keys, ..AccessRecord::default() };
-        refuse_in(&mut settings, &all, &[key(2, 5)], &all.members[1]);
+        revoke_in(&mut settings, &all, &[key(2, 5)], &all.members[1]);
         assert_eq!(settings.refused_nodes, [vec![2; 32], vec![5; 32]]);
     }
 
     #[test]
-    fn a_certificate_that_all_nodes_share_stays_good() {
+    fn a_certificate_that_all_nodes_share_is_not_revoked() {
         let all = cluster(&[member(1, "a"), member(2, "b")]);
         let mut settings = AccessRecord::default();
-        refuse_in(&mut settings, &all, &[key(1, 7), key(2, 7)], &all.members[1]);
+        revoke_in(&mut settings, &all, &[key(1, 7), key(2, 7)], &all.members[1]);
         assert!(settings.refused_nodes.is_empty());
     }
 }

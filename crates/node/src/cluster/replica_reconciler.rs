@@ -80,7 +80,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
             };
         }
         if node.state().leads(METADATA_GROUP) {
-            member_keys::note(&node, &cluster).await;
+            member_keys::record(&node, &cluster).await;
             forget_replaced(&node, &cluster).await;
         }
     }
@@ -164,7 +164,7 @@ async fn forget_replaced<R: Runtime>(node: &Node<R>, cluster: &ClusterRecord) {
     for member in cluster.members.iter().filter(|member| !member.removed && is_replaced(cluster, member)) {
         if !is_in(&member.node_id) {
             if member.leaving {
-                member_keys::refuse(node, cluster, member).await;
+                member_keys::revoke(node, cluster, member).await;
             }
             let put = PutMember {
                 member: Some(MemberRecord { removed: true, alive: false, ..member.clone() }),

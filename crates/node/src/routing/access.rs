@@ -1,9 +1,11 @@
-//! Changes of access control, and whether this node knows the last ones.
+//! API keys and other access settings: propagation of changes, and a lease that bounds how long a revoked key is
+//! accepted.
 //!
-//! The metadata group's leader makes the changes, and waits until the other nodes know them. A node that is cut off does not hear of a revoked
-//! key, so each node proves to itself every few seconds that it has missed nothing: the leader, confirmed by a majority, says how far its log
-//! is committed, and the replica here has to come that far. That a leader's node is alive would prove less: it may have been deposed, or the
-//! replica here may be far behind. Without a proof for [`TRUSTED_FOR`], keys are neither accepted nor refused here.
+//! The metadata group's leader stores a change, and waits until the other nodes have applied it. A partitioned node
+//! does not hear of a revocation, so each node renews a lease every few seconds by a read index: the leader, confirmed
+//! by a majority, reports its commit index, and the local replica has to catch up with it. A heartbeat of the leader
+//! would show less: it may have been deposed, or the local replica may lag. When the lease has expired ([`LEASE`]),
+//! this node neither accepts nor rejects keys.
 
 use std::time::Duration;
 
@@ -22,68 +24,69 @@ use crate::node::Node;
 use crate::routing::leader_calls::{self, Attempt, LeaderCall};
 use crate::routing::propose::{self, Proposal};
 use crate::routing::reads;
-use crate::state::access::has;
+use crate::state::access::contains;
 use crate::state::slots::Place;
 
-/// How long a change waits for the other nodes to know it. Those that it does not reach hear of it later, or trust no key any more.
+/// How long a change waits for the other nodes to apply it. Those that it does not reach apply it later, or their lease
+/// expires.
 const KNOWN_WITHIN: Duration = Duration::from_secs(1);
 
-/// For so long after a proof a node relies on what it knows.
-const TRUSTED_FOR: Duration = Duration::from_secs(10);
-/// How often a node looks for a proof, and for how long.
-const PROVE_EVERY: Duration = Duration::from_secs(2);
-const PROVE_WITHIN: Duration = Duration::from_secs(3);
-const PROVE_AGAIN_AFTER: Duration = Duration::from_millis(250);
+/// For so long after a renewal, a node trusts its copy of the keys.
+const LEASE: Duration = Duration::from_secs(10);
+/// How often a node renews its lease, and the timeout of a renewal.
+const RENEW_EVERY: Duration = Duration::from_secs(2);
+const RENEW_WITHIN: Duration = Duration::from_secs(3);
+const RENEW_AGAIN_AFTER: Duration = Duration::from_millis(250);
 
-/// Between two writes that tell that a key was used, and after one that failed.
+/// The pause between two writes of a key's last use, and after one that failed.
 const USE_PAUSE: Duration = Duration::from_millis(100);
 const USE_PAUSE_FAILED: Duration = Duration::from_secs(5);
 
 /// Attempts to change a row that others change, too.
 const CHANGE_TRIES: usize = 8;
 
-/// Whether this node would have heard if a key had been revoked more than a few seconds ago.
+/// Whether the lease is valid: this node knows of every revocation that is more than a few seconds old.
 pub(crate) fn is_current<R: Runtime>(node: &Node<R>) -> bool {
-    let until = *lock(&node.0.access_proof.until);
-    node.is_single_node() || until.is_some_and(|until| R::Instant::now() - until <= TRUSTED_FOR)
+    let renewed_at = *lock(&node.0.access_lease.renewed_at);
+    node.is_single_node() || renewed_at.is_some_and(|renewed_at| R::Instant::now() - renewed_at <= LEASE)
 }
 
 /// Returns when this node knows every change that was acknowledged before this call.
-pub(crate) async fn prove<R: Runtime>(node: &Node<R>) -> Result<(), Error> {
+pub(crate) async fn renew_lease<R: Runtime>(node: &Node<R>) -> Result<(), Error> {
     if node.is_single_node() {
         return Ok(());
     }
-    let (proof, asked) = (&node.0.access_proof, R::Instant::now());
+    let (lease, asked) = (&node.0.access_lease, R::Instant::now());
     let unknown = || Error::Unavailable("this node does not know the latest API keys yet; try again".into());
-    let looking = async {
-        let _one_at_a_time = proof.looking.lock().await;
-        if lock(&proof.until).is_some_and(|until| until >= asked) {
+    let renewing = async {
+        let _one_at_a_time = lease.renewing.lock().await;
+        if lock(&lease.renewed_at).is_some_and(|renewed_at| renewed_at >= asked) {
             return Ok(());
         }
         let begun = R::Instant::now();
         reads::catch_up(node, METADATA_GROUP).await?;
-        *lock(&proof.until) = Some(begun);
+        *lock(&lease.renewed_at) = Some(begun);
         Ok(())
     };
-    R::timeout(PROVE_WITHIN, looking).await.unwrap_or_else(|_| Err(unknown()))
+    R::timeout(RENEW_WITHIN, renewing).await.unwrap_or_else(|_| Err(unknown()))
 }
 
-/// Looks for proofs until the node stops.
+/// Renews the lease until the node stops.
 pub(crate) async fn keep_current<R: Runtime>(node: Node<R>) {
     while !node.is_stopped() {
-        let pause = if prove(&node).await.is_ok() { PROVE_EVERY } else { PROVE_AGAIN_AFTER };
+        let pause = if renew_lease(&node).await.is_ok() { RENEW_EVERY } else { RENEW_AGAIN_AFTER };
         node.rest_until(R::Instant::now() + pause).await;
     }
 }
 
-/// Stores a row. Returns when the other nodes know it that can be reached, and this one.
+/// Stores a row. Returns when this node has applied it, and the others that can be reached.
 pub(crate) async fn change_access<R: Runtime>(node: &Node<R>, put: PutAccess) -> Result<(), Error> {
     let command_id = propose::first_proposal(node, None).command_id;
     leader_calls::at_leader(node, StoreAccess { put: put.clone(), command_id }, Duration::ZERO).await?;
-    await_access(node, &put, TRUSTED_FOR).await
+    await_access(node, &put, LEASE).await
 }
 
-/// A row of access control on its way to the leader of the metadata group, who stores it.
+/// Stores a row of access control at the leader of the metadata group.
 #[derive(Clone)]
 pub(crate) struct StoreAccess {
     put: PutAccess,
@@ -91,8 +94,8 @@ pub(crate) struct StoreAccess {
 }
 
 impl From<peer::PutAccess> for StoreAccess {
-    fn from(asked: peer::PutAccess) -> Self {
-        Self { put: asked.put.unwrap_or_default(), command_id: asked.command_id }
+    fn from(request: peer::PutAccess) -> Self {
+        Self { put: request.put.unwrap_or_default(), command_id: request.command_id }
     }
 }
 
@@ -112,7 +115,7 @@ impl LeaderCall for StoreAccess {
     async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Empty, Error> {
         let proposal = Proposal { command_id: self.command_id, may_repeat: attempt.may_repeat };
         propose::propose_here(node, METADATA_GROUP, command(self.put.clone()), proposal).await?;
-        tell_others(node, &self.put).await;
+        propagate(node, &self.put).await;
         Ok(Empty {})
     }
 }
@@ -122,7 +125,7 @@ fn command(put: PutAccess) -> Command {
 }
 
 /// Waits a short while until the other live members know a change.
-async fn tell_others<R: Runtime>(node: &Node<R>, put: &PutAccess) {
+async fn propagate<R: Runtime>(node: &Node<R>, put: &PutAccess) {
     let cluster = node.state().members.now();
     let others = mainstay_shard::live(&cluster).filter(|member| member.node_id != node.id());
     let asked = others.map(|member| {
@@ -134,12 +137,12 @@ async fn tell_others<R: Runtime>(node: &Node<R>, put: &PutAccess) {
 
 /// Returns when this node knows a change that was stored, or a later one of the same row.
 pub(crate) async fn await_access<R: Runtime>(node: &Node<R>, put: &PutAccess, within: Duration) -> Result<(), Error> {
-    let known = node.state().access.until(|access| has(access, put));
+    let known = node.state().access.until(|access| contains(access, put));
     let in_time = node.within(R::Instant::now() + within, known).await;
     in_time.ok_or_else(|| Error::Unavailable("the change is stored, and this node does not know it yet".into()))
 }
 
-/// Refuses the node with this public key from now on, whatever its name is then. `fingerprint`: the key's SHA-256.
+/// Revokes a node's public key, whatever name it is used with. `fingerprint`: the key's SHA-256.
 pub(crate) async fn refuse_node<R: Runtime>(node: &Node<R>, fingerprint: [u8; 32]) -> Result<(), Error> {
     let refuse = |settings: &mut AccessRecord| {
         if !settings.refused_nodes.iter().any(|refused| **refused == fingerprint) {
@@ -149,7 +152,7 @@ pub(crate) async fn refuse_node<R: Runtime>(node: &Node<R>, fingerprint: [u8; 32
     change_settings(node, refuse).await
 }
 
-/// Reads, changes and writes what holds for the whole cluster; again, if somebody else changed it between.
+/// Read-modify-write of the cluster's access settings, with retries after a conflict.
 pub(crate) async fn change_settings<R: Runtime>(
     node: &Node<R>,
     change: impl Fn(&mut AccessRecord),
@@ -165,13 +168,13 @@ pub(crate) async fn change_settings<R: Runtime>(
         tries -= 1;
         match change_access(node, PutAccess { row: Some(Row::Access(settings)) }).await {
             // This node may be behind, too.
-            Err(Error::Aborted(_)) if tries > 0 => prove(node).await?,
-            answer => return answer,
+            Err(Error::Aborted(_)) if tries > 0 => renew_lease(node).await?,
+            outcome => return outcome,
         }
     }
 }
 
-/// Writes on which day keys were last used, until the node stops.
+/// Records the day of each key's last use, until the node stops.
 pub(crate) async fn note_use<R: Runtime>(node: Node<R>) {
     while !node.is_stopped() {
         let more = node.state().access.used_more.notified();

@@ -10,10 +10,10 @@ use tokio::sync::Notify;
 use crate::lock;
 use crate::service::Access;
 
-/// Access control as this node knows it.
+/// This node's copy of the API keys and access settings.
 #[derive(Default)]
-pub(crate) struct KnownAccess {
-    known: Mutex<Arc<Access>>,
+pub(crate) struct AccessCache {
+    current: Mutex<Arc<Access>>,
     /// Notified when anything changes.
     changed: Notify,
     /// Keys that were used, and whose rows do not say so yet.
@@ -22,9 +22,9 @@ pub(crate) struct KnownAccess {
     pub(crate) used_more: Notify,
 }
 
-impl KnownAccess {
+impl AccessCache {
     pub(crate) fn now(&self) -> Arc<Access> {
-        lock(&self.known).clone()
+        lock(&self.current).clone()
     }
 
     /// Takes what the metadata group's rows say, at a start or after a snapshot.
@@ -39,7 +39,7 @@ impl KnownAccess {
     /// The metadata group's log has set a key.
     pub(crate) fn key_put(&self, key: KeyRecord) {
         self.change(|access| {
-            // That a key was used changes nothing for those who use it.
+            // A new day of last use changes no permission.
             let before = access.keys.get(&key.id);
             let is_same = before.is_some_and(|before| is_same_but_for_use(before, &key));
             access.keys.insert(key.id.clone(), Arc::new(key));
@@ -47,7 +47,7 @@ impl KnownAccess {
         });
     }
 
-    /// The metadata group's log has removed keys that ended long ago.
+    /// The metadata group's log has removed keys that expired or were revoked long ago.
     pub(crate) fn keys_dropped(&self, ids: &[String]) {
         self.change(|access| {
             ids.iter().for_each(|id| drop(access.keys.remove(id)));
@@ -63,22 +63,22 @@ impl KnownAccess {
         });
     }
 
-    /// `change` says whether it may matter to anybody's rights.
+    /// `change` returns whether permissions may have changed.
     fn change(&self, change: impl FnOnce(&mut Access) -> bool) {
-        let mut known = lock(&self.known);
-        let access = Arc::make_mut(&mut known);
+        let mut current = lock(&self.current);
+        let access = Arc::make_mut(&mut current);
         if change(access) {
             access.epoch += 1;
         }
-        drop(known);
+        drop(current);
         self.changed.notify_waiters();
     }
 
-    /// Returns when this holds of what is known.
+    /// Returns when the condition holds.
     pub(crate) async fn until(&self, holds: impl Fn(&Access) -> bool) {
         loop {
             let changed = self.changed.notified();
-            if holds(&lock(&self.known)) {
+            if holds(&lock(&self.current)) {
                 return;
             }
             changed.await;
@@ -87,7 +87,7 @@ impl KnownAccess {
 
     /// A key was used on this day. Cheap if its row says so already.
     pub(crate) fn used(&self, id: &str, day: u32) {
-        let is_news = lock(&self.known).keys.get(id).is_some_and(|key| key.last_used_day < day);
+        let is_news = lock(&self.current).keys.get(id).is_some_and(|key| key.last_used_day < day);
         if is_news && lock(&self.used).insert(id.to_string()) {
             self.used_more.notify_one();
         }
@@ -104,11 +104,11 @@ fn is_same_but_for_use(one: &KeyRecord, other: &KeyRecord) -> bool {
     KeyRecord { last_used_day, revision, ..other.clone() } == *one
 }
 
-/// Whether a change that was stored is known, or a later one of the same row.
-pub(crate) fn has(access: &Access, put: &PutAccess) -> bool {
+/// Whether `access` contains a stored change, or a later one of the same row.
+pub(crate) fn contains(access: &Access, put: &PutAccess) -> bool {
     match &put.row {
-        Some(Row::Key(key)) => access.keys.get(&key.id).is_some_and(|known| {
-            known.revision > key.revision || (known.revision == key.revision && is_same_but_for_use(known, key))
+        Some(Row::Key(key)) => access.keys.get(&key.id).is_some_and(|current| {
+            current.revision > key.revision || (current.revision == key.revision && is_same_but_for_use(current, key))
         }),
         Some(Row::Access(settings)) => access.settings.revision > settings.revision,
         None => true,
@@ -129,7 +129,7 @@ mod tests {
 
     #[test]
     fn a_change_raises_the_epoch_and_the_use_of_a_key_does_not() {
-        let access = KnownAccess::default();
+        let access = AccessCache::default();
         access.key_put(key(1));
         assert_eq!(access.now().epoch, 1);
         access.key_put(KeyRecord { last_used_day: 9, ..key(1) });
@@ -144,19 +144,19 @@ mod tests {
 
     #[test]
     fn a_stored_change_is_known_once_it_is_applied_here() {
-        let access = KnownAccess::default();
-        assert!(!has(&access.now(), &put(key(0))));
+        let access = AccessCache::default();
+        assert!(!contains(&access.now(), &put(key(0))));
         access.key_put(key(1));
-        assert!(has(&access.now(), &put(key(0))));
+        assert!(contains(&access.now(), &put(key(0))));
         let revoked = KeyRecord { revoked_ns: 5, ..key(1) };
-        assert!(!has(&access.now(), &put(revoked.clone())));
+        assert!(!contains(&access.now(), &put(revoked.clone())));
         access.key_put(KeyRecord { revision: 2, ..revoked.clone() });
-        assert!(has(&access.now(), &put(revoked)));
+        assert!(contains(&access.now(), &put(revoked)));
     }
 
     #[test]
     fn a_key_is_used_once_a_day() {
-        let access = KnownAccess::default();
+        let access = AccessCache::default();
         access.used("a", 9);
         assert_eq!(access.next_used(), None, "no such key");
         access.key_put(key(1));

@@ -49,7 +49,7 @@ use crate::feature_level::FeatureLevel;
 use crate::lock;
 use crate::metrics::{Meter, Queues};
 use crate::namespace_registry::Registry;
-use crate::state::access::KnownAccess;
+use crate::state::access::AccessCache;
 use crate::state::admission::Limiter;
 use crate::state::cluster::{Members, ReplicaAssignments};
 use crate::state::deployments::KnownDeployments;
@@ -80,7 +80,7 @@ pub(crate) struct NodeState {
     pub(crate) lagging: Lagging,
     pub(crate) leaving: Leaving,
     pub(crate) members: Members,
-    pub(crate) access: KnownAccess,
+    pub(crate) access: AccessCache,
     pub(crate) deployments: Arc<KnownDeployments>,
     pub(crate) version_polls: VersionPolls,
     pub(crate) batches: Jobs,
@@ -116,7 +116,7 @@ impl NodeState {
         Self {
             dispatch: Dispatch::new(me, clustered, Queues::new(Arc::clone(&registry)), Arc::clone(&deployments)),
             members: Members::default(),
-            access: KnownAccess::default(),
+            access: AccessCache::default(),
             deployments,
             version_polls: VersionPolls::default(),
             watchers: RunWatchers::default(),

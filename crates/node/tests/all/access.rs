@@ -1,4 +1,5 @@
-//! API keys in a cluster: every node knows of a change, a node that is cut off knows that it may not, and events name who asked.
+//! API keys in a cluster: changes reach every node, the lease of a partitioned node expires, and events name the
+//! caller.
 
 use std::time::{Duration, Instant};
 
@@ -30,13 +31,13 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_node_knows_of_a_change_or_that_it_may_not() {
+async fn a_change_reaches_every_node_or_its_lease_expires() {
     let mut cluster = Cluster::new(3).await;
     let made = cluster.node(0).put_access(put(key("a"))).await.expect("it is new").keys["id-of-a"].clone();
     for at in 0..3 {
         let known = cluster.node(at).newest_access().await.expect("the leader answers").keys["id-of-a"].clone();
         assert_eq!(known, made);
-        assert!(cluster.node(at).hears_of_access());
+        assert!(cluster.node(at).is_access_current());
     }
 
     let before = cluster.node(2).access();
@@ -54,16 +55,16 @@ async fn every_node_knows_of_a_change_or_that_it_may_not() {
 
     cluster.kill(0).await;
     cluster.kill(1).await;
-    assert!(cluster.node(2).hears_of_access(), "it may be an election");
-    until("it trusts what it knows", || !cluster.node(2).hears_of_access()).await;
+    assert!(cluster.node(2).is_access_current(), "it may be an election");
+    until("it trusts what it knows", || !cluster.node(2).is_access_current()).await;
     assert!(matches!(cluster.node(2).newest_access().await, Err(Error::Unavailable(_))));
     cluster.restart(0).await;
-    until("it hears nothing again", || cluster.node(2).hears_of_access()).await;
+    until("it hears nothing again", || cluster.node(2).is_access_current()).await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn events_name_whoever_asked_any_node() {
+async fn events_name_the_caller_of_any_node() {
     let cluster = Cluster::new(3).await;
     for at in 0..3 {
         let (node, workflow_id) = (cluster.node(at), format!("w{at}"));
@@ -81,7 +82,7 @@ async fn events_name_whoever_asked_any_node() {
 async fn the_day_of_last_use_is_written_once() {
     let node = alone().await;
     node.put_access(put(key("a"))).await.expect("it is new");
-    assert!(node.hears_of_access(), "there is nobody else");
+    assert!(node.is_access_current(), "there is nobody else");
     let last_used = || node.access().keys["id-of-a"].last_used_day;
     assert_eq!(last_used(), 0);
     node.key_used("id-of-a");

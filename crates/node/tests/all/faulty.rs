@@ -32,7 +32,7 @@ impl Damage {
         self.check(|prefix| (from <= prefix || from.starts_with(prefix)) && prefix < to)
     }
 
-    fn mend(&self, batch: &StateBatch) {
+    fn repair(&self, batch: &StateBatch) {
         let mut damaged = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let covers = |op: &StateOp| matches!((op, &*damaged), (StateOp::DeleteRange(from, to), Some(prefix)) if from <= prefix && prefix < to);
         if batch.ops().iter().any(covers) {
@@ -85,7 +85,7 @@ impl StateView for Faulty {
 impl StateStore for Faulty {
     fn write(&self, batch: StateBatch) -> Result<(), StorageError> {
         std::thread::sleep(self.row_takes * u32::try_from(batch.ops().len()).unwrap_or(u32::MAX));
-        self.damage.mend(&batch);
+        self.damage.repair(&batch);
         self.disk.write(batch)
     }
 
