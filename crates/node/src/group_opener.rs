@@ -56,12 +56,7 @@ impl<R: Runtime> Opening<R> {
         let shard = shard.inheriting(last.unwrap_or_default()).with_failpoint(self.failpoint.clone());
         let indexed = shard.complete_index()?;
         if indexed > 0 {
-            tracing::info!(
-                component = "lists",
-                "shard-id" = group,
-                rows = indexed,
-                "an index was made of rows that had none"
-            );
+            tracing::info!(component = "lists", "shard-id" = group, rows = indexed, "a missing index was built");
         }
         let (state, clock, discards) = (Arc::clone(&self.state), self.now.clone(), self.discards.clone());
         let machine = Arc::new(ShardMachine { group, shard, state, clock, discards });

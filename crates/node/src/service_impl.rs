@@ -51,7 +51,7 @@ impl<R: Runtime> Service for Node<R> {
             return Error::NamespaceNotFound(named.into());
         }
         Error::Unavailable(format!(
-            "this node has not met its cluster yet, and does not know whether there is a namespace {named}; try again"
+            "this node has not reached its cluster yet, and does not know whether there is a namespace {named}; try again"
         ))
     }
 

@@ -18,8 +18,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 const BACKLOG: u32 = 1024;
 /// The wait after an accept that failed because file descriptors or memory were short.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-const REFUSED: &str =
-    "a connection is refused, since as many are open as there are files for; allow the server more with ulimit -n";
+const REFUSED: &str = "a connection is refused, since the limit of open files is reached; raise it with ulimit -n";
 
 /// A listening socket.
 pub struct Listener {

@@ -30,7 +30,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
         if let Err(error) = look(&node, &mut is_told_full).await {
             // This happens for example when too many files are open for a moment. If the disk is gone for good, the
             // next write fails.
-            tracing::warn!(component = "storage", %error, "the stores' size cannot be told now; the last one counts on");
+            tracing::warn!(component = "storage", %error, "the size of the stores cannot be read; using the last known size");
         }
         let wanted = node.within(R::Instant::now() + LOOK_EVERY, node.state().flush_wanted.notified()).await;
         let full = full_disks::is_full(&node);

@@ -108,7 +108,7 @@ async fn exchange<R: Runtime>(node: &Node<R>, source: u32, destination: u32, bat
         state.outbox.told(destination, &batch.floors);
     }
     let Some(reply::Reply::MessageOutcomes(answered)) = reply.reply else {
-        return Err(Error::Internal("a delivery was answered with something else than outcomes".into()));
+        return Err(Error::Internal("unexpected response to a delivery".into()));
     };
     // A message without an outcome belongs to another shard now, or soon. The table of slots tells where to send it
     // next.

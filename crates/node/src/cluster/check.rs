@@ -22,8 +22,8 @@ const CLOCKS_APART_NS: i64 = 500_000_000;
 /// How long a group may have no leader while one hands over to the next.
 const HAND_OVER: Duration = Duration::from_millis(1_500);
 
-const HELD: &str = "this cluster was restored from a backup and is held: no task, timer or schedule goes on; mainstay cluster release --dry-run \
-                    tells what will happen, and mainstay cluster release lets it";
+const HELD: &str = "this cluster was restored from a backup and is held: no task, timer or schedule runs; mainstay cluster release --dry-run \
+                    shows what is overdue, and mainstay cluster release resumes the work";
 
 /// A replica that is this many entries behind is a problem.
 const BEHIND: u64 = 10_000;
@@ -101,8 +101,8 @@ fn of_members(nodes: &[NodeReport<'_>], found: &mut Vec<String>) {
             versions.insert(features::release_of(&member.version));
         } else {
             found.push(format!(
-                "node {} does not answer at {}; start it, or look at the network between the nodes. If its disk is lost, start it \
-                 with an empty directory; if it is gone for good: mainstay cluster remove {}",
+                "node {} does not answer at {}; start it, or check the network between the nodes. If its disk is lost, start it \
+                 with an empty directory; if it is permanently gone: mainstay cluster remove {}",
                 member.name, member.peer_address, member.name
             ));
         }
@@ -117,13 +117,11 @@ fn of_members(nodes: &[NodeReport<'_>], found: &mut Vec<String>) {
         }
     }
     for (name, count) in names.into_iter().filter(|(_, count)| *count > 1) {
-        found.push(format!(
-            "{count} nodes have the name {name}; stop all but one, and start them with names of their own"
-        ));
+        found.push(format!("{count} nodes have the name {name}; stop all but one, and restart them with unique names"));
     }
     if versions.len() > 1 {
         let versions: Vec<&str> = versions.into_iter().collect();
-        found.push(format!("nodes run different versions ({}); bring them to one", versions.join(", ")));
+        found.push(format!("nodes run different versions ({}); finish the rolling upgrade", versions.join(", ")));
     }
     let count = nodes.iter().filter(|node| !node.member.leaving).count();
     if count.is_multiple_of(2) {
@@ -182,8 +180,8 @@ fn of_groups(nodes: &[NodeReport<'_>], wanted: usize, found: &mut Vec<String>) {
     }
     if !headless.is_empty() {
         found.push(format!(
-            "no leader for {}: a majority of the nodes that vote there must run and reach each other; start those that do not answer. \
-             If they are lost for good: mainstay cluster recover",
+            "no leader for {}: a quorum of its voters must run and reach each other; start those that do not answer. \
+             If they are permanently lost: mainstay cluster recover",
             list(&headless)
         ));
     }

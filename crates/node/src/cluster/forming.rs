@@ -169,7 +169,8 @@ impl<R: Runtime> Forming<R> {
         let body = own.encode_to_vec().into();
         match self.peers.call_address(address, GREETING_SERVICE, body, GREET_WITHIN).await {
             Ok(Answered { certificate, body, .. }) => {
-                let greeting = Greeting::decode(body).map_err(|error| format!("{address} greets oddly: {error}"))?;
+                let greeting =
+                    Greeting::decode(body).map_err(|error| format!("{address} sent an invalid handshake: {error}"))?;
                 self.meet(&greeting, certificate.as_deref())?;
                 Ok(Some(greeting))
             }

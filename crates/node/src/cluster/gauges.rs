@@ -51,11 +51,11 @@ impl<R: Runtime> Node<R> {
             }
             let Some(leader) = leader else { return Some("no leader is known".to_owned()) };
             if leader == self.id() {
-                return (!self.state().leads(number)).then(|| "this node begins to lead it".to_owned());
+                return (!self.state().leads(number)).then(|| "this node is becoming its leader".to_owned());
             }
             let heard = self.peers().and_then(|peers| peers.last_heard(leader));
             let silent = heard.is_none_or(|heard| now - heard > SILENT_AFTER);
-            silent.then(|| format!("its leader, node {leader}, is not heard of"))
+            silent.then(|| format!("its leader, node {leader}, is unreachable"))
         };
         let groups = (0u32..).zip(self.groups());
         groups.map(|(group, raft)| GroupReadiness { group, problem: problem(group, raft.metrics().leader) }).collect()

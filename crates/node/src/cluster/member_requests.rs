@@ -31,7 +31,7 @@ pub(crate) async fn decide_member<R: Runtime>(
     request: ChangeMemberRequest,
 ) -> Result<ChangeMemberResponse, Error> {
     if node.is_single_node() {
-        let reason = "this server is no cluster; start nodes with `mainstay server start --node-name …`";
+        let reason = "this server is not a cluster; start nodes with `mainstay server start --node-name …`";
         return Err(Error::FailedPrecondition(reason.into()));
     }
     reads::catch_up(node, METADATA_GROUP).await?;
@@ -119,7 +119,7 @@ pub(crate) fn even(count: usize) -> String {
 fn promote(member: &MemberRecord, replicas: usize, live: &[&MemberRecord]) -> Result<Decision, String> {
     let name = &member.name;
     if !member.alive || member.leaving {
-        return Err(format!("{name} is down or on its way out; a node votes only while it serves"));
+        return Err(format!("{name} is down or being removed; a node votes only while it serves"));
     }
     if live.len() > replicas && live.len().is_multiple_of(2) {
         return Err(format!("{name} cannot vote in the metadata group: {}", even(live.len())));
@@ -147,7 +147,7 @@ fn remove(member: &MemberRecord, live: &[&MemberRecord], force: bool) -> Result<
     if rest.len() < SAFE && !force {
         return Err(format!(
             "without {} the cluster has only {} ({}), and stops when one of them fails. Start another node first, or one with the \
-             name {} and an empty directory, which takes its place. To remove it all the same: --force-quorum-loss --cluster ID",
+             name {} and an empty directory, which takes its place. To remove it anyway: --force-quorum-loss --cluster ID",
             member.name,
             if rest.len() == 1 { "one node".into() } else { format!("{} nodes", rest.len()) },
             rest.join(", "),
@@ -172,7 +172,7 @@ fn replace(member: &MemberRecord, members: &[&MemberRecord], by: &str) -> Result
             Err(format!("there is no node {by} yet to replace {name}; start it, and wait: mainstay cluster add {by}"))
         }
         Some(new) if !new.alive || new.leaving || new.drained => {
-            Err(format!("{by} is down, drained or on its way out, and cannot take the place of {name}"))
+            Err(format!("{by} is down, drained or being removed, and cannot take the place of {name}"))
         }
         Some(_) => Ok(Decision { wish: Some(MemberRecord { leaving: true, ..member.clone() }), remarks: Vec::new() }),
     }

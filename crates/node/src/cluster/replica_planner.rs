@@ -93,7 +93,9 @@ pub(crate) async fn decide_move<R: Runtime>(
     request: MoveShardRequest,
 ) -> Result<MoveShardResponse, Error> {
     if node.is_single_node() {
-        return Err(Error::FailedPrecondition("this server is no cluster; there is nowhere to move a shard to".into()));
+        return Err(Error::FailedPrecondition(
+            "this server is not a cluster; there is nowhere to move a shard to".into(),
+        ));
     }
     reads::catch_up(node, METADATA_GROUP).await?;
     let (cluster, record) = (node.state().members.now(), node.state().replica_assignments.now());
@@ -146,7 +148,7 @@ fn moved(
         return Err(format!("node {} has a replica of shard {shard} already", to.name));
     }
     if !to.alive || to.leaving {
-        return Err(format!("node {} is down or on its way out; it cannot take a replica", to.name));
+        return Err(format!("node {} is down or being removed; it cannot take a replica", to.name));
     }
     let reason = format!("moved from {} to {} by an operator", from.name, to.name);
     let nodes = known.nodes.iter().copied().filter(|id| *id != from.node_id).chain([to.node_id]);

@@ -57,7 +57,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
             && let Err(error) = go_on_with(&node, &split).await
         {
             let (shard, target) = (split.source, split.target);
-            tracing::warn!(component = "splits", "shard-id" = shard, target, %error, "the split goes on later");
+            tracing::warn!(component = "splits", "shard-id" = shard, target, %error, "the split failed and will be retried");
             rest = RETRY_AFTER;
         }
         node.rest_until(R::Instant::now() + rest).await;
@@ -82,7 +82,7 @@ pub(crate) async fn decide_split<R: Runtime>(
 ) -> Result<SplitShardResponse, Error> {
     let refused = |reason: String| Err(Error::FailedPrecondition(reason));
     if node.is_single_node() {
-        return refused("this server is no cluster; its shards are not split".into());
+        return refused("this server is not a cluster; its shards are not split".into());
     }
     reads::catch_up(node, METADATA_GROUP).await?;
     let placement = node.state().slots.placement();

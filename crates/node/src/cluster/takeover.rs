@@ -83,7 +83,7 @@ pub(crate) async fn follow<R: Runtime>(node: Node<R>, group: u32) {
         };
         if node.state().leads(group) && (!next.leading || next.term != known.term) {
             node.state().set_leads(group, false, node.now());
-            tracing::info!(component = "shard", "shard-id" = group, term = next.term, "leads no longer");
+            tracing::info!(component = "shard", "shard-id" = group, term = next.term, "lost leadership");
         }
         if next.leading
             && !node.state().leads(group)

@@ -75,7 +75,7 @@ fn next_level(status: &GetClusterStatusResponse, runs_for: Option<Duration>) -> 
     if let Some(silent) = status.nodes.iter().find(|node| !node.answers) {
         let name = name(silent);
         return Err(format!(
-            "node {name} does not answer, so it is not known what it runs; start it, or if it is gone for good: mainstay cluster remove {name}"
+            "node {name} does not answer, so it is not known what it runs; start it, or if it is permanently gone: mainstay cluster remove {name}"
         ));
     }
     let knows = |node: &NodeStatus| node.knows_level.max(features::FIRST);

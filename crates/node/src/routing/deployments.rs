@@ -61,7 +61,7 @@ async fn store<R: Runtime>(
     let _known = node.within(R::Instant::now() + HEARD_WITHIN, reads::catch_up(node, METADATA_GROUP)).await;
     match reply {
         Some(reply::Reply::DeploymentChanged(changed)) => Ok(changed),
-        _ => Err(Error::Internal("a change of a deployment was answered by something else".into())),
+        _ => Err(Error::Internal("unexpected response to a change of a deployment".into())),
     }
 }
 

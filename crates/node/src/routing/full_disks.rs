@@ -27,7 +27,7 @@ pub(crate) fn is_full<R: Runtime>(node: &Node<R>) -> bool {
 
 /// What operators are told of it.
 pub(crate) fn problem<R: Runtime>(node: &Node<R>) -> Option<String> {
-    is_full(node).then(|| "the disk is full; make room there, or raise --disk-budget if that is what is reached".into())
+    is_full(node).then(|| "the disk is full; free disk space, or raise --disk-budget if that is the limit".into())
 }
 
 fn has_others<R: Runtime>(node: &Node<R>) -> bool {

@@ -90,9 +90,9 @@ pub(crate) async fn at_leader<R: Runtime, C: LeaderCall>(
     // In a box, or it would be most of the future of every call.
     match select2(Box::pin(seek(node, &call, within)), cut_off(node, place)).await {
         Select2::First(result) => result,
-        Select2::Second(()) => Err(Error::Unavailable(
-            "this node does not hear of a majority of the others; ask another node, or try again".into(),
-        )),
+        Select2::Second(()) => {
+            Err(Error::Unavailable("this node cannot reach a quorum; call another node, or try again".into()))
+        }
     }
 }
 
@@ -293,12 +293,13 @@ impl<T> PeerAnswer<T> {
 }
 
 fn read_answer<T: Wire>(bytes: Bytes) -> PeerAnswer<T> {
-    let unreadable = |error: prost::DecodeError| Error::Internal(format!("a node's answer cannot be read: {error}"));
+    let unreadable =
+        |error: prost::DecodeError| Error::Internal(format!("a node's response cannot be decoded: {error}"));
     match Answer::decode(bytes).map(|answer| answer.answer) {
         Ok(Some(answer::Answer::Done(done))) => PeerAnswer::Done(T::of_wire(done).map_err(unreadable)),
         Ok(Some(answer::Answer::Refused(refusal))) => PeerAnswer::Done(Err(refusal.into())),
         Ok(Some(answer::Answer::Moved(moved))) => PeerAnswer::Moved(Some(moved.leader).filter(|leader| *leader != 0)),
-        Ok(None) => PeerAnswer::Done(Err(Error::Internal("a node's answer is of a newer version".into()))),
+        Ok(None) => PeerAnswer::Done(Err(Error::Internal("a node's response is of a newer version".into()))),
         Err(error) => PeerAnswer::Done(Err(unreadable(error))),
     }
 }

@@ -67,7 +67,7 @@ pub(crate) async fn update_queue_configuration<R: Runtime>(
     let command = Command { namespace_id: namespace.id.clone(), workflow_id: String::new(), op, ..Command::default() };
     match propose::propose(node, METADATA_GROUP, command).await?.reply {
         Some(reply::Reply::TaskQueueConfig(response)) => Ok(response),
-        _ => Err(Error::Internal("a configuration was answered by something else".into())),
+        _ => Err(Error::Internal("unexpected response to a task queue configuration".into())),
     }
 }
 

@@ -209,7 +209,7 @@ pub(crate) async fn complete_workflow<R: Runtime>(
     drop(held);
     node.state().meter.outcomes.commands(kinds.into_iter());
     let Some(reply::Reply::WorkflowTaskCompleted(completed)) = reply.reply else {
-        return Err(Error::Internal("a completion was answered by something else".into()));
+        return Err(Error::Internal("unexpected response to a workflow task completion".into()));
     };
     let prolonged = if answers.heartbeat { sent } else { BTreeSet::new() };
     let mut next = completed.workflow_task;

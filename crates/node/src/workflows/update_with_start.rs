@@ -199,7 +199,7 @@ async fn start_with<R: Runtime>(
     let is_admitted = expected.is_admitted();
     drop(expected);
     let Some(reply::Reply::StartWorkflow(started)) = reply.reply else {
-        return Err(MultiError::Whole(Error::Internal("a start was answered by something else".into())));
+        return Err(MultiError::Whole(Error::Internal("unexpected response to a start".into())));
     };
     let run = started.run_id.parse().map_err(|_| MultiError::Whole(Error::invalid("Invalid RunId.")))?;
     if is_admitted {
