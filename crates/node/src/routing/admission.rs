@@ -167,7 +167,8 @@ impl<'a, R: Runtime> InFlight<'a, R> {
 
 impl<R: Runtime> Drop for InFlight<'_, R> {
     fn drop(&mut self) {
-        self.node.state().in_flight.fetch_sub(1, Ordering::Relaxed);
+        let before = self.node.state().in_flight.fetch_sub(1, Ordering::Relaxed);
+        debug_assert!(before > 0, "a command is counted until it ends");
     }
 }
 

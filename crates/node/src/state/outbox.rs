@@ -90,8 +90,10 @@ impl Channel {
         if !self.pending.remove(&key) && !self.parked.messages.remove(&key) {
             return;
         }
+        debug_assert!(!self.parked.messages.contains(&key), "a message is pending or parked, not both");
         let Some(slot) = self.slots.get_mut(&id.source_slot) else { return };
-        slot.pending.remove(&id.sequence);
+        let was_counted = slot.pending.remove(&id.sequence);
+        debug_assert!(was_counted, "a message holds back its low-water mark until it is removed");
         slot.settled = slot.settled.max(id.sequence);
         let floor = slot.pending.first().copied().unwrap_or(slot.settled + 1);
         self.low_water_marks.insert(id.source_slot, floor);
@@ -158,6 +160,11 @@ impl Outbox {
         let mut channels = lock(&self.channels);
         let is_loaded = channels.is_loaded;
         let channel = channels.by_group.get_mut(&group)?;
+        debug_assert_eq!(
+            channel.pending.len() + channel.parked.messages.len(),
+            channel.slots.values().map(|slot| slot.pending.len()).sum::<usize>(),
+            "exactly the pending and the parked messages hold back low-water marks"
+        );
         // Only here, between two batches: no later message is under way that could overtake them.
         if std::mem::take(&mut channel.parked.is_over) {
             channel.pending.append(&mut channel.parked.messages);

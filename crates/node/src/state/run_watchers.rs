@@ -87,7 +87,9 @@ impl Wait<'_> {
 impl Drop for Wait<'_> {
     fn drop(&mut self) {
         let mut runs = lock(&self.waits.runs);
+        debug_assert!(runs.contains_key(&self.key), "a run is watched until its last wait ends");
         if let Some(waiting) = runs.get_mut(&self.key) {
+            debug_assert!(Arc::ptr_eq(&waiting.notify, &self.notify), "all waits for a run are woken together");
             waiting.waiters -= 1;
             if waiting.waiters == 0 {
                 runs.remove(&self.key);

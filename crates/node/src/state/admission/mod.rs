@@ -165,6 +165,7 @@ impl Limiter {
                 grants.push((next.sender, permit));
             }
         }
+        debug_assert!(inner.queue.is_empty() || inner.in_flight > 0, "no call waits while nothing is in flight");
         drop(inner);
         for (sender, permit) in grants {
             // If the caller has gone, the permit is dropped here, which takes the lock again.
@@ -184,6 +185,7 @@ impl Inner {
     }
 
     fn grant(&mut self, limiter: &Arc<Limiter>, bytes: usize) -> Permit {
+        debug_assert!(self.has_room(bytes), "a permit is granted only within the limits");
         self.in_flight += 1;
         self.bytes += bytes;
         self.window.record_in_flight(self.in_flight);
@@ -201,8 +203,10 @@ impl Permit {
 impl Drop for Permit {
     fn drop(&mut self) {
         let mut inner = lock(&self.limiter.0);
+        assert!(inner.in_flight > 0 && inner.bytes >= self.bytes, "a permit is counted until it is dropped");
         inner.in_flight -= 1;
         inner.bytes -= self.bytes;
+        debug_assert!(inner.in_flight > 0 || inner.bytes == 0, "only permits hold bytes");
         if !inner.queue.is_empty() {
             self.limiter.grant_queued(inner);
         }

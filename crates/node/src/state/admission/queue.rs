@@ -98,8 +98,10 @@ impl<T> FairQueue<T> {
         calls.bytes -= bytes;
         self.bytes -= bytes;
         if calls.by_number.is_empty() {
+            debug_assert_eq!(calls.bytes, 0, "a namespace is charged only for its queued calls");
             self.namespaces.remove(&ticket.namespace);
         }
+        debug_assert_eq!(self.is_empty(), self.bytes == 0, "exactly the queued calls are charged");
         Some(call)
     }
 

@@ -184,6 +184,7 @@ impl Window {
             // An unused window decays: the capacity has to be probed again.
             self.size.min(2.0 * peak).max(SIZE_INITIAL)
         };
+        debug_assert!((SIZE_MIN_PACED..=SIZE_MAX).contains(&self.size), "the window stays within its bounds");
         let is_paced = self.size < if are_behind { SIZE_INITIAL } else { SIZE_MIN };
         self.pace = is_paced.then(|| {
             // Workers may be busy with the tasks of other leaders.

@@ -300,12 +300,18 @@ impl Dispatch {
         given.set_target(choice.target);
         let mut task = given.task(id, sticky, inner.weights.get(&queue), now);
         task.version = choice.version;
-        match &given {
-            Given::Row { group, row } => drop(inner.held.by_row.insert((*group, row.sequence), id)),
-            Given::RemoteQuery(query) => drop(inner.held.by_query.insert(query.id.clone(), id)),
-            Given::Speculative(offer) => drop(inner.held.by_speculative.insert(offer.key.unwrap_or_default(), id)),
-            Given::Query(_) | Given::Started(_) => {}
-        }
+        let earlier = match &given {
+            Given::Row { group, row } => inner.held.by_row.insert((*group, row.sequence), id),
+            Given::Speculative(offer) => inner.held.by_speculative.insert(offer.key.unwrap_or_default(), id),
+            Given::RemoteQuery(query) => {
+                // A peer may send a query twice. Its caller lets only one poller take it.
+                inner.held.by_query.insert(query.id.clone(), id);
+                None
+            }
+            Given::Query(_) | Given::Started(_) => None,
+        };
+        debug_assert_eq!(earlier, None, "a task is offered once");
+        debug_assert!(!inner.held.offered.contains_key(&id), "an id names one task");
         let measured = self.queues.of(&queue, sticky);
         let has_pollers = inner.matching.has_recent_poller(&queue, now);
         let (created, version) = (task.created, task.version);
@@ -436,6 +442,7 @@ impl Dispatch {
         let reservation = inner.matching.reserve(queue, now)?;
         let waiter = inner.held.pollers.get_mut(&reservation.poller().id);
         let principal = waiter.and_then(|waiter| {
+            debug_assert!(!waiter.is_reserved, "a poll is reserved for one command at a time");
             waiter.is_reserved = true;
             waiter.principal.clone()
         });
@@ -457,6 +464,7 @@ impl Dispatch {
         let mut inner = lock(&self.inner);
         let id = reservation.poller().id;
         let Some(waiter) = inner.held.pollers.get_mut(&id) else { return };
+        debug_assert!(waiter.is_reserved, "only a reserved poll is released");
         waiter.is_reserved = false;
         if waiter.is_ending {
             inner.held.end(id);
@@ -514,6 +522,9 @@ impl Dispatch {
                 self.offer_locked(&mut inner, Given::Row { group: key.0, row }, queue, now);
             }
         }
+        let Tracked { by_row, by_speculative, by_query, offered, .. } = &inner.held;
+        let indexed = by_row.len() + by_speculative.len() + by_query.len();
+        debug_assert!(indexed <= offered.len(), "a task that leaves its queue leaves the indexes");
         inner.armed = inner.next_deadline();
         inner.armed
     }

@@ -59,7 +59,8 @@ impl OfferOutbox {
     /// A batch arrived, or did not and is sent again.
     pub(crate) fn done(&self, node: u64, unsent: Option<Offers>) {
         let mut lists = lock(&self.lists);
-        lists.busy.remove(&node);
+        let was_busy = lists.busy.remove(&node);
+        debug_assert!(was_busy, "each batch ends once");
         if let Some(Offers { epoch, offers }) = unsent
             && epoch == lists.epoch
         {
