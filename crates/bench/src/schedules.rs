@@ -29,7 +29,7 @@ const HEADROOM: Duration = Duration::from_secs(5);
 const STARTS_WITHIN: Duration = Duration::from_secs(120);
 const ASK_EVERY: Duration = Duration::from_secs(1);
 /// How far in the future the others act.
-const FAR_S: u64 = 400 * 86_400;
+const FAR_S: u64 = Duration::from_hours(400 * 24).as_secs();
 
 /// Which schedules to make, and where.
 #[derive(Clone, Debug, Args)]

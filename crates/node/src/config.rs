@@ -7,6 +7,7 @@ use std::time::Duration;
 use mainstay_api::admin::ArchiveStatus;
 use mainstay_api::record::MemberRecord;
 use mainstay_api::temporal::enums::v1::IndexedValueType;
+use mainstay_base::time::NANOS_PER_DAY;
 use mainstay_base::{Failpoint, Limits, Live};
 use mainstay_consensus::Peers;
 use mainstay_deployments::Settings;
@@ -19,7 +20,6 @@ use crate::feature_level::FeatureLevel;
 
 /// The default number of replicas of a shard. All of them vote.
 pub const REPLICAS: u32 = 3;
-const DAY_NS: i64 = 86_400_000_000_000;
 
 /// What operators should know of a node, for as long as it is so. Whoever starts the node finds it out.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -88,7 +88,7 @@ impl Default for Config {
             budget: Budget::default(),
             namespaces: vec!["default".into()],
             search_attributes: BTreeMap::new(),
-            retention_ns: DAY_NS,
+            retention_ns: NANOS_PER_DAY,
             buffered_queries_max: 1,
             limits: Live::default(),
             deployments: Live::default(),

@@ -53,13 +53,7 @@ pub use feature_level::{FeatureLevel, ReleaseRecord};
 pub use node::Node;
 pub use service::Service;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
-/// Locks a mutex. The data behind these mutexes is consistent after every statement, so a panic of another thread does
-/// no harm.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
+use mainstay_base::sync::lock;
 
 /// The error for a caller when a read failed. The store's own message goes to the log, not to clients.
 fn unreadable(error: impl std::fmt::Display) -> mainstay_engine::Error {

@@ -2,6 +2,7 @@
 
 use jiff::civil::{Date, Time, date};
 use mainstay_api::temporal::enums::v1::WorkflowExecutionStatus as Status;
+use mainstay_base::time::NANOS_PER_DAY;
 
 /// A value that a row is compared with.
 #[derive(Clone, PartialEq, Debug)]
@@ -110,7 +111,7 @@ fn units(text: &str) -> Option<i64> {
             "s" => 1_000_000_000,
             "m" => 60_000_000_000,
             "h" => 3_600_000_000_000,
-            "d" => 86_400_000_000_000,
+            "d" => NANOS_PER_DAY,
             _ => return None,
         };
         // Whole amounts stay exact.

@@ -15,7 +15,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// How often a group's replicas are compared if it has changed. The longer time applies if it has not, since disks
 /// decay.
 const COMPARE_EVERY: Duration = Duration::from_secs(900);
-const COMPARE_QUIET_EVERY: Duration = Duration::from_secs(86_400);
+const COMPARE_QUIET_EVERY: Duration = Duration::from_hours(24);
 
 /// How long replicas may take to read all of their rows.
 const COMPARE_WITHIN: Duration = Duration::from_secs(300);

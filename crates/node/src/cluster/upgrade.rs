@@ -27,7 +27,7 @@ use crate::node::Node;
 use crate::routing::{leader_calls, propose};
 
 /// How long every node runs a release before its level rises by itself: time to look, and to go back.
-pub const LEVEL_RISES_AFTER: Duration = Duration::from_secs(24 * 3_600);
+pub const LEVEL_RISES_AFTER: Duration = Duration::from_hours(24);
 
 /// How often the leader of the metadata group looks whether it is time, and each node notes how long it has run.
 const LOOK_EVERY: Duration = Duration::from_secs(300);

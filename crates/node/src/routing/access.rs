@@ -14,6 +14,7 @@ use futures_util::future::join_all;
 use mainstay_api::log::{Command, PutAccess, command::Op, put_access::Row};
 use mainstay_api::peer::{self, Empty, call};
 use mainstay_api::record::{AccessRecord, KeyRecord};
+use mainstay_base::time::NANOS_PER_DAY;
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::METADATA_GROUP;
@@ -197,6 +198,5 @@ pub(crate) async fn note_use<R: Runtime>(node: Node<R>) {
 
 /// Days since 1970.
 pub(crate) fn today<R: Runtime>(node: &Node<R>) -> u32 {
-    const DAY_NS: i64 = 86_400_000_000_000;
-    u32::try_from(node.now().as_nanos() / DAY_NS).unwrap_or_default()
+    u32::try_from(node.now().as_nanos() / NANOS_PER_DAY).unwrap_or_default()
 }

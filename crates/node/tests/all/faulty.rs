@@ -1,9 +1,10 @@
 //! A store in which some rows are damaged until they are overwritten, or that is slow.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use mainstay_base::sync::lock;
 use mainstay_storage::{MemoryState, StateBatch, StateOp, StateStore, StateView, StorageError, Usage};
 
 type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> bool;
@@ -14,15 +15,15 @@ pub struct Damage(Arc<Mutex<Option<Vec<u8>>>>);
 
 impl Damage {
     pub fn begin(&self, prefix: Vec<u8>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(prefix);
+        *lock(&self.0) = Some(prefix);
     }
 
     pub fn is_there(&self) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+        lock(&self.0).is_some()
     }
 
     fn check(&self, meets: impl Fn(&[u8]) -> bool) -> Result<(), StorageError> {
-        match &*self.0.lock().unwrap_or_else(PoisonError::into_inner) {
+        match &*lock(&self.0) {
             Some(prefix) if meets(prefix) => Err(StorageError::Corrupt("a test says so".into())),
             _ => Ok(()),
         }
@@ -33,7 +34,7 @@ impl Damage {
     }
 
     fn repair(&self, batch: &StateBatch) {
-        let mut damaged = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut damaged = lock(&self.0);
         let covers = |op: &StateOp| matches!((op, &*damaged), (StateOp::DeleteRange(from, to), Some(prefix)) if from <= prefix && prefix < to);
         if batch.ops().iter().any(covers) {
             *damaged = None;
