@@ -1,9 +1,16 @@
 //! What this node knows about a group from its replica here: who leads, and whether the replica can be trusted.
 
+use bytes::Bytes;
+use mainstay_consensus::applied_index;
 use mainstay_runtime::Runtime;
 use mainstay_storage::StorageError;
 
 use crate::node::Node;
+
+/// The index of the last entry that a replica's rows contain, from a read of its position row. 0 if there is none.
+pub(crate) fn applied_position(stored: Result<Option<Bytes>, StorageError>) -> Result<u64, StorageError> {
+    Ok(stored?.map_or(Ok(None), applied_index)?.unwrap_or_default())
+}
 
 /// Returns when this node's current leadership of the group has ended.
 pub(crate) async fn lost<R: Runtime>(node: &Node<R>, group: u32) {

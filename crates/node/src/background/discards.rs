@@ -9,7 +9,7 @@ use mainstay_api::log::command::Op;
 use mainstay_api::log::{Command, ConfirmDiscards};
 use mainstay_api::peer::{ReadDiscards, ReplicaDiscards, call};
 use mainstay_api::record::DiscardsRecord;
-use mainstay_consensus::{applied_index, is_being_replaced};
+use mainstay_consensus::is_being_replaced;
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime, select2};
 use mainstay_storage::StorageError;
@@ -124,7 +124,7 @@ pub(crate) fn of_replica<R: Runtime>(node: &Node<R>, group: u32) -> Result<Repli
         if groups::is_quarantined(node, group) || is_being_replaced(&*view, group)? {
             return Ok(ReplicaDiscards::default());
         }
-        let applied = view.get(&mark)?.map_or(Ok(None), applied_index)?.unwrap_or_default();
+        let applied = groups::applied_position(view.get(&mark))?;
         Ok(ReplicaDiscards { applied, discards: Some(shard.discards_in(&*view)?) })
     };
     read().map_err(unreadable)

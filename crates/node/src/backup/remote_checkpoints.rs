@@ -7,11 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mainstay_api::peer::{self, ViewLent, ViewRows, call};
-use mainstay_consensus::{applied_index, is_being_replaced, read_part};
+use mainstay_consensus::{is_being_replaced, read_part};
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
-use mainstay_storage::{StateView, StorageError};
+use mainstay_storage::StateView;
 
+use crate::groups;
 use crate::node::Node;
 use crate::routing::leader_calls::{Attempt, LeaderCall};
 use crate::state::slots::Place;
@@ -44,13 +45,7 @@ pub(crate) fn position_in<R: Runtime>(
         return Err(Error::Aborted(format!("the replicas of shard {group} have not agreed on a failed entry yet")));
     }
     let (.., mark) = shard.range();
-    Ok((position(checkpoint.get(&mark))?, shard.now().map_err(unreadable)?))
-}
-
-/// The index of the last entry that rows contain.
-pub(crate) fn position(stored: Result<Option<bytes::Bytes>, StorageError>) -> Result<u64, Error> {
-    let index = stored.and_then(|stored| stored.map_or(Ok(None), applied_index)).map_err(unreadable)?;
-    Ok(index.unwrap_or_default())
+    Ok((groups::applied_position(checkpoint.get(&mark)).map_err(unreadable)?, shard.now().map_err(unreadable)?))
 }
 
 /// Takes a checkpoint at a group's leader, or only prepares for it.

@@ -85,7 +85,7 @@ fn is_here<R: Runtime>(node: &Node<R>, group: u32) -> bool {
 /// Waits until the local replica has caught up with the group's leader. False if that takes too long, as for one that
 /// has just been added.
 async fn catches_up<R: Runtime>(node: &Node<R>, group: u32, applied: u64, until: R::Instant) -> Result<bool, Error> {
-    while remote_checkpoints::position(node.shard(group)?.applied())? < applied {
+    while groups::applied_position(node.shard(group)?.applied()).map_err(unreadable)? < applied {
         if R::Instant::now() >= until || node.is_stopped() {
             return Ok(false);
         }
