@@ -90,9 +90,9 @@ pub(crate) async fn at_leader<R: Runtime, C: LeaderCall>(
     // In a box, or it would be most of the future of every call.
     match select2(Box::pin(seek(node, &call, within)), cut_off(node, place)).await {
         Select2::First(result) => result,
-        Select2::Second(()) => {
-            Err(Error::Unavailable("this node cannot reach a quorum; call another node, or try again".into()))
-        }
+        Select2::Second(()) => Err(Error::Unavailable(
+            "this node cannot reach a majority of the nodes (quorum); call another node, or try again".into(),
+        )),
     }
 }
 
