@@ -18,7 +18,7 @@ use mainstay_runtime::{AsyncRuntime, OptionalSend, Runtime};
 use openraft_rt_tokio::TokioRuntime as Inner;
 
 pub use net::{Listener, Stream};
-pub use peers::{PeerTls, set_peer_tls};
+pub use peers::{PeerIdentity, set_peer_identity};
 
 /// A multi-threaded tokio. Also the marker type through which code inside it reaches it.
 #[derive(Debug)]

@@ -10,11 +10,11 @@ use tokio::net::TcpStream;
 
 use crate::net::Stream;
 
-static PEER_TLS: RwLock<Option<PeerTls>> = RwLock::new(None);
+static IDENTITY: RwLock<Option<PeerIdentity>> = RwLock::new(None);
 
 /// How this process authenticates to other nodes.
 #[derive(Clone)]
-pub struct PeerTls {
+pub struct PeerIdentity {
     /// Has this node's certificate and the nodes' CA. It does not verify host names: the caller knows which node it
     /// means.
     pub client: Client,
@@ -22,18 +22,18 @@ pub struct PeerTls {
     pub allows_plaintext: bool,
 }
 
-/// From now on, connections to other nodes use these TLS settings.
-pub fn set_peer_tls(tls: PeerTls) {
-    *PEER_TLS.write().unwrap_or_else(PoisonError::into_inner) = Some(tls);
+/// From now on, connections to other nodes use mTLS with this identity.
+pub fn set_peer_identity(identity: PeerIdentity) {
+    *IDENTITY.write().unwrap_or_else(PoisonError::into_inner) = Some(identity);
 }
 
 pub(crate) async fn connect(address: SocketAddr) -> io::Result<Stream> {
-    let tls = PEER_TLS.read().unwrap_or_else(PoisonError::into_inner).clone();
-    let Some(tls) = tls else { return Ok(Stream::new(dial(address).await?.into())) };
+    let identity = IDENTITY.read().unwrap_or_else(PoisonError::into_inner).clone();
+    let Some(identity) = identity else { return Ok(Stream::new(dial(address).await?.into())) };
     let host = address.ip().to_string();
-    match tls.client.connect(&host, dial(address).await?).await {
+    match identity.client.connect(&host, dial(address).await?).await {
         Ok(stream) => Ok(Stream::new(stream)),
-        Err(error) if tls.allows_plaintext && mainstay_tls::is_without_tls(&error) => {
+        Err(error) if identity.allows_plaintext && mainstay_tls::is_without_tls(&error) => {
             Ok(Stream::new(dial(address).await?.into()))
         }
         Err(error) => Err(error),

@@ -8,7 +8,7 @@ mod made;
 use std::net::SocketAddr;
 
 use mainstay_runtime::{AsyncRuntime, Runtime};
-use mainstay_runtime_tokio::{PeerTls, TokioRuntime, set_peer_tls};
+use mainstay_runtime_tokio::{PeerIdentity, TokioRuntime, set_peer_identity};
 use mainstay_tls::{Client, ClientCertificates, ClientOptions, Port, Server, ServerFiles, Verify};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -61,7 +61,7 @@ fn a_cluster_goes_from_plain_to_encrypted_without_a_stop() {
         let (plain, both, strict) =
             (node(Port::Plain).await, node(Port::Both(server.clone())).await, node(Port::Tls(server)).await);
         assert_eq!([greet(plain).await, greet(both).await, greet(strict).await], [Some(false), Some(false), None]);
-        set_peer_tls(PeerTls { client: client.clone(), allows_plaintext: true });
+        set_peer_identity(PeerIdentity { client: client.clone(), allows_plaintext: true });
         assert_eq!([greet(plain).await, greet(both).await, greet(strict).await], [Some(false), Some(true), Some(true)]);
         // The first release reads the first bytes, and goes without an answer.
         let old = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("binds");
@@ -74,7 +74,7 @@ fn a_cluster_goes_from_plain_to_encrypted_without_a_stop() {
             }
         }));
         assert_eq!(greet(address).await, Some(false));
-        set_peer_tls(PeerTls { client, allows_plaintext: false });
+        set_peer_identity(PeerIdentity { client, allows_plaintext: false });
         assert_eq!([greet(plain).await, greet(both).await, greet(strict).await], [None, Some(true), Some(true)]);
     });
 }
