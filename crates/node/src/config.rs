@@ -7,6 +7,7 @@ use std::time::Duration;
 use mainstay_api::admin::ArchiveStatus;
 use mainstay_api::record::MemberRecord;
 use mainstay_api::temporal::enums::v1::IndexedValueType;
+use mainstay_base::time::NANOS_PER_DAY;
 use mainstay_base::{Failpoint, Limits, Live};
 use mainstay_consensus::Peers;
 use mainstay_deployments::Settings;
@@ -20,18 +21,17 @@ use crate::feature_level::FeatureLevel;
 
 /// The default number of replicas of a shard. All of them vote.
 pub const REPLICAS: u32 = 3;
-const DAY_NS: i64 = 86_400_000_000_000;
 
 /// What operators should know of a node, for as long as it is so. Whoever starts the node finds it out.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Remarks {
-    /// What must be mended.
+    /// What must be fixed.
     pub problems: Vec<String>,
     /// What is no problem yet.
     pub remarks: Vec<String>,
 }
 
-/// How the archive is, as the node says that writes it. On other nodes there is nothing in it.
+/// The status of the archive, on the node that writes it. Empty on other nodes.
 pub type ArchiveNote = Arc<Mutex<Option<ArchiveStatus>>>;
 
 /// The settings of a node.
@@ -50,7 +50,7 @@ pub struct Config {
     pub clock_history: Arc<dyn ClockHistoryStore>,
     /// What operators should know of this node.
     pub remarks: Arc<Mutex<Remarks>>,
-    /// What whoever archives the cluster on this node says of the archive.
+    /// The status that the archiver on this node reports.
     pub archive: ArchiveNote,
     /// How large the stores may become.
     pub budget: Budget,
@@ -92,7 +92,7 @@ impl Default for Config {
             budget: Budget::default(),
             namespaces: vec!["default".into()],
             search_attributes: BTreeMap::new(),
-            retention_ns: DAY_NS,
+            retention_ns: NANOS_PER_DAY,
             buffered_queries_max: 1,
             limits: Live::default(),
             deployments: Live::default(),

@@ -31,12 +31,12 @@ use crate::state_machine::ShardMachine;
 /// The id of a single node.
 pub(crate) const NODE_ID: u64 = 1;
 
-/// Since when this node may have missed a change of access control; see [`crate::routing::access`].
-pub(crate) struct AccessProof<R: Runtime> {
+/// The lease on this node's copy of API keys and access settings; see [`crate::routing::access`].
+pub(crate) struct AccessLease<R: Runtime> {
     /// Everything that was acknowledged before this time is known here.
-    pub(crate) until: Mutex<Option<R::Instant>>,
-    /// One looks for a proof, and the others wait for it.
-    pub(crate) looking: tokio::sync::Mutex<()>,
+    pub(crate) renewed_at: Mutex<Option<R::Instant>>,
+    /// Held during a renewal, which concurrent callers share.
+    pub(crate) renewing: tokio::sync::Mutex<()>,
 }
 
 pub(crate) struct Inner<R: Runtime> {
@@ -52,7 +52,7 @@ pub(crate) struct Inner<R: Runtime> {
     pub(crate) clock: Arc<Clock<R>>,
     pub(crate) retention_clock: RetentionClock<R>,
     pub(crate) namespace_changes: tokio::sync::Mutex<()>,
-    pub(crate) access_proof: AccessProof<R>,
+    pub(crate) access_lease: AccessLease<R>,
     /// How many bytes the stores may still grow, as far as is known. At 0 or below, new work is refused.
     pub(crate) room: AtomicI64,
     pub(crate) full_disks: FullDisks<R::Instant>,
@@ -67,13 +67,13 @@ pub(crate) struct Inner<R: Runtime> {
 /// A node. All clones are the same node. One may act for a caller.
 pub struct Node<R: Runtime>(pub(crate) Arc<Inner<R>>, Caller);
 
-/// What is known of who made a call.
+/// The context of a call.
 #[derive(Clone, Default)]
 struct Caller {
-    /// Whom the events name that its commands add.
+    /// The authenticated caller, whom the events of its commands name.
     principal: Option<Arc<Principal>>,
-    /// New work that has had no turn by then is refused, so that the caller still hears why.
-    turn_until: Option<Timestamp>,
+    /// New work that is still queued then is rejected, so that the caller hears why before its own deadline.
+    queue_deadline: Option<Timestamp>,
 }
 
 impl<R: Runtime> Clone for Node<R> {
@@ -101,14 +101,14 @@ impl<R: Runtime> Node<R> {
         Self(Arc::clone(&self.0), Caller { principal: Some(Arc::new(principal.clone())), ..self.1 })
     }
 
-    /// The same node, for a caller whose new work can wait for its turn until then.
-    pub(crate) fn with_turn_until(&self, until: Timestamp) -> Self {
-        Self(Arc::clone(&self.0), Caller { turn_until: Some(until), ..self.1.clone() })
+    /// The same node, for a caller whose new work may be queued until then.
+    pub(crate) fn with_queue_deadline(&self, until: Timestamp) -> Self {
+        Self(Arc::clone(&self.0), Caller { queue_deadline: Some(until), ..self.1.clone() })
     }
 
-    /// Until when new work of this handle can wait for its turn, if that is known.
-    pub(crate) fn turn_until(&self) -> Option<Timestamp> {
-        self.1.turn_until
+    /// Until when new work of this handle may be queued, if that is known.
+    pub(crate) fn queue_deadline(&self) -> Option<Timestamp> {
+        self.1.queue_deadline
     }
 
     /// The same node, for what it does by itself.
@@ -134,10 +134,11 @@ impl<R: Runtime> Node<R> {
         }
     }
 
-    /// Returns when the cluster works, since one that was restored from a backup does nothing at first. False if the node stops before.
-    pub(crate) async fn until_it_works(&self) -> bool {
+    /// Returns when the cluster is not held, as one that was restored from a backup is at first. False if the node
+    /// stops before.
+    pub(crate) async fn until_released(&self) -> bool {
         let restored = &self.state().restored;
-        !restored.is_held() || matches!(select2(restored.works(), self.stopping()).await, Select2::First(()))
+        !restored.is_held() || matches!(select2(restored.released(), self.stopping()).await, Select2::First(()))
     }
 
     pub(crate) fn is_stopped(&self) -> bool {

@@ -25,18 +25,17 @@ use mainstay_matching::{QueueKey, QueueKind};
 use mainstay_runtime::Runtime;
 
 use crate::background::batches;
+use crate::backup::{archived_log, release, restore_point};
 use crate::calls::answer_query::AnswerQuery;
 use crate::calls::describe_batch::DescribeBatch;
 use crate::calls::describe_schedule::DescribeSchedule;
-use crate::cluster::{
-    archived_log, check, member_requests, release, replica_planner, restore_point, splits, status, upgrade,
-};
+use crate::cluster::{check, member_requests, replica_planner, splits, status, upgrade};
 use crate::lists::{self, schedules};
 use crate::node::Node;
 use crate::peer_messages::{self, WorkerKey};
 use crate::routing::{access, admission, deployments, leader_calls, namespaces, propose, queue_calls};
 use crate::service::{
-    Access, Admitted, BackupParts, HistoryPage, HistoryQuery, ListPage, MultiError, Namespace, Service,
+    Access, BackupParts, HistoryPage, HistoryQuery, ListPage, MultiError, Namespace, PreDecodeWait, Service,
     UpdatedWithStart, WaitLimit, WorkflowTask, WorkflowTaskCompletion,
 };
 use crate::workers::task_queues::{self, key_of};
@@ -52,7 +51,7 @@ impl<R: Runtime> Service for Node<R> {
             return Error::NamespaceNotFound(named.into());
         }
         Error::Unavailable(format!(
-            "this node has not met its cluster yet, and does not know whether there is a namespace {named}; try again"
+            "this node has not reached its cluster yet, and does not know whether there is a namespace {named}; try again"
         ))
     }
 
@@ -84,7 +83,7 @@ impl<R: Runtime> Service for Node<R> {
         self.state().access.until(|access| access.epoch > epoch).await;
     }
 
-    fn hears_of_access(&self) -> bool {
+    fn is_access_current(&self) -> bool {
         access::is_current(self)
     }
 
@@ -106,7 +105,7 @@ impl<R: Runtime> Service for Node<R> {
     }
 
     async fn newest_access(&self) -> Result<Arc<Access>, Error> {
-        access::prove(self).await?;
+        access::renew_lease(self).await?;
         Ok(self.access())
     }
 
@@ -150,12 +149,12 @@ impl<R: Runtime> Service for Node<R> {
         cluster.members.iter().find(|member| member.node_id == owner).map(|member| member.address.clone())
     }
 
-    fn with_patience(&self, patience: Duration) -> Self {
-        admission::with_patience(self, patience)
+    fn with_deadline(&self, timeout: Duration) -> Self {
+        admission::with_deadline(self, timeout)
     }
 
-    fn lobby(&self, namespace: Namespace, patience: Duration) -> Option<Admitted<'_>> {
-        admission::lobby(self, namespace, patience)
+    fn pre_decode_wait(&self, namespace: Namespace, timeout: Duration) -> Option<PreDecodeWait<'_>> {
+        admission::pre_decode_wait(self, namespace, timeout)
     }
 
     async fn execute(&self, command: Command) -> Result<Reply, Error> {

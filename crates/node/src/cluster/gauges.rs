@@ -7,8 +7,8 @@ use mainstay_shard::METADATA_GROUP;
 use mainstay_storage::StoreFigures;
 use metrics::gauge;
 
-use crate::cluster::archived_log::archived_until;
-use crate::cluster::restore_point::last_backup;
+use crate::backup::archived_log::archived_until;
+use crate::backup::restore_point::last_backup;
 use crate::cluster::set_aside;
 use crate::lock;
 use crate::node::Node;
@@ -52,11 +52,11 @@ impl<R: Runtime> Node<R> {
             }
             let Some(leader) = leader else { return Some("no leader is known".to_owned()) };
             if leader == self.id() {
-                return (!self.state().leads(number)).then(|| "this node begins to lead it".to_owned());
+                return (!self.state().leads(number)).then(|| "this node is becoming its leader".to_owned());
             }
             let heard = self.peers().and_then(|peers| peers.last_heard(leader));
             let silent = heard.is_none_or(|heard| now - heard > SILENT_AFTER);
-            silent.then(|| format!("its leader, node {leader}, is not heard of"))
+            silent.then(|| format!("its leader, node {leader}, is unreachable"))
         };
         let groups = (0u32..).zip(self.groups());
         groups.map(|(group, raft)| GroupReadiness { group, problem: problem(group, raft.metrics().leader) }).collect()
@@ -91,7 +91,8 @@ fn set_groups<R: Runtime>(node: &Node<R>) {
         gauge!("mainstay_raft_purged_index", &label).set(metrics.purged.unwrap_or_default() as f64);
         gauge!("mainstay_raft_pending_proposals", &label).set(metrics.pending as f64);
     }
-    let ((commands, window), (lists, _)) = (node.state().new_commands.figures(), node.state().lists.figures());
+    let ((commands, window), (lists, _)) =
+        (node.state().command_limiter.queued_and_limit(), node.state().list_limiter.queued_and_limit());
     gauge!("mainstay_admission_waiting").set((commands + lists) as f64);
     gauge!("mainstay_admission_window").set(window as f64);
     gauge!("mainstay_workflows_set_aside").set(set_aside as f64);

@@ -8,7 +8,7 @@ use mainstay_api::record::MemberRecord;
 use mainstay_consensus::Peers;
 use mainstay_runtime::{Instant, Runtime};
 
-use crate::cluster::restore_point::last_backup;
+use crate::backup::restore_point::last_backup;
 use crate::cluster::{clock_check, replica_planner, set_aside};
 use crate::config::Remarks;
 use crate::lock;
@@ -68,7 +68,7 @@ pub(crate) fn own_status<R: Runtime>(node: &Node<R>) -> NodeStatus {
         release_ran_s: node.level().record().ran().as_secs(),
         holds_level: node.level().record().is_held(),
         archive: lock(&node.config().archive).clone(),
-        archive_hindrance: node.state().archived.hindrance().unwrap_or_default(),
+        archive_hindrance: node.state().log_retention.preflight_error().unwrap_or_default(),
     }
 }
 

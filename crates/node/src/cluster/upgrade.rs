@@ -27,7 +27,7 @@ use crate::node::Node;
 use crate::routing::{leader_calls, propose};
 
 /// How long every node runs a release before its level rises by itself: time to look, and to go back.
-pub const LEVEL_RISES_AFTER: Duration = Duration::from_secs(24 * 3_600);
+pub const LEVEL_RISES_AFTER: Duration = Duration::from_hours(24);
 
 /// How often the leader of the metadata group looks whether it is time, and each node notes how long it has run.
 const LOOK_EVERY: Duration = Duration::from_secs(300);
@@ -75,7 +75,7 @@ fn next_level(status: &GetClusterStatusResponse, runs_for: Option<Duration>) -> 
     if let Some(silent) = status.nodes.iter().find(|node| !node.answers) {
         let name = name(silent);
         return Err(format!(
-            "node {name} does not answer, so it is not known what it runs; start it, or if it is gone for good: mainstay cluster remove {name}"
+            "node {name} does not answer, so it is not known what it runs; start it, or if it is permanently gone: mainstay cluster remove {name}"
         ));
     }
     let knows = |node: &NodeStatus| node.knows_level.max(features::FIRST);

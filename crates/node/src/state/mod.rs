@@ -8,7 +8,6 @@
 
 pub(crate) mod access;
 pub(crate) mod admission;
-pub(crate) mod archived;
 pub(crate) mod cluster;
 pub(crate) mod deployments;
 pub(crate) mod discards;
@@ -16,10 +15,11 @@ pub(crate) mod full_disks;
 pub(crate) mod group;
 pub(crate) mod lagging_workers;
 pub(crate) mod leaving_workers;
-pub(crate) mod lent_views;
+pub(crate) mod log_retention;
 pub(crate) mod matching;
 pub(crate) mod outbox;
 pub(crate) mod queries;
+pub(crate) mod remote_checkpoints;
 pub(crate) mod restored;
 pub(crate) mod run_watchers;
 pub(crate) mod slots;
@@ -49,18 +49,18 @@ use crate::feature_level::FeatureLevel;
 use crate::lock;
 use crate::metrics::{Meter, Queues};
 use crate::namespace_registry::Registry;
-use crate::state::access::KnownAccess;
-use crate::state::admission::Gate;
-use crate::state::archived::Archived;
+use crate::state::access::AccessCache;
+use crate::state::admission::Limiter;
 use crate::state::cluster::{Members, ReplicaAssignments};
 use crate::state::deployments::KnownDeployments;
 use crate::state::group::GroupState;
 use crate::state::lagging_workers::Lagging;
 use crate::state::leaving_workers::Leaving;
-use crate::state::lent_views::LentViews;
+use crate::state::log_retention::LogRetention;
 use crate::state::matching::Dispatch;
 use crate::state::queries::PendingQueries;
-use crate::state::restored::Restored;
+use crate::state::remote_checkpoints::RemoteCheckpoints;
+use crate::state::restored::RestoreState;
 use crate::state::run_watchers::RunWatchers;
 use crate::state::slots::Slots;
 use crate::state::updates::Updates;
@@ -80,24 +80,24 @@ pub(crate) struct NodeState {
     pub(crate) lagging: Lagging,
     pub(crate) leaving: Leaving,
     pub(crate) members: Members,
-    pub(crate) access: KnownAccess,
+    pub(crate) access: AccessCache,
     pub(crate) deployments: Arc<KnownDeployments>,
     pub(crate) version_polls: VersionPolls,
     pub(crate) batches: Jobs,
     pub(crate) slots: Slots,
     pub(crate) replica_assignments: ReplicaAssignments,
-    pub(crate) restored: Restored,
-    pub(crate) archived: Archived,
-    pub(crate) lent_views: LentViews,
+    pub(crate) restored: RestoreState,
+    pub(crate) log_retention: LogRetention,
+    pub(crate) remote_checkpoints: RemoteCheckpoints,
     /// The groups that had no usable replica when `cluster::usable` last asked.
     pub(crate) unusable: Mutex<BTreeSet<u32>>,
     /// By number of the group. There is one for every group that can ever exist.
     groups: Vec<GroupState>,
-    /// Where new commands and lists wait for their turn.
-    pub(crate) new_commands: Arc<Gate>,
-    pub(crate) lists: Arc<Gate>,
-    /// Commands that were proposed and are not answered yet.
-    pub(crate) under_way: AtomicUsize,
+    /// Admission control for new commands, and for lists and counts.
+    pub(crate) command_limiter: Arc<Limiter>,
+    pub(crate) list_limiter: Arc<Limiter>,
+    /// Commands that were proposed and have not completed yet.
+    pub(crate) in_flight: AtomicUsize,
     /// Bytes applied since the last flush.
     pub(crate) unflushed_bytes: AtomicU64,
     pub(crate) flush_wanted: Notify,
@@ -116,7 +116,7 @@ impl NodeState {
         Self {
             dispatch: Dispatch::new(me, clustered, Queues::new(Arc::clone(&registry)), Arc::clone(&deployments)),
             members: Members::default(),
-            access: KnownAccess::default(),
+            access: AccessCache::default(),
             deployments,
             version_polls: VersionPolls::default(),
             watchers: RunWatchers::default(),
@@ -131,14 +131,14 @@ impl NodeState {
             batches: Jobs::default(),
             slots: Slots::new(shards),
             replica_assignments: ReplicaAssignments::default(),
-            restored: Restored::default(),
-            archived: Archived::default(),
-            lent_views: LentViews::default(),
+            restored: RestoreState::default(),
+            log_retention: LogRetention::default(),
+            remote_checkpoints: RemoteCheckpoints::default(),
             unusable: Mutex::default(),
             groups: (0..groups).map(|_| GroupState::default()).collect(),
-            new_commands: Gate::for_commands(),
-            lists: Gate::for_lists(),
-            under_way: AtomicUsize::new(0),
+            command_limiter: Limiter::for_commands(),
+            list_limiter: Limiter::for_lists(),
+            in_flight: AtomicUsize::new(0),
             unflushed_bytes: AtomicU64::new(0),
             flush_wanted: Notify::new(),
             level,

@@ -179,7 +179,7 @@ pub(crate) async fn complete_workflow<R: Runtime>(
     let (entity, run) = entity_of(&token)?;
     let group = node.route(&entity);
     if node.state().restored.record().is_some() {
-        Box::pin(stale_caches::refuse_first_answer(node, group, &token, &request)).await?;
+        Box::pin(stale_caches::reject_first_response(node, group, &token, &request)).await?;
     }
     let results = std::mem::take(&mut request.query_results);
     let held = node.state().queries.hold(&entity, run);
@@ -209,7 +209,7 @@ pub(crate) async fn complete_workflow<R: Runtime>(
     drop(held);
     node.state().meter.outcomes.commands(kinds.into_iter());
     let Some(reply::Reply::WorkflowTaskCompleted(completed)) = reply.reply else {
-        return Err(Error::Internal("a completion was answered by something else".into()));
+        return Err(Error::Internal("unexpected response to a workflow task completion".into()));
     };
     let prolonged = if answers.heartbeat { sent } else { BTreeSet::new() };
     let mut next = completed.workflow_task;

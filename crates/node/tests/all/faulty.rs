@@ -1,9 +1,10 @@
 //! A store in which some rows are damaged until they are overwritten, or that is slow.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use mainstay_base::sync::lock;
 use mainstay_storage::{MemoryState, StateBatch, StateOp, StateStore, StateView, StorageError, Usage};
 
 type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> bool;
@@ -14,15 +15,15 @@ pub struct Damage(Arc<Mutex<Option<Vec<u8>>>>);
 
 impl Damage {
     pub fn begin(&self, prefix: Vec<u8>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(prefix);
+        *lock(&self.0) = Some(prefix);
     }
 
     pub fn is_there(&self) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+        lock(&self.0).is_some()
     }
 
     fn check(&self, meets: impl Fn(&[u8]) -> bool) -> Result<(), StorageError> {
-        match &*self.0.lock().unwrap_or_else(PoisonError::into_inner) {
+        match &*lock(&self.0) {
             Some(prefix) if meets(prefix) => Err(StorageError::Corrupt("a test says so".into())),
             _ => Ok(()),
         }
@@ -32,8 +33,8 @@ impl Damage {
         self.check(|prefix| (from <= prefix || from.starts_with(prefix)) && prefix < to)
     }
 
-    fn mend(&self, batch: &StateBatch) {
-        let mut damaged = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+    fn repair(&self, batch: &StateBatch) {
+        let mut damaged = lock(&self.0);
         let covers = |op: &StateOp| matches!((op, &*damaged), (StateOp::DeleteRange(from, to), Some(prefix)) if from <= prefix && prefix < to);
         if batch.ops().iter().any(covers) {
             *damaged = None;
@@ -85,7 +86,7 @@ impl StateView for Faulty {
 impl StateStore for Faulty {
     fn write(&self, batch: StateBatch) -> Result<(), StorageError> {
         std::thread::sleep(self.row_takes * u32::try_from(batch.ops().len()).unwrap_or(u32::MAX));
-        self.damage.mend(&batch);
+        self.damage.repair(&batch);
         self.disk.write(batch)
     }
 

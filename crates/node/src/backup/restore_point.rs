@@ -1,0 +1,220 @@
+//! Restore points: a consistent cut across all groups, taken under a write barrier.
+//!
+//! 1. The leader of each group raises a [write barrier](super::write_barrier).
+//! 2. This node waits until its replicas have caught up, and takes a checkpoint of its store. For a group without a
+//!    usable replica here, the leader takes a [remote checkpoint](super::remote_checkpoints).
+//! 3. Each leader confirms that it still leads and proposed nothing, and lifts its barrier. If one cannot confirm that,
+//!    the attempt is repeated.
+//!
+//! The checkpoints hold what the cluster would have if all nodes lost power at that instant: everything that was
+//! acknowledged, and nothing later. A message in flight between two groups is in an outbox and is delivered after a
+//! restore, as after a power loss.
+//!
+//! The rows are read afterwards, while the cluster serves: [`super::backup_rows`].
+
+use std::time::Duration;
+
+use mainstay_api::admin::{BackupGroup, BackupPoint};
+use mainstay_api::log::{Command, command::Op};
+use mainstay_api::peer::{self, StandsStill};
+use mainstay_api::record::BackupRecord;
+use mainstay_base::features;
+use mainstay_engine::Error;
+use mainstay_runtime::{Instant, Runtime};
+use mainstay_shard::{METADATA_GROUP, Placement};
+
+use crate::backup::backup_rows::{self, Checkpoints, RemoteSource};
+use crate::backup::remote_checkpoints::{self, CheckpointCall};
+use crate::backup::write_barrier;
+use crate::groups;
+use crate::node::Node;
+use crate::routing::leader_calls;
+use crate::routing::propose;
+use crate::service::BackupParts;
+use crate::unreadable;
+
+/// How long the barrier waits for the replicas on the node that takes the backup. A group whose replica still lags then
+/// is read from its leader.
+const CATCH_UP_WITHIN: Duration = Duration::from_millis(500);
+/// Attempts to take a restore point. A change of leaders fails one.
+const TRIES: u64 = 5;
+const RETRY_AFTER: Duration = Duration::from_millis(300);
+const POLL_EVERY: Duration = Duration::from_millis(2);
+/// The clock skew between two nodes that is tolerated.
+const CLOCK_SKEW_MAX_NS: i64 = 300_000_000_000;
+
+/// The cluster's last backup, as far as this node has heard.
+pub(crate) fn last_backup<R: Runtime>(node: &Node<R>) -> Option<BackupRecord> {
+    node.shard(METADATA_GROUP).ok()?.last_backup().ok()?
+}
+
+/// Records that a backup was written completely.
+pub(crate) async fn report<R: Runtime>(node: &Node<R>, backup: BackupRecord) -> Result<(), Error> {
+    if backup.taken_ns <= 0 || backup.taken_ns > node.now().as_nanos().saturating_add(CLOCK_SKEW_MAX_NS) {
+        return Err(Error::invalid("the time of the reported backup is not a restore point of this cluster"));
+    }
+    let command = Command { op: Some(Op::ReportBackup(backup)), ..Command::default() };
+    propose::propose(node, METADATA_GROUP, command).await.map(|_| ())
+}
+
+/// Everything that the cluster holds, as of one restore point.
+pub(crate) async fn back_up<R: Runtime>(node: &Node<R>) -> Result<BackupParts, Error> {
+    check(node)?;
+    remote_checkpoints::prepare(node).await?;
+    for group in (0..node.group_count()).filter(|group| !is_here(node, *group)) {
+        call_checkpoint(node, group, peer::LendView { backup: 0, prepare: true }).await?;
+    }
+    let mut reason = String::new();
+    for attempt in 1..=TRIES {
+        match try_checkpoints(node).await {
+            Ok((checkpoints, point)) => return Ok(backup_rows::parts(node.clone(), checkpoints, point)),
+            Err(error) => reason = error.to_string(),
+        }
+        // Jitter: two backups that began together would collide again.
+        let pause = RETRY_AFTER.mul_f64(1.0 + (R::random() % 100) as f64 / 50.0);
+        node.rest_until(R::Instant::now() + pause * u32::try_from(attempt).unwrap_or(1)).await;
+    }
+    Err(Error::Unavailable(format!("the write barrier for a backup failed: {reason}; try again")))
+}
+
+/// Whether this node has a replica of a group whose rows can be read.
+fn is_here<R: Runtime>(node: &Node<R>, group: u32) -> bool {
+    node.has_replica(group) && !groups::is_quarantined(node, group)
+}
+
+/// Waits until the local replica has caught up with the group's leader. False if that takes too long, as for one that
+/// has just been added.
+async fn catches_up<R: Runtime>(node: &Node<R>, group: u32, applied: u64, until: R::Instant) -> Result<bool, Error> {
+    while groups::applied_position(node.shard(group)?.applied()).map_err(unreadable)? < applied {
+        if R::Instant::now() >= until || node.is_stopped() {
+            return Ok(false);
+        }
+        R::sleep(POLL_EVERY).await;
+    }
+    Ok(true)
+}
+
+async fn call_checkpoint<R: Runtime>(
+    node: &Node<R>,
+    group: u32,
+    request: peer::LendView,
+) -> Result<peer::ViewLent, Error> {
+    leader_calls::at_leader(node, CheckpointCall { group, request }, Duration::ZERO).await
+}
+
+/// Whether the cluster's feature level has backups.
+pub(crate) fn check_level<R: Runtime>(node: &Node<R>) -> Result<(), Error> {
+    let level = node.level().now();
+    if level >= features::BACKUPS {
+        return Ok(());
+    }
+    Err(Error::FailedPrecondition(format!(
+        "backups need feature level {}, and this cluster is at level {level}; `mainstay cluster upgrade` tells what keeps it from rising",
+        features::BACKUPS
+    )))
+}
+
+/// Whether the cluster can be backed up now.
+fn check<R: Runtime>(node: &Node<R>) -> Result<(), Error> {
+    let refuse = |message: String| Err(Error::FailedPrecondition(message));
+    check_level(node)?;
+    if let Some(split) = node.state().slots.placement().under_way() {
+        return refuse(format!("shard {} is being split; create the backup when that is done", split.source));
+    }
+    Ok(())
+}
+
+async fn try_checkpoints<R: Runtime>(node: &Node<R>) -> Result<(Checkpoints<R>, BackupPoint), Error> {
+    let begun = R::Instant::now();
+    let (barriers, failure) = write_barrier::raise(node).await;
+    let taken = match failure {
+        None => take_checkpoints(node, &barriers, begun + CATCH_UP_WITHIN).await,
+        Some(error) => Err(error),
+    };
+    let held = write_barrier::lift(node, &barriers).await;
+    let paused = R::Instant::now() - begun;
+    let (checkpoints, point) = taken?;
+    held?;
+    check(node)?;
+    let stood_still_ms = u64::try_from(paused.as_millis()).unwrap_or(u64::MAX);
+    Ok((checkpoints, BackupPoint { stood_still_ms, ..point }))
+}
+
+/// A restore point without its rows: only the log position of each group.
+pub(crate) async fn log_positions<R: Runtime>(node: &Node<R>) -> Result<BackupPoint, Error> {
+    check(node)?;
+    let begun = R::Instant::now();
+    let (barriers, failure) = write_barrier::raise(node).await;
+    let taken_ns = node.now().as_nanos();
+    let held = write_barrier::lift(node, &barriers).await;
+    let paused = R::Instant::now() - begun;
+    failure.map_or(Ok(()), Err)?;
+    held?;
+    check(node)?;
+    let placement = node.state().slots.placement();
+    if placement.shards() as usize + 1 != barriers.len() {
+        return Err(Error::Aborted("a shard was being split".into()));
+    }
+    let group = |(group, barrier): &(u32, StandsStill)| BackupGroup { group: *group, applied: barrier.applied };
+    let groups = barriers.iter().map(group).collect();
+    let stood_still_ms = u64::try_from(paused.as_millis()).unwrap_or(u64::MAX);
+    Ok(BackupPoint { stood_still_ms, ..point(node, taken_ns, groups) })
+}
+
+/// Checkpoints of the whole cluster: a local one for the replicas that catch up with their barriers by `until`, and
+/// remote ones at the leaders of the other groups.
+async fn take_checkpoints<R: Runtime>(
+    node: &Node<R>,
+    barriers: &[(u32, StandsStill)],
+    until: R::Instant,
+) -> Result<(Checkpoints<R>, BackupPoint), Error> {
+    let (mut here, mut elsewhere) = (Vec::new(), Vec::new());
+    for (group, barrier) in barriers {
+        let is_usable = is_here(node, *group) && catches_up(node, *group, barrier.applied, until).await?;
+        if is_usable {
+            here.push(*group);
+        } else if *group == METADATA_GROUP {
+            return Err(Error::Aborted("this node is behind".into()));
+        } else {
+            elsewhere.push((*group, barrier.applied));
+        }
+    }
+    let mut checkpoints = Checkpoints::new(remote_checkpoints::take(node).await?);
+    let (mut groups, mut taken_ns) = (Vec::new(), node.now().as_nanos());
+    for group in &here {
+        let (applied, now_ns) = remote_checkpoints::position_in(node, &*checkpoints.local, *group)?;
+        groups.push(BackupGroup { group: *group, applied });
+        taken_ns = taken_ns.max(now_ns);
+    }
+    for (group, applied) in &elsewhere {
+        let remote =
+            call_checkpoint(node, *group, peer::LendView { backup: checkpoints.backup, prepare: false }).await?;
+        if remote.applied < *applied {
+            return Err(Error::Aborted(format!("shard {group} changed its leader meanwhile")));
+        }
+        checkpoints.remote.push(RemoteSource { group: *group, node: remote.node });
+        groups.push(BackupGroup { group: *group, applied: remote.applied });
+        taken_ns = taken_ns.max(remote.now_ns);
+    }
+    groups.sort_by_key(|group| group.group);
+    // The metadata group has a barrier too, so the checkpoint says the same.
+    let splits = node.shard(METADATA_GROUP)?.splits().map_err(unreadable)?;
+    let placement = Placement::of(node.config().shards, &splits);
+    if placement.under_way().is_some() || placement.shards() as usize + 1 != barriers.len() {
+        return Err(Error::Aborted("a shard is being split".into()));
+    }
+    Ok((checkpoints, point(node, taken_ns, groups)))
+}
+
+fn point<R: Runtime>(node: &Node<R>, taken_ns: i64, groups: Vec<BackupGroup>) -> BackupPoint {
+    let config = node.config();
+    BackupPoint {
+        cluster_id: config.cluster_id.clone(),
+        level: node.level().now(),
+        taken_ns,
+        stood_still_ms: 0,
+        shards: config.shards,
+        replicas: config.replicas,
+        groups,
+    }
+}
