@@ -12,7 +12,6 @@ use mainstay_base::Timestamp;
 use mainstay_sim_runtime::{draw, trace};
 use prost::Message;
 
-use crate::retirement::Ended;
 use crate::violation::{Invariant, hold};
 
 /// What was promised in a run of the simulator. Runs are named by run id.
@@ -53,11 +52,33 @@ pub struct Promises {
     /// Runs whose close was shown.
     pub closed: BTreeSet<String>,
     /// What became of versions of workers that nobody needs any more.
-    pub ended: Ended,
+    pub ended: Retirements,
     /// What timers may be early.
     pub tolerance: Duration,
     /// When the last fault was over.
     pub quiet_since: Timestamp,
+}
+
+/// Retired worker versions: what the operator was told, and has done.
+#[derive(Clone, Debug, Default)]
+pub struct Retirements {
+    /// Builds whose workers do not run.
+    pub off_duty: BTreeSet<&'static str>,
+    /// Builds that were said to be drained.
+    pub drained: Vec<DrainedVersion>,
+    /// Builds that were deleted, and when each had been made.
+    pub deleted: BTreeMap<&'static str, Option<prost_types::Timestamp>>,
+}
+
+/// A version that was said to have no workflows left.
+#[derive(Clone, Copy, Debug)]
+pub struct DrainedVersion {
+    /// Its build.
+    pub build: &'static str,
+    /// When others got its place, by the server's clock.
+    pub since: Timestamp,
+    /// When nothing was found any more.
+    pub at: Timestamp,
 }
 
 /// What a client was told of an update.

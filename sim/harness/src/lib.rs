@@ -4,43 +4,25 @@
 //! [`Shape::draw`] draws what a run consists of, [`play()`] plays it. The world itself (network, disks, clocks, one
 //! seed) is `mainstay-sim-runtime`.
 
-mod access;
-mod activities;
-mod archive;
-mod backup;
-mod channel;
 pub mod client;
-mod commands;
+mod conventions;
 pub mod coverage;
-mod decide;
-mod engine_bug;
+mod engine_panic;
 pub mod fault;
 mod journal;
 mod ledger;
-mod lost_majority;
-pub mod minimize;
-mod mutant;
-mod operation;
+mod mutants;
 mod oracle;
-pub mod page;
-mod performer;
-mod plan;
 mod play;
-mod progress;
-mod recorded_log;
-pub mod report;
-mod retirement;
-mod settle;
+pub mod runner;
+mod scenario;
 mod shape;
-mod store_mutant;
-mod updates;
-mod upgrade;
-mod versions;
 pub mod violation;
-mod wire_mutant;
 mod worker;
+mod workload;
 mod world;
 
-pub use mutant::Mutant;
+pub use mutants::Mutant;
 pub use play::{Kept, Report, play, play_with};
-pub use shape::{Scenario, Shape};
+pub use scenario::Scenario;
+pub use shape::Shape;

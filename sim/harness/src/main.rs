@@ -1,17 +1,15 @@
 //! `mainstay-sim`: plays scenarios for many seeds, one seed again, a failing one smaller, and deliberate bugs until
 //! they are found.
 
-mod batch;
-mod mutants;
-
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use batch::{Batch, Code};
-use clap::{Args, Parser, Subcommand, ValueEnum};
-use mainstay_sim::report::{self, Line};
-use mainstay_sim::{Kept, Mutant, Scenario, Shape, coverage, fault, minimize, page, play, play_with};
+use clap::{Parser, Subcommand};
+use mainstay_sim::runner::batch::{self, Batch, Code};
+use mainstay_sim::runner::report::{self, Line};
+use mainstay_sim::runner::{Seeds, What, minimize, mutation_test, name, page, shape};
+use mainstay_sim::{Kept, Mutant, Shape, coverage, fault, play, play_with};
 use tracing_subscriber::EnvFilter;
 
 /// A Mainstay cluster in a simulated world, where one seed decides everything.
@@ -22,40 +20,6 @@ use tracing_subscriber::EnvFilter;
 struct Arguments {
     #[command(subcommand)]
     task: Task,
-}
-
-/// What is played.
-#[derive(Args, Clone, Copy)]
-struct What {
-    /// What happens.
-    #[arg(long, value_enum, default_value = "faults")]
-    scenario: Scenario,
-    /// With this deliberate bug.
-    #[arg(long, value_enum)]
-    mutant: Option<Mutant>,
-    /// With nodes that know no feature level after this one.
-    #[arg(long)]
-    level: Option<u32>,
-}
-
-/// Which seeds.
-#[derive(Args, Clone, Copy)]
-struct Seeds {
-    /// How many seeds.
-    #[arg(long, default_value_t = 20)]
-    seeds: u64,
-    /// The first one.
-    #[arg(long, default_value_t = 1)]
-    seed: u64,
-    /// Stop after so many minutes.
-    #[arg(long)]
-    minutes: Option<f64>,
-    /// Runs at a time.
-    #[arg(long, default_value_t = 1)]
-    jobs: usize,
-    /// Play each seed twice and compare the traces.
-    #[arg(long)]
-    twice: bool,
 }
 
 #[derive(Subcommand)]
@@ -132,20 +96,9 @@ fn main() -> ExitCode {
         }
         Task::Minimize { seed, what } => smaller(what, seed),
         Task::Report { what, seeds, to } => written(what, seeds, &to),
-        Task::Mutants { seeds, only } => mutants::hunt(seeds, only),
+        Task::Mutants { seeds, only } => mutation_test::hunt(seeds, only),
     };
     ExitCode::from(code as u8)
-}
-
-/// A value's name on the command line.
-pub(crate) fn name(value: &impl ValueEnum) -> String {
-    value.to_possible_value().map(|value| value.get_name().to_string()).unwrap_or_default()
-}
-
-/// The shape of a seed.
-pub(crate) fn shape(what: What, seed: u64) -> Shape {
-    let drawn = Shape::draw(what.scenario, seed);
-    Shape { mutant: what.mutant, level: what.level.unwrap_or(drawn.level), ..drawn }
 }
 
 fn run(what: What, seeds: Seeds, coverage: bool) -> Code {
@@ -233,9 +186,4 @@ fn smaller(what: What, seed: u64) -> Code {
     let line = Line::of(seed, &outcome, began.elapsed());
     batch::show(what, &line);
     Code::of(&line)
-}
-
-/// Whether a time is over.
-pub(crate) fn over(began: Instant, minutes: Option<f64>) -> bool {
-    minutes.is_some_and(|minutes| began.elapsed() >= Duration::from_secs_f64(minutes.max(0.0) * 60.0))
 }

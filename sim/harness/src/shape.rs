@@ -12,61 +12,15 @@ use mainstay_base::{Prng, features};
 use mainstay_sim_runtime::Settings;
 
 use crate::fault::{Fault, Kind};
-use crate::mutant::Mutant;
-use crate::operation::{Action, Manner, Operation};
-use crate::plan::{End, Plan, Step};
+use crate::mutants::Mutant;
 use crate::worker::Habits;
+use crate::workload::operation::{Action, Manner, Operation};
 
 /// A run that takes longer than this spins. Long, since the machine may have other work.
 const PATIENCE: Duration = Duration::from_secs(600);
 
-/// A node believes its own clock while that is so near those of the others.
+/// A node trusts its own clock while that is so near those of the others.
 const CLOCKS_AGREE_WITHIN: Duration = Duration::from_secs(2);
-
-/// The scenarios by name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Scenario {
-    /// One workflow with an activity and a timer, one crash.
-    Smallest,
-    /// Work and crashes.
-    Crashes,
-    /// Work and every fault that a server must bear.
-    Faults,
-    /// As `faults`, over minutes, so that the state is flushed and the log purged between them.
-    Long,
-    /// As `faults`, with damage that one node cannot bear: then it may stop, but nothing wrong is ever served.
-    Damage,
-    /// Work without faults.
-    Calm,
-    /// As `faults`, on three or five nodes.
-    Cluster,
-    /// As `calm`, on three nodes.
-    CalmCluster,
-    /// As `long`, on three nodes, so that some of them have to be sent the whole state.
-    LongCluster,
-    /// Three nodes on which nothing happens for ten minutes.
-    Idle,
-    /// Three nodes whose disks take up to a second for a sync, and leaders that die.
-    SlowDisks,
-    /// Three nodes that are stopped in order and started again, one after the other, as for an upgrade.
-    RollingRestart,
-    /// Three nodes that get a new release one by one, some of them go back on the way, amid faults; then the feature level rises.
-    Upgrade,
-    /// As `faults`, on three or five nodes that ask for keys, while keys of every role are made, rotated and revoked.
-    Access,
-    /// As `cluster`, while backups are made. In the end everything completes in a new cluster that is made of the last one.
-    Backup,
-    /// As `backup`, but the cluster archives itself, and the new one is made of a drawn moment.
-    Archive,
-    /// Three nodes, of which two lose their disks for good amid work. What is left completes in a new cluster.
-    LostMajority,
-    /// As `faults`, on one or three nodes, with workers of three versions that are ramped up and made current one after the other.
-    Versions,
-    /// As `faults`, on one, three or five nodes, while the engine panics for one workflow id. Some runs archive themselves, some split shards.
-    EngineBug,
-    /// As `faults`, on three or five nodes, of which one starts again with its clock a day ahead or behind.
-    WrongClock,
-}
 
 /// What is drawn before a run begins.
 #[derive(Clone, Debug)]
@@ -108,7 +62,7 @@ pub struct Shape {
     pub archives: bool,
     /// Whether the majority is lost in the end.
     pub loses_majority: bool,
-    /// Whether callers prove who they are.
+    /// Whether callers must authenticate.
     pub access: bool,
     /// How nodes flush their state and purge their log, if not as usual.
     pub purges: Option<Purges>,
@@ -128,239 +82,8 @@ pub struct Purges {
 }
 
 impl Shape {
-    /// The shape that a seed gives a scenario.
-    #[must_use]
-    pub fn draw(scenario: Scenario, seed: u64) -> Self {
-        let mut prng = Prng::new(u128::from(seed));
-        let prng = &mut prng;
-        match scenario {
-            Scenario::Smallest => Self::smallest(prng, seed),
-            Scenario::Calm => Self::of(prng, seed, Duration::from_secs(12)),
-            Scenario::CalmCluster => Self::of(prng, seed, Duration::from_secs(12)).on(prng, 3),
-            Scenario::Idle => {
-                let shape = Self::of(prng, seed, Duration::from_secs(1)).on(prng, 3);
-                Self { operations: Vec::new(), rest: Duration::from_secs(600), ..shape }
-            }
-            Scenario::SlowDisks => {
-                let mut shape = Self::of(prng, seed, Duration::from_secs(40)).on(prng, 3);
-                shape.disks = Some(Duration::from_millis(300 + prng.below(500))..Duration::from_secs(1));
-                // Each step of a workflow takes seconds.
-                shape.operations.truncate(20);
-                // One node after the other: all lead something.
-                let mut at = Duration::from_secs(10);
-                for _ in 0..1 + prng.below(3) {
-                    let lasts = Duration::from_secs(5 + prng.below(20));
-                    let node = prng.below(3) as usize;
-                    shape.faults.push(Fault { at, lasts, node, ..Fault::crash(prng, lasts) });
-                    at += lasts + Duration::from_secs(10);
-                }
-                shape
-            }
-            Scenario::RollingRestart => {
-                let mut shape = Self::of(prng, seed, Duration::from_secs(20)).on(prng, 3);
-                let mut at = Duration::from_millis(500 + prng.below(3000));
-                for node in 0..3 {
-                    let lasts = Duration::from_millis(50 + prng.below(2000));
-                    shape.faults.push(Fault { at, lasts, node, kind: Kind::PlannedStop });
-                    // Often the next one is stopped soon after this one serves again.
-                    at += lasts + Duration::from_millis(1500 + prng.below(4000));
-                }
-                shape
-            }
-            Scenario::Upgrade => {
-                let span = Duration::from_secs(18);
-                let mut shape = Self::of(prng, seed, span).on(prng, 3);
-                let old = features::FIRST + (seed % u64::from(features::NEWEST - features::FIRST)) as u32;
-                (shape.level, shape.upgrades) = (old, true);
-                // How the first release takes repeated requests is one of the faults that level 2 corrects.
-                let repeats = |it: &&mut Operation| matches!(it.manner, Manner::Late(_) | Manner::Twice);
-                for operation in shape.operations.iter_mut().filter(repeats) {
-                    operation.manner = Manner::Once;
-                }
-                let count = prng.below(6);
-                shape.faults = Fault::draw(prng, count, 3, span);
-                if prng.below(2) == 0 {
-                    shape.purge(prng);
-                }
-                for node in 0..3 {
-                    let at = Duration::from_micros(prng.below(12_000_000));
-                    let lasts = Duration::from_millis(1 + prng.below(4_000));
-                    shape.faults.push(Fault { at, lasts, node, kind: Kind::Release(features::NEWEST) });
-                    if prng.below(2) == 0 {
-                        let at = at + Duration::from_micros(prng.below(8_000_000));
-                        shape.faults.push(Fault { at, lasts, node, kind: Kind::Release(old) });
-                    }
-                }
-                shape.faults.sort_by_key(|fault| fault.at);
-                shape
-            }
-            Scenario::Access => {
-                let (nodes, span) = (if prng.below(4) == 0 { 5 } else { 3 }, Duration::from_secs(45));
-                let mut shape = Self::of(prng, seed, span).on(prng, nodes);
-                shape.access = true;
-                let count = prng.below(7);
-                shape.faults = Fault::draw(prng, count, nodes, span);
-                // By a clock that is an hour off, an old secret is good for an hour more or less.
-                shape.faults.retain(|fault| !matches!(fault.kind, Kind::ClockJump(_)));
-                for _ in 0..1 + prng.below(2) {
-                    shape.seclude(prng, nodes, span);
-                }
-                shape.faults.sort_by_key(|fault| fault.at);
-                shape
-            }
-            Scenario::Versions => {
-                let (nodes, span) = (if prng.below(3) == 0 { 1 } else { 3 }, Duration::from_secs(15));
-                let mut shape = Self::of(prng, seed, span).on(prng, nodes);
-                shape.habits.versioned = true;
-                let count = prng.below(9);
-                // Versions end after the work.
-                shape.faults = Fault::draw(prng, count, nodes, span * 2);
-                shape
-            }
-            Scenario::EngineBug => {
-                let (nodes, span) = ([1, 3, 3, 5][prng.below(4) as usize], Duration::from_secs(15));
-                let mut shape = Self::of(prng, seed, span).on(prng, nodes);
-                let count = prng.below(5);
-                shape.faults = Fault::draw(prng, count, nodes, span);
-                let workflow = shape.operations[prng.below(shape.operations.len() as u64) as usize].workflow;
-                let (at, lasts) = (prng.below(12_000_000), Duration::from_millis(500 + prng.below(20_000)));
-                shape.faults.push(Fault {
-                    at: Duration::from_micros(at),
-                    lasts,
-                    node: 0,
-                    kind: Kind::EngineBug(workflow),
-                });
-                shape.faults.sort_by_key(|fault| fault.at);
-                if nodes > 1 && prng.below(4) == 0 {
-                    shape.split(prng, nodes, span);
-                }
-                if prng.below(2) == 0 {
-                    shape.purge(prng);
-                }
-                shape.archives = prng.below(4) == 0;
-                shape
-            }
-            Scenario::WrongClock => {
-                let (nodes, span) = (if prng.below(4) == 0 { 5 } else { 3 }, Duration::from_secs(15));
-                let mut shape = Self::of(prng, seed, span).on(prng, nodes);
-                let count = prng.below(5);
-                shape.faults = Fault::draw(prng, count, nodes, span);
-                shape.faults.retain(|fault| !matches!(fault.kind, Kind::ClockJump(_)));
-                let crash = Fault { node: prng.below(nodes as u64) as usize, ..Fault::crash(prng, span / 2) };
-                let day = if prng.below(4) == 0 { -86_400_000 } else { 86_400_000 };
-                shape.faults.extend([crash, Fault { kind: Kind::ClockJump(day), ..crash }]);
-                if prng.below(2) == 0 {
-                    let at = crash.at + crash.lasts + Duration::from_millis(prng.below(10_000));
-                    shape.faults.push(Fault { at, kind: Kind::ClockJump(-day), ..crash });
-                }
-                shape.faults.sort_by_key(|fault| fault.at);
-                shape
-            }
-            Scenario::Cluster => {
-                let nodes = if prng.below(4) == 0 { 5 } else { 3 };
-                let mut shape = Self::of(prng, seed, Duration::from_secs(15)).on(prng, nodes);
-                let count = 1 + prng.below(8);
-                shape.faults = Fault::draw(prng, count, nodes, Duration::from_secs(15));
-                shape.change_members(prng, nodes, Duration::from_secs(12));
-                if prng.below(2) == 0 {
-                    shape.purge(prng);
-                }
-                if prng.below(2) == 0 {
-                    shape.split(prng, nodes, Duration::from_secs(12));
-                }
-                shape
-            }
-            Scenario::Backup => {
-                // Of five nodes none has replicas of all shards.
-                let nodes = [1, 3, 3, 5][prng.below(4) as usize];
-                let span = Duration::from_secs(15);
-                let mut shape = Self::of(prng, seed, span).on(prng, nodes);
-                let count = prng.below(6);
-                shape.faults = Fault::draw(prng, count, nodes, span);
-                if nodes > 1 && prng.below(4) == 0 {
-                    shape.split(prng, nodes, span);
-                }
-                if prng.below(2) == 0 {
-                    shape.purge(prng);
-                }
-                shape.backups = Some(span);
-                shape
-            }
-            Scenario::Archive => {
-                let shape = Self::draw(Scenario::Backup, seed);
-                Self { backups: None, archives: true, ..shape }
-            }
-            Scenario::LostMajority => {
-                let span = Duration::from_secs(12);
-                let mut shape = Self::of(prng, seed, span).on(prng, 3);
-                let count = prng.below(4);
-                // Work goes on when the last of them is over.
-                shape.faults = Fault::draw(prng, count, 3, span / 3);
-                // What was lost is told from what was deleted by clocks that are not far apart.
-                shape.faults.retain(|fault| !matches!(fault.kind, Kind::ClockJump(_)));
-                shape.shards += 1;
-                shape.add_families(prng, span);
-                // Of what a state has, its log cannot lack anything: so most are not flushed.
-                if prng.below(5) == 0 {
-                    shape.purge(prng);
-                }
-                shape.rest = Duration::from_millis(1_000 + prng.below(10_000));
-                shape.loses_majority = true;
-                shape
-            }
-            Scenario::Crashes => {
-                let mut shape = Self::of(prng, seed, Duration::from_secs(12));
-                shape.faults = (0..1 + prng.below(5)).map(|_| Fault::crash(prng, Duration::from_secs(12))).collect();
-                shape.faults.sort_by_key(|fault| fault.at);
-                shape
-            }
-            Scenario::Faults => {
-                let mut shape = Self::of(prng, seed, Duration::from_secs(15));
-                let count = 1 + prng.below(7);
-                shape.faults = Fault::draw(prng, count, shape.clocks.len(), Duration::from_secs(15));
-                shape
-            }
-            Scenario::Long => {
-                let span = Duration::from_secs(150);
-                let mut shape = Self::of(prng, seed, span);
-                let count = 1 + prng.below(15);
-                shape.faults = Fault::draw(prng, count, shape.clocks.len(), span);
-                shape.purge(prng);
-                shape
-            }
-            Scenario::LongCluster => {
-                let span = Duration::from_secs(60);
-                let mut shape = Self::of(prng, seed, span).on(prng, 3);
-                let count = 1 + prng.below(12);
-                shape.faults = Fault::draw(prng, count, 3, span);
-                shape.change_members(prng, 3, span);
-                shape.purge(prng);
-                if prng.below(2) == 0 {
-                    shape.split(prng, 3, span);
-                }
-                shape
-            }
-            Scenario::Damage => {
-                let mut shape = Self::of(prng, seed, Duration::from_secs(15));
-                let count = 1 + prng.below(3);
-                shape.faults = Fault::draw(prng, count, shape.clocks.len(), Duration::from_secs(10));
-                let at = Duration::from_micros(prng.below(12_000_000));
-                let kind = if prng.below(2) == 0 { Kind::DamagedLog } else { Kind::DamagedState };
-                let damage = Fault { at, lasts: Duration::from_millis(1), node: 0, kind };
-                // A crash behind it: what is damaged is read at a start.
-                let after = Fault {
-                    at: at + Duration::from_millis(prng.below(2000)),
-                    ..Fault::crash(prng, at.max(Duration::from_secs(1)))
-                };
-                shape.faults.extend([damage, after]);
-                shape.faults.sort_by_key(|fault| fault.at);
-                shape.beyond = true;
-                shape
-            }
-        }
-    }
-
-    fn of(prng: &mut Prng, seed: u64, span: Duration) -> Self {
+    /// One node with a random workload over `span`, and no faults: what the scenarios start from.
+    pub(crate) fn of(prng: &mut Prng, seed: u64, span: Duration) -> Self {
         let clients = 1 + prng.below(5);
         let workflows = 1 + prng.below(8);
         let often = |prng: &mut Prng, most: u64| if prng.below(2) == 0 { 0 } else { prng.below(most) };
@@ -399,44 +122,13 @@ impl Shape {
         }
     }
 
-    /// More workflows, each of which has many children.
-    fn add_families(&mut self, prng: &mut Prng, span: Duration) {
-        for number in 0..15 + prng.below(25) {
-            let groups = (0..2 + prng.below(4)).map(|_| (0..1 + prng.below(3)).map(|_| Step::child(prng)).collect());
-            let plan = Plan { groups: groups.collect(), end: End::Complete, obeys: true };
-            self.operations.push(Operation {
-                label: format!("family-{number}"),
-                client: prng.below(self.clients as u64) as usize,
-                at: Duration::from_micros(prng.below(span.as_micros() as u64)),
-                workflow: 1_000 + number,
-                action: Action::Start {
-                    plan,
-                    conflict: Default::default(),
-                    reuse: Default::default(),
-                    signal: false,
-                    follow: Default::default(),
-                },
-                manner: Manner::Insist,
-            });
-        }
-        self.operations.sort_by_key(|operation| operation.at);
-    }
-
     /// The log is purged soon, and leaves little.
-    fn purge(&mut self, prng: &mut Prng) {
+    pub(crate) fn purge(&mut self, prng: &mut Prng) {
         let every = Duration::from_millis(500 + prng.below(6000));
         // Often none are left: only then does a purge that goes too far matter.
         let mut entries = || if prng.below(2) == 0 { 0 } else { prng.below(60) };
         let (keep, hold) = (entries(), entries());
         self.purges = Some(Purges { every, keep, hold });
-    }
-
-    /// Clients reach a node, and no other node does, often for longer than it may believe keys.
-    fn seclude(&mut self, prng: &mut Prng, nodes: usize, span: Duration) {
-        let at = Duration::from_micros(prng.below(span.as_micros() as u64));
-        let lasts = Duration::from_millis(2_000 + prng.below(28_000));
-        let node = prng.below(nodes as u64) as usize;
-        self.faults.extend((1..nodes).map(|further| Fault { at, lasts, node, kind: Kind::NodeLink(further) }));
     }
 
     /// When the last fault is over.
@@ -446,29 +138,13 @@ impl Shape {
     }
 
     /// The same on more nodes.
-    fn on(mut self, prng: &mut Prng, nodes: usize) -> Self {
+    pub(crate) fn on(mut self, prng: &mut Prng, nodes: usize) -> Self {
         self.clocks = (0..nodes).map(|_| Self::clock(prng)).collect();
         self
     }
 
-    /// A disk is lost in some runs, a node joins in others, and both in a few.
-    fn change_members(&mut self, prng: &mut Prng, nodes: usize, span: Duration) {
-        let at = |prng: &mut Prng| Duration::from_micros(prng.below(span.as_micros() as u64));
-        if prng.below(4) == 0 {
-            let lasts = Duration::from_millis(100 + prng.below(4000));
-            let node = prng.below(nodes as u64) as usize;
-            self.faults.push(Fault { at: at(prng), lasts, node, kind: Kind::LostDisk });
-        }
-        if prng.below(5) == 0 {
-            self.clocks.push(Self::clock(prng));
-            self.joiners = 1;
-            self.faults.push(Fault { at: at(prng), lasts: Duration::from_secs(1), node: nodes, kind: Kind::Join });
-        }
-        self.faults.sort_by_key(|fault| fault.at);
-    }
-
     /// A shard or two are split, often with something that breaks on the way.
-    fn split(&mut self, prng: &mut Prng, nodes: usize, span: Duration) {
+    pub(crate) fn split(&mut self, prng: &mut Prng, nodes: usize, span: Duration) {
         for number in 0..1 + prng.below(2) {
             let at = Duration::from_micros(prng.below(span.as_micros() as u64));
             // The second may be of what the first split off.
@@ -493,50 +169,8 @@ impl Shape {
     }
 
     /// Wall clocks differ by less than the servers promise to bear.
-    fn clock(prng: &mut Prng) -> (i64, i64) {
+    pub(crate) fn clock(prng: &mut Prng) -> (i64, i64) {
         (prng.below(400_000_000) as i64 - 200_000_000, prng.below(401) as i64 - 200)
-    }
-
-    fn smallest(prng: &mut Prng, seed: u64) -> Self {
-        let plan = "a300f0;t2000!c".parse();
-        let action = plan.map(|plan| Action::Start {
-            plan,
-            conflict: Default::default(),
-            reuse: Default::default(),
-            signal: false,
-            follow: Default::default(),
-        });
-        let start = |action| Operation {
-            label: "op-0".into(),
-            client: 0,
-            at: Duration::ZERO,
-            workflow: 0,
-            action,
-            manner: Manner::Insist,
-        };
-        Self {
-            shards: 4,
-            clocks: vec![(0, 0)],
-            joiners: 0,
-            loss: 0.0,
-            latency: Duration::from_millis(3),
-            habits: Habits { pollers: 1, ..Habits::default() },
-            clients: 1,
-            rest: Duration::ZERO,
-            operations: action.into_iter().map(start).collect(),
-            faults: vec![Fault::crash(prng, Duration::from_millis(2500))],
-            seed,
-            beyond: false,
-            disks: None,
-            level: features::NEWEST,
-            upgrades: false,
-            backups: None,
-            archives: false,
-            loses_majority: false,
-            access: false,
-            purges: None,
-            mutant: None,
-        }
     }
 
     /// What the simulated world is given.
@@ -553,7 +187,7 @@ impl Shape {
     }
 
     /// How far a wall clock may be ahead of true time at a start, beyond its usual distance: a node that starts after a
-    /// jump can only believe its clock, unless the others outvote it.
+    /// jump can only trust its clock, unless the others outvote it.
     #[must_use]
     pub fn believed_jump(&self) -> Duration {
         self.believed(i64::unsigned_abs)

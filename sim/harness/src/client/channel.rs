@@ -21,8 +21,8 @@ use tokio::sync::Mutex;
 use tonic::Status;
 use tonic::body::Body;
 
-use crate::access::Bearer;
-use crate::wire_mutant;
+use super::Bearer;
+use crate::mutants::wire;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
@@ -96,8 +96,8 @@ impl tower_service::Service<http::Request<Body>> for Channel {
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let channel = self.clone();
-        match wire_mutant::chosen() {
-            Some(mutant) => Box::pin(wire_mutant::call(channel, mutant, request)),
+        match wire::chosen() {
+            Some(mutant) => Box::pin(wire::call(move |request| channel.clone().send(request), mutant, request)),
             None => Box::pin(channel.send(request)),
         }
     }

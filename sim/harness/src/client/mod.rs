@@ -1,15 +1,17 @@
 //! A client that repeats its calls until the server answers. Calls that must not take effect twice have a request id.
 //! An answer that no server should give, such as INTERNAL, ends the run as a failure.
 
+mod channel;
+pub(crate) mod credentials;
+
 use std::future::Future;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use bytes::Bytes;
 use http::Uri;
 use mainstay_api::RawHistory;
 use mainstay_api::admin::admin_service_client::AdminServiceClient;
-use mainstay_api::temporal::common::v1::{Payload, Payloads, WorkflowExecution};
+use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflow::v1::WorkflowExecutionInfo;
@@ -20,9 +22,10 @@ use mainstay_sim_runtime::{SimRuntime, draw};
 use prost::Message;
 use tonic::{Code, Request, Response, Status};
 
-use crate::access::Bearer;
-use crate::channel::Channel;
 use crate::violation::{Invariant, violated};
+use channel::Channel;
+
+pub(crate) use credentials::Bearer;
 
 /// The namespace of all scenarios.
 pub const NAMESPACE: &str = "default";
@@ -50,22 +53,6 @@ pub struct Client {
     pub identity: String,
 }
 
-/// Text as the one payload of an input or result.
-#[must_use]
-pub fn payloads(text: &str) -> Option<Payloads> {
-    let encoding = ("encoding".to_string(), Bytes::from_static(b"json/plain"));
-    let payload =
-        Payload { metadata: [encoding].into(), data: Bytes::from(format!("\"{text}\"")), ..Payload::default() };
-    Some(Payloads { payloads: vec![payload] })
-}
-
-/// The text of [`payloads`].
-#[must_use]
-pub fn text(payloads: Option<&Payloads>) -> String {
-    let data = payloads.and_then(|all| all.payloads.first()).map(|first| first.data.clone()).unwrap_or_default();
-    String::from_utf8_lossy(&data).trim_matches('"').to_string()
-}
-
 /// The task queue of all scenarios, as messages name it.
 #[must_use]
 pub fn task_queue() -> Option<TaskQueue> {
@@ -89,7 +76,7 @@ pub fn decode(history: Option<&RawHistory>) -> Vec<HistoryEvent> {
 #[must_use]
 pub fn passing(name: &str, status: &Status) -> bool {
     match status.code() {
-        Code::Internal if is_of_failing_disk(status) || crate::engine_bug::explains(status) => true,
+        Code::Internal if is_of_failing_disk(status) || crate::engine_panic::explains(status) => true,
         Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::ResourceExhausted | Code::Aborted => true,
         Code::Internal | Code::Unknown | Code::DataLoss | Code::Unimplemented => {
             let what = format!("{name} answered {:?}: {}", status.code(), status.message());

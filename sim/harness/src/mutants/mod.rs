@@ -1,7 +1,10 @@
-//! Deliberate bugs, chosen at run time: wrappers around the stores of a node (`store_mutant.rs`), its clock and disk,
-//! and its edge, as clients and workers see it (`wire_mutant.rs`). The product's code is untouched.
+//! Deliberate bugs, chosen at run time: wrappers around the stores of a node (`store.rs`), its clock and disk,
+//! and its edge, as clients and workers see it (`wire.rs`). The product's code is untouched.
 //!
 //! A simulator that does not find them would not find their like either.
+
+pub mod store;
+pub mod wire;
 
 /// A deliberate bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]

@@ -14,7 +14,7 @@ use mainstay_storage::{LogBounds, LogOp, LogStore, StateBatch, StateOp, StateSto
 use mainstay_sim_node::Around;
 use prost::Message;
 
-use crate::mutant::Mutant;
+use super::Mutant;
 
 /// A row's space within its shard: the byte after the shard's number, as the shard writes keys.
 const SPACE: usize = 4;

@@ -22,10 +22,8 @@ use prost::Message;
 use tonic::Status;
 use tonic::body::Body;
 
-use crate::channel::Channel;
-use crate::client::payloads;
-use crate::mutant::Mutant;
-use crate::updates::answer;
+use super::Mutant;
+use crate::conventions::{payloads, update_result};
 
 #[derive(Default)]
 struct Edge {
@@ -74,7 +72,7 @@ async fn completed_update(sent: api::UpdateWorkflowExecutionRequest, real: impl 
     let parts = Parts::of(real.await?).await?;
     let Some(mut told) = parts.message::<api::UpdateWorkflowExecutionResponse>() else { return Ok(parts.whole()) };
     told.stage = Stage::Completed as i32;
-    told.outcome = payloads(&answer(&id)).map(|value| Outcome { value: Some(Value::Success(value)) });
+    told.outcome = payloads(&update_result(&id)).map(|value| Outcome { value: Some(Value::Success(value)) });
     Ok(Parts { body: frame(&told), ..parts }.whole())
 }
 
@@ -126,13 +124,16 @@ fn accepted(body: Bytes) -> Response<Body> {
 }
 
 /// Sends a request through the bug.
-pub(crate) async fn call(channel: Channel, mutant: Mutant, request: Request<Body>) -> Answer {
+pub(crate) async fn call<F>(transport: impl Fn(Request<Body>) -> F, mutant: Mutant, request: Request<Body>) -> Answer
+where
+    F: Future<Output = Answer> + Send + 'static,
+{
     let (head, body) = request.into_parts();
     let body = body.collect().await?.to_bytes();
     let method = head.uri.path().rsplit('/').next().unwrap_or_default().to_string();
     let send = |body: Bytes| {
         let request = Request::from_parts(head.clone(), Body::new(Full::new(body)));
-        channel.clone().send(request)
+        transport(request)
     };
     match (mutant, method.as_str()) {
         (Mutant::ReplyBeforeCommit, "SignalWorkflowExecution") => {

@@ -1,27 +1,49 @@
-//! A key opens what its roles say, while it is good, at every node; and nothing after its end.
+//! Authorization: every node allows what the roles of a valid key permit, and nothing once the key has expired.
 
 use std::time::Duration;
 
-use crate::access::Life;
 use crate::violation::Invariant;
 
 /// For so long a node may accept a key whose end was acknowledged, with what clocks run apart meanwhile.
 const GRACE: Duration = Duration::from_millis(10_100);
 
-/// What a visitor was told.
+/// When a secret is valid, by true time. Between these bounds a node may accept or deny it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Validity {
+    /// It must be accepted from here on: its creation was acknowledged.
+    pub from: Duration,
+    /// It may be denied from here on: its revocation or rotation was requested.
+    pub ends: Option<Duration>,
+    /// It must be denied from here on: its revocation or rotation was acknowledged.
+    pub ended: Option<Duration>,
+}
+
+impl Validity {
+    /// Records a request that makes the secret expire at this time.
+    pub fn ends_from(&mut self, at: Duration) {
+        self.ends = Some(self.ends.map_or(at, |before| before.min(at)));
+    }
+
+    /// Records the acknowledgement that the secret expires at this time.
+    pub fn ended_at(&mut self, at: Duration) {
+        self.ended = Some(self.ended.map_or(at, |before| before.min(at)));
+    }
+}
+
+/// The outcome of a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum Outcome {
     /// The call was carried out, or refused for a reason of its own.
-    Let,
+    Allowed,
     /// The caller may not make it.
     Denied,
     /// Something else came between.
     Unknown,
 }
 
-/// One try of a secret.
+/// One call with a secret.
 #[derive(Clone, Copy, Debug)]
-pub struct Visit {
+pub struct Probe {
     /// When the call was sent, by true time.
     pub began: Duration,
     /// When the answer came.
@@ -29,24 +51,24 @@ pub struct Visit {
     /// Whether the key's roles allow it.
     pub may: bool,
     /// What it was told.
-    pub answer: Answer,
+    pub answer: Outcome,
 }
 
 /// Whether an answer is right for a secret, of which all is known that happened before the answer came.
 ///
 /// # Errors
 /// What did not hold, and how.
-pub fn judge(visit: &Visit, life: Life) -> Result<(), (Invariant, String)> {
-    let must = visit.may && visit.began >= life.from && life.ends.is_none_or(|ends| visit.ended < ends);
-    let late = life.ended.map(|ended| visit.began.saturating_sub(ended)).filter(|late| *late > GRACE);
-    match visit.answer {
-        Answer::Let if !visit.may => Err((Invariant::RolesHold, "its roles do not allow that".into())),
-        Answer::Let => match late {
+pub fn judge(probe: &Probe, validity: Validity) -> Result<(), (Invariant, String)> {
+    let must = probe.may && probe.began >= validity.from && validity.ends.is_none_or(|ends| probe.ended < ends);
+    let late = validity.ended.map(|ended| probe.began.saturating_sub(ended)).filter(|late| *late > GRACE);
+    match probe.answer {
+        Outcome::Allowed if !probe.may => Err((Invariant::RolesHold, "its roles do not allow that".into())),
+        Outcome::Allowed => match late {
             Some(late) => Err((Invariant::EndedKeysClose, format!("it was accepted {late:?} after its end"))),
             None => Ok(()),
         },
-        Answer::Denied if must => Err((Invariant::GoodKeysOpen, format!("it was denied and is good: {life:?}"))),
-        Answer::Denied | Answer::Unknown => Ok(()),
+        Outcome::Denied if must => Err((Invariant::GoodKeysOpen, format!("it was denied and is valid: {validity:?}"))),
+        Outcome::Denied | Outcome::Unknown => Ok(()),
     }
 }
 
@@ -54,37 +76,37 @@ pub fn judge(visit: &Visit, life: Life) -> Result<(), (Invariant, String)> {
 mod tests {
     use super::*;
 
-    const LIFE: Life = Life {
+    const VALIDITY: Validity = Validity {
         from: Duration::from_secs(10),
         ends: Some(Duration::from_secs(20)),
         ended: Some(Duration::from_secs(21)),
     };
 
-    fn told(began: u64, may: bool, answer: Answer) -> Result<(), Invariant> {
+    fn told(began: u64, may: bool, answer: Outcome) -> Result<(), Invariant> {
         let (began, ended) = (Duration::from_secs(began), Duration::from_secs(began + 1));
-        judge(&Visit { began, ended, may, answer }, LIFE).map_err(|(invariant, _)| invariant)
+        judge(&Probe { began, ended, may, answer }, VALIDITY).map_err(|(invariant, _)| invariant)
     }
 
     #[test]
-    fn a_good_key_opens() {
-        assert_eq!(told(11, true, Answer::Denied), Err(Invariant::GoodKeysOpen));
-        assert_eq!(told(11, true, Answer::Unknown), Ok(()));
-        assert_eq!(told(11, false, Answer::Denied), Ok(()));
-        assert_eq!(told(9, true, Answer::Denied), Ok(()), "nobody was told of it yet");
-        assert_eq!(told(19, true, Answer::Denied), Ok(()), "its end was under way when the answer came");
+    fn a_valid_key_is_accepted() {
+        assert_eq!(told(11, true, Outcome::Denied), Err(Invariant::GoodKeysOpen));
+        assert_eq!(told(11, true, Outcome::Unknown), Ok(()));
+        assert_eq!(told(11, false, Outcome::Denied), Ok(()));
+        assert_eq!(told(9, true, Outcome::Denied), Ok(()), "nobody was told of it yet");
+        assert_eq!(told(19, true, Outcome::Denied), Ok(()), "its end was under way when the answer came");
     }
 
     #[test]
-    fn an_ended_key_closes_in_time() {
-        assert_eq!(told(31, true, Answer::Let), Ok(()));
-        assert_eq!(told(32, true, Answer::Let), Err(Invariant::EndedKeysClose));
-        assert_eq!(told(32, true, Answer::Denied), Ok(()));
+    fn a_revoked_key_is_denied_in_time() {
+        assert_eq!(told(31, true, Outcome::Allowed), Ok(()));
+        assert_eq!(told(32, true, Outcome::Allowed), Err(Invariant::EndedKeysClose));
+        assert_eq!(told(32, true, Outcome::Denied), Ok(()));
     }
 
     #[test]
     fn roles_hold_at_any_time() {
         for began in [1, 11, 25, 50] {
-            assert_eq!(told(began, false, Answer::Let), Err(Invariant::RolesHold));
+            assert_eq!(told(began, false, Outcome::Allowed), Err(Invariant::RolesHold));
         }
     }
 }

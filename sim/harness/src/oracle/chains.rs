@@ -10,8 +10,8 @@ use mainstay_api::temporal::history::v1::WorkflowExecutionStartedEventAttributes
 use mainstay_api::temporal::history::v1::history_event::Attributes as Event;
 
 use super::Run;
+use crate::conventions::TRIES_OF_A_RUN;
 use crate::ledger::Ledger;
-use crate::performer::TRIES_OF_A_RUN;
 use crate::violation::{Invariant, hold};
 
 /// Holds each run against the one that it follows.

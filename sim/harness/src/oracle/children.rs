@@ -14,7 +14,7 @@ use mainstay_api::temporal::history::v1::history_event::Attributes as Event;
 use mainstay_base::Timestamp;
 
 use super::{Remembered, Run};
-use crate::client::text;
+use crate::conventions::text;
 use crate::violation::{Invariant, hold};
 
 /// A parent's end reaches its children within this time after the last fault.

@@ -5,12 +5,21 @@ use std::collections::BTreeMap;
 use mainstay_api::temporal::enums::v1::{BatchOperationState, EventType};
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::temporal::history::v1::history_event::Attributes as Event;
+use mainstay_api::temporal::workflowservice::v1 as api;
 
 use super::Run;
-use crate::engine_bug::has_struck;
-use crate::performer::signal_name;
-use crate::settle::Job;
+use crate::conventions::signal_name;
+use crate::engine_panic::has_struck;
+use crate::ledger::BegunJob;
 use crate::violation::{Invariant, hold};
+
+/// A batch job at its end.
+pub struct Job {
+    /// As it was begun.
+    pub begun: BegunJob,
+    /// As it is described.
+    pub described: api::DescribeBatchOperationResponse,
+}
 
 /// Nanoseconds by which the clocks of a job's node and a run's may differ.
 const APART: i64 = 500_000_000;

@@ -8,8 +8,8 @@ use std::time::Duration;
 use mainstay_api::temporal::history::v1::HistoryEvent;
 
 use super::{Remembered, Run};
+use crate::conventions::scheduled_prefix;
 use crate::ledger::{Ledger, MadeSchedule};
-use crate::performer::jobs::scheduled_prefix;
 use crate::violation::{Invariant, hold};
 
 const DAY: i64 = 86_400;

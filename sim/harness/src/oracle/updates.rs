@@ -8,9 +8,8 @@ use mainstay_api::temporal::history::v1::history_event::Attributes as Event;
 use mainstay_api::temporal::update::v1::outcome::Value;
 
 use super::Run;
-use crate::client::text;
+use crate::conventions::{text, update_result};
 use crate::ledger::{Ledger, Told};
-use crate::updates::answer;
 use crate::violation::{Invariant, hold};
 
 /// What a history says of an update.
@@ -38,7 +37,7 @@ pub fn check(ledger: &Ledger, runs: &[Run]) {
                 let (accepted, completed) = (update.accepted, &update.completed);
                 format!("update {id} of {:?} was accepted {accepted} times and completed {completed:?}", run.execution)
             });
-            let right = update.completed.iter().flatten().all(|answered| *answered == answer(id));
+            let right = update.completed.iter().flatten().all(|answered| *answered == update_result(id));
             must(right, || format!("update {id} of {:?} answers {:?}", run.execution, update.completed));
         }
         kept.insert(&run.execution.run_id, updates);

@@ -6,8 +6,8 @@ use mainstay_api::temporal::history::v1::history_event::Attributes as Event;
 use mainstay_base::{Duration, Timestamp};
 
 use super::Run;
+use crate::conventions::BUILDS;
 use crate::ledger::Ledger;
-use crate::versions::BUILDS;
 use crate::violation::{Invariant, hold};
 
 /// Holds histories against that.

@@ -1,5 +1,8 @@
 //! One run from its boot to its verdict.
 
+mod recorded_log;
+mod settle;
+
 use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
@@ -11,30 +14,25 @@ use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_sim_node::SimNode;
 use mainstay_sim_runtime::{Crash, Outcome, Settings, SimRuntime, fatals, run, trace};
 
-use crate::access;
-use crate::archive;
-use crate::backup::{self, Source};
 use crate::client::Client;
+use crate::conventions::BUILDS;
 use crate::coverage;
-use crate::engine_bug;
 use crate::fault::Kind;
 use crate::journal::Journal;
 use crate::ledger::Ledger;
-use crate::lost_majority;
-use crate::operation::Operation;
+use crate::mutants;
 use crate::oracle::{self, Remembered, Run};
-use crate::performer::Performer;
-use crate::plan::Plan;
-use crate::progress::Progress;
-use crate::recorded_log;
-use crate::retirement;
-use crate::settle::{End, go_on, listed, settle};
+use crate::scenario::backup::{self, Source};
+use crate::scenario::versions::{self, retirement};
+use crate::scenario::{access, archive, lost_majority, upgrade};
 use crate::shape::Shape;
-use crate::upgrade;
-use crate::versions;
 use crate::violation::{Invariant, hold, violated};
-use crate::wire_mutant;
-use crate::world::World;
+use crate::worker::plan::Plan;
+use crate::worker::progress::Progress;
+use crate::workload::Performer;
+use crate::workload::operation::Operation;
+use crate::world::{World, engine_bug};
+use settle::{End, go_on, listed, settle};
 
 /// After the last fault, everything completes within this time; later by as much as a clock was ahead, since what was
 /// dated by it waits.
@@ -125,7 +123,7 @@ fn needless(shape: &Shape, reason: &str) -> Option<String> {
 async fn cluster(shape: Shape, kept: Kept) -> Report {
     let Shape { shards, clients, .. } = &shape;
     trace::event(format!("{} operations, {} faults, {shards} shards", shape.operations.len(), shape.faults.len()));
-    wire_mutant::choose(shape.mutant);
+    mutants::wire::choose(shape.mutant);
     access::forget();
     let ledger = Arc::new(Ledger::default());
     ledger.promises().tolerance = oracle::never_early::TOLERANCE + shape.believed_jump();
@@ -137,7 +135,7 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
     let addresses = world.addresses();
     if shape.habits.versioned {
         let operator = Client::new(&addresses, 0, "operator");
-        let begun = world.clients.spawn(async move { versions::make_current(&operator, versions::BUILDS[0]).await });
+        let begun = world.clients.spawn(async move { versions::make_current(&operator, BUILDS[0]).await });
         begun.await.expect("the operator lives");
     }
     let mut working = Vec::new();
@@ -161,7 +159,7 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
     let until = shape.mended() + VISITED_AFTER;
     let breaking = join_all(shape.faults.iter().map(|fault| fault.strike(&world)));
     if shape.access {
-        join(breaking, access::visit(&world, until)).await;
+        join(breaking, access::probe(&world, until)).await;
     } else {
         breaking.await;
     }
@@ -195,7 +193,7 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
         }
         trace::event("all clients are done");
         if shape.access {
-            access::end_waiting(&world).await;
+            access::check_polls_cancelled(&world).await;
         }
         settle(&world, &ledger).await
     };
@@ -376,7 +374,7 @@ fn result_follows_history(run: &Run) {
     if let Some(Event::WorkflowExecutionCompletedEventAttributes(it)) =
         run.events.last().and_then(|event| event.attributes.as_ref())
     {
-        let result = crate::client::text(it.result.as_ref());
+        let result = crate::conventions::text(it.result.as_ref());
         hold(result == progress.result(), Invariant::ResultFollowsHistory, || {
             format!("{:?} has the result {result} instead of {}", run.execution, progress.result())
         });

@@ -17,6 +17,7 @@ use tonic::Code;
 use crate::client::{CALL_TIMEOUT, Client, NAMESPACE, insist};
 use crate::ledger::{BegunJob, Ledger};
 use crate::oracle::Run;
+use crate::oracle::jobs::Job;
 use crate::world::World;
 
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -32,14 +33,6 @@ pub struct End {
     pub runs: Vec<Run>,
     /// Every batch job that was acknowledged.
     pub jobs: BTreeMap<String, Job>,
-}
-
-/// A batch job at its end.
-pub struct Job {
-    /// As it was begun.
-    pub begun: BegunJob,
-    /// As it is described.
-    pub described: api::DescribeBatchOperationResponse,
 }
 
 /// Waits until nothing is open, and reads every history.

@@ -5,15 +5,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
-use mainstay_sim::play;
-use mainstay_sim::report::{self, Line};
-use mainstay_sim::{Report, coverage};
-
-use crate::{Seeds, What, name, over, shape};
+use super::report::{self, Line};
+use super::{Seeds, What, name, over, shape};
+use crate::coverage;
+use crate::play::{Report, play};
 
 /// What the process tells its caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Code {
+pub enum Code {
     Clean = 0,
     Violation = 1,
     Usage = 2,
@@ -22,7 +21,7 @@ pub(crate) enum Code {
 }
 
 impl Code {
-    pub(crate) fn of(line: &Line) -> Self {
+    pub fn of(line: &Line) -> Self {
         match &line.failure {
             None => Self::Clean,
             Some((invariant, _)) if invariant == "over-time" => Self::OverTime,
@@ -35,15 +34,15 @@ impl Code {
 const NOT_DETERMINISTIC: &str = "not-deterministic";
 
 /// What came of many seeds.
-pub(crate) struct Batch {
-    pub(crate) lines: Vec<Line>,
-    pub(crate) coverage: coverage::Table,
+pub struct Batch {
+    pub lines: Vec<Line>,
+    pub coverage: coverage::Table,
 }
 
 impl Batch {
     /// Plays all seeds.
-    pub(crate) fn play(what: What, seeds: Seeds) -> Self {
-        let (began, spent) = (Instant::now(), processor_seconds());
+    pub fn play(what: What, seeds: Seeds) -> Self {
+        let (began, spent) = (Instant::now(), cpu_seconds());
         let lines = Mutex::new(Vec::new());
         let next = AtomicU64::new(seeds.seed);
         let end = seeds.seed.saturating_add(seeds.seeds);
@@ -76,11 +75,11 @@ impl Batch {
         let mut table = coverage::Table::new();
         lines.iter().for_each(|line| coverage::add(&mut table, &line.report.coverage));
         let batch = Self { lines, coverage: table };
-        batch.sum(what, began.elapsed().as_secs_f64(), processor_seconds() - spent);
+        batch.sum(what, began.elapsed().as_secs_f64(), cpu_seconds() - spent);
         batch
     }
 
-    fn sum(&self, what: What, real: f64, processor: f64) {
+    fn sum(&self, what: What, real: f64, cpu: f64) {
         let failed = self.lines.iter().filter(|line| line.failure.is_some()).count();
         let simulated: f64 = self.lines.iter().map(|line| line.simulated.as_secs_f64()).sum();
         let count = |of: fn(&Report) -> usize| self.lines.iter().map(|line| of(&line.report)).sum::<usize>();
@@ -95,15 +94,15 @@ impl Batch {
             count(|report| usize::from(report.stopped)),
         );
         println!(
-            "{simulated:.0} s simulated in {real:.1} s, {processor:.1} s of processors: {:.0} runs a minute and core, {:.0} times \
+            "{simulated:.0} s simulated in {real:.1} s, {cpu:.1} s of CPU: {:.0} runs a minute and core, {:.0} times \
              real time",
-            self.lines.len() as f64 * 60.0 / processor.max(0.001),
-            simulated / processor.max(0.001)
+            self.lines.len() as f64 * 60.0 / cpu.max(0.001),
+            simulated / cpu.max(0.001)
         );
     }
 
     /// The worst of all lines.
-    pub(crate) fn code(&self) -> Code {
+    pub fn code(&self) -> Code {
         self.lines.iter().map(Code::of).max().unwrap_or(Code::Clean)
     }
 }
@@ -120,7 +119,7 @@ fn one(what: What, seed: u64, twice: bool) -> Line {
 }
 
 /// One line, and how to see more if it failed.
-pub(crate) fn show(what: What, line: &Line) {
+pub fn show(what: What, line: &Line) {
     let (seed, seconds) = (line.seed, line.simulated.as_secs_f64());
     match &line.failure {
         None => {
@@ -139,8 +138,8 @@ pub(crate) fn show(what: What, line: &Line) {
     }
 }
 
-/// Processor time that this process has taken.
-fn processor_seconds() -> f64 {
+/// CPU time that this process has taken.
+fn cpu_seconds() -> f64 {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
     // Behind the name: state is the first field, user and system time the 12th and 13th, in hundredths.

@@ -3,8 +3,9 @@
 //! Parts are taken away by halves, then quarters, then one by one. Less work also changes how tasks interleave, so a
 //! part may be needed only for the way it shifts the rest; what is left still fails.
 
+use crate::play::play;
+use crate::shape::Shape;
 use crate::violation::kind;
-use crate::{Shape, play};
 
 /// How a shape fails, if it does.
 #[must_use]

@@ -1,13 +1,16 @@
-//! The proof that the simulator finds bugs: each deliberate one is played until an invariant is violated.
+//! Mutation testing, the proof that the simulator finds bugs: each deliberate one is played until an invariant is violated.
 
 use std::time::Instant;
 
 use clap::ValueEnum;
-use mainstay_sim::{Mutant, Scenario, Shape, play};
 
-use crate::batch::Code;
-use crate::name;
-use mainstay_sim::violation::kind;
+use super::batch::Code;
+use super::name;
+use crate::mutants::Mutant;
+use crate::play::play;
+use crate::scenario::Scenario;
+use crate::shape::Shape;
+use crate::violation::kind;
 
 /// What is played for a bug: those of purges need time, those of replicas other nodes.
 fn scenario(mutant: Mutant, seed: u64) -> Scenario {
@@ -28,7 +31,7 @@ fn scenario(mutant: Mutant, seed: u64) -> Scenario {
 }
 
 /// Plays every bug; fails if one is not found.
-pub(crate) fn hunt(seeds: u64, only: Option<Mutant>) -> Code {
+pub fn hunt(seeds: u64, only: Option<Mutant>) -> Code {
     let (mut found, mut all) = (Vec::new(), 0);
     println!("{:<26}{:>8}{:>10}  violated", "mutant", "seeds", "seconds");
     for mutant in Mutant::value_variants().iter().filter(|mutant| only.is_none_or(|only| only == **mutant)) {

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 
 use mainstay_sim_runtime::trace::Trace;
 
-use crate::report::{escaped, quoted};
+use super::report::{escaped, quoted};
 
 const TEMPLATE: &str = include_str!("page.html");
 

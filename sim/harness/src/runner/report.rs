@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use mainstay_sim_runtime::Outcome;
 
-use crate::Report;
 use crate::coverage::Table;
+use crate::play::Report;
 use crate::violation::kind;
 
 /// What came of one seed.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use mainstay_api::admin::{BackupPoint, CreateBackupRequest, MissedActions, ReleaseClusterRequest};
 use mainstay_api::record::RestoredRecord;
 use mainstay_backup::archive::{Archive, Moment, replay};
+use mainstay_base::Prng;
 use mainstay_consensus::rows;
 use mainstay_node::FirstNode;
 use mainstay_runtime::{AsyncRuntime, Instant};
@@ -16,6 +17,7 @@ use mainstay_sim_runtime::{Crash, Handle, SimInstant, SimRuntime, draw, trace};
 use mainstay_storage::{MemoryState, StateBatch, StateStore};
 
 use crate::client::{CALL_TIMEOUT, Client, insist, passing};
+use crate::fault::Fault;
 use crate::ledger::Ledger;
 use crate::oracle::state_follows_history;
 use crate::shape::Shape;
@@ -26,6 +28,23 @@ use crate::world::World;
 const NUMBER: u8 = 99;
 /// A node that is alone has this id.
 const NODE_ID: u64 = 1;
+
+pub(super) fn draw(prng: &mut Prng, seed: u64) -> Shape {
+    // Of five nodes none has replicas of all shards.
+    let nodes = [1, 3, 3, 5][prng.below(4) as usize];
+    let span = Duration::from_secs(15);
+    let mut shape = Shape::of(prng, seed, span).on(prng, nodes);
+    let count = prng.below(6);
+    shape.faults = Fault::draw(prng, count, nodes, span);
+    if nodes > 1 && prng.below(4) == 0 {
+        shape.split(prng, nodes, span);
+    }
+    if prng.below(2) == 0 {
+        shape.purge(prng);
+    }
+    shape.backups = Some(span);
+    shape
+}
 
 /// A backup that arrived whole.
 pub struct Copy {

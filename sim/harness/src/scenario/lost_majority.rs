@@ -8,6 +8,7 @@ use std::time::Duration;
 use mainstay_api::admin::{BackupGroup, BackupPoint};
 use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::workflowservice::v1::TerminateWorkflowExecutionRequest;
+use mainstay_base::Prng;
 use mainstay_consensus::offline;
 use mainstay_node::{Remains, Survivor};
 use mainstay_runtime::AsyncRuntime;
@@ -16,17 +17,62 @@ use mainstay_sim_node::SimNode;
 use mainstay_sim_runtime::{Crash, Handle, SimRuntime, draw, trace};
 use mainstay_storage::{LogOp, LogStore, Scratch, StateBatch, StateStore};
 
-use crate::backup::Copy;
+use super::backup::Copy;
 use crate::client::{CALL_TIMEOUT, Client, NAMESPACE, insist};
-use crate::mutant::Mutant;
+use crate::fault::{Fault, Kind};
+use crate::mutants::Mutant;
 use crate::oracle::Remembered;
 use crate::shape::Shape;
+use crate::worker::plan::{End, Plan, Step};
+use crate::workload::operation::{Action, Manner, Operation};
 use crate::world::World;
 
 /// Entries that the survivor lacks of a group at most.
 const BEHIND_MAX: u64 = 300;
 /// After so long, an operator ends the children that no parent has asked for again.
 const ORPHANS_END_AFTER: Duration = Duration::from_secs(100);
+
+pub(super) fn draw(prng: &mut Prng, seed: u64) -> Shape {
+    let span = Duration::from_secs(12);
+    let mut shape = Shape::of(prng, seed, span).on(prng, 3);
+    let count = prng.below(4);
+    // Work goes on when the last of them is over.
+    shape.faults = Fault::draw(prng, count, 3, span / 3);
+    // What was lost is told from what was deleted by clocks that are not far apart.
+    shape.faults.retain(|fault| !matches!(fault.kind, Kind::ClockJump(_)));
+    shape.shards += 1;
+    add_families(&mut shape, prng, span);
+    // Of what a state has, its log cannot lack anything: so most are not flushed.
+    if prng.below(5) == 0 {
+        shape.purge(prng);
+    }
+    shape.rest = Duration::from_millis(1_000 + prng.below(10_000));
+    shape.loses_majority = true;
+    shape
+}
+
+/// More workflows, each of which has many children.
+fn add_families(shape: &mut Shape, prng: &mut Prng, span: Duration) {
+    for number in 0..15 + prng.below(25) {
+        let groups = (0..2 + prng.below(4)).map(|_| (0..1 + prng.below(3)).map(|_| Step::child(prng)).collect());
+        let plan = Plan { groups: groups.collect(), end: End::Complete, obeys: true };
+        shape.operations.push(Operation {
+            label: format!("family-{number}"),
+            client: prng.below(shape.clients as u64) as usize,
+            at: Duration::from_micros(prng.below(span.as_micros() as u64)),
+            workflow: 1_000 + number,
+            action: Action::Start {
+                plan,
+                conflict: Default::default(),
+                reuse: Default::default(),
+                signal: false,
+                follow: Default::default(),
+            },
+            manner: Manner::Insist,
+        });
+    }
+    shape.operations.sort_by_key(|operation| operation.at);
+}
 
 /// The majority dies, and then the survivor. Answers what was made of the rest.
 pub async fn lose(world: &World, shape: &Shape) -> (Copy, Remembered) {

@@ -3,11 +3,42 @@
 use std::time::Duration;
 
 use mainstay_api::admin::{GetClusterStatusRequest, UpgradeAction, UpgradeClusterRequest};
-use mainstay_base::features;
+use mainstay_base::{Prng, features};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, draw, trace};
 
 use crate::client::{CALL_TIMEOUT, Client};
+use crate::fault::{Fault, Kind};
+use crate::shape::Shape;
+use crate::workload::operation::{Manner, Operation};
+
+pub(super) fn draw(prng: &mut Prng, seed: u64) -> Shape {
+    let span = Duration::from_secs(18);
+    let mut shape = Shape::of(prng, seed, span).on(prng, 3);
+    let old = features::FIRST + (seed % u64::from(features::NEWEST - features::FIRST)) as u32;
+    (shape.level, shape.upgrades) = (old, true);
+    // How the first release takes repeated requests is one of the faults that level 2 corrects.
+    let repeats = |it: &&mut Operation| matches!(it.manner, Manner::Late(_) | Manner::Twice);
+    for operation in shape.operations.iter_mut().filter(repeats) {
+        operation.manner = Manner::Once;
+    }
+    let count = prng.below(6);
+    shape.faults = Fault::draw(prng, count, 3, span);
+    if prng.below(2) == 0 {
+        shape.purge(prng);
+    }
+    for node in 0..3 {
+        let at = Duration::from_micros(prng.below(12_000_000));
+        let lasts = Duration::from_millis(1 + prng.below(4_000));
+        shape.faults.push(Fault { at, lasts, node, kind: Kind::Release(features::NEWEST) });
+        if prng.below(2) == 0 {
+            let at = at + Duration::from_micros(prng.below(8_000_000));
+            shape.faults.push(Fault { at, lasts, node, kind: Kind::Release(old) });
+        }
+    }
+    shape.faults.sort_by_key(|fault| fault.at);
+    shape
+}
 
 /// Ends when the newest level is in force.
 pub async fn finalize(client: Client) {

@@ -11,12 +11,14 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, draw, trace};
 use tonic::{Code, Status};
 
-use crate::client::{CALL_TIMEOUT, Client, NAMESPACE, POLL_TIMEOUT, call, insist, passing, payloads, task_queue, text};
-use crate::commands::SHORT;
+use super::commands::SHORT;
+use super::plan::{Habit, Plan, Step};
+use super::versions;
+use super::{Habits, happens, must_be_stale, refused};
+use crate::client::{CALL_TIMEOUT, Client, NAMESPACE, POLL_TIMEOUT, call, insist, passing, task_queue};
+use crate::conventions::{payloads, text};
+use crate::coverage;
 use crate::ledger::Ledger;
-use crate::plan::{Habit, Plan, Step};
-use crate::worker::{Habits, happens, must_be_stale, refused};
-use crate::{coverage, versions};
 
 /// An abandoned activity gives up after this time.
 const ABANDONED: Duration = Duration::from_secs(8);
@@ -179,7 +181,7 @@ async fn fail(client: &Client, task_token: Bytes) -> Result<(), Status> {
     let failure = Failure {
         message: "this attempt fails by plan".into(),
         failure_info: Some(FailureInfo::ApplicationFailureInfo(application)),
-        cause: crate::commands::causes(),
+        cause: super::commands::causes(),
         ..Failure::default()
     };
     let request = api::RespondActivityTaskFailedRequest {

@@ -17,9 +17,9 @@ use mainstay_api::temporal::enums::v1::CommandType;
 use mainstay_api::temporal::failure::v1::Failure;
 use mainstay_sim_runtime::draw;
 
-use crate::client::{WORKFLOW_TYPE, payloads, task_queue};
-use crate::operation::workflow_id;
-use crate::plan::{Habit, Plan, Step};
+use super::plan::{Habit, Plan, Step};
+use crate::client::{WORKFLOW_TYPE, task_queue};
+use crate::conventions::{payloads, workflow_id};
 
 /// The type of all activities.
 pub const ACTIVITY_TYPE: &str = "step";

@@ -3,12 +3,12 @@
 use mainstay_api::temporal::command::v1::Command;
 use mainstay_api::temporal::history::v1::HistoryEvent;
 
-use crate::commands::{
+use super::commands::{
     again, cancel, cancel_activity, cancel_other, cancel_timer, complete, fail, marker, memo, schedule, signal_other,
     start_child, start_timer,
 };
-use crate::plan::{End, Plan, Step};
-use crate::progress::Progress;
+use super::plan::{End, Plan, Step};
+use super::progress::Progress;
 
 impl Progress {
     fn done(&self, id: &str, step: Step) -> bool {

@@ -4,6 +4,14 @@
 //! still a function of the whole history. Some tasks it fails, some it forgets, some it answers with the token of
 //! another. What it was given, and what was acknowledged to it, goes to the ledger.
 
+mod activities;
+pub mod commands;
+mod decide;
+pub mod plan;
+pub mod progress;
+pub mod updates;
+mod versions;
+
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -23,16 +31,16 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{Handle, NodeHandle, SimRuntime, draw, trace};
 use tonic::{Code, Status};
 
-use crate::access::Bearer;
 use crate::client::{
-    CALL_TIMEOUT, Client, NAMESPACE, POLL_TIMEOUT, TASK_QUEUE, call, decode, insist, passing, payloads, task_queue,
+    Bearer, CALL_TIMEOUT, Client, NAMESPACE, POLL_TIMEOUT, TASK_QUEUE, call, decode, insist, passing, task_queue,
 };
-use crate::decide::decide;
+use crate::conventions::{BUILDS, payloads};
 use crate::ledger::Ledger;
-use crate::progress::Progress;
-use crate::updates::Answers;
 use crate::violation::{Invariant, violated};
-use crate::{activities, coverage, oracle, versions};
+use crate::{coverage, oracle};
+use decide::decide;
+use progress::Progress;
+use updates::Answers;
 
 /// How a worker of this run behaves, in parts of a thousand of its tasks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -54,7 +62,7 @@ pub struct Habits {
 impl Habits {
     /// The builds of workers that there are; one without a name if nobody has a version.
     fn builds(self) -> &'static [&'static str] {
-        if self.versioned { &versions::BUILDS } else { &[""] }
+        if self.versioned { &BUILDS } else { &[""] }
     }
 }
 
@@ -345,7 +353,7 @@ impl Worker {
             task_token: task.task_token,
             identity: self.client.identity.clone(),
             cause: WorkflowTaskFailedCause::WorkflowWorkerUnhandledFailure as i32,
-            failure: crate::commands::causes().map(|failure| *failure),
+            failure: commands::causes().map(|failure| *failure),
             ..Default::default()
         };
         match insist!(self.client.stub, CALL_TIMEOUT, respond_workflow_task_failed, request.clone()) {

@@ -6,8 +6,8 @@ use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::temporal::history::v1::history_event::Attributes as Event;
 use mainstay_api::temporal::update::v1::Request;
 
-use crate::client::text;
-use crate::plan::Plan;
+use super::plan::Plan;
+use crate::conventions::text;
 
 /// How an activity ended, if it did.
 #[derive(Clone, Debug, Default)]

@@ -11,9 +11,9 @@ use mainstay_api::temporal::update::v1::{Acceptance, Meta, Outcome, Rejection, R
 use prost::Message as _;
 use prost_types::Any;
 
-use crate::client::payloads;
-use crate::commands::{causes, message, start_timer};
-use crate::progress::{Progress, wish};
+use super::commands::{causes, message, start_timer};
+use super::progress::{Progress, wish};
+use crate::conventions::{payloads, update_result};
 
 /// What an update asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,12 +48,6 @@ impl Wish {
             _ => Self::Now,
         }
     }
-}
-
-/// What an update that is completed answers.
-#[must_use]
-pub fn answer(id: &str) -> String {
-    format!("updated-{id}")
 }
 
 /// A worker's answers.
@@ -117,7 +111,7 @@ impl Answers {
             Wish::Fail => {
                 Value::Failure(Failure { message: "failed by plan".into(), cause: causes(), ..Failure::default() })
             }
-            _ => Value::Success(payloads(&answer(id)).unwrap_or_default()),
+            _ => Value::Success(payloads(&update_result(id)).unwrap_or_default()),
         };
         let body = Response {
             meta: Some(Meta { update_id: id.into(), identity: String::new() }),

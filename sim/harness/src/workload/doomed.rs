@@ -10,11 +10,11 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::SimRuntime;
 use tonic::Code;
 
+use super::operation::Follow;
 use super::{Performer, Start, current};
 use crate::client::{CALL_TIMEOUT, NAMESPACE, insist};
-use crate::operation::Follow;
-use crate::plan::{End, Plan, Step};
 use crate::violation::{Invariant, violated};
+use crate::worker::plan::{End, Plan, Step};
 
 impl Performer {
     /// Starts a workflow, deletes it after a while, and looks whether it is gone.

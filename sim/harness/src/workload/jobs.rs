@@ -17,19 +17,13 @@ use mainstay_sim_runtime::{SimRuntime, trace};
 use tonic::{Code, Status};
 
 use super::{Performer, signal_name};
-use crate::client::{CALL_TIMEOUT, NAMESPACE, WORKFLOW_TYPE, call, insist, passing, payloads, task_queue};
+use crate::client::{CALL_TIMEOUT, NAMESPACE, WORKFLOW_TYPE, call, insist, passing, task_queue};
+use crate::conventions::{payloads, scheduled_prefix, workflow_id};
 use crate::ledger::{BegunJob, MadeSchedule};
-use crate::operation::workflow_id;
 
 /// The id of an operation's schedule.
 fn schedule_id(label: &str) -> String {
     format!("schedule-{label}")
-}
-
-/// What ids of a schedule's workflows begin with; the time that they stand for follows.
-#[must_use]
-pub fn scheduled_prefix(schedule_id: &str) -> String {
-    format!("scheduled-{schedule_id}-")
 }
 
 impl Performer {

@@ -1,7 +1,8 @@
 //! Clients at work: each performs its operations one after another and writes every try into the journal.
 
 mod doomed;
-pub(crate) mod jobs;
+mod jobs;
+pub mod operation;
 mod operators;
 mod splits;
 mod updates;
@@ -24,15 +25,14 @@ use mainstay_sim_runtime::{SimRuntime, draw, trace};
 use prost::Message;
 use tonic::{Code, Status};
 
-use crate::client::{
-    CALL_TIMEOUT, Client, NAMESPACE, WORKFLOW_TYPE, call, decode, passing, payloads, task_queue, text,
-};
+use crate::client::{CALL_TIMEOUT, Client, NAMESPACE, WORKFLOW_TYPE, call, decode, passing, task_queue};
+use crate::conventions::{TRIES_OF_A_RUN, payloads, signal_name, text, workflow_id};
 use crate::coverage;
 use crate::journal::{Call, Journal, Outcome};
 use crate::ledger::Ledger;
-use crate::operation::{Action, Follow, Manner, Operation, workflow_id};
-use crate::plan::Plan;
 use crate::violation::{Invariant, hold};
+use crate::worker::plan::Plan;
+use operation::{Action, Follow, Manner, Operation};
 
 /// Tries of one operation.
 const TRIES: usize = 40;
@@ -45,8 +45,6 @@ pub struct Performer {
     ledger: Arc<Ledger>,
 }
 
-/// How often a failing workflow is tried.
-pub(crate) const TRIES_OF_A_RUN: i32 = 3;
 /// A cron schedule, and what ends it.
 const CRON: (&str, i64) = ("@every 2s", 9);
 
@@ -85,11 +83,6 @@ impl Start<'_> {
             ..Default::default()
         }
     }
-}
-
-/// A signal that a request carries, by its operation.
-pub(crate) fn signal_name(label: &str) -> String {
-    format!("signal-{label}")
 }
 
 impl Performer {
@@ -375,7 +368,7 @@ impl Performer {
         let execution = answer.ok()?.workflow_execution_info?.execution?;
         let raw = self.client.history(&execution).await.ok()?;
         let events = decode(Some(&mainstay_api::RawHistory { events: raw }));
-        Some((execution, crate::progress::Progress::of(&events).signals as usize))
+        Some((execution, crate::worker::progress::Progress::of(&events).signals as usize))
     }
 
     async fn list(&self) -> bool {

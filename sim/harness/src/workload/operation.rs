@@ -5,14 +5,8 @@ use std::time::Duration;
 use mainstay_api::temporal::enums::v1::{WorkflowIdConflictPolicy, WorkflowIdReusePolicy};
 use mainstay_base::Prng;
 
-use crate::plan::Plan;
-use crate::updates::Wish;
-
-/// The id of a workflow of the pool.
-#[must_use]
-pub fn workflow_id(number: u64) -> String {
-    format!("workflow-{number}")
-}
+use crate::worker::plan::Plan;
+use crate::worker::updates::Wish;
 
 /// What follows a run by itself, beyond what its plan says.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use tonic::{Code, Status};
 
 use super::{Performer, current};
 use crate::client::{CALL_TIMEOUT, NAMESPACE, call, insist, passing};
-use crate::commands::ACTIVITY_TYPE;
+use crate::worker::commands::ACTIVITY_TYPE;
 
 impl Performer {
     /// Pauses the activities of a workflow's current run for a while.

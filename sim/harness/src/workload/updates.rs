@@ -13,13 +13,14 @@ use mainstay_api::temporal::workflowservice::v1::execute_multi_operation_respons
 use mainstay_sim_runtime::trace;
 use tonic::Status;
 
+use super::operation::Follow;
 use super::{Performer, Start, current};
-use crate::client::{CALL_TIMEOUT, NAMESPACE, call, passing, payloads, text};
+use crate::client::{CALL_TIMEOUT, NAMESPACE, call, passing};
+use crate::conventions::{payloads, text};
 use crate::journal::{Call, Outcome};
 use crate::ledger::{Told, ToldUpdate};
-use crate::operation::Follow;
-use crate::plan::Plan;
-use crate::updates::Wish;
+use crate::worker::plan::Plan;
+use crate::worker::updates::Wish;
 
 impl Performer {
     /// One try of an update; answers whether its end, or what was waited for, was told.

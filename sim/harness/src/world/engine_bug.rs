@@ -3,7 +3,6 @@
 //! The bug comes and goes at one instant on all nodes, while their replicas are at different entries. So some entries fail on all replicas
 //! and some on a part of them.
 
-use std::cell::Cell;
 use std::time::Duration;
 
 use mainstay_api::admin::{GetClusterStatusRequest, ResumeWorkflowRequest};
@@ -11,22 +10,17 @@ use mainstay_base::failpoint;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_node::SimNode;
 use mainstay_sim_runtime::{SimRuntime, trace};
-use tonic::Status;
 
 use crate::client::{CALL_TIMEOUT, Client};
-use crate::operation::workflow_id;
+use crate::conventions::workflow_id;
+use crate::engine_panic;
 use crate::violation::{Invariant, hold};
 use crate::world::World;
 
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
-thread_local! {
-    /// The workflow that the bug has struck in this run. Each run has a thread of its own.
-    static STRUCK: Cell<Option<u64>> = const { Cell::new(None) };
-}
-
 pub(crate) fn begin(world: &World, workflow: u64) {
-    STRUCK.set(Some(workflow));
+    engine_panic::record(workflow);
     world.nodes.iter().for_each(SimNode::change_engine);
     world.config.failpoint.set(Some(workflow_id(workflow)));
 }
@@ -38,20 +32,9 @@ pub(crate) fn end(world: &World) {
 
 /// Also for a cluster that was restored from a time when the bug was there.
 pub(crate) fn resume_in(world: &World) {
-    if STRUCK.get().is_some() {
+    if engine_panic::was_injected() {
         drop(world.clients.spawn(keep_resuming(Client::new(&world.addresses(), 0, "operator"))));
     }
-}
-
-pub(crate) fn has_struck(id: &str) -> bool {
-    STRUCK.get().is_some_and(|workflow| workflow_id(workflow) == id)
-}
-
-/// Whether an INTERNAL is the answer to a command that the bug has struck.
-pub(crate) fn explains(status: &Status) -> bool {
-    let said = "failed to apply this command and discarded it";
-    STRUCK.get().is_some()
-        && (status.message().contains(said) || String::from_utf8_lossy(status.details()).contains(said))
 }
 
 /// A verdict may be logged long after the fix, so this never ends.

@@ -1,5 +1,9 @@
 //! The simulated cluster of a run: nodes, the workers' machine, the clients' machine, and the links between them.
 
+pub mod bucket;
+pub mod engine_bug;
+mod injection;
+
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,13 +15,13 @@ use mainstay_shard::Placement;
 use mainstay_sim_node::{ArchivistBug, Cluster, Config, SimNode};
 use mainstay_sim_runtime::{Crash, Handle, NetSim, NodeHandle, NodeId, trace};
 
-use crate::archive::Bucket;
-use crate::fault::links;
 use crate::ledger::Ledger;
-use crate::mutant::Mutant;
+use crate::mutants::Mutant;
 use crate::oracle::{slots, state_follows_history};
 use crate::shape::Shape;
-use crate::{store_mutant, worker};
+use crate::{mutants, worker};
+use bucket::Bucket;
+use injection::links;
 
 /// All machines of a run.
 pub struct World {
@@ -60,7 +64,7 @@ impl World {
                 ..config.deployments.get()
             });
         }
-        let around = store_mutant::around(shape.mutant);
+        let around = mutants::store::around(shape.mutant);
         let founders = shape.clocks.len() - shape.joiners;
         let level = shape.level;
         let forgets_locks = shape.mutant == Some(Mutant::ForgetLevelLock);
@@ -164,7 +168,7 @@ impl World {
     }
 
     /// Lets them pass again.
-    pub fn mend(&self, node: NodeId, others: &[NodeId], from: bool, to: bool) {
+    pub fn heal(&self, node: NodeId, others: &[NodeId], from: bool, to: bool) {
         links(node, others, from, to, NetSim::unclog_link);
     }
 

@@ -1,4 +1,4 @@
-//! Keepers make, rotate and revoke keys, and note when each was asked and acknowledged.
+//! Key admins create, rotate and revoke API keys, and record when each change was requested and acknowledged.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -7,39 +7,40 @@ use mainstay_api::admin::{CreateKeyRequest, RevokeKeyRequest, RotateKeyRequest};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, draw, trace};
 
-use super::ring::{Key, Life, Ring};
+use super::key_registry::{Key, KeyRegistry};
 use crate::client::{CALL_TIMEOUT, Client, call, passing};
 use crate::coverage;
+use crate::oracle::access::Validity;
 
-/// Keys of so many roles are good at a time.
-const GOOD: usize = 6;
+/// How many keys are valid at a time.
+const VALID_KEYS: usize = 6;
 /// What keys may do.
 const GRANTS: [&str; 7] =
     ["default:read", "default:worker", "default:write", "default:admin", "cluster:read", "other:admin", "de*:worker"];
 /// Wall clocks of two nodes differ by less.
-const APART: Duration = Duration::from_millis(500);
+const CLOCK_SKEW: Duration = Duration::from_millis(500);
 
 /// Changes keys until a time.
-pub(super) async fn keep(addresses: &[SocketAddr], number: usize, ring: &Ring, until: Duration) {
+pub(super) async fn churn(addresses: &[SocketAddr], number: usize, registry: &KeyRegistry, until: Duration) {
     let client = Client::new(addresses, number, &format!("keeper-{number}"));
     let mut made = 0;
     while trace::now() < until {
-        if ring.good() < GOOD {
+        if registry.valid_count() < VALID_KEYS {
             made += 1;
-            make(&client, format!("keeper-{number}-{made}"), ring).await;
-        } else if let Some(id) = ring.take() {
+            make(&client, format!("keeper-{number}-{made}"), registry).await;
+        } else if let Some(id) = registry.take() {
             if draw(0..3) == 0 {
-                rotate(&client, &id, ring).await
+                rotate(&client, &id, registry).await
             } else {
-                revoke(&client, &id, ring).await
+                revoke(&client, &id, registry).await
             }
-            ring.change(&id, |key| key.is_taken = false);
+            registry.change(&id, |key| key.is_taken = false);
         }
         SimRuntime::sleep(Duration::from_millis(draw(50..1_500))).await;
     }
 }
 
-async fn make(client: &Client, name: String, ring: &Ring) {
+async fn make(client: &Client, name: String, registry: &KeyRegistry) {
     let grant = GRANTS[draw(0..GRANTS.len() as u64) as usize];
     let request = CreateKeyRequest { name: name.clone(), grants: vec![grant.into()], ..CreateKeyRequest::default() };
     let mut admin = client.admin.clone();
@@ -48,35 +49,35 @@ async fn make(client: &Client, name: String, ring: &Ring) {
         Ok(answer) => {
             coverage::met("make-key");
             trace::event(format!("{name} may {grant}"));
-            let life = Life { from: trace::now(), ..Life::default() };
+            let validity = Validity { from: trace::now(), ..Validity::default() };
             let id = answer.record.unwrap_or_default().id;
-            ring.add(Key { id, grant, secrets: vec![(answer.key, life)], is_taken: false });
+            registry.add(Key { id, grant, secrets: vec![(answer.key, validity)], is_taken: false });
         }
         // If it was made all the same, nobody ever knows its secret.
         Err(status) => assert!(passing("create_key", &status), "no key {name}: {status:?}"),
     }
 }
 
-/// The secret before the new one is good for a while longer.
-async fn rotate(client: &Client, id: &str, ring: &Ring) {
+/// The secret before the new one stays valid for a while longer.
+async fn rotate(client: &Client, id: &str, registry: &KeyRegistry) {
     let overlap_s = draw(0..6);
     let overlap = Duration::from_secs(overlap_s);
     let request = RotateKeyRequest { key: id.into(), overlap_s };
     let mut tries = 0;
     loop {
         let asked = trace::now();
-        // A rotation whose answer was lost left a secret between: the one before it may end with the next.
-        let end = if tries == 0 { (asked + overlap).saturating_sub(APART) } else { asked };
-        ring.change(id, |key| key.secrets.iter_mut().for_each(|(_, life)| life.ends_from(end)));
+        // A rotation whose response was lost left a secret between: the one before it may end with the next.
+        let end = if tries == 0 { (asked + overlap).saturating_sub(CLOCK_SKEW) } else { asked };
+        registry.change(id, |key| key.secrets.iter_mut().for_each(|(_, validity)| validity.ends_from(end)));
         let (mut admin, request) = (client.admin.clone(), request.clone());
         match call(CALL_TIMEOUT, request, |request| async move { admin.rotate_key(request).await }).await {
             Ok(answer) => {
                 coverage::met("rotate-key");
                 trace::event(format!("key {id} has another secret; the last one is good for {overlap_s} s"));
                 let now = trace::now();
-                ring.change(id, |key| {
-                    key.secrets.iter_mut().for_each(|(_, life)| life.ended_at(now + overlap + APART));
-                    key.secrets.push((answer.key, Life { from: now, ..Life::default() }));
+                registry.change(id, |key| {
+                    key.secrets.iter_mut().for_each(|(_, validity)| validity.ended_at(now + overlap + CLOCK_SKEW));
+                    key.secrets.push((answer.key, Validity { from: now, ..Validity::default() }));
                 });
                 return;
             }
@@ -87,9 +88,9 @@ async fn rotate(client: &Client, id: &str, ring: &Ring) {
     }
 }
 
-async fn revoke(client: &Client, id: &str, ring: &Ring) {
+async fn revoke(client: &Client, id: &str, registry: &KeyRegistry) {
     let asked = trace::now();
-    ring.change(id, |key| key.secrets.iter_mut().for_each(|(_, life)| life.ends_from(asked)));
+    registry.change(id, |key| key.secrets.iter_mut().for_each(|(_, validity)| validity.ends_from(asked)));
     let request = RevokeKeyRequest { key: id.into() };
     loop {
         let (mut admin, request) = (client.admin.clone(), request.clone());
@@ -102,5 +103,5 @@ async fn revoke(client: &Client, id: &str, ring: &Ring) {
     coverage::met("revoke-key");
     trace::event(format!("key {id} is revoked"));
     let now = trace::now();
-    ring.change(id, |key| key.secrets.iter_mut().for_each(|(_, life)| life.ended_at(now)));
+    registry.change(id, |key| key.secrets.iter_mut().for_each(|(_, validity)| validity.ended_at(now)));
 }

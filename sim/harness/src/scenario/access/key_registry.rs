@@ -1,32 +1,11 @@
-//! The keys that visitors try, and when each secret was good.
+//! The registry of the API keys that probes use, with the validity of each secret.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard};
 
+use mainstay_base::sync::lock;
 use mainstay_sim_runtime::draw;
 
-/// When a secret opens, by true time. Between the times it may or may not.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Life {
-    /// From when on it must: when its key was acknowledged.
-    pub from: Duration,
-    /// From when on it need not any more: when its end was asked for.
-    pub ends: Option<Duration>,
-    /// From when on it must not: when its end was acknowledged.
-    pub ended: Option<Duration>,
-}
-
-impl Life {
-    /// Somebody asks for an end that comes at this time.
-    pub(super) fn ends_from(&mut self, at: Duration) {
-        self.ends = Some(self.ends.map_or(at, |before| before.min(at)));
-    }
-
-    /// An end that comes at this time was acknowledged.
-    pub(super) fn ended_at(&mut self, at: Duration) {
-        self.ended = Some(self.ended.map_or(at, |before| before.min(at)));
-    }
-}
+use crate::oracle::access::Validity;
 
 /// A key, and all secrets that it had.
 #[derive(Clone, Debug)]
@@ -34,33 +13,33 @@ pub(super) struct Key {
     pub(super) id: String,
     pub(super) grant: &'static str,
     /// Newest last.
-    pub(super) secrets: Vec<(String, Life)>,
-    /// A keeper changes it.
+    pub(super) secrets: Vec<(String, Validity)>,
+    /// A key admin is changing it.
     pub(super) is_taken: bool,
 }
 
 /// All keys of a run; clones share them.
 #[derive(Clone, Default)]
-pub struct Ring(Arc<Mutex<Vec<Key>>>);
+pub struct KeyRegistry(Arc<Mutex<Vec<Key>>>);
 
-impl Ring {
+impl KeyRegistry {
     fn keys(&self) -> MutexGuard<'_, Vec<Key>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     pub(super) fn add(&self, key: Key) {
         self.keys().push(key);
     }
 
-    /// How many nobody has ended.
-    pub(super) fn good(&self) -> usize {
-        self.keys().iter().filter(|key| key.is_good()).count()
+    /// How many keys nobody has begun to revoke.
+    pub(super) fn valid_count(&self) -> usize {
+        self.keys().iter().filter(|key| key.is_valid()).count()
     }
 
-    /// A good key, for the one who asked alone.
+    /// Reserves a valid key for the caller.
     pub(super) fn take(&self) -> Option<String> {
         let mut keys = self.keys();
-        let mut free: Vec<&mut Key> = keys.iter_mut().filter(|key| key.is_good() && !key.is_taken).collect();
+        let mut free: Vec<&mut Key> = keys.iter_mut().filter(|key| key.is_valid() && !key.is_taken).collect();
         let at = draw(0..free.len().max(1) as u64) as usize;
         let key = free.get_mut(at)?;
         key.is_taken = true;
@@ -74,32 +53,32 @@ impl Ring {
     }
 
     /// Any secret, and its place; more often a new one than an old one.
-    pub(super) fn draw(&self) -> Option<Tried> {
+    pub(super) fn draw(&self) -> Option<Credential> {
         let keys = self.keys();
         let oldest = if draw(0..4) == 0 { 0 } else { keys.len().saturating_sub(8) };
         let key = keys.get(draw(oldest as u64..keys.len().max(1) as u64) as usize)?;
         let secret = draw(0..key.secrets.len() as u64) as usize;
         let (text, _) = key.secrets.get(secret)?;
-        Some(Tried { id: key.id.clone(), secret, text: text.clone(), grant: key.grant })
+        Some(Credential { id: key.id.clone(), secret, text: text.clone(), grant: key.grant })
     }
 
-    /// When a secret was good, as is known now.
-    pub(super) fn life(&self, tried: &Tried) -> Life {
+    /// When a secret was valid, as is known now.
+    pub(super) fn validity(&self, credential: &Credential) -> Validity {
         let keys = self.keys();
-        let key = keys.iter().find(|key| key.id == tried.id).expect("keys stay on the ring");
-        key.secrets[tried.secret].1
+        let key = keys.iter().find(|key| key.id == credential.id).expect("keys stay in the registry");
+        key.secrets[credential.secret].1
     }
 }
 
 impl Key {
-    fn is_good(&self) -> bool {
-        self.secrets.last().is_some_and(|(_, life)| life.ends.is_none())
+    fn is_valid(&self) -> bool {
+        self.secrets.last().is_some_and(|(_, validity)| validity.ends.is_none())
     }
 }
 
-/// A secret that somebody tries.
+/// The secret that a probe uses.
 #[derive(Clone, Debug)]
-pub(super) struct Tried {
+pub(super) struct Credential {
     id: String,
     secret: usize,
     pub(super) text: String,

@@ -1,60 +1,86 @@
-//! Runs in which callers prove who they are.
+//! Scenario `access`: authentication and authorization under faults.
 //!
-//! An operator makes keys for the run's own clients and workers, and then has the cluster ask everybody. The ordinary work goes on with those keys,
-//! and none of its calls may be denied. Beside it, keys of every role are made, rotated and revoked, and visitors try them at each node, good ones
-//! and others. What they meet is judged by `oracle/access.rs`.
+//! An operator creates API keys for the run's own clients and workers and enforces authentication. The usual workload
+//! runs with those keys, and none of its calls may be denied. Meanwhile key admins create, rotate and revoke keys of
+//! every role, and probes use valid and expired ones at each node. `oracle/access.rs` judges the outcomes.
 
-mod keepers;
-mod ring;
-mod staff;
-mod visitors;
+mod bootstrap;
+mod key_admins;
+mod key_registry;
+mod probes;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use mainstay_base::Prng;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, trace};
 
+use crate::client::credentials;
+use crate::fault::{Fault, Kind};
+use crate::shape::Shape;
 use crate::world::World;
+use key_registry::KeyRegistry;
 
-pub use ring::{Life, Ring};
-pub(crate) use staff::Bearer;
+/// Concurrent key admins.
+const KEY_ADMINS: usize = 2;
 
-/// Keepers, who make and revoke keys.
-const KEEPERS: usize = 2;
-
-/// Begins the run with nobody's keys in mind.
-pub fn forget() {
-    staff::forget();
+pub(super) fn draw(prng: &mut Prng, seed: u64) -> Shape {
+    let (nodes, span) = (if prng.below(4) == 0 { 5 } else { 3 }, Duration::from_secs(45));
+    let mut shape = Shape::of(prng, seed, span).on(prng, nodes);
+    shape.access = true;
+    let count = prng.below(7);
+    shape.faults = Fault::draw(prng, count, nodes, span);
+    // By a clock that is an hour off, an old secret is valid for an hour more or less.
+    shape.faults.retain(|fault| !matches!(fault.kind, Kind::ClockJump(_)));
+    for _ in 0..1 + prng.below(2) {
+        isolate(&mut shape, prng, nodes, span);
+    }
+    shape.faults.sort_by_key(|fault| fault.at);
+    shape
 }
 
-/// From here on the cluster asks everybody for credentials, and the run's own clients and workers have some.
+/// Clients reach a node, and no other node does, often for longer than it may trust its cached keys.
+fn isolate(shape: &mut Shape, prng: &mut Prng, nodes: usize, span: Duration) {
+    let at = Duration::from_micros(prng.below(span.as_micros() as u64));
+    let lasts = Duration::from_millis(2_000 + prng.below(28_000));
+    let node = prng.below(nodes as u64) as usize;
+    shape.faults.extend((1..nodes).map(|further| Fault { at, lasts, node, kind: Kind::NodeLink(further) }));
+}
+
+/// Drops the keys of an earlier run on this thread.
+pub fn forget() {
+    credentials::install(BTreeMap::new());
+}
+
+/// Gives keys to the run's own clients and workers, and enforces authentication.
 pub async fn begin(world: &World) {
     let addresses = world.addresses();
-    world.clients.spawn(async move { staff::begin(&addresses).await }).await.expect("the operator lives");
+    world.clients.spawn(async move { bootstrap::begin(&addresses).await }).await.expect("the operator lives");
 }
 
-/// Keepers and visitors at work until a time; then what waits must end with its key.
-pub async fn visit(world: &World, until: Duration) {
-    let ring = Ring::default();
+/// Runs key admins and probes until a time.
+pub async fn probe(world: &World, until: Duration) {
+    let registry = KeyRegistry::default();
     let addresses = world.addresses();
-    let keeping = (0..KEEPERS).map(|number| {
-        let (addresses, ring) = (addresses.clone(), ring.clone());
-        world.clients.spawn(async move { keepers::keep(&addresses, number, &ring, until).await })
+    let admins = (0..KEY_ADMINS).map(|number| {
+        let (addresses, registry) = (addresses.clone(), registry.clone());
+        world.clients.spawn(async move { key_admins::churn(&addresses, number, &registry, until).await })
     });
-    let visiting = addresses.iter().map(|address| {
-        let (address, ring) = (*address, ring.clone());
-        world.clients.spawn(async move { visitors::visit(address, &ring, until).await })
+    let probing = addresses.iter().map(|address| {
+        let (address, registry) = (*address, registry.clone());
+        world.clients.spawn(async move { probes::probe(address, &registry, until).await })
     });
-    let working = keeping.chain(visiting).collect::<Vec<_>>();
+    let working = admins.chain(probing).collect::<Vec<_>>();
     let ended = join_all(working).await;
-    ended.into_iter().for_each(|one| one.expect("a visitor lives"));
+    ended.into_iter().for_each(|one| one.expect("a probe task lives"));
     trace::event("all visitors are gone");
 }
 
-/// What waits under a key ends when the key is revoked. To be asked when nothing is broken.
-pub async fn end_waiting(world: &World) {
+/// Checks that revoking a key cancels its long polls. Call it when no fault is active.
+pub async fn check_polls_cancelled(world: &World) {
     let addresses = world.addresses();
-    let asking = world.clients.spawn(async move { visitors::end_waiting(&addresses).await });
-    SimRuntime::timeout(Duration::from_secs(120), asking).await.expect("it ends").expect("the visitor lives");
+    let asking = world.clients.spawn(async move { probes::check_polls_cancelled(&addresses).await });
+    SimRuntime::timeout(Duration::from_secs(120), asking).await.expect("it ends").expect("the probe task lives");
 }

@@ -1,4 +1,4 @@
-//! Visitors, one at each node: they try keys with calls that need different roles.
+//! Authorization probes, one for each node: they use keys for calls that need different roles.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,19 +11,19 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, draw, trace};
 use tonic::{Code, Request, Status};
 
-use super::ring::Ring;
-use super::staff::{Bearer, make_key};
-use crate::client::{CALL_TIMEOUT, Client, NAMESPACE, POLL_TIMEOUT, call, insist};
+use super::bootstrap::make_key;
+use super::key_registry::KeyRegistry;
+use crate::client::{Bearer, CALL_TIMEOUT, Client, NAMESPACE, POLL_TIMEOUT, call, insist};
 use crate::coverage;
-use crate::oracle::access::{Answer, Visit, judge};
+use crate::oracle::access::{Outcome, Probe, judge};
 use crate::violation::{Invariant, violated};
 
 /// After this time no poll goes on whose key was revoked.
 const POLL_ENDS_WITHIN: Duration = Duration::from_secs(5);
 
-/// A call, and the grants of the ring that it may be made with.
+/// A call, and the grants that permit it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Door {
+enum Method {
     Describe,
     Count,
     Poll,
@@ -31,11 +31,11 @@ enum Door {
     Status,
 }
 
-const DOORS: [Door; 5] = [Door::Describe, Door::Count, Door::Poll, Door::Terminate, Door::Status];
+const METHODS: [Method; 5] = [Method::Describe, Method::Count, Method::Poll, Method::Terminate, Method::Status];
 
-impl Door {
+impl Method {
     /// Written down again here: the server's own table is what is tested.
-    fn opens_with(self, grant: &str) -> bool {
+    fn is_permitted_by(self, grant: &str) -> bool {
         match self {
             Self::Describe => grant != "other:admin",
             Self::Count => ["default:read", "default:write", "default:admin", "cluster:read"].contains(&grant),
@@ -45,24 +45,24 @@ impl Door {
         }
     }
 
-    async fn knock(self, client: &Client, key: &str) -> Answer {
+    async fn invoke(self, client: &Client, key: &str) -> Outcome {
         let (mut stub, mut admin) = (client.stub.clone(), client.admin.clone());
         let namespace = || NAMESPACE.to_string();
         match self {
             Self::Describe => {
                 let message = api::DescribeNamespaceRequest { namespace: namespace(), ..Default::default() };
                 let asked = |it| async move { stub.describe_namespace(signed(it, key)).await };
-                answer(call(CALL_TIMEOUT, message, asked)).await
+                outcome(call(CALL_TIMEOUT, message, asked)).await
             }
             Self::Count => {
                 let message = api::CountWorkflowExecutionsRequest { namespace: namespace(), query: String::new() };
                 let asked = |it| async move { stub.count_workflow_executions(signed(it, key)).await };
-                answer(call(CALL_TIMEOUT, message, asked)).await
+                outcome(call(CALL_TIMEOUT, message, asked)).await
             }
             Self::Poll => {
                 let deadline = Duration::from_secs(draw(2..20));
                 let asked = |it| async move { stub.poll_activity_task_queue(signed(it, key)).await };
-                answer(call(deadline, empty_poll(), asked)).await
+                outcome(call(deadline, empty_poll(), asked)).await
             }
             Self::Terminate => {
                 let message = api::TerminateWorkflowExecutionRequest {
@@ -71,11 +71,11 @@ impl Door {
                     ..Default::default()
                 };
                 let asked = |it| async move { stub.terminate_workflow_execution(signed(it, key)).await };
-                answer(call(CALL_TIMEOUT, message, asked)).await
+                outcome(call(CALL_TIMEOUT, message, asked)).await
             }
             Self::Status => {
                 let asked = |it| async move { admin.get_cluster_status(signed(it, key)).await };
-                answer(call(CALL_TIMEOUT, GetClusterStatusRequest {}, asked)).await
+                outcome(call(CALL_TIMEOUT, GetClusterStatusRequest {}, asked)).await
             }
         }
     }
@@ -93,29 +93,29 @@ fn signed<T>(mut request: Request<T>, key: &str) -> Request<T> {
     request
 }
 
-async fn answer<T>(asked: impl Future<Output = Result<T, Status>>) -> Answer {
+async fn outcome<T>(asked: impl Future<Output = Result<T, Status>>) -> Outcome {
     match asked.await.map_err(|status| status.code()) {
-        Err(Code::PermissionDenied | Code::Unauthenticated) => Answer::Denied,
+        Err(Code::PermissionDenied | Code::Unauthenticated) => Outcome::Denied,
         Err(
             Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::ResourceExhausted | Code::Internal,
-        ) => Answer::Unknown,
+        ) => Outcome::Unknown,
         // Whoever may not make a call does not hear what it would have come to.
-        Ok(_) | Err(_) => Answer::Let,
+        Ok(_) | Err(_) => Outcome::Allowed,
     }
 }
 
 /// Tries keys at one node until a time.
-pub(super) async fn visit(address: SocketAddr, ring: &Ring, until: Duration) {
+pub(super) async fn probe(address: SocketAddr, registry: &KeyRegistry, until: Duration) {
     let client = Client::of(Bearer::Nobody, &[address], 0, "visitor");
     while trace::now() < until {
-        if let Some(tried) = ring.draw() {
-            let door = DOORS[draw(0..DOORS.len() as u64) as usize];
+        if let Some(credential) = registry.draw() {
+            let method = METHODS[draw(0..METHODS.len() as u64) as usize];
             coverage::met("try-key");
             let began = trace::now();
-            let answer = door.knock(&client, &tried.text).await;
-            let visit = Visit { began, ended: trace::now(), may: door.opens_with(tried.grant), answer };
-            if let Err((invariant, offence)) = judge(&visit, ring.life(&tried)) {
-                violated(invariant, format!("{door:?} at {address} with {}: {offence}; {visit:?}", tried.grant));
+            let answer = method.invoke(&client, &credential.text).await;
+            let probe = Probe { began, ended: trace::now(), may: method.is_permitted_by(credential.grant), answer };
+            if let Err((invariant, offence)) = judge(&probe, registry.validity(&credential)) {
+                violated(invariant, format!("{method:?} at {address} with {}: {offence}; {probe:?}", credential.grant));
             }
         }
         SimRuntime::sleep(Duration::from_millis(draw(5..400))).await;
@@ -123,7 +123,7 @@ pub(super) async fn visit(address: SocketAddr, ring: &Ring, until: Duration) {
 }
 
 /// A poll waits at each node under a key that is revoked: all end at once, in words that say why.
-pub(super) async fn end_waiting(addresses: &[SocketAddr]) {
+pub(super) async fn check_polls_cancelled(addresses: &[SocketAddr]) {
     let client = Client::new(addresses, 0, "keeper");
     let made = make_key(&client, "last", "default:worker").await;
     let polls = addresses.iter().map(|address| {
@@ -150,7 +150,7 @@ pub(super) async fn end_waiting(addresses: &[SocketAddr]) {
     insist!(client.admin, CALL_TIMEOUT, revoke_key, revoke).unwrap_or_else(|status| panic!("not revoked: {status:?}"));
     let revoked = trace::now();
     for poll in polls {
-        let (answer, at) = poll.await.expect("the visitor lives");
+        let (answer, at) = poll.await.expect("the probe task lives");
         let is_denied = answer.as_ref().is_err_and(|status| status.code() == Code::PermissionDenied);
         if !is_denied || at > revoked + POLL_ENDS_WITHIN {
             let waited = at.saturating_sub(revoked);

@@ -1,42 +1,33 @@
 //! Workers of several versions, and an operator who ramps up one after the other and makes it current. Nobody goes back: so no workflow may
 //! either.
 
+pub mod retirement;
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use mainstay_api::temporal::deployment::v1::WorkerDeploymentOptions;
-use mainstay_api::temporal::enums::v1::{VersioningBehavior, WorkerVersioningMode};
 use mainstay_api::temporal::workflowservice::v1 as api;
+use mainstay_base::Prng;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{NodeId, SimRuntime, draw, trace};
 use tonic::{Code, Status};
 
 use crate::client::{CALL_TIMEOUT, Client, NAMESPACE, insist};
+use crate::conventions::{BUILDS, DEPLOYMENT};
 use crate::coverage;
+use crate::fault::Fault;
 use crate::ledger::Ledger;
-use crate::retirement::{call_back, retire};
+use crate::shape::Shape;
+use retirement::{call_back, retire};
 
-/// The deployment of all workers.
-pub const DEPLOYMENT: &str = "simulated";
-/// Its builds, in the order in which they come.
-pub const BUILDS: [&str; 3] = ["1", "2", "3"];
-
-/// What a worker of this build says of itself; a worker without one says nothing.
-pub fn options(build: &str) -> Option<WorkerDeploymentOptions> {
-    (!build.is_empty()).then(|| WorkerDeploymentOptions {
-        deployment_name: DEPLOYMENT.into(),
-        build_id: build.into(),
-        worker_versioning_mode: WorkerVersioningMode::Versioned as i32,
-    })
-}
-
-/// Whether a workflow stays on its version, or follows the operator: its id says it.
-pub fn behavior(build: &str, workflow_id: &str) -> VersioningBehavior {
-    match workflow_id.bytes().map(u32::from).sum::<u32>() % 2 {
-        _ if build.is_empty() => VersioningBehavior::Unspecified,
-        0 => VersioningBehavior::Pinned,
-        _ => VersioningBehavior::AutoUpgrade,
-    }
+pub(super) fn draw(prng: &mut Prng, seed: u64) -> Shape {
+    let (nodes, span) = (if prng.below(3) == 0 { 1 } else { 3 }, Duration::from_secs(15));
+    let mut shape = Shape::of(prng, seed, span).on(prng, nodes);
+    shape.habits.versioned = true;
+    let count = prng.below(9);
+    // Versions end after the work.
+    shape.faults = Fault::draw(prng, count, nodes, span * 2);
+    shape
 }
 
 /// Whether the change was made. It is refused before workers of the version have polled.

@@ -1,7 +1,6 @@
 //! How versions end: an operator waits until one is drained, takes its workers off duty, and deletes it. In the end its workers come back,
 //! for what a reset brought back. Another deployment comes and goes without any work.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,9 +14,9 @@ use mainstay_sim_runtime::{Handle, NodeId, SimRuntime, draw, trace};
 use tonic::{Code, Status};
 
 use crate::client::{CALL_TIMEOUT, Client, NAMESPACE, insist};
+use crate::conventions::{BUILDS, DEPLOYMENT};
 use crate::coverage;
-use crate::ledger::Ledger;
-use crate::versions::{BUILDS, DEPLOYMENT};
+use crate::ledger::{DrainedVersion, Ledger};
 use crate::violation::{Invariant, hold};
 
 /// A deployment without workers.
@@ -25,28 +24,6 @@ const PASSING: &str = "passing";
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// A version whose workflows take longer than so many looks is left alone.
 const LOOKS: u32 = 40;
-
-/// What the operator was told, and has done.
-#[derive(Clone, Debug, Default)]
-pub struct Ended {
-    /// Builds whose workers do not run.
-    pub off_duty: BTreeSet<&'static str>,
-    /// Builds that were said to be drained.
-    pub drained: Vec<Drained>,
-    /// Builds that were deleted, and when each had been made.
-    pub deleted: BTreeMap<&'static str, Option<prost_types::Timestamp>>,
-}
-
-/// A version that was said to have no workflows left.
-#[derive(Clone, Copy, Debug)]
-pub struct Drained {
-    /// Its build.
-    pub build: &'static str,
-    /// When others got its place, by the server's clock.
-    pub since: Timestamp,
-    /// When nothing was found any more.
-    pub at: Timestamp,
-}
 
 fn time(given: Option<prost_types::Timestamp>) -> Timestamp {
     let given = given.expect("the server tells the time");
@@ -92,9 +69,9 @@ pub async fn retire(client: &Client, workers: NodeId, ledger: &Ledger, build: &'
     let info = loop {
         let info = describe(client, build).await.expect("only this operator deletes versions");
         let drainage = info.drainage_info.unwrap_or_default();
-        if drainage.status() == VersionDrainageStatus::Drained {
+        if drainage.status() == VersionDrainageStatus::DrainedVersion {
             let (since, at) = (time(info.routing_changed_time), time(drainage.last_changed_time));
-            ledger.promises().ended.drained.push(Drained { build, since, at });
+            ledger.promises().ended.drained.push(DrainedVersion { build, since, at });
             break info;
         }
         if looks.next().is_none() {

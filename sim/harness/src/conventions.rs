@@ -1,0 +1,50 @@
+//! Names and payloads that clients, workers and oracles agree on.
+
+use bytes::Bytes;
+use mainstay_api::temporal::common::v1::{Payload, Payloads};
+
+/// How often a failing workflow is tried.
+pub const TRIES_OF_A_RUN: i32 = 3;
+/// The deployment of all workers.
+pub const DEPLOYMENT: &str = "simulated";
+/// Its builds, in the order in which they come.
+pub const BUILDS: [&str; 3] = ["1", "2", "3"];
+
+/// Text as the one payload of an input or result.
+#[must_use]
+pub fn payloads(text: &str) -> Option<Payloads> {
+    let encoding = ("encoding".to_string(), Bytes::from_static(b"json/plain"));
+    let payload =
+        Payload { metadata: [encoding].into(), data: Bytes::from(format!("\"{text}\"")), ..Payload::default() };
+    Some(Payloads { payloads: vec![payload] })
+}
+
+/// The text of [`payloads`].
+#[must_use]
+pub fn text(payloads: Option<&Payloads>) -> String {
+    let data = payloads.and_then(|all| all.payloads.first()).map(|first| first.data.clone()).unwrap_or_default();
+    String::from_utf8_lossy(&data).trim_matches('"').to_string()
+}
+
+/// The id of a workflow of the pool.
+#[must_use]
+pub fn workflow_id(number: u64) -> String {
+    format!("workflow-{number}")
+}
+
+/// A signal that a request carries, by its operation.
+pub fn signal_name(label: &str) -> String {
+    format!("signal-{label}")
+}
+
+/// What ids of a schedule's workflows begin with; the time that they stand for follows.
+#[must_use]
+pub fn scheduled_prefix(schedule_id: &str) -> String {
+    format!("scheduled-{schedule_id}-")
+}
+
+/// What an update that is completed answers.
+#[must_use]
+pub fn update_result(id: &str) -> String {
+    format!("updated-{id}")
+}

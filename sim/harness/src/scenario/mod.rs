@@ -1,0 +1,91 @@
+//! The scenarios. Each module draws the [`Shape`] of its runs, and holds the operators and checks that only it needs.
+
+pub mod access;
+pub mod archive;
+pub mod backup;
+mod cluster;
+mod engine_bug;
+pub mod lost_majority;
+mod single_node;
+pub mod upgrade;
+pub mod versions;
+mod wrong_clock;
+
+use mainstay_base::Prng;
+
+use crate::shape::Shape;
+
+/// The scenarios by name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Scenario {
+    /// One workflow with an activity and a timer, one crash.
+    Smallest,
+    /// Work and crashes.
+    Crashes,
+    /// Work and every fault that a server must tolerate.
+    Faults,
+    /// As `faults`, over minutes, so that the state is flushed and the log purged between them.
+    Long,
+    /// As `faults`, with corruption that one node cannot repair: then it may stop, but nothing wrong is ever served.
+    Damage,
+    /// Work without faults.
+    Calm,
+    /// As `faults`, on three or five nodes.
+    Cluster,
+    /// As `calm`, on three nodes.
+    CalmCluster,
+    /// As `long`, on three nodes, so that some of them have to be sent the whole state.
+    LongCluster,
+    /// Three nodes on which nothing happens for ten minutes.
+    Idle,
+    /// Three nodes whose disks take up to a second for a sync, and leaders that die.
+    SlowDisks,
+    /// Three nodes that are stopped in order and started again, one after the other, as for an upgrade.
+    RollingRestart,
+    /// Three nodes that get a new release one by one, some of them go back on the way, amid faults; then the feature level rises.
+    Upgrade,
+    /// As `faults`, on three or five nodes that require API keys, while keys of every role are created, rotated and revoked.
+    Access,
+    /// As `cluster`, while backups are made. In the end everything completes in a new cluster that is made of the last one.
+    Backup,
+    /// As `backup`, but the cluster archives itself, and the new one is restored to a random point in time.
+    Archive,
+    /// Three nodes, of which two lose their disks for good amid work. What is left completes in a new cluster.
+    LostMajority,
+    /// As `faults`, on one or three nodes, with workers of three versions that are ramped up and made current one after the other.
+    Versions,
+    /// As `faults`, on one, three or five nodes, while the engine panics for one workflow id. Some runs archive themselves, some split shards.
+    EngineBug,
+    /// As `faults`, on three or five nodes, of which one starts again with its clock a day ahead or behind.
+    WrongClock,
+}
+
+impl Shape {
+    /// The shape that a seed gives a scenario.
+    #[must_use]
+    pub fn draw(scenario: Scenario, seed: u64) -> Self {
+        let draw = match scenario {
+            Scenario::Smallest => single_node::smallest,
+            Scenario::Crashes => single_node::crashes,
+            Scenario::Faults => single_node::faults,
+            Scenario::Long => single_node::long,
+            Scenario::Damage => single_node::damage,
+            Scenario::Calm => single_node::calm,
+            Scenario::Cluster => cluster::cluster,
+            Scenario::CalmCluster => cluster::calm_cluster,
+            Scenario::LongCluster => cluster::long_cluster,
+            Scenario::Idle => cluster::idle,
+            Scenario::SlowDisks => cluster::slow_disks,
+            Scenario::RollingRestart => cluster::rolling_restart,
+            Scenario::Upgrade => upgrade::draw,
+            Scenario::Access => access::draw,
+            Scenario::Backup => backup::draw,
+            Scenario::Archive => archive::draw,
+            Scenario::LostMajority => lost_majority::draw,
+            Scenario::Versions => versions::draw,
+            Scenario::EngineBug => engine_bug::draw,
+            Scenario::WrongClock => wrong_clock::draw,
+        };
+        draw(&mut Prng::new(u128::from(seed)), seed)
+    }
+}

@@ -1,0 +1,25 @@
+//! Scenario `wrong-clock`: one node of a cluster restarts with its clock a day ahead or behind.
+
+use std::time::Duration;
+
+use mainstay_base::Prng;
+
+use crate::fault::{Fault, Kind};
+use crate::shape::Shape;
+
+pub(super) fn draw(prng: &mut Prng, seed: u64) -> Shape {
+    let (nodes, span) = (if prng.below(4) == 0 { 5 } else { 3 }, Duration::from_secs(15));
+    let mut shape = Shape::of(prng, seed, span).on(prng, nodes);
+    let count = prng.below(5);
+    shape.faults = Fault::draw(prng, count, nodes, span);
+    shape.faults.retain(|fault| !matches!(fault.kind, Kind::ClockJump(_)));
+    let crash = Fault { node: prng.below(nodes as u64) as usize, ..Fault::crash(prng, span / 2) };
+    let day = if prng.below(4) == 0 { -86_400_000 } else { 86_400_000 };
+    shape.faults.extend([crash, Fault { kind: Kind::ClockJump(day), ..crash }]);
+    if prng.below(2) == 0 {
+        let at = crash.at + crash.lasts + Duration::from_millis(prng.below(10_000));
+        shape.faults.push(Fault { at, kind: Kind::ClockJump(-day), ..crash });
+    }
+    shape.faults.sort_by_key(|fault| fault.at);
+    shape
+}

@@ -1,0 +1,142 @@
+//! A simulated object store that fails requests, loses responses and acknowledges writes that it did not make.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use mainstay_backup::archive::{Listed, Store, StoreError};
+use mainstay_base::sync::lock;
+use mainstay_runtime::AsyncRuntime;
+use mainstay_sim_runtime::{SimRuntime, draw};
+
+use crate::mutants::Mutant;
+
+pub const ADDRESS: &str = "sim://archive";
+
+/// A store that all nodes reach, whatever the network does.
+#[derive(Default)]
+pub struct Bucket {
+    objects: Mutex<BTreeMap<String, Bytes>>,
+    /// Whether nothing fails any more.
+    is_calm: AtomicBool,
+    /// With [`Mutant::CompleteBeforeObjects`]: sizes of parts of copies that are taken to be there, and are not.
+    phantom_sizes: Option<Mutex<BTreeMap<String, u64>>>,
+}
+
+/// What becomes of a call.
+enum Outcome {
+    Works,
+    /// Nothing happens, and the caller is told so.
+    Fails,
+    /// The caller is told that it worked, and nothing happened.
+    Lies,
+    /// It worked, and the caller is told that it failed.
+    AnswerIsLost,
+}
+
+impl Bucket {
+    pub fn new(mutant: Option<Mutant>) -> Self {
+        Self { phantom_sizes: (mutant == Some(Mutant::CompleteBeforeObjects)).then(Mutex::default), ..Self::default() }
+    }
+
+    pub fn stop_failing(&self) {
+        self.is_calm.store(true, Ordering::Relaxed);
+    }
+
+    fn phantom_sizes(&self) -> Option<MutexGuard<'_, BTreeMap<String, u64>>> {
+        self.phantom_sizes.as_ref().map(lock)
+    }
+
+    fn objects(&self) -> MutexGuard<'_, BTreeMap<String, Bytes>> {
+        lock(&self.objects)
+    }
+
+    async fn outcome(&self) -> Outcome {
+        if self.is_calm.load(Ordering::Relaxed) {
+            return Outcome::Works;
+        }
+        SimRuntime::sleep(Duration::from_millis(draw(1..40))).await;
+        match draw(0..30) {
+            0 | 1 => Outcome::Fails,
+            2 => Outcome::Lies,
+            3 => Outcome::AnswerIsLost,
+            _ => Outcome::Works,
+        }
+    }
+
+    /// What a call that changes nothing answers.
+    async fn look<T>(&self, at: impl FnOnce(&BTreeMap<String, Bytes>) -> T) -> Result<T, StoreError> {
+        match self.outcome().await {
+            Outcome::Fails | Outcome::AnswerIsLost => Err(away()),
+            Outcome::Works | Outcome::Lies => Ok(at(&self.objects())),
+        }
+    }
+}
+
+fn away() -> StoreError {
+    StoreError::Failed("it is away".into())
+}
+
+impl Store for Bucket {
+    fn address(&self) -> &str {
+        ADDRESS
+    }
+
+    fn create<'a>(&'a self, name: &'a str, content: Bytes) -> BoxFuture<'a, Result<(), StoreError>> {
+        Box::pin(async move {
+            let outcome = self.outcome().await;
+            let mut objects = self.objects();
+            if let Some(mut sizes) = self.phantom_sizes().filter(|_| name.contains("/copies/")) {
+                sizes.insert(name.into(), content.len() as u64);
+            }
+            let exists = objects.contains_key(name);
+            if !exists && matches!(outcome, Outcome::Works | Outcome::AnswerIsLost) {
+                objects.insert(name.into(), content);
+            }
+            match outcome {
+                Outcome::Fails | Outcome::AnswerIsLost => Err(away()),
+                // What is there is never said to have been replaced.
+                Outcome::Works | Outcome::Lies if exists => Err(StoreError::Exists),
+                Outcome::Works | Outcome::Lies => Ok(()),
+            }
+        })
+    }
+
+    fn read<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<Bytes>, StoreError>> {
+        Box::pin(self.look(|objects| objects.get(name).cloned()))
+    }
+
+    fn size<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<u64>, StoreError>> {
+        let phantom_sizes = self.phantom_sizes().and_then(|sizes| sizes.get(name).copied());
+        Box::pin(self.look(move |objects| objects.get(name).map(|content| content.len() as u64).or(phantom_sizes)))
+    }
+
+    fn list<'a>(&'a self, folder: &'a str) -> BoxFuture<'a, Result<Vec<Listed>, StoreError>> {
+        Box::pin(self.look(move |objects| {
+            let prefix = if folder.is_empty() { String::new() } else { format!("{folder}/") };
+            let mut found = BTreeMap::new();
+            for (name, content) in objects {
+                let Some(rest) = name.strip_prefix(&prefix) else { continue };
+                match rest.split_once('/') {
+                    Some((inner, _)) => found.insert(format!("{prefix}{inner}"), None),
+                    None => found.insert(name.clone(), Some(content.len() as u64)),
+                };
+            }
+            found.into_iter().map(|(name, bytes)| Listed { name, bytes }).collect()
+        }))
+    }
+
+    fn delete<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), StoreError>> {
+        Box::pin(async move {
+            match self.outcome().await {
+                Outcome::Fails => return Err(away()),
+                Outcome::Lies => return Ok(()),
+                Outcome::Works | Outcome::AnswerIsLost => drop(self.objects().remove(name)),
+            }
+            Ok(())
+        })
+    }
+}
