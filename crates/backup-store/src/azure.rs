@@ -8,9 +8,9 @@ use object_store::{ObjectStore, StaticCredentialProvider};
 use crate::bucket::{RETRY_AFTER, client, retries};
 use crate::environment::Environment;
 
-const MISSING: &str = "there are no credentials for it: set AZURE_STORAGE_ACCOUNT and AZURE_STORAGE_KEY in the environment, or AZURE_STORAGE_SAS_TOKEN instead of the key";
+const MISSING: &str = "no credentials found: set AZURE_STORAGE_ACCOUNT and AZURE_STORAGE_KEY in the environment, or AZURE_STORAGE_SAS_TOKEN instead of the key";
 
-/// What the environment says of a container.
+/// The settings from the environment for a container.
 struct Settings {
     account: String,
     credential: AzureCredential,
@@ -23,7 +23,7 @@ impl Settings {
     fn read(environment: Environment<'_>) -> Result<Self, String> {
         let (key, token) = (environment.text(&["AZURE_STORAGE_KEY"]), environment.text(&["AZURE_STORAGE_SAS_TOKEN"]));
         let credential = match (key, token) {
-            // What the library says of a wrong one has parts of it.
+            // The library's error would quote parts of the secret.
             (Some(key), _) => AzureAccessKey::try_new(&key)
                 .map(AzureCredential::AccessKey)
                 .map_err(|_| "AZURE_STORAGE_KEY is not the key of a storage account")?,

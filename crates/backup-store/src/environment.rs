@@ -1,10 +1,11 @@
-//! What the environment says of a bucket. The library panics on what can be no part of an address or a header, so nothing of that gets there.
+//! Validated environment variables for object stores. The library panics on values that are invalid in a URL or a
+//! header, so they are rejected here.
 
 use url::Url;
 
 use crate::Variable;
 
-/// Variables are asked for in an order: the first one that says something counts.
+/// Variables are tried in order: the first that is not empty wins.
 #[derive(Clone, Copy)]
 pub(crate) struct Environment<'a>(pub(crate) Variable<'a>);
 
@@ -32,21 +33,19 @@ impl Environment<'_> {
 
     fn made_of(self, is_part: fn(char) -> bool, names: &[&str]) -> Result<Option<String>, String> {
         match self.find(names) {
-            Some((name, value)) if !value.chars().all(is_part) => {
-                Err(format!("{name} has characters that do not belong there"))
-            }
+            Some((name, value)) if !value.chars().all(is_part) => Err(format!("{name} contains invalid characters")),
             found => Ok(found.map(|(_, value)| value)),
         }
     }
 
-    /// Where a store is, if that is not where its maker has it.
+    /// A custom endpoint instead of the provider's default.
     pub(crate) fn endpoint(self, names: &[&str]) -> Result<Option<String>, String> {
         let Some((name, value)) = self.find(names) else { return Ok(None) };
         match Url::parse(&value) {
             Ok(url) if ["http", "https"].contains(&url.scheme()) => {
                 Ok(Some(url.as_str().trim_end_matches('/').to_owned()))
             }
-            _ => Err(format!("{name} is no address; write https://host")),
+            _ => Err(format!("{name} is not a valid URL; use https://host")),
         }
     }
 }
@@ -68,14 +67,14 @@ mod tests {
         let text = |value| Environment(&said(value)).plain_text(&["NAME"]);
         assert_eq!(text("a key@host"), Ok(Some("a key@host".to_owned())));
         for wrong in [name("<region>"), name("a/b"), text("ä"), text("a\nb")] {
-            assert_eq!(wrong, Err("NAME has characters that do not belong there".to_owned()));
+            assert_eq!(wrong, Err("NAME contains invalid characters".to_owned()));
         }
         let endpoint = |value| Environment(&said(value)).endpoint(&["NAME"]);
         for (value, address) in [("http://[::1]:1/a/", "http://[::1]:1/a"), ("https://gs.test", "https://gs.test")] {
             assert_eq!(endpoint(value), Ok(Some(address.to_owned())));
         }
         for wrong in ["127.0.0.1:1", "localhost:1", "https://", "mailto:x", "http://a b", "http://1.2.3.4.5"] {
-            assert!(endpoint(wrong).is_err_and(|reason| reason.starts_with("NAME is no address")), "{wrong}");
+            assert!(endpoint(wrong).is_err_and(|reason| reason.starts_with("NAME is not a valid URL")), "{wrong}");
         }
     }
 }

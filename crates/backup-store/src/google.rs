@@ -10,13 +10,14 @@ use serde_json::Value;
 use crate::bucket::{client, retries};
 use crate::environment::Environment;
 
-/// An object can be written once in a second, or the store refuses, whatever the condition. A new archive tries it twice.
+/// The store rate-limits writes to one object to one a second, even conditional ones. A new archive writes its marker
+/// twice.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 const ENDPOINT: &str = "https://storage.googleapis.com";
 /// Emulators ask for no key. The library has to be told so, or it would look for one.
 const NO_KEY: &str = r#"{"client_email": "", "private_key": "", "private_key_id": "", "disable_oauth": true}"#;
 
-/// What the environment says of a bucket.
+/// The settings from the environment for a bucket.
 struct Settings {
     /// The file with the key of a service account.
     key_file: Option<String>,
@@ -35,7 +36,7 @@ impl Settings {
         let emulator = Environment(&address).endpoint(&["STORAGE_EMULATOR_HOST"])?;
         if key_file.is_none() && emulator.is_none() {
             return Err(
-                "there are no credentials for it: set GOOGLE_APPLICATION_CREDENTIALS in the environment to the file with the key of a service account".into(),
+                "no credentials found: set GOOGLE_APPLICATION_CREDENTIALS in the environment to the file with the key of a service account".into(),
             );
         }
         Ok(Self { key_file, endpoint: emulator.unwrap_or_else(|| ENDPOINT.into()) })

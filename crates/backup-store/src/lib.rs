@@ -1,7 +1,8 @@
-//! Where archives can be: directories and buckets, by way of the crate `object_store`, which nobody else names.
+//! Object stores for archives: a directory, S3, Google Cloud Storage or Azure Blob Storage. No other crate uses the
+//! library `object_store`.
 //!
-//! Credentials come from the environment and stay here. If they are missing, nobody is asked for them: the library would ask the machine's
-//! metadata service.
+//! Credentials come from the environment and stay here. Missing credentials are an error: the library would fall back
+//! to the instance metadata service.
 
 mod azure;
 mod bucket;
@@ -18,22 +19,22 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use mainstay_backup::Problem;
-use mainstay_backup::archive::{Listed, Store, StoreError};
+use mainstay_backup::archive::{ListEntry, Store, StoreError};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path as Name;
 use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode, PutOptions};
 
-/// How long anything may take. A file system of another machine may never answer.
-const WITHIN: Duration = Duration::from_secs(90);
+/// The timeout of every request. A network file system may hang forever.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
 /// File systems make this folder for themselves.
 const LOST_FILES: &str = "lost+found";
-/// What is told of an error: some servers answer with pages.
+/// The longest error text that is shown: some servers respond with whole pages.
 const REASON_MAX: usize = 300;
 
 /// A variable of the environment.
 pub type Variable<'a> = &'a dyn Fn(&str) -> Option<String>;
 
-/// Opens the store at an address: a directory that exists, or `s3://bucket/prefix` and the like. Asks nobody yet.
+/// Opens the store at an address: a directory that exists, or `s3://bucket/prefix` and the like. Sends no request yet.
 ///
 /// # Errors
 /// If there is no such store, or credentials are missing.
@@ -42,7 +43,7 @@ pub fn open(address: &str, variable: Variable<'_>) -> Result<Arc<dyn Store>, Pro
         None => directory(Path::new(address))?,
         Some((scheme, rest)) => bucket::open(scheme, rest, variable).map_err(|reason| unusable(address, reason))?,
     };
-    Ok(Arc::new(Opened { store, address: address.trim_end_matches('/').to_owned() }))
+    Ok(Arc::new(Adapter { store, address: address.trim_end_matches('/').to_owned() }))
 }
 
 /// Whether an address names a bucket, and not a path of this machine.
@@ -64,28 +65,32 @@ fn directory(path: &Path) -> Result<Arc<dyn ObjectStore>, Problem> {
     Ok(Arc::new(store.with_fsync(true).with_automatic_cleanup(true)))
 }
 
-struct Opened {
+/// The archive's [`Store`] on top of the library's [`ObjectStore`].
+struct Adapter {
     store: Arc<dyn ObjectStore>,
     address: String,
 }
 
-impl Opened {
-    /// Does something in time. None: the object does not exist.
-    async fn ask<T>(
+impl Adapter {
+    /// Awaits a request, with a timeout. None: the object does not exist.
+    async fn request<T>(
         &self,
-        answer: impl Future<Output = object_store::Result<T>> + Send,
+        response: impl Future<Output = object_store::Result<T>> + Send,
     ) -> Result<Option<T>, StoreError> {
-        match tokio::time::timeout(WITHIN, answer).await {
-            Ok(Ok(answer)) => Ok(Some(answer)),
+        match tokio::time::timeout(REQUEST_TIMEOUT, response).await {
+            Ok(Ok(response)) => Ok(Some(response)),
             Ok(Err(Error::NotFound { .. })) => Ok(None),
             Ok(Err(Error::AlreadyExists { .. } | Error::Precondition { .. })) => Err(StoreError::Exists),
             Ok(Err(error)) => Err(StoreError::Failed(reason(&error))),
-            Err(_) => Err(StoreError::Failed(format!("the store did not answer within {} s", WITHIN.as_secs()))),
+            Err(_) => Err(StoreError::Failed(format!(
+                "the object store did not respond within {} s",
+                REQUEST_TIMEOUT.as_secs()
+            ))),
         }
     }
 }
 
-impl Store for Opened {
+impl Store for Adapter {
     fn address(&self) -> &str {
         &self.address
     }
@@ -93,7 +98,7 @@ impl Store for Opened {
     fn create<'a>(&'a self, name: &'a str, content: Bytes) -> BoxFuture<'a, Result<(), StoreError>> {
         Box::pin(async move {
             let (name, mode) = (Name::from(name), PutOptions::from(PutMode::Create));
-            let created = self.ask(self.store.put_opts(&name, content.into(), mode)).await?;
+            let created = self.request(self.store.put_opts(&name, content.into(), mode)).await?;
             created.map(drop).ok_or_else(|| StoreError::Failed("there is no such bucket or folder".into()))
         })
     }
@@ -101,39 +106,40 @@ impl Store for Opened {
     fn read<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<Bytes>, StoreError>> {
         Box::pin(async move {
             let name = Name::from(name);
-            self.ask(async { self.store.get(&name).await?.bytes().await }).await
+            self.request(async { self.store.get(&name).await?.bytes().await }).await
         })
     }
 
     fn size<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<u64>, StoreError>> {
-        Box::pin(async move { Ok(self.ask(self.store.head(&Name::from(name))).await?.map(|found| found.size)) })
+        Box::pin(async move { Ok(self.request(self.store.head(&Name::from(name))).await?.map(|found| found.size)) })
     }
 
-    fn list<'a>(&'a self, folder: &'a str) -> BoxFuture<'a, Result<Vec<Listed>, StoreError>> {
+    fn list<'a>(&'a self, folder: &'a str) -> BoxFuture<'a, Result<Vec<ListEntry>, StoreError>> {
         Box::pin(async move {
             let folder = (!folder.is_empty()).then(|| Name::from(folder));
-            let Some(found) = self.ask(self.store.list_with_delimiter(folder.as_ref())).await? else {
+            let Some(found) = self.request(self.store.list_with_delimiter(folder.as_ref())).await? else {
                 return Ok(Vec::new());
             };
-            let folders = found.common_prefixes.into_iter().map(|folder| Listed { name: folder.into(), bytes: None });
+            let folders =
+                found.common_prefixes.into_iter().map(|folder| ListEntry { name: folder.into(), bytes: None });
             let objects = found.objects.into_iter().map(|object| (object.location.into(), object.size));
-            let mut all: Vec<Listed> = folders.filter(|folder| folder.name != LOST_FILES).collect();
-            all.extend(objects.map(|(name, size)| Listed { name, bytes: Some(size) }));
+            let mut all: Vec<ListEntry> = folders.filter(|folder| folder.name != LOST_FILES).collect();
+            all.extend(objects.map(|(name, size)| ListEntry { name, bytes: Some(size) }));
             all.sort_by(|one, other| one.name.cmp(&other.name));
             Ok(all)
         })
     }
 
     fn delete<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), StoreError>> {
-        Box::pin(async move { self.ask(self.store.delete(&Name::from(name))).await.map(drop) })
+        Box::pin(async move { self.request(self.store.delete(&Name::from(name))).await.map(drop) })
     }
 }
 
 /// What an error says, in a line.
 fn reason(error: &Error) -> String {
     match error {
-        Error::Unauthenticated { .. } => return "the store does not accept the credentials".into(),
-        Error::PermissionDenied { .. } => return "the store does not allow it with these credentials".into(),
+        Error::Unauthenticated { .. } => return "the object store rejected the credentials".into(),
+        Error::PermissionDenied { .. } => return "the object store denied access with these credentials".into(),
         _ => {}
     }
     let mut cause = error.source();
@@ -141,18 +147,18 @@ fn reason(error: &Error) -> String {
         if let Some(system) = deeper.downcast_ref::<io::Error>() {
             match system.kind() {
                 io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => return "the disk is full".into(),
-                io::ErrorKind::PermissionDenied => return "the user of the server may not do that there".into(),
+                io::ErrorKind::PermissionDenied => return "permission denied for the server's user".into(),
                 _ => return system.to_string(),
             }
         }
         cause = deeper.source();
     }
     let text = error.to_string().split_whitespace().collect::<Vec<_>>().join(" ");
-    // The answer of a bucket is a page of XML behind a long way to it.
+    // A bucket's error is an XML document at the end of a long chain of causes.
     let code = text.split_once("<Code>").and_then(|(_, rest)| rest.split_once("</Code>"));
     match code {
         Some(("NoSuchBucket" | "ContainerNotFound", _)) => "there is no such bucket".into(),
-        Some((code, _)) => format!("the store answers {code}"),
+        Some((code, _)) => format!("the object store responded with {code}"),
         None => text.chars().take(REASON_MAX).collect(),
     }
 }
@@ -161,8 +167,8 @@ fn reason(error: &Error) -> String {
 mod tests {
     use super::*;
 
-    fn listed(name: &str, bytes: Option<u64>) -> Listed {
-        Listed { name: name.into(), bytes }
+    fn listed(name: &str, bytes: Option<u64>) -> ListEntry {
+        ListEntry { name: name.into(), bytes }
     }
 
     #[tokio::test]
@@ -186,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_place_is_said() {
+    fn an_invalid_address_is_explained() {
         let refused = |address: &str| open(address, &|_| None).err().map(|problem| problem.to_string());
         assert!(refused("/no/such/directory").is_some_and(|text| text.contains("does not exist")));
         for address in ["ftp://x/y", "s3://", "gs:///prefix", "az:///"] {

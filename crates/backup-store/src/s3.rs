@@ -1,4 +1,4 @@
-//! Buckets of S3, and of all that speak like it.
+//! Buckets of S3, and of S3-compatible object stores.
 
 use std::fs::File;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use crate::bucket::{RETRY_AFTER, client, retries};
 use crate::environment::Environment;
 
-/// What the environment says of a bucket.
+/// The settings from the environment for a bucket.
 struct Settings {
     credentials: Credentials,
     region: Option<String>,
@@ -23,12 +23,12 @@ enum Credentials {
         secret: String,
         token: Option<String>,
     },
-    /// A role that is taken by a token in a file. Kubernetes replaces the token before it ends.
+    /// A role assumed with a web identity token in a file. Kubernetes replaces the token before it expires.
     Role {
         name: String,
         token_file: String,
         session: Option<String>,
-        /// Of the service that gives a key for the token.
+        /// The endpoint of STS, which exchanges the token for a key.
         endpoint: Option<String>,
     },
 }
@@ -53,13 +53,15 @@ impl Credentials {
         }
         let (Some(name), Some(token_file)) = (text("AWS_ROLE_ARN"), text("AWS_WEB_IDENTITY_TOKEN_FILE")) else {
             return Err(
-                "there are no credentials for it: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in the environment, or AWS_ROLE_ARN and AWS_WEB_IDENTITY_TOKEN_FILE".into(),
+                "no credentials found: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in the environment, or AWS_ROLE_ARN and AWS_WEB_IDENTITY_TOKEN_FILE".into(),
             );
         };
         File::open(&token_file).map_err(|error| format!("AWS_WEB_IDENTITY_TOKEN_FILE: {token_file}: {error}"))?;
         let endpoint = environment.endpoint(&["AWS_ENDPOINT_URL_STS", "AWS_ENDPOINT_URL"])?;
         if endpoint.as_ref().is_some_and(|endpoint| endpoint.starts_with("http://")) {
-            return Err("the token of a role is sent by https only: set AWS_ENDPOINT_URL_STS to such an address".into());
+            return Err(
+                "the web identity token is sent over https only: set AWS_ENDPOINT_URL_STS to an https URL".into()
+            );
         }
         Ok(Self::Role { name, token_file, session: text("AWS_ROLE_SESSION_NAME"), endpoint })
     }
@@ -83,7 +85,7 @@ pub(crate) fn open(bucket: &str, environment: Environment<'_>) -> Result<Arc<dyn
     };
     let builder = AmazonS3Builder::new()
         .with_bucket_name(bucket)
-        // Not every store has calls for many objects at one time.
+        // Not every store supports bulk deletes.
         .with_disable_bulk_delete(true)
         .with_client_options(client(settings.endpoint.as_deref().unwrap_or_default()))
         .with_retry(retries(RETRY_AFTER));

@@ -9,7 +9,7 @@ use mainstay_base::features;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::seal::{Key, Seal, Sealed};
+use crate::encryption::{Cipher, Key, KeyInfo};
 use crate::{Problem, read};
 
 /// The name of its file.
@@ -34,16 +34,16 @@ pub struct Manifest {
     pub level: u32,
     /// The cluster that was backed up.
     pub cluster: String,
-    /// The moment, in nanoseconds since 1970.
+    /// The time of the restore point, in nanoseconds since 1970.
     pub taken_ns: i64,
-    /// How long new work had to wait for it.
+    /// How long the write barrier delayed new work.
     pub stood_still_ms: u64,
     /// Shards of the cluster when it was founded.
     pub shards: u32,
     /// Replicas of each shard.
     pub replicas: u32,
     /// Which key it is encrypted with, if it is.
-    pub sealed: Option<Sealed>,
+    pub sealed: Option<KeyInfo>,
     /// The metadata group and all shards.
     pub groups: Vec<GroupFile>,
 }
@@ -112,11 +112,11 @@ impl Manifest {
     }
 
     /// Writes it, whole or not at all, by way of the file that the writer has had from the beginning.
-    pub(crate) fn write(&self, directory: &Path, file: &File, seal: Option<&Seal>) -> Result<(), Problem> {
+    pub(crate) fn write(&self, directory: &Path, file: &File, cipher: Option<&Cipher>) -> Result<(), Problem> {
         let path = directory.join(MANIFEST);
         let mut text = toml::to_string(self).map_err(|error| Problem::damaged(&path, error.to_string()))?;
-        if let Some(seal) = seal {
-            text = format!("{SIGNED}{}\n{text}", seal.sign(&text));
+        if let Some(cipher) = cipher {
+            text = format!("{SIGNED}{}\n{text}", cipher.sign(&text));
         }
         let text = format!("{HEAD}{}\n{text}", checksum(xxh3_64(text.as_bytes())));
         let new = directory.join(NEW_MANIFEST);
@@ -139,27 +139,27 @@ impl Manifest {
     }
 
     /// The manifest, and the keys of the backup if it is encrypted and its key was given.
-    pub(crate) fn open(directory: &Path, key: Option<&Key>) -> Result<(Self, Option<Seal>), Problem> {
+    pub(crate) fn open(directory: &Path, key: Option<&Key>) -> Result<(Self, Option<Cipher>), Problem> {
         let (manifest, text) = Self::read_signed(directory)?;
         let path = || directory.to_path_buf();
-        let seal = match (&manifest.sealed, key) {
+        let cipher = match (&manifest.sealed, key) {
             (None, Some(_)) => return Err(Problem::NotSealed(path())),
             (Some(sealed), Some(key)) if sealed.key != key.name() => {
                 return Err(Problem::OtherKey { path: path(), key: sealed.key.clone(), given: key.name() });
             }
-            (Some(sealed), Some(key)) => Some(Seal::of(key, sealed)?),
+            (Some(sealed), Some(key)) => Some(Cipher::of(key, sealed)?),
             (_, None) => None,
         };
-        if let Some(seal) = &seal {
+        if let Some(cipher) = &cipher {
             let signed = text.strip_prefix(SIGNED).and_then(|text| text.split_once('\n'));
-            if signed.is_none_or(|(signature, text)| seal.sign(text) != signature) {
+            if signed.is_none_or(|(signature, text)| cipher.sign(text) != signature) {
                 return Err(Problem::damaged(
                     &directory.join(MANIFEST),
-                    "somebody changed it who does not have the key",
+                    "its signature is invalid, so it was modified without the key",
                 ));
             }
         }
-        Ok((manifest, seal))
+        Ok((manifest, cipher))
     }
 
     /// The manifest, and its text behind the checksum.
@@ -170,7 +170,7 @@ impl Manifest {
                 return Err(read::without_manifest(directory));
             }
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                return Err(Problem::damaged(&path, "it is no text"));
+                return Err(Problem::damaged(&path, "it is not valid UTF-8"));
             }
             read => read.map_err(Problem::at(&path))?,
         };

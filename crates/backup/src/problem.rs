@@ -1,4 +1,4 @@
-//! Why a backup cannot be written or used.
+//! Errors of backups and archives.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -7,7 +7,7 @@ use mainstay_base::Timestamp;
 use mainstay_calendar::rfc3339_nanos;
 use mainstay_storage::StorageError;
 
-/// A sentence for people, with what to do.
+/// Why a backup cannot be written or used. The message says what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum Problem {
     /// There is something in the directory for a new backup.
@@ -17,17 +17,17 @@ pub enum Problem {
     #[error("another backup is being written to {0}; choose another directory")]
     InUse(PathBuf),
     /// Where the backup is to be made, there is no place for it.
-    #[error("{0} does not exist; make that directory first, or mount its disk")]
+    #[error("{0} does not exist; create that directory first, or mount its disk")]
     NoFolder(PathBuf),
     /// There is nothing at all.
     #[error("there is no backup at {0}: it does not exist")]
     Missing(PathBuf),
     /// The directory holds something else.
-    #[error("{0} is no backup: it has no manifest.toml")]
+    #[error("{0} is not a backup: it has no manifest.toml")]
     NoBackup(PathBuf),
     /// It was begun and given up.
     #[error(
-        "the backup at {0} was cut short and cannot be used: it has no manifest.toml, which is written last; use another one"
+        "the backup at {0} is incomplete and cannot be used: it has no manifest.toml, which is written last; use another one"
     )]
     CutShort(PathBuf),
     /// A later release made it.
@@ -47,10 +47,12 @@ pub enum Problem {
         reason: String,
     },
     /// A key file with a short secret.
-    #[error("{0} is no key: it needs 32 random characters or more; make one with `openssl rand -hex 32`")]
+    #[error(
+        "{0} is not a valid encryption key: it needs at least 32 random characters; generate one with `openssl rand -hex 32`"
+    )]
     ShortKey(PathBuf),
     /// The backup is encrypted.
-    #[error("{path} is encrypted; name the file with the key {key} by --key-file")]
+    #[error("{path} is encrypted; pass the file with the key {key} as --key-file")]
     NeedsKey {
         /// The backup.
         path: PathBuf,
@@ -58,7 +60,7 @@ pub enum Problem {
         key: String,
     },
     /// Another key than that of the backup.
-    #[error("{path} is encrypted with the key {key}, and this is the key {given}; name the right file by --key-file")]
+    #[error("{path} is encrypted with the key {key}, and this is the key {given}; pass the right file as --key-file")]
     OtherKey {
         /// The backup.
         path: PathBuf,
@@ -68,15 +70,15 @@ pub enum Problem {
         given: String,
     },
     /// A key for a backup that has none. Somebody may have put it in the place of an encrypted one.
-    #[error("{0} is not encrypted, though a key was given; leave out --key-file if you trust it all the same")]
+    #[error("{0} is not encrypted, though a key was given; omit --key-file if you trust it anyway")]
     NotSealed(PathBuf),
     /// The system does not give what encryption needs.
-    #[error("the backup cannot be encrypted: the system has no random numbers")]
+    #[error("the backup cannot be encrypted: the system's random number generator failed")]
     Encryption,
     /// What a server sends makes no sense.
     #[error("the server sent a backup that is not complete: {0}; try again")]
     Incomplete(&'static str),
-    /// The store of an archive refuses, or does not answer.
+    /// The object store rejects a request, or is unreachable.
     #[error("{path}: {reason}")]
     Unreachable {
         /// What was asked for.
@@ -84,10 +86,10 @@ pub enum Problem {
         /// What the store says.
         reason: String,
     },
-    /// The store said that it has something, and does not have it.
-    #[error("{0} was stored, and is not there; the store loses what it is given, so choose another one")]
+    /// The object store acknowledged a write and lost it.
+    #[error("{0} is missing after the object store acknowledged the upload; use another object store")]
     Lost(PathBuf),
-    /// The store does not keep two writers apart.
+    /// The object store ignores conditional writes, so it cannot fence a second writer.
     #[error(
         "{0} replaces what it has when somebody creates it again, so it cannot hold an archive; choose another store"
     )]
@@ -96,10 +98,10 @@ pub enum Problem {
     #[error("there is no archive at {0}: the file mainstay-archive is missing")]
     NoArchive(PathBuf),
     /// A new archive would be mixed with something else.
-    #[error("{0} has other files; choose a new or empty place for the archive")]
+    #[error("{0} has other files; choose a new or empty location for the archive")]
     OtherFiles(PathBuf),
     /// An archive has several clusters, or not the one that was named.
-    #[error("say by --cluster whose archive in {path} is meant; it has: {clusters}")]
+    #[error("choose a cluster with --cluster; the archive at {path} has: {clusters}")]
     WhichCluster {
         /// The archive.
         path: PathBuf,
@@ -112,13 +114,13 @@ pub enum Problem {
     /// Before everything that an archive has.
     #[error("the archive begins at {}; choose that time or a later one", rfc3339_nanos(Timestamp::from_nanos(*first_ns)))]
     TooEarly {
-        /// The first moment.
+        /// The first restore point.
         first_ns: i64,
     },
     /// Something was not archived.
     #[error("the archive has a gap there; choose a time up to {}{}", rfc3339_nanos(Timestamp::from_nanos(*from_ns)), or_from(*to_ns))]
     Gap {
-        /// The last moment before.
+        /// The last restore point before.
         from_ns: i64,
         /// The first one after, if there is one.
         to_ns: Option<i64>,
@@ -126,21 +128,21 @@ pub enum Problem {
     /// The log does not lead from one full copy to the next.
     #[error(
         "{path} is damaged: what was logged after the full copy of {} does not lead to that of {}: {what}; do not restore to a time between \
-         them, and have the cluster begin another archive",
+         them, and start a new archive",
         rfc3339_nanos(Timestamp::from_nanos(*from_ns)), rfc3339_nanos(Timestamp::from_nanos(*to_ns))
     )]
     Differs {
         /// The archive.
         path: PathBuf,
-        /// The moment of the earlier copy.
+        /// The time of the earlier copy.
         from_ns: i64,
-        /// The moment of the later one.
+        /// The time of the later one.
         to_ns: i64,
         /// The first difference, without what rows hold.
         what: String,
     },
     /// The disk is full.
-    #[error("there is no room for {0}: the disk is full")]
+    #[error("there is no space for {0}: the disk is full")]
     Full(PathBuf),
     /// The system does not do it.
     #[error("{path}: {error}")]

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use mainstay_consensus::rows;
 use xxhash_rust::xxh3::Xxh3;
 
+use crate::encryption::{Cipher, Key};
 use crate::manifest::{GroupFile, Manifest, NEW_MANIFEST, checksum};
-use crate::seal::{Key, Seal};
 use crate::{Problem, write};
 
 /// Read at once.
@@ -20,18 +20,18 @@ const BLOCK_MAX: usize = 256 << 20;
 /// Rows with their keys.
 type Rows = Vec<(Vec<u8>, Bytes)>;
 
-/// Reads every byte of a backup, and answers its manifest if all of it is as it was written. Without its key, what is encrypted is not opened;
-/// its checksums are compared all the same.
+/// Reads every byte of a backup, and returns its manifest if all of it is as it was written. Without its key, what is
+/// encrypted is not opened; its checksums are compared anyway.
 ///
 /// # Errors
 /// If it is no backup, is damaged, or was made by a later release; if the key is not the right one.
 pub fn verify(directory: &Path, key: Option<&Key>) -> Result<Manifest, Problem> {
-    let (manifest, seal) = Manifest::open(directory, key)?;
-    let opens = manifest.sealed.is_none() || seal.is_some();
+    let (manifest, cipher) = Manifest::open(directory, key)?;
+    let opens = manifest.sealed.is_none() || cipher.is_some();
     // Before much is read: a copy that was cut short is the most usual damage.
     manifest.groups.iter().try_for_each(|group| check_size(directory, group))?;
     for group in &manifest.groups {
-        let mut blocks = Blocks::open(directory, group, seal.as_ref())?;
+        let mut blocks = Blocks::open(directory, group, cipher.as_ref())?;
         let mut is_over = false;
         while !is_over {
             is_over = if opens { blocks.next()?.is_none() } else { blocks.read()?.is_none() };
@@ -73,7 +73,7 @@ pub(crate) struct Blocks<'a> {
     path: PathBuf,
     file: BufReader<File>,
     group: &'a GroupFile,
-    seal: Option<&'a Seal>,
+    cipher: Option<&'a Cipher>,
     /// Of what was read.
     sum: Xxh3,
     number: u64,
@@ -81,10 +81,10 @@ pub(crate) struct Blocks<'a> {
 }
 
 impl<'a> Blocks<'a> {
-    pub(crate) fn open(directory: &Path, group: &'a GroupFile, seal: Option<&'a Seal>) -> Result<Self, Problem> {
+    pub(crate) fn open(directory: &Path, group: &'a GroupFile, cipher: Option<&'a Cipher>) -> Result<Self, Problem> {
         let path = directory.join(group.name());
         let file = BufReader::with_capacity(BUFFER, open(&path)?);
-        Ok(Self { path, file, group, seal, sum: Xxh3::new(), number: 0, rows: 0 })
+        Ok(Self { path, file, group, cipher, sum: Xxh3::new(), number: 0, rows: 0 })
     }
 
     /// The rows of the next block; none at the end.
@@ -92,8 +92,8 @@ impl<'a> Blocks<'a> {
         let Some(block) = self.read()? else {
             return if self.rows == self.group.rows { Ok(None) } else { Err(self.damaged("rows are missing")) };
         };
-        let block = match self.seal {
-            Some(seal) => seal.open(self.group.group, self.number - 1, block),
+        let block = match self.cipher {
+            Some(cipher) => cipher.decrypt(self.group.group, self.number - 1, block),
             None => Some(block),
         };
         let unpacked = block.and_then(|block| write::unpack(&block, BLOCK_MAX));

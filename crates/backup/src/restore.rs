@@ -13,8 +13,8 @@ use crate::{Key, Manifest, Problem};
 /// # Errors
 /// If the backup cannot be read, or the stores cannot be written or are not empty. Then they are of no use.
 pub fn restore(directory: &Path, key: Option<&Key>, first: FirstNode<'_>) -> Result<(), Problem> {
-    let (manifest, seal) = Manifest::open(directory, key)?;
-    if let (Some(sealed), None) = (&manifest.sealed, &seal) {
+    let (manifest, cipher) = Manifest::open(directory, key)?;
+    if let (Some(sealed), None) = (&manifest.sealed, &cipher) {
         return Err(Problem::NeedsKey { path: directory.to_path_buf(), key: sealed.key.clone() });
     }
     let of = RestoredRecord {
@@ -23,7 +23,7 @@ pub fn restore(directory: &Path, key: Option<&Key>, first: FirstNode<'_>) -> Res
         ..RestoredRecord::default()
     };
     for group in &manifest.groups {
-        let mut blocks = Blocks::open(directory, group, seal.as_ref())?;
+        let mut blocks = Blocks::open(directory, group, cipher.as_ref())?;
         while let Some(rows) = blocks.next()? {
             first.take(rows)?;
         }

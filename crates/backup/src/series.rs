@@ -1,4 +1,4 @@
-//! Backups that are made again and again: each in a directory of its own below one folder, named by its moment. Of those, the newest are kept.
+//! Backup rotation: periodic backups are directories below one folder, named by their time. The newest are kept.
 
 use std::fs::{self, OpenOptions};
 use std::io;
@@ -15,7 +15,7 @@ use crate::{MANIFEST, Manifest, Problem};
 const MARKS: [(usize, char); 6] = [(4, '-'), (7, '-'), (10, 'T'), (13, '-'), (16, '-'), (19, 'Z')];
 const LENGTH: usize = 20;
 
-/// The name of a backup of this moment. Names sort as moments do.
+/// The name of a backup taken at this time. Names sort chronologically.
 #[must_use]
 pub fn name(taken_ns: i64) -> String {
     rfc3339(Timestamp::from_nanos(taken_ns)).replace(':', "-")
@@ -41,10 +41,10 @@ pub fn examine(folder: &Path) -> Result<(), Problem> {
     }
 }
 
-/// Keeps so many of a cluster's backups, the newest ones. Answers those that it removed, oldest first.
+/// Keeps so many of a cluster's backups, the newest ones. Returns those that it removed, oldest first.
 ///
-/// Only whole backups count, and only those are removed, so damage never takes the place of a good one. What a process left that was killed goes
-/// as well. Everything else in the folder stays.
+/// Only whole backups count, and only those are removed, so damage never takes the place of a good one. What a process
+/// left that was killed goes as well. Everything else in the folder stays.
 ///
 /// # Errors
 /// If something cannot be read or removed.
@@ -76,7 +76,8 @@ pub fn keep_newest(folder: &Path, cluster: &str, count: usize) -> Result<Vec<Pat
     Ok(removed)
 }
 
-/// Removes a backup, and nothing that somebody else put there. Without its manifest, which goes first, the rest is no backup.
+/// Removes a backup, and nothing that somebody else put there. Without its manifest, which goes first, the rest is no
+/// backup.
 fn remove(path: &Path, manifest: &Manifest) -> Result<(), Problem> {
     let files = manifest.groups.iter().map(|group| path.join(group.name()));
     for file in [path.join(MANIFEST)].into_iter().chain(files) {
@@ -114,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_tells_the_moment_and_others_are_left_alone() {
+    fn a_name_tells_the_time_and_others_are_left_alone() {
         let name = name(1_766_000_000_000_000_000);
         assert_eq!(name, "2025-12-17T19-33-20Z");
         assert!(is_name(&name));

@@ -1,7 +1,8 @@
 //! Writes a backup as a server sends it.
 //!
-//! A file has the rows of a group in blocks, each behind its length in four bytes, the highest first. A block has the rows of one part that was
-//! sent, by LZ4 behind the length that they have without it, and then encrypted if there is a key.
+//! A file has the rows of a group in blocks, each behind its length in four bytes, the highest first. A block has the
+//! rows of one part that was sent, by LZ4 behind the length that they have without it, and then encrypted if there is a
+//! key.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -11,8 +12,8 @@ use mainstay_api::admin::{BackupPart, BackupPoint};
 use mainstay_consensus::rows;
 use xxhash_rust::xxh3::Xxh3;
 
+use crate::encryption::{Cipher, Key};
 use crate::manifest::{Manifest, NEW_MANIFEST, checksum};
-use crate::seal::{Key, Seal};
 use crate::{Problem, read, series};
 
 /// A backup that is being written. What it has written is removed again, unless it is finished.
@@ -23,7 +24,7 @@ pub struct Writer {
     manifest: Manifest,
     /// Will be the manifest. Whoever made this file has the directory, and as long as it is locked, that process runs.
     claim: File,
-    seal: Option<Seal>,
+    cipher: Option<Cipher>,
     /// How many groups are complete.
     written: usize,
     file: Option<Open>,
@@ -47,10 +48,10 @@ impl Writer {
     pub fn new(directory: &Path, point: &BackupPoint, key: Option<&Key>) -> Result<Self, Problem> {
         Self::examine(directory)?;
         let mut manifest = Manifest::of(point);
-        let seal = match key.map(Key::begin).transpose()? {
-            Some((sealed, seal)) => {
+        let cipher = match key.map(Key::begin).transpose()? {
+            Some((sealed, cipher)) => {
                 manifest.sealed = Some(sealed);
-                Some(seal)
+                Some(cipher)
             }
             None => None,
         };
@@ -71,7 +72,7 @@ impl Writer {
             is_new,
             manifest,
             claim,
-            seal,
+            cipher,
             written: 0,
             file: None,
             is_whole: false,
@@ -120,7 +121,7 @@ impl Writer {
         }
         // What a disk says that it has, it should have.
         self.manifest.groups.iter().try_for_each(|group| read::check_size(&self.directory, group))?;
-        self.manifest.write(&self.directory, &self.claim, self.seal.as_ref())?;
+        self.manifest.write(&self.directory, &self.claim, self.cipher.as_ref())?;
         self.is_finished = true;
         Ok(self.manifest.clone())
     }
@@ -154,8 +155,8 @@ impl Writer {
         let (Some(open), Some(group)) = (&mut self.file, self.manifest.groups.get_mut(place)) else { return Ok(()) };
         let count = rows(part.rows.clone()).map_err(|_| Problem::Incomplete("its rows cannot be read"))?.len();
         let mut block = pack(&part.rows).map_err(Problem::at(&open.path))?;
-        if let Some(seal) = &self.seal {
-            seal.close(group.group, open.blocks, &mut block)?;
+        if let Some(cipher) = &self.cipher {
+            cipher.encrypt(group.group, open.blocks, &mut block)?;
         }
         let length = u32::try_from(block.len()).map_err(|_| Problem::Incomplete("a part is too large"))?;
         for bytes in [&length.to_be_bytes()[..], &block[..]] {
@@ -175,7 +176,7 @@ fn parent(directory: &Path) -> &Path {
     directory.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// Makes a file that nobody else has made. File systems without locks have the file all the same.
+/// Makes a file that nobody else has made. File systems without locks have the file anyway.
 fn claim(path: &Path) -> io::Result<File> {
     let file = OpenOptions::new().write(true).create_new(true).open(path)?;
     let _locked = file.try_lock();

@@ -1,4 +1,4 @@
-//! A cluster is archived, and restored to moments of it, from stores that fail in all ways.
+//! A cluster is archived, and restored to points in time, with object stores that fail in all ways.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,7 +11,9 @@ use mainstay_api::log::{Command, Entry, StartWorkflow, command::Op};
 use mainstay_api::temporal::common::v1::WorkflowType;
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1::StartWorkflowExecutionRequest;
-use mainstay_backup::archive::{Archive, Compared, CopyWriter, End, Listed, Rival, Span, Store, StoreError, replay};
+use mainstay_backup::archive::{
+    Archive, ConflictingCluster, CopyWriter, End, ListEntry, ReplayStats, Span, Store, StoreError, replay,
+};
 use mainstay_backup::{Key, Problem};
 use mainstay_consensus::read_part;
 use mainstay_node::FirstNode;
@@ -68,7 +70,7 @@ impl Store for Fake {
         Box::pin(async move { Ok(self.objects()?.get(name).map(|content| content.len() as u64)) })
     }
 
-    fn list<'a>(&'a self, folder: &'a str) -> BoxFuture<'a, Result<Vec<Listed>, StoreError>> {
+    fn list<'a>(&'a self, folder: &'a str) -> BoxFuture<'a, Result<Vec<ListEntry>, StoreError>> {
         Box::pin(async move {
             let mut found = BTreeMap::new();
             let prefix = if folder.is_empty() { String::new() } else { format!("{folder}/") };
@@ -79,7 +81,7 @@ impl Store for Fake {
                     None => found.insert(name.clone(), Some(content.len() as u64)),
                 };
             }
-            Ok(found.into_iter().map(|(name, bytes)| Listed { name, bytes }).collect())
+            Ok(found.into_iter().map(|(name, bytes)| ListEntry { name, bytes }).collect())
         })
     }
 
@@ -154,24 +156,24 @@ impl Old {
         }
     }
 
-    /// Archives what was logged since the end, up to a moment.
+    /// Archives what was logged since the end, up to a restore point.
     async fn deliver(&self, archive: &Archive, end: &End, taken_ns: i64) -> End {
         let mut next = end.next();
         let from = (end.upto(1).expect("is archived") + 1).to_be_bytes();
         let (commands, _) =
             read_part(&self.log, &from, &(self.last + 1).to_be_bytes()).expect("reads").expect("has some");
         next.add(1, self.last, commands).expect("reads");
-        let (packed, end) = archive.pack(next, (taken_ns, true), 2).expect("packs");
-        assert!(archive.create(&packed).await.expect("stores"));
-        assert!(archive.create(&packed).await.expect("stores"), "an answer that was lost can be asked for again");
+        let (upload, end) = archive.pack(next, (taken_ns, true), 2).expect("packs");
+        assert!(archive.create(&upload).await.expect("stores"));
+        assert!(archive.create(&upload).await.expect("stores"), "an answer that was lost can be asked for again");
         end
     }
 
     /// Begins an unbroken log, and with it a full copy.
     async fn begin(&self, archive: &Archive, number: u64, taken_ns: i64) -> End {
-        let (packed, end) =
+        let (upload, end) =
             archive.pack(End::begin(CLUSTER, number, [(1, self.last)]), (taken_ns, true), 2).expect("packs");
-        assert!(archive.create(&packed).await.expect("stores"));
+        assert!(archive.create(&upload).await.expect("stores"));
         self.copy(archive, &end, taken_ns).await;
         end
     }
@@ -204,9 +206,9 @@ fn key_of(secret: &str) -> Key {
 
 /// How many workflows there are in the cluster that is restored to a time.
 async fn restored(archive: &Archive, at_ns: Option<i64>) -> Result<usize, Problem> {
-    let moment = archive.moment(at_ns).await?;
+    let point = archive.restore_point(at_ns).await?;
     let (log, state) = (MemoryLog::default(), Arc::<MemoryState>::default());
-    replay(archive, &moment, FirstNode { node: 9, log: &log, state: state.clone() }).await?;
+    replay(archive, &point, FirstNode { node: 9, log: &log, state: state.clone() }).await?;
     state.crash();
     let shard = Shard::new(1, state);
     let applied = mainstay_consensus::applied_index(shard.applied()?.expect("is there"))?;
@@ -220,7 +222,7 @@ async fn restored(archive: &Archive, at_ns: Option<i64>) -> Result<usize, Proble
 }
 
 #[tokio::test]
-async fn one_restores_to_every_moment_from_copy_and_log() {
+async fn every_restore_point_is_recovered_from_copy_and_log() {
     for secret in [None, Some("k".repeat(32))] {
         let (store, mut old) = (Arc::<Fake>::default(), Old::new());
         let (archive, end) = open(&store, secret.as_deref()).await.expect("opens");
@@ -243,7 +245,7 @@ async fn one_restores_to_every_moment_from_copy_and_log() {
             assert_eq!(restored(&archive, Some(at_ns)).await.expect("restores"), count, "at {at_ns}");
         }
         assert_eq!(restored(&archive, None).await.expect("restores"), 20);
-        assert!(matches!(archive.moment(Some(99)).await, Err(Problem::TooEarly { first_ns: 100 })));
+        assert!(matches!(archive.restore_point(Some(99)).await, Err(Problem::TooEarly { first_ns: 100 })));
         let verified = archive.verify().await.expect("is whole");
         assert_eq!(verified.spans, [Span { from_ns: 100, to_ns: 400 }]);
         assert_eq!((verified.copies, verified.parts, verified.is_opened), (2, 4, true));
@@ -263,7 +265,7 @@ async fn one_restores_to_every_moment_from_copy_and_log() {
 }
 
 #[tokio::test]
-async fn a_gap_is_told_and_never_crossed() {
+async fn a_gap_is_reported_and_never_crossed() {
     let (store, mut old) = (Arc::<Fake>::default(), Old::new());
     let (archive, _) = open(&store, None).await.expect("opens");
     old.grow(3);
@@ -272,8 +274,8 @@ async fn a_gap_is_told_and_never_crossed() {
     let end = old.deliver(&archive, &end, 200).await;
     old.grow(9);
     // This one was killed before its copy was complete.
-    let (packed, lost) = archive.pack(End::begin(CLUSTER, end.number, [(1, 9)]), (300, true), 2).expect("packs");
-    assert!(archive.create(&packed).await.expect("stores"));
+    let (upload, lost) = archive.pack(End::begin(CLUSTER, end.number, [(1, 9)]), (300, true), 2).expect("packs");
+    assert!(archive.create(&upload).await.expect("stores"));
     old.grow(11);
     let lost = old.deliver(&archive, &lost, 350).await;
     old.grow(12);
@@ -281,7 +283,7 @@ async fn a_gap_is_told_and_never_crossed() {
     let spans = archive.verify().await.expect("is whole").spans;
     assert_eq!(spans, [Span { from_ns: 100, to_ns: 200 }, Span { from_ns: 400, to_ns: 400 }]);
     for at_ns in [201, 300, 360, 399] {
-        let gap = archive.moment(Some(at_ns)).await;
+        let gap = archive.restore_point(Some(at_ns)).await;
         assert!(matches!(gap, Err(Problem::Gap { from_ns: 200, to_ns: Some(400) })), "at {at_ns}: {gap:?}");
     }
     assert_eq!(restored(&archive, Some(200)).await.expect("restores"), 5);
@@ -297,31 +299,31 @@ async fn of_two_writers_one_succeeds() {
     let other = end.clone();
     old.grow(4);
     old.deliver(&archive, &end, 200).await;
-    let (packed, _) = archive.pack(other.next(), (201, true), 2).expect("packs");
-    assert!(!archive.create(&packed).await.expect("answers"));
+    let (upload, _) = archive.pack(other.next(), (201, true), 2).expect("packs");
+    assert!(!archive.create(&upload).await.expect("answers"));
     assert_eq!(restored(&archive, None).await.expect("restores"), 4);
 }
 
 #[tokio::test]
-async fn stores_that_fail_are_found_out() {
+async fn faulty_object_stores_are_detected() {
     let store = Arc::<Fake>::default();
     store.replaces.store(true, Ordering::Relaxed);
     assert!(matches!(open(&store, None).await, Err(Problem::Replaces(_))));
     assert!(store.objects().expect("is there").is_empty(), "nothing stays");
     store.replaces.store(false, Ordering::Relaxed);
     let (archive, _) = open(&store, None).await.expect("opens");
-    let (packed, _) = archive.pack(End::begin(CLUSTER, 0, [(1, 9)]), (300, true), 2).expect("packs");
+    let (upload, _) = archive.pack(End::begin(CLUSTER, 0, [(1, 9)]), (300, true), 2).expect("packs");
     store.loses.store(true, Ordering::Relaxed);
-    assert!(matches!(archive.create(&packed).await, Err(Problem::Lost(_))));
+    assert!(matches!(archive.create(&upload).await, Err(Problem::Lost(_))));
     store.loses.store(false, Ordering::Relaxed);
     store.is_away.store(true, Ordering::Relaxed);
-    assert!(archive.create(&packed).await.is_err_and(|problem| problem.to_string().contains("it is away")));
+    assert!(archive.create(&upload).await.is_err_and(|problem| problem.to_string().contains("it is away")));
     store.is_away.store(false, Ordering::Relaxed);
     let mounted = std::mem::take(&mut *store.objects().expect("is there"));
-    assert!(matches!(archive.create(&packed).await, Err(Problem::NoArchive(_))));
+    assert!(matches!(archive.create(&upload).await, Err(Problem::NoArchive(_))));
     assert!(store.objects().expect("is there").is_empty(), "nothing is written where a share was");
     *store.objects().expect("is there") = mounted;
-    assert!(archive.create(&packed).await.expect("is there again"));
+    assert!(archive.create(&upload).await.expect("is there again"));
 
     let other = Arc::<Fake>::default();
     other.objects().expect("is there").insert("notes".into(), Bytes::new());
@@ -343,7 +345,7 @@ async fn damage_and_wrong_keys_are_named() {
     assert!(matches!(open(&store, Some(&"x".repeat(32))).await, Err(Problem::OtherKey { .. })));
     let without = Archive::find(store.clone(), None, None).await.expect("is one");
     assert!(!without.verify().await.expect("has its checksums").is_opened);
-    assert!(matches!(without.moment(None).await, Err(Problem::NeedsKey { .. })));
+    assert!(matches!(without.restore_point(None).await, Err(Problem::NeedsKey { .. })));
 
     let names: Vec<String> =
         store.objects().expect("is there").keys().filter(|name| name.starts_with(CLUSTER)).cloned().collect();
@@ -368,9 +370,9 @@ async fn damage_and_wrong_keys_are_named() {
 }
 
 /// Compares the full copies of an archive with each other.
-async fn compared(archive: &Archive) -> Result<Compared, Problem> {
-    let stretches = archive.stretches().await?;
-    let mut told = Compared::default();
+async fn compared(archive: &Archive) -> Result<ReplayStats, Problem> {
+    let stretches = archive.copy_pairs().await?;
+    let mut told = ReplayStats::default();
     let done = archive.compare(&stretches, Arc::<MemoryState>::default(), async |now| told = now).await?;
     assert_eq!((told.commands, told.rows), (done.commands, done.rows), "whoever waits hears of it");
     Ok(done)
@@ -382,7 +384,7 @@ async fn each_full_copy_proves_the_one_before() {
     let (archive, _) = open(&store, Some(&secret)).await.expect("opens");
     old.grow(10);
     let mut end = old.begin(&archive, 0, 100).await;
-    assert!(archive.stretches().await.expect("reads").is_empty(), "one copy proves nothing");
+    assert!(archive.copy_pairs().await.expect("reads").is_empty(), "one copy proves nothing");
     for upto in [15, 30] {
         old.grow(upto);
         end = old.deliver(&archive, &end, 100 * upto as i64).await;
@@ -410,7 +412,7 @@ async fn each_full_copy_proves_the_one_before() {
     let done = compared(&archive).await.expect("is right");
     assert_eq!((done.copies, done.commands), (3, 27));
     let without = Archive::find(store, None, None).await.expect("is one");
-    assert!(matches!(without.stretches().await, Err(Problem::NeedsKey { .. })));
+    assert!(matches!(without.copy_pairs().await, Err(Problem::NeedsKey { .. })));
 }
 
 #[tokio::test]
@@ -444,29 +446,29 @@ async fn a_command_that_is_not_the_one_that_was_applied_is_found() {
 }
 
 #[tokio::test]
-async fn of_two_releases_at_one_time_the_second_sees_the_first() {
+async fn of_two_concurrent_releases_the_second_sees_the_first() {
     let (store, mut old) = (Arc::<Fake>::default(), Old::new());
     let (archive, _) = open(&store, Some(&"k".repeat(32))).await.expect("opens");
     old.grow(2);
     let end = old.begin(&archive, 0, 10).await;
-    let last = archive.moment(None).await.expect("has one").newest;
+    let last = archive.restore_point(None).await.expect("has one").newest;
     let without_key = Archive::find(store.clone(), None, None).await.expect("is there");
-    let look = async |own| without_key.rivals(own, last).await.expect("reads");
+    let look = async |own| without_key.check_split_brain(own, last).await.expect("reads");
     let (of_one, of_two) = (look("one").await, look("two").await);
     assert_eq!((of_one.known.len(), of_two.known.len()), (0, 0));
     assert!(without_key.note_release("one", &of_one).await.expect("stores"));
     assert!(!without_key.note_release("two", &of_two).await.expect("answers"));
     assert!(without_key.note_release("one", &look("one").await).await.expect("answers"), "it can be repeated");
-    assert_eq!(look("two").await.known, [Rival { cluster: "one".into(), worked_ns: None }]);
+    assert_eq!(look("two").await.known, [ConflictingCluster { cluster: "one".into(), worked_ns: None }]);
     old.grow(3);
     old.deliver(&archive, &end, 20).await;
-    assert_eq!(look("one").await.known, [Rival { cluster: CLUSTER.into(), worked_ns: Some(20) }]);
+    assert_eq!(look("one").await.known, [ConflictingCluster { cluster: CLUSTER.into(), worked_ns: Some(20) }]);
     archive.expire(i64::MAX, 30).await.expect("removes");
     assert_eq!(look("two").await.known.len(), 2, "notes do not expire");
 }
 
 #[tokio::test]
-async fn moments_go_on_after_a_clock_that_was_a_day_ahead() {
+async fn restore_points_continue_after_a_clock_that_was_a_day_ahead() {
     const DAY: i64 = 86_400_000_000_000;
     let (store, mut old) = (Arc::<Fake>::default(), Old::new());
     let (archive, _) = open(&store, None).await.expect("opens");
@@ -486,7 +488,7 @@ async fn moments_go_on_after_a_clock_that_was_a_day_ahead() {
 }
 
 #[tokio::test]
-async fn a_copy_that_is_under_way_does_not_expire() {
+async fn a_copy_in_progress_does_not_expire() {
     let (store, mut old) = (Arc::<Fake>::default(), Old::new());
     let (archive, _) = open(&store, None).await.expect("opens");
     old.grow(1);
@@ -523,7 +525,7 @@ async fn a_copy_that_is_ahead_of_the_log_goes_on_behind_its_own_entries() {
     old.grow(10);
     let begun = old.begin(&archive, 0, 100).await;
     old.grow(12);
-    // This moment still waited for the store when the copy was asked for.
+    // This restore point still waited for the store when the copy was asked for.
     old.deliver(&archive, &begun, 200).await;
     old.grow(17);
     old.copy(&archive, &begun, 300).await;
@@ -546,6 +548,24 @@ async fn no_time_is_promised_between_a_broken_log_and_its_last_copy() {
     old.begin(&archive, end.number, 400).await;
     let spans = [(100, 200), (300, 300), (400, 400)].map(|(from_ns, to_ns)| Span { from_ns, to_ns });
     assert_eq!(archive.verify().await.expect("is whole").spans, spans);
-    assert!(matches!(archive.moment(Some(250)).await, Err(Problem::Gap { from_ns: 200, to_ns: Some(300) })));
+    assert!(matches!(archive.restore_point(Some(250)).await, Err(Problem::Gap { from_ns: 200, to_ns: Some(300) })));
     assert_eq!(restored(&archive, Some(300)).await.expect("restores"), 17);
+}
+
+#[test]
+fn archived_positions_only_rise() {
+    let add = |upto: u64, indexes: &[u64]| {
+        let log = MemoryState::default();
+        let mut batch = StateBatch::new();
+        for index in indexes {
+            batch.put(index.to_be_bytes().to_vec(), "command");
+        }
+        log.write(batch).expect("writes");
+        let commands = read_part(&log, &[0], &[1]).expect("reads").map(|(commands, _)| commands);
+        End::begin(CLUSTER, 0, [(1, 5)]).add(1, upto, commands.unwrap_or_default())
+    };
+    assert!(add(8, &[6, 8]).is_ok() && add(5, &[]).is_ok());
+    for refused in [add(4, &[]), add(8, &[5, 6]), add(8, &[6, 9])] {
+        assert!(matches!(refused, Err(Problem::Incomplete(_))), "{refused:?}");
+    }
 }

@@ -149,7 +149,7 @@ fn only_the_right_key_opens_a_backup() {
 
 /// Checksums can be made by anybody, signatures cannot.
 #[test]
-fn who_has_no_key_cannot_change_an_encrypted_backup() {
+fn an_encrypted_backup_cannot_be_modified_without_its_key() {
     let parent = tempfile::tempdir().expect("a directory");
     let copy = parent.path().join("copy");
     let key = key_of(parent.path(), "0123456789abcdef0123456789abcdef");
@@ -162,7 +162,7 @@ fn who_has_no_key_cannot_change_an_encrypted_backup() {
     fs::write(&path, format!("# mainstay backup, checksum {sum:016x}\n{changed}")).expect("writes");
     assert_eq!(verify(&copy, None).expect("its checksum is right").cluster, "new");
     let refused = verify(&copy, Some(&key)).expect_err("it is not signed");
-    assert!(refused.to_string().contains("somebody changed it"), "{refused}");
+    assert!(refused.to_string().contains("its signature is invalid"), "{refused}");
 }
 
 #[test]

@@ -35,8 +35,8 @@ pub struct Config {
     pub snapshot_bytes_per_second: u64,
     /// Entries kept beyond `keep_entries` for a peer that still needs them, before it has to take the whole state.
     pub hold_entries: u64,
-    /// Whether the replica takes what its leader sends even if the disk has nothing to [spare](crate::Spare).
-    pub is_vital: bool,
+    /// Whether the replica accepts what its leader sends even if that cuts into the [disk reserve](crate::DiskReserve).
+    pub ignores_disk_reserve: bool,
     /// How long followers may not know that an entry is committed, so that the next entries can tell them.
     pub tell_commits_within: Duration,
 }
@@ -54,7 +54,7 @@ impl Default for Config {
             quiesce_after: Some(Duration::from_secs(2)),
             snapshot_bytes_per_second: 64 << 20,
             hold_entries: 100_000,
-            is_vital: false,
+            ignores_disk_reserve: false,
             tell_commits_within: Duration::from_millis(50),
         }
     }

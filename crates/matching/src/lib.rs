@@ -104,6 +104,8 @@ impl Matching {
             Event::SetRate { queue, per_second } => self.set_rate(queue, per_second, now, &mut out),
             Event::Tick => {}
         }
+        assert_eq!(self.numbers.len(), self.slots.len(), "each queue has one key");
+        assert!(self.due.len() <= self.slots.len(), "a queue has at most one deadline");
         out
     }
 
@@ -133,6 +135,7 @@ impl Matching {
         let number = self.open(queue, now);
         if let Some(slot) = self.slots.get_mut(&number) {
             let id = poller.id;
+            debug_assert!(!self.pollers.contains_key(&id), "a reserved poller does not wait elsewhere");
             self.pollers.insert(id, (number, slot.queue.return_poller(line, poller)));
         }
         self.settle(number, now, &mut out);
@@ -284,6 +287,7 @@ impl Matching {
             let Some(slot) = self.slots.get_mut(&number) else { continue };
             slot.due = None;
             if slot.queue.is_forgettable(&self.limits, now) {
+                assert_eq!(slot.queue.backlog_count(), 0, "a queue is dropped only without a backlog");
                 self.numbers.remove(&slot.key);
                 self.slots.remove(&number);
                 continue;
@@ -297,18 +301,21 @@ impl Matching {
     fn settle(&mut self, number: QueueNumber, now: Timestamp, out: &mut Vec<Output>) {
         let Some(slot) = self.slots.get_mut(&number) else { return };
         while let Some((task, poller)) = slot.queue.take_match(&self.limits, now) {
-            self.tasks.remove(&task);
-            self.pollers.remove(&poller);
+            let (queued, waiting) = (self.tasks.remove(&task), self.pollers.remove(&poller));
+            assert!(queued.is_some(), "a task is handed out once");
+            debug_assert!(waiting.is_some(), "a poller is given one task");
             out.push(Output::Match { task, poller });
         }
         while let Some(task) = slot.queue.take_unavailable(&self.limits, now) {
-            self.tasks.remove(&task);
+            let queued = self.tasks.remove(&task);
+            assert!(queued.is_some(), "a sticky task is returned once");
             out.push(Output::StickyUnavailable { task });
         }
         let due = slot.queue.deadline(&self.limits, now);
         if slot.due != due {
             if let Some(old) = slot.due {
-                self.due.remove(&(old, number));
+                let was_due = self.due.remove(&(old, number));
+                assert!(was_due, "a queue's deadline is in the index of deadlines");
             }
             if let Some(new) = due {
                 self.due.insert((new, number));

@@ -45,6 +45,7 @@ impl PollerHistory {
                 self.traces.remove(&who);
             }
         }
+        assert_eq!(self.traces.len(), self.by_age.len(), "each trace is in the index by age once");
     }
 
     pub fn clear(&mut self) {

@@ -90,7 +90,8 @@ impl Queue {
         let lane = self.lanes.open(task.version);
         let order = Order::of(&task, lane, &mut self.turns);
         if let Some(lane) = self.lanes.get_mut(lane) {
-            lane.tasks.insert(order, Held { sticky: task.sticky, query: task.query });
+            let replaced = lane.tasks.insert(order, Held { sticky: task.sticky, query: task.query });
+            assert!(replaced.is_none(), "a task is queued once");
         }
         if task.sticky {
             self.sticky.insert(order);
@@ -105,15 +106,18 @@ impl Queue {
 
     pub fn remove_task(&mut self, order: &Order, now: Timestamp) {
         self.last_used = now;
-        self.drop_task(order);
+        let removed = self.drop_task(order);
+        assert!(removed.is_some(), "a task is where the index of tasks says");
     }
 
     fn drop_task(&mut self, order: &Order) -> Option<Held> {
         let held = self.lanes.get_mut(order.lane)?.tasks.remove(order)?;
         if held.sticky {
-            self.sticky.remove(order);
+            let was_listed = self.sticky.remove(order);
+            assert!(was_listed, "every sticky task is in the sticky set");
         }
         if !held.query {
+            assert!(self.counts[level(order)] > 0, "the backlog counts every task that is not a query");
             self.counts[level(order)] -= 1;
         }
         Some(held)
@@ -144,7 +148,8 @@ impl Queue {
     pub fn return_poller(&mut self, number: u64, poller: Poller) -> Place {
         let lane = self.lanes.open(poller.version());
         if let Some(lane) = self.lanes.get_mut(lane) {
-            lane.waiting.insert(number, poller);
+            let replaced = lane.waiting.insert(number, poller);
+            assert!(replaced.is_none(), "each poller has its own place in line");
         }
         Place { lane, number }
     }
@@ -171,6 +176,7 @@ impl Queue {
 
     pub fn remove_poller(&mut self, place: Place, limits: &Limits, now: Timestamp) {
         let poller = self.lanes.get_mut(place.lane).and_then(|lane| lane.waiting.remove(&place.number));
+        debug_assert!(poller.is_some(), "a poller is where the index of pollers says");
         if let Some(poller) = poller {
             self.note(&poller, limits, now);
         }
@@ -198,6 +204,7 @@ impl Queue {
         }
         let lane = self.lanes.get_mut(order.lane)?;
         let (version, (_, poller)) = (lane.version, lane.waiting.pop_first()?);
+        debug_assert_eq!(poller.version(), version, "a task only goes to a poller of its version");
         let held = self.drop_task(&order)?;
         if let Some(turns) = self.turns.get_mut(level(&order)) {
             turns.reach(order.pass);

@@ -34,7 +34,7 @@ impl Budget {
 
     /// Bytes that a replica may still take from its leader: also half of the reserve, so that deletions reach it while no new work is accepted.
     #[must_use]
-    pub fn spare(&self, usage: Usage) -> u64 {
+    pub fn room_for_replication(&self, usage: Usage) -> u64 {
         usage.available.saturating_sub(self.reserve_bytes / 2)
     }
 
@@ -58,7 +58,7 @@ mod tests {
         assert_eq!(Budget::default().room(usage), 50);
         assert_eq!(Budget { max_bytes: Some(100), reserve_bytes: 0 }.room(usage), 40);
         let tight = Budget { max_bytes: Some(100), reserve_bytes: 30 };
-        assert_eq!((tight.room(usage), tight.spare(usage)), (20, 35));
+        assert_eq!((tight.room(usage), tight.room_for_replication(usage)), (20, 35));
         assert!(tight.admit(usage, 20).is_ok());
         assert_eq!(tight.admit(usage, 21), Err(StorageError::Full { used: 60, wanted: 21, room: 20 }));
     }

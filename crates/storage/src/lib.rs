@@ -3,7 +3,7 @@
 //! The log is synced after each batch, and what was synced survives a power loss. The state is written at once and made
 //! durable later. If some of it is lost, the node applies the log again.
 //!
-//! This crate has the two traits, a form of each in memory that can lose what was not synced, a memory of recent rows over a state, a
+//! This crate has the two traits, a form of each in memory that can lose what was not synced, a memory of row_cache rows over a state, a
 //! state whose changes are thrown away, the byte budget, and the tests that every form of the stores must pass. It does not know files,
 //! nor what the keys, entries and rows mean.
 
@@ -13,7 +13,7 @@ mod figures;
 mod log;
 mod memory_log;
 mod memory_state;
-mod recent;
+mod row_cache;
 mod scratch;
 mod state;
 pub mod suite;
@@ -24,13 +24,6 @@ pub use figures::StoreFigures;
 pub use log::{LogBounds, LogOp, LogStore};
 pub use memory_log::MemoryLog;
 pub use memory_state::MemoryState;
-pub use recent::RecentRows;
+pub use row_cache::RowCache;
 pub use scratch::Scratch;
 pub use state::{StateBatch, StateOp, StateStore, StateView};
-
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
-/// Locks, also after another thread panicked: every change is made in one step, so the data are whole.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

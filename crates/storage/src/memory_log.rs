@@ -5,8 +5,9 @@ use std::ops::Range;
 use std::sync::Mutex;
 
 use bytes::Bytes;
+use mainstay_base::sync::lock;
 
-use crate::{Budget, LogBounds, LogOp, LogStore, StorageError, Usage, lock};
+use crate::{Budget, LogBounds, LogOp, LogStore, StorageError, Usage};
 
 #[derive(Clone, Debug, Default)]
 struct GroupLog {

@@ -5,8 +5,9 @@ use std::ops::Bound;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use mainstay_base::sync::lock;
 
-use crate::{Budget, StateBatch, StateOp, StateStore, StateView, StorageError, Usage, lock};
+use crate::{Budget, StateBatch, StateOp, StateStore, StateView, StorageError, Usage};
 
 type Rows = BTreeMap<Vec<u8>, Bytes>;
 type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> bool;

@@ -6,8 +6,9 @@ use std::ops::Bound;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use mainstay_base::sync::lock;
 
-use crate::{StateBatch, StateOp, StateStore, StateView, StorageError, Usage, lock};
+use crate::{StateBatch, StateOp, StateStore, StateView, StorageError, Usage};
 
 type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> bool;
 

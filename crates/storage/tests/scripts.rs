@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use mainstay_storage::suite::{LogSubject, StateSubject, Step, log_script, state_script};
-use mainstay_storage::{LogStore, MemoryLog, MemoryState, RecentRows, StateStore};
+use mainstay_storage::{LogStore, MemoryLog, MemoryState, RowCache, StateStore};
 use proptest::prelude::*;
 
 struct Log(MemoryLog);
@@ -33,12 +33,12 @@ impl StateSubject for State {
 /// A state with so little memory that it forgets rows all the time.
 struct Remembered {
     store: Arc<MemoryState>,
-    rows: RecentRows,
+    rows: RowCache,
 }
 
 impl Remembered {
     fn new(store: Arc<MemoryState>) -> Self {
-        Self { rows: RecentRows::new(Arc::clone(&store) as Arc<dyn StateStore>, |key| key.len() != 2, 300), store }
+        Self { rows: RowCache::new(Arc::clone(&store) as Arc<dyn StateStore>, |key| key.len() != 2, 300), store }
     }
 }
 
@@ -71,7 +71,7 @@ proptest! {
     }
 
     #[test]
-    fn with_recent_rows_in_memory_it_equals_its_model(script in steps()) {
+    fn with_a_row_cache_it_equals_its_model(script in steps()) {
         state_script(&mut Remembered::new(Arc::default()), &script);
     }
 }

@@ -133,7 +133,7 @@ impl Shape {
 
     /// When the last fault is over.
     #[must_use]
-    pub fn mended(&self) -> Duration {
+    pub fn healed_at(&self) -> Duration {
         self.faults.iter().map(|fault| fault.at + fault.lasts).max().unwrap_or_default()
     }
 
@@ -183,18 +183,18 @@ impl Shape {
     /// How long what was dated by a clock that was ahead may wait for its time.
     #[must_use]
     pub fn ahead(&self) -> Duration {
-        self.believed(|millis| u64::try_from(millis).unwrap_or_default())
+        self.trusted(|millis| u64::try_from(millis).unwrap_or_default())
     }
 
     /// How far a wall clock may be ahead of true time at a start, beyond its usual distance: a node that starts after a
     /// jump can only trust its clock, unless the others outvote it.
     #[must_use]
-    pub fn believed_jump(&self) -> Duration {
-        self.believed(i64::unsigned_abs)
+    pub fn trusted_jump(&self) -> Duration {
+        self.trusted(i64::unsigned_abs)
     }
 
     /// The sum of the clocks' jumps, each as large as `size` says, as far as the servers cannot tell that it is wrong.
-    fn believed(&self, size: impl Fn(i64) -> u64) -> Duration {
+    fn trusted(&self, size: impl Fn(i64) -> u64) -> Duration {
         let jumps = self.faults.iter().filter_map(|fault| match fault.kind {
             Kind::ClockJump(millis) => Some((fault.node, size(millis))),
             _ => None,

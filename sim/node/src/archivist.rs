@@ -9,7 +9,7 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use mainstay_api::admin::{BackupPart, BackupPoint};
 use mainstay_api::record::ArchiveRecord;
-use mainstay_backup::archive::{Archive, Copy, CopyWriter, End, Next, Packed, Store};
+use mainstay_backup::archive::{Archive, Copy, CopyWriter, End, Next, Store, Upload};
 use mainstay_node::service::BackupParts;
 use mainstay_node::{Node, Service};
 use mainstay_runtime::{AsyncRuntime, Runtime};
@@ -157,7 +157,7 @@ impl Archivist {
         Ok(end)
     }
 
-    async fn create(&self, archive: &Archive, packed: &Packed) -> Result<(), Reason> {
+    async fn create(&self, archive: &Archive, packed: &Upload) -> Result<(), Reason> {
         loop {
             match archive.create(packed).await {
                 Ok(true) => return Ok(()),

@@ -1,8 +1,9 @@
-//! Compares full copies: what was logged after one of them must lead to the next. So the next copy proves the one before, the log between them,
-//! and that this release applies commands as the servers did.
+//! Verification by replay: the log after one full copy must lead to the next. So the next copy proves the one before,
+//! the log between them, and that this release applies commands as the servers did.
 //!
-//! Commands make all rows but one, whatever the feature level was: each says with which it is applied. So all rows must be equal, byte for byte.
-//! The exception is a group's position, which also counts the entries that concern the group alone.
+//! Commands make all rows but one, whatever the feature level was: each says with which it is applied. So all rows must
+//! be equal, byte for byte. The exception is a group's position, which also counts the entries that concern the group
+//! alone.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use crate::Problem;
 
 /// Two full copies with an unbroken log between them.
 #[derive(Clone, Debug)]
-pub struct Stretch {
+pub struct CopyPair {
     /// Where it begins.
     pub from: Copy,
     /// Where the log must lead to.
@@ -29,7 +30,7 @@ pub struct Stretch {
 
 /// How much was compared.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Compared {
+pub struct ReplayStats {
     /// Full copies that are as the log says.
     pub copies: usize,
     /// Commands that were applied.
@@ -53,25 +54,26 @@ impl Archive {
     ///
     /// # Errors
     /// If the archive cannot be read, or needs a key.
-    pub async fn stretches(&self) -> Result<Vec<Stretch>, Problem> {
+    pub async fn copy_pairs(&self) -> Result<Vec<CopyPair>, Problem> {
         let mut copies = self.copies().await?;
         if let (Some(key), None) = (copies.iter().find_map(|copy| copy.key_name.as_ref()), self.key()) {
             return Err(Problem::NeedsKey { path: self.path(self.cluster()), key: key.clone() });
         }
         // Clocks of two nodes differ, but logs only grow.
         copies.sort_by_key(|copy| (copy.unbroken_since, copy.groups.values().sum::<u64>()));
-        let mut stretches = Vec::new();
+        let mut pairs = Vec::new();
         for (from, to) in copies.iter().zip(copies.iter().skip(1)) {
             if from.unbroken_since == to.unbroken_since
                 && let Some(last) = self.part_that_reaches(to).await?
             {
-                stretches.push(Stretch { from: from.clone(), to: to.clone(), last });
+                pairs.push(CopyPair { from: from.clone(), to: to.clone(), last });
             }
         }
-        Ok(stretches)
+        Ok(pairs)
     }
 
-    /// The part with which the log has all that a copy contains. None: the log ends before, or does not go on that far yet.
+    /// The part with which the log has all that a copy contains. None: the log ends before, or does not go on that far
+    /// yet.
     async fn part_that_reaches(&self, copy: &Copy) -> Result<Option<u64>, Problem> {
         for number in self.parts_from(copy.after).await?.into_keys() {
             let end = self.part(number).await?.content;
@@ -85,33 +87,34 @@ impl Archive {
         Ok(None)
     }
 
-    /// Applies the log to full copies, and compares the rows with those of the next ones. `state` is an empty store, which is of no use
-    /// afterwards. `tell` is told how far this is, again and again; whoever wants it to end may drop it then.
+    /// Applies the log to full copies, and compares the rows with those of the next ones. `state` is an empty store,
+    /// which is of no use afterwards. `report` is called with the progress at short intervals; the caller can cancel by
+    /// dropping the future then.
     ///
     /// # Errors
     /// At the first difference; if the archive cannot be read, or the store fails.
     pub async fn compare(
         &self,
-        stretches: &[Stretch],
+        pairs: &[CopyPair],
         state: Arc<dyn StateStore>,
-        mut tell: impl AsyncFnMut(Compared),
-    ) -> Result<Compared, Problem> {
+        mut report: impl AsyncFnMut(ReplayStats),
+    ) -> Result<ReplayStats, Problem> {
         let log = MemoryLog::default();
         let first = FirstNode { node: 0, log: &log, state };
-        let (mut done, mut there) = (Compared::default(), None);
-        for stretch in stretches {
+        let (mut done, mut there) = (ReplayStats::default(), None);
+        for pair in pairs {
             // Where the log has led to the copy, its rows are there already.
-            let (is_there, before) = (there == Some(&stretch.from.name), done);
+            let (is_there, before) = (there == Some(&pair.from.name), done);
             if let Err(problem) =
-                self.follow(stretch, &first, (is_there, &Verdicts::default()), &mut done, &mut tell).await
+                self.follow(pair, &first, (is_there, &Verdicts::default()), &mut done, &mut report).await
             {
-                let verdicts = Verdicts::read(self, &stretch.from, stretch.last).await.ok_or(problem)?;
+                let verdicts = Verdicts::read(self, &pair.from, pair.last).await.ok_or(problem)?;
                 done = before;
-                self.follow(stretch, &first, (false, &verdicts), &mut done, &mut tell).await?;
+                self.follow(pair, &first, (false, &verdicts), &mut done, &mut report).await?;
             }
-            self.compare_rows(stretch, &first.state, &mut done, &mut tell).await?;
+            self.compare_rows(pair, &first.state, &mut done, &mut report).await?;
             done.copies += 1;
-            there = Some(&stretch.to.name);
+            there = Some(&pair.to.name);
         }
         Ok(done)
     }
@@ -119,34 +122,34 @@ impl Archive {
     /// Takes the rows of the earlier copy, unless they are there, and applies the log up to the later one.
     async fn follow(
         &self,
-        stretch: &Stretch,
+        pair: &CopyPair,
         first: &FirstNode<'_>,
         (is_there, verdicts): (bool, &Verdicts),
-        done: &mut Compared,
-        tell: &mut impl AsyncFnMut(Compared),
+        done: &mut ReplayStats,
+        report: &mut impl AsyncFnMut(ReplayStats),
     ) -> Result<(), Problem> {
         if !is_there {
             first.clear()?;
-            read_rows(self, &stretch.from, async |_, rows| {
-                tell(*done).await;
+            read_rows(self, &pair.from, async |_, rows| {
+                report(*done).await;
                 Ok(first.take_unsettled(rows)?)
             })
             .await?;
         }
-        read_log(self, &stretch.from, stretch.last, async |group, commands| {
-            let upto = stretch.to.upto(group).unwrap_or_default();
+        read_log(self, &pair.from, pair.last, async |group, commands| {
+            let upto = pair.to.upto(group).unwrap_or_default();
             let commands = &commands[..commands.partition_point(|(index, _)| *index <= upto)];
             if commands.is_empty() {
                 return Ok(());
             }
             first.apply(group, commands, verdicts.of(group)).map_err(|error| match error {
                 StorageError::Corrupt(reason) => {
-                    self.differs(stretch, group, &format!("a command cannot be applied ({reason})"))
+                    self.differs(pair, group, &format!("a command cannot be applied ({reason})"))
                 }
                 error => error.into(),
             })?;
             done.commands += commands.len() as u64;
-            tell(*done).await;
+            report(*done).await;
             Ok(())
         })
         .await
@@ -156,19 +159,19 @@ impl Archive {
     /// Compares what the log has led to with the later copy.
     async fn compare_rows(
         &self,
-        stretch: &Stretch,
+        pair: &CopyPair,
         state: &Arc<dyn StateStore>,
-        done: &mut Compared,
-        tell: &mut impl AsyncFnMut(Compared),
+        done: &mut ReplayStats,
+        report: &mut impl AsyncFnMut(ReplayStats),
     ) -> Result<(), Problem> {
         let shard = |group| Shard::new(group, Arc::clone(state));
         let found = |group, difference: Option<(Vec<u8>, Difference)>| match difference {
             None => Ok(()),
-            Some((key, difference)) => Err(self.differs(stretch, group, &difference.of(kind_of_row(&key)))),
+            Some((key, difference)) => Err(self.differs(pair, group, &difference.of(kind_of_row(&key)))),
         };
         // Up to where each group was compared.
         let mut reached: BTreeMap<u32, Vec<u8>> = BTreeMap::new();
-        read_rows(self, &stretch.to, async |group, rows| {
+        read_rows(self, &pair.to, async |group, rows| {
             let (state, from, _, position) = shard(group).range();
             let from = reached.remove(&group).unwrap_or(from);
             let Some((last, _)) = rows.last() else { return Ok(()) };
@@ -177,11 +180,11 @@ impl Archive {
             found(group, difference(&*state, (&from, &next), &position, &rows)?)?;
             reached.insert(group, next);
             done.rows += rows.len() as u64;
-            tell(*done).await;
+            report(*done).await;
             Ok(())
         })
         .await?;
-        for group in stretch.from.groups.keys().chain(stretch.to.groups.keys()).filter_map(|group| group.parse().ok()) {
+        for group in pair.from.groups.keys().chain(pair.to.groups.keys()).filter_map(|group| group.parse().ok()) {
             let (state, from, to, position) = shard(group).range();
             let from = reached.get(&group).unwrap_or(&from);
             found(group, difference(&*state, (from, &to), &position, &[])?)?;
@@ -189,12 +192,12 @@ impl Archive {
         Ok(())
     }
 
-    fn differs(&self, stretch: &Stretch, group: u32, what: &str) -> Problem {
+    fn differs(&self, pair: &CopyPair, group: u32, what: &str) -> Problem {
         let shard = if group == METADATA_GROUP { "the metadata".into() } else { format!("shard {group}") };
         Problem::Differs {
             path: self.path(self.cluster()),
-            from_ns: stretch.from.taken_ns,
-            to_ns: stretch.to.taken_ns,
+            from_ns: pair.from.taken_ns,
+            to_ns: pair.to.taken_ns,
             what: format!("in {shard}, {what}"),
         }
     }
@@ -211,7 +214,8 @@ impl Difference {
     }
 }
 
-/// The first row in a range of a store that is not as `expected`, where all rows of that range are. Positions are left out.
+/// The first row in a range of a store that is not as `expected`, where all rows of that range are. Positions are left
+/// out.
 fn difference(
     state: &dyn StateStore,
     (from, to): (&[u8], &[u8]),

@@ -7,7 +7,7 @@ use mainstay_api::admin::{BackupPart, BackupPoint};
 use serde::{Deserialize, Serialize};
 
 use super::object::{self, Block, Object};
-use super::{Archive, End, PART_BYTES, Packed};
+use super::{Archive, End, PART_BYTES, Upload};
 use crate::{Problem, series};
 
 /// The name of what is written last.
@@ -20,7 +20,7 @@ pub struct Copy {
     pub cluster: String,
     /// The name of its folder.
     pub name: String,
-    /// Its moment, in nanoseconds since 1970.
+    /// The time of its restore point, in nanoseconds since 1970.
     pub taken_ns: i64,
     /// Shards of the cluster when it was founded.
     pub shards: u32,
@@ -64,7 +64,8 @@ pub struct CopyWriter {
 }
 
 impl CopyWriter {
-    /// Begins a copy of this moment. `end`: where the log ended before. `random` keeps copies of two nodes apart.
+    /// Begins a copy at this restore point. `end`: where the log ended before. `random` keeps copies of two nodes
+    /// apart.
     #[must_use]
     pub fn new(point: &BackupPoint, end: &End, random: u64) -> Self {
         let copy = Copy {
@@ -83,6 +84,7 @@ impl CopyWriter {
 
     /// Takes the next part of the rows.
     pub fn take(&mut self, part: BackupPart) {
+        assert!(!self.is_whole, "no rows follow the end of a copy");
         if part.rows.is_empty() {
             self.is_whole = true;
         } else {
@@ -104,32 +106,36 @@ impl CopyWriter {
         self.is_whole
     }
 
-    /// Makes an object of what was taken since the last one. Takes a while.
+    /// Makes an object of what was taken since the last one. CPU-intensive.
     ///
     /// # Errors
     /// If it cannot be encrypted.
-    pub fn pack(&mut self, archive: &Archive) -> Result<Packed, Problem> {
+    pub fn pack(&mut self, archive: &Archive) -> Result<Upload, Problem> {
+        assert!(!self.blocks.is_empty(), "an object of a copy has rows");
         let number = self.copy.parts.len() as u64 + 1;
         let part = Part { cluster: self.copy.cluster.clone(), copy: self.copy.name.clone(), number };
         let (content, sum) = object::write(&part, self.level, &std::mem::take(&mut self.blocks), archive.key())?;
         self.filled = 0;
         self.copy.parts.push(sum);
         self.copy.bytes += content.len() as u64;
-        Ok(Packed { name: self.copy.part(number), content })
+        Ok(Upload { name: self.copy.part(number), content })
     }
 
     /// Makes the object that completes the copy, once all others are there.
     ///
     /// # Errors
     /// If it cannot be encrypted.
-    pub fn complete(self, archive: &Archive) -> Result<(Packed, Copy), Problem> {
+    pub fn complete(self, archive: &Archive) -> Result<(Upload, Copy), Problem> {
+        assert!(self.is_whole, "a copy is completed only after its last rows");
+        assert!(self.blocks.is_empty(), "all rows are in objects before a copy is completed");
         let (content, _) = object::write(&self.copy, self.level, &[], archive.key())?;
-        Ok((Packed { name: self.copy.object(COMPLETE), content }, self.copy))
+        Ok((Upload { name: self.copy.object(COMPLETE), content }, self.copy))
     }
 }
 
 impl Copy {
-    /// Whether the log up to there has all that this copy has. Parts behind a copy may be of earlier moments, which had waited for the store.
+    /// Whether the log up to there has all that this copy has. Parts behind a copy may be of earlier restore points,
+    /// which had waited for the store.
     pub(super) fn is_reached_by(&self, end: &End) -> bool {
         self.groups.iter().all(|(group, upto)| group.parse().ok().and_then(|group| end.upto(group)) >= Some(*upto))
     }
@@ -171,13 +177,13 @@ impl Archive {
         Ok(copies)
     }
 
-    /// The path of a part, for people.
+    /// The path of a part, for messages.
     pub(super) fn path_of_part_of_copy(&self, copy: &Copy, number: u64) -> PathBuf {
         self.path(&self.name(&copy.part(number)))
     }
 
-    /// The blocks of a part of a copy, which is the one that was written. Without the key of an encrypted one: none, and only its checksum was
-    /// compared.
+    /// The blocks of a part of a copy, which is the one that was written. Without the key of an encrypted one: none,
+    /// and only its checksum was compared.
     pub(super) async fn part_of_copy(&self, copy: &Copy, number: u64) -> Result<Vec<Block>, Problem> {
         let path = self.path_of_part_of_copy(copy, number);
         let part: Object<Part> =

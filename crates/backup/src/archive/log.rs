@@ -1,7 +1,8 @@
-//! The log of an archive: parts with numbers from 1 on, each of which names the one before.
+//! The archived log: a hash chain of parts numbered from 1, each with the checksum of the one before.
 //!
-//! A part has what all groups logged up to a moment. If that is too much for one object, there are several, and only the last one completes the
-//! moment. If something was never archived, the numbers go on, but a new *unbroken* log begins, and with it a full copy.
+//! A part has what all groups logged up to a restore point. If that is too much for one object, there are several, and
+//! only the last one completes the restore point. If something was never archived, the numbers go on, but a new
+//! *unbroken* log begins, and with it a full copy.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -10,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::object::{self, Block, Object};
-use super::{Archive, Listed, PART_BYTES, Packed};
+use super::{Archive, ListEntry, PART_BYTES, Upload};
 use crate::Problem;
 use crate::manifest::checksum;
 
@@ -24,7 +25,8 @@ pub struct Group {
     pub group: u32,
     /// The last index of its log.
     pub upto: u64,
-    /// The last index with a command, and the command's checksum: by these one sees whether a log is the one that was archived.
+    /// The last index with a command, and the command's checksum: by these one sees whether a log is the one that was
+    /// archived.
     pub last: u64,
     /// See `last`.
     pub xxh3: String,
@@ -41,9 +43,9 @@ pub struct End {
     pub unbroken_since: u64,
     /// The checksum of the part before; empty if it is the first one of an unbroken log.
     pub previous: String,
-    /// The moment, in nanoseconds since 1970.
+    /// The time of the restore point, in nanoseconds since 1970.
     pub taken_ns: i64,
-    /// Whether everything up to that moment is there, and not only a beginning.
+    /// Whether everything up to that restore point is there, and not only a beginning.
     pub is_complete: bool,
     /// All groups, in the order of their numbers.
     pub groups: Vec<Group>,
@@ -64,8 +66,8 @@ pub struct Next {
 }
 
 impl End {
-    /// Begins an unbroken log behind the part with this number, with groups as a full copy has them. Its first part has no commands: it claims
-    /// the number, so that whoever begins another one does not take it for the same.
+    /// Begins an unbroken log behind the part with this number, with groups as a full copy has them. Its first part has
+    /// no commands: it claims the number, so that whoever begins another one does not take it for the same.
     #[must_use]
     pub fn begin(cluster: &str, number: u64, groups: impl IntoIterator<Item = (u32, u64)>) -> Next {
         let groups = groups.into_iter().map(|(group, upto)| Group { group, upto, ..Group::default() });
@@ -97,10 +99,17 @@ impl Next {
     /// Adds commands of a group, after which it is archived up to this index.
     ///
     /// # Errors
-    /// If they cannot be read.
+    /// If they cannot be read, or do not lie in order between the archived position and `upto`.
     pub fn add(&mut self, group: u32, upto: u64, commands: bytes::Bytes) -> Result<(), Problem> {
         let block = Block { group, rows: commands };
-        let last = block.commands("the server's log".as_ref())?.pop();
+        let mut commands = block.commands("the server's log".as_ref())?;
+        let archived = self.end.upto(group).unwrap_or_default();
+        // Positions only rise. An error rather than an assertion, since the commands may come from another node.
+        let positions = [archived].into_iter().chain(commands.iter().map(|(index, _)| *index));
+        if !positions.clone().is_sorted_by(|one, next| one < next) || positions.max() > Some(upto) {
+            return Err(Problem::Incomplete("its log entries are out of order"));
+        }
+        let last = commands.pop();
         let place = self.end.groups.iter().position(|known| known.group >= group).unwrap_or(self.end.groups.len());
         if self.end.groups.get(place).is_none_or(|known| known.group != group) {
             self.end.groups.insert(place, Group { group, ..Group::default() });
@@ -115,6 +124,7 @@ impl Next {
             self.bytes += block.rows.len();
             self.blocks.push(block);
         }
+        assert_eq!(self.end.upto(group), Some(upto), "a group has one position in a part");
         Ok(())
     }
 
@@ -136,7 +146,7 @@ fn name(number: u64) -> String {
 }
 
 /// The number in the name of a part or folder.
-fn number(found: &Listed) -> Option<u64> {
+fn number(found: &ListEntry) -> Option<u64> {
     found.name.rsplit('/').next()?.parse().ok()
 }
 
@@ -157,16 +167,21 @@ impl Archive {
         Ok(None)
     }
 
-    /// Makes the next part of the log, which completes a moment or not. Takes a while. Answers where the log ends once it is created.
+    /// Makes the next part of the log, which completes a restore point or not. CPU-intensive. Returns where the log
+    /// ends once it is created.
     ///
     /// # Errors
     /// If it cannot be encrypted.
-    pub fn pack(&self, next: Next, (taken_ns, is_complete): (i64, bool), level: u32) -> Result<(Packed, End), Problem> {
+    pub fn pack(&self, next: Next, (taken_ns, is_complete): (i64, bool), level: u32) -> Result<(Upload, End), Problem> {
+        debug_assert!(
+            next.blocks.iter().all(|block| next.end.upto(block.group).is_some()),
+            "a part records the position of every group that it has commands of"
+        );
         // Clocks of two nodes differ; the log's time never runs back.
         let taken_ns = taken_ns.max(next.end.taken_ns);
         let end = End { taken_ns, is_complete, ..next.end };
         let (content, sum) = object::write(&end, level, &next.blocks, self.key())?;
-        Ok((Packed { name: name(end.number), content }, End { sum, ..end }))
+        Ok((Upload { name: name(end.number), content }, End { sum, ..end }))
     }
 
     /// A part of the log.
@@ -180,7 +195,7 @@ impl Archive {
         Ok(part)
     }
 
-    /// The path of a part, for people.
+    /// The path of a part, for messages.
     pub(super) fn path_of_part(&self, number: u64) -> PathBuf {
         self.path(&self.name(&name(number)))
     }
@@ -188,7 +203,7 @@ impl Archive {
     /// All parts from a number on, with their sizes.
     ///
     /// # Errors
-    /// If the store does not tell.
+    /// If the request to the object store fails.
     pub async fn parts_from(&self, first: u64) -> Result<BTreeMap<u64, u64>, Problem> {
         let mut parts = BTreeMap::new();
         for folder in self.list("log").await?.iter().filter_map(number).filter(|folder| *folder >= first / FOLDER) {

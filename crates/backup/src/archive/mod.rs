@@ -1,16 +1,19 @@
-//! An archive: full copies of a cluster, and everything that was logged between them. So one can restore to any of many moments.
+//! Continuous backup for point-in-time recovery. An archive is a set of objects in an object store: full copies of a
+//! cluster, and everything that was logged between them. A restore can stop at any restore point in that log.
 //!
 //! ```text
 //! mainstay-archive                           says what this is; the same in every archive
-//! CLUSTER/log/000012/000012345               a part of the log: what all groups logged up to a moment, or as much as fits of it
+//! CLUSTER/log/000012/000012345               a part of the log: what all groups logged up to a restore point, or as
+//!                                            much of it as fits
 //! CLUSTER/copies/2026-12-18T02-30-07Z-5c1e…/ a full copy
 //!     000000001 …                            its rows
 //!     complete                               written last; without it the copy does not count
 //! CLUSTER/released/000001                    the id of a cluster that was restored from this archive, and released
 //! ```
 //!
-//! Objects are created and never replaced, and numbers of the log have no gaps. So of two that write the next part only one succeeds, and
-//! the other looks again. How moments are found, and who writes, is not known here; nor is what a store is.
+//! Objects are created and never replaced, and numbers of the log have no gaps. So a conditional write lets only one of
+//! two concurrent writers create the next part, and the other re-reads the archive. How restore points are taken, which
+//! node writes, and how the object store is reached is not known here.
 
 mod compare;
 mod copies;
@@ -18,7 +21,7 @@ mod expire;
 mod log;
 mod object;
 mod restore;
-mod rivals;
+mod split_brain;
 mod store;
 mod times;
 mod verify;
@@ -30,16 +33,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
-pub use compare::{Compared, Stretch};
+pub use compare::{CopyPair, ReplayStats};
 pub use copies::{Copy, CopyWriter};
-pub use expire::Expired;
+pub use expire::ExpiryStats;
 pub use log::{End, Group, Next, checksum_of};
 pub use object::Block;
-pub use restore::{Moment, replay};
-pub use rivals::{Rival, Rivals};
-pub use store::{Listed, Store, StoreError};
+pub use restore::{RestorePoint, replay};
+pub use split_brain::{ConflictingCluster, SplitBrainCheck};
+pub use store::{ListEntry, Store, StoreError};
 pub use times::Span;
-pub use verify::Verified;
+pub use verify::ArchiveSummary;
 
 use crate::{Key, Problem};
 use object::Object;
@@ -52,14 +55,14 @@ const MARK_TEXT: &str = "This is an archive of Mainstay clusters: `mainstay back
 /// Objects are about this large.
 pub const PART_BYTES: usize = 16 << 20;
 
-/// An object that is to be created.
+/// An encoded object, ready to be uploaded.
 #[derive(Clone, Debug)]
-pub struct Packed {
+pub struct Upload {
     name: String,
     content: Bytes,
 }
 
-impl Packed {
+impl Upload {
     /// Its size.
     #[must_use]
     pub fn bytes(&self) -> u64 {
@@ -76,10 +79,12 @@ pub struct Archive {
 }
 
 impl Archive {
-    /// Opens the archive of a cluster to write to it. Makes it if it `is_new`. Answers also the copies that it has, and where its log ends.
+    /// Opens the archive of a cluster to write to it. Makes it if it `is_new`. Returns also the copies that it has, and
+    /// where its log ends.
     ///
     /// # Errors
-    /// If there is something else, or another key is needed; if the store does not answer, or does not keep what it has.
+    /// If there is something else, or another key is needed; if the store is unreachable, or ignores conditional
+    /// writes.
     pub async fn open(
         store: Arc<dyn Store>,
         cluster: &str,
@@ -101,7 +106,8 @@ impl Archive {
                 Err(error) => return Err(failed(error)),
             }
         }
-        // Two writers are told apart by this alone. The text is always the same, so nothing is lost where it does not hold.
+        // Check that the store honours conditional writes, the only fence between two writers. The text never changes,
+        // so a store that overwrites it loses nothing.
         match archive.store.create(MARK, MARK_TEXT.into()).await {
             Err(StoreError::Exists) => {}
             Err(error) => return Err(failed(error)),
@@ -155,7 +161,7 @@ impl Archive {
         self.key.as_deref()
     }
 
-    /// What people call an object.
+    /// The address of an object, for messages.
     fn path(&self, name: &str) -> PathBuf {
         PathBuf::from(self.store.address()).join(name)
     }
@@ -172,7 +178,7 @@ impl Archive {
     }
 
     /// What there is of this cluster in a folder.
-    async fn list(&self, folder: &str) -> Result<Vec<Listed>, Problem> {
+    async fn list(&self, folder: &str) -> Result<Vec<ListEntry>, Problem> {
         let folder = self.name(folder);
         self.store.list(&folder).await.map_err(|error| self.failed(&folder, &error))
     }
@@ -184,35 +190,36 @@ impl Archive {
         content.map(|content| object::read(&self.path(&name), &content, self.key())).transpose()
     }
 
-    /// Creates an object. Answers false if there is another one of that name. If it fails, it may be there all the same; the same object can be
-    /// created again.
+    /// Creates an object. Returns false if there is another one of that name. If it fails, it may be there anyway; the
+    /// same object can be created again.
     ///
     /// # Errors
-    /// If the store does not do it.
-    pub async fn create(&self, packed: &Packed) -> Result<bool, Problem> {
-        self.is_still_there().await?;
-        let is_ours = self.put(packed).await?;
-        self.is_still_there().await?;
+    /// If the request to the object store fails.
+    pub async fn create(&self, upload: &Upload) -> Result<bool, Problem> {
+        self.check_mounted().await?;
+        let is_ours = self.put(upload).await?;
+        self.check_mounted().await?;
         Ok(is_ours)
     }
 
-    /// Where a share is not mounted any more there is an empty directory, which would take every object, and hide it when the share is back.
-    async fn is_still_there(&self) -> Result<(), Problem> {
+    /// An unmounted network share leaves an empty directory, which would accept every object and hide it once the share
+    /// is mounted again.
+    async fn check_mounted(&self) -> Result<(), Problem> {
         let mark = self.store.size(MARK).await.map_err(|error| self.failed(MARK, &error))?;
         mark.map(drop).ok_or_else(|| Problem::NoArchive(self.path("")))
     }
 
-    async fn put(&self, Packed { name, content }: &Packed) -> Result<bool, Problem> {
+    async fn put(&self, Upload { name, content }: &Upload) -> Result<bool, Problem> {
         let name = self.name(name);
         let failed = |error: StoreError| self.failed(&name, &error);
         match self.store.create(&name, content.clone()).await {
-            // An answer that was lost is asked for again, and then it is our own that exists.
+            // After a lost response the retry finds our own object.
             Err(StoreError::Exists) => {
                 return Ok(self.store.read(&name).await.map_err(failed)?.as_ref() == Some(content));
             }
             created => created.map_err(failed)?,
         }
-        // What a store says that it has, it should have.
+        // Read back the size: some stores acknowledge a write and lose it.
         match self.store.size(&name).await.map_err(failed)? {
             Some(bytes) if bytes == content.len() as u64 => Ok(true),
             _ => Err(Problem::Lost(self.path(&name))),

@@ -1,10 +1,10 @@
-//! The form of all objects of an archive: a text that says what it is, and behind it blocks of rows or commands.
+//! The object format of an archive: a text header, followed by blocks of rows or commands.
 //!
 //! ```text
 //! # mainstay archive, checksum 3f…    of everything behind this line
 //! # signed 9a…                        only with a key: the text behind this line, by HMAC
 //! format = 1 …                        TOML, up to a zero byte
-//! blocks                              each behind its length in four bytes; compressed with LZ4, and then encrypted if there is a key
+//! blocks                              each after its length in four bytes; LZ4, then encrypted if there is a key
 //! ```
 //!
 //! Each object has a salt, and so keys, of its own. In a block, the number of a group comes first.
@@ -18,8 +18,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::encryption::{Cipher, Key, KeyInfo};
 use crate::manifest::checksum;
-use crate::seal::{Key, Seal, Sealed};
 use crate::{Problem, write};
 
 const FORMAT: u32 = 1;
@@ -39,7 +39,7 @@ pub struct Block {
     pub rows: Bytes,
 }
 
-/// What an object says of itself, whatever it holds.
+/// The header of every object.
 #[derive(Serialize, Deserialize)]
 struct Head<T> {
     format: u32,
@@ -48,7 +48,7 @@ struct Head<T> {
     /// The feature level of what it holds.
     level: u32,
     blocks: u64,
-    sealed: Option<Sealed>,
+    sealed: Option<KeyInfo>,
     content: T,
 }
 
@@ -70,19 +70,19 @@ pub struct Object<T> {
     /// Its checksum.
     pub sum: String,
     /// The key that it needs.
-    pub sealed: Option<Sealed>,
+    pub sealed: Option<KeyInfo>,
     count: u64,
     blocks: Bytes,
 }
 
-/// Makes an object. Answers its checksum, too.
+/// Makes an object. Returns its checksum, too.
 pub fn write(
     content: &impl Serialize,
     level: u32,
     blocks: &[Block],
     key: Option<&Key>,
 ) -> Result<(Bytes, String), Problem> {
-    let (sealed, seal) = key.map(Key::begin).transpose()?.unzip();
+    let (sealed, cipher) = key.map(Key::begin).transpose()?.unzip();
     let head = Head {
         format: FORMAT,
         release: env!("CARGO_PKG_VERSION").to_owned(),
@@ -92,8 +92,8 @@ pub fn write(
         content,
     };
     let mut text = toml::to_string(&head).map_err(|_| Problem::Incomplete("what it is cannot be written"))?;
-    if let Some(seal) = &seal {
-        text = format!("{SIGNED}{}\n{text}", seal.sign(&text));
+    if let Some(cipher) = &cipher {
+        text = format!("{SIGNED}{}\n{text}", cipher.sign(&text));
     }
     let mut body = Vec::with_capacity(text.len() + 1 + blocks.iter().map(|block| block.rows.len() / 2).sum::<usize>());
     body.put_slice(text.as_bytes());
@@ -101,8 +101,8 @@ pub fn write(
     for (number, Block { group, rows }) in (0..).zip(blocks) {
         let plain = [&group.to_be_bytes()[..], rows].concat();
         let mut block = write::pack(&plain).map_err(|_| Problem::Incomplete("a part is too large"))?;
-        if let Some(seal) = &seal {
-            seal.close(NO_GROUP, number, &mut block)?;
+        if let Some(cipher) = &cipher {
+            cipher.encrypt(NO_GROUP, number, &mut block)?;
         }
         body.put_u32(u32::try_from(block.len()).map_err(|_| Problem::Incomplete("a part is too large"))?);
         body.put_slice(&block);
@@ -111,7 +111,7 @@ pub fn write(
     Ok(([format!("{HEAD}{sum}\n").as_bytes(), &body].concat().into(), sum))
 }
 
-/// Reads what an object is. `path` names it for people.
+/// Reads what an object is. `path` names it in messages.
 pub fn read<T: DeserializeOwned>(path: &Path, object: &Bytes, key: Option<&Key>) -> Result<Object<T>, Problem> {
     let damaged = |reason: &str| Problem::damaged(path, reason);
     let end = object.iter().position(|byte| *byte == b'\n').ok_or_else(|| damaged("its checksum is wrong"))?;
@@ -121,24 +121,24 @@ pub fn read<T: DeserializeOwned>(path: &Path, object: &Bytes, key: Option<&Key>)
         return Err(damaged("its checksum is wrong"));
     }
     let end = body.iter().position(|byte| *byte == 0).ok_or_else(|| damaged("it ends too early"))?;
-    let text = std::str::from_utf8(&body[..end]).map_err(|_| damaged("it is no text"))?;
+    let text = std::str::from_utf8(&body[..end]).map_err(|_| damaged("it is not valid UTF-8"))?;
     let unreadable = |error: toml::de::Error| Problem::damaged(path, error.message().to_owned());
     let Version { format, release, level } = toml::from_str(text).map_err(unreadable)?;
     if format > FORMAT || level > features::NEWEST {
         return Err(Problem::TooNew { path: path.to_owned(), release });
     }
     let Head { blocks: count, sealed, content, .. } = toml::from_str(text).map_err(unreadable)?;
-    if let Some(seal) = seal_of(path, sealed.as_ref(), key)? {
+    if let Some(cipher) = cipher_of(path, sealed.as_ref(), key)? {
         let signed = text.strip_prefix(SIGNED).and_then(|text| text.split_once('\n'));
-        if signed.is_none_or(|(signature, text)| seal.sign(text) != signature) {
-            return Err(damaged("somebody changed it who does not have the key"));
+        if signed.is_none_or(|(signature, text)| cipher.sign(text) != signature) {
+            return Err(damaged("its signature is invalid, so it was modified without the key"));
         }
     }
     Ok(Object { content, level, sum, sealed, count, blocks: body.slice(end + 1..) })
 }
 
 /// The keys of an object, if it has some and its key was given.
-fn seal_of(path: &Path, sealed: Option<&Sealed>, key: Option<&Key>) -> Result<Option<Seal>, Problem> {
+fn cipher_of(path: &Path, sealed: Option<&KeyInfo>, key: Option<&Key>) -> Result<Option<Cipher>, Problem> {
     let path = path.to_owned();
     match (sealed, key) {
         (None, None) | (Some(_), None) => Ok(None),
@@ -146,15 +146,15 @@ fn seal_of(path: &Path, sealed: Option<&Sealed>, key: Option<&Key>) -> Result<Op
         (Some(sealed), Some(key)) if sealed.key != key.name() => {
             Err(Problem::OtherKey { path, key: sealed.key.clone(), given: key.name() })
         }
-        (Some(sealed), Some(key)) => Seal::of(key, sealed).map(Some),
+        (Some(sealed), Some(key)) => Cipher::of(key, sealed).map(Some),
     }
 }
 
 impl<T> Object<T> {
     /// Its blocks, decrypted and decompressed.
     pub fn blocks(&self, path: &Path, key: Option<&Key>) -> Result<Vec<Block>, Problem> {
-        let seal = seal_of(path, self.sealed.as_ref(), key)?;
-        if let (Some(sealed), None) = (&self.sealed, &seal) {
+        let cipher = cipher_of(path, self.sealed.as_ref(), key)?;
+        if let (Some(sealed), None) = (&self.sealed, &cipher) {
             return Err(Problem::NeedsKey { path: path.to_owned(), key: sealed.key.clone() });
         }
         let damaged = || Problem::damaged(path, "a part of it cannot be read");
@@ -163,8 +163,8 @@ impl<T> Object<T> {
             let length = u32::from_be_bytes(*rest.first_chunk().ok_or_else(damaged)?) as usize;
             let block = rest.get(4..4 + length).ok_or_else(damaged)?.to_vec();
             rest = rest.slice(4 + length..);
-            let block = match &seal {
-                Some(seal) => seal.open(NO_GROUP, blocks.len() as u64, block),
+            let block = match &cipher {
+                Some(cipher) => cipher.decrypt(NO_GROUP, blocks.len() as u64, block),
                 None => Some(block),
             };
             let plain = Bytes::from(block.and_then(|block| write::unpack(&block, BLOCK_MAX)).ok_or_else(damaged)?);

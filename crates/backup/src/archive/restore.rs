@@ -1,4 +1,4 @@
-//! Makes the stores of a new cluster out of a full copy and the log behind it.
+//! Point-in-time recovery: builds the stores of a new cluster from a full copy and the log after it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,12 +17,12 @@ const AHEAD: usize = 4;
 /// Commands that are applied together, as in a server.
 const BATCH: usize = 256;
 
-/// A moment that an archive has.
+/// A consistent state of the whole cluster that an archive can restore.
 #[derive(Clone, Debug)]
-pub struct Moment {
-    /// Where to begin.
+pub struct RestorePoint {
+    /// The full copy to start from.
     pub copy: Copy,
-    /// Up to which part of the log to go on. That of the copy: it is the moment itself.
+    /// The last part of the log to replay; `copy.after` if the copy itself is the restore point.
     pub last: u64,
     /// In nanoseconds since 1970.
     pub taken_ns: i64,
@@ -33,11 +33,11 @@ pub struct Moment {
 }
 
 impl Archive {
-    /// The last moment that is not later than a time, or the last one of all.
+    /// The last restore point that is not later than a time, or the last one of all.
     ///
     /// # Errors
     /// If the archive does not have that time, or cannot be read.
-    pub async fn moment(&self, at_ns: Option<i64>) -> Result<Moment, Problem> {
+    pub async fn restore_point(&self, at_ns: Option<i64>) -> Result<RestorePoint, Problem> {
         let at_ns = at_ns.unwrap_or(i64::MAX);
         let copies = self.copies().await?;
         let first = copies.first().ok_or_else(|| Problem::NoCopy(self.path(self.cluster())))?;
@@ -48,7 +48,7 @@ impl Archive {
             return Err(Problem::NeedsKey { path: self.path(self.cluster()), key: key.clone() });
         }
         let parts: Vec<u64> = self.parts_from(copy.after + 1).await?.into_keys().collect();
-        // Times grow with the numbers.
+        // Binary search: times rise with the part numbers.
         let (mut reached, mut beyond) = (0, parts.len());
         while reached < beyond {
             let middle = usize::midpoint(reached, beyond);
@@ -60,8 +60,8 @@ impl Archive {
             }
         }
         let newest = parts.last().copied().unwrap_or(copy.after);
-        let mut moment =
-            Moment { copy: copy.clone(), last: copy.after, taken_ns: copy.taken_ns, level: copy.level, newest };
+        let mut point =
+            RestorePoint { copy: copy.clone(), last: copy.after, taken_ns: copy.taken_ns, level: copy.level, newest };
         for last in parts.iter().take(reached).rev() {
             let part = self.part(*last).await?;
             if !copy.is_reached_by(&part.content) {
@@ -69,39 +69,42 @@ impl Archive {
             }
             if part.content.is_complete {
                 let taken_ns = part.content.taken_ns.max(copy.taken_ns);
-                moment = Moment { last: *last, taken_ns, level: part.level, ..moment };
+                point = RestorePoint { last: *last, taken_ns, level: part.level, ..point };
                 break;
             }
         }
         if let Some(next) = parts.get(reached)
             && self.part(*next).await?.content.unbroken_since != copy.unbroken_since
-            && at_ns > moment.taken_ns
+            && at_ns > point.taken_ns
             && at_ns != i64::MAX
         {
             let later = copies.iter().find(|later| later.taken_ns > at_ns).map(|later| later.taken_ns);
-            return Err(Problem::Gap { from_ns: moment.taken_ns, to_ns: later });
+            return Err(Problem::Gap { from_ns: point.taken_ns, to_ns: later });
         }
-        Ok(moment)
+        assert!((copy.after..=newest).contains(&point.last), "a restore point is between its copy and the last part");
+        assert!(point.taken_ns >= copy.taken_ns, "a restore point is not older than its full copy");
+        Ok(point)
     }
 }
 
-/// Fills the stores of a new cluster's first node with what a cluster had at a moment. Answers how many commands were applied to the full copy.
+/// Fills the stores of a new cluster's first node with what a cluster had at a restore point. Returns how many commands
+/// were applied to the full copy.
 ///
 /// # Errors
 /// If the archive cannot be read, or the stores cannot be written or are not empty. Then they are of no use.
-pub async fn replay(archive: &Archive, moment: &Moment, first: FirstNode<'_>) -> Result<u64, Problem> {
-    let copy = &moment.copy;
-    let (end, applied) = match replay_log(archive, moment, &first, &Verdicts::default()).await {
+pub async fn replay(archive: &Archive, point: &RestorePoint, first: FirstNode<'_>) -> Result<u64, Problem> {
+    let copy = &point.copy;
+    let (end, applied) = match replay_log(archive, point, &first, &Verdicts::default()).await {
         Ok(replayed) => replayed,
         Err(problem) => {
-            let verdicts = Verdicts::read(archive, copy, moment.newest).await.ok_or(problem)?;
+            let verdicts = Verdicts::read(archive, copy, point.newest).await.ok_or(problem)?;
             first.clear()?;
-            replay_log(archive, moment, &first, &verdicts).await?
+            replay_log(archive, point, &first, &verdicts).await?
         }
     };
-    let mut taken_ns = moment.taken_ns;
+    let mut taken_ns = point.taken_ns;
     for group in &end.groups {
-        // A leader's clock may have been ahead of that by which the moment was named.
+        // A leader's clock may have been ahead of that which dated the restore point.
         taken_ns = taken_ns.max(first.settle(group.group)?);
     }
     let of = RestoredRecord {
@@ -109,31 +112,32 @@ pub async fn replay(archive: &Archive, moment: &Moment, first: FirstNode<'_>) ->
         taken_ns,
         released_ns: 0,
         archive: archive.store.address().to_owned(),
-        archive_end: moment.newest,
+        archive_end: point.newest,
     };
     end.groups.iter().try_for_each(|group| first.begin(group.group, group.upto, &of))?;
     first.finish()?;
     Ok(applied)
 }
 
-/// Takes the rows of a moment's full copy and applies the log. Answers where it ends, and how many commands it had.
+/// Takes the rows of a restore point's full copy and applies the log. Returns where it ends, and how many commands it
+/// had.
 async fn replay_log(
     archive: &Archive,
-    moment: &Moment,
+    point: &RestorePoint,
     first: &FirstNode<'_>,
     verdicts: &Verdicts,
 ) -> Result<(End, u64), Problem> {
-    read_rows(archive, &moment.copy, async |_, rows| Ok(first.take_unsettled(rows)?)).await?;
+    read_rows(archive, &point.copy, async |_, rows| Ok(first.take_unsettled(rows)?)).await?;
     let mut applied = 0;
-    let end = read_log(archive, &moment.copy, moment.last, async |group, commands| {
+    let end = read_log(archive, &point.copy, point.last, async |group, commands| {
         applied += commands.len() as u64;
         Ok(first.apply(group, commands, verdicts.of(group))?)
     });
     Ok((end.await?, applied))
 }
 
-/// The entries that each group discarded. A binary with a fix would apply them, and then fail at the group's verdict. They are rare, so the
-/// log is searched for them only after a replay has failed.
+/// The entries that each group discarded. A binary with a fix would apply them, and then fail at the group's verdict.
+/// They are rare, so the log is searched for them only after a replay has failed.
 #[derive(Default)]
 pub(super) struct Verdicts(BTreeMap<u32, BTreeSet<u64>>);
 
@@ -173,8 +177,8 @@ pub(super) async fn read_rows(
     Ok(())
 }
 
-/// Gives the commands that were logged after a full copy to `apply`, up to a part of the log, some of one group at a time. Answers how far all
-/// groups are then.
+/// Gives the commands that were logged after a full copy to `apply`, up to a part of the log, some of one group at a
+/// time. Returns how far all groups are then.
 pub(super) async fn read_log(
     archive: &Archive,
     copy: &Copy,

@@ -1,9 +1,9 @@
-//! To which times one can restore.
+//! Recovery windows: the time spans that point-in-time recovery can reach.
 
 use super::{Archive, Copy, End};
 use crate::Problem;
 
-/// One can restore to any time in it.
+/// A recovery window: a restore can target any time in it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span {
     /// The first one, in nanoseconds since 1970.
@@ -13,7 +13,7 @@ pub struct Span {
 }
 
 impl Archive {
-    /// To which times one can restore, oldest first. `copies`: as [`Archive::copies`] says.
+    /// The recovery windows, oldest first. `copies`: as [`Archive::copies`] says.
     ///
     /// # Errors
     /// If something cannot be read.
@@ -27,7 +27,8 @@ impl Archive {
                 Some(next) if !is_broken => next.taken_ns,
                 // A log may break before it has come up to its last copy.
                 _ => {
-                    self.last_moment(copy, later.find(|later| later.unbroken_since != copy.unbroken_since), end).await?
+                    self.last_restore_point(copy, later.find(|later| later.unbroken_since != copy.unbroken_since), end)
+                        .await?
                 }
             };
             match spans.last_mut().filter(|last| last.to_ns >= copy.taken_ns) {
@@ -38,8 +39,9 @@ impl Archive {
         Ok(spans)
     }
 
-    /// The last moment that is reached from a copy, whose unbroken log ends before that of `next` begins, or goes on to the end.
-    async fn last_moment(&self, copy: &Copy, next: Option<&Copy>, end: Option<&End>) -> Result<i64, Problem> {
+    /// The last restore point that is reached from a copy, whose unbroken log ends before that of `next` begins, or
+    /// goes on to the end.
+    async fn last_restore_point(&self, copy: &Copy, next: Option<&Copy>, end: Option<&End>) -> Result<i64, Problem> {
         let mut last = match (next, end) {
             (Some(next), _) => next.unbroken_since.saturating_sub(1),
             (None, Some(end)) => end.number,

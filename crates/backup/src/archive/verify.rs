@@ -1,17 +1,17 @@
-//! Reads all of an archive, and says what it has.
+//! Archive verification: reads every object, checks checksums and the chain of log parts, and summarizes the content.
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::{Archive, Span};
 use crate::Problem;
 
-/// Objects that are read at one time.
+/// Objects that are read concurrently.
 const AHEAD: usize = 4;
 
-/// What a whole archive has.
+/// What an intact archive contains.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Verified {
-    /// To which times one can restore.
+pub struct ArchiveSummary {
+    /// The recovery windows.
     pub spans: Vec<Span>,
     /// Full copies.
     pub copies: usize,
@@ -28,7 +28,7 @@ impl Archive {
     ///
     /// # Errors
     /// If one is missing or damaged.
-    pub async fn verify(&self) -> Result<Verified, Problem> {
+    pub async fn verify(&self) -> Result<ArchiveSummary, Problem> {
         let copies = self.copies().await?;
         for copy in &copies {
             let parts = stream::iter(1..=copy.parts.len() as u64).map(|number| self.part_of_copy(copy, number));
@@ -54,7 +54,7 @@ impl Archive {
             before = Some(part.sum);
         }
         let end = self.end().await?;
-        Ok(Verified {
+        Ok(ArchiveSummary {
             spans: self.spans(&copies, end.as_ref()).await?,
             copies: copies.len(),
             parts: parts.len(),

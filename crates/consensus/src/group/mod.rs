@@ -10,7 +10,7 @@ mod network;
 mod peer_calls;
 mod reads;
 mod rebuild;
-pub(crate) mod still;
+pub(crate) mod write_barrier;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -45,7 +45,7 @@ use members::is_only_member;
 use network::{Cut, Network, Sent};
 use peer_calls::PeerCalls;
 use reads::Readers;
-use still::Stillness;
+use write_barrier::BarrierState;
 
 type Handle<R, M> = Raft<Types<R, <M as Machine>::Reply>, Applier<R, M>>;
 
@@ -79,7 +79,7 @@ pub(crate) struct Inner<R: Runtime, M: Machine> {
     pub changes: Arc<Changes>,
     pub readers: Readers,
     pub quiescence: Arc<Quiescence<R>>,
-    pub stillness: Stillness<R>,
+    pub barrier: BarrierState<R>,
     /// What comes after this entry is kept for an archive.
     archived: AtomicU64,
     meter: GroupMeter,
@@ -198,7 +198,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             changes,
             readers: Readers::default(),
             quiescence: Arc::new(Quiescence::new()),
-            stillness: Stillness::new(),
+            barrier: BarrierState::new(),
             archived: AtomicU64::new(archive::NOTHING),
             meter: GroupMeter::new(),
             pending: AtomicUsize::new(0),
@@ -294,7 +294,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             return Err(Error::TooLarge { bytes: data.len(), limit: PROPOSAL_BYTES_MAX });
         }
         let _pending = Pending::admit(inner, data.len())?;
-        let _proposing = inner.stillness.proposing().await;
+        let _in_flight = inner.barrier.begin_proposal().await;
         self.wake().await?;
         let (trace, _traced) = Trace::current();
         match inner.raft.client_write(Command(data, trace)).await {

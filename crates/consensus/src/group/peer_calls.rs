@@ -21,7 +21,7 @@ use crate::group::members::is_only_member;
 use crate::group::network::{Acknowledged, Sent};
 use crate::leadership::Changes;
 use crate::log::group_log::GroupLog;
-use crate::log::{SYNC_MAX, Spare, Syncs};
+use crate::log::{DiskReserve, SYNC_MAX, Syncs};
 use crate::peer::{Answer, Peers, WeakPeers};
 use crate::state::applier::Applier;
 use crate::state::digests::{self, Digests};
@@ -51,7 +51,7 @@ pub(crate) struct PeerCalls<R: Runtime, M: Machine> {
     log: Arc<GroupLog>,
     /// How long the node's disk takes.
     syncs: Arc<Syncs<R>>,
-    spare: Arc<Spare>,
+    disk_reserve: Arc<DiskReserve>,
     sent: Arc<Sent<R>>,
     /// The last entry that this replica reported as durable to a leader.
     confirmed: Arc<Acknowledged>,
@@ -83,7 +83,7 @@ impl<R: Runtime, M: Machine> Clone for PeerCalls<R, M> {
             raft: raft.clone(),
             log: self.log.clone(),
             syncs: self.syncs.clone(),
-            spare: self.spare.clone(),
+            disk_reserve: self.disk_reserve.clone(),
             sent: self.sent.clone(),
             confirmed: self.confirmed.clone(),
             machine: machine.clone(),
@@ -242,7 +242,11 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
             raft: inner.raft.clone(),
             log: inner.log.clone(),
             syncs: inner.node_log.syncs().clone(),
-            spare: if inner.config.is_vital { Arc::default() } else { inner.node_log.spare().clone() },
+            disk_reserve: if inner.config.ignores_disk_reserve {
+                Arc::default()
+            } else {
+                inner.node_log.disk_reserve().clone()
+            },
             sent: inner.sent.clone(),
             confirmed: Arc::default(),
             machine: inner.machine.clone(),
@@ -291,7 +295,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
             self.quiescence.wake();
         }
         if !append.entries.is_empty() {
-            self.spare.take(bytes)?;
+            self.disk_reserve.take(bytes)?;
         }
         let (vote, prev) = (append.vote, append.prev);
         let last = append.entries.last().map(|entry| entry.log_id).or(prev);
@@ -391,13 +395,13 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         let mut incoming = self.incoming.try_lock().map_err(|_| "another state is being installed".to_owned())?;
         *incoming = None;
         self.write(install::discard(self.group)).await.map_err(said)?;
-        self.spare.take(0)?;
+        self.disk_reserve.take(0)?;
         *incoming = Some(Incoming::new(from, transfer, position).map_err(said)?);
         Ok(snapshot::answer(&vote))
     }
 
     async fn part(self, from: u64, body: Bytes) -> Result<Bytes, String> {
-        self.spare.take(body.len())?;
+        self.disk_reserve.take(body.len())?;
         let part = Part::decode(body).map_err(said)?;
         let mut incoming = self.incoming.lock().await;
         let known = incoming.as_mut().filter(|known| (known.from, known.transfer) == (from, part.transfer));

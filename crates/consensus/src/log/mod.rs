@@ -5,11 +5,11 @@
 //! were queued, so none is ever durable before an earlier one. How far a group's log is committed is only a hint: of
 //! several such hints in a batch the last one is written, and a hint alone causes no sync.
 
+mod disk_reserve;
 pub(crate) mod group_log;
 pub(crate) mod health;
 mod queue;
 pub(crate) mod spans;
-mod spare;
 mod tail;
 
 use std::collections::BTreeSet;
@@ -27,10 +27,10 @@ use tokio::sync::mpsc;
 
 use crate::metrics::LogMeter;
 use crate::wire::vote_limit::VOTE_WITHIN;
+pub use disk_reserve::DiskReserve;
 use group_log::GroupLog;
 use health::Health;
 use queue::{Item, Queue, Queued};
-pub use spare::Spare;
 
 /// Operations, and bytes of them, in one batch.
 const BATCH_OPERATIONS: usize = 1024;
@@ -48,7 +48,7 @@ pub struct Log<R: Runtime> {
     queue: Queue,
     counters: Arc<Counters>,
     syncs: Arc<Syncs<R>>,
-    spare: Arc<Spare>,
+    disk_reserve: Arc<DiskReserve>,
     runtime: PhantomData<fn() -> R>,
 }
 
@@ -59,7 +59,7 @@ impl<R: Runtime> Clone for Log<R> {
             queue: self.queue.clone(),
             counters: self.counters.clone(),
             syncs: self.syncs.clone(),
-            spare: self.spare.clone(),
+            disk_reserve: self.disk_reserve.clone(),
             runtime: PhantomData,
         }
     }
@@ -89,7 +89,7 @@ impl<R: Runtime> Log<R> {
         let (queue, receiver) = Queue::new();
         let (counters, syncs) = (Arc::<Counters>::default(), Arc::new(Syncs::new()));
         drop(R::spawn(Writer::new(store.clone(), receiver, counters.clone(), syncs.clone()).run()));
-        Self { store, queue, counters, syncs, spare: Arc::default(), runtime: PhantomData }
+        Self { store, queue, counters, syncs, disk_reserve: Arc::default(), runtime: PhantomData }
     }
 
     /// Returns when everything queued before is durable.
@@ -114,8 +114,8 @@ impl<R: Runtime> Log<R> {
 
     /// How much the node may still store of what its leaders send.
     #[must_use]
-    pub fn spare(&self) -> &Arc<Spare> {
-        &self.spare
+    pub fn disk_reserve(&self) -> &Arc<DiskReserve> {
+        &self.disk_reserve
     }
 
     /// How long syncs take at present.

@@ -21,11 +21,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use mainstay_base::Certificate;
+use mainstay_base::sync::lock;
 use mainstay_runtime::{AsyncRuntime, Instant, Runtime};
 use tokio::sync::{Notify, Semaphore};
 
@@ -200,10 +201,6 @@ impl<R: Runtime> Clone for Peers<R> {
     fn clone(&self) -> Self {
         Self(self.0.clone())
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl<R: Runtime> Peers<R> {

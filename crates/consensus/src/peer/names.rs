@@ -5,8 +5,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use mainstay_base::Certificate;
-
-use super::lock;
+use mainstay_base::sync::lock;
 
 /// Keys that are remembered of each node.
 const KEYS_MAX: usize = 8;
@@ -45,7 +44,7 @@ impl Names {
         self.changes.load(Ordering::Acquire)
     }
 
-    /// Whether a node may use a certificate. A node that nobody knows yet may use any that the nodes' authority has signed: it can only be a new
+    /// Whether a node may use a certificate. A node that nobody knows yet may use any that the nodes' CA has signed: it can only be a new
     /// one, since ids are random. The reason of a refusal tells the cure.
     pub fn check(&self, node: u64, certificate: &Certificate) -> Result<(), String> {
         let known = lock(&self.known).get(&node).cloned();

@@ -14,4 +14,4 @@ mod group;
 mod peers;
 mod proven_peers;
 mod quarantine;
-mod still;
+mod write_barrier;

@@ -386,7 +386,7 @@ pub(crate) fn leave(tx: &mut Transaction<'_>, run: &Run) -> Answer<()> {
     Ok(())
 }
 
-/// Takes back the starts that are not recorded, of a run that makes way for a reset: its other children live on.
+/// Takes back the starts that are not recorded, of a run that a reset supersedes: its other children live on.
 pub(crate) fn withdraw_starts(tx: &mut Transaction<'_>, run: &Run) -> Answer<()> {
     let namespace_id = tx.entity.namespace_id.clone();
     for child in all(tx, run)? {

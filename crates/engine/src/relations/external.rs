@@ -64,15 +64,15 @@ fn send(tx: &mut Transaction<'_>, run: &Run, workflow_id: &str, initiated_event_
     tx.put(numbered(Table::External, run.id, initiated_event_id), &pending);
 }
 
-/// A closing run no longer waits for outcomes. What it sent arrives all the same, unless it makes way for a reset: the new run sends again
+/// A closing run no longer waits for outcomes. What it sent arrives all the same, unless a reset supersedes it: the new run sends again
 /// what it still means.
-pub(crate) fn drop_pending(tx: &mut Transaction<'_>, run: &mut Run, makes_way: bool) -> Answer<()> {
+pub(crate) fn drop_pending(tx: &mut Transaction<'_>, run: &mut Run, is_superseded: bool) -> Answer<()> {
     // Most runs wait for nobody, and a scan costs more than a read.
     if run.record.external_signal_count == 0 && run.record.external_cancel_count == 0 {
         return Ok(());
     }
     for pending in tx.scan_records::<ExternalRecord>(Table::External, run.id)? {
-        if makes_way || !tx.has(features::MESSAGES_OUTLIVE_RUNS) {
+        if is_superseded || !tx.has(features::MESSAGES_OUTLIVE_RUNS) {
             tx.remove_message(MessageId { source_slot: tx.slot(), sequence: pending.sequence });
         }
         tx.delete(numbered(Table::External, run.id, pending.initiated_event_id));

@@ -25,7 +25,7 @@ const MILLI: i64 = 1_000_000;
 const AHEAD_MAX_MILLIS: i64 = 60_000;
 
 impl Schedule {
-    /// Starts what the overlap policies let start, and asks what runs to make way.
+    /// Starts what the overlap policies let start, and cancels or terminates what is running if they say so.
     pub(super) fn work_off(&mut self, tx: &mut Transaction<'_>) -> Answer<()> {
         if self.workflow().is_none() {
             self.record.buffered.clear();

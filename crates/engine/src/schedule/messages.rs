@@ -59,7 +59,7 @@ pub(crate) fn start_workflow(tx: &mut Transaction<'_>, message: &StartScheduled)
     Ok(MessageOutcome { outcome: Some(Outcome::ScheduledStarted(ScheduledStarted { run_id })) })
 }
 
-/// At the workflow: make way. The chain's current run is meant.
+/// At the workflow: cancel or terminate it. The chain's current run is meant.
 pub(crate) fn stop_workflow(tx: &mut Transaction<'_>, message: &StopScheduled) -> Answer<MessageOutcome> {
     let execution = WorkflowExecution { workflow_id: tx.entity.workflow_id.clone(), run_id: String::new() };
     match message.stop() {

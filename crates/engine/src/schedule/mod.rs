@@ -1,13 +1,15 @@
 //! Schedules: entities of their own that start workflows at the times of a spec.
 //!
-//! A schedule has two rows (what people defined, and what changes as it acts), one more if it was patched, one timer row for its next
-//! time, and a row in the list of schedules. It knows calendars through `mainstay-calendar`, and workflows only by message: it asks one
-//! to start, learns its run id or that it did not, asks it to make way, and hears of the close of the last run of its chain.
+//! A schedule has two rows (what people defined, and what changes as it acts), one more if it was patched, one timer
+//! row for its next time, and a row in the list of schedules. It knows calendars through `mainstay-calendar`, and
+//! workflows only by message: it asks one to start, learns its run id or that it did not, cancels or terminates it, and
+//! hears of the close of the last run of its chain.
 //!
 //! (Rules: docs/internals/temporal-semantics.md, "Schedules".)
 //!
-//! Each transition ends in `Schedule::go_on`: times that have come are buffered, the buffer is worked off as the overlap
-//! policies say, and the timer is set to what comes next. So no command and no message needs to know what follows from it.
+//! Each transition ends in `Schedule::go_on`: times that have come are buffered, the buffer is worked off as the
+//! overlap policies say, and the timer is set to what comes next. So no command and no message needs to know what
+//! follows from it.
 
 mod actions;
 mod clock;

@@ -14,7 +14,7 @@ pub(super) struct Decision {
     pub(super) kept: Vec<BufferedAction>,
     /// So many are dropped.
     pub(super) skipped: i64,
-    /// How what runs must make way.
+    /// Whether the running workflows are cancelled or terminated.
     pub(super) stop: ScheduleStop,
 }
 
@@ -47,7 +47,7 @@ pub(super) fn decide(buffered: Vec<BufferedAction>, is_running: bool, default: O
                 decision.stop = decision.stop.max(stop);
                 decision.kept.push(action);
             }
-            // What would have to make way has not started yet: it never does.
+            // What would be cancelled or terminated has not started yet: it never does.
             Overlap::CancelOther | Overlap::TerminateOther => decision.alone = Some(action),
             _ => decision.skipped += 1,
         }

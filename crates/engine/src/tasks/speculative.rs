@@ -2,7 +2,7 @@
 //!
 //! Such a task lives in the leader's memory. Its Scheduled and Started events are foreseen from its record, and written with the
 //! times and sizes that the worker was shown: when it completes with more than rejections, when it fails, or just before an event
-//! from outside, which makes a normal task of it. A command carries the record of the task that its leader holds; apply believes
+//! from outside, which makes a normal task of it. A command carries the record of the task that its leader holds; apply trusts
 //! it only if it fits the run: nothing was written since, and no later task is over.
 //!
 //! (Rules: docs/internals/temporal-semantics.md, "Speculative workflow tasks".)

@@ -35,7 +35,7 @@ pub(crate) fn import(tx: &mut Transaction<'_>, command: &ImportWorkflow) -> Answ
     let id = tx.new_run_id();
     let mut replayed = replayed(tx, id, &past)?;
     check(tx, &replayed)?;
-    make_way(tx, command, &replayed.run)?;
+    supersede_open_run(tx, command, &replayed.run)?;
     let open = replayed.run.record.workflow_task.take();
     let task = open.unwrap_or_else(|| workflow_task::new_task(&replayed.run.record, tx.now(), 1));
     reset::fail_task(tx, &mut replayed.run, task, past.run_id, &command.reason);
@@ -103,7 +103,7 @@ fn receiver(initiated: &Initiated) -> &str {
 
 /// The run that is open now ends, if that is wanted. If it is what has become of the same workflow, its children live on and its parent hears
 /// nothing, as with a reset.
-fn make_way(tx: &mut Transaction<'_>, command: &ImportWorkflow, past: &Run) -> Answer<()> {
+fn supersede_open_run(tx: &mut Transaction<'_>, command: &ImportWorkflow, past: &Run) -> Answer<()> {
     let Some(execution) = tx.execution()? else { return Ok(()) };
     let mut current = Run::load(tx, &execution.current_run_id)?;
     if !current.is_open() {

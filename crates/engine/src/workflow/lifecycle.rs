@@ -161,19 +161,19 @@ pub(crate) struct Closing {
     pub(crate) status: Status,
     /// What the parent is told; nothing if another run follows.
     pub(crate) report: Option<child_closed::Close>,
-    /// For a reset, which goes on with the children that are known to have started.
-    pub(crate) makes_way: bool,
+    /// A reset supersedes the run, and continues with the children that are known to have started.
+    pub(crate) is_superseded: bool,
 }
 
 impl Closing {
     /// The last run of its chain closes.
     pub(crate) fn last(status: Status, report: child_closed::Close) -> Self {
-        Self { status, report: Some(report), makes_way: false }
+        Self { status, report: Some(report), is_superseded: false }
     }
 
     /// Another run follows.
     pub(crate) fn followed(status: Status) -> Self {
-        Self { status, report: None, makes_way: false }
+        Self { status, report: None, is_superseded: false }
     }
 }
 
@@ -194,8 +194,8 @@ pub(crate) fn close(tx: &mut Transaction<'_>, run: &mut Run, closing: Closing) -
         run.record.run_timer_ns = 0;
     }
     drop_pending(tx, run)?;
-    external::drop_pending(tx, run, closing.makes_way)?;
-    if closing.makes_way {
+    external::drop_pending(tx, run, closing.is_superseded)?;
+    if closing.is_superseded {
         children::withdraw_starts(tx, run)?;
     } else {
         children::leave(tx, run)?;
@@ -272,7 +272,7 @@ pub(crate) fn terminate(tx: &mut Transaction<'_>, run: &mut Run, how: Terminatio
     run.write(tx, event.with_links(how.links));
     let mut closing = Closing::last(Status::Terminated, child_closed::Close::Terminated(Default::default()));
     if how.by_reset {
-        closing = Closing { report: None, makes_way: true, ..closing };
+        closing = Closing { report: None, is_superseded: true, ..closing };
     }
     close(tx, run, closing)
 }

@@ -35,7 +35,7 @@ use crate::workflow::options;
 use crate::workflow::replay::{Initiated, Replayed};
 use crate::{Answer, Error, reply_of};
 
-/// Who terminates a run that makes way for a reset.
+/// Who terminates a run that a reset supersedes.
 pub const RESETTER: &str = "history-resetter";
 /// Request id of a workflow task that nobody polled.
 const NO_POLL: &str = "emptyUuid";
@@ -141,7 +141,7 @@ fn inherit(tx: &Transaction<'_>, base: &Run, run: &mut Run, finish: i64) {
     run.record.scheduled_by.clone_from(&base.record.scheduled_by);
 }
 
-/// The current run makes way.
+/// The current run is superseded.
 fn end_current(tx: &mut Transaction<'_>, reason: &str) -> Answer<()> {
     let mut current = Run::load(tx, "")?;
     if !current.is_open() {

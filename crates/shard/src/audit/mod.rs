@@ -4,7 +4,7 @@
 //! It goes through the rows in the order of their keys and looks up what they belong to, so its memory does not grow with the shard.
 
 mod indexes;
-mod mend;
+mod repair;
 mod runs;
 
 use std::collections::BTreeSet;

@@ -56,7 +56,7 @@ pub fn check_dead(disk: &Disk, table: &Placement) {
 ///
 /// # Panics
 /// As above.
-pub fn check_moment(state: &Arc<dyn StateStore>, table: &Placement) {
+pub fn check_restore_point(state: &Arc<dyn StateStore>, table: &Placement) {
     let stores = check_shards(state, table);
     if stores.len() < table.shards() as usize {
         // Some were split, and the look at single ones must do.

@@ -39,8 +39,8 @@ use settle::{End, go_on, listed, settle};
 const PATIENCE: Duration = Duration::from_secs(240);
 /// What a slow disk needs after the last fault.
 const STILL_SLOW: Range<Duration> = Duration::from_millis(350)..Duration::from_millis(450);
-/// Visitors come for so long after the last fault: by then every node believes only good keys.
-const VISITED_AFTER: Duration = Duration::from_secs(15);
+/// Probes continue this long after the last fault: by then every node accepts only valid keys.
+const PROBED_AFTER: Duration = Duration::from_secs(15);
 /// What is paused when clients have worked for so long after the last fault goes on.
 const GOES_ON_AFTER: Duration = Duration::from_secs(60);
 
@@ -126,7 +126,7 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
     mutants::wire::choose(shape.mutant);
     access::forget();
     let ledger = Arc::new(Ledger::default());
-    ledger.promises().tolerance = oracle::never_early::TOLERANCE + shape.believed_jump();
+    ledger.promises().tolerance = oracle::never_early::TOLERANCE + shape.trusted_jump();
     let journal = Arc::new(Journal::default());
     let world = World::boot(&shape, &ledger);
     if shape.access {
@@ -156,7 +156,7 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
         let promoting = versions::promote(operator(), world.workers.id(), Arc::clone(&ledger));
         [world.clients.spawn(promoting), world.clients.spawn(retirement::come_and_go(operator()))]
     });
-    let until = shape.mended() + VISITED_AFTER;
+    let until = shape.healed_at() + PROBED_AFTER;
     let breaking = join_all(shape.faults.iter().map(|fault| fault.strike(&world)));
     if shape.access {
         join(breaking, access::probe(&world, until)).await;

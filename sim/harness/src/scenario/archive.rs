@@ -1,13 +1,13 @@
-//! A cluster that archives itself while clients work and things break, to a store that fails as well. In the end the archive must be whole, each of
-//! its full copies must be what the log makes of the one before, and whatever moment is drawn must be a state in which the whole cluster could have
-//! been. One of them becomes a new cluster.
+//! Scenario `archive`: continuous backup to a faulty object store, while clients work and faults strike. In the end the
+//! archive must be intact, each full copy must be what the log makes of the one before, and any restore point must be a
+//! consistent state of the whole cluster. One of them becomes a new cluster.
 
 use std::sync::Arc;
 
 use mainstay_api::admin::PutArchiveRequest;
 use mainstay_api::record::ArchiveRecord;
 use mainstay_backup::Problem;
-use mainstay_backup::archive::{Archive, Moment, replay};
+use mainstay_backup::archive::{Archive, ReplayStats, RestorePoint, replay};
 use mainstay_base::Prng;
 use mainstay_node::FirstNode;
 use mainstay_shard::{Placement, Shard};
@@ -22,7 +22,7 @@ use crate::shape::Shape;
 use crate::violation::{Invariant, hold, violated};
 use crate::world::bucket::{ADDRESS, Bucket};
 
-/// Moments that are looked at, beside the one that becomes a new cluster.
+/// Restore points that are checked, beside the one that becomes a new cluster.
 const LOOKED_AT: usize = 3;
 
 pub(super) fn draw(prng: &mut Prng, seed: u64) -> Shape {
@@ -42,8 +42,8 @@ fn right<T>(found: Result<T, Problem>) -> T {
     found.unwrap_or_else(|problem| violated(Invariant::ReplicasAgree, format!("in the archive: {problem}")))
 }
 
-/// Looks at all of the archive, and draws a moment of it. None if the cluster never came to a full copy.
-pub async fn examine(bucket: &Arc<Bucket>, shape: &Shape) -> Option<(Archive, Moment)> {
+/// Looks at all of the archive, and draws a restore point of it. None if the cluster never came to a full copy.
+pub async fn examine(bucket: &Arc<Bucket>, shape: &Shape) -> Option<(Archive, RestorePoint)> {
     bucket.stop_failing();
     let archive = Archive::find(Arc::<Bucket>::clone(bucket), None, None).await.ok()?;
     let whole = right(archive.verify().await);
@@ -53,20 +53,24 @@ pub async fn examine(bucket: &Arc<Bucket>, shape: &Shape) -> Option<(Archive, Mo
     hold(may_have_gaps || unbroken_since == 1, Invariant::NothingForgotten, || {
         format!("the archive has a gap before part {unbroken_since}")
     });
-    let stretches = right(archive.stretches().await);
-    let compared = right(archive.compare(&stretches, Arc::<MemoryState>::default(), async |_| ()).await);
-    trace::event(format!("the archive has {} copies and {} parts; {compared:?}", whole.copies, whole.parts));
+    let pairs = right(archive.copy_pairs().await);
+    let ReplayStats { copies, commands, rows } =
+        right(archive.compare(&pairs, Arc::<MemoryState>::default(), async |_| ()).await);
+    trace::event(format!(
+        "the archive has {} copies and {} parts; Compared {{ copies: {copies}, commands: {commands}, rows: {rows} }}",
+        whole.copies, whole.parts
+    ));
     let mut drawn = None;
     for _ in 0..=LOOKED_AT {
         let span = whole.spans.get(draw(0..whole.spans.len().max(1) as u64) as usize)?;
         let at_ns = span.from_ns + draw(0..(span.to_ns - span.from_ns) as u64 + 1) as i64;
-        let moment = right(archive.moment(Some(at_ns)).await);
+        let point = right(archive.restore_point(Some(at_ns)).await);
         let (log, state): (_, Arc<dyn StateStore>) = (MemoryLog::default(), Arc::<MemoryState>::default());
         let first = FirstNode { node: 1, log: &log, state: Arc::clone(&state) };
-        right(replay(&archive, &moment, first).await);
+        right(replay(&archive, &point, first).await);
         let splits = Shard::new(0, Arc::clone(&state)).splits().expect("the splits can be read");
-        state_follows_history::check_moment(&state, &Placement::of(shape.shards, &splits));
-        drawn = Some(moment);
+        state_follows_history::check_restore_point(&state, &Placement::of(shape.shards, &splits));
+        drawn = Some(point);
     }
     Some((archive, drawn?))
 }

@@ -1,12 +1,13 @@
-//! An operator who makes one backup after the other while clients work and things break. Each must be a state in which the whole cluster could
-//! have been; and in the end a new cluster is made of one of them, and everything in it completes.
+//! An operator who makes one backup after the other while clients work and things break. Each must be a state in which
+//! the whole cluster could have been; and in the end a new cluster is made of one of them, and everything in it
+//! completes.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use mainstay_api::admin::{BackupPoint, CreateBackupRequest, MissedActions, ReleaseClusterRequest};
 use mainstay_api::record::RestoredRecord;
-use mainstay_backup::archive::{Archive, Moment, replay};
+use mainstay_backup::archive::{Archive, RestorePoint, replay};
 use mainstay_base::Prng;
 use mainstay_consensus::rows;
 use mainstay_node::FirstNode;
@@ -57,7 +58,7 @@ pub struct Copy {
 /// What a new cluster is made of.
 pub enum Source<'a> {
     Copy(&'a Copy),
-    Archive(&'a Archive, &'a Moment),
+    Archive(&'a Archive, &'a RestorePoint),
 }
 
 /// Makes backups for so long; answers the last one.
@@ -67,7 +68,7 @@ pub async fn keep_making(client: Client, ledger: Arc<Ledger>, shards: u32, span:
         SimRuntime::sleep(Duration::from_millis(draw(50..3_000))).await;
         let Some(copy) = make(&client, Arc::new(ledger.lasting())).await else { continue };
         let splits = Shard::new(0, Arc::clone(&copy.state)).splits().expect("the splits can be read");
-        state_follows_history::check_moment(&copy.state, &Placement::of(shards, &splits));
+        state_follows_history::check_restore_point(&copy.state, &Placement::of(shards, &splits));
         made += 1;
         last = Some(copy);
     }

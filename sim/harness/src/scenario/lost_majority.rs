@@ -1,4 +1,5 @@
-//! Two of three nodes lose their disks for good, at a drawn moment amid work and faults. What the third one has becomes a new cluster.
+//! Two of three nodes lose their disks for good, at a drawn moment amid work and faults. What the third one has becomes
+//! a new cluster.
 //!
 //! Its shards end at different moments: it has been behind in each of them, by some entries or by none.
 
@@ -12,7 +13,7 @@ use mainstay_base::Prng;
 use mainstay_consensus::offline;
 use mainstay_node::{Remains, Survivor};
 use mainstay_runtime::AsyncRuntime;
-use mainstay_shard::{Mended, Shard};
+use mainstay_shard::{Reconciliation, Shard};
 use mainstay_sim_node::SimNode;
 use mainstay_sim_runtime::{Crash, Handle, SimRuntime, draw, trace};
 use mainstay_storage::{LogOp, LogStore, Scratch, StateBatch, StateStore};
@@ -98,14 +99,18 @@ fn recover(node: &SimNode, shape: &Shape) -> (Copy, Remembered) {
     assert_eq!(remains.alive(&[node.id()]), 0, "no group has a majority");
     let kept = received(&remains, &*state);
     let mut remembered = Remembered::by(&remains);
-    let mended = match shape.mutant {
-        Some(Mutant::LeaveShardsApart) => Mended::default(),
+    let reconciliation = match shape.mutant {
+        Some(Mutant::LeaveShardsApart) => Reconciliation::default(),
         _ => remains.mend().expect("the state can be read"),
     };
     if shape.mutant == Some(Mutant::KeepMessageOutcomes) {
         state.write(kept).expect("memory can be written");
     }
-    trace::event(format!("what did not fit: {mended:?}"));
+    let Reconciliation { started_again, orphans, missing, messages } = &reconciliation;
+    trace::event(format!(
+        "what did not fit: Mended {{ started_again: {started_again:?}, orphans: {orphans:?}, missing: {missing:?}, \
+         messages: {messages} }}"
+    ));
     let group = |(group, applied)| BackupGroup { group, applied };
     let point = BackupPoint {
         cluster_id: "lost".into(),
@@ -113,11 +118,12 @@ fn recover(node: &SimNode, shape: &Shape) -> (Copy, Remembered) {
         groups: (0..).zip(remains.groups.iter().map(|ended| ended.applied)).map(group).collect(),
         ..BackupPoint::default()
     };
-    remembered.orphans = mended.orphans;
+    remembered.orphans = reconciliation.orphans;
     (Copy { point, state, promised: Arc::default() }, remembered)
 }
 
-/// What the survivor would have if it had been further behind: its logs lose their ends, as far as the state has not applied them.
+/// What the survivor would have if it had been further behind: its logs lose their ends, as far as the state has not
+/// applied them.
 fn fall_behind(log: &dyn LogStore, state: &Arc<dyn StateStore>) {
     for group in 1.. {
         let Some(last) = log.bounds(group).expect("memory can be read").last else { return };

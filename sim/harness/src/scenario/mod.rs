@@ -42,19 +42,24 @@ pub enum Scenario {
     SlowDisks,
     /// Three nodes that are stopped in order and started again, one after the other, as for an upgrade.
     RollingRestart,
-    /// Three nodes that get a new release one by one, some of them go back on the way, amid faults; then the feature level rises.
+    /// Three nodes that get a new release one by one, some of them go back on the way, amid faults; then the feature
+    /// level rises.
     Upgrade,
-    /// As `faults`, on three or five nodes that require API keys, while keys of every role are created, rotated and revoked.
+    /// As `faults`, on three or five nodes that require API keys, while keys of every role are created, rotated and
+    /// revoked.
     Access,
-    /// As `cluster`, while backups are made. In the end everything completes in a new cluster that is made of the last one.
+    /// As `cluster`, while backups are made. In the end everything completes in a new cluster that is made of the last
+    /// one.
     Backup,
     /// As `backup`, but the cluster archives itself, and the new one is restored to a random point in time.
     Archive,
     /// Three nodes, of which two lose their disks for good amid work. What is left completes in a new cluster.
     LostMajority,
-    /// As `faults`, on one or three nodes, with workers of three versions that are ramped up and made current one after the other.
+    /// As `faults`, on one or three nodes, with workers of three versions that are ramped up and made current one after
+    /// the other.
     Versions,
-    /// As `faults`, on one, three or five nodes, while the engine panics for one workflow id. Some runs archive themselves, some split shards.
+    /// As `faults`, on one, three or five nodes, while the engine panics for one workflow id. Some runs archive
+    /// themselves, some split shards.
     EngineBug,
     /// As `faults`, on three or five nodes, of which one starts again with its clock a day ahead or behind.
     WrongClock,

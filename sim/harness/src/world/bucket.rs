@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use mainstay_backup::archive::{Listed, Store, StoreError};
+use mainstay_backup::archive::{ListEntry, Store, StoreError};
 use mainstay_base::sync::lock;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, draw};
@@ -114,7 +114,7 @@ impl Store for Bucket {
         Box::pin(self.look(move |objects| objects.get(name).map(|content| content.len() as u64).or(phantom_sizes)))
     }
 
-    fn list<'a>(&'a self, folder: &'a str) -> BoxFuture<'a, Result<Vec<Listed>, StoreError>> {
+    fn list<'a>(&'a self, folder: &'a str) -> BoxFuture<'a, Result<Vec<ListEntry>, StoreError>> {
         Box::pin(self.look(move |objects| {
             let prefix = if folder.is_empty() { String::new() } else { format!("{folder}/") };
             let mut found = BTreeMap::new();
@@ -125,7 +125,7 @@ impl Store for Bucket {
                     None => found.insert(name.clone(), Some(content.len() as u64)),
                 };
             }
-            found.into_iter().map(|(name, bytes)| Listed { name, bytes }).collect()
+            found.into_iter().map(|(name, bytes)| ListEntry { name, bytes }).collect()
         }))
     }
 

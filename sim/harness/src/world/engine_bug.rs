@@ -1,7 +1,7 @@
 //! A bug in the engine: it panics for one workflow id until a fix arrives. Then an operator resumes what was set aside.
 //!
-//! The bug comes and goes at one instant on all nodes, while their replicas are at different entries. So some entries fail on all replicas
-//! and some on a part of them.
+//! The bug comes and goes at one instant on all nodes, while their replicas are at different entries. So some entries
+//! fail on all replicas and some on a part of them.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Workers of several versions, and an operator who ramps up one after the other and makes it current. Nobody goes back: so no workflow may
-//! either.
+//! Workers of several versions, and an operator who ramps up one after the other and makes it current. Nobody goes
+//! back: so no workflow may either.
 
 pub mod retirement;
 

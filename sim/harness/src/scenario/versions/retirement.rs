@@ -1,5 +1,5 @@
-//! How versions end: an operator waits until one is drained, takes its workers off duty, and deletes it. In the end its workers come back,
-//! for what a reset brought back. Another deployment comes and goes without any work.
+//! How versions end: an operator waits until one is drained, takes its workers off duty, and deletes it. In the end its
+//! workers come back, for what a reset brought back. Another deployment comes and goes without any work.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

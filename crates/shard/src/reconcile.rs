@@ -1,13 +1,15 @@
-//! Shards whose logs end at different moments, since a majority was lost with the rest: what one has told another may be missing there, or be
-//! all that is left of it.
+//! Reconciliation after quorum loss. The surviving logs of the shards end at different times: what one shard has sent
+//! to another may be missing there, or be all that is left of it.
 //!
-//! All shards are compared while none of them works. Three things make them fit again:
-//! 1. What came of messages is forgotten everywhere. A message that is still in an outbox is executed again, and known by its request id if it was
-//!    before. A sequence that is used a second time is answered with nothing.
+//! All shards are compared offline. Three steps make them consistent again:
+//! 1. What came of messages is forgotten everywhere. A message that is still in an outbox is executed again, and known
+//!    by its request id if it was before. A sequence that is used a second time is answered with nothing.
 //! 2. What no outbox has any more is put there again, as [`mainstay_engine::Repair`] says.
-//! 3. Children that their parents have forgotten are marked, so that they are found when the parents ask for them again.
+//! 3. Children that their parents have forgotten are marked, so that they are found when the parents ask for them
+//!    again.
 //!
-//! What was deleted is told from what was lost by time: lost is only what began after the end of the log that should have it.
+//! What was deleted is told from what was lost by time: lost is only what began after the end of the log that should
+//! have it.
 
 use bytes::Bytes;
 use mainstay_api::RawHistory;
@@ -28,16 +30,16 @@ use crate::{Placement, Shard, corrupt, decode, index};
 const CLOCKS_DIFFER_NS: i64 = 300_000_000_000;
 
 /// A shard with all that its log had.
-pub struct Ended {
+pub struct RecoveredShard {
     /// Its rows.
     pub shard: Shard,
     /// The last index of its log. Repairs take the next ones.
     pub applied: u64,
 }
 
-/// What did not fit, by ids of workflows.
+/// The inconsistencies that were found, by ids of workflows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Mended {
+pub struct Reconciliation {
     /// They had been started by other workflows or by schedules, and begin again.
     pub started_again: Vec<String>,
     /// Workflows that started them have forgotten it, and find them if they ask for them again.
@@ -48,26 +50,27 @@ pub struct Mended {
     pub messages: usize,
 }
 
-/// Makes shards fit each other. The first is the metadata group, and the others are in order.
+/// Makes the shards consistent with each other. The first is the metadata group, and the others are in order.
 ///
 /// # Errors
 /// If a store fails or holds bytes that do not decode. Then the rows are of no use.
-pub fn mend(shards: &mut [Ended], placement: &Placement) -> Result<Mended, StorageError> {
-    let mut comparison = Comparison { shards, placement, found: Mended::default(), repairs: Vec::new() };
+pub fn reconcile(shards: &mut [RecoveredShard], placement: &Placement) -> Result<Reconciliation, StorageError> {
+    let mut comparison = Comparison { shards, placement, found: Reconciliation::default(), repairs: Vec::new() };
     for group in 1..comparison.shards.len() {
         comparison.look_through(group)?;
     }
     let Comparison { found, repairs, .. } = comparison;
     for (group, entity, repair) in repairs {
-        let Some(ended) = shards.get_mut(group) else { continue };
-        ended.applied += 1;
-        ended.shard.repair(ended.applied, &entity, repair)?;
+        let Some(recovered) = shards.get_mut(group) else { continue };
+        recovered.applied += 1;
+        recovered.shard.repair(recovered.applied, &entity, repair)?;
     }
-    shards.iter().try_for_each(|ended| ended.shard.forget_received())?;
+    shards.iter().try_for_each(|recovered| recovered.shard.forget_received())?;
     Ok(found)
 }
 
-/// Whether a shard knows of other splits than the metadata group, or is in the middle of one: then some slots are with two shards, or with none.
+/// Whether a shard knows of other splits than the metadata group, or is in the middle of one: then some slots are with
+/// two shards, or with none.
 ///
 /// # Errors
 /// If the store fails or holds bytes that do not decode.
@@ -81,9 +84,9 @@ pub fn is_torn(group: u32, shard: &Shard, placement: &Placement) -> Result<bool,
 }
 
 struct Comparison<'a> {
-    shards: &'a [Ended],
+    shards: &'a [RecoveredShard],
     placement: &'a Placement,
-    found: Mended,
+    found: Reconciliation,
     repairs: Vec<(usize, EntityKey, Repair)>,
 }
 
@@ -96,7 +99,7 @@ struct Home<'a> {
 
 impl<'a> Comparison<'a> {
     fn look_through(&mut self, group: usize) -> Result<(), StorageError> {
-        let Some(Ended { shard, .. }) = self.shards.get(group) else { return Ok(()) };
+        let Some(RecoveredShard { shard, .. }) = self.shards.get(group) else { return Ok(()) };
         let serving = shard.serving()?;
         let mut failed = None;
         shard.rows(&mut |entity, row, value| {
@@ -118,9 +121,10 @@ impl<'a> Comparison<'a> {
 
     fn home(&self, namespace_id: &str, workflow_id: &str) -> Result<Home<'a>, StorageError> {
         let group = self.placement.group_of(Slot::of(namespace_id, workflow_id).get()) as usize;
-        let ended = self.shards.get(group).ok_or_else(|| corrupt("the table of slots", "it names a shard too many"))?;
+        let recovered =
+            self.shards.get(group).ok_or_else(|| corrupt("the table of slots", "it names a shard too many"))?;
         let entity = EntityKey { namespace_id: namespace_id.to_owned(), workflow_id: workflow_id.to_owned() };
-        Ok(Home { group, shard: &ended.shard, entity })
+        Ok(Home { group, shard: &recovered.shard, entity })
     }
 
     fn repair(&mut self, home: &Home<'_>, repair: Repair) {
@@ -151,9 +155,9 @@ impl<'a> Comparison<'a> {
         };
         let last = first.map_or(Ok(None), |first| last_of_chain(&there, first))?;
         // A reset takes back the starts that are not recorded, and leaves the other children alone.
-        let made_way = !is_open && has_made_way(home, run, &parent)?;
-        let is_withdrawn = made_way && child.run_id.is_empty();
-        let lives_on = is_open || child.policy() == Policy::Abandon || (made_way && !is_withdrawn);
+        let superseded = !is_open && is_superseded(home, run, &parent)?;
+        let is_withdrawn = superseded && child.run_id.is_empty();
+        let lives_on = is_open || child.policy() == Policy::Abandon || (superseded && !is_withdrawn);
         match last {
             None if is_withdrawn || child.closed.is_some() => {}
             None if lives_on && there.shard.now()? <= heard_of_start(home, &parent, run, child)? => {
@@ -233,9 +237,11 @@ impl<'a> Comparison<'a> {
 }
 
 /// Whether a reset has ended a run. That need not be the run that was reset.
-fn has_made_way(home: &Home<'_>, run: RunId, record: &RunRecord) -> Result<bool, StorageError> {
+fn is_superseded(home: &Home<'_>, run: RunId, record: &RunRecord) -> Result<bool, StorageError> {
     Ok(match event(home, run, record.next_event_id - 1)?.and_then(|event| event.attributes) {
-        Some(Attributes::WorkflowExecutionTerminatedEventAttributes(ended)) => ended.identity == engine::RESETTER,
+        Some(Attributes::WorkflowExecutionTerminatedEventAttributes(terminated)) => {
+            terminated.identity == engine::RESETTER
+        }
         _ => false,
     })
 }

@@ -1,4 +1,5 @@
-//! Changes rows of a shard outside of its log. Only for a node that is alone and stopped: other replicas would differ for ever.
+//! Offline repair: changes rows of a shard outside of its log. Only for a node that is alone and stopped: other
+//! replicas would differ for ever.
 
 use std::sync::Arc;
 
@@ -16,8 +17,8 @@ use crate::{Shard, decode, listed};
 const TOGETHER: usize = 500;
 
 impl Shard {
-    /// Makes again what lists, counts and filters read, from the runs themselves; answers how many are listed. If it is interrupted, it
-    /// is to be done again. Blocks.
+    /// Makes again what lists, counts and filters read, from the runs themselves; answers how many are listed. If it is
+    /// interrupted, it is to be done again. Blocks.
     ///
     /// # Errors
     /// If the store fails or holds bytes that do not decode.
@@ -87,8 +88,8 @@ impl Shard {
         Ok(row)
     }
 
-    /// Removes all that there is of a workflow id: its runs with their histories, tasks, timers and places in lists. Its own rows need
-    /// not be readable. Blocks.
+    /// Removes all that there is of a workflow id: its runs with their histories, tasks, timers and places in lists.
+    /// Its own rows need not be readable. Blocks.
     ///
     /// # Errors
     /// If the store fails or holds other bytes that do not decode.
@@ -132,8 +133,9 @@ impl Shard {
         store.flush()
     }
 
-    /// Copies the shard's rows into another state, and makes its lists again there. What cannot be read of entities is left out, so those
-    /// must be dropped from the copy; everything else must be readable. Answers how many rows were copied. Blocks.
+    /// Copies the shard's rows into another state, and makes its lists again there. What cannot be read of entities is
+    /// left out, so those must be dropped from the copy; everything else must be readable. Answers how many rows were
+    /// copied. Blocks.
     ///
     /// # Errors
     /// If something else cannot be read, or the other state fails.

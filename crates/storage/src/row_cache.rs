@@ -1,16 +1,17 @@
-//! A state with the rows in memory that were written or read lately, over any other state.
+//! Write-through row cache over any state store, with two generations as an approximation of LRU.
 //!
-//! Most reads are of rows that the entry before wrote, and the look-up in an ordered store costs many times what it costs here. Nobody may see
-//! an older value after a newer one. So a row leaves the memory before the store changes it, and nothing about it is remembered until
-//! the store has the change.
+//! Most reads are of rows that the entry before wrote, and the look-up in an ordered store costs many times what it
+//! costs here. Nobody may see an older value after a newer one. So a row leaves the cache before the store changes it,
+//! and is not cached again until the store has the change.
 
 use std::collections::HashMap;
 use std::mem::swap;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use mainstay_base::sync::lock;
 
-use crate::{StateBatch, StateOp, StateStore, StateView, StorageError, StoreFigures, Usage, lock};
+use crate::{StateBatch, StateOp, StateStore, StateView, StorageError, StoreFigures, Usage};
 
 /// Keys whose first four bytes are equal share a part, and its lock: they are written together.
 const PARTS: usize = 32;
@@ -22,18 +23,19 @@ const ROW_BYTES: usize = 96;
 type Rows = HashMap<Vec<u8>, Option<Bytes>>;
 type Changes = Vec<(Vec<u8>, Option<Bytes>)>;
 
-/// A write that is under way: which parts it concerns, each with its number of writes.
-type Begun = Vec<(usize, u64)>;
+/// A write in flight: which parts it concerns, each with its number of writes.
+type PendingWrite = Vec<(usize, u64)>;
 
-/// Rows in two generations. When the young one is full, it becomes the old one, and the rows that nobody asked for meanwhile are forgotten.
+/// Rows in two generations. When the young one is full, it becomes the old one, and the rows that nobody asked for
+/// meanwhile are forgotten.
 #[derive(Default)]
 struct Part {
     young: Rows,
     old: Rows,
     young_bytes: usize,
-    /// Writes that have begun and not ended.
+    /// Writes that have pending and not ended.
     writing: usize,
-    /// Writes that have begun.
+    /// Writes that have pending.
     writes: u64,
 }
 
@@ -79,8 +81,8 @@ fn bytes(key: &[u8], value: Option<&Bytes>) -> usize {
     ROW_BYTES + key.len() + value.map_or(0, Bytes::len)
 }
 
-/// A store, and some of its rows in memory.
-pub struct RecentRows {
+/// A store with a cache of its recently used rows.
+pub struct RowCache {
     store: Arc<dyn StateStore>,
     /// Whether a key is one that is looked up: others are only found by scans, which the store answers.
     is_looked_up: fn(&[u8]) -> bool,
@@ -89,8 +91,9 @@ pub struct RecentRows {
     limit: usize,
 }
 
-impl RecentRows {
-    /// Keeps rows of keys for which `is_looked_up` answers true: up to twice `limit` bytes for all keys that begin with the same four bytes.
+impl RowCache {
+    /// Keeps rows of keys for which `is_looked_up` answers true: up to twice `limit` bytes for all keys that begin with
+    /// the same four bytes.
     #[must_use]
     pub fn new(store: Arc<dyn StateStore>, is_looked_up: fn(&[u8]) -> bool, limit: usize) -> Self {
         let parts = (0..PARTS).map(|_| Mutex::default()).collect();
@@ -103,14 +106,15 @@ impl RecentRows {
         prefix % self.parts.len()
     }
 
-    /// Forgets what a batch changes, and remembers nothing from the store until `end`. Returns what is to be remembered then.
-    fn begin(&self, batch: &StateBatch) -> (Begun, Changes) {
-        let (mut begun, mut changed) = (Begun::new(), Changes::with_capacity(batch.ops().len()));
+    /// Invalidates what a batch changes, and caches nothing from the store until `end`. Returns what is to be cached
+    /// then.
+    fn begin(&self, batch: &StateBatch) -> (PendingWrite, Changes) {
+        let (mut pending, mut changed) = (PendingWrite::new(), Changes::with_capacity(batch.ops().len()));
         let mut begin = |at: usize, part: &mut Part| {
-            if !begun.iter().any(|(known, _)| *known == at) {
+            if !pending.iter().any(|(known, _)| *known == at) {
                 part.writing += 1;
                 part.writes += 1;
-                begun.push((at, part.writes));
+                pending.push((at, part.writes));
             }
         };
         let mut held = None;
@@ -146,13 +150,13 @@ impl RecentRows {
             part.forget(key);
             changed.push((key.clone(), value.cloned()));
         }
-        (begun, changed)
+        (pending, changed)
     }
 
     /// The batch is in the store, or `changed` is empty.
-    fn end(&self, begun: Begun, changed: Changes) {
+    fn end(&self, pending: PendingWrite, changed: Changes) {
         let mut changed = changed.into_iter().map(|(key, value)| (self.part(&key), key, value)).collect::<Vec<_>>();
-        for (at, writes) in begun {
+        for (at, writes) in pending {
             let mut part = lock(&self.parts[at]);
             part.writing -= 1;
             // After another write nobody knows which of the two was the later one.
@@ -166,7 +170,7 @@ impl RecentRows {
     }
 }
 
-impl StateView for RecentRows {
+impl StateView for RowCache {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         if !(self.is_looked_up)(key) {
             return self.store.get(key);
@@ -204,11 +208,11 @@ impl StateView for RecentRows {
     }
 }
 
-impl StateStore for RecentRows {
+impl StateStore for RowCache {
     fn write(&self, batch: StateBatch) -> Result<(), StorageError> {
-        let (begun, changed) = self.begin(&batch);
+        let (pending, changed) = self.begin(&batch);
         let written = self.store.write(batch);
-        self.end(begun, if written.is_ok() { changed } else { Vec::new() });
+        self.end(pending, if written.is_ok() { changed } else { Vec::new() });
         written
     }
 
@@ -256,12 +260,12 @@ mod tests {
 
     /// A store in which somebody writes while a row is read.
     #[derive(Default)]
-    struct Interrupted {
+    struct RacingStore {
         store: MemoryState,
         by: OnceLock<Box<dyn Fn() + Send + Sync>>,
     }
 
-    impl StateView for Interrupted {
+    impl StateView for RacingStore {
         fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
             let value = self.store.get(key);
             self.by.get().into_iter().for_each(|write| write());
@@ -287,7 +291,7 @@ mod tests {
         }
     }
 
-    impl StateStore for Interrupted {
+    impl StateStore for RacingStore {
         fn write(&self, batch: StateBatch) -> Result<(), StorageError> {
             self.store.write(batch)
         }
@@ -314,10 +318,10 @@ mod tests {
     }
 
     #[test]
-    fn what_a_reader_was_late_to_see_is_not_remembered() {
-        let store = Arc::new(Interrupted::default());
+    fn what_a_reader_was_late_to_see_is_not_cached() {
+        let store = Arc::new(RacingStore::default());
         store.write(batch("key", "old")).expect("writes");
-        let rows = Arc::new(RecentRows::new(Arc::clone(&store) as Arc<dyn StateStore>, |_| true, 1 << 20));
+        let rows = Arc::new(RowCache::new(Arc::clone(&store) as Arc<dyn StateStore>, |_| true, 1 << 20));
         let writer = Arc::clone(&rows);
         let _first = store.by.set(Box::new(move || writer.write(batch("key", "new")).expect("writes")));
         assert_eq!(rows.get(b"key").expect("reads").as_deref(), Some(&b"old"[..]));
@@ -326,7 +330,7 @@ mod tests {
 
     #[test]
     fn memory_is_bounded_and_rows_in_use_stay() {
-        let rows = RecentRows::new(Arc::new(MemoryState::default()), |_| true, 10 * (ROW_BYTES + 10));
+        let rows = RowCache::new(Arc::new(MemoryState::default()), |_| true, 10 * (ROW_BYTES + 10));
         rows.write(batch("row used", "x")).expect("writes");
         for number in 0..1000 {
             rows.write(batch(&format!("row {number}"), "x")).expect("writes");

@@ -1,4 +1,4 @@
-//! A group that stands still for a moment, and one that begins with rows.
+//! Write barriers, and a group that begins with rows.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,42 +19,42 @@ async fn start(node: u64, log: &Arc<MemoryLog>, state: &Arc<MemoryState>) -> Res
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn proposals_wait_while_a_group_stands_still() {
+async fn proposals_wait_behind_a_write_barrier() {
     let group = start(1, &Arc::default(), &Arc::default()).await.expect("starts");
     group.propose(Bytes::from_static(b"before")).await.expect("is accepted");
-    let still = group.stand_still(LONG).await.expect("stands still");
-    assert_eq!(Some(still.applied), group.metrics().last);
-    assert!(matches!(group.stand_still(LONG).await, Err(Error::Busy { .. })), "for one at a time");
+    let barrier = group.raise_barrier(LONG).await.expect("is raised");
+    assert_eq!(Some(barrier.applied), group.metrics().last);
+    assert!(matches!(group.raise_barrier(LONG).await, Err(Error::Busy { .. })), "for one at a time");
     let waits = group.clone();
     let waiting = tokio::spawn(async move { waits.propose(Bytes::from_static(b"after")).await });
     while group.metrics().pending == 0 {
         tokio::task::yield_now().await;
     }
     assert_eq!(group.machine().all().len(), 1);
-    assert_eq!(group.stood_still(still.token).await, Ok(true));
+    assert_eq!(group.lift_barrier(barrier.token).await, Ok(true));
     waiting.await.expect("does not panic").expect("goes on");
     assert_eq!(group.machine().all().len(), 2);
-    assert_eq!(group.stood_still(still.token).await, Ok(false), "it went on");
+    assert_eq!(group.lift_barrier(barrier.token).await, Ok(false), "it was lifted");
 }
 
-/// The entry happens all the same, so its effects could be seen after others had stood still.
+/// The entry happens all the same, so its effects could be seen after others had raised their barriers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_group_does_not_stand_still_before_it_applied_what_nobody_waits_for() {
+async fn a_barrier_waits_for_entries_whose_callers_went_away() {
     let group = start(1, &Arc::default(), &Arc::default()).await.expect("starts");
     for count in 1..=50 {
         assert!(group.propose(Bytes::from_static(b"left alone")).now_or_never().is_none());
-        let still = group.stand_still(LONG).await.expect("stands still");
+        let barrier = group.raise_barrier(LONG).await.expect("is raised");
         assert_eq!(group.machine().all().len(), count);
-        assert_eq!(group.stood_still(still.token).await, Ok(true));
+        assert_eq!(group.lift_barrier(barrier.token).await, Ok(true));
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_group_that_was_forgotten_goes_on() {
+async fn a_barrier_that_is_never_lifted_expires() {
     let group = start(1, &Arc::default(), &Arc::default()).await.expect("starts");
-    let still = group.stand_still(Duration::from_millis(50)).await.expect("stands still");
+    let barrier = group.raise_barrier(Duration::from_millis(50)).await.expect("is raised");
     group.propose(Bytes::from_static(b"later")).await.expect("is accepted when the time is up");
-    assert_eq!(group.stood_still(still.token).await, Ok(false));
+    assert_eq!(group.lift_barrier(barrier.token).await, Ok(false));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

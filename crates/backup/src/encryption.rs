@@ -1,7 +1,8 @@
-//! Encrypts a backup with a key out of a file.
+//! Authenticated encryption of backups (AES-256-GCM, HKDF, HMAC-SHA256) with the secret in a key file.
 //!
-//! Two keys are derived from it for each backup, with a random salt: one for the rows, by AES-256-GCM, and one that signs the manifest. The
-//! number of a block is its nonce, so blocks cannot change places; the manifest says how many there must be.
+//! Two keys are derived from it for each backup, with a random salt: one for the rows, by AES-256-GCM, and one that
+//! signs the manifest. The number of a block is its nonce, so blocks cannot change places; the manifest says how many
+//! there must be.
 
 use std::fmt::Write;
 use std::fs;
@@ -24,7 +25,7 @@ pub struct Key(Vec<u8>);
 
 /// What the manifest says of the key that a backup needs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sealed {
+pub struct KeyInfo {
     /// The name of the key.
     pub key: String,
     /// With which the keys of this backup are derived.
@@ -45,7 +46,7 @@ impl Key {
         Ok(Self(secret.to_vec()))
     }
 
-    /// By which people tell keys apart. It says nothing about the secret.
+    /// A fingerprint that tells keys apart. It reveals nothing about the secret.
     #[must_use]
     pub fn name(&self) -> String {
         let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.0), b"mainstay backup: name");
@@ -53,12 +54,12 @@ impl Key {
     }
 
     /// For a new backup.
-    pub(crate) fn begin(&self) -> Result<(Sealed, Seal), Problem> {
+    pub(crate) fn begin(&self) -> Result<(KeyInfo, Cipher), Problem> {
         let mut salt = [0; SALT];
         rand::fill(&mut salt).map_err(|_| Problem::Encryption)?;
-        let sealed = Sealed { key: self.name(), salt: hex(&salt) };
-        let seal = Seal::of(self, &sealed)?;
-        Ok((sealed, seal))
+        let sealed = KeyInfo { key: self.name(), salt: hex(&salt) };
+        let cipher = Cipher::of(self, &sealed)?;
+        Ok((sealed, cipher))
     }
 }
 
@@ -70,14 +71,14 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 /// The keys of one backup.
-pub(crate) struct Seal {
+pub(crate) struct Cipher {
     rows: LessSafeKey,
     manifest: hmac::Key,
 }
 
-impl Seal {
+impl Cipher {
     /// The keys of a backup, if this is its key.
-    pub fn of(key: &Key, sealed: &Sealed) -> Result<Self, Problem> {
+    pub fn of(key: &Key, sealed: &KeyInfo) -> Result<Self, Problem> {
         let from = hkdf::Salt::new(hkdf::HKDF_SHA256, sealed.salt.as_bytes()).extract(&key.0);
         let rows = from.expand(&[b"mainstay backup: rows"], &AES_256_GCM).map_err(|_| Problem::Encryption)?;
         let manifest = from.expand(&[b"mainstay backup: manifest"], hmac::HMAC_SHA256);
@@ -86,13 +87,13 @@ impl Seal {
     }
 
     /// Encrypts a block in place.
-    pub fn close(&self, group: u32, number: u64, block: &mut Vec<u8>) -> Result<(), Problem> {
+    pub fn encrypt(&self, group: u32, number: u64, block: &mut Vec<u8>) -> Result<(), Problem> {
         let sealed = self.rows.seal_in_place_append_tag(nonce(group, number), Aad::empty(), block);
         sealed.map_err(|_| Problem::Encryption)
     }
 
     /// Decrypts a block in place. None if it is not as it was written.
-    pub fn open(&self, group: u32, number: u64, mut block: Vec<u8>) -> Option<Vec<u8>> {
+    pub fn decrypt(&self, group: u32, number: u64, mut block: Vec<u8>) -> Option<Vec<u8>> {
         let length = self.rows.open_in_place(nonce(group, number), Aad::empty(), &mut block).ok()?.len();
         block.truncate(length);
         Some(block)

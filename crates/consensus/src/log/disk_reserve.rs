@@ -1,0 +1,54 @@
+//! Disk reserve: limits how much a node still stores of what its leaders send.
+//!
+//! A failed write ends the node. Its own proposals stop well before the disk is full, but leaders on other nodes go on
+//! for as long as they have a majority. So a replica refuses their entries in time, and falls behind as one does that
+//! is cut off.
+
+use std::sync::atomic::{AtomicI64, Ordering};
+
+/// What a leader is told.
+const FULL: &str = "this node's disk is full";
+
+/// Guards the reserve of a node's disk: counts the bytes that all its replicas may still fill.
+#[derive(Debug)]
+pub struct DiskReserve(AtomicI64);
+
+impl Default for DiskReserve {
+    fn default() -> Self {
+        Self(AtomicI64::new(i64::MAX))
+    }
+}
+
+impl DiskReserve {
+    /// Sets the bytes that are left, after the disk was sampled.
+    pub fn set(&self, bytes: u64) {
+        self.0.store(i64::try_from(bytes).unwrap_or(i64::MAX), Ordering::Relaxed);
+    }
+
+    /// Counts bytes that are about to be stored, or refuses them. Each is written twice: entries to the log and the
+    /// state, parts of a state where they are gathered and where they belong.
+    pub(crate) fn take(&self, bytes: usize) -> Result<(), String> {
+        let wanted = i64::try_from(bytes.saturating_mul(2)).unwrap_or(i64::MAX);
+        let less = |left: i64| (left > 0 && left >= wanted).then(|| left - wanted);
+        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less).map(drop).map_err(|_| FULL.to_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_taken_counts_until_the_disk_is_sampled_again() {
+        let disk_reserve = DiskReserve::default();
+        assert_eq!(disk_reserve.take(1 << 40), Ok(()), "nothing is known of the disk");
+        disk_reserve.set(100);
+        assert_eq!(
+            [disk_reserve.take(30), disk_reserve.take(30), disk_reserve.take(20)],
+            [Ok(()), Err(FULL.to_owned()), Ok(())]
+        );
+        assert!(disk_reserve.take(0).is_err(), "not even a state is begun");
+        disk_reserve.set(100);
+        assert_eq!(disk_reserve.take(50), Ok(()));
+    }
+}
