@@ -7,17 +7,20 @@ use super::rust::{Named, paths, tokens, without_tests};
 use super::tree::Tree;
 
 const TABLE: &str = "xtask/src/tidy/modules.rs";
+/// The files that are the crate itself.
+const ROOTS: [&str; 2] = ["lib", "main"];
 
 /// Who uses whom, each pair with the first place where that is seen.
 type Uses<'a> = BTreeMap<(&'a str, &'a str), String>;
 
 pub fn check(rules: &Crate, tree: &Tree, offences: &mut Vec<String>) {
-    let source = format!("crates/{}/src/", rules.name);
+    let parent = if rules.name.contains('/') { "" } else { "crates/" };
+    let source = format!("{parent}{}/src/", rules.name);
     let modules: BTreeSet<&str> = tree.below(&source, ".rs").map(|(path, _)| top_module(&source, path)).collect();
     let steps: Vec<Vec<&str>> = rules.order.split('→').map(|step| step.split_whitespace().collect()).collect();
     let place = |module: &str| steps.iter().position(|step| step.contains(&module));
 
-    for module in modules.iter().filter(|module| **module != "lib" && place(module).is_none()) {
+    for module in modules.iter().filter(|module| !ROOTS.contains(module) && place(module).is_none()) {
         offences
             .push(format!("{source}{module}: the module has no place in the order; say in {TABLE} whom it may use"));
     }
@@ -65,17 +68,17 @@ fn top_module<'a>(source: &str, path: &'a str) -> &'a str {
 /// The module that a file is, as segments behind `crate`.
 fn module_of<'a>(source: &str, path: &'a str) -> Vec<&'a str> {
     let inside = path.strip_prefix(source).unwrap_or(path).trim_end_matches(".rs");
-    inside.split('/').filter(|part| !matches!(*part, "mod" | "lib")).collect()
+    inside.split('/').filter(|part| *part != "mod").collect()
 }
 
 fn uses<'a>(source: &str, tree: &'a Tree, modules: &BTreeSet<&'a str>) -> Uses<'a> {
-    let front = tree.text(&format!("{source}lib.rs")).unwrap_or_default();
-    let exported = exported(front, modules);
+    let roots = ROOTS.iter().filter_map(|root| tree.text(&format!("{source}{root}.rs")));
+    let exported: BTreeMap<String, &str> = roots.flat_map(|root| exported(root, modules)).collect();
     let mut found = Uses::new();
     for (path, text) in tree.below(source, ".rs") {
         let (from, module) = (top_module(source, path), module_of(source, path));
         // A file of tests may know everything, as tests inside a file may.
-        if from == "lib" || module.contains(&"tests") {
+        if ROOTS.contains(&from) || module.contains(&"tests") {
             continue;
         }
         for named in paths(&without_tests(&tokens(text))) {
@@ -89,9 +92,9 @@ fn uses<'a>(source: &str, tree: &'a Tree, modules: &BTreeSet<&'a str>) -> Uses<'
     found
 }
 
-/// The names that `lib.rs` re-exports, and from which module.
-fn exported<'a>(front: &str, modules: &BTreeSet<&'a str>) -> BTreeMap<String, &'a str> {
-    let found = paths(&without_tests(&tokens(front))).into_iter().filter_map(|named| {
+/// The names that a root imports or re-exports, and from which module.
+fn exported<'a>(root: &str, modules: &BTreeSet<&'a str>) -> BTreeMap<String, &'a str> {
+    let found = paths(&without_tests(&tokens(root))).into_iter().filter_map(|named| {
         let mut segments = named.segments.iter().filter(|part| !matches!(**part, "crate" | "self"));
         let module = modules.get(*segments.next()?)?;
         Some(((*segments.next_back()?).to_owned(), *module))
@@ -126,6 +129,7 @@ fn circle<'a>(mut uses: Vec<(&'a str, &'a str)>) -> Option<Vec<&'a str>> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::modules::CRATES;
     use super::*;
 
     const RULES: Crate = Crate {
@@ -171,6 +175,36 @@ mod tests {
             assert!(offences[0].contains("cellar/shelf.rs:1: cellar uses attic"), "{way}: {offences:?}");
             assert!(offences[1].contains("circle: attic, cellar"), "{way}: {offences:?}");
         }
+    }
+
+    #[test]
+    fn the_root_of_a_binary_may_use_all_and_hides_no_cycle() {
+        let with_cellar = |text| {
+            found([
+                ("crates/house/src/main.rs", "use attic::Roof; fn main() { crate::hall::enter() }"),
+                ("crates/house/src/attic.rs", "use crate::cellar;"),
+                ("crates/house/src/hall.rs", "use crate::kitchen;"),
+                ("crates/house/src/kitchen.rs", ""),
+                ("crates/house/src/cellar.rs", text),
+            ])
+        };
+        assert_eq!(with_cellar("use crate::Failure;"), [""; 0]);
+        let offences = with_cellar("use crate::Roof;");
+        assert!(offences[0].contains("cellar uses attic") && offences[1].contains("circle"), "{offences:?}");
+    }
+
+    #[test]
+    fn a_cycle_in_the_simulator_is_found() {
+        let rules = CRATES.iter().find(|rules| rules.name == "sim/harness").expect("the harness has an order");
+        let tree = Tree::from([
+            ("sim/harness/src/world/mod.rs", "use crate::oracle::slots;"),
+            ("sim/harness/src/oracle/slots.rs", "use crate::world::World;"),
+        ]);
+        let mut offences = Vec::new();
+        check(rules, &tree, &mut offences);
+        let has = |text: &str| offences.iter().any(|offence| offence.contains(text));
+        assert!(has("sim/harness/src/oracle/slots.rs:1: oracle uses world"), "{offences:?}");
+        assert!(has("circle: oracle, world") && !has("world uses oracle"), "{offences:?}");
     }
 
     #[test]

@@ -1,34 +1,44 @@
-//! The order of crates: each depends only on crates below it.
+//! The four groups of crates, and their order: each crate depends only on crates below it.
 
 use std::collections::BTreeMap;
 
 use super::tree::Tree;
 
-/// From the bottom to the top. A crate may use those of the lines above its own, and those to its left.
-/// `ARCHITECTURE.md` says what each of them is for.
-const LAYERS: [&[&str]; 11] = [
-    &["base", "toolchain"],
-    &["api"],
-    &["deployments", "calendar", "matching", "visibility", "engine", "access"],
-    &["storage"],
-    &["storage-rocksdb", "shard"],
-    &["runtime"],
-    &["consensus"],
-    &["node"],
-    &["frontend"],
-    &["tls"],
-    &["login", "runtime-tokio", "node-tokio", "backup", "backup-store", "http", "ui", "ops", "bench", "server"],
+/// Functions of their arguments: no runtime, clock, ambient randomness or `async`. `words.rs` checks that.
+pub const PURE: &[&str] =
+    &["base", "api", "access", "calendar", "deployments", "matching", "visibility", "engine", "storage", "shard"];
+/// They reach time, network, disk and tasks through the trait of `runtime`, so the simulator can run them.
+const SIMULATED: &[&str] = &["runtime", "consensus", "node", "backup", "frontend"];
+/// They use the operating system, tokio or native libraries directly.
+const HOST: &[&str] = &[
+    "toolchain",
+    "storage-rocksdb",
+    "tls",
+    "login",
+    "runtime-tokio",
+    "node-tokio",
+    "backup-store",
+    "http",
+    "ui",
+    "ops",
+    "bench",
 ];
+const BINARY: &[&str] = &["server"];
+
+/// From the bottom to the top. A crate may use those of the groups before its own, and those before it in its group.
+/// `ARCHITECTURE.md` says what each of them is for.
+const GROUPS: [&[&str]; 4] = [PURE, SIMULATED, HOST, BINARY];
 
 /// Checks what crates need to be built; their tests may use whatever helps.
 pub fn check(tree: &Tree, offences: &mut Vec<String>) {
     quick_tests(tree, offences);
     let order: BTreeMap<&str, usize> =
-        LAYERS.iter().flat_map(|layer| layer.iter()).enumerate().map(|(place, name)| (*name, place)).collect();
+        GROUPS.into_iter().flatten().enumerate().map(|(place, name)| (*name, place)).collect();
     for (path, manifest) in tree.below("crates/", "/Cargo.toml") {
         let Some(name) = path.split('/').nth(1) else { continue };
         let Some(place) = order.get(name) else {
-            offences.push(format!("{path}: the crate {name} has no layer; give it one in xtask/src/tidy/layers.rs"));
+            offences
+                .push(format!("{path}: the crate {name} is in no group; add it to one in xtask/src/tidy/layers.rs"));
             continue;
         };
         for needed in needed(manifest) {
@@ -99,6 +109,14 @@ mod tests {
     }
 
     #[test]
+    fn a_simulated_crate_uses_no_host_crate() {
+        let mut offences = Vec::new();
+        let manifest = "[dependencies]\nmainstay-storage-rocksdb.workspace = true";
+        check(&Tree::from([("crates/node/Cargo.toml", manifest)]), &mut offences);
+        assert!(offences[0].contains("node depends on storage-rocksdb"), "{offences:?}");
+    }
+
+    #[test]
     fn a_new_crate_has_quick_tests() {
         let workspace = "[profile.test.package]\nmainstay-base = { opt-level = 0 }\n";
         let found = |name: &str| {
@@ -112,9 +130,9 @@ mod tests {
     }
 
     #[test]
-    fn a_new_crate_needs_a_layer() {
+    fn a_new_crate_needs_a_group() {
         let mut offences = Vec::new();
         check(&Tree::from([("crates/new/Cargo.toml", "")]), &mut offences);
-        assert!(offences[0].contains("new has no layer"), "{offences:?}");
+        assert!(offences[0].contains("new is in no group"), "{offences:?}");
     }
 }

@@ -1,7 +1,9 @@
 //! The order of modules in the crates that have many: which folder of `src`, or file beside the folders, may use which.
 
-/// The order in one crate. `lib.rs` is not part of it: it may name all modules, and all may use what it defines itself.
+/// The order in one crate. Its roots, `lib.rs` and `main.rs`, need no place in it: they may name all modules, and all may
+/// use what they define themselves.
 pub struct Crate {
+    /// Its folder below `crates`; for a crate elsewhere, its path from the top of the repository.
     pub name: &'static str,
     /// Read from left to right: a module may use all that stand behind an arrow to its right, and none beside it.
     pub order: &'static str,
@@ -11,7 +13,7 @@ pub struct Crate {
     pub circles: &'static [(&'static str, &'static str)],
 }
 
-pub const CRATES: [Crate; 3] = [
+pub const CRATES: &[Crate] = &[
     Crate {
         name: "node",
         order: "start → service_impl peer_server → calls → background cluster workers lists → workflows → routing
@@ -35,6 +37,13 @@ pub const CRATES: [Crate; 3] = [
     Crate {
         name: "consensus",
         order: "group parsers offline → timing → state → peer → log → config → wire → leadership metrics → error",
+        more: &[],
+        circles: &[],
+    },
+    Crate {
+        name: "sim/harness",
+        order: "runner → play → scenario → world → shape → workload → worker → oracle → client → mutants engine_panic
+            → fault journal ledger → conventions coverage violation",
         more: &[],
         circles: &[],
     },

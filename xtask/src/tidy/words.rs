@@ -1,11 +1,11 @@
 //! What a source file may not say: how long it may be, and words that belong to other crates.
 
+use super::layers::PURE;
 use super::tree::Tree;
 
-/// Crates whose behaviour must be a function of their arguments. `clippy.toml` has the clocks, tasks and random numbers that neither
-/// they nor the crates on the runtime trait may use.
-const PURE: [&str; 9] =
-    ["base", "api", "engine", "matching", "visibility", "calendar", "storage", "storage-rocksdb", "shard"];
+/// A host crate, since it has files, and yet bound by the rules of the pure ones: it stands in for `storage`.
+const ROCKSDB: &str = "storage-rocksdb";
+/// `clippy.toml` has the clocks, tasks and random numbers that neither the pure nor the simulated crates may use.
 const BANNED_IN_PURE: [(&str, &str); 5] = [
     ("async fn", "pure crates do not wait; the caller does"),
     ("tokio::", "pure crates know no runtime"),
@@ -28,7 +28,7 @@ pub fn check(tree: &Tree, offences: &mut Vec<String>) {
 
 fn examine(path: &str, text: &str, offences: &mut Vec<String>) {
     let crate_name = path.split('/').nth(1).unwrap_or_default();
-    if crate_name != "storage-rocksdb" && names(text, "rocksdb::") {
+    if crate_name != ROCKSDB && names(text, "rocksdb::") {
         offences.push(format!("{path}: only storage-rocksdb names RocksDB"));
     }
     if crate_name == "ui"
@@ -39,7 +39,7 @@ fn examine(path: &str, text: &str, offences: &mut Vec<String>) {
     if text.contains("cfg(madsim)") {
         offences.push(format!("{path}: production code does not know the simulator"));
     }
-    if !PURE.contains(&crate_name) {
+    if !PURE.contains(&crate_name) && crate_name != ROCKSDB {
         return;
     }
     for (number, line) in (1..).zip(text.lines()).filter(|(_, line)| !line.trim_start().starts_with("//")) {
@@ -68,7 +68,9 @@ mod tests {
     #[test]
     fn a_clock_in_a_pure_crate_is_found_and_elsewhere_is_not() {
         assert_eq!(found("crates/server/src/main.rs", "let t = Instant::now();"), 0);
-        assert_eq!(found("crates/engine/src/lib.rs", "let t = Instant::now();"), 1);
+        for name in ["engine", "access", "deployments", "storage-rocksdb"] {
+            assert_eq!(found(&format!("crates/{name}/src/lib.rs"), "let t = Instant::now();"), 1, "{name}");
+        }
         assert_eq!(found("crates/engine/src/lib.rs", "let t = Operand::One;"), 0);
     }
 
