@@ -25,8 +25,8 @@ pub struct SplitBrainCheck {
     has_own: bool,
 }
 
-/// Release notes are numbered without gaps, so only one of two concurrent releases gets the next number, and the other
-/// checks again.
+/// The records of releases are numbered without gaps, so only one of two concurrent releases gets the next number, and
+/// the other checks again.
 fn note(number: u64) -> String {
     format!("released/{number:06}")
 }

@@ -227,9 +227,9 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
         go_on_in_another(&shape, &world, &ledger, &journal, &Source::Copy(&copy), None).await;
     }
     if let Some(bucket) = &world.bucket
-        && let Some((archive, moment)) = archive::examine(bucket, &shape).await
+        && let Some((archive, point)) = archive::examine(bucket, &shape).await
     {
-        go_on_in_another(&shape, &world, &ledger, &journal, &Source::Archive(&archive, &moment), None).await;
+        go_on_in_another(&shape, &world, &ledger, &journal, &Source::Archive(&archive, &point), None).await;
     }
     report.runs = runs.len();
     report.events = runs.iter().map(|run| run.events.len()).sum();

@@ -25,8 +25,8 @@ use crate::world::bucket::{ADDRESS, Bucket};
 /// Restore points that are checked, beside the one that becomes a new cluster.
 const LOOKED_AT: usize = 3;
 
-pub(super) fn draw(prng: &mut Prng, seed: u64) -> Shape {
-    let shape = backup::draw(prng, seed);
+pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
+    let shape = backup::draw_shape(prng, seed);
     Shape { backups: None, archives: true, ..shape }
 }
 

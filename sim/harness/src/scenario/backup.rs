@@ -1,5 +1,5 @@
-//! An operator who makes one backup after the other while clients work and things break. Each must be a state in which
-//! the whole cluster could have been; and in the end a new cluster is made of one of them, and everything in it
+//! Scenario `backup`: an operator creates one backup after the other while clients work and things break. Each must be
+//! a consistent state of the whole cluster. In the end a new cluster is restored from one of them, and everything in it
 //! completes.
 
 use std::sync::Arc;
@@ -30,7 +30,7 @@ const NUMBER: u8 = 99;
 /// A node that is alone has this id.
 const NODE_ID: u64 = 1;
 
-pub(super) fn draw(prng: &mut Prng, seed: u64) -> Shape {
+pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     // Of five nodes none has replicas of all shards.
     let nodes = [1, 3, 3, 5][prng.below(4) as usize];
     let span = Duration::from_secs(15);
@@ -109,7 +109,7 @@ pub async fn restore(old: &World, shape: &Shape, source: &Source<'_>, ledger: &A
     let first = FirstNode { node: NODE_ID, log: &*log, state };
     match source {
         Source::Copy(copy) => fill(first, copy),
-        Source::Archive(archive, moment) => _ = replay(archive, moment, first).await.expect("the archive is whole"),
+        Source::Archive(archive, point) => _ = replay(archive, point, first).await.expect("the archive is whole"),
     }
     node.restart().await;
     let operator = Client::new(&[node.address], 0, "operator");

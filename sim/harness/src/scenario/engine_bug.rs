@@ -7,7 +7,7 @@ use mainstay_base::Prng;
 use crate::fault::{Fault, Kind};
 use crate::shape::Shape;
 
-pub(super) fn draw(prng: &mut Prng, seed: u64) -> Shape {
+pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     let (nodes, span) = ([1, 3, 3, 5][prng.below(4) as usize], Duration::from_secs(15));
     let mut shape = Shape::of(prng, seed, span).on(prng, nodes);
     let count = prng.below(5);

@@ -1,7 +1,7 @@
-//! Two of three nodes lose their disks for good, at a drawn moment amid work and faults. What the third one has becomes
-//! a new cluster.
+//! Scenario `lost-majority`: quorum loss. Two of three nodes lose their disks for good, at a random time amid work and
+//! faults. What the third one has becomes a new cluster.
 //!
-//! Its shards end at different moments: it has been behind in each of them, by some entries or by none.
+//! Its shards end at different times: it has been behind in each of them, by some entries or by none.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +33,7 @@ const BEHIND_MAX: u64 = 300;
 /// After so long, an operator ends the children that no parent has asked for again.
 const ORPHANS_END_AFTER: Duration = Duration::from_secs(100);
 
-pub(super) fn draw(prng: &mut Prng, seed: u64) -> Shape {
+pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     let span = Duration::from_secs(12);
     let mut shape = Shape::of(prng, seed, span).on(prng, 3);
     let count = prng.below(4);

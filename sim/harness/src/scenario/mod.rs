@@ -82,14 +82,14 @@ impl Shape {
             Scenario::Idle => cluster::idle,
             Scenario::SlowDisks => cluster::slow_disks,
             Scenario::RollingRestart => cluster::rolling_restart,
-            Scenario::Upgrade => upgrade::draw,
-            Scenario::Access => access::draw,
-            Scenario::Backup => backup::draw,
-            Scenario::Archive => archive::draw,
-            Scenario::LostMajority => lost_majority::draw,
-            Scenario::Versions => versions::draw,
-            Scenario::EngineBug => engine_bug::draw,
-            Scenario::WrongClock => wrong_clock::draw,
+            Scenario::Upgrade => upgrade::draw_shape,
+            Scenario::Access => access::draw_shape,
+            Scenario::Backup => backup::draw_shape,
+            Scenario::Archive => archive::draw_shape,
+            Scenario::LostMajority => lost_majority::draw_shape,
+            Scenario::Versions => versions::draw_shape,
+            Scenario::EngineBug => engine_bug::draw_shape,
+            Scenario::WrongClock => wrong_clock::draw_shape,
         };
         draw(&mut Prng::new(u128::from(seed)), seed)
     }

@@ -1,4 +1,5 @@
-//! An operator who wants the newest feature level, and asks until the cluster has it.
+//! Scenario `upgrade`: a rolling upgrade with downgrades on the way. An operator requests the newest feature level
+//! until the cluster has it.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use crate::fault::{Fault, Kind};
 use crate::shape::Shape;
 use crate::workload::operation::{Manner, Operation};
 
-pub(super) fn draw(prng: &mut Prng, seed: u64) -> Shape {
+pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     let span = Duration::from_secs(18);
     let mut shape = Shape::of(prng, seed, span).on(prng, 3);
     let old = features::FIRST + (seed % u64::from(features::NEWEST - features::FIRST)) as u32;

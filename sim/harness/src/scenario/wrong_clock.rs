@@ -7,7 +7,7 @@ use mainstay_base::Prng;
 use crate::fault::{Fault, Kind};
 use crate::shape::Shape;
 
-pub(super) fn draw(prng: &mut Prng, seed: u64) -> Shape {
+pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     let (nodes, span) = (if prng.below(4) == 0 { 5 } else { 3 }, Duration::from_secs(15));
     let mut shape = Shape::of(prng, seed, span).on(prng, nodes);
     let count = prng.below(5);

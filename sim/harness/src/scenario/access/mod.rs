@@ -26,7 +26,7 @@ use key_registry::KeyRegistry;
 /// Concurrent key admins.
 const KEY_ADMINS: usize = 2;
 
-pub(super) fn draw(prng: &mut Prng, seed: u64) -> Shape {
+pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     let (nodes, span) = (if prng.below(4) == 0 { 5 } else { 3 }, Duration::from_secs(45));
     let mut shape = Shape::of(prng, seed, span).on(prng, nodes);
     shape.access = true;

@@ -1,5 +1,5 @@
-//! Workers of several versions, and an operator who ramps up one after the other and makes it current. Nobody goes
-//! back: so no workflow may either.
+//! Scenario `versions`: workers of several versions, and an operator who ramps up one after the other and makes it
+//! current. Nobody goes back: so no workflow may either.
 
 pub mod retirement;
 
@@ -20,7 +20,7 @@ use crate::ledger::Ledger;
 use crate::shape::Shape;
 use retirement::{call_back, retire};
 
-pub(super) fn draw(prng: &mut Prng, seed: u64) -> Shape {
+pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     let (nodes, span) = (if prng.below(3) == 0 { 1 } else { 3 }, Duration::from_secs(15));
     let mut shape = Shape::of(prng, seed, span).on(prng, nodes);
     shape.habits.versioned = true;
