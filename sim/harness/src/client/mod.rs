@@ -8,6 +8,7 @@ use std::future::Future;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use bytes::Bytes;
 use http::Uri;
 use mainstay_api::RawHistory;
 use mainstay_api::admin::admin_service_client::AdminServiceClient;

@@ -15,7 +15,7 @@ use mainstay_sim_runtime::{SimRuntime, trace};
 use tonic::Code;
 
 use crate::client::{CALL_TIMEOUT, Client, NAMESPACE, insist};
-use crate::ledger::{BegunJob, Ledger};
+use crate::ledger::Ledger;
 use crate::oracle::Run;
 use crate::oracle::jobs::Job;
 use crate::world::World;

@@ -69,7 +69,7 @@ pub async fn retire(client: &Client, workers: NodeId, ledger: &Ledger, build: &'
     let info = loop {
         let info = describe(client, build).await.expect("only this operator deletes versions");
         let drainage = info.drainage_info.unwrap_or_default();
-        if drainage.status() == VersionDrainageStatus::DrainedVersion {
+        if drainage.status() == VersionDrainageStatus::Drained {
             let (since, at) = (time(info.routing_changed_time), time(drainage.last_changed_time));
             ledger.promises().ended.drained.push(DrainedVersion { build, since, at });
             break info;
