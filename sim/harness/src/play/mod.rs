@@ -1,0 +1,382 @@
+//! One run from its boot to its verdict.
+
+mod recorded_log;
+mod settle;
+
+use std::ops::Range;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{Either, join, join_all, select};
+use mainstay_base::failpoint;
+use mainstay_runtime::{AsyncRuntime, Runtime};
+use mainstay_sim_node::SimNode;
+use mainstay_sim_runtime::{Crash, Outcome, Settings, SimRuntime, fatals, run, trace};
+
+use crate::client::Client;
+use crate::conventions::BUILDS;
+use crate::coverage;
+use crate::fault::Kind;
+use crate::journal::Journal;
+use crate::ledger::Ledger;
+use crate::mutants;
+use crate::oracle::{self, Remembered, Run};
+use crate::scenario::backup::{self, Source};
+use crate::scenario::versions::{self, retirement};
+use crate::scenario::{access, archive, lost_majority, upgrade};
+use crate::shape::Shape;
+use crate::violation::{Invariant, hold, violated};
+use crate::worker::plan::Plan;
+use crate::worker::progress::Progress;
+use crate::workload::Performer;
+use crate::workload::operation::Operation;
+use crate::world::{World, engine_bug};
+use settle::{End, go_on, listed, settle};
+
+/// After the last fault, everything completes within this time; later by as much as a clock was ahead, since what was
+/// dated by it waits.
+const PATIENCE: Duration = Duration::from_secs(240);
+/// What a slow disk needs after the last fault.
+const STILL_SLOW: Range<Duration> = Duration::from_millis(350)..Duration::from_millis(450);
+/// Probes continue this long after the last fault: by then every node accepts only valid keys.
+const PROBED_AFTER: Duration = Duration::from_secs(15);
+/// What is paused when clients have worked for so long after the last fault goes on.
+const GOES_ON_AFTER: Duration = Duration::from_secs(60);
+
+/// What a run came to.
+#[derive(Clone, Debug, Default)]
+pub struct Report {
+    /// Runs of workflows.
+    pub runs: usize,
+    /// Events in their histories.
+    pub events: usize,
+    /// Tries of client operations.
+    pub tries: usize,
+    /// Faults on the way.
+    pub faults: usize,
+    /// Whether a node refused to go on with what was damaged.
+    pub stopped: bool,
+    /// Which faults met which capabilities.
+    pub coverage: coverage::Table,
+    /// The log of each group, if it was asked for.
+    pub logs: Vec<(u32, Vec<u8>)>,
+}
+
+/// What is kept of a run beside its report.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Kept {
+    /// What travelled on the network.
+    pub messages: bool,
+    /// The logs of all groups.
+    pub logs: bool,
+}
+
+impl Report {
+    /// Of a run that ends here, as a node refuses to go on.
+    fn stopped(self) -> Self {
+        Self { stopped: true, coverage: coverage::take(), ..self }
+    }
+}
+
+/// Plays a shape.
+#[must_use]
+pub fn play(shape: &Shape, print: bool) -> Outcome<Report> {
+    play_with(shape, print, Kept::default())
+}
+
+/// Plays a shape, and keeps what it is told to.
+#[must_use]
+pub fn play_with(shape: &Shape, print: bool, kept: Kept) -> Outcome<Report> {
+    let shape = shape.clone();
+    let settings = Settings { messages: kept.messages, ..shape.settings(print) };
+    let mut outcome = run(&settings, {
+        let shape = shape.clone();
+        move || cluster(shape, kept)
+    });
+    if outcome.result.is_ok()
+        && let Some(needless) = outcome.fatals.iter().find_map(|fatal| needless(&shape, &fatal.reason))
+    {
+        outcome.result = Err(needless);
+    }
+    outcome
+}
+
+/// A node may stop itself when its disk fails, or rather than lose an entry, and only then.
+fn needless(shape: &Shape, reason: &str) -> Option<String> {
+    let failing = shape.faults.iter().any(|fault| matches!(fault.kind, Kind::DiskError(_)));
+    if reason.contains("the store is full") {
+        return Some(format!("[{}] {reason}", Invariant::FullDiskRefuses));
+    }
+    // Its logs lack what it had applied: see `lost_majority`. The product keeps such a node from starting.
+    let is_given_up = shape.loses_majority && reason.contains("did not start");
+    let excused = is_given_up
+        || (failing && reason.contains("the medium does not answer"))
+        || (shape.beyond && reason.contains("checksum"))
+        // It does not discard what it may have acknowledged before the bug came.
+        || (reason.contains(failpoint::PANIC) && reason.contains("may have acknowledged"))
+        // A task of a process that is dead already.
+        || reason.contains("the process that opened this store is dead");
+    (!excused).then(|| format!("[{}] {reason}", Invariant::NoNeedlessStop))
+}
+
+async fn cluster(shape: Shape, kept: Kept) -> Report {
+    let Shape { shards, clients, .. } = &shape;
+    trace::event(format!("{} operations, {} faults, {shards} shards", shape.operations.len(), shape.faults.len()));
+    mutants::wire::choose(shape.mutant);
+    access::forget();
+    let ledger = Arc::new(Ledger::default());
+    ledger.promises().tolerance = oracle::never_early::TOLERANCE + shape.trusted_jump();
+    let journal = Arc::new(Journal::default());
+    let world = World::boot(&shape, &ledger);
+    if shape.access {
+        access::begin(&world).await;
+    }
+    let addresses = world.addresses();
+    if shape.habits.versioned {
+        let operator = Client::new(&addresses, 0, "operator");
+        let begun = world.clients.spawn(async move { versions::make_current(&operator, BUILDS[0]).await });
+        begun.await.expect("the operator lives");
+    }
+    let mut working = Vec::new();
+    for number in 0..*clients {
+        let own: Vec<Operation> = shape.operations.iter().filter(|it| it.client == number).cloned().collect();
+        let performer = Performer::new(&addresses, number, &journal, &ledger);
+        working.push(world.clients.spawn(performer.perform(own)));
+    }
+    let keeper = Client::new(&addresses, 0, "keeper");
+    let copying =
+        shape.backups.map(|span| world.clients.spawn(backup::keep_making(keeper, Arc::clone(&ledger), *shards, span)));
+    let operator = || Client::new(&addresses, 0, "operator");
+    if shape.archives {
+        drop(world.clients.spawn(archive::begin(operator())));
+    }
+    let upgraded = shape.upgrades.then(|| world.clients.spawn(upgrade::finalize(operator())));
+    let promoted = shape.habits.versioned.then(|| {
+        let promoting = versions::promote(operator(), world.workers.id(), Arc::clone(&ledger));
+        [world.clients.spawn(promoting), world.clients.spawn(retirement::come_and_go(operator()))]
+    });
+    let until = shape.healed_at() + PROBED_AFTER;
+    let breaking = join_all(shape.faults.iter().map(|fault| fault.strike(&world)));
+    if shape.access {
+        join(breaking, access::probe(&world, until)).await;
+    } else {
+        breaking.await;
+    }
+    SimRuntime::sleep(shape.rest).await;
+    if shape.disks.is_some() {
+        // Still too slow for a vote that may take no longer than an election time-out, and fast enough for activities
+        // that may take seconds.
+        world.nodes.iter().for_each(|node| node.slow(STILL_SLOW));
+    }
+    if shape.loses_majority {
+        let (copy, left) = lost_majority::lose(&world, &shape).await;
+        let runs = go_on_in_another(&shape, &world, &ledger, &journal, &Source::Copy(&copy), Some(left)).await;
+        return Report { runs, faults: shape.faults.len(), tries: journal.all().len(), ..Report::default() };
+    }
+    trace::event("no more faults");
+    ledger.promises().quiet_since = SimRuntime::wall_clock();
+    let mut report = Report { faults: shape.faults.len(), ..Report::default() };
+    let done = async {
+        let mut clients = pin!(join_all(working));
+        // An update of a workflow that is paused waits, and its client with it.
+        let ended = match SimRuntime::timeout(GOES_ON_AFTER, &mut clients).await {
+            Ok(ended) => ended,
+            Err(_) => {
+                go_on(&world, &ledger).await;
+                clients.await
+            }
+        };
+        ended.into_iter().for_each(|client| client.expect("the client lives"));
+        for operated in upgraded.into_iter().chain(promoted.into_iter().flatten()) {
+            operated.await.expect("the operator lives");
+        }
+        trace::event("all clients are done");
+        if shape.access {
+            access::check_polls_cancelled(&world).await;
+        }
+        settle(&world, &ledger).await
+    };
+    let Some(mut end) = patiently(&shape, done).await else {
+        return report.stopped();
+    };
+    if verify(&shape, &world, &ledger, &journal, &end).await.is_none() {
+        return report.stopped();
+    }
+    // What was shown is still there after another power loss.
+    for node in world.nodes.iter().filter(|node| node.is_up()) {
+        node.crash(Crash::Power);
+        node.restart().await;
+    }
+    let Some(again) = patiently(&shape, settle(&world, &ledger)).await else {
+        return report.stopped();
+    };
+    let (runs, mut again) = (std::mem::take(&mut end.runs), again.runs);
+    again.sort_by(|a, b| a.execution.run_id.cmp(&b.execution.run_id));
+    let mut before: Vec<&Run> = runs.iter().collect();
+    before.sort_by(|a, b| a.execution.run_id.cmp(&b.execution.run_id));
+    let same = before.len() == again.len() && before.iter().zip(&again).all(|(a, b)| a.raw == b.raw);
+    hold(same, Invariant::NothingForgotten, || {
+        let changed = before.iter().find(|run| !again.iter().any(|other| other.raw == run.raw));
+        let changed = changed.map(|run| (&run.execution, run.events.len()));
+        format!("histories changed over a power loss: {} runs, then {}; {changed:?}", before.len(), again.len())
+    });
+    if let Some(copying) = copying
+        && let Some(copy) = copying.await.expect("the keeper lives")
+    {
+        go_on_in_another(&shape, &world, &ledger, &journal, &Source::Copy(&copy), None).await;
+    }
+    if let Some(bucket) = &world.bucket
+        && let Some((archive, point)) = archive::examine(bucket, &shape).await
+    {
+        go_on_in_another(&shape, &world, &ledger, &journal, &Source::Archive(&archive, &point), None).await;
+    }
+    report.runs = runs.len();
+    report.events = runs.iter().map(|run| run.events.len()).sum();
+    report.tries = journal.all().len();
+    report.coverage = coverage::take();
+    if kept.logs {
+        report.logs = recorded_log::of(&world);
+    }
+    report
+}
+
+/// A new cluster is made of a backup or an archive, and everything in it completes. `left`: if it is what was left after a loss.
+/// Answers how many runs there are.
+async fn go_on_in_another(
+    shape: &Shape,
+    old: &World,
+    told: &Ledger,
+    journal: &Journal,
+    source: &Source<'_>,
+    left: Option<Remembered>,
+) -> usize {
+    let ledger = match source {
+        Source::Copy(copy) => Arc::clone(&copy.promised),
+        Source::Archive(..) => Arc::default(),
+    };
+    // How early timers fire is seen in the old cluster; here, clocks change with the machines.
+    ledger.promises().tolerance = PATIENCE;
+    ledger.allow(told);
+    let world = backup::restore(old, shape, source, &ledger).await;
+    engine_bug::resume_in(&world);
+    lost_majority::end_orphans(&world, left.iter().flat_map(|left| left.orphans.clone()).collect());
+    let Some(End { runs, jobs }) = patiently(shape, settle(&world, &ledger)).await else { return 0 };
+    trace::event("the restored cluster is looked at");
+    verify_histories(&ledger, journal, &runs);
+    let apart = told.promises().tolerance;
+    if let Some(left) = left {
+        oracle::children::check_recovered(&runs, &left);
+        oracle::schedules::check_recovered(&ledger, &runs, apart, &left);
+    } else {
+        oracle::children::check(&runs, None);
+        oracle::external::check(&runs);
+        oracle::schedules::check(&ledger, &runs, apart);
+    }
+    oracle::jobs::check(&jobs, &runs, false);
+    verify_stored(shape, &world, &ledger, &runs).await;
+    runs.len()
+}
+
+/// Waits, but not for ever. None if a node refuses to go on and may.
+async fn patiently<T>(shape: &Shape, work: impl Future<Output = T>) -> Option<T> {
+    let (work, patience) = (pin!(work), pin!(SimRuntime::sleep(PATIENCE + shape.ahead())));
+    if let Either::Left((done, _)) = select(work, patience).await {
+        return Some(done);
+    }
+    let last = fatals().pop();
+    // What is damaged may stay out of reach for ever.
+    if shape.beyond {
+        return None;
+    }
+    violated(Invariant::EverythingCompletes, format!("not everything completed; the last stop: {last:?}"))
+}
+
+/// Asks every oracle. None if a node refuses to go on when lists are read from it, and may.
+async fn verify(shape: &Shape, world: &World, ledger: &Arc<Ledger>, journal: &Arc<Journal>, end: &End) -> Option<()> {
+    let runs = &end.runs[..];
+    verify_histories(ledger, journal, runs);
+    oracle::linearizable::check(&journal.all(), runs);
+    // Servers whose clocks jumped tell other times.
+    let quiet_since = ledger.promises().quiet_since;
+    let told = ledger.promises().tolerance == oracle::never_early::TOLERANCE;
+    oracle::children::check(runs, told.then_some(quiet_since));
+    oracle::external::check(runs);
+    if shape.habits.versioned {
+        oracle::versions::check(runs);
+        oracle::versions::check_drained(runs, ledger);
+        let addresses = world.nodes.iter().filter(|node| node.is_up()).map(|node| node.address).collect();
+        let checking = world.clients.spawn(retirement::check(addresses, Arc::clone(ledger)));
+        patiently(shape, checking).await?.expect("the reader lives");
+    }
+    let apart = if world.nodes.len() > 1 { ledger.promises().tolerance } else { Duration::ZERO };
+    oracle::schedules::check(ledger, runs, apart);
+    oracle::jobs::check(&end.jobs, runs, told);
+    verify_stored(shape, world, ledger, runs).await
+}
+
+/// What holds of histories in every cluster, also in one that has lost a part of its past.
+fn verify_histories(ledger: &Ledger, journal: &Journal, runs: &[Run]) {
+    for run in runs {
+        if let Err(offence) = oracle::event_grammar::check(&run.events) {
+            show(run);
+            violated(Invariant::EventGrammar, format!("{:?}: {offence}", run.execution));
+        }
+        result_follows_history(run);
+    }
+    oracle::acknowledged_effects::check(ledger, &journal.all(), runs);
+    oracle::chains::check(ledger, runs);
+    oracle::updates::check(ledger, runs);
+}
+
+/// Holds lists and rows against the histories. None as for [`verify`].
+async fn verify_stored(shape: &Shape, world: &World, ledger: &Ledger, runs: &[Run]) -> Option<()> {
+    engine_bug::check_no_other(world);
+    let client = Client::new(&world.addresses(), 0, "reader");
+    let copies = runs.to_vec();
+    let checking = world.clients.spawn(async move {
+        let listed = listed(&client).await;
+        oracle::lists_follow_histories::check(&client, &listed, &copies).await;
+    });
+    patiently(shape, checking).await?.expect("the reader lives");
+    let nodes: Vec<&SimNode> = world.nodes.iter().filter(|node| node.is_up()).collect();
+    oracle::replicas_agree::check(&nodes, world.groups()).await;
+    nodes.iter().for_each(|node| oracle::slots::check(ledger, node, world.shards));
+    let mut stored = 0;
+    for group in 1..world.groups() {
+        let holders = oracle::replicas_agree::holders(group, &nodes);
+        let scanned: Vec<_> =
+            holders.iter().map(|node| oracle::state_follows_history::check(&node.disk, group)).collect();
+        // They are equal, as was just shown.
+        stored += scanned.first().copied().unwrap_or_default();
+    }
+    hold(stored == runs.len(), Invariant::ListsFollowHistories, || {
+        format!("{stored} runs are stored and {} listed", runs.len())
+    });
+    Some(())
+}
+
+fn show(run: &Run) {
+    for event in &run.events {
+        trace::event(format!("{} {:?} {:?}", event.event_id, event.event_type(), event.attributes));
+    }
+}
+
+/// An activity answered what it always answers, and the result is what the activities answered.
+fn result_follows_history(run: &Run) {
+    use mainstay_api::temporal::history::v1::history_event::Attributes as Event;
+    let progress = Progress::of(&run.events);
+    for (id, answer) in progress.answers() {
+        hold(answer == Plan::answer(id), Invariant::ResultFollowsHistory, || {
+            format!("activity {id} of {:?} answered {answer}", run.execution)
+        });
+    }
+    if let Some(Event::WorkflowExecutionCompletedEventAttributes(it)) =
+        run.events.last().and_then(|event| event.attributes.as_ref())
+    {
+        let result = crate::conventions::text(it.result.as_ref());
+        hold(result == progress.result(), Invariant::ResultFollowsHistory, || {
+            format!("{:?} has the result {result} instead of {}", run.execution, progress.result())
+        });
+    }
+}

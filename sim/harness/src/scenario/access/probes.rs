@@ -1,0 +1,163 @@
+//! Authorization probes, one for each node: they use keys for calls that need different roles.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use mainstay_api::admin::{GetClusterStatusRequest, RevokeKeyRequest};
+use mainstay_api::temporal::common::v1::WorkflowExecution;
+use mainstay_api::temporal::taskqueue::v1::TaskQueue;
+use mainstay_api::temporal::workflowservice::v1 as api;
+use mainstay_runtime::AsyncRuntime;
+use mainstay_sim_runtime::{SimRuntime, draw, trace};
+use tonic::{Code, Request, Status};
+
+use super::bootstrap::make_key;
+use super::key_registry::KeyRegistry;
+use crate::client::{Bearer, CALL_TIMEOUT, Client, NAMESPACE, POLL_TIMEOUT, call, insist};
+use crate::coverage;
+use crate::oracle::access::{Outcome, Probe, judge};
+use crate::violation::{Invariant, violated};
+
+/// After this time no poll goes on whose key was revoked.
+const POLL_ENDS_WITHIN: Duration = Duration::from_secs(5);
+
+/// A call, and the grants that permit it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Method {
+    Describe,
+    Count,
+    Poll,
+    Terminate,
+    Status,
+}
+
+const METHODS: [Method; 5] = [Method::Describe, Method::Count, Method::Poll, Method::Terminate, Method::Status];
+
+impl Method {
+    /// Written down again here: the server's own table is what is tested.
+    fn is_permitted_by(self, grant: &str) -> bool {
+        match self {
+            Self::Describe => grant != "other:admin",
+            Self::Count => ["default:read", "default:write", "default:admin", "cluster:read"].contains(&grant),
+            Self::Poll => ["default:worker", "default:write", "default:admin", "de*:worker"].contains(&grant),
+            Self::Terminate => ["default:write", "default:admin"].contains(&grant),
+            Self::Status => grant == "cluster:read",
+        }
+    }
+
+    async fn invoke(self, client: &Client, key: &str) -> Outcome {
+        let (mut stub, mut admin) = (client.stub.clone(), client.admin.clone());
+        let namespace = || NAMESPACE.to_string();
+        match self {
+            Self::Describe => {
+                let message = api::DescribeNamespaceRequest { namespace: namespace(), ..Default::default() };
+                let asked = |it| async move { stub.describe_namespace(signed(it, key)).await };
+                outcome(call(CALL_TIMEOUT, message, asked)).await
+            }
+            Self::Count => {
+                let message = api::CountWorkflowExecutionsRequest { namespace: namespace(), query: String::new() };
+                let asked = |it| async move { stub.count_workflow_executions(signed(it, key)).await };
+                outcome(call(CALL_TIMEOUT, message, asked)).await
+            }
+            Self::Poll => {
+                let deadline = Duration::from_secs(draw(2..20));
+                let asked = |it| async move { stub.poll_activity_task_queue(signed(it, key)).await };
+                outcome(call(deadline, empty_poll(), asked)).await
+            }
+            Self::Terminate => {
+                let message = api::TerminateWorkflowExecutionRequest {
+                    namespace: namespace(),
+                    workflow_execution: Some(WorkflowExecution { workflow_id: "nobody".into(), ..Default::default() }),
+                    ..Default::default()
+                };
+                let asked = |it| async move { stub.terminate_workflow_execution(signed(it, key)).await };
+                outcome(call(CALL_TIMEOUT, message, asked)).await
+            }
+            Self::Status => {
+                let asked = |it| async move { admin.get_cluster_status(signed(it, key)).await };
+                outcome(call(CALL_TIMEOUT, GetClusterStatusRequest {}, asked)).await
+            }
+        }
+    }
+}
+
+/// Of a queue in which nothing ever is.
+fn empty_poll() -> api::PollActivityTaskQueueRequest {
+    let task_queue = Some(TaskQueue { name: "empty".into(), ..TaskQueue::default() });
+    api::PollActivityTaskQueueRequest { namespace: NAMESPACE.into(), task_queue, ..Default::default() }
+}
+
+fn signed<T>(mut request: Request<T>, key: &str) -> Request<T> {
+    let value = format!("Bearer {key}").parse().expect("a key is plain text");
+    request.metadata_mut().insert("authorization", value);
+    request
+}
+
+async fn outcome<T>(asked: impl Future<Output = Result<T, Status>>) -> Outcome {
+    match asked.await.map_err(|status| status.code()) {
+        Err(Code::PermissionDenied | Code::Unauthenticated) => Outcome::Denied,
+        Err(
+            Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::ResourceExhausted | Code::Internal,
+        ) => Outcome::Unknown,
+        // Whoever may not make a call does not hear what it would have come to.
+        Ok(_) | Err(_) => Outcome::Allowed,
+    }
+}
+
+/// Tries keys at one node until a time.
+pub(super) async fn probe(address: SocketAddr, registry: &KeyRegistry, until: Duration) {
+    let client = Client::of(Bearer::Nobody, &[address], 0, "visitor");
+    while trace::now() < until {
+        if let Some(credential) = registry.draw() {
+            let method = METHODS[draw(0..METHODS.len() as u64) as usize];
+            coverage::met("try-key");
+            let began = trace::now();
+            let answer = method.invoke(&client, &credential.text).await;
+            let probe = Probe { began, ended: trace::now(), may: method.is_permitted_by(credential.grant), answer };
+            if let Err((invariant, offence)) = judge(&probe, registry.validity(&credential)) {
+                violated(invariant, format!("{method:?} at {address} with {}: {offence}; {probe:?}", credential.grant));
+            }
+        }
+        SimRuntime::sleep(Duration::from_millis(draw(5..400))).await;
+    }
+}
+
+/// A poll waits at each node under a key that is revoked: all end at once, in words that say why.
+pub(super) async fn check_polls_cancelled(addresses: &[SocketAddr]) {
+    let client = Client::new(addresses, 0, "keeper");
+    let made = make_key(&client, "last", "default:worker").await;
+    let polls = addresses.iter().map(|address| {
+        let (client, key) = (Client::of(Bearer::Nobody, &[*address], 0, "visitor"), made.key.clone());
+        SimRuntime::spawn(async move {
+            loop {
+                let (mut stub, key) = (client.stub.clone(), key.clone());
+                let poll = call(POLL_TIMEOUT, empty_poll(), |it| async move {
+                    stub.poll_activity_task_queue(signed(it, &key)).await
+                });
+                match poll.await.map(drop) {
+                    // The node has only just come back.
+                    Err(status) if status.code() == Code::Unavailable => {
+                        SimRuntime::sleep(Duration::from_millis(100)).await;
+                    }
+                    answer => return (answer, trace::now()),
+                }
+            }
+        })
+    });
+    let polls: Vec<_> = polls.collect();
+    SimRuntime::sleep(Duration::from_secs(2)).await;
+    let revoke = RevokeKeyRequest { key: made.record.unwrap_or_default().id };
+    insist!(client.admin, CALL_TIMEOUT, revoke_key, revoke).unwrap_or_else(|status| panic!("not revoked: {status:?}"));
+    let revoked = trace::now();
+    for poll in polls {
+        let (answer, at) = poll.await.expect("the probe task lives");
+        let is_denied = answer.as_ref().is_err_and(|status| status.code() == Code::PermissionDenied);
+        if !is_denied || at > revoked + POLL_ENDS_WITHIN {
+            let waited = at.saturating_sub(revoked);
+            violated(
+                Invariant::EndedKeysClose,
+                format!("a poll answered {answer:?}, {waited:?} after its key had ended"),
+            );
+        }
+    }
+}

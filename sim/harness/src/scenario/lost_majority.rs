@@ -1,0 +1,169 @@
+//! Scenario `lost-majority`: quorum loss. Two of three nodes lose their disks for good, at a random time amid work and
+//! faults. What the third one has becomes a new cluster.
+//!
+//! Its shards end at different times: it has been behind in each of them, by some entries or by none.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use mainstay_api::admin::{BackupGroup, BackupPoint};
+use mainstay_api::temporal::common::v1::WorkflowExecution;
+use mainstay_api::temporal::workflowservice::v1::TerminateWorkflowExecutionRequest;
+use mainstay_base::Prng;
+use mainstay_consensus::offline;
+use mainstay_node::{Remains, Survivor};
+use mainstay_runtime::AsyncRuntime;
+use mainstay_shard::{Reconciliation, Shard};
+use mainstay_sim_node::SimNode;
+use mainstay_sim_runtime::{Crash, Handle, SimRuntime, draw, trace};
+use mainstay_storage::{LogOp, LogStore, Scratch, StateBatch, StateStore};
+
+use super::backup::Copy;
+use crate::client::{CALL_TIMEOUT, Client, NAMESPACE, insist};
+use crate::fault::{Fault, Kind};
+use crate::mutants::Mutant;
+use crate::oracle::Remembered;
+use crate::shape::Shape;
+use crate::worker::plan::{End, Plan, Step};
+use crate::workload::operation::{Action, Manner, Operation};
+use crate::world::World;
+
+/// Entries that the survivor lacks of a group at most.
+const BEHIND_MAX: u64 = 300;
+/// After so long, an operator ends the children that no parent has asked for again.
+const ORPHANS_END_AFTER: Duration = Duration::from_secs(100);
+
+pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
+    let span = Duration::from_secs(12);
+    let mut shape = Shape::of(prng, seed, span).on(prng, 3);
+    let count = prng.below(4);
+    // Work goes on when the last of them is over.
+    shape.faults = Fault::draw(prng, count, 3, span / 3);
+    // What was lost is told from what was deleted by clocks that are not far apart.
+    shape.faults.retain(|fault| !matches!(fault.kind, Kind::ClockJump(_)));
+    shape.shards += 1;
+    add_families(&mut shape, prng, span);
+    // Of what a state has, its log cannot lack anything: so most are not flushed.
+    if prng.below(5) == 0 {
+        shape.purge(prng);
+    }
+    shape.rest = Duration::from_millis(1_000 + prng.below(10_000));
+    shape.loses_majority = true;
+    shape
+}
+
+/// More workflows, each of which has many children.
+fn add_families(shape: &mut Shape, prng: &mut Prng, span: Duration) {
+    for number in 0..15 + prng.below(25) {
+        let groups = (0..2 + prng.below(4)).map(|_| (0..1 + prng.below(3)).map(|_| Step::child(prng)).collect());
+        let plan = Plan { groups: groups.collect(), end: End::Complete, obeys: true };
+        shape.operations.push(Operation {
+            label: format!("family-{number}"),
+            client: prng.below(shape.clients as u64) as usize,
+            at: Duration::from_micros(prng.below(span.as_micros() as u64)),
+            workflow: 1_000 + number,
+            action: Action::Start {
+                plan,
+                conflict: Default::default(),
+                reuse: Default::default(),
+                signal: false,
+                follow: Default::default(),
+            },
+            manner: Manner::Insist,
+        });
+    }
+    shape.operations.sort_by_key(|operation| operation.at);
+}
+
+/// The majority dies, and then the survivor. Answers what was made of the rest.
+pub async fn lose(world: &World, shape: &Shape) -> (Copy, Remembered) {
+    let survivor = draw(0..world.nodes.len() as u64) as usize;
+    for (_, lost) in world.nodes.iter().enumerate().filter(|(number, _)| *number != survivor) {
+        lost.lose_disk();
+    }
+    SimRuntime::sleep(Duration::from_millis(draw(0..200))).await;
+    trace::event("clients die");
+    Handle::current().kill(world.clients.id());
+    let survivor = &world.nodes[survivor];
+    world.kill(survivor, Crash::Power);
+    recover(survivor, shape)
+}
+
+fn recover(node: &SimNode, shape: &Shape) -> (Copy, Remembered) {
+    let (log, stored) = node.disk.open();
+    fall_behind(&*log, &stored);
+    let view = stored.export().expect("the state can be read");
+    let state: Arc<dyn StateStore> = Arc::new(Scratch::over(view));
+    let survivor = Survivor { node: node.id(), log, state: Arc::clone(&state) };
+    let mut remains = Remains::of(&[survivor], shape.shards).expect("the survivor has every group");
+    assert_eq!(remains.alive(&[node.id()]), 0, "no group has a majority");
+    let kept = received(&remains, &*state);
+    let mut remembered = Remembered::by(&remains);
+    let reconciliation = match shape.mutant {
+        Some(Mutant::LeaveShardsApart) => Reconciliation::default(),
+        _ => remains.mend().expect("the state can be read"),
+    };
+    if shape.mutant == Some(Mutant::KeepMessageOutcomes) {
+        state.write(kept).expect("memory can be written");
+    }
+    let Reconciliation { started_again, orphans, missing, messages } = &reconciliation;
+    trace::event(format!(
+        "what did not fit: Mended {{ started_again: {started_again:?}, orphans: {orphans:?}, missing: {missing:?}, \
+         messages: {messages} }}"
+    ));
+    let group = |(group, applied)| BackupGroup { group, applied };
+    let point = BackupPoint {
+        cluster_id: "lost".into(),
+        taken_ns: remains.replicas.iter().map(|replica| replica.end_ns).max().unwrap_or_default(),
+        groups: (0..).zip(remains.groups.iter().map(|ended| ended.applied)).map(group).collect(),
+        ..BackupPoint::default()
+    };
+    remembered.orphans = reconciliation.orphans;
+    (Copy { point, state, promised: Arc::default() }, remembered)
+}
+
+/// What the survivor would have if it had been further behind: its logs lose their ends, as far as the state has not
+/// applied them.
+fn fall_behind(log: &dyn LogStore, state: &Arc<dyn StateStore>) {
+    for group in 1.. {
+        let Some(last) = log.bounds(group).expect("memory can be read").last else { return };
+        let applied = offline::applied(Shard::new(group, Arc::clone(state)).applied().expect("memory can be read"));
+        let applied = applied.expect("it can be read").index.unwrap_or_default();
+        let lost = if draw(0..3) == 0 { 0 } else { draw(0..BEHIND_MAX).min(last.saturating_sub(applied)) };
+        if lost > 0 {
+            trace::event(format!("group {group} is {lost} entries behind"));
+            log.write(&[LogOp::Truncate { group, from: last + 1 - lost }]).expect("memory can be written");
+        }
+    }
+}
+
+/// What all shards remember of messages that they received.
+fn received(remains: &Remains, state: &dyn StateStore) -> StateBatch {
+    let mut rows = StateBatch::new();
+    for group in 0..remains.groups.len() as u32 {
+        let key = |space: u8| [&group.to_be_bytes()[..], &[space]].concat();
+        let read = state.scan(&key(9), &key(11), &mut |key, value| {
+            rows.put(key, value.to_vec());
+            true
+        });
+        read.expect("memory can be read");
+    }
+    rows
+}
+
+/// An operator ends the children that are left over, as `cluster recover` says.
+pub fn end_orphans(world: &World, orphans: Vec<String>) {
+    let operator = Client::new(&world.addresses(), 0, "operator");
+    drop(world.clients.spawn(async move {
+        SimRuntime::sleep(ORPHANS_END_AFTER).await;
+        for workflow_id in orphans {
+            let request = TerminateWorkflowExecutionRequest {
+                namespace: NAMESPACE.into(),
+                workflow_execution: Some(WorkflowExecution { workflow_id, run_id: String::new() }),
+                reason: "no parent asked for it".into(),
+                ..TerminateWorkflowExecutionRequest::default()
+            };
+            let _may_have_ended = insist!(operator.stub, CALL_TIMEOUT, terminate_workflow_execution, request.clone());
+        }
+    }));
+}
