@@ -1,6 +1,7 @@
 //! Offline repair: changes rows of a shard outside of its log. Only for a node that is alone and stopped: other
 //! replicas would differ for ever.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -11,7 +12,7 @@ use mainstay_storage::{StateBatch, StateStore, StorageError};
 
 use crate::keys::after;
 use crate::overlay::Overlay;
-use crate::{Shard, decode, listed};
+use crate::{Shard, decode, listed, slot_of_row};
 
 /// Rows that are written together.
 const TOGETHER: usize = 500;
@@ -146,7 +147,7 @@ impl Shard {
         for (from, to) in self.keys().originals() {
             self.copy(&from, &to, into.as_ref(), &mut copied)?;
         }
-        let mut slot = 0;
+        let (mut slot, mut interrupted) = (0, BTreeMap::new());
         while slot < SLOT_COUNT {
             let from = [entities.as_slice(), &slot.to_be_bytes()].concat();
             match self.copy(&from, &behind, into.as_ref(), &mut copied) {
@@ -156,10 +157,39 @@ impl Shard {
             }
             // It goes on with the slot behind the last row that could be read.
             let last = copied.last.strip_prefix(entities.as_slice()).and_then(|key| key.first_chunk::<2>());
-            slot = slot.max(last.map_or(0, |last| u16::from_be_bytes(*last))) + 1;
+            slot = slot.max(last.map_or(0, |last| u16::from_be_bytes(*last)));
+            interrupted.insert(slot, if last.is_some() { copied.last.clone() } else { from });
+            slot += 1;
+        }
+        for entity in self.entities_behind(&interrupted)? {
+            let from = self.keys().entity(&entity);
+            match self.copy(&from, &after(&from), into.as_ref(), &mut copied) {
+                Ok(()) | Err(StorageError::Corrupt(_)) => {}
+                Err(error) => return Err(error),
+            }
         }
         Self::new(self.keys().0, Arc::clone(into)).rebuild_lists()?;
         Ok(copied.rows)
+    }
+
+    /// The entities that come after the given key of their slot. A scan cannot get past damage to find them, but lists
+    /// name them all.
+    fn entities_behind(&self, slots: &BTreeMap<u16, Vec<u8>>) -> Result<BTreeSet<EntityKey>, StorageError> {
+        let (from, mut found, mut failed) = (self.keys().lists(), BTreeSet::new(), None);
+        self.store().scan(&from, &after(&from), &mut |_, value| {
+            match decode::<VisibilityRecord>("a list row", value) {
+                Ok(row) => {
+                    let reached = slots.get(&slot_of_row(&row));
+                    let entity = EntityKey { namespace_id: row.namespace_id, workflow_id: row.workflow_id };
+                    if reached.is_some_and(|reached| self.keys().entity(&entity) > *reached) {
+                        found.insert(entity);
+                    }
+                }
+                Err(error) => failed = Some(error),
+            }
+            failed.is_none()
+        })?;
+        failed.map_or(Ok(found), Err)
     }
 
     /// Whether [`Shard::salvage`] can read what it must.
@@ -201,4 +231,97 @@ impl Shard {
 struct Copied {
     rows: u64,
     last: Vec<u8>,
+}
+
+#[cfg(test)]
+mod tests {
+    use mainstay_api::log::{Command, Entry, PutNamespace, StartWorkflow, command::Op};
+    use mainstay_api::record::NamespaceRecord;
+    use mainstay_api::temporal::taskqueue::v1::TaskQueue;
+    use mainstay_api::temporal::workflowservice::v1::StartWorkflowExecutionRequest;
+    use mainstay_base::Slot;
+    use mainstay_storage::{MemoryState, StateView};
+    use prost::Message;
+
+    use super::*;
+
+    type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> bool;
+
+    /// A state in which a scan fails when it comes to a key with this prefix.
+    struct DamagedState(Arc<MemoryState>, Vec<u8>);
+
+    impl StateView for DamagedState {
+        fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
+            self.0.get(key)
+        }
+
+        fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
+            let mut is_damaged = false;
+            self.0.scan(from, to, &mut |key, value| {
+                is_damaged = key.starts_with(&self.1);
+                !is_damaged && visit(key, value)
+            })?;
+            if is_damaged { Err(crate::corrupt("a block", "checksum mismatch")) } else { Ok(()) }
+        }
+
+        fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
+            self.0.scan_reverse(from, to, visit)
+        }
+    }
+
+    impl StateStore for DamagedState {
+        fn write(&self, batch: StateBatch) -> Result<(), StorageError> {
+            self.0.write(batch)
+        }
+
+        fn flush(&self) -> Result<(), StorageError> {
+            self.0.flush()
+        }
+
+        fn get_persisted(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
+            self.0.get_persisted(key)
+        }
+
+        fn view(&self) -> Box<dyn StateView + '_> {
+            self.0.view()
+        }
+
+        fn export(&self) -> Result<Box<dyn StateView>, StorageError> {
+            self.0.export()
+        }
+    }
+
+    fn with_workflows(ids: &[String]) -> Arc<MemoryState> {
+        let namespace = NamespaceRecord { id: "n".into(), name: "default".into(), revision: 1, ..Default::default() };
+        let starts = ids.iter().map(|id| {
+            let task_queue = Some(TaskQueue { name: "q".into(), ..TaskQueue::default() });
+            let request = StartWorkflowExecutionRequest { workflow_id: id.clone(), task_queue, ..Default::default() };
+            (id.clone(), Op::StartWorkflow(StartWorkflow { request: Some(request) }))
+        });
+        let ops = [(String::new(), Op::PutNamespace(PutNamespace { namespace: Some(namespace) }))].into_iter();
+        let entries = (1..).zip(ops.chain(starts)).map(|(index, (workflow_id, op))| {
+            let command = Some(Command { namespace_id: "n".into(), workflow_id, op: Some(op), ..Command::default() });
+            let entry = Entry { now_ns: 10, seed_low: index, version: 1, command, ..Entry::default() };
+            (index, entry.encode_to_vec().into())
+        });
+        let state = Arc::new(MemoryState::default());
+        Shard::new(1, state.clone()).apply(&entries.collect::<Vec<_>>(), Bytes::from_static(b"mark")).expect("applies");
+        state
+    }
+
+    #[test]
+    fn workflows_that_share_a_slot_with_a_damaged_one_are_salvaged() {
+        let ids = (0..).map(|number| format!("w{number}")).filter(|id| Slot::of("n", id) == Slot::of("n", "w0"));
+        let ids: Vec<String> = ids.take(3).collect();
+        for id in &ids {
+            let (state, entity) = (with_workflows(&ids), EntityKey { namespace_id: "n".into(), workflow_id: id.clone() });
+            let prefix = crate::keys::Keys(1).entity(&entity);
+            let copy: Arc<dyn StateStore> = Arc::new(MemoryState::default());
+            Shard::new(1, Arc::new(DamagedState(state, prefix))).salvage(&copy).expect("copies");
+            let copy = Shard::new(1, copy);
+            copy.drop_entity(&entity).expect("drops");
+            let found = copy.audit(&mut |_| {});
+            assert_eq!((found.problems, found.open), (Vec::new(), 2), "{id} is damaged");
+        }
+    }
 }
