@@ -6,19 +6,22 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use mainstay_access::ApiKey;
-use mainstay_api::admin::{GetClusterStatusResponse, NodeStatus};
+use mainstay_api::admin::{GetClusterStatusResponse, NodeStatus, ReleaseClusterRequest, ReleaseClusterResponse};
 use mainstay_api::log::put_access::Row;
 use mainstay_api::log::{self, ActivityTaskStarted, Command, Reply, TaskToken, command::Op, reply, task_token::Kind};
-use mainstay_api::record::{KeyRecord, KeySecret, MemberRecord, NamespaceRecord};
+use mainstay_api::record::{
+    ArchiveRecord, BackupRecord, DeploymentRecord, KeyRecord, KeySecret, MemberRecord, NamespaceRecord,
+};
 use mainstay_api::temporal::common::v1::{Principal, WorkflowExecution};
 use mainstay_api::temporal::enums::v1::{NamespaceState, ResourceExhaustedCause, TaskQueueType};
 use mainstay_api::temporal::worker::v1::{WorkerHeartbeat, WorkerInfo};
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::{Timestamp, features};
+use mainstay_deployments::Version;
 use mainstay_engine::Error;
 use mainstay_node::service::{
-    Access, Admitted, HistoryPage, HistoryPosition, HistoryQuery, ListPage, MultiError, Namespace, Service,
-    UpdatedWithStart, WaitLimit, WorkflowTask, WorkflowTaskCompletion,
+    Access, Admitted, BackupParts, HistoryPage, HistoryPosition, HistoryQuery, ListPage, MultiError, Namespace,
+    Service, UpdatedWithStart, WaitLimit, WorkflowTask, WorkflowTaskCompletion,
 };
 use tokio::sync::watch;
 
@@ -233,6 +236,44 @@ impl Service for Fake {
 
     fn on_behalf_of(&self, principal: &Principal) -> Self {
         Self(Arc::clone(&self.0), Some(principal.clone()))
+    }
+
+    async fn newest_access(&self) -> Result<Arc<Access>, Error> {
+        Ok(self.access())
+    }
+
+    async fn refuse_node(&self, _: [u8; 32]) -> Result<(), Error> {
+        Err(Error::Unimplemented("not faked".into()))
+    }
+
+    async fn deployment(&self, _: &Namespace, _: &str) -> Result<Option<Arc<DeploymentRecord>>, Error> {
+        Ok(None)
+    }
+
+    fn deployments(&self, _: &Namespace) -> Vec<Arc<DeploymentRecord>> {
+        Vec::new()
+    }
+
+    async fn change_deployment(
+        &self,
+        _: Namespace,
+        _: log::ChangeDeployment,
+        _: bool,
+    ) -> Result<log::DeploymentChanged, Error> {
+        Err(Error::Unimplemented("not faked".into()))
+    }
+
+    async fn version_backlog(
+        &self,
+        _: Namespace,
+        _: &Version,
+        _: api::DescribeTaskQueueRequest,
+    ) -> Result<api::DescribeTaskQueueResponse, Error> {
+        Ok(Default::default())
+    }
+
+    async fn register_worker(&self, _: &Namespace, _: &Version, _: &str, _: TaskQueueType) -> Result<(), Error> {
+        Ok(())
     }
 
     fn queue_owner(&self, _: &Namespace, _: &str, _: TaskQueueType) -> Option<String> {
@@ -498,6 +539,30 @@ impl Service for Fake {
 
     async fn upgrade_cluster(&self, _: mainstay_api::admin::UpgradeAction) -> Result<u32, Error> {
         Ok(1)
+    }
+
+    async fn back_up(&self) -> Result<BackupParts, Error> {
+        Err(Error::Unimplemented("not faked".into()))
+    }
+
+    async fn report_backup(&self, _: BackupRecord) -> Result<(), Error> {
+        Err(Error::Unimplemented("not faked".into()))
+    }
+
+    async fn put_archive(&self, _: ArchiveRecord) -> Result<Option<ArchiveRecord>, Error> {
+        Err(Error::Unimplemented("not faked".into()))
+    }
+
+    async fn release_cluster(&self, _: ReleaseClusterRequest) -> Result<ReleaseClusterResponse, Error> {
+        Err(Error::Unimplemented("not faked".into()))
+    }
+
+    fn restored_from(&self) -> Option<String> {
+        None
+    }
+
+    fn is_ready(&self) -> bool {
+        true
     }
 
     async fn check_cluster(&self) -> Vec<String> {
