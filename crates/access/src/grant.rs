@@ -5,32 +5,32 @@ use std::str::FromStr;
 
 use crate::{Rights, Role};
 
-/// The name of the scope that is the cluster. Temporal calls it after its own namespace.
+/// The name of the cluster scope. Temporal uses the name of its system namespace.
 const CLUSTER: &str = "cluster";
 const CLUSTER_IN_TEMPORAL: &str = "temporal-system";
 
-/// Where a role holds.
+/// Where a role applies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Scope {
     /// The cluster and all its namespaces.
     Cluster,
     /// One namespace.
     Namespace(String),
-    /// All namespaces whose names begin so; also those that are yet to be made.
+    /// All namespaces with this prefix, including future ones.
     Prefix(String),
 }
 
-/// A role somewhere.
+/// A role binding: a role in a scope.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Grant {
-    /// Where.
+    /// Where the role applies.
     pub scope: Scope,
-    /// Which.
+    /// The role.
     pub role: Role,
 }
 
 impl Grant {
-    /// What it allows in a namespace.
+    /// The rights that it gives in a namespace.
     #[must_use]
     pub fn rights_in(&self, namespace: &str) -> Rights {
         let applies = match &self.scope {
@@ -41,7 +41,7 @@ impl Grant {
         if applies { self.role.rights() } else { Rights::NONE }
     }
 
-    /// Whether everything that `other` allows is allowed by this.
+    /// Whether this grant allows everything that `other` allows.
     #[must_use]
     pub fn covers(&self, other: &Self) -> bool {
         let wider = match (&self.scope, &other.scope) {
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_gives_what_they_do_not_have() {
+    fn a_grant_covers_only_narrower_grants() {
         assert!(grant("cluster:admin").covers(&grant("*:admin")));
         assert!(grant("team-*:write").covers(&grant("team-a:worker")) && grant("a*:read").covers(&grant("ab*:read")));
         for (has, wants) in [

@@ -1,7 +1,7 @@
-//! API keys as text: `mainstay_ID_SECRET`, with a checksum at the end.
+//! API key format: `mainstay_ID_SECRET`, with a checksum at the end.
 //!
-//! Scanners find such a text in repositories, and a typing error is told without a look-up. The server keeps the hash of the secret. A slow
-//! hash protects weak passwords; a secret of 256 random bits needs none.
+//! The prefix lets secret scanners find leaked keys, and the checksum detects typos without a lookup. The server stores
+//! only the secret's SHA-256: slow hashes protect weak passwords, and 256 random bits need none.
 
 use std::fmt;
 
@@ -14,21 +14,21 @@ const SECRET_LENGTH: usize = 43;
 const CHECKSUM_LENGTH: usize = 6;
 const DIGITS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
-/// A key that was read or made.
+/// A parsed or generated API key.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ApiKey {
     id: String,
     secret: String,
 }
 
-/// Why a text is no key.
+/// Why a string is not an API key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyProblem {
-    /// It does not begin as one.
+    /// The prefix is missing.
     NoKey,
-    /// It has another length, or characters that no key has: it was cut, or pasted with something around it.
+    /// Wrong length or characters: it was truncated, or pasted with extra text.
     Damaged,
-    /// It has the form of a key, and the checksum is wrong.
+    /// The checksum does not match.
     Mistyped,
 }
 
@@ -42,36 +42,36 @@ impl fmt::Display for KeyProblem {
     }
 }
 
-/// Whether an authorization value is meant as an API key, and not as another kind of token.
+/// Whether a bearer token has the prefix of an API key.
 #[must_use]
 pub fn is_api_key(text: &str) -> bool {
     text.starts_with(PREFIX)
 }
 
-/// What is stored of a secret.
+/// The stored hash of a secret.
 #[must_use]
 pub fn hash_of_secret(secret: &str) -> [u8; 32] {
     Sha256::digest(secret.as_bytes()).into()
 }
 
 impl ApiKey {
-    /// A new key with the secret of an older one's successor: the id stays. `random` must come from the system.
+    /// A new secret for an existing id, for key rotation. `random` must be cryptographically secure.
     #[must_use]
     pub fn with_id(id: &str, random: [u128; 2]) -> Self {
         let secret = digits(random[0], 22) + &digits(random[1], SECRET_LENGTH - 22);
         Self { id: id.to_owned(), secret }
     }
 
-    /// A new key. `random` must come from the system.
+    /// Generates a key. `random` must be cryptographically secure.
     #[must_use]
     pub fn new(random: [u128; 3]) -> Self {
         Self::with_id(&digits(random[2], ID_LENGTH), [random[0], random[1]])
     }
 
-    /// Reads a key.
+    /// Parses a key.
     ///
     /// # Errors
-    /// If the text is none.
+    /// If the text is not a well-formed key.
     pub fn parse(text: &str) -> Result<Self, KeyProblem> {
         let rest = text.strip_prefix(PREFIX).ok_or(KeyProblem::NoKey)?;
         let (id, rest) = rest.split_once('_').ok_or(KeyProblem::Damaged)?;
@@ -86,32 +86,32 @@ impl ApiKey {
         Ok(Self { id: id.to_owned(), secret: secret.to_owned() })
     }
 
-    /// By which its record is found.
+    /// The public id, by which its record is looked up.
     #[must_use]
     pub fn id(&self) -> &str {
         &self.id
     }
 
-    /// What is stored of it.
+    /// The stored hash of its secret.
     #[must_use]
     pub fn hash(&self) -> [u8; 32] {
         hash_of_secret(&self.secret)
     }
 
-    /// Whether a stored hash is this key's. The time that it takes tells nothing.
+    /// Compares with a stored hash in constant time.
     #[must_use]
     pub fn matches(&self, hash: &[u8]) -> bool {
         self.hash().ct_eq(hash).into()
     }
 
-    /// The key as its owner gets it, once.
+    /// The full key including its secret, shown to its owner once.
     #[must_use]
     pub fn reveal(&self) -> String {
         format!("{PREFIX}{}_{}{}", self.id, self.secret, checksum(&self.id, &self.secret))
     }
 }
 
-/// Without the secret.
+/// Redacts the secret.
 impl fmt::Debug for ApiKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{PREFIX}{}_…", self.id)
@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_read_again() {
+    fn a_key_round_trips() {
         let key = ApiKey::new([u128::MAX, 1 << 127, 7]);
         let text = key.reveal();
         assert_eq!(text.len(), PREFIX.len() + ID_LENGTH + 1 + SECRET_LENGTH + CHECKSUM_LENGTH);
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_told_from_a_wrong_character() {
+    fn truncation_and_typos_are_distinguished() {
         let text = ApiKey::new([1, 2, 3]).reveal();
         assert_eq!(ApiKey::parse("eyJhbGciOi"), Err(KeyProblem::NoKey));
         assert_eq!(ApiKey::parse(&text[..40]), Err(KeyProblem::Damaged));

@@ -1,15 +1,16 @@
-//! What each method needs. A method without a row does not compile, since its service looks it up in a constant ([`needs_of`]).
+//! The authorization table: the rights that each method needs. A method without a row does not compile, since its
+//! service looks it up in a constant ([`needs_of`]).
 
 use std::fmt;
 
 use crate::{Rights, Role};
 
-/// What a caller needs for a call.
+/// The requirement for calling a method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Needs {
-    /// Nothing: strangers may call it.
+    /// Nothing: the method is public.
     Nothing,
-    /// To be known.
+    /// Authentication, but no role.
     Credentials,
     /// A role anywhere.
     AnyRole,
@@ -36,8 +37,8 @@ impl fmt::Display for Needs {
 /// Methods by what they need.
 pub type Table = &'static [(Needs, &'static [&'static str])];
 
-/// Temporal's WorkflowService. Differences from Temporal's own table (`common/api/metadata.go`): whoever has a role in one namespace can use
-/// a web interface, and workers need no right to change anything.
+/// Temporal's WorkflowService. It differs from Temporal's own table (`common/api/metadata.go`): a role in one namespace
+/// is enough to use a web interface, and workers need no write access.
 pub const WORKFLOW_SERVICE: Table = &[
     (Needs::Nothing, &["GetSystemInfo"]),
     (Needs::AnyRole, &["GetClusterInfo", "GetSearchAttributes", "ListNamespaces"]),
@@ -196,11 +197,11 @@ pub const OPERATOR_SERVICE: Table = &[
     ),
 ];
 
-/// Our own AdminService. Calls about keys look at the roles that the key has or gets.
+/// Our own AdminService. Key management also checks the roles that the key has or gets.
 pub const ADMIN_SERVICE: Table = &[
     (Needs::Credentials, &["CreateKey", "CreateLoginLink", "ListKeys", "RevokeKey", "RotateKey", "WhoAmI"]),
     (Needs::Namespace(Rights::READ), &["ExplainQuery"]),
-    // A history says who did what, and what came of it: whoever brings one could make that up.
+    // An imported history could forge principals and results.
     (Needs::Namespace(Rights::ADMIN), &["ImportWorkflow"]),
     (Needs::Namespace(Rights::ADMIN), &["ResumeWorkflow"]),
     (Needs::Cluster(Rights::READ), &["CheckCluster", "GetClusterStatus"]),
@@ -237,14 +238,14 @@ fn table_of(service: &str) -> Option<Table> {
     SERVICES.iter().find(|(name, _)| *name == service).map(|(_, table)| *table)
 }
 
-/// Whether strangers may call a method. Much faster than [`needs`], which looks at every method.
+/// Whether a method is public. Much faster than [`needs`], which scans every method.
 #[must_use]
 pub fn needs_nothing(service: &str, method: &str) -> bool {
     let mut rows = table_of(service).unwrap_or_default().iter();
     rows.any(|(needs, methods)| *needs == Needs::Nothing && methods.contains(&method))
 }
 
-/// What a method needs; none if nobody knows the method. The service may be given with its package.
+/// What a method needs; `None` for an unknown method. The service may be given with its package.
 #[must_use]
 pub fn needs(service: &str, method: &str) -> Option<Needs> {
     let table = table_of(service)?;

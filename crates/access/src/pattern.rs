@@ -1,27 +1,27 @@
-//! Patterns of rules: text with one `*`, and with names in braces. What stands where a name is may be used in grants.
+//! Glob patterns for rules: literal text, at most one `*`, and named captures in braces, which grants can use.
 //!
-//! Such a text comes from outside, from a token or a certificate. So a name takes only letters, digits, `-`, `_` and `.`: nothing that
-//! means something in a grant.
+//! The matched text comes from a token or a certificate. To prevent injection into a grant, a capture matches only
+//! letters, digits, `-`, `_` and `.`.
 
 use std::collections::BTreeMap;
 
-/// Names in braces and what stood in their places.
-pub(crate) type Names = BTreeMap<String, String>;
+/// Captures by name.
+pub(crate) type Captures = BTreeMap<String, String>;
 
-/// Texts that are longer match nothing, which bounds the time that a match takes.
-const LONGEST: usize = 1_000;
+/// Longer input never matches, which bounds the matching time.
+const INPUT_MAX: usize = 1_000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Pattern {
     parts: Vec<Part>,
-    /// A character that no name may take.
+    /// A character that captures do not match.
     separator: Option<char>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Part {
     Text(String),
-    /// Any text, also none.
+    /// Any text, including none.
     Any,
     Name(String),
 }
@@ -67,12 +67,12 @@ impl Pattern {
         Ok(pattern)
     }
 
-    /// The same, but names end at this character.
+    /// Makes captures stop at this character.
     pub fn separated_by(self, separator: char) -> Self {
         Self { separator: Some(separator), ..self }
     }
 
-    /// The same, for texts in lower case.
+    /// Lowercases the literal parts, for lowercase input.
     pub fn in_lower_case(mut self) -> Self {
         for part in &mut self.parts {
             if let Part::Text(text) = part {
@@ -82,7 +82,7 @@ impl Pattern {
         self
     }
 
-    /// The names in braces.
+    /// The names of the captures.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.parts.iter().filter_map(|part| match part {
             Part::Name(name) => Some(name.as_str()),
@@ -95,18 +95,18 @@ impl Pattern {
         self.parts.contains(&Part::Any)
     }
 
-    /// Compares a whole text. If it can match in several ways, the first parts take as little as they can.
-    pub fn matches(&self, text: &str) -> Option<Names> {
-        if text.len() > LONGEST {
+    /// Matches the whole text. Wildcards and captures are non-greedy.
+    pub fn matches(&self, text: &str) -> Option<Captures> {
+        if text.len() > INPUT_MAX {
             return None;
         }
-        let mut names = Names::new();
+        let mut names = Captures::new();
         let mut failed = vec![false; (self.parts.len() + 1) * (text.len() + 1)];
         self.matches_from(0, text, 0, &mut names, &mut failed).then_some(names)
     }
 
-    /// Whether the parts from one on match the text from a place on. What failed once is not tried again.
-    fn matches_from(&self, part: usize, text: &str, at: usize, names: &mut Names, failed: &mut [bool]) -> bool {
+    /// Backtracking match from `part` and offset `at`, with failures memoized.
+    fn matches_from(&self, part: usize, text: &str, at: usize, names: &mut Captures, failed: &mut [bool]) -> bool {
         let place = part * (text.len() + 1) + at;
         if failed[place] {
             return false;
@@ -141,8 +141,8 @@ fn is_name(text: &str) -> bool {
     !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }
 
-/// Puts what was found in the places of the names.
-pub(crate) fn fill(template: &str, names: &Names) -> String {
+/// Substitutes captures into a template.
+pub(crate) fn fill(template: &str, names: &Captures) -> String {
     names.iter().fold(template.to_owned(), |text, (name, found)| text.replace(&format!("{{{name}}}"), found))
 }
 
@@ -180,14 +180,14 @@ mod tests {
     }
 
     #[test]
-    fn a_long_text_takes_no_long_time() {
-        let text = "-".repeat(LONGEST);
+    fn matching_time_is_bounded() {
+        let text = "-".repeat(INPUT_MAX);
         assert_eq!(found("{a}-{b}-{c}-{d}-{e}+", &text), None);
-        assert_eq!(found("*", &"-".repeat(LONGEST + 1)), None);
+        assert_eq!(found("*", &"-".repeat(INPUT_MAX + 1)), None);
     }
 
     #[test]
-    fn what_is_wrong_is_said() {
+    fn invalid_patterns_are_rejected() {
         for wrong in ["{", "}", "{}", "{a b}", "{a}{b}", "{a}*", "a*b*c", "{a}-{a}", "{a"] {
             assert!(Pattern::parse(wrong).is_err(), "{wrong}");
         }

@@ -1,16 +1,16 @@
-//! The four roles, and the rights that they stand for.
+//! The four roles, and the rights that each grants.
 
 use std::fmt;
 use std::ops::BitOr;
 
-/// What somebody is in a namespace, or in the cluster.
+/// A role in a namespace or in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
-    /// Sees everything, and asks queries.
+    /// Reads everything, and runs queries.
     Read,
-    /// Takes tasks and answers them. Sees only what that needs.
+    /// Polls for tasks and responds to them. Reads only what that needs.
     Worker,
-    /// Sees, works, and changes workflows, schedules, batch jobs and task queues.
+    /// Read and worker, plus changing workflows, schedules, batch jobs and task queues.
     Write,
     /// Everything, the namespace itself included.
     Admin,
@@ -21,7 +21,7 @@ impl Role {
     pub const ALL: [(Self, &'static str); 4] =
         [(Self::Read, "read"), (Self::Worker, "worker"), (Self::Write, "write"), (Self::Admin, "admin")];
 
-    /// The role of a name; `reader` and `writer` are other words for two of them.
+    /// Parses a role; `reader` and `writer` are aliases.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
         let name = match name {
@@ -43,7 +43,7 @@ impl Role {
         }
     }
 
-    /// What it may do.
+    /// The rights that it grants.
     #[must_use]
     pub const fn rights(self) -> Rights {
         match self {
@@ -68,20 +68,20 @@ pub struct Rights(u8);
 impl Rights {
     /// None.
     pub const NONE: Self = Self(0);
-    /// To see.
+    /// To read.
     pub const READ: Self = Self(0b0001);
-    /// To take tasks and answer them.
+    /// To poll for tasks and respond to them.
     pub const WORK: Self = Self(0b0010);
     /// To change what is in a namespace.
     pub const WRITE: Self = Self(0b0100);
     /// To change the namespace itself, or the cluster.
     pub const ADMIN: Self = Self(0b1000);
-    /// To see, or to work.
+    /// To read, or to work.
     pub const READ_OR_WORK: Self = Self(0b0011);
 
-    /// Whether this set has one of the others.
+    /// Whether the two sets share a right.
     #[must_use]
-    pub const fn meets(self, any_of: Self) -> bool {
+    pub const fn intersects(self, any_of: Self) -> bool {
         self.0 & any_of.0 != 0
     }
 
@@ -91,13 +91,13 @@ impl Rights {
         self.0 == 0
     }
 
-    /// The least role that has one of these rights.
+    /// The lowest role that has one of these rights.
     #[must_use]
     pub fn least_role(self) -> Option<Role> {
-        Role::ALL.iter().map(|(role, _)| *role).find(|role| role.rights().meets(self))
+        Role::ALL.iter().map(|(role, _)| *role).find(|role| role.rights().intersects(self))
     }
 
-    /// The greatest role all of whose rights are here.
+    /// The highest role whose rights are all in this set.
     #[must_use]
     pub fn role(self) -> Option<Role> {
         Role::ALL.iter().rev().map(|(role, _)| *role).find(|role| role.rights().0 & !self.0 == 0)
@@ -122,8 +122,8 @@ mod tests {
             assert_eq!((Role::parse(name), role.name()), (Some(role), name));
             assert_eq!(role.rights().role(), Some(role));
         }
-        assert!(!Role::Worker.rights().meets(Rights::READ) && !Role::Read.rights().meets(Rights::WORK));
-        assert!(Role::Write.rights().meets(Rights::WORK) && !Role::Write.rights().meets(Rights::ADMIN));
+        assert!(!Role::Worker.rights().intersects(Rights::READ) && !Role::Read.rights().intersects(Rights::WORK));
+        assert!(Role::Write.rights().intersects(Rights::WORK) && !Role::Write.rights().intersects(Rights::ADMIN));
         assert_eq!(Rights::READ_OR_WORK.least_role(), Some(Role::Read));
         assert_eq!(Rights::NONE.role(), None);
         assert_eq!(Role::parse("owner"), None);

@@ -1,4 +1,4 @@
-//! Rules: which roles a login system's claims and a client's certificate give.
+//! Role mapping: rules that grant roles from JWT claims and from client certificates.
 //!
 //! ```toml
 //! [[rule]]                       # all that apply add up
@@ -10,15 +10,15 @@
 //! grant = ["{ns}:worker"]
 //! ```
 //!
-//! The table `[jwt]` says where tokens come from, for whoever fetches their keys. A file with an error is refused whole: half of the rules
-//! could give more than all of them.
+//! The table `[jwt]` configures token verification. A file with an error is rejected as a whole: a partial rule set
+//! could grant more than the full one.
 
 use std::fmt;
 
 use mainstay_base::Certificate;
 use serde_json::{Map, Value};
 
-use crate::pattern::{Names, Pattern, fill};
+use crate::pattern::{Captures, Pattern, fill};
 use crate::{Grant, Scope};
 
 mod file;
@@ -29,35 +29,35 @@ pub use jwt::{JwtSettings, read_span};
 /// The claims of a token.
 pub type Claims = Map<String, Value>;
 
-/// A file of rules.
+/// A parsed rules file.
 #[derive(Clone, Debug, Default)]
 pub struct Rules {
-    /// Where tokens come from, and how they are read.
+    /// Settings of token verification.
     pub jwt: JwtSettings,
     rules: Vec<Rule>,
 }
 
-/// What is wrong with a file of rules, and where.
+/// An error in a rules file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RuleError {
     /// The line, from 1.
     pub line: usize,
-    /// What is wrong there, and what would be right.
+    /// The error, and how to fix it.
     pub text: String,
 }
 
-/// What one rule says of a caller.
+/// The result of evaluating one rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verdict<'a> {
     /// The rule's line in its file.
     pub line: usize,
-    /// Its condition, for people.
+    /// Its condition as written.
     pub when: &'a str,
     /// Whether the condition holds.
     pub applies: bool,
-    /// What it gives.
+    /// The roles that it grants.
     pub grants: Vec<Grant>,
-    /// What it would give, and why it does not.
+    /// Grants that were skipped, and why.
     pub remarks: Vec<String>,
 }
 
@@ -66,7 +66,7 @@ struct Rule {
     line: usize,
     text: String,
     when: Condition,
-    /// With the names of the condition in braces.
+    /// Templates that may use the condition's captures.
     grants: Vec<String>,
 }
 
@@ -74,23 +74,23 @@ struct Rule {
 enum Condition {
     /// A claim by its path.
     Claim(String, Test),
-    /// All of these, of a certificate.
+    /// Certificate fields that must all match.
     Certificate(Vec<(Field, Pattern)>),
 }
 
 #[derive(Clone, Debug)]
 enum Test {
-    /// It is this.
+    /// The claim equals this value.
     Equals(Value),
-    /// It is a list, or a text of words, with one that matches.
+    /// The claim is a list or a space-separated string with a matching element.
     Has(Pattern),
-    /// It matches, or is a list with something that does.
+    /// The claim matches, or is a list with a matching element.
     Matches(Pattern),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Field {
-    /// Whatever is in it.
+    /// Matches every certificate.
     Any,
     Uri,
     DnsName,
@@ -99,15 +99,15 @@ enum Field {
 }
 
 impl Rules {
-    /// Reads a file of rules.
+    /// Parses a rules file.
     ///
     /// # Errors
-    /// If anything in it is wrong. Then nothing of it holds.
+    /// On the first error; no rule of the file applies then.
     pub fn parse(text: &str) -> Result<Self, RuleError> {
         file::read(text)
     }
 
-    /// What each rule says of a token's claims.
+    /// Evaluates each rule against a token's claims.
     #[must_use]
     pub fn explain_claims(&self, claims: &Claims) -> Vec<Verdict<'_>> {
         self.explain(|when| match when {
@@ -116,20 +116,20 @@ impl Rules {
         })
     }
 
-    /// What each rule says of a client's certificate.
+    /// Evaluates each rule against a client certificate.
     #[must_use]
     pub fn explain_certificate(&self, certificate: &Certificate) -> Vec<Verdict<'_>> {
         self.explain(|when| match when {
             Condition::Claim(..) => Vec::new(),
-            Condition::Certificate(all) => all.iter().fold(vec![Names::new()], |found, (field, pattern)| {
+            Condition::Certificate(all) => all.iter().fold(vec![Captures::new()], |found, (field, pattern)| {
                 let more = field.found_in(certificate, pattern);
-                found.iter().flat_map(|names| more.iter().filter_map(|more| together(names, more))).collect()
+                found.iter().flat_map(|names| more.iter().filter_map(|more| merge(names, more))).collect()
             }),
         })
     }
 
-    /// `matches` answers with the names of each way in which a condition holds.
-    fn explain(&self, matches: impl Fn(&Condition) -> Vec<Names>) -> Vec<Verdict<'_>> {
+    /// `matches` returns the captures of each way in which a condition holds.
+    fn explain(&self, matches: impl Fn(&Condition) -> Vec<Captures>) -> Vec<Verdict<'_>> {
         let verdict = |rule: &'_ Rule| {
             let found = matches(&rule.when);
             let (mut grants, mut remarks) = (Vec::new(), Vec::new());
@@ -152,7 +152,7 @@ impl Rules {
     }
 }
 
-/// All that some rules give, each once.
+/// The union of the grants of some verdicts.
 #[must_use]
 pub fn sum(verdicts: &[Verdict<'_>]) -> Vec<Grant> {
     let mut all: Vec<Grant> = Vec::new();
@@ -164,7 +164,8 @@ pub fn sum(verdicts: &[Verdict<'_>]) -> Vec<Grant> {
     all
 }
 
-/// A claim by its name, or by a path with dots: `realm_access.roles`. Names may have dots themselves, as `https://example.com/roles`.
+/// A claim by its name, or by a path with dots: `realm_access.roles`. Names may have dots themselves, as
+/// `https://example.com/roles`.
 #[must_use]
 pub fn claim<'a>(claims: &'a Claims, path: &str) -> Option<&'a Value> {
     claims.get(path).or_else(|| {
@@ -173,8 +174,9 @@ pub fn claim<'a>(claims: &'a Claims, path: &str) -> Option<&'a Value> {
     })
 }
 
-/// A name from outside never stands for the cluster, though `cluster` in a grant does.
-fn granted(template: &str, names: &Names) -> Result<Grant, String> {
+/// A capture never expands to the cluster scope, which would let a claim escalate privileges. Only a literal `cluster`
+/// does.
+fn granted(template: &str, names: &Captures) -> Result<Grant, String> {
     let text = fill(template, names);
     let grant: Grant = text.parse()?;
     if grant.scope == Scope::Cluster && text != template {
@@ -185,18 +187,18 @@ fn granted(template: &str, names: &Names) -> Result<Grant, String> {
     Ok(grant)
 }
 
-/// The names of both, unless they disagree about one.
-fn together(one: &Names, other: &Names) -> Option<Names> {
+/// Merges two sets of captures, unless they conflict.
+fn merge(one: &Captures, other: &Captures) -> Option<Captures> {
     let agree = other.iter().all(|(name, found)| one.get(name).is_none_or(|known| known == found));
     agree.then(|| one.iter().chain(other).map(|(name, found)| (name.clone(), found.clone())).collect())
 }
 
 impl Test {
-    fn found_in(&self, value: &Value) -> Vec<Names> {
+    fn found_in(&self, value: &Value) -> Vec<Captures> {
         let texts: Vec<&str> = match (self, value) {
-            (Self::Equals(wanted), value) => return if wanted == value { vec![Names::new()] } else { Vec::new() },
+            (Self::Equals(wanted), value) => return if wanted == value { vec![Captures::new()] } else { Vec::new() },
             (_, Value::Array(all)) => all.iter().filter_map(Value::as_str).collect(),
-            // Scopes of OAuth are one text with blanks.
+            // OAuth scopes are one space-separated string.
             (Self::Has(_), Value::String(words)) => words.split_whitespace().collect(),
             (Self::Matches(_), Value::String(text)) => vec![text],
             _ => Vec::new(),
@@ -211,10 +213,10 @@ impl Test {
 }
 
 impl Field {
-    fn found_in(self, certificate: &Certificate, pattern: &Pattern) -> Vec<Names> {
+    fn found_in(self, certificate: &Certificate, pattern: &Pattern) -> Vec<Captures> {
         let one = std::slice::from_ref(&certificate.common_name);
         let texts = match self {
-            Self::Any => return vec![Names::new()],
+            Self::Any => return vec![Captures::new()],
             Self::Uri => &certificate.uris,
             Self::DnsName => &certificate.dns_names,
             Self::CommonName => one,

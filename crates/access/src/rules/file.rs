@@ -1,4 +1,4 @@
-//! Reads a file of rules. Whatever is wrong is told with its line and what would be right.
+//! Parser of the rules file. Each error has its line and a suggested fix.
 
 use std::path::PathBuf;
 
@@ -8,7 +8,7 @@ use toml::Spanned;
 
 use super::{Condition, Field, JwtSettings, Rule, RuleError, Rules, Test, read_span};
 use crate::Grant;
-use crate::pattern::{Names, Pattern, fill};
+use crate::pattern::{Captures, Pattern, fill};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -16,7 +16,7 @@ struct File {
     #[serde(default)]
     jwt: Jwt,
     #[serde(default)]
-    rule: Vec<WrittenRule>,
+    rule: Vec<RawRule>,
 }
 
 #[derive(Default, Deserialize)]
@@ -32,7 +32,7 @@ struct Jwt {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct WrittenRule {
+struct RawRule {
     when: Spanned<When>,
     grant: Spanned<Vec<Spanned<String>>>,
 }
@@ -63,23 +63,23 @@ pub(super) fn read(text: &str) -> Result<Rules, RuleError> {
 
 type Line<'a> = &'a dyn Fn(usize) -> usize;
 
-fn read_jwt(written: Jwt, line: Line<'_>) -> Result<JwtSettings, RuleError> {
+fn read_jwt(raw: Jwt, line: Line<'_>) -> Result<JwtSettings, RuleError> {
     let mut read = JwtSettings::default();
     let mut place = |name, text: Option<Spanned<String>>| {
         let text = text?;
         read.lines.insert(name, line(text.span().start));
         Some(text.into_inner())
     };
-    let audience = place("audience", written.audience);
-    let permissions_claim = place("permissions_claim", written.permissions_claim);
-    let permissions_regex = place("permissions_regex", written.permissions_regex);
-    let refresh = place("refresh", written.refresh);
-    let ca = place("ca", written.ca).map(PathBuf::from);
+    let audience = place("audience", raw.audience);
+    let permissions_claim = place("permissions_claim", raw.permissions_claim);
+    let permissions_regex = place("permissions_regex", raw.permissions_regex);
+    let refresh = place("refresh", raw.refresh);
+    let ca = place("ca", raw.ca).map(PathBuf::from);
     let refresh = refresh.map(|text| {
         let wrong = format!("refresh {text:?} is no span of time; write it as 10m or 1h");
         read_span(&text).ok_or(RuleError { line: read.lines["refresh"], text: wrong })
     });
-    for source in written.key_sources {
+    for source in raw.key_sources {
         let line = line(source.span().start);
         read.lines.entry("key_sources").or_insert(line);
         let source = source.into_inner();
@@ -92,15 +92,15 @@ fn read_jwt(written: Jwt, line: Line<'_>) -> Result<JwtSettings, RuleError> {
     Ok(JwtSettings { audience, permissions_claim, permissions_regex, refresh: refresh.transpose()?, ca, ..read })
 }
 
-fn read_rule(written: WrittenRule, file: &str, line: Line<'_>) -> Result<Rule, RuleError> {
-    let at = written.when.span();
+fn read_rule(raw: RawRule, file: &str, line: Line<'_>) -> Result<Rule, RuleError> {
+    let at = raw.when.span();
     let when_line = line(at.start);
     let text = file.get(at).unwrap_or_default().trim_matches(['{', '}', ' ']).to_owned();
     let wrong = |line| move |text| RuleError { line, text };
-    let when = read_when(written.when.into_inner()).map_err(wrong(when_line))?;
-    let grant_line = line(written.grant.span().start);
+    let when = read_when(raw.when.into_inner()).map_err(wrong(when_line))?;
+    let grant_line = line(raw.grant.span().start);
     let mut grants = Vec::new();
-    for grant in written.grant.into_inner() {
+    for grant in raw.grant.into_inner() {
         let line = line(grant.span().start);
         check_grant(grant.get_ref(), &when).map_err(wrong(line))?;
         grants.push(grant.into_inner());
@@ -167,7 +167,8 @@ fn read_fields(when: &When) -> Result<Vec<(Field, Pattern)>, String> {
         fields.push((field, pattern));
     }
     if let Some(text) = &when.dns_name {
-        // Case means nothing in these names, and a name in braces is one label: who has b.example may have a.b.example made, too.
+        // DNS names are case-insensitive. A capture matches one label, because the owner of b.example can also get a
+        // certificate for a.b.example.
         fields.push((Field::DnsName, Pattern::parse(text)?.in_lower_case().separated_by('.')));
     }
     for (field, text) in [(Field::CommonName, &when.common_name), (Field::Organisation, &when.organisation)] {
@@ -178,7 +179,7 @@ fn read_fields(when: &When) -> Result<Vec<(Field, Pattern)>, String> {
     Ok(fields)
 }
 
-/// Sees that a grant can be read whatever its names stand for.
+/// Checks that a grant parses whatever its captures match.
 fn check_grant(grant: &str, when: &Condition) -> Result<(), String> {
     let known: Vec<&str> = match when {
         Condition::Claim(_, Test::Equals(_)) => Vec::new(),
@@ -188,7 +189,7 @@ fn check_grant(grant: &str, when: &Condition) -> Result<(), String> {
     if grant.rsplit(':').next().is_some_and(|role| role.contains('{')) {
         return Err(format!("the role of {grant:?} must be written out: read, worker, write or admin"));
     }
-    let example: Names = known.iter().map(|name| ((*name).to_owned(), "a".to_owned())).collect();
+    let example: Captures = known.iter().map(|name| ((*name).to_owned(), "a".to_owned())).collect();
     let example = fill(grant, &example);
     if example.contains(['{', '}']) {
         return Err(format!("{grant:?} has a name in braces that the condition above does not have"));

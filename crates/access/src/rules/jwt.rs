@@ -1,26 +1,26 @@
-//! The table `[jwt]`: which tokens are believed.
+//! The table `[jwt]`: which tokens are trusted.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use mainstay_base::Duration;
 
-/// Where tokens come from, and how they are read. Flags of the server have the same names and go first.
+/// Settings of JWT verification. The server's flags have the same names and take precedence.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct JwtSettings {
-    /// The addresses of the key sets with which tokens are signed: `https:`, `http:` or `file:`.
+    /// JWKS URLs: `https:`, `http:` or `file:`.
     pub key_sources: Vec<String>,
-    /// For whom tokens must be made.
+    /// The required `aud` claim.
     pub audience: Option<String>,
     /// The claim with a list of `NAMESPACE:ROLE`, if not `permissions`.
     pub permissions_claim: Option<String>,
-    /// How such a permission is read: a regular expression with the groups `namespace` and `role`.
+    /// The format of a permission: a regular expression with the groups `namespace` and `role`.
     pub permissions_regex: Option<String>,
-    /// How often keys are fetched.
+    /// The JWKS refresh interval.
     pub refresh: Option<Duration>,
-    /// The file with the authorities that key sources are checked with.
+    /// PEM bundle of the CAs trusted for JWKS URLs.
     pub ca: Option<PathBuf>,
-    /// In which line of the file each of them stands.
+    /// The line of each setting in the file, for error messages.
     pub lines: BTreeMap<&'static str, usize>,
 }
 
@@ -32,7 +32,7 @@ const UNITS: [(&str, i64); 5] = [
     ("d", 86_400_000_000_000),
 ];
 
-/// Reads a span of time such as `30s`, `10m` and `1h30m`.
+/// Parses a duration such as `30s`, `10m` or `1h30m`.
 #[must_use]
 pub fn read_span(text: &str) -> Option<Duration> {
     let (mut rest, mut nanos) = (text, 0_i64);

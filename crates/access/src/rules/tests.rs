@@ -61,7 +61,7 @@ fn claims_give_roles() {
         (json!({"groups": ["payments-oncall-2", 7, null]}), " > "),
         (json!({"groups": {"payments-oncall": true}}), " > "),
         (json!({"groups": ["team/a", "team/b"]}), "12 > a:write a-*:read b:write b-*:read"),
-        // What comes from outside is the name of one namespace, whatever it says.
+        // A captured value is always the name of one namespace, whatever it contains.
         (json!({"groups": ["team/*", "team/a:admin", "team/a b", "team/"]}), " > "),
         (json!({"groups": ["team/cluster"]}), "12 > cluster-*:read"),
         (json!({"groups": ["team/temporal-system"]}), "12 > temporal-system-*:read"),
@@ -109,7 +109,7 @@ fn certificates_give_roles() {
 }
 
 #[test]
-fn what_applied_is_said_in_the_words_of_the_file() {
+fn a_verdict_quotes_its_condition() {
     let rules = Rules::parse(RULES).unwrap();
     let verdicts = rules.explain_claims(&Claims::new());
     assert_eq!(verdicts.len(), 8);
@@ -117,7 +117,7 @@ fn what_applied_is_said_in_the_words_of_the_file() {
 }
 
 #[test]
-fn settings_of_tokens_are_read() {
+fn jwt_settings_are_parsed() {
     let jwt = Rules::parse(RULES).unwrap().jwt;
     assert_eq!(jwt.key_sources, ["https://login.example/keys", "file:///etc/keys.json"]);
     assert_eq!((jwt.audience.as_deref(), jwt.lines["audience"]), (Some("mainstay"), 4));
@@ -126,7 +126,7 @@ fn settings_of_tokens_are_read() {
 }
 
 #[test]
-fn a_file_with_an_error_is_refused_with_line_and_cure() {
+fn an_error_has_its_line_and_a_fix() {
     let rule = |when: &str, grant: &str| format!("# A comment.\n[[rule]]\nwhen = {{ {when} }}\ngrant = [{grant}]\n");
     let any = r#"certificate = "*""#;
     for (text, expected) in [
