@@ -1,4 +1,4 @@
-//! What is written in a certificate.
+//! X.509 certificate parsing.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -10,33 +10,33 @@ use x509_parser::prelude::{FromDer, GeneralName, ParsedExtension, X509Certificat
 
 use crate::{Problem, files};
 
-/// A certificate and when it is good.
+/// The fields of a certificate that the server uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Dated {
-    /// Its holder, and its end.
-    pub holder: Certificate,
-    /// Its beginning.
+pub struct CertificateInfo {
+    /// The subject's names, key fingerprint and expiry.
+    pub subject: Certificate,
+    /// Start of the validity period.
     pub not_before: Timestamp,
-    /// The common name of who signed it.
+    /// The issuer's common name.
     pub issuer: String,
-    /// Whether it may sign others.
-    pub is_authority: bool,
+    /// Whether it is a CA certificate.
+    pub is_ca: bool,
 }
 
-/// Reads all certificates of a file, the holder's first.
+/// Reads all certificates of a PEM file in order, leaf first.
 ///
 /// # Errors
-/// If the file has none, or one that cannot be read.
-pub fn read_certificates(path: &Path) -> Result<Vec<Dated>, Problem> {
+/// If the file has none, or one is malformed.
+pub fn read_certificates(path: &Path) -> Result<Vec<CertificateInfo>, Problem> {
     let chain = files::certificates(path)?;
-    let read = chain.iter().map(read_one).collect::<Option<Vec<Dated>>>();
+    let read = chain.iter().map(read_one).collect::<Option<Vec<CertificateInfo>>>();
     read.ok_or_else(|| format!("{} holds a certificate that cannot be read", path.display()))
 }
 
-pub(crate) fn read_one(der: &CertificateDer<'_>) -> Option<Dated> {
+pub(crate) fn read_one(der: &CertificateDer<'_>) -> Option<CertificateInfo> {
     let (_, parsed) = X509Certificate::from_der(der).ok()?;
     let text = |part: &x509_parser::x509::AttributeTypeAndValue<'_>| part.as_str().ok().map(str::to_owned);
-    let mut holder = Certificate {
+    let mut subject = Certificate {
         common_name: parsed.subject().iter_common_name().find_map(text).unwrap_or_default(),
         organisations: parsed.subject().iter_organization().filter_map(text).collect(),
         not_after: at(parsed.validity().not_after.timestamp()),
@@ -49,17 +49,17 @@ pub(crate) fn read_one(der: &CertificateDer<'_>) -> Option<Dated> {
     });
     for name in names.into_iter().flatten() {
         match name {
-            GeneralName::DNSName(dns) => holder.dns_names.push((*dns).to_owned()),
-            GeneralName::URI(uri) => holder.uris.push((*uri).to_owned()),
-            GeneralName::IPAddress(bytes) => holder.addresses.extend(address(bytes)),
+            GeneralName::DNSName(dns) => subject.dns_names.push((*dns).to_owned()),
+            GeneralName::URI(uri) => subject.uris.push((*uri).to_owned()),
+            GeneralName::IPAddress(bytes) => subject.addresses.extend(address(bytes)),
             _ => {}
         }
     }
-    Some(Dated {
-        holder,
+    Some(CertificateInfo {
+        subject,
         not_before: at(parsed.validity().not_before.timestamp()),
         issuer: parsed.issuer().iter_common_name().find_map(text).unwrap_or_default(),
-        is_authority: parsed.is_ca(),
+        is_ca: parsed.is_ca(),
     })
 }
 

@@ -1,4 +1,4 @@
-//! Whether a certificate would be believed, without a connection.
+//! Offline certificate chain verification: whether a peer would trust a certificate.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,50 +13,50 @@ use rustls::{CertificateError, Error};
 use crate::certificate::read_one;
 use crate::{Problem, files, provider};
 
-/// Who shows a certificate.
+/// The role in which a certificate is presented.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
-    /// Whoever is connected to.
+    /// TLS server authentication.
     Server,
-    /// Whoever connects.
+    /// TLS client authentication.
     Client,
 }
 
-/// Sees whether the certificate in one file leads to an authority in another, and may be shown by this side. Its own dates are left out:
-/// [`Dated`](crate::Dated) tells them.
+/// Verifies that a certificate chains to a CA in `ca_file` and that its extended key usage allows `side`. The leaf's
+/// validity period is ignored: [`CertificateInfo`](crate::CertificateInfo) reports it.
 ///
 /// # Errors
-/// If it would be refused, or a file cannot be read.
-pub fn check(certificate: &Path, authorities: &Path, side: Side, now: Duration) -> Result<(), Problem> {
+/// If verification fails, or a file cannot be read.
+pub fn check(certificate: &Path, ca_file: &Path, side: Side, now: Duration) -> Result<(), Problem> {
     let chain = files::certificates(certificate)?;
     let unreadable = || format!("{} holds a certificate that cannot be read", certificate.display());
-    let (holder, between) = chain.split_first().ok_or_else(unreadable)?;
-    let dated = read_one(holder).ok_or_else(unreadable)?;
+    let (leaf, intermediates) = chain.split_first().ok_or_else(unreadable)?;
+    let info = read_one(leaf).ok_or_else(unreadable)?;
     let seconds = |at: mainstay_base::Timestamp| u64::try_from(at.to_parts().0).unwrap_or_default();
-    let (begin, end) = (seconds(dated.not_before), seconds(dated.holder.not_after));
+    let (begin, end) = (seconds(info.not_before), seconds(info.subject.not_after));
     let at = UnixTime::since_unix_epoch(Duration::from_secs(now.as_secs().min(end).max(begin)));
-    let roots = Arc::new(files::authorities(authorities)?);
-    let unusable = |error: rustls::client::VerifierBuilderError| format!("{}: {error}", authorities.display());
+    let roots = Arc::new(files::trust_store(ca_file)?);
+    let unusable = |error: rustls::client::VerifierBuilderError| format!("{}: {error}", ca_file.display());
     let found = match side {
         Side::Server => {
             let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider()).build().map_err(unusable)?;
-            // Whatever its names are: they are looked at after everything else.
-            let nobody = ServerName::IpAddress(std::net::Ipv4Addr::UNSPECIFIED.into());
-            verifier.verify_server_cert(holder, between, &nobody, &[], at).map(drop)
+            // Any name will do: the name is verified last, and a mismatch is accepted below.
+            let any_name = ServerName::IpAddress(std::net::Ipv4Addr::UNSPECIFIED.into());
+            verifier.verify_server_cert(leaf, intermediates, &any_name, &[], at).map(drop)
         }
         Side::Client => {
             let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider()).build().map_err(unusable)?;
-            verifier.verify_client_cert(holder, between, at).map(drop)
+            verifier.verify_client_cert(leaf, intermediates, at).map(drop)
         }
     };
-    let (certificate, authorities) = (certificate.display(), authorities.display());
+    let (certificate, ca_file) = (certificate.display(), ca_file.display());
     match found {
         Ok(())
         | Err(Error::InvalidCertificate(
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
         )) => Ok(()),
         Err(Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature)) => {
-            Err(format!("{certificate} was not signed by an authority in {authorities}"))
+            Err(format!("{certificate} was not signed by an authority in {ca_file}"))
         }
         Err(Error::InvalidCertificate(
             CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. },
@@ -64,6 +64,6 @@ pub fn check(certificate: &Path, authorities: &Path, side: Side, now: Duration) 
             let side = if side == Side::Server { "servers" } else { "clients" };
             Err(format!("{certificate} may not be used by {side}: its extended key usage leaves them out"))
         }
-        Err(error) => Err(format!("{certificate} is not believed by {authorities}: {error}")),
+        Err(error) => Err(format!("{certificate} is not believed by {ca_file}: {error}")),
     }
 }

@@ -1,4 +1,4 @@
-//! The side that connects.
+//! TLS client, with optional client certificate (mTLS).
 
 use std::io;
 use std::path::PathBuf;
@@ -15,37 +15,37 @@ use rustls::{
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 
-use crate::guest::Guest;
+use crate::identity::ClientIdentity;
 use crate::{Pair, Problem, Stream, files, provider};
 
-/// What is asked of a server's certificate.
+/// How the server's certificate is verified.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Verify {
-    /// An authority that is believed, and the server's name.
+    /// The chain to a trusted CA, and the host name.
     #[default]
     All,
-    /// The authority alone: whoever connects looks at the names itself.
-    Authority,
-    /// Nothing.
+    /// Only the chain; the caller checks the names itself.
+    ChainOnly,
+    /// No verification.
     Nothing,
 }
 
-/// How a client connects.
+/// Settings of a TLS client.
 #[derive(Clone, Debug, Default)]
 pub struct ClientOptions {
-    /// The file with the authorities that are believed. Without it, the system's.
-    pub authorities: Option<PathBuf>,
-    /// What the client proves itself with.
+    /// PEM bundle of trusted CAs; the system's trust store if `None`.
+    pub ca_file: Option<PathBuf>,
+    /// The client certificate and key, for mTLS.
     pub pair: Option<Pair>,
-    /// The name that the server's certificate must have, if not the host's.
+    /// The name to verify and send as SNI, instead of the host.
     pub server_name: Option<String>,
-    /// What else is asked of it.
+    /// How much of the server's certificate is verified.
     pub verify: Verify,
-    /// The protocols that the client speaks, the best first.
+    /// ALPN protocols, in order of preference.
     pub protocols: Vec<&'static [u8]>,
 }
 
-/// Connects with TLS. Clones share everything.
+/// A TLS connector. Clones share the configuration.
 #[derive(Clone)]
 pub struct Client {
     connector: TlsConnector,
@@ -53,15 +53,15 @@ pub struct Client {
 }
 
 impl Client {
-    /// Reads the files.
+    /// Loads the CA bundle and the client certificate.
     ///
     /// # Errors
-    /// If one cannot be read, or cannot be used.
+    /// If a file is unreadable or invalid.
     pub fn new(options: &ClientOptions) -> Result<Self, Problem> {
         let provider = provider();
-        let roots = match &options.authorities {
-            Some(path) => files::authorities(path)?,
-            None => authorities_of_system(),
+        let roots = match &options.ca_file {
+            Some(path) => files::trust_store(path)?,
+            None => system_trust_store(),
         };
         let config =
             rustls::ClientConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions();
@@ -69,11 +69,11 @@ impl Client {
         let config = match options.verify {
             Verify::All => config.with_root_certificates(roots),
             less => {
-                let inner = (less == Verify::Authority)
+                let inner = (less == Verify::ChainOnly)
                     .then(|| WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build());
                 let inner = inner.transpose().map_err(|error| error.to_string())?;
                 let schemes = provider.signature_verification_algorithms;
-                config.dangerous().with_custom_certificate_verifier(Arc::new(Lenient { inner, schemes }))
+                config.dangerous().with_custom_certificate_verifier(Arc::new(PartialVerifier { inner, schemes }))
             }
         };
         let mut config = match &options.pair {
@@ -87,10 +87,10 @@ impl Client {
         Ok(Self { connector: TlsConnector::from(Arc::new(config)), server_name: options.server_name.clone() })
     }
 
-    /// Shakes hands over a connection to a host, which is given without its port.
+    /// Performs the handshake on a connection. `host` has no port.
     ///
     /// # Errors
-    /// If the connection breaks, or one side does not believe the other.
+    /// On an I/O error, or if either side rejects the other's certificate.
     pub async fn connect<T>(&self, host: &str, stream: T) -> io::Result<Stream<T>>
     where
         T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
@@ -98,41 +98,41 @@ impl Client {
         let name = self.server_name.as_deref().unwrap_or(host).trim_matches(['[', ']']).to_owned();
         let name = ServerName::try_from(name).map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         let connected = self.connector.connect(name, Replayed::from(stream)).await?;
-        let guest = Guest::new(connected.get_ref().1.peer_certificates());
-        Ok(Stream::open(connected.into(), guest))
+        let identity = ClientIdentity::new(connected.get_ref().1.peer_certificates());
+        Ok(Stream::open(connected.into(), identity))
     }
 }
 
-/// Whether a client could not connect because nobody speaks TLS there: the answer began with something else, or there was none.
+/// Whether a handshake failed because the server does not speak TLS: it responded with another protocol, or hung up.
 #[must_use]
 pub fn is_without_tls(error: &io::Error) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
     let told = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     match told {
         Some(rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType)) => true,
-        // What a port without TLS of this server answers.
+        // The alert that our own plaintext ports send.
         Some(rustls::Error::AlertReceived(AlertDescription::ProtocolVersion)) => true,
         Some(_) => false,
         None => matches!(error.kind(), UnexpectedEof | ConnectionReset | ConnectionAborted | BrokenPipe),
     }
 }
 
-fn authorities_of_system() -> RootCertStore {
+fn system_trust_store() -> RootCertStore {
     let mut roots = RootCertStore::empty();
-    // What cannot be read is left out: a server that needed it is refused by name.
+    // Unparsable roots are skipped: a server that needs one fails verification, and the error names it.
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     roots
 }
 
-/// Asks for less than usual: see [`Verify`].
+/// The verifier for the modes of [`Verify`] that skip checks.
 #[derive(Debug)]
-struct Lenient {
-    /// Checks the chain; none if nothing is checked.
+struct PartialVerifier {
+    /// Verifies the chain; `None` to verify nothing.
     inner: Option<Arc<WebPkiServerVerifier>>,
     schemes: rustls::crypto::WebPkiSupportedAlgorithms,
 }
 
-impl ServerCertVerifier for Lenient {
+impl ServerCertVerifier for PartialVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -143,7 +143,7 @@ impl ServerCertVerifier for Lenient {
     ) -> Result<ServerCertVerified, rustls::Error> {
         let Some(inner) = &self.inner else { return Ok(ServerCertVerified::assertion()) };
         match inner.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now) {
-            // The name is looked at last, so everything else was found good.
+            // The name is verified last, so the chain is valid.
             Err(rustls::Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
             )) => Ok(ServerCertVerified::assertion()),

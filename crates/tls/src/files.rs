@@ -1,4 +1,4 @@
-//! Certificates, keys and authorities from files in PEM form.
+//! PEM files: certificates, private keys and CA bundles.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,12 +11,12 @@ use rustls::sign::CertifiedKey;
 
 use crate::Problem;
 
-/// A certificate and its key.
+/// Paths of a certificate and its private key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pair {
-    /// The file of the certificate, perhaps with those that lead to its authority.
+    /// The certificate, optionally followed by intermediates.
     pub certificate: PathBuf,
-    /// The file of its key.
+    /// The private key.
     pub key: PathBuf,
 }
 
@@ -35,8 +35,8 @@ pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
     Ok(read)
 }
 
-/// The authorities in a file.
-pub(crate) fn authorities(path: &Path) -> Result<RootCertStore, Problem> {
+/// Reads a CA bundle as a trust store.
+pub(crate) fn trust_store(path: &Path) -> Result<RootCertStore, Problem> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates(path)? {
         roots.add(certificate).map_err(|error| format!("{} is no authority's certificate: {error}", path.display()))?;
@@ -45,7 +45,7 @@ pub(crate) fn authorities(path: &Path) -> Result<RootCertStore, Problem> {
 }
 
 impl Pair {
-    /// Reads both files, and sees that they belong together.
+    /// Loads both files and checks that the key matches the certificate.
     pub(crate) fn load(&self, provider: &CryptoProvider) -> Result<Arc<CertifiedKey>, Problem> {
         let chain = certificates(&self.certificate)?;
         let key = PrivateKeyDer::from_pem_file(&self.key).map_err(|error| match error {

@@ -1,7 +1,8 @@
-//! TLS for every port and every client of the server.
+//! TLS and mTLS for every port and every client of the server.
 //!
-//! Certificates are files that may be replaced while the server runs ([`Server::refresh`]). A [`Stream`] shakes hands when it is first read
-//! or written, so whoever accepts connections never waits for a client. Nothing here knows what is said on a connection.
+//! Certificate files can be reloaded while the server runs ([`Server::refresh`]). A [`Stream`] performs its handshake
+//! lazily, on the first read or write, so an accept loop never waits for a client. This crate knows no application
+//! protocol.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -9,25 +10,25 @@ mod certificate;
 pub mod chain;
 mod client;
 mod files;
-mod first_bytes;
-mod guest;
+mod identity;
 mod port;
 mod server;
+mod sniff;
 mod stream;
 
-pub use certificate::{Dated, read_certificates};
+pub use certificate::{CertificateInfo, read_certificates};
 pub use client::{Client, ClientOptions, Verify, is_without_tls};
 pub use files::Pair;
 pub use port::Port;
-pub use server::{ClientCertificates, Refreshed, Server, ServerFiles};
+pub use server::{ClientCertificates, RefreshOutcome, Server, ServerFiles};
 pub use stream::Stream;
 
-/// The protocol of gRPC connections, as told in a handshake.
+/// The ALPN id of gRPC connections.
 pub const HTTP_2: &[u8] = b"h2";
-/// The protocol of other connections.
+/// The ALPN id of other connections.
 pub const HTTP_1: &[u8] = b"http/1.1";
 
-/// What cannot be done, as a sentence that names the file.
+/// An error message that names the file.
 pub type Problem = String;
 
 fn provider() -> std::sync::Arc<rustls::crypto::CryptoProvider> {

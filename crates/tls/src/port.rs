@@ -1,4 +1,4 @@
-//! What a port does with the connections that it accepts.
+//! The TLS mode of a listening port: plaintext, TLS, or both.
 
 use std::io;
 use std::net::SocketAddr;
@@ -7,44 +7,44 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 
-use crate::first_bytes::{self, HANDSHAKE, refuse_plain, say};
+use crate::sniff::{self, HANDSHAKE, log_throttled, refuse_plain};
 use crate::{Server, Stream};
 
-/// A handshake must end within this time.
-const HANDSHAKE_WITHIN: Duration = Duration::from_secs(10);
+/// Handshake timeout.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What a port expects of its clients.
+/// What a port accepts.
 #[derive(Clone, Default)]
 pub enum Port {
-    /// That they do not use TLS.
+    /// Plaintext only.
     #[default]
     Plain,
-    /// That they do.
+    /// TLS only.
     Tls(Server),
-    /// Either: the first byte tells.
+    /// Either, detected from the first byte.
     Both(Server),
 }
 
 impl Port {
-    /// Takes a connection, and never waits for the client: that happens when the stream is first read or written.
+    /// Wraps an accepted connection without waiting for the client. The handshake runs on the first read or write.
     pub fn accept<T>(&self, stream: T, from: SocketAddr) -> Stream<T>
     where
         T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
-        let (server, is_plain_welcome) = match self {
+        let (server, allows_plaintext) = match self {
             Self::Plain => return Stream::plain(stream, from),
             Self::Tls(server) => (server.clone(), false),
             Self::Both(server) => (server.clone(), true),
         };
         Stream::opening(Box::pin(async move {
-            match timeout(HANDSHAKE_WITHIN, open(server, stream, Some(from), is_plain_welcome)).await {
+            match timeout(HANDSHAKE_TIMEOUT, open(server, stream, Some(from), allows_plaintext)).await {
                 Ok(opened) => opened,
                 Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake took too long")),
             }
         }))
     }
 
-    /// Who shakes hands here, if anybody does.
+    /// The TLS server, unless the port is plaintext only.
     #[must_use]
     pub fn server(&self) -> Option<&Server> {
         match self {
@@ -58,24 +58,24 @@ pub(crate) async fn open<T>(
     server: Server,
     stream: T,
     from: Option<SocketAddr>,
-    is_plain_welcome: bool,
+    allows_plaintext: bool,
 ) -> io::Result<Stream<T>>
 where
     T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
-    let begun = first_bytes::begin(stream).await?;
+    let begun = sniff::begin(stream).await?;
     match begun.first().first() {
         None => Err(io::ErrorKind::UnexpectedEof.into()),
         Some(&HANDSHAKE) => {
-            let shaken = server.shake(begun).await;
-            if let (Err(error), Some(from)) = (&shaken, from)
+            let accepted = server.handshake(begun).await;
+            if let (Err(error), Some(from)) = (&accepted, from)
                 && error.kind() == io::ErrorKind::InvalidData
             {
-                say(from.ip(), &format!("was refused in the TLS handshake: {error}"));
+                log_throttled(from.ip(), &format!("was refused in the TLS handshake: {error}"));
             }
-            shaken
+            accepted
         }
-        Some(_) if is_plain_welcome => Ok(Stream::begun(begun)),
+        Some(_) if allows_plaintext => Ok(Stream::begun(begun)),
         Some(_) => Err(refuse_plain(begun, from).await),
     }
 }

@@ -1,11 +1,12 @@
-//! The side that is connected to.
+//! TLS server, with client certificate verification (mTLS) and hot reload of its files.
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use mainstay_base::sync::lock;
 use mainstay_runtime::Replayed;
 use rustls::pki_types::UnixTime;
 use rustls::server::danger::ClientCertVerifier;
@@ -18,71 +19,71 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::certificate::read_one;
 use crate::chain::{self, Side};
-use crate::guest::{Guest, Guests};
-use crate::{Dated, Pair, Problem, Stream, files, port, provider};
+use crate::identity::{ClientIdentities, ClientIdentity};
+use crate::{CertificateInfo, Pair, Problem, Stream, files, port, provider};
 
-/// Handshakes of one port that are under way at a time.
+/// Concurrent handshakes per port, which bounds their CPU use.
 const HANDSHAKES_MAX: usize = 64;
-/// One that takes longer waits for a slow client, costs nothing meanwhile, and makes room for another.
-const HANDSHAKE_USUALLY: Duration = Duration::from_secs(1);
+/// A handshake that takes longer is waiting for a slow client and uses no CPU, so it gives up its permit.
+const HANDSHAKE_SLOW: Duration = Duration::from_secs(1);
 
-/// Whether clients show certificates.
+/// The client authentication (mTLS) mode. A path is the bundle of trusted CAs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClientCertificates {
-    /// They are not asked for one.
+    /// No client certificate is requested.
     No,
-    /// They may show one, and one that is shown must be signed by an authority of this file.
-    Welcome(PathBuf),
-    /// They must show one.
+    /// A certificate is optional, but one that is presented must verify.
+    Optional(PathBuf),
+    /// A certificate is required.
     Required(PathBuf),
-    /// They are nodes, and must show one.
+    /// The clients are cluster nodes, and a certificate is required.
     Nodes(PathBuf),
 }
 
-/// What a server proves itself with, and whom it believes.
+/// The server's certificate and the CAs that it trusts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerFiles {
-    /// Its certificate.
+    /// The server's certificate and key.
     pub pair: Pair,
-    /// Its clients' certificates.
+    /// How clients are authenticated.
     pub clients: ClientCertificates,
-    /// The protocols that it speaks, the best first.
+    /// ALPN protocols, in order of preference.
     pub protocols: Vec<&'static [u8]>,
 }
 
-/// What [`Server::refresh`] found.
+/// The result of [`Server::refresh`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Refreshed {
+pub struct RefreshOutcome {
     /// Whether the files had changed.
     pub changed: bool,
-    /// Connections that were closed, since their clients' certificates are not good any more.
+    /// Connections closed because their client certificates no longer verify.
     pub closed: usize,
 }
 
-/// Shakes hands with clients. Clones share the certificates.
+/// A TLS acceptor. Clones share the certificates.
 #[derive(Clone)]
 pub struct Server(Arc<Inner>);
 
 struct Inner {
     files: ServerFiles,
-    now: ArcSwap<Loaded>,
-    /// What the files held when they were last looked at.
+    now: ArcSwap<ActiveConfig>,
+    /// The files' contents at the last check.
     seen: Mutex<Vec<Vec<u8>>>,
-    room: Semaphore,
-    guests: Guests,
+    handshakes: Semaphore,
+    identities: ClientIdentities,
 }
 
-struct Loaded {
+struct ActiveConfig {
     config: Arc<rustls::ServerConfig>,
     verifier: Arc<dyn ClientCertVerifier>,
-    certificate: Dated,
+    certificate: CertificateInfo,
 }
 
 impl ServerFiles {
     fn paths(&self) -> Vec<&PathBuf> {
         let clients = match &self.clients {
             ClientCertificates::No => None,
-            ClientCertificates::Welcome(path)
+            ClientCertificates::Optional(path)
             | ClientCertificates::Required(path)
             | ClientCertificates::Nodes(path) => Some(path),
         };
@@ -93,25 +94,25 @@ impl ServerFiles {
         self.paths().into_iter().map(|path| std::fs::read(path).unwrap_or_default()).collect()
     }
 
-    fn load(&self) -> Result<Loaded, Problem> {
+    fn load(&self) -> Result<ActiveConfig, Problem> {
         let provider = provider();
         let pair = self.pair.load(&provider)?;
-        if let ClientCertificates::Nodes(authority) = &self.clients {
-            // Nodes show the same certificate to those that they connect to.
+        if let ClientCertificates::Nodes(ca_file) = &self.clients {
+            // A node also uses this certificate as a client of its peers.
             let now = Duration::from_secs(UnixTime::now().as_secs());
-            chain::check(&self.pair.certificate, authority, Side::Client, now)?;
+            chain::check(&self.pair.certificate, ca_file, Side::Client, now)?;
         }
         let certificate = pair.cert.first().and_then(read_one);
         let certificate = certificate.ok_or_else(|| format!("{} cannot be read", self.pair.certificate.display()))?;
         let verifier: Arc<dyn ClientCertVerifier> = match &self.clients {
             ClientCertificates::No => Arc::new(NoClientAuth),
-            ClientCertificates::Welcome(path)
+            ClientCertificates::Optional(path)
             | ClientCertificates::Required(path)
             | ClientCertificates::Nodes(path) => {
-                let roots = Arc::new(files::authorities(path)?);
+                let roots = Arc::new(files::trust_store(path)?);
                 let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider.clone());
                 let verifier = match self.clients {
-                    ClientCertificates::Welcome(_) => verifier.allow_unauthenticated(),
+                    ClientCertificates::Optional(_) => verifier.allow_unauthenticated(),
                     _ => verifier,
                 };
                 verifier.build().map_err(|error| format!("{} cannot be used: {error}", path.display()))?
@@ -122,76 +123,77 @@ impl ServerFiles {
         let mut config = config.with_cert_resolver(Arc::new(SingleCertAndKey::from(pair)));
         config.alpn_protocols = self.protocols.iter().map(|protocol| protocol.to_vec()).collect();
         if self.clients != ClientCertificates::No {
-            // Whoever resumes a session does not show the certificate again.
+            // A resumed session would skip client certificate verification.
             config.session_storage = Arc::new(NoServerSessionStorage {});
         }
-        Ok(Loaded { config: Arc::new(config), verifier, certificate })
+        Ok(ActiveConfig { config: Arc::new(config), verifier, certificate })
     }
 }
 
 impl Server {
-    /// Reads the files.
+    /// Loads the files.
     ///
     /// # Errors
-    /// If one cannot be read, or they do not fit together.
+    /// If a file is unreadable or invalid, or the key does not match the certificate.
     pub fn open(files: ServerFiles) -> Result<Self, Problem> {
         let (seen, now) = (files.contents(), files.load()?);
         let (now, seen) = (ArcSwap::from_pointee(now), Mutex::new(seen));
-        let (room, guests) = (Semaphore::new(HANDSHAKES_MAX), Guests::default());
-        Ok(Self(Arc::new(Inner { files, now, seen, room, guests })))
+        let (handshakes, identities) = (Semaphore::new(HANDSHAKES_MAX), ClientIdentities::default());
+        Ok(Self(Arc::new(Inner { files, now, seen, handshakes, identities })))
     }
 
-    /// A connection on which the handshake is still to come. For ports, see [`crate::Port`].
+    /// Wraps a connection for a lazy handshake. Listeners use [`crate::Port`].
     pub fn accept<T: AsyncRead + AsyncWrite + Send + Unpin + 'static>(&self, stream: T) -> Stream<T> {
         Stream::opening(Box::pin(port::open(self.clone(), stream, None, false)))
     }
 
-    pub(crate) async fn shake<T>(&self, stream: Replayed<T>) -> io::Result<Stream<T>>
+    pub(crate) async fn handshake<T>(&self, stream: Replayed<T>) -> io::Result<Stream<T>>
     where
         T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
-        let place = self.0.room.acquire().await;
+        let permit = self.0.handshakes.acquire().await;
         let mut accept = TlsAcceptor::from(self.0.now.load().config.clone()).accept(stream);
-        let accepted = match timeout(HANDSHAKE_USUALLY, &mut accept).await {
+        let accepted = match timeout(HANDSHAKE_SLOW, &mut accept).await {
             Ok(accepted) => accepted?,
             Err(_) => {
-                drop(place);
+                drop(permit);
                 accept.await?
             }
         };
-        let guest = Guest::new(accepted.get_ref().1.peer_certificates());
-        guest.iter().for_each(|guest| self.0.guests.add(guest));
-        Ok(Stream::open(accepted.into(), guest))
+        let identity = ClientIdentity::new(accepted.get_ref().1.peer_certificates());
+        identity.iter().for_each(|identity| self.0.identities.add(identity));
+        Ok(Stream::open(accepted.into(), identity))
     }
 
-    /// Uses what the files hold now, for connections from here on, and ends those whose clients would not be let in any more. If the files
-    /// cannot be used, what was in use stays, and it is said once.
+    /// Reloads changed files for new connections, and closes connections whose client certificates no longer verify. If
+    /// the new files are invalid, the old ones stay in use and the error is returned once.
     ///
     /// # Errors
-    /// If the files changed and cannot be used.
-    pub fn refresh(&self) -> Result<Refreshed, Problem> {
+    /// If the files changed and are invalid.
+    pub fn refresh(&self) -> Result<RefreshOutcome, Problem> {
         let loaded = self.load_changed();
         let changed = matches!(loaded, Ok(Some(_)));
         if let Ok(Some(loaded)) = &loaded {
             self.0.now.store(loaded.clone());
         }
-        // Nodes' connections outlast their certificates: otherwise one forgotten date would stop all nodes in the same second.
-        let outstay = matches!(self.0.files.clients, ClientCertificates::Nodes(_));
-        let closed = self.0.guests.review(self.0.now.load().verifier.as_ref(), UnixTime::now(), outstay);
-        loaded.map(|_| Refreshed { changed, closed })
+        // Peer connections outlive their certificates: otherwise one missed renewal would stop all nodes in the same
+        // second.
+        let allow_expired = matches!(self.0.files.clients, ClientCertificates::Nodes(_));
+        let closed = self.0.identities.reverify(self.0.now.load().verifier.as_ref(), UnixTime::now(), allow_expired);
+        loaded.map(|_| RefreshOutcome { changed, closed })
     }
 
-    fn load_changed(&self) -> Result<Option<Arc<Loaded>>, Problem> {
+    fn load_changed(&self) -> Result<Option<Arc<ActiveConfig>>, Problem> {
         let contents = self.0.files.contents();
         {
-            let mut seen = self.0.seen.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut seen = lock(&self.0.seen);
             if *seen == contents {
                 return Ok(None);
             }
             *seen = contents;
         }
         let loaded = self.0.files.load()?;
-        if loaded.certificate.holder.not_after.as_nanos() / 1_000_000_000 <= UnixTime::now().as_secs() as i64 {
+        if loaded.certificate.subject.not_after.as_nanos() / 1_000_000_000 <= UnixTime::now().as_secs() as i64 {
             return Err(format!("{} is already expired", self.0.files.pair.certificate.display()));
         }
         Ok(Some(Arc::new(loaded)))
@@ -199,7 +201,7 @@ impl Server {
 
     /// The certificate in use.
     #[must_use]
-    pub fn certificate(&self) -> Dated {
+    pub fn certificate(&self) -> CertificateInfo {
         self.0.now.load().certificate.clone()
     }
 

@@ -1,4 +1,4 @@
-//! A connection with or without TLS.
+//! A stream that is either plaintext or TLS, with a lazy handshake.
 
 use std::future::Future;
 use std::io;
@@ -12,23 +12,23 @@ use mainstay_runtime::Replayed;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
 
-use crate::first_bytes::{HANDSHAKE, refuse_tls};
-use crate::guest::Guest;
+use crate::identity::ClientIdentity;
+use crate::sniff::{HANDSHAKE, refuse_tls};
 
 /// A connection. With TLS, the handshake happens when it is first read or written.
 pub struct Stream<T>(State<T>);
 
-/// What makes a connection ready, or says why it cannot be used.
+/// A pending handshake or rejection.
 pub(crate) type Opening<T> = Pin<Box<dyn Future<Output = io::Result<Stream<T>>> + Send>>;
 
 enum State<T> {
     Plain(T),
-    /// Nothing was read yet; from this address.
+    /// Plaintext from this address, not yet sniffed.
     Fresh(T, SocketAddr),
-    /// As [`State::Plain`], with bytes that were read already.
-    Begun(Box<Replayed<T>>),
+    /// Plaintext whose sniffed bytes are replayed.
+    Sniffed(Box<Replayed<T>>),
     Opening(Opening<T>),
-    Open(Box<TlsStream<Replayed<T>>>, Option<Arc<Guest>>),
+    Open(Box<TlsStream<Replayed<T>>>, Option<Arc<ClientIdentity>>),
     /// The handshake failed.
     Closed,
 }
@@ -40,38 +40,38 @@ impl<T> From<T> for Stream<T> {
 }
 
 impl<T> Stream<T> {
-    /// A connection without TLS. A client that begins with TLS all the same gets an answer that its library understands.
+    /// A plaintext connection. A client that starts a TLS handshake gets a TLS alert.
     pub fn plain(stream: T, from: SocketAddr) -> Self {
         Self(State::Fresh(stream, from))
     }
 
     pub(crate) fn begun(stream: Replayed<T>) -> Self {
-        Self(State::Begun(Box::new(stream)))
+        Self(State::Sniffed(Box::new(stream)))
     }
 
     pub(crate) fn opening(opening: Opening<T>) -> Self {
         Self(State::Opening(opening))
     }
 
-    pub(crate) fn open(stream: TlsStream<Replayed<T>>, guest: Option<Arc<Guest>>) -> Self {
-        Self(State::Open(Box::new(stream), guest))
+    pub(crate) fn open(stream: TlsStream<Replayed<T>>, identity: Option<Arc<ClientIdentity>>) -> Self {
+        Self(State::Open(Box::new(stream), identity))
     }
 
-    /// Who is at the other end, if it showed a certificate. Known once the connection was read or written.
+    /// The peer's certificate, if it presented one. Available after the handshake.
     #[must_use]
     pub fn certificate(&self) -> Option<Arc<Certificate>> {
         match &self.0 {
-            State::Open(_, guest) => guest.as_ref().map(|guest| guest.certificate.clone()),
+            State::Open(_, identity) => identity.as_ref().map(|identity| identity.certificate.clone()),
             _ => None,
         }
     }
 
-    /// The connection below, unless it is being opened.
+    /// The underlying stream, except during or after a failed handshake.
     #[must_use]
     pub fn get_ref(&self) -> Option<&T> {
         match &self.0 {
             State::Plain(stream) | State::Fresh(stream, _) => Some(stream),
-            State::Begun(stream) => Some(stream.get_ref()),
+            State::Sniffed(stream) => Some(stream.get_ref()),
             State::Open(stream, _) => Some(stream.get_ref().0.get_ref()),
             State::Opening(_) | State::Closed => None,
         }
@@ -79,11 +79,11 @@ impl<T> Stream<T> {
 }
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream<T> {
-    /// Shakes hands now, if that is still to be done.
+    /// Completes the handshake, if it is still pending.
     ///
     /// # Errors
-    /// If the connection breaks, or one side does not believe the other.
-    pub async fn shake(&mut self) -> io::Result<()> {
+    /// On an I/O error, or if either side rejects the other's certificate.
+    pub async fn handshake(&mut self) -> io::Result<()> {
         std::future::poll_fn(|context| self.poll_open(context)).await
     }
 
@@ -100,7 +100,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream<T> {
         Poll::Ready(Ok(()))
     }
 
-    /// The first read of a connection that should be without TLS.
+    /// The first read of a plaintext connection, which rejects TLS.
     fn poll_first(&mut self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let State::Fresh(stream, _) = &mut self.0 else { return closed() };
         let before = buffer.filled().len();
@@ -120,7 +120,7 @@ fn closed<T>() -> Poll<io::Result<T>> {
     Poll::Ready(Err(io::ErrorKind::NotConnected.into()))
 }
 
-fn gone<T>() -> Poll<io::Result<T>> {
+fn revoked<T>() -> Poll<io::Result<T>> {
     let text = "the client's certificate expired, or its authority is not believed any more";
     Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionAborted, text)))
 }
@@ -135,13 +135,13 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> AsyncRead for Stream<T>
         match &mut self.0 {
             State::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
             State::Fresh(..) => self.poll_first(context, buffer),
-            State::Begun(stream) => Pin::new(stream.as_mut()).poll_read(context, buffer),
-            State::Open(stream, guest) => {
-                // It waits before it looks, so that nobody is sent off in between.
-                if let Some(guest) = guest {
-                    guest.wait(context);
-                    if guest.must_go() {
-                        return gone();
+            State::Sniffed(stream) => Pin::new(stream.as_mut()).poll_read(context, buffer),
+            State::Open(stream, identity) => {
+                // Register before checking, so that a revocation in between is not missed.
+                if let Some(identity) = identity {
+                    identity.wait(context);
+                    if identity.is_revoked() {
+                        return revoked();
                     }
                 }
                 Pin::new(stream.as_mut()).poll_read(context, buffer)
@@ -156,8 +156,8 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> AsyncWrite for Stream<T
         ready!(self.poll_open(context))?;
         match &mut self.0 {
             State::Plain(stream) | State::Fresh(stream, _) => Pin::new(stream).poll_write(context, bytes),
-            State::Begun(stream) => Pin::new(stream.as_mut()).poll_write(context, bytes),
-            State::Open(_, Some(guest)) if guest.must_go() => gone(),
+            State::Sniffed(stream) => Pin::new(stream.as_mut()).poll_write(context, bytes),
+            State::Open(_, Some(identity)) if identity.is_revoked() => revoked(),
             State::Open(stream, _) => Pin::new(stream.as_mut()).poll_write(context, bytes),
             State::Opening(_) | State::Closed => closed(),
         }
@@ -166,7 +166,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> AsyncWrite for Stream<T
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.0 {
             State::Plain(stream) | State::Fresh(stream, _) => Pin::new(stream).poll_flush(context),
-            State::Begun(stream) => Pin::new(stream.as_mut()).poll_flush(context),
+            State::Sniffed(stream) => Pin::new(stream.as_mut()).poll_flush(context),
             State::Open(stream, _) => Pin::new(stream.as_mut()).poll_flush(context),
             State::Opening(_) | State::Closed => Poll::Ready(Ok(())),
         }
@@ -175,7 +175,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> AsyncWrite for Stream<T
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.0 {
             State::Plain(stream) | State::Fresh(stream, _) => Pin::new(stream).poll_shutdown(context),
-            State::Begun(stream) => Pin::new(stream.as_mut()).poll_shutdown(context),
+            State::Sniffed(stream) => Pin::new(stream.as_mut()).poll_shutdown(context),
             State::Open(stream, _) => Pin::new(stream.as_mut()).poll_shutdown(context),
             State::Opening(_) | State::Closed => Poll::Ready(Ok(())),
         }
@@ -189,8 +189,8 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> AsyncWrite for Stream<T
         ready!(self.poll_open(context))?;
         match &mut self.0 {
             State::Plain(stream) | State::Fresh(stream, _) => Pin::new(stream).poll_write_vectored(context, slices),
-            State::Begun(stream) => Pin::new(stream.as_mut()).poll_write_vectored(context, slices),
-            State::Open(_, Some(guest)) if guest.must_go() => gone(),
+            State::Sniffed(stream) => Pin::new(stream.as_mut()).poll_write_vectored(context, slices),
+            State::Open(_, Some(identity)) if identity.is_revoked() => revoked(),
             State::Open(stream, _) => Pin::new(stream.as_mut()).poll_write_vectored(context, slices),
             State::Opening(_) | State::Closed => closed(),
         }
@@ -199,16 +199,16 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> AsyncWrite for Stream<T
     fn is_write_vectored(&self) -> bool {
         match &self.0 {
             State::Plain(stream) | State::Fresh(stream, _) => stream.is_write_vectored(),
-            State::Begun(stream) => stream.is_write_vectored(),
+            State::Sniffed(stream) => stream.is_write_vectored(),
             State::Opening(_) | State::Open(..) | State::Closed => true,
         }
     }
 }
 
 impl<T> Stream<T> {
-    /// What the other end showed, its own certificate first, whether it is believed or not.
+    /// The chain that the peer presented, leaf first, whether or not it was verified.
     #[must_use]
-    pub fn shown(&self) -> Vec<crate::Dated> {
+    pub fn peer_certificates(&self) -> Vec<crate::CertificateInfo> {
         let State::Open(stream, _) = &self.0 else { return Vec::new() };
         stream.get_ref().1.peer_certificates().into_iter().flatten().filter_map(crate::certificate::read_one).collect()
     }

@@ -1,10 +1,12 @@
-//! Two sides of a connection, with certificates made for the test.
+//! TLS and mTLS handshakes, with certificates generated for the test.
 #![allow(clippy::unwrap_used)]
 
 mod made;
 
 use made::{authority, pair};
-use mainstay_tls::{Client, ClientCertificates, ClientOptions, HTTP_2, Refreshed, Server, ServerFiles, Stream, Verify};
+use mainstay_tls::{
+    Client, ClientCertificates, ClientOptions, HTTP_2, RefreshOutcome, Server, ServerFiles, Stream, Verify,
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
 /// Sends a word each way. Answers what the server's side knows of the client.
@@ -28,7 +30,7 @@ async fn talk(server: &Server, client: &Client, host: &str) -> std::io::Result<S
 }
 
 #[tokio::test]
-async fn both_sides_prove_who_they_are() {
+async fn mtls_authenticates_both_sides() {
     let folder = tempfile::tempdir().unwrap();
     let nodes = authority(folder.path(), "ca");
     let files = ServerFiles {
@@ -38,7 +40,7 @@ async fn both_sides_prove_who_they_are() {
     };
     let server = Server::open(files).unwrap();
     let options = ClientOptions {
-        authorities: Some(folder.path().join("ca.crt")),
+        ca_file: Some(folder.path().join("ca.crt")),
         pair: Some(pair(folder.path(), "b", "b.example", &nodes)),
         protocols: vec![HTTP_2],
         ..ClientOptions::default()
@@ -47,7 +49,7 @@ async fn both_sides_prove_who_they_are() {
     let accepted = talk(&server, &client, "a.example").await.unwrap();
     assert!(accepted.certificate().unwrap().is_of_node("b", ""));
     assert!(talk(&server, &client, "c.example").await.is_err(), "the name counts");
-    let lenient = Client::new(&ClientOptions { verify: Verify::Authority, ..options.clone() }).unwrap();
+    let lenient = Client::new(&ClientOptions { verify: Verify::ChainOnly, ..options.clone() }).unwrap();
     assert!(talk(&server, &lenient, "c.example").await.is_ok(), "unless whoever connects looks at it itself");
     let anonymous = Client::new(&ClientOptions { pair: None, ..options.clone() }).unwrap();
     assert!(talk(&server, &anonymous, "a.example").await.is_err(), "a certificate is required");
@@ -58,7 +60,7 @@ async fn both_sides_prove_who_they_are() {
 }
 
 #[tokio::test]
-async fn files_are_replaced_under_way() {
+async fn certificates_are_reloaded_while_serving() {
     let folder = tempfile::tempdir().unwrap();
     let first = authority(folder.path(), "ca");
     let files = ServerFiles {
@@ -67,19 +69,19 @@ async fn files_are_replaced_under_way() {
         protocols: vec![HTTP_2],
     };
     let server = Server::open(files.clone()).unwrap();
-    assert_eq!(server.refresh(), Ok(Refreshed::default()));
+    assert_eq!(server.refresh(), Ok(RefreshOutcome::default()));
     let before = server.certificate();
 
     let other = pair(folder.path(), "other", "localhost", &first);
     std::fs::copy(&other.certificate, &files.pair.certificate).unwrap();
     let problem = server.refresh().unwrap_err();
     assert!(problem.contains("is not the key of"), "{problem}");
-    assert_eq!(server.refresh(), Ok(Refreshed::default()), "it is said once");
+    assert_eq!(server.refresh(), Ok(RefreshOutcome::default()), "it is said once");
     assert_eq!(server.certificate(), before, "what was in use stays");
 
     std::fs::copy(&other.key, &files.pair.key).unwrap();
     assert!(server.refresh().unwrap().changed);
     assert_ne!(server.certificate(), before);
-    let options = ClientOptions { authorities: Some(folder.path().join("ca.crt")), ..ClientOptions::default() };
+    let options = ClientOptions { ca_file: Some(folder.path().join("ca.crt")), ..ClientOptions::default() };
     assert!(talk(&server, &Client::new(&options).unwrap(), "localhost").await.is_ok());
 }

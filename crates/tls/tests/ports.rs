@@ -1,4 +1,4 @@
-//! What ports do with clients that speak something else, are slow, or are not welcome any more.
+//! Ports and clients that use the wrong protocol, are slow, or are no longer trusted.
 #![allow(clippy::unwrap_used)]
 
 mod made;
@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use made::{Authority, authority, pair};
+use made::{ChainOnly, authority, pair};
 use mainstay_tls::{
     Client, ClientCertificates, ClientOptions, Pair, Port, Server, ServerFiles, Stream, Verify, is_without_tls,
 };
@@ -17,14 +17,14 @@ use tokio::time::timeout;
 
 const SOON: Duration = Duration::from_secs(5);
 
-fn server(folder: &Path, clients: ClientCertificates, nodes: &Authority) -> Server {
+fn server(folder: &Path, clients: ClientCertificates, nodes: &ChainOnly) -> Server {
     let pair = pair(folder, "a", "localhost", nodes);
     Server::open(ServerFiles { pair, clients, protocols: Vec::new() }).unwrap()
 }
 
 fn client(folder: &Path, pair: Option<Pair>) -> Client {
-    let authorities = Some(folder.join("ca.crt"));
-    Client::new(&ClientOptions { authorities, pair, verify: Verify::Authority, ..ClientOptions::default() }).unwrap()
+    let ca_file = Some(folder.join("ca.crt"));
+    Client::new(&ClientOptions { ca_file, pair, verify: Verify::ChainOnly, ..ClientOptions::default() }).unwrap()
 }
 
 /// A port that sends everything back.
@@ -60,7 +60,7 @@ async fn connect(client: &Client, address: SocketAddr) -> std::io::Result<Stream
 }
 
 #[tokio::test]
-async fn whoever_speaks_the_wrong_protocol_is_told_in_its_own() {
+async fn a_client_with_the_wrong_protocol_gets_an_error_in_its_own() {
     let folder = tempfile::tempdir().unwrap();
     let server = server(folder.path(), ClientCertificates::No, &authority(folder.path(), "ca"));
     let client = client(folder.path(), None);
@@ -89,7 +89,7 @@ async fn whoever_speaks_the_wrong_protocol_is_told_in_its_own() {
 }
 
 #[tokio::test]
-async fn slow_handshakes_keep_nobody_out() {
+async fn slow_handshakes_do_not_block_other_clients() {
     let folder = tempfile::tempdir().unwrap();
     let server = server(folder.path(), ClientCertificates::No, &authority(folder.path(), "ca"));
     let (client, address) = (client(folder.path(), None), echo(Port::Tls(server)).await);
@@ -104,12 +104,12 @@ async fn slow_handshakes_keep_nobody_out() {
 }
 
 #[tokio::test]
-async fn clients_of_an_authority_that_goes_away_are_sent_off_and_others_stay() {
+async fn removing_a_ca_closes_only_the_connections_of_its_clients() {
     let folder = tempfile::tempdir().unwrap();
     let (ca, old) = (authority(folder.path(), "ca"), authority(folder.path(), "old"));
     let believed = folder.path().join("client-ca.crt");
     std::fs::write(&believed, ca.pem() + &old.pem()).unwrap();
-    let server = server(folder.path(), ClientCertificates::Welcome(believed.clone()), &ca);
+    let server = server(folder.path(), ClientCertificates::Optional(believed.clone()), &ca);
     let address = echo(Port::Tls(server.clone())).await;
     let of = |name, authority| client(folder.path(), Some(pair(folder.path(), name, "b.example", authority)));
     let mut stays = connect(&of("b", &ca), address).await.unwrap();

@@ -1,30 +1,32 @@
-//! The first bytes of a connection tell what it speaks. They are read, looked at, and given again.
+//! Protocol sniffing: the first bytes of a connection tell TLS from plaintext, and are replayed afterwards. A client
+//! with the wrong protocol gets an error in its own.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use mainstay_base::sync::lock;
 use mainstay_runtime::Replayed;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
-/// The first byte of a TLS connection. No other protocol of the server begins with it.
+/// The record type that starts a TLS connection. No other protocol of the server starts with this byte.
 pub(crate) const HANDSHAKE: u8 = 0x16;
-/// What a client without TLS is told if it speaks HTTP/1.
+/// The response to plaintext HTTP/1 on a TLS port.
 const USE_HTTPS: &[u8] =
     b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\ncontent-length: 48\r\nconnection: close\r\n\r\n\
     This port speaks TLS. Use https:// in its place\n";
-/// What a client with TLS is told: a fatal alert, "protocol version".
+/// The response to TLS on a plaintext port: the fatal alert `protocol_version`.
 const NO_TLS: &[u8] = &[0x15, 3, 1, 0, 2, 2, 70];
-/// How long a client that is turned away may take to hear why. Closed earlier, its system might drop the answer.
-const PARTING: Duration = Duration::from_secs(1);
-/// The same is said of an address once in this time.
-const SILENCE: Duration = Duration::from_secs(60);
-/// So many addresses are remembered for that.
+/// Lingering close for a rejected client. Closing earlier could reset the connection before it reads the error.
+const LINGER: Duration = Duration::from_secs(1);
+/// At most one log line per address in this interval.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+/// Bound on the addresses tracked for that.
 const ADDRESSES_MAX: usize = 1_024;
 
-/// Waits for the first bytes; none if the other side goes away.
+/// Reads the first bytes; they are empty if the peer closes first.
 pub(crate) async fn begin<T: AsyncRead + Unpin>(mut rest: T) -> io::Result<Replayed<T>> {
     let mut first = vec![0; 16];
     let read = rest.read(&mut first).await?;
@@ -32,21 +34,21 @@ pub(crate) async fn begin<T: AsyncRead + Unpin>(mut rest: T) -> io::Result<Repla
     Ok(Replayed::new(first, rest))
 }
 
-/// Ends a connection that speaks TLS where nobody does.
+/// Rejects a TLS client on a plaintext port.
 pub(crate) async fn refuse_tls<T: AsyncRead + AsyncWrite + Unpin>(stream: T, from: SocketAddr) -> io::Error {
     let text = "speaks TLS, this port does not; SDKs turn TLS on when an API key is set";
-    say(from.ip(), text);
-    turn_away(stream, NO_TLS).await;
+    log_throttled(from.ip(), text);
+    close_with(stream, NO_TLS).await;
     io::Error::new(io::ErrorKind::InvalidData, text)
 }
 
-/// Ends a connection that does not speak TLS where it must.
+/// Rejects a plaintext client on a TLS port.
 pub(crate) async fn refuse_plain<T>(stream: Replayed<T>, from: Option<SocketAddr>) -> io::Error
 where
     T: AsyncRead + AsyncWrite + Unpin,
 {
     let first = stream.first();
-    let (text, answer) = if first.starts_with(b"PRI") {
+    let (text, response) = if first.starts_with(b"PRI") {
         (
             "speaks gRPC without TLS, and this port wants TLS; tell the client which certificate authority to believe",
             &b""[..],
@@ -60,33 +62,33 @@ where
         )
     };
     if let Some(from) = from {
-        say(from.ip(), text);
+        log_throttled(from.ip(), text);
     }
-    turn_away(stream, answer).await;
+    close_with(stream, response).await;
     io::Error::new(io::ErrorKind::InvalidData, text)
 }
 
-async fn turn_away<T: AsyncRead + AsyncWrite + Unpin>(mut stream: T, answer: &[u8]) {
-    let parting = async {
-        stream.write_all(answer).await?;
+async fn close_with<T: AsyncRead + AsyncWrite + Unpin>(mut stream: T, response: &[u8]) {
+    let linger = async {
+        stream.write_all(response).await?;
         stream.shutdown().await?;
         let mut rest = [0; 1024];
         while stream.read(&mut rest).await? > 0 {}
         io::Result::Ok(())
     };
-    let _gone = timeout(PARTING, parting).await;
+    let _gone = timeout(LINGER, linger).await;
 }
 
-/// Logs what is wrong with the connections of an address, once a minute.
-pub(crate) fn say(from: IpAddr, text: &str) {
-    static SAID: Mutex<Vec<(IpAddr, Instant)>> = Mutex::new(Vec::new());
+/// Logs a connection problem, at most once a minute per address.
+pub(crate) fn log_throttled(from: IpAddr, text: &str) {
+    static LOGGED: Mutex<Vec<(IpAddr, Instant)>> = Mutex::new(Vec::new());
     {
-        let mut said = SAID.lock().unwrap_or_else(PoisonError::into_inner);
-        said.retain(|(_, at)| at.elapsed() < SILENCE);
-        if said.len() >= ADDRESSES_MAX || said.iter().any(|(address, _)| *address == from) {
+        let mut logged = lock(&LOGGED);
+        logged.retain(|(_, at)| at.elapsed() < LOG_INTERVAL);
+        if logged.len() >= ADDRESSES_MAX || logged.iter().any(|(address, _)| *address == from) {
             return;
         }
-        said.push((from, Instant::now()));
+        logged.push((from, Instant::now()));
     }
     tracing::warn!(component = "network", "{from} {text}");
 }
