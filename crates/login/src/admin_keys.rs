@@ -1,8 +1,8 @@
-//! Keys of administrators that a file names by their hashes: for automation that must work before the cluster has any key of its own.
+//! Bootstrap admin keys, listed by hash in a file: for automation that must work before the cluster has any API key.
 
 use mainstay_access::{ApiKey, Caller, CallerKind, is_api_key};
 
-/// What a key is called that has no name in the file.
+/// The name of a key that the file does not name.
 const NAME: &str = "admin-key";
 
 /// The keys of a file.
@@ -10,10 +10,10 @@ const NAME: &str = "admin-key";
 pub struct AdminKeys(Vec<(Vec<u8>, String)>);
 
 impl AdminKeys {
-    /// Reads a file: a hash on each line, and perhaps a name behind it. What follows a `#` is a comment.
+    /// Parses a file with one hash per line, optionally followed by a name. `#` starts a comment.
     ///
     /// # Errors
-    /// If a line is none of these. Nothing of it is repeated: it may hold a key.
+    /// If a line is malformed. The error does not quote it, since it may hold a key.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut keys = Vec::new();
         for (at, line) in text.lines().enumerate() {
@@ -32,10 +32,10 @@ impl AdminKeys {
         Ok(Self(keys))
     }
 
-    /// Who holds a key, if the file names it.
+    /// The caller for a key that the file lists.
     #[must_use]
-    pub fn holder(&self, key: &ApiKey) -> Option<Caller> {
-        // All are compared, so the time tells nothing of which one it is.
+    pub fn caller(&self, key: &ApiKey) -> Option<Caller> {
+        // No early exit, so the timing does not reveal which entry matched.
         let found = self.0.iter().fold(None, |found, (hash, name)| if key.matches(hash) { Some(name) } else { found });
         found.map(|name| Caller { key_id: key.id().to_owned(), ..Caller::admin(CallerKind::Key, name) })
     }
@@ -63,18 +63,18 @@ mod tests {
 
     #[test]
     fn a_key_is_known_by_its_hash() {
-        let [one, other, stranger] = [1, 2, 3].map(|n| ApiKey::new([n, n, n]));
+        let [one, other, unlisted] = [1, 2, 3].map(|n| ApiKey::new([n, n, n]));
         let text =
             format!("# Keys of the pipeline.\n\n{}\n{}  deploy bot # old\n", hash(&one), hash(&other).to_uppercase());
         let keys = AdminKeys::parse(&text).unwrap();
-        let holder = |key| keys.holder(key).map(|caller| (caller.name, caller.key_id));
-        assert_eq!(holder(&one), Some(("admin-key".into(), one.id().into())));
-        assert_eq!(holder(&other), Some(("deploy bot".into(), other.id().into())));
-        assert_eq!(holder(&stranger), None);
+        let caller = |key| keys.caller(key).map(|found| (found.name, found.key_id));
+        assert_eq!(caller(&one), Some(("admin-key".into(), one.id().into())));
+        assert_eq!(caller(&other), Some(("deploy bot".into(), other.id().into())));
+        assert_eq!(caller(&unlisted), None);
     }
 
     #[test]
-    fn a_key_in_its_place_is_not_repeated() {
+    fn an_error_does_not_quote_a_key() {
         let key = ApiKey::new([1, 2, 3]).reveal();
         let wrong = AdminKeys::parse(&format!("\n{key}")).unwrap_err();
         assert!(wrong.starts_with("line 2: this is a key") && !wrong.contains(&key), "{wrong}");

@@ -1,10 +1,10 @@
-//! Counts the changes after which it may be another answer who somebody is, and wakes whoever waits for one.
+//! Epoch counter for cache invalidation: it advances whenever an authentication result may change, and wakes waiters.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::Notify;
 
-/// Shared by everything that can change.
+/// Shared by the rules, the admin keys and the JWKS sources.
 #[derive(Debug, Default)]
 pub struct Epoch {
     count: AtomicU64,
@@ -12,22 +12,22 @@ pub struct Epoch {
 }
 
 impl Epoch {
-    /// The count of changes.
+    /// The current epoch.
     #[must_use]
     pub fn now(&self) -> u64 {
         self.count.load(Ordering::Acquire)
     }
 
-    /// Something has changed.
+    /// Advances the epoch.
     pub fn raise(&self) {
         self.count.fetch_add(1, Ordering::Release);
         self.raised.notify_waiters();
     }
 
-    /// Returns when the count is another one.
+    /// Waits until the epoch differs from `epoch`.
     pub async fn changed_since(&self, epoch: u64) {
         loop {
-            // It hears of every change from here on.
+            // Subscribe before reading, so that no change is missed.
             let raised = self.raised.notified();
             if self.now() != epoch {
                 return;

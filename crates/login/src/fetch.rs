@@ -1,4 +1,5 @@
-//! Reads what a login system publishes, over HTTP or from a file. Every answer is bounded in time and size: what is asked may hang or be wrong.
+//! HTTP client for identity providers, which also reads `file:` URLs. Every response is bounded in time and size, since
+//! a provider may hang or misbehave.
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -14,26 +15,26 @@ use hyper_util::rt::TokioIo;
 use mainstay_tls::{Client, ClientOptions, HTTP_1, Stream};
 use tokio::net::TcpStream;
 
-/// How long an answer may take, with all that it needs: names, handshakes, redirections.
+/// Timeout of a request, including DNS, handshakes and redirects.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// How large an answer may be.
+/// Maximum response size.
 const SIZE_MAX: usize = 1 << 20;
-/// How many redirections are followed.
-const REDIRECTIONS: usize = 3;
+/// Maximum number of redirects.
+const REDIRECTS_MAX: usize = 3;
 
-/// Why there is no answer, as a sentence that names what was asked.
+/// An error message that names the URL or file.
 pub type Problem = String;
 
-/// Where something is to be had.
+/// A URL to fetch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Address {
-    /// In a file of this machine.
+    /// A local file.
     File(PathBuf),
-    /// At a server.
+    /// An HTTP resource.
     Web(Web),
 }
 
-/// An address of a server: `https:` or `http:`.
+/// An `https:` or `http:` URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Web {
     uri: Uri,
@@ -43,7 +44,7 @@ pub struct Web {
 }
 
 impl Address {
-    /// Reads an address.
+    /// Parses a URL.
     ///
     /// # Errors
     /// If it is neither `https:` nor `http:` nor `file:`.
@@ -59,7 +60,7 @@ impl Address {
 }
 
 impl Web {
-    /// Reads an address.
+    /// Parses a URL.
     ///
     /// # Errors
     /// If it is neither `https:` nor `http:`.
@@ -72,7 +73,7 @@ impl Web {
         };
         let Some(authority) = uri.authority() else { return Err(format!("{text:?} names no server")) };
         if authority.as_str().contains('@') {
-            // The text is not repeated: it may hold a password.
+            // Do not quote the URL: it may hold a password.
             return Err(format!("the address at {} has a user in front of its host; leave that out", authority.host()));
         }
         let host = authority.host().to_owned();
@@ -80,15 +81,15 @@ impl Web {
         Ok(Self { uri, host, port, has_tls })
     }
 
-    /// Whether what it says could be changed on its way here.
+    /// Whether a man in the middle could read or change the traffic: plain HTTP to a host other than loopback.
     #[must_use]
-    pub fn is_open_to_others(&self) -> bool {
+    pub fn is_insecure(&self) -> bool {
         let host = self.host.trim_matches(['[', ']']);
-        let is_here = host == "localhost" || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback());
-        !self.has_tls && !is_here
+        let is_loopback = host == "localhost" || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback());
+        !self.has_tls && !is_loopback
     }
 
-    /// The address to which it is redirected.
+    /// Resolves a redirect. A downgrade from HTTPS is an error.
     fn redirected(&self, location: &str) -> Result<Self, Problem> {
         let next = match location.strip_prefix('/') {
             Some(_) if !location.starts_with("//") => {
@@ -114,28 +115,25 @@ impl std::fmt::Display for Web {
     }
 }
 
-/// Reads what is at addresses. Clones share everything.
+/// Fetches URLs. Clones share the TLS configuration.
 #[derive(Clone)]
 pub struct Fetcher(Client);
 
 impl Fetcher {
-    /// One that believes the authorities in a file, or without it those of the system.
+    /// A client that trusts the CAs in `ca_file`, or else the system's trust store.
     ///
     /// # Errors
     /// If the file cannot be used.
-    pub fn new(authorities: Option<&Path>) -> Result<Self, Problem> {
-        let options = ClientOptions {
-            authorities: authorities.map(Path::to_owned),
-            protocols: vec![HTTP_1],
-            ..ClientOptions::default()
-        };
+    pub fn new(ca_file: Option<&Path>) -> Result<Self, Problem> {
+        let options =
+            ClientOptions { ca_file: ca_file.map(Path::to_owned), protocols: vec![HTTP_1], ..ClientOptions::default() };
         Client::new(&options).map(Self)
     }
 
-    /// What is at an address.
+    /// Reads a file or sends a GET request, following redirects.
     ///
     /// # Errors
-    /// If there is nothing, or it is too large, or takes too long.
+    /// On any status but 200, an oversized response or a timeout.
     pub async fn get(&self, address: &Address) -> Result<Bytes, Problem> {
         let web = match address {
             Address::File(path) => return read(path),
@@ -143,7 +141,7 @@ impl Fetcher {
         };
         let all = async {
             let mut at = web.clone();
-            for _ in 0..=REDIRECTIONS {
+            for _ in 0..=REDIRECTS_MAX {
                 let response = self.exchange(&at, Request::get("/"), Bytes::new()).await?;
                 match (response.status(), response.headers().get(LOCATION).map(|text| text.to_str())) {
                     (StatusCode::OK, _) => return Ok(response.into_body()),
@@ -153,15 +151,15 @@ impl Fetcher {
             }
             Err(format!("{web} leads from one address to the next without an end"))
         };
-        in_time(web, all).await
+        with_timeout(web, all).await
     }
 
-    /// The answer to a request of another kind, whatever its status. Its path is that of the address.
+    /// Sends a request to `web` and returns the response, whatever its status.
     ///
     /// # Errors
-    /// If there is none in time, or it is too large.
-    pub async fn ask(&self, web: &Web, request: Builder, body: String) -> Result<Response<Bytes>, Problem> {
-        in_time(web, self.exchange(web, request, body.into())).await
+    /// On a connection error, an oversized response or a timeout.
+    pub async fn send(&self, web: &Web, request: Builder, body: String) -> Result<Response<Bytes>, Problem> {
+        with_timeout(web, self.exchange(web, request, body.into())).await
     }
 
     async fn exchange(&self, web: &Web, request: Builder, body: Bytes) -> Result<Response<Bytes>, Problem> {
@@ -180,28 +178,28 @@ impl Fetcher {
         let request = request.uri(path).header(HOST, web.host_and_port()).header(ACCEPT, "application/json");
         let request = request.body(Full::new(body)).map_err(|error| failed(&error))?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(|error| failed(&error))?;
-        let answer = async {
+        let response = async {
             let (head, body) = sender.send_request(request).await.map_err(|error| failed(&error))?.into_parts();
             let body = Limited::new(body, SIZE_MAX).collect().await;
             let body = body.map_err(|error| format!("{web} does not answer as it should: {error}"))?;
             Ok(Response::from_parts(head, body.to_bytes()))
         };
-        tokio::pin!(answer);
+        tokio::pin!(response);
         tokio::select! {
             biased;
-            answer = &mut answer => answer,
-            // The connection may end before its last bytes are taken.
-            _ = connection => answer.await,
+            response = &mut response => response,
+            // The connection may finish before the body is fully read.
+            _ = connection => response.await,
         }
     }
 }
 
-async fn in_time<T>(web: &Web, answer: impl Future<Output = Result<T, Problem>>) -> Result<T, Problem> {
+async fn with_timeout<T>(web: &Web, response: impl Future<Output = Result<T, Problem>>) -> Result<T, Problem> {
     let late = |_| Err(format!("{web} did not answer within {} s", TIMEOUT.as_secs()));
-    tokio::time::timeout(TIMEOUT, answer).await.unwrap_or_else(late)
+    tokio::time::timeout(TIMEOUT, response).await.unwrap_or_else(late)
 }
 
-/// An error with what is behind it, which tells more.
+/// Formats an error with its chain of sources.
 fn causes(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut next = error.source();
@@ -217,7 +215,7 @@ fn causes(error: &dyn std::error::Error) -> String {
 
 fn read(path: &Path) -> Result<Bytes, Problem> {
     let failed = |error| format!("{} cannot be read: {error}", path.display());
-    // Anything else could make us wait for ever.
+    // Reading a FIFO or a device could block forever.
     if !std::fs::metadata(path).map_err(failed)?.is_file() {
         return Err(format!("{} is no file", path.display()));
     }
@@ -247,13 +245,13 @@ mod tests {
         }
         let secret = Address::parse("https://me:hush@login.example/").expect_err("has a user");
         assert!(!secret.contains("hush"), "{secret}");
-        let open = |text| Web::parse(text).unwrap().is_open_to_others();
+        let open = |text| Web::parse(text).unwrap().is_insecure();
         assert!(open("http://login.example/") && !open("https://login.example/"));
         assert!(!open("http://127.0.0.1:1/") && !open("http://[::1]/") && !open("http://localhost/"));
     }
 
     #[test]
-    fn a_redirection_keeps_the_encryption() {
+    fn a_redirect_cannot_downgrade_to_http() {
         let from = Web::parse("https://a.example:444/x").unwrap();
         assert_eq!(from.redirected("/y?z").unwrap().to_string(), "https://a.example:444/y?z");
         assert_eq!(from.redirected("https://b.example/").unwrap().host, "b.example");

@@ -1,60 +1,61 @@
-//! The keys with which a login system signs its tokens, from wherever it publishes them.
+//! JWKS cache: the public keys with which identity providers sign their tokens.
 //!
-//! A source that fails keeps the keys that it gave before. So a login system that is down locks nobody out who has a token already.
+//! A source that fails keeps its last keys, so an outage of the provider locks out nobody who already has a token.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use futures_util::future::join_all;
 use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, PublicKeyUse};
 use jsonwebtoken::{Algorithm, DecodingKey, crypto};
+use mainstay_base::sync::lock;
 use mainstay_base::{Duration, Timestamp};
 use serde::Deserialize;
 
 use crate::epoch::Epoch;
 use crate::fetch::{Address, Fetcher, Problem};
 
-/// A source is not asked more often, however many unknown keys are named.
-const PAUSE: Duration = Duration::from_secs(10);
-/// How many keys of one source are used. Login systems have a handful.
+/// Minimum interval between fetches of a source, however many unknown key ids arrive.
+const FETCH_INTERVAL_MIN: Duration = Duration::from_secs(10);
+/// Keys used per source. Providers have a handful.
 const KEYS_MAX: usize = 100;
-/// How many unknown keys are remembered.
+/// Capacity of the negative cache of key ids.
 const MISSING_MAX: usize = 1_000;
 
-/// What is signed, and how.
-pub(crate) struct Signed<'a> {
-    /// The name of the key, if it is given.
+/// The parts of a JWS that signature verification needs.
+pub(crate) struct SignedMessage<'a> {
+    /// The `kid` header, if present.
     pub key: Option<&'a str>,
     pub algorithm: Algorithm,
     pub message: &'a str,
     pub signature: &'a str,
 }
 
-/// Whether a signature is good.
+/// The result of signature verification.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Proof {
-    Good,
-    Wrong(String),
-    /// Its key is not among those that we have.
+pub(crate) enum Verification {
+    Valid,
+    Invalid(String),
+    /// No cached key has the token's key id.
     UnknownKey,
 }
 
-/// A key, and what it may sign with.
+/// A public key and the algorithms allowed for it.
 struct Key {
     id: Option<String>,
     algorithms: &'static [Algorithm],
     key: DecodingKey,
 }
 
-/// All sources of one login system, or of several.
+/// The JWKS sources of one or more identity providers.
 pub struct KeySources {
     sources: Vec<Arc<Source>>,
     fetcher: Fetcher,
-    /// How often keys are fetched.
+    /// The refresh interval.
     refresh: Duration,
-    /// Held while sources are asked for an unknown key: whoever comes meanwhile waits for the same answer.
-    asking: tokio::sync::Mutex<()>,
-    /// Names of keys that nobody had when we asked. Their tokens are refused without asking each time.
+    /// Single flight: held while fetching for an unknown key id, so concurrent callers share one fetch.
+    fetching: tokio::sync::Mutex<()>,
+    /// Negative cache of key ids that no source had. Their tokens are rejected without another fetch.
     missing: Mutex<BTreeSet<String>>,
 }
 
@@ -63,41 +64,38 @@ struct Source {
     address: Address,
     /// Raised when keys change.
     epoch: Arc<Epoch>,
-    known: Mutex<Known>,
+    state: Mutex<SourceState>,
 }
 
-/// What a source said.
+/// The cached keys and fetch status of a source.
 #[derive(Default)]
-struct Known {
-    /// None until it said something useful.
+struct SourceState {
+    /// `None` until the first successful fetch.
     keys: Option<Arc<Vec<Key>>>,
-    /// From which the keys were read.
+    /// The document that the keys were parsed from.
     content: bytes::Bytes,
     tried: Option<Timestamp>,
-    /// The last try that went well.
+    /// The last successful fetch.
     fetched: Option<Timestamp>,
-    /// Why the last one did not.
+    /// The error of the last fetch, if it failed.
     problem: Option<Problem>,
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Reads a key set. Keys that sign nothing, or in a way that is not known, are left out.
-fn read_keys(content: &[u8]) -> Result<Vec<Key>, Problem> {
+/// Parses a JWKS. Keys that are not for signatures, or of an unsupported type, are skipped.
+fn parse_jwks(content: &[u8]) -> Result<Vec<Key>, Problem> {
     #[derive(Deserialize)]
     struct Set {
         keys: Vec<serde_json::Value>,
     }
     let set: Set = serde_json::from_slice(content).map_err(|error| format!("is no key set in JSON: {error}"))?;
-    let keys = set.keys.into_iter().filter_map(|key| read_key(&serde_json::from_value(key).ok()?));
+    let keys = set.keys.into_iter().filter_map(|key| parse_jwk(&serde_json::from_value(key).ok()?));
     let keys: Vec<Key> = keys.take(KEYS_MAX).collect();
     if keys.is_empty() { Err("has no key that signs tokens".into()) } else { Ok(keys) }
 }
 
-/// The key's own type decides how it may sign. Otherwise a token could choose, and take a public key for a shared secret.
-fn read_key(key: &Jwk) -> Option<Key> {
+/// The key's type decides the allowed algorithms. Trusting the token's `alg` would allow algorithm confusion, such as
+/// using a public key as an HMAC secret.
+fn parse_jwk(key: &Jwk) -> Option<Key> {
     let all: &[Algorithm] = match &key.algorithm {
         AlgorithmParameters::RSA(_) => &[
             Algorithm::RS256,
@@ -128,58 +126,58 @@ fn read_key(key: &Jwk) -> Option<Key> {
 
 impl Source {
     /// Fetches the keys.
-    async fn ask(&self, fetcher: &Fetcher, now: Timestamp) {
-        locked(&self.known).tried = Some(now);
+    async fn fetch(&self, fetcher: &Fetcher, now: Timestamp) {
+        lock(&self.state).tried = Some(now);
         let read = fetcher.get(&self.address).await.and_then(|content| {
-            let keys = read_keys(&content).map_err(|problem| format!("{} {problem}", self.text))?;
+            let keys = parse_jwks(&content).map_err(|problem| format!("{} {problem}", self.text))?;
             Ok((content, keys))
         });
-        let mut known = locked(&self.known);
+        let mut state = lock(&self.state);
         match read {
             Ok((content, keys)) => {
-                if known.problem.take().is_some() {
+                if state.problem.take().is_some() {
                     tracing::info!("the keys of {} are fetched again", self.text);
                 }
-                (known.fetched, known.tried) = (Some(now), Some(now));
-                if known.keys.is_none() || known.content != content {
-                    (known.keys, known.content) = (Some(Arc::new(keys)), content);
+                (state.fetched, state.tried) = (Some(now), Some(now));
+                if state.keys.is_none() || state.content != content {
+                    (state.keys, state.content) = (Some(Arc::new(keys)), content);
                     self.epoch.raise();
                 }
             }
             Err(problem) => {
-                if known.problem.as_ref() != Some(&problem) {
-                    let rest = match known.keys {
+                if state.problem.as_ref() != Some(&problem) {
+                    let rest = match state.keys {
                         Some(_) => "those from before stay in use",
                         None => "until they are fetched, no token can be checked",
                     };
                     tracing::warn!("keys of tokens cannot be fetched: {problem}; {rest}");
                 }
-                known.problem = Some(problem);
+                state.problem = Some(problem);
             }
         }
     }
 
-    /// Whether it may be asked again.
-    fn has_rested(&self, now: Timestamp) -> bool {
-        // A clock that was set back ends the pause, too.
-        locked(&self.known).tried.is_none_or(|tried| now < tried || now - tried >= PAUSE)
+    /// Whether the minimum interval since the last fetch has passed.
+    fn may_fetch(&self, now: Timestamp) -> bool {
+        // Setting the clock back also ends the interval.
+        lock(&self.state).tried.is_none_or(|tried| now < tried || now - tried >= FETCH_INTERVAL_MIN)
     }
 
-    /// Whether it is time to look for changes.
+    /// Whether a periodic refresh is due.
     fn is_due(&self, now: Timestamp, refresh: Duration) -> bool {
-        let known = locked(&self.known);
-        // Also after a try that was given up half way.
-        let failed = known.fetched.is_none() || known.fetched != known.tried;
-        let old = known.fetched.is_some_and(|fetched| now < fetched || now - fetched >= refresh);
+        let state = lock(&self.state);
+        // This includes a fetch that was cancelled.
+        let failed = state.fetched.is_none() || state.fetched != state.tried;
+        let old = state.fetched.is_some_and(|fetched| now < fetched || now - fetched >= refresh);
         failed || old || matches!(self.address, Address::File(_))
     }
 }
 
 impl KeySources {
-    /// The sources at some addresses. Those that were there `before` keep what they know.
+    /// Sources for these URLs. Those that are also in `before` keep their cached keys.
     ///
     /// # Errors
-    /// If an address cannot be read.
+    /// If a URL is invalid.
     pub fn new(
         addresses: &[String],
         fetcher: Fetcher,
@@ -192,10 +190,10 @@ impl KeySources {
                 return Ok(same.clone());
             }
             let (address, epoch) = (Address::parse(text)?, epoch.clone());
-            Ok(Arc::new(Source { text: text.clone(), address, epoch, known: Mutex::default() }))
+            Ok(Arc::new(Source { text: text.clone(), address, epoch, state: Mutex::default() }))
         };
         let sources = addresses.iter().map(source).collect::<Result<_, Problem>>()?;
-        Ok(Self { sources, fetcher, refresh, asking: tokio::sync::Mutex::default(), missing: Mutex::default() })
+        Ok(Self { sources, fetcher, refresh, fetching: tokio::sync::Mutex::default(), missing: Mutex::default() })
     }
 
     /// Whether there are none.
@@ -204,66 +202,66 @@ impl KeySources {
         self.sources.is_empty()
     }
 
-    /// Addresses whose answers could be changed on their way here.
-    pub fn open_to_others(&self) -> impl Iterator<Item = &str> {
-        let open = |source: &&Arc<Source>| matches!(&source.address, Address::Web(web) if web.is_open_to_others());
+    /// The URLs that are open to a man in the middle.
+    pub fn insecure_urls(&self) -> impl Iterator<Item = &str> {
+        let open = |source: &&Arc<Source>| matches!(&source.address, Address::Web(web) if web.is_insecure());
         self.sources.iter().filter(open).map(|source| source.text.as_str())
     }
 
-    /// What is wrong with sources that failed when they were last asked.
+    /// The errors of sources whose last fetch failed.
     pub fn problems(&self) -> Vec<Problem> {
-        self.sources.iter().filter_map(|source| locked(&source.known).problem.clone()).collect()
+        self.sources.iter().filter_map(|source| lock(&source.state).problem.clone()).collect()
     }
 
-    /// Fetches what is due: to be called every few seconds.
+    /// Refreshes the sources that are due. Call it every few seconds.
     pub async fn refresh(&self, now: Timestamp) {
-        let due = self.sources.iter().filter(|source| source.has_rested(now) && source.is_due(now, self.refresh));
-        join_all(due.map(|source| source.ask(&self.fetcher, now))).await;
+        let due = self.sources.iter().filter(|source| source.may_fetch(now) && source.is_due(now, self.refresh));
+        join_all(due.map(|source| source.fetch(&self.fetcher, now))).await;
     }
 
-    /// Checks a signature. An unknown key is looked for at once, since login systems may use new ones from one moment to the next.
+    /// Verifies a signature. An unknown key id triggers a fetch at once, since providers may rotate keys at any time.
     ///
     /// # Errors
-    /// If it cannot be decided now.
-    pub(crate) async fn check(&self, signed: &Signed<'_>, now: Timestamp) -> Result<Proof, Problem> {
-        let proof = self.check_now(signed);
-        if proof != Proof::UnknownKey {
-            return Ok(proof);
+    /// If the signature cannot be verified now.
+    pub(crate) async fn check(&self, signed: &SignedMessage<'_>, now: Timestamp) -> Result<Verification, Problem> {
+        let verification = self.verify_cached(signed);
+        if verification != Verification::UnknownKey {
+            return Ok(verification);
         }
-        let _asking = self.asking.lock().await;
-        let rested: Vec<&Arc<Source>> = self.sources.iter().filter(|source| source.has_rested(now)).collect();
-        let asked_all = rested.len() == self.sources.len();
-        join_all(rested.into_iter().map(|source| source.ask(&self.fetcher, now))).await;
-        let proof = self.check_now(signed);
-        if proof != Proof::UnknownKey {
-            return Ok(proof);
+        let _fetching = self.fetching.lock().await;
+        let fetchable: Vec<&Arc<Source>> = self.sources.iter().filter(|source| source.may_fetch(now)).collect();
+        let fetched_all = fetchable.len() == self.sources.len();
+        join_all(fetchable.into_iter().map(|source| source.fetch(&self.fetcher, now))).await;
+        let verification = self.verify_cached(signed);
+        if verification != Verification::UnknownKey {
+            return Ok(verification);
         }
         for source in &self.sources {
-            let known = locked(&source.known);
-            if known.fetched.is_none() || known.fetched != known.tried {
-                // Strangers hear this. Where the source is, and what is wrong there, is for our log.
+            let state = lock(&source.state);
+            if state.fetched.is_none() || state.fetched != state.tried {
+                // Unauthenticated clients see this text, so the URL and the cause go only to the log.
                 return Err(
                     "the login system does not say now which keys are its own; try again in some seconds".into()
                 );
             }
         }
-        // A token without a key's name is remembered by its signature.
+        // A token without a key id is cached by its signature.
         let name = signed.key.unwrap_or(signed.signature);
-        let mut missing = locked(&self.missing);
-        if !asked_all && !missing.contains(name) {
+        let mut missing = lock(&self.missing);
+        if !fetched_all && !missing.contains(name) {
             return Err("no key source had the token's key a moment ago; they are asked again in some seconds".into());
         }
         missing.insert(name.to_owned());
         if missing.len() > MISSING_MAX {
             missing.pop_first();
         }
-        Ok(Proof::UnknownKey)
+        Ok(Verification::UnknownKey)
     }
 
-    fn check_now(&self, signed: &Signed<'_>) -> Proof {
+    fn verify_cached(&self, signed: &SignedMessage<'_>) -> Verification {
         let mut wrong = None;
         for source in &self.sources {
-            let Some(keys) = locked(&source.known).keys.clone() else { continue };
+            let Some(keys) = lock(&source.state).keys.clone() else { continue };
             for key in keys.iter().filter(|key| signed.key.is_none() || key.id.as_deref() == signed.key) {
                 if !key.algorithms.contains(&signed.algorithm) {
                     wrong.get_or_insert_with(|| format!("its key does not sign with {:?}", signed.algorithm));
@@ -271,12 +269,12 @@ impl KeySources {
                 }
                 let message = signed.message.as_bytes();
                 if crypto::verify(signed.signature, message, &key.key, signed.algorithm).is_ok_and(|good| good) {
-                    return Proof::Good;
+                    return Verification::Valid;
                 }
                 wrong = Some("its signature is wrong".to_owned());
             }
         }
-        // Without a name, the right key may be one that we do not have.
-        wrong.filter(|_| signed.key.is_some()).map_or(Proof::UnknownKey, Proof::Wrong)
+        // Without a key id, the right key may be one that is not cached yet.
+        wrong.filter(|_| signed.key.is_some()).map_or(Verification::UnknownKey, Verification::Invalid)
     }
 }

@@ -1,11 +1,12 @@
-//! Logins by OpenID Connect: the code flow with PKCE.
+//! OpenID Connect relying party: the authorization code flow with PKCE.
 //!
-//! A browser is sent to the login system and comes back with a code, which is exchanged for an ID token. The token is checked as any other is,
-//! and besides that it must have been made for this very login. What it says is given out once and kept nowhere.
+//! The browser is redirected to the identity provider and returns with a code, which is exchanged for an ID token. The
+//! token is verified like any JWT, and its issuer and nonce must match this login. Its claims are returned once and not
+//! stored.
 
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine;
@@ -13,8 +14,9 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{HeaderValue, Request, StatusCode};
-use mainstay_access::Unproven;
+use mainstay_access::AuthError;
 use mainstay_access::rules::Claims;
+use mainstay_base::sync::lock;
 use mainstay_base::{Duration, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -23,60 +25,60 @@ use crate::key_sources::KeySources;
 use crate::session::new_secret;
 use crate::tokens::Token;
 
-/// Where a login system describes itself.
-const DESCRIPTION: &str = "/.well-known/openid-configuration";
-/// How long its description is believed, and how often its keys are looked at.
-const DESCRIBED_FOR: Duration = Duration::from_secs(3600);
-/// How long a login may take, in seconds: there may be a slow second factor.
-pub const LOGIN_WITHIN_S: i64 = 15 * 60;
+/// The path of the discovery document, below the issuer.
+const DISCOVERY_PATH: &str = "/.well-known/openid-configuration";
+/// How long the discovery document and its JWKS are cached.
+const DISCOVERY_TTL: Duration = Duration::from_secs(3600);
+/// Time limit of a login, in seconds. It allows for a slow second factor.
+pub const LOGIN_TIMEOUT_S: i64 = 15 * 60;
 
-/// What is known of the login system, and what it knows of us.
+/// The identity provider and our OAuth client registration with it.
 #[derive(Clone, Default)]
 pub struct OpenIdSettings {
-    /// Its address, as in its tokens.
+    /// The issuer URL, as in the `iss` claim.
     pub issuer: String,
-    /// Our name there.
+    /// The OAuth client id.
     pub client_id: String,
-    /// What proves to it that we are we; none for a client without one.
+    /// The OAuth client secret; `None` for a public client.
     pub client_secret: Option<String>,
-    /// The file with the authorities that vouch for it. Without it, those of the system.
-    pub authorities: Option<PathBuf>,
-    /// What is asked for besides `openid`.
+    /// PEM bundle of the CAs trusted for the provider; the system's trust store if `None`.
+    pub ca_file: Option<PathBuf>,
+    /// Scopes to request besides `openid`.
     pub scopes: Vec<String>,
 }
 
-/// A login under way, as a cookie keeps it until the browser is back.
+/// A login in progress: its nonce and PKCE verifier, kept in an encrypted cookie until the callback.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pending {
+pub struct PendingLogin {
     nonce: String,
     verifier: String,
-    /// Where the browser was going.
+    /// The page to return to after the login.
     pub to: String,
     since_ns: i64,
 }
 
-impl Pending {
-    /// Whether it has taken too long.
+impl PendingLogin {
+    /// Whether the login has timed out.
     #[must_use]
-    pub fn is_late(&self, now: Timestamp) -> bool {
-        now - Timestamp::from_nanos(self.since_ns) > Duration::from_secs(LOGIN_WITHIN_S)
+    pub fn is_expired(&self, now: Timestamp) -> bool {
+        now - Timestamp::from_nanos(self.since_ns) > Duration::from_secs(LOGIN_TIMEOUT_S)
     }
 }
 
-/// A browser on its way to the login system.
+/// An OAuth authorization request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Departure {
-    /// Where it goes.
+pub struct AuthorizationRequest {
+    /// The URL to redirect the browser to.
     pub address: String,
-    /// By which its return is recognised.
+    /// The `state` parameter, which identifies the callback.
     pub state: String,
-    /// What is needed then.
-    pub pending: Pending,
+    /// What the callback needs.
+    pub pending: PendingLogin,
 }
 
-/// The parts of a login system's description that are used.
+/// The fields of the discovery document that are used.
 #[derive(Deserialize)]
-struct Description {
+struct DiscoveryDocument {
     issuer: String,
     authorization_endpoint: String,
     token_endpoint: String,
@@ -87,28 +89,28 @@ struct Description {
     token_endpoint_auth_methods_supported: Option<Vec<String>>,
 }
 
-struct Described {
+struct ProviderMetadata {
     at: Timestamp,
-    says: Description,
+    discovery: DiscoveryDocument,
     keys: KeySources,
 }
 
-/// The answer to a code.
+/// The response of the token endpoint.
 #[derive(Deserialize)]
-struct Tokens {
+struct TokenResponse {
     id_token: String,
     #[serde(default)]
     access_token: Option<String>,
 }
 
-/// A login system, seen from here.
+/// The client of one OpenID Connect provider.
 pub struct OpenId {
     settings: OpenIdSettings,
     fetcher: Fetcher,
-    described: Mutex<Option<Arc<Described>>>,
+    provider: Mutex<Option<Arc<ProviderMetadata>>>,
 }
 
-/// Without the secret.
+/// Redacts the client secret.
 impl fmt::Debug for OpenId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("OpenId").field("issuer", &self.settings.issuer).finish_non_exhaustive()
@@ -116,110 +118,137 @@ impl fmt::Debug for OpenId {
 }
 
 impl OpenId {
-    /// A login system. It is asked when somebody first logs in, so it may start after us.
+    /// Creates the client. Discovery runs at the first login, so the provider may start after this server.
     ///
     /// # Errors
-    /// If its address is none, or the file with authorities cannot be used.
+    /// If the issuer is not a URL, or the CA bundle is invalid.
     pub fn new(settings: OpenIdSettings) -> Result<Self, Problem> {
         Web::parse(&settings.issuer)?;
-        let fetcher = Fetcher::new(settings.authorities.as_deref())?;
-        Ok(Self { settings, fetcher, described: Mutex::default() })
+        let fetcher = Fetcher::new(settings.ca_file.as_deref())?;
+        Ok(Self { settings, fetcher, provider: Mutex::default() })
     }
 
-    /// The host of the login system, as people know it.
+    /// The provider's host, for display.
     #[must_use]
     pub fn name(&self) -> &str {
         let (_, rest) = self.settings.issuer.split_once("://").unwrap_or_default();
         rest.split('/').next().unwrap_or_default()
     }
 
-    /// Whether somebody on the way to the login system could read along.
+    /// Whether the connection to the provider is open to a man in the middle.
     #[must_use]
-    pub fn is_open_to_others(&self) -> bool {
-        Web::parse(&self.settings.issuer).is_ok_and(|web| web.is_open_to_others())
+    pub fn is_insecure(&self) -> bool {
+        Web::parse(&self.settings.issuer).is_ok_and(|web| web.is_insecure())
     }
 
-    /// Sends a browser off. It comes back to `back`, and then goes on to `to`.
+    /// Starts a login. The provider redirects to `redirect_uri`, and the browser then continues to `to`.
     ///
     /// # Errors
-    /// If the login system does not say where it is to go.
-    pub async fn depart(&self, back: &str, to: String, now: Timestamp) -> Result<Departure, Unproven> {
-        let described = self.describe(now).await?;
+    /// If discovery fails.
+    pub async fn begin_login(
+        &self,
+        redirect_uri: &str,
+        to: String,
+        now: Timestamp,
+    ) -> Result<AuthorizationRequest, AuthError> {
+        let provider = self.discover(now).await?;
         let [state, nonce, verifier] = [random()?, random()?, random()?];
         let scopes = ["openid"].into_iter().chain(self.settings.scopes.iter().map(String::as_str));
         let query = form(&[
             ("response_type", "code"),
             ("client_id", &self.settings.client_id),
-            ("redirect_uri", back),
+            ("redirect_uri", redirect_uri),
             ("scope", &scopes.collect::<Vec<_>>().join(" ")),
             ("state", &state),
             ("nonce", &nonce),
             ("code_challenge", &URL_SAFE_NO_PAD.encode(digest(&SHA256, verifier.as_bytes()))),
             ("code_challenge_method", "S256"),
         ]);
-        let address = &described.says.authorization_endpoint;
+        let address = &provider.discovery.authorization_endpoint;
         let address = format!("{address}{}{query}", if address.contains('?') { '&' } else { '?' });
-        Ok(Departure { address, state, pending: Pending { nonce, verifier, to, since_ns: now.as_nanos() } })
+        Ok(AuthorizationRequest {
+            address,
+            state,
+            pending: PendingLogin { nonce, verifier, to, since_ns: now.as_nanos() },
+        })
     }
 
-    /// What the login system says of who came back with a code. `back` is as at the departure.
+    /// Finishes a login: exchanges the code and returns the user's verified claims. `redirect_uri` must be that of the
+    /// authorization request.
     ///
     /// # Errors
-    /// If it does not take the code, or its token is wrong.
-    pub async fn arrive(&self, pending: &Pending, back: &str, code: &str, now: Timestamp) -> Result<Claims, Unproven> {
-        let described = self.describe(now).await?;
-        let tokens = self.redeem(&described.says, pending, back, code).await?;
+    /// If the provider rejects the code, or the ID token is invalid.
+    pub async fn finish_login(
+        &self,
+        pending: &PendingLogin,
+        redirect_uri: &str,
+        code: &str,
+        now: Timestamp,
+    ) -> Result<Claims, AuthError> {
+        let provider = self.discover(now).await?;
+        let tokens = self.redeem(&provider.discovery, pending, redirect_uri, code).await?;
         let token = Token::read(&tokens.id_token)?;
         token.check_claims(Some(&self.settings.client_id), now)?;
-        let expected = [("iss", &described.says.issuer), ("nonce", &pending.nonce)];
+        let expected = [("iss", &provider.discovery.issuer), ("nonce", &pending.nonce)];
         if let Some((name, _)) =
             expected.into_iter().find(|(name, value)| token.claims.get(*name) != Some(&(*value).as_str().into()))
         {
-            return Err(Unproven::Refused(format!(
+            return Err(AuthError::Rejected(format!(
                 "the ID token is of another login: its {name} is not what was expected"
             )));
         }
-        token.check_signature(&described.keys, now).await?;
-        self.complete(&described.says, token.claims, tokens.access_token).await
+        token.check_signature(&provider.keys, now).await?;
+        self.add_userinfo(&provider.discovery, token.claims, tokens.access_token).await
     }
 
-    /// Exchanges a code for tokens. Only who began the login can do that.
-    async fn redeem(&self, says: &Description, pending: &Pending, back: &str, code: &str) -> Result<Tokens, Unproven> {
+    /// Exchanges a code for tokens. The PKCE verifier proves that we started this login.
+    async fn redeem(
+        &self,
+        discovery: &DiscoveryDocument,
+        pending: &PendingLogin,
+        redirect_uri: &str,
+        code: &str,
+    ) -> Result<TokenResponse, AuthError> {
         let mut fields = vec![
             ("grant_type", "authorization_code"),
             ("code", code),
-            ("redirect_uri", back),
+            ("redirect_uri", redirect_uri),
             ("code_verifier", &pending.verifier),
         ];
         let id = &self.settings.client_id;
-        let known = says.token_endpoint_auth_methods_supported.as_deref();
+        let known = discovery.token_endpoint_auth_methods_supported.as_deref();
         let by_header = known.is_none_or(|known| known.iter().any(|method| method == "client_secret_basic"));
         let mut request = Request::post("/").header(CONTENT_TYPE, "application/x-www-form-urlencoded");
         match &self.settings.client_secret {
             Some(secret) if by_header => {
                 let pair = STANDARD.encode(format!("{}:{}", encoded(id), encoded(secret)));
-                request = request.header(AUTHORIZATION, hidden(&format!("Basic {pair}"))?);
+                request = request.header(AUTHORIZATION, sensitive_header(&format!("Basic {pair}"))?);
             }
             Some(secret) => fields.extend([("client_id", id.as_str()), ("client_secret", secret)]),
             None => fields.push(("client_id", id)),
         }
-        let address = &says.token_endpoint;
-        let answer = self.fetcher.ask(&web(address)?, request, form(&fields)).await.map_err(later)?;
-        match answer.status() {
-            StatusCode::OK => serde_json::from_slice(answer.body())
-                .map_err(|error| Unproven::Refused(format!("{address} sent no ID token: {error}"))),
-            status if status.is_server_error() => Err(Unproven::NotYet(format!("{address} answers {status}"))),
-            status => Err(Unproven::Refused(format!("{address} answers {status}: {}", reason(answer.body())))),
+        let address = &discovery.token_endpoint;
+        let response = self.fetcher.send(&web(address)?, request, form(&fields)).await.map_err(unavailable)?;
+        match response.status() {
+            StatusCode::OK => serde_json::from_slice(response.body())
+                .map_err(|error| AuthError::Rejected(format!("{address} sent no ID token: {error}"))),
+            status if status.is_server_error() => Err(AuthError::Unavailable(format!("{address} answers {status}"))),
+            status => Err(AuthError::Rejected(format!("{address} answers {status}: {}", oauth_error(response.body())))),
         }
     }
 
-    /// Adds what is only told when asked for: many login systems put no more into the token than who it is.
-    async fn complete(&self, says: &Description, claims: Claims, token: Option<String>) -> Result<Claims, Unproven> {
-        let (Some(address), Some(token)) = (&says.userinfo_endpoint, token) else { return Ok(claims) };
-        let request = Request::get("/").header(AUTHORIZATION, hidden(&format!("Bearer {token}"))?);
-        let answer = self.fetcher.ask(&web(address)?, request, String::new()).await.map_err(later)?;
-        let mut more: Claims = serde_json::from_slice(answer.body()).unwrap_or_default();
-        if answer.status() != StatusCode::OK || more.get("sub") != claims.get("sub") {
+    /// Adds the claims of the UserInfo endpoint: many providers put little more than the subject into the ID token.
+    async fn add_userinfo(
+        &self,
+        discovery: &DiscoveryDocument,
+        claims: Claims,
+        token: Option<String>,
+    ) -> Result<Claims, AuthError> {
+        let (Some(address), Some(token)) = (&discovery.userinfo_endpoint, token) else { return Ok(claims) };
+        let request = Request::get("/").header(AUTHORIZATION, sensitive_header(&format!("Bearer {token}"))?);
+        let response = self.fetcher.send(&web(address)?, request, String::new()).await.map_err(unavailable)?;
+        let mut more: Claims = serde_json::from_slice(response.body()).unwrap_or_default();
+        if response.status() != StatusCode::OK || more.get("sub") != claims.get("sub") {
             tracing::warn!("{address} says nothing of who logged in; what the ID token says must do");
             return Ok(claims);
         }
@@ -227,47 +256,47 @@ impl OpenId {
         Ok(more)
     }
 
-    async fn describe(&self, now: Timestamp) -> Result<Arc<Described>, Unproven> {
-        let before = self.described.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        if let Some(known) = before.as_ref().filter(|known| now - known.at < DESCRIBED_FOR) {
+    async fn discover(&self, now: Timestamp) -> Result<Arc<ProviderMetadata>, AuthError> {
+        let before = lock(&self.provider).clone();
+        if let Some(known) = before.as_ref().filter(|known| now - known.at < DISCOVERY_TTL) {
             return Ok(known.clone());
         }
         let issuer = self.settings.issuer.trim_end_matches('/');
-        let address = format!("{issuer}{DESCRIPTION}");
-        let text = self.fetcher.get(&Address::Web(web(&address)?)).await.map_err(later)?;
-        let says: Description = serde_json::from_slice(&text)
-            .map_err(|error| Unproven::NotYet(format!("{address} describes no login system: {error}")))?;
-        if says.issuer.trim_end_matches('/') != issuer {
-            let told = &says.issuer;
-            return Err(Unproven::NotYet(format!(
+        let address = format!("{issuer}{DISCOVERY_PATH}");
+        let text = self.fetcher.get(&Address::Web(web(&address)?)).await.map_err(unavailable)?;
+        let discovery: DiscoveryDocument = serde_json::from_slice(&text)
+            .map_err(|error| AuthError::Unavailable(format!("{address} describes no login system: {error}")))?;
+        if discovery.issuer.trim_end_matches('/') != issuer {
+            let told = &discovery.issuer;
+            return Err(AuthError::Unavailable(format!(
                 "{address} calls itself {told}; is that what --oidc-issuer should be?"
             )));
         }
-        let (sources, epoch) = ([says.jwks_uri.clone()], Arc::default());
-        let keys = KeySources::new(&sources, self.fetcher.clone(), DESCRIBED_FOR, &epoch, None).map_err(later)?;
-        let described = Arc::new(Described { at: now, says, keys });
-        *self.described.lock().unwrap_or_else(PoisonError::into_inner) = Some(described.clone());
-        Ok(described)
+        let (sources, epoch) = ([discovery.jwks_uri.clone()], Arc::default());
+        let keys = KeySources::new(&sources, self.fetcher.clone(), DISCOVERY_TTL, &epoch, None).map_err(unavailable)?;
+        let provider = Arc::new(ProviderMetadata { at: now, discovery, keys });
+        *lock(&self.provider) = Some(provider.clone());
+        Ok(provider)
     }
 }
 
-fn random() -> Result<String, Unproven> {
-    let bytes = new_secret().ok_or_else(|| Unproven::NotYet("the system gives no random numbers".into()))?;
+fn random() -> Result<String, AuthError> {
+    let bytes = new_secret().ok_or_else(|| AuthError::Unavailable("the system gives no random numbers".into()))?;
     Ok(URL_SAFE_NO_PAD.encode(bytes))
 }
 
-fn web(address: &str) -> Result<Web, Unproven> {
-    Web::parse(address).map_err(later)
+fn web(address: &str) -> Result<Web, AuthError> {
+    Web::parse(address).map_err(unavailable)
 }
 
-/// What may be better in a moment. The flag that helps is another one here than for the keys of other tokens.
-fn later(problem: Problem) -> Unproven {
-    Unproven::NotYet(problem.replace("--jwt-ca", "--oidc-ca"))
+/// A transient error. Its hint must name the CA flag of OIDC instead of that of JWKS sources.
+fn unavailable(problem: Problem) -> AuthError {
+    AuthError::Unavailable(problem.replace("--jwt-ca", "--oidc-ca"))
 }
 
-/// A header that no log shows.
-fn hidden(text: &str) -> Result<HeaderValue, Unproven> {
-    let value = HeaderValue::from_str(text).map_err(|_| Unproven::Refused("a secret has odd characters".into()));
+/// A header value that is marked sensitive, so that logs redact it.
+fn sensitive_header(text: &str) -> Result<HeaderValue, AuthError> {
+    let value = HeaderValue::from_str(text).map_err(|_| AuthError::Rejected("a secret has odd characters".into()));
     value.map(|mut value| {
         value.set_sensitive(true);
         value
@@ -282,9 +311,9 @@ fn encoded(text: &str) -> String {
     form_urlencoded::byte_serialize(text.as_bytes()).collect()
 }
 
-/// What a refusal says of itself: a word of the protocol, and perhaps a sentence.
-fn reason(answer: &Bytes) -> String {
-    let told: serde_json::Value = serde_json::from_slice(answer).unwrap_or_default();
+/// The `error` and `error_description` of an OAuth error response.
+fn oauth_error(response: &Bytes) -> String {
+    let told: serde_json::Value = serde_json::from_slice(response).unwrap_or_default();
     let text = |name: &str| told.get(name).and_then(|text| text.as_str()).unwrap_or_default().to_owned();
     [text("error"), text("error_description")].join(" ").trim().chars().take(200).collect()
 }

@@ -1,7 +1,8 @@
-//! What a browser keeps for us and can neither read nor change: who logged in, and logins that are under way.
+//! Stateless sessions in encrypted cookies, which the browser can neither read nor change. Logins in progress use them
+//! too.
 //!
-//! A sealed text is AES-256-GCM under a secret of the cluster, so any node opens what another one sealed, and nothing is stored for a
-//! session. Whoever seals says what for; a text that was made for one purpose does not open for another.
+//! A cookie is sealed with AES-256-GCM under a cluster-wide secret, so any node can open it and the server stores
+//! nothing per session. Its purpose is the associated data, so a cookie of one kind cannot be used as another.
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
 use aws_lc_rs::rand;
@@ -14,25 +15,25 @@ use serde::{Deserialize, Serialize};
 
 /// Bytes of a secret.
 pub const SECRET_LENGTH: usize = 32;
-/// A secret seals for so long; then there is a new one.
-const SEALS_FOR: Duration = Duration::from_secs(24 * 3600);
-/// A secret opens for so long: every session that it can have sealed is over by then.
-const OPENS_FOR: Duration = Duration::from_secs(36 * 3600);
-/// A session ends after this time, whatever happens in it.
-const LONGEST: Duration = Duration::from_secs(12 * 3600);
-/// A session ends if nothing was asked in it for so long.
-const IDLE: Duration = Duration::from_secs(3600);
-/// How exactly a session remembers when it was last used: more would be a new cookie for every page.
-const REMEMBERS: Duration = Duration::from_secs(60);
-/// How far the clocks of two nodes may be apart.
-const CLOCKS_DIFFER: Duration = Duration::from_secs(300);
+/// A secret is rotated after this time.
+const ROTATE_AFTER: Duration = Duration::from_secs(24 * 3600);
+/// A secret still decrypts until this age, by which every session that it sealed has expired.
+const RETIRE_AFTER: Duration = Duration::from_secs(36 * 3600);
+/// The absolute timeout of a session.
+const ABSOLUTE_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
+/// The idle timeout of a session.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
+/// Granularity of the last-used time. A finer one would set a new cookie on every page.
+const RENEW_AFTER: Duration = Duration::from_secs(60);
+/// Tolerated clock skew between nodes.
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(300);
 
-/// What a sealed text is for.
+/// The kind of a sealed cookie.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// Somebody who is logged in.
+    /// A session.
     Session,
-    /// A login that goes on at another server.
+    /// An OIDC login in progress.
     Login,
 }
 
@@ -45,7 +46,7 @@ impl Purpose {
     }
 }
 
-/// A new secret; none if the system has no randomness to give.
+/// Generates a secret; `None` if the system's random number generator fails.
 #[must_use]
 pub fn new_secret() -> Option<[u8; SECRET_LENGTH]> {
     let mut secret = [0; SECRET_LENGTH];
@@ -53,19 +54,20 @@ pub fn new_secret() -> Option<[u8; SECRET_LENGTH]> {
     Some(secret)
 }
 
-/// Whether a secret of this age still seals. If not, it is time for a new one.
+/// Whether a secret may still encrypt. If not, it is due for rotation.
 #[must_use]
 pub fn may_seal(since: Timestamp, now: Timestamp) -> bool {
-    now - since < SEALS_FOR
+    now - since < ROTATE_AFTER
 }
 
-/// Whether a secret of this age still opens.
+/// Whether a secret may still decrypt.
 #[must_use]
 pub fn may_open(since: Timestamp, now: Timestamp) -> bool {
-    now - since < OPENS_FOR
+    now - since < RETIRE_AFTER
 }
 
-/// Seals something. None only if the secret is none, or the system gives no randomness.
+/// Encrypts and authenticates `content`. `None` if the secret has the wrong length or the random number generator
+/// fails.
 #[must_use]
 pub fn seal(secret: &[u8], purpose: Purpose, content: &impl Serialize) -> Option<String> {
     let key = RandomizedNonceKey::new(&AES_256_GCM, secret).ok()?;
@@ -75,7 +77,7 @@ pub fn seal(secret: &[u8], purpose: Purpose, content: &impl Serialize) -> Option
     Some(URL_SAFE_NO_PAD.encode(sealed))
 }
 
-/// Opens what was sealed with this secret for this purpose.
+/// Decrypts what was sealed with this secret and purpose.
 #[must_use]
 pub fn open<T: DeserializeOwned>(secret: &[u8], purpose: Purpose, text: &str) -> Option<T> {
     let key = RandomizedNonceKey::new(&AES_256_GCM, secret).ok()?;
@@ -86,34 +88,34 @@ pub fn open<T: DeserializeOwned>(secret: &[u8], purpose: Purpose, text: &str) ->
     serde_json::from_slice(content).ok()
 }
 
-/// Somebody who is logged in, as the cookie has it.
+/// The content of a session cookie. Nodes of different releases read it, so the field names are fixed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Session {
     kind: String,
     name: String,
-    /// What people know the holder by, if the name is one that only machines read.
+    /// The display name, if `name` is an opaque id.
     #[serde(default)]
     shown: String,
-    /// Empty if it came from a key: then the key's record has them.
+    /// Empty for a login with an API key, whose record has the grants.
     grants: Vec<String>,
     key_id: String,
-    /// The beginning of the hash of the key's secret: a session ends with the very secret that it came from.
+    /// A prefix of the hash of the key's secret, so that the session ends when that secret is rotated out.
     key_proof: Vec<u8>,
     since_ns: i64,
     seen_ns: i64,
-    /// 0: no end but that of every session.
+    /// When the credentials expire; 0 if only the session's timeouts apply.
     until_ns: i64,
-    /// What the forms of this session repeat.
+    /// The session's CSRF token.
     form_secret: String,
 }
 
 /// Bytes of a key's hash that a session keeps.
 const PROOF_LENGTH: usize = 16;
-/// Letters of a name that is only shown.
-const SHOWN_LENGTH_MAX: usize = 100;
+/// Maximum characters of a display name.
+const DISPLAY_NAME_MAX: usize = 100;
 
 impl Session {
-    /// A session that begins now. `form_secret` is random.
+    /// Starts a session. `form_secret`, its CSRF token, must be random.
     #[must_use]
     pub fn begin(caller: &Caller, form_secret: String, now: Timestamp) -> Self {
         let now = now.as_nanos();
@@ -121,7 +123,7 @@ impl Session {
             kind: caller.kind.name().into(),
             name: caller.name.clone(),
             shown: String::new(),
-            grants: needed(&caller.grants).iter().map(ToString::to_string).collect(),
+            grants: minimal(&caller.grants).iter().map(ToString::to_string).collect(),
             key_id: String::new(),
             key_proof: Vec::new(),
             since_ns: now,
@@ -131,26 +133,27 @@ impl Session {
         }
     }
 
-    /// The same, bound to an API key: its roles are the key's, and it ends with it. `hash` is that of the key's secret, if it is known.
+    /// Binds the session to an API key: it has the key's roles and ends with the key. `hash` is that of the key's
+    /// secret, or empty if unknown.
     #[must_use]
     pub fn of_key(self, id: &str, hash: &[u8]) -> Self {
         let key_proof = hash.iter().take(PROOF_LENGTH).copied().collect();
         Self { grants: Vec::new(), key_id: id.into(), key_proof, ..self }
     }
 
-    /// The same, with a name for people.
+    /// Sets the display name.
     #[must_use]
-    pub fn shown_as(self, name: &str) -> Self {
-        Self { shown: name.chars().take(SHOWN_LENGTH_MAX).collect(), ..self }
+    pub fn with_display_name(self, name: &str) -> Self {
+        Self { shown: name.chars().take(DISPLAY_NAME_MAX).collect(), ..self }
     }
 
-    /// What people know the holder by.
+    /// The name to display.
     #[must_use]
-    pub fn shown(&self) -> &str {
+    pub fn display_name(&self) -> &str {
         if self.shown.is_empty() { &self.name } else { &self.shown }
     }
 
-    /// Whom the session is of; with a key, its roles are missing.
+    /// The session's caller. For an API key, the grants must be filled in from its record.
     #[must_use]
     pub fn caller(&self) -> Caller {
         let until = Some(self.until_ns).filter(|until| *until != 0).map(Timestamp::from_nanos);
@@ -175,37 +178,37 @@ impl Session {
         hash.starts_with(&self.key_proof)
     }
 
-    /// What the forms of this session repeat.
+    /// The session's CSRF token.
     #[must_use]
-    pub fn form_secret(&self) -> &str {
+    pub fn csrf_token(&self) -> &str {
         &self.form_secret
     }
 
-    /// Whether it is over by itself, or because its person's sessions that began `before` a time were ended.
+    /// Whether the session has expired, or was revoked by ending its user's sessions from before `ended_before`.
     #[must_use]
-    pub fn is_over(&self, now: Timestamp, ended_before: Option<Timestamp>) -> bool {
+    pub fn is_expired_or_revoked(&self, now: Timestamp, ended_before: Option<Timestamp>) -> bool {
         let [since, seen, until] = [self.since_ns, self.seen_ns, self.until_ns].map(Timestamp::from_nanos);
-        let is_old = now - since >= LONGEST || now - seen >= IDLE || since - now > CLOCKS_DIFFER;
+        let is_old = now - since >= ABSOLUTE_TIMEOUT || now - seen >= IDLE_TIMEOUT || since - now > CLOCK_SKEW_MAX;
         is_old || (self.until_ns != 0 && now >= until) || ended_before.is_some_and(|before| since < before)
     }
 
-    /// The session as it is after a request, if it is time for a new cookie.
+    /// The session with a new last-used time, if the cookie is due for renewal.
     #[must_use]
     pub fn seen(&self, now: Timestamp) -> Option<Self> {
-        let due = now - Timestamp::from_nanos(self.seen_ns) >= REMEMBERS;
+        let due = now - Timestamp::from_nanos(self.seen_ns) >= RENEW_AFTER;
         due.then(|| Self { seen_ns: now.as_nanos(), ..self.clone() })
     }
 }
 
-/// The kind of a name, as the cluster's records and answers have it.
+/// Parses a caller kind as records and responses name it.
 #[must_use]
 pub fn kind_of(name: &str) -> CallerKind {
     let known = [CallerKind::Key, CallerKind::Jwt, CallerKind::Certificate, CallerKind::Local, CallerKind::Cluster];
-    known.into_iter().find(|kind| kind.name() == name).unwrap_or(CallerKind::Anybody)
+    known.into_iter().find(|kind| kind.name() == name).unwrap_or(CallerKind::Anonymous)
 }
 
-/// Those grants that say something the others do not: a cookie has little room.
-fn needed(grants: &[Grant]) -> Vec<&Grant> {
+/// Drops grants that others cover, since a cookie has little room.
+fn minimal(grants: &[Grant]) -> Vec<&Grant> {
     let mut kept: Vec<&Grant> = Vec::new();
     for grant in grants {
         if !kept.iter().any(|other| other.covers(grant)) {
@@ -252,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_gives_back_who_it_is_of() {
+    fn a_session_keeps_its_caller() {
         let ada = caller(&["a:read", "a:write", "b*:read", "a:write", "bc:read"], Some(after(60)));
         let session = Session::begin(&ada, "f".into(), NOW);
         let kept = Caller { grants: vec!["a:write".parse().unwrap(), "b*:read".parse().unwrap()], ..ada };
@@ -263,20 +266,29 @@ mod tests {
     }
 
     #[test]
-    fn a_session_ends() {
+    fn a_session_expires_or_is_revoked() {
         let session = Session::begin(&caller(&["a:read"], None), String::new(), NOW);
-        assert!(!session.is_over(after(3599), None) && session.is_over(after(3600), None), "nothing was asked");
+        assert!(
+            !session.is_expired_or_revoked(after(3599), None) && session.is_expired_or_revoked(after(3600), None),
+            "nothing was asked"
+        );
         let mut used = session.clone();
         for minute in 1..720 {
             used = used.seen(after(minute * 60)).unwrap();
-            assert!(!used.is_over(after(minute * 60 + 59), None));
+            assert!(!used.is_expired_or_revoked(after(minute * 60 + 59), None));
             assert_eq!(used.seen(after(minute * 60 + 59)), None);
         }
-        assert!(used.is_over(after(12 * 3600), None), "twelve hours are over");
-        assert!(session.is_over(after(-301), None), "it comes from the future");
-        assert!(session.is_over(after(1), Some(after(1))) && !session.is_over(after(1), Some(NOW)));
+        assert!(used.is_expired_or_revoked(after(12 * 3600), None), "twelve hours are over");
+        assert!(session.is_expired_or_revoked(after(-301), None), "it comes from the future");
+        assert!(
+            session.is_expired_or_revoked(after(1), Some(after(1)))
+                && !session.is_expired_or_revoked(after(1), Some(NOW))
+        );
         let short = Session::begin(&caller(&[], Some(after(60))), String::new(), NOW);
-        assert!(!short.is_over(after(59), None) && short.is_over(after(60), None), "the credentials expired");
+        assert!(
+            !short.is_expired_or_revoked(after(59), None) && short.is_expired_or_revoked(after(60), None),
+            "the credentials expired"
+        );
     }
 
     #[test]

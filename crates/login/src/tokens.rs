@@ -1,29 +1,29 @@
-//! JSON Web Tokens: what they must say, and the permissions in them, which have Temporal's form.
+//! JWT validation, and the permissions claim in Temporal's format.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::Algorithm;
 use mainstay_access::rules::{Claims, claim};
-use mainstay_access::{Grant, Role, Scope, Unproven};
+use mainstay_access::{AuthError, Grant, Role, Scope};
 use mainstay_base::{Duration, Timestamp};
 use regex::Regex;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::key_sources::{KeySources, Proof, Signed};
+use crate::key_sources::{KeySources, SignedMessage, Verification};
 
-/// How far the login system's clock and ours may be apart.
-const TOLERANCE: Duration = Duration::from_secs(60);
-/// Longer tokens are refused unread.
+/// Leeway for clock skew between the identity provider and this node.
+const LEEWAY: Duration = Duration::from_secs(60);
+/// Longer tokens are rejected without parsing.
 const TOKEN_MAX_BYTES: usize = 64 << 10;
 
-/// Algorithms with which whoever can check a token could have made it.
-const SHARED_SECRETS: [Algorithm; 3] = [Algorithm::HS256, Algorithm::HS384, Algorithm::HS512];
+/// Symmetric algorithms, with which any verifier could also forge tokens.
+const SYMMETRIC_ALGORITHMS: [Algorithm; 3] = [Algorithm::HS256, Algorithm::HS384, Algorithm::HS512];
 
-/// A token that was taken apart. Its signature is not checked yet.
+/// A parsed JWT whose signature is not verified yet.
 pub struct Token<'a> {
     header: Header,
-    /// What it says.
+    /// The unverified claims.
     pub claims: Claims,
     message: &'a str,
     signature: &'a str,
@@ -31,71 +31,71 @@ pub struct Token<'a> {
 
 #[derive(Deserialize)]
 struct Header {
-    /// Unknown ones cannot be read, `none` among them.
+    /// Unknown algorithms, including `none`, fail to parse.
     alg: Algorithm,
     kid: Option<String>,
-    /// What a reader must know to read the rest. We know nothing of that kind.
+    /// Critical header extensions. None is supported, so a token with any is rejected.
     crit: Option<Value>,
 }
 
-fn refused<T>(reason: impl Into<String>) -> Result<T, Unproven> {
-    Err(Unproven::Refused(reason.into()))
+fn rejected<T>(reason: impl Into<String>) -> Result<T, AuthError> {
+    Err(AuthError::Rejected(reason.into()))
 }
 
 impl<'a> Token<'a> {
-    /// Takes a token apart.
+    /// Parses a token.
     ///
     /// # Errors
-    /// If it is none.
-    pub fn read(text: &'a str) -> Result<Self, Unproven> {
+    /// If it is malformed or uses an unsupported algorithm or extension.
+    pub fn read(text: &'a str) -> Result<Self, AuthError> {
         if text.len() > TOKEN_MAX_BYTES {
-            return refused("the token is too long");
+            return rejected("the token is too long");
         }
         let parts = text.rsplit_once('.').and_then(|(message, signature)| {
             let (header, claims) = message.split_once('.').filter(|(_, claims)| !claims.contains('.'))?;
             Some((header, claims, message, signature))
         });
         let Some((header, claims, message, signature)) = parts else {
-            return refused("the credentials are neither an API key nor a token of a login system");
+            return rejected("the credentials are neither an API key nor a token of a login system");
         };
         let decoded = |part: &str| URL_SAFE_NO_PAD.decode(part).ok();
         let header = decoded(header).map(|header| serde_json::from_slice::<Header>(&header));
         let claims = decoded(claims).and_then(|claims| serde_json::from_slice(&claims).ok());
         match (header, claims) {
-            (Some(Ok(header)), _) if SHARED_SECRETS.contains(&header.alg) => {
-                refused("the token is signed with a shared secret, and login systems here have keys of their own")
+            (Some(Ok(header)), _) if SYMMETRIC_ALGORITHMS.contains(&header.alg) => {
+                rejected("the token is signed with a shared secret, and login systems here have keys of their own")
             }
             (Some(Ok(header)), Some(claims)) if header.crit.is_none() => {
                 Ok(Self { header, claims, message, signature })
             }
-            (Some(Err(error)), _) => refused(format!("the token's header is not known here: {error}")),
-            _ => refused("the token is damaged, or of a kind that is not known here"),
+            (Some(Err(error)), _) => rejected(format!("the token's header is not known here: {error}")),
+            _ => rejected("the token is damaged, or of a kind that is not known here"),
         }
     }
 
-    /// Checks what needs no key: the times, and for whom it was made. Answers when it stops being good.
+    /// Validates `exp`, `nbf` and `aud`, which needs no key. Returns the expiry including the leeway.
     ///
     /// # Errors
-    /// If it is not good now, or not for us.
-    pub fn check_claims(&self, audience: Option<&str>, now: Timestamp) -> Result<Timestamp, Unproven> {
+    /// If the token is not valid now, or has another audience.
+    pub fn check_claims(&self, audience: Option<&str>, now: Timestamp) -> Result<Timestamp, AuthError> {
         let time =
             |name| self.claims.get(name).map(|value| value.as_f64().map(|at| Timestamp::from_parts(at as i64, 0)));
         let until = match time("exp") {
-            Some(Some(end)) => end + TOLERANCE,
-            Some(None) => return refused("the token's exp is no time"),
-            None => return refused("the token has no exp: it would be good for ever"),
+            Some(Some(end)) => end + LEEWAY,
+            Some(None) => return rejected("the token's exp is no time"),
+            None => return rejected("the token has no exp: it would be good for ever"),
         };
         if now >= until {
-            return refused("the token has expired");
+            return rejected("the token has expired");
         }
         match time("nbf") {
             None => {}
-            Some(Some(begin)) if now + TOLERANCE >= begin => {}
-            _ => return refused("the token is not good yet"),
+            Some(Some(begin)) if now + LEEWAY >= begin => {}
+            _ => return rejected("the token is not good yet"),
         }
         match audience {
             Some(audience) if !self.is_for(audience) => {
-                refused(format!("the token was made for somebody else: its aud is not {audience:?}"))
+                rejected(format!("the token was made for somebody else: its aud is not {audience:?}"))
             }
             _ => Ok(until),
         }
@@ -109,33 +109,33 @@ impl<'a> Token<'a> {
         }
     }
 
-    /// Checks the signature.
+    /// Verifies the signature.
     ///
     /// # Errors
-    /// If it is wrong, or cannot be checked now.
-    pub async fn check_signature(&self, keys: &KeySources, now: Timestamp) -> Result<(), Unproven> {
+    /// If it is invalid, or cannot be verified now.
+    pub async fn check_signature(&self, keys: &KeySources, now: Timestamp) -> Result<(), AuthError> {
         let (message, signature) = (self.message, self.signature);
-        let signed = Signed { key: self.header.kid.as_deref(), algorithm: self.header.alg, message, signature };
-        match keys.check(&signed, now).await.map_err(Unproven::NotYet)? {
-            Proof::Good => Ok(()),
-            Proof::Wrong(why) => refused(format!("the token is not the login system's: {why}")),
-            Proof::UnknownKey => refused("the token is signed with a key that no key source has"),
+        let signed = SignedMessage { key: self.header.kid.as_deref(), algorithm: self.header.alg, message, signature };
+        match keys.check(&signed, now).await.map_err(AuthError::Unavailable)? {
+            Verification::Valid => Ok(()),
+            Verification::Invalid(why) => rejected(format!("the token is not the login system's: {why}")),
+            Verification::UnknownKey => rejected("the token is signed with a key that no key source has"),
         }
     }
 }
 
-/// Whose claims these are.
+/// The `sub` claim.
 ///
 /// # Errors
-/// If they name nobody.
-pub fn subject(claims: &Claims) -> Result<&str, Unproven> {
+/// If it is missing, empty or not a string.
+pub fn subject(claims: &Claims) -> Result<&str, AuthError> {
     match claims.get("sub") {
         Some(Value::String(name)) if !name.is_empty() => Ok(name),
-        _ => refused("the token's sub is no text, so it names nobody"),
+        _ => rejected("the token's sub is no text, so it names nobody"),
     }
 }
 
-/// How permissions are read from a token.
+/// The parser of a token's permissions claim.
 #[derive(Clone, Debug)]
 pub struct Permissions {
     claim: String,
@@ -143,13 +143,13 @@ pub struct Permissions {
 }
 
 impl Permissions {
-    /// Permissions in a claim, and their form if it is not `NAMESPACE:ROLE`.
+    /// Reads permissions from `claim`. `form` is a regular expression for formats other than `NAMESPACE:ROLE`.
     ///
     /// # Errors
-    /// If the form is no regular expression, or lacks a group.
+    /// If the regular expression is invalid or lacks a group.
     pub fn new(claim: Option<&str>, form: Option<&str>) -> Result<Self, String> {
         let read = |text: &str| {
-            // The error of the crate is a drawing of several lines, whose last one is the reason.
+            // The crate's error spans several lines, and the last one is the reason.
             let form = Regex::new(text).map_err(|error| {
                 let error = error.to_string();
                 format!("{text:?} is no regular expression: {}", error.lines().last().unwrap_or_default())
@@ -163,7 +163,7 @@ impl Permissions {
         Ok(Self { claim: claim.unwrap_or("permissions").to_owned(), form: form.map(read).transpose()? })
     }
 
-    /// The roles that claims name, and why others are left out.
+    /// The grants in the claims, and a warning for each permission that is ignored.
     #[must_use]
     pub fn read(&self, claims: &Claims) -> (Vec<Grant>, Vec<String>) {
         let (mut grants, mut remarks) = (Vec::new(), Vec::new());
@@ -178,7 +178,7 @@ impl Permissions {
         (grants, remarks)
     }
 
-    /// In a token a namespace's name is only that, as with Temporal. Patterns and the word `cluster` are for rules.
+    /// In a token a namespace is a literal name, as in Temporal. Wildcards and `cluster` are only for rules.
     fn read_one(&self, text: &str) -> Result<Grant, String> {
         let (namespace, role) = match &self.form {
             None => text.split_once(':').ok_or("it is not NAMESPACE:ROLE")?,

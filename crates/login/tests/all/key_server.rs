@@ -1,4 +1,4 @@
-//! A server that publishes keys, or does what servers do on bad days.
+//! A JWKS server that can also fail, redirect, hang or send an endless response.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};

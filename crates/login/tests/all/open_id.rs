@@ -1,4 +1,4 @@
-//! Browsers that go to a login system and come back.
+//! The OIDC authorization code flow.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -14,8 +14,8 @@ use hyper::server::conn::http1::Builder;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use jsonwebtoken::Algorithm;
-use mainstay_access::{Identify, Unproven};
-use mainstay_login::open_id::{LOGIN_WITHIN_S, OpenId, OpenIdSettings};
+use mainstay_access::{AuthError, Authenticator};
+use mainstay_login::open_id::{LOGIN_TIMEOUT_S, OpenId, OpenIdSettings};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tokio::net::TcpListener;
@@ -25,27 +25,27 @@ use super::{NOW, after, login};
 
 const BACK: &str = "http://localhost:8233/login/return";
 
-/// A login system that takes each code for the nonce and claims of its ID token, so a test can have any token made.
-struct System {
+/// An identity provider that reads the ID token's nonce and claims from the code, so a test can have any token issued.
+struct Provider {
     base: String,
     signer: Signer,
-    /// What the challenge of the login was.
+    /// The login's PKCE challenge.
     by_header: bool,
 }
 
-impl System {
+impl Provider {
     async fn start(by_header: bool) -> Arc<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let base = format!("http://{}", listener.local_addr().unwrap());
-        let system = Arc::new(Self { base, signer: Signer::new("one", Algorithm::ES256), by_header });
-        let answering = system.clone();
+        let provider = Arc::new(Self { base, signer: Signer::new("one", Algorithm::ES256), by_header });
+        let answering = provider.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let system = answering.clone();
+                let provider = answering.clone();
                 let service = service_fn(move |request| {
-                    let system = system.clone();
+                    let provider = provider.clone();
                     async move {
-                        let (status, body) = system.answer(request).await;
+                        let (status, body) = provider.answer(request).await;
                         let mut response = Response::new(Full::new(Bytes::from(body.to_string())));
                         *response.status_mut() = status.try_into().unwrap();
                         Ok::<_, Infallible>(response)
@@ -54,7 +54,7 @@ impl System {
                 tokio::spawn(Builder::new().serve_connection(TokioIo::new(stream), service));
             }
         });
-        system
+        provider
     }
 
     fn describe(&self) -> Value {
@@ -117,25 +117,27 @@ fn open_id(issuer: &str) -> OpenId {
 }
 
 #[tokio::test]
-async fn a_browser_departs_and_arrives() {
+async fn the_code_flow_logs_a_user_in() {
     for by_header in [true, false] {
-        let system = System::start(by_header).await;
-        let open_id = system.seen_from_here();
-        let left = open_id.depart(BACK, "/cluster".into(), NOW).await.unwrap();
+        let provider = Provider::start(by_header).await;
+        let open_id = provider.seen_from_here();
+        let left = open_id.begin_login(BACK, "/cluster".into(), NOW).await.unwrap();
         let (path, query) = left.address.split_once('?').unwrap();
-        assert_eq!(path, format!("{}/authorize", system.base));
+        assert_eq!(path, format!("{}/authorize", provider.base));
         let asked: BTreeMap<String, String> = form_urlencoded::parse(query.as_bytes()).into_owned().collect();
         assert_eq!((asked["tenant"].as_str(), asked["response_type"].as_str()), ("1", "code"));
         assert_eq!((asked["scope"].as_str(), asked["redirect_uri"].as_str()), ("openid profile groups", BACK));
         assert_eq!((&asked["state"], asked["code_challenge_method"].as_str()), (&left.state, "S256"));
-        assert!(left.pending.is_late(after(LOGIN_WITHIN_S + 1)) && !left.pending.is_late(after(LOGIN_WITHIN_S)));
+        assert!(
+            left.pending.is_expired(after(LOGIN_TIMEOUT_S + 1)) && !left.pending.is_expired(after(LOGIN_TIMEOUT_S))
+        );
 
         let good =
-            json!({"iss": system.base, "aud": "us", "nonce": asked["nonce"], "challenge": asked["code_challenge"]});
-        let claims = open_id.arrive(&left.pending, BACK, &good.to_string(), NOW).await.unwrap();
+            json!({"iss": provider.base, "aud": "us", "nonce": asked["nonce"], "challenge": asked["code_challenge"]});
+        let claims = open_id.finish_login(&left.pending, BACK, &good.to_string(), NOW).await.unwrap();
         assert_eq!((&claims["sub"], &claims["email"]), (&json!("ada"), &json!("ada@example.com")));
         assert_eq!(claims["nonce"], asked["nonce"], "what the token says counts more");
-        let ada = login(&[]).holder_of_claims(&claims).unwrap();
+        let ada = login(&[]).caller_from_claims(&claims).unwrap();
         assert_eq!((ada.name.as_str(), ada.until), ("ada", None));
         assert_eq!(ada.grants, ["billing:read".parse().unwrap()]);
 
@@ -144,10 +146,10 @@ async fn a_browser_departs_and_arrives() {
         {
             let mut wrong = good.clone();
             wrong[claim] = value;
-            let arrived = open_id.arrive(&left.pending, BACK, &wrong.to_string(), NOW).await;
-            assert!(matches!(arrived, Err(Unproven::Refused(_))), "{claim}: {arrived:?}");
+            let arrived = open_id.finish_login(&left.pending, BACK, &wrong.to_string(), NOW).await;
+            assert!(matches!(arrived, Err(AuthError::Rejected(_))), "{claim}: {arrived:?}");
         }
-        let Err(Unproven::Refused(why)) = open_id.arrive(&left.pending, BACK, "bad", NOW).await else {
+        let Err(AuthError::Rejected(why)) = open_id.finish_login(&left.pending, BACK, "bad", NOW).await else {
             panic!("refused")
         };
         assert!(why.ends_with("answers 400 Bad Request: invalid_grant unknown code"), "{why}");
@@ -155,24 +157,28 @@ async fn a_browser_departs_and_arrives() {
 }
 
 #[tokio::test]
-async fn a_login_system_that_cannot_be_asked_refuses_nobody() {
+async fn an_unreachable_provider_gives_a_retryable_error() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let base = format!("http://{}", listener.local_addr().unwrap());
     drop(listener);
-    let Err(Unproven::NotYet(why)) = open_id(&base).depart(BACK, String::new(), NOW).await else { panic!("not yet") };
+    let Err(AuthError::Unavailable(why)) = open_id(&base).begin_login(BACK, String::new(), NOW).await else {
+        panic!("not yet")
+    };
     assert!(why.starts_with(&format!("{base}/.well-known/openid-configuration does not answer")), "{why}");
-    let other = System::start(true).await.base.replace("127.0.0.1", "localhost");
-    let Err(Unproven::NotYet(why)) = open_id(&other).depart(BACK, String::new(), NOW).await else { panic!("not yet") };
+    let other = Provider::start(true).await.base.replace("127.0.0.1", "localhost");
+    let Err(AuthError::Unavailable(why)) = open_id(&other).begin_login(BACK, String::new(), NOW).await else {
+        panic!("not yet")
+    };
     assert!(why.contains("calls itself") && why.contains("--oidc-issuer"), "{why}");
 }
 
 #[test]
-fn an_issuer_is_an_address() {
+fn the_issuer_must_be_a_url() {
     for wrong in ["", "login.example", "ftp://login.example", "https://", "file:///a"] {
         let settings = OpenIdSettings { issuer: wrong.into(), ..OpenIdSettings::default() };
         assert!(OpenId::new(settings).is_err(), "{wrong}");
     }
-    let system = open_id("https://login.example:444/realms/x");
-    assert_eq!(system.name(), "login.example:444");
-    assert!(!system.is_open_to_others() && !format!("{system:?}").contains("s:cret"));
+    let provider = open_id("https://login.example:444/realms/x");
+    assert_eq!(provider.name(), "login.example:444");
+    assert!(!provider.is_insecure() && !format!("{provider:?}").contains("s:cret"));
 }

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::NOW;
 
-/// A key of a login system.
+/// A signing key of an identity provider.
 pub struct Signer {
     name: String,
     key: EncodingKey,
@@ -35,14 +35,14 @@ impl Signer {
             _ => {
                 let pair = RsaKeyPair::generate(KeySize::Rsa2048).unwrap();
                 let pkcs8: aws_lc_rs::encoding::Pkcs8V1Der<'_> = pair.as_der().unwrap();
-                // The key itself stands behind 26 bytes that say what it is.
+                // The raw key follows a 26-byte DER header.
                 EncodingKey::from_rsa_der(&pkcs8.as_ref()[26..])
             }
         };
         Self { name: name.to_owned(), key, algorithm }
     }
 
-    /// The public key, as in a key set.
+    /// The public key as a JWK.
     pub fn published(&self) -> Value {
         let mut key = serde_json::to_value(Jwk::from_encoding_key(&self.key, self.algorithm).unwrap()).unwrap();
         key["kid"] = json!(self.name);
@@ -50,7 +50,7 @@ impl Signer {
         key
     }
 
-    /// A token of somebody, with more claims or others.
+    /// A token with added or overridden claims.
     pub fn sign(&self, claims: &Value) -> String {
         self.sign_as(Some(&self.name), self.algorithm, claims)
     }
@@ -61,7 +61,7 @@ impl Signer {
     }
 }
 
-/// Claims that are good for an hour. `null` takes one away.
+/// Claims that are valid for an hour. `null` removes one.
 pub fn claims_with(more: &Value) -> Value {
     let end = NOW.as_nanos() / 1_000_000_000 + 3_600;
     let mut all = json!({"sub": "ada", "aud": "mainstay", "exp": end, "permissions": ["billing:read"]});
@@ -74,7 +74,7 @@ pub fn claims_with(more: &Value) -> Value {
     all
 }
 
-/// A key set.
+/// A JWKS.
 pub fn set(signers: &[&Signer]) -> String {
     json!({"keys": signers.iter().map(|signer| signer.published()).collect::<Vec<_>>()}).to_string()
 }

@@ -1,9 +1,9 @@
-//! Key sources on good and on bad days.
+//! JWKS sources: key rotation and outages.
 
 use jsonwebtoken::Algorithm;
-use mainstay_access::Identify;
+use mainstay_access::Authenticator;
 use mainstay_access::rules::{JwtSettings, Rules};
-use mainstay_login::identify::Login;
+use mainstay_login::authenticator::Login;
 use mainstay_tls::{ClientCertificates, HTTP_1, Pair, ServerFiles};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use serde_json::json;
@@ -15,7 +15,7 @@ use super::{NOW, after, asked, login};
 const GOOD: &str = "ada: billing:read";
 
 #[tokio::test]
-async fn new_keys_are_found_at_once_but_not_for_ever() {
+async fn an_unknown_key_id_triggers_a_rate_limited_fetch() {
     let [old, new, next] = ["old", "new", "next"].map(|name| Signer::new(name, Algorithm::ES256));
     let [old_token, new_token, next_token] = [&old, &new, &next].map(|signer| signer.sign(&json!({})));
     let server = KeyServer::start(Answer::Keys(set(&[&old]))).await;
@@ -28,7 +28,7 @@ async fn new_keys_are_found_at_once_but_not_for_ever() {
     assert_eq!(asked(&login, &new_token, after(10)).await, GOOD);
     assert!(server.asked() == 2 && login.epoch() > epoch);
 
-    // Within ten seconds nobody is asked again. A key that may be even newer is no reason to refuse.
+    // No second fetch within ten seconds. A key that may be even newer gives a retryable error.
     let answer = asked(&login, &next_token, after(19)).await;
     assert!(answer.starts_with("NotYet(") && server.asked() == 2, "{answer}");
     let answer = asked(&login, &next_token, after(20)).await;
@@ -36,7 +36,7 @@ async fn new_keys_are_found_at_once_but_not_for_ever() {
     let answer = asked(&login, &next_token, after(21)).await;
     assert!(answer.starts_with("Refused(") && server.asked() == 3, "{answer}");
 
-    // A key that is taken away is good until the next look.
+    // A removed key stays valid until the next refresh.
     server.answer(Answer::Keys(set(&[&new, &next])));
     login.refresh(after(600)).await;
     assert_eq!((asked(&login, &old_token, after(600)).await.as_str(), server.asked()), (GOOD, 3));
@@ -72,7 +72,7 @@ async fn a_source_that_fails_keeps_its_keys() {
         server.answer(bad_day);
         login.refresh(after(now)).await;
         assert_eq!(asked(&login, &known_token, after(now)).await, GOOD, "{expected}");
-        // Whether a new key is the login system's cannot be said, and is not denied either.
+        // An unknown key can be neither verified nor rejected now.
         let answer = asked(&login, &new_token, after(now)).await;
         assert!(answer.starts_with("NotYet("), "{answer}");
         assert!(login.warnings()[0].contains(expected), "{:?}", login.warnings());
@@ -94,17 +94,17 @@ async fn one_source_does_not_need_the_other() {
     assert_eq!(asked(&login, &one.sign(&json!({})), NOW).await, GOOD);
     server.answer(Answer::Keys(set(&[&other])));
     login.refresh(after(10)).await;
-    // Two login systems may give their keys the same name.
+    // Two providers may use the same key id.
     assert_eq!(asked(&login, &other.sign(&json!({})), after(10)).await, GOOD);
     assert_eq!(asked(&login, &one.sign(&json!({})), after(10)).await, GOOD);
-    // A file is looked at every time.
+    // A file is read at every refresh.
     std::fs::write(&file, set(&[&other])).unwrap();
     login.refresh(after(20)).await;
     assert!(asked(&login, &one.sign(&json!({})), after(20)).await.starts_with("Refused("));
 }
 
 #[tokio::test]
-async fn many_callers_ask_once() {
+async fn concurrent_callers_share_one_fetch() {
     let signer = Signer::new("a", Algorithm::ES256);
     let server = KeyServer::start(Answer::Keys(set(&[&signer]))).await;
     let (login, token) = (login(&[&server.url]), signer.sign(&json!({})));
@@ -114,7 +114,7 @@ async fn many_callers_ask_once() {
 }
 
 #[tokio::test]
-async fn a_server_proves_itself() {
+async fn the_jwks_server_certificate_is_verified() {
     let directory = tempfile::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name);
     let mut params = CertificateParams::new(Vec::new()).unwrap();

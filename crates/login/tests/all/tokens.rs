@@ -1,12 +1,12 @@
-//! What a token must say, and what it gives.
+//! JWT validation and role mapping.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::{Algorithm, EncodingKey, Header, encode};
 use mainstay_access::rules::{JwtSettings, Rules};
-use mainstay_access::{CallerKind, Identify};
+use mainstay_access::{Authenticator, CallerKind};
 use mainstay_login::admin_keys::AdminKeys;
-use mainstay_login::identify::Login;
+use mainstay_login::authenticator::Login;
 use serde_json::{Value, json};
 
 use super::key_server::{Answer, KeyServer};
@@ -14,12 +14,12 @@ use super::signer::{Signer, claims_with, set};
 use super::{NOW, after, asked, login};
 
 #[tokio::test]
-async fn a_key_signs_as_its_type_allows() {
+async fn the_key_type_decides_the_algorithms() {
     let signers = [Algorithm::RS256, Algorithm::ES256, Algorithm::ES384, Algorithm::EdDSA]
         .map(|algorithm| Signer::new(&format!("{algorithm:?}"), algorithm));
     let [rsa, p256, ..] = &signers;
     let mut keys: Vec<Value> = signers.iter().map(Signer::published).collect();
-    // Without an algorithm of its own, an RSA key may sign in each way that such keys have.
+    // An RSA key without `alg` allows every RSA algorithm.
     keys[0].as_object_mut().unwrap().remove("alg");
     keys.push(json!({"kty": "oct", "kid": "secret", "k": "c2VjcmV0"}));
     keys.push(json!({"kty": "EC", "crv": "secp256k1", "kid": "odd", "x": "", "y": ""}));
@@ -32,10 +32,10 @@ async fn a_key_signs_as_its_type_allows() {
         let token = rsa.sign_as(Some("RS256"), algorithm, &json!({}));
         assert_eq!(asked(&login, &token, NOW).await, "ada: billing:read", "{algorithm:?}");
     }
-    // Without a key's name, all keys are tried.
+    // Without a key id, all keys are tried.
     assert_eq!(asked(&login, &p256.sign_as(None, Algorithm::ES256, &json!({})), NOW).await, "ada: billing:read");
 
-    // What everybody can read is no secret to sign with.
+    // Algorithm confusion: a public key must not work as an HMAC secret.
     let public = rsa.published()["n"].as_str().unwrap().to_owned();
     for (secret, key) in [(public.as_bytes(), "RS256"), (b"secret", "secret")] {
         let header = Header { kid: Some(key.into()), ..Header::new(Algorithm::HS256) };
@@ -58,7 +58,7 @@ async fn a_key_signs_as_its_type_allows() {
 }
 
 #[tokio::test]
-async fn claims_must_be_right() {
+async fn times_and_audience_are_validated() {
     let signer = Signer::new("a", Algorithm::ES256);
     let server = KeyServer::start(Answer::Keys(set(&[&signer]))).await;
     let login = login(&[&server.url]);
@@ -151,7 +151,7 @@ fn a_certificate_needs_a_rule() {
 }
 
 #[tokio::test]
-async fn keys_of_administrators_come_from_a_file() {
+async fn bootstrap_admin_keys_come_from_a_file() {
     let login = login(&[]);
     let key = mainstay_access::ApiKey::new([1, 2, 3]);
     let hash: String = key.hash().iter().map(|byte| format!("{byte:02x}")).collect();

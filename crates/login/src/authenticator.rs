@@ -1,10 +1,11 @@
-//! Who holds a token or a certificate: the permissions in a token, and what the rules say of it.
+//! The authenticator for JWTs, client certificates and bootstrap admin keys. Roles come from a token's permissions
+//! claim and from the rules.
 
 use std::path::Path;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use mainstay_access::rules::{Claims, JwtSettings, Rules, Verdict, sum};
-use mainstay_access::{ApiKey, Caller, CallerKind, Changed, Identified, Identify, Unproven, is_api_key};
+use mainstay_access::{ApiKey, AuthError, AuthFuture, Authenticator, Caller, CallerKind, ChangeFuture, is_api_key};
 use mainstay_base::{Certificate, Duration, Timestamp};
 
 use crate::admin_keys::AdminKeys;
@@ -13,19 +14,19 @@ use crate::fetch::Fetcher;
 use crate::key_sources::KeySources;
 use crate::tokens::{Permissions, Token, subject};
 
-/// How often keys are fetched if nothing else is said.
+/// The default JWKS refresh interval.
 const REFRESH: Duration = Duration::from_secs(600);
 
-/// A setting that cannot be used.
+/// An invalid setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WrongSetting {
+pub struct InvalidSetting {
     /// Its name in the table `[jwt]`.
     pub name: &'static str,
-    /// What is wrong, and what would be right.
+    /// The error, and how to fix it.
     pub text: String,
 }
 
-/// Knows the holders of tokens and certificates. Everything may be replaced while it is asked.
+/// Authenticates tokens and certificates. Its configuration can be reloaded while it is in use.
 pub struct Login {
     setup: RwLock<Arc<Setup>>,
     admin_keys: RwLock<AdminKeys>,
@@ -40,8 +41,8 @@ struct Setup {
 }
 
 impl Setup {
-    fn new(rules: Rules, jwt: &JwtSettings, epoch: &Arc<Epoch>, before: Option<&Self>) -> Result<Self, WrongSetting> {
-        let wrong = |name| move |text| WrongSetting { name, text };
+    fn new(rules: Rules, jwt: &JwtSettings, epoch: &Arc<Epoch>, before: Option<&Self>) -> Result<Self, InvalidSetting> {
+        let wrong = |name| move |text| InvalidSetting { name, text };
         let form = jwt.permissions_regex.as_deref();
         let permissions =
             Permissions::new(jwt.permissions_claim.as_deref(), form).map_err(wrong("permissions_regex"))?;
@@ -54,27 +55,27 @@ impl Setup {
 }
 
 impl Login {
-    /// With these rules, and tokens as `jwt` says. No keys are fetched yet.
+    /// An authenticator with these rules and JWT settings. It fetches no JWKS yet.
     ///
     /// # Errors
     /// If a setting cannot be used.
-    pub fn new(rules: Rules, jwt: &JwtSettings) -> Result<Self, WrongSetting> {
+    pub fn new(rules: Rules, jwt: &JwtSettings) -> Result<Self, InvalidSetting> {
         let epoch = Arc::default();
         let setup = RwLock::new(Arc::new(Setup::new(rules, jwt, &epoch, None)?));
         Ok(Self { setup, admin_keys: RwLock::default(), epoch })
     }
 
-    /// Lets these keys in from now on, and no others that are no rows of the cluster.
+    /// Replaces the bootstrap admin keys.
     pub fn set_admin_keys(&self, keys: AdminKeys) {
         *self.admin_keys.write().unwrap_or_else(PoisonError::into_inner) = keys;
         self.epoch.raise();
     }
 
-    /// Uses other rules and settings from now on. Keys that were fetched from sources that stay are kept.
+    /// Replaces the rules and settings. JWKS sources that remain keep their cached keys.
     ///
     /// # Errors
-    /// If a setting cannot be used. Then everything stays as it was.
-    pub fn replace(&self, rules: Rules, jwt: &JwtSettings) -> Result<(), WrongSetting> {
+    /// If a setting is invalid; the old configuration then stays in effect.
+    pub fn replace(&self, rules: Rules, jwt: &JwtSettings) -> Result<(), InvalidSetting> {
         let before = self.setup();
         let setup = Setup::new(rules, jwt, &self.epoch, Some(&before))?;
         *self.setup.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(setup);
@@ -82,16 +83,16 @@ impl Login {
         Ok(())
     }
 
-    /// Fetches keys if it is time to: to be called every few seconds.
+    /// Refreshes the JWKS sources that are due. Call it every few seconds.
     pub async fn refresh(&self, now: Timestamp) {
         self.setup().keys.refresh(now).await;
     }
 
-    /// What an operator should know about the settings, and of key sources that fail.
+    /// Warnings about insecure settings and failing JWKS sources.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         let setup = self.setup();
-        let open = setup.keys.open_to_others();
+        let open = setup.keys.insecure_urls();
         let mut warnings: Vec<String> = open
             .map(|source| {
                 format!("{source} has no encryption: whoever is between could hand out keys of their own; use https:")
@@ -108,11 +109,11 @@ impl Login {
         warnings
     }
 
-    /// Whose claims these are, if they were found good. Without a role, it is somebody who may do nothing.
+    /// Maps verified claims to a caller, who may have no role.
     ///
     /// # Errors
-    /// If they name nobody.
-    pub fn caller(&self, claims: &Claims, until: Option<Timestamp>) -> Result<Caller, Unproven> {
+    /// If they have no subject.
+    pub fn caller(&self, claims: &Claims, until: Option<Timestamp>) -> Result<Caller, AuthError> {
         let setup = self.setup();
         let name = subject(claims)?.to_owned();
         let (mut grants, remarks) = setup.permissions.read(claims);
@@ -127,23 +128,23 @@ impl Login {
         self.setup.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn holder_of_key(&self, text: &str) -> Result<Caller, Unproven> {
-        let refused = |reason: String| Unproven::Refused(reason);
-        let key = ApiKey::parse(text).map_err(|problem| refused(format!("the API key is damaged: {problem}")))?;
-        let holder = self.admin_keys.read().unwrap_or_else(PoisonError::into_inner).holder(&key);
-        holder.ok_or_else(|| refused(format!("there is no API key with the id {}", key.id())))
+    fn authenticate_admin_key(&self, text: &str) -> Result<Caller, AuthError> {
+        let rejected = |reason: String| AuthError::Rejected(reason);
+        let key = ApiKey::parse(text).map_err(|problem| rejected(format!("the API key is damaged: {problem}")))?;
+        let caller = self.admin_keys.read().unwrap_or_else(PoisonError::into_inner).caller(&key);
+        caller.ok_or_else(|| rejected(format!("there is no API key with the id {}", key.id())))
     }
 
-    async fn identify(&self, text: &str, now: Timestamp) -> Result<Caller, Unproven> {
+    async fn authenticate(&self, text: &str, now: Timestamp) -> Result<Caller, AuthError> {
         if is_api_key(text) {
-            return self.holder_of_key(text);
+            return self.authenticate_admin_key(text);
         }
         let setup = self.setup();
         if setup.keys.is_empty() {
-            return Err(Unproven::Refused("tokens are not known here: there is no --jwt-key-source".into()));
+            return Err(AuthError::Rejected("tokens are not known here: there is no --jwt-key-source".into()));
         }
         let token = Token::read(text)?;
-        // What can never be good asks nobody for keys.
+        // Check the claims first, so that a token that can never be valid triggers no JWKS fetch.
         let until = token.check_claims(setup.audience.as_deref(), now)?;
         token.check_signature(&setup.keys, now).await?;
         self.caller(&token.claims, Some(until))
@@ -156,7 +157,7 @@ fn log_remarks(caller: &str, verdicts: &[Verdict<'_>]) {
     }
 }
 
-/// What a certificate's holder is called: the first name that it has.
+/// The caller name for a certificate: its first non-empty common name, URI, DNS name or organisation.
 #[must_use]
 pub fn name_of(certificate: &Certificate) -> String {
     let names = [&certificate.common_name].into_iter().chain(&certificate.uris).chain(&certificate.dns_names);
@@ -164,9 +165,9 @@ pub fn name_of(certificate: &Certificate) -> String {
     name.cloned().unwrap_or_else(|| "a certificate without a name".into())
 }
 
-impl Identify for Login {
-    fn token<'a>(&'a self, token: &'a str, now: Timestamp) -> Identified<'a> {
-        Box::pin(self.identify(token, now))
+impl Authenticator for Login {
+    fn token<'a>(&'a self, token: &'a str, now: Timestamp) -> AuthFuture<'a> {
+        Box::pin(self.authenticate(token, now))
     }
 
     fn certificate(&self, certificate: &Certificate) -> Option<Caller> {
@@ -180,7 +181,7 @@ impl Identify for Login {
         (!caller.grants.is_empty()).then_some(caller)
     }
 
-    fn holder_of_claims(&self, claims: &Claims) -> Result<Caller, Unproven> {
+    fn caller_from_claims(&self, claims: &Claims) -> Result<Caller, AuthError> {
         self.caller(claims, None)
     }
 
@@ -188,7 +189,7 @@ impl Identify for Login {
         self.epoch.now()
     }
 
-    fn changed_since(&self, epoch: u64) -> Changed<'_> {
+    fn changed_since(&self, epoch: u64) -> ChangeFuture<'_> {
         Box::pin(self.epoch.changed_since(epoch))
     }
 }
