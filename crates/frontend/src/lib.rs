@@ -1,14 +1,16 @@
 //! The frontend: everything between a socket and a node.
 //!
-//! It serves Temporal's gRPC services: it knows HTTP/2, deadlines, limits, what a valid request is, how tokens look outside, and which
-//! status an error becomes. It knows no state: whatever needs some is asked of [`mainstay_node::Service`]. A request passes
-//! `serve` (connection), `router` (which service, deadline, transport errors), `callers` (who it is, and whether they may), `workflow_service`
-//! or `operator` (validation by `validate`, then one call of the node), and `status` on the way back.
+//! It serves Temporal's gRPC services: it knows HTTP/2, deadlines, limits, what a valid request is, how tokens look
+//! outside, and which status an error becomes. Its own state is in memory and local to the node: the credential cache,
+//! rate limiters and counts of anonymous calls. Everything durable is asked of [`mainstay_node::Service`]. A request
+//! passes `serve` (connection), `router` (which service, deadline, transport errors), `auth` (authentication and
+//! authorization), `workflow_service` or `operator` (validation by `validate`, then one call of the node), and `status`
+//! on the way back.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod admin;
-pub mod callers;
+pub mod auth;
 mod closing;
 mod compression;
 mod deadline;
@@ -75,12 +77,12 @@ pub struct Config {
     pub slow_call: Live<Option<Duration>>,
     /// Number of shards that GetClusterInfo shows.
     pub shard_count: i32,
-    /// Calls a second that a namespace may make of this node; 0 for no limit.
+    /// Rate limit of each namespace in calls per second, shared by the live nodes; 0 for no limit.
     pub namespace_rps: Live<u32>,
     /// What an operator can change about worker deployments.
     pub deployments: Live<mainstay_deployments::Settings>,
-    /// How callers are recognised.
-    pub callers: callers::Callers,
+    /// Authentication and the audit log.
+    pub auth: auth::AuthConfig,
 }
 
 impl Default for Config {
@@ -103,7 +105,7 @@ impl Default for Config {
             shard_count: 1,
             namespace_rps: Live::default(),
             deployments: Live::default(),
-            callers: callers::Callers::default(),
+            auth: auth::AuthConfig::default(),
         }
     }
 }

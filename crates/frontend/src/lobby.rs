@@ -1,6 +1,7 @@
-//! Starts and signals wait before they are decoded, while the node has enough new work of their namespace.
+//! Pre-decode queue: starts and signals wait undecoded while the node is at its concurrency limit for their namespace.
 //!
-//! SDKs name the namespace in a header. Nothing relies on that: a call without it, or with a wrong one, meets the node's gate all the same.
+//! SDKs name the namespace in a header. Nothing relies on that: a call with a missing or wrong header still passes the
+//! node's limiter.
 
 use std::time::Duration;
 
@@ -10,25 +11,27 @@ use mainstay_node::Service;
 use mainstay_node::service::Admitted;
 use tonic::body::Body;
 
-use crate::callers::named_namespace;
+use crate::auth::named_namespace;
 use crate::deadline::Budget;
 use crate::framing::one_message;
 use crate::status::Answer;
 use crate::unpacking::with_first_piece;
 
-/// The new work of which clients send much.
+/// The kinds of new work that clients send in bulk.
 const METHODS: [&str; 3] = ["StartWorkflowExecution", "SignalWithStartWorkflowExecution", "SignalWorkflowExecution"];
-/// Larger messages wait at the gate, which counts their bytes.
+/// Larger messages queue at the limiter, which accounts for their bytes.
 const MESSAGE_MAX: usize = 4 << 10;
-/// What SDKs give a call with all its attempts. Who is more patient is told after this time, and comes again.
+/// The SDKs' deadline for a call including its retries. A call with a longer one is rejected after this time, and
+/// retried.
 const PATIENCE_MAX: Duration = Duration::from_secs(10);
 
-/// The node that tells the caller of new work in time if it has no turn. None for other calls, and for a caller without a deadline.
+/// A handle to the node that sheds new work before the caller's deadline. `None` for other methods and for calls
+/// without a deadline.
 pub(crate) fn in_time<S: Service>(service: &S, method: &str, Budget(patience): Budget) -> Option<S> {
     patience.filter(|_| METHODS.contains(&method)).map(|patience| service.with_patience(patience))
 }
 
-/// What a call has to wait for, if it has to.
+/// The call's place in the queue, if it has to wait.
 pub(crate) fn wait_of<'a>(
     service: &'a impl Service,
     method: &str,
@@ -42,10 +45,10 @@ pub(crate) fn wait_of<'a>(
     service.lobby(namespace, patience.map_or(PATIENCE_MAX, |given| given.min(PATIENCE_MAX)))
 }
 
-/// Gives the request back when its turn has come.
+/// Returns the request once it is admitted.
 ///
-/// Its message is taken off the connection first. Bytes that stayed there would use up the connection's window, and the answers of workers that
-/// share it could not be sent.
+/// The message is read off the connection first. Unread bytes would exhaust the HTTP/2 flow-control window and block
+/// the responses of workers on the same connection.
 pub(crate) async fn wait(admitted: Admitted<'_>, request: Request<Body>) -> Answer<Request<Body>> {
     let mut may_wait = false;
     let keep = |piece: Bytes| {

@@ -16,7 +16,7 @@ use mainstay_node::service::{Namespace, Service};
 use mainstay_runtime::Runtime;
 use tonic::{Request, Response, Status};
 
-use crate::callers::{By, Rule};
+use crate::auth::{CallOrigin, Policy};
 use crate::compression;
 use crate::log::About;
 use crate::measure::Calls;
@@ -248,16 +248,16 @@ macro_rules! register {
         impl<R: Runtime, S: Service> OperatorService for Operator<R, S> {
             $(
                 async fn $name(&self, request: Request<$request>) -> Result<Response<$response>, Status> {
-                    const RULE: Rule = Rule::of(methods::OPERATOR_SERVICE, stringify!($name));
+                    const POLICY: Policy = Policy::of(methods::OPERATOR_SERVICE, stringify!($name));
                     let frontend = &self.frontend;
                     let measured = self.calls.begin::<R, S>(&frontend.service, Method::$name as usize, &request);
-                    let (by, about) = (By::of(request.extensions()), About::of(request.get_ref()));
-                    let answer = match frontend.admit(&RULE, &by, request.get_ref()) {
+                    let (origin, about) = (CallOrigin::of(request.extensions()), About::of(request.get_ref()));
+                    let answer = match frontend.authorize(&POLICY, &origin, request.get_ref()) {
                         Ok(()) => self.$method(request.into_inner()).await,
                         Err(refusal) => Err(refusal),
                     };
                     measured.end(&answer);
-                    frontend.record(&RULE, &by, &about, answer.as_ref().err());
+                    frontend.audit(&POLICY, &origin, &about, answer.as_ref().err());
                     answer.map(compression::answer).map_err(|refusal| status_of(&refusal))
                 }
             )*

@@ -22,7 +22,7 @@ use tower_service::Service as Tower;
 
 use crate::Config;
 use crate::admin::Admin;
-use crate::callers::Last;
+use crate::auth::ConnectionCache;
 use crate::closing::{Closing, either};
 use crate::deadline::Budget;
 use crate::health::Health;
@@ -44,8 +44,8 @@ const STUB_MESSAGE: &str = "Not yet implemented";
 
 /// Answers gRPC calls, whatever carried them. Clones share everything.
 pub struct Router<R: Runtime, S: Service> {
-    /// What the connection remembers of its caller, if this is the router of one.
-    last: Option<Arc<Last>>,
+    /// The connection's credential cache, if this router serves one connection.
+    connection: Option<Arc<ConnectionCache>>,
     frontend: Arc<Frontend<R, S>>,
     operator: Arc<Operator<R, S>>,
     health: Arc<Health<R, S>>,
@@ -56,7 +56,7 @@ pub struct Router<R: Runtime, S: Service> {
 impl<R: Runtime, S: Service> Clone for Router<R, S> {
     fn clone(&self) -> Self {
         Self {
-            last: self.last.clone(),
+            connection: self.connection.clone(),
             frontend: self.frontend.clone(),
             operator: self.operator.clone(),
             health: self.health.clone(),
@@ -73,13 +73,13 @@ impl<R: Runtime, S: Service> Router<R, S> {
         let frontend = Arc::new(Frontend::new(service, config, closing.clone()));
         let operator = Arc::new(Operator::new(frontend.clone()));
         let health = Arc::new(Health::new(frontend.clone(), closing.clone()));
-        Self { last: None, frontend, operator, health, reflection: Reflection::default(), closing }
+        Self { connection: None, frontend, operator, health, reflection: Reflection::default(), closing }
     }
 
-    /// The same router for the connection of one client, whose callers are mostly the same.
+    /// A router for one client's connection, which caches that client's credentials.
     #[must_use]
     pub fn of_connection(&self, client: SocketAddr) -> Self {
-        Self { last: Some(Arc::new(Last::new(client))), ..self.clone() }
+        Self { connection: Some(Arc::new(ConnectionCache::new(client))), ..self.clone() }
     }
 
     pub(crate) fn config(&self) -> &Config {
@@ -119,7 +119,9 @@ impl<R: Runtime, S: Service> Router<R, S> {
         mut request: Request<Body>,
         budget: Budget,
     ) -> Response<Body> {
-        if let Err(refusal) = self.frontend.meet(service, method, &mut request, self.last.as_deref()).await {
+        if let Err(refusal) =
+            self.frontend.authenticate(service, method, &mut request, self.connection.as_deref()).await
+        {
             return status_of(&refusal).into_http();
         }
         // As grpc-go: an answer is compressed only for who sends compressed requests.
@@ -171,7 +173,7 @@ impl<R: Runtime, S: Service> Router<R, S> {
 /// The largest request of a method, in bytes.
 fn size_max(service: &str, method: &str) -> usize {
     match (service, method) {
-        // A whole history comes in one request. Its caller has shown credentials by now.
+        // A whole history comes in one request. Its caller is authenticated by now.
         (ADMIN_SERVICE, "ImportWorkflow") => IMPORT_SIZE_MAX + GRPC_MESSAGE_SIZE_MAX,
         _ if methods::needs_nothing(service, method) => ANONYMOUS_MESSAGE_SIZE_MAX,
         _ => GRPC_MESSAGE_SIZE_MAX,

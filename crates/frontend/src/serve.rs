@@ -1,4 +1,5 @@
-//! Connections: accepting them, speaking HTTP/2 on each, and letting them go. Each request carries the certificate that its client showed.
+//! Connections: accepting them, serving HTTP/2 on each, and draining them. Each request carries the connection's mTLS
+//! client certificate.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -138,7 +139,8 @@ async fn converse<R: Runtime, S: Service>(stream: R::Stream, connections: Connec
     drop(open);
 }
 
-/// When a connection is asked to end. With a client's certificate that is early enough for its calls to end before the certificate does.
+/// The maximum age of a connection. With a client certificate it is short enough for calls to drain before the
+/// certificate expires.
 fn age_max<R: Runtime>(certificate: Option<&Certificate>) -> Duration {
     let age = AGE_MAX + Duration::from_nanos((R::random() % AGE_SPREAD.as_nanos()) as u64);
     let Some(certificate) = certificate else { return age };

@@ -55,7 +55,7 @@ pub enum Refusal {
     },
     /// A feature that is switched off.
     PermissionDenied(String),
-    /// The caller gave no credentials, or some that prove nothing. It is not told more.
+    /// Authentication failed: the credentials are missing or invalid. The client is not told which.
     Unauthorized,
     /// It is known who calls, and that they may not do this; the sentence says what is missing.
     Denied(String),

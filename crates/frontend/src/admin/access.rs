@@ -1,4 +1,4 @@
-//! Who the caller is, whether callers must prove that, and the end of web sessions.
+//! Access control for operators: the caller's identity, turning enforcement on and off, and revoking web sessions.
 
 use mainstay_access::{Caller, CallerKind, Needs, Rights};
 use mainstay_api::admin::{
@@ -15,7 +15,7 @@ use super::Admin;
 use super::keys::CHANGE_TRIES;
 use crate::status::{Answer, invalid, precondition};
 
-/// No session lasts so long, so the end of older ones need not be remembered.
+/// No session lasts this long, so older revocations can be forgotten.
 const SESSION_MAX: Duration = Duration::from_secs(48 * 3600);
 const LOCKED_OUT: &str = "this would lock you out: you called without credentials. Ask again with an API key that has cluster:admin, or on the \
     node's own machine with --data-dir";
@@ -27,7 +27,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
             name: caller.name.clone(),
             grants: caller.grants.iter().map(ToString::to_string).collect(),
             until_ns: caller.until.map_or(0, Timestamp::as_nanos),
-            asked_for_credentials: self.0.asks_for_credentials(),
+            asked_for_credentials: self.0.requires_auth(),
         })
     }
 
@@ -37,8 +37,8 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         request: EnforceAccessRequest,
     ) -> Answer<EnforceAccessResponse> {
         let EnforceAccessRequest { enforce, dry_run } = request;
-        let may_come_back = caller.kind != CallerKind::Anybody && caller.allows(Needs::Cluster(Rights::ADMIN), "");
-        let mut remarks = if enforce { self.who_would_be_refused() } else { self.who_is_asked_anyway() };
+        let may_come_back = caller.kind != CallerKind::Anonymous && caller.allows(Needs::Cluster(Rights::ADMIN), "");
+        let mut remarks = if enforce { self.anonymous_clients() } else { self.forced_auth_remark() };
         if dry_run {
             if enforce && !may_come_back {
                 remarks.push(format!("To begin, {LOCKED_OUT}."));
@@ -52,21 +52,21 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         Ok(EnforceAccessResponse { remarks })
     }
 
-    /// As far as this node saw them call.
-    fn who_would_be_refused(&self) -> Vec<String> {
-        if self.0.asks_for_credentials() {
+    /// The anonymous clients that this node has seen.
+    fn anonymous_clients(&self) -> Vec<String> {
+        if self.0.requires_auth() {
             return vec!["This node asks everybody for credentials already.".into()];
         }
-        let mut remarks = self.0.gate.strangers.describe(R::wall_clock());
+        let mut remarks = self.0.auth.anonymous.describe(R::wall_clock());
         if remarks.is_empty() {
             remarks.push("Nobody called this node without credentials within a day, or since it started.".into());
         }
         remarks
     }
 
-    fn who_is_asked_anyway(&self) -> Vec<String> {
+    fn forced_auth_remark(&self) -> Vec<String> {
         let asked = "This node was started so that it asks for credentials whatever the cluster says.";
-        self.0.config.callers.are_asked.then(|| asked.to_owned()).into_iter().collect()
+        self.0.config.auth.is_required.then(|| asked.to_owned()).into_iter().collect()
     }
 
     pub(super) async fn end_sessions(&self, _: &Caller, request: EndSessionsRequest) -> Answer<EndSessionsResponse> {
@@ -79,7 +79,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         Ok(EndSessionsResponse {})
     }
 
-    /// Reads, changes and writes what holds for the whole cluster; again, if somebody else changed it between.
+    /// Read-modify-write of the cluster's access settings, retried on conflict.
     pub(super) async fn change_settings(&self, change: impl Fn(&mut AccessRecord)) -> Answer<()> {
         let mut tries = CHANGE_TRIES;
         loop {
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_end_is_remembered_for_each_person_and_not_for_long() {
+    fn one_revocation_is_kept_per_user_until_it_is_obsolete() {
         let mut settings = AccessRecord::default();
         let at = |hours: i64| Timestamp::from_parts(1_000_000 + hours * 3600, 0);
         for (name, hours) in [("a", 0), ("b", 10), ("a", 20)] {

@@ -12,7 +12,7 @@ use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 
 use super::Admin;
-use crate::callers::{By, Rule};
+use crate::auth::{CallOrigin, Policy};
 use crate::log::About;
 use crate::status::{Answer, Refusal, status_of};
 
@@ -22,13 +22,13 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         &self,
         request: Request<CreateBackupRequest>,
     ) -> Result<Response<BoxStream<BackupPart>>, Status> {
-        const RULE: Rule = Rule::of(methods::ADMIN_SERVICE, "create_backup");
-        let (by, about) = (By::of(request.extensions()), About::of(request.get_ref()));
-        let begun = match self.0.admit(&RULE, &by, request.get_ref()) {
+        const POLICY: Policy = Policy::of(methods::ADMIN_SERVICE, "create_backup");
+        let (origin, about) = (CallOrigin::of(request.extensions()), About::of(request.get_ref()));
+        let begun = match self.0.authorize(&POLICY, &origin, request.get_ref()) {
             Ok(()) => self.0.service.back_up().await.map_err(Refusal::from),
             Err(refusal) => Err(refusal),
         };
-        self.0.record(&RULE, &by, &about, begun.as_ref().err());
+        self.0.audit(&POLICY, &origin, &about, begun.as_ref().err());
         let parts = begun.map_err(|refusal| status_of(&refusal))?;
         Ok(Response::new(Box::pin(parts.map_err(|error| status_of(&error.into())))))
     }

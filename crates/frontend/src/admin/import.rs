@@ -40,15 +40,15 @@ impl<R: Runtime, S: Service> Admin<R, S> {
             }
         }
         let op = Op::ImportWorkflow(ImportWorkflow { events, reason, identity, request_id, terminate_running });
-        let signed = self.0.signed(caller);
+        let signed = self.0.on_behalf_of(caller);
         match signed.as_ref().unwrap_or(&self.0).execute(&namespace, &workflow_id, op).await?.reply {
             Some(reply::Reply::Reset(made)) => Ok(ImportWorkflowResponse { run_id: made.run_id }),
             other => unexpected(other),
         }
     }
 
-    /// Refuses to go on without a child that has not ended by itself. Usually it was terminated with the workflow that is lost, and goes on
-    /// from the same backup. `child` names its first run.
+    /// Refuses to go on without a child that has not ended by itself. Usually it was terminated with the workflow that
+    /// is lost, and goes on from the same backup. `child` names its first run.
     async fn look_for_child(&self, namespace: &Namespace, child: WorkflowExecution) -> Answer<()> {
         let describe = |run_id: &str| {
             let execution = WorkflowExecution { run_id: run_id.to_owned(), ..child.clone() };
@@ -75,8 +75,8 @@ impl<R: Runtime, S: Service> Admin<R, S> {
     }
 }
 
-/// A parent is in the namespace of its child, which may be another one now. Else the child would tell its end to a namespace that is gone, or in
-/// which the caller may do nothing.
+/// A parent is in the namespace of its child, which may be another one now. Else the child would tell its end to a
+/// namespace that is gone, or in which the caller may do nothing.
 fn move_parent(first: &mut Bytes, namespace: &Namespace) {
     // What is no start is refused with the rest of the history.
     let Ok(mut event) = HistoryEvent::decode(first.clone()) else { return };

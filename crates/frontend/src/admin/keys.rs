@@ -1,4 +1,4 @@
-//! API keys: made, listed, given another secret, revoked. Whoever asks must be admin of everything that the key may do.
+//! API key management: create, list, rotate and revoke. The caller must be admin of every scope that the key covers.
 
 use mainstay_access::{ApiKey, Caller, Grant};
 use mainstay_api::admin::{
@@ -14,13 +14,13 @@ use mainstay_node::service::Access;
 use mainstay_runtime::Runtime;
 
 use super::Admin;
-use crate::callers::end_of;
+use crate::auth::invalidity;
 use crate::status::{Answer, Refusal, invalid, not_found, precondition};
 
 const NAME_LENGTH_MAX: usize = 100;
 const GRANTS_MAX: usize = 100;
 const CENTURY_S: u64 = 100 * 365 * 24 * 3600;
-/// How often a change is tried when others change the same row.
+/// Attempts of a read-modify-write that conflicts with others.
 pub(super) const CHANGE_TRIES: u32 = 10;
 
 impl<R: Runtime, S: Service> Admin<R, S> {
@@ -28,7 +28,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         let CreateKeyRequest { name, grants, ttl_s, calls_per_second } = request;
         check_name(&name)?;
         let grants = read_grants(&grants)?;
-        may_give(caller, &grants)?;
+        may_grant(caller, &grants)?;
         let now = R::wall_clock();
         let expires_ns = if ttl_s == 0 { 0 } else { later("the key's time", now, ttl_s)?.as_nanos() };
         let key = ApiKey::new([R::random(), R::random(), R::random()]);
@@ -47,10 +47,10 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         Ok(CreateKeyResponse { key: key.reveal(), record: Some(shown(record)) })
     }
 
-    /// In order of name; those that were revoked come last.
+    /// Sorted by name, with revoked keys last.
     pub(super) async fn list_keys(&self, caller: &Caller, _: ListKeysRequest) -> Answer<ListKeysResponse> {
         let access = self.0.service.newest_access().await?;
-        let keys = access.keys.values().filter(|record| may_give(caller, &grants_of(record)).is_ok());
+        let keys = access.keys.values().filter(|record| may_grant(caller, &grants_of(record)).is_ok());
         let mut keys: Vec<KeyRecord> = keys.map(|record| shown((**record).clone())).collect();
         keys.sort_by(|a, b| (a.revoked_ns != 0, &a.name, &a.id).cmp(&(b.revoked_ns != 0, &b.name, &b.id)));
         Ok(ListKeysResponse { keys })
@@ -61,7 +61,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         let until = later("the overlap", now, request.overlap_s)?.as_nanos();
         let random = [R::random(), R::random()];
         let rotate = |record: &mut KeyRecord| {
-            if let Some(end) = end_of(record, now) {
+            if let Some(end) = invalidity(record, now) {
                 return Err(precondition(format!("the API key {} {end}; make another one", record.name)));
             }
             let key = ApiKey::with_id(&record.id, random);
@@ -77,7 +77,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         Ok(RotateKeyResponse { key: key.reveal(), record: Some(shown(record)) })
     }
 
-    /// A key that is revoked already stays as it is.
+    /// Idempotent: a key that is already revoked is unchanged.
     pub(super) async fn revoke_key(&self, caller: &Caller, request: RevokeKeyRequest) -> Answer<RevokeKeyResponse> {
         let now = R::wall_clock().as_nanos();
         let revoke = |record: &mut KeyRecord| {
@@ -91,7 +91,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         Ok(RevokeKeyResponse { record: Some(shown(record)) })
     }
 
-    /// Reads, changes and writes a key, given by name or id; again, if somebody else changed it between.
+    /// Read-modify-write of a key, given by name or id, retried on conflict.
     async fn change_key(
         &self,
         caller: &Caller,
@@ -100,7 +100,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
     ) -> Answer<KeyRecord> {
         let mut tries = CHANGE_TRIES;
         loop {
-            // One that was made at another node a moment ago is there, too.
+            // A linearizable read, so that a key just created at another node is found.
             let access = self.0.service.newest_access().await?;
             let mut record = find_key(&access, caller, named)?;
             let before = record.clone();
@@ -116,7 +116,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         }
     }
 
-    /// Stores a key, and answers it as it is stored.
+    /// Stores a key and returns the stored record.
     async fn put_key(&self, record: KeyRecord) -> Answer<KeyRecord> {
         let id = record.id.clone();
         let access = self.0.service.put_access(PutAccess { row: Some(Row::Key(record)) }).await?;
@@ -125,7 +125,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
     }
 }
 
-/// A key that the caller may change. One that it may not looks as if it did not exist.
+/// Finds a key that the caller may manage. Other keys are reported as missing.
 fn find_key(access: &Access, caller: &Caller, named: &str) -> Answer<KeyRecord> {
     if named.is_empty() {
         return Err(invalid("name the API key, or give its id"));
@@ -136,15 +136,15 @@ fn find_key(access: &Access, caller: &Caller, named: &str) -> Answer<KeyRecord> 
         same.max_by_key(|record| (record.revoked_ns == 0, record.created_ns))
     };
     let found = access.keys.get(named).or_else(by_name);
-    let found = found.filter(|record| may_give(caller, &grants_of(record)).is_ok());
+    let found = found.filter(|record| may_grant(caller, &grants_of(record)).is_ok());
     let missing = || not_found(format!("there is no API key {named:?} that {} may change", caller.name));
     Ok(found.ok_or_else(missing)?.as_ref().clone())
 }
 
-/// Who made or revoked something, such as `local:root`.
+/// The principal recorded as creator or revoker, such as `local:root`.
 pub(super) fn signature(caller: &Caller) -> String {
     match caller.kind {
-        mainstay_access::CallerKind::Anybody => caller.kind.name().into(),
+        mainstay_access::CallerKind::Anonymous => caller.kind.name().into(),
         kind => format!("{}:{}", kind.name(), caller.name),
     }
 }
@@ -153,7 +153,7 @@ fn secret_of(key: &ApiKey) -> KeySecret {
     KeySecret { hash: key.hash().to_vec().into(), until_ns: 0 }
 }
 
-/// Without what is stored of its secrets.
+/// The record without its secret hashes.
 fn shown(mut record: KeyRecord) -> KeyRecord {
     record.secrets.iter_mut().for_each(|secret| secret.hash.clear());
     record
@@ -177,14 +177,15 @@ fn read_grants(texts: &[String]) -> Answer<Vec<Grant>> {
     texts.iter().map(|text| text.parse().map_err(|error: String| invalid(error))).collect()
 }
 
-/// The roles of a key. One that this release does not know is for admins of the cluster to give.
+/// The grants of a key. One that this release cannot parse counts as cluster admin, so only such an admin can manage
+/// the key.
 fn grants_of(record: &KeyRecord) -> Vec<Grant> {
     let unknown = Grant { scope: mainstay_access::Scope::Cluster, role: mainstay_access::Role::Admin };
     record.grants.iter().map(|grant| grant.parse().unwrap_or_else(|_| unknown.clone())).collect()
 }
 
-fn may_give(caller: &Caller, grants: &[Grant]) -> Answer<()> {
-    let foreign = grants.iter().find(|grant| !caller.may_give(std::slice::from_ref(*grant)));
+fn may_grant(caller: &Caller, grants: &[Grant]) -> Answer<()> {
+    let foreign = grants.iter().find(|grant| !caller.may_grant(std::slice::from_ref(*grant)));
     foreign.map_or(Ok(()), |grant| {
         let text = format!("{} cannot give {grant}: that needs admin of everything that it allows.", caller.name);
         Err(Refusal::Denied(text))
@@ -216,11 +217,11 @@ mod tests {
     }
 
     #[test]
-    fn a_role_that_is_not_known_here_is_not_for_everybody_to_give() {
+    fn only_a_cluster_admin_grants_an_unknown_role() {
         let record = KeyRecord { grants: vec!["a:read".into(), "a:emperor".into()], ..KeyRecord::default() };
         let admin =
             |grant: &str| Caller { grants: vec![grant.parse().unwrap()], ..Caller::admin(CallerKind::Key, "somebody") };
-        assert!(may_give(&admin("a:admin"), &grants_of(&record)).is_err());
-        assert!(may_give(&admin("cluster:admin"), &grants_of(&record)).is_ok());
+        assert!(may_grant(&admin("a:admin"), &grants_of(&record)).is_err());
+        assert!(may_grant(&admin("cluster:admin"), &grants_of(&record)).is_ok());
     }
 }

@@ -1,4 +1,4 @@
-//! Links that log a browser in as whoever asked for them.
+//! One-time login links: they start a web session for the caller who requested them.
 
 use std::fmt::Write;
 
@@ -12,9 +12,9 @@ use mainstay_runtime::Runtime;
 use super::Admin;
 use crate::status::{Answer, precondition};
 
-/// How long a link is good.
+/// Lifetime of a link.
 const GOOD_FOR_S: u64 = 300;
-/// Links that nobody has used yet. Each node has all of them in memory.
+/// Bound on unused links. Each node keeps all of them in memory.
 const UNUSED_MAX: usize = 100;
 
 impl<R: Runtime, S: Service> Admin<R, S> {
@@ -29,7 +29,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
                 "this node has no web interface; start it with --ui-port, or ask a node that has one",
             ));
         }
-        if !self.0.asks_for_credentials() {
+        if !self.0.requires_auth() {
             return Ok(CreateLoginLinkResponse { address, ..CreateLoginLinkResponse::default() });
         }
         let secret = [R::random(), R::random()].iter().fold(String::new(), |mut text, part: &u128| {
@@ -60,7 +60,7 @@ fn link_of(caller: &Caller, secret: &str, until: Timestamp) -> LoginLink {
     }
 }
 
-/// Adds a link if there is room. Those that are too old go.
+/// Drops expired links, and adds this one if there is room.
 fn add(settings: &mut AccessRecord, link: &LoginLink, now: Timestamp) {
     settings.login_links.retain(|other| now < Timestamp::from_nanos(other.until_ns));
     if settings.login_links.len() < UNUSED_MAX {

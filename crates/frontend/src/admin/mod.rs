@@ -1,4 +1,4 @@
-//! AdminService: what operators ask of a node about its cluster, and about who may use it.
+//! AdminService: cluster operations and access control.
 
 mod access;
 mod backups;
@@ -19,7 +19,7 @@ use mainstay_runtime::Runtime;
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 
-use crate::callers::{By, Rule, caller_of};
+use crate::auth::{CallOrigin, Policy, caller_of};
 use crate::compression;
 use crate::log::About;
 use crate::status::{Answer, status_of};
@@ -34,7 +34,8 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         let mut status = self.0.service.cluster_status().await;
         let asked = status.asked_node;
         for member in status.nodes.iter_mut().filter_map(|node| node.member.as_mut()) {
-            // Programs read a release here, as the first one told it. What else nodes tell each other has a field of its own.
+            // Programs read a release here, as the first one told it. What else nodes tell each other has a field of
+            // its own.
             member.version = features::release_of(&member.version).to_owned();
         }
         let members = status.nodes.iter_mut().filter_map(|node| node.member.as_mut());
@@ -81,7 +82,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
     }
 }
 
-/// What the audit log says of a request beside its method.
+/// The subject of the request's audit event.
 fn subject_of(request: &dyn Any) -> String {
     let of_keys = || {
         let named = request.downcast_ref().map(|CreateKeyRequest { name, .. }| name);
@@ -107,15 +108,15 @@ macro_rules! register {
         impl<R: Runtime, S: Service> AdminService for Admin<R, S> {
             $(
                 async fn $name(&self, request: Request<$request>) -> Result<Response<$response>, Status> {
-                    const RULE: Rule = Rule::of(methods::ADMIN_SERVICE, stringify!($name));
-                    let by = By::of(request.extensions());
+                    const POLICY: Policy = Policy::of(methods::ADMIN_SERVICE, stringify!($name));
+                    let origin = CallOrigin::of(request.extensions());
                     let about = About::of(request.get_ref()).and(subject_of(request.get_ref()));
                     let caller = caller_of(request.extensions());
-                    let answer = match self.0.admit(&RULE, &by, request.get_ref()) {
+                    let answer = match self.0.authorize(&POLICY, &origin, request.get_ref()) {
                         Ok(()) => Admin::<R, S>::$name(self, &caller, request.into_inner()).await,
                         Err(refusal) => Err(refusal),
                     };
-                    self.0.record(&RULE, &by, &about, answer.as_ref().err());
+                    self.0.audit(&POLICY, &origin, &about, answer.as_ref().err());
                     answer.map(compression::answer).map_err(|refusal| status_of(&refusal))
                 }
             )*

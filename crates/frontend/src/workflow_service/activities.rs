@@ -43,7 +43,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> Answer<PollActivityTaskQueueResponse> {
         let mut request = call.request;
         let namespace = self.namespace(&request.namespace)?;
-        let timeout = self.poll_timeout(call.budget, call.good_for)?;
+        let timeout = self.poll_timeout(call.budget, call.valid_for)?;
         validate::length("Identity", &request.identity)?;
         task_queue::normalise(&mut request.task_queue)?;
         let worker = (request.deployment_options.as_ref(), request.worker_version_capabilities.as_ref());

@@ -54,7 +54,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     fn namespace_to_describe(&self, name: &str) -> Answer<Namespace> {
         let namespace = self.namespace_with_versions(name)?;
         let (most, nodes) = (self.config.deployments.get().reads_per_second, self.service.living_nodes());
-        if self.gate.may_read_deployments(name, most, nodes, R::wall_clock()) {
+        if self.auth.may_read_deployments(name, most, nodes, R::wall_clock()) {
             return Ok(namespace);
         }
         let message = format!("Worker Deployment Read API rate limit exceeded for namespace \"{name}\"");

@@ -38,7 +38,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             close_event_only,
             reverse: false,
             skip_unwritten: call.skip_unwritten,
-            timeout: call.budget.within(self.config.history_timeout.min(call.good_for)),
+            timeout: call.budget.within(self.config.history_timeout.min(call.valid_for)),
         };
         let read = self.service.history(namespace, query);
         let page = if waits { self.closing.unless(read).await } else { Some(read.await) };

@@ -43,7 +43,7 @@ use tonic::{Request, Response, Status};
 use tracing::Instrument;
 
 use crate::Config;
-use crate::callers::{By, Gate, Rule, good_for};
+use crate::auth::{AuthState, CallOrigin, Policy, valid_for};
 use crate::closing::{Closing, either};
 use crate::deadline::Budget;
 use crate::log::About;
@@ -70,7 +70,7 @@ pub(crate) struct Frontend<R, S> {
 pub(crate) struct Common {
     pub(crate) config: Config,
     pub(crate) calls: Calls,
-    pub(crate) gate: Gate,
+    pub(crate) auth: AuthState,
     closing: Closing,
     traced: trace::Budget,
 }
@@ -95,8 +95,8 @@ pub(crate) struct Call<T> {
     pub(crate) may_leave_polls: bool,
     /// Who calls. Nobody may do everything.
     pub(crate) caller: Option<Arc<Caller>>,
-    /// How long the call may wait because of its caller's credentials.
-    pub(crate) good_for: Duration,
+    /// How long the call may wait before its credentials expire.
+    pub(crate) valid_for: Duration,
 }
 
 impl<T> From<Request<T>> for Call<T> {
@@ -107,17 +107,17 @@ impl<T> From<Request<T>> for Call<T> {
         let may_leave_polls = releases::may_leave_polls(request.metadata());
         let budget = Budget::of(request.metadata().as_ref());
         let caller = request.extensions().get().cloned();
-        let good_for = good_for(request.extensions());
+        let valid_for = valid_for(request.extensions());
         let request = request.into_inner();
-        Self { request, budget, skip_unwritten, follows_next_run, may_leave_polls, caller, good_for }
+        Self { request, budget, skip_unwritten, follows_next_run, may_leave_polls, caller, valid_for }
     }
 }
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(crate) fn new(service: S, config: Config, closing: Closing) -> Self {
         let traced = trace::Budget::new(config.traced_per_second);
-        let gate = Gate::new(&config, R::random() as u64);
-        let common = Common { config, calls: Calls::new(&NAMES, ""), gate, closing, traced };
+        let auth = AuthState::new(&config, R::random() as u64);
+        let common = Common { config, calls: Calls::new(&NAMES, ""), auth, closing, traced };
         Self { service, common: Arc::new(common), runtime: PhantomData }
     }
 
@@ -202,8 +202,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         self.closing.unless(wait).map(|ended| Ok(ended.transpose()?.flatten()))
     }
 
-    pub(crate) fn poll_timeout(&self, budget: Budget, good_for: Duration) -> Answer<Duration> {
-        budget.for_poll(self.config.poll_timeout.min(good_for))
+    pub(crate) fn poll_timeout(&self, budget: Budget, valid_for: Duration) -> Answer<Duration> {
+        budget.for_poll(self.config.poll_timeout.min(valid_for))
     }
 }
 
@@ -229,17 +229,17 @@ macro_rules! register {
         impl<R: Runtime, S: Service> WorkflowService for Frontend<R, S> {
             $(
                 async fn $name(&self, request: Request<$request>) -> Result<Response<$response>, Status> {
-                    const RULE: Rule = Rule::of(methods::WORKFLOW_SERVICE, stringify!($name));
+                    const POLICY: Policy = Policy::of(methods::WORKFLOW_SERVICE, stringify!($name));
                     let measured =
                         self.calls.begin::<R, S>(&self.service, Method::$name as usize, &request);
                     let about = About::of(request.get_ref());
                     let span = trace::call::<R>(&self.traced, SERVICE, stringify!($name), &request);
-                    let by = By::of(request.extensions());
-                    let answer: Answer<$response> = match self.admit(&RULE, &by, request.get_ref()) {
+                    let origin = CallOrigin::of(request.extensions());
+                    let answer: Answer<$response> = match self.authorize(&POLICY, &origin, request.get_ref()) {
                         Ok(()) => {
-                            let signed = self.signed_by(&RULE, &by);
+                            let signed = self.with_principal(&POLICY, &origin);
                             let handled = Frontend::<R, S>::$name(signed.as_ref().unwrap_or(self), request.into());
-                            let answer = either(handled.instrument(span.clone()), self.until_lost(&RULE, &by, &about));
+                            let answer = either(handled.instrument(span.clone()), self.until_revoked(&POLICY, &origin, &about));
                             answer.await.unwrap_or(Err(Refusal::Unauthorized))
                         }
                         Err(refusal) => Err(refusal),
@@ -247,7 +247,7 @@ macro_rules! register {
                     trace::ended(&span, &answer);
                     let took = measured.end(&answer);
                     about.log(stringify!($name), took, self.config.slow_call.get(), answer.as_ref().err());
-                    self.record(&RULE, &by, &about, answer.as_ref().err());
+                    self.audit(&POLICY, &origin, &about, answer.as_ref().err());
                     answer.map(compression::answer).map_err(|refusal| status_of(&refusal))
                 }
             )*

@@ -33,7 +33,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let mut request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         normalise_update::<R>(&mut request)?;
-        let patience = self.patience(call.budget, call.good_for);
+        let patience = self.patience(call.budget, call.valid_for);
         let updated = self.closing.unless(self.service.update(namespace, request, patience)).await;
         Ok(updated.unwrap_or_else(|| Err(stopping()))?)
     }
@@ -48,7 +48,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             return Err(invalid("UpdateRef is not set on request."));
         };
         reference.workflow_execution = Some(validate::loaded_execution(reference.workflow_execution.as_ref())?);
-        let patience = self.patience(call.budget, call.good_for);
+        let patience = self.patience(call.budget, call.valid_for);
         let polled = self.closing.unless(self.service.poll_update(namespace, request, patience)).await;
         Ok(polled.unwrap_or_else(|| Err(stopping()))?)
     }
@@ -67,7 +67,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         if begins.is_err() || updates.is_err() {
             return Err(Refusal::MultiOperation(vec![part(begins.err()), part(updates.err())]));
         }
-        let patience = self.patience(call.budget, call.good_for);
+        let patience = self.patience(call.budget, call.valid_for);
         let done = self.closing.unless(self.service.update_with_start(namespace, start, update, patience)).await;
         let (started, updated) = match done.unwrap_or_else(|| Err(MultiError::Whole(stopping()))) {
             Ok(both) => both,
@@ -82,8 +82,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     }
 
     /// An update is waited for as long as the server lets calls wait, or shorter if the caller has less time.
-    fn patience(&self, budget: Budget, good_for: Duration) -> WaitLimit {
-        let longest = self.config.update_timeout.min(good_for);
+    fn patience(&self, budget: Budget, valid_for: Duration) -> WaitLimit {
+        let longest = self.config.update_timeout.min(valid_for);
         match budget.0 {
             Some(given) if given <= longest => WaitLimit::of_caller(budget.or(longest)),
             _ => WaitLimit::of_server(longest),

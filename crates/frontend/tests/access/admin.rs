@@ -1,4 +1,4 @@
-//! Keys as operators make, change and end them.
+//! API key management: create, rotate and revoke.
 
 use mainstay_api::admin::*;
 use mainstay_api::temporal::workflowservice::v1::{ListNamespacesRequest, ListNamespacesResponse};
@@ -31,7 +31,7 @@ async fn is_good(server: &Server, key: &str) -> bool {
 }
 
 #[tokio::test]
-async fn a_key_is_made_shown_once_changed_and_ended() {
+async fn a_key_is_created_shown_once_rotated_and_revoked() {
     let node = Fake::new();
     let server = closed(&node);
     let boss = Who::with(&["cluster:admin"]);
@@ -67,7 +67,7 @@ async fn a_key_is_made_shown_once_changed_and_ended() {
 }
 
 #[tokio::test]
-async fn only_who_is_admin_of_all_that_a_key_may_do_has_to_do_with_it() {
+async fn only_an_admin_of_all_its_scopes_manages_a_key() {
     let node = Fake::new();
     let server = closed(&node);
     node.add_key("foreign", &["other:read"]);
@@ -109,7 +109,7 @@ async fn wrong_input_gets_one_sentence() {
 }
 
 #[tokio::test]
-async fn credentials_are_asked_for_when_nobody_is_locked_out_by_it() {
+async fn enforcement_cannot_lock_out_its_caller() {
     let node = Fake::new();
     let server = open(&node);
     let enforce = EnforceAccessRequest { enforce: true, dry_run: false };

@@ -7,7 +7,7 @@ use http_body_util::{BodyExt, Full};
 use mainstay_access::{Caller, CallerKind};
 use mainstay_api::admin::WhoAmIResponse;
 use mainstay_base::Certificate;
-use mainstay_frontend::callers::Callers;
+use mainstay_frontend::auth::AuthConfig;
 use mainstay_frontend::{Config, Router};
 use mainstay_runtime_tokio::TokioRuntime;
 use prost::Message;
@@ -22,21 +22,21 @@ pub const ADMIN: &str = "mainstay.admin.v1.AdminService";
 
 pub type Server = Router<TokioRuntime, Fake>;
 
-/// A server that asks for credentials.
+/// A server that requires authentication.
 pub fn closed(node: &Fake) -> Server {
-    with(node, Callers { are_asked: true, ..Callers::default() })
+    with(node, AuthConfig { is_required: true, ..AuthConfig::default() })
 }
 
 /// A server that does not.
 pub fn open(node: &Fake) -> Server {
-    with(node, Callers::default())
+    with(node, AuthConfig::default())
 }
 
-pub fn with(node: &Fake, callers: Callers) -> Server {
-    Router::new(node.clone(), Config { callers, ..Config::default() })
+pub fn with(node: &Fake, auth: AuthConfig) -> Server {
+    Router::new(node.clone(), Config { auth, ..Config::default() })
 }
 
-/// Who asks.
+/// The credentials of a call.
 #[derive(Clone)]
 pub enum Who {
     Nobody,
@@ -46,7 +46,7 @@ pub enum Who {
 }
 
 impl Who {
-    /// Somebody with these roles, whom another way in vouches for.
+    /// A pre-authenticated caller with these roles.
     pub fn with(grants: &[&str]) -> Self {
         let grants = grants.iter().map(|grant| grant.parse().unwrap()).collect();
         Self::Known(Caller { grants, ..Caller::admin(CallerKind::Local, "somebody") })
@@ -64,7 +64,7 @@ pub async fn ask<A: Message + Default>(
     read(send(server, who, service, method, message.encode_to_vec()).await).await
 }
 
-/// The same, for polls: those need to know how long their caller waits.
+/// The same with a deadline, which polls need.
 pub async fn ask_patiently<A: Message + Default>(
     server: &Server,
     who: &Who,
@@ -75,7 +75,7 @@ pub async fn ask_patiently<A: Message + Default>(
     read(server.handle(framed(request, message.encode_to_vec())).await).await
 }
 
-/// Asks who asks, with credentials of two kinds.
+/// Calls WhoAmI with two kinds of credentials.
 pub async fn who_am_i(
     server: &Server,
     authorization: Option<&str>,
@@ -117,7 +117,7 @@ async fn read<A: Message + Default>(answer: http::Response<Body>) -> Result<A, S
     Ok(A::decode(answer.slice(5..)).unwrap())
 }
 
-/// Whether a call was refused for who made it, and not for what it asked.
+/// Whether a call failed authentication or authorization.
 pub fn is_unauthorized(status: &Status) -> bool {
     status.code() == Code::PermissionDenied && status.message().starts_with("Request unauthorized.")
 }

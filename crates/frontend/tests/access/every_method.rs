@@ -1,4 +1,4 @@
-//! Every method of every service, for strangers and for each role: what the table says is what happens.
+//! Calls every method of every service anonymously and with each role, and compares with the authorization table.
 
 use mainstay_access::methods::needs;
 use mainstay_access::{Caller, Needs};
@@ -64,16 +64,16 @@ async fn the_table_is_what_happens() {
     let roles = ["read", "worker", "write", "admin"];
     let grants =
         roles.iter().flat_map(|role| ["default", "def*", "other", "cluster"].map(|place| format!("{place}:{role}")));
-    let callers: Vec<Who> = grants.map(|grant| Who::with(&[&grant])).chain([Who::with(&[])]).collect();
+    let auth: Vec<Who> = grants.map(|grant| Who::with(&[&grant])).chain([Who::with(&[])]).collect();
     for method in &methods {
         let name = format!("{}/{}", method.service, method.name);
         let stranger = outcome(&closed, &Who::Nobody, method).await;
         assert_eq!(is_unauthorized(&stranger), method.needs != Needs::Nothing, "{name}: {stranger:?}");
         assert!(!is_unauthorized(&outcome(&open, &Who::Nobody, method).await), "{name}, while nobody is asked");
-        for who in &callers {
+        for who in &auth {
             let Who::Known(caller) = who else { continue };
             let answered = outcome(&closed, who, method).await;
-            // Whoever is known hears that nobody wrote a method.
+            // An authenticated caller learns that a method is not implemented.
             if answered.code() != Code::Unimplemented {
                 let may = may_call(caller, method);
                 assert_eq!(is_unauthorized(&answered), !may, "{name} by {:?}: {answered:?}", caller.grants);

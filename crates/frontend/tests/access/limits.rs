@@ -1,4 +1,4 @@
-//! Limits of calls a second, and strangers that try one key after the other.
+//! Rate limits, and throttling of key guessing.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +18,7 @@ async fn count(server: &Server, who: &Who, namespace: &str) -> Result<CountWorkf
     ask(server, who, WORKFLOW, "CountWorkflowExecutions", &request).await
 }
 
-/// A heartbeat of a worker, which is never refused for the number of calls.
+/// A worker's heartbeat, which rate limits never reject.
 async fn beat(server: &Server, who: &Who) -> Result<RecordWorkerHeartbeatResponse, tonic::Status> {
     let request = RecordWorkerHeartbeatRequest { namespace: "default".into(), ..Default::default() };
     ask(server, who, WORKFLOW, "RecordWorkerHeartbeat", &request).await
@@ -98,7 +98,7 @@ async fn nodes_share_the_limits() {
 }
 
 #[tokio::test]
-async fn whoever_tries_many_keys_waits() {
+async fn key_guessing_is_throttled() {
     let server = closed(&Fake::new());
     let begun = Instant::now();
     for n in 0..11 {

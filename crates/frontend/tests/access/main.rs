@@ -1,4 +1,4 @@
-//! Who may call what, in front of a node that does nothing.
+//! Access control of the frontend, with a fake node.
 
 #![allow(clippy::disallowed_methods, reason = "these tests run on tokio itself")]
 #![allow(clippy::unwrap_used)]
@@ -9,6 +9,6 @@ mod fake;
 
 mod admin;
 mod ask;
-mod callers;
+mod auth;
 mod every_method;
 mod limits;

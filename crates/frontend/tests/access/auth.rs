@@ -1,15 +1,15 @@
-//! How callers are recognised, and what those who are may reach.
+//! Authentication, authorization, revocation and audit events.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use mainstay_access::{Caller, CallerKind, Changed, Identified, Identify, Unproven};
+use mainstay_access::{AuthError, AuthFuture, Authenticator, Caller, CallerKind, ChangeFuture};
 use mainstay_api::admin::{CreateKeyRequest, CreateKeyResponse};
 use mainstay_api::temporal::common::v1::{WorkflowExecution, WorkflowType};
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1::*;
 use mainstay_base::{Certificate, Timestamp};
-use mainstay_frontend::callers::{Audit, Callers, Deed, DeedKind};
+use mainstay_frontend::auth::{AuditEvent, AuditSink, AuthConfig, MethodKind};
 use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime;
 use tokio::sync::watch;
@@ -60,7 +60,7 @@ async fn a_key_has_its_roles_until_it_is_revoked() {
 }
 
 #[tokio::test]
-async fn whoever_lacks_a_role_hears_which() {
+async fn a_denial_names_the_missing_role() {
     let node = Fake::new();
     let (server, who) = (closed(&node), Who::Key(node.add_key("billing-workers", &["default:worker"])));
     let told = "Request unauthorized. billing-workers has worker in default; StartWorkflowExecution needs write.";
@@ -68,7 +68,7 @@ async fn whoever_lacks_a_role_hears_which() {
 }
 
 #[tokio::test]
-async fn a_node_that_hears_nothing_refuses_nobody_for_good() {
+async fn a_partitioned_node_gives_a_retryable_error() {
     let node = Fake::new();
     let (server, who) = (closed(&node), Who::Key(node.add_key("a", &["default:write"])));
     starts(&server, &who).await.unwrap();
@@ -126,7 +126,7 @@ async fn lists_of_namespaces_have_those_in_which_one_has_a_role() {
 }
 
 #[tokio::test]
-async fn the_namespace_of_a_token_counts_and_not_what_is_said_beside_it() {
+async fn the_namespace_in_a_task_token_is_authorized() {
     let node = Fake::new();
     let server = closed(&node);
     let poll = PollActivityTaskQueueRequest {
@@ -174,7 +174,7 @@ async fn wait_for_tasks(node: &Fake, server: &Server, who: Who) -> JoinHandle<Re
     polled
 }
 
-/// A change that is the affair of others.
+/// An unrelated change does not end the poll.
 async fn assert_goes_on(node: &Fake, polled: &JoinHandle<Result<bool, tonic::Status>>) {
     tokio::time::sleep(Duration::from_millis(100)).await;
     assert!(!polled.is_finished() && node.waiting() == 1);
@@ -205,7 +205,8 @@ async fn a_poll_ends_with_its_key_and_not_with_another() {
 #[tokio::test]
 async fn a_poll_ends_when_a_rule_takes_its_role_away() {
     let (node, login) = (Fake::new(), Arc::new(Login::default()));
-    let server = with(&node, Callers { are_asked: true, identify: Some(login.clone()), ..Callers::default() });
+    let server =
+        with(&node, AuthConfig { is_required: true, authenticator: Some(login.clone()), ..AuthConfig::default() });
     let carl = Arc::new(Certificate { common_name: "carl".into(), ..Certificate::default() });
     for who in [Who::Key("good".into()), Who::Shows(carl)] {
         login.change(|caller| caller.grants = vec!["default:worker".parse().unwrap()]);
@@ -218,9 +219,10 @@ async fn a_poll_ends_when_a_rule_takes_its_role_away() {
 }
 
 #[tokio::test]
-async fn a_call_waits_no_longer_than_its_token_is_good() {
+async fn a_poll_returns_empty_when_its_token_expires() {
     let (node, login) = (Fake::new(), Arc::new(Login::default()));
-    let server = with(&node, Callers { are_asked: true, identify: Some(login.clone()), ..Callers::default() });
+    let server =
+        with(&node, AuthConfig { is_required: true, authenticator: Some(login.clone()), ..AuthConfig::default() });
     login.change(|caller| caller.until = Some(TokioRuntime::wall_clock() + mainstay_base::Duration::from_secs(1)));
     let begun = Instant::now();
     let polled = wait_for_tasks(&node, &server, Who::Key("good".into())).await;
@@ -229,7 +231,7 @@ async fn a_call_waits_no_longer_than_its_token_is_good() {
     assert!(begun.elapsed() < Duration::from_secs(3), "{:?}", begun.elapsed());
 }
 
-/// A login system that knows one token, and whose certificates are of whoever they name. What both are worth can change.
+/// An authenticator that accepts one token and every certificate. Their roles can change.
 struct Login(watch::Sender<(u64, Caller)>);
 
 impl Default for Login {
@@ -247,13 +249,13 @@ impl Login {
     }
 }
 
-impl Identify for Login {
-    fn token<'a>(&'a self, token: &'a str, _: Timestamp) -> Identified<'a> {
+impl Authenticator for Login {
+    fn token<'a>(&'a self, token: &'a str, _: Timestamp) -> AuthFuture<'a> {
         Box::pin(async move {
             match token {
                 "good" => Ok(self.0.borrow().1.clone()),
-                "early" => Err(Unproven::NotYet("no keys yet".into())),
-                _ => Err(Unproven::Refused("unknown".into())),
+                "early" => Err(AuthError::Unavailable("no keys yet".into())),
+                _ => Err(AuthError::Rejected("unknown".into())),
             }
         })
     }
@@ -267,7 +269,7 @@ impl Identify for Login {
         self.0.borrow().0
     }
 
-    fn changed_since(&self, epoch: u64) -> Changed<'_> {
+    fn changed_since(&self, epoch: u64) -> ChangeFuture<'_> {
         Box::pin(async move { drop(self.0.subscribe().wait_for(|(now, _)| *now != epoch).await) })
     }
 }
@@ -275,8 +277,8 @@ impl Identify for Login {
 #[tokio::test]
 async fn the_first_credentials_decide() {
     let node = Fake::new();
-    let identify: Option<Arc<dyn Identify>> = Some(Arc::new(Login::default()));
-    let server = with(&node, Callers { are_asked: true, identify, ..Callers::default() })
+    let authenticator: Option<Arc<dyn Authenticator>> = Some(Arc::new(Login::default()));
+    let server = with(&node, AuthConfig { is_required: true, authenticator, ..AuthConfig::default() })
         .of_connection("127.0.0.1:1".parse().unwrap());
     let certificate = |name: &str| Arc::new(Certificate { common_name: name.into(), ..Certificate::default() });
     for (token, common_name, known) in [
@@ -295,19 +297,19 @@ async fn the_first_credentials_decide() {
             assert_eq!(answer, known.map(str::to_owned), "{token:?} {common_name}");
         }
     }
-    // Where no login system is set up, tokens of others mean nothing, as ever.
+    // Without an identity provider, foreign tokens are ignored.
     starts(&open(&node), &Who::Key("anything".into())).await.unwrap();
     assert!(starts(&closed(&node), &Who::Key("anything".into())).await.is_err());
 }
 
 #[derive(Default)]
-struct Heard(Mutex<Vec<String>>);
+struct EventLog(Mutex<Vec<String>>);
 
-impl Audit for Heard {
-    fn record(&self, deed: &Deed<'_>) {
-        let Deed { kind, method, namespace, subject, workflow_id, refusal, .. } = deed;
-        let who = deed.caller.map_or("?", |caller| &caller.name);
-        assert!(deed.at.as_nanos() > 0 && (deed.failure.is_none() || *kind == DeedKind::Write));
+impl AuditSink for EventLog {
+    fn record(&self, event: &AuditEvent<'_>) {
+        let AuditEvent { kind, method, namespace, subject, workflow_id, refusal, .. } = event;
+        let who = event.caller.map_or("?", |caller| &caller.name);
+        assert!(event.at.as_nanos() > 0 && (event.failure.is_none() || *kind == MethodKind::Write));
         self.0
             .lock()
             .unwrap()
@@ -316,10 +318,10 @@ impl Audit for Heard {
 }
 
 #[tokio::test]
-async fn the_audit_log_hears_what_was_done_and_what_was_refused() {
+async fn the_audit_log_gets_allowed_and_denied_calls() {
     let node = Fake::new();
-    let heard = Arc::new(Heard::default());
-    let server = with(&node, Callers { are_asked: true, audit: Some(heard.clone()), ..Callers::default() });
+    let heard = Arc::new(EventLog::default());
+    let server = with(&node, AuthConfig { is_required: true, audit: Some(heard.clone()), ..AuthConfig::default() });
     let who = Who::with(&["default:write"]);
     starts(&server, &who).await.unwrap();
     assert!(starts(&server, &Who::Nobody).await.is_err());

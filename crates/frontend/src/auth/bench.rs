@@ -1,4 +1,5 @@
-//! What the two checks cost a caller whose key is known. Run it with `--release -- --nocapture` to see the figure.
+//! Microbenchmark of authentication and authorization with a cached API key. Run it with `--release -- --nocapture` to
+//! see the figure.
 
 use std::time::Instant;
 
@@ -9,8 +10,8 @@ use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime;
 use tonic::body::Body;
 
-use super::shown::Shown;
-use super::{By, Callers, Last, Rule};
+use super::request::Credentials;
+use super::{AuthConfig, CallOrigin, ConnectionCache, Policy};
 use crate::Config;
 use crate::closing::Closing;
 use crate::workflow_service::Frontend;
@@ -23,25 +24,25 @@ const CALLS: u32 = 100_000;
 
 #[tokio::test]
 #[allow(clippy::disallowed_methods, reason = "a test measures real time")]
-async fn a_known_key_costs_little() {
+async fn a_cached_key_costs_little() {
     let node = fake::Fake::new();
     let key = node.add_key("billing", &["other:read", "default:write"]);
-    let config = Config { callers: Callers { are_asked: true, ..Callers::default() }, ..Config::default() };
+    let config = Config { auth: AuthConfig { is_required: true, ..AuthConfig::default() }, ..Config::default() };
     let frontend = Frontend::<TokioRuntime, _>::new(node, config, Closing::default());
-    let last = Last::new("127.0.0.1:1".parse().unwrap());
+    let connection = ConnectionCache::new("127.0.0.1:1".parse().unwrap());
     let mut request = Request::new(Body::empty());
     request.headers_mut().insert(AUTHORIZATION, HeaderValue::from_str(&format!("Bearer {key}")).unwrap());
-    frontend.meet("WorkflowService", "StartWorkflowExecution", &mut request, Some(&last)).await.unwrap();
+    frontend.authenticate("WorkflowService", "StartWorkflowExecution", &mut request, Some(&connection)).await.unwrap();
 
-    const RULE: Rule = Rule::of(methods::WORKFLOW_SERVICE, "start_workflow_execution");
-    let by = By::of(request.extensions());
-    let shown = Shown { authorization: request.headers().get(AUTHORIZATION), ..Shown::default() };
+    const POLICY: Policy = Policy::of(methods::WORKFLOW_SERVICE, "start_workflow_execution");
+    let origin = CallOrigin::of(request.extensions());
+    let credentials = Credentials { authorization: request.headers().get(AUTHORIZATION), ..Credentials::default() };
     let start = StartWorkflowExecutionRequest { namespace: "default".into(), ..Default::default() };
     let begun = Instant::now();
     for _ in 0..CALLS {
-        let found = frontend.recognise(shown, Some(&last), TokioRuntime::wall_clock());
+        let found = frontend.resolve_cached(credentials, Some(&connection), TokioRuntime::wall_clock());
         assert!(matches!(found, Some(Ok(Some(_)))));
-        assert_eq!(frontend.admit(&RULE, &by, &start), Ok(()));
+        assert_eq!(frontend.authorize(&POLICY, &origin, &start), Ok(()));
     }
     let each = begun.elapsed() / CALLS;
     println!("{} ns for each call", each.as_nanos());

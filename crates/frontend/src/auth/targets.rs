@@ -1,4 +1,4 @@
-//! The namespaces that a request is about.
+//! The namespaces that a request targets. Authorization must cover each of them.
 
 use std::any::Any;
 
@@ -10,8 +10,8 @@ use mainstay_runtime::Runtime;
 
 use crate::workflow_service::Frontend;
 
-/// A namespace of a request.
-pub(super) struct Place<'a> {
+/// One namespace that a request refers to.
+pub(super) struct Target<'a> {
     /// Its name; empty if no namespace has the id that was given.
     pub(super) name: &'a str,
     /// Its name or its id, as the caller gave it.
@@ -19,17 +19,18 @@ pub(super) struct Place<'a> {
 }
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
-    /// Shows each namespace that a request names: by name, by id, in the token of a task, and in requests inside of it. What a request says beside its
-    /// token counts as well, since the answer would tell whether that namespace exists. Answers whether there was any.
-    pub(super) fn each_place<T: Addressed + Any, E>(
+    /// Visits each namespace that a request refers to: by name, by id, in a task token, and in nested requests. The
+    /// name next to a task token counts too, since the response would reveal whether it exists. Returns whether there
+    /// was any.
+    pub(super) fn each_target<T: Addressed + Any, E>(
         &self,
         request: &T,
-        mut show: impl FnMut(Place<'_>) -> Result<(), E>,
+        mut show: impl FnMut(Target<'_>) -> Result<(), E>,
     ) -> Result<bool, E> {
         let mut any = false;
         let mut by_name = |name: &str| {
             any |= !name.is_empty();
-            if name.is_empty() { Ok(()) } else { show(Place { name, given: name }) }
+            if name.is_empty() { Ok(()) } else { show(Target { name, given: name }) }
         };
         by_name(request.namespace())?;
         if let Some(outer) = (request as &dyn Any).downcast_ref::<ExecuteMultiOperationRequest>() {
@@ -43,7 +44,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             if !id.is_empty() {
                 any = true;
                 let found = self.namespace_with_id(id);
-                show(Place { name: found.as_ref().map_or("", |namespace| &namespace.name), given: id })?;
+                show(Target { name: found.as_ref().map_or("", |namespace| &namespace.name), given: id })?;
             }
         }
         Ok(any)

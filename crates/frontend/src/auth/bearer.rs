@@ -1,4 +1,4 @@
-//! API keys and tokens as callers send them: the value of an `authorization` header.
+//! Bearer credentials: parses the `authorization` header and verifies API keys against their stored records.
 
 use mainstay_access::{ApiKey, Caller, CallerKind, is_api_key};
 use mainstay_api::record::KeyRecord;
@@ -7,18 +7,18 @@ use mainstay_node::service::Access;
 
 const BEARER: &[u8] = b"bearer ";
 
-/// What a header holds.
+/// The content of an `authorization` header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Given<'a> {
+pub(super) enum Bearer<'a> {
     /// One of our API keys.
     Key(&'a str),
-    /// Another token.
+    /// Any other bearer token, such as a JWT.
     Token(&'a str),
-    /// Nothing that anybody could check.
+    /// An unsupported scheme, or not UTF-8.
     Other,
 }
 
-impl<'a> Given<'a> {
+impl<'a> Bearer<'a> {
     pub(super) fn of(value: &'a [u8]) -> Self {
         match std::str::from_utf8(without_scheme(value)) {
             Ok(token) if is_api_key(token) => Self::Key(token),
@@ -28,12 +28,12 @@ impl<'a> Given<'a> {
     }
 }
 
-/// Whether a header says nothing: clients with an empty key send `Bearer` alone.
+/// Whether the header is effectively absent: clients with an empty API key send `Bearer` alone.
 pub(super) fn is_empty(value: &[u8]) -> bool {
     value.trim_ascii().is_empty() || value.trim_ascii().eq_ignore_ascii_case(BEARER.trim_ascii())
 }
 
-/// Whether a header holds one of our API keys, or what is left of one. It looks at the first bytes only.
+/// Whether the header starts like one of our API keys, even a truncated one. Reads only the first bytes.
 pub(super) fn is_key(value: &[u8]) -> bool {
     let token = without_scheme(value);
     let mut readable = token[..token.len().min(16)].utf8_chunks();
@@ -48,55 +48,56 @@ fn without_scheme(value: &[u8]) -> &[u8] {
     if is_bearer(value) { value[BEARER.len()..].trim_ascii() } else { value.trim_ascii() }
 }
 
-/// Why a key stands for nobody. The text is for our log.
+/// Why an API key was rejected. The text goes to the log, not to the client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum NoHolder {
-    /// It is over, whatever this node has not heard yet.
-    Ended(String),
-    /// This node does not know it. Others may.
+pub(super) enum KeyError {
+    /// Revoked, expired or rotated out. This is final even if the node's view is stale.
+    Invalidated(String),
+    /// Unknown to this node, whose view may be stale.
     Unknown(String),
 }
 
-/// Whom a key stands for, by its record.
-pub(super) fn holder_of(key: &ApiKey, record: &KeyRecord, now: Timestamp) -> Result<Caller, NoHolder> {
+/// Verifies a key against its record and returns the caller that it identifies.
+pub(super) fn verify_key(key: &ApiKey, record: &KeyRecord, now: Timestamp) -> Result<Caller, KeyError> {
     let name = &record.name;
-    if let Some(end) = end_of(record, now) {
-        return Err(NoHolder::Ended(format!("the API key {name} {end}")));
+    if let Some(end) = invalidity(record, now) {
+        return Err(KeyError::Invalidated(format!("the API key {name} {end}")));
     }
     let secrets = record.secrets.iter().filter(|secret| key.matches(&secret.hash));
     let Some(secret) = secrets.max_by_key(|secret| time(secret.until_ns).unwrap_or(Timestamp::from_nanos(i64::MAX)))
     else {
-        return Err(NoHolder::Unknown(format!("the secret is not that of the API key {name}")));
+        return Err(KeyError::Unknown(format!("the secret is not that of the API key {name}")));
     };
     let replaced_at = time(secret.until_ns);
     if replaced_at.is_some_and(|until| until <= now) {
-        return Err(NoHolder::Ended(format!("the API key {name} has another secret now")));
+        return Err(KeyError::Invalidated(format!("the API key {name} has another secret now")));
     }
     Ok(Caller {
         kind: CallerKind::Key,
         name: name.clone(),
         key_id: record.id.clone(),
-        // A newer release may know more roles; what they allow is not known here.
+        // Roles that only a newer release knows grant nothing here.
         grants: record.grants.iter().filter_map(|grant| grant.parse().ok()).collect(),
         until: [time(record.expires_ns), replaced_at].into_iter().flatten().min(),
     })
 }
 
-/// Why a caller's key is good no more, if so. A key that the cluster has never heard of is the affair of whoever vouched for it.
-pub(super) fn ended(access: &Access, caller: &Caller, now: Timestamp) -> Option<String> {
+/// Why a pre-authenticated caller's key is no longer valid, if so. A key without a record is left to the transport that
+/// authenticated it.
+pub(super) fn key_invalidity(access: &Access, caller: &Caller, now: Timestamp) -> Option<String> {
     let record = access.keys.get(&caller.key_id)?;
-    end_of(record, now).map(|end| format!("the API key {} {end}", record.name))
+    invalidity(record, now).map(|end| format!("the API key {} {end}", record.name))
 }
 
-/// How a key ended, if it did.
-pub(crate) fn end_of(record: &KeyRecord, now: Timestamp) -> Option<&'static str> {
+/// Whether a key was revoked or has expired, as the end of a sentence.
+pub(crate) fn invalidity(record: &KeyRecord, now: Timestamp) -> Option<&'static str> {
     if record.revoked_ns != 0 {
         return Some("was revoked");
     }
     time(record.expires_ns).is_some_and(|end| end <= now).then_some("has expired")
 }
 
-/// A time of a record, in which 0 is none.
+/// A record's timestamp, where 0 means unset.
 fn time(nanos: i64) -> Option<Timestamp> {
     (nanos != 0).then_some(Timestamp::from_nanos(nanos))
 }
@@ -108,21 +109,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_told_from_tokens_and_from_nothing() {
+    fn api_keys_tokens_and_empty_headers_are_distinguished() {
         let key = ApiKey::new([1, 2, 3]).reveal();
         for value in [format!("Bearer {key}"), format!("bearer  {key} "), key.clone()] {
-            assert_eq!(Given::of(value.as_bytes()), Given::Key(&key), "{value}");
+            assert_eq!(Bearer::of(value.as_bytes()), Bearer::Key(&key), "{value}");
             assert!(is_key(value.as_bytes()) && !is_empty(value.as_bytes()));
         }
-        assert_eq!(Given::of(b"Bearer eyJh.b.c"), Given::Token("eyJh.b.c"));
+        assert_eq!(Bearer::of(b"Bearer eyJh.b.c"), Bearer::Token("eyJh.b.c"));
         assert!(is_key(b"Bearer mainstay_x") && is_key("mainstay_\u{e9}\u{e9}\u{e9}\u{e9}".as_bytes()));
         assert!(!is_key(b"Bearer eyJhbGciOiJSUzI1NiIsImtpZCI6IjEifQ.b.c") && !is_key(b"x"));
-        assert_eq!([Given::of(b"Basic eyJh"), Given::of(b"Bearer \xff")], [Given::Other; 2]);
+        assert_eq!([Bearer::of(b"Basic eyJh"), Bearer::of(b"Bearer \xff")], [Bearer::Other; 2]);
         assert!(is_empty(b"") && is_empty(b"Bearer") && is_empty(b"Bearer ") && !is_empty(b"Bearer x"));
     }
 
     #[test]
-    fn a_key_is_good_until_it_is_revoked_replaced_or_expired() {
+    fn a_key_is_valid_until_it_is_revoked_rotated_or_expired() {
         let at = |seconds: i64| Timestamp::from_parts(1_000_000 + seconds, 0);
         let (old, new) = (ApiKey::new([1, 2, 3]), ApiKey::new([4, 5, 3]));
         let secret = |key: &ApiKey, until_ns| KeySecret { hash: key.hash().to_vec().into(), until_ns };
@@ -134,16 +135,16 @@ mod tests {
             expires_ns: at(100).as_nanos(),
             ..KeyRecord::default()
         };
-        let ended = |text: &str| Err(NoHolder::Ended(text.into()));
-        let holder = |key: &ApiKey, record: &KeyRecord, seconds| holder_of(key, record, at(seconds));
-        let caller = holder(&new, &record, 0).unwrap();
+        let invalid = |text: &str| Err(KeyError::Invalidated(text.into()));
+        let identity = |key: &ApiKey, record: &KeyRecord, seconds| verify_key(key, record, at(seconds));
+        let caller = identity(&new, &record, 0).unwrap();
         assert_eq!((caller.name.as_str(), caller.until, caller.grants.len()), ("billing", Some(at(100)), 1));
-        assert_eq!(holder(&old, &record, 0).unwrap().until, Some(at(10)));
-        assert_eq!(holder(&old, &record, 10), ended("the API key billing has another secret now"));
-        assert_eq!(holder(&new, &record, 100), ended("the API key billing has expired"));
-        let foreign = holder(&ApiKey::new([9, 9, 3]), &record, 0);
-        assert_eq!(foreign, Err(NoHolder::Unknown("the secret is not that of the API key billing".into())));
+        assert_eq!(identity(&old, &record, 0).unwrap().until, Some(at(10)));
+        assert_eq!(identity(&old, &record, 10), invalid("the API key billing has another secret now"));
+        assert_eq!(identity(&new, &record, 100), invalid("the API key billing has expired"));
+        let foreign = identity(&ApiKey::new([9, 9, 3]), &record, 0);
+        assert_eq!(foreign, Err(KeyError::Unknown("the secret is not that of the API key billing".into())));
         let revoked = KeyRecord { revoked_ns: 1, ..record };
-        assert_eq!(holder(&new, &revoked, 0), ended("the API key billing was revoked"));
+        assert_eq!(identity(&new, &revoked, 0), invalid("the API key billing was revoked"));
     }
 }

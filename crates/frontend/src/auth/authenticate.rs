@@ -1,0 +1,402 @@
+//! Authentication: identifies the caller before the request is decoded. Invalid credentials stop here, as do anonymous
+//! calls where credentials are required.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use http::header::AUTHORIZATION;
+use http::{HeaderMap, HeaderValue, Request};
+use mainstay_access::{ApiKey, AuthError, Caller, Needs, methods};
+use mainstay_base::sync::lock;
+use mainstay_base::{Certificate, Live, Timestamp};
+use mainstay_engine::Error;
+use mainstay_node::Service;
+use mainstay_node::metrics::Cached;
+use mainstay_node::service::Access;
+use mainstay_runtime::Runtime;
+use tonic::body::Body;
+
+use super::anonymous::AnonymousCalls;
+use super::authorize::rate_limit_exceeded;
+use super::bearer::{self, Bearer, KeyError, key_invalidity};
+use super::cache::{CacheEntry, ConnectionCache, Epochs, Identity, SharedCache};
+use super::rate_limiter::RateLimiter;
+use super::request::{Credentials, SavedCredentials};
+use super::{AuditEvent, policy};
+use crate::Config;
+use crate::status::{Answer, Refusal};
+use crate::trace::Budget;
+use crate::workflow_service::Frontend;
+
+/// Brute-force throttling: failed authentications per second and address, with a burst of twice that. Further failures
+/// are delayed by `FAILURE_DELAY`.
+const FAILURES_PER_SECOND: u32 = 5;
+const FAILURE_DELAY: Duration = Duration::from_secs(1);
+/// Operators call these to preview enforcement, so they are not reported as anonymous traffic.
+const PREVIEW_METHODS: [&str; 2] = ["EnforceAccess", "WhoAmI"];
+/// Rate limit for asking the cluster about keys that this node does not know.
+const UNKNOWN_KEYS_PER_SECOND: u32 = 20;
+/// Bounds on the number of per-address and per-namespace rate limiters.
+const ADDRESSES: usize = 10_000;
+const NAMESPACES: usize = 10_000;
+/// Burst for reads of worker deployments, in seconds' worth of the limit.
+const DEPLOYMENT_READS_BURST: i64 = 10;
+/// Rate limit for log lines about failed authentication.
+const LOGGED_PER_SECOND: u32 = 5;
+const STALE_KEYS: &str =
+    "this node has not heard from the cluster for some seconds, so a key may have been revoked meanwhile";
+
+/// State that all connections share: the credential cache, the rate limiters and the count of anonymous calls.
+pub(crate) struct AuthState {
+    cache: SharedCache,
+    key_limiters: Mutex<BTreeMap<String, Arc<RateLimiter>>>,
+    namespace_limiters: Cached<String, RateLimiter>,
+    namespace_rps: Live<u32>,
+    deployment_reads: Cached<String, RateLimiter>,
+    failures: Cached<Option<IpAddr>, RateLimiter>,
+    unknown_keys: RateLimiter,
+    logged: Budget,
+    pub(crate) anonymous: AnonymousCalls,
+}
+
+/// The result of authentication; `Ok(None)` if the call is anonymous.
+pub(super) type Resolution = Result<Option<Identity>, AuthError>;
+
+impl AuthState {
+    /// `seed` must be random: it keys the cache's hash.
+    pub(crate) fn new(config: &Config, seed: u64) -> Self {
+        Self {
+            cache: SharedCache::new(seed),
+            key_limiters: Mutex::default(),
+            namespace_limiters: Cached::new(NAMESPACES),
+            namespace_rps: config.namespace_rps.clone(),
+            deployment_reads: Cached::new(NAMESPACES),
+            failures: Cached::new(ADDRESSES),
+            unknown_keys: RateLimiter::new(UNKNOWN_KEYS_PER_SECOND),
+            logged: Budget::new(LOGGED_PER_SECOND),
+            anonymous: AnonymousCalls::default(),
+        }
+    }
+
+    /// The rate limiter of a namespace, if a limit is set.
+    pub(super) fn namespace_limiter(&self, name: &str) -> Option<Arc<RateLimiter>> {
+        let per_second = self.namespace_rps.get();
+        if per_second == 0 || name.is_empty() {
+            return None;
+        }
+        let rate = self.namespace_limiters.get(name, |_| RateLimiter::new(per_second));
+        rate.set(per_second);
+        Some(rate)
+    }
+
+    /// Rate-limits reads of a namespace's worker deployments. `nodes` share the limit. False if it is exceeded.
+    pub(crate) fn may_read_deployments(&self, namespace: &str, per_second: u32, nodes: u32, now: Timestamp) -> bool {
+        if per_second == 0 {
+            return true;
+        }
+        let make = |_: Option<&str>| RateLimiter::with_burst(per_second, DEPLOYMENT_READS_BURST);
+        let rate = self.deployment_reads.get(namespace, make);
+        rate.set(per_second);
+        rate.admits(true, nodes, now)
+    }
+
+    /// The rate limiter of an API key, shared by all connections that use the key.
+    fn key_limiter(&self, id: &str, per_second: u32) -> Option<Arc<RateLimiter>> {
+        if per_second == 0 {
+            return None;
+        }
+        let mut rates = lock(&self.key_limiters);
+        // Drop the limiters that no cache entry refers to.
+        rates.retain(|entry, rate| entry == id || Arc::strong_count(rate) > 1);
+        Some(Arc::clone(rates.entry(id.to_owned()).or_insert_with(|| Arc::new(RateLimiter::new(per_second)))))
+    }
+}
+
+/// Whether a method allows anonymous calls. Unknown methods do, so that the client gets UNIMPLEMENTED.
+fn is_public(service: &str, method: &str) -> bool {
+    methods::needs(service, method).is_none_or(|needs| needs == Needs::Nothing)
+}
+
+impl<R: Runtime, S: Service> Frontend<R, S> {
+    /// Whether authentication is required, by this node's flags or by the cluster's setting.
+    pub(crate) fn requires_auth(&self) -> bool {
+        self.config.auth.is_required || self.service.access().settings.enforced
+    }
+
+    /// Authenticates a request and stores the caller in its extensions. `connection` caches the client's last
+    /// credentials.
+    ///
+    /// # Errors
+    /// If the credentials are invalid or cannot be verified now, or are missing and the method is not public.
+    pub(crate) async fn authenticate(
+        &self,
+        service: &str,
+        method: &str,
+        request: &mut Request<Body>,
+        connection: Option<&ConnectionCache>,
+    ) -> Answer<()> {
+        let now = R::wall_clock();
+        let client = connection.map(|connection| connection.client).or_else(|| request.extensions().get().copied());
+        if self.config.auth.audit.is_some()
+            && let Some(client) = client
+        {
+            request.extensions_mut().insert(client);
+        }
+        // Read the epochs first, so that a change during authentication wakes the waiting call.
+        let epochs = policy::is_long_running(method).then(|| self.all_epochs());
+        let found = self.resolve(Credentials::with(request), connection, now).await;
+        match found {
+            Ok(Some(Identity { caller, rate, .. })) => {
+                if rate.is_some_and(|rate| !rate.admits(policy::is_limited(method), self.service.living_nodes(), now)) {
+                    return Err(rate_limit_exceeded());
+                }
+                if let Some(epochs) = epochs {
+                    let saved = SavedCredentials::new(Credentials::with(request), epochs, (now, caller.until));
+                    request.extensions_mut().insert(Arc::new(saved));
+                }
+                request.extensions_mut().insert(caller);
+                Ok(())
+            }
+            Ok(None) if !self.requires_auth() => {
+                if !methods::needs_nothing(service, method) && !PREVIEW_METHODS.contains(&method) {
+                    self.auth.anonymous.count(
+                        client.map(|client| client.ip()),
+                        named_namespace(request.headers()),
+                        now,
+                    );
+                }
+                Ok(())
+            }
+            Ok(None) | Err(AuthError::Unavailable(_)) if is_public(service, method) => Ok(()),
+            Ok(None) => Err(self.reject(service, method, request, client, &why_anonymous(request))),
+            Err(AuthError::Unavailable(reason)) => {
+                if self.auth.logged.take(now) {
+                    tracing::warn!(
+                        component = "frontend",
+                        operation = method,
+                        reason,
+                        "a caller cannot be checked yet"
+                    );
+                }
+                Err(Error::Unavailable(format!("callers cannot be checked yet: {reason}")).into())
+            }
+            Err(AuthError::Rejected(reason)) => {
+                let refusal = self.reject(service, method, request, client, &reason);
+                let address = client.map(|client| client.ip());
+                if !self.auth.failures.get(&address, |_| RateLimiter::new(FAILURES_PER_SECOND)).take(now) {
+                    R::sleep(FAILURE_DELAY).await;
+                }
+                Err(refusal)
+            }
+        }
+    }
+
+    /// Resolves credentials to an identity: from the cache, or by verifying them.
+    pub(super) async fn resolve(
+        &self,
+        credentials: Credentials<'_>,
+        connection: Option<&ConnectionCache>,
+        now: Timestamp,
+    ) -> Resolution {
+        match self.resolve_cached(credentials, connection, now) {
+            Some(found) => found,
+            None => self.verify(credentials.authorization, connection, now).await,
+        }
+    }
+
+    /// The fast path, which never waits. `None` on a cache miss.
+    pub(super) fn resolve_cached(
+        &self,
+        credentials: Credentials<'_>,
+        connection: Option<&ConnectionCache>,
+        now: Timestamp,
+    ) -> Option<Resolution> {
+        if let Some(caller) = credentials.preauthenticated {
+            return Some(self.check_preauthenticated(caller, now));
+        }
+        let authenticator = self.config.auth.authenticator.as_ref();
+        if let Some(value) = credentials_of(credentials.authorization, authenticator.is_some()) {
+            let epochs = self.epochs(value);
+            let entry = match connection.and_then(|connection| connection.get(value, epochs, now)) {
+                Some(entry) => entry,
+                None => {
+                    let entry = self.auth.cache.get(value, epochs, now)?;
+                    connection.into_iter().for_each(|connection| connection.put(&entry));
+                    entry
+                }
+            };
+            return Some(self.resolution_of(&entry));
+        }
+        let (Some(authenticator), Some(certificate)) = (authenticator, credentials.certificate) else {
+            return Some(Ok(None));
+        };
+        let find = || authenticator.certificate(certificate).map(Arc::new);
+        let caller = match connection {
+            Some(connection) => connection.certificate_caller(certificate, authenticator.epoch(), find),
+            None => find(),
+        };
+        Some(Ok(caller.map(|caller| Identity { caller, rate: None, is_from_cluster: false })))
+    }
+
+    /// Checks a pre-authenticated caller's key for revocation, which its transport may not have noticed.
+    fn check_preauthenticated(&self, caller: &Arc<Caller>, now: Timestamp) -> Resolution {
+        if !caller.key_id.is_empty()
+            && let Some(end) = key_invalidity(&self.service.access(), caller, now)
+        {
+            return Err(AuthError::Rejected(end));
+        }
+        Ok(Some(Identity { caller: Arc::clone(caller), rate: None, is_from_cluster: false }))
+    }
+
+    /// The current epochs of API keys and of the authenticator.
+    pub(super) fn all_epochs(&self) -> Epochs {
+        (self.service.access().epoch, self.authenticator_epoch())
+    }
+
+    /// The epochs that a cache entry for these credentials depends on. Tokens do not depend on API keys.
+    fn epochs(&self, value: &[u8]) -> Epochs {
+        (if bearer::is_key(value) { self.service.access().epoch } else { 0 }, self.authenticator_epoch())
+    }
+
+    fn authenticator_epoch(&self) -> u64 {
+        self.config.auth.authenticator.as_ref().map_or(0, |authenticator| authenticator.epoch())
+    }
+
+    fn resolution_of(&self, entry: &CacheEntry) -> Resolution {
+        match &entry.identity {
+            Err(reason) => Err(AuthError::Rejected(reason.clone())),
+            Ok(identity) if identity.is_from_cluster && !self.service.hears_of_access() => {
+                Err(AuthError::Unavailable(STALE_KEYS.into()))
+            }
+            Ok(identity) => Ok(Some(identity.clone())),
+        }
+    }
+
+    /// Verifies credentials after a cache miss, and caches the result.
+    async fn verify(
+        &self,
+        given: Option<&HeaderValue>,
+        connection: Option<&ConnectionCache>,
+        now: Timestamp,
+    ) -> Resolution {
+        let Some(value) = given else { return Ok(None) };
+        // Read the epochs first, so that a change during verification invalidates the entry.
+        let (value, epochs) = (value.as_bytes(), self.epochs(value.as_bytes()));
+        let found = match Bearer::of(value) {
+            Bearer::Key(text) => self.verify_api_key(text, now).await,
+            Bearer::Token(text) => self.verify_token(text, now).await,
+            Bearer::Other => Err(AuthError::Rejected("the authorization header is not \"Bearer TOKEN\"".into())),
+        };
+        let identity = match &found {
+            Ok(identity) => Ok(identity.clone()),
+            Err(AuthError::Rejected(reason)) => Err(reason.clone()),
+            Err(AuthError::Unavailable(_)) => return found.map(Some),
+        };
+        let entry = Arc::new(CacheEntry::new(value, epochs, now, identity));
+        self.auth.cache.put(&entry, now);
+        connection.into_iter().for_each(|connection| connection.put(&entry));
+        found.map(Some)
+    }
+
+    async fn verify_token(&self, text: &str, now: Timestamp) -> Result<Identity, AuthError> {
+        let Some(authenticator) = &self.config.auth.authenticator else {
+            return Err(AuthError::Rejected("no login system is set up, and this is no API key".into()));
+        };
+        let caller = Arc::new(authenticator.token(text, now).await?);
+        Ok(Identity { caller, rate: None, is_from_cluster: false })
+    }
+
+    async fn verify_api_key(&self, text: &str, now: Timestamp) -> Result<Identity, AuthError> {
+        let key =
+            ApiKey::parse(text).map_err(|problem| AuthError::Rejected(format!("the API key is damaged: {problem}")))?;
+        let mut found = self.look_up(&self.service.access(), &key, now);
+        if let Err(KeyError::Unknown(_)) = found {
+            // Bootstrap admin keys come from a file of this node and have no row in the cluster.
+            if self.config.auth.authenticator.is_some()
+                && let Ok(identity) = self.verify_token(text, now).await
+            {
+                return Ok(identity);
+            }
+            // The key may be too new for this replica, so ask the leader. The rate limit keeps key guessing from
+            // loading it.
+            if !self.auth.unknown_keys.take(now) {
+                return Err(AuthError::Unavailable("too many unknown API keys are tried".into()));
+            }
+            let newest =
+                self.service.newest_access().await.map_err(|error| AuthError::Unavailable(error.to_string()))?;
+            found = self.look_up(&newest, &key, now);
+        }
+        match found {
+            Err(KeyError::Invalidated(reason)) => Err(AuthError::Rejected(reason)),
+            _ if !self.service.hears_of_access() => Err(AuthError::Unavailable(STALE_KEYS.into())),
+            Err(KeyError::Unknown(reason)) => Err(AuthError::Rejected(reason)),
+            Ok(identity) => {
+                self.service.key_used(key.id());
+                Ok(identity)
+            }
+        }
+    }
+
+    fn look_up(&self, access: &Access, key: &ApiKey, now: Timestamp) -> Result<Identity, KeyError> {
+        let unknown = || KeyError::Unknown(format!("there is no API key with the id {}", key.id()));
+        let record = access.keys.get(key.id()).ok_or_else(unknown)?;
+        let caller = Arc::new(bearer::verify_key(key, record, now)?);
+        let rate = self.auth.key_limiter(key.id(), record.calls_per_second);
+        Ok(Identity { caller, rate, is_from_cluster: true })
+    }
+
+    /// Logs and audits a failed authentication. The client does not learn the reason.
+    fn reject(
+        &self,
+        service: &str,
+        method: &str,
+        request: &Request<Body>,
+        address: Option<SocketAddr>,
+        reason: &str,
+    ) -> Refusal {
+        let now = R::wall_clock();
+        if self.auth.logged.take(now) {
+            let from = address.map(|address| address.to_string()).unwrap_or_default();
+            tracing::warn!(component = "frontend", operation = method, from, reason, "a caller was refused");
+        }
+        if let Some(audit) = &self.config.auth.audit {
+            audit.record(&AuditEvent {
+                at: now,
+                caller: None,
+                address,
+                method,
+                kind: policy::kind_of(methods::needs(service, method).unwrap_or(Needs::Nothing), method),
+                namespace: named_namespace(request.headers()),
+                subject: "",
+                workflow_id: "",
+                run_id: "",
+                refusal: Some(reason),
+                failure: None,
+            });
+        }
+        Refusal::Unauthorized
+    }
+}
+
+/// The namespace in the request's header. It is available before decoding, and untrusted.
+pub(crate) fn named_namespace(headers: &HeaderMap) -> &str {
+    headers.get("temporal-namespace").and_then(|name| name.to_str().ok()).unwrap_or_default()
+}
+
+/// Why a request has no identity, for the log.
+fn why_anonymous(request: &Request<Body>) -> String {
+    if let Some(certificate) = request.extensions().get::<Arc<Certificate>>() {
+        return format!("no rule gives a role to the certificate of {}", certificate.common_name);
+    }
+    let has_token = request.headers().get(AUTHORIZATION).is_some_and(|value| !bearer::is_empty(value.as_bytes()));
+    if has_token { "a token, and no login system is set up that knows it" } else { "no credentials" }.into()
+}
+
+/// The `authorization` header, if this server can verify it. Without an identity provider, foreign tokens are ignored:
+/// many clients send one to every server.
+fn credentials_of(given: Option<&HeaderValue>, knows_tokens: bool) -> Option<&[u8]> {
+    let value = given?.as_bytes();
+    (bearer::is_key(value) || knows_tokens && !bearer::is_empty(value)).then_some(value)
+}

@@ -1,0 +1,126 @@
+//! Authorization: checks a decoded request against the caller's roles (RBAC) and the namespace's rate limit, and emits
+//! its audit event.
+
+use std::any::Any;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use http::Extensions;
+use mainstay_access::{Caller, CallerKind, Needs};
+use mainstay_api::Addressed;
+use mainstay_api::temporal::common::v1::Principal;
+use mainstay_api::temporal::enums::v1::ResourceExhaustedCause;
+use mainstay_engine::Error;
+use mainstay_node::Service;
+use mainstay_runtime::Runtime;
+
+use super::request::SavedCredentials;
+use super::{AuditEvent, Policy};
+use crate::log::About;
+use crate::status::{Answer, Refusal, status_of};
+use crate::workflow_service::Frontend;
+
+/// The caller and source address of a request, as authentication left them in its extensions.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct CallOrigin {
+    /// `None` for an anonymous call: authentication is off, or the method is public.
+    pub(crate) caller: Option<Arc<Caller>>,
+    /// Set only if there is an audit log.
+    pub(crate) address: Option<SocketAddr>,
+    /// Kept for long-running calls, which are reauthorized while they wait.
+    pub(super) saved: Option<Arc<SavedCredentials>>,
+}
+
+impl CallOrigin {
+    pub(crate) fn of(extensions: &Extensions) -> Self {
+        Self { caller: extensions.get().cloned(), address: extensions.get().copied(), saved: extensions.get().cloned() }
+    }
+}
+
+impl<R: Runtime, S: Service> Frontend<R, S> {
+    /// Authorizes a decoded request.
+    ///
+    /// # Errors
+    /// If the caller lacks a role, the rate limit is exceeded, or an administrative change could not be audited.
+    pub(crate) fn authorize<T: Addressed + Any>(
+        &self,
+        policy: &Policy,
+        origin: &CallOrigin,
+        request: &T,
+    ) -> Answer<()> {
+        if let Some(caller) = &origin.caller {
+            self.check(policy, caller, request)?;
+        }
+        let audit = self.config.auth.audit.as_ref().filter(|_| policy.is_administrative());
+        if let Some(write_error) = audit.and_then(|audit| audit.write_error()) {
+            return Err(Error::Unavailable(format!("nothing is changed that cannot be audited: {write_error}")).into());
+        }
+        let Some(rate) = self.auth.namespace_limiter(request.namespace()) else { return Ok(()) };
+        let nodes = self.service.living_nodes();
+        if rate.admits(policy.is_limited, nodes, R::wall_clock()) { Ok(()) } else { Err(rate_limit_exceeded()) }
+    }
+
+    /// The denial precedes any lookup whose result the caller would see, so a namespace in which it has no role is
+    /// indistinguishable from a missing one.
+    fn check<T: Addressed + Any>(&self, policy: &Policy, caller: &Caller, request: &T) -> Answer<()> {
+        let needs = policy.needs;
+        let denied = |namespace: &str| Err(Refusal::Denied(caller.explain_denial(policy.method, needs, namespace)));
+        let Needs::Namespace(any_of) = needs else {
+            return if caller.allows(needs, "") { Ok(()) } else { denied("") };
+        };
+        if caller.rights_in_cluster().intersects(any_of) {
+            return Ok(());
+        }
+        let any = self.each_target(request, |target| {
+            if caller.allows(needs, target.name) {
+                return Ok(());
+            }
+            // Resolving an id to a name would leak the name to a caller without a role there.
+            let is_known = !target.name.is_empty() && !caller.rights_in(target.name).is_none();
+            denied(if is_known { target.name } else { target.given })
+        })?;
+        // A request that names no namespace fails validation, which gives the better error.
+        if any || caller.allows_somewhere(needs) { Ok(()) } else { denied("") }
+    }
+
+    /// A frontend that records the caller as the principal of new history events. `None` for anonymous and read-only
+    /// calls.
+    pub(crate) fn with_principal(&self, policy: &Policy, origin: &CallOrigin) -> Option<Self> {
+        self.on_behalf_of(origin.caller.as_ref().filter(|_| policy.records_principal())?)
+    }
+
+    /// A frontend that acts on behalf of `caller`; `None` if the caller is anonymous.
+    pub(crate) fn on_behalf_of(&self, caller: &Caller) -> Option<Self> {
+        if caller.kind == CallerKind::Anonymous {
+            return None;
+        }
+        let principal = Principal { r#type: caller.kind.name().into(), name: caller.name.clone() };
+        Some(self.with_service(self.service.on_behalf_of(&principal)))
+    }
+
+    /// Emits the audit event of a finished call.
+    pub(crate) fn audit(&self, policy: &Policy, origin: &CallOrigin, about: &About, refusal: Option<&Refusal>) {
+        let Some(audit) = &self.config.auth.audit else { return };
+        let text = refusal.map(|refusal| status_of(refusal).message().to_owned());
+        let is_denied = matches!(refusal, Some(Refusal::Denied(_) | Refusal::Unauthorized));
+        audit.record(&AuditEvent {
+            at: R::wall_clock(),
+            caller: origin.caller.as_deref(),
+            address: origin.address,
+            method: policy.method,
+            kind: policy.kind,
+            namespace: about.namespace(),
+            subject: about.subject(),
+            workflow_id: about.workflow_id(),
+            run_id: about.run_id(),
+            refusal: text.as_deref().filter(|_| is_denied),
+            failure: text.as_deref().filter(|_| !is_denied),
+        });
+    }
+}
+
+/// The error for an exceeded rate limit. Clients back off and retry.
+pub(super) fn rate_limit_exceeded() -> Refusal {
+    let message = "namespace rate limit exceeded".to_owned();
+    Error::ResourceExhausted { cause: ResourceExhaustedCause::RpsLimit, message }.into()
+}

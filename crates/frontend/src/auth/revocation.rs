@@ -1,0 +1,85 @@
+//! Revocation of long-running calls: a long poll ends when its key is revoked, a rule removes its role, or its
+//! credentials expire.
+
+use std::future::pending;
+use std::time::Duration;
+
+use mainstay_access::AuthError;
+use mainstay_base::Timestamp;
+use mainstay_node::Service;
+use mainstay_runtime::{Runtime, select2};
+
+use super::cache::{Epochs, Identity};
+use super::request::{Credentials, span};
+use super::{CallOrigin, Policy};
+use crate::log::About;
+use crate::workflow_service::Frontend;
+
+/// Retry interval while authentication is unavailable.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// Delay after expiry, so that long polls return empty first instead of failing; see `request::valid_for`.
+const GRACE: Duration = Duration::from_secs(1);
+/// No call waits this long, so later expiry needs no timer.
+const WAIT_MAX: Duration = Duration::from_secs(3_600);
+
+/// The caller is no longer authorized for its call.
+struct Revocation;
+
+impl<R: Runtime, S: Service> Frontend<R, S> {
+    /// Resolves when the caller of a long-running read loses its authorization. Never resolves for calls that change
+    /// state.
+    pub(crate) async fn until_revoked(&self, policy: &Policy, origin: &CallOrigin, about: &About) {
+        let Some(saved) = &origin.saved else { return pending().await };
+        let (mut epochs, mut until) = (saved.epochs, saved.until);
+        loop {
+            self.until_changed(epochs, until).await;
+            epochs = self.all_epochs();
+            // Boxed: every call's future would otherwise have room for this rarely used one.
+            match Box::pin(self.reauthorize(saved.credentials(), policy, about)).await {
+                Ok(end) => until = end,
+                Err(Revocation) => return,
+            }
+        }
+    }
+
+    /// Waits until an epoch advances or the credentials expire.
+    async fn until_changed(&self, (of_keys, of_login): Epochs, until: Option<Timestamp>) {
+        let rules = async {
+            match &self.config.auth.authenticator {
+                Some(authenticator) => authenticator.changed_since(of_login).await,
+                None => pending().await,
+            }
+        };
+        let end = async {
+            match until.map(|until| span(R::wall_clock(), until)).filter(|left| *left < WAIT_MAX) {
+                Some(left) => R::sleep(left + GRACE).await,
+                None => pending().await,
+            }
+        };
+        let _first = select2(self.service.access_after(of_keys), select2(rules, end)).await;
+    }
+
+    /// Authenticates and authorizes again, and returns the new expiry, if any. Retries while authentication is
+    /// unavailable, so that an outage ends no call.
+    async fn reauthorize(
+        &self,
+        credentials: Credentials<'_>,
+        policy: &Policy,
+        about: &About,
+    ) -> Result<Option<Timestamp>, Revocation> {
+        loop {
+            let now = R::wall_clock();
+            match self.resolve(credentials, None, now).await {
+                Ok(Some(Identity { caller, .. })) => {
+                    let may = caller.allows(policy.needs, about.namespace());
+                    let is_good = caller.until.is_none_or(|until| now < until);
+                    return if may && is_good { Ok(caller.until) } else { Err(Revocation) };
+                }
+                // A certificate that no longer matches a rule counts as no credentials.
+                Ok(None) if !self.requires_auth() => return Ok(None),
+                Ok(None) | Err(AuthError::Rejected(_)) => return Err(Revocation),
+                Err(AuthError::Unavailable(_)) => R::sleep(RETRY_INTERVAL).await,
+            }
+        }
+    }
+}
