@@ -1,10 +1,11 @@
-//! Refuses requests that a page of another site makes through a user's browser.
+//! Protection against DNS rebinding and cross-site request forgery (CSRF).
 //!
 //! A browser can reach servers in its own network that the site's owner cannot. Two ways of attack are closed:
-//! - an unknown name in `Host`: an attacker can make a name of his own lead to this server (DNS rebinding), and then his page
-//!   counts as one of this server. That is impossible with IP addresses and `localhost`.
-//! - a request of another site's page that changes something: browsers send such a request without asking the server first only
-//!   if its body is a form or plain text. So a body must be declared as JSON, and `Origin`, if given, must be this server.
+//! - an unknown name in `Host`: an attacker can make a name of his own lead to this server (DNS rebinding), and then
+//!   his page counts as one of this server. That is impossible with IP addresses and `localhost`.
+//! - a request of another site's page that changes something: browsers send such a request without asking the server
+//!   first only if its body is a form or plain text. So a body must be declared as JSON, and `Origin`, if given, must
+//!   be this server.
 
 use http::header::{CONTENT_TYPE, HOST, ORIGIN};
 use http::{HeaderMap, Method, StatusCode, Uri};
@@ -14,7 +15,7 @@ use crate::problem::Problem;
 
 const SEC_FETCH_SITE: &str = "sec-fetch-site";
 
-/// The rules of one server.
+/// The host allowlist of one server.
 #[derive(Clone, Debug)]
 pub(crate) struct Guard {
     /// In lower case.
@@ -29,8 +30,8 @@ impl Guard {
     /// Checks the head of a request, before its body is read.
     ///
     /// # Errors
-    /// If the request must not be answered.
-    pub(crate) fn admit(&self, method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<(), Problem> {
+    /// If the host is not allowed, or the request is a cross-origin write.
+    pub(crate) fn check(&self, method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<(), Problem> {
         let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or("?"));
         let authority = uri.authority().map(|authority| authority.as_str()).or_else(|| text(HOST.as_str()));
         // Browsers always send it; only very old clients do not.
@@ -118,7 +119,7 @@ mod tests {
         let allowed: Vec<String> = allowed.iter().map(ToString::to_string).collect();
         let map =
             headers.iter().map(|(name, value)| (name.parse().unwrap(), HeaderValue::from_static(value))).collect();
-        Guard::new(&allowed).admit(&method, &Uri::from_static("/"), &map).is_ok()
+        Guard::new(&allowed).check(&method, &Uri::from_static("/"), &map).is_ok()
     }
 
     #[test]

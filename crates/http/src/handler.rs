@@ -133,7 +133,7 @@ impl<B: Backend> Handler<B> {
         T::Error: std::error::Error + Send + Sync + 'static,
     {
         let (head, body) = request.into_parts();
-        self.shared.guard.admit(&head.method, &head.uri, &head.headers)?;
+        self.shared.guard.check(&head.method, &head.uri, &head.headers)?;
         let backend = OnBehalf::new(self.backend.clone(), &head.extensions);
         let path = head.uri.path();
         let verb = if head.method == Method::HEAD { Method::GET } else { head.method };

@@ -1,11 +1,13 @@
 //! The HTTP/JSON API: Temporal's services for whoever has no gRPC.
 //!
-//! It transcodes. A request that matches a route of `routes.txt` becomes a message by its descriptor, goes through the same router
-//! as every gRPC call (no socket between), and the answer becomes JSON. So validation, limits, deadlines and metrics are those of
-//! [`mainstay_frontend`], and this crate knows no RPC by name but one: the history that can be downloaded as a stream.
+//! It transcodes. A request that matches a route of `routes.txt` becomes a message by its descriptor, goes through the
+//! same router as every gRPC call (no socket between), and the answer becomes JSON. So validation, limits, deadlines
+//! and metrics are those of [`mainstay_frontend`], and this crate knows no RPC by name but one: the history that can be
+//! downloaded as a stream.
 //!
-//! A request passes `serve` (connection), `guard` (who may ask from where), `handler` (what is asked), `routes` and `query` (path to
-//! message), `json` (text to message and back), `call` (the services), and `problem` when something is refused.
+//! A request passes `serve` (connection), `guard` (host allowlist and CSRF checks), `handler` (what is asked), `routes`
+//! and `query` (path to message), `json` (text to message and back), `call` (the services), and `problem` when
+//! something is refused.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -38,8 +40,8 @@ pub const BODY_SIZE_MAX: usize = 4 << 20;
 /// What can be set.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Names besides IP addresses and `localhost` by which browsers and clients may call the server; `*` stands for any text.
-    /// Another name in a request's `Host` may be an attacker's that was made to lead here (DNS rebinding).
+    /// Names besides IP addresses and `localhost` by which browsers and clients may call the server; `*` stands for any
+    /// text. Another name in a request's `Host` may be an attacker's that was made to lead here (DNS rebinding).
     pub allowed_hosts: Vec<String>,
     /// How long open requests may take after the stop signal.
     pub shutdown_timeout: Duration,

@@ -11,7 +11,7 @@ use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -22,6 +22,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
+use mainstay_base::sync::lock;
 use mainstay_tls::{Port, Stream};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, watch};
@@ -167,7 +168,7 @@ async fn converse<F, A, T>(
         biased;
         () = asked(&mut stopped) => return,
         () = presence.over(REST_MAX) => return,
-        shaken = stream.shake() => if shaken.is_err() { return },
+        shaken = stream.handshake() => if shaken.is_err() { return },
     }
     let certificate = stream.certificate();
     let mut builder = Builder::new(TokioExecutor::new());
@@ -218,10 +219,6 @@ struct Resting(Mutex<Rests>);
 struct Rests {
     last: u64,
     by_age: BTreeMap<u64, Arc<Notify>>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Resting {

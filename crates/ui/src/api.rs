@@ -15,9 +15,9 @@ use mainstay_api::temporal::workflowservice::v1::workflow_service_client::Workfl
 use tonic::Status;
 use tonic::body::Body;
 
-use crate::door::Door;
-use crate::guest;
+use crate::auth::AuthBackend;
 use crate::problem::Problem;
+use crate::user;
 
 /// A page that waits longer than this says so. Queries and updates depend on workers.
 const WITHIN: Duration = Duration::from_secs(12);
@@ -37,8 +37,8 @@ pub trait Server: Send + Sync + 'static {
     /// Answers one call. Dropping the future cancels it.
     fn call(&self, request: Call) -> Answer;
 
-    /// What knows who may open pages. Without it everybody may.
-    fn door(&self) -> Option<&dyn Door> {
+    /// The backend for logins. Without one, the pages are open to everyone.
+    fn auth(&self) -> Option<&dyn AuthBackend> {
         None
     }
 }
@@ -53,14 +53,14 @@ impl Api {
         Self { channel: Channel(server) }
     }
 
-    /// What knows who may open pages, if visitors must say who they are.
-    pub fn door(&self) -> Option<&dyn Door> {
-        self.channel.0.door().filter(|door| door.asks())
+    /// The auth backend, if authentication is required.
+    pub fn auth(&self) -> Option<&dyn AuthBackend> {
+        self.channel.0.auth().filter(|auth| auth.requires_auth())
     }
 
-    /// Whether other machines can reach the server, and nobody is asked.
-    pub fn is_open_to_others(&self) -> bool {
-        self.channel.0.door().is_some_and(|door| !door.asks() && door.is_reachable())
+    /// Whether other machines can reach the server while authentication is off.
+    pub fn is_exposed(&self) -> bool {
+        self.channel.0.auth().is_some_and(|auth| !auth.requires_auth() && auth.is_reachable())
     }
 
     pub fn workflows(&self) -> WorkflowServiceClient<Channel> {
@@ -101,8 +101,8 @@ impl tower_service::Service<Request<Body>> for Channel {
         let headers = request.headers_mut();
         headers.insert("client-name", CLIENT_NAME);
         headers.entry("grpc-timeout").or_insert(GRPC_TIMEOUT);
-        // Nobody outside can set an extension, so the server believes it.
-        if let Some(caller) = guest::caller() {
+        // Clients cannot set extensions, so the frontend trusts this caller.
+        if let Some(caller) = user::caller() {
             request.extensions_mut().insert::<Arc<Caller>>(caller);
         }
         let answer = self.0.call(request);

@@ -1,8 +1,8 @@
-//! What is refused before any page is made, and what every answer says to the browser.
+//! Security middleware: host allowlist, authentication, CSRF protection and security headers.
 //!
-//! A server on a developer's machine is reachable by every page that the developer opens. So the host must be one that is meant (else
-//! a foreign name that resolves to 127.0.0.1 would make foreign scripts ours), a form must come from our own page (`Origin`), and
-//! it must repeat a secret that only our pages can read.
+//! Every page that a developer opens can send requests to a server on that machine. So the host must be allowed
+//! (against DNS rebinding), a form must come from our own origin, and it must repeat a CSRF token that only our pages
+//! can read.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -17,67 +17,67 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method};
 use axum::middleware::Next;
 use axum::response::Response;
 
-use crate::guest::{self, Guest};
+use crate::context::{self, CSRF_COOKIE, CsrfToken, RequestContext};
 use crate::pages::login;
 use crate::problem::{self, Problem};
-use crate::visitor::{self, SECRET_COOKIE, Secret, Visitor};
+use crate::user::{self, User};
 use crate::{Ui, sessions};
 
 /// Largest form: a signal's input and a little more.
 const FORM_MAX_BYTES: usize = 4 << 20;
-/// The form field that repeats the secret.
-pub const SECRET_FIELD: &str = "csrf";
+/// The form field with the CSRF token.
+pub const CSRF_FIELD: &str = "csrf";
 
-/// The host and port under which a browser reached the pages, once it was found to be one of ours.
+/// The request's host and port, after the allowlist check.
 #[derive(Clone, Debug)]
 pub struct Host(pub String);
 
-/// Lets a request in, or says why not.
-pub async fn admit(State(ui): State<Arc<Ui>>, request: Request, next: Next) -> Response {
-    let codec = visitor::codec(request.headers(), &ui.config.codec_endpoint);
+/// The middleware around every route.
+pub async fn check(State(ui): State<Arc<Ui>>, request: Request, next: Next) -> Response {
+    let codec = context::codec(request.headers(), &ui.config.codec_endpoint);
     let host = host(&request).unwrap_or_default();
-    // An answer to an unknown host has neither names nor links.
+    // The response to an unknown host reveals no names or links.
     let mut response = match is_allowed(&host, &ui.config.hosts) {
-        true => enter(&ui, request, host, next).await.unwrap_or_else(Problem::bare),
+        true => authenticate(&ui, request, host, next).await.unwrap_or_else(Problem::bare),
         false => Problem::host(&host).bare(),
     };
-    protect(response.headers_mut(), &codec);
+    set_security_headers(response.headers_mut(), &codec);
     response
 }
 
-/// Finds out who it is. Who must log in first is led there.
-async fn enter(ui: &Arc<Ui>, request: Request, host: String, next: Next) -> Result<Response, Problem> {
+/// Authenticates the user and checks forms. Anonymous users are redirected to the login page if one is required.
+async fn authenticate(ui: &Arc<Ui>, request: Request, host: String, next: Next) -> Result<Response, Problem> {
     let (mut parts, body) = request.into_parts();
-    let guest = match Guest::find(ui, &parts, &host).await {
-        Ok(guest) => guest.map(Arc::new),
+    let user = match User::authenticate(ui, &parts, &host).await {
+        Ok(user) => user.map(Arc::new),
         Err(problem) => {
-            return Ok(problem::page(ui, &Visitor::of(ui, &parts.headers, &parts.extensions), &problem, ""));
+            return Ok(problem::page(ui, &RequestContext::of(ui, &parts.headers, &parts.extensions), &problem, ""));
         }
     };
-    if guest.is_none() && ui.api.door().is_some() && !login::is_open(ui, parts.uri.path()) {
-        return Ok(login::lead(ui, &parts, &host));
+    if user.is_none() && ui.api.auth().is_some() && !login::is_public(ui, parts.uri.path()) {
+        return Ok(login::redirect_to_login(ui, &parts, &host));
     }
-    let known = guest.as_ref().and_then(|guest| guest.form_secret()).or_else(|| Secret::of(&parts.headers));
+    let known = user.as_ref().and_then(|user| user.csrf_token()).or_else(|| CsrfToken::of(&parts.headers));
     let body = match parts.method {
         Method::GET | Method::HEAD => body,
-        Method::POST => own_form(&parts.headers, body, &host, known.as_ref()).await?,
+        Method::POST => check_csrf(&parts.headers, body, &host, known.as_ref()).await?,
         _ => return Err(Problem::method()),
     };
-    let secret = known.clone().or_else(Secret::random).unwrap_or_default();
-    parts.extensions.insert(secret.clone());
+    let csrf_token = known.clone().or_else(CsrfToken::random).unwrap_or_default();
+    parts.extensions.insert(csrf_token.clone());
     parts.extensions.insert(Host(host.clone()));
-    guest.iter().for_each(|guest| drop(parts.extensions.insert(guest.clone())));
+    user.iter().for_each(|user| drop(parts.extensions.insert(user.clone())));
     let answer = next.run(Request::from_parts(parts, body));
-    let mut response = guest::on_behalf_of(guest.clone(), answer).await;
+    let mut response = user::on_behalf_of(user.clone(), answer).await;
     if known.is_none() {
         let path = if ui.config.public_path.is_empty() { "/" } else { &ui.config.public_path };
-        let cookie = format!("{SECRET_COOKIE}={}; Path={path}; HttpOnly; SameSite=Strict", secret.0);
+        let cookie = format!("{CSRF_COOKIE}={}; Path={path}; HttpOnly; SameSite=Strict", csrf_token.0);
         if let Ok(cookie) = cookie.parse() {
             response.headers_mut().append(SET_COOKIE, cookie);
         }
     }
-    if let (Some(guest), Some(door)) = (guest.filter(|guest| guest.logged_in), ui.api.door()) {
-        sessions::renew(door, response.headers_mut(), &host, &guest.session);
+    if let (Some(user), Some(auth)) = (user.filter(|user| user.logged_in), ui.api.auth()) {
+        sessions::renew(auth, response.headers_mut(), &host, &user.session);
     }
     Ok(response)
 }
@@ -88,7 +88,8 @@ fn host(request: &Request) -> Option<String> {
     named.or_else(|| request.uri().authority().map(|authority| authority.as_str().to_ascii_lowercase()))
 }
 
-/// Whether a host is this server. IP addresses are, since no other site can claim one; of names only those that were configured.
+/// Whether a host is this server. IP addresses are, since no other site can claim one; of names only those that were
+/// configured.
 fn is_allowed(host: &str, names: &[String]) -> bool {
     let name = match host.strip_prefix('[') {
         Some(rest) => rest.split(']').next().unwrap_or_default(),
@@ -98,14 +99,14 @@ fn is_allowed(host: &str, names: &[String]) -> bool {
     local || name.parse::<IpAddr>().is_ok() || names.iter().any(|known| known.eq_ignore_ascii_case(name))
 }
 
-/// A form that our own page sent: by its origin, and by its secret.
-async fn own_form(headers: &HeaderMap, body: Body, host: &str, known: Option<&Secret>) -> Result<Body, Problem> {
+/// CSRF check of a form, by its origin and its token.
+async fn check_csrf(headers: &HeaderMap, body: Body, host: &str, known: Option<&CsrfToken>) -> Result<Body, Problem> {
     if !is_own_origin(headers, host) {
         return Err(Problem::foreign_form());
     }
     let body = to_bytes(body, FORM_MAX_BYTES).await.map_err(|_| Problem::form_too_large(FORM_MAX_BYTES))?;
-    match (known, field(&body, SECRET_FIELD)) {
-        (Some(known), Some(repeated)) if equal(known.0.as_bytes(), repeated) => Ok(Body::from(body)),
+    match (known, field(&body, CSRF_FIELD)) {
+        (Some(known), Some(repeated)) if constant_time_eq(known.0.as_bytes(), repeated) => Ok(Body::from(body)),
         _ => Err(Problem::stale_form()),
     }
 }
@@ -122,13 +123,14 @@ fn field<'a>(form: &'a [u8], name: &str) -> Option<&'a [u8]> {
     form.split(|byte| *byte == b'&').find_map(|pair| pair.strip_prefix(name.as_bytes())?.strip_prefix(b"="))
 }
 
-/// Compares in constant time, so that the time tells nothing of the secret.
-fn equal(one: &[u8], other: &[u8]) -> bool {
+/// Constant-time comparison, against timing attacks.
+fn constant_time_eq(one: &[u8], other: &[u8]) -> bool {
     one.len() == other.len() && one.iter().zip(other).fold(0, |differ, (a, b)| differ | (a ^ b)) == 0
 }
 
-/// Allows scripts and styles only from this server, connections only to it and the codec server, and no frame around the pages.
-fn protect(headers: &mut HeaderMap, codec: &str) {
+/// Sets the Content Security Policy and related headers: scripts and styles only from this server, connections only to
+/// it and the codec server, and no framing.
+fn set_security_headers(headers: &mut HeaderMap, codec: &str) {
     let policy = format!(
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self' {codec}; \
          form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
@@ -184,9 +186,9 @@ mod tests {
     }
 
     #[test]
-    fn the_secret_is_found_in_a_form() {
-        assert_eq!(field(b"a=b&csrf=xyz&c=d", SECRET_FIELD), Some(&b"xyz"[..]));
-        assert_eq!(field(b"xcsrf=1", SECRET_FIELD), None);
-        assert!(equal(b"ab", b"ab") && !equal(b"ab", b"ac") && !equal(b"ab", b"abc"));
+    fn the_csrf_token_is_found_in_a_form() {
+        assert_eq!(field(b"a=b&csrf=xyz&c=d", CSRF_FIELD), Some(&b"xyz"[..]));
+        assert_eq!(field(b"xcsrf=1", CSRF_FIELD), None);
+        assert!(constant_time_eq(b"ab", b"ab") && !constant_time_eq(b"ab", b"ac") && !constant_time_eq(b"ab", b"abc"));
     }
 }

@@ -1,22 +1,23 @@
 //! The web interface in the binary: pages for people, made on the server.
 //!
-//! It knows HTML, what a browser may be trusted with, and how to draw a history. It knows no state and no rule of the server: it is
-//! a client of Temporal's gRPC services, like any SDK, only that its calls do not leave the process ([`Server`]). So validation,
-//! limits and error texts are those of the API.
+//! It knows HTML, what a browser may be trusted with, and how to draw a history. It knows no state and no rule of the
+//! server: it is a client of Temporal's gRPC services, like any SDK, only that its calls do not leave the process
+//! ([`Server`]). So validation, limits and error texts are those of the API.
 //!
-//! A request passes `guard` (which host, who it is, which origin, the form's secret), a page in `pages` (asks `api`, answers markup),
-//! and `shell` (what every page has around it). A failure is a `problem::Problem` and becomes a page, too. Lists, forms and
-//! links work without scripts; the modules in `assets/` add live updates, keys, relative times and codec servers.
+//! A request passes `guard` (host allowlist, authentication, CSRF checks), a page in `pages` (asks `api`, answers
+//! markup), and `shell` (what every page has around it). A failure is a `problem::Problem` and becomes a page, too.
+//! Lists, forms and links work without scripts; the modules in `assets/` add live updates, keys, relative times and
+//! codec servers.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod api;
 mod assets;
-mod door;
+mod auth;
+mod context;
 mod events;
 mod format;
 mod guard;
-mod guest;
 mod json;
 mod link;
 mod live;
@@ -28,7 +29,7 @@ mod rights;
 mod sessions;
 mod shell;
 mod timeline;
-mod visitor;
+mod user;
 
 use std::future::Future;
 use std::pin::Pin;
@@ -42,7 +43,7 @@ use bytes::Bytes;
 use tower_service::Service;
 
 pub use api::{Answer, Call, Server};
-pub use door::{Door, Stored};
+pub use auth::{AuthBackend, StoreFuture};
 
 use api::Api;
 
@@ -97,6 +98,6 @@ pub fn router(server: Arc<dyn Server>, config: Config) -> Router {
         if base.is_empty() { routes } else { Router::new().nest(&base, routes).fallback(problem::no_such_page) };
     routes
         .layer(from_fn_with_state(ui.clone(), problem::as_page))
-        .layer(from_fn_with_state(ui.clone(), guard::admit))
+        .layer(from_fn_with_state(ui.clone(), guard::check))
         .with_state(ui)
 }

@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::guest;
+use crate::user;
 
 /// How often the server checks a page that is open in a browser for changes.
 const LOOK_EVERY: Duration = Duration::from_millis(700);
@@ -53,9 +53,9 @@ where
 {
     let (tell, told) = mpsc::channel::<()>(1);
     let mut last = u64::from_str_radix(&seen.seen, 16).ok();
-    tokio::spawn(guest::kept(async move {
+    tokio::spawn(user::inherit(async move {
         let until = tokio::time::Instant::now() + STREAM_MAX;
-        while tokio::time::Instant::now() < until && !guest::is_gone() {
+        while tokio::time::Instant::now() < until && !user::is_session_over() {
             let now = look().await;
             if now.is_some() && now != last {
                 last = now;

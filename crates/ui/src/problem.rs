@@ -11,11 +11,11 @@ use maud::{DOCTYPE, Markup, html};
 use tonic::{Code, Status};
 
 use crate::Ui;
+use crate::context::RequestContext;
 use crate::guard::Host;
 use crate::link::parameters;
 use crate::pages::login;
 use crate::shell::{Section, Shell};
-use crate::visitor::Visitor;
 
 /// A failure, as people read it.
 #[derive(Clone, Debug, PartialEq)]
@@ -36,12 +36,12 @@ impl Problem {
         Self { status, title, message: message.into(), advice, code: None }
     }
 
-    /// Somebody whom nobody knows.
-    pub fn unknown(message: impl Into<String>) -> Self {
+    /// Authentication is missing or has failed.
+    pub fn unauthenticated(message: impl Into<String>) -> Self {
         Self::new(StatusCode::UNAUTHORIZED, "Log in", message, "")
     }
 
-    /// A form that came after the end of its session.
+    /// A form was submitted after its session ended.
     pub fn logged_out() -> Self {
         let message = "You are not logged in, or not any more.";
         Self::new(
@@ -52,13 +52,13 @@ impl Problem {
         )
     }
 
-    /// What cannot be decided at this moment.
-    pub fn not_now(message: impl Into<String>) -> Self {
+    /// A transient failure.
+    pub fn unavailable(message: impl Into<String>) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "Not available", message, "Try again in a moment.")
     }
 
     pub fn no_randomness() -> Self {
-        Self::not_now("The system has no random numbers to give.")
+        Self::unavailable("The system has no random numbers to give.")
     }
 
     pub fn host(host: &str) -> Self {
@@ -165,7 +165,7 @@ impl From<Status> for Problem {
     }
 }
 
-/// The page is made by [`as_page`], which knows who asked.
+/// [`as_page`] renders the page, since it has the request context.
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         let mut response = self.status.into_response();
@@ -174,21 +174,22 @@ impl IntoResponse for Problem {
     }
 }
 
-/// Gives a failure the looks of a page. What the router itself refuses (a path that does not decode) becomes one as well.
-pub async fn as_page(State(ui): State<Arc<Ui>>, visitor: Visitor, request: Request, next: Next) -> Response {
+/// Gives a failure the looks of a page. What the router itself refuses (a path that does not decode) becomes one as
+/// well.
+pub async fn as_page(State(ui): State<Arc<Ui>>, context: RequestContext, request: Request, next: Next) -> Response {
     let host = request.extensions().get::<Host>().map(|host| host.0.clone()).unwrap_or_default();
     let at = login::place(request.method(), request.uri(), request.headers(), &host);
     let response = next.run(request).await;
     let problem = response.extensions().get::<Problem>().cloned();
     let refused = || response.status().is_client_error() && !response.headers().contains_key("x-mainstay-page");
     match problem.or_else(|| refused().then(|| Problem::invalid("The address or the form is not complete."))) {
-        Some(problem) => page(&ui, &visitor, &problem, &at),
+        Some(problem) => page(&ui, &context, &problem, &at),
         None => response,
     }
 }
 
 /// The page of a failure. `at` is what was asked for.
-pub fn page(ui: &Ui, visitor: &Visitor, problem: &Problem, at: &str) -> Response {
+pub fn page(ui: &Ui, context: &RequestContext, problem: &Problem, at: &str) -> Response {
     let home = &ui.config.public_path;
     let is_refusal = matches!(problem.code, Some(Code::PermissionDenied | Code::Unauthenticated));
     let log_in = format!("{home}/login{}", parameters(&[("to", at)]));
@@ -197,20 +198,20 @@ pub fn page(ui: &Ui, visitor: &Visitor, problem: &Problem, at: &str) -> Response
             h1 { (problem.title) }
             p.mono { (problem.message) }
             @if !problem.advice.is_empty() { p.muted { (problem.advice) } }
-            @if let Some(caller) = visitor.caller.as_ref().filter(|_| is_refusal) { (who(&visitor.name, caller)) }
+            @if let Some(caller) = context.caller.as_ref().filter(|_| is_refusal) { (who(&context.name, caller)) }
             p.links {
-                @if visitor.is_stranger { a.button href=(log_in) { "Log in" } } @else { a href={ (home) "/" } { "Recent workflows" } }
-                @if is_refusal && visitor.caller.is_some() { a href=(log_in) { "Log in as somebody else" } }
+                @if context.needs_login { a.button href=(log_in) { "Log in" } } @else { a href={ (home) "/" } { "Recent workflows" } }
+                @if is_refusal && context.caller.is_some() { a href=(log_in) { "Log in as somebody else" } }
             }
         }
     };
     let shell = Shell { section: Section::None, namespace: None, title: problem.title, events: None };
-    let mut page = shell.page(ui, visitor, &[], &body);
+    let mut page = shell.page(ui, context, &[], &body);
     *page.status_mut() = problem.status;
     page
 }
 
-/// Who was refused, and with which roles.
+/// The denied user's name and roles.
 fn who(name: &str, caller: &Caller) -> Markup {
     html! {
         p.muted {

@@ -1,18 +1,18 @@
-//! What a visitor may do, as pages show it: a button that would be refused is grey and says which role it needs.
+//! Permission-aware controls: a button whose action would be denied is disabled and names the role that it needs.
 
 use mainstay_access::{Caller, Needs, Rights, methods};
 use maud::{Markup, html};
 
-use crate::visitor::Visitor;
+use crate::context::RequestContext;
 
 /// Methods have different names in all services.
 const SERVICES: [&str; 3] = ["WorkflowService", "OperatorService", "AdminService"];
 
-/// What is missing for something that a visitor may not do, in words: `needs the role write in billing`.
+/// The missing role, if any, as text: `needs the role write in billing`.
 pub type Lack = Option<String>;
 
-impl Visitor {
-    /// What it lacks to call a method. The namespace is empty for calls about the cluster.
+impl RequestContext {
+    /// The role that the user lacks for a method. The namespace is empty for cluster-wide methods.
     pub fn lacks(&self, method: &str, namespace: &str) -> Lack {
         let caller = self.caller.as_deref()?;
         let needs = SERVICES.iter().find_map(|service| methods::needs(service, method))?;
@@ -30,7 +30,7 @@ fn words(needs: Needs, namespace: &str) -> String {
     }
 }
 
-/// A sentence under buttons of which some are grey. It says what phones and screen readers do not get from a button's title.
+/// A note below disabled buttons. Phones and screen readers do not show a button's tooltip.
 pub fn note(lacks: &[Lack]) -> Markup {
     let mut missing: Vec<&str> = lacks.iter().filter_map(|lack| lack.as_deref()).collect();
     missing.sort_unstable();
@@ -40,7 +40,7 @@ pub fn note(lacks: &[Lack]) -> Markup {
     }
 }
 
-/// A link that looks like a button. It is grey and leads nowhere if something is lacking.
+/// A link styled as a button, or a disabled button if a role is missing.
 pub fn button(lack: &Lack, href: &str, class: &str, words: &Markup) -> Markup {
     html! {
         @match lack {
@@ -50,7 +50,7 @@ pub fn button(lack: &Lack, href: &str, class: &str, words: &Markup) -> Markup {
     }
 }
 
-/// The role of a visitor, as shown beside the name.
+/// The user's roles, as shown beside the name.
 pub fn roles(caller: &Caller) -> String {
     let grants: Vec<String> = caller.grants.iter().map(ToString::to_string).collect();
     if grants.is_empty() { "no role".into() } else { grants.join(", ") }
@@ -65,16 +65,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_visitor_hears_which_role_is_missing() {
+    fn the_missing_role_is_named() {
         let grants = vec!["billing:read".parse().unwrap()];
         let caller = Caller { grants, ..Caller::admin(CallerKind::Key, "ada") };
-        let ada = Visitor { caller: Some(Arc::new(caller)), ..Visitor::default() };
+        let ada = RequestContext { caller: Some(Arc::new(caller)), ..RequestContext::default() };
         assert_eq!(ada.lacks("ListWorkflowExecutions", "billing"), None);
         let write = ada.lacks("TerminateWorkflowExecution", "billing");
         assert_eq!(write.as_deref(), Some("needs the role write in billing"));
         assert_eq!(ada.lacks("ChangeMember", "").as_deref(), Some("needs the role admin in the cluster"));
         assert_eq!(ada.lacks("ListWorkflowExecutions", "other").as_deref(), Some("needs the role read in other"));
-        assert_eq!(Visitor::default().lacks("ChangeMember", ""), None, "nobody is asked");
+        assert_eq!(RequestContext::default().lacks("ChangeMember", ""), None, "nobody is asked");
         let note = note(&[write.clone(), None, write]).into_string();
         assert_eq!(note, "<p class=\"lack\">Grey: needs the role write in billing.</p>");
     }

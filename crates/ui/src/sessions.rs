@@ -1,6 +1,7 @@
-//! Cookies that say who is logged in, and the secrets that seal them.
+//! Session cookies, and rotation of the secrets that encrypt them.
 //!
-//! A secret lies in the record that all nodes share, and seals for a day. Whoever needs one and finds none that is new enough makes it.
+//! The secrets are in the cluster's access settings, and each encrypts for a day. The first node that needs a newer one
+//! creates it.
 
 use axum::http::header::SET_COOKIE;
 use axum::http::{HeaderMap, HeaderValue};
@@ -11,48 +12,49 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::{Duration, sleep};
 
-use crate::door::Door;
-use crate::guest::now;
+use crate::auth::AuthBackend;
+use crate::context::cookie;
 use crate::problem::Problem;
-use crate::visitor::cookie;
+use crate::user::now;
 
-/// The secret that seals, and yesterday's.
+/// The current secret and the previous one.
 const SECRETS: usize = 2;
-/// Other nodes may make a secret at the same moment; then theirs is taken as soon as it is heard of.
+/// Another node may rotate the secret at the same time; a retry then uses that one.
 const TRIES: usize = 4;
 const PAUSE: Duration = Duration::from_millis(100);
-/// What browsers keep of one cookie, with its name and attributes: 4,096 bytes.
+/// Browsers limit a cookie to 4,096 bytes, including its name and attributes.
 const COOKIE_MAX_BYTES: usize = 3_900;
 
-/// The cookie of whoever is logged in.
+/// The session cookie.
 const SESSION: &str = "session";
 
-/// The name of a cookie. Browsers share cookies among all ports of a host, where other servers may be ours as well; so it has the port.
-pub fn name(door: &dyn Door, host: &str, what: &str) -> String {
-    let prefix = if door.is_encrypted() { "__Host-" } else { "" };
+/// The name of a cookie. It includes the port, because browsers share cookies among all ports of a host, where other
+/// nodes may run.
+pub fn name(auth: &dyn AuthBackend, host: &str, what: &str) -> String {
+    let prefix = if auth.is_encrypted() { "__Host-" } else { "" };
     let port = host.rsplit(':').next().filter(|port| host.len() > port.len() && port.parse::<u16>().is_ok());
     port.map_or_else(|| format!("{prefix}mainstay-{what}"), |port| format!("{prefix}mainstay-{what}-{port}"))
 }
 
-/// Has the browser keep a cookie until it is closed, or for some seconds; 0 ends it.
-pub fn set(door: &dyn Door, headers: &mut HeaderMap, name: &str, value: &str, seconds: Option<i64>) {
-    let secure = if door.is_encrypted() { "; Secure" } else { "" };
+/// Sets a cookie until the browser closes, or for `seconds`; 0 deletes it.
+pub fn set(auth: &dyn AuthBackend, headers: &mut HeaderMap, name: &str, value: &str, seconds: Option<i64>) {
+    let secure = if auth.is_encrypted() { "; Secure" } else { "" };
     let age = seconds.map(|seconds| format!("; Max-Age={seconds}")).unwrap_or_default();
-    // `Strict` would be missing on the way back from a login system.
+    // A `Strict` cookie would not be sent on the redirect back from the identity provider.
     let cookie = format!("{name}={value}; Path=/; HttpOnly; SameSite=Lax{secure}{age}");
     headers.extend(HeaderValue::try_from(cookie).ok().map(|cookie| (SET_COOKIE, cookie)));
 }
 
-/// Opens what this server, or another node, gave the browser to keep.
-pub fn unseal<T: DeserializeOwned>(door: &dyn Door, purpose: Purpose, text: &str) -> Option<T> {
-    let (now, secrets) = (now(), door.settings().session_secrets);
+/// Decrypts a cookie that any node of the cluster sealed.
+pub fn unseal<T: DeserializeOwned>(auth: &dyn AuthBackend, purpose: Purpose, text: &str) -> Option<T> {
+    let (now, secrets) = (now(), auth.settings().session_secrets);
     let secrets = secrets.iter().filter(|secret| may_open(Timestamp::from_nanos(secret.since_ns), now));
     secrets.into_iter().find_map(|secret| open(&secret.secret, purpose, text))
 }
 
-/// Seals something for the browser to keep.
-pub async fn sealed(door: &dyn Door, purpose: Purpose, content: &impl Serialize) -> Result<String, Problem> {
-    let text = seal(&secret(door).await?, purpose, content).ok_or_else(Problem::no_randomness)?;
+/// Encrypts a cookie's value.
+pub async fn sealed(auth: &dyn AuthBackend, purpose: Purpose, content: &impl Serialize) -> Result<String, Problem> {
+    let text = seal(&secret(auth).await?, purpose, content).ok_or_else(Problem::no_randomness)?;
     if text.len() > COOKIE_MAX_BYTES {
         return Err(Problem::invalid(
             "You have more roles than a browser can keep. Grants with * say the same in less.",
@@ -61,10 +63,10 @@ pub async fn sealed(door: &dyn Door, purpose: Purpose, content: &impl Serialize)
     Ok(text)
 }
 
-async fn secret(door: &dyn Door) -> Result<Vec<u8>, Problem> {
+async fn secret(auth: &dyn AuthBackend) -> Result<Vec<u8>, Problem> {
     let mut failure = String::new();
     for _ in 0..TRIES {
-        let (now, mut settings) = (now(), door.settings());
+        let (now, mut settings) = (now(), auth.settings());
         let newest = settings.session_secrets.first();
         if let Some(newest) = newest.filter(|newest| may_seal(Timestamp::from_nanos(newest.since_ns), now)) {
             return Ok(newest.secret.to_vec());
@@ -72,39 +74,44 @@ async fn secret(door: &dyn Door) -> Result<Vec<u8>, Problem> {
         let secret = new_secret().ok_or_else(Problem::no_randomness)?.to_vec().into();
         settings.session_secrets.insert(0, SessionSecret { secret, since_ns: now.as_nanos() });
         settings.session_secrets.truncate(SECRETS);
-        if let Err(problem) = door.store(settings).await {
+        if let Err(problem) = auth.store(settings).await {
             failure = problem;
             sleep(PAUSE).await;
         }
     }
-    Err(Problem::not_now(format!("Nobody can log in now, since the cluster does not store a secret: {failure}")))
+    Err(Problem::unavailable(format!("Nobody can log in now, since the cluster does not store a secret: {failure}")))
 }
 
-/// The session that a browser shows. Whether it still counts is another question.
-pub fn of(door: &dyn Door, headers: &HeaderMap, host: &str) -> Option<Session> {
-    unseal(door, Purpose::Session, cookie(headers, &name(door, host, SESSION))?)
+/// The session in the request's cookie. The caller checks expiry and revocation.
+pub fn of(auth: &dyn AuthBackend, headers: &HeaderMap, host: &str) -> Option<Session> {
+    unseal(auth, Purpose::Session, cookie(headers, &name(auth, host, SESSION))?)
 }
 
-/// Has the browser keep a session.
-pub async fn keep(door: &dyn Door, headers: &mut HeaderMap, host: &str, session: &Session) -> Result<(), Problem> {
-    let text = sealed(door, Purpose::Session, session).await?;
-    set(door, headers, &name(door, host, SESSION), &text, None);
+/// Sets the session cookie.
+pub async fn keep(
+    auth: &dyn AuthBackend,
+    headers: &mut HeaderMap,
+    host: &str,
+    session: &Session,
+) -> Result<(), Problem> {
+    let text = sealed(auth, Purpose::Session, session).await?;
+    set(auth, headers, &name(auth, host, SESSION), &text, None);
     Ok(())
 }
 
-/// Has the browser forget it.
-pub fn forget(door: &dyn Door, headers: &mut HeaderMap, host: &str) {
-    set(door, headers, &name(door, host, SESSION), "", Some(0));
+/// Deletes the session cookie.
+pub fn forget(auth: &dyn AuthBackend, headers: &mut HeaderMap, host: &str) {
+    set(auth, headers, &name(auth, host, SESSION), "", Some(0));
 }
 
-/// After a request: has the browser keep that it was made, unless the answer itself began or ended a session. It waits for nothing: a secret
-/// that is too old for new sessions still opens for as long as one that began under it can last.
-pub fn renew(door: &dyn Door, headers: &mut HeaderMap, host: &str, session: &Session) {
-    let name = name(door, host, SESSION);
+/// Extends the idle timeout after a request, unless the response itself starts or ends a session. It never waits for a
+/// rotation: a secret too old for new sessions still decrypts for as long as its sessions can last.
+pub fn renew(auth: &dyn AuthBackend, headers: &mut HeaderMap, host: &str, session: &Session) {
+    let name = name(auth, host, SESSION);
     let is_set = headers.get_all(SET_COOKIE).iter().any(|cookie| cookie.as_bytes().starts_with(name.as_bytes()));
     let Some(seen) = session.seen(now()).filter(|_| !is_set) else { return };
-    let newest = door.settings().session_secrets.into_iter().next();
+    let newest = auth.settings().session_secrets.into_iter().next();
     if let Some(text) = newest.and_then(|newest| seal(&newest.secret, Purpose::Session, &seen)) {
-        set(door, headers, &name, &text, None);
+        set(auth, headers, &name, &text, None);
     }
 }

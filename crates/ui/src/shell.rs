@@ -8,10 +8,10 @@ use maud::{DOCTYPE, Markup, html};
 use crate::Ui;
 use crate::api::ask;
 use crate::assets;
+use crate::context::RequestContext;
 use crate::link::Links;
-use crate::pages::secret;
+use crate::pages::csrf_field;
 use crate::rights::roles;
-use crate::visitor::Visitor;
 
 /// Namespaces that the picker offers; the page of namespaces has them all.
 const PICKED_MAX: i32 = 100;
@@ -50,22 +50,22 @@ pub struct Shell<'a> {
 
 impl Shell<'_> {
     /// The whole page, with the namespaces that exist.
-    pub async fn answer(self, ui: &Ui, visitor: &Visitor, body: Markup) -> Response {
+    pub async fn answer(self, ui: &Ui, context: &RequestContext, body: Markup) -> Response {
         let request = ListNamespacesRequest { page_size: PICKED_MAX, ..Default::default() };
         let listed = ask(ui.api.workflows().list_namespaces(request)).await.unwrap_or_default();
         let names: Vec<String> =
             listed.namespaces.into_iter().filter_map(|found| Some(found.namespace_info?.name)).collect();
-        self.page(ui, visitor, &names, &body)
+        self.page(ui, context, &names, &body)
     }
 
     /// The whole page.
-    pub fn page(&self, ui: &Ui, visitor: &Visitor, namespaces: &[String], body: &Markup) -> Response {
+    pub fn page(&self, ui: &Ui, context: &RequestContext, namespaces: &[String], body: &Markup) -> Response {
         let base = &ui.config.public_path;
         let asset = |name| assets::href(base, name);
         let page = html! {
             (DOCTYPE)
-            html lang="en" data-theme=[Some(visitor.theme).filter(|theme| !theme.is_empty())] data-base=(base)
-                data-codec=[Some(&visitor.codec).filter(|codec| !codec.is_empty())] data-namespace=[self.namespace] {
+            html lang="en" data-theme=[Some(context.theme).filter(|theme| !theme.is_empty())] data-base=(base)
+                data-codec=[Some(&context.codec).filter(|codec| !codec.is_empty())] data-namespace=[self.namespace] {
                 head {
                     meta charset="utf-8";
                     meta name="viewport" content="width=device-width, initial-scale=1";
@@ -77,8 +77,8 @@ impl Shell<'_> {
                 }
                 body {
                     a.skip href="#main" { "Skip to content" }
-                    (self.header(ui, visitor, namespaces))
-                    @if ui.api.is_open_to_others() {
+                    (self.header(ui, context, namespaces))
+                    @if ui.api.is_exposed() {
                         p.open role="note" { "Other machines can reach this server, and nobody is asked who they are: everybody there may do everything." }
                     }
                     main #main tabindex="-1" data-events=[self.events.as_deref()] { (body) }
@@ -94,7 +94,7 @@ impl Shell<'_> {
         response
     }
 
-    fn header(&self, ui: &Ui, visitor: &Visitor, namespaces: &[String]) -> Markup {
+    fn header(&self, ui: &Ui, context: &RequestContext, namespaces: &[String]) -> Markup {
         let base = &ui.config.public_path;
         let known = || namespaces.iter().map(String::as_str);
         let namespace = self.namespace.or_else(|| known().find(|name| *name == "default")).or_else(|| known().next());
@@ -115,14 +115,14 @@ impl Shell<'_> {
                         }
                     }
                 }
-                @if !visitor.is_stranger {
+                @if !context.needs_login {
                     nav aria-label="Main" {
                         @for (section, path, words) in IN_NAMESPACE {
                             a href=(links.page(path)) aria-current=[current(section)] { (words) }
                         }
                         a href={ (base) "/namespaces" } aria-current=[current(Section::Namespaces)] { "Namespaces" }
                         // Most people have roles in namespaces only; they need not hear of what they cannot open.
-                        @if visitor.lacks("GetClusterStatus", "").is_none() {
+                        @if context.lacks("GetClusterStatus", "").is_none() {
                             a href={ (base) "/cluster" } aria-current=[current(Section::Cluster)] { "Cluster" }
                         }
                     }
@@ -133,19 +133,19 @@ impl Shell<'_> {
                     button #theme type="button" hidden aria-label="Light or dark" title="Light or dark" { "◐" }
                     button type="button" popovertarget="help" aria-label="Keys and settings" title="Keys and settings (?)" { "?" }
                 }
-                (who(ui, visitor))
+                (who(ui, context))
             }
         }
     }
 }
 
 /// Who is logged in, and the way out.
-fn who(ui: &Ui, visitor: &Visitor) -> Markup {
+fn who(ui: &Ui, context: &RequestContext) -> Markup {
     html! {
-        @if let Some(caller) = &visitor.caller {
+        @if let Some(caller) = &context.caller {
             form.who method="post" action={ (ui.config.public_path) "/logout" } {
-                span title={ (caller.name) ": " (roles(caller)) } { span.sr { "Logged in as " } (visitor.name) }
-                @if visitor.logged_in { (secret(visitor)) button.small { "Log out" } }
+                span title={ (caller.name) ": " (roles(caller)) } { span.sr { "Logged in as " } (context.name) }
+                @if context.logged_in { (csrf_field(context)) button.small { "Log out" } }
             }
         }
     }

@@ -15,10 +15,10 @@ use serde::Deserialize;
 use super::workflow::{Head, Run, Shown};
 use super::{IDENTITY, execution, request_id};
 use crate::api::ask;
+use crate::context::RequestContext;
 use crate::link::parameters;
 use crate::problem::Problem;
 use crate::shell::{Section, Shell};
-use crate::visitor::Visitor;
 use crate::{Ui, json, payload};
 
 /// What was done, by the name in the address.
@@ -153,7 +153,7 @@ pub async fn delete(State(ui): State<Arc<Ui>>, Path(run): Path<Run>) -> Result<R
 pub async fn update(
     State(ui): State<Arc<Ui>>,
     Path(run): Path<Run>,
-    visitor: Visitor,
+    context: RequestContext,
     Form(fields): Form<Fields>,
 ) -> Result<Response, Problem> {
     let shown = Shown::from(run);
@@ -174,7 +174,7 @@ pub async fn update(
     };
     let answer = ask(ui.api.workflows().update_workflow_execution(request)).await?;
     let described = shown.describe(&ui).await?;
-    let head = Head { ui: &ui, shown: &shown, described: &described, visitor: &visitor };
+    let head = Head { ui: &ui, shown: &shown, described: &described, context: &context };
     let body = html! {
         (head.markup("history", None))
         section.answer {
@@ -192,5 +192,5 @@ pub async fn update(
         (head.dialogs(&crate::events::Page::default()))
     };
     let shell = Shell { section: Section::Workflows, namespace: Some(&shown.namespace), title: "Update", events: None };
-    Ok(shell.answer(&ui, &visitor, body).await)
+    Ok(shell.answer(&ui, &context, body).await)
 }

@@ -15,14 +15,14 @@ use maud::{Markup, html};
 use serde::Deserialize;
 
 use super::workflow::{Head, Run, Shown};
-use super::{IDENTITY, request_id, secret};
+use super::{IDENTITY, csrf_field, request_id};
 use crate::Ui;
 use crate::api::ask;
+use crate::context::RequestContext;
 use crate::link::parameters;
 use crate::problem::Problem;
 use crate::rights::{button, note};
 use crate::shell::{Section, Shell};
-use crate::visitor::Visitor;
 
 /// The fields of the links and of the forms.
 #[derive(Debug, Default, Deserialize)]
@@ -101,7 +101,7 @@ pub fn links(head: &Head<'_>, activity: &PendingActivityInfo) -> Markup {
     let link = |act: Act| {
         let query = parameters(&[("act", act.name()), ("id", &activity.activity_id)]);
         let words = html! { (act.words()) span.sr { " activity " (name) " " (activity.activity_id) } };
-        let lack = head.visitor.lacks(act.method(), &head.shown.namespace);
+        let lack = head.context.lacks(act.method(), &head.shown.namespace);
         button(&lack, &format!("{}/activity{query}", head.shown.address(head.ui)), "small", &words)
     };
     let asked_to_pause = activity.state() == PendingActivityState::PauseRequested;
@@ -118,7 +118,7 @@ pub async fn confirm(
     State(ui): State<Arc<Ui>>,
     Path(run): Path<Run>,
     Query(fields): Query<Fields>,
-    visitor: Visitor,
+    context: RequestContext,
 ) -> Result<Response, Problem> {
     let shown = Shown::from(run);
     let act = Act::of(&fields.act)?;
@@ -126,7 +126,7 @@ pub async fn confirm(
     let found = described.pending_activities.iter().find(|activity| activity.activity_id == fields.id);
     let activity = found.ok_or_else(|| Problem::not_found("This activity is not pending any more."))?;
     let kind = activity.activity_type.as_ref().map(|kind| kind.name.as_str()).unwrap_or_default();
-    let lack = visitor.lacks(act.method(), &shown.namespace);
+    let lack = context.lacks(act.method(), &shown.namespace);
     let body = html! {
         section.panel.narrow {
             nav.crumbs aria-label="Where" { a.mono href=(shown.address(&ui)) { (shown.workflow_id) } }
@@ -134,7 +134,7 @@ pub async fn confirm(
             p.muted { "Activity " span.mono { (activity.activity_id) } ", attempt " (activity.attempt) }
             p { (act.meaning()) }
             form method="post" action={ (shown.address(&ui)) "/activity" } {
-                (secret(&visitor))
+                (csrf_field(&context))
                 input type="hidden" name="id" value=(activity.activity_id);
                 input type="hidden" name="act" value=(act.name());
                 (options(act, activity))
@@ -145,7 +145,7 @@ pub async fn confirm(
     };
     let shell =
         Shell { section: Section::Workflows, namespace: Some(&shown.namespace), title: act.words(), events: None };
-    Ok(shell.answer(&ui, &visitor, body).await)
+    Ok(shell.answer(&ui, &context, body).await)
 }
 
 fn options(act: Act, activity: &PendingActivityInfo) -> Markup {

@@ -15,14 +15,14 @@ use mainstay_api::temporal::workflowservice::v1::{
 use maud::{Markup, html};
 use serde::Deserialize;
 
-use super::{IDENTITY, secret};
+use super::{IDENTITY, csrf_field};
 use crate::api::ask;
+use crate::context::{CsrfToken, RequestContext};
 use crate::format::{count, enum_words, time_of};
 use crate::link::{Links, unsegment};
 use crate::problem::Problem;
 use crate::rights::note;
 use crate::shell::{Section, Shell};
-use crate::visitor::{Secret, Visitor};
 use crate::{Ui, live};
 
 const PAGE: i32 = 100;
@@ -53,13 +53,13 @@ pub async fn list(
     State(ui): State<Arc<Ui>>,
     Path(namespace): Path<String>,
     Query(fields): Query<Fields>,
-    visitor: Visitor,
+    context: RequestContext,
 ) -> Result<Response, Problem> {
     let namespace = unsegment(namespace);
     let links = Links { base: &ui.config.public_path, namespace: &namespace };
     let request = ListBatchOperationsRequest { namespace: namespace.clone(), page_size: PAGE, ..Default::default() };
     let listed = ask(ui.api.workflows().list_batch_operations(request)).await?;
-    let lack = visitor.lacks("StartBatchOperation", &namespace);
+    let lack = context.lacks("StartBatchOperation", &namespace);
     let body = html! {
         h1 { "Batches" }
         @if listed.operation_info.is_empty() {
@@ -97,7 +97,7 @@ pub async fn list(
         }
     };
     let shell = Shell { section: Section::Batches, namespace: Some(&namespace), title: "Batches", events: None };
-    Ok(shell.answer(&ui, &visitor, body).await)
+    Ok(shell.answer(&ui, &context, body).await)
 }
 
 /// A page that says how many workflows match, and asks for confirmation.
@@ -105,20 +105,20 @@ pub async fn confirm(
     State(ui): State<Arc<Ui>>,
     Path(namespace): Path<String>,
     Query(fields): Query<Fields>,
-    visitor: Visitor,
+    context: RequestContext,
 ) -> Result<Response, Problem> {
     let namespace = unsegment(namespace);
     let links = Links { base: &ui.config.public_path, namespace: &namespace };
     let verb = verb(&fields.operation)?;
     let request = CountWorkflowExecutionsRequest { namespace: namespace.clone(), query: fields.query.clone() };
     let counted = ask(ui.api.workflows().count_workflow_executions(request)).await?;
-    let lack = visitor.lacks("StartBatchOperation", &namespace);
+    let lack = context.lacks("StartBatchOperation", &namespace);
     let body = html! {
         section.panel.narrow {
             h1 { (verb) " " (count(counted.count)) " workflows?" }
             p { "Those that match now: " a href=(links.workflows(&fields.query)) { code { (fields.query) } } }
             form method="post" action=(links.page("batches")) {
-                (secret(&visitor))
+                (csrf_field(&context))
                 input type="hidden" name="query" value=(fields.query);
                 input type="hidden" name="operation" value=(fields.operation);
                 input type="hidden" name="reason" value=(fields.reason);
@@ -128,7 +128,7 @@ pub async fn confirm(
         }
     };
     let shell = Shell { section: Section::Batches, namespace: Some(&namespace), title: "New batch job", events: None };
-    Ok(shell.answer(&ui, &visitor, body).await)
+    Ok(shell.answer(&ui, &context, body).await)
 }
 
 fn verb(operation: &str) -> Result<&'static str, Problem> {
@@ -153,7 +153,7 @@ pub async fn start(
         "cancel" => Operation::CancellationOperation(BatchOperationCancellation { identity }),
         other => return Err(verb(other).err().unwrap_or_else(|| Problem::invalid(other))),
     };
-    let job_id = Secret::random().unwrap_or_default().0;
+    let job_id = CsrfToken::random().unwrap_or_default().0;
     let request = StartBatchOperationRequest {
         namespace: namespace.clone(),
         visibility_query: fields.query,
@@ -175,7 +175,7 @@ async fn describe(ui: &Ui, namespace: &str, job_id: &str) -> Result<DescribeBatc
 pub async fn page(
     State(ui): State<Arc<Ui>>,
     Path((namespace, id)): Path<(String, String)>,
-    visitor: Visitor,
+    context: RequestContext,
 ) -> Result<Response, Problem> {
     let (namespace, id) = (unsegment(namespace), unsegment(id));
     let links = Links { base: &ui.config.public_path, namespace: &namespace };
@@ -183,7 +183,7 @@ pub async fn page(
     let running = job.state() == BatchOperationState::Running;
     let done = job.complete_operation_count + job.failure_operation_count;
     let fact = |name: &str, value: Markup| html! { div { dt { (name) } dd { (value) } } };
-    let lack = visitor.lacks("StopBatchOperation", &namespace);
+    let lack = context.lacks("StopBatchOperation", &namespace);
     let body = html! {
         div #job data-region {
             div.title {
@@ -207,14 +207,14 @@ pub async fn page(
         }
         @if running {
             form.actions method="post" action={ (links.batch(&id)) "/stop" } {
-                (secret(&visitor)) label { "Reason to stop" input name="reason" required; } button.danger disabled[lack.is_some()] { "Stop" }
+                (csrf_field(&context)) label { "Reason to stop" input name="reason" required; } button.danger disabled[lack.is_some()] { "Stop" }
             }
             (note(&[lack]))
         }
     };
     let events = running.then(|| live::address(&format!("{}/events", links.batch(&id)), live::print(&job)));
     let shell = Shell { section: Section::Batches, namespace: Some(&namespace), title: &id, events };
-    Ok(shell.answer(&ui, &visitor, body).await)
+    Ok(shell.answer(&ui, &context, body).await)
 }
 
 /// The event stream that tells the browser when a job's progress changes.

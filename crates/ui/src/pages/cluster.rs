@@ -11,11 +11,11 @@ use serde::Deserialize;
 
 use super::{actions, members};
 use crate::api::ask;
+use crate::context::RequestContext;
 use crate::format::count;
 use crate::problem::Problem;
 use crate::rights::{Lack, note};
 use crate::shell::{Section, Shell};
-use crate::visitor::Visitor;
 use crate::{Ui, live};
 
 /// Up to so many entries behind the leader, a replica does not count as lagging: they are on their way.
@@ -37,11 +37,11 @@ pub struct Asked {
 pub async fn page(
     State(ui): State<Arc<Ui>>,
     Query(asked): Query<Asked>,
-    visitor: Visitor,
+    context: RequestContext,
 ) -> Result<Response, Problem> {
     let status = status(&ui).await?;
     let seen = live::print(&status);
-    let map = Map::of(&ui.config.public_path, status, visitor.lacks("ChangeMember", ""));
+    let map = Map::of(&ui.config.public_path, status, context.lacks("ChangeMember", ""));
     let body = html! {
         @if let Some(done) = actions::done(&asked.done) { p.done role="status" { (done) } }
         h1 { "Cluster" }
@@ -49,7 +49,7 @@ pub async fn page(
     };
     let events = Some(live::address(&format!("{}/cluster/events", ui.config.public_path), seen));
     let shell = Shell { section: Section::Cluster, namespace: None, title: "Cluster", events };
-    Ok(shell.answer(&ui, &visitor, body).await)
+    Ok(shell.answer(&ui, &context, body).await)
 }
 
 /// The event stream that tells the browser when the map changes.

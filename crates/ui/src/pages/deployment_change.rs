@@ -16,15 +16,15 @@ use maud::{Markup, html};
 use serde::Deserialize;
 
 use super::deployments::{UNVERSIONED, build, counted, describe, filter, ramp};
-use super::{IDENTITY, secret};
+use super::{IDENTITY, csrf_field};
 use crate::Ui;
 use crate::api::ask;
+use crate::context::RequestContext;
 use crate::format::count;
 use crate::link::{Links, parameters, unsegment};
 use crate::problem::Problem;
 use crate::rights::{Lack, button, note};
 use crate::shell::{Section, Shell};
-use crate::visitor::Visitor;
 
 /// The share that is offered for a new ramp.
 const FIRST_SHARE: f32 = 10.0;
@@ -48,7 +48,7 @@ pub struct Fields {
     build: String,
     #[serde(default)]
     percentage: Option<f32>,
-    /// Of the deployment that the visitor saw, in hexadecimal digits.
+    /// Of the deployment that the user saw, in hexadecimal digits.
     #[serde(default)]
     token: String,
 }
@@ -98,7 +98,7 @@ pub async fn confirm(
     State(ui): State<Arc<Ui>>,
     Path((namespace, name)): Path<(String, String)>,
     Query(fields): Query<Fields>,
-    visitor: Visitor,
+    context: RequestContext,
 ) -> Result<Response, Problem> {
     let (namespace, name) = (unsegment(namespace), unsegment(name));
     let links = Links { base: &ui.config.public_path, namespace: &namespace };
@@ -116,7 +116,7 @@ pub async fn confirm(
         What::EndRamp => Vec::new(),
         _ => missing_queues(&ui, &namespace, &name, &from, &fields.build).await?,
     };
-    let lack = visitor.lacks("SetWorkerDeploymentCurrentVersion", &namespace);
+    let lack = context.lacks("SetWorkerDeploymentCurrentVersion", &namespace);
     let words = match fields.what {
         What::Promote => "Promote",
         What::Ramp => "Ramp",
@@ -141,7 +141,7 @@ pub async fn confirm(
                 p.bad { "Only " b { (info.manager_identity) } " may change where workflows go; this will be refused." }
             }
             form method="post" action={ (links.deployment(&name)) "/change" } {
-                (secret(&visitor))
+                (csrf_field(&context))
                 input type="hidden" name="what" value=(what);
                 input type="hidden" name="build" value=(fields.build);
                 input type="hidden" name="token" value=(token);
@@ -156,7 +156,7 @@ pub async fn confirm(
         }
     };
     let shell = Shell { section: Section::Deployments, namespace: Some(&namespace), title: words, events: None };
-    Ok(shell.answer(&ui, &visitor, body).await)
+    Ok(shell.answer(&ui, &context, body).await)
 }
 
 /// What will happen, with the numbers of now.

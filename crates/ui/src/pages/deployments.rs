@@ -16,13 +16,13 @@ use maud::{Markup, html};
 
 use super::deployment_change;
 use crate::api::ask;
+use crate::context::RequestContext;
 use crate::format::{count, enum_words, time_of};
 use crate::link::{Links, unsegment};
 use crate::problem::Problem;
 use crate::query::equals;
 use crate::rights::note;
 use crate::shell::{Section, Shell};
-use crate::visitor::Visitor;
 use crate::{Ui, live};
 
 /// What people read where there is no version.
@@ -71,7 +71,7 @@ pub async fn describe(ui: &Ui, namespace: &str, name: &str) -> Result<DescribeWo
 pub async fn list(
     State(ui): State<Arc<Ui>>,
     Path(namespace): Path<String>,
-    visitor: Visitor,
+    context: RequestContext,
 ) -> Result<Response, Problem> {
     let namespace = unsegment(namespace);
     let links = Links { base: &ui.config.public_path, namespace: &namespace };
@@ -106,7 +106,7 @@ pub async fn list(
     };
     let title = "Worker deployments";
     let shell = Shell { section: Section::Deployments, namespace: Some(&namespace), title, events: None };
-    Ok(shell.answer(&ui, &visitor, body).await)
+    Ok(shell.answer(&ui, &context, body).await)
 }
 
 fn named(build: &str) -> Markup {
@@ -117,7 +117,7 @@ fn named(build: &str) -> Markup {
 pub async fn page(
     State(ui): State<Arc<Ui>>,
     Path((namespace, name)): Path<(String, String)>,
-    visitor: Visitor,
+    context: RequestContext,
 ) -> Result<Response, Problem> {
     let (namespace, name) = (unsegment(namespace), unsegment(name));
     let links = Links { base: &ui.config.public_path, namespace: &namespace };
@@ -128,7 +128,7 @@ pub async fn page(
         counted(&ui, &namespace, filter("TemporalWorkerDeploymentVersion", &format!("{name}:{build}")))
     });
     let running = join_all(running).await;
-    let lack = visitor.lacks("SetWorkerDeploymentCurrentVersion", &namespace);
+    let lack = context.lacks("SetWorkerDeploymentCurrentVersion", &namespace);
     let rows = info.version_summaries.iter().zip(running);
     let body = html! {
         div #deployment data-region {
@@ -155,7 +155,7 @@ pub async fn page(
     };
     let events = Some(live::address(&format!("{}/events", links.deployment(&name)), live::print(&described)));
     let shell = Shell { section: Section::Deployments, namespace: Some(&namespace), title: &name, events };
-    Ok(shell.answer(&ui, &visitor, body).await)
+    Ok(shell.answer(&ui, &context, body).await)
 }
 
 fn facts(links: &Links<'_>, info: &WorkerDeploymentInfo) -> Markup {

@@ -1,4 +1,4 @@
-//! The root: recent workflows of the default namespace, or of the first one that the visitor may see.
+//! The root: recent workflows of the default namespace, or of the first one that the user may see.
 
 use std::sync::Arc;
 
@@ -8,14 +8,14 @@ use mainstay_api::temporal::workflowservice::v1::ListNamespacesRequest;
 
 use crate::Ui;
 use crate::api::ask;
+use crate::context::RequestContext;
 use crate::link::Links;
-use crate::visitor::Visitor;
 
 const FIRST: &str = "default";
 
-pub async fn home(State(ui): State<Arc<Ui>>, visitor: Visitor) -> Redirect {
+pub async fn home(State(ui): State<Arc<Ui>>, context: RequestContext) -> Redirect {
     let base = &ui.config.public_path;
-    let may_see = |namespace: &str| visitor.lacks("ListWorkflowExecutions", namespace).is_none();
+    let may_see = |namespace: &str| context.lacks("ListWorkflowExecutions", namespace).is_none();
     let seen =
         if may_see(FIRST) { Some(FIRST.to_owned()) } else { names(&ui).await.into_iter().find(|name| may_see(name)) };
     match seen {

@@ -13,12 +13,12 @@ use serde::Deserialize;
 use super::workflow::{Head, Run, Shown};
 use super::{execution, status};
 use crate::api::ask;
+use crate::context::RequestContext;
 use crate::events::Page;
 use crate::format::time_of;
 use crate::payload::{self, Shown as Value};
 use crate::problem::Problem;
 use crate::shell::{Section, Shell};
-use crate::visitor::Visitor;
 use crate::{Ui, query};
 
 /// Runs of a tree that are drawn.
@@ -37,7 +37,11 @@ pub struct Asked {
 }
 
 /// The tree of workflows that this run belongs to.
-pub async fn relations(State(ui): State<Arc<Ui>>, Path(run): Path<Run>, visitor: Visitor) -> Result<Response, Problem> {
+pub async fn relations(
+    State(ui): State<Arc<Ui>>,
+    Path(run): Path<Run>,
+    context: RequestContext,
+) -> Result<Response, Problem> {
     let shown = Shown::from(run);
     let described = shown.describe(&ui).await?;
     let info = described.workflow_execution_info.clone().unwrap_or_default();
@@ -57,7 +61,7 @@ pub async fn relations(State(ui): State<Arc<Ui>>, Path(run): Path<Run>, visitor:
         ul.tree { (tree.node(&root.run_id, 0)) }
         @if !listed.next_page_token.is_empty() { p.muted { "There are more than " (TREE_MAX) "." } }
     };
-    answer(&ui, &shown, &visitor, "relations", "Relations", body).await
+    answer(&ui, &shown, &context, "relations", "Relations", body).await
 }
 
 struct Tree<'a> {
@@ -104,7 +108,7 @@ pub async fn queries(
     State(ui): State<Arc<Ui>>,
     Path(run): Path<Run>,
     Query(asked): Query<Asked>,
-    visitor: Visitor,
+    context: RequestContext,
 ) -> Result<Response, Problem> {
     let shown = Shown::from(run);
     let name = asked.name.trim();
@@ -123,17 +127,21 @@ pub async fn queries(
             Some(Err(problem)) => (failed(&problem)),
         }
     };
-    answer(&ui, &shown, &visitor, "queries", "Queries", body).await
+    answer(&ui, &shown, &context, "queries", "Queries", body).await
 }
 
 /// The run's stack trace: where its code waits.
-pub async fn stack(State(ui): State<Arc<Ui>>, Path(run): Path<Run>, visitor: Visitor) -> Result<Response, Problem> {
+pub async fn stack(
+    State(ui): State<Arc<Ui>>,
+    Path(run): Path<Run>,
+    context: RequestContext,
+) -> Result<Response, Problem> {
     let shown = Shown::from(run);
     let body = match ask_worker(&ui, &shown, STACK_QUERY, "").await {
         Ok(trace) => html! { h2 { "Stack trace" } (trace) },
         Err(problem) => html! { h2 { "Stack trace" } (failed(&problem)) },
     };
-    answer(&ui, &shown, &visitor, "stack", "Stack trace", body).await
+    answer(&ui, &shown, &context, "stack", "Stack trace", body).await
 }
 
 fn failed(problem: &Problem) -> Markup {
@@ -175,14 +183,14 @@ fn text(value: &Value) -> Markup {
 async fn answer(
     ui: &Ui,
     shown: &Shown,
-    visitor: &Visitor,
+    context: &RequestContext,
     tab: &str,
     title: &str,
     body: Markup,
 ) -> Result<Response, Problem> {
     let described = shown.describe(ui).await?;
-    let head = Head { ui, shown, described: &described, visitor };
+    let head = Head { ui, shown, described: &described, context };
     let page = html! { (head.markup(tab, None)) (body) (head.dialogs(&Page::default())) };
     let shell = Shell { section: Section::Workflows, namespace: Some(&shown.namespace), title, events: None };
-    Ok(shell.answer(ui, visitor, page).await)
+    Ok(shell.answer(ui, context, page).await)
 }

@@ -1,5 +1,5 @@
-//! Logging in and out: with an API key, by a link that the server's command line made, or at a login system. Afterwards a browser goes on
-//! to where it was going, if that is a page of ours.
+//! Login and logout: with an API key, a one-time link from the CLI, or OIDC single sign-on. Afterwards the browser
+//! returns to the page that it wanted, if that is one of ours.
 
 use std::sync::Arc;
 
@@ -12,44 +12,44 @@ use axum::{Extension, Form};
 use mainstay_access::hash_of_secret;
 use mainstay_api::record::LoginLink;
 use mainstay_base::Timestamp;
-use mainstay_login::open_id::{LOGIN_WITHIN_S, OpenId, Pending};
+use mainstay_login::open_id::{LOGIN_TIMEOUT_S, OpenId, PendingLogin};
 use mainstay_login::session::{Purpose, Session, kind_of};
 use maud::html;
 use serde::Deserialize;
 
-use super::secret;
-use crate::door::Door;
+use super::csrf_field;
+use crate::auth::AuthBackend;
+use crate::context::{CsrfToken, RequestContext, cookie};
 use crate::guard::Host;
-use crate::guest::{by_token, now};
 use crate::link::parameters;
 use crate::problem::{self, Problem};
 use crate::shell::{Section, Shell};
-use crate::visitor::{Secret, Visitor, cookie};
+use crate::user::{by_token, now};
 use crate::{Ui, sessions};
 
 mod link;
 mod open_id;
 
 pub use link::{by_link, confirm};
-pub use open_id::{arrive, depart};
+pub use open_id::{begin_login, finish_login};
 
 /// The fields of the page's address and of its form.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Fields {
-    /// Where the browser was going.
+    /// The page to return to.
     to: String,
     key: String,
 }
 
-/// Whether a path is there for strangers: the ways to log in, and files of the binary.
-pub fn is_open(ui: &Ui, path: &str) -> bool {
+/// Whether a path needs no authentication: the login pages and static assets.
+pub fn is_public(ui: &Ui, path: &str) -> bool {
     let below = path.strip_prefix(&ui.config.public_path).unwrap_or_default();
     below == "/login" || below.starts_with("/login/") || below.starts_with("/assets/")
 }
 
-/// Sends somebody who must log in first to the page for it. Programs, and scripts of pages, are told so by the status.
-pub fn lead(ui: &Ui, parts: &Parts, host: &str) -> Response {
+/// Redirects a browser navigation to the login page. Programs and scripts get 401 instead.
+pub fn redirect_to_login(ui: &Ui, parts: &Parts, host: &str) -> Response {
     let text = |name: &str| parts.headers.get(name).and_then(|value| value.to_str().ok());
     let is_person = match text("sec-fetch-mode") {
         Some(mode) => mode == "navigate",
@@ -59,12 +59,15 @@ pub fn lead(ui: &Ui, parts: &Parts, host: &str) -> Response {
     if is_person && parts.method == Method::GET {
         return Redirect::to(&format!("{}/login{}", ui.config.public_path, parameters(&[("to", &at)]))).into_response();
     }
-    let problem =
-        if parts.method == Method::POST { Problem::logged_out() } else { Problem::unknown("You are not logged in.") };
-    problem::page(ui, &Visitor::of(ui, &parts.headers, &parts.extensions), &problem, &at)
+    let problem = if parts.method == Method::POST {
+        Problem::logged_out()
+    } else {
+        Problem::unauthenticated("You are not logged in.")
+    };
+    problem::page(ui, &RequestContext::of(ui, &parts.headers, &parts.extensions), &problem, &at)
 }
 
-/// The page at which somebody is: what was asked for, or what the form was on.
+/// The page to return to after a login: the requested one, or the one that held the form.
 pub fn place(method: &Method, uri: &Uri, headers: &HeaderMap, host: &str) -> String {
     let asked = uri.path_and_query().map(ToString::to_string).unwrap_or_default();
     if *method != Method::POST {
@@ -75,60 +78,60 @@ pub fn place(method: &Method, uri: &Uri, headers: &HeaderMap, host: &str) -> Str
     from.and_then(|from| from.path_and_query().map(ToString::to_string)).unwrap_or_default()
 }
 
-/// Where a browser goes after the login: only to a page of ours, whatever an address or a form says.
+/// The redirect target after a login. Only our own pages are allowed, to prevent an open redirect.
 fn destination(ui: &Ui, to: &str) -> String {
     let base = &ui.config.public_path;
     let is_plain = to.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'\\');
     let is_ours = to.strip_prefix(base.as_str()).is_some_and(|rest| rest.starts_with('/') && !rest.starts_with("//"));
-    let is_page = is_plain && is_ours && !is_open(ui, to.split(['?', '#']).next().unwrap_or_default());
+    let is_page = is_plain && is_ours && !is_public(ui, to.split(['?', '#']).next().unwrap_or_default());
     if is_page { to.to_owned() } else { format!("{base}/") }
 }
 
-fn door(ui: &Ui) -> Result<&dyn Door, Problem> {
-    ui.api.door().ok_or_else(|| Problem::not_found("Nobody has to log in here."))
+fn auth(ui: &Ui) -> Result<&dyn AuthBackend, Problem> {
+    ui.api.auth().ok_or_else(|| Problem::not_found("Nobody has to log in here."))
 }
 
-/// Begins a session, and leads on.
+/// Starts a session and redirects.
 async fn begin(ui: &Ui, host: &str, session: &Session, to: &str) -> Result<Response, Problem> {
-    let door = door(ui)?;
+    let auth = auth(ui)?;
     let mut response = Redirect::to(&destination(ui, to)).into_response();
-    sessions::keep(door, response.headers_mut(), host, session).await?;
-    door.welcome(&session.caller());
+    sessions::keep(auth, response.headers_mut(), host, session).await?;
+    auth.login_succeeded(&session.caller());
     Ok(response)
 }
 
-/// The page.
-pub async fn page(State(ui): State<Arc<Ui>>, visitor: Visitor, Query(fields): Query<Fields>) -> Response {
-    match ui.api.door() {
-        Some(door) => drawn(&ui, &visitor, door, &fields.to, None),
+/// The login page.
+pub async fn page(State(ui): State<Arc<Ui>>, context: RequestContext, Query(fields): Query<Fields>) -> Response {
+    match ui.api.auth() {
+        Some(auth) => render(&ui, &context, auth, &fields.to, None),
         None => Redirect::to(&destination(&ui, &fields.to)).into_response(),
     }
 }
 
-fn drawn(ui: &Ui, visitor: &Visitor, door: &dyn Door, to: &str, problem: Option<&Problem>) -> Response {
+fn render(ui: &Ui, context: &RequestContext, auth: &dyn AuthBackend, to: &str, problem: Option<&Problem>) -> Response {
     let base = &ui.config.public_path;
     let body = html! {
         section.panel.narrow.login {
             h1 { "Log in" }
-            @if visitor.caller.is_some() { p.muted { "You are " b { (visitor.name) } ". Another login takes its place." } }
+            @if context.caller.is_some() { p.muted { "You are " b { (context.name) } ". Another login takes its place." } }
             @if let Some(problem) = problem { p.refusal role="alert" { (problem.message) } }
-            @if let Some(system) = door.open_id() {
-                p.system { a.button.primary href={ (base) "/login/open-id" (parameters(&[("to", to)])) } { "Log in with " (system.name()) } }
+            @if let Some(provider) = auth.open_id() {
+                p.system { a.button.primary href={ (base) "/login/open-id" (parameters(&[("to", to)])) } { "Log in with " (provider.name()) } }
                 p.or { span { "or" } }
             }
             form method="post" action={ (base) "/login" } {
-                (secret(visitor))
+                (csrf_field(context))
                 input type="hidden" name="to" value=(to);
                 label { "API key"
                     input.mono type="password" name="key" required autocomplete="off" spellcheck="false" placeholder="mainstay_…"
                         aria-invalid=[problem.map(|_| "true")]; }
-                div.buttons { button.primary[door.open_id().is_none()] { "Log in" } }
+                div.buttons { button.primary[auth.open_id().is_none()] { "Log in" } }
             }
             p.muted.note { "Without a key: " code { "mainstay ui login" } ", run where the server runs, prints a link that logs this browser in." }
         }
     };
     let shell = Shell { section: Section::None, namespace: None, title: "Log in", events: None };
-    let mut response = shell.page(ui, visitor, &[], &body);
+    let mut response = shell.page(ui, context, &[], &body);
     *response.status_mut() = problem.map_or(StatusCode::OK, |problem| problem.status);
     response
 }
@@ -137,22 +140,22 @@ fn drawn(ui: &Ui, visitor: &Visitor, door: &dyn Door, to: &str, problem: Option<
 pub async fn by_key(
     State(ui): State<Arc<Ui>>,
     Extension(Host(host)): Extension<Host>,
-    visitor: Visitor,
+    context: RequestContext,
     Form(fields): Form<Fields>,
 ) -> Result<Response, Problem> {
-    let door = door(&ui)?;
-    // What is pasted often has a blank or a line's end with it.
+    let auth = auth(&ui)?;
+    // Pasted keys often carry a space or a newline.
     let session = by_token(&ui, fields.key.trim()).await.map(|(_, session)| session);
     let begun = match &session {
         Ok(session) => begin(&ui, &host, session, &fields.to).await,
         Err(problem) => Err(problem.clone()),
     };
-    Ok(begun.unwrap_or_else(|problem| drawn(&ui, &visitor, door, &fields.to, Some(&problem))))
+    Ok(begun.unwrap_or_else(|problem| render(&ui, &context, auth, &fields.to, Some(&problem))))
 }
 
 /// Ends the session in this browser.
-pub async fn leave(State(ui): State<Arc<Ui>>, Extension(Host(host)): Extension<Host>) -> Result<Response, Problem> {
+pub async fn log_out(State(ui): State<Arc<Ui>>, Extension(Host(host)): Extension<Host>) -> Result<Response, Problem> {
     let mut response = Redirect::to(&format!("{}/login", ui.config.public_path)).into_response();
-    sessions::forget(door(&ui)?, response.headers_mut(), &host);
+    sessions::forget(auth(&ui)?, response.headers_mut(), &host);
     Ok(response)
 }

@@ -10,14 +10,14 @@ use mainstay_api::admin::{ChangeMemberRequest, MemberChange, NodeStatus};
 use maud::{Markup, html};
 use serde::Deserialize;
 
-use super::{cluster, secret};
+use super::{cluster, csrf_field};
 use crate::Ui;
 use crate::api::ask;
+use crate::context::RequestContext;
 use crate::link::parameters;
 use crate::problem::Problem;
 use crate::rights::{Lack, button, note};
 use crate::shell::{Section, Shell};
-use crate::visitor::Visitor;
 
 /// The fields of the links and of the forms.
 #[derive(Debug, Default, Deserialize)]
@@ -78,7 +78,7 @@ pub fn links(base: &str, node: &NodeStatus, lack: &Lack) -> Markup {
 pub async fn confirm(
     State(ui): State<Arc<Ui>>,
     Query(fields): Query<Fields>,
-    visitor: Visitor,
+    context: RequestContext,
 ) -> Result<Response, Problem> {
     let (name, _, words, meaning) = known(&fields.change)?;
     let status = cluster::status(&ui).await?;
@@ -87,7 +87,7 @@ pub async fn confirm(
     let node = node.ok_or_else(|| Problem::not_found("There is no member of this name."))?;
     let leads = node.groups.iter().filter(|group| group.leads).count();
     let map = format!("{}/cluster", ui.config.public_path);
-    let lack = visitor.lacks("ChangeMember", "");
+    let lack = context.lacks("ChangeMember", "");
     let body = html! {
         section.panel.narrow {
             nav.crumbs aria-label="Where" { a href=(map) { "Cluster" } }
@@ -96,7 +96,7 @@ pub async fn confirm(
                 @if !node.answers { ", as far as is known: it does not answer" } "." }
             p { (meaning) }
             form method="post" action={ (map) "/member" } {
-                (secret(&visitor))
+                (csrf_field(&context))
                 input type="hidden" name="node" value=(fields.node);
                 input type="hidden" name="change" value=(name);
                 div.buttons { a.button href=(map) { "Leave it" } button class=(if name == "drain" { "danger" } else { "primary" }) disabled[lack.is_some()] { (words) } }
@@ -105,7 +105,7 @@ pub async fn confirm(
         }
     };
     let shell = Shell { section: Section::Cluster, namespace: None, title: words, events: None };
-    Ok(shell.answer(&ui, &visitor, body).await)
+    Ok(shell.answer(&ui, &context, body).await)
 }
 
 /// Carries out the confirmed action.

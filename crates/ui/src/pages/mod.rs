@@ -27,8 +27,8 @@ use maud::{Markup, html};
 
 use crate::Ui;
 use crate::assets;
-use crate::guard::SECRET_FIELD;
-use crate::visitor::{Secret, Visitor};
+use crate::context::{RequestContext, random_hex};
+use crate::guard::CSRF_FIELD;
 
 /// A path below the public one, and what answers there.
 pub type Route = (&'static str, MethodRouter<Arc<Ui>>);
@@ -81,9 +81,9 @@ pub fn routes() -> Vec<Route> {
         ("/namespaces/{namespace}/workflows/{workflow}/{run}/delete", post(actions::delete)),
         ("/login", get(login::page).post(login::by_key)),
         ("/login/link", get(login::confirm).post(login::by_link)),
-        ("/login/open-id", get(login::depart)),
-        ("/login/return", get(login::arrive)),
-        ("/logout", post(login::leave)),
+        ("/login/open-id", get(login::begin_login)),
+        ("/login/return", get(login::finish_login)),
+        ("/logout", post(login::log_out)),
         ("/assets/{version}/{name}", get(assets::asset)),
     ]
 }
@@ -112,12 +112,12 @@ pub fn status(status: Status) -> Markup {
 
 /// An id that no other request has.
 pub fn request_id() -> String {
-    Secret::random().unwrap_or_default().0
+    random_hex().unwrap_or_default()
 }
 
-/// The field that every form has.
-pub fn secret(visitor: &Visitor) -> Markup {
-    html! { input type="hidden" name=(SECRET_FIELD) value=(visitor.secret.0); }
+/// The hidden CSRF field that every form has.
+pub fn csrf_field(context: &RequestContext) -> Markup {
+    html! { input type="hidden" name=(CSRF_FIELD) value=(context.csrf_token.0); }
 }
 
 pub fn execution(workflow_id: &str, run_id: &str) -> WorkflowExecution {

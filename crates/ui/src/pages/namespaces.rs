@@ -13,17 +13,17 @@ use maud::{Markup, html};
 
 use crate::Ui;
 use crate::api::ask;
+use crate::context::RequestContext;
 use crate::format::{count, enum_words, span_of, words};
 use crate::json;
 use crate::link::{Links, unsegment};
 use crate::problem::Problem;
 use crate::shell::{Section, Shell};
-use crate::visitor::Visitor;
 
 const PAGE: i32 = 1_000;
 
 /// The list of namespaces.
-pub async fn list(State(ui): State<Arc<Ui>>, visitor: Visitor) -> Result<Response, Problem> {
+pub async fn list(State(ui): State<Arc<Ui>>, context: RequestContext) -> Result<Response, Problem> {
     let request = ListNamespacesRequest { page_size: PAGE, ..Default::default() };
     let listed = ask(ui.api.workflows().list_namespaces(request)).await?;
     let body = html! {
@@ -35,7 +35,7 @@ pub async fn list(State(ui): State<Arc<Ui>>, visitor: Visitor) -> Result<Respons
         }
     };
     let shell = Shell { section: Section::Namespaces, namespace: None, title: "Namespaces", events: None };
-    Ok(shell.answer(&ui, &visitor, body).await)
+    Ok(shell.answer(&ui, &context, body).await)
 }
 
 fn row(ui: &Ui, found: &DescribeNamespaceResponse) -> Markup {
@@ -61,7 +61,7 @@ fn retention(found: &DescribeNamespaceResponse) -> String {
 pub async fn page(
     State(ui): State<Arc<Ui>>,
     Path(namespace): Path<String>,
-    visitor: Visitor,
+    context: RequestContext,
 ) -> Result<Response, Problem> {
     let namespace = unsegment(namespace);
     let request = DescribeNamespaceRequest { namespace: namespace.clone(), ..Default::default() };
@@ -110,7 +110,7 @@ pub async fn page(
         }
     };
     let shell = Shell { section: Section::Namespaces, namespace: Some(&namespace), title: &namespace, events: None };
-    Ok(shell.answer(&ui, &visitor, body).await)
+    Ok(shell.answer(&ui, &context, body).await)
 }
 
 fn attributes<'a>(all: impl Iterator<Item = (&'a String, &'a i32)>) -> Markup {

@@ -25,13 +25,13 @@ use maud::{Markup, html};
 use serde::Deserialize;
 
 use super::schedules::cron;
-use super::{IDENTITY, request_id, secret};
+use super::{IDENTITY, csrf_field, request_id};
 use crate::api::ask;
+use crate::context::RequestContext;
 use crate::link::{Links, parameters, unsegment};
 use crate::problem::Problem;
 use crate::rights::note;
 use crate::shell::{Section, Shell};
-use crate::visitor::Visitor;
 use crate::{Ui, payload};
 
 /// The choices for an action that is due while the last one still runs.
@@ -193,7 +193,7 @@ fn span(field: &str, text: &str) -> Result<Option<prost_types::Duration>, Proble
 /// The form as a page.
 struct Drawn<'a> {
     ui: &'a Ui,
-    visitor: &'a Visitor,
+    context: &'a RequestContext,
     links: Links<'a>,
     /// The schedule's id, if there is one already.
     changes: Option<&'a str>,
@@ -211,7 +211,7 @@ impl Drawn<'_> {
         };
         let namespace = Some(self.links.namespace);
         let shell = Shell { section: Section::Schedules, namespace, title, events: None };
-        let mut response = shell.answer(self.ui, self.visitor, body).await;
+        let mut response = shell.answer(self.ui, self.context, body).await;
         if let Some(problem) = problem {
             *response.status_mut() = problem.status;
         }
@@ -224,11 +224,11 @@ impl Drawn<'_> {
             None => self.links.page("schedules"),
         };
         let method = if self.changes.is_some() { "UpdateSchedule" } else { "CreateSchedule" };
-        let lack = self.visitor.lacks(method, self.links.namespace);
+        let lack = self.context.lacks(method, self.links.namespace);
         let back = self.changes.map_or_else(|| self.links.page("schedules"), |id| self.links.schedule(id));
         html! {
             form.panel.form method="post" action=(action) {
-                (secret(self.visitor))
+                (csrf_field(self.context))
                 input type="hidden" name="token" value=(fields.token);
                 @if self.changes.is_none() { (line("Name", "id", &fields.id, true, "")) }
                 (what(fields))
@@ -310,25 +310,25 @@ fn how(fields: &Fields) -> Markup {
     }
 }
 
-fn drawn<'a>(ui: &'a Ui, visitor: &'a Visitor, namespace: &'a str, changes: Option<&'a str>) -> Drawn<'a> {
-    Drawn { ui, visitor, links: Links { base: &ui.config.public_path, namespace }, changes }
+fn drawn<'a>(ui: &'a Ui, context: &'a RequestContext, namespace: &'a str, changes: Option<&'a str>) -> Drawn<'a> {
+    Drawn { ui, context, links: Links { base: &ui.config.public_path, namespace }, changes }
 }
 
 /// An empty form.
-pub async fn new(State(ui): State<Arc<Ui>>, Path(namespace): Path<String>, visitor: Visitor) -> Response {
+pub async fn new(State(ui): State<Arc<Ui>>, Path(namespace): Path<String>, context: RequestContext) -> Response {
     let namespace = unsegment(namespace);
-    drawn(&ui, &visitor, &namespace, None).answer(&Fields::new(), None).await
+    drawn(&ui, &context, &namespace, None).answer(&Fields::new(), None).await
 }
 
 /// Makes a schedule.
 pub async fn create(
     State(ui): State<Arc<Ui>>,
     Path(namespace): Path<String>,
-    visitor: Visitor,
+    context: RequestContext,
     Form(fields): Form<Fields>,
 ) -> Response {
     let namespace = unsegment(namespace);
-    let form = drawn(&ui, &visitor, &namespace, None);
+    let form = drawn(&ui, &context, &namespace, None);
     let created = async {
         let request = CreateScheduleRequest {
             namespace: namespace.clone(),
@@ -350,22 +350,22 @@ pub async fn create(
 pub async fn edit(
     State(ui): State<Arc<Ui>>,
     Path((namespace, id)): Path<(String, String)>,
-    visitor: Visitor,
+    context: RequestContext,
 ) -> Result<Response, Problem> {
     let (namespace, id) = (unsegment(namespace), unsegment(id));
     let described = describe(&ui, &namespace, &id).await?;
-    Ok(drawn(&ui, &visitor, &namespace, Some(&id)).answer(&Fields::of(&id, &described), None).await)
+    Ok(drawn(&ui, &context, &namespace, Some(&id)).answer(&Fields::of(&id, &described), None).await)
 }
 
 /// Changes a schedule.
 pub async fn change(
     State(ui): State<Arc<Ui>>,
     Path((namespace, id)): Path<(String, String)>,
-    visitor: Visitor,
+    context: RequestContext,
     Form(fields): Form<Fields>,
 ) -> Result<Response, Problem> {
     let (namespace, id) = (unsegment(namespace), unsegment(id));
-    let form = drawn(&ui, &visitor, &namespace, Some(&id));
+    let form = drawn(&ui, &context, &namespace, Some(&id));
     let token = URL_SAFE_NO_PAD.decode(&fields.token).map_err(|_| Problem::invalid("The form is not complete."))?;
     let described = describe(&ui, &namespace, &id).await?;
     let (known, current) = (described.schedule.unwrap_or_default(), described.conflict_token);

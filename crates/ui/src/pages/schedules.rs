@@ -19,14 +19,14 @@ use mainstay_api::temporal::workflowservice::v1::{
 use maud::{Markup, html};
 use serde::Deserialize;
 
-use super::{IDENTITY, actions, request_id, secret};
+use super::{IDENTITY, actions, csrf_field, request_id};
 use crate::api::ask;
+use crate::context::RequestContext;
 use crate::format::{self, enum_words, span_of, time_of};
 use crate::link::{Links, parameters, unsegment};
 use crate::problem::Problem;
 use crate::rights::{button, note};
 use crate::shell::{Section, Shell};
-use crate::visitor::Visitor;
 use crate::{Ui, json, payload};
 
 const PAGE: i32 = 100;
@@ -48,7 +48,7 @@ pub async fn list(
     State(ui): State<Arc<Ui>>,
     Path(namespace): Path<String>,
     Query(asked): Query<Asked>,
-    visitor: Visitor,
+    context: RequestContext,
 ) -> Result<Response, Problem> {
     let namespace = unsegment(namespace);
     let links = Links { base: &ui.config.public_path, namespace: &namespace };
@@ -61,7 +61,7 @@ pub async fn list(
         ..Default::default()
     };
     let listed = ask(ui.api.workflows().list_schedules(request)).await?;
-    let lack = visitor.lacks("CreateSchedule", &namespace);
+    let lack = context.lacks("CreateSchedule", &namespace);
     let body = html! {
         div.head { h1 { "Schedules" } (button(&lack, &links.page("new-schedule"), "", &html! { "New schedule" })) }
         (note(&[lack]))
@@ -86,7 +86,7 @@ pub async fn list(
         }
     };
     let shell = Shell { section: Section::Schedules, namespace: Some(&namespace), title: "Schedules", events: None };
-    Ok(shell.answer(&ui, &visitor, body).await)
+    Ok(shell.answer(&ui, &context, body).await)
 }
 
 fn row(links: &Links<'_>, entry: &ScheduleListEntry) -> Markup {
@@ -168,17 +168,17 @@ pub async fn page(
     State(ui): State<Arc<Ui>>,
     Path((namespace, id)): Path<(String, String)>,
     Query(asked): Query<Asked>,
-    visitor: Visitor,
+    context: RequestContext,
 ) -> Result<Response, Problem> {
     let (namespace, id) = (unsegment(namespace), unsegment(id));
     let links = Links { base: &ui.config.public_path, namespace: &namespace };
     let request = DescribeScheduleRequest { namespace: namespace.clone(), schedule_id: id.clone() };
     let described = ask(ui.api.workflows().describe_schedule(request)).await?;
     let next = next_times(&ui, &namespace, &id, &described).await;
-    let shown = Shown { links: &links, id: &id, described: &described, visitor: &visitor };
+    let shown = Shown { links: &links, id: &id, described: &described, context: &context };
     let body = shown.markup(actions::done(&asked.done), &next);
     let shell = Shell { section: Section::Schedules, namespace: Some(&namespace), title: &id, events: None };
-    Ok(shell.answer(&ui, &visitor, body).await)
+    Ok(shell.answer(&ui, &context, body).await)
 }
 
 /// The server names at most ten next times; the page computes more if it shows more.
@@ -208,7 +208,7 @@ struct Shown<'a> {
     links: &'a Links<'a>,
     id: &'a str,
     described: &'a DescribeScheduleResponse,
-    visitor: &'a Visitor,
+    context: &'a RequestContext,
 }
 
 impl Shown<'_> {
@@ -242,12 +242,12 @@ impl Shown<'_> {
     }
 
     fn buttons(&self, paused: bool) -> Markup {
-        let lack = |method| self.visitor.lacks(method, self.links.namespace);
+        let lack = |method| self.context.lacks(method, self.links.namespace);
         let [patch, update, delete] = [lack("PatchSchedule"), lack("UpdateSchedule"), lack("DeleteSchedule")];
         let form = |action: &str, words: &str| {
             html! {
                 form method="post" action={ (self.links.schedule(self.id)) "/" (action) } {
-                    (secret(self.visitor)) button disabled[patch.is_some()] title=[&patch] { (words) }
+                    (csrf_field(self.context)) button disabled[patch.is_some()] title=[&patch] { (words) }
                 }
             }
         };
@@ -264,7 +264,7 @@ impl Shown<'_> {
                     form method="post" action={ (self.links.schedule(self.id)) "/delete" } {
                         h2 #delete-title { "Delete this schedule?" }
                         p.muted { "It starts nothing any more. What it started goes on." }
-                        (secret(self.visitor))
+                        (csrf_field(self.context))
                         div.buttons {
                             button type="button" popovertarget="delete" popovertargetaction="hide" { "Keep it" }
                             button.danger { "Delete" }

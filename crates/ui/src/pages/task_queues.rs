@@ -15,12 +15,12 @@ use maud::{Markup, html};
 use serde::Deserialize;
 
 use crate::api::ask;
+use crate::context::RequestContext;
 use crate::format::{count, enum_words, span_of, time_of};
 use crate::link::{Links, unsegment};
 use crate::problem::Problem;
 use crate::query::equals;
 use crate::shell::{Section, Shell};
-use crate::visitor::Visitor;
 use crate::{Ui, live};
 
 /// Recent workflows that are looked at for names of queues.
@@ -67,7 +67,7 @@ pub async fn list(
     State(ui): State<Arc<Ui>>,
     Path(namespace): Path<String>,
     Query(asked): Query<Asked>,
-    visitor: Visitor,
+    context: RequestContext,
 ) -> Result<Response, Problem> {
     let namespace = unsegment(namespace);
     let links = Links { base: &ui.config.public_path, namespace: &namespace };
@@ -101,7 +101,7 @@ pub async fn list(
         }
     };
     let shell = Shell { section: Section::TaskQueues, namespace: Some(&namespace), title: "Task queues", events: None };
-    Ok(shell.answer(&ui, &visitor, body).await)
+    Ok(shell.answer(&ui, &context, body).await)
 }
 
 type Row<'a> = (&'a String, DescribeTaskQueueResponse, DescribeTaskQueueResponse);
@@ -165,7 +165,7 @@ fn workers_table(links: &Links<'_>, workers: &[WorkerListInfo]) -> Markup {
 pub async fn page(
     State(ui): State<Arc<Ui>>,
     Path((namespace, name)): Path<(String, String)>,
-    visitor: Visitor,
+    context: RequestContext,
 ) -> Result<Response, Problem> {
     let (namespace, name) = (unsegment(namespace), unsegment(name));
     let links = Links { base: &ui.config.public_path, namespace: &namespace };
@@ -189,7 +189,7 @@ pub async fn page(
     let seen = print(&sides[0].1, &sides[1].1);
     let events = Some(live::address(&format!("{}/events", links.task_queue(&name)), seen));
     let shell = Shell { section: Section::TaskQueues, namespace: Some(&namespace), title: &name, events };
-    Ok(shell.answer(&ui, &visitor, body).await)
+    Ok(shell.answer(&ui, &context, body).await)
 }
 
 fn side(words: &str, side: &DescribeTaskQueueResponse) -> Markup {

@@ -22,6 +22,7 @@ use serde_json::Value;
 
 use super::{actions, activities, execution};
 use crate::api::ask;
+use crate::context::RequestContext;
 use crate::events::{Event, Page};
 use crate::format::{self, nanos, span, time, time_of};
 use crate::link::{Links, parameters, unsegment};
@@ -29,7 +30,6 @@ use crate::problem::Problem;
 use crate::rights::Lack;
 use crate::shell::{Section, Shell};
 use crate::timeline::Timeline;
-use crate::visitor::Visitor;
 use crate::{Ui, json, live, payload};
 
 mod head;
@@ -102,7 +102,7 @@ pub async fn page(
     State(ui): State<Arc<Ui>>,
     Path(run): Path<Run>,
     Query(asked): Query<Asked>,
-    visitor: Visitor,
+    context: RequestContext,
 ) -> Result<Response, Problem> {
     let shown = Shown::from(run);
     let described = shown.describe(&ui).await?;
@@ -111,7 +111,7 @@ pub async fn page(
     let newest = asked.order == "new";
     let run = execution(&shown.workflow_id, &shown.run_id);
     let history = Page::read(&ui.api, &shown.namespace, run, token.into(), newest).await?;
-    let head = Head { ui: &ui, shown: &shown, described: &described, visitor: &visitor };
+    let head = Head { ui: &ui, shown: &shown, described: &described, context: &context };
     let body = html! {
         (head.markup("history", actions::done(&asked.done)))
         (head.outcome(&history))
@@ -120,14 +120,14 @@ pub async fn page(
             h2 { "Timeline" }
             (timeline(&history, &described, newest))
         }
-        section data-region #history { (EventList { ui: &ui, shown: &shown, asked: &asked, history: &history, reset: visitor.lacks("ResetWorkflowExecution", &shown.namespace) }.markup()) }
+        section data-region #history { (EventList { ui: &ui, shown: &shown, asked: &asked, history: &history, reset: context.lacks("ResetWorkflowExecution", &shown.namespace) }.markup()) }
         (head.dialogs(&history))
     };
     let events =
         head.is_running().then(|| live::address(&format!("{}/events", shown.address(&ui)), live::print(&described)));
     let shell =
         Shell { section: Section::Workflows, namespace: Some(&shown.namespace), title: &shown.workflow_id, events };
-    Ok(shell.answer(&ui, &visitor, body).await)
+    Ok(shell.answer(&ui, &context, body).await)
 }
 
 /// The event stream that tells the browser when the run changes.

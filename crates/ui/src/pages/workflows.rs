@@ -20,11 +20,11 @@ use serde::Deserialize;
 
 use super::{STATUSES, status};
 use crate::api::ask;
+use crate::context::RequestContext;
 use crate::format::{self, count, nanos, span, time_of};
 use crate::link::{Links, parameters, unsegment};
 use crate::problem::Problem;
 use crate::shell::{Section, Shell};
-use crate::visitor::Visitor;
 use crate::{Ui, live, query};
 
 /// Rows on a page.
@@ -148,7 +148,7 @@ pub async fn page(
     State(ui): State<Arc<Ui>>,
     Path(namespace): Path<String>,
     Query(asked): Query<Asked>,
-    visitor: Visitor,
+    context: RequestContext,
 ) -> Result<Response, Problem> {
     let namespace = unsegment(namespace);
     let links = Links { base: &ui.config.public_path, namespace: &namespace };
@@ -177,7 +177,7 @@ pub async fn page(
     let events = links.page("events") + &parameters(&[("query", &asked.query), ("token", &asked.token)]);
     let events = error.is_none().then(|| live::address(&events, print(&rows.rows)));
     let shell = Shell { section: Section::Workflows, namespace: Some(&namespace), title: "Recent workflows", events };
-    let mut answer = shell.answer(&ui, &visitor, body).await;
+    let mut answer = shell.answer(&ui, &context, body).await;
     if let Some(problem) = error {
         *answer.status_mut() = problem.status;
     }

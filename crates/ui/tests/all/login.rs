@@ -1,4 +1,4 @@
-//! Logging in, staying, and leaving, with a server that knows some keys.
+//! Login, sessions and logout, against a fake server with a few API keys.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -15,7 +15,7 @@ use mainstay_api::temporal::namespace::v1::NamespaceInfo;
 use mainstay_api::temporal::workflowservice::v1::workflow_service_server::{WorkflowService, WorkflowServiceServer};
 use mainstay_api::temporal::workflowservice::v1::*;
 use mainstay_base::Certificate;
-use mainstay_ui::{Answer, Call, Config, Door, Server, Stored, router};
+use mainstay_ui::{Answer, AuthBackend, Call, Config, Server, StoreFuture, router};
 use tonic::Status;
 use tower_service::Service;
 
@@ -26,7 +26,7 @@ const LIST: &str = "/namespaces/billing/workflows";
 struct Fake(Arc<State>);
 
 struct State {
-    asks: bool,
+    requires_auth: bool,
     encrypted: bool,
     reachable: bool,
     settings: Mutex<AccessRecord>,
@@ -54,7 +54,7 @@ impl Fake {
         };
         let keys = [(key.id().to_owned(), Arc::new(record))].into();
         let state = State {
-            asks: true,
+            requires_auth: true,
             encrypted: false,
             reachable: false,
             settings: Mutex::default(),
@@ -143,14 +143,14 @@ impl Server for Fake {
         })
     }
 
-    fn door(&self) -> Option<&dyn Door> {
+    fn auth(&self) -> Option<&dyn AuthBackend> {
         Some(&*self.0)
     }
 }
 
-impl Door for State {
-    fn asks(&self) -> bool {
-        self.asks
+impl AuthBackend for State {
+    fn requires_auth(&self) -> bool {
+        self.requires_auth
     }
 
     fn is_encrypted(&self) -> bool {
@@ -165,7 +165,7 @@ impl Door for State {
         self.settings.lock().unwrap().clone()
     }
 
-    fn store(&self, settings: AccessRecord) -> Stored<'_> {
+    fn store(&self, settings: AccessRecord) -> StoreFuture<'_> {
         let mut stored = self.settings.lock().unwrap();
         let is_newest = stored.revision == settings.revision;
         if is_newest {
@@ -231,7 +231,7 @@ impl Browser {
         self.send(Request::get(path).header(header::ACCEPT, "text/html"), Body::empty()).await
     }
 
-    /// Sends a form with the secret of a page.
+    /// Submits a form with a page's CSRF token.
     async fn post(&mut self, page: &Page, path: &str, fields: &str) -> Page {
         let (_, secret) = page.text.split_once("name=\"csrf\" value=\"").unwrap();
         let form = format!("csrf={}&{fields}", secret.split('"').next().unwrap());
@@ -266,11 +266,11 @@ async fn a_key_opens_the_pages_and_leads_back() {
 }
 
 #[tokio::test]
-async fn without_credentials_being_asked_for_there_is_no_login() {
+async fn without_authentication_there_is_no_login() {
     for reachable in [false, true] {
         let mut fake = Fake::new(&[]);
         let state = Arc::get_mut(&mut fake.0).unwrap();
-        (state.asks, state.reachable) = (false, reachable);
+        (state.requires_auth, state.reachable) = (false, reachable);
         let mut browser = Browser::new(&fake);
         let page = browser.get("/namespaces/billing/schedules").await;
         assert_eq!(page.status, StatusCode::OK);
@@ -282,7 +282,7 @@ async fn without_credentials_being_asked_for_there_is_no_login() {
 }
 
 #[tokio::test]
-async fn only_paths_of_our_own_are_gone_to() {
+async fn the_login_is_no_open_redirect() {
     let fake = Fake::new(&["billing:read"]);
     for (to, leads) in [
         ("//evil.example", "/"),
@@ -303,7 +303,7 @@ async fn only_paths_of_our_own_are_gone_to() {
 }
 
 #[tokio::test]
-async fn a_wrong_key_is_told_and_lets_nobody_in() {
+async fn an_invalid_key_is_rejected_with_a_reason() {
     let fake = Fake::new(&["billing:read"]);
     let mut browser = Browser::new(&fake);
     let page = browser.get("/login").await;
@@ -325,7 +325,7 @@ async fn a_wrong_key_is_told_and_lets_nobody_in() {
 }
 
 #[tokio::test]
-async fn a_session_ends_with_its_key_or_when_somebody_says_so() {
+async fn a_session_ends_with_its_key_or_by_revocation() {
     let fake = Fake::new(&["billing:read"]);
     type End = fn(&Fake);
     let ends: [(&str, End); 5] = [
@@ -371,7 +371,7 @@ async fn yesterdays_secret_opens_and_older_ones_do_not() {
 }
 
 #[tokio::test]
-async fn cookies_are_as_strict_as_the_way_in_allows() {
+async fn cookies_are_secure_over_https() {
     let mut fake = Fake::new(&["billing:read"]);
     let cookie = |page: &Page| {
         let all = page.headers.get_all(header::SET_COOKIE).iter().map(|cookie| cookie.to_str().unwrap().to_owned());
@@ -405,7 +405,7 @@ async fn a_form_belongs_to_its_session() {
 }
 
 #[tokio::test]
-async fn a_refusal_says_who_and_what() {
+async fn a_denial_names_the_user_and_the_roles() {
     let mut ada = Browser::new(&Fake::new(&["billing:read"]));
     ada.log_in().await.leads_to();
     let refused = ada.get("/namespaces/default/workflows").await;
@@ -418,7 +418,7 @@ async fn a_refusal_says_who_and_what() {
 }
 
 #[tokio::test]
-async fn what_would_be_refused_is_grey() {
+async fn forbidden_actions_are_disabled() {
     let schedules = "/namespaces/billing/schedules";
     let mut reads = Browser::new(&Fake::new(&["billing:read"]));
     reads.log_in().await.leads_to();
@@ -432,7 +432,7 @@ async fn what_would_be_refused_is_grey() {
 }
 
 #[tokio::test]
-async fn programs_are_told_by_the_status() {
+async fn programs_get_401_instead_of_a_redirect() {
     let fake = Fake::new(&["billing:read"]);
     let mut program = Browser::new(&fake);
     let answer = program.send(Request::get(LIST), Body::empty()).await;
@@ -476,13 +476,13 @@ async fn a_link_logs_in_once() {
         assert_eq!(page.status, StatusCode::UNAUTHORIZED, "{wrong}");
         assert!(page.text.contains("mainstay ui login"));
     }
-    let asks = root.get("/login/link?secret=good").await;
-    assert!(asks.text.contains("Log in as local:root?"));
+    let requires_auth = root.get("/login/link?secret=good").await;
+    assert!(requires_auth.text.contains("Log in as local:root?"));
     assert_eq!(root.get("/login/link?secret=good").await.status, StatusCode::OK, "to look at it does not use it up");
-    assert_eq!(root.post(&asks, "/login/link", "secret=good").await.leads_to(), "/");
+    assert_eq!(root.post(&requires_auth, "/login/link", "secret=good").await.leads_to(), "/");
     let page = root.get("/namespaces/default/workflows").await;
     assert!(page.text.contains("local:root") && page.text.contains("href=\"/cluster\""));
     let mut other = Browser::new(&fake);
-    let asks = other.get("/login").await;
-    assert_eq!(other.post(&asks, "/login/link", "secret=good").await.status, StatusCode::UNAUTHORIZED);
+    let requires_auth = other.get("/login").await;
+    assert_eq!(other.post(&requires_auth, "/login/link", "secret=good").await.status, StatusCode::UNAUTHORIZED);
 }

@@ -1,72 +1,72 @@
-//! Links that log in once. Programs that look at links before people do open them as well, so a link leads to a page that asks.
+//! One-time login links. Link scanners and previews open links too, so a GET only shows a confirmation page.
 
 use super::*;
 
-/// Another node may change the shared record at the same moment.
+/// Another node may change the access settings at the same time.
 const TRIES: usize = 4;
 
 /// The secret of a link.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct Asked {
+pub struct LinkSecret {
     secret: String,
 }
 
-impl Asked {
+impl LinkSecret {
     fn is_of(&self, link: &LoginLink) -> bool {
         *link.hash == hash_of_secret(&self.secret) && now() < Timestamp::from_nanos(link.until_ns)
     }
 }
 
 fn used() -> Problem {
-    Problem::unknown("This link was used already, or is too old. The command mainstay ui login prints another.")
+    Problem::unauthenticated("This link was used already, or is too old. The command mainstay ui login prints another.")
 }
 
-/// Says whom a link logs in, and asks.
+/// The confirmation page, which names the user.
 pub async fn confirm(
     State(ui): State<Arc<Ui>>,
-    visitor: Visitor,
-    Query(asked): Query<Asked>,
+    context: RequestContext,
+    Query(given): Query<LinkSecret>,
 ) -> Result<Response, Problem> {
-    let links = door(&ui)?.settings().login_links;
-    let link = links.iter().find(|link| asked.is_of(link)).ok_or_else(used)?;
+    let links = auth(&ui)?.settings().login_links;
+    let link = links.iter().find(|link| given.is_of(link)).ok_or_else(used)?;
     let body = html! {
         section.panel.narrow.login {
             h1 { "Log in as " (link.name) "?" }
             p.muted { "The link is good for one login. Go on only if you asked for it yourself." }
             form method="post" action={ (ui.config.public_path) "/login/link" } {
-                (secret(&visitor))
-                input type="hidden" name="secret" value=(asked.secret);
+                (csrf_field(&context))
+                input type="hidden" name="secret" value=(given.secret);
                 div.buttons { button.primary { "Log in" } }
             }
         }
     };
     let shell = Shell { section: Section::None, namespace: None, title: "Log in", events: None };
-    Ok(shell.page(&ui, &visitor, &[], &body))
+    Ok(shell.page(&ui, &context, &[], &body))
 }
 
-/// Uses the link up, and logs in.
+/// Consumes the link and starts a session.
 pub async fn by_link(
     State(ui): State<Arc<Ui>>,
     Extension(Host(host)): Extension<Host>,
-    Form(asked): Form<Asked>,
+    Form(given): Form<LinkSecret>,
 ) -> Result<Response, Problem> {
-    let door = door(&ui)?;
+    let auth = auth(&ui)?;
     let mut failure = String::new();
     for _ in 0..TRIES {
-        let mut settings = door.settings();
-        let place = settings.login_links.iter().position(|link| asked.is_of(link)).ok_or_else(used)?;
+        let mut settings = auth.settings();
+        let place = settings.login_links.iter().position(|link| given.is_of(link)).ok_or_else(used)?;
         let link = settings.login_links.remove(place);
-        match door.store(settings).await {
-            Ok(()) => return begin(&ui, &host, &session(door, &link)?, "").await,
+        match auth.store(settings).await {
+            Ok(()) => return begin(&ui, &host, &session(auth, &link)?, "").await,
             Err(problem) => failure = problem,
         }
     }
-    Err(Problem::not_now(format!("Nobody can log in now: {failure}")))
+    Err(Problem::unavailable(format!("Nobody can log in now: {failure}")))
 }
 
-/// The session of whoever made the link, with the rights that they had then; with an API key, those of the key.
-fn session(door: &dyn Door, link: &LoginLink) -> Result<Session, Problem> {
+/// A session for the link's creator, with the roles held at that time; for an API key, with the key's current roles.
+fn session(auth: &dyn AuthBackend, link: &LoginLink) -> Result<Session, Problem> {
     let caller = mainstay_access::Caller {
         kind: kind_of(&link.kind),
         name: link.name.clone(),
@@ -74,8 +74,8 @@ fn session(door: &dyn Door, link: &LoginLink) -> Result<Session, Problem> {
         grants: link.grants.iter().filter_map(|grant| grant.parse().ok()).collect(),
         until: Some(link.session_until_ns).filter(|until| *until != 0).map(Timestamp::from_nanos),
     };
-    let form_secret = Secret::random().ok_or_else(Problem::no_randomness)?;
-    let session = Session::begin(&caller, form_secret.0, now());
-    // Keys that a file of the server names are no rows of the cluster.
-    Ok(if door.key(&link.key_id).is_none() { session } else { session.of_key(&link.key_id, &[]) })
+    let csrf_token = CsrfToken::random().ok_or_else(Problem::no_randomness)?;
+    let session = Session::begin(&caller, csrf_token.0, now());
+    // Bootstrap admin keys have no row in the cluster.
+    Ok(if auth.key(&link.key_id).is_none() { session } else { session.of_key(&link.key_id, &[]) })
 }

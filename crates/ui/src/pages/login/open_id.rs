@@ -1,94 +1,99 @@
-//! The way to a login system and back. What a browser needs for the way back lies in a cookie of its own for each login, so two tabs do not
-//! disturb each other.
+//! OIDC login: the redirect to the identity provider, and its callback. Each login in progress has its own cookie, so
+//! two tabs do not interfere.
 
-use mainstay_access::Unproven;
+use mainstay_access::AuthError;
 use mainstay_access::rules::Claims;
 
 use super::*;
 
-/// What a login system sends a browser back with.
+/// The query parameters of the authorization response.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct Returned {
+pub struct Callback {
     state: String,
     code: String,
     error: String,
 }
 
-fn system(door: &dyn Door) -> Result<&OpenId, Problem> {
-    door.open_id().ok_or_else(|| Problem::not_found("There is no login system here; log in with an API key."))
+fn provider(auth: &dyn AuthBackend) -> Result<&OpenId, Problem> {
+    auth.open_id().ok_or_else(|| Problem::not_found("There is no login system here; log in with an API key."))
 }
 
-/// Where browsers come back to: at the host under which they know us.
-fn back(ui: &Ui, door: &dyn Door, host: &str) -> String {
-    let scheme = if door.is_encrypted() { "https" } else { "http" };
+/// The OAuth redirect URI, on the host that the browser used.
+fn redirect_uri(ui: &Ui, auth: &dyn AuthBackend, host: &str) -> String {
+    let scheme = if auth.is_encrypted() { "https" } else { "http" };
     format!("{scheme}://{host}{}/login/return", ui.config.public_path)
 }
 
-/// The cookie of a login under way.
-fn name(door: &dyn Door, host: &str, state: &str) -> String {
-    sessions::name(door, host, &format!("login-{state}"))
+/// The cookie name of a login in progress.
+fn name(auth: &dyn AuthBackend, host: &str, state: &str) -> String {
+    sessions::name(auth, host, &format!("login-{state}"))
 }
 
-/// The log has the reason; it may name machines that strangers should not hear of.
-fn told(door: &dyn Door, unproven: Unproven) -> Problem {
-    match unproven {
-        Unproven::Refused(reason) => {
-            door.turn_away(&reason);
-            Problem::unknown("The login system's answer gives you no role here. The server's log says why.")
+/// Only the log gets the reason: it may name internal hosts.
+fn report(auth: &dyn AuthBackend, error: AuthError) -> Problem {
+    match error {
+        AuthError::Rejected(reason) => {
+            auth.login_failed(&reason);
+            Problem::unauthenticated("The login system's answer gives you no role here. The server's log says why.")
         }
-        Unproven::NotYet(reason) => {
-            door.turn_away(&reason);
-            Problem::not_now("The login system cannot be asked now. The server's log says why.")
+        AuthError::Unavailable(reason) => {
+            auth.login_failed(&reason);
+            Problem::unavailable("The login system cannot be asked now. The server's log says why.")
         }
     }
 }
 
-/// What people call themselves. The subject of many login systems is a number.
-fn known_as(claims: &Claims) -> &str {
+/// A display name, since the subject is often an opaque id.
+fn display_name(claims: &Claims) -> &str {
     let names = ["preferred_username", "email", "name"].into_iter().filter_map(|name| claims.get(name)?.as_str());
     names.into_iter().find(|name| !name.is_empty()).unwrap_or_default()
 }
 
-/// Sends the browser to the login system.
-pub async fn depart(
+/// Redirects the browser to the identity provider.
+pub async fn begin_login(
     State(ui): State<Arc<Ui>>,
     Extension(Host(host)): Extension<Host>,
     Query(fields): Query<Fields>,
 ) -> Result<Response, Problem> {
-    let door = door(&ui)?;
+    let auth = auth(&ui)?;
     let to = destination(&ui, &fields.to);
-    let left = system(door)?.depart(&back(&ui, door, &host), to, now()).await.map_err(|why| told(door, why))?;
-    let pending = sessions::sealed(door, Purpose::Login, &left.pending).await?;
-    let mut response = Redirect::to(&left.address).into_response();
-    sessions::set(door, response.headers_mut(), &name(door, &host, &left.state), &pending, Some(LOGIN_WITHIN_S));
+    let request = provider(auth)?
+        .begin_login(&redirect_uri(&ui, auth, &host), to, now())
+        .await
+        .map_err(|why| report(auth, why))?;
+    let pending = sessions::sealed(auth, Purpose::Login, &request.pending).await?;
+    let mut response = Redirect::to(&request.address).into_response();
+    sessions::set(auth, response.headers_mut(), &name(auth, &host, &request.state), &pending, Some(LOGIN_TIMEOUT_S));
     Ok(response)
 }
 
-/// The browser is back.
-pub async fn arrive(
+/// The OAuth callback: verifies the login and starts a session.
+pub async fn finish_login(
     State(ui): State<Arc<Ui>>,
     Extension(Host(host)): Extension<Host>,
     headers: HeaderMap,
-    Query(returned): Query<Returned>,
+    Query(callback): Query<Callback>,
 ) -> Result<Response, Problem> {
-    let door = door(&ui)?;
-    let name = name(door, &host, &returned.state);
-    let pending = cookie(&headers, &name).and_then(|text| sessions::unseal::<Pending>(door, Purpose::Login, text));
-    let pending = pending.filter(|pending| !pending.is_late(now()));
+    let auth = auth(&ui)?;
+    let name = name(auth, &host, &callback.state);
+    let pending = cookie(&headers, &name).and_then(|text| sessions::unseal::<PendingLogin>(auth, Purpose::Login, text));
+    let pending = pending.filter(|pending| !pending.is_expired(now()));
     let pending = pending.ok_or_else(|| {
-        Problem::unknown("This login took longer than 15 minutes, was finished already, or began in another browser.")
+        Problem::unauthenticated(
+            "This login took longer than 15 minutes, was finished already, or began in another browser.",
+        )
     })?;
-    if !returned.error.is_empty() {
-        door.turn_away(&format!("the login system answers {:?}", returned.error));
-        return Err(Problem::unknown("The login system did not log you in."));
+    if !callback.error.is_empty() {
+        auth.login_failed(&format!("the login system answers {:?}", callback.error));
+        return Err(Problem::unauthenticated("The login system did not log you in."));
     }
-    let arrived = system(door)?.arrive(&pending, &back(&ui, door, &host), &returned.code, now()).await;
-    let claims = arrived.map_err(|why| told(door, why))?;
-    let caller = door.holder_of_claims(&claims).map_err(|why| told(door, why))?;
-    let form_secret = Secret::random().ok_or_else(Problem::no_randomness)?;
-    let session = Session::begin(&caller, form_secret.0, now()).shown_as(known_as(&claims));
+    let finished = provider(auth)?.finish_login(&pending, &redirect_uri(&ui, auth, &host), &callback.code, now()).await;
+    let claims = finished.map_err(|why| report(auth, why))?;
+    let caller = auth.caller_from_claims(&claims).map_err(|why| report(auth, why))?;
+    let csrf_token = CsrfToken::random().ok_or_else(Problem::no_randomness)?;
+    let session = Session::begin(&caller, csrf_token.0, now()).with_display_name(display_name(&claims));
     let mut response = begin(&ui, &host, &session, &pending.to).await?;
-    sessions::set(door, response.headers_mut(), &name, "", Some(0));
+    sessions::set(auth, response.headers_mut(), &name, "", Some(0));
     Ok(response)
 }

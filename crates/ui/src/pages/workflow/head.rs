@@ -6,12 +6,12 @@ use maud::{Markup, html};
 use serde_json::Value;
 
 use super::{Shown, is_open};
+use crate::context::RequestContext;
 use crate::events::Page;
 use crate::format::{self, bytes, count, nanos, span, span_of, time_of};
 use crate::json::{self, at, text};
-use crate::pages::{secret, status};
+use crate::pages::{csrf_field, status};
 use crate::rights::{Lack, note};
-use crate::visitor::Visitor;
 use crate::{Ui, payload};
 
 /// What each dialog calls in the end.
@@ -29,7 +29,7 @@ pub struct Head<'a> {
     pub ui: &'a Ui,
     pub shown: &'a Shown,
     pub described: &'a DescribeWorkflowExecutionResponse,
-    pub visitor: &'a Visitor,
+    pub context: &'a RequestContext,
 }
 
 impl Head<'_> {
@@ -71,7 +71,7 @@ impl Head<'_> {
     /// What is missing for a dialog's action.
     fn lack(&self, action: &str) -> Lack {
         let method = METHODS.iter().find(|(known, _)| *known == action).map(|(_, method)| *method)?;
-        self.visitor.lacks(method, &self.shown.namespace)
+        self.context.lacks(method, &self.shown.namespace)
     }
 
     fn buttons(&self) -> Markup {
@@ -217,7 +217,7 @@ impl Head<'_> {
                     h2 id={ (action) "-title" } { (title) }
                     p.mono { (self.shown.workflow_id) }
                     @if !warning.is_empty() { p.muted { (warning) } }
-                    (secret(self.visitor))
+                    (csrf_field(self.context))
                     (fields)
                     div.buttons {
                         button type="button" popovertarget=(action) popovertargetaction="hide" { "Keep as it is" }

@@ -1,4 +1,4 @@
-//! What a browser says of itself: cookies with its choices, and the secret that its forms carry.
+//! The request context: the browser's preferences from its cookies, its CSRF token, and the authenticated user.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -10,74 +10,79 @@ use axum::http::{Extensions, HeaderMap};
 use mainstay_access::Caller;
 
 use crate::Ui;
-use crate::guest::Guest;
+use crate::user::User;
 
-pub const SECRET_COOKIE: &str = "mainstay-csrf";
+pub const CSRF_COOKIE: &str = "mainstay-csrf";
 const THEME_COOKIE: &str = "mainstay-theme";
 const CODEC_COOKIE: &str = "mainstay-codec";
-const SECRET_LENGTH: usize = 32;
+const CSRF_LENGTH: usize = 32;
 
-/// The browser behind a request.
+/// What every page needs to know about a request.
 #[derive(Clone, Debug, Default)]
-pub struct Visitor {
+pub struct RequestContext {
     /// `light`, `dark`, or empty for what the system says.
     pub theme: &'static str,
-    /// The secret of its forms; put there by `guard` before any handler runs.
-    pub secret: Secret,
-    /// Where its payloads are decoded; empty for nowhere.
+    /// Set by `guard` before any handler runs.
+    pub csrf_token: CsrfToken,
+    /// The codec server that decodes payloads; empty for none.
     pub codec: String,
-    /// Who it is; nobody if visitors are not asked, or have not said it yet.
+    /// `None` if authentication is off or the user has not logged in.
     pub caller: Option<Arc<Caller>>,
-    /// What it is called; not always by the caller's name, which may be one for machines.
+    /// The display name. The caller's name may be an opaque id.
     pub name: String,
-    /// Whether it can log out.
+    /// Whether the user has a cookie session, and so can log out.
     pub logged_in: bool,
-    /// Whether it must say who it is before it sees anything.
-    pub is_stranger: bool,
+    /// Whether the user must log in before seeing anything.
+    pub needs_login: bool,
 }
 
-impl Visitor {
-    /// Who sent a request that `guard` let in.
+impl RequestContext {
+    /// The context of a request that has passed `guard`.
     pub fn of(ui: &Ui, headers: &HeaderMap, extensions: &Extensions) -> Self {
         let theme = match cookie(headers, THEME_COOKIE) {
             Some("light") => "light",
             Some("dark") => "dark",
             _ => "",
         };
-        let guest = extensions.get::<Arc<Guest>>();
+        let user = extensions.get::<Arc<User>>();
         Self {
             theme,
-            secret: extensions.get::<Secret>().cloned().unwrap_or_default(),
+            csrf_token: extensions.get::<CsrfToken>().cloned().unwrap_or_default(),
             codec: codec(headers, &ui.config.codec_endpoint),
-            caller: guest.map(|guest| guest.caller.clone()),
-            name: guest.map(|guest| guest.session.shown().to_owned()).unwrap_or_default(),
-            logged_in: guest.is_some_and(|guest| guest.logged_in),
-            is_stranger: guest.is_none() && ui.api.door().is_some(),
+            caller: user.map(|user| user.caller.clone()),
+            name: user.map(|user| user.session.display_name().to_owned()).unwrap_or_default(),
+            logged_in: user.is_some_and(|user| user.logged_in),
+            needs_login: user.is_none() && ui.api.auth().is_some(),
         }
     }
 }
 
-/// A random text that a form repeats from a cookie, which no other site can read.
+/// A CSRF token: forms repeat it from the session or from a double-submit cookie, which no other site can read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Secret(pub String);
+pub struct CsrfToken(pub String);
 
-impl Secret {
-    /// A new one; none if the system has no randomness to give.
+impl CsrfToken {
+    /// Generates a token; `None` if the system's random number generator fails.
     pub fn random() -> Option<Self> {
-        let mut bytes = [0; SECRET_LENGTH / 2];
-        getrandom::fill(&mut bytes).ok()?;
-        Some(Self(bytes.iter().map(|byte| format!("{byte:02x}")).collect()))
+        random_hex().map(Self)
     }
 
-    /// What the browser already has, if it has the form of one.
+    /// The token in the browser's cookie, if it is well-formed.
     pub fn of(headers: &HeaderMap) -> Option<Self> {
-        let text = cookie(headers, SECRET_COOKIE)?;
-        let sound = text.len() == SECRET_LENGTH && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let text = cookie(headers, CSRF_COOKIE)?;
+        let sound = text.len() == CSRF_LENGTH && text.bytes().all(|byte| byte.is_ascii_hexdigit());
         sound.then(|| Self(text.to_owned()))
     }
 }
 
-impl FromRequestParts<Arc<Ui>> for Visitor {
+/// 128 random bits in hexadecimal; `None` if the system's random number generator fails.
+pub fn random_hex() -> Option<String> {
+    let mut bytes = [0; CSRF_LENGTH / 2];
+    getrandom::fill(&mut bytes).ok()?;
+    Some(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
+}
+
+impl FromRequestParts<Arc<Ui>> for RequestContext {
     type Rejection = Infallible;
 
     async fn from_request_parts(parts: &mut Parts, ui: &Arc<Ui>) -> Result<Self, Infallible> {
@@ -92,7 +97,7 @@ pub fn codec(headers: &HeaderMap, default: &str) -> String {
     chosen.filter(|text| is_endpoint(text)).unwrap_or_else(|| default.to_owned())
 }
 
-/// Whether a text may stand in a policy header and be asked by a script.
+/// Whether a URL is safe to put into the Content Security Policy and to fetch from a script.
 pub fn is_endpoint(text: &str) -> bool {
     let rest = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://"));
     let plain = |c: char| c.is_ascii_alphanumeric() || "-._~:/[]%".contains(c);
@@ -113,14 +118,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_is_random_and_comes_back() {
-        let secret = Secret::random().unwrap();
-        assert_ne!(Some(&secret), Secret::random().as_ref());
+    fn a_csrf_token_is_random_and_read_from_its_cookie() {
+        let csrf_token = CsrfToken::random().unwrap();
+        assert_ne!(Some(&csrf_token), CsrfToken::random().as_ref());
         let mut headers = HeaderMap::new();
-        headers.insert(COOKIE, format!("a=b; {SECRET_COOKIE}={}", secret.0).parse().unwrap());
-        assert_eq!(Secret::of(&headers), Some(secret));
-        headers.insert(COOKIE, format!("{SECRET_COOKIE}=short").parse().unwrap());
-        assert_eq!(Secret::of(&headers), None);
+        headers.insert(COOKIE, format!("a=b; {CSRF_COOKIE}={}", csrf_token.0).parse().unwrap());
+        assert_eq!(CsrfToken::of(&headers), Some(csrf_token));
+        headers.insert(COOKIE, format!("{CSRF_COOKIE}=short").parse().unwrap());
+        assert_eq!(CsrfToken::of(&headers), None);
     }
 
     #[test]
