@@ -6,8 +6,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::FutureExt;
+use mainstay_engine::Error;
 use mainstay_runtime::{Select2, select2};
 use tokio::sync::Notify;
+
+/// The error of a call that the shutdown cuts short. Clients retry it, at another node if there is one.
+pub(crate) fn stopping() -> Error {
+    Error::Unavailable("server is shutting down".into())
+}
 
 /// Shared by everything that waits. Once begun it stays so.
 #[derive(Clone, Debug, Default)]

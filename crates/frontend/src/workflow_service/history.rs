@@ -6,11 +6,11 @@ use mainstay_api::temporal::workflowservice::v1::{
     GetWorkflowExecutionHistoryReverseResponse,
 };
 use mainstay_base::limits::HISTORY_PAGE_MAX;
-use mainstay_engine::Error;
 use mainstay_node::service::{HistoryQuery, Service};
 use mainstay_runtime::Runtime;
 
 use super::{Call, Frontend, follow};
+use crate::closing::stopping;
 use crate::page_token;
 use crate::status::Answer;
 use crate::validate;
@@ -45,7 +45,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let Some(page) = page else {
             // An empty page without a token would say that the history is over. SDKs retry UNAVAILABLE.
             if request.next_page_token.is_empty() {
-                return Err(Error::Unavailable("server is shutting down".into()).into());
+                return Err(stopping().into());
             }
             // The server stops: the caller goes on from where it was, at another node or later.
             let history = Some(Default::default());

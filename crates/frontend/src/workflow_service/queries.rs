@@ -5,11 +5,11 @@ use mainstay_api::temporal::enums::v1::QueryResultType;
 use mainstay_api::temporal::workflowservice::v1::{
     QueryWorkflowRequest, QueryWorkflowResponse, RespondQueryTaskCompletedRequest, RespondQueryTaskCompletedResponse,
 };
-use mainstay_engine::Error;
 use mainstay_node::Service;
 use mainstay_runtime::Runtime;
 
 use super::{Call, Frontend};
+use crate::closing::stopping;
 use crate::status::{Answer, invalid};
 use crate::validate::{self, sizes};
 
@@ -26,7 +26,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let asked = self.service.query(namespace, request, timeout);
         match self.closing.unless(asked).await {
             Some(answer) => Ok(answer?),
-            None => Err(Error::Unavailable("server is shutting down".into()).into()),
+            None => Err(stopping().into()),
         }
     }
 

@@ -20,6 +20,7 @@ use mainstay_runtime::Runtime;
 
 use super::start::normalise_start;
 use super::{Call, Frontend};
+use crate::closing::stopping;
 use crate::deadline::Budget;
 use crate::status::{Answer, Operation as Part, Refusal, invalid};
 use crate::validate::sizes::Blobs;
@@ -89,10 +90,6 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             _ => WaitLimit::of_server(longest),
         }
     }
-}
-
-fn stopping() -> Error {
-    Error::Unavailable("server is shutting down".into())
 }
 
 fn parts(start: Part, update: Part) -> Refusal {
