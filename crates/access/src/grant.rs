@@ -61,9 +61,9 @@ impl FromStr for Grant {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let (scope, role) =
-            text.rsplit_once(':').ok_or_else(|| format!("{text:?} is not NAMESPACE:ROLE, as billing:worker"))?;
+            text.rsplit_once(':').ok_or_else(|| format!("{text:?} is not NAMESPACE:ROLE, such as billing:worker"))?;
         let role = Role::parse(role)
-            .ok_or_else(|| format!("{role:?} is not a role; there are read, worker, write and admin"))?;
+            .ok_or_else(|| format!("{role:?} is not a role; the roles are read, worker, write and admin"))?;
         let scope = match scope {
             "" => return Err(format!("{text:?} names no namespace; write *{text} for all of them")),
             CLUSTER | CLUSTER_IN_TEMPORAL => Scope::Cluster,

@@ -36,8 +36,8 @@ impl fmt::Display for KeyProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::NoKey => "it does not begin with mainstay_",
-            Self::Damaged => "it was cut, or pasted with something around it",
-            Self::Mistyped => "a character of it is wrong",
+            Self::Damaged => "it is truncated, or was pasted with extra text",
+            Self::Mistyped => "its checksum does not match, so a character is wrong",
         })
     }
 }

@@ -47,7 +47,7 @@ impl Pattern {
                 _ => return Err(format!("{text:?} has a }} without a {{")),
             };
             if matches!(parts.last(), Some(Part::Any | Part::Name(_))) {
-                return Err(format!("{text:?} has nothing between two parts that stand for any text"));
+                return Err(format!("{text:?} has two wildcards or captures with nothing between them"));
             }
             parts.push(part);
             rest = after;

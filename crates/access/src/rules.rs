@@ -181,7 +181,7 @@ fn granted(template: &str, names: &Captures) -> Result<Grant, String> {
     let grant: Grant = text.parse()?;
     if grant.scope == Scope::Cluster && text != template {
         return Err(format!(
-            "{template} would be {text}, which is no namespace but the whole cluster, and is left out"
+            "{template} would be {text}, which means the whole cluster and not a namespace, so it is ignored"
         ));
     }
     Ok(grant)

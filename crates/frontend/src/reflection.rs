@@ -143,7 +143,7 @@ impl Index {
             }
             Asked::ExtensionNumbers(message) => missing("Message", message),
             Asked::Services => Answered::Services,
-            Asked::Nothing => Answered::Missing("the request asks nothing".into()),
+            Asked::Nothing => Answered::Missing("the request is empty".into()),
         }
     }
 }

@@ -163,7 +163,7 @@ async fn send<B: Backend>(
     if let Some(status) = answer.trailers().and_then(Status::from_header_map).filter(|s| s.code() != tonic::Code::Ok) {
         return Err(status);
     }
-    unframed(answer.to_bytes()).ok_or_else(|| Status::internal("the answer is no message"))
+    unframed(answer.to_bytes()).ok_or_else(|| Status::internal("the response is not a valid message"))
 }
 
 /// The headers of a call, from those of an HTTP request.

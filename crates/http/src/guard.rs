@@ -39,7 +39,7 @@ impl Guard {
         if !self.knows(authority) {
             return Err(Problem::new(
                 Code::PermissionDenied,
-                format!("Host not allowed: {}; name it with --http-allowed-hosts", name_of(authority)),
+                format!("Host not allowed: {}; add it to --http-allowed-hosts", name_of(authority)),
             ));
         }
         if matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS) {
@@ -48,7 +48,7 @@ impl Guard {
         let foreign = text(SEC_FETCH_SITE).is_some_and(|site| !matches!(site, "same-origin" | "none"))
             || text(ORIGIN.as_str()).is_some_and(|origin| !self.is_own(origin, authority));
         if foreign {
-            return Err(Problem::new(Code::PermissionDenied, "requests from pages of other origins are not allowed"));
+            return Err(Problem::new(Code::PermissionDenied, "cross-origin requests are not allowed"));
         }
         Ok(())
     }

@@ -248,7 +248,7 @@ where
     T::Error: std::error::Error + Send + Sync + 'static,
 {
     let Some(body) = body else { return Ok(Bytes::new()) };
-    let late = || Problem::invalid("the request body did not come in time").with(StatusCode::REQUEST_TIMEOUT);
+    let late = || Problem::invalid("timed out reading the request body").with(StatusCode::REQUEST_TIMEOUT);
     let text = timeout(BODY_TIMEOUT, collect(body, BODY_SIZE_MAX)).await.map_err(|_| late())??;
     if !text.is_empty() {
         expect_json(headers)?;

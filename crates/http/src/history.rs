@@ -125,13 +125,13 @@ impl Events {
     /// What is wrong with the text. Reading stops at the first event that exceeds the limits of an import.
     pub fn read_history(&self, text: &[u8]) -> Result<Vec<Bytes>, String> {
         let text = text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text);
-        let history: &RawValue = serde_json::from_slice(text).map_err(|error| format!("this is no JSON: {error}"))?;
+        let history: &RawValue = serde_json::from_slice(text).map_err(|error| format!("invalid JSON: {error}"))?;
         let lists = match history.get().as_bytes().first() {
             Some(b'[') => Some(Lists { events: history, waiting: None }),
             Some(b'{') => serde_json::from_str(history.get()).ok(),
-            _ => return Err("this is no history".into()),
+            _ => return Err("not a workflow history".into()),
         };
-        let no_list = || "this is no history: it has no list of events".to_owned();
+        let no_list = || "not a workflow history: it has no list of events".to_owned();
         let Lists { events, waiting } = lists.ok_or_else(no_list)?;
         let (max, mut all) = (HISTORY_COUNT_MAX as usize, Vec::new());
         for list in [Some(events), waiting].into_iter().flatten() {

@@ -54,7 +54,7 @@ pub(crate) fn document(api: &Api) -> Value {
         "paths": paths,
         "components": {
             "schemas": schemas.finish(),
-            "securitySchemes": {"token": {"type": "http", "scheme": "bearer", "description": "An API key, or a login system's token."}},
+            "securitySchemes": {"token": {"type": "http", "scheme": "bearer", "description": "An API key, or a JWT of an identity provider."}},
         },
         // Some servers ask for none.
         "security": [{"token": []}, {}],
@@ -79,7 +79,7 @@ fn operation(route: &Route, names: &mut BTreeSet<String>, schemas: &mut Schemas)
         "operationId": name,
         "responses": {
             "200": answer("OK", &schemas.reference(&rpc.output())),
-            "default": answer("Why it is refused.", &json!({"$ref": "#/components/schemas/Status"})),
+            "default": answer("The error.", &json!({"$ref": "#/components/schemas/Status"})),
         },
     });
     match &route.body {

@@ -26,7 +26,7 @@ impl AdminKeys {
             if is_api_key(hash) {
                 return Err(wrong("this is a key, and only its hash belongs here: mainstay auth hash prints it"));
             }
-            let hash = read_hash(hash).ok_or_else(|| wrong("this is no hash as mainstay auth hash prints it"))?;
+            let hash = read_hash(hash).ok_or_else(|| wrong("this is not a hash as printed by mainstay auth hash"))?;
             keys.push((hash, name.trim().to_owned()));
         }
         Ok(Self(keys))

@@ -95,14 +95,14 @@ impl Login {
         let open = setup.keys.insecure_urls();
         let mut warnings: Vec<String> = open
             .map(|source| {
-                format!("{source} has no encryption: whoever is between could hand out keys of their own; use https:")
+                format!("{source} is not encrypted: a man in the middle could substitute signing keys; use https:")
             })
             .collect();
         warnings.extend(setup.keys.problems());
         if setup.audience.is_none() && !setup.keys.is_empty() {
             warnings.push(
-                "no audience is set, so every token of the login system is good here, whoever it was made for; \
-                 set --jwt-audience"
+                "no audience is set, so every token of the identity provider is accepted, even one issued for another \
+                 service; set --jwt-audience"
                     .into(),
             );
         }
@@ -130,7 +130,7 @@ impl Login {
 
     fn authenticate_admin_key(&self, text: &str) -> Result<Caller, AuthError> {
         let rejected = |reason: String| AuthError::Rejected(reason);
-        let key = ApiKey::parse(text).map_err(|problem| rejected(format!("the API key is damaged: {problem}")))?;
+        let key = ApiKey::parse(text).map_err(|problem| rejected(format!("malformed API key: {problem}")))?;
         let caller = self.admin_keys.read().unwrap_or_else(PoisonError::into_inner).caller(&key);
         caller.ok_or_else(|| rejected(format!("there is no API key with the id {}", key.id())))
     }
@@ -141,7 +141,7 @@ impl Login {
         }
         let setup = self.setup();
         if setup.keys.is_empty() {
-            return Err(AuthError::Rejected("tokens are not known here: there is no --jwt-key-source".into()));
+            return Err(AuthError::Rejected("JWTs are not accepted: no --jwt-key-source is set".into()));
         }
         let token = Token::read(text)?;
         // Check the claims first, so that a token that can never be valid triggers no JWKS fetch.

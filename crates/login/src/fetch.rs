@@ -52,7 +52,7 @@ impl Address {
         let Some(path) = text.strip_prefix("file:") else { return Web::parse(text).map(Self::Web) };
         let path = path.strip_prefix("//localhost").or_else(|| path.strip_prefix("//")).unwrap_or(path);
         if !path.starts_with('/') {
-            return Err(format!("{text} needs the whole path of the file, as in file:///etc/mainstay/keys.json"));
+            return Err(format!("{text} needs an absolute path, as in file:///etc/mainstay/keys.json"));
         }
         let path = percent_encoding::percent_decode_str(path).decode_utf8_lossy();
         Ok(Self::File(PathBuf::from(path.into_owned())))
@@ -65,16 +65,16 @@ impl Web {
     /// # Errors
     /// If it is neither `https:` nor `http:`.
     pub fn parse(text: &str) -> Result<Self, Problem> {
-        let uri: Uri = text.parse().map_err(|error| format!("{text:?} is no address of a server: {error}"))?;
+        let uri: Uri = text.parse().map_err(|error| format!("{text:?} is not a valid URL: {error}"))?;
         let has_tls = match uri.scheme_str() {
             Some("https") => true,
             Some("http") => false,
             _ => return Err(format!("{text:?} must begin with https://, http:// or file:///")),
         };
-        let Some(authority) = uri.authority() else { return Err(format!("{text:?} names no server")) };
+        let Some(authority) = uri.authority() else { return Err(format!("{text:?} has no host")) };
         if authority.as_str().contains('@') {
             // Do not quote the URL: it may hold a password.
-            return Err(format!("the address at {} has a user in front of its host; leave that out", authority.host()));
+            return Err(format!("the URL for {} contains a user name; remove it", authority.host()));
         }
         let host = authority.host().to_owned();
         let port = authority.port_u16().unwrap_or(if has_tls { 443 } else { 80 });
@@ -99,7 +99,7 @@ impl Web {
             _ => Self::parse(location)?,
         };
         if self.has_tls && !next.has_tls {
-            return Err(format!("{} leads to an address without encryption, {}", self.uri, next.uri));
+            return Err(format!("{} redirects to an unencrypted URL, {}", self.uri, next.uri));
         }
         Ok(next)
     }
@@ -146,10 +146,10 @@ impl Fetcher {
                 match (response.status(), response.headers().get(LOCATION).map(|text| text.to_str())) {
                     (StatusCode::OK, _) => return Ok(response.into_body()),
                     (status, Some(Ok(location))) if status.is_redirection() => at = at.redirected(location)?,
-                    (status, _) => return Err(format!("{at} answers {status}")),
+                    (status, _) => return Err(format!("{at} returned {status}")),
                 }
             }
-            Err(format!("{web} leads from one address to the next without an end"))
+            Err(format!("{web} redirects too many times"))
         };
         with_timeout(web, all).await
     }
@@ -163,14 +163,14 @@ impl Fetcher {
     }
 
     async fn exchange(&self, web: &Web, request: Builder, body: Bytes) -> Result<Response<Bytes>, Problem> {
-        let failed = |error: &dyn std::error::Error| format!("{web} does not answer: {}", causes(error));
+        let failed = |error: &dyn std::error::Error| format!("{web} is unreachable: {}", causes(error));
         let host = web.host.trim_matches(['[', ']']);
         let stream = TcpStream::connect((host, web.port)).await.map_err(|error| failed(&error))?;
         let stream = match web.has_tls {
             true => self.0.connect(host, stream).await.map_err(|error| {
                 let text = failed(&error);
                 let unknown = text.contains("UnknownIssuer");
-                text + if unknown { "; name the authority that signed its certificate with --jwt-ca" } else { "" }
+                text + if unknown { "; pass the CA that signed its certificate with --jwt-ca" } else { "" }
             })?,
             false => Stream::from(stream),
         };
@@ -181,7 +181,7 @@ impl Fetcher {
         let response = async {
             let (head, body) = sender.send_request(request).await.map_err(|error| failed(&error))?.into_parts();
             let body = Limited::new(body, SIZE_MAX).collect().await;
-            let body = body.map_err(|error| format!("{web} does not answer as it should: {error}"))?;
+            let body = body.map_err(|error| format!("{web} sent an invalid response: {error}"))?;
             Ok(Response::from_parts(head, body.to_bytes()))
         };
         tokio::pin!(response);
@@ -195,7 +195,7 @@ impl Fetcher {
 }
 
 async fn with_timeout<T>(web: &Web, response: impl Future<Output = Result<T, Problem>>) -> Result<T, Problem> {
-    let late = |_| Err(format!("{web} did not answer within {} s", TIMEOUT.as_secs()));
+    let late = |_| Err(format!("{web} did not respond within {} s", TIMEOUT.as_secs()));
     tokio::time::timeout(TIMEOUT, response).await.unwrap_or_else(late)
 }
 
@@ -217,7 +217,7 @@ fn read(path: &Path) -> Result<Bytes, Problem> {
     let failed = |error| format!("{} cannot be read: {error}", path.display());
     // Reading a FIFO or a device could block forever.
     if !std::fs::metadata(path).map_err(failed)?.is_file() {
-        return Err(format!("{} is no file", path.display()));
+        return Err(format!("{} is not a regular file", path.display()));
     }
     let mut content = Vec::new();
     let file = std::fs::File::open(path).map_err(failed)?;

@@ -87,10 +87,10 @@ fn parse_jwks(content: &[u8]) -> Result<Vec<Key>, Problem> {
     struct Set {
         keys: Vec<serde_json::Value>,
     }
-    let set: Set = serde_json::from_slice(content).map_err(|error| format!("is no key set in JSON: {error}"))?;
+    let set: Set = serde_json::from_slice(content).map_err(|error| format!("is not a JWKS document: {error}"))?;
     let keys = set.keys.into_iter().filter_map(|key| parse_jwk(&serde_json::from_value(key).ok()?));
     let keys: Vec<Key> = keys.take(KEYS_MAX).collect();
-    if keys.is_empty() { Err("has no key that signs tokens".into()) } else { Ok(keys) }
+    if keys.is_empty() { Err("has no supported signing key".into()) } else { Ok(keys) }
 }
 
 /// The key's type decides the allowed algorithms. Trusting the token's `alg` would allow algorithm confusion, such as
@@ -136,7 +136,7 @@ impl Source {
         match read {
             Ok((content, keys)) => {
                 if state.problem.take().is_some() {
-                    tracing::info!("the keys of {} are fetched again", self.text);
+                    tracing::info!("fetching the JWKS {} works again", self.text);
                 }
                 (state.fetched, state.tried) = (Some(now), Some(now));
                 if state.keys.is_none() || state.content != content {
@@ -147,10 +147,10 @@ impl Source {
             Err(problem) => {
                 if state.problem.as_ref() != Some(&problem) {
                     let rest = match state.keys {
-                        Some(_) => "those from before stay in use",
-                        None => "until they are fetched, no token can be checked",
+                        Some(_) => "the cached keys stay in use",
+                        None => "no token can be verified until it succeeds",
                     };
-                    tracing::warn!("keys of tokens cannot be fetched: {problem}; {rest}");
+                    tracing::warn!("fetching the JWKS failed: {problem}; {rest}");
                 }
                 state.problem = Some(problem);
             }
@@ -240,16 +240,14 @@ impl KeySources {
             let state = lock(&source.state);
             if state.fetched.is_none() || state.fetched != state.tried {
                 // Unauthenticated clients see this text, so the URL and the cause go only to the log.
-                return Err(
-                    "the login system does not say now which keys are its own; try again in some seconds".into()
-                );
+                return Err("the identity provider's signing keys are unavailable; try again in a few seconds".into());
             }
         }
         // A token without a key id is cached by its signature.
         let name = signed.key.unwrap_or(signed.signature);
         let mut missing = lock(&self.missing);
         if !fetched_all && !missing.contains(name) {
-            return Err("no key source had the token's key a moment ago; they are asked again in some seconds".into());
+            return Err("the token's signing key was not in the last fetched JWKS; try again in a few seconds".into());
         }
         missing.insert(name.to_owned());
         if missing.len() > MISSING_MAX {
@@ -264,14 +262,14 @@ impl KeySources {
             let Some(keys) = lock(&source.state).keys.clone() else { continue };
             for key in keys.iter().filter(|key| signed.key.is_none() || key.id.as_deref() == signed.key) {
                 if !key.algorithms.contains(&signed.algorithm) {
-                    wrong.get_or_insert_with(|| format!("its key does not sign with {:?}", signed.algorithm));
+                    wrong.get_or_insert_with(|| format!("its key does not allow the algorithm {:?}", signed.algorithm));
                     continue;
                 }
                 let message = signed.message.as_bytes();
                 if crypto::verify(signed.signature, message, &key.key, signed.algorithm).is_ok_and(|good| good) {
                     return Verification::Valid;
                 }
-                wrong = Some("its signature is wrong".to_owned());
+                wrong = Some("its signature is invalid".to_owned());
             }
         }
         // Without a key id, the right key may be one that is not cached yet.

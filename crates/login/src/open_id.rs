@@ -194,7 +194,7 @@ impl OpenId {
             expected.into_iter().find(|(name, value)| token.claims.get(*name) != Some(&(*value).as_str().into()))
         {
             return Err(AuthError::Rejected(format!(
-                "the ID token is of another login: its {name} is not what was expected"
+                "the ID token belongs to another login: its {name} does not match"
             )));
         }
         token.check_signature(&provider.keys, now).await?;
@@ -232,8 +232,10 @@ impl OpenId {
         match response.status() {
             StatusCode::OK => serde_json::from_slice(response.body())
                 .map_err(|error| AuthError::Rejected(format!("{address} sent no ID token: {error}"))),
-            status if status.is_server_error() => Err(AuthError::Unavailable(format!("{address} answers {status}"))),
-            status => Err(AuthError::Rejected(format!("{address} answers {status}: {}", oauth_error(response.body())))),
+            status if status.is_server_error() => Err(AuthError::Unavailable(format!("{address} returned {status}"))),
+            status => {
+                Err(AuthError::Rejected(format!("{address} returned {status}: {}", oauth_error(response.body()))))
+            }
         }
     }
 
@@ -249,7 +251,7 @@ impl OpenId {
         let response = self.fetcher.send(&web(address)?, request, String::new()).await.map_err(unavailable)?;
         let mut more: Claims = serde_json::from_slice(response.body()).unwrap_or_default();
         if response.status() != StatusCode::OK || more.get("sub") != claims.get("sub") {
-            tracing::warn!("{address} says nothing of who logged in; what the ID token says must do");
+            tracing::warn!("{address} returned no matching user info; using only the ID token's claims");
             return Ok(claims);
         }
         more.extend(claims);
@@ -265,11 +267,11 @@ impl OpenId {
         let address = format!("{issuer}{DISCOVERY_PATH}");
         let text = self.fetcher.get(&Address::Web(web(&address)?)).await.map_err(unavailable)?;
         let discovery: DiscoveryDocument = serde_json::from_slice(&text)
-            .map_err(|error| AuthError::Unavailable(format!("{address} describes no login system: {error}")))?;
+            .map_err(|error| AuthError::Unavailable(format!("{address} is not an OIDC discovery document: {error}")))?;
         if discovery.issuer.trim_end_matches('/') != issuer {
             let told = &discovery.issuer;
             return Err(AuthError::Unavailable(format!(
-                "{address} calls itself {told}; is that what --oidc-issuer should be?"
+                "{address} gives the issuer {told}; is that what --oidc-issuer should be?"
             )));
         }
         let (sources, epoch) = ([discovery.jwks_uri.clone()], Arc::default());
@@ -281,7 +283,8 @@ impl OpenId {
 }
 
 fn random() -> Result<String, AuthError> {
-    let bytes = new_secret().ok_or_else(|| AuthError::Unavailable("the system gives no random numbers".into()))?;
+    let bytes =
+        new_secret().ok_or_else(|| AuthError::Unavailable("the system's random number generator failed".into()))?;
     Ok(URL_SAFE_NO_PAD.encode(bytes))
 }
 
@@ -296,7 +299,8 @@ fn unavailable(problem: Problem) -> AuthError {
 
 /// A header value that is marked sensitive, so that logs redact it.
 fn sensitive_header(text: &str) -> Result<HeaderValue, AuthError> {
-    let value = HeaderValue::from_str(text).map_err(|_| AuthError::Rejected("a secret has odd characters".into()));
+    let value = HeaderValue::from_str(text)
+        .map_err(|_| AuthError::Rejected("a secret contains characters that are invalid in an HTTP header".into()));
     value.map(|mut value| {
         value.set_sensitive(true);
         value

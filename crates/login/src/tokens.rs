@@ -56,20 +56,20 @@ impl<'a> Token<'a> {
             Some((header, claims, message, signature))
         });
         let Some((header, claims, message, signature)) = parts else {
-            return rejected("the credentials are neither an API key nor a token of a login system");
+            return rejected("the credentials are neither an API key nor a JWT");
         };
         let decoded = |part: &str| URL_SAFE_NO_PAD.decode(part).ok();
         let header = decoded(header).map(|header| serde_json::from_slice::<Header>(&header));
         let claims = decoded(claims).and_then(|claims| serde_json::from_slice(&claims).ok());
         match (header, claims) {
             (Some(Ok(header)), _) if SYMMETRIC_ALGORITHMS.contains(&header.alg) => {
-                rejected("the token is signed with a shared secret, and login systems here have keys of their own")
+                rejected("the token is signed with a shared secret (HMAC); only public-key algorithms are accepted")
             }
             (Some(Ok(header)), Some(claims)) if header.crit.is_none() => {
                 Ok(Self { header, claims, message, signature })
             }
-            (Some(Err(error)), _) => rejected(format!("the token's header is not known here: {error}")),
-            _ => rejected("the token is damaged, or of a kind that is not known here"),
+            (Some(Err(error)), _) => rejected(format!("the token's header is not supported: {error}")),
+            _ => rejected("the token is malformed, or of an unsupported kind"),
         }
     }
 
@@ -82,8 +82,8 @@ impl<'a> Token<'a> {
             |name| self.claims.get(name).map(|value| value.as_f64().map(|at| Timestamp::from_parts(at as i64, 0)));
         let until = match time("exp") {
             Some(Some(end)) => end + LEEWAY,
-            Some(None) => return rejected("the token's exp is no time"),
-            None => return rejected("the token has no exp: it would be good for ever"),
+            Some(None) => return rejected("the token's exp is not a timestamp"),
+            None => return rejected("the token has no exp: it would never expire"),
         };
         if now >= until {
             return rejected("the token has expired");
@@ -91,11 +91,11 @@ impl<'a> Token<'a> {
         match time("nbf") {
             None => {}
             Some(Some(begin)) if now + LEEWAY >= begin => {}
-            _ => return rejected("the token is not good yet"),
+            _ => return rejected("the token is not valid yet"),
         }
         match audience {
             Some(audience) if !self.is_for(audience) => {
-                rejected(format!("the token was made for somebody else: its aud is not {audience:?}"))
+                rejected(format!("the token has the wrong audience: its aud is not {audience:?}"))
             }
             _ => Ok(until),
         }
@@ -118,7 +118,7 @@ impl<'a> Token<'a> {
         let signed = SignedMessage { key: self.header.kid.as_deref(), algorithm: self.header.alg, message, signature };
         match keys.check(&signed, now).await.map_err(AuthError::Unavailable)? {
             Verification::Valid => Ok(()),
-            Verification::Invalid(why) => rejected(format!("the token is not the login system's: {why}")),
+            Verification::Invalid(why) => rejected(format!("the token failed verification: {why}")),
             Verification::UnknownKey => rejected("the token is signed with a key that no key source has"),
         }
     }
@@ -131,7 +131,7 @@ impl<'a> Token<'a> {
 pub fn subject(claims: &Claims) -> Result<&str, AuthError> {
     match claims.get("sub") {
         Some(Value::String(name)) if !name.is_empty() => Ok(name),
-        _ => rejected("the token's sub is no text, so it names nobody"),
+        _ => rejected("the token's sub is missing or not a string"),
     }
 }
 
@@ -152,7 +152,7 @@ impl Permissions {
             // The crate's error spans several lines, and the last one is the reason.
             let form = Regex::new(text).map_err(|error| {
                 let error = error.to_string();
-                format!("{text:?} is no regular expression: {}", error.lines().last().unwrap_or_default())
+                format!("{text:?} is not a regular expression: {}", error.lines().last().unwrap_or_default())
             })?;
             let has = |group| form.capture_names().flatten().any(|name| name == group);
             if has("namespace") && has("role") {
@@ -169,10 +169,10 @@ impl Permissions {
         let (mut grants, mut remarks) = (Vec::new(), Vec::new());
         let all = claim(claims, &self.claim).and_then(Value::as_array);
         for permission in all.into_iter().flatten() {
-            match permission.as_str().map_or_else(|| Err("it is no text".into()), |text| self.read_one(text)) {
+            match permission.as_str().map_or_else(|| Err("it is not a string".into()), |text| self.read_one(text)) {
                 Ok(grant) if grants.contains(&grant) => {}
                 Ok(grant) => grants.push(grant),
-                Err(why) => remarks.push(format!("the permission {permission} is left out: {why}")),
+                Err(why) => remarks.push(format!("the permission {permission} is ignored: {why}")),
             }
         }
         (grants, remarks)
@@ -183,12 +183,12 @@ impl Permissions {
         let (namespace, role) = match &self.form {
             None => text.split_once(':').ok_or("it is not NAMESPACE:ROLE")?,
             Some(form) => {
-                let found = form.captures(text).ok_or("it has not the form that permissions have here")?;
+                let found = form.captures(text).ok_or("it does not match the permissions regex")?;
                 let group = |name| found.name(name).map_or("", |group| group.as_str());
                 (group("namespace"), group("role"))
             }
         };
-        let role = Role::parse(&role.to_ascii_lowercase()).ok_or_else(|| format!("{role:?} is no role"))?;
+        let role = Role::parse(&role.to_ascii_lowercase()).ok_or_else(|| format!("{role:?} is not a role"))?;
         let scope = match namespace {
             "temporal-system" => Scope::Cluster,
             "" => return Err("it names no namespace".into()),

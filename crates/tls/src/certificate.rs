@@ -30,7 +30,7 @@ pub struct CertificateInfo {
 pub fn read_certificates(path: &Path) -> Result<Vec<CertificateInfo>, Problem> {
     let chain = files::certificates(path)?;
     let read = chain.iter().map(read_one).collect::<Option<Vec<CertificateInfo>>>();
-    read.ok_or_else(|| format!("{} holds a certificate that cannot be read", path.display()))
+    read.ok_or_else(|| format!("{} contains a malformed certificate", path.display()))
 }
 
 pub(crate) fn read_one(der: &CertificateDer<'_>) -> Option<CertificateInfo> {

@@ -29,7 +29,7 @@ pub enum Side {
 /// If verification fails, or a file cannot be read.
 pub fn check(certificate: &Path, ca_file: &Path, side: Side, now: Duration) -> Result<(), Problem> {
     let chain = files::certificates(certificate)?;
-    let unreadable = || format!("{} holds a certificate that cannot be read", certificate.display());
+    let unreadable = || format!("{} contains a malformed certificate", certificate.display());
     let (leaf, intermediates) = chain.split_first().ok_or_else(unreadable)?;
     let info = read_one(leaf).ok_or_else(unreadable)?;
     let seconds = |at: mainstay_base::Timestamp| u64::try_from(at.to_parts().0).unwrap_or_default();
@@ -56,14 +56,14 @@ pub fn check(certificate: &Path, ca_file: &Path, side: Side, now: Duration) -> R
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
         )) => Ok(()),
         Err(Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature)) => {
-            Err(format!("{certificate} was not signed by an authority in {ca_file}"))
+            Err(format!("{certificate} was not signed by a CA in {ca_file}"))
         }
         Err(Error::InvalidCertificate(
             CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. },
         )) => {
             let side = if side == Side::Server { "servers" } else { "clients" };
-            Err(format!("{certificate} may not be used by {side}: its extended key usage leaves them out"))
+            Err(format!("{certificate} may not be used by {side}: its extended key usage does not allow it"))
         }
-        Err(error) => Err(format!("{certificate} is not believed by {ca_file}: {error}")),
+        Err(error) => Err(format!("{certificate} fails verification against {ca_file}: {error}")),
     }
 }

@@ -23,12 +23,12 @@ pub struct Pair {
 pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Problem> {
     let failed = |error| match error {
         rustls::pki_types::pem::Error::Io(error) => format!("{} cannot be read: {error}", path.display()),
-        error => format!("{} is no certificate in PEM form: {error}", path.display()),
+        error => format!("{} is not a PEM certificate: {error}", path.display()),
     };
     let read = CertificateDer::pem_file_iter(path).map_err(failed)?.collect::<Result<Vec<_>, _>>().map_err(failed)?;
     if read.is_empty() {
         return Err(format!(
-            "{} holds no certificate; it should begin with -----BEGIN CERTIFICATE-----",
+            "{} contains no certificate; it should begin with -----BEGIN CERTIFICATE-----",
             path.display()
         ));
     }
@@ -39,7 +39,7 @@ pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
 pub(crate) fn trust_store(path: &Path) -> Result<RootCertStore, Problem> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates(path)? {
-        roots.add(certificate).map_err(|error| format!("{} is no authority's certificate: {error}", path.display()))?;
+        roots.add(certificate).map_err(|error| format!("{} is not a CA certificate: {error}", path.display()))?;
     }
     Ok(roots)
 }
@@ -50,7 +50,7 @@ impl Pair {
         let chain = certificates(&self.certificate)?;
         let key = PrivateKeyDer::from_pem_file(&self.key).map_err(|error| match error {
             rustls::pki_types::pem::Error::Io(error) => format!("{} cannot be read: {error}", self.key.display()),
-            error => format!("{} is no private key in PEM form: {error}", self.key.display()),
+            error => format!("{} is not a PEM private key: {error}", self.key.display()),
         })?;
         let pair = CertifiedKey::from_der(chain, key, provider);
         Ok(Arc::new(pair.map_err(|error| match error {

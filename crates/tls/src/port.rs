@@ -39,7 +39,7 @@ impl Port {
         Stream::opening(Box::pin(async move {
             match timeout(HANDSHAKE_TIMEOUT, open(server, stream, Some(from), allows_plaintext)).await {
                 Ok(opened) => opened,
-                Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake took too long")),
+                Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake timed out")),
             }
         }))
     }
@@ -71,7 +71,7 @@ where
             if let (Err(error), Some(from)) = (&accepted, from)
                 && error.kind() == io::ErrorKind::InvalidData
             {
-                log_throttled(from.ip(), &format!("was refused in the TLS handshake: {error}"));
+                log_throttled(from.ip(), &format!("failed the TLS handshake: {error}"));
             }
             accepted
         }

@@ -194,7 +194,7 @@ impl Server {
         }
         let loaded = self.0.files.load()?;
         if loaded.certificate.subject.not_after.as_nanos() / 1_000_000_000 <= UnixTime::now().as_secs() as i64 {
-            return Err(format!("{} is already expired", self.0.files.pair.certificate.display()));
+            return Err(format!("{} has already expired", self.0.files.pair.certificate.display()));
         }
         Ok(Some(Arc::new(loaded)))
     }

@@ -50,14 +50,16 @@ where
     let first = stream.first();
     let (text, response) = if first.starts_with(b"PRI") {
         (
-            "speaks gRPC without TLS, and this port wants TLS; tell the client which certificate authority to believe",
+            "speaks gRPC without TLS, but this port requires TLS; enable TLS in the client and give it the CA \
+             certificate to trust",
             &b""[..],
         )
     } else if first.first().is_some_and(u8::is_ascii_uppercase) {
-        ("speaks HTTP without TLS, and this port wants TLS; use https:// in its place", USE_HTTPS)
+        ("speaks HTTP without TLS, but this port requires TLS; use https://", USE_HTTPS)
     } else {
         (
-            "speaks without TLS, and this port wants TLS; a node needs --certs-dir for it, or --peer-tls=optional here",
+            "speaks without TLS, but this port requires TLS; a node needs --certs-dir for it, or \
+             --peer-tls=optional here",
             &b""[..],
         )
     };

@@ -121,7 +121,7 @@ fn closed<T>() -> Poll<io::Result<T>> {
 }
 
 fn revoked<T>() -> Poll<io::Result<T>> {
-    let text = "the client's certificate expired, or its authority is not believed any more";
+    let text = "the client's certificate expired, or its CA is no longer trusted";
     Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionAborted, text)))
 }
 

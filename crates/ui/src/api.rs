@@ -80,7 +80,7 @@ impl Api {
 pub(crate) async fn ask<T>(call: impl Future<Output = Result<tonic::Response<T>, Status>>) -> Result<T, Problem> {
     match tokio::time::timeout(WITHIN, call).await {
         Ok(answer) => Ok(answer?.into_inner()),
-        Err(_) => Err(Status::deadline_exceeded("the server did not answer in time").into()),
+        Err(_) => Err(Status::deadline_exceeded("the server did not respond in time").into()),
     }
 }
 

@@ -43,7 +43,7 @@ impl Problem {
 
     /// A form was submitted after its session ended.
     pub fn logged_out() -> Self {
-        let message = "You are not logged in, or not any more.";
+        let message = "You are not logged in, or your session has expired.";
         Self::new(
             StatusCode::UNAUTHORIZED,
             "Log in",
@@ -58,11 +58,11 @@ impl Problem {
     }
 
     pub fn no_randomness() -> Self {
-        Self::unavailable("The system has no random numbers to give.")
+        Self::unavailable("The system's random number generator failed.")
     }
 
     pub fn host(host: &str) -> Self {
-        let message = format!("This server does not answer to the name {host:?}.");
+        let message = format!("The host name {host:?} is not allowed on this server.");
         let advice =
             "Open it as localhost or by its IP address, or start the server with --ui-allowed-host and this name.";
         Self::new(StatusCode::FORBIDDEN, "Unknown host", message, advice)
@@ -70,28 +70,38 @@ impl Problem {
 
     pub fn foreign_form() -> Self {
         let message = "The form was not sent by a page of this server.";
-        Self::new(StatusCode::FORBIDDEN, "Refused", message, "Nothing was done. Use the form on the page itself.")
+        Self::new(
+            StatusCode::FORBIDDEN,
+            "Request rejected",
+            message,
+            "Nothing was done. Use the form on the page itself.",
+        )
     }
 
     pub fn stale_form() -> Self {
-        let message = "The form does not carry the secret of this browser.";
+        let message = "The form's CSRF token is missing or out of date.";
         let advice = "Nothing was done. Reload the page and try again; cookies of this server must be allowed.";
-        Self::new(StatusCode::FORBIDDEN, "Refused", message, advice)
+        Self::new(StatusCode::FORBIDDEN, "Request rejected", message, advice)
     }
 
     pub fn form_too_large(limit: usize) -> Self {
-        let message = format!("A form may have {} MiB.", limit >> 20);
+        let message = format!("A form is limited to {} MiB.", limit >> 20);
         Self::new(StatusCode::PAYLOAD_TOO_LARGE, "Too large", message, "Nothing was done. Send less.")
     }
 
     pub fn method() -> Self {
-        Self::new(StatusCode::METHOD_NOT_ALLOWED, "Refused", "Pages are read with GET and forms sent with POST.", "")
+        Self::new(
+            StatusCode::METHOD_NOT_ALLOWED,
+            "Request rejected",
+            "Pages are read with GET and forms sent with POST.",
+            "",
+        )
     }
 
     pub fn invalid(message: impl Into<String>) -> Self {
         Self::new(
             StatusCode::BAD_REQUEST,
-            "That is not valid",
+            "Invalid request",
             message,
             "Nothing was done. Go back, correct it and try again.",
         )
@@ -99,7 +109,7 @@ impl Problem {
 
     pub fn changed() -> Self {
         let message = "Somebody changed it since this form was opened. Open it again, so that nobody's change is lost.";
-        Self::new(StatusCode::CONFLICT, "Changed meanwhile", message, "Nothing was done.")
+        Self::new(StatusCode::CONFLICT, "Edit conflict", message, "Nothing was done.")
     }
 
     pub fn not_found(message: impl Into<String>) -> Self {
@@ -133,19 +143,21 @@ impl From<Status> for Problem {
     fn from(status: Status) -> Self {
         let (code, title, advice) = match status.code() {
             Code::NotFound => {
-                (StatusCode::NOT_FOUND, "Not found", "It may have been deleted, or its retention is over.")
+                (StatusCode::NOT_FOUND, "Not found", "It may have been deleted, or its retention period has ended.")
             }
             Code::InvalidArgument | Code::OutOfRange => {
-                (StatusCode::BAD_REQUEST, "That is not valid", "Go back, correct it and try again.")
+                (StatusCode::BAD_REQUEST, "Invalid request", "Go back, correct it and try again.")
             }
             Code::FailedPrecondition | Code::Aborted => {
-                (StatusCode::CONFLICT, "Not possible now", "What it concerns is not in a state that allows this.")
+                (StatusCode::CONFLICT, "Not possible now", "The current state does not allow this action.")
             }
-            Code::AlreadyExists => (StatusCode::CONFLICT, "Exists already", "Choose another name."),
-            Code::PermissionDenied | Code::Unauthenticated => (StatusCode::FORBIDDEN, "Not allowed", ""),
-            Code::ResourceExhausted => {
-                (StatusCode::TOO_MANY_REQUESTS, "Too much", "A limit is reached. Try again later, or ask for less.")
-            }
+            Code::AlreadyExists => (StatusCode::CONFLICT, "Already exists", "Choose another name."),
+            Code::PermissionDenied | Code::Unauthenticated => (StatusCode::FORBIDDEN, "Permission denied", ""),
+            Code::ResourceExhausted => (
+                StatusCode::TOO_MANY_REQUESTS,
+                "Limit exceeded",
+                "A rate or size limit was exceeded. Try again later, or request less.",
+            ),
             Code::Unavailable => (
                 StatusCode::SERVICE_UNAVAILABLE,
                 "Not available",
@@ -153,11 +165,11 @@ impl From<Status> for Problem {
             ),
             Code::DeadlineExceeded | Code::Cancelled => (
                 StatusCode::GATEWAY_TIMEOUT,
-                "No answer in time",
+                "Request timed out",
                 "If this needs a worker, check that one polls the task queue.",
             ),
-            Code::Unimplemented => (StatusCode::NOT_IMPLEMENTED, "Not there yet", "This server does not offer it."),
-            _ => (StatusCode::INTERNAL_SERVER_ERROR, "Something is wrong in the server", "Its log says more."),
+            Code::Unimplemented => (StatusCode::NOT_IMPLEMENTED, "Not implemented", "This server does not offer it."),
+            _ => (StatusCode::INTERNAL_SERVER_ERROR, "Internal server error", "See the server's log for details."),
         };
         // Programs know the first sentence; people need the rest.
         let message = status.message().strip_prefix("Request unauthorized. ").unwrap_or(status.message());
@@ -201,7 +213,7 @@ pub fn page(ui: &Ui, context: &RequestContext, problem: &Problem, at: &str) -> R
             @if let Some(caller) = context.caller.as_ref().filter(|_| is_refusal) { (who(&context.name, caller)) }
             p.links {
                 @if context.needs_login { a.button href=(log_in) { "Log in" } } @else { a href={ (home) "/" } { "Recent workflows" } }
-                @if is_refusal && context.caller.is_some() { a href=(log_in) { "Log in as somebody else" } }
+                @if is_refusal && context.caller.is_some() { a href=(log_in) { "Log in as another user" } }
             }
         }
     };
@@ -219,7 +231,7 @@ fn who(name: &str, caller: &Caller) -> Markup {
             @if caller.grants.is_empty() { "without any role." } @else {
                 "with these roles: " @for (at, grant) in caller.grants.iter().enumerate() { @if at > 0 { ", " } code { (grant) } } "."
             }
-            " An admin there can give you more."
+            " An admin can grant you more."
         }
     }
 }

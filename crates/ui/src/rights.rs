@@ -36,7 +36,7 @@ pub fn note(lacks: &[Lack]) -> Markup {
     missing.sort_unstable();
     missing.dedup();
     html! {
-        @if !missing.is_empty() { p.lack { "Grey: " (missing.join(", or ")) "." } }
+        @if !missing.is_empty() { p.lack { "Disabled: " (missing.join(", or ")) "." } }
     }
 }
 
@@ -76,6 +76,6 @@ mod tests {
         assert_eq!(ada.lacks("ListWorkflowExecutions", "other").as_deref(), Some("needs the role read in other"));
         assert_eq!(RequestContext::default().lacks("ChangeMember", ""), None, "nobody is asked");
         let note = note(&[write.clone(), None, write]).into_string();
-        assert_eq!(note, "<p class=\"lack\">Grey: needs the role write in billing.</p>");
+        assert_eq!(note, "<p class=\"lack\">Disabled: needs the role write in billing.</p>");
     }
 }

@@ -57,7 +57,7 @@ pub async fn sealed(auth: &dyn AuthBackend, purpose: Purpose, content: &impl Ser
     let text = seal(&secret(auth).await?, purpose, content).ok_or_else(Problem::no_randomness)?;
     if text.len() > COOKIE_MAX_BYTES {
         return Err(Problem::invalid(
-            "You have more roles than a browser can keep. Grants with * say the same in less.",
+            "Your roles do not fit into a session cookie. Combine them into wildcard grants with *.",
         ));
     }
     Ok(text)
@@ -79,7 +79,9 @@ async fn secret(auth: &dyn AuthBackend) -> Result<Vec<u8>, Problem> {
             sleep(PAUSE).await;
         }
     }
-    Err(Problem::unavailable(format!("Nobody can log in now, since the cluster does not store a secret: {failure}")))
+    Err(Problem::unavailable(format!(
+        "Login is unavailable because the cluster could not store a session secret: {failure}"
+    )))
 }
 
 /// The session in the request's cookie. The caller checks expiry and revocation.

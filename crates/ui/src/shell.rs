@@ -79,7 +79,7 @@ impl Shell<'_> {
                     a.skip href="#main" { "Skip to content" }
                     (self.header(ui, context, namespaces))
                     @if ui.api.is_exposed() {
-                        p.open role="note" { "Other machines can reach this server, and nobody is asked who they are: everybody there may do everything." }
+                        p.open role="note" { "Authentication is off and other machines can reach this server: anyone who connects has full access." }
                     }
                     main #main tabindex="-1" data-events=[self.events.as_deref()] { (body) }
                     (footer(ui))
@@ -128,10 +128,10 @@ impl Shell<'_> {
                     }
                 }
                 div.switches {
-                    span.live #live hidden title="The page follows what happens" { i.dot {} "live" }
+                    span.live #live hidden title="This page updates live" { i.dot {} "live" }
                     button #times type="button" hidden title="Relative, local or UTC times (t)" { "ago" }
                     button #theme type="button" hidden aria-label="Light or dark" title="Light or dark" { "◐" }
-                    button type="button" popovertarget="help" aria-label="Keys and settings" title="Keys and settings (?)" { "?" }
+                    button type="button" popovertarget="help" aria-label="Keyboard shortcuts and settings" title="Keyboard shortcuts and settings (?)" { "?" }
                 }
                 (who(ui, context))
             }
@@ -170,7 +170,7 @@ fn mark() -> Markup {
 
 fn help() -> Markup {
     let keys = [
-        ("/", "to the filter"),
+        ("/", "focus the filter"),
         ("j k", "next and previous row"),
         ("Enter", "open the row"),
         ("t", "relative, local or UTC times"),
@@ -179,15 +179,15 @@ fn help() -> Markup {
         ("Esc", "close, or leave the field"),
     ];
     html! {
-        dialog #help popover aria-label="Keys and settings" {
-            h2 { "Keys" }
+        dialog #help popover aria-label="Keyboard shortcuts and settings" {
+            h2 { "Keyboard shortcuts" }
             dl.keys { @for (key, what) in keys { dt { kbd { (key) } } dd { (what) } } }
             h2 { "Codec server" }
             form #codec-form {
-                label { "Endpoint that decodes payloads, asked by this browser as POST …/decode"
+                label { "Endpoint that decodes payloads; this browser calls it with POST …/decode"
                     input type="url" name="endpoint" placeholder="http://localhost:8081" autocomplete="off"; }
-                button { "Use it" }
-                p.muted #codec-note { "Needs scripts." }
+                button { "Save" }
+                p.muted #codec-note { "Requires JavaScript." }
             }
         }
     }

@@ -45,8 +45,8 @@ impl Phase {
     fn words(self) -> &'static str {
         match self {
             Self::Queue => "in the queue",
-            Self::Worker => "at a worker",
-            Self::Backoff => "earlier attempts and pauses between",
+            Self::Worker => "on a worker",
+            Self::Backoff => "earlier attempts and backoff",
             Self::Timer => "timer",
             Self::Child => "child runs",
         }
@@ -120,7 +120,7 @@ impl Timeline {
         let hidden = self.rows.len().saturating_sub(ROWS_MAX);
         html! {
             table.timeline {
-                caption.sr { "What ran when. Each row has the same in words." }
+                caption.sr { "What ran when. Each row also has a text description." }
                 thead { tr { th scope="col" { span.sr { "What" } } td { (self.axis()) } } }
                 tbody {
                     @for row in self.rows.iter().take(ROWS_MAX) { (self.row(row)) }
@@ -198,9 +198,9 @@ impl Timeline {
             .map(|part| {
                 let end = part.to.unwrap_or(self.to);
                 let state = if part.bad {
-                    ", ended badly"
+                    ", unsuccessful"
                 } else if part.to.is_none() {
-                    ", not over"
+                    ", still running"
                 } else {
                     ""
                 };
@@ -231,9 +231,9 @@ fn percent(share: f64) -> String {
 
 fn legend() -> Markup {
     let phases = [
-        (Phase::Queue, "waits in a queue"),
-        (Phase::Worker, "a worker has it"),
-        (Phase::Backoff, "earlier attempts and pauses"),
+        (Phase::Queue, "waiting in a task queue"),
+        (Phase::Worker, "running on a worker"),
+        (Phase::Backoff, "earlier attempts and backoff"),
         (Phase::Timer, "timer"),
         (Phase::Child, "child workflow"),
     ];

@@ -48,7 +48,7 @@ impl User {
         if let Some(session) = sessions::of(auth, &parts.headers, host) {
             if !session.key_id().is_empty() && !auth.has_fresh_keys() {
                 return Err(Problem::unavailable(
-                    "This node hears nothing of the others, so it cannot check API keys.",
+                    "This node has lost contact with the cluster, so it cannot verify API keys.",
                 ));
             }
             if let Some(caller) = current_caller(auth, &session) {
@@ -123,10 +123,10 @@ pub async fn by_token(ui: &Ui, text: &str) -> Result<(Caller, Session), Problem>
     let key = ApiKey::parse(text);
     let may_be_token = text.is_ascii() && text.split('.').count() == 3;
     if let (Err(problem), false) = (&key, may_be_token) {
-        return Err(Problem::unauthenticated(format!("This is no API key: {problem}.")));
+        return Err(Problem::unauthenticated(format!("This is not an API key: {problem}.")));
     }
     let mut request = Request::new(WhoAmIRequest {});
-    let value = format!("Bearer {text}").parse().map_err(|_| Problem::unauthenticated("This is no API key."))?;
+    let value = format!("Bearer {text}").parse().map_err(|_| Problem::unauthenticated("This is not an API key."))?;
     request.metadata_mut().insert("authorization", value);
     let identity = ask(ui.api.admin().who_am_i(request)).await.map_err(|problem| match problem.code {
         Some(Code::PermissionDenied | Code::Unauthenticated) => Problem::unauthenticated(

@@ -76,7 +76,7 @@ fn read_jwt(raw: Jwt, line: Line<'_>) -> Result<JwtSettings, RuleError> {
     let refresh = place("refresh", raw.refresh);
     let ca = place("ca", raw.ca).map(PathBuf::from);
     let refresh = refresh.map(|text| {
-        let wrong = format!("refresh {text:?} is no span of time; write it as 10m or 1h");
+        let wrong = format!("refresh {text:?} is not a duration; write it as 10m or 1h");
         read_span(&text).ok_or(RuleError { line: read.lines["refresh"], text: wrong })
     });
     for source in raw.key_sources {
@@ -84,7 +84,7 @@ fn read_jwt(raw: Jwt, line: Line<'_>) -> Result<JwtSettings, RuleError> {
         read.lines.entry("key_sources").or_insert(line);
         let source = source.into_inner();
         if !["https:", "http:", "file:"].iter().any(|scheme| source.starts_with(scheme)) {
-            let text = format!("the key source {source:?} begins neither with https: nor with http: or file:");
+            let text = format!("the key source {source:?} must begin with https:, http: or file:");
             return Err(RuleError { line, text });
         }
         read.key_sources.push(source);
@@ -115,7 +115,7 @@ fn read_when(when: When) -> Result<Condition, String> {
     let fields = read_fields(&when)?;
     let Some(path) = when.claim else {
         if when.equals.is_some() || when.has.is_some() || when.matches.is_some() {
-            return Err("equals, has and matches say something of a claim; add claim = \"NAME\"".into());
+            return Err("equals, has and matches apply to a claim; add claim = \"NAME\"".into());
         }
         if fields.is_empty() {
             return Err("the rule has no condition; write when = { claim = \"groups\", has = \"NAME\" }, \
@@ -125,14 +125,14 @@ fn read_when(when: When) -> Result<Condition, String> {
         return Ok(Condition::Certificate(fields));
     };
     if !fields.is_empty() {
-        return Err("nobody has claims and a certificate at once; write two rules".into());
+        return Err("a rule cannot match both a claim and a certificate; write two rules".into());
     }
     let test = match (when.equals, when.has, when.matches) {
         (Some(value), None, None) => Test::Equals(read_value(value)?),
         (None, Some(text), None) => {
             let pattern = Pattern::parse(&text)?;
             if pattern.has_star() {
-                return Err(format!("has = {text:?} looks for exactly that; write matches = {text:?} for a pattern"));
+                return Err(format!("has = {text:?} matches literally; write matches = {text:?} for a pattern"));
             }
             Test::Has(pattern)
         }
@@ -147,7 +147,7 @@ fn read_value(value: toml::Value) -> Result<Value, String> {
         toml::Value::String(text) => Ok(Value::String(text)),
         toml::Value::Integer(number) => Ok(Value::from(number)),
         toml::Value::Boolean(truth) => Ok(Value::Bool(truth)),
-        other => Err(format!("equals compares with a text, a whole number, true or false, not with {other}")),
+        other => Err(format!("equals compares with a string, an integer, true or false, not with {other}")),
     }
 }
 
@@ -160,7 +160,8 @@ fn read_fields(when: &When) -> Result<Vec<(Field, Pattern)>, String> {
             text if text.contains(':') => Field::Uri,
             text => {
                 return Err(format!(
-                    "certificate = {text:?} is no URI; other parts of certificates are common_name, dns_name and organisation"
+                    "certificate = {text:?} is not a URI; the other certificate fields are common_name, dns_name and \
+                     organisation"
                 ));
             }
         };

@@ -104,7 +104,7 @@ fn certificates_give_roles() {
         rules.explain_certificate(&cluster).into_iter().flat_map(|verdict| verdict.remarks).collect();
     assert_eq!(
         remarks,
-        ["{ns}:worker would be cluster:worker, which is no namespace but the whole cluster, and is left out"]
+        ["{ns}:worker would be cluster:worker, which means the whole cluster and not a namespace, so it is ignored"]
     );
 }
 
@@ -133,19 +133,22 @@ fn an_error_has_its_line_and_a_fix() {
         ("[[rules]]\n".to_owned(), "line 1: unknown field `rules`, expected `jwt` or `rule`"),
         ("[jwt]\naudience = 7\n".to_owned(), "line 2: invalid type: integer `7`, expected a string"),
         ("[jwt]\n\nkey_sources = [\"login.example\"]".to_owned(), "line 3: the key source \"login.example\" begins"),
-        ("[jwt]\nrefresh = \"10\"".to_owned(), "line 2: refresh \"10\" is no span of time; write it as 10m or 1h"),
+        ("[jwt]\nrefresh = \"10\"".to_owned(), "line 2: refresh \"10\" is not a duration; write it as 10m or 1h"),
         ("[[rule]]\nwhen = { certificate = \"*\" }\n".to_owned(), "line 1: missing field `grant`"),
         (rule("claims = \"groups\"", "\"a:read\""), "line 3: unknown field `claims`, expected one of `claim`"),
         (rule("", "\"a:read\""), "line 3: the rule has no condition; write when ="),
         (rule("claim = \"groups\"", "\"a:read\""), "line 3: the claim \"groups\" needs one of equals, has and matches"),
-        (rule("has = \"x\"", "\"a:read\""), "line 3: equals, has and matches say something of a claim; add claim"),
-        (rule("claim = \"groups\", has = \"a*\"", "\"a:read\""), "line 3: has = \"a*\" looks for exactly that; write"),
-        (rule("claim = \"groups\", equals = 1.5", "\"a:read\""), "line 3: equals compares with a text, a whole number"),
-        (rule("claim = \"a\", has = \"b\", certificate = \"*\"", "\"a:read\""), "line 3: nobody has claims and"),
-        (rule("certificate = \"billing\"", "\"a:read\""), "line 3: certificate = \"billing\" is no URI; other parts"),
+        (rule("has = \"x\"", "\"a:read\""), "line 3: equals, has and matches apply to a claim; add claim"),
+        (rule("claim = \"groups\", has = \"a*\"", "\"a:read\""), "line 3: has = \"a*\" matches literally; write"),
+        (rule("claim = \"groups\", equals = 1.5", "\"a:read\""), "line 3: equals compares with a string, an integer"),
+        (rule("claim = \"a\", has = \"b\", certificate = \"*\"", "\"a:read\""), "line 3: a rule cannot match both"),
+        (
+            rule("certificate = \"billing\"", "\"a:read\""),
+            "line 3: certificate = \"billing\" is not a URI; the other certificate fields",
+        ),
         (rule(any, ""), "line 4: the rule grants nothing"),
-        (rule(any, "\"a:boss\""), "line 4: \"boss\" is not a role; there are read, worker, write and admin"),
-        (rule(any, "\"a\""), "line 4: \"a\" is not NAMESPACE:ROLE, as billing:worker"),
+        (rule(any, "\"a:boss\""), "line 4: \"boss\" is not a role; the roles are read, worker, write and admin"),
+        (rule(any, "\"a\""), "line 4: \"a\" is not NAMESPACE:ROLE, such as billing:worker"),
         (rule(any, "\"a:read\",\n\n \"{ns}:read\""), "line 6: \"{ns}:read\" has a name in braces that the condition"),
         (rule("certificate = \"x:{r}\"", "\"a:{r}\""), "line 4: the role of \"a:{r}\" must be written out"),
         ("[[rule]]\nwhen = {\n".to_owned(), "line"),

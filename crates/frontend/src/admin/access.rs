@@ -17,8 +17,8 @@ use crate::status::{Answer, invalid, precondition};
 
 /// No session lasts this long, so older revocations can be forgotten.
 const SESSION_MAX: Duration = Duration::from_secs(48 * 3600);
-const LOCKED_OUT: &str = "this would lock you out: you called without credentials. Ask again with an API key that has cluster:admin, or on the \
-    node's own machine with --data-dir";
+const LOCKED_OUT: &str = "this would lock you out: you called without credentials. Retry with an API key that has \
+ cluster:admin, or on the node's own machine with --data-dir";
 
 impl<R: Runtime, S: Service> Admin<R, S> {
     pub(super) async fn who_am_i(&self, caller: &Caller, _: WhoAmIRequest) -> Answer<WhoAmIResponse> {
@@ -55,24 +55,24 @@ impl<R: Runtime, S: Service> Admin<R, S> {
     /// The anonymous clients that this node has seen.
     fn anonymous_clients(&self) -> Vec<String> {
         if self.0.requires_auth() {
-            return vec!["This node asks everybody for credentials already.".into()];
+            return vec!["This node already requires authentication.".into()];
         }
         let mut remarks = self.0.auth.anonymous.describe(R::wall_clock());
         if remarks.is_empty() {
-            remarks.push("Nobody called this node without credentials within a day, or since it started.".into());
+            remarks.push("This node has had no anonymous calls in the last day, or since it started.".into());
         }
         remarks
     }
 
     fn forced_auth_remark(&self) -> Vec<String> {
-        let asked = "This node was started so that it asks for credentials whatever the cluster says.";
+        let asked = "This node's flags require authentication regardless of the cluster's setting.";
         self.0.config.auth.is_required.then(|| asked.to_owned()).into_iter().collect()
     }
 
     pub(super) async fn end_sessions(&self, _: &Caller, request: EndSessionsRequest) -> Answer<EndSessionsResponse> {
         let name = request.name;
         if name.is_empty() {
-            return Err(invalid("say whose sessions shall end"));
+            return Err(invalid("give the name of the user whose sessions to end"));
         }
         let now = R::wall_clock();
         self.change_settings(|settings| end_sessions_of(&name, settings, now)).await?;

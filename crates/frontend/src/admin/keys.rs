@@ -30,7 +30,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         let grants = read_grants(&grants)?;
         may_grant(caller, &grants)?;
         let now = R::wall_clock();
-        let expires_ns = if ttl_s == 0 { 0 } else { later("the key's time", now, ttl_s)?.as_nanos() };
+        let expires_ns = if ttl_s == 0 { 0 } else { later("the key's lifetime", now, ttl_s)?.as_nanos() };
         let key = ApiKey::new([R::random(), R::random(), R::random()]);
         let record = KeyRecord {
             id: key.id().into(),
@@ -62,7 +62,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         let random = [R::random(), R::random()];
         let rotate = |record: &mut KeyRecord| {
             if let Some(end) = invalidity(record, now) {
-                return Err(precondition(format!("the API key {} {end}; make another one", record.name)));
+                return Err(precondition(format!("the API key {} {end}; create a new one", record.name)));
             }
             let key = ApiKey::with_id(&record.id, random);
             for secret in &mut record.secrets {
@@ -128,7 +128,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
 /// Finds a key that the caller may manage. Other keys are reported as missing.
 fn find_key(access: &Access, caller: &Caller, named: &str) -> Answer<KeyRecord> {
     if named.is_empty() {
-        return Err(invalid("name the API key, or give its id"));
+        return Err(invalid("give the name or id of the API key"));
     }
     let by_name = || {
         let same = access.keys.values().filter(|record| record.name == named);
@@ -164,15 +164,15 @@ fn check_name(name: &str) -> Answer<()> {
     if (1..=NAME_LENGTH_MAX).contains(&name.len()) && name.bytes().all(is_good) {
         return Ok(());
     }
-    Err(invalid(format!("{name:?} cannot be the name of an API key: it has 1 to 100 letters, digits, and -_.")))
+    Err(invalid(format!("{name:?} is not a valid API key name: use 1 to 100 letters, digits, and -_.")))
 }
 
 fn read_grants(texts: &[String]) -> Answer<Vec<Grant>> {
     if texts.is_empty() {
-        return Err(invalid("the API key needs a role, as billing:worker"));
+        return Err(invalid("the API key needs a role, such as billing:worker"));
     }
     if texts.len() > GRANTS_MAX {
-        return Err(invalid(format!("the API key has {} roles; {GRANTS_MAX} are the most", texts.len())));
+        return Err(invalid(format!("the API key has {} roles; the limit is {GRANTS_MAX}", texts.len())));
     }
     texts.iter().map(|text| text.parse().map_err(|error: String| invalid(error))).collect()
 }
@@ -187,7 +187,7 @@ fn grants_of(record: &KeyRecord) -> Vec<Grant> {
 fn may_grant(caller: &Caller, grants: &[Grant]) -> Answer<()> {
     let foreign = grants.iter().find(|grant| !caller.may_grant(std::slice::from_ref(*grant)));
     foreign.map_or(Ok(()), |grant| {
-        let text = format!("{} cannot give {grant}: that needs admin of everything that it allows.", caller.name);
+        let text = format!("{} cannot grant {grant}: that requires admin of its whole scope.", caller.name);
         Err(Refusal::Denied(text))
     })
 }

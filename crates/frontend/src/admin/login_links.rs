@@ -26,7 +26,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         let address = self.0.config.ui_address.clone();
         if address.is_empty() {
             return Err(precondition(
-                "this node has no web interface; start it with --ui-port, or ask a node that has one",
+                "this node has no web interface; start it with --ui-port, or connect to a node that has one",
             ));
         }
         if !self.0.requires_auth() {
@@ -41,7 +41,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         self.change_settings(|settings| add(settings, &link, now)).await?;
         if !self.0.service.access().settings.login_links.iter().any(|known| known.hash == link.hash) {
             return Err(precondition(format!(
-                "{UNUSED_MAX} links wait to be used; use one, or wait {GOOD_FOR_S} seconds"
+                "{UNUSED_MAX} login links are still unused; use one, or wait {GOOD_FOR_S} seconds"
             )));
         }
         Ok(CreateLoginLinkResponse { address, secret, ttl_s: GOOD_FOR_S })

@@ -51,7 +51,7 @@ impl AnonymousCalls {
 }
 
 fn sentence(address: Option<IpAddr>, namespace: &str, calls: u64, ago: Duration) -> String {
-    let who = address.map_or_else(|| "Somebody at an unknown address".to_owned(), |address| address.to_string());
+    let who = address.map_or_else(|| "A client at an unknown address".to_owned(), |address| address.to_string());
     let target = if namespace.is_empty() { String::new() } else { format!(" in namespace {namespace}") };
     let calls = if calls == 1 { "1 call".to_owned() } else { format!("{calls} calls") };
     let minutes = ago.as_nanos().max(0) / Duration::from_secs(60).as_nanos();
@@ -78,7 +78,7 @@ mod tests {
         assert_eq!(
             anonymous.describe(at(200)),
             [
-                "Somebody at an unknown address made 1 call without credentials, the last just now.",
+                "A client at an unknown address made 1 call without credentials, the last just now.",
                 "10.0.0.7 made 2 calls in namespace billing without credentials, the last 3 hours ago.",
             ]
         );

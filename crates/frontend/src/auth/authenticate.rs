@@ -46,7 +46,7 @@ const DEPLOYMENT_READS_BURST: i64 = 10;
 /// Rate limit for log lines about failed authentication.
 const LOGGED_PER_SECOND: u32 = 5;
 const STALE_KEYS: &str =
-    "this node has not heard from the cluster for some seconds, so a key may have been revoked meanwhile";
+    "this node has lost contact with the cluster, so it cannot rule out that the API key was revoked";
 
 /// State that all connections share: the credential cache, the rate limiters and the count of anonymous calls.
 pub(crate) struct AuthState {
@@ -177,10 +177,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                         component = "frontend",
                         operation = method,
                         reason,
-                        "a caller cannot be checked yet"
+                        "authentication is temporarily unavailable"
                     );
                 }
-                Err(Error::Unavailable(format!("callers cannot be checked yet: {reason}")).into())
+                Err(Error::Unavailable(format!("authentication is temporarily unavailable: {reason}")).into())
             }
             Err(AuthError::Rejected(reason)) => {
                 let refusal = self.reject(service, method, request, client, &reason);
@@ -302,7 +302,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
 
     async fn verify_token(&self, text: &str, now: Timestamp) -> Result<Identity, AuthError> {
         let Some(authenticator) = &self.config.auth.authenticator else {
-            return Err(AuthError::Rejected("no login system is set up, and this is no API key".into()));
+            return Err(AuthError::Rejected(
+                "the token is not an API key, and no identity provider is configured".into(),
+            ));
         };
         let caller = Arc::new(authenticator.token(text, now).await?);
         Ok(Identity { caller, rate: None, is_from_cluster: false })
@@ -310,7 +312,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
 
     async fn verify_api_key(&self, text: &str, now: Timestamp) -> Result<Identity, AuthError> {
         let key =
-            ApiKey::parse(text).map_err(|problem| AuthError::Rejected(format!("the API key is damaged: {problem}")))?;
+            ApiKey::parse(text).map_err(|problem| AuthError::Rejected(format!("malformed API key: {problem}")))?;
         let mut found = self.look_up(&self.service.access(), &key, now);
         if let Err(KeyError::Unknown(_)) = found {
             // Bootstrap admin keys come from a file of this node and have no row in the cluster.
@@ -322,7 +324,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             // The key may be too new for this replica, so ask the leader. The rate limit keeps key guessing from
             // loading it.
             if !self.auth.unknown_keys.take(now) {
-                return Err(AuthError::Unavailable("too many unknown API keys are tried".into()));
+                return Err(AuthError::Unavailable("too many attempts with unknown API keys".into()));
             }
             let newest =
                 self.service.newest_access().await.map_err(|error| AuthError::Unavailable(error.to_string()))?;
@@ -359,7 +361,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let now = R::wall_clock();
         if self.auth.logged.take(now) {
             let from = address.map(|address| address.to_string()).unwrap_or_default();
-            tracing::warn!(component = "frontend", operation = method, from, reason, "a caller was refused");
+            tracing::warn!(component = "frontend", operation = method, from, reason, "authentication failed");
         }
         if let Some(audit) = &self.config.auth.audit {
             audit.record(&AuditEvent {
@@ -391,7 +393,7 @@ fn why_anonymous(request: &Request<Body>) -> String {
         return format!("no rule gives a role to the certificate of {}", certificate.common_name);
     }
     let has_token = request.headers().get(AUTHORIZATION).is_some_and(|value| !bearer::is_empty(value.as_bytes()));
-    if has_token { "a token, and no login system is set up that knows it" } else { "no credentials" }.into()
+    if has_token { "a token was sent, but no identity provider is configured" } else { "no credentials" }.into()
 }
 
 /// The `authorization` header, if this server can verify it. Without an identity provider, foreign tokens are ignored:

@@ -53,7 +53,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         }
         let audit = self.config.auth.audit.as_ref().filter(|_| policy.is_administrative());
         if let Some(write_error) = audit.and_then(|audit| audit.write_error()) {
-            return Err(Error::Unavailable(format!("nothing is changed that cannot be audited: {write_error}")).into());
+            return Err(Error::Unavailable(format!(
+                "administrative changes are disabled while the audit log cannot be written: {write_error}"
+            ))
+            .into());
         }
         let Some(rate) = self.auth.namespace_limiter(request.namespace()) else { return Ok(()) };
         let nodes = self.service.living_nodes();

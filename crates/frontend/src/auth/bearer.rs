@@ -66,11 +66,11 @@ pub(super) fn verify_key(key: &ApiKey, record: &KeyRecord, now: Timestamp) -> Re
     let secrets = record.secrets.iter().filter(|secret| key.matches(&secret.hash));
     let Some(secret) = secrets.max_by_key(|secret| time(secret.until_ns).unwrap_or(Timestamp::from_nanos(i64::MAX)))
     else {
-        return Err(KeyError::Unknown(format!("the secret is not that of the API key {name}")));
+        return Err(KeyError::Unknown(format!("wrong secret for the API key {name}")));
     };
     let replaced_at = time(secret.until_ns);
     if replaced_at.is_some_and(|until| until <= now) {
-        return Err(KeyError::Invalidated(format!("the API key {name} has another secret now")));
+        return Err(KeyError::Invalidated(format!("the API key {name} was rotated, and this secret has expired")));
     }
     Ok(Caller {
         kind: CallerKind::Key,
@@ -140,10 +140,13 @@ mod tests {
         let caller = identity(&new, &record, 0).unwrap();
         assert_eq!((caller.name.as_str(), caller.until, caller.grants.len()), ("billing", Some(at(100)), 1));
         assert_eq!(identity(&old, &record, 0).unwrap().until, Some(at(10)));
-        assert_eq!(identity(&old, &record, 10), invalid("the API key billing has another secret now"));
+        assert_eq!(
+            identity(&old, &record, 10),
+            invalid("the API key billing was rotated, and this secret has expired")
+        );
         assert_eq!(identity(&new, &record, 100), invalid("the API key billing has expired"));
         let foreign = identity(&ApiKey::new([9, 9, 3]), &record, 0);
-        assert_eq!(foreign, Err(KeyError::Unknown("the secret is not that of the API key billing".into())));
+        assert_eq!(foreign, Err(KeyError::Unknown("wrong secret for the API key billing".into())));
         let revoked = KeyRecord { revoked_ns: 1, ..record };
         assert_eq!(identity(&new, &revoked, 0), invalid("the API key billing was revoked"));
     }

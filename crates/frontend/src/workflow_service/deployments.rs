@@ -274,7 +274,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         self.namespace_with_versions(&request.namespace)?;
         validate::request_id::<R>(&mut request.request_id)?;
         if request.compute_config.is_some() {
-            let text = "this server starts no workers: leave the compute configuration out";
+            let text = "this server does not start workers: omit the compute configuration";
             return Err(Error::Unimplemented(text.into()).into());
         }
         let change = ChangeDeployment {
@@ -381,7 +381,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         task_queue::normalise(&mut request.task_queue)?;
         let worker = (request.deployment_options.as_ref(), request.worker_version_capabilities.as_ref());
         self.register_worker(&namespace, worker, request.task_queue.as_ref(), TaskQueueType::Nexus).await?;
-        Err(Error::Unimplemented("this server has no Nexus tasks yet".into()).into())
+        Err(Error::Unimplemented("this server does not support Nexus tasks yet".into()).into())
     }
 
     fn first_deployments_are_gone<T>(&self, namespace: &str) -> Answer<T> {

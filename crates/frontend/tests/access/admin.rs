@@ -75,7 +75,7 @@ async fn only_an_admin_of_all_its_scopes_manages_a_key() {
     admin::<CreateKeyResponse>(&server, &team, "CreateKey", &wanted("own", &["team-a:write"])).await.unwrap();
     let refused =
         admin::<CreateKeyResponse>(&server, &team, "CreateKey", &wanted("x", &["team-a:read", "other:read"])).await;
-    let told = "Request unauthorized. somebody cannot give other:read: that needs admin of everything that it allows.";
+    let told = "Request unauthorized. somebody cannot grant other:read: that requires admin of its whole scope.";
     assert_eq!(refusal(refused), (Code::PermissionDenied, told.into()));
     let listed: ListKeysResponse = admin(&server, &team, "ListKeys", &ListKeysRequest {}).await.unwrap();
     assert_eq!(listed.keys.iter().map(|key| key.name.as_str()).collect::<Vec<_>>(), ["own"]);
@@ -93,11 +93,11 @@ async fn wrong_input_gets_one_sentence() {
     for (request, text) in [
         (
             wanted("two words", &["a:read"]),
-            "\"two words\" cannot be the name of an API key: it has 1 to 100 letters, digits, and -_.",
+            "\"two words\" is not a valid API key name: use 1 to 100 letters, digits, and -_.",
         ),
-        (wanted("a", &[]), "the API key needs a role, as billing:worker"),
-        (wanted("a", &["billing"]), "\"billing\" is not NAMESPACE:ROLE, as billing:worker"),
-        (wanted("a", &["billing:boss"]), "\"boss\" is not a role; there are read, worker, write and admin"),
+        (wanted("a", &[]), "the API key needs a role, such as billing:worker"),
+        (wanted("a", &["billing"]), "\"billing\" is not NAMESPACE:ROLE, such as billing:worker"),
+        (wanted("a", &["billing:boss"]), "\"boss\" is not a role; the roles are read, worker, write and admin"),
         (
             CreateKeyRequest { ttl_s: u64::MAX, ..wanted("a", &["a:read"]) },
             "the key's time is 18446744073709551615 seconds, which is more than a hundred years",

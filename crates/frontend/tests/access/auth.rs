@@ -75,7 +75,7 @@ async fn a_partitioned_node_gives_a_retryable_error() {
     node.be_deaf(true);
     for who in [who.clone(), Who::Key(node.add_key("new", &["default:write"]))] {
         let (code, text) = refusal(starts(&server, &who).await);
-        assert!(code == Code::Unavailable && text.starts_with("callers cannot be checked yet: "), "{text}");
+        assert!(code == Code::Unavailable && text.starts_with("authentication is temporarily unavailable: "), "{text}");
         let info = GetSystemInfoRequest {};
         ask::<GetSystemInfoResponse>(&server, &who, WORKFLOW, "GetSystemInfo", &info).await.unwrap();
     }

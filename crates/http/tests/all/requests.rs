@@ -147,7 +147,7 @@ async fn callers_that_are_not_known_are_told_from_those_that_lack_a_role() {
         .refuses(Status::permission_denied(
             "Request unauthorized. billing has no role in n; DescribeNamespace needs read.",
         ))
-        .refuses(Status::unavailable("callers cannot be checked yet: no keys"));
+        .refuses(Status::unavailable("authentication is temporarily unavailable: no keys"));
     let handler = fake.handler();
     let unknown = send(&handler, "GET", "/api/v1/namespaces/n", "").await;
     assert_eq!((unknown.status, unknown.headers["www-authenticate"].to_str().unwrap()), (401, "Bearer"));

@@ -169,7 +169,7 @@ async fn an_unreachable_provider_gives_a_retryable_error() {
     let Err(AuthError::Unavailable(why)) = open_id(&other).begin_login(BACK, String::new(), NOW).await else {
         panic!("not yet")
     };
-    assert!(why.contains("calls itself") && why.contains("--oidc-issuer"), "{why}");
+    assert!(why.contains("gives the issuer") && why.contains("--oidc-issuer"), "{why}");
 }
 
 #[test]

@@ -30,11 +30,11 @@ async fn an_unknown_key_id_triggers_a_rate_limited_fetch() {
 
     // No second fetch within ten seconds. A key that may be even newer gives a retryable error.
     let answer = asked(&login, &next_token, after(19)).await;
-    assert!(answer.starts_with("NotYet(") && server.asked() == 2, "{answer}");
+    assert!(answer.starts_with("Unavailable(") && server.asked() == 2, "{answer}");
     let answer = asked(&login, &next_token, after(20)).await;
-    assert!(answer.starts_with("Refused(") && server.asked() == 3, "{answer}");
+    assert!(answer.starts_with("Rejected(") && server.asked() == 3, "{answer}");
     let answer = asked(&login, &next_token, after(21)).await;
-    assert!(answer.starts_with("Refused(") && server.asked() == 3, "{answer}");
+    assert!(answer.starts_with("Rejected(") && server.asked() == 3, "{answer}");
 
     // A removed key stays valid until the next refresh.
     server.answer(Answer::Keys(set(&[&new, &next])));
@@ -42,8 +42,8 @@ async fn an_unknown_key_id_triggers_a_rate_limited_fetch() {
     assert_eq!((asked(&login, &old_token, after(600)).await.as_str(), server.asked()), (GOOD, 3));
     login.refresh(after(620)).await;
     assert_eq!(asked(&login, &next_token, after(620)).await, GOOD);
-    assert!(asked(&login, &old_token, after(620)).await.starts_with("NotYet("));
-    assert!(asked(&login, &old_token, after(630)).await.starts_with("Refused("));
+    assert!(asked(&login, &old_token, after(620)).await.starts_with("Unavailable("));
+    assert!(asked(&login, &old_token, after(630)).await.starts_with("Rejected("));
 }
 
 #[tokio::test]
@@ -53,7 +53,7 @@ async fn a_source_that_fails_keeps_its_keys() {
     let server = KeyServer::start(Answer::Status(500)).await;
     let login = login(&[&server.url]);
     let answer = asked(&login, &known_token, NOW).await;
-    assert!(answer.starts_with("NotYet(") && !answer.contains("127.0.0.1"), "strangers hear no address: {answer}");
+    assert!(answer.starts_with("Unavailable(") && !answer.contains("127.0.0.1"), "clients learn no address: {answer}");
     assert!(login.warnings()[0].contains("answers 500"), "{:?}", login.warnings());
     server.answer(Answer::Keys(set(&[&known])));
     login.refresh(after(10)).await;
@@ -62,19 +62,19 @@ async fn a_source_that_fails_keeps_its_keys() {
     let mut now = 1_000;
     for (bad_day, expected) in [
         (Answer::Status(503), "answers 503"),
-        (Answer::Keys("<html>".into()), "is no key set in JSON"),
-        (Answer::Keys("{\"keys\":[]}".into()), "has no key that signs tokens"),
-        (Answer::Keys("{\"keys\":[{\"kty\":\"oct\",\"k\":\"YQ\"}]}".into()), "has no key that signs tokens"),
-        (Answer::Endless, "does not answer as it should"),
-        (Answer::Redirect("/keys".into()), "from one address to the next without an end"),
-        (Answer::Nothing, "did not answer within 5 s"),
+        (Answer::Keys("<html>".into()), "is not a JWKS document"),
+        (Answer::Keys("{\"keys\":[]}".into()), "has no supported signing key"),
+        (Answer::Keys("{\"keys\":[{\"kty\":\"oct\",\"k\":\"YQ\"}]}".into()), "has no supported signing key"),
+        (Answer::Endless, "sent an invalid response"),
+        (Answer::Redirect("/keys".into()), "redirects too many times"),
+        (Answer::Nothing, "did not respond within 5 s"),
     ] {
         server.answer(bad_day);
         login.refresh(after(now)).await;
         assert_eq!(asked(&login, &known_token, after(now)).await, GOOD, "{expected}");
         // An unknown key can be neither verified nor rejected now.
         let answer = asked(&login, &new_token, after(now)).await;
-        assert!(answer.starts_with("NotYet("), "{answer}");
+        assert!(answer.starts_with("Unavailable("), "{answer}");
         assert!(login.warnings()[0].contains(expected), "{:?}", login.warnings());
         now += 100;
     }
@@ -100,7 +100,7 @@ async fn one_source_does_not_need_the_other() {
     // A file is read at every refresh.
     std::fs::write(&file, set(&[&other])).unwrap();
     login.refresh(after(20)).await;
-    assert!(asked(&login, &one.sign(&json!({})), after(20)).await.starts_with("Refused("));
+    assert!(asked(&login, &one.sign(&json!({})), after(20)).await.starts_with("Rejected("));
 }
 
 #[tokio::test]
@@ -135,7 +135,7 @@ async fn the_jwks_server_certificate_is_verified() {
     let jwt = |ca| JwtSettings { key_sources: vec![server.url.clone()], ca, ..JwtSettings::default() };
     let login = Login::new(Rules::default(), &jwt(None)).unwrap();
     let answer = asked(&login, &signer.sign(&json!({})), NOW).await;
-    assert!(answer.starts_with("NotYet("), "{answer}");
+    assert!(answer.starts_with("Unavailable("), "{answer}");
     assert!(login.warnings()[0].contains("--jwt-ca"), "{:?}", login.warnings());
     login.replace(Rules::default(), &jwt(Some(path("ca.crt")))).unwrap();
     assert_eq!(asked(&login, &signer.sign(&json!({})), after(10)).await, GOOD);

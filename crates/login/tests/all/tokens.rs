@@ -41,7 +41,7 @@ async fn the_key_type_decides_the_algorithms() {
         let header = Header { kid: Some(key.into()), ..Header::new(Algorithm::HS256) };
         let forged = encode(&header, &claims_with(&json!({})), &EncodingKey::from_secret(secret).unwrap()).unwrap();
         let answer = asked(&login, &forged, NOW).await;
-        assert!(answer.starts_with("Refused("), "{answer}");
+        assert!(answer.starts_with("Rejected("), "{answer}");
     }
     let good = p256.sign(&json!({}));
     let (_, claims) = good.rsplit_once('.').unwrap().0.split_once('.').unwrap();
@@ -53,7 +53,7 @@ async fn the_key_type_decides_the_algorithms() {
     let wrong = [format!("{none}.{claims}."), format!("{critical}.{claims}.x"), stolen, not_its_key];
     for wrong in wrong.iter().map(String::as_str).chain(["", ".", "..", "a.b.c", "a.b.c.d.e", "mainstay"]) {
         let answer = asked(&login, wrong, NOW).await;
-        assert!(answer.starts_with("Refused("), "{wrong}: {answer}");
+        assert!(answer.starts_with("Rejected("), "{wrong}: {answer}");
     }
 }
 
@@ -67,20 +67,20 @@ async fn times_and_audience_are_validated() {
     for (claims, expected) in [
         (json!({}), good),
         (json!({"aud": ["other", "mainstay"]}), good),
-        (json!({"aud": "other"}), "Refused(\"the token was made for somebody else"),
-        (json!({"aud": null}), "Refused(\"the token was made for somebody else"),
-        (json!({"aud": ["other"]}), "Refused(\"the token was made for somebody else"),
-        (json!({"exp": null}), "Refused(\"the token has no exp"),
-        (json!({"exp": "soon"}), "Refused(\"the token's exp is no time"),
+        (json!({"aud": "other"}), "Rejected(\"the token has the wrong audience"),
+        (json!({"aud": null}), "Rejected(\"the token has the wrong audience"),
+        (json!({"aud": ["other"]}), "Rejected(\"the token has the wrong audience"),
+        (json!({"exp": null}), "Rejected(\"the token has no exp"),
+        (json!({"exp": "soon"}), "Rejected(\"the token's exp is not a timestamp"),
         (json!({"exp": seconds - 59}), good),
-        (json!({"exp": seconds - 60}), "Refused(\"the token has expired"),
+        (json!({"exp": seconds - 60}), "Rejected(\"the token has expired"),
         (json!({"exp": seconds as f64 + 0.5}), good),
-        (json!({"exp": -1e300}), "Refused(\"the token has expired"),
+        (json!({"exp": -1e300}), "Rejected(\"the token has expired"),
         (json!({"nbf": seconds + 60}), good),
-        (json!({"nbf": seconds + 61}), "Refused(\"the token is not good yet"),
-        (json!({"nbf": "x"}), "Refused(\"the token is not good yet"),
-        (json!({"sub": null}), "Refused(\"the token's sub is no text"),
-        (json!({"sub": 7}), "Refused(\"the token's sub is no text"),
+        (json!({"nbf": seconds + 61}), "Rejected(\"the token is not valid yet"),
+        (json!({"nbf": "x"}), "Rejected(\"the token is not valid yet"),
+        (json!({"sub": null}), "Rejected(\"the token's sub is missing or not a string"),
+        (json!({"sub": 7}), "Rejected(\"the token's sub is missing or not a string"),
         (json!({"permissions": null}), "ada: "),
     ] {
         let answer = asked(&login, &signer.sign(&claims), NOW).await;
@@ -113,7 +113,7 @@ async fn permissions_are_read_as_temporal_does() {
     login.replace(Rules::default(), &jwt(Some("https://id.example/roles"), Some(form))).unwrap();
     let claims = json!({"https://id.example/roles": ["mainstay/read@a", "x/mainstay/read@b", "mainstay/write@c"]});
     assert_eq!(asked(&login, &signer.sign(&claims), NOW).await, "ada: a:read c:write");
-    for (form, expected) in [("(", "is no regular expression: error: unclosed group"), ("a:b", "needs the groups")] {
+    for (form, expected) in [("(", "is not a regular expression: error: unclosed group"), ("a:b", "needs the groups")] {
         let wrong = login.replace(Rules::default(), &jwt(None, Some(form))).unwrap_err();
         assert!(wrong.name == "permissions_regex" && wrong.text.contains(expected), "{wrong:?}");
     }
@@ -155,11 +155,11 @@ async fn bootstrap_admin_keys_come_from_a_file() {
     let login = login(&[]);
     let key = mainstay_access::ApiKey::new([1, 2, 3]);
     let hash: String = key.hash().iter().map(|byte| format!("{byte:02x}")).collect();
-    assert!(asked(&login, &key.reveal(), NOW).await.starts_with("Refused("));
+    assert!(asked(&login, &key.reveal(), NOW).await.starts_with("Rejected("));
     let epoch = login.epoch();
     login.set_admin_keys(AdminKeys::parse(&hash).unwrap());
     assert_eq!(asked(&login, &key.reveal(), NOW).await, "admin-key: cluster:admin");
     login.set_admin_keys(AdminKeys::default());
-    assert!(asked(&login, &key.reveal(), NOW).await.starts_with("Refused(") && login.epoch() == epoch + 2);
+    assert!(asked(&login, &key.reveal(), NOW).await.starts_with("Rejected(") && login.epoch() == epoch + 2);
     assert!(asked(&login, "a.b.c", NOW).await.contains("--jwt-key-source"));
 }

@@ -34,9 +34,9 @@ const DONE: [(&str, &str); 14] = [
     ("activity-pause", "The activity is paused."),
     ("activity-unpause", "The activity is no longer paused."),
     ("activity-reset", "The activity was reset."),
-    ("drain", "It is drained: others take over what it leads."),
-    ("resume", "It takes part again."),
-    ("promote", "It gets a vote where it has caught up."),
+    ("drain", "The node is drained: other nodes take over its leadership."),
+    ("resume", "The node was resumed."),
+    ("promote", "Its replicas become voters once they have caught up."),
 ];
 
 /// The sentence for a name, if it is one.
@@ -185,7 +185,7 @@ pub async fn update(
                     p.bad { (failure.message) }
                     (json::fields(&json::of("temporal.api.failure.v1.Failure", &failure.encode_to_vec())))
                 }
-                None => p { "It is on its way; no result came within ten seconds." },
+                None => p { "It is still in progress; there was no result within ten seconds." },
             }
             p { a href=(shown.address(&ui)) { "Back to the run" } }
         }

@@ -85,11 +85,13 @@ impl Act {
     fn meaning(self) -> &'static str {
         match self {
             Self::Pause => {
-                "No further attempt is made until it is unpaused. An attempt that runs is told by its next heartbeat; its result still counts."
+                "No further attempt is made until it is unpaused. A running attempt is notified at its next \
+                 heartbeat; its result still counts."
             }
-            Self::Unpause => "The next attempt is made at once, or when its pause between attempts is over.",
+            Self::Unpause => "The next attempt is made at once, or when its retry backoff ends.",
             Self::Reset => {
-                "Its attempts are counted from one again and the next is made at once. An attempt that runs goes on, and is told by its next heartbeat."
+                "Its attempt count restarts at one and the next attempt is made at once. A running attempt continues, \
+                 and is notified at its next heartbeat."
             }
         }
     }
@@ -124,12 +126,12 @@ pub async fn confirm(
     let act = Act::of(&fields.act)?;
     let described = shown.describe(&ui).await?;
     let found = described.pending_activities.iter().find(|activity| activity.activity_id == fields.id);
-    let activity = found.ok_or_else(|| Problem::not_found("This activity is not pending any more."))?;
+    let activity = found.ok_or_else(|| Problem::not_found("This activity is no longer pending."))?;
     let kind = activity.activity_type.as_ref().map(|kind| kind.name.as_str()).unwrap_or_default();
     let lack = context.lacks(act.method(), &shown.namespace);
     let body = html! {
         section.panel.narrow {
-            nav.crumbs aria-label="Where" { a.mono href=(shown.address(&ui)) { (shown.workflow_id) } }
+            nav.crumbs aria-label="Breadcrumb" { a.mono href=(shown.address(&ui)) { (shown.workflow_id) } }
             h1 { (act.words()) " " (kind) "?" }
             p.muted { "Activity " span.mono { (activity.activity_id) } ", attempt " (activity.attempt) }
             p { (act.meaning()) }
@@ -138,7 +140,7 @@ pub async fn confirm(
                 input type="hidden" name="id" value=(activity.activity_id);
                 input type="hidden" name="act" value=(act.name());
                 (options(act, activity))
-                div.buttons { a.button href=(shown.address(&ui)) { "Leave it" } button.primary disabled[lack.is_some()] { (act.words()) } }
+                div.buttons { a.button href=(shown.address(&ui)) { "Go back" } button.primary disabled[lack.is_some()] { (act.words()) } }
                 (note(&[lack]))
             }
         }
@@ -151,7 +153,7 @@ pub async fn confirm(
 fn options(act: Act, activity: &PendingActivityInfo) -> Markup {
     html! {
         @if act == Act::Reset {
-            label.check { input type="checkbox" name="heartbeat" value="1"; "Forget the details of its last heartbeat" }
+            label.check { input type="checkbox" name="heartbeat" value="1"; "Clear its heartbeat details" }
             @if activity.paused { label.check { input type="checkbox" name="keep_paused" value="1" checked; "Keep it paused" } }
         } @else {
             label { "Reason" input name="reason" autocomplete="off"; }

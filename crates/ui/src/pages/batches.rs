@@ -63,7 +63,7 @@ pub async fn list(
     let body = html! {
         h1 { "Batches" }
         @if listed.operation_info.is_empty() {
-            div.nothing { p { "No batch jobs." } p.muted { "One cancels or terminates all workflows of a filter. Start it below." } }
+            div.nothing { p { "No batch jobs." } p.muted { "A batch job cancels or terminates all workflows that match a filter. Start one below." } }
         } @else {
             table.list {
                 caption.sr { "Batch jobs" }
@@ -84,7 +84,7 @@ pub async fn list(
         section.panel.narrow #new {
             h2 { "New batch job" }
             form method="get" action=(links.page("new-batch")) {
-                label { "Filter of the workflows" input.mono name="query" value=(fields.query) required placeholder="WorkflowType = 'Order' AND ExecutionStatus = 'Running'"; }
+                label { "Workflow filter" input.mono name="query" value=(fields.query) required placeholder="WorkflowType = 'Order' AND ExecutionStatus = 'Running'"; }
                 fieldset {
                     legend.sr { "Operation" }
                     label.check { input type="radio" name="operation" value="cancel" checked; "Request cancellation" }
@@ -116,7 +116,7 @@ pub async fn confirm(
     let body = html! {
         section.panel.narrow {
             h1 { (verb) " " (count(counted.count)) " workflows?" }
-            p { "Those that match now: " a href=(links.workflows(&fields.query)) { code { (fields.query) } } }
+            p { "Workflows that currently match: " a href=(links.workflows(&fields.query)) { code { (fields.query) } } }
             form method="post" action=(links.page("batches")) {
                 (csrf_field(&context))
                 input type="hidden" name="query" value=(fields.query);
@@ -187,7 +187,7 @@ pub async fn page(
     let body = html! {
         div #job data-region {
             div.title {
-                nav.crumbs aria-label="Where" { a href=(links.page("batches")) { "Batches" } }
+                nav.crumbs aria-label="Breadcrumb" { a href=(links.page("batches")) { "Batches" } }
                 h1.mono { (id) }
                 (state(job.state()))
             }

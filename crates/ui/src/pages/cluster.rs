@@ -74,10 +74,10 @@ struct Map<'a> {
 fn state(node: &NodeStatus) -> (&'static str, &'static str, &'static str) {
     let alive = node.member.as_ref().is_some_and(|member| member.alive);
     match (node.answers, alive) {
-        (true, true) => ("serves", "completed", "It answers and is a live member."),
-        (true, false) => ("joins", "running", "It answers; the cluster does not count on it yet."),
-        (false, true) => ("silent", "timedout", "It does not answer; the cluster still counts on it."),
-        (false, false) => ("down", "failed", "It does not answer, and others do its work."),
+        (true, true) => ("serves", "completed", "It is reachable and a live member."),
+        (true, false) => ("joins", "running", "It is reachable, but not a live member yet."),
+        (false, true) => ("silent", "timedout", "It is unreachable, but not declared down yet."),
+        (false, false) => ("down", "failed", "It is down, and its work has failed over to other nodes."),
     }
 }
 
@@ -106,7 +106,7 @@ impl<'a> Map<'a> {
         html! {
             section.summary {
                 dl.facts {
-                    (fact("Nodes", &html! { (answering) " of " (nodes.len()) " answer" }))
+                    (fact("Nodes", &html! { (answering) " of " (nodes.len()) " reachable" }))
                     (fact("Shards", &html! { (self.groups.iter().filter(|group| **group > 0).count()) }))
                     (fact("Without a leader", &html! {
                         @if leaderless.is_empty() { "none" } @else { span.bad { @for group in &leaderless { (name(*group)) " " } } }
@@ -114,7 +114,7 @@ impl<'a> Map<'a> {
                     @if !unusable.is_empty() {
                         (fact("Without a usable replica", &html! { span.bad { @for group in &unusable { (name(*group)) " " } } }))
                     }
-                    (fact("Members' epoch", &html! { (self.status.epoch) }))
+                    (fact("Membership epoch", &html! { (self.status.epoch) }))
                     (fact("Cluster id", &html! { span.mono { (self.status.cluster_id) } }))
                 }
             }
@@ -126,19 +126,19 @@ impl<'a> Map<'a> {
                 table.list.map {
                     caption.sr { "Nodes and the replicas they hold" }
                     thead { tr {
-                        th scope="col" { "Node" } th scope="col" { "State" } th.number scope="col" { "Leads" } th.number scope="col" { "Behind" }
-                        @if nodes.len() > 1 { th scope="col" { span.sr { "What can be done" } } }
+                        th scope="col" { "Node" } th scope="col" { "State" } th.number scope="col" { "Leads" } th.number scope="col" { "Lag" }
+                        @if nodes.len() > 1 { th scope="col" { span.sr { "Actions" } } }
                         @for group in &self.groups { th.cell scope="col" title=(if *group == 0 { "Metadata: members, namespaces" } else { "A shard of the workflows" }) { (name(*group)) } }
                     } }
                     tbody { @for node in nodes { (self.row(node)) } }
                 }
             }
             @if nodes.len() > 1 { (note(std::slice::from_ref(&self.lack))) }
-            ul.legend aria-label="Signs" {
+            ul.legend aria-label="Legend" {
                 li { span.replica.leads { "★" } "leads" }
                 li { span.replica { "•" } "follows" }
-                li { span.replica.learner { "◦" } "learns, has no vote" }
-                li { span.replica.late { "•" } "is behind; the number says by how many entries" }
+                li { span.replica.learner { "◦" } "learner (non-voting)" }
+                li { span.replica.late { "•" } "lags by the given number of log entries" }
             }
         }
     }
@@ -182,11 +182,11 @@ impl<'a> Map<'a> {
             tr {
                 th scope="row" {
                     (if member.name.is_empty() { "this node" } else { member.name.as_str() })
-                    @if member.node_id == self.status.asked_node && self.status.nodes.len() > 1 { " " small.muted { "drew this" } }
+                    @if member.node_id == self.status.asked_node && self.status.nodes.len() > 1 { " " small.muted { "served this page" } }
                     @if !member.address.is_empty() { br; span.muted.mono { (member.address) } }
                     @if !member.version.is_empty() { " " span.muted { (member.version) } }
                     @if member.drained { " " span.tag { "drained" } }
-                    @if member.leaving { " " span.tag { "leaves" } }
+                    @if member.leaving { " " span.tag { "leaving" } }
                 }
                 td title=(meaning) { span class={ "st " (class) } { i.dot {} (word) } }
                 td.number { (leads) }

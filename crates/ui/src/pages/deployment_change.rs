@@ -64,7 +64,7 @@ pub fn links(links: &Links<'_>, deployment: &str, build: &str, status: Status, l
         div.acts {
             @match status {
                 Status::Current => {}
-                Status::Ramping => { (link("promote", "Promote")) (link("ramp", "Change share")) (link("end-ramp", "End ramp")) }
+                Status::Ramping => { (link("promote", "Promote")) (link("ramp", "Change percentage")) (link("end-ramp", "End ramp")) }
                 _ => { (link("promote", "Promote")) (link("ramp", "Ramp")) }
             }
         }
@@ -130,7 +130,7 @@ pub async fn confirm(
     let token: String = described.conflict_token.iter().map(|byte| format!("{byte:02x}")).collect();
     let body = html! {
         section.panel.narrow {
-            nav.crumbs aria-label="Where" { a href=(links.deployment(&name)) { (name) } }
+            nav.crumbs aria-label="Breadcrumb" { a href=(links.deployment(&name)) { (name) } }
             h1 { (words) " " (fields.build) "?" }
             (effects(fields.what, &fields.build, &routing, following, pinned.filter(|_| !from.is_empty())))
             @if !missing.is_empty() {
@@ -138,7 +138,7 @@ pub async fn confirm(
                     ". If there is work, this is refused." }
             }
             @if !info.manager_identity.is_empty() && info.manager_identity != IDENTITY {
-                p.bad { "Only " b { (info.manager_identity) } " may change where workflows go; this will be refused." }
+                p.bad { "Only " b { (info.manager_identity) } " may change the routing; this will be refused." }
             }
             form method="post" action={ (links.deployment(&name)) "/change" } {
                 (csrf_field(&context))
@@ -147,7 +147,7 @@ pub async fn confirm(
                 input type="hidden" name="token" value=(token);
                 @if fields.what == What::Ramp {
                     @let share = ramp(&routing).filter(|(target, _)| *target == fields.build).map_or(FIRST_SHARE, |(_, share)| share);
-                    label { "Share of the workflows, in percent"
+                    label { "Percentage of workflows"
                         input type="number" name="percentage" min="0" max="100" step="any" value=(share) required; }
                 }
                 div.buttons { a.button href=(links.deployment(&name)) { "No" } button.primary disabled[lack.is_some()] { (words) } }
@@ -169,23 +169,23 @@ fn effects(what: What, to: &str, routing: &RoutingConfig, following: Option<i64>
             @match what {
                 What::Promote => {
                     li { "New workflows go to " (version(to)) " instead of " (version(from)) "." }
-                    li { "So do the next tasks of running ones that follow upgrades: " (number(following)) " now." }
+                    li { "So do the next tasks of running auto-upgrade workflows: " (number(following)) " now." }
                     @if let Some(pinned) = pinned {
                         li { (count(pinned)) " pinned " (if pinned == 1 { "workflow stays" } else { "workflows stay" }) " on " (version(from)) ". Keep its workers until it is drained." }
                     }
                     @if let Some((target, _)) = ramp(routing) {
-                        @if target == to { li { "The ramp ends: it has arrived." } } @else { li { "The ramp of " b.mono { (target) } " goes on." } }
+                        @if target == to { li { "The ramp ends, because its version becomes current." } } @else { li { "The ramp of " b.mono { (target) } " continues." } }
                     }
                 }
                 What::Ramp => {
-                    li { "The share that you choose of new workflows, and of the " (number(following)) " running ones that follow upgrades, goes to " (version(to)) "." }
+                    li { "The chosen percentage of new workflows, and of the " (number(following)) " running auto-upgrade workflows, goes to " (version(to)) "." }
                     li { "All others go to " (version(from)) ". Pinned workflows stay where they are." }
                     @if let Some((target, _)) = ramp(routing).filter(|(target, _)| *target != to) {
                         li { "The ramp of " b.mono { (target) } " ends." }
                     }
                 }
                 What::EndRamp => {
-                    li { "New workflows, and the next tasks of running ones that follow upgrades, go to " (version(from)) " again." }
+                    li { "New workflows, and the next tasks of running auto-upgrade workflows, go to " (version(from)) " again." }
                     li { "Workflows that are pinned to " (version(to)) " stay there. Keep its workers until it is drained." }
                 }
             }
@@ -207,7 +207,7 @@ pub async fn change(
 ) -> Result<Response, Problem> {
     let (namespace, name) = (unsegment(namespace), unsegment(name));
     let links = Links { base: &ui.config.public_path, namespace: &namespace };
-    let token = bytes_of(&fields.token).ok_or_else(|| Problem::invalid("The form was changed on its way."))?;
+    let token = bytes_of(&fields.token).ok_or_else(|| Problem::invalid("The form data is invalid."))?;
     let (identity, conflict_token) = (IDENTITY.to_owned(), token.into());
     match fields.what {
         What::Promote => {

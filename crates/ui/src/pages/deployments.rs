@@ -82,7 +82,7 @@ pub async fn list(
         @if listed.worker_deployments.is_empty() {
             div.nothing {
                 p { "No worker deployments." }
-                p.muted { "Workers that tell their deployment and build id make one with their first poll." }
+                p.muted { "A worker that reports a deployment name and build id creates one with its first poll." }
             }
         } @else {
             table.list {
@@ -133,7 +133,7 @@ pub async fn page(
     let body = html! {
         div #deployment data-region {
             div.title {
-                nav.crumbs aria-label="Where" { a href=(links.page("deployments")) { "Worker deployments" } }
+                nav.crumbs aria-label="Breadcrumb" { a href=(links.page("deployments")) { "Worker deployments" } }
                 h1.mono { (name) }
             }
             (facts(&links, &info))
@@ -144,7 +144,7 @@ pub async fn page(
                 table.list.pending {
                     caption.sr { "Versions, the newest first" }
                     thead { tr {
-                        th scope="col" { "Build" } th scope="col" { "Status" } th.number scope="col" { "Running on it" }
+                        th scope="col" { "Build" } th scope="col" { "Status" } th.number scope="col" { "Running workflows" }
                         th scope="col" { "Routing changed" } th scope="col" { "Created" } th scope="col" { span.sr { "Actions" } }
                     } }
                     tbody { @for (version, running) in rows { (row(&links, &name, version, running, &lack)) } }
@@ -190,7 +190,7 @@ fn row(
         tr {
             td { span.mono { (build) } }
             td { (status(version.status())) }
-            td.number data-label="Running on it" { a href=(runs) { (running.map_or("?".into(), count)) } }
+            td.number data-label="Running workflows" { a href=(runs) { (running.map_or("?".into(), count)) } }
             td data-label="Routing changed" { (time_of(version.routing_update_time.as_ref())) }
             td data-label="Created" { (time_of(version.create_time.as_ref())) }
             td { (deployment_change::links(links, name, build, version.status(), lack)) }

@@ -74,7 +74,7 @@ impl Tree<'_> {
     fn node(&self, run_id: &str, level: usize) -> Markup {
         let run_of = |info: &WorkflowExecutionInfo| info.execution.clone().unwrap_or_default();
         let Some(info) = self.runs.iter().find(|info| run_of(info).run_id == run_id) else {
-            return html! { li { span.muted { "A run that is no longer there" } (self.children(run_id, level)) } };
+            return html! { li { span.muted { "A run that no longer exists" } (self.children(run_id, level)) } };
         };
         let run = run_of(info);
         html! {
@@ -119,11 +119,11 @@ pub async fn queries(
             label { "Name" input name="name" value=(name) required autocomplete="off" list="known"; }
             datalist #known { option value="__temporal_workflow_metadata"; option value=(STACK_QUERY); }
             label { "Input, as JSON" textarea.mono name="input" rows="2" spellcheck="false" { (asked.input) } }
-            button.primary { "Ask" }
+            button.primary { "Run query" }
         }
         @match answered {
-            None => p.muted { "A query is answered by a worker, from the state that the run has there." },
-            Some(Ok(result)) => section.answer { h3 { "Answer of " code { (name) } } (result) },
+            None => p.muted { "A worker answers the query from the run's current state." },
+            Some(Ok(result)) => section.answer { h3 { "Result of " code { (name) } } (result) },
             Some(Err(problem)) => (failed(&problem)),
         }
     };

@@ -88,7 +88,7 @@ fn destination(ui: &Ui, to: &str) -> String {
 }
 
 fn auth(ui: &Ui) -> Result<&dyn AuthBackend, Problem> {
-    ui.api.auth().ok_or_else(|| Problem::not_found("Nobody has to log in here."))
+    ui.api.auth().ok_or_else(|| Problem::not_found("This server does not require a login."))
 }
 
 /// Starts a session and redirects.
@@ -113,7 +113,7 @@ fn render(ui: &Ui, context: &RequestContext, auth: &dyn AuthBackend, to: &str, p
     let body = html! {
         section.panel.narrow.login {
             h1 { "Log in" }
-            @if context.caller.is_some() { p.muted { "You are " b { (context.name) } ". Another login takes its place." } }
+            @if context.caller.is_some() { p.muted { "You are " b { (context.name) } ". Logging in again replaces this session." } }
             @if let Some(problem) = problem { p.refusal role="alert" { (problem.message) } }
             @if let Some(provider) = auth.open_id() {
                 p.system { a.button.primary href={ (base) "/login/open-id" (parameters(&[("to", to)])) } { "Log in with " (provider.name()) } }

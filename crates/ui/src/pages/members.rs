@@ -35,19 +35,20 @@ const DRAIN: Known = (
     "drain",
     MemberChange::Drain,
     "Drain",
-    "Others lead its shards and own its task queues within some seconds; it still keeps its replicas and votes. It stays so until it is resumed. Do this before its machine is stopped.",
+    "Other nodes take over its shard leadership and task queues within seconds; it keeps its replicas and \
+     votes. It stays drained until it is resumed. Drain a node before stopping its machine.",
 );
 const RESUME: Known = (
     "resume",
     MemberChange::Resume,
     "Resume",
-    "It may lead shards and own task queues again, and will within some seconds.",
+    "It may lead shards and own task queues again, and will within seconds.",
 );
 const PROMOTE: Known = (
     "promote",
     MemberChange::Promote,
     "Promote",
-    "Where its replicas only learn, it gets a vote as soon as it has what the others have, as far as there is room for voters.",
+    "Its learner replicas become voters once they have caught up, in groups that have room for another voter.",
 );
 
 fn known(name: &str) -> Result<Known, Problem> {
@@ -90,16 +91,16 @@ pub async fn confirm(
     let lack = context.lacks("ChangeMember", "");
     let body = html! {
         section.panel.narrow {
-            nav.crumbs aria-label="Where" { a href=(map) { "Cluster" } }
+            nav.crumbs aria-label="Breadcrumb" { a href=(map) { "Cluster" } }
             h1 { (words) " " (fields.node) "?" }
             p.muted { "It leads " (leads) " of " (node.groups.len()) " groups"
-                @if !node.answers { ", as far as is known: it does not answer" } "." }
+                @if !node.answers { ", as far as is known: it is unreachable" } "." }
             p { (meaning) }
             form method="post" action={ (map) "/member" } {
                 (csrf_field(&context))
                 input type="hidden" name="node" value=(fields.node);
                 input type="hidden" name="change" value=(name);
-                div.buttons { a.button href=(map) { "Leave it" } button class=(if name == "drain" { "danger" } else { "primary" }) disabled[lack.is_some()] { (words) } }
+                div.buttons { a.button href=(map) { "Go back" } button class=(if name == "drain" { "danger" } else { "primary" }) disabled[lack.is_some()] { (words) } }
                 (note(&[lack]))
             }
         }

@@ -77,7 +77,7 @@ pub async fn page(
     let flags = json::of("temporal.api.namespace.v1.NamespaceInfo", &prost::Message::encode_to_vec(&info));
     let body = html! {
         div.title {
-            nav.crumbs aria-label="Where" { a href={ (ui.config.public_path) "/namespaces" } { "Namespaces" } }
+            nav.crumbs aria-label="Breadcrumb" { a href={ (ui.config.public_path) "/namespaces" } { "Namespaces" } }
             h1 { (namespace) }
             span.muted { (enum_words(info.state().as_str_name(), "NAMESPACE_STATE_")) }
         }
@@ -95,7 +95,7 @@ pub async fn page(
             section {
                 h2 { "Search attributes" }
                 (self::attributes(attributes.custom_attributes.iter()))
-                details { summary { "Those of every namespace" } (self::attributes(attributes.system_attributes.iter())) }
+                details { summary { "System search attributes" } (self::attributes(attributes.system_attributes.iter())) }
             }
             section {
                 h2 { "Capabilities" }
@@ -117,7 +117,7 @@ fn attributes<'a>(all: impl Iterator<Item = (&'a String, &'a i32)>) -> Markup {
     let named: Vec<_> = all.collect();
     html! {
         @if named.is_empty() {
-            p.muted { "None of its own. Add one with " code { "temporal operator search-attribute create" } "." }
+            p.muted { "No custom search attributes. Add one with " code { "temporal operator search-attribute create" } "." }
         } @else {
             table.list {
                 caption.sr { "Search attributes" }

@@ -36,12 +36,12 @@ use crate::{Ui, payload};
 
 /// The choices for an action that is due while the last one still runs.
 const OVERLAPS: [(Overlap, &str); 6] = [
-    (Overlap::Skip, "Start nothing"),
-    (Overlap::BufferOne, "Start one when it has ended"),
-    (Overlap::BufferAll, "Start all, one after the other"),
+    (Overlap::Skip, "Skip the new run"),
+    (Overlap::BufferOne, "Buffer one run"),
+    (Overlap::BufferAll, "Buffer all runs"),
     (Overlap::CancelOther, "Cancel it, then start"),
     (Overlap::TerminateOther, "Terminate it, then start"),
-    (Overlap::AllowAll, "Start beside it"),
+    (Overlap::AllowAll, "Run in parallel"),
 ];
 
 /// The fields of the form, as text.
@@ -118,7 +118,7 @@ impl Fields {
         schedule.action = Some(ScheduleAction { action: Some(Action::StartWorkflow(start)) });
         let policies = schedule.policies.get_or_insert_default();
         policies.overlap_policy = self.overlap;
-        policies.catchup_window = span("Catches up within", &self.catchup)?;
+        policies.catchup_window = span("Catch-up window", &self.catchup)?;
         policies.pause_on_failure = !self.pause_on_failure.is_empty();
         let state = schedule.state.get_or_insert_default();
         state.paused = !self.paused.is_empty();
@@ -137,7 +137,7 @@ impl Fields {
             spec.cron_string = given;
         }
         self.zone.trim().clone_into(&mut spec.timezone_name);
-        spec.jitter = span("Spread by", &self.jitter)?;
+        spec.jitter = span("Jitter", &self.jitter)?;
         Ok(())
     }
 }
@@ -185,8 +185,8 @@ fn span(field: &str, text: &str) -> Result<Option<prost_types::Duration>, Proble
         return Ok(None);
     }
     let parsed = text.parse::<SignedDuration>().ok().filter(|span| !span.is_negative());
-    let span =
-        parsed.ok_or_else(|| Problem::invalid(format!("{field}: {text:?} is not a span like 90s, 15m or 1h30m.")))?;
+    let span = parsed
+        .ok_or_else(|| Problem::invalid(format!("{field}: {text:?} is not a duration like 90s, 15m or 1h30m.")))?;
     Ok(Some(prost_types::Duration { seconds: span.as_secs(), nanos: span.subsec_nanos() }))
 }
 
@@ -201,9 +201,9 @@ struct Drawn<'a> {
 
 impl Drawn<'_> {
     async fn answer(&self, fields: &Fields, problem: Option<&Problem>) -> Response {
-        let title = if self.changes.is_some() { "Change a schedule" } else { "New schedule" };
+        let title = if self.changes.is_some() { "Edit schedule" } else { "New schedule" };
         let body = html! {
-            nav.crumbs aria-label="Where" { a href=(self.links.page("schedules")) { "Schedules" }
+            nav.crumbs aria-label="Breadcrumb" { a href=(self.links.page("schedules")) { "Schedules" }
                 @if let Some(id) = self.changes { " / " a.mono href=(self.links.schedule(id)) { (id) } } }
             h1 { (title) }
             @if let Some(problem) = problem { p.refusal role="alert" { (problem.message) } }
@@ -234,7 +234,7 @@ impl Drawn<'_> {
                 (what(fields))
                 (when(fields))
                 (how(fields))
-                div.buttons { a.button href=(back) { "Leave it" } button.primary disabled[lack.is_some()] { @if self.changes.is_some() { "Change" } @else { "Create" } } }
+                div.buttons { a.button href=(back) { "Go back" } button.primary disabled[lack.is_some()] { @if self.changes.is_some() { "Change" } @else { "Create" } } }
                 (note(&[lack]))
             }
         }
@@ -262,7 +262,7 @@ fn what(fields: &Fields) -> Markup {
             @match &fields.input {
                 Some(input) => label { "Input, as JSON; other text is sent as a string"
                     textarea.mono name="input" rows="4" spellcheck="false" { "\n" (input) } },
-                None => p.muted { "Its input is no single JSON value and stays as it is." },
+                None => p.muted { "Its input is not a single JSON value and stays as it is." },
             }
         }
     }
@@ -272,14 +272,14 @@ fn when(fields: &Fields) -> Markup {
     html! {
         fieldset {
             legend { "When" }
-            label { "Times, one a line"
+            label { "Times, one per line"
                 textarea.mono name="times" rows="4" spellcheck="false" aria-describedby="times-help"
                     placeholder="30 2 * * *" { "\n" (fields.times) } }
             p.muted #times-help { code { "30 2 * * 1-5" } " is minute, hour, day, month, day of the week; a sixth field is the year. "
                 code { "@every 1h30m" } ", " code { "@every 1h/15m" } " shifted by 15 minutes, " code { "@daily" } "." }
             div.pair {
                 (line("Time zone", "zone", &fields.zone, false, "UTC"))
-                (line("Spread by at most", "jitter", &fields.jitter, false, "0s"))
+                (line("Maximum jitter", "jitter", &fields.jitter, false, "0s"))
             }
         }
     }
@@ -294,16 +294,16 @@ fn how(fields: &Fields) -> Markup {
     };
     html! {
         fieldset {
-            legend { "How" }
-            label { "If the last one still runs"
+            legend { "Policies" }
+            label { "Overlap policy: if the previous run is still running"
                 select name="overlap" {
                     @for (policy, words) in OVERLAPS {
                         option value=(policy as i32) selected[fields.overlap == policy as i32 || unspecified && policy == Overlap::Skip] { (words) }
                     }
                 }
             }
-            (line("Catches up within, after an outage", "catchup", &fields.catchup, false, "8760h"))
-            (check("pause_on_failure", &fields.pause_on_failure, "Pause when a workflow of it fails"))
+            (line("Catch-up window after an outage", "catchup", &fields.catchup, false, "8760h"))
+            (check("pause_on_failure", &fields.pause_on_failure, "Pause when one of its workflows fails"))
             (check("paused", &fields.paused, "Paused"))
             (line("Notes", "notes", &fields.notes, false, ""))
         }

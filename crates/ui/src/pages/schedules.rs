@@ -52,8 +52,7 @@ pub async fn list(
 ) -> Result<Response, Problem> {
     let namespace = unsegment(namespace);
     let links = Links { base: &ui.config.public_path, namespace: &namespace };
-    let token =
-        URL_SAFE_NO_PAD.decode(&asked.token).map_err(|_| Problem::invalid("The address of the page is cut off."))?;
+    let token = URL_SAFE_NO_PAD.decode(&asked.token).map_err(|_| Problem::invalid("The page's URL is incomplete."))?;
     let request = ListSchedulesRequest {
         namespace: namespace.clone(),
         maximum_page_size: PAGE,
@@ -72,7 +71,7 @@ pub async fn list(
                 table.list {
                     caption.sr { "Schedules" }
                     thead { tr {
-                        th scope="col" { "Schedule" } th scope="col" { "State" } th scope="col" { "Starts" } th scope="col" { "When" }
+                        th scope="col" { "Schedule" } th scope="col" { "State" } th scope="col" { "Workflow type" } th scope="col" { "When" }
                         th scope="col" { "Last" } th scope="col" { "Next" }
                     } }
                     tbody { @for entry in &listed.schedules { (row(&links, entry)) } }
@@ -219,7 +218,7 @@ impl Shown<'_> {
         html! {
             @if let Some(done) = done { p.done role="status" { (done) } }
             div.title {
-                nav.crumbs aria-label="Where" { a href=(self.links.page("schedules")) { "Schedules" } }
+                nav.crumbs aria-label="Breadcrumb" { a href=(self.links.page("schedules")) { "Schedules" } }
                 h1.mono { (self.id) }
                 (state(paused))
             }
@@ -263,7 +262,7 @@ impl Shown<'_> {
                 dialog #delete popover aria-labelledby="delete-title" {
                     form method="post" action={ (self.links.schedule(self.id)) "/delete" } {
                         h2 #delete-title { "Delete this schedule?" }
-                        p.muted { "It starts nothing any more. What it started goes on." }
+                        p.muted { "It starts no more workflows. Those that it already started continue." }
                         (csrf_field(self.context))
                         div.buttons {
                             button type="button" popovertarget="delete" popovertargetaction="hide" { "Keep it" }
@@ -289,12 +288,12 @@ impl Shown<'_> {
         let fact = |name: &str, value: Markup| html! { div { dt { (name) } dd { (value) } } };
         html! {
             dl.facts {
-                (fact("Starts", html! { (start.workflow_type.unwrap_or_default().name) }))
-                (fact("As", html! { span.mono { (start.workflow_id) } }))
+                (fact("Workflow type", html! { (start.workflow_type.unwrap_or_default().name) }))
+                (fact("Workflow id", html! { span.mono { (start.workflow_id) } }))
                 (fact("Task queue", html! { a href=(self.links.task_queue(&queue)) { (queue) } }))
                 (fact("When", when(schedule.spec.as_ref())))
-                (fact("If one still runs", html! { (enum_words(policies.overlap_policy().as_str_name(), "SCHEDULE_OVERLAP_POLICY_")) }))
-                (fact("Catches up within", html! { (span_of(policies.catchup_window.as_ref()).unwrap_or_default()) }))
+                (fact("Overlap policy", html! { (enum_words(policies.overlap_policy().as_str_name(), "SCHEDULE_OVERLAP_POLICY_")) }))
+                (fact("Catch-up window", html! { (span_of(policies.catchup_window.as_ref()).unwrap_or_default()) }))
                 (fact("Actions", html! { (format::count(info.action_count)) }))
                 @if info.overlap_skipped > 0 { (fact("Skipped", html! { (format::count(info.overlap_skipped)) })) }
                 @if info.missed_catchup_window > 0 { (fact("Missed", html! { (format::count(info.missed_catchup_window)) })) }

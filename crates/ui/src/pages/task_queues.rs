@@ -118,10 +118,10 @@ fn queues(links: &Links<'_>, rows: &[Row<'_>]) -> Markup {
     };
     html! {
         table.list {
-            caption.sr { "Task queues, and what their pollers leave waiting" }
+            caption.sr { "Task queues with their pollers and backlog" }
             thead {
                 tr { th rowspan="2" scope="col" { "Task queue" } th colspan="3" scope="colgroup" { "Workflow tasks" } th colspan="3" scope="colgroup" { "Activity tasks" } }
-                tr { @for _ in 0..2 { th.number scope="col" { "Pollers" } th.number scope="col" { "Waiting" } th.number scope="col" { "Rate" } } }
+                tr { @for _ in 0..2 { th.number scope="col" { "Pollers" } th.number scope="col" { "Backlog" } th.number scope="col" { "Rate" } } }
             }
             tbody {
                 @for (name, tasks, activities) in rows {
@@ -177,7 +177,7 @@ pub async fn page(
     let workers = workers(&ui, &namespace, equals("TaskQueue", &name)).await;
     let body = html! {
         div.title {
-            nav.crumbs aria-label="Where" { a href=(links.page("task-queues")) { "Task queues" } }
+            nav.crumbs aria-label="Breadcrumb" { a href=(links.page("task-queues")) { "Task queues" } }
             h1.mono { (name) }
         }
         p { a href=(links.workflows(&equals("TaskQueue", &name))) { "Workflows of this queue" } }
@@ -199,19 +199,19 @@ fn side(words: &str, side: &DescribeTaskQueueResponse) -> Markup {
         section.panel {
             h2 { (words) }
             dl.facts {
-                (fact("Waiting", count(stats.approximate_backlog_count)))
-                (fact("Oldest waits for", span_of(stats.approximate_backlog_age.as_ref()).unwrap_or("–".into())))
-                (fact("Added", rate(stats.tasks_add_rate)))
-                (fact("Taken", rate(stats.tasks_dispatch_rate)))
+                (fact("Backlog", count(stats.approximate_backlog_count)))
+                (fact("Backlog age", span_of(stats.approximate_backlog_age.as_ref()).unwrap_or("–".into())))
+                (fact("Add rate", rate(stats.tasks_add_rate)))
+                (fact("Dispatch rate", rate(stats.tasks_dispatch_rate)))
                 @if let Some(limit) = &side.effective_rate_limit {
-                    @if limit.requests_per_second > 0.0 { (fact("Limit", format!("{}/s", limit.requests_per_second))) }
+                    @if limit.requests_per_second > 0.0 { (fact("Rate limit", format!("{}/s", limit.requests_per_second))) }
                 }
             }
             @if stats.approximate_backlog_count > 0 && side.pollers.is_empty() {
-                p.bad { "Tasks wait, and no worker polls." }
+                p.bad { "Tasks are waiting, but no worker is polling." }
             }
             h3 { "Pollers" }
-            @if side.pollers.is_empty() { p.muted { "Nobody polled in the last minutes." } }
+            @if side.pollers.is_empty() { p.muted { "No worker has polled in the last few minutes." } }
             ul.plain {
                 @for poller in &side.pollers {
                     li { span.mono { (poller.identity) } " " span.muted { "polled " (time_of(poller.last_access_time.as_ref())) } }

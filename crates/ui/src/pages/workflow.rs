@@ -106,8 +106,7 @@ pub async fn page(
 ) -> Result<Response, Problem> {
     let shown = Shown::from(run);
     let described = shown.describe(&ui).await?;
-    let token =
-        URL_SAFE_NO_PAD.decode(&asked.token).map_err(|_| Problem::invalid("The address of the page is cut off."))?;
+    let token = URL_SAFE_NO_PAD.decode(&asked.token).map_err(|_| Problem::invalid("The page's URL is incomplete."))?;
     let newest = asked.order == "new";
     let run = execution(&shown.workflow_id, &shown.run_id);
     let history = Page::read(&ui.api, &shown.namespace, run, token.into(), newest).await?;
@@ -185,7 +184,7 @@ fn pending(head: &Head<'_>) -> Markup {
                     caption.sr { "Pending activities" }
                     thead { tr {
                         th scope="col" { "Activity" } th scope="col" { "State" } th.number scope="col" { "Attempt" }
-                        th scope="col" { "Next attempt" } th scope="col" { "Last failure" } th scope="col" { span.sr { "What can be done" } }
+                        th scope="col" { "Next attempt" } th scope="col" { "Last failure" } th scope="col" { span.sr { "Actions" } }
                     } }
                     tbody { @for activity in activities.iter().take(100) { (pending_row(activity, &activities::links(head, activity))) } }
                 }

@@ -88,7 +88,7 @@ const COLUMNS: [(&str, &str, &str, Key); 6] = [
     ("type", "WorkflowType", "Type", |row| (0, row.r#type.clone().unwrap_or_default().name)),
     ("queue", "TaskQueue", "Task queue", |row| (0, row.task_queue.clone())),
     ("start", "StartTime", "Started", |row| (row.start_time.as_ref().map_or(0, nanos), String::new())),
-    ("took", "ExecutionDuration", "Took", |row| (took(row).0, String::new())),
+    ("took", "ExecutionDuration", "Duration", |row| (took(row).0, String::new())),
 ];
 
 /// How long a run has taken so far, and whether it is closed.
@@ -100,8 +100,7 @@ fn took(row: &WorkflowExecutionInfo) -> (i64, bool) {
 
 /// Lists a page.
 pub async fn list(ui: &Ui, namespace: &str, asked: &Asked, size: i32) -> Result<Rows, Problem> {
-    let token =
-        URL_SAFE_NO_PAD.decode(&asked.token).map_err(|_| Problem::invalid("The address of the page is cut off."))?;
+    let token = URL_SAFE_NO_PAD.decode(&asked.token).map_err(|_| Problem::invalid("The page's URL is incomplete."))?;
     let request = |query: String| ListWorkflowExecutionsRequest {
         namespace: namespace.to_owned(),
         page_size: size,

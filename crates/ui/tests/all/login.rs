@@ -311,10 +311,10 @@ async fn an_invalid_key_is_rejected_with_a_reason() {
     let cut = &fake.0.key.reveal()[..30];
     for (key, words) in [
         (other.as_str(), "does not know this key"),
-        (cut, "it was cut, or pasted with something around it"),
+        (cut, "it is truncated, or was pasted with extra text"),
         ("password", "it does not begin with mainstay_"),
-        ("%C3%BC.a.b", "This is no API key"),
-        ("", "This is no API key"),
+        ("%C3%BC.a.b", "This is not an API key"),
+        ("", "This is not an API key"),
     ] {
         let answer = browser.post(&page, "/login", &format!("key={key}")).await;
         assert_eq!(answer.status, StatusCode::UNAUTHORIZED, "{key}");
@@ -424,7 +424,7 @@ async fn forbidden_actions_are_disabled() {
     reads.log_in().await.leads_to();
     let page = reads.get(schedules).await.text;
     assert!(page.contains("disabled title=\"needs the role write in billing\">New schedule"), "{page}");
-    assert!(page.contains("Grey: needs the role write in billing."));
+    assert!(page.contains("Disabled: needs the role write in billing."));
     let mut writes = Browser::new(&Fake::new(&["billing:write"]));
     writes.log_in().await.leads_to();
     let page = writes.get(schedules).await.text;

@@ -19,7 +19,7 @@ impl LinkSecret {
 }
 
 fn used() -> Problem {
-    Problem::unauthenticated("This link was used already, or is too old. The command mainstay ui login prints another.")
+    Problem::unauthenticated("This link was already used or has expired. The command mainstay ui login prints another.")
 }
 
 /// The confirmation page, which names the user.
@@ -33,7 +33,7 @@ pub async fn confirm(
     let body = html! {
         section.panel.narrow.login {
             h1 { "Log in as " (link.name) "?" }
-            p.muted { "The link is good for one login. Go on only if you asked for it yourself." }
+            p.muted { "The link works once. Continue only if you requested it yourself." }
             form method="post" action={ (ui.config.public_path) "/login/link" } {
                 (csrf_field(&context))
                 input type="hidden" name="secret" value=(given.secret);
@@ -62,7 +62,7 @@ pub async fn by_link(
             Err(problem) => failure = problem,
         }
     }
-    Err(Problem::unavailable(format!("Nobody can log in now: {failure}")))
+    Err(Problem::unavailable(format!("Login is unavailable: {failure}")))
 }
 
 /// A session for the link's creator, with the roles held at that time; for an API key, with the key's current roles.

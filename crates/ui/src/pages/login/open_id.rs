@@ -16,7 +16,7 @@ pub struct Callback {
 }
 
 fn provider(auth: &dyn AuthBackend) -> Result<&OpenId, Problem> {
-    auth.open_id().ok_or_else(|| Problem::not_found("There is no login system here; log in with an API key."))
+    auth.open_id().ok_or_else(|| Problem::not_found("No identity provider is configured; log in with an API key."))
 }
 
 /// The OAuth redirect URI, on the host that the browser used.
@@ -35,11 +35,13 @@ fn report(auth: &dyn AuthBackend, error: AuthError) -> Problem {
     match error {
         AuthError::Rejected(reason) => {
             auth.login_failed(&reason);
-            Problem::unauthenticated("The login system's answer gives you no role here. The server's log says why.")
+            Problem::unauthenticated(
+                "The identity provider's response was rejected or gives you no role. The server's log says why.",
+            )
         }
         AuthError::Unavailable(reason) => {
             auth.login_failed(&reason);
-            Problem::unavailable("The login system cannot be asked now. The server's log says why.")
+            Problem::unavailable("The identity provider is unavailable. The server's log says why.")
         }
     }
 }
@@ -81,12 +83,12 @@ pub async fn finish_login(
     let pending = pending.filter(|pending| !pending.is_expired(now()));
     let pending = pending.ok_or_else(|| {
         Problem::unauthenticated(
-            "This login took longer than 15 minutes, was finished already, or began in another browser.",
+            "This login took longer than 15 minutes, was already completed, or began in another browser.",
         )
     })?;
     if !callback.error.is_empty() {
-        auth.login_failed(&format!("the login system answers {:?}", callback.error));
-        return Err(Problem::unauthenticated("The login system did not log you in."));
+        auth.login_failed(&format!("the identity provider returned {:?}", callback.error));
+        return Err(Problem::unauthenticated("The identity provider did not log you in."));
     }
     let finished = provider(auth)?.finish_login(&pending, &redirect_uri(&ui, auth, &host), &callback.code, now()).await;
     let claims = finished.map_err(|why| report(auth, why))?;

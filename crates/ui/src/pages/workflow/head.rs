@@ -50,7 +50,7 @@ impl Head<'_> {
         html! {
             @if let Some(done) = done { p.done role="status" { (done) } }
             div.title #summary-title data-region {
-                nav.crumbs aria-label="Where" { a href=(self.shown.links(self.ui).workflows("")) { "Workflows" } }
+                nav.crumbs aria-label="Breadcrumb" { a href=(self.shown.links(self.ui).workflows("")) { "Workflows" } }
                 h1.mono { (self.shown.workflow_id) }
                 (status(info.status()))
                 @if self.described.workflow_extended_info.as_ref().is_some_and(|more| more.cancel_requested) && self.is_running() {
@@ -116,7 +116,7 @@ impl Head<'_> {
                 div.wide { dt { "Run" } dd.mono { (self.shown.run_id) } }
                 (fact("Started", &time_of(info.start_time.as_ref())))
                 @if info.close_time.is_some() { (fact("Closed", &time_of(info.close_time.as_ref()))) }
-                (fact("Took", &html! { (span(ended - begun)) @if info.close_time.is_none() { span.muted { " so far" } } }))
+                (fact("Duration", &html! { (span(ended - begun)) @if info.close_time.is_none() { span.muted { " so far" } } }))
                 (fact("History", &html! { (count(info.history_length)) " events, " (bytes(info.history_size_bytes)) }))
                 @if let Some(parent) = &info.parent_execution { (fact("Parent", &run(parent))) }
                 @if let Some(root) = &root { (fact("Root", &run(root))) }
@@ -124,7 +124,7 @@ impl Head<'_> {
                     div.wide { dt { "First run" } dd { (own(&info.first_run_id)) } }
                 }
                 @if !more.reset_run_id.is_empty() { div.wide { dt { "Reset to run" } dd { (own(&more.reset_run_id)) } } }
-                @if let Some(limit) = span_of(config.workflow_run_timeout.as_ref()) { (fact("Run time-out", &html! { (limit) })) }
+                @if let Some(limit) = span_of(config.workflow_run_timeout.as_ref()) { (fact("Run timeout", &html! { (limit) })) }
                 @if let Some(limit) = span_of(config.workflow_execution_timeout.as_ref()) { (fact("Time-out", &html! { (limit) })) }
                 @for (name, value) in info.memo.iter().flat_map(|memo| &memo.fields) {
                     (fact(name, &html! { span.kind { "memo " } (payload::of(value).markup()) }))
@@ -161,7 +161,7 @@ impl Head<'_> {
                         @if !field("failure").is_null() {
                             h2.bad { "Failure" }
                             p.bad { (text(field("failure"), &["message"])) }
-                            details { summary { "All of it" } (json::fields(field("failure"))) }
+                            details { summary { "Full details" } (json::fields(field("failure"))) }
                         } @else {
                             h2 { "Result" }
                             @if self.is_running() { span.muted { "not yet" } } @else { (values(field("result"), last.is_some())) }
@@ -188,21 +188,21 @@ impl Head<'_> {
                 label { "Name" input name="name" required autocomplete="off"; }
                 (input("Input, as JSON; other text is sent as a string"))
             }, "Send"))
-            (self.dialog("cancel", "Request cancellation?", "The workflow is told and may clean up before it ends.", html! {
+            (self.dialog("cancel", "Request cancellation?", "The workflow is notified and may clean up before it ends.", html! {
                 label { "Reason" input name="reason" autocomplete="off"; }
             }, "Request cancellation"))
-            (self.dialog("terminate", "Terminate?", "The run ends at once. Its workers are not asked, and nothing is cleaned up.", html! {
+            (self.dialog("terminate", "Terminate?", "The run ends at once. Its workers are not notified, and nothing is cleaned up.", html! {
                 label { "Reason" input name="reason" autocomplete="off"; }
             }, "Terminate"))
             (self.dialog("reset", "Reset to an event?",
-                "This run ends. A new one begins with the history up to the chosen event and goes on from there.", html! {
+                "This run ends. A new one begins with the history up to the chosen event and continues from there.", html! {
                 label { "Event" input type="number" name="event" required min="1" list="reset-points"
                     value=[points.first().map(|event| event.id)]; }
                 datalist #reset-points { @for event in points.iter().take(200) { option value=(event.id) { (event.name()) } } }
-                label.check { input type="checkbox" name="reapply" value="1" checked; "Send signals and updates that came later again" }
+                label.check { input type="checkbox" name="reapply" value="1" checked; "Reapply later signals and updates" }
                 label { "Reason" input name="reason" required autocomplete="off"; }
             }, "Reset"))
-            (self.dialog("delete", "Delete this run?", "The run, its history and its row in lists are gone for ever.", html! {}, "Delete"))
+            (self.dialog("delete", "Delete this run?", "The run, its history and its visibility record are deleted permanently.", html! {}, "Delete"))
         }
     }
 
@@ -220,7 +220,7 @@ impl Head<'_> {
                     (csrf_field(self.context))
                     (fields)
                     div.buttons {
-                        button type="button" popovertarget=(action) popovertargetaction="hide" { "Keep as it is" }
+                        button type="button" popovertarget=(action) popovertargetaction="hide" { "Go back" }
                         button class=(if danger { "danger" } else { "primary" }) { (button) }
                     }
                 }
