@@ -26,8 +26,8 @@ use crate::auth::ConnectionCache;
 use crate::closing::{Closing, either};
 use crate::deadline::Budget;
 use crate::health::Health;
-use crate::lobby;
 use crate::operator::Operator;
+use crate::pre_decode;
 use crate::reflection::Reflection;
 use crate::status::{response, status_of};
 use crate::unpacking::unpack;
@@ -129,12 +129,12 @@ impl<R: Runtime, S: Service> Router<R, S> {
         let size_max = size_max(service, method);
         let answer = match service {
             WORKFLOW_SERVICE => {
-                let frontend = match lobby::in_time(&self.frontend.service, method, budget) {
+                let frontend = match pre_decode::with_deadline(&self.frontend.service, method, budget) {
                     Some(service) => Arc::new(self.frontend.with_service(service)),
                     None => self.frontend.clone(),
                 };
-                if let Some(admitted) = lobby::wait_of(&self.frontend.service, method, &request, budget) {
-                    match Box::pin(lobby::wait(admitted, request)).await {
+                if let Some(turn) = pre_decode::wait_of(&self.frontend.service, method, &request, budget) {
+                    match Box::pin(pre_decode::wait(turn, request)).await {
                         Ok(waited) => request = waited,
                         Err(refusal) => return status_of(&refusal).into_http(),
                     }

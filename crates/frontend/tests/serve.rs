@@ -199,7 +199,7 @@ async fn the_node_is_told_how_long_the_caller_of_a_start_waits() {
     let mut hasty = Request::new(start_request());
     hasty.set_timeout(Duration::from_secs(30));
     client.start_workflow_execution(hasty).await.expect("starts");
-    assert_eq!(server.node.patiences(), [Duration::from_secs(30)]);
+    assert_eq!(server.node.timeouts(), [Duration::from_secs(30)]);
 }
 
 #[tokio::test]

@@ -25,7 +25,7 @@ pub(crate) struct ClientIdentity {
 
 impl fmt::Debug for ClientIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Guest").field("certificate", &self.certificate).finish_non_exhaustive()
+        f.debug_struct("ClientIdentity").field("certificate", &self.certificate).finish_non_exhaustive()
     }
 }
 

@@ -3,7 +3,7 @@
 
 mod made;
 
-use made::{authority, pair};
+use made::{new_ca, pair};
 use mainstay_tls::{
     Client, ClientCertificates, ClientOptions, HTTP_2, RefreshOutcome, Server, ServerFiles, Stream, Verify,
 };
@@ -32,7 +32,7 @@ async fn talk(server: &Server, client: &Client, host: &str) -> std::io::Result<S
 #[tokio::test]
 async fn mtls_authenticates_both_sides() {
     let folder = tempfile::tempdir().unwrap();
-    let nodes = authority(folder.path(), "ca");
+    let nodes = new_ca(folder.path(), "ca");
     let files = ServerFiles {
         pair: pair(folder.path(), "a", "a.example", &nodes),
         clients: ClientCertificates::Required(folder.path().join("ca.crt")),
@@ -53,16 +53,16 @@ async fn mtls_authenticates_both_sides() {
     assert!(talk(&server, &lenient, "c.example").await.is_ok(), "unless whoever connects looks at it itself");
     let anonymous = Client::new(&ClientOptions { pair: None, ..options.clone() }).unwrap();
     assert!(talk(&server, &anonymous, "a.example").await.is_err(), "a certificate is required");
-    let strangers = authority(folder.path(), "strangers");
-    let stranger = pair(folder.path(), "b", "b.example", &strangers);
-    let stranger = Client::new(&ClientOptions { pair: Some(stranger), verify: Verify::Nothing, ..options }).unwrap();
-    assert!(talk(&server, &stranger, "a.example").await.is_err(), "of an authority that is believed");
+    let other_ca = new_ca(folder.path(), "strangers");
+    let untrusted = pair(folder.path(), "b", "b.example", &other_ca);
+    let untrusted = Client::new(&ClientOptions { pair: Some(untrusted), verify: Verify::Nothing, ..options }).unwrap();
+    assert!(talk(&server, &untrusted, "a.example").await.is_err(), "its CA is not trusted");
 }
 
 #[tokio::test]
 async fn certificates_are_reloaded_while_serving() {
     let folder = tempfile::tempdir().unwrap();
-    let first = authority(folder.path(), "ca");
+    let first = new_ca(folder.path(), "ca");
     let files = ServerFiles {
         pair: pair(folder.path(), "a", "localhost", &first),
         clients: ClientCertificates::No,

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use made::{ChainOnly, authority, pair};
+use made::{Ca, new_ca, pair};
 use mainstay_tls::{
     Client, ClientCertificates, ClientOptions, Pair, Port, Server, ServerFiles, Stream, Verify, is_without_tls,
 };
@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 const SOON: Duration = Duration::from_secs(5);
 
-fn server(folder: &Path, clients: ClientCertificates, nodes: &ChainOnly) -> Server {
+fn server(folder: &Path, clients: ClientCertificates, nodes: &Ca) -> Server {
     let pair = pair(folder, "a", "localhost", nodes);
     Server::open(ServerFiles { pair, clients, protocols: Vec::new() }).unwrap()
 }
@@ -62,7 +62,7 @@ async fn connect(client: &Client, address: SocketAddr) -> std::io::Result<Stream
 #[tokio::test]
 async fn a_client_with_the_wrong_protocol_gets_an_error_in_its_own() {
     let folder = tempfile::tempdir().unwrap();
-    let server = server(folder.path(), ClientCertificates::No, &authority(folder.path(), "ca"));
+    let server = server(folder.path(), ClientCertificates::No, &new_ca(folder.path(), "ca"));
     let client = client(folder.path(), None);
 
     let plain = echo(Port::Plain).await;
@@ -91,7 +91,7 @@ async fn a_client_with_the_wrong_protocol_gets_an_error_in_its_own() {
 #[tokio::test]
 async fn slow_handshakes_do_not_block_other_clients() {
     let folder = tempfile::tempdir().unwrap();
-    let server = server(folder.path(), ClientCertificates::No, &authority(folder.path(), "ca"));
+    let server = server(folder.path(), ClientCertificates::No, &new_ca(folder.path(), "ca"));
     let (client, address) = (client(folder.path(), None), echo(Port::Tls(server)).await);
     let mut slow = Vec::new();
     for _ in 0..100 {
@@ -106,12 +106,12 @@ async fn slow_handshakes_do_not_block_other_clients() {
 #[tokio::test]
 async fn removing_a_ca_closes_only_the_connections_of_its_clients() {
     let folder = tempfile::tempdir().unwrap();
-    let (ca, old) = (authority(folder.path(), "ca"), authority(folder.path(), "old"));
-    let believed = folder.path().join("client-ca.crt");
-    std::fs::write(&believed, ca.pem() + &old.pem()).unwrap();
-    let server = server(folder.path(), ClientCertificates::Optional(believed.clone()), &ca);
+    let (ca, old) = (new_ca(folder.path(), "ca"), new_ca(folder.path(), "old"));
+    let trusted = folder.path().join("client-ca.crt");
+    std::fs::write(&trusted, ca.pem() + &old.pem()).unwrap();
+    let server = server(folder.path(), ClientCertificates::Optional(trusted.clone()), &ca);
     let address = echo(Port::Tls(server.clone())).await;
-    let of = |name, authority| client(folder.path(), Some(pair(folder.path(), name, "b.example", authority)));
+    let of = |name, ca| client(folder.path(), Some(pair(folder.path(), name, "b.example", ca)));
     let mut stays = connect(&of("b", &ca), address).await.unwrap();
     let mut goes = connect(&of("c", &old), address).await.unwrap();
     let mut nobody = connect(&client(folder.path(), None), address).await.unwrap();
@@ -119,7 +119,7 @@ async fn removing_a_ca_closes_only_the_connections_of_its_clients() {
         ping(stream).await.unwrap();
     }
     assert_eq!(server.refresh().unwrap().closed, 0);
-    std::fs::write(&believed, ca.pem()).unwrap();
+    std::fs::write(&trusted, ca.pem()).unwrap();
     let refreshed = server.refresh().unwrap();
     assert!(refreshed.changed && refreshed.closed == 1, "{refreshed:?}");
     ping(&mut stays).await.unwrap();
@@ -130,11 +130,11 @@ async fn removing_a_ca_closes_only_the_connections_of_its_clients() {
 #[tokio::test]
 async fn a_connection_ends_with_its_certificate_unless_it_is_a_nodes() {
     let folder = tempfile::tempdir().unwrap();
-    let ca = authority(folder.path(), "ca");
-    let believed = folder.path().join("ca.crt");
+    let ca = new_ca(folder.path(), "ca");
+    let trusted = folder.path().join("ca.crt");
     let short = |name| made::pair_for(folder.path(), name, "b.example", &ca, Duration::from_secs(2));
     for (clients, ends) in
-        [(ClientCertificates::Required(believed.clone()), true), (ClientCertificates::Nodes(believed), false)]
+        [(ClientCertificates::Required(trusted.clone()), true), (ClientCertificates::Nodes(trusted), false)]
     {
         let server = server(folder.path(), clients, &ca);
         let mut stream =

@@ -86,7 +86,7 @@ fn certificates_give_roles() {
         organisations: vec![organisation.into()],
         ..Certificate::default()
     };
-    for (holder, expected) in [
+    for (subject, expected) in [
         (certificate("spiffe://prod/ns/billing/sa/worker", "", "", ""), "24 36 > billing:worker public:read"),
         (certificate("spiffe://prod/ns/a/b/sa/worker", "", "", ""), "36 > public:read"),
         (certificate("spiffe://test/ns/billing/sa/worker", "", "", ""), "36 > public:read"),
@@ -97,7 +97,7 @@ fn certificates_give_roles() {
         (certificate("", "", "a-batch", "Others"), "36 > public:read"),
         (certificate("", "", "payments-oncall", "Payments"), "36 > public:read"),
     ] {
-        assert_eq!(told(&rules.explain_certificate(&holder)), expected, "{holder:?}");
+        assert_eq!(told(&rules.explain_certificate(&subject)), expected, "{subject:?}");
     }
     let cluster = certificate("spiffe://prod/ns/cluster/sa/worker", "", "", "");
     let remarks: Vec<String> =

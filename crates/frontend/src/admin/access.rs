@@ -59,7 +59,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         }
         let mut remarks = self.0.auth.anonymous.describe(R::wall_clock());
         if remarks.is_empty() {
-            remarks.push("This node has had no anonymous calls in the last day, or since it started.".into());
+            remarks.push("This node has had no calls without credentials in the last day, or since it started.".into());
         }
         remarks
     }

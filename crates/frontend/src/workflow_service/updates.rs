@@ -13,7 +13,6 @@ use mainstay_api::temporal::workflowservice::v1::{
     UpdateWorkflowExecutionResponse,
 };
 use mainstay_base::RunId;
-use mainstay_engine::Error;
 use mainstay_node::Service;
 use mainstay_node::service::{MultiError, WaitLimit};
 use mainstay_runtime::Runtime;

@@ -72,14 +72,14 @@ async fn a_partitioned_node_gives_a_retryable_error() {
     let node = Fake::new();
     let (server, who) = (closed(&node), Who::Key(node.add_key("a", &["default:write"])));
     starts(&server, &who).await.unwrap();
-    node.be_deaf(true);
+    node.set_stale(true);
     for who in [who.clone(), Who::Key(node.add_key("new", &["default:write"]))] {
         let (code, text) = refusal(starts(&server, &who).await);
         assert!(code == Code::Unavailable && text.starts_with("authentication is temporarily unavailable: "), "{text}");
         let info = GetSystemInfoRequest {};
         ask::<GetSystemInfoResponse>(&server, &who, WORKFLOW, "GetSystemInfo", &info).await.unwrap();
     }
-    node.be_deaf(false);
+    node.set_stale(false);
     starts(&server, &who).await.unwrap();
 }
 

@@ -67,8 +67,8 @@ async fn the_table_is_what_happens() {
     let auth: Vec<Who> = grants.map(|grant| Who::with(&[&grant])).chain([Who::with(&[])]).collect();
     for method in &methods {
         let name = format!("{}/{}", method.service, method.name);
-        let stranger = outcome(&closed, &Who::Nobody, method).await;
-        assert_eq!(is_unauthorized(&stranger), method.needs != Needs::Nothing, "{name}: {stranger:?}");
+        let anonymous = outcome(&closed, &Who::Nobody, method).await;
+        assert_eq!(is_unauthorized(&anonymous), method.needs != Needs::Nothing, "{name}: {anonymous:?}");
         assert!(!is_unauthorized(&outcome(&open, &Who::Nobody, method).await), "{name}, while nobody is asked");
         for who in &auth {
             let Who::Known(caller) = who else { continue };

@@ -36,10 +36,10 @@ struct State {
     namespaces: Mutex<BTreeMap<String, NamespaceRecord>>,
     commands: Mutex<Vec<Command>>,
     filters: Mutex<Vec<String>>,
-    patiences: Mutex<Vec<Duration>>,
+    timeouts: Mutex<Vec<Duration>>,
     waiting: AtomicUsize,
     access: watch::Sender<Arc<Access>>,
-    is_deaf: AtomicBool,
+    is_stale: AtomicBool,
     is_crowded: watch::Sender<bool>,
     used_keys: Mutex<Vec<String>>,
     /// 0: the newest.
@@ -73,14 +73,14 @@ impl Fake {
         self.0.commands.lock().unwrap().clone()
     }
 
-    /// New work waits in the lobby for as long as this holds.
+    /// New work waits in the pre-decode queue for as long as this holds.
     pub fn set_crowded(&self, is_crowded: bool) {
         self.0.is_crowded.send_replace(is_crowded);
     }
 
-    /// How long the callers of new work have said they wait.
-    pub fn patiences(&self) -> Vec<Duration> {
-        self.0.patiences.lock().unwrap().clone()
+    /// The timeouts that came with new work.
+    pub fn timeouts(&self) -> Vec<Duration> {
+        self.0.timeouts.lock().unwrap().clone()
     }
 
     pub fn filters(&self) -> Vec<String> {
@@ -121,9 +121,9 @@ impl Fake {
         self.0.access.borrow().settings.enforced
     }
 
-    /// From now on the node hears of no key that is revoked, or does again.
-    pub fn be_deaf(&self, is_deaf: bool) {
-        self.0.is_deaf.store(is_deaf, Ordering::SeqCst);
+    /// Whether the node's view of API keys is too old to rule out a revocation.
+    pub fn set_stale(&self, is_stale: bool) {
+        self.0.is_stale.store(is_stale, Ordering::SeqCst);
     }
 
     /// The cluster is at this feature level from now on.
@@ -206,7 +206,7 @@ impl Service for Fake {
     }
 
     fn hears_of_access(&self) -> bool {
-        !self.0.is_deaf.load(Ordering::SeqCst)
+        !self.0.is_stale.load(Ordering::SeqCst)
     }
 
     fn living_nodes(&self) -> u32 {
@@ -280,12 +280,12 @@ impl Service for Fake {
         None
     }
 
-    fn with_patience(&self, patience: Duration) -> Self {
-        self.0.patiences.lock().unwrap().push(patience);
+    fn with_patience(&self, timeout: Duration) -> Self {
+        self.0.timeouts.lock().unwrap().push(timeout);
         self.clone()
     }
 
-    fn lobby(&self, _: Namespace, patience: Duration) -> Option<Admitted<'_>> {
+    fn lobby(&self, _: Namespace, timeout: Duration) -> Option<Admitted<'_>> {
         let mut is_crowded = self.0.is_crowded.subscribe();
         if !*is_crowded.borrow() {
             return None;
@@ -293,7 +293,7 @@ impl Service for Fake {
         Some(Box::pin(async move {
             self.0.waiting.fetch_add(1, Ordering::SeqCst);
             let _waiting = Waiting(self.0.clone());
-            let turn = tokio::time::timeout(patience.mul_f64(0.8), is_crowded.wait_for(|is_so| !is_so)).await;
+            let turn = tokio::time::timeout(timeout.mul_f64(0.8), is_crowded.wait_for(|is_so| !is_so)).await;
             let cause = ResourceExhaustedCause::SystemOverloaded;
             turn.map(drop).map_err(|_| Error::ResourceExhausted { cause, message: "crowded".into() })
         }))

@@ -119,11 +119,11 @@ async fn the_jwks_server_certificate_is_verified() {
     let path = |name: &str| directory.path().join(name);
     let mut params = CertificateParams::new(Vec::new()).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let authority_key = KeyPair::generate().unwrap();
-    std::fs::write(path("ca.crt"), params.self_signed(&authority_key).unwrap().pem()).unwrap();
+    let ca_key = KeyPair::generate().unwrap();
+    std::fs::write(path("ca.crt"), params.self_signed(&ca_key).unwrap().pem()).unwrap();
     let key = KeyPair::generate().unwrap();
     let certificate = CertificateParams::new(vec!["127.0.0.1".into()]).unwrap();
-    let certificate = certificate.signed_by(&key, &Issuer::new(params, authority_key)).unwrap();
+    let certificate = certificate.signed_by(&key, &Issuer::new(params, ca_key)).unwrap();
     std::fs::write(path("login.crt"), certificate.pem()).unwrap();
     std::fs::write(path("login.key"), key.serialize_pem()).unwrap();
     let pair = Pair { certificate: path("login.crt"), key: path("login.key") };

@@ -141,13 +141,13 @@ async fn rules_add_to_permissions() {
 fn a_certificate_needs_a_rule() {
     let text = "[[rule]]\nwhen = { certificate = \"spiffe://prod/{ns}\" }\ngrant = [\"{ns}:worker\"]";
     let login = Login::new(Rules::parse(text).unwrap(), &JwtSettings::default()).unwrap();
-    let holder =
+    let subject =
         |uri: &str| mainstay_base::Certificate { uris: vec![uri.into()], not_after: NOW, ..Default::default() };
-    let caller = login.certificate(&holder("spiffe://prod/billing")).unwrap();
+    let caller = login.certificate(&subject("spiffe://prod/billing")).unwrap();
     assert_eq!((caller.name.as_str(), caller.kind), ("spiffe://prod/billing", CallerKind::Certificate));
     assert_eq!((caller.grants[0].to_string(), caller.until), ("billing:worker".into(), Some(NOW)));
-    assert!(login.certificate(&holder("spiffe://test/billing")).is_none());
-    assert!(login.certificate(&holder("spiffe://prod/cluster")).is_none(), "a rule that gives nothing is none");
+    assert!(login.certificate(&subject("spiffe://test/billing")).is_none());
+    assert!(login.certificate(&subject("spiffe://prod/cluster")).is_none(), "a rule that gives nothing is none");
 }
 
 #[tokio::test]

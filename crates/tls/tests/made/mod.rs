@@ -8,9 +8,9 @@ use mainstay_base::certificate::uri_of_node;
 use mainstay_tls::Pair;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, SanType};
 
-pub type ChainOnly = CertifiedIssuer<'static, KeyPair>;
+pub type Ca = CertifiedIssuer<'static, KeyPair>;
 
-pub fn authority(folder: &Path, name: &str) -> ChainOnly {
+pub fn new_ca(folder: &Path, name: &str) -> Ca {
     let mut params = CertificateParams::new(Vec::new()).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
@@ -18,17 +18,17 @@ pub fn authority(folder: &Path, name: &str) -> ChainOnly {
     issuer
 }
 
-pub fn pair(folder: &Path, name: &str, host: &str, authority: &ChainOnly) -> Pair {
-    pair_for(folder, name, host, authority, Duration::from_secs(86_400))
+pub fn pair(folder: &Path, name: &str, host: &str, ca: &Ca) -> Pair {
+    pair_for(folder, name, host, ca, Duration::from_secs(86_400))
 }
 
 /// As [`pair`]; it expires after a while.
-pub fn pair_for(folder: &Path, name: &str, host: &str, authority: &ChainOnly, time: Duration) -> Pair {
+pub fn pair_for(folder: &Path, name: &str, host: &str, ca: &Ca, time: Duration) -> Pair {
     let mut params = CertificateParams::new(vec![host.to_owned()]).unwrap();
     params.not_after = (SystemTime::now() + time).into();
     params.subject_alt_names.push(SanType::URI(uri_of_node(name).try_into().unwrap()));
     let key = KeyPair::generate().unwrap();
-    let signed = params.signed_by(&key, authority).unwrap();
+    let signed = params.signed_by(&key, ca).unwrap();
     let files = Pair { certificate: folder.join(format!("{name}.crt")), key: folder.join(format!("{name}.key")) };
     std::fs::write(&files.certificate, signed.pem()).unwrap();
     std::fs::write(&files.key, key.serialize_pem()).unwrap();

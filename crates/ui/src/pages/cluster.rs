@@ -265,7 +265,7 @@ mod tests {
             vec![node(1, true, vec![group(true, 500)]), node(2, true, vec![group(false, 100)]), node(3, false, vec![])];
         let map = Map::of("", GetClusterStatusResponse { nodes, ..Default::default() }, None);
         let page = map.markup().into_string();
-        assert!(page.contains("2 of 3 answer") && page.contains("400 behind"), "{page}");
+        assert!(page.contains("2 of 3 reachable") && page.contains("400 behind"), "{page}");
         assert!(page.contains("replica leads") && page.contains("replica late") && page.contains(">down<"));
         assert!(page.contains("none"), "group 1 has a leader");
     }

@@ -389,11 +389,11 @@ async fn cookies_are_secure_over_https() {
 async fn a_form_belongs_to_its_session() {
     let fake = Fake::new(&["billing:write"]);
     let (mut ada, mut other) = (Browser::new(&fake), Browser::new(&fake));
-    let stranger = ada.get("/login").await;
+    let anonymous = ada.get("/login").await;
     ada.log_in().await.leads_to();
     other.log_in().await.leads_to();
     let (of_ada, of_other) = (ada.get(LIST).await, other.get(LIST).await);
-    for page in [&stranger, &of_other] {
+    for page in [&anonymous, &of_other] {
         let refused = ada.post(page, "/logout", "").await;
         assert_eq!(refused.status, StatusCode::FORBIDDEN);
         assert!(refused.text.contains("Nothing was done"));

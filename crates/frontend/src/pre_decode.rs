@@ -23,12 +23,12 @@ const METHODS: [&str; 3] = ["StartWorkflowExecution", "SignalWithStartWorkflowEx
 const MESSAGE_MAX: usize = 4 << 10;
 /// The SDKs' deadline for a call including its retries. A call with a longer one is rejected after this time, and
 /// retried.
-const PATIENCE_MAX: Duration = Duration::from_secs(10);
+const TIMEOUT_MAX: Duration = Duration::from_secs(10);
 
 /// A handle to the node that sheds new work before the caller's deadline. `None` for other methods and for calls
 /// without a deadline.
-pub(crate) fn in_time<S: Service>(service: &S, method: &str, Budget(patience): Budget) -> Option<S> {
-    patience.filter(|_| METHODS.contains(&method)).map(|patience| service.with_patience(patience))
+pub(crate) fn with_deadline<S: Service>(service: &S, method: &str, Budget(timeout): Budget) -> Option<S> {
+    timeout.filter(|_| METHODS.contains(&method)).map(|timeout| service.with_patience(timeout))
 }
 
 /// The call's place in the queue, if it has to wait.
@@ -36,20 +36,20 @@ pub(crate) fn wait_of<'a>(
     service: &'a impl Service,
     method: &str,
     request: &Request<Body>,
-    Budget(patience): Budget,
+    Budget(timeout): Budget,
 ) -> Option<Admitted<'a>> {
     if !METHODS.contains(&method) {
         return None;
     }
     let namespace = service.namespace(named_namespace(request.headers()))?;
-    service.lobby(namespace, patience.map_or(PATIENCE_MAX, |given| given.min(PATIENCE_MAX)))
+    service.lobby(namespace, timeout.map_or(TIMEOUT_MAX, |given| given.min(TIMEOUT_MAX)))
 }
 
 /// Returns the request once it is admitted.
 ///
 /// The message is read off the connection first. Unread bytes would exhaust the HTTP/2 flow-control window and block
 /// the responses of workers on the same connection.
-pub(crate) async fn wait(admitted: Admitted<'_>, request: Request<Body>) -> Answer<Request<Body>> {
+pub(crate) async fn wait(turn: Admitted<'_>, request: Request<Body>) -> Answer<Request<Body>> {
     let mut may_wait = false;
     let keep = |piece: Bytes| {
         may_wait = one_message(&piece).is_some_and(|(_, message)| message.len() <= MESSAGE_MAX);
@@ -58,7 +58,7 @@ pub(crate) async fn wait(admitted: Admitted<'_>, request: Request<Body>) -> Answ
     };
     let request = with_first_piece(request, keep).await;
     if may_wait {
-        admitted.await?;
+        turn.await?;
     }
     Ok(request)
 }
