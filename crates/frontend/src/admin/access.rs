@@ -18,7 +18,7 @@ use crate::status::{Answer, invalid, precondition};
 /// No session lasts this long, so older revocations can be forgotten.
 const SESSION_MAX: Duration = Duration::from_secs(48 * 3600);
 const LOCKED_OUT: &str = "this would lock you out: you called without credentials. Retry with an API key that has \
- cluster:admin, or on the node's own machine with --data-dir";
+    cluster:admin, or on the node's own machine with --data-dir";
 
 impl<R: Runtime, S: Service> Admin<R, S> {
     pub(super) async fn who_am_i(&self, caller: &Caller, _: WhoAmIRequest) -> Answer<WhoAmIResponse> {

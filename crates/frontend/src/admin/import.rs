@@ -63,8 +63,8 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         match found.map(|info| info.status()) {
             Err(Error::NotFound(_)) | Ok(Status::Terminated | Status::Canceled) => {
                 let text = format!(
-                    "the workflow waited for its child \"{}\", which is also missing: import the child first, or report \
-                     it to the workflow as ended (--accept-lost-children)",
+                    "the workflow waited for its child \"{}\", which is also missing: import the child first, or \
+                     report it to the workflow as ended (--accept-lost-children)",
                     child.workflow_id
                 );
                 Err(Error::FailedPrecondition(text).into())

@@ -109,7 +109,7 @@ impl AuthState {
         }
         let mut rates = lock(&self.key_limiters);
         // Drop the limiters that no cache entry refers to.
-        rates.retain(|entry, rate| entry == id || Arc::strong_count(rate) > 1);
+        rates.retain(|key_id, rate| key_id == id || Arc::strong_count(rate) > 1);
         Some(Arc::clone(rates.entry(id.to_owned()).or_insert_with(|| Arc::new(RateLimiter::new(per_second)))))
     }
 }

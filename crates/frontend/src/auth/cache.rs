@@ -114,14 +114,12 @@ impl ConnectionCache {
         epoch: u64,
         find: impl FnOnce() -> Option<Arc<Caller>>,
     ) -> Option<Arc<Caller>> {
-        let mut connection = lock(&self.certificate);
-        if let Some(entry) =
-            connection.as_ref().filter(|k| k.epoch == epoch && Arc::ptr_eq(&k.certificate, certificate))
-        {
+        let mut cached = lock(&self.certificate);
+        if let Some(entry) = cached.as_ref().filter(|k| k.epoch == epoch && Arc::ptr_eq(&k.certificate, certificate)) {
             return entry.caller.clone();
         }
         let caller = find();
-        *connection = Some(CertificateEntry { certificate: Arc::clone(certificate), epoch, caller: caller.clone() });
+        *cached = Some(CertificateEntry { certificate: Arc::clone(certificate), epoch, caller: caller.clone() });
         caller
     }
 }
