@@ -79,7 +79,7 @@ impl Shell<'_> {
                     a.skip href="#main" { "Skip to content" }
                     (self.header(ui, context, namespaces))
                     @if ui.api.is_exposed() {
-                        p.open role="note" { "Authentication is off and other machines can reach this server: anyone who connects has full access." }
+                        p.open role="note" { "Other machines can reach this server and authentication is off: anyone who connects has full access." }
                     }
                     main #main tabindex="-1" data-events=[self.events.as_deref()] { (body) }
                     (footer(ui))

@@ -132,7 +132,10 @@ fn an_error_has_its_line_and_a_fix() {
     for (text, expected) in [
         ("[[rules]]\n".to_owned(), "line 1: unknown field `rules`, expected `jwt` or `rule`"),
         ("[jwt]\naudience = 7\n".to_owned(), "line 2: invalid type: integer `7`, expected a string"),
-        ("[jwt]\n\nkey_sources = [\"login.example\"]".to_owned(), "line 3: the key source \"login.example\" begins"),
+        (
+            "[jwt]\n\nkey_sources = [\"login.example\"]".to_owned(),
+            "line 3: the key source \"login.example\" must begin",
+        ),
         ("[jwt]\nrefresh = \"10\"".to_owned(), "line 2: refresh \"10\" is not a duration; write it as 10m or 1h"),
         ("[[rule]]\nwhen = { certificate = \"*\" }\n".to_owned(), "line 1: missing field `grant`"),
         (rule("claims = \"groups\"", "\"a:read\""), "line 3: unknown field `claims`, expected one of `claim`"),

@@ -152,7 +152,7 @@ async fn the_code_flow_logs_a_user_in() {
         let Err(AuthError::Rejected(why)) = open_id.finish_login(&left.pending, BACK, "bad", NOW).await else {
             panic!("refused")
         };
-        assert!(why.ends_with("answers 400 Bad Request: invalid_grant unknown code"), "{why}");
+        assert!(why.ends_with("returned 400 Bad Request: invalid_grant unknown code"), "{why}");
     }
 }
 
@@ -164,7 +164,7 @@ async fn an_unreachable_provider_gives_a_retryable_error() {
     let Err(AuthError::Unavailable(why)) = open_id(&base).begin_login(BACK, String::new(), NOW).await else {
         panic!("not yet")
     };
-    assert!(why.starts_with(&format!("{base}/.well-known/openid-configuration does not answer")), "{why}");
+    assert!(why.starts_with(&format!("{base}/.well-known/openid-configuration is unreachable")), "{why}");
     let other = Provider::start(true).await.base.replace("127.0.0.1", "localhost");
     let Err(AuthError::Unavailable(why)) = open_id(&other).begin_login(BACK, String::new(), NOW).await else {
         panic!("not yet")

@@ -54,14 +54,14 @@ async fn a_source_that_fails_keeps_its_keys() {
     let login = login(&[&server.url]);
     let answer = asked(&login, &known_token, NOW).await;
     assert!(answer.starts_with("Unavailable(") && !answer.contains("127.0.0.1"), "clients learn no address: {answer}");
-    assert!(login.warnings()[0].contains("answers 500"), "{:?}", login.warnings());
+    assert!(login.warnings()[0].contains("returned 500"), "{:?}", login.warnings());
     server.answer(Answer::Keys(set(&[&known])));
     login.refresh(after(10)).await;
     assert_eq!(asked(&login, &known_token, after(10)).await, GOOD);
 
     let mut now = 1_000;
     for (bad_day, expected) in [
-        (Answer::Status(503), "answers 503"),
+        (Answer::Status(503), "returned 503"),
         (Answer::Keys("<html>".into()), "is not a JWKS document"),
         (Answer::Keys("{\"keys\":[]}".into()), "has no supported signing key"),
         (Answer::Keys("{\"keys\":[{\"kty\":\"oct\",\"k\":\"YQ\"}]}".into()), "has no supported signing key"),
