@@ -63,7 +63,7 @@ async fn a_key_is_created_shown_once_rotated_and_revoked() {
     let again: RevokeKeyResponse = admin(&server, &boss, "RevokeKey", &revoke).await.unwrap();
     assert_eq!(again.record.unwrap(), revoked);
     let refused = admin::<RotateKeyResponse>(&server, &boss, "RotateKey", &rotate).await;
-    assert_eq!(refusal(refused).1, "the API key billing was revoked; make another one");
+    assert_eq!(refusal(refused).1, "the API key billing was revoked; create a new one");
 }
 
 #[tokio::test]
@@ -100,7 +100,7 @@ async fn wrong_input_gets_one_sentence() {
         (wanted("a", &["billing:boss"]), "\"boss\" is not a role; the roles are read, worker, write and admin"),
         (
             CreateKeyRequest { ttl_s: u64::MAX, ..wanted("a", &["a:read"]) },
-            "the key's time is 18446744073709551615 seconds, which is more than a hundred years",
+            "the key's lifetime is 18446744073709551615 seconds, which is more than a hundred years",
         ),
     ] {
         let refused = admin::<CreateKeyResponse>(&server, &Who::Nobody, "CreateKey", &request).await;
