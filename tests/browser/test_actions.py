@@ -44,7 +44,7 @@ async def test_an_activity_is_paused_unpaused_and_reset(ui, page, client, worker
         page.until("document.querySelector('#pending .failure summary')?.innerText.includes('declined')")
         page.leaves(lambda: page.click("#pending a", "Pause"))
         assert page.text("h1") == "Pause charge?"
-        page.leaves(lambda: page.click(".buttons a", "Leave it"))
+        page.leaves(lambda: page.click(".buttons a", "Go back"))
         assert "Paused" not in page.text("#pending")
         page.leaves(lambda: page.click("#pending a", "Pause"))
         page.type("input[name=reason]", "the bank is closed")
@@ -60,7 +60,7 @@ async def test_an_activity_is_paused_unpaused_and_reset(ui, page, client, worker
         page.leaves(lambda: page.click("#pending a", "Unpause"))
         page.leaves(lambda: page.click(".buttons button"))
         page.until("!document.querySelector('#pending').innerText.includes('Paused')")
-        assert "secret" in refused(page.js("location.href.split('?')[0]") + "/activity", id="2", act="pause")
+        assert "CSRF token" in refused(page.js("location.href.split('?')[0]") + "/activity", id="2", act="pause")
 
     await off(acts)
     assert not (await run.describe()).raw_description.pending_activities[0].paused
@@ -102,7 +102,7 @@ async def test_a_schedule_is_made_and_changed(ui, page, browser, server, name):
         other.leaves(lambda: other.click(".buttons button"))
         assert "Somebody changed it" in other.text("[role=alert]")
         assert "late" not in page.go(f"{ui}/namespaces/default/schedules/{name}").text(".facts")
-        assert "secret" in refused(f"{ui}/namespaces/default/schedules", id="x")
+        assert "CSRF token" in refused(f"{ui}/namespaces/default/schedules", id="x")
         page.click(".actions button", "Delete")
         page.leaves(lambda: page.click("#delete .danger"))
 
@@ -142,10 +142,10 @@ async def test_a_node_is_drained_and_resumed_on_the_map(page, cluster):
 
     def acts():
         page.go(f"{cluster}/cluster")
-        assert "3 of 3 answer" in page.text("#map")
+        assert "3 of 3 reachable" in page.text("#map")
         page.leaves(lambda: page.click(".acts a[href*=drain][href$=node-2]"))
         assert page.text("h1") == "Drain node-2?"
-        page.leaves(lambda: page.click(".buttons a", "Leave it"))
+        page.leaves(lambda: page.click(".buttons a", "Go back"))
         page.leaves(lambda: page.click(".acts a[href*=drain][href$=node-2]"))
         page.leaves(lambda: page.click(".buttons button"))
         assert "drained" in page.text(".done")
@@ -153,7 +153,7 @@ async def test_a_node_is_drained_and_resumed_on_the_map(page, cluster):
         page.leaves(lambda: page.click(".acts a[href*=resume][href$=node-2]"))
         page.leaves(lambda: page.click(".buttons button"))
         page.until(f"!{row}.innerText.includes('drained') && {row}.querySelectorAll('.leads').length > 0", 60)
-        assert "secret" in refused(f"{cluster}/cluster/member", node="node-2", change="drain")
+        assert "CSRF token" in refused(f"{cluster}/cluster/member", node="node-2", change="drain")
         # What is not possible is said as the command line says it.
         page.go(f"{cluster}/cluster/member?change=promote&node=node-3")
         page.leaves(lambda: page.click(".buttons button"))

@@ -50,7 +50,7 @@ async def test_a_key_leads_back_to_where_one_was_going(site: Guarded, run: str, 
         assert not tab.text("nav"), "there is nothing to go to yet"
         tab.type("input[name=key]", "mainstay_oops")
         tab.leaves(lambda: tab.press("Enter"))
-        assert "it was cut" in tab.text("[role=alert]")
+        assert "it is truncated" in tab.text("[role=alert]")
         tab.type("input[name=key]", f" {key} ")
         tab.leaves(lambda: tab.click("button", "Log in"))
         assert tab.js("location.pathname + location.search") == f"{run}?view=full"
@@ -72,7 +72,7 @@ async def test_who_may_only_look_sees_every_page_and_grey_buttons(site: Guarded,
         log_in(tab, site, key, run)
         buttons = tab.js("[...document.querySelectorAll('.actions button')].map(it => [it.innerText, it.disabled, it.title])")
         assert len(buttons) == 6 and all(off and why == "needs the role write in default" for _, off, why in buttons), buttons
-        assert tab.text(".lack") == "Grey: needs the role write in default."
+        assert tab.text(".lack") == "Disabled: needs the role write in default."
         assert tab.count("#terminate") == 0, "there is no form behind a grey button"
         below = "/namespaces/default"
         for path in ["/", LIST, f"{run}/relations", f"{run}/queries", f"{below}/schedules", f"{below}/new-schedule", f"{below}/batches",
@@ -90,9 +90,9 @@ async def test_a_refusal_says_who_and_what(site: Guarded, tab: Page) -> None:
 
     def asks():
         log_in(tab, site, key)
-        assert tab.text("h1") == "Not allowed"
+        assert tab.text("h1") == "Permission denied"
         assert "no role in default; ListWorkflowExecutions needs read" in tab.text(".problem")
-        assert "other:read" in tab.text(".problem") and "Log in as somebody else" in tab.text(".problem")
+        assert "other:read" in tab.text(".problem") and "Log in as another user" in tab.text(".problem")
 
     await asyncio.to_thread(asks)
 
@@ -106,7 +106,7 @@ async def test_a_link_logs_in_once_as_who_made_it(site: Guarded, browser: Chromi
         tab.leaves(lambda: tab.click("button", "Log in"))
         assert getuser() in tab.text("header .who") and tab.text("h1") == "Recent workflows"
         assert tab.go(f"{site.ui}/cluster").text("h1") == "Cluster"
-        assert "used already" in browser.page().go(link).text(".problem")
+        assert "already used" in browser.page().go(link).text(".problem")
 
     await asyncio.to_thread(opens)
 
@@ -127,7 +127,7 @@ async def test_a_login_system_says_who_it_is_and_rules_say_what_for(site: Guarde
         gone.leaves(lambda: gone.click("a", "Log in with"))
         gone.leaves(lambda: gone.click("button", "Go on"))
         assert "did not log you in" in gone.text(".problem")
-        assert "finished already" in ada.go(f"{site.ui}/login/return?state=x&code=y").text(".problem")
+        assert "already completed" in ada.go(f"{site.ui}/login/return?state=x&code=y").text(".problem")
 
     await asyncio.to_thread(logs_in)
 

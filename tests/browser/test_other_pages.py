@@ -120,7 +120,7 @@ async def test_task_queues_tell_who_polls_and_what_waits(ui, page, client, worke
         page.go(f"{ui}/namespaces/default/task-queues")
         page.type("#name", f"lonely-{name}")
         page.leaves(lambda: page.press("Enter"))
-        assert "no worker polls" in page.text("#queue")
+        assert "no worker is polling" in page.text("#queue")
         page.leaves(lambda: page.click("main a", "Workflows of this queue"))
         assert page.count("table.list tbody tr") == 1
 
@@ -134,7 +134,7 @@ async def test_namespaces_and_the_cluster(ui, page, server):
         page.leaves(lambda: page.click("table.list a", "default"))
         assert "Colour" in page.text("table.list") and "Retention" in page.text(".facts")
         page.leaves(lambda: page.click("header nav a", "Cluster"))
-        assert "1 of 1 answer" in page.text("#map") and page.count("table.map .leads") >= 2
+        assert "1 of 1 reachable" in page.text("#map") and page.count("table.map .leads") >= 2
 
     await off(looks)
 

@@ -146,11 +146,11 @@ def test_mistakes_are_told_in_a_sentence_and_change_nothing(tmp_path: Path) -> N
 
     restore = ("backup", "restore", archive, "--data-dir", new)
     with_key = (*restore, "--key-file", key)
-    assert "name the file with the key" in refused(mainstay(*restore))
+    assert "pass the file with the key" in refused(mainstay(*restore))
     assert "the archive begins at" in refused(mainstay(*with_key, "--at", "2020-01-01"))
     assert "is not a time" in refused(mainstay(*with_key, "--at", "yesterday"))
-    assert "say by --cluster" in refused(mainstay(*with_key, "--cluster", "x"))
-    assert "is no backup" in refused(mainstay("backup", "restore", other, "--data-dir", new))
+    assert "choose a cluster with --cluster" in refused(mainstay(*with_key, "--cluster", "x"))
+    assert "is not a backup" in refused(mainstay("backup", "restore", other, "--data-dir", new))
     assert "only its checksums" in done(mainstay("backup", "verify", archive))
     files = [path for path in archive.glob("*/**/*") if path.is_file()]
     assert not [path for path in files if b"secret-1" in path.read_bytes()]

@@ -82,7 +82,7 @@ async def test_the_log_of_a_server_at_work_leads_from_each_full_copy_to_the_next
     verify = ("backup", "verify", archive, "--replay")
     told = done(mainstay(*verify, "--key-file", key))
     assert f"full copies: {COPIES}" in told and f"copies compared: {COPIES - 1}" in told, told
-    assert "name the file with the key" in refused(mainstay(*verify))
+    assert "pass the file with the key" in refused(mainstay(*verify))
 
     def is_interrupted() -> bool:
         command = [binary(), *map(str, verify), "--key-file", str(key)]

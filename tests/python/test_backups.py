@@ -189,14 +189,14 @@ async def test_what_is_no_backup_or_no_place_for_one_is_refused_and_left_alone(t
         assert "not restored" in refused(mainstay("cluster", "release", "--address", server.address))
         assert "holds the data of a server" in refused(mainstay("backup", "restore", copy, "--data-dir", data))
         start(server.address, "b")
-    assert "is no backup" in refused(mainstay("backup", "verify", data))
+    assert "is not a backup" in refused(mainstay("backup", "verify", data))
     assert "does not exist" in refused(mainstay("backup", "restore", tmp_path / "none", "--data-dir", new))
     assert "other files" in refused(mainstay("backup", "restore", copy, "--data-dir", tmp_path))
 
     manifest, rows = copy / "manifest.toml", copy / "group-1"
     for path, change, sentence in [
         (manifest, lambda: with_byte_changed(manifest), "manifest.toml is damaged"),
-        (manifest, manifest.unlink, "was cut short"),
+        (manifest, manifest.unlink, "is incomplete"),
         (rows, lambda: with_byte_changed(rows), "group-1 is damaged"),
         (rows, lambda: rows.write_bytes(rows.read_bytes()[:-1]), "group-1 is damaged: it has"),
         (rows, rows.unlink, "group-1 is damaged: it is missing"),
@@ -237,7 +237,7 @@ def test_backups_of_every_night_are_encrypted_verified_and_counted(tmp_path: Pat
         assert not [path for path in made[3].iterdir() if b"secret-" in path.read_bytes()]
 
     restore = ("backup", "restore", made[3], "--data-dir", new)
-    assert "name the file with the key" in refused(mainstay(*restore)) and not new.exists()
+    assert "pass the file with the key" in refused(mainstay(*restore)) and not new.exists()
     other = tmp_path / "other"
     other.write_text("f" * 32)
     assert "is encrypted with the key" in refused(mainstay(*restore, "--key-file", other)) and not new.exists()

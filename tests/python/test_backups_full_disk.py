@@ -60,7 +60,7 @@ def test_a_full_server_gives_a_backup_up(tmp_path: Path) -> None:
         with (small / "filler").open("wb") as filler:
             os.posix_fallocate(filler.fileno(), 0, shutil.disk_usage(small).free - (100 << 20))
         until(lambda: "the disk is full" in (tmp_path / "log").read_text())
-        assert "the server's disk is full, so the backup was given up" in refused(mainstay(*create))
+        assert "the server's disk is full, so the backup was aborted" in refused(mainstay(*create))
         assert not (tmp_path / "copy").exists()
         (small / "filler").unlink()
         until(lambda: mainstay(*create).returncode == 0)

@@ -91,7 +91,7 @@ async def test_deleted_workflows_go_on_from_a_backup(tmp_path: Path, task_queue:
                 return (await child.describe()).status == WorkflowExecutionStatus.TERMINATED
             await eventually(is_lost)
             lost = refused(mainstay("workflow", "import", history("parent"), *address))
-            assert 'waited for its child "order-18", which is lost, too: bring that back first' in lost
+            assert 'waited for its child "order-18", which is also missing: import the child first' in lost
             for workflow_id in ["order-17", "order-18", "parent"]:
                 assert "goes on in namespace default" in done(mainstay("workflow", "import", history(workflow_id), *address))
 
@@ -126,7 +126,7 @@ def nothing_else_goes_on(folder: Path, past: dict, address: tuple[str, str]) -> 
         file.write_text(json.dumps(content))
         assert reason in refused(mainstay("workflow", "import", file, *address))
     file.write_text(json.dumps(past)[:-9])
-    assert "this is no JSON" in refused(mainstay("workflow", "import", file, *address))
+    assert "invalid JSON" in refused(mainstay("workflow", "import", file, *address))
     assert "No such file" in refused(mainstay("workflow", "import", folder / "missing", *address))
 
 

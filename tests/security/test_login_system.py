@@ -74,7 +74,7 @@ async def test_a_login_system_that_is_down_stops_no_work(tmp_path: Path, issuer:
             client = await way.connect()
             assert await greet(client, queue) == "Hello, Ada!"
             await asyncio.to_thread(login.close)
-            while "those from before stay in use" not in node.log.read_text():
+            while "the cached keys stay in use" not in node.log.read_text():
                 assert await greet(client, queue) == "Hello, Ada!"
                 await asyncio.sleep(0.5)
             # One that nobody has seen yet is good, too.

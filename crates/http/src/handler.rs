@@ -133,7 +133,7 @@ impl<B: Backend> Handler<B> {
         T::Error: std::error::Error + Send + Sync + 'static,
     {
         let (head, body) = request.into_parts();
-        self.shared.guard.admit(&head.method, &head.uri, &head.headers)?;
+        self.shared.guard.check(&head.method, &head.uri, &head.headers)?;
         let backend = OnBehalf::new(self.backend.clone(), &head.extensions);
         let path = head.uri.path();
         let verb = if head.method == Method::HEAD { Method::GET } else { head.method };
@@ -248,7 +248,7 @@ where
     T::Error: std::error::Error + Send + Sync + 'static,
 {
     let Some(body) = body else { return Ok(Bytes::new()) };
-    let late = || Problem::invalid("the request body did not come in time").with(StatusCode::REQUEST_TIMEOUT);
+    let late = || Problem::invalid("timed out reading the request body").with(StatusCode::REQUEST_TIMEOUT);
     let text = timeout(BODY_TIMEOUT, collect(body, BODY_SIZE_MAX)).await.map_err(|_| late())??;
     if !text.is_empty() {
         expect_json(headers)?;

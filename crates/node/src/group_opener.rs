@@ -61,10 +61,13 @@ impl<R: Runtime> Opening<R> {
         let (state, clock, discards) = (Arc::clone(&self.state), self.now.clone(), self.discards.clone());
         let machine = Arc::new(ShardMachine { group, shard, state, clock, discards });
         // Its entries are few and small, and a node without them would not learn of revoked keys or new owners of task queues.
-        let is_vital = group == METADATA_GROUP;
-        let mut settings =
-            mainstay_consensus::Config { founders: self.founders(group)?, is_vital, ..self.settings.clone() };
-        if is_vital {
+        let ignores_disk_reserve = group == METADATA_GROUP;
+        let mut settings = mainstay_consensus::Config {
+            founders: self.founders(group)?,
+            ignores_disk_reserve,
+            ..self.settings.clone()
+        };
+        if ignores_disk_reserve {
             // Callers wait until the other nodes act on such entries.
             settings.tell_commits_within = Duration::ZERO;
         }

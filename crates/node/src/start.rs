@@ -13,7 +13,7 @@ use mainstay_consensus::Log;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::METADATA_GROUP;
 use mainstay_shard::{Placement, SPLITS_MAX, Shard};
-use mainstay_storage::{RecentRows, StorageError};
+use mainstay_storage::{RowCache, StorageError};
 use tokio::sync::Notify;
 
 use crate::background::{
@@ -156,7 +156,7 @@ async fn open<R: Runtime>(
     clustering: Option<Clustering<R>>,
 ) -> Result<Node<R>, StartError> {
     let guard = Guard::new::<R>();
-    let rows = RecentRows::new(guard.watch(stores.state), mainstay_shard::is_looked_up, RECENT_BYTES);
+    let rows = RowCache::new(guard.watch(stores.state), mainstay_shard::is_looked_up, RECENT_BYTES);
     let stores = Stores { state: Arc::new(rows), ..stores };
     let most = config.shards + 1 + SPLITS_MAX;
     let splits = Shard::new(METADATA_GROUP, Arc::clone(&stores.state)).splits()?;

@@ -51,9 +51,9 @@ fn a_cluster_goes_from_plain_to_encrypted_without_a_stop() {
         ServerFiles { pair: pair.clone(), clients: ClientCertificates::Nodes(authority.clone()), protocols: vec![] };
     let server = Server::open(files).expect("opens");
     let options = ClientOptions {
-        authorities: Some(authority),
+        ca_file: Some(authority),
         pair: Some(pair),
-        verify: Verify::Authority,
+        verify: Verify::ChainOnly,
         ..ClientOptions::default()
     };
     let client = Client::new(&options).expect("opens");

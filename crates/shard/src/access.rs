@@ -6,6 +6,7 @@
 
 use mainstay_api::log::{PutAccess, put_access::Row};
 use mainstay_api::record::{AccessRecord, KeyRecord};
+use mainstay_base::time::NANOS_PER_DAY;
 use mainstay_engine::Error;
 use mainstay_storage::StorageError;
 use prost::Message;
@@ -20,7 +21,7 @@ const KEY: &str = "an API key";
 const SETTINGS: &str = "the settings of access control";
 
 /// For so long one can read who had a key that has ended. The next change of which keys there are removes it after that.
-const KEPT_NS: i64 = 30 * 86_400_000_000_000;
+const KEPT_NS: i64 = 30 * NANOS_PER_DAY;
 /// Every node has all keys in memory.
 const KEYS_MAX: usize = 10_000;
 
@@ -165,8 +166,6 @@ impl Shard {
 mod tests {
     use super::*;
 
-    const DAY_NS: i64 = 86_400_000_000_000;
-
     fn key(id: &str, name: &str) -> KeyRecord {
         KeyRecord { id: id.into(), name: name.into(), ..KeyRecord::default() }
     }
@@ -187,12 +186,12 @@ mod tests {
     #[test]
     fn what_ended_is_kept_for_a_month() {
         let others = [
-            KeyRecord { revoked_ns: 5 * DAY_NS, ..key("revoked", "1") },
-            KeyRecord { expires_ns: 6 * DAY_NS, ..key("expired", "2") },
-            KeyRecord { expires_ns: 90 * DAY_NS, ..key("good", "3") },
+            KeyRecord { revoked_ns: 5 * NANOS_PER_DAY, ..key("revoked", "1") },
+            KeyRecord { expires_ns: 6 * NANOS_PER_DAY, ..key("expired", "2") },
+            KeyRecord { expires_ns: 90 * NANOS_PER_DAY, ..key("good", "3") },
             key("endless", "4"),
         ];
-        let dropped = |day: i64| make_room(&others, &key("new", "5"), day * DAY_NS).expect("there is room");
+        let dropped = |day: i64| make_room(&others, &key("new", "5"), day * NANOS_PER_DAY).expect("there is room");
         assert!(dropped(35).is_empty());
         assert_eq!(dropped(36), ["revoked"]);
         assert_eq!(dropped(37), ["revoked", "expired"]);

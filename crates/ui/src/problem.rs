@@ -11,11 +11,11 @@ use maud::{DOCTYPE, Markup, html};
 use tonic::{Code, Status};
 
 use crate::Ui;
+use crate::context::RequestContext;
 use crate::guard::Host;
 use crate::link::parameters;
 use crate::pages::login;
 use crate::shell::{Section, Shell};
-use crate::visitor::Visitor;
 
 /// A failure, as people read it.
 #[derive(Clone, Debug, PartialEq)]
@@ -36,14 +36,14 @@ impl Problem {
         Self { status, title, message: message.into(), advice, code: None }
     }
 
-    /// Somebody whom nobody knows.
-    pub fn unknown(message: impl Into<String>) -> Self {
+    /// Authentication is missing or has failed.
+    pub fn unauthenticated(message: impl Into<String>) -> Self {
         Self::new(StatusCode::UNAUTHORIZED, "Log in", message, "")
     }
 
-    /// A form that came after the end of its session.
+    /// A form was submitted after its session ended.
     pub fn logged_out() -> Self {
-        let message = "You are not logged in, or not any more.";
+        let message = "You are not logged in, or your session has expired.";
         Self::new(
             StatusCode::UNAUTHORIZED,
             "Log in",
@@ -52,17 +52,17 @@ impl Problem {
         )
     }
 
-    /// What cannot be decided at this moment.
-    pub fn not_now(message: impl Into<String>) -> Self {
+    /// A transient failure.
+    pub fn unavailable(message: impl Into<String>) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "Not available", message, "Try again in a moment.")
     }
 
     pub fn no_randomness() -> Self {
-        Self::not_now("The system has no random numbers to give.")
+        Self::unavailable("The system's random number generator failed.")
     }
 
     pub fn host(host: &str) -> Self {
-        let message = format!("This server does not answer to the name {host:?}.");
+        let message = format!("The host name {host:?} is not allowed on this server.");
         let advice =
             "Open it as localhost or by its IP address, or start the server with --ui-allowed-host and this name.";
         Self::new(StatusCode::FORBIDDEN, "Unknown host", message, advice)
@@ -70,28 +70,38 @@ impl Problem {
 
     pub fn foreign_form() -> Self {
         let message = "The form was not sent by a page of this server.";
-        Self::new(StatusCode::FORBIDDEN, "Refused", message, "Nothing was done. Use the form on the page itself.")
+        Self::new(
+            StatusCode::FORBIDDEN,
+            "Request rejected",
+            message,
+            "Nothing was done. Use the form on the page itself.",
+        )
     }
 
     pub fn stale_form() -> Self {
-        let message = "The form does not carry the secret of this browser.";
+        let message = "The form's CSRF token is missing or out of date.";
         let advice = "Nothing was done. Reload the page and try again; cookies of this server must be allowed.";
-        Self::new(StatusCode::FORBIDDEN, "Refused", message, advice)
+        Self::new(StatusCode::FORBIDDEN, "Request rejected", message, advice)
     }
 
     pub fn form_too_large(limit: usize) -> Self {
-        let message = format!("A form may have {} MiB.", limit >> 20);
+        let message = format!("A form is limited to {} MiB.", limit >> 20);
         Self::new(StatusCode::PAYLOAD_TOO_LARGE, "Too large", message, "Nothing was done. Send less.")
     }
 
     pub fn method() -> Self {
-        Self::new(StatusCode::METHOD_NOT_ALLOWED, "Refused", "Pages are read with GET and forms sent with POST.", "")
+        Self::new(
+            StatusCode::METHOD_NOT_ALLOWED,
+            "Request rejected",
+            "Pages are read with GET and forms sent with POST.",
+            "",
+        )
     }
 
     pub fn invalid(message: impl Into<String>) -> Self {
         Self::new(
             StatusCode::BAD_REQUEST,
-            "That is not valid",
+            "Invalid request",
             message,
             "Nothing was done. Go back, correct it and try again.",
         )
@@ -99,7 +109,7 @@ impl Problem {
 
     pub fn changed() -> Self {
         let message = "Somebody changed it since this form was opened. Open it again, so that nobody's change is lost.";
-        Self::new(StatusCode::CONFLICT, "Changed meanwhile", message, "Nothing was done.")
+        Self::new(StatusCode::CONFLICT, "Edit conflict", message, "Nothing was done.")
     }
 
     pub fn not_found(message: impl Into<String>) -> Self {
@@ -133,19 +143,21 @@ impl From<Status> for Problem {
     fn from(status: Status) -> Self {
         let (code, title, advice) = match status.code() {
             Code::NotFound => {
-                (StatusCode::NOT_FOUND, "Not found", "It may have been deleted, or its retention is over.")
+                (StatusCode::NOT_FOUND, "Not found", "It may have been deleted, or its retention period has ended.")
             }
             Code::InvalidArgument | Code::OutOfRange => {
-                (StatusCode::BAD_REQUEST, "That is not valid", "Go back, correct it and try again.")
+                (StatusCode::BAD_REQUEST, "Invalid request", "Go back, correct it and try again.")
             }
             Code::FailedPrecondition | Code::Aborted => {
-                (StatusCode::CONFLICT, "Not possible now", "What it concerns is not in a state that allows this.")
+                (StatusCode::CONFLICT, "Not possible now", "The current state does not allow this action.")
             }
-            Code::AlreadyExists => (StatusCode::CONFLICT, "Exists already", "Choose another name."),
-            Code::PermissionDenied | Code::Unauthenticated => (StatusCode::FORBIDDEN, "Not allowed", ""),
-            Code::ResourceExhausted => {
-                (StatusCode::TOO_MANY_REQUESTS, "Too much", "A limit is reached. Try again later, or ask for less.")
-            }
+            Code::AlreadyExists => (StatusCode::CONFLICT, "Already exists", "Choose another name."),
+            Code::PermissionDenied | Code::Unauthenticated => (StatusCode::FORBIDDEN, "Permission denied", ""),
+            Code::ResourceExhausted => (
+                StatusCode::TOO_MANY_REQUESTS,
+                "Limit exceeded",
+                "A rate or size limit was exceeded. Try again later, or request less.",
+            ),
             Code::Unavailable => (
                 StatusCode::SERVICE_UNAVAILABLE,
                 "Not available",
@@ -153,11 +165,11 @@ impl From<Status> for Problem {
             ),
             Code::DeadlineExceeded | Code::Cancelled => (
                 StatusCode::GATEWAY_TIMEOUT,
-                "No answer in time",
+                "Request timed out",
                 "If this needs a worker, check that one polls the task queue.",
             ),
-            Code::Unimplemented => (StatusCode::NOT_IMPLEMENTED, "Not there yet", "This server does not offer it."),
-            _ => (StatusCode::INTERNAL_SERVER_ERROR, "Something is wrong in the server", "Its log says more."),
+            Code::Unimplemented => (StatusCode::NOT_IMPLEMENTED, "Not implemented", "This server does not offer it."),
+            _ => (StatusCode::INTERNAL_SERVER_ERROR, "Internal server error", "See the server's log for details."),
         };
         // Programs know the first sentence; people need the rest.
         let message = status.message().strip_prefix("Request unauthorized. ").unwrap_or(status.message());
@@ -165,7 +177,7 @@ impl From<Status> for Problem {
     }
 }
 
-/// The page is made by [`as_page`], which knows who asked.
+/// [`as_page`] renders the page, since it has the request context.
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         let mut response = self.status.into_response();
@@ -174,21 +186,22 @@ impl IntoResponse for Problem {
     }
 }
 
-/// Gives a failure the looks of a page. What the router itself refuses (a path that does not decode) becomes one as well.
-pub async fn as_page(State(ui): State<Arc<Ui>>, visitor: Visitor, request: Request, next: Next) -> Response {
+/// Gives a failure the looks of a page. What the router itself refuses (a path that does not decode) becomes one as
+/// well.
+pub async fn as_page(State(ui): State<Arc<Ui>>, context: RequestContext, request: Request, next: Next) -> Response {
     let host = request.extensions().get::<Host>().map(|host| host.0.clone()).unwrap_or_default();
     let at = login::place(request.method(), request.uri(), request.headers(), &host);
     let response = next.run(request).await;
     let problem = response.extensions().get::<Problem>().cloned();
     let refused = || response.status().is_client_error() && !response.headers().contains_key("x-mainstay-page");
     match problem.or_else(|| refused().then(|| Problem::invalid("The address or the form is not complete."))) {
-        Some(problem) => page(&ui, &visitor, &problem, &at),
+        Some(problem) => page(&ui, &context, &problem, &at),
         None => response,
     }
 }
 
 /// The page of a failure. `at` is what was asked for.
-pub fn page(ui: &Ui, visitor: &Visitor, problem: &Problem, at: &str) -> Response {
+pub fn page(ui: &Ui, context: &RequestContext, problem: &Problem, at: &str) -> Response {
     let home = &ui.config.public_path;
     let is_refusal = matches!(problem.code, Some(Code::PermissionDenied | Code::Unauthenticated));
     let log_in = format!("{home}/login{}", parameters(&[("to", at)]));
@@ -197,20 +210,20 @@ pub fn page(ui: &Ui, visitor: &Visitor, problem: &Problem, at: &str) -> Response
             h1 { (problem.title) }
             p.mono { (problem.message) }
             @if !problem.advice.is_empty() { p.muted { (problem.advice) } }
-            @if let Some(caller) = visitor.caller.as_ref().filter(|_| is_refusal) { (who(&visitor.name, caller)) }
+            @if let Some(caller) = context.caller.as_ref().filter(|_| is_refusal) { (who(&context.name, caller)) }
             p.links {
-                @if visitor.is_stranger { a.button href=(log_in) { "Log in" } } @else { a href={ (home) "/" } { "Recent workflows" } }
-                @if is_refusal && visitor.caller.is_some() { a href=(log_in) { "Log in as somebody else" } }
+                @if context.needs_login { a.button href=(log_in) { "Log in" } } @else { a href={ (home) "/" } { "Recent workflows" } }
+                @if is_refusal && context.caller.is_some() { a href=(log_in) { "Log in as another user" } }
             }
         }
     };
     let shell = Shell { section: Section::None, namespace: None, title: problem.title, events: None };
-    let mut page = shell.page(ui, visitor, &[], &body);
+    let mut page = shell.page(ui, context, &[], &body);
     *page.status_mut() = problem.status;
     page
 }
 
-/// Who was refused, and with which roles.
+/// The denied user's name and roles.
 fn who(name: &str, caller: &Caller) -> Markup {
     html! {
         p.muted {
@@ -218,7 +231,7 @@ fn who(name: &str, caller: &Caller) -> Markup {
             @if caller.grants.is_empty() { "without any role." } @else {
                 "with these roles: " @for (at, grant) in caller.grants.iter().enumerate() { @if at > 0 { ", " } code { (grant) } } "."
             }
-            " An admin there can give you more."
+            " An admin can grant you more."
         }
     }
 }

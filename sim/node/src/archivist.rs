@@ -81,7 +81,7 @@ impl Archivist {
             let led_to = copies.last().map(|copy: &Copy| copy.unbroken_since);
             // A moment may have waited for the store, and so be older than the copy that it follows.
             let waited = match draw(0..3) {
-                0 => Some(self.node.archive_moment().await.map_err(said)?),
+                0 => Some(self.node.archive_restore_point().await.map_err(said)?),
                 _ => None,
             };
             let rows = match led_to != Some(before.unbroken_since) || draw(0..4) == 0 {
@@ -111,7 +111,7 @@ impl Archivist {
     /// Begins an unbroken log behind the part with this number.
     async fn begin(&self, archive: &Archive, number: u64) -> Result<End, Reason> {
         trace::event(format!("an archived log begins behind part {number}"));
-        let moment = self.node.archive_moment().await.map_err(said)?;
+        let moment = self.node.archive_restore_point().await.map_err(said)?;
         let groups = moment.groups.iter().map(|group| (group.group, group.applied));
         self.put(archive, End::begin(&moment.cluster_id, number, groups), &moment, true).await
     }
@@ -120,7 +120,7 @@ impl Archivist {
     async fn deliver(&self, archive: &Archive, end: &End, moment: Option<BackupPoint>) -> Result<Option<End>, Reason> {
         let moment = match moment {
             Some(moment) => moment,
-            None => self.node.archive_moment().await.map_err(said)?,
+            None => self.node.archive_restore_point().await.map_err(said)?,
         };
         let (mut end, mut next) = (end.clone(), end.next());
         for group in &moment.groups {

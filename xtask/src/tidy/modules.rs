@@ -16,7 +16,7 @@ pub struct Crate {
 pub const CRATES: &[Crate] = &[
     Crate {
         name: "node",
-        order: "start → service_impl peer_server → calls → background cluster workers lists → workflows → routing
+        order: "start → service_impl peer_server → calls → background cluster workers lists → backup workflows → routing
             → groups → node → group_opener → state_machine → state → metrics → namespace_registry peer_messages
             → service → config → feature_level clock damage discard_log",
         more: &[("background", "lists", "a batch job finds its workflows by a list")],
@@ -37,6 +37,13 @@ pub const CRATES: &[Crate] = &[
     Crate {
         name: "consensus",
         order: "group parsers offline → timing → state → peer → log → config → wire → leadership metrics → error",
+        more: &[],
+        circles: &[],
+    },
+    Crate {
+        name: "server",
+        order: "surface cli_reference → cli → commands → config shell → serve
+            → client data_dir durations first_words output processes → global_flags → telemetry",
         more: &[],
         circles: &[],
     },

@@ -1,4 +1,4 @@
-//! Reads a file of rules. Whatever is wrong is told with its line and what would be right.
+//! Parser of the rules file. Each error has its line and a suggested fix.
 
 use std::path::PathBuf;
 
@@ -8,7 +8,7 @@ use toml::Spanned;
 
 use super::{Condition, Field, JwtSettings, Rule, RuleError, Rules, Test, read_span};
 use crate::Grant;
-use crate::pattern::{Names, Pattern, fill};
+use crate::pattern::{Captures, Pattern, fill};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -16,7 +16,7 @@ struct File {
     #[serde(default)]
     jwt: Jwt,
     #[serde(default)]
-    rule: Vec<WrittenRule>,
+    rule: Vec<RawRule>,
 }
 
 #[derive(Default, Deserialize)]
@@ -32,7 +32,7 @@ struct Jwt {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct WrittenRule {
+struct RawRule {
     when: Spanned<When>,
     grant: Spanned<Vec<Spanned<String>>>,
 }
@@ -63,28 +63,28 @@ pub(super) fn read(text: &str) -> Result<Rules, RuleError> {
 
 type Line<'a> = &'a dyn Fn(usize) -> usize;
 
-fn read_jwt(written: Jwt, line: Line<'_>) -> Result<JwtSettings, RuleError> {
+fn read_jwt(raw: Jwt, line: Line<'_>) -> Result<JwtSettings, RuleError> {
     let mut read = JwtSettings::default();
     let mut place = |name, text: Option<Spanned<String>>| {
         let text = text?;
         read.lines.insert(name, line(text.span().start));
         Some(text.into_inner())
     };
-    let audience = place("audience", written.audience);
-    let permissions_claim = place("permissions_claim", written.permissions_claim);
-    let permissions_regex = place("permissions_regex", written.permissions_regex);
-    let refresh = place("refresh", written.refresh);
-    let ca = place("ca", written.ca).map(PathBuf::from);
+    let audience = place("audience", raw.audience);
+    let permissions_claim = place("permissions_claim", raw.permissions_claim);
+    let permissions_regex = place("permissions_regex", raw.permissions_regex);
+    let refresh = place("refresh", raw.refresh);
+    let ca = place("ca", raw.ca).map(PathBuf::from);
     let refresh = refresh.map(|text| {
-        let wrong = format!("refresh {text:?} is no span of time; write it as 10m or 1h");
+        let wrong = format!("refresh {text:?} is not a duration; write it as 10m or 1h");
         read_span(&text).ok_or(RuleError { line: read.lines["refresh"], text: wrong })
     });
-    for source in written.key_sources {
+    for source in raw.key_sources {
         let line = line(source.span().start);
         read.lines.entry("key_sources").or_insert(line);
         let source = source.into_inner();
         if !["https:", "http:", "file:"].iter().any(|scheme| source.starts_with(scheme)) {
-            let text = format!("the key source {source:?} begins neither with https: nor with http: or file:");
+            let text = format!("the key source {source:?} must begin with https:, http: or file:");
             return Err(RuleError { line, text });
         }
         read.key_sources.push(source);
@@ -92,15 +92,15 @@ fn read_jwt(written: Jwt, line: Line<'_>) -> Result<JwtSettings, RuleError> {
     Ok(JwtSettings { audience, permissions_claim, permissions_regex, refresh: refresh.transpose()?, ca, ..read })
 }
 
-fn read_rule(written: WrittenRule, file: &str, line: Line<'_>) -> Result<Rule, RuleError> {
-    let at = written.when.span();
+fn read_rule(raw: RawRule, file: &str, line: Line<'_>) -> Result<Rule, RuleError> {
+    let at = raw.when.span();
     let when_line = line(at.start);
     let text = file.get(at).unwrap_or_default().trim_matches(['{', '}', ' ']).to_owned();
     let wrong = |line| move |text| RuleError { line, text };
-    let when = read_when(written.when.into_inner()).map_err(wrong(when_line))?;
-    let grant_line = line(written.grant.span().start);
+    let when = read_when(raw.when.into_inner()).map_err(wrong(when_line))?;
+    let grant_line = line(raw.grant.span().start);
     let mut grants = Vec::new();
-    for grant in written.grant.into_inner() {
+    for grant in raw.grant.into_inner() {
         let line = line(grant.span().start);
         check_grant(grant.get_ref(), &when).map_err(wrong(line))?;
         grants.push(grant.into_inner());
@@ -115,7 +115,7 @@ fn read_when(when: When) -> Result<Condition, String> {
     let fields = read_fields(&when)?;
     let Some(path) = when.claim else {
         if when.equals.is_some() || when.has.is_some() || when.matches.is_some() {
-            return Err("equals, has and matches say something of a claim; add claim = \"NAME\"".into());
+            return Err("equals, has and matches apply to a claim; add claim = \"NAME\"".into());
         }
         if fields.is_empty() {
             return Err("the rule has no condition; write when = { claim = \"groups\", has = \"NAME\" }, \
@@ -125,14 +125,14 @@ fn read_when(when: When) -> Result<Condition, String> {
         return Ok(Condition::Certificate(fields));
     };
     if !fields.is_empty() {
-        return Err("nobody has claims and a certificate at once; write two rules".into());
+        return Err("a rule cannot match both a claim and a certificate; write two rules".into());
     }
     let test = match (when.equals, when.has, when.matches) {
         (Some(value), None, None) => Test::Equals(read_value(value)?),
         (None, Some(text), None) => {
             let pattern = Pattern::parse(&text)?;
             if pattern.has_star() {
-                return Err(format!("has = {text:?} looks for exactly that; write matches = {text:?} for a pattern"));
+                return Err(format!("has = {text:?} matches literally; write matches = {text:?} for a pattern"));
             }
             Test::Has(pattern)
         }
@@ -147,7 +147,7 @@ fn read_value(value: toml::Value) -> Result<Value, String> {
         toml::Value::String(text) => Ok(Value::String(text)),
         toml::Value::Integer(number) => Ok(Value::from(number)),
         toml::Value::Boolean(truth) => Ok(Value::Bool(truth)),
-        other => Err(format!("equals compares with a text, a whole number, true or false, not with {other}")),
+        other => Err(format!("equals compares with a string, an integer, true or false, not with {other}")),
     }
 }
 
@@ -160,14 +160,16 @@ fn read_fields(when: &When) -> Result<Vec<(Field, Pattern)>, String> {
             text if text.contains(':') => Field::Uri,
             text => {
                 return Err(format!(
-                    "certificate = {text:?} is no URI; other parts of certificates are common_name, dns_name and organisation"
+                    "certificate = {text:?} is not a URI; the other certificate fields are common_name, dns_name and \
+                     organisation"
                 ));
             }
         };
         fields.push((field, pattern));
     }
     if let Some(text) = &when.dns_name {
-        // Case means nothing in these names, and a name in braces is one label: who has b.example may have a.b.example made, too.
+        // DNS names are case-insensitive. A capture matches one label, because the owner of b.example can also get a
+        // certificate for a.b.example.
         fields.push((Field::DnsName, Pattern::parse(text)?.in_lower_case().separated_by('.')));
     }
     for (field, text) in [(Field::CommonName, &when.common_name), (Field::Organisation, &when.organisation)] {
@@ -178,7 +180,7 @@ fn read_fields(when: &When) -> Result<Vec<(Field, Pattern)>, String> {
     Ok(fields)
 }
 
-/// Sees that a grant can be read whatever its names stand for.
+/// Checks that a grant parses whatever its captures match.
 fn check_grant(grant: &str, when: &Condition) -> Result<(), String> {
     let known: Vec<&str> = match when {
         Condition::Claim(_, Test::Equals(_)) => Vec::new(),
@@ -188,7 +190,7 @@ fn check_grant(grant: &str, when: &Condition) -> Result<(), String> {
     if grant.rsplit(':').next().is_some_and(|role| role.contains('{')) {
         return Err(format!("the role of {grant:?} must be written out: read, worker, write or admin"));
     }
-    let example: Names = known.iter().map(|name| ((*name).to_owned(), "a".to_owned())).collect();
+    let example: Captures = known.iter().map(|name| ((*name).to_owned(), "a".to_owned())).collect();
     let example = fill(grant, &example);
     if example.contains(['{', '}']) {
         return Err(format!("{grant:?} has a name in braces that the condition above does not have"));

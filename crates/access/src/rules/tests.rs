@@ -61,7 +61,7 @@ fn claims_give_roles() {
         (json!({"groups": ["payments-oncall-2", 7, null]}), " > "),
         (json!({"groups": {"payments-oncall": true}}), " > "),
         (json!({"groups": ["team/a", "team/b"]}), "12 > a:write a-*:read b:write b-*:read"),
-        // What comes from outside is the name of one namespace, whatever it says.
+        // A captured value is always the name of one namespace, whatever it contains.
         (json!({"groups": ["team/*", "team/a:admin", "team/a b", "team/"]}), " > "),
         (json!({"groups": ["team/cluster"]}), "12 > cluster-*:read"),
         (json!({"groups": ["team/temporal-system"]}), "12 > temporal-system-*:read"),
@@ -86,7 +86,7 @@ fn certificates_give_roles() {
         organisations: vec![organisation.into()],
         ..Certificate::default()
     };
-    for (holder, expected) in [
+    for (subject, expected) in [
         (certificate("spiffe://prod/ns/billing/sa/worker", "", "", ""), "24 36 > billing:worker public:read"),
         (certificate("spiffe://prod/ns/a/b/sa/worker", "", "", ""), "36 > public:read"),
         (certificate("spiffe://test/ns/billing/sa/worker", "", "", ""), "36 > public:read"),
@@ -97,19 +97,19 @@ fn certificates_give_roles() {
         (certificate("", "", "a-batch", "Others"), "36 > public:read"),
         (certificate("", "", "payments-oncall", "Payments"), "36 > public:read"),
     ] {
-        assert_eq!(told(&rules.explain_certificate(&holder)), expected, "{holder:?}");
+        assert_eq!(told(&rules.explain_certificate(&subject)), expected, "{subject:?}");
     }
     let cluster = certificate("spiffe://prod/ns/cluster/sa/worker", "", "", "");
     let remarks: Vec<String> =
         rules.explain_certificate(&cluster).into_iter().flat_map(|verdict| verdict.remarks).collect();
     assert_eq!(
         remarks,
-        ["{ns}:worker would be cluster:worker, which is no namespace but the whole cluster, and is left out"]
+        ["{ns}:worker would be cluster:worker, which means the whole cluster and not a namespace, so it is ignored"]
     );
 }
 
 #[test]
-fn what_applied_is_said_in_the_words_of_the_file() {
+fn a_verdict_quotes_its_condition() {
     let rules = Rules::parse(RULES).unwrap();
     let verdicts = rules.explain_claims(&Claims::new());
     assert_eq!(verdicts.len(), 8);
@@ -117,7 +117,7 @@ fn what_applied_is_said_in_the_words_of_the_file() {
 }
 
 #[test]
-fn settings_of_tokens_are_read() {
+fn jwt_settings_are_parsed() {
     let jwt = Rules::parse(RULES).unwrap().jwt;
     assert_eq!(jwt.key_sources, ["https://login.example/keys", "file:///etc/keys.json"]);
     assert_eq!((jwt.audience.as_deref(), jwt.lines["audience"]), (Some("mainstay"), 4));
@@ -126,26 +126,32 @@ fn settings_of_tokens_are_read() {
 }
 
 #[test]
-fn a_file_with_an_error_is_refused_with_line_and_cure() {
+fn an_error_has_its_line_and_a_fix() {
     let rule = |when: &str, grant: &str| format!("# A comment.\n[[rule]]\nwhen = {{ {when} }}\ngrant = [{grant}]\n");
     let any = r#"certificate = "*""#;
     for (text, expected) in [
         ("[[rules]]\n".to_owned(), "line 1: unknown field `rules`, expected `jwt` or `rule`"),
         ("[jwt]\naudience = 7\n".to_owned(), "line 2: invalid type: integer `7`, expected a string"),
-        ("[jwt]\n\nkey_sources = [\"login.example\"]".to_owned(), "line 3: the key source \"login.example\" begins"),
-        ("[jwt]\nrefresh = \"10\"".to_owned(), "line 2: refresh \"10\" is no span of time; write it as 10m or 1h"),
+        (
+            "[jwt]\n\nkey_sources = [\"login.example\"]".to_owned(),
+            "line 3: the key source \"login.example\" must begin",
+        ),
+        ("[jwt]\nrefresh = \"10\"".to_owned(), "line 2: refresh \"10\" is not a duration; write it as 10m or 1h"),
         ("[[rule]]\nwhen = { certificate = \"*\" }\n".to_owned(), "line 1: missing field `grant`"),
         (rule("claims = \"groups\"", "\"a:read\""), "line 3: unknown field `claims`, expected one of `claim`"),
         (rule("", "\"a:read\""), "line 3: the rule has no condition; write when ="),
         (rule("claim = \"groups\"", "\"a:read\""), "line 3: the claim \"groups\" needs one of equals, has and matches"),
-        (rule("has = \"x\"", "\"a:read\""), "line 3: equals, has and matches say something of a claim; add claim"),
-        (rule("claim = \"groups\", has = \"a*\"", "\"a:read\""), "line 3: has = \"a*\" looks for exactly that; write"),
-        (rule("claim = \"groups\", equals = 1.5", "\"a:read\""), "line 3: equals compares with a text, a whole number"),
-        (rule("claim = \"a\", has = \"b\", certificate = \"*\"", "\"a:read\""), "line 3: nobody has claims and"),
-        (rule("certificate = \"billing\"", "\"a:read\""), "line 3: certificate = \"billing\" is no URI; other parts"),
+        (rule("has = \"x\"", "\"a:read\""), "line 3: equals, has and matches apply to a claim; add claim"),
+        (rule("claim = \"groups\", has = \"a*\"", "\"a:read\""), "line 3: has = \"a*\" matches literally; write"),
+        (rule("claim = \"groups\", equals = 1.5", "\"a:read\""), "line 3: equals compares with a string, an integer"),
+        (rule("claim = \"a\", has = \"b\", certificate = \"*\"", "\"a:read\""), "line 3: a rule cannot match both"),
+        (
+            rule("certificate = \"billing\"", "\"a:read\""),
+            "line 3: certificate = \"billing\" is not a URI; the other certificate fields",
+        ),
         (rule(any, ""), "line 4: the rule grants nothing"),
-        (rule(any, "\"a:boss\""), "line 4: \"boss\" is not a role; there are read, worker, write and admin"),
-        (rule(any, "\"a\""), "line 4: \"a\" is not NAMESPACE:ROLE, as billing:worker"),
+        (rule(any, "\"a:boss\""), "line 4: \"boss\" is not a role; the roles are read, worker, write and admin"),
+        (rule(any, "\"a\""), "line 4: \"a\" is not NAMESPACE:ROLE, such as billing:worker"),
         (rule(any, "\"a:read\",\n\n \"{ns}:read\""), "line 6: \"{ns}:read\" has a name in braces that the condition"),
         (rule("certificate = \"x:{r}\"", "\"a:{r}\""), "line 4: the role of \"a:{r}\" must be written out"),
         ("[[rule]]\nwhen = {\n".to_owned(), "line"),

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use mainstay_base::time::NANOS_PER_DAY;
+
 use super::Archive;
 use crate::{Problem, series};
 
 /// A copy that was not completed within this time will not be.
-const ABANDONED_AFTER_NS: i64 = 7 * 86_400_000_000_000;
+const ABANDONED_AFTER_NS: i64 = 7 * NANOS_PER_DAY;
 
 /// What was removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use crate::state::convert::{time, time_ns};
 use crate::state::transaction::Transaction;
 use crate::{Answer, ScheduleNote, empty};
 
-use super::{SECOND, Schedule, definition_row, requests, state_row};
+use super::{NANOS_PER_DAY, Schedule, definition_row, requests, state_row};
 
 /// Actions that wait at most; more are dropped and counted.
 const BUFFER_MAX: usize = 1_000;
@@ -19,7 +19,7 @@ const BACKFILL_ROOM: usize = BUFFER_MAX / 2;
 /// Times looked at in one transition; the rest follows in the next.
 const TIMES_MAX: usize = 2_000;
 /// A schedule that never acts again is deleted after so long.
-const IDLE_NS: i64 = 7 * 86_400 * SECOND;
+const IDLE_NS: i64 = 7 * NANOS_PER_DAY;
 
 /// The timer row of a schedule fired. Times up to `missed_until_ns` are passed over.
 pub(crate) fn fire(tx: &mut Transaction<'_>, row: &TimerRow, missed_until_ns: i64) -> Answer<Reply> {

@@ -34,7 +34,7 @@ use mainstay_api::temporal::enums::v1::{ScheduleOverlapPolicy as Overlap, Workfl
 use mainstay_api::temporal::schedule::v1::ScheduleState;
 use mainstay_api::temporal::workflow::v1::NewWorkflowExecutionInfo;
 use mainstay_base::RunId;
-use mainstay_base::time::NANOS_PER_SECOND as SECOND;
+use mainstay_base::time::{NANOS_PER_DAY, NANOS_PER_SECOND as SECOND};
 use mainstay_calendar::Spec;
 
 use crate::state::convert::nanos;
@@ -50,7 +50,7 @@ const ENTITY_PREFIX: &str = "temporal-sys-scheduler:";
 const DIVISION: &str = "TemporalScheduler";
 const WORKFLOW_TYPE: &str = "temporal-sys-scheduler-workflow";
 /// How late an action may start when the policies do not say.
-const CATCHUP_DEFAULT_NS: i64 = 365 * 86_400 * SECOND;
+const CATCHUP_DEFAULT_NS: i64 = 365 * NANOS_PER_DAY;
 const CATCHUP_MIN_NS: i64 = 10 * SECOND;
 
 /// The entity id of a schedule.

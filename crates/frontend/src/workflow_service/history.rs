@@ -6,11 +6,11 @@ use mainstay_api::temporal::workflowservice::v1::{
     GetWorkflowExecutionHistoryReverseResponse,
 };
 use mainstay_base::limits::HISTORY_PAGE_MAX;
-use mainstay_engine::Error;
 use mainstay_node::service::{HistoryQuery, Service};
 use mainstay_runtime::Runtime;
 
 use super::{Call, Frontend, follow};
+use crate::closing::stopping;
 use crate::page_token;
 use crate::status::Answer;
 use crate::validate;
@@ -38,14 +38,14 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             close_event_only,
             reverse: false,
             skip_unwritten: call.skip_unwritten,
-            timeout: call.budget.within(self.config.history_timeout.min(call.good_for)),
+            timeout: call.budget.within(self.config.history_timeout.min(call.valid_for)),
         };
         let read = self.service.history(namespace, query);
         let page = if waits { self.closing.unless(read).await } else { Some(read.await) };
         let Some(page) = page else {
             // An empty page without a token would say that the history is over. SDKs retry UNAVAILABLE.
             if request.next_page_token.is_empty() {
-                return Err(Error::Unavailable("server is shutting down".into()).into());
+                return Err(stopping().into());
             }
             // The server stops: the caller goes on from where it was, at another node or later.
             let history = Some(Default::default());

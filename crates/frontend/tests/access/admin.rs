@@ -1,4 +1,4 @@
-//! Keys as operators make, change and end them.
+//! API key management: create, rotate and revoke.
 
 use mainstay_api::admin::*;
 use mainstay_api::temporal::workflowservice::v1::{ListNamespacesRequest, ListNamespacesResponse};
@@ -31,7 +31,7 @@ async fn is_good(server: &Server, key: &str) -> bool {
 }
 
 #[tokio::test]
-async fn a_key_is_made_shown_once_changed_and_ended() {
+async fn a_key_is_created_shown_once_rotated_and_revoked() {
     let node = Fake::new();
     let server = closed(&node);
     let boss = Who::with(&["cluster:admin"]);
@@ -63,11 +63,11 @@ async fn a_key_is_made_shown_once_changed_and_ended() {
     let again: RevokeKeyResponse = admin(&server, &boss, "RevokeKey", &revoke).await.unwrap();
     assert_eq!(again.record.unwrap(), revoked);
     let refused = admin::<RotateKeyResponse>(&server, &boss, "RotateKey", &rotate).await;
-    assert_eq!(refusal(refused).1, "the API key billing was revoked; make another one");
+    assert_eq!(refusal(refused).1, "the API key billing was revoked; create a new one");
 }
 
 #[tokio::test]
-async fn only_who_is_admin_of_all_that_a_key_may_do_has_to_do_with_it() {
+async fn only_an_admin_of_all_its_scopes_manages_a_key() {
     let node = Fake::new();
     let server = closed(&node);
     node.add_key("foreign", &["other:read"]);
@@ -75,7 +75,7 @@ async fn only_who_is_admin_of_all_that_a_key_may_do_has_to_do_with_it() {
     admin::<CreateKeyResponse>(&server, &team, "CreateKey", &wanted("own", &["team-a:write"])).await.unwrap();
     let refused =
         admin::<CreateKeyResponse>(&server, &team, "CreateKey", &wanted("x", &["team-a:read", "other:read"])).await;
-    let told = "Request unauthorized. somebody cannot give other:read: that needs admin of everything that it allows.";
+    let told = "Request unauthorized. somebody cannot grant other:read: that requires admin of its whole scope.";
     assert_eq!(refusal(refused), (Code::PermissionDenied, told.into()));
     let listed: ListKeysResponse = admin(&server, &team, "ListKeys", &ListKeysRequest {}).await.unwrap();
     assert_eq!(listed.keys.iter().map(|key| key.name.as_str()).collect::<Vec<_>>(), ["own"]);
@@ -93,14 +93,14 @@ async fn wrong_input_gets_one_sentence() {
     for (request, text) in [
         (
             wanted("two words", &["a:read"]),
-            "\"two words\" cannot be the name of an API key: it has 1 to 100 letters, digits, and -_.",
+            "\"two words\" is not a valid API key name: use 1 to 100 letters, digits, and -_.",
         ),
-        (wanted("a", &[]), "the API key needs a role, as billing:worker"),
-        (wanted("a", &["billing"]), "\"billing\" is not NAMESPACE:ROLE, as billing:worker"),
-        (wanted("a", &["billing:boss"]), "\"boss\" is not a role; there are read, worker, write and admin"),
+        (wanted("a", &[]), "the API key needs a role, such as billing:worker"),
+        (wanted("a", &["billing"]), "\"billing\" is not NAMESPACE:ROLE, such as billing:worker"),
+        (wanted("a", &["billing:boss"]), "\"boss\" is not a role; the roles are read, worker, write and admin"),
         (
             CreateKeyRequest { ttl_s: u64::MAX, ..wanted("a", &["a:read"]) },
-            "the key's time is 18446744073709551615 seconds, which is more than a hundred years",
+            "the key's lifetime is 18446744073709551615 seconds, which is more than a hundred years",
         ),
     ] {
         let refused = admin::<CreateKeyResponse>(&server, &Who::Nobody, "CreateKey", &request).await;
@@ -109,7 +109,7 @@ async fn wrong_input_gets_one_sentence() {
 }
 
 #[tokio::test]
-async fn credentials_are_asked_for_when_nobody_is_locked_out_by_it() {
+async fn enforcement_cannot_lock_out_its_caller() {
     let node = Fake::new();
     let server = open(&node);
     let enforce = EnforceAccessRequest { enforce: true, dry_run: false };

@@ -6,19 +6,22 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use mainstay_access::ApiKey;
-use mainstay_api::admin::{GetClusterStatusResponse, NodeStatus};
+use mainstay_api::admin::{GetClusterStatusResponse, NodeStatus, ReleaseClusterRequest, ReleaseClusterResponse};
 use mainstay_api::log::put_access::Row;
 use mainstay_api::log::{self, ActivityTaskStarted, Command, Reply, TaskToken, command::Op, reply, task_token::Kind};
-use mainstay_api::record::{KeyRecord, KeySecret, MemberRecord, NamespaceRecord};
+use mainstay_api::record::{
+    ArchiveRecord, BackupRecord, DeploymentRecord, KeyRecord, KeySecret, MemberRecord, NamespaceRecord,
+};
 use mainstay_api::temporal::common::v1::{Principal, WorkflowExecution};
 use mainstay_api::temporal::enums::v1::{NamespaceState, ResourceExhaustedCause, TaskQueueType};
 use mainstay_api::temporal::worker::v1::{WorkerHeartbeat, WorkerInfo};
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::{Timestamp, features};
+use mainstay_deployments::Version;
 use mainstay_engine::Error;
 use mainstay_node::service::{
-    Access, Admitted, HistoryPage, HistoryPosition, HistoryQuery, ListPage, MultiError, Namespace, Service,
-    UpdatedWithStart, WaitLimit, WorkflowTask, WorkflowTaskCompletion,
+    Access, BackupParts, HistoryPage, HistoryPosition, HistoryQuery, ListPage, MultiError, Namespace, PreDecodeWait,
+    Service, UpdatedWithStart, WaitLimit, WorkflowTask, WorkflowTaskCompletion,
 };
 use tokio::sync::watch;
 
@@ -33,10 +36,10 @@ struct State {
     namespaces: Mutex<BTreeMap<String, NamespaceRecord>>,
     commands: Mutex<Vec<Command>>,
     filters: Mutex<Vec<String>>,
-    patiences: Mutex<Vec<Duration>>,
+    timeouts: Mutex<Vec<Duration>>,
     waiting: AtomicUsize,
     access: watch::Sender<Arc<Access>>,
-    is_deaf: AtomicBool,
+    is_stale: AtomicBool,
     is_crowded: watch::Sender<bool>,
     used_keys: Mutex<Vec<String>>,
     /// 0: the newest.
@@ -70,14 +73,14 @@ impl Fake {
         self.0.commands.lock().unwrap().clone()
     }
 
-    /// New work waits in the lobby for as long as this holds.
+    /// New work waits in the pre-decode queue for as long as this holds.
     pub fn set_crowded(&self, is_crowded: bool) {
         self.0.is_crowded.send_replace(is_crowded);
     }
 
-    /// How long the callers of new work have said they wait.
-    pub fn patiences(&self) -> Vec<Duration> {
-        self.0.patiences.lock().unwrap().clone()
+    /// The timeouts that came with new work.
+    pub fn timeouts(&self) -> Vec<Duration> {
+        self.0.timeouts.lock().unwrap().clone()
     }
 
     pub fn filters(&self) -> Vec<String> {
@@ -118,9 +121,9 @@ impl Fake {
         self.0.access.borrow().settings.enforced
     }
 
-    /// From now on the node hears of no key that is revoked, or does again.
-    pub fn be_deaf(&self, is_deaf: bool) {
-        self.0.is_deaf.store(is_deaf, Ordering::SeqCst);
+    /// Whether the node's view of API keys is too old to rule out a revocation.
+    pub fn set_stale(&self, is_stale: bool) {
+        self.0.is_stale.store(is_stale, Ordering::SeqCst);
     }
 
     /// The cluster is at this feature level from now on.
@@ -202,8 +205,8 @@ impl Service for Fake {
         let _ = self.0.access.subscribe().wait_for(|access| access.epoch > epoch).await;
     }
 
-    fn hears_of_access(&self) -> bool {
-        !self.0.is_deaf.load(Ordering::SeqCst)
+    fn is_access_current(&self) -> bool {
+        !self.0.is_stale.load(Ordering::SeqCst)
     }
 
     fn living_nodes(&self) -> u32 {
@@ -235,16 +238,54 @@ impl Service for Fake {
         Self(Arc::clone(&self.0), Some(principal.clone()))
     }
 
+    async fn newest_access(&self) -> Result<Arc<Access>, Error> {
+        Ok(self.access())
+    }
+
+    async fn refuse_node(&self, _: [u8; 32]) -> Result<(), Error> {
+        Err(Error::Unimplemented("not faked".into()))
+    }
+
+    async fn deployment(&self, _: &Namespace, _: &str) -> Result<Option<Arc<DeploymentRecord>>, Error> {
+        Ok(None)
+    }
+
+    fn deployments(&self, _: &Namespace) -> Vec<Arc<DeploymentRecord>> {
+        Vec::new()
+    }
+
+    async fn change_deployment(
+        &self,
+        _: Namespace,
+        _: log::ChangeDeployment,
+        _: bool,
+    ) -> Result<log::DeploymentChanged, Error> {
+        Err(Error::Unimplemented("not faked".into()))
+    }
+
+    async fn version_backlog(
+        &self,
+        _: Namespace,
+        _: &Version,
+        _: api::DescribeTaskQueueRequest,
+    ) -> Result<api::DescribeTaskQueueResponse, Error> {
+        Ok(Default::default())
+    }
+
+    async fn register_worker(&self, _: &Namespace, _: &Version, _: &str, _: TaskQueueType) -> Result<(), Error> {
+        Ok(())
+    }
+
     fn queue_owner(&self, _: &Namespace, _: &str, _: TaskQueueType) -> Option<String> {
         None
     }
 
-    fn with_patience(&self, patience: Duration) -> Self {
-        self.0.patiences.lock().unwrap().push(patience);
+    fn with_deadline(&self, timeout: Duration) -> Self {
+        self.0.timeouts.lock().unwrap().push(timeout);
         self.clone()
     }
 
-    fn lobby(&self, _: Namespace, patience: Duration) -> Option<Admitted<'_>> {
+    fn pre_decode_wait(&self, _: Namespace, timeout: Duration) -> Option<PreDecodeWait<'_>> {
         let mut is_crowded = self.0.is_crowded.subscribe();
         if !*is_crowded.borrow() {
             return None;
@@ -252,7 +293,7 @@ impl Service for Fake {
         Some(Box::pin(async move {
             self.0.waiting.fetch_add(1, Ordering::SeqCst);
             let _waiting = Waiting(self.0.clone());
-            let turn = tokio::time::timeout(patience.mul_f64(0.8), is_crowded.wait_for(|is_so| !is_so)).await;
+            let turn = tokio::time::timeout(timeout.mul_f64(0.8), is_crowded.wait_for(|is_so| !is_so)).await;
             let cause = ResourceExhaustedCause::SystemOverloaded;
             turn.map(drop).map_err(|_| Error::ResourceExhausted { cause, message: "crowded".into() })
         }))
@@ -498,6 +539,30 @@ impl Service for Fake {
 
     async fn upgrade_cluster(&self, _: mainstay_api::admin::UpgradeAction) -> Result<u32, Error> {
         Ok(1)
+    }
+
+    async fn back_up(&self) -> Result<BackupParts, Error> {
+        Err(Error::Unimplemented("not faked".into()))
+    }
+
+    async fn report_backup(&self, _: BackupRecord) -> Result<(), Error> {
+        Err(Error::Unimplemented("not faked".into()))
+    }
+
+    async fn put_archive(&self, _: ArchiveRecord) -> Result<Option<ArchiveRecord>, Error> {
+        Err(Error::Unimplemented("not faked".into()))
+    }
+
+    async fn release_cluster(&self, _: ReleaseClusterRequest) -> Result<ReleaseClusterResponse, Error> {
+        Err(Error::Unimplemented("not faked".into()))
+    }
+
+    fn restored_from(&self) -> Option<String> {
+        None
+    }
+
+    fn is_ready(&self) -> bool {
+        true
     }
 
     async fn check_cluster(&self) -> Vec<String> {

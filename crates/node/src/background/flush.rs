@@ -64,7 +64,7 @@ async fn look<R: Runtime>(node: &Node<R>, is_told_full: &mut bool) -> Result<(),
     };
     let room = i64::try_from(node.config().budget.room(both)).unwrap_or(i64::MAX);
     node.0.room.store(room, Ordering::Relaxed);
-    node.0.opening.log.spare().set(node.config().budget.spare(both));
+    node.0.opening.log.disk_reserve().set(node.config().budget.room_for_replication(both));
     let was_told_full = std::mem::replace(is_told_full, room <= 0);
     if room <= 0 && !was_told_full {
         if node.is_single_node() {

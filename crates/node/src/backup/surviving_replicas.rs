@@ -11,7 +11,7 @@ use std::sync::Arc;
 use mainstay_api::record::ClusterRecord;
 use mainstay_base::features;
 use mainstay_consensus::{StateRange, offline};
-use mainstay_shard::{Ended, METADATA_GROUP, Mended, Placement, Shard, is_torn, mend};
+use mainstay_shard::{METADATA_GROUP, Placement, Reconciliation, RecoveredShard, Shard, is_torn, reconcile};
 use mainstay_storage::{LogStore, StateStore, StorageError};
 
 use crate::group_opener::with_verdicts;
@@ -78,7 +78,7 @@ pub struct Replica {
 /// The best surviving replica of every group.
 pub struct SurvivingReplicas {
     /// Rows of the metadata group and of all shards, in order.
-    pub groups: Vec<Ended>,
+    pub groups: Vec<RecoveredShard>,
     /// Where they come from.
     pub replicas: Vec<Replica>,
     /// The cluster's feature level.
@@ -154,13 +154,13 @@ impl SurvivingReplicas {
     ///
     /// # Errors
     /// If the data cannot be read.
-    pub fn reconcile(&mut self) -> Result<Mended, StorageError> {
-        mend(&mut self.groups, &self.placement)
+    pub fn reconcile(&mut self) -> Result<Reconciliation, StorageError> {
+        reconcile(&mut self.groups, &self.placement)
     }
 }
 
 /// The replica of a group with the best log, after it was applied.
-fn best(survivors: &[Survivor], group: u32) -> Result<(Ended, Replica), RecoveryError> {
+fn best(survivors: &[Survivor], group: u32) -> Result<(RecoveredShard, Replica), RecoveryError> {
     let (mut found, mut why) = (None, String::new());
     for (index, survivor) in survivors.iter().enumerate() {
         let stand = offline::stand(&*survivor.log, group)?;
@@ -180,5 +180,5 @@ fn best(survivors: &[Survivor], group: u32) -> Result<(Ended, Replica), Recovery
     follow_log(&*survivor.log, &shard, group)?;
     let applied = offline::applied(shard.applied()?)?;
     let replica = Replica { survivor: index, voters: applied.voters, end_ns: shard.now()? };
-    Ok((Ended { shard, applied: applied.index.unwrap_or_default() }, replica))
+    Ok((RecoveredShard { shard, applied: applied.index.unwrap_or_default() }, replica))
 }

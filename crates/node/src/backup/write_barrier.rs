@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use mainstay_api::peer::{self, StandsStill, call};
-use mainstay_consensus::{Error as GroupError, Still};
+use mainstay_consensus::{Error as GroupError, WriteBarrier};
 use mainstay_engine::Error;
 use mainstay_runtime::Runtime;
 
@@ -39,13 +39,13 @@ impl LeaderCall for BarrierCall {
     async fn run<R: Runtime>(self, node: &Node<R>, _: Attempt) -> Result<StandsStill, Error> {
         let (group, token) = (node.group(self.group)?, self.request.token);
         if token != 0 {
-            return match group.stood_still(token).await {
+            return match group.lift_barrier(token).await {
                 Ok(true) => Ok(StandsStill { token, applied: 0 }),
                 Ok(false) | Err(_) => Err(Error::Aborted(format!("shard {} changed its leader meanwhile", self.group))),
             };
         }
-        match group.stand_still(Duration::from_millis(self.request.for_ms)).await {
-            Ok(Still { token, applied }) => Ok(StandsStill { token, applied }),
+        match group.raise_barrier(Duration::from_millis(self.request.for_ms)).await {
+            Ok(WriteBarrier { token, applied }) => Ok(StandsStill { token, applied }),
             Err(GroupError::NotLeader { .. }) => Err(Error::Moved),
             Err(GroupError::Busy { .. }) => Err(Error::Aborted("another backup is in progress".into())),
             Err(error) => Err(Error::Aborted(format!("shard {}: {error}", self.group))),

@@ -179,7 +179,7 @@ impl Tls {
             (None, Some(_)) => return Err("a key needs its certificate: add --tls-cert-path".into()),
         };
         let options = ClientOptions {
-            authorities: authorities.as_ref().map(|pem| pem.path().into()),
+            ca_file: authorities.as_ref().map(|pem| pem.path().into()),
             pair,
             server_name: Some(self.server_name.clone()).filter(|name| !name.is_empty()),
             verify: if self.disable_host_verification { Verify::Nothing } else { verify },
@@ -272,7 +272,7 @@ mod tests {
         let key = ApiKey::new([1, 2, 3]).reveal();
         let problem = |key: &str| target(&ConnectFlags::default(), &[("TEMPORAL_API_KEY", key)]).map(drop);
         assert_eq!(problem(&format!(" {key}\n")), Ok(()));
-        assert!(problem(&key[..40]).is_err_and(|text| text.contains("it was cut") && !text.contains(&key[..40])));
+        assert!(problem(&key[..40]).is_err_and(|text| text.contains("it is truncated") && !text.contains(&key[..40])));
     }
 
     #[test]

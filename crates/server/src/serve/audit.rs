@@ -17,7 +17,7 @@ use std::time::{Duration, Instant, SystemTime};
 use clap::ValueEnum;
 use mainstay_base::Timestamp;
 use mainstay_base::sync::lock;
-use mainstay_frontend::callers::{Audit, Deed, DeedKind};
+use mainstay_frontend::auth::{AuditEvent, AuditSink, MethodKind};
 
 use crate::Failure;
 use entry::Entry;
@@ -47,11 +47,11 @@ pub enum AuditLevel {
 }
 
 impl AuditLevel {
-    fn takes(self, event: &Deed<'_>) -> bool {
+    fn takes(self, event: &AuditEvent<'_>) -> bool {
         event.refusal.is_some()
             || match self {
-                Self::Changes => event.kind == DeedKind::Change,
-                Self::Writes => matches!(event.kind, DeedKind::Change | DeedKind::Write),
+                Self::Changes => event.kind == MethodKind::Change,
+                Self::Writes => matches!(event.kind, MethodKind::Change | MethodKind::Write),
                 Self::All => true,
             }
     }
@@ -98,8 +98,8 @@ impl AuditLog {
     }
 }
 
-impl Audit for AuditLog {
-    fn record(&self, event: &Deed<'_>) {
+impl AuditSink for AuditLog {
+    fn record(&self, event: &AuditEvent<'_>) {
         if !self.level.takes(event) {
             return;
         }
@@ -113,7 +113,7 @@ impl Audit for AuditLog {
         }
     }
 
-    fn trouble(&self) -> Option<String> {
+    fn write_error(&self) -> Option<String> {
         lock(&self.shared.trouble).clone()
     }
 }

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use clap::Args;
 use mainstay_access::rules::{JwtSettings, Rules, read_span};
-use mainstay_frontend::callers::{Audit, Callers};
+use mainstay_frontend::auth::{AuditSink, AuthConfig};
 use mainstay_login::admin_keys::AdminKeys;
-use mainstay_login::identify::{Login, WrongSetting};
+use mainstay_login::authenticator::{InvalidSetting, Login};
 use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_runtime_tokio::TokioRuntime;
 
@@ -59,13 +59,13 @@ pub struct AuthFlags {
 
 /// Opens what the flags name, registers the files for reload, and starts the task that refreshes the JWKS. `node` is
 /// the name of this node, or empty.
-pub fn open(flags: &AuthFlags, node: &str, reload: &Reload) -> Result<Callers, Failure> {
+pub fn open(flags: &AuthFlags, node: &str, reload: &Reload) -> Result<AuthConfig, Failure> {
     let files = AuthFiles::open(flags)?;
     let audit = match &flags.audit_log {
-        Some(path) => Some(Arc::new(AuditLog::open(path, flags.audit_level, node)?) as Arc<dyn Audit>),
+        Some(path) => Some(Arc::new(AuditLog::open(path, flags.audit_level, node)?) as Arc<dyn AuditSink>),
         None => None,
     };
-    let Some(mut files) = files else { return Ok(Callers { audit, ..Callers::default() }) };
+    let Some(mut files) = files else { return Ok(AuthConfig { audit, ..AuthConfig::default() }) };
     let login = files.login.clone();
     reload.add("the access rules", move || files.reload_changed());
     let identify = Some(login.clone() as _);
@@ -75,7 +75,7 @@ pub fn open(flags: &AuthFlags, node: &str, reload: &Reload) -> Result<Callers, F
             TokioRuntime::sleep(REFRESH_CHECK_INTERVAL).await;
         }
     });
-    Ok(Callers { identify, audit, ..Callers::default() })
+    Ok(AuthConfig { authenticator: identify, audit, ..AuthConfig::default() })
 }
 
 /// The files that configure authentication.
@@ -197,7 +197,7 @@ impl AuthFlags {
     }
 
     /// Names the flag or the line of an invalid setting.
-    fn explain(&self, wrong: &WrongSetting, jwt: &JwtSettings) -> Failure {
+    fn explain(&self, wrong: &InvalidSetting, jwt: &JwtSettings) -> Failure {
         let (flag, is_given) = match wrong.name {
             "key_sources" => ("--jwt-key-source", !self.jwt_key_source.is_empty()),
             "permissions_regex" => ("--jwt-permissions-regex", self.jwt_permissions_regex.is_some()),

@@ -12,7 +12,7 @@ use mainstay_calendar::rfc3339;
 use mainstay_node::Remarks;
 use mainstay_runtime::{AsyncRuntime, Instant, Runtime};
 use mainstay_runtime_tokio::TokioRuntime;
-use mainstay_tls::{Dated, read_certificates};
+use mainstay_tls::{CertificateInfo, read_certificates};
 use metrics::gauge;
 
 use super::reload::Reload;
@@ -46,11 +46,11 @@ impl Role {
     }
 
     /// The command that renews it.
-    fn renew_command(self, holder: &Dated) -> String {
+    fn renew_command(self, holder: &CertificateInfo) -> String {
         match self {
             Self::ClientCa | Self::PeerCa => "mainstay certs create-ca --renew".into(),
             Self::Node | Self::Peer => {
-                format!("mainstay certs create-node {} --renew", holder.holder.nodes().next().unwrap_or("NAME"))
+                format!("mainstay certs create-node {} --renew", holder.subject.nodes().next().unwrap_or("NAME"))
             }
         }
     }
@@ -60,7 +60,7 @@ impl Role {
 struct CertificateFile {
     role: Role,
     path: PathBuf,
-    certificate: Dated,
+    certificate: CertificateInfo,
 }
 
 impl CertificateFile {
@@ -77,18 +77,18 @@ impl CertificateFile {
         let certificate = match role {
             Role::Node | Role::Peer => all.into_iter().next(),
             // During a CA rotation there are two, and the newest one stays.
-            Role::ClientCa | Role::PeerCa => all.max_by_key(|one| one.holder.not_after),
+            Role::ClientCa | Role::PeerCa => all.max_by_key(|one| one.subject.not_after),
         };
         Some(Self { role, path: path.to_owned(), certificate: certificate? })
     }
 
     fn seconds_left(&self, now: Timestamp) -> i64 {
-        (self.certificate.holder.not_after.as_nanos() - now.as_nanos()).div_euclid(1_000_000_000)
+        (self.certificate.subject.not_after.as_nanos() - now.as_nanos()).div_euclid(1_000_000_000)
     }
 
     /// A warning about its validity period, and whether it is a problem.
     fn remark(&self, now: Timestamp) -> Option<(bool, String)> {
-        let (path, end) = (self.path.display(), rfc3339(self.certificate.holder.not_after));
+        let (path, end) = (self.path.display(), rfc3339(self.certificate.subject.not_after));
         let renew_command = self.role.renew_command(&self.certificate);
         if self.certificate.not_before > now {
             let (begin, now) = (rfc3339(self.certificate.not_before), rfc3339(now));
@@ -175,7 +175,7 @@ fn log_remarks(found: &Remarks) {
 /// Clients verify the host name, and reject the server if the certificate lacks it.
 fn missing_host(ports: &Ports, name: &str, host: &str) -> Option<String> {
     let server = ports.api.server()?;
-    let (holder, file) = (server.certificate().holder, server.files().pair.certificate.display());
+    let (holder, file) = (server.certificate().subject, server.files().pair.certificate.display());
     let host = host.trim_matches(['[', ']']);
     let of_parent = host.split_once('.').map(|(_, parent)| format!("*.{parent}")).unwrap_or_default();
     let is_named = |dns: &String| dns.eq_ignore_ascii_case(host) || dns.eq_ignore_ascii_case(&of_parent);
@@ -217,7 +217,7 @@ fn refresh(ports: &Ports) -> Result<bool, Failure> {
             Ok(refreshed) => {
                 closed += refreshed.closed;
                 if refreshed.changed {
-                    let until = rfc3339(server.certificate().holder.not_after);
+                    let until = rfc3339(server.certificate().subject.not_after);
                     news.insert(format!("{}, valid until {until}", server.files().pair.certificate.display()));
                 }
             }
@@ -254,7 +254,7 @@ mod tests {
     #[test]
     fn whoever_must_renew_hears_of_it_in_time_and_how() {
         let holder = Certificate { uris: vec![uri_of_node("a")], not_after: at(365), ..Certificate::default() };
-        let certificate = Dated { holder, not_before: at(0), issuer: String::new(), is_authority: false };
+        let certificate = CertificateInfo { subject: holder, not_before: at(0), issuer: String::new(), is_ca: false };
         let file = CertificateFile { role: Role::Peer, path: "certs/peer.crt".into(), certificate };
         assert_eq!(file.remark(at(300)), None);
         let (is_problem, text) = file.remark(at(340)).expect("it is said");

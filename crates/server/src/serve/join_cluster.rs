@@ -100,7 +100,7 @@ pub async fn start(
 /// A node with the certificate of another would be refused by all others.
 fn check_certificate(port: &Port, name: &str, address: &str) -> Result<(), Failure> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    match port.server().map(|server| (server.certificate().holder, server.files())) {
+    match port.server().map(|server| (server.certificate().subject, server.files())) {
         Some((holder, files)) if !holder.is_of_node(name, host) => {
             Err(format!("{} cannot be used: {}", files.pair.certificate.display(), wrong_holder(&holder, name, host)))
         }

@@ -234,7 +234,7 @@ fn frontend_config(settings: &Settings, sockets: &Sockets) -> frontend::Config {
         deployments: tuning.deployments,
         slow_call: settings.reload.slow_call.clone(),
         traced_per_second: settings.log.traced_per_second,
-        callers: callers.clone(),
+        auth: callers.clone(),
         ..frontend::Config::default()
     }
 }

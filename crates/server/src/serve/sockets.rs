@@ -3,7 +3,7 @@
 
 use std::net::SocketAddr;
 
-use mainstay_frontend::callers::Callers;
+use mainstay_frontend::auth::AuthConfig;
 use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime;
 use mainstay_tls::Port;
@@ -27,7 +27,7 @@ pub struct Sockets {
     pub address: SocketAddr,
     pub ports: Ports,
     pub limits: ConnectionLimits,
-    pub callers: Callers,
+    pub callers: AuthConfig,
     pub http: Option<Http>,
     pub ui: Option<UiSocket>,
     pub ops: Option<Ops>,
@@ -40,7 +40,7 @@ impl Sockets {
         let ports = Ports::open(&settings.tls)?;
         let name = settings.cluster.as_ref().map_or("", |own| &own.name);
         let callers = auth::open(&settings.callers, name, &settings.reload)?;
-        let callers = Callers { are_asked: callers.are_asked || settings.requires_auth, ..callers };
+        let callers = AuthConfig { is_required: callers.is_required || settings.requires_auth, ..callers };
         let listener = bind_grpc(settings.listen, limits.grpc, &ports.api).await?;
         let address = TokioRuntime::local_address(&listener).map_err(|error| error.to_string())?;
         let http = match &settings.http {

@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
-use mainstay_runtime_tokio::{Proof, prove_with};
+use mainstay_runtime_tokio::{PeerIdentity, set_peer_identity};
 use mainstay_tls::{
     Client, ClientCertificates, ClientOptions, HTTP_1, HTTP_2, Pair, Port, Server, ServerFiles, Verify,
 };
@@ -150,7 +150,7 @@ impl Ports {
         certificates::check(&files)?;
         let mut ports = Self { files: files.clone(), ..Self::default() };
         if let Some(pair) = &files.server {
-            let optional = files.client_ca.clone().map_or(ClientCertificates::No, ClientCertificates::Welcome);
+            let optional = files.client_ca.clone().map_or(ClientCertificates::No, ClientCertificates::Optional);
             let clients = match &files.client_ca {
                 Some(authority) if flags.require_client_cert => ClientCertificates::Required(authority.clone()),
                 _ => optional.clone(),
@@ -181,12 +181,15 @@ impl Ports {
         let Some(files) = self.peers.server().map(Server::files) else { return Ok(()) };
         let ClientCertificates::Nodes(authority) = &files.clients else { return Ok(()) };
         let options = ClientOptions {
-            authorities: Some(authority.clone()),
+            ca_file: Some(authority.clone()),
             pair: Some(files.pair.clone()),
-            verify: Verify::Authority,
+            verify: Verify::ChainOnly,
             ..ClientOptions::default()
         };
-        prove_with(Proof { client: Client::new(&options)?, is_plain_fine: matches!(self.peers, Port::Both(_)) });
+        set_peer_identity(PeerIdentity {
+            client: Client::new(&options)?,
+            allows_plaintext: matches!(self.peers, Port::Both(_)),
+        });
         Ok(())
     }
 

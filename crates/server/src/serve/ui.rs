@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mainstay_frontend::callers::Callers;
+use mainstay_frontend::auth::AuthConfig;
 use mainstay_http::{Bounds, Socket, serve_with};
 use mainstay_login::open_id::OpenId;
 use mainstay_node::Node;
@@ -95,7 +95,7 @@ impl UiSocket {
     pub fn web_login(
         &self,
         node: Node<TokioRuntime>,
-        callers: Callers,
+        callers: AuthConfig,
         tls_outside: bool,
     ) -> Result<WebLogin, Failure> {
         WebLogin::new(node, callers, self.open_id.clone(), (self.address, tls_outside || self.scheme == "https"))
@@ -123,7 +123,7 @@ impl ui::Server for InProcess {
         Box::pin(async move { router.handle(request).await })
     }
 
-    fn door(&self) -> Option<&dyn ui::Door> {
+    fn auth(&self) -> Option<&dyn ui::AuthBackend> {
         Some(&self.1)
     }
 }

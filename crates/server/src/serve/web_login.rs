@@ -6,17 +6,17 @@ use std::sync::Arc;
 
 use clap::Args;
 use mainstay_access::rules::{Claims, JwtSettings, Rules};
-use mainstay_access::{Caller, Identify, Unproven};
+use mainstay_access::{AuthError, Authenticator, Caller};
 use mainstay_api::log::{PutAccess, put_access::Row};
 use mainstay_api::record::{AccessRecord, KeyRecord};
 use mainstay_base::Certificate;
-use mainstay_frontend::callers::{Callers, Deed, DeedKind};
-use mainstay_login::identify::Login;
+use mainstay_frontend::auth::{AuditEvent, AuthConfig, MethodKind};
+use mainstay_login::authenticator::Login;
 use mainstay_login::open_id::{OpenId, OpenIdSettings};
 use mainstay_node::{Node, Service};
 use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime;
-use mainstay_ui::{Door, Stored};
+use mainstay_ui::{AuthBackend, StoreFuture};
 
 use crate::Failure;
 
@@ -60,7 +60,7 @@ impl WebLoginFlags {
             issuer: issuer.clone(),
             client_id: self.oidc_client_id.clone().unwrap_or_default(),
             client_secret: secret.transpose()?,
-            authorities: self.oidc_ca.clone(),
+            ca_file: self.oidc_ca.clone(),
             scopes,
         };
         let open_id =
@@ -72,10 +72,10 @@ impl WebLoginFlags {
 /// Authenticates users of the web interface against the node's keys and rules.
 pub struct WebLogin {
     node: Node<TokioRuntime>,
-    callers: Callers,
+    callers: AuthConfig,
     open_id: Option<Arc<OpenId>>,
     /// Maps the identity provider's claims to roles.
-    rules: Arc<dyn Identify>,
+    rules: Arc<dyn Authenticator>,
     /// Whether browsers use HTTPS, to this server or to a proxy in front of it.
     encrypted: bool,
     /// Whether the pages are for this machine only.
@@ -85,16 +85,16 @@ pub struct WebLogin {
 impl WebLogin {
     pub fn new(
         node: Node<TokioRuntime>,
-        callers: Callers,
+        callers: AuthConfig,
         open_id: Option<Arc<OpenId>>,
         (listen, encrypted): (SocketAddr, bool),
     ) -> Result<Self, Failure> {
-        if open_id.as_ref().is_some_and(|system| system.is_open_to_others()) {
+        if open_id.as_ref().is_some_and(|system| system.is_insecure()) {
             tracing::warn!(
                 "--oidc-issuer is not encrypted: an attacker on the network could log in as any user; use https:"
             );
         }
-        let rules = match &callers.identify {
+        let rules = match &callers.authenticator {
             Some(rules) => rules.clone(),
             // Without rules, a claim can still list permissions.
             None => Arc::new(Login::new(Rules::default(), &JwtSettings::default()).map_err(|wrong| wrong.text)?),
@@ -103,12 +103,12 @@ impl WebLogin {
     }
 
     fn record(&self, caller: Option<&Caller>, refusal: Option<&str>) {
-        let event = Deed {
+        let event = AuditEvent {
             at: TokioRuntime::wall_clock(),
             caller,
             address: None,
             method: METHOD,
-            kind: DeedKind::Change,
+            kind: MethodKind::Change,
             namespace: "",
             subject: "",
             workflow_id: "",
@@ -120,9 +120,9 @@ impl WebLogin {
     }
 }
 
-impl Door for WebLogin {
-    fn asks(&self) -> bool {
-        self.callers.are_asked || self.node.access().settings.enforced
+impl AuthBackend for WebLogin {
+    fn requires_auth(&self) -> bool {
+        self.callers.is_required || self.node.access().settings.enforced
     }
 
     fn is_encrypted(&self) -> bool {
@@ -137,7 +137,7 @@ impl Door for WebLogin {
         self.node.access().settings.clone()
     }
 
-    fn store(&self, settings: AccessRecord) -> Stored<'_> {
+    fn store(&self, settings: AccessRecord) -> StoreFuture<'_> {
         Box::pin(async {
             let stored = self.node.put_access(PutAccess { row: Some(Row::Access(settings)) }).await;
             stored.map(drop).map_err(|error| error.to_string())
@@ -148,32 +148,32 @@ impl Door for WebLogin {
         self.node.access().keys.get(id).cloned()
     }
 
-    fn hears(&self) -> bool {
-        self.node.hears_of_access()
+    fn has_fresh_keys(&self) -> bool {
+        self.node.is_access_current()
     }
 
     fn certificate(&self, certificate: &Certificate) -> Option<Caller> {
-        self.callers.identify.as_ref()?.certificate(certificate)
+        self.callers.authenticator.as_ref()?.certificate(certificate)
     }
 
     fn open_id(&self) -> Option<&OpenId> {
         self.open_id.as_deref()
     }
 
-    fn holder_of_claims(&self, claims: &Claims) -> Result<Caller, Unproven> {
-        let caller = self.rules.holder_of_claims(claims)?;
+    fn caller_from_claims(&self, claims: &Claims) -> Result<Caller, AuthError> {
+        let caller = self.rules.caller_from_claims(claims)?;
         if caller.grants.is_empty() {
-            return Err(Unproven::Refused(format!("no rule gives {} a role, and no permission does", caller.name)));
+            return Err(AuthError::Rejected(format!("no rule gives {} a role, and no permission does", caller.name)));
         }
         Ok(caller)
     }
 
-    fn welcome(&self, caller: &Caller) {
+    fn login_succeeded(&self, caller: &Caller) {
         tracing::info!(caller = caller.name, kind = caller.kind.name(), "a user logged in to the web interface");
         self.record(Some(caller), None);
     }
 
-    fn turn_away(&self, reason: &str) {
+    fn login_failed(&self, reason: &str) {
         tracing::warn!("a login to the web interface failed: {reason}");
         self.record(None, Some(reason));
     }

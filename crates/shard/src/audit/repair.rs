@@ -314,7 +314,8 @@ mod tests {
         let ids = (0..).map(|number| format!("w{number}")).filter(|id| Slot::of("n", id) == Slot::of("n", "w0"));
         let ids: Vec<String> = ids.take(3).collect();
         for id in &ids {
-            let (state, entity) = (with_workflows(&ids), EntityKey { namespace_id: "n".into(), workflow_id: id.clone() });
+            let (state, entity) =
+                (with_workflows(&ids), EntityKey { namespace_id: "n".into(), workflow_id: id.clone() });
             let prefix = crate::keys::Keys(1).entity(&entity);
             let copy: Arc<dyn StateStore> = Arc::new(MemoryState::default());
             Shard::new(1, Arc::new(DamagedState(state, prefix))).salvage(&copy).expect("copies");

@@ -15,10 +15,10 @@ use serde::Deserialize;
 use super::workflow::{Head, Run, Shown};
 use super::{IDENTITY, execution, request_id};
 use crate::api::ask;
+use crate::context::RequestContext;
 use crate::link::parameters;
 use crate::problem::Problem;
 use crate::shell::{Section, Shell};
-use crate::visitor::Visitor;
 use crate::{Ui, json, payload};
 
 /// What was done, by the name in the address.
@@ -34,9 +34,9 @@ const DONE: [(&str, &str); 14] = [
     ("activity-pause", "The activity is paused."),
     ("activity-unpause", "The activity is no longer paused."),
     ("activity-reset", "The activity was reset."),
-    ("drain", "It is drained: others take over what it leads."),
-    ("resume", "It takes part again."),
-    ("promote", "It gets a vote where it has caught up."),
+    ("drain", "The node is drained: other nodes take over its leadership."),
+    ("resume", "The node was resumed."),
+    ("promote", "Its replicas become voters once they have caught up."),
 ];
 
 /// The sentence for a name, if it is one.
@@ -153,7 +153,7 @@ pub async fn delete(State(ui): State<Arc<Ui>>, Path(run): Path<Run>) -> Result<R
 pub async fn update(
     State(ui): State<Arc<Ui>>,
     Path(run): Path<Run>,
-    visitor: Visitor,
+    context: RequestContext,
     Form(fields): Form<Fields>,
 ) -> Result<Response, Problem> {
     let shown = Shown::from(run);
@@ -174,7 +174,7 @@ pub async fn update(
     };
     let answer = ask(ui.api.workflows().update_workflow_execution(request)).await?;
     let described = shown.describe(&ui).await?;
-    let head = Head { ui: &ui, shown: &shown, described: &described, visitor: &visitor };
+    let head = Head { ui: &ui, shown: &shown, described: &described, context: &context };
     let body = html! {
         (head.markup("history", None))
         section.answer {
@@ -185,12 +185,12 @@ pub async fn update(
                     p.bad { (failure.message) }
                     (json::fields(&json::of("temporal.api.failure.v1.Failure", &failure.encode_to_vec())))
                 }
-                None => p { "It is on its way; no result came within ten seconds." },
+                None => p { "It is still in progress; there was no result within ten seconds." },
             }
             p { a href=(shown.address(&ui)) { "Back to the run" } }
         }
         (head.dialogs(&crate::events::Page::default()))
     };
     let shell = Shell { section: Section::Workflows, namespace: Some(&shown.namespace), title: "Update", events: None };
-    Ok(shell.answer(&ui, &visitor, body).await)
+    Ok(shell.answer(&ui, &context, body).await)
 }

@@ -16,13 +16,13 @@ use maud::{Markup, html};
 
 use super::deployment_change;
 use crate::api::ask;
+use crate::context::RequestContext;
 use crate::format::{count, enum_words, time_of};
 use crate::link::{Links, unsegment};
 use crate::problem::Problem;
 use crate::query::equals;
 use crate::rights::note;
 use crate::shell::{Section, Shell};
-use crate::visitor::Visitor;
 use crate::{Ui, live};
 
 /// What people read where there is no version.
@@ -71,7 +71,7 @@ pub async fn describe(ui: &Ui, namespace: &str, name: &str) -> Result<DescribeWo
 pub async fn list(
     State(ui): State<Arc<Ui>>,
     Path(namespace): Path<String>,
-    visitor: Visitor,
+    context: RequestContext,
 ) -> Result<Response, Problem> {
     let namespace = unsegment(namespace);
     let links = Links { base: &ui.config.public_path, namespace: &namespace };
@@ -82,7 +82,7 @@ pub async fn list(
         @if listed.worker_deployments.is_empty() {
             div.nothing {
                 p { "No worker deployments." }
-                p.muted { "Workers that tell their deployment and build id make one with their first poll." }
+                p.muted { "A worker that reports a deployment name and build id creates one with its first poll." }
             }
         } @else {
             table.list {
@@ -106,7 +106,7 @@ pub async fn list(
     };
     let title = "Worker deployments";
     let shell = Shell { section: Section::Deployments, namespace: Some(&namespace), title, events: None };
-    Ok(shell.answer(&ui, &visitor, body).await)
+    Ok(shell.answer(&ui, &context, body).await)
 }
 
 fn named(build: &str) -> Markup {
@@ -117,7 +117,7 @@ fn named(build: &str) -> Markup {
 pub async fn page(
     State(ui): State<Arc<Ui>>,
     Path((namespace, name)): Path<(String, String)>,
-    visitor: Visitor,
+    context: RequestContext,
 ) -> Result<Response, Problem> {
     let (namespace, name) = (unsegment(namespace), unsegment(name));
     let links = Links { base: &ui.config.public_path, namespace: &namespace };
@@ -128,12 +128,12 @@ pub async fn page(
         counted(&ui, &namespace, filter("TemporalWorkerDeploymentVersion", &format!("{name}:{build}")))
     });
     let running = join_all(running).await;
-    let lack = visitor.lacks("SetWorkerDeploymentCurrentVersion", &namespace);
+    let lack = context.lacks("SetWorkerDeploymentCurrentVersion", &namespace);
     let rows = info.version_summaries.iter().zip(running);
     let body = html! {
         div #deployment data-region {
             div.title {
-                nav.crumbs aria-label="Where" { a href=(links.page("deployments")) { "Worker deployments" } }
+                nav.crumbs aria-label="Breadcrumb" { a href=(links.page("deployments")) { "Worker deployments" } }
                 h1.mono { (name) }
             }
             (facts(&links, &info))
@@ -144,7 +144,7 @@ pub async fn page(
                 table.list.pending {
                     caption.sr { "Versions, the newest first" }
                     thead { tr {
-                        th scope="col" { "Build" } th scope="col" { "Status" } th.number scope="col" { "Running on it" }
+                        th scope="col" { "Build" } th scope="col" { "Status" } th.number scope="col" { "Running workflows" }
                         th scope="col" { "Routing changed" } th scope="col" { "Created" } th scope="col" { span.sr { "Actions" } }
                     } }
                     tbody { @for (version, running) in rows { (row(&links, &name, version, running, &lack)) } }
@@ -155,7 +155,7 @@ pub async fn page(
     };
     let events = Some(live::address(&format!("{}/events", links.deployment(&name)), live::print(&described)));
     let shell = Shell { section: Section::Deployments, namespace: Some(&namespace), title: &name, events };
-    Ok(shell.answer(&ui, &visitor, body).await)
+    Ok(shell.answer(&ui, &context, body).await)
 }
 
 fn facts(links: &Links<'_>, info: &WorkerDeploymentInfo) -> Markup {
@@ -190,7 +190,7 @@ fn row(
         tr {
             td { span.mono { (build) } }
             td { (status(version.status())) }
-            td.number data-label="Running on it" { a href=(runs) { (running.map_or("?".into(), count)) } }
+            td.number data-label="Running workflows" { a href=(runs) { (running.map_or("?".into(), count)) } }
             td data-label="Routing changed" { (time_of(version.routing_update_time.as_ref())) }
             td data-label="Created" { (time_of(version.create_time.as_ref())) }
             td { (deployment_change::links(links, name, build, version.status(), lack)) }

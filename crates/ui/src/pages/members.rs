@@ -10,14 +10,14 @@ use mainstay_api::admin::{ChangeMemberRequest, MemberChange, NodeStatus};
 use maud::{Markup, html};
 use serde::Deserialize;
 
-use super::{cluster, secret};
+use super::{cluster, csrf_field};
 use crate::Ui;
 use crate::api::ask;
+use crate::context::RequestContext;
 use crate::link::parameters;
 use crate::problem::Problem;
 use crate::rights::{Lack, button, note};
 use crate::shell::{Section, Shell};
-use crate::visitor::Visitor;
 
 /// The fields of the links and of the forms.
 #[derive(Debug, Default, Deserialize)]
@@ -35,19 +35,20 @@ const DRAIN: Known = (
     "drain",
     MemberChange::Drain,
     "Drain",
-    "Others lead its shards and own its task queues within some seconds; it still keeps its replicas and votes. It stays so until it is resumed. Do this before its machine is stopped.",
+    "Other nodes take over its shard leadership and task queues within seconds; it keeps its replicas and \
+     votes. It stays drained until it is resumed. Drain a node before stopping its machine.",
 );
 const RESUME: Known = (
     "resume",
     MemberChange::Resume,
     "Resume",
-    "It may lead shards and own task queues again, and will within some seconds.",
+    "It may lead shards and own task queues again, and will within seconds.",
 );
 const PROMOTE: Known = (
     "promote",
     MemberChange::Promote,
     "Promote",
-    "Where its replicas only learn, it gets a vote as soon as it has what the others have, as far as there is room for voters.",
+    "Its learner replicas become voters once they have caught up, in groups that have room for another voter.",
 );
 
 fn known(name: &str) -> Result<Known, Problem> {
@@ -78,7 +79,7 @@ pub fn links(base: &str, node: &NodeStatus, lack: &Lack) -> Markup {
 pub async fn confirm(
     State(ui): State<Arc<Ui>>,
     Query(fields): Query<Fields>,
-    visitor: Visitor,
+    context: RequestContext,
 ) -> Result<Response, Problem> {
     let (name, _, words, meaning) = known(&fields.change)?;
     let status = cluster::status(&ui).await?;
@@ -87,25 +88,25 @@ pub async fn confirm(
     let node = node.ok_or_else(|| Problem::not_found("There is no member of this name."))?;
     let leads = node.groups.iter().filter(|group| group.leads).count();
     let map = format!("{}/cluster", ui.config.public_path);
-    let lack = visitor.lacks("ChangeMember", "");
+    let lack = context.lacks("ChangeMember", "");
     let body = html! {
         section.panel.narrow {
-            nav.crumbs aria-label="Where" { a href=(map) { "Cluster" } }
+            nav.crumbs aria-label="Breadcrumb" { a href=(map) { "Cluster" } }
             h1 { (words) " " (fields.node) "?" }
             p.muted { "It leads " (leads) " of " (node.groups.len()) " groups"
-                @if !node.answers { ", as far as is known: it does not answer" } "." }
+                @if !node.answers { ", as far as is known: it is unreachable" } "." }
             p { (meaning) }
             form method="post" action={ (map) "/member" } {
-                (secret(&visitor))
+                (csrf_field(&context))
                 input type="hidden" name="node" value=(fields.node);
                 input type="hidden" name="change" value=(name);
-                div.buttons { a.button href=(map) { "Leave it" } button class=(if name == "drain" { "danger" } else { "primary" }) disabled[lack.is_some()] { (words) } }
+                div.buttons { a.button href=(map) { "Go back" } button class=(if name == "drain" { "danger" } else { "primary" }) disabled[lack.is_some()] { (words) } }
                 (note(&[lack]))
             }
         }
     };
     let shell = Shell { section: Section::Cluster, namespace: None, title: words, events: None };
-    Ok(shell.answer(&ui, &visitor, body).await)
+    Ok(shell.answer(&ui, &context, body).await)
 }
 
 /// Carries out the confirmed action.

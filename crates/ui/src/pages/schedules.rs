@@ -19,14 +19,14 @@ use mainstay_api::temporal::workflowservice::v1::{
 use maud::{Markup, html};
 use serde::Deserialize;
 
-use super::{IDENTITY, actions, request_id, secret};
+use super::{IDENTITY, actions, csrf_field, request_id};
 use crate::api::ask;
+use crate::context::RequestContext;
 use crate::format::{self, enum_words, span_of, time_of};
 use crate::link::{Links, parameters, unsegment};
 use crate::problem::Problem;
 use crate::rights::{button, note};
 use crate::shell::{Section, Shell};
-use crate::visitor::Visitor;
 use crate::{Ui, json, payload};
 
 const PAGE: i32 = 100;
@@ -48,12 +48,11 @@ pub async fn list(
     State(ui): State<Arc<Ui>>,
     Path(namespace): Path<String>,
     Query(asked): Query<Asked>,
-    visitor: Visitor,
+    context: RequestContext,
 ) -> Result<Response, Problem> {
     let namespace = unsegment(namespace);
     let links = Links { base: &ui.config.public_path, namespace: &namespace };
-    let token =
-        URL_SAFE_NO_PAD.decode(&asked.token).map_err(|_| Problem::invalid("The address of the page is cut off."))?;
+    let token = URL_SAFE_NO_PAD.decode(&asked.token).map_err(|_| Problem::invalid("The page's URL is incomplete."))?;
     let request = ListSchedulesRequest {
         namespace: namespace.clone(),
         maximum_page_size: PAGE,
@@ -61,7 +60,7 @@ pub async fn list(
         ..Default::default()
     };
     let listed = ask(ui.api.workflows().list_schedules(request)).await?;
-    let lack = visitor.lacks("CreateSchedule", &namespace);
+    let lack = context.lacks("CreateSchedule", &namespace);
     let body = html! {
         div.head { h1 { "Schedules" } (button(&lack, &links.page("new-schedule"), "", &html! { "New schedule" })) }
         (note(&[lack]))
@@ -72,7 +71,7 @@ pub async fn list(
                 table.list {
                     caption.sr { "Schedules" }
                     thead { tr {
-                        th scope="col" { "Schedule" } th scope="col" { "State" } th scope="col" { "Starts" } th scope="col" { "When" }
+                        th scope="col" { "Schedule" } th scope="col" { "State" } th scope="col" { "Workflow type" } th scope="col" { "When" }
                         th scope="col" { "Last" } th scope="col" { "Next" }
                     } }
                     tbody { @for entry in &listed.schedules { (row(&links, entry)) } }
@@ -86,7 +85,7 @@ pub async fn list(
         }
     };
     let shell = Shell { section: Section::Schedules, namespace: Some(&namespace), title: "Schedules", events: None };
-    Ok(shell.answer(&ui, &visitor, body).await)
+    Ok(shell.answer(&ui, &context, body).await)
 }
 
 fn row(links: &Links<'_>, entry: &ScheduleListEntry) -> Markup {
@@ -168,17 +167,17 @@ pub async fn page(
     State(ui): State<Arc<Ui>>,
     Path((namespace, id)): Path<(String, String)>,
     Query(asked): Query<Asked>,
-    visitor: Visitor,
+    context: RequestContext,
 ) -> Result<Response, Problem> {
     let (namespace, id) = (unsegment(namespace), unsegment(id));
     let links = Links { base: &ui.config.public_path, namespace: &namespace };
     let request = DescribeScheduleRequest { namespace: namespace.clone(), schedule_id: id.clone() };
     let described = ask(ui.api.workflows().describe_schedule(request)).await?;
     let next = next_times(&ui, &namespace, &id, &described).await;
-    let shown = Shown { links: &links, id: &id, described: &described, visitor: &visitor };
+    let shown = Shown { links: &links, id: &id, described: &described, context: &context };
     let body = shown.markup(actions::done(&asked.done), &next);
     let shell = Shell { section: Section::Schedules, namespace: Some(&namespace), title: &id, events: None };
-    Ok(shell.answer(&ui, &visitor, body).await)
+    Ok(shell.answer(&ui, &context, body).await)
 }
 
 /// The server names at most ten next times; the page computes more if it shows more.
@@ -208,7 +207,7 @@ struct Shown<'a> {
     links: &'a Links<'a>,
     id: &'a str,
     described: &'a DescribeScheduleResponse,
-    visitor: &'a Visitor,
+    context: &'a RequestContext,
 }
 
 impl Shown<'_> {
@@ -219,7 +218,7 @@ impl Shown<'_> {
         html! {
             @if let Some(done) = done { p.done role="status" { (done) } }
             div.title {
-                nav.crumbs aria-label="Where" { a href=(self.links.page("schedules")) { "Schedules" } }
+                nav.crumbs aria-label="Breadcrumb" { a href=(self.links.page("schedules")) { "Schedules" } }
                 h1.mono { (self.id) }
                 (state(paused))
             }
@@ -242,12 +241,12 @@ impl Shown<'_> {
     }
 
     fn buttons(&self, paused: bool) -> Markup {
-        let lack = |method| self.visitor.lacks(method, self.links.namespace);
+        let lack = |method| self.context.lacks(method, self.links.namespace);
         let [patch, update, delete] = [lack("PatchSchedule"), lack("UpdateSchedule"), lack("DeleteSchedule")];
         let form = |action: &str, words: &str| {
             html! {
                 form method="post" action={ (self.links.schedule(self.id)) "/" (action) } {
-                    (secret(self.visitor)) button disabled[patch.is_some()] title=[&patch] { (words) }
+                    (csrf_field(self.context)) button disabled[patch.is_some()] title=[&patch] { (words) }
                 }
             }
         };
@@ -263,8 +262,8 @@ impl Shown<'_> {
                 dialog #delete popover aria-labelledby="delete-title" {
                     form method="post" action={ (self.links.schedule(self.id)) "/delete" } {
                         h2 #delete-title { "Delete this schedule?" }
-                        p.muted { "It starts nothing any more. What it started goes on." }
-                        (secret(self.visitor))
+                        p.muted { "It starts no more workflows. Those that it already started continue." }
+                        (csrf_field(self.context))
                         div.buttons {
                             button type="button" popovertarget="delete" popovertargetaction="hide" { "Keep it" }
                             button.danger { "Delete" }
@@ -289,12 +288,12 @@ impl Shown<'_> {
         let fact = |name: &str, value: Markup| html! { div { dt { (name) } dd { (value) } } };
         html! {
             dl.facts {
-                (fact("Starts", html! { (start.workflow_type.unwrap_or_default().name) }))
-                (fact("As", html! { span.mono { (start.workflow_id) } }))
+                (fact("Workflow type", html! { (start.workflow_type.unwrap_or_default().name) }))
+                (fact("Workflow id", html! { span.mono { (start.workflow_id) } }))
                 (fact("Task queue", html! { a href=(self.links.task_queue(&queue)) { (queue) } }))
                 (fact("When", when(schedule.spec.as_ref())))
-                (fact("If one still runs", html! { (enum_words(policies.overlap_policy().as_str_name(), "SCHEDULE_OVERLAP_POLICY_")) }))
-                (fact("Catches up within", html! { (span_of(policies.catchup_window.as_ref()).unwrap_or_default()) }))
+                (fact("Overlap policy", html! { (enum_words(policies.overlap_policy().as_str_name(), "SCHEDULE_OVERLAP_POLICY_")) }))
+                (fact("Catch-up window", html! { (span_of(policies.catchup_window.as_ref()).unwrap_or_default()) }))
                 (fact("Actions", html! { (format::count(info.action_count)) }))
                 @if info.overlap_skipped > 0 { (fact("Skipped", html! { (format::count(info.overlap_skipped)) })) }
                 @if info.missed_catchup_window > 0 { (fact("Missed", html! { (format::count(info.missed_catchup_window)) })) }

@@ -15,12 +15,12 @@ use maud::{Markup, html};
 use serde::Deserialize;
 
 use crate::api::ask;
+use crate::context::RequestContext;
 use crate::format::{count, enum_words, span_of, time_of};
 use crate::link::{Links, unsegment};
 use crate::problem::Problem;
 use crate::query::equals;
 use crate::shell::{Section, Shell};
-use crate::visitor::Visitor;
 use crate::{Ui, live};
 
 /// Recent workflows that are looked at for names of queues.
@@ -67,7 +67,7 @@ pub async fn list(
     State(ui): State<Arc<Ui>>,
     Path(namespace): Path<String>,
     Query(asked): Query<Asked>,
-    visitor: Visitor,
+    context: RequestContext,
 ) -> Result<Response, Problem> {
     let namespace = unsegment(namespace);
     let links = Links { base: &ui.config.public_path, namespace: &namespace };
@@ -101,7 +101,7 @@ pub async fn list(
         }
     };
     let shell = Shell { section: Section::TaskQueues, namespace: Some(&namespace), title: "Task queues", events: None };
-    Ok(shell.answer(&ui, &visitor, body).await)
+    Ok(shell.answer(&ui, &context, body).await)
 }
 
 type Row<'a> = (&'a String, DescribeTaskQueueResponse, DescribeTaskQueueResponse);
@@ -118,10 +118,10 @@ fn queues(links: &Links<'_>, rows: &[Row<'_>]) -> Markup {
     };
     html! {
         table.list {
-            caption.sr { "Task queues, and what their pollers leave waiting" }
+            caption.sr { "Task queues with their pollers and backlog" }
             thead {
                 tr { th rowspan="2" scope="col" { "Task queue" } th colspan="3" scope="colgroup" { "Workflow tasks" } th colspan="3" scope="colgroup" { "Activity tasks" } }
-                tr { @for _ in 0..2 { th.number scope="col" { "Pollers" } th.number scope="col" { "Waiting" } th.number scope="col" { "Rate" } } }
+                tr { @for _ in 0..2 { th.number scope="col" { "Pollers" } th.number scope="col" { "Backlog" } th.number scope="col" { "Rate" } } }
             }
             tbody {
                 @for (name, tasks, activities) in rows {
@@ -165,7 +165,7 @@ fn workers_table(links: &Links<'_>, workers: &[WorkerListInfo]) -> Markup {
 pub async fn page(
     State(ui): State<Arc<Ui>>,
     Path((namespace, name)): Path<(String, String)>,
-    visitor: Visitor,
+    context: RequestContext,
 ) -> Result<Response, Problem> {
     let (namespace, name) = (unsegment(namespace), unsegment(name));
     let links = Links { base: &ui.config.public_path, namespace: &namespace };
@@ -177,7 +177,7 @@ pub async fn page(
     let workers = workers(&ui, &namespace, equals("TaskQueue", &name)).await;
     let body = html! {
         div.title {
-            nav.crumbs aria-label="Where" { a href=(links.page("task-queues")) { "Task queues" } }
+            nav.crumbs aria-label="Breadcrumb" { a href=(links.page("task-queues")) { "Task queues" } }
             h1.mono { (name) }
         }
         p { a href=(links.workflows(&equals("TaskQueue", &name))) { "Workflows of this queue" } }
@@ -189,7 +189,7 @@ pub async fn page(
     let seen = print(&sides[0].1, &sides[1].1);
     let events = Some(live::address(&format!("{}/events", links.task_queue(&name)), seen));
     let shell = Shell { section: Section::TaskQueues, namespace: Some(&namespace), title: &name, events };
-    Ok(shell.answer(&ui, &visitor, body).await)
+    Ok(shell.answer(&ui, &context, body).await)
 }
 
 fn side(words: &str, side: &DescribeTaskQueueResponse) -> Markup {
@@ -199,19 +199,19 @@ fn side(words: &str, side: &DescribeTaskQueueResponse) -> Markup {
         section.panel {
             h2 { (words) }
             dl.facts {
-                (fact("Waiting", count(stats.approximate_backlog_count)))
-                (fact("Oldest waits for", span_of(stats.approximate_backlog_age.as_ref()).unwrap_or("–".into())))
-                (fact("Added", rate(stats.tasks_add_rate)))
-                (fact("Taken", rate(stats.tasks_dispatch_rate)))
+                (fact("Backlog", count(stats.approximate_backlog_count)))
+                (fact("Backlog age", span_of(stats.approximate_backlog_age.as_ref()).unwrap_or("–".into())))
+                (fact("Add rate", rate(stats.tasks_add_rate)))
+                (fact("Dispatch rate", rate(stats.tasks_dispatch_rate)))
                 @if let Some(limit) = &side.effective_rate_limit {
-                    @if limit.requests_per_second > 0.0 { (fact("Limit", format!("{}/s", limit.requests_per_second))) }
+                    @if limit.requests_per_second > 0.0 { (fact("Rate limit", format!("{}/s", limit.requests_per_second))) }
                 }
             }
             @if stats.approximate_backlog_count > 0 && side.pollers.is_empty() {
-                p.bad { "Tasks wait, and no worker polls." }
+                p.bad { "Tasks are waiting, but no worker is polling." }
             }
             h3 { "Pollers" }
-            @if side.pollers.is_empty() { p.muted { "Nobody polled in the last minutes." } }
+            @if side.pollers.is_empty() { p.muted { "No worker has polled in the last few minutes." } }
             ul.plain {
                 @for poller in &side.pollers {
                     li { span.mono { (poller.identity) } " " span.muted { "polled " (time_of(poller.last_access_time.as_ref())) } }

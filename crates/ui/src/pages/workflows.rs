@@ -20,11 +20,11 @@ use serde::Deserialize;
 
 use super::{STATUSES, status};
 use crate::api::ask;
+use crate::context::RequestContext;
 use crate::format::{self, count, nanos, span, time_of};
 use crate::link::{Links, parameters, unsegment};
 use crate::problem::Problem;
 use crate::shell::{Section, Shell};
-use crate::visitor::Visitor;
 use crate::{Ui, live, query};
 
 /// Rows on a page.
@@ -88,7 +88,7 @@ const COLUMNS: [(&str, &str, &str, Key); 6] = [
     ("type", "WorkflowType", "Type", |row| (0, row.r#type.clone().unwrap_or_default().name)),
     ("queue", "TaskQueue", "Task queue", |row| (0, row.task_queue.clone())),
     ("start", "StartTime", "Started", |row| (row.start_time.as_ref().map_or(0, nanos), String::new())),
-    ("took", "ExecutionDuration", "Took", |row| (took(row).0, String::new())),
+    ("took", "ExecutionDuration", "Duration", |row| (took(row).0, String::new())),
 ];
 
 /// How long a run has taken so far, and whether it is closed.
@@ -100,8 +100,7 @@ fn took(row: &WorkflowExecutionInfo) -> (i64, bool) {
 
 /// Lists a page.
 pub async fn list(ui: &Ui, namespace: &str, asked: &Asked, size: i32) -> Result<Rows, Problem> {
-    let token =
-        URL_SAFE_NO_PAD.decode(&asked.token).map_err(|_| Problem::invalid("The address of the page is cut off."))?;
+    let token = URL_SAFE_NO_PAD.decode(&asked.token).map_err(|_| Problem::invalid("The page's URL is incomplete."))?;
     let request = |query: String| ListWorkflowExecutionsRequest {
         namespace: namespace.to_owned(),
         page_size: size,
@@ -148,7 +147,7 @@ pub async fn page(
     State(ui): State<Arc<Ui>>,
     Path(namespace): Path<String>,
     Query(asked): Query<Asked>,
-    visitor: Visitor,
+    context: RequestContext,
 ) -> Result<Response, Problem> {
     let namespace = unsegment(namespace);
     let links = Links { base: &ui.config.public_path, namespace: &namespace };
@@ -177,7 +176,7 @@ pub async fn page(
     let events = links.page("events") + &parameters(&[("query", &asked.query), ("token", &asked.token)]);
     let events = error.is_none().then(|| live::address(&events, print(&rows.rows)));
     let shell = Shell { section: Section::Workflows, namespace: Some(&namespace), title: "Recent workflows", events };
-    let mut answer = shell.answer(&ui, &visitor, body).await;
+    let mut answer = shell.answer(&ui, &context, body).await;
     if let Some(problem) = error {
         *answer.status_mut() = problem.status;
     }

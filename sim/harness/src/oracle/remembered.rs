@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use mainstay_api::record::{ChildRecord, ScheduleRecord};
 use mainstay_api::temporal::enums::v1::WorkflowExecutionStatus as Status;
 use mainstay_engine::Table;
-use mainstay_node::Remains;
+use mainstay_node::SurvivingReplicas;
 use prost::Message;
 
 /// By this, oracles tell what was lost with the majority from what a recovery has lost.
@@ -22,7 +22,7 @@ pub struct Remembered {
 }
 
 impl Remembered {
-    pub(crate) fn by(remains: &Remains) -> Self {
+    pub(crate) fn by(remains: &SurvivingReplicas) -> Self {
         let mut known = Self::default();
         for group in &remains.groups[1..] {
             let read = group.shard.rows(&mut |entity, row, value| match row.table {

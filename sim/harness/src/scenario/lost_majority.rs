@@ -11,7 +11,7 @@ use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::workflowservice::v1::TerminateWorkflowExecutionRequest;
 use mainstay_base::Prng;
 use mainstay_consensus::offline;
-use mainstay_node::{Remains, Survivor};
+use mainstay_node::{SurvivingReplicas, Survivor};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_shard::{Reconciliation, Shard};
 use mainstay_sim_node::SimNode;
@@ -95,13 +95,13 @@ fn recover(node: &SimNode, shape: &Shape) -> (Copy, Remembered) {
     let view = stored.export().expect("the state can be read");
     let state: Arc<dyn StateStore> = Arc::new(Scratch::over(view));
     let survivor = Survivor { node: node.id(), log, state: Arc::clone(&state) };
-    let mut remains = Remains::of(&[survivor], shape.shards).expect("the survivor has every group");
+    let mut remains = SurvivingReplicas::of(&[survivor], shape.shards).expect("the survivor has every group");
     assert_eq!(remains.alive(&[node.id()]), 0, "no group has a majority");
     let kept = received(&remains, &*state);
     let mut remembered = Remembered::by(&remains);
     let reconciliation = match shape.mutant {
         Some(Mutant::LeaveShardsApart) => Reconciliation::default(),
-        _ => remains.mend().expect("the state can be read"),
+        _ => remains.reconcile().expect("the state can be read"),
     };
     if shape.mutant == Some(Mutant::KeepMessageOutcomes) {
         state.write(kept).expect("memory can be written");
@@ -138,7 +138,7 @@ fn fall_behind(log: &dyn LogStore, state: &Arc<dyn StateStore>) {
 }
 
 /// What all shards remember of messages that they received.
-fn received(remains: &Remains, state: &dyn StateStore) -> StateBatch {
+fn received(remains: &SurvivingReplicas, state: &dyn StateStore) -> StateBatch {
     let mut rows = StateBatch::new();
     for group in 0..remains.groups.len() as u32 {
         let key = |space: u8| [&group.to_be_bytes()[..], &[space]].concat();

@@ -56,7 +56,7 @@ impl Decision {
         let grants = who.grants.iter().map(|grant| grant.parse()).collect::<Result<_, _>>();
         let grants =
             grants.map_err(|problem| format!("the server names a role that this release does not know: {problem}"))?;
-        let caller = Caller { grants, ..Caller::admin(CallerKind::Anybody, who.name.clone()) };
+        let caller = Caller { grants, ..Caller::admin(CallerKind::Anonymous, who.name.clone()) };
         let least = |rights: Rights| rights.least_role().map_or("", mainstay_access::Role::name);
         let (place, needs_text) = match needs {
             Needs::Nothing | Needs::Credentials => ("", ""),

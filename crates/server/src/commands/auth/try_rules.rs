@@ -57,7 +57,7 @@ fn read(path: &Path) -> Result<String, Failure> {
 
 fn token(rules: &Rules, text: &str, now: Timestamp) -> Result<String, Failure> {
     let refused = |why| match why {
-        mainstay_access::Unproven::Refused(why) | mainstay_access::Unproven::NotYet(why) => why,
+        mainstay_access::AuthError::Rejected(why) | mainstay_access::AuthError::Unavailable(why) => why,
     };
     let text = text.trim();
     let token = Token::read(text.strip_prefix("Bearer ").unwrap_or(text).trim()).map_err(refused)?;
@@ -82,10 +82,10 @@ fn token(rules: &Rules, text: &str, now: Timestamp) -> Result<String, Failure> {
 
 fn certificate(rules: &Rules, path: &Path, now: Timestamp) -> Result<String, Failure> {
     let chain = mainstay_tls::read_certificates(path)?;
-    let Some(holder) = chain.first().map(|dated| &dated.holder) else {
+    let Some(holder) = chain.first().map(|dated| &dated.subject) else {
         return Err(format!("{} holds no certificate", path.display()));
     };
-    let name = mainstay_login::identify::name_of(holder);
+    let name = mainstay_login::authenticator::name_of(holder);
     let until = rfc3339(holder.not_after);
     let mut told = match holder.not_after > now {
         true => format!("The certificate of {name} is valid until {until}, if the server trusts its CA.\n"),

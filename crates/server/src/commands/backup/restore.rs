@@ -16,7 +16,7 @@ use mainstay_calendar::{read_time, rfc3339_nanos};
 use mainstay_node::FirstNode;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
-use mainstay_storage::{RecentRows, StateStore, StorageError};
+use mainstay_storage::{RowCache, StateStore, StorageError};
 use mainstay_storage_rocksdb::{RocksLog, RocksState};
 
 use super::{describe, key_of, pace};
@@ -90,7 +90,7 @@ fn of_archive(flags: &Restore, key: Option<Key>) -> Result<(), Failure> {
     let (archive, point) = runtime.block_on(async {
         let address = super::archive::whole_address(&flags.directory.to_string_lossy())?;
         let archive = super::archive::find(&address, flags.cluster.as_deref(), key).await?;
-        let point = archive.moment(at_ns).await.map_err(|problem| problem.to_string())?;
+        let point = archive.restore_point(at_ns).await.map_err(|problem| problem.to_string())?;
         Ok::<_, Failure>((archive, point))
     })?;
     let copy = &point.copy;
@@ -115,7 +115,7 @@ fn of_archive(flags: &Restore, key: Option<Key>) -> Result<(), Failure> {
 
 /// Adds a row cache, since replayed commands read what earlier ones wrote.
 pub(super) fn with_recent_rows(state: Arc<dyn StateStore>) -> Arc<dyn StateStore> {
-    Arc::new(RecentRows::new(state, mainstay_shard::is_looked_up, RECENT_BYTES))
+    Arc::new(RowCache::new(state, mainstay_shard::is_looked_up, RECENT_BYTES))
 }
 
 /// Makes the data directory, with stores that `fill` fills.

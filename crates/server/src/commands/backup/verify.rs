@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytesize::ByteSize;
 use clap::Args;
-use mainstay_backup::archive::{Archive, Compared, Stretch, Verified};
+use mainstay_backup::archive::{Archive, ArchiveSummary, CopyPair, ReplayStats};
 use mainstay_backup::{Key, Manifest, Problem};
 use mainstay_base::{RunId, Timestamp};
 use mainstay_calendar::rfc3339;
@@ -66,7 +66,7 @@ fn of_archive(flags: &Verify, key: Option<Key>) -> Result<(), Failure> {
     let (archive, stretches, found) = runtime.block_on(async {
         let archive = archive::find(&address, flags.cluster.as_deref(), key).await?;
         // Before much is read: it may need a key.
-        let stretches = if flags.replay { archive.stretches().await.map_err(sentence)? } else { Vec::new() };
+        let stretches = if flags.replay { archive.copy_pairs().await.map_err(sentence)? } else { Vec::new() };
         let found = archive.verify().await.map_err(sentence)?;
         Ok::<_, Failure>((archive, stretches, found))
     })?;
@@ -78,7 +78,7 @@ fn of_archive(flags: &Verify, key: Option<Key>) -> Result<(), Failure> {
         say("there is nothing to compare yet: that takes two full copies, and an unbroken log from one to the other");
         return Ok(());
     }
-    let Compared { copies, commands, rows } = replay(&mut runtime, &archive, &stretches)?;
+    let ReplayStats { copies, commands, rows } = replay(&mut runtime, &archive, &stretches)?;
     say(format_args!(
         "its log leads from each full copy to the next: copies compared: {copies}, commands applied: {commands}, rows compared: {rows}"
     ));
@@ -88,7 +88,7 @@ fn of_archive(flags: &Verify, key: Option<Key>) -> Result<(), Failure> {
     Ok(())
 }
 
-fn tell_whole(address: &str, found: &Verified) {
+fn tell_whole(address: &str, found: &ArchiveSummary) {
     let (copies, parts, bytes) = (found.copies, found.parts, ByteSize(found.bytes));
     say(format_args!("{address} is intact: full copies: {copies}, parts of the log: {parts}, together {bytes}"));
     let time = |nanos| rfc3339(Timestamp::from_nanos(nanos));
@@ -102,7 +102,7 @@ fn tell_whole(address: &str, found: &Verified) {
 
 /// Compares full copies in a directory that nobody else can read, and that is removed at the end. What a killed process
 /// left, the next one removes.
-fn replay(runtime: &mut TokioRuntime, archive: &Archive, stretches: &[Stretch]) -> Result<Compared, Failure> {
+fn replay(runtime: &mut TokioRuntime, archive: &Archive, stretches: &[CopyPair]) -> Result<ReplayStats, Failure> {
     let name = RunId::from_random(TokioRuntime::random()).to_string();
     let scratch = DataDirectory::temporary(&name, &Identity { shards: 1, ..Identity::default() })?;
     let place = scratch.path().display();
@@ -124,11 +124,11 @@ fn replay(runtime: &mut TokioRuntime, archive: &Archive, stretches: &[Stretch]) 
     compared
 }
 
-async fn compare(archive: &Archive, stretches: &[Stretch], state: &Path) -> Result<Compared, Failure> {
+async fn compare(archive: &Archive, stretches: &[CopyPair], state: &Path) -> Result<ReplayStats, Failure> {
     let store = with_recent_rows(Arc::new(RocksState::open(state).map_err(|error| error.to_string())?));
     let mut progress = Progress::new();
-    let compared = archive.compare(stretches, store, async |done: Compared| {
-        let Compared { copies, commands, rows } = done;
+    let compared = archive.compare(stretches, store, async |done: ReplayStats| {
+        let ReplayStats { copies, commands, rows } = done;
         progress.tell(|| {
             format!(
                 "copies compared: {copies} of {}, commands applied: {commands}, rows compared: {rows}",

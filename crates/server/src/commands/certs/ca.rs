@@ -95,12 +95,12 @@ fn signed_by_old(directory: &Path) -> Result<Option<(PathBuf, String)>, Failure>
     let mut old = Vec::new();
     for name in [CA, PEER_CA] {
         let authorities = read_certificates(&files::certificate(directory, name))?;
-        old.extend(authorities.into_iter().skip(1).map(|authority| authority.holder.common_name));
+        old.extend(authorities.into_iter().skip(1).map(|authority| authority.subject.common_name));
     }
     for path in files::certificates(directory)? {
         let first = read_certificates(&path).ok().and_then(|dated| dated.into_iter().next());
-        if let Some(first) = first.filter(|first| !first.is_authority && old.contains(&first.issuer)) {
-            return Ok(Some((path, first.holder.common_name)));
+        if let Some(first) = first.filter(|first| !first.is_ca && old.contains(&first.issuer)) {
+            return Ok(Some((path, first.subject.common_name)));
         }
     }
     Ok(None)
@@ -111,7 +111,7 @@ fn still_good(path: &Path, now: Duration) -> String {
     let (Ok(text), Ok(dated)) = (files::read(path), read_certificates(path)) else { return String::new() };
     let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
     let good =
-        files::split(&text).into_iter().zip(dated).filter(|(_, dated)| dated.holder.not_after.to_parts().0 > now);
+        files::split(&text).into_iter().zip(dated).filter(|(_, dated)| dated.subject.not_after.to_parts().0 > now);
     good.map(|(text, _)| format!("{text}\n")).collect()
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use mainstay_base::Timestamp;
 use mainstay_tls::chain::{self, Side};
-use mainstay_tls::{ClientCertificates, Dated, Pair, Server, ServerFiles, read_certificates};
+use mainstay_tls::{CertificateInfo, ClientCertificates, Pair, Server, ServerFiles, read_certificates};
 
 use super::files::{self, CA, CLIENT_CA, NODE, PEER, PEER_CA};
 use super::make::day;
@@ -34,7 +34,7 @@ pub struct Inspection {
     /// Its file, or the address of the server that showed it.
     pub at: String,
     pub kind: Kind,
-    pub certificate: Dated,
+    pub certificate: CertificateInfo,
     /// The file of its CA.
     pub signed_by: Option<PathBuf>,
     pub problems: Vec<String>,
@@ -74,12 +74,12 @@ pub fn dated(path: &Path, now: Duration) -> Result<Inspection, Failure> {
 }
 
 /// What a file is for, by its name, and if that says nothing, by what it holds.
-fn kind(path: &Path, certificate: &Dated) -> Kind {
+fn kind(path: &Path, certificate: &CertificateInfo) -> Kind {
     match path.file_stem().and_then(|name| name.to_str()) {
         Some(PEER) => Kind::Peer,
         Some(NODE) => Kind::Node,
-        _ if certificate.is_authority => Kind::Authority,
-        _ if certificate.holder.dns_names.is_empty() && certificate.holder.addresses.is_empty() => Kind::Client,
+        _ if certificate.is_ca => Kind::Authority,
+        _ if certificate.subject.dns_names.is_empty() && certificate.subject.addresses.is_empty() => Kind::Client,
         _ => Kind::Node,
     }
 }
@@ -87,24 +87,24 @@ fn kind(path: &Path, certificate: &Dated) -> Kind {
 impl Inspection {
     /// The name of its subject.
     pub fn name(&self) -> &str {
-        let holder = &self.certificate.holder;
+        let holder = &self.certificate.subject;
         let names = holder.nodes().chain([holder.common_name.as_str()]);
         names.chain(holder.dns_names.iter().map(String::as_str)).find(|name| !name.is_empty()).unwrap_or("nobody")
     }
 
     /// Every name that it is good for.
     pub fn names(&self) -> Vec<&str> {
-        let holder = &self.certificate.holder;
+        let holder = &self.certificate.subject;
         holder.dns_names.iter().chain(&holder.addresses).chain(&holder.uris).map(String::as_str).collect()
     }
 
     pub fn days_left(&self, now: Duration) -> i64 {
-        (self.certificate.holder.not_after.as_nanos() - nanos(now)).div_euclid(DAY_NS)
+        (self.certificate.subject.not_after.as_nanos() - nanos(now)).div_euclid(DAY_NS)
     }
 
     /// Reports problems with the validity period, and the command that fixes them.
     pub fn dates(&mut self, now: Duration, directory: &Path) {
-        let (at, begins, ends) = (&self.at, self.certificate.not_before, self.certificate.holder.not_after);
+        let (at, begins, ends) = (&self.at, self.certificate.not_before, self.certificate.subject.not_after);
         let today = day(Timestamp::from_nanos(nanos(now)));
         if begins.as_nanos() > nanos(now) {
             self.problems.push(format!(
@@ -182,7 +182,7 @@ impl Inspection {
 
     /// Whoever may sign client certificates must not be able to impersonate a node.
     fn authority(&mut self, path: &Path, of_nodes: Option<PathBuf>) {
-        if !self.certificate.is_authority {
+        if !self.certificate.is_ca {
             self.problems.push(format!(
                 "{} is not a CA: it may not sign certificates. Was a node's or client's certificate copied there?",
                 self.at
@@ -190,7 +190,7 @@ impl Inspection {
         }
         let Some(of_nodes) = of_nodes.filter(|of_nodes| of_nodes != path) else { return };
         let Ok(nodes) = read_certificates(&of_nodes) else { return };
-        if nodes.iter().any(|node| node.holder.fingerprint == self.certificate.holder.fingerprint) {
+        if nodes.iter().any(|node| node.subject.fingerprint == self.certificate.subject.fingerprint) {
             let of_nodes = of_nodes.display();
             self.problems.push(format!(
                 "{of_nodes} is the same CA as {}: whoever may issue client certificates could impersonate nodes. Put the peer-ca.crt \

@@ -69,7 +69,7 @@ impl Authority {
         }
         super::inspect::fit(&certificate, &key)?;
         let dated = mainstay_tls::read_certificates(&certificate)?.into_iter().next();
-        let until = dated.map(|authority| seconds(authority.holder.not_after)).unwrap_or_default();
+        let until = dated.map(|authority| seconds(authority.subject.not_after)).unwrap_or_default();
         if until <= now() {
             let flag = files::flag(directory);
             return Err(format!(

@@ -110,7 +110,7 @@ fn hosts_there(directory: &Path, name: &str, renew: bool) -> Result<Vec<String>,
     if !path.exists() {
         return Ok(Vec::new());
     }
-    let there = read_certificates(&path)?.into_iter().next().map(|dated| dated.holder).unwrap_or_default();
+    let there = read_certificates(&path)?.into_iter().next().map(|dated| dated.subject).unwrap_or_default();
     let file = path.display();
     if let Some(other) = there.nodes().find(|other| *other != name) {
         return Err(format!(
@@ -156,7 +156,7 @@ fn host_of(text: &str) -> Result<String, Failure> {
 
 fn until(certificate: &Path) -> Result<String, Failure> {
     let dated = read_certificates(certificate)?.into_iter().next();
-    Ok(dated.map(|dated| day(dated.holder.not_after)).unwrap_or_default())
+    Ok(dated.map(|dated| day(dated.subject.not_after)).unwrap_or_default())
 }
 
 /// The day of a time, as 2026-12-20.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
-use mainstay_tls::{Client, ClientOptions, Dated, HTTP_1, HTTP_2, Stream, Verify, is_without_tls};
+use mainstay_tls::{CertificateInfo, Client, ClientOptions, HTTP_1, HTTP_2, Stream, Verify, is_without_tls};
 use tokio::net::TcpStream;
 
 use super::files::{self, CA, PEER_CA};
@@ -23,7 +23,7 @@ pub fn inspect(address: &str, directory: &Path, now: Duration) -> Result<Inspect
     let (certificate, trusted) = TokioRuntime::new(1).block_on(async {
         let stream =
             handshake(address, host, ClientOptions { verify: Verify::Nothing, ..ClientOptions::default() }).await?;
-        let shown = stream.shown().into_iter().next();
+        let shown = stream.peer_certificates().into_iter().next();
         let certificate = shown.ok_or_else(|| format!("{address} presents no certificate"))?;
         Ok::<_, Failure>((certificate, trusted(address, host, &authorities).await))
     })?;
@@ -46,16 +46,16 @@ pub fn inspect(address: &str, directory: &Path, now: Duration) -> Result<Inspect
     Ok(inspection)
 }
 
-fn is_peer(certificate: &Dated, trusted: &Result<Option<PathBuf>, Failure>) -> bool {
+fn is_peer(certificate: &CertificateInfo, trusted: &Result<Option<PathBuf>, Failure>) -> bool {
     let signed_by_peers = matches!(trusted, Ok(Some(path)) if path.file_stem().is_some_and(|name| name == PEER_CA));
-    signed_by_peers && certificate.holder.nodes().next().is_some()
+    signed_by_peers && certificate.subject.nodes().next().is_some()
 }
 
 /// The file of the CA that verifies the server; none if a system CA does.
 async fn trusted(address: &str, host: &str, authorities: &[PathBuf]) -> Result<Option<PathBuf>, Failure> {
     let mut refused = Vec::new();
     for path in authorities {
-        let options = ClientOptions { authorities: Some(path.clone()), ..ClientOptions::default() };
+        let options = ClientOptions { ca_file: Some(path.clone()), ..ClientOptions::default() };
         match handshake(address, host, options).await {
             Ok(_) => return Ok(Some(path.clone())),
             Err(reason) => refused.push(reason),
@@ -69,10 +69,8 @@ async fn trusted(address: &str, host: &str, authorities: &[PathBuf]) -> Result<O
 
 async fn handshake(address: &str, host: &str, mut options: ClientOptions) -> Result<Stream<TcpStream>, Failure> {
     options.protocols = vec![HTTP_2, HTTP_1];
-    let ca = options
-        .authorities
-        .as_ref()
-        .map_or("the system's CAs".to_owned(), |path| format!("the CA in {}", path.display()));
+    let ca =
+        options.ca_file.as_ref().map_or("the system's CAs".to_owned(), |path| format!("the CA in {}", path.display()));
     let client = Client::new(&options)?;
     let connected = async {
         let plain = TcpStream::connect(address).await;

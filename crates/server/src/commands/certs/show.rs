@@ -96,7 +96,7 @@ fn address_of(inspections: &[&Inspection]) -> String {
     let node = inspections
         .iter()
         .find(|inspection| inspection.kind == Kind::Node)
-        .map(|inspection| &inspection.certificate.holder);
+        .map(|inspection| &inspection.certificate.subject);
     let hosts = node.into_iter().flat_map(|holder| holder.dns_names.iter().chain(&holder.addresses));
     let mut known =
         hosts.filter(|host| !matches!(host.as_str(), "localhost" | "127.0.0.1" | "::1") && !host.contains('*'));
@@ -136,7 +136,7 @@ fn what(kind: Kind) -> &'static str {
 fn text(shown: &Report, now: Duration) -> String {
     let mut text = String::new();
     for inspection in &shown.inspections {
-        let until = rfc3339(inspection.certificate.holder.not_after);
+        let until = rfc3339(inspection.certificate.subject.not_after);
         let _ = writeln!(text, "{}: {}, {}", inspection.at, inspection.name(), what(inspection.kind));
         let _ = writeln!(text, "  until      {until}, {} days", inspection.days_left(now));
         if !inspection.names().is_empty() {
@@ -164,7 +164,7 @@ fn text(shown: &Report, now: Duration) -> String {
 
 fn json(shown: &Report, now: Duration) -> Value {
     let certificates = shown.inspections.iter().map(|inspection| {
-        let holder = &inspection.certificate.holder;
+        let holder = &inspection.certificate.subject;
         json!({
             "at": inspection.at,
             "kind": format!("{:?}", inspection.kind).to_lowercase(),

@@ -50,7 +50,7 @@ fn what_is_made_fits_together() {
         let mode = std::fs::metadata(files::key(at, name)).expect(name).permissions().mode();
         assert_eq!(mode & 0o777, 0o600, "{name}");
     }
-    let node = &read_certificates(&files::certificate(at, files::NODE)).expect("it can be read")[0].holder;
+    let node = &read_certificates(&files::certificate(at, files::NODE)).expect("it can be read")[0].subject;
     assert!(node.is_of_node("a", "anywhere") && !node.is_of_node("b", "a.example"));
     assert_eq!(node.dns_names, ["localhost", "a.example"]);
     assert_eq!(node.addresses, ["127.0.0.1", "::1", "10.0.0.7", "fd00::1"]);
@@ -115,7 +115,7 @@ fn renewing_keeps_names_and_old_certificates_good() {
     type_in(at, "create-ca --renew").expect("renewed");
     assert_eq!(problems(at, files::NODE, issue::now()), Vec::<String>::new(), "the old CA is still trusted");
     type_in(at, "create-node a --renew").expect("renewed");
-    let node = &read_certificates(&files::certificate(at, files::NODE)).expect("it can be read")[0].holder;
+    let node = &read_certificates(&files::certificate(at, files::NODE)).expect("it can be read")[0].subject;
     assert_eq!(node.dns_names, ["localhost", "a.example"], "the names are those from before");
     assert_ne!(before, std::fs::read_to_string(files::certificate(at, files::NODE)).expect("is there"));
     let refused = type_in(at, "create-ca --retire-old").expect_err("a client hangs on it");
@@ -125,7 +125,7 @@ fn renewing_keeps_names_and_old_certificates_good() {
     type_in(at, "create-ca --retire-old").expect("retired");
     assert_eq!(problems(at, files::NODE, issue::now()), Vec::<String>::new());
     std::fs::write(files::certificate(at, "old"), client).expect("is written");
-    assert!(problems(at, "old", issue::now())[0].contains("was not signed by an authority"));
+    assert!(problems(at, "old", issue::now())[0].contains("was not signed by a CA"));
 }
 
 #[test]
@@ -144,7 +144,7 @@ fn what_is_wrong_is_shown() {
     assert!(of_node(now).contains("is not the key of"));
     std::fs::copy(files::certificate(at, files::CA), files::certificate(at, files::PEER_CA)).expect("is copied");
     assert!(problems(at, files::CLIENT_CA, now).join("\n").contains("could impersonate nodes"));
-    assert!(problems(at, files::PEER, now).join("\n").contains("was not signed by an authority"));
+    assert!(problems(at, files::PEER, now).join("\n").contains("was not signed by a CA"));
 }
 
 #[test]

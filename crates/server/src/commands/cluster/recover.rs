@@ -16,10 +16,10 @@ use mainstay_base::Timestamp;
 use mainstay_base::time::NANOS_PER_SECOND;
 use mainstay_calendar::rfc3339;
 use mainstay_consensus::read_part;
-use mainstay_node::{Remains, Survivor};
+use mainstay_node::{SurvivingReplicas, Survivor};
 use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime;
-use mainstay_shard::Mended;
+use mainstay_shard::Reconciliation;
 
 use crate::Failure;
 use crate::commands::backup::{describe, key_of};
@@ -69,7 +69,7 @@ pub fn run(flags: &Recover) -> Result<(), Failure> {
     }
     let survivors = held.iter().map(survivor).collect::<Result<Vec<_>, _>>()?;
     let shards = held.first().map_or(0, |held| held.identity.shards);
-    let mut remains = Remains::of(&survivors, shards).map_err(|reason| reason.to_string())?;
+    let mut remains = SurvivingReplicas::of(&survivors, shards).map_err(|reason| reason.to_string())?;
     let lost = lost(&remains, &held)?;
     check(&remains, &held, &lost)?;
     let end_ns = remains.replicas.iter().map(|replica| replica.end_ns).max().unwrap_or_default();
@@ -93,7 +93,7 @@ pub fn run(flags: &Recover) -> Result<(), Failure> {
     for held in &held {
         give_up(&held.path, backup)?;
     }
-    let written = remains.mend().map_err(|error| error.to_string()).and_then(|reconciled| {
+    let written = remains.reconcile().map_err(|error| error.to_string()).and_then(|reconciled| {
         let manifest = write(&remains, &held, end_ns, backup, key.as_ref())?;
         Ok((reconciled, manifest))
     });
@@ -186,7 +186,7 @@ fn survivor(held: &OfflineDirectory) -> Result<Survivor, Failure> {
 }
 
 /// The voters that are not among the survivors.
-fn lost(remains: &Remains, held: &[OfflineDirectory]) -> Result<Vec<LostNode>, Failure> {
+fn lost(remains: &SurvivingReplicas, held: &[OfflineDirectory]) -> Result<Vec<LostNode>, Failure> {
     let members = remains.members().map_err(|error| error.to_string())?.members;
     let mut voters: Vec<(u64, String)> = remains.replicas.iter().flat_map(|replica| replica.voters.clone()).collect();
     voters.sort();
@@ -202,7 +202,7 @@ fn lost(remains: &Remains, held: &[OfflineDirectory]) -> Result<Vec<LostNode>, F
 }
 
 /// Refuses if nothing is lost, or may come back.
-fn check(remains: &Remains, held: &[OfflineDirectory], lost: &[LostNode]) -> Result<(), Failure> {
+fn check(remains: &SurvivingReplicas, held: &[OfflineDirectory], lost: &[LostNode]) -> Result<(), Failure> {
     let ids: Vec<u64> = held.iter().map(|held| held.identity.node_id).collect();
     if remains.alive(&ids) == remains.groups.len() {
         return Err(format!("{} are a majority: start them, and the cluster goes on without a loss", title(held)));
@@ -233,14 +233,14 @@ fn answers(address: &str) -> bool {
 }
 
 fn write(
-    remains: &Remains,
+    remains: &SurvivingReplicas,
     held: &[OfflineDirectory],
     taken_ns: i64,
     backup: &Path,
     key: Option<&mainstay_backup::Key>,
 ) -> Result<Manifest, Failure> {
     let identity = held.first().map(|held| held.identity.clone()).unwrap_or_default();
-    let group = |(group, ended): (u32, &mainstay_shard::Ended)| BackupGroup { group, applied: ended.applied };
+    let group = |(group, ended): (u32, &mainstay_shard::RecoveredShard)| BackupGroup { group, applied: ended.applied };
     let point = BackupPoint {
         cluster_id: identity.cluster_id,
         level: remains.level,
@@ -264,8 +264,8 @@ fn write(
 }
 
 /// Describes what was reconciled, if anything.
-fn describe_reconciliation(reconciled: &Mended) -> String {
-    let Mended { started_again, orphans, missing, messages } = reconciled;
+fn describe_reconciliation(reconciled: &Reconciliation) -> String {
+    let Reconciliation { started_again, orphans, missing, messages } = reconciled;
     let mut text = String::new();
     let mut list = |ids: &[String], what: &str| {
         if !ids.is_empty() {
@@ -293,9 +293,9 @@ mod tests {
 
     #[test]
     fn what_did_not_fit_is_told() {
-        assert_eq!(describe_reconciliation(&Mended::default()), "");
+        assert_eq!(describe_reconciliation(&Reconciliation::default()), "");
         let orphans = (0..25).map(|number| format!("w-{number}")).collect();
-        let text = describe_reconciliation(&Mended { orphans, messages: 1, ..Mended::default() });
+        let text = describe_reconciliation(&Reconciliation { orphans, messages: 1, ..Reconciliation::default() });
         assert!(text.contains("25 workflows are children") && text.contains("w-19 and 5 more\n"), "{text}");
         assert!(text.contains("1 message between"), "{text}");
     }

@@ -5,7 +5,7 @@
 
 use clap::Args;
 use mainstay_api::record::RestoredRecord;
-use mainstay_backup::archive::Rival;
+use mainstay_backup::archive::ConflictingCluster;
 use mainstay_base::Timestamp;
 use mainstay_calendar::rfc3339;
 
@@ -33,8 +33,8 @@ impl SplitBrainFlags {
         }
         let archive = find(&restored.archive, Some(&restored.cluster_id), None).await.map_err(unusable)?;
         loop {
-            let conflicts = archive.rivals(own, restored.archive_end).await.map_err(unusable)?;
-            let unnamed: Vec<&Rival> =
+            let conflicts = archive.check_split_brain(own, restored.archive_end).await.map_err(unusable)?;
+            let unnamed: Vec<&ConflictingCluster> =
                 conflicts.known.iter().filter(|conflict| !self.beside.contains(&conflict.cluster)).collect();
             if !unnamed.is_empty() {
                 return Err(refusal(&unnamed));
@@ -53,8 +53,8 @@ fn unusable(reason: impl std::fmt::Display) -> Failure {
     )
 }
 
-fn refusal(conflicts: &[&Rival]) -> Failure {
-    let describe = |Rival { cluster, worked_ns }: &&Rival| match worked_ns {
+fn refusal(conflicts: &[&ConflictingCluster]) -> Failure {
+    let describe = |ConflictingCluster { cluster, worked_ns }: &&ConflictingCluster| match worked_ns {
         Some(nanos) => {
             let until = rfc3339(Timestamp::from_nanos(*nanos));
             format!("cluster {cluster} has worked on after this one was restored from it, until {until} at least")

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use mainstay_api::admin::{BackupPart, BackupPoint};
 use mainstay_api::record::BackupRecord;
-use mainstay_backup::archive::{Archive, Copy, CopyWriter, End, Packed};
+use mainstay_backup::archive::{Archive, Copy, CopyWriter, End, Upload};
 use mainstay_node::service::BackupParts;
 use mainstay_node_tokio::Node;
 use mainstay_runtime::Runtime;
@@ -81,7 +81,7 @@ impl FullCopy {
     }
 }
 
-async fn create(archive: &Archive, packed: &Packed) -> Result<(), Failure> {
+async fn create(archive: &Archive, packed: &Upload) -> Result<(), Failure> {
     let mut tries = 1;
     loop {
         match archive.create(packed).await {

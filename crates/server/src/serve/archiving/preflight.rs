@@ -37,7 +37,7 @@ pub async fn watch(node: Node) {
             None => None,
         };
         let pause = if found.is_some() { AGAIN_AFTER } else { TRY_EVERY };
-        node.note_archive_hindrance(found.map(|problem| problem.to_string()));
+        node.note_archive_preflight_error(found.map(|problem| problem.to_string()));
         let changed = async {
             while current() == record {
                 sleep(POLL_INTERVAL).await;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use mainstay_api::admin::BackupPoint;
 use mainstay_base::sync::lock;
-use mainstay_node_tokio::{Node, archive_moment};
+use mainstay_node_tokio::{Node, archive_restore_point};
 use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime;
 use tokio::sync::Notify;
@@ -47,7 +47,7 @@ fn no_restore_point(error: &impl Display) -> Failure {
 pub async fn first(node: &Node) -> Result<BackupPoint, Failure> {
     let mut tries = 1;
     loop {
-        match archive_moment(node.clone()).await {
+        match archive_restore_point(node.clone()).await {
             Err(error) if tries == TRIES => return Err(no_restore_point(&error)),
             // Another write barrier may have been in place.
             Err(_) => sleep(FIRST_AGAIN_AFTER * tries).await,
@@ -72,7 +72,7 @@ impl RestorePoints {
                 sleep(EVERY).await;
                 continue;
             }
-            match archive_moment(node.clone()).await {
+            match archive_restore_point(node.clone()).await {
                 Ok(point) => {
                     tracing::debug!(
                         component = "archive",

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use mainstay_base::Timestamp;
 use mainstay_calendar::rfc3339_millis;
-use mainstay_frontend::callers::Deed;
+use mainstay_frontend::auth::AuditEvent;
 use serde::Serialize;
 
 /// An owned copy of an audit event.
@@ -68,7 +68,7 @@ fn is_zero(number: &u64) -> bool {
 }
 
 impl Entry {
-    pub fn of(event: &Deed<'_>) -> Self {
+    pub fn of(event: &AuditEvent<'_>) -> Self {
         let (outcome, reason) = match (event.refusal, event.failure) {
             (Some(reason), _) => ("refused", reason),
             (None, Some(reason)) => ("failed", reason),

@@ -7,8 +7,8 @@ use super::*;
 
 const AT: Timestamp = Timestamp::from_nanos(1_800_000_000_007_000_000);
 
-fn event<'a>(kind: DeedKind, method: &'a str, refusal: Option<&'a str>) -> Deed<'a> {
-    Deed {
+fn event<'a>(kind: MethodKind, method: &'a str, refusal: Option<&'a str>) -> AuditEvent<'a> {
+    AuditEvent {
         at: AT,
         caller: None,
         address: Some(([10, 0, 0, 7], 1234).into()),
@@ -44,11 +44,14 @@ fn an_event_is_one_line() {
     let path = directory.path().join("audit.jsonl");
     let log = AuditLog::open(&path, AuditLevel::Changes, "a").expect("opens");
     let caller = Caller { key_id: "k1".into(), ..Caller::admin(CallerKind::Key, "ops \"1\"\n") };
-    let terminate = event(DeedKind::Change, "TerminateWorkflowExecution", None);
-    log.record(&Deed { caller: Some(&caller), workflow_id: "order-7", ..terminate });
-    log.record(&Deed { failure: Some("no such namespace"), ..event(DeedKind::Change, "DeleteNamespace", None) });
-    log.record(&event(DeedKind::Write, "StartWorkflowExecution", None));
-    log.record(&event(DeedKind::Read, "ListWorkflowExecutions", Some("no credentials")));
+    let terminate = event(MethodKind::Change, "TerminateWorkflowExecution", None);
+    log.record(&AuditEvent { caller: Some(&caller), workflow_id: "order-7", ..terminate });
+    log.record(&AuditEvent {
+        failure: Some("no such namespace"),
+        ..event(MethodKind::Change, "DeleteNamespace", None)
+    });
+    log.record(&event(MethodKind::Write, "StartWorkflowExecution", None));
+    log.record(&event(MethodKind::Read, "ListWorkflowExecutions", Some("no credentials")));
     drop(log);
     let text = fs::read_to_string(&path).expect("was written");
     let expected = [
@@ -62,7 +65,7 @@ fn an_event_is_one_line() {
 #[test]
 fn levels_take_more_and_more() {
     let takes = |level: AuditLevel| {
-        let kinds = [DeedKind::Change, DeedKind::Write, DeedKind::Work, DeedKind::Read];
+        let kinds = [MethodKind::Change, MethodKind::Write, MethodKind::Work, MethodKind::Read];
         kinds.map(|kind| level.takes(&event(kind, "", None)))
     };
     assert_eq!(takes(AuditLevel::Changes), [true, false, false, false]);
@@ -71,7 +74,7 @@ fn levels_take_more_and_more() {
 }
 
 fn refused(method: &str) -> Entry {
-    Entry::of(&event(DeedKind::Work, method, Some("expired")))
+    Entry::of(&event(MethodKind::Work, method, Some("expired")))
 }
 
 #[test]
@@ -91,7 +94,7 @@ fn refusals_that_repeat_are_counted() {
         assert!(repeats.take(refused(&n.to_string()), at(62)).is_some());
     }
     assert!(
-        repeats.take(Entry::of(&event(DeedKind::Change, "0", None)), at(62)).is_some(),
+        repeats.take(Entry::of(&event(MethodKind::Change, "0", None)), at(62)).is_some(),
         "allowed calls are never counted"
     );
 }
@@ -101,10 +104,10 @@ fn a_file_that_was_moved_is_left_alone() {
     let directory = tempfile::tempdir().expect("a directory");
     let (path, moved) = (directory.path().join("audit.jsonl"), directory.path().join("audit.jsonl.1"));
     let log = AuditLog::open(&path, AuditLevel::Changes, "").expect("opens");
-    log.record(&event(DeedKind::Change, "one", None));
+    log.record(&event(MethodKind::Change, "one", None));
     await_lines(&path, 1);
     fs::rename(&path, &moved).expect("moves");
-    log.record(&event(DeedKind::Change, "two", None));
+    log.record(&event(MethodKind::Change, "two", None));
     assert_eq!(await_lines(&path, 1)[0]["method"], "two");
     assert_eq!(lines(&moved).len(), 1);
 }
@@ -113,18 +116,18 @@ fn a_file_that_was_moved_is_left_alone() {
 fn a_full_disk_is_told_and_nothing_is_lost_that_has_room() {
     // Every write to this device fails as on a full disk.
     let log = AuditLog::open(Path::new("/dev/full"), AuditLevel::All, "").expect("opens");
-    assert_eq!(log.trouble(), None);
-    log.record(&event(DeedKind::Change, "one", None));
+    assert_eq!(log.write_error(), None);
+    log.record(&event(MethodKind::Change, "one", None));
     let begin = Instant::now();
-    while log.trouble().is_none() {
+    while log.write_error().is_none() {
         assert!(begin.elapsed() < Duration::from_secs(10), "nobody heard of it");
         thread::yield_now();
     }
-    assert!(log.trouble().is_some_and(|why| why.contains("/dev/full cannot be written: No space left")));
+    assert!(log.write_error().is_some_and(|why| why.contains("/dev/full cannot be written: No space left")));
     // However many come, nobody waits.
     let reason = "x".repeat(1_000);
     for _ in 0..20_000 {
-        log.record(&Deed { failure: Some(&reason), ..event(DeedKind::Change, "more", None) });
+        log.record(&AuditEvent { failure: Some(&reason), ..event(MethodKind::Change, "more", None) });
     }
     assert!(log.shared.lost.load(Ordering::Relaxed) > 0);
 }

@@ -1,6 +1,6 @@
 use std::fs;
 
-use mainstay_access::{ApiKey, Identify};
+use mainstay_access::{ApiKey, Authenticator};
 use mainstay_base::Certificate;
 
 use super::*;
@@ -63,7 +63,7 @@ fn flags_go_first_and_errors_say_where_they_are() {
     fs::write(&rules, text).expect("writes");
     let flags = AuthFlags { access_rules: Some(rules), ..AuthFlags::default() };
     let said = AuthFiles::open(&flags).err().expect("refused");
-    assert!(said.contains("rules.toml, line 4: permissions_regex: \"(\" is no regular expression"), "{said}");
+    assert!(said.contains("rules.toml, line 4: permissions_regex: \"(\" is not a regular expression"), "{said}");
     let (regex, audience) = (Some("(?P<namespace>a)(?P<role>b)".into()), Some("flag".into()));
     let flags = AuthFlags { jwt_permissions_regex: regex, jwt_audience: audience, ..flags };
     let (_, jwt) = flags.rules().expect("reads");

@@ -46,9 +46,9 @@ fn a_token_is_explained() {
         told,
         r#"The token of ada is valid until 2027-01-15T09:01:00Z, if its signature is.
 its permissions: billing:read
-the permission "cluster:read" is left out: write temporal-system for the cluster
+the permission "cluster:read" is ignored: write temporal-system for the cluster
 line 3, claim = "groups", has = "{ns}": gives ops:write, billing:read
-    {ns}:write would be cluster:write, which is no namespace but the whole cluster, and is left out
+    {ns}:write would be cluster:write, which means the whole cluster and not a namespace, so it is ignored
 line 7, common_name = "{ns}-worker": does not apply
 ada has billing:read, ops:write
 "#

@@ -1,0 +1,64 @@
+//! Pre-decode queue: starts and signals wait undecoded while the node is at its concurrency limit for their namespace.
+//!
+//! SDKs name the namespace in a header. Nothing relies on that: a call with a missing or wrong header still passes the
+//! node's limiter.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::Request;
+use mainstay_node::Service;
+use mainstay_node::service::PreDecodeWait;
+use tonic::body::Body;
+
+use crate::auth::named_namespace;
+use crate::deadline::Budget;
+use crate::framing::one_message;
+use crate::status::Answer;
+use crate::unpacking::with_first_piece;
+
+/// The kinds of new work that clients send in bulk.
+const METHODS: [&str; 3] = ["StartWorkflowExecution", "SignalWithStartWorkflowExecution", "SignalWorkflowExecution"];
+/// Larger messages queue at the limiter, which accounts for their bytes.
+const MESSAGE_MAX: usize = 4 << 10;
+/// The SDKs' deadline for a call including its retries. A call with a longer one is rejected after this time, and
+/// retried.
+const TIMEOUT_MAX: Duration = Duration::from_secs(10);
+
+/// A handle to the node that sheds new work before the caller's deadline. `None` for other methods and for calls
+/// without a deadline.
+pub(crate) fn with_deadline<S: Service>(service: &S, method: &str, Budget(timeout): Budget) -> Option<S> {
+    timeout.filter(|_| METHODS.contains(&method)).map(|timeout| service.with_deadline(timeout))
+}
+
+/// The call's place in the queue, if it has to wait.
+pub(crate) fn wait_of<'a>(
+    service: &'a impl Service,
+    method: &str,
+    request: &Request<Body>,
+    Budget(timeout): Budget,
+) -> Option<PreDecodeWait<'a>> {
+    if !METHODS.contains(&method) {
+        return None;
+    }
+    let namespace = service.namespace(named_namespace(request.headers()))?;
+    service.pre_decode_wait(namespace, timeout.map_or(TIMEOUT_MAX, |given| given.min(TIMEOUT_MAX)))
+}
+
+/// Returns the request once it is admitted.
+///
+/// The message is read off the connection first. Unread bytes would exhaust the HTTP/2 flow-control window and block
+/// the responses of workers on the same connection.
+pub(crate) async fn wait(turn: PreDecodeWait<'_>, request: Request<Body>) -> Answer<Request<Body>> {
+    let mut may_wait = false;
+    let keep = |piece: Bytes| {
+        may_wait = one_message(&piece).is_some_and(|(_, message)| message.len() <= MESSAGE_MAX);
+        // The piece is part of the connection's buffer, all of which it would keep.
+        if may_wait { Bytes::copy_from_slice(&piece) } else { piece }
+    };
+    let request = with_first_piece(request, keep).await;
+    if may_wait {
+        turn.await?;
+    }
+    Ok(request)
+}

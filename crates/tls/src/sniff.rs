@@ -1,0 +1,96 @@
+//! Protocol sniffing: the first bytes of a connection tell TLS from plaintext, and are replayed afterwards. A client
+//! with the wrong protocol gets an error in its own.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use mainstay_base::sync::lock;
+use mainstay_runtime::Replayed;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::time::timeout;
+
+/// The record type that starts a TLS connection. No other protocol of the server starts with this byte.
+pub(crate) const HANDSHAKE: u8 = 0x16;
+/// The response to plaintext HTTP/1 on a TLS port.
+const USE_HTTPS: &[u8] =
+    b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\ncontent-length: 48\r\nconnection: close\r\n\r\n\
+    This port speaks TLS. Use https:// in its place\n";
+/// The response to TLS on a plaintext port: the fatal alert `protocol_version`.
+const NO_TLS: &[u8] = &[0x15, 3, 1, 0, 2, 2, 70];
+/// Lingering close for a rejected client. Closing earlier could reset the connection before it reads the error.
+const LINGER: Duration = Duration::from_secs(1);
+/// At most one log line per address in this interval.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+/// Bound on the addresses tracked for that.
+const ADDRESSES_MAX: usize = 1_024;
+
+/// Reads the first bytes; they are empty if the peer closes first.
+pub(crate) async fn begin<T: AsyncRead + Unpin>(mut rest: T) -> io::Result<Replayed<T>> {
+    let mut first = vec![0; 16];
+    let read = rest.read(&mut first).await?;
+    first.truncate(read);
+    Ok(Replayed::new(first, rest))
+}
+
+/// Rejects a TLS client on a plaintext port.
+pub(crate) async fn refuse_tls<T: AsyncRead + AsyncWrite + Unpin>(stream: T, from: SocketAddr) -> io::Error {
+    let text = "speaks TLS, this port does not; SDKs turn TLS on when an API key is set";
+    log_throttled(from.ip(), text);
+    close_with(stream, NO_TLS).await;
+    io::Error::new(io::ErrorKind::InvalidData, text)
+}
+
+/// Rejects a plaintext client on a TLS port.
+pub(crate) async fn refuse_plain<T>(stream: Replayed<T>, from: Option<SocketAddr>) -> io::Error
+where
+    T: AsyncRead + AsyncWrite + Unpin,
+{
+    let first = stream.first();
+    let (text, response) = if first.starts_with(b"PRI") {
+        (
+            "speaks gRPC without TLS, but this port requires TLS; enable TLS in the client and give it the CA \
+             certificate to trust",
+            &b""[..],
+        )
+    } else if first.first().is_some_and(u8::is_ascii_uppercase) {
+        ("speaks HTTP without TLS, but this port requires TLS; use https://", USE_HTTPS)
+    } else {
+        (
+            "speaks without TLS, but this port requires TLS; a node needs --certs-dir for it, or \
+             --peer-tls=optional here",
+            &b""[..],
+        )
+    };
+    if let Some(from) = from {
+        log_throttled(from.ip(), text);
+    }
+    close_with(stream, response).await;
+    io::Error::new(io::ErrorKind::InvalidData, text)
+}
+
+async fn close_with<T: AsyncRead + AsyncWrite + Unpin>(mut stream: T, response: &[u8]) {
+    let linger = async {
+        stream.write_all(response).await?;
+        stream.shutdown().await?;
+        let mut rest = [0; 1024];
+        while stream.read(&mut rest).await? > 0 {}
+        io::Result::Ok(())
+    };
+    let _gone = timeout(LINGER, linger).await;
+}
+
+/// Logs a connection problem, at most once a minute per address.
+pub(crate) fn log_throttled(from: IpAddr, text: &str) {
+    static LOGGED: Mutex<Vec<(IpAddr, Instant)>> = Mutex::new(Vec::new());
+    {
+        let mut logged = lock(&LOGGED);
+        logged.retain(|(_, at)| at.elapsed() < LOG_INTERVAL);
+        if logged.len() >= ADDRESSES_MAX || logged.iter().any(|(address, _)| *address == from) {
+            return;
+        }
+        logged.push((from, Instant::now()));
+    }
+    tracing::warn!(component = "network", "{from} {text}");
+}
