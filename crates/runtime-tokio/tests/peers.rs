@@ -44,14 +44,14 @@ async fn greet(address: SocketAddr) -> Option<bool> {
 #[test]
 fn a_cluster_goes_from_plain_to_encrypted_without_a_stop() {
     let folder = tempfile::tempdir().expect("a folder");
-    let nodes = made::authority(folder.path(), "ca");
-    let authority = folder.path().join("ca.crt");
+    let nodes = made::new_ca(folder.path(), "ca");
+    let ca_file = folder.path().join("ca.crt");
     let pair = made::pair(folder.path(), "a", "a.example", &nodes);
     let files =
-        ServerFiles { pair: pair.clone(), clients: ClientCertificates::Nodes(authority.clone()), protocols: vec![] };
+        ServerFiles { pair: pair.clone(), clients: ClientCertificates::Nodes(ca_file.clone()), protocols: vec![] };
     let server = Server::open(files).expect("opens");
     let options = ClientOptions {
-        ca_file: Some(authority),
+        ca_file: Some(ca_file),
         pair: Some(pair),
         verify: Verify::ChainOnly,
         ..ClientOptions::default()

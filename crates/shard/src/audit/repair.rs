@@ -286,6 +286,10 @@ mod tests {
             self.0.view()
         }
 
+        fn usage(&self) -> Result<mainstay_storage::Usage, StorageError> {
+            self.0.usage()
+        }
+
         fn export(&self) -> Result<Box<dyn StateView>, StorageError> {
             self.0.export()
         }
