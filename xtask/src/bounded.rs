@@ -1,16 +1,15 @@
 //! Child processes that may not run for ever.
 
-use std::fs::File;
-use std::io::{Read, Seek, Write, stdout};
+use std::io::{Read, Write, stdout};
 use std::process::{Child, ChildStdout, Command, ExitStatus, Stdio};
 use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::Failure;
+use crate::{Failure, processes};
 
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
-/// How long a child may take to clean up, as to stop a server that it started.
+/// How long output may still come after a child has ended.
 const GRACE: Duration = Duration::from_secs(15);
 
 /// Repeats a question until it has an answer, at most for `within`.
@@ -49,55 +48,6 @@ pub fn run_and_read(command: &mut Command, within: Duration, mut read: impl FnMu
     ended
 }
 
-/// A command that runs while others do, and has only the processor time that they leave. What it says is printed when it is waited for.
-pub struct Beside {
-    line: String,
-    began: Instant,
-    child: Child,
-    output: File,
-}
-
-impl Beside {
-    pub fn start(command: &mut Command) -> Result<Self, Failure> {
-        let line = in_words(command);
-        let kept = |error| format!("{line}: nothing can keep what it says: {error}");
-        let output = unnamed_file().map_err(kept)?;
-        command.stdout(output.try_clone().map_err(kept)?).stderr(output.try_clone().map_err(kept)?);
-        let (began, child) = spawn(command, &line)?;
-        // Whatever it starts takes this over. Without it, the others would only be slower.
-        let lowered = ["-n", "19", "-p", &child.id().to_string()];
-        let _ = Command::new("renice").args(lowered).stdout(Stdio::null()).stderr(Stdio::null()).status();
-        Ok(Self { line, began, child, output })
-    }
-
-    /// As [`run_and_read`]. The time before this call does not count: others had the processors then.
-    pub fn finish(mut self, within: Duration, read: impl FnMut(&str)) -> Result<(), Failure> {
-        let ended = wait_for(&mut self.child, &self.line, self.began, within);
-        let mut said = Vec::new();
-        self.output.rewind().and_then(|()| self.output.read_to_end(&mut said)).map_err(|error| error.to_string())?;
-        let said = String::from_utf8_lossy(&said);
-        print!("{said}");
-        said.lines().for_each(read);
-        ended
-    }
-}
-
-impl Drop for Beside {
-    fn drop(&mut self) {
-        if matches!(self.child.try_wait(), Ok(None)) {
-            end(&mut self.child, "INT", GRACE);
-        }
-    }
-}
-
-/// A file that is gone when nobody has it open.
-fn unnamed_file() -> std::io::Result<File> {
-    let path = std::env::temp_dir().join(format!("xtask-{}", std::process::id()));
-    let file = File::options().read(true).append(true).create_new(true).open(&path)?;
-    std::fs::remove_file(path)?;
-    Ok(file)
-}
-
 /// Prints at once, so that dots of progress are seen as they come, and tells whole lines.
 fn copy(mut output: ChildStdout, tell: &mpsc::Sender<String>) {
     let (mut chunk, mut line) = ([0; 4096], Vec::new());
@@ -134,7 +84,7 @@ fn wait_for(child: &mut Child, line: &str, began: Instant, within: Duration) -> 
         }
         Some(status) => Err(format!("{line} failed ({status})")),
         None => {
-            end(child, "INT", GRACE);
+            processes::interrupt(child);
             Err(format!("{line} took longer than {within:?} and was ended"))
         }
     }
@@ -162,19 +112,6 @@ mod tests {
         assert!(sentence.contains("took longer") && began.elapsed() < Duration::from_secs(30), "{sentence}");
         assert!(run(&mut Command::new("true"), Duration::from_secs(10)).is_ok());
         assert!(run(&mut Command::new("false"), Duration::from_secs(10)).is_err());
-    }
-
-    #[test]
-    fn what_runs_beside_others_is_heard_at_the_end() {
-        let mut lines = Vec::new();
-        let mut command = Command::new("sh");
-        let beside = Beside::start(command.args(["-c", "echo one; echo two >&2; exit 3"])).expect("starts");
-        let ended = beside.finish(Duration::from_secs(10), |line| lines.push(line.to_owned()));
-        assert_eq!(lines, ["one", "two"]);
-        assert!(ended.is_err_and(|sentence| sentence.contains("failed")));
-        let began = Instant::now();
-        drop(Beside::start(Command::new("sleep").arg("60")).expect("starts"));
-        assert!(began.elapsed() < Duration::from_secs(30), "it is ended if nobody waits for it");
     }
 
     #[test]

@@ -7,14 +7,17 @@ mod checkout;
 mod compare;
 mod demo;
 mod dist;
+mod gate;
 mod guided;
 mod libfuzzer;
 mod lint;
+mod processes;
 mod progress;
 mod released;
 mod report;
 mod restart;
 mod rocksdb;
+mod scheduler;
 mod server;
 mod setup;
 mod sim;
@@ -32,7 +35,8 @@ type Failure = String;
 
 const USAGE: &str = "usage: cargo xtask demo | test | lint | ci | fix | tidy | bench | compare | guided | dist | released | sim | fuzz | cargo
   demo   build a server, run one workflow on it, show its history
-  test   install what is missing, then run every test, or the suites named behind it; --sdk runs instead the programs of all SDKs:
+  test   install what is missing, then run every suite, or those named behind it, side by side; XTASK_JOBS says how many at once.
+         --binary FILE runs only those that test a built server, against that one; --sdk runs instead the programs of all SDKs:
          Python, Go, TypeScript, Java, and the examples; --long what takes an hour: a cluster under every fault, 100 failovers
   lint   format and linters: Rust as a whole, other languages' new files
   ci     the read-only gate: lint, documentation, tests, 300 simulated clusters; --long fuzzes a minute for each target
@@ -55,6 +59,7 @@ fn main() -> ExitCode {
         "bench" => setup::prepare().and_then(|()| demo::bench()),
         "compare" => setup::prepare().and_then(|()| compare::compare(rest)),
         "test" => setup::prepare().and_then(|()| test(rest)),
+        gate::CHILD_TASK => gate::run_as_child(rest),
         "lint" => setup::prepare().and_then(|()| lint()),
         "ci" => setup::prepare().and_then(|()| ci(rest)),
         "fix" => fix(),
@@ -85,8 +90,8 @@ fn test(words: &[String]) -> Result<(), Failure> {
     let mut report = Report::begin();
     match words.first().map(String::as_str) {
         Some("--long") => return suites::long(),
-        Some("--sdk") => suites::sdk(&mut report),
-        _ => suites::test(words, &mut report)?,
+        Some("--sdk") => suites::sdk(&mut report)?,
+        _ => gate::test(words, &mut report)?,
     }
     report.close()
 }
@@ -98,15 +103,19 @@ fn lint() -> Result<(), Failure> {
 }
 
 fn fuzz(arguments: &[String]) -> Result<(), Failure> {
-    cargo(&["build", "--package", "mainstay-fuzz"])?;
+    build_fuzzer()?;
     run(Command::new(server_binary(false).with_file_name("mainstay-fuzz")).args(arguments))
+}
+
+fn build_fuzzer() -> Result<(), Failure> {
+    cargo(&["build", "--package", "mainstay-fuzz"])
 }
 
 fn ci(words: &[String]) -> Result<(), Failure> {
     let mut report = Report::begin();
     lint::check(&mut report);
     report.run("documentation", |_| Ok(docs()));
-    suites::test(&[], &mut report)?;
+    gate::test(&[], &mut report)?;
     if words.iter().any(|word| word == "--long") {
         report.run("fuzz, a minute a target", |_| Ok(fuzz(&["--seconds".into(), "60".into()])));
     }

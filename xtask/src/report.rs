@@ -5,10 +5,12 @@ use std::path::PathBuf;
 use std::time::Instant;
 use std::{env, fs};
 
-use crate::Failure;
+use crate::{Failure, processes};
 
 /// Names a file that keeps the rows, so that the last of several tasks shows the table of all.
 const KEPT_IN: &str = "XTASK_REPORT";
+/// Begins the line of that file with the seconds that the tasks took.
+const ELAPSED: &str = "elapsed\t";
 
 /// What a suite counted, read off what it prints.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -127,36 +129,28 @@ struct Row {
     /// The suite as a whole: a tool that it needs is missing.
     is_missing: bool,
     seconds: u64,
+    cpu_seconds: Option<u64>,
 }
 
-#[derive(Default)]
-pub struct Report {
-    rows: Vec<Row>,
-    failures: Vec<Failure>,
+/// A suite's row, and why it failed if it did.
+#[derive(Debug, PartialEq, Eq)]
+pub struct SuiteResult {
+    row: Row,
+    failure: Option<Failure>,
 }
 
-impl Report {
-    /// One of several tasks goes on with the rows of those before it.
-    pub fn begin() -> Self {
-        let kept = kept_in().and_then(|path| fs::read_to_string(path).ok()).unwrap_or_default();
-        Self { rows: kept.lines().filter_map(Row::parse).collect(), failures: Vec::new() }
-    }
-
-    /// Whether other tasks follow, as in continuous integration.
-    pub fn goes_on() -> bool {
-        kept_in().is_some()
-    }
-
-    /// Notes how a suite ends. One that counts nothing is a check, and counts as one test.
-    pub fn run(&mut self, suite: &str, work: impl FnOnce(&mut Counts) -> Outcome) {
+impl SuiteResult {
+    /// Runs a suite. One that counts nothing is a check, and counts as one test.
+    pub fn measure(suite: &str, work: impl FnOnce(&mut Counts) -> Outcome) -> Self {
         eprintln!("\nxtask: ── {suite} ──");
-        let (began, mut counts, mut is_missing) = (Instant::now(), Counts::default(), false);
+        let (began, cpu_before) = (Instant::now(), processes::cpu_seconds());
+        let (mut counts, mut is_missing, mut failure) = (Counts::default(), false, None);
         match work(&mut counts) {
             Ok(Ok(())) if counts == Counts::default() => counts.passed = 1,
             Ok(Ok(())) => {}
             Ok(Err(sentence)) => {
                 eprintln!("xtask: {suite}: {sentence}");
-                self.failures.push(format!("{suite}: {sentence}"));
+                failure = Some(format!("{suite}: {sentence}"));
                 // It may have ended without a word, or after all tests had passed.
                 counts.failed = counts.failed.max(1);
             }
@@ -167,20 +161,83 @@ impl Report {
                 counts.remarks = vec![Remark::Skipped(reason)];
             }
         }
-        self.rows.push(Row { suite: suite.to_owned(), counts, is_missing, seconds: began.elapsed().as_secs() });
+        let seconds = began.elapsed().as_secs();
+        let cpu_seconds = processes::cpu_seconds().zip(cpu_before).map(|(now, before)| now.saturating_sub(before));
+        Self { row: Row { suite: suite.to_owned(), counts, is_missing, seconds, cpu_seconds }, failure }
+    }
+
+    /// One line, for another process.
+    pub fn line(&self) -> String {
+        format!("{}\t{}", self.failure.as_deref().unwrap_or_default().replace(['\t', '\n'], " "), self.row.line())
+    }
+
+    pub fn parse(line: &str) -> Option<Self> {
+        let (failure, row) = line.split_once('\t')?;
+        Some(Self { row: Row::parse(row)?, failure: (!failure.is_empty()).then(|| failure.to_owned()) })
+    }
+}
+
+pub struct Report {
+    rows: Vec<Row>,
+    failures: Vec<Failure>,
+    began: Instant,
+    /// What the tasks before this one took.
+    earlier_seconds: u64,
+}
+
+impl Default for Report {
+    fn default() -> Self {
+        Self { rows: Vec::new(), failures: Vec::new(), began: Instant::now(), earlier_seconds: 0 }
+    }
+}
+
+impl Report {
+    /// One of several tasks goes on with the rows of those before it.
+    pub fn begin() -> Self {
+        Self::resume(&kept_in().and_then(|path| fs::read_to_string(path).ok()).unwrap_or_default())
+    }
+
+    fn resume(kept: &str) -> Self {
+        let earlier_seconds = kept.lines().find_map(|line| line.strip_prefix(ELAPSED)?.parse().ok()).unwrap_or(0);
+        Self { rows: kept.lines().filter_map(Row::parse).collect(), earlier_seconds, ..Self::default() }
+    }
+
+    /// The opposite of [`Self::resume`].
+    fn kept(&self) -> String {
+        format!("{ELAPSED}{}\n{}", self.seconds(), self.rows.iter().map(Row::line).collect::<String>())
+    }
+
+    /// Less than the sum of the rows, since suites run side by side.
+    fn seconds(&self) -> u64 {
+        self.earlier_seconds + self.began.elapsed().as_secs()
+    }
+
+    /// Whether other tasks follow, as in continuous integration.
+    pub fn goes_on() -> bool {
+        kept_in().is_some()
+    }
+
+    /// Runs a suite, and notes how it ends.
+    pub fn run(&mut self, suite: &str, work: impl FnOnce(&mut Counts) -> Outcome) {
+        self.add(SuiteResult::measure(suite, work));
+    }
+
+    pub fn add(&mut self, SuiteResult { row, failure }: SuiteResult) {
+        self.rows.push(row);
+        self.failures.extend(failure);
     }
 
     /// Prints the table. In continuous integration a suite that lacks a tool is a failure: nobody would notice otherwise.
     pub fn close(self) -> Result<(), Failure> {
         if let Some(path) = kept_in() {
-            let rows: String = self.rows.iter().map(Row::line).collect();
-            fs::write(&path, rows).map_err(|error| format!("{}: {error}", path.display()))?;
+            fs::write(&path, self.kept()).map_err(|error| format!("{}: {error}", path.display()))?;
         }
         println!("\n{}", self.table());
         self.verdict(env::var("CI").is_ok_and(|value| !value.is_empty() && value != "false"))
     }
 
-    fn verdict(mut self, is_strict: bool) -> Result<(), Failure> {
+    /// A failure that names the suites that failed, if any did.
+    pub fn verdict(mut self, is_strict: bool) -> Result<(), Failure> {
         if is_strict {
             for row in self.rows.iter().filter(|row| row.is_missing) {
                 let reasons =
@@ -193,10 +250,11 @@ impl Report {
 
     fn table(&self) -> String {
         let widest = self.rows.iter().map(|row| row.suite.len()).max().unwrap_or_default().max(5);
-        let mut text = format!("{:widest$}  passed  failed  skipped  seconds\n", "suite");
-        for Row { suite, counts, seconds, .. } in &self.rows {
+        let mut text = format!("{:widest$}  passed  failed  skipped  seconds  CPU seconds\n", "suite");
+        for Row { suite, counts, seconds, cpu_seconds, .. } in &self.rows {
             let Counts { passed, failed, skipped, .. } = counts;
-            let _ = writeln!(text, "{suite:widest$}  {passed:6}  {failed:6}  {skipped:7}  {seconds:7}");
+            let cpu = cpu_seconds.map_or("-".into(), |cpu| cpu.to_string());
+            let _ = writeln!(text, "{suite:widest$}  {passed:6}  {failed:6}  {skipped:7}  {seconds:7}  {cpu:>11}");
         }
         for Row { suite, counts, .. } in &self.rows {
             for (ended, what) in counts.remarks.iter().map(Remark::parts) {
@@ -204,9 +262,11 @@ impl Report {
             }
         }
         let sum = |of: fn(&Counts) -> u64| self.rows.iter().map(|row| of(&row.counts)).sum::<u64>();
-        let seconds: u64 = self.rows.iter().map(|row| row.seconds).sum();
+        let minutes = |seconds: u64| format!("{} min {:02} s", seconds / 60, seconds % 60);
+        let cpu: Option<u64> = self.rows.iter().map(|row| row.cpu_seconds).sum();
+        let cpu = cpu.map(|cpu| format!(", with {} of CPU time", minutes(cpu))).unwrap_or_default();
         let (passed, failed, skipped) = (sum(|c| c.passed), sum(|c| c.failed), sum(|c| c.skipped));
-        let _ = writeln!(text, "in {} min {:02} s", seconds / 60, seconds % 60);
+        let _ = writeln!(text, "in {}{cpu}", minutes(self.seconds()));
         let _ = write!(text, "{passed} passed, {failed} failed, {skipped} skipped");
         text
     }
@@ -216,7 +276,9 @@ impl Row {
     /// One line; tabs and line ends of remarks become spaces.
     fn line(&self) -> String {
         let Counts { passed, failed, skipped, remarks } = &self.counts;
-        let head = format!("{}\t{passed}\t{failed}\t{skipped}\t{}\t{}", self.suite, self.seconds, self.is_missing);
+        let Self { suite, seconds, is_missing, .. } = self;
+        let cpu = self.cpu_seconds.map(|cpu| cpu.to_string()).unwrap_or_default();
+        let head = format!("{suite}\t{passed}\t{failed}\t{skipped}\t{seconds}\t{cpu}\t{is_missing}");
         let remarks = remarks.iter().map(Remark::parts);
         let remarks = remarks.map(|(ended, text)| format!("\t{ended}: {}", text.replace(['\t', '\n'], " ")));
         format!("{head}{}\n", remarks.collect::<String>())
@@ -227,11 +289,12 @@ impl Row {
         let suite = parts.next()?.to_owned();
         let mut number = || parts.next()?.parse::<u64>().ok();
         let (passed, failed, skipped, seconds) = (number()?, number()?, number()?, number()?);
+        let cpu_seconds = number();
         let is_missing = parts.next()? == "true";
         let remarks =
             parts.filter_map(|part| part.split_once(": ")).filter_map(|(ended, text)| Remark::of(ended, text));
         let remarks = remarks.collect();
-        Some(Self { suite, counts: Counts { passed, failed, skipped, remarks }, is_missing, seconds })
+        Some(Self { suite, counts: Counts { passed, failed, skipped, remarks }, is_missing, seconds, cpu_seconds })
     }
 }
 
@@ -309,10 +372,26 @@ mod tests {
     }
 
     #[test]
+    fn a_result_survives_between_processes() {
+        for ended in [Ok(()), Err("it failed".to_owned())] {
+            let result = SuiteResult::measure("go", |_| Ok(ended));
+            assert_eq!(SuiteResult::parse(result.line().trim_end()), Some(result));
+        }
+    }
+
+    #[test]
+    fn the_total_is_the_time_that_passed_in_all_tasks() {
+        let row = "python\t3\t0\t0\t5000\t70\tfalse\n";
+        let first = Report::resume(&format!("{ELAPSED}6000\n{row}{row}"));
+        let table = Report::resume(&first.kept()).table();
+        assert!(table.contains("\nin 100 min ") && table.contains("with 2 min 20 s of CPU time\n6 passed"), "{table}");
+    }
+
+    #[test]
     fn rows_survive_between_tasks() {
         let remarks = vec![Remark::Skipped("no\ttool".into()), Remark::Failed("TestA: (0.1s)".into())];
         let counts = Counts { passed: 3, failed: 1, skipped: 1, remarks };
-        let row = Row { suite: "go".into(), counts, is_missing: true, seconds: 7 };
+        let row = Row { suite: "go".into(), counts, is_missing: true, seconds: 7, cpu_seconds: None };
         let read = Row::parse(row.line().trim_end()).expect("a row");
         assert_eq!((read.suite.as_str(), read.seconds, read.is_missing), ("go", 7, true));
         assert_eq!(read.counts.remarks, [Remark::Skipped("no tool".into()), Remark::Failed("TestA: (0.1s)".into())]);

@@ -1,14 +1,16 @@
-//! What `cargo xtask test` runs, one after the other, and what takes longer. Suites against a built server start their own, and
-//! each is bounded in time.
+//! The suites of `cargo xtask test`, and what takes longer. Suites against a built server start their own, and each is
+//! bounded in time.
 
-use std::path::{Path, PathBuf};
+use std::fs::{self, File};
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::bounded::{Beside, run, run_and_read};
+use crate::bounded::{run, run_and_read};
 use crate::cargo::{build_server, command as cargo};
 use crate::report::{Counts, Missing, Outcome, Report};
-use crate::{Failure, demo, fuzz, libfuzzer, lint, released, setup, sim, tidy};
+use crate::scheduler::Priority;
+use crate::{Failure, build_fuzzer, demo, fuzz, libfuzzer, lint, released, setup, sim};
 
 /// Twice what the longest one takes on a slow machine whose compilers are at work.
 const WITHIN: Duration = Duration::from_secs(1_200);
@@ -17,97 +19,137 @@ const CONFORMANCE_WITHIN: Duration = Duration::from_secs(1_800);
 /// Most of it is the compiler, on a machine that has built nothing yet.
 const RUST_WITHIN: Duration = Duration::from_secs(3_600);
 const LONG_WITHIN: Duration = Duration::from_secs(3_600);
+/// For what has only the CPU time that all other suites leave.
+const LOW_PRIORITY_WITHIN: Duration = Duration::from_secs(7_200);
 
-/// Its name, and what runs it.
-type Suite = (&'static str, fn(&mut Counts) -> Outcome);
+/// What must be there before a suite starts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Needs {
+    Nothing,
+    /// The workspace's build directory, which cargo locks: the server is built first.
+    BuildDirectory,
+    /// A built server, and nothing else of this checkout's Rust.
+    Server,
+}
 
-/// Types the lines of the examples' README; `-k` chooses languages.
-const EXAMPLES: [&str; 6] = ["python", "-m", "pytest", "-q", "-rfEs", "tests/examples"];
+#[derive(Clone, Copy)]
+enum Work {
+    Alone(fn(&mut Counts) -> Outcome),
+    Against(fn(&Path, &mut Counts) -> Outcome),
+}
 
-/// In the order in which they run: those that wait for something most of the time come first, and leave the processors to the compilers of the others.
-const SUITES: [Suite; 18] = [
-    ("tidy", |_| Ok(tidy::check())),
-    ("server", |_| Ok(build_server(false).map(drop))),
-    (FIRST_THAT_WAITS, |counts| in_venv(&["python", "-m", "pytest", "-q", "-rfEs", "tests/python"], WITHIN, counts)),
-    ("conformance", |counts| in_venv(&["python", "tests/conformance/run.py"], CONFORMANCE_WITHIN, counts)),
-    ("conformance of a cluster", |counts| {
-        let areas = ["signal", "query", "close", "update", "reset"];
-        in_venv(&[&["python", "tests/conformance/run.py", "--cluster"], &areas[..]].concat(), WITHIN, counts)
+pub struct Suite {
+    pub name: &'static str,
+    pub priority: Priority,
+    pub needs: Needs,
+    /// Suites that end before this one starts, if they run at all.
+    pub after: &'static [&'static str],
+    /// If it only compiles ahead: the suites that it does so for.
+    pub prepares: &'static [&'static str],
+    work: Work,
+}
+
+impl Suite {
+    const fn of_server(name: &'static str, work: fn(&Path, &mut Counts) -> Outcome) -> Self {
+        Self {
+            name,
+            priority: Priority::Normal,
+            needs: Needs::Server,
+            after: &[],
+            prepares: &[],
+            work: Work::Against(work),
+        }
+    }
+
+    const fn of_workspace(name: &'static str, work: fn(&mut Counts) -> Outcome) -> Self {
+        let needs = Needs::BuildDirectory;
+        Self { name, priority: Priority::Normal, needs, after: &[], prepares: &[], work: Work::Alone(work) }
+    }
+
+    const fn after(self, after: &'static [&'static str]) -> Self {
+        Self { after, ..self }
+    }
+
+    const fn prepares(self, prepares: &'static [&'static str]) -> Self {
+        Self { prepares, priority: Priority::Low, ..self }
+    }
+
+    pub fn run(&self, server: Option<&Path>, counts: &mut Counts) -> Outcome {
+        match (self.work, server) {
+            (Work::Alone(work), _) => work(counts),
+            (Work::Against(work), Some(server)) => work(server, counts),
+            (Work::Against(_), None) => Ok(Err("it needs a built server".into())),
+        }
+    }
+}
+
+/// In the order in which they start when there is room: the longest first, counting those that wait for it.
+///
+/// Those of the workspace follow each other. Cargo does one thing at a time in a build directory, and a compiler of low
+/// priority that held its lock would make a suite wait in the place of one that could run.
+pub const SUITES: [Suite; 20] = [
+    Suite { priority: Priority::Low, needs: Needs::Nothing, ..Suite::of_workspace("simulator", simulator) },
+    Suite::of_workspace("compile rust", compile_rust).prepares(&["rust"]),
+    Suite::of_workspace("compile tools", compile_tools).prepares(&["fuzz", "bench"]).after(&["compile rust"]),
+    Suite::of_workspace("compile released", compile_released).prepares(&["released"]),
+    Suite::of_workspace("rust", rust).after(&["compile rust", "compile tools"]),
+    Suite::of_workspace("fuzz", |_| Ok(fuzz(&["--seconds".into(), "3".into()]))).after(&["compile tools", "rust"]),
+    Suite::of_workspace("bench", |_| Ok(demo::bench_smoke())).after(&["compile tools", "rust", "fuzz"]),
+    // For `cargo xtask lint`, if that follows: clippy does not look again at what it has seen.
+    Suite { priority: Priority::Optional, ..Suite::of_workspace("clippy", clippy).after(&["bench"]) },
+    Suite::of_server("cluster", |server, counts| pytest(server, &["tests/python/cluster", "-n", "2"], counts)),
+    Suite::of_server("python", python),
+    Suite::of_server("conformance", |server, counts| {
+        against(server, &mut in_venv(&["python", "tests/conformance/run.py"]), CONFORMANCE_WITHIN, counts)
     }),
-    ("go", go),
-    ("typescript", typescript_sample),
-    ("examples", |counts| in_venv(&[&EXAMPLES[..], &["-k", "python or every"]].concat(), WITHIN, counts)),
-    ("security", |counts| in_venv(&["python", "-m", "pytest", "-q", "-rfEs", "tests/security"], WITHIN, counts)),
-    ("kill", |counts| in_venv(&["python", "-m", "pytest", "-q", "-rfEs", "tests/python/kill"], WITHIN, counts)),
-    ("cluster", |counts| in_venv(&["python", "-m", "pytest", "-q", "-rfEs", "tests/python/cluster"], WITHIN, counts)),
-    ("packages", |counts| {
-        setup::prepare_other_systems();
-        in_venv(&["python", "-m", "pytest", "-q", "-rfEs", "tests/packages"], WITHIN, counts)
+    Suite::of_server("browser", browser),
+    Suite::of_server("typescript", typescript_sample),
+    // It uses the SDK that `typescript` installs, and compiles into the same folder.
+    Suite::of_server("security", |server, counts| pytest(server, &["tests/security"], counts)).after(&["typescript"]),
+    Suite::of_server("packages", |server, counts| {
+        with_apt_lock(setup::prepare_other_systems);
+        pytest(server, &["tests/packages"], counts)
     }),
-    ("browser", browser),
-    (RELEASED, with_releases),
-    (RUST, |counts| {
-        Ok(run_and_read(&mut cargo(&["test", "--workspace", "--no-fail-fast"]), RUST_WITHIN, |line| counts.read(line)))
+    Suite::of_server("released", with_releases).after(&["compile released"]),
+    Suite::of_server("go", go),
+    Suite::of_server("kill", |server, counts| pytest(server, &["tests/python/kill"], counts)),
+    Suite::of_server("conformance of a cluster", |server, counts| {
+        let mut command = in_venv(&["python", "tests/conformance/run.py", "--cluster"]);
+        against(server, command.args(["signal", "query", "close", "update", "reset"]), WITHIN, counts)
     }),
-    ("fuzz", |_| Ok(fuzz(&["--seconds".into(), "3".into()]))),
-    ("bench", |_| Ok(demo::bench_smoke())),
-    (SIMULATOR, |counts| Ok(run_and_read(&mut simulator(), RUST_WITHIN, |line| counts.read(line)))),
+    // It types the lines of the examples' README; `-k` chooses languages.
+    Suite::of_server("examples", |server, counts| pytest(server, &["tests/examples", "-k", "python or every"], counts)),
 ];
 
+const PYTEST: [&str; 5] = ["python", "-m", "pytest", "-q", "-rfEs"];
 const WITH_RELEASED_SERVER: [&str; 2] =
     ["tests/released/test_there_and_back.py", "tests/released/test_deep_entries.py"];
 
-const FIRST_THAT_WAITS: &str = "python";
-/// Also the task that builds what the suite needs.
-const RELEASED: &str = "released";
-const RUST: &str = "rust";
-const SIMULATOR: &str = "simulator";
-
-/// Runs the suites of these names, or all, and notes them.
-pub fn test(chosen: &[String], report: &mut Report) -> Result<(), Failure> {
-    let names: Vec<&str> = SUITES.iter().map(|(name, _)| *name).collect();
-    if let Some(unknown) = chosen.iter().find(|name| !names.contains(&name.as_str())) {
-        return Err(format!("there is no suite `{unknown}`; there are: {}", names.join(", ")));
-    }
-    let is_chosen = |name: &str| chosen.is_empty() || chosen.iter().any(|chosen| chosen == name);
-    let (mut beside, mut for_later) = (None, Vec::new());
-    for (name, work) in SUITES.iter().filter(|(name, _)| is_chosen(name)) {
-        if *name == FIRST_THAT_WAITS {
-            for_later = compile_for_later(is_chosen);
-            // It does nothing but compute. Its seconds in the table are those that were left when all others had ended.
-            beside = is_chosen(SIMULATOR).then(|| Beside::start(&mut simulator()));
-        }
-        match beside.take_if(|_| *name == SIMULATOR) {
-            Some(begun) => report
-                .run(name, |counts| Ok(begun.and_then(|begun| begun.finish(RUST_WITHIN, |line| counts.read(line))))),
-            None => report.run(name, work),
-        }
-    }
-    // What is not done by now is left to those who need it.
-    drop(for_later);
-    Ok(())
-}
-
-/// Has compilers work while suites wait, which is half of the time that a new machine needs. What they have done is in the build cache when its turn
-/// comes. What fails is done again then, and says why.
-fn compile_for_later(is_chosen: impl Fn(&str) -> bool) -> Vec<Beside> {
-    // The suites need the server at once, and cargo does one thing at a time.
-    if build_server(false).is_err() {
-        return Vec::new();
-    }
-    let tests = is_chosen(RUST).then(|| cargo(&["test", "--workspace", "--no-run"]));
-    let lint = Report::goes_on().then(lint::clippy);
-    let release = is_chosen(RELEASED).then(|| std::env::current_exe().ok()).flatten().map(|xtask| {
-        let mut command = Command::new(xtask);
-        command.arg(RELEASED);
-        command
-    });
-    [tests, lint, release].into_iter().flatten().filter_map(|mut command| Beside::start(&mut command).ok()).collect()
-}
-
 /// Fixed seeds of each scenario.
-fn simulator() -> Command {
-    sim::cargo(&["test", "--no-fail-fast"])
+fn simulator(counts: &mut Counts) -> Outcome {
+    Ok(run_and_read(&mut sim::cargo(&["test", "--no-fail-fast"]), LOW_PRIORITY_WITHIN, |line| counts.read(line)))
+}
+
+fn compile_rust(_: &mut Counts) -> Outcome {
+    Ok(run(&mut cargo(&["test", "--workspace", "--no-run"]), LOW_PRIORITY_WITHIN))
+}
+
+fn compile_tools(_: &mut Counts) -> Outcome {
+    let benches = ["build", "--workspace", "--bin", "mainstay-benches"];
+    Ok(build_fuzzer().and_then(|()| run(&mut cargo(&benches), LOW_PRIORITY_WITHIN)))
+}
+
+/// If the release's commit is missing, the suite that needs it says so.
+fn compile_released(_: &mut Counts) -> Outcome {
+    Ok(released::server(&released::LATEST).map_or(Ok(()), |built| built.map(drop)))
+}
+
+fn rust(counts: &mut Counts) -> Outcome {
+    Ok(run_and_read(&mut cargo(&["test", "--workspace", "--no-fail-fast"]), RUST_WITHIN, |line| counts.read(line)))
+}
+
+fn clippy(_: &mut Counts) -> Outcome {
+    Ok(run(&mut lint::clippy(), LOW_PRIORITY_WITHIN))
 }
 
 /// Runs what takes too long for every change.
@@ -135,79 +177,98 @@ pub fn long() -> Result<(), Failure> {
 
 /// The programs of all SDKs, and the examples in all languages: `test` has those of Python and Go and a sample of TypeScript, here are also
 /// those that take longer.
-pub fn sdk(report: &mut Report) {
-    report.run("python", |counts| in_venv(&["python", "-m", "pytest", "-q", "-rfEs", "tests/python"], WITHIN, counts));
-    report.run("go", go);
+pub fn sdk(report: &mut Report) -> Result<(), Failure> {
+    let server = &build_server(false)?;
+    report.run("python", |counts| python(server, counts));
+    report.run("go", |counts| go(server, counts));
     report.run("typescript", |counts| {
         needs("npm", "Node.js 20 or newer")?;
-        Ok(npm(&["ci", "--no-audit", "--no-fund"], counts).and_then(|()| npm(&["test"], counts)))
+        Ok(npm(server, &["ci", "--no-audit", "--no-fund"], counts).and_then(|()| npm(server, &["test"], counts)))
     });
     report.run("java", |counts| {
         needs("mvn", "Java 17 or newer, with Maven")?;
-        against_server(Command::new("mvn").args(["-B", "test"]).current_dir("tests/java"), WITHIN, counts)
+        against(server, Command::new("mvn").args(["-B", "test"]).current_dir("tests/java"), WITHIN, counts)
     });
     // The Rust SDK takes long to compile.
-    report.run("examples", |counts| in_venv(&EXAMPLES, RUST_WITHIN, counts));
+    report.run("examples", |counts| against(server, in_venv(&PYTEST).arg("tests/examples"), RUST_WITHIN, counts));
+    Ok(())
 }
 
 /// Runs a suite that finds the server in `MAINSTAY_BIN`.
-fn against_server(command: &mut Command, within: Duration, counts: &mut Counts) -> Outcome {
-    let binary: Result<PathBuf, Failure> = build_server(false);
-    Ok(binary.and_then(|binary| {
-        // The gate kills servers a few times; the same suite does it for long when somebody asks for it.
-        command.env("MAINSTAY_BIN", binary).env("MAINSTAY_KILL_SMOKE", "1");
-        run_and_read(command, within, |line| counts.read(line))
-    }))
+fn against(server: &Path, command: &mut Command, within: Duration, counts: &mut Counts) -> Outcome {
+    // The gate kills servers a few times; the same suite does it for long when somebody asks for it.
+    command.env("MAINSTAY_BIN", server).env("MAINSTAY_KILL_SMOKE", "1");
+    Ok(run_and_read(command, within, |line| counts.read(line)))
 }
 
-fn in_venv(words: &[&str], within: Duration, counts: &mut Counts) -> Outcome {
-    against_server(Command::new("tests/venv").args(words), within, counts)
+fn in_venv(words: &[&str]) -> Command {
+    let mut command = Command::new("tests/venv");
+    command.args(words);
+    command
+}
+
+fn pytest(server: &Path, words: &[&str], counts: &mut Counts) -> Outcome {
+    against(server, in_venv(&PYTEST).args(words), WITHIN, counts)
+}
+
+fn python(server: &Path, counts: &mut Counts) -> Outcome {
+    pytest(server, &["tests/python", "-n", "2", "--dist", "loadfile"], counts)
 }
 
 /// What earlier releases stored, and a cluster that goes from the latest one to today's server and back. Only the second needs its server.
-fn with_releases(counts: &mut Counts) -> Outcome {
-    let pytest = ["python", "-m", "pytest", "-q", "-rfEs"];
+fn with_releases(server: &Path, counts: &mut Counts) -> Outcome {
     let stored = ["tests/released/test_recordings.py", "tests/released/test_damaged.py"];
-    if let Err(failure) = in_venv(&[&pytest[..], &stored[..]].concat(), WITHIN, counts)? {
+    if let Err(failure) = pytest(server, &stored, counts)? {
         return Ok(Err(failure));
     }
-    let old = match released::server(&released::LATEST)? {
-        Ok(old) => old,
-        Err(failure) => return Ok(Err(failure)),
-    };
-    let mut turns = Command::new("tests/venv");
-    turns.args(pytest).args(WITH_RELEASED_SERVER).env("MAINSTAY_RELEASED_BIN", old);
-    against_server(&mut turns, WITHIN, counts)
+    match released::server(&released::LATEST)? {
+        Ok(old) => {
+            let mut turns = in_venv(&PYTEST);
+            against(server, turns.args(WITH_RELEASED_SERVER).env("MAINSTAY_RELEASED_BIN", old), WITHIN, counts)
+        }
+        Err(failure) => Ok(Err(failure)),
+    }
 }
 
-fn go(counts: &mut Counts) -> Outcome {
+fn go(server: &Path, counts: &mut Counts) -> Outcome {
     needs("go", "Go 1.26 or newer")?;
-    against_server(Command::new("go").args(["test", "-count=1", "-v", "./..."]).current_dir("tests/go"), WITHIN, counts)
+    let mut command = Command::new("go");
+    against(server, command.args(["test", "-count=1", "-v", "./..."]).current_dir("tests/go"), WITHIN, counts)
 }
 
 /// The programs of the TypeScript suite that show most in a few seconds. What they need is installed if it is not there.
-fn typescript_sample(counts: &mut Counts) -> Outcome {
+fn typescript_sample(server: &Path, counts: &mut Counts) -> Outcome {
     needs("npm", "Node.js 20 or newer")?;
     if !Path::new("tests/typescript/node_modules/.package-lock.json").exists() {
         // An unreachable registry is not the server's failure.
-        let installed = npm(&["ci", "--no-audit", "--no-fund"], counts);
+        let installed = npm(server, &["ci", "--no-audit", "--no-fund"], counts);
         installed.map_err(|failure| Missing(format!("the SDK could not be installed: {failure}")))?;
     }
-    let ended = npm(&["run", "sample"], counts);
+    let ended = npm(server, &["run", "sample"], counts);
     counts.explain_skipped("not in the sample; `cargo xtask test --sdk` runs all");
     Ok(ended)
 }
 
-fn npm(words: &[&str], counts: &mut Counts) -> Result<(), Failure> {
+fn npm(server: &Path, words: &[&str], counts: &mut Counts) -> Result<(), Failure> {
     let mut command = Command::new("npm");
     // What Node prints is then the same on a terminal and in a log.
-    command.args(words).current_dir("tests/typescript").env("MAINSTAY_BIN", build_server(false)?);
+    command.args(words).current_dir("tests/typescript").env("MAINSTAY_BIN", server);
     run_and_read(&mut command, WITHIN, |line| counts.read(line))
 }
 
-fn browser(counts: &mut Counts) -> Outcome {
-    setup::prepare_browser().map_err(Missing)?;
-    in_venv(&["python", "-m", "pytest", "-q", "-rfEs", "tests/browser"], WITHIN, counts)
+fn browser(server: &Path, counts: &mut Counts) -> Outcome {
+    with_apt_lock(setup::prepare_browser).map_err(Missing)?;
+    pytest(server, &["tests/browser"], counts)
+}
+
+/// Lets one suite at a time install packages: a second `apt-get` fails instead of waiting. Without a cache directory
+/// for the lock file, the installation is tried all the same.
+fn with_apt_lock<T>(install: impl FnOnce() -> T) -> T {
+    let _held = setup::cache().and_then(|cache| {
+        let file = fs::create_dir_all(&cache).and_then(|()| File::create(cache.join("apt.lock"))).ok()?;
+        file.lock().ok().map(|()| file)
+    });
+    install()
 }
 
 /// Whether a tool can be started; `what` is what to install otherwise.
@@ -216,4 +277,20 @@ fn needs(tool: &str, what: &str) -> Result<(), Missing> {
     let asked = if tool == "go" { "version" } else { "--version" };
     let found = Command::new(tool).arg(asked).stdout(Stdio::null()).stderr(Stdio::null()).status();
     found.map(drop).map_err(|_| Missing(format!("there is no `{tool}` here; install {what}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A cycle would make the scheduler wait for ever, and a misspelt name would be ignored.
+    #[test]
+    fn a_suite_waits_only_for_those_before_it() {
+        for (position, suite) in SUITES.iter().enumerate() {
+            let (before, behind) = SUITES.split_at(position);
+            let has = |suites: &[Suite], name: &&str| suites.iter().any(|other| other.name == *name);
+            assert!(suite.after.iter().all(|name| has(before, name)), "{}", suite.name);
+            assert!(suite.prepares.iter().all(|name| has(behind, name)), "{}", suite.name);
+        }
+    }
 }

@@ -1,0 +1,108 @@
+//! Process trees: ending a child with all that it started, and the CPU time of those that have ended.
+
+use std::os::unix::process::parent_id;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+use std::{fs, thread};
+
+const LOOK_AGAIN: Duration = Duration::from_millis(200);
+/// How long a process may take to clean up, as to stop a server that it started.
+const GRACE: Duration = Duration::from_secs(15);
+/// Linux reports CPU time in these units on every architecture that Rust builds for.
+const TICKS_PER_SECOND: u64 = 100;
+
+/// Does to a child and its descendants what Ctrl-C does, and kills those that do not end in time.
+pub fn interrupt(child: &mut Child) {
+    let mut tree = descendants(child.id(), &living());
+    tree.push(child.id());
+    interrupt_all(tree);
+    let _ = child.kill();
+    let _ = child.wait();
+}
+
+/// Ends this process and its descendants when its parent is gone. A signal for the parent alone does not reach them.
+pub fn end_with_parent() {
+    let parent = parent_id();
+    thread::spawn(move || {
+        while parent_id() == parent {
+            thread::sleep(LOOK_AGAIN);
+        }
+        interrupt_all(descendants(std::process::id(), &living()));
+        std::process::exit(1);
+    });
+}
+
+/// CPU seconds of this process and of all descendants that were waited for, where the system tells.
+pub fn cpu_seconds() -> Option<u64> {
+    let stat = fs::read_to_string("/proc/self/stat").ok()?;
+    // utime, stime, cutime and cstime. The program's name before them may contain anything.
+    let times = stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(4);
+    Some(times.map(|ticks| ticks.parse::<u64>().ok()).sum::<Option<u64>>()? / TICKS_PER_SECOND)
+}
+
+fn interrupt_all(mut tree: Vec<u32>) {
+    signal("INT", &tree);
+    let began = Instant::now();
+    while !tree.is_empty() && began.elapsed() < GRACE {
+        thread::sleep(LOOK_AGAIN);
+        let living = living();
+        // The id of a process that has ended may be given to another.
+        tree.retain(|pid| living.iter().any(|(other, _)| other == pid));
+    }
+    signal("KILL", &tree);
+}
+
+fn signal(name: &str, pids: &[u32]) {
+    if !pids.is_empty() {
+        let pids = pids.iter().map(u32::to_string);
+        // The shell's own `kill`: small systems have no such program.
+        let _ =
+            Command::new("sh").args(["-c", "kill -s \"$0\" \"$@\"", name]).args(pids).stderr(Stdio::null()).status();
+    }
+}
+
+/// Each process that has not ended, and its parent. Nothing on a system without `/proc`.
+fn living() -> Vec<(u32, u32)> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let processes = entries.filter_map(|entry| {
+        let pid = entry.file_name().to_str()?.parse().ok()?;
+        let stat = fs::read_to_string(entry.path().join("stat")).ok()?;
+        let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
+        let (state, parent) = (fields.next()?, fields.next()?.parse().ok()?);
+        (state != "Z").then_some((pid, parent))
+    });
+    processes.collect()
+}
+
+fn descendants(root: u32, processes: &[(u32, u32)]) -> Vec<u32> {
+    let children = processes.iter().filter(|(_, parent)| *parent == root).map(|(pid, _)| *pid);
+    children.flat_map(|child| descendants(child, processes).into_iter().chain([child])).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead, BufReader, Read};
+
+    use super::*;
+
+    #[test]
+    fn only_descendants_are_in_a_tree() {
+        assert_eq!(descendants(2, &[(2, 1), (3, 1), (4, 2), (5, 4), (6, 3), (7, 2)]), [5, 4, 7]);
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn what_a_child_started_ends_with_it() {
+        let mut command = Command::new("sh");
+        command.args(["-c", "sh -c 'echo begun; exec sleep 600'; true"]).stdout(Stdio::piped());
+        let mut child = command.spawn().expect("starts");
+        let mut output = BufReader::new(child.stdout.take().expect("piped"));
+        output.read_line(&mut String::new()).expect("read");
+        let began = Instant::now();
+        interrupt(&mut child);
+        // The pipe is open for as long as the grandchild lives.
+        output.read_to_end(&mut Vec::new()).expect("read");
+        assert!(began.elapsed() < Duration::from_secs(300));
+        assert!(cpu_seconds().is_some());
+    }
+}

@@ -1,0 +1,219 @@
+//! List scheduling of jobs that run side by side: whenever there is room, the first job in the list that waits for no
+//! other one starts. Each job is a child process with its output in a file, so outputs do not mix and CPU time adds up
+//! for each.
+
+use std::fs::File;
+use std::io::{IsTerminal, Read, Seek, stderr};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use crate::progress::Progress;
+use crate::{Failure, processes};
+
+const LOOK_AGAIN: Duration = Duration::from_millis(100);
+
+/// How a job shares the CPU with the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Priority {
+    /// It has timeouts to meet, so only a limited number of these run at once.
+    Normal,
+    /// It only computes, with the CPU time that the others leave.
+    Low,
+    /// As `Low`, and it is cancelled when nothing else is left to do.
+    Optional,
+}
+
+pub struct Job {
+    pub name: &'static str,
+    pub priority: Priority,
+    /// Jobs that must have ended first, however they end. Names that were never added do not count.
+    pub after: &'static [&'static str],
+    /// The program and its arguments.
+    pub words: Vec<std::ffi::OsString>,
+}
+
+/// A job that has ended.
+pub struct Finished {
+    pub name: &'static str,
+    pub priority: Priority,
+    pub status: Result<ExitStatus, Failure>,
+    /// Standard output and standard error, in the order in which they were written.
+    pub output: String,
+}
+
+pub struct Scheduler {
+    /// How many jobs of normal priority may run at once.
+    limit: usize,
+    waiting: Vec<Job>,
+    running: Vec<Running>,
+    finished: Vec<Finished>,
+}
+
+impl Scheduler {
+    pub fn new(limit: usize) -> Self {
+        Self { limit: limit.max(1), waiting: Vec::new(), running: Vec::new(), finished: Vec::new() }
+    }
+
+    /// Appends jobs to the list, and starts those that can start.
+    pub fn add(&mut self, jobs: impl IntoIterator<Item = Job>) {
+        self.waiting.extend(jobs);
+        self.start_ready();
+    }
+
+    /// Runs all jobs, and hands each to `finished` as soon as it has ended.
+    pub fn run(mut self, mut finished: impl FnMut(Finished)) {
+        let mut progress = Progress::begin("running suites side by side", None);
+        loop {
+            self.collect();
+            self.start_ready();
+            for job in self.finished.drain(..) {
+                if stderr().is_terminal() {
+                    eprint!("\r\x1b[K");
+                }
+                finished(job);
+            }
+            if self.unfinished().all(|job| job.priority == Priority::Optional) {
+                break;
+            }
+            let running: Vec<&str> = self.running.iter().map(|running| running.job.name).collect();
+            progress.tell(&format!("{}; {} to come", running.join(", "), self.waiting.len()));
+            thread::sleep(LOOK_AGAIN);
+        }
+        progress.end();
+    }
+
+    fn unfinished(&self) -> impl Iterator<Item = &Job> {
+        self.waiting.iter().chain(self.running.iter().map(|running| &running.job))
+    }
+
+    fn is_ready(&self, job: &Job) -> bool {
+        let normal = self.running.iter().filter(|running| running.job.priority == Priority::Normal).count();
+        let has_room = job.priority != Priority::Normal || normal < self.limit;
+        has_room && !self.unfinished().any(|other| job.after.contains(&other.name))
+    }
+
+    fn start_ready(&mut self) {
+        while let Some(next) = self.waiting.iter().position(|job| self.is_ready(job)) {
+            let job = self.waiting.remove(next);
+            match spawn(&job) {
+                Ok((child, output)) => self.running.push(Running { job, child, output }),
+                Err(error) => {
+                    let status = Err(format!("it did not start: {error}"));
+                    let Job { name, priority, .. } = job;
+                    self.finished.push(Finished { name, priority, status, output: String::new() });
+                }
+            }
+        }
+    }
+
+    fn collect(&mut self) {
+        self.running.retain_mut(|running| running.poll().map(|job| self.finished.push(job)).is_none());
+    }
+}
+
+struct Running {
+    job: Job,
+    child: Child,
+    output: File,
+}
+
+impl Running {
+    fn poll(&mut self) -> Option<Finished> {
+        let status = self.child.try_wait().transpose()?;
+        let mut output = Vec::new();
+        let read = self.output.rewind().and_then(|()| self.output.read_to_end(&mut output));
+        Some(Finished {
+            name: self.job.name,
+            priority: self.job.priority,
+            status: read.and(status).map_err(|error| format!("its result cannot be read: {error}")),
+            output: String::from_utf8_lossy(&output).into_owned(),
+        })
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        if matches!(self.child.try_wait(), Ok(None)) {
+            processes::interrupt(&mut self.child);
+        }
+    }
+}
+
+/// The child stays in this process group, so that Ctrl-C reaches it and all that it starts.
+fn spawn(job: &Job) -> std::io::Result<(Child, File)> {
+    let output = unnamed_file()?;
+    let mut command = Command::new("nice");
+    command.args(["-n", if job.priority == Priority::Normal { "0" } else { "19" }]).args(&job.words);
+    command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output.try_clone()?);
+    Ok((command.spawn()?, output))
+}
+
+/// A file that is gone when nobody has it open.
+fn unnamed_file() -> std::io::Result<File> {
+    static COUNT: AtomicU32 = AtomicU32::new(0);
+    let name = format!("xtask-{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
+    let path = std::env::temp_dir().join(name);
+    let file = File::options().read(true).append(true).create_new(true).open(&path)?;
+    std::fs::remove_file(path)?;
+    Ok(file)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Instant;
+
+    use super::*;
+
+    fn job(name: &'static str, priority: Priority, after: &'static [&'static str], script: &str) -> Job {
+        Job { name, priority, after, words: ["sh", "-c", script].map(Into::into).into() }
+    }
+
+    fn run(limit: usize, jobs: impl IntoIterator<Item = Job>) -> Vec<Finished> {
+        let (mut scheduler, mut all) = (Scheduler::new(limit), Vec::new());
+        scheduler.add(jobs);
+        scheduler.run(|job| all.push(job));
+        all
+    }
+
+    #[test]
+    fn the_first_jobs_that_wait_for_nothing_start_up_to_the_limit() {
+        let mut scheduler = Scheduler::new(2);
+        let jobs = [
+            ("blocked", Priority::Normal, &["compiler"][..]),
+            ("first", Priority::Normal, &["not chosen"]),
+            ("second", Priority::Normal, &[]),
+            ("third", Priority::Normal, &[]),
+            ("compiler", Priority::Low, &[]),
+        ];
+        scheduler.add(jobs.map(|(name, priority, after)| job(name, priority, after, "exec sleep 60")));
+        let running: Vec<&str> = scheduler.running.iter().map(|running| running.job.name).collect();
+        assert_eq!(running, ["first", "second", "compiler"]);
+    }
+
+    #[test]
+    fn a_job_follows_one_that_failed_and_each_keeps_its_output() {
+        let jobs = [
+            job("later", Priority::Normal, &["earlier"], "echo three"),
+            job("earlier", Priority::Normal, &[], "echo one; echo two >&2; exit 3"),
+        ];
+        let code = |job: &Finished| job.status.as_ref().ok().and_then(ExitStatus::code);
+        let all = run(2, jobs);
+        let all: Vec<_> = all.iter().map(|job| (job.name, code(job), job.output.as_str())).collect();
+        assert_eq!(all, [("earlier", Some(3), "one\ntwo\n"), ("later", Some(0), "three\n")]);
+    }
+
+    #[test]
+    fn a_job_that_only_computes_has_the_lowest_priority() {
+        assert_eq!(run(1, [job("compiler", Priority::Low, &[], "nice")])[0].output, "19\n");
+    }
+
+    #[test]
+    fn an_optional_job_is_not_waited_for() {
+        let began = Instant::now();
+        let jobs = [job("ahead", Priority::Optional, &[], "exec sleep 600"), job("suite", Priority::Normal, &[], "")];
+        assert_eq!(run(1, jobs).iter().map(|job| job.name).collect::<Vec<_>>(), ["suite"]);
+        assert!(began.elapsed() < Duration::from_secs(300));
+    }
+}
