@@ -5,7 +5,7 @@ page of ours.
 """
 
 import base64
-import fcntl
+import contextlib
 import json
 import os
 import shutil
@@ -18,6 +18,9 @@ from pathlib import Path
 
 COMMAND_WITHIN_S = 40.0
 WAIT_WITHIN_S = 30.0
+UNUSED_FEATURES = ["WebUIOmniboxPopup", "WebUIOmniboxAimPopup", "WebUIOmniboxFullPopup", "InitialWebUI", "WebUIReloadButton",
+                   "PreloadTopChromeWebUI", "SpareRendererForSitePerProcess"]
+"""Even without a window, Chromium renders its own toolbar for each profile, which doubles the CPU time of a page."""
 
 
 def executable() -> str | None:
@@ -34,21 +37,17 @@ class Chromium:
         flags = ["--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--no-first-run",
                  "--disable-extensions", "--disable-background-networking", "--disable-component-update", "--disable-sync",
                  "--hide-scrollbars", "--force-color-profile=srgb", "--remote-debugging-pipe",
-                 f"--user-data-dir={self._profile}", "about:blank"]
+                 f"--disable-features={','.join(UNUSED_FEATURES)}", f"--user-data-dir={self._profile}", "about:blank"]
         (theirs_in, self._out), (self._in, theirs_out) = os.pipe(), os.pipe()
-        # Above the numbers that the browser expects, so that one does not overwrite the other.
-        high = [fcntl.fcntl(fd, fcntl.F_DUPFD, 20) for fd in (theirs_in, theirs_out)]
-
-        def as_expected():
-            os.dup2(high[0], 3)
-            os.dup2(high[1], 4)
-
-        self.process = subprocess.Popen([executable(), *flags], preexec_fn=as_expected, pass_fds=(3, 4), start_new_session=True,
-                                        stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-        for fd in (theirs_in, theirs_out, *high):
+        # The browser expects its pipes as descriptors 3 and 4.
+        shell = ["sh", "-c", 'exec "$@" 3<&0 4>&1 </dev/null >/dev/null', "sh"]
+        self.process = subprocess.Popen([*shell, executable(), *flags], start_new_session=True,
+                                        stdin=theirs_in, stdout=theirs_out, stderr=subprocess.DEVNULL)
+        for fd in (theirs_in, theirs_out):
             os.close(fd)
         self._answers: dict[int, dict] = {}
         self._listeners = []
+        self._contexts: list[str] = []
         self._changed = threading.Condition()
         self._last = 0
         threading.Thread(target=self._read, daemon=True).start()
@@ -88,14 +87,26 @@ class Chromium:
     def page(self, width=1280, height=900, dark=False, scripts=True, mobile=False) -> "Page":
         """A page in a fresh profile."""
         context = self.command("Target.createBrowserContext")["browserContextId"]
+        self._contexts.append(context)
         target = self.command("Target.createTarget", url="about:blank", browserContextId=context)["targetId"]
         session = self.command("Target.attachToTarget", targetId=target, flatten=True)["sessionId"]
         return Page(self, session, width, height, dark, scripts, mobile)
+
+    def close_pages(self):
+        """Closes all pages with their profiles. A live page that stays open goes on loading and drawing."""
+        while self._contexts:
+            self.command("Target.disposeBrowserContext", browserContextId=self._contexts.pop())
+        with self._changed:
+            self._listeners.clear()
 
     def __enter__(self):
         return self
 
     def __exit__(self, *_):
+        # In an orderly end it waits for its child processes, so that their CPU time counts for the suite.
+        with contextlib.suppress(OSError, subprocess.TimeoutExpired):
+            os.write(self._out, json.dumps({"id": 0, "method": "Browser.close"}).encode() + b"\0")
+            self.process.wait(5)
         # Its own process group: the browser and its helpers.
         try:
             os.killpg(self.process.pid, signal.SIGKILL)
@@ -117,7 +128,9 @@ class Page:
         for domain in ("Page", "Runtime", "Log", "Network"):
             self("%s.enable" % domain)
         self("Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=1, mobile=mobile)
-        self("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": "dark" if dark else "light"}])
+        # An animation that never ends has the CPU draw sixty frames a second.
+        self("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": "dark" if dark else "light"},
+                                                     {"name": "prefers-reduced-motion", "value": "reduce"}])
         self("Emulation.setScriptExecutionDisabled", value=not scripts)
         self.scripts = scripts
 

@@ -42,11 +42,18 @@ async def worker(client):
 
 
 @pytest.fixture(scope="session")
-def browser():
+def chromium():
     if not executable():
         pytest.fail("there is no Chromium; on Debian: apt-get install chromium, or set MAINSTAY_CHROMIUM")
-    with Chromium() as chromium:
-        yield chromium
+    with Chromium() as started:
+        yield started
+
+
+@pytest.fixture
+def browser(chromium):
+    """The session's browser, whose pages are closed after each test."""
+    yield chromium
+    chromium.close_pages()
 
 
 @pytest.fixture

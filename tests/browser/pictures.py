@@ -8,7 +8,6 @@ It knows which pages are shown at which size. The directory is docs/using/ui if 
 import asyncio
 import contextlib
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
@@ -25,7 +24,7 @@ from temporalio.worker import Worker
 from chromium import Chromium
 from guarded import Guarded, guarded
 from shop import ACTIVITIES, QUEUE, WORKFLOWS, Order, Refund, Stocktaking
-from support import Server, binary, free_port
+from support import Server, binary, dev_cluster_port, free_port
 
 DESK = dict(width=1280, height=800)
 PHONE = dict(width=360, height=740, mobile=True)
@@ -90,8 +89,7 @@ def draw(browser: Chromium, ui: str, into: Path) -> None:
 @contextlib.contextmanager
 def cluster(scratch: Path):
     """Three nodes on this machine; gives where the first one's pages are."""
-    # Ports of clients, nodes and pages, 1000 apart at most.
-    first = next(port for port in range(22000, 22080, 3) if all(map(is_free, (*range(port, port + 3), *range(port + 100, port + 103)))))
+    first = dev_cluster_port()
     command = [binary(), "cluster", "dev", "--nodes", "3", "--port", str(first), "--data-dir", str(scratch)]
     process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
     try:
@@ -102,11 +100,6 @@ def cluster(scratch: Path):
     finally:
         process.send_signal(signal.SIGINT)
         process.wait(30)
-
-
-def is_free(port: int) -> bool:
-    with socket.socket() as s:
-        return s.connect_ex(("127.0.0.1", port)) != 0
 
 
 def draw_cluster(browser: Chromium, into: Path) -> None:

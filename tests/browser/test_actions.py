@@ -1,9 +1,7 @@
 """What people do on pages besides looking: with activities, schedules, and members of a cluster. Each asks first and is protected."""
 
 import asyncio
-import random
 import signal
-import socket
 import subprocess
 import urllib.error
 import urllib.parse
@@ -13,7 +11,7 @@ import uuid
 import pytest
 
 from shop import QUEUE, Order
-from support import binary
+from support import binary, dev_cluster_port
 
 
 async def off(act):
@@ -110,20 +108,10 @@ async def test_a_schedule_is_made_and_changed(ui, page, browser, server, name):
     await off(changes)
 
 
-def ports(first: int) -> list[int]:
-    """Those of three nodes: for clients, for each other, for metrics, for browsers."""
-    return [first + above + node for above in (0, 100, 300, 1000) for node in range(3)]
-
-
-def is_free(port: int) -> bool:
-    with socket.socket() as s:
-        return s.connect_ex(("127.0.0.1", port)) != 0
-
-
 @pytest.fixture
 def cluster():
     """The web interface of the first of three nodes."""
-    port = next(port for port in random.sample(range(10_000, 30_000), 1_000) if all(map(is_free, ports(port))))
+    port = dev_cluster_port()
     process = subprocess.Popen([binary(), "cluster", "dev", "--nodes", "3", "--port", str(port)], stdin=subprocess.DEVNULL,
                                stdout=subprocess.PIPE, text=True)
     try:

@@ -3,6 +3,7 @@ package sdk
 import (
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"net"
 	"os/exec"
 	"path/filepath"
@@ -20,13 +21,21 @@ type killable struct {
 	process *exec.Cmd
 }
 
+// freePort is in this suite's own range, below the ephemeral one: no other suite and no client takes it while the server is down.
+func freePort(s *stage) int {
+	for range 1_000 {
+		port := 10_000 + rand.IntN(1_000)
+		if listener, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", port)); err == nil && listener.Close() == nil {
+			return port
+		}
+	}
+	s.Fatal("no port is free")
+	return 0
+}
+
 func newKillable(s *stage) *killable {
 	s.Helper()
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	s.must(err)
-	port := listener.Addr().(*net.TCPAddr).Port
-	s.must(listener.Close())
-	k := &killable{stage: s, port: port, data: filepath.Join(s.TempDir(), "data")}
+	k := &killable{stage: s, port: freePort(s), data: filepath.Join(s.TempDir(), "data")}
 	k.begin()
 	s.Cleanup(k.kill)
 	return k

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 from machine import WITHIN_S, Machine
-from support.server import free_port
+from support import free_port
 from work import RESULT
 
 WORK = Path(__file__).with_name("work.py")

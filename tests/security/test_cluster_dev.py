@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import work
 from secured import Way, binary, mainstay
-from support import free_port
+from support import dev_cluster_port
 from temporalio.service import RPCError
 
 READY_WITHIN_S = 90.0
@@ -21,7 +21,7 @@ class Cluster:
     """`mainstay cluster dev --secure`, and what it says until it serves."""
 
     def __init__(self, data: Path) -> None:
-        self.port = free_port()
+        self.port = dev_cluster_port()
         words = [binary(), "cluster", "dev", "--secure", "--headless", "--port", str(self.port), "--data-dir", str(data)]
         self._process = subprocess.Popen(words, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
         late = threading.Timer(READY_WITHIN_S, self._process.kill)

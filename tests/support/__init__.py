@@ -1,5 +1,6 @@
 """What the Python suites share: finding the server's binary, running it, ending it."""
 
-from .server import Server, binary, free_port
+from .ports import dev_cluster_port, free_port
+from .server import Server, binary
 
-__all__ = ["Server", "binary", "free_port"]
+__all__ = ["Server", "binary", "dev_cluster_port", "free_port"]

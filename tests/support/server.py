@@ -5,10 +5,8 @@ pid. It knows no Temporal API: ready means that the port answers HTTP/2.
 """
 
 import atexit
-import itertools
 import os
 import signal
-import socket
 import subprocess
 import sys
 import time
@@ -16,8 +14,10 @@ from pathlib import Path
 
 import grpc
 
-READY_WITHIN_S = 5.0
-"""SDKs give a dev server five seconds; so do the tests."""
+from .ports import free_port
+
+READY_WITHIN_S = 30.0
+"""Generous, since other suites share the machine. The SDKs' own limit of five seconds is tested through them, in `test_dev_server.py`."""
 
 STOP_WITHIN_S = 10.0
 """How long a server may take to end after SIGTERM."""
@@ -37,25 +37,6 @@ def binary(*profiles: str) -> str:
     if not os.access(chosen, os.X_OK):
         raise SystemExit(f"no server binary at {chosen}: build it (`cargo build -p mainstay`) or set MAINSTAY_BIN")
     return str(chosen)
-
-
-PORTS = range(12_000, 27_000)
-"""Below those that the system gives to clients: such a port could be taken between the look at it and the server's start."""
-
-_claimed = itertools.count(os.getpid() * 61)
-
-
-def free_port() -> int:
-    """A port that nobody listens on now, and that no other caller in this process is told. Processes begin at different places."""
-    while True:
-        port = PORTS[next(_claimed) % len(PORTS)]
-        with socket.socket() as s:
-            s.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            try:
-                s.bind(("127.0.0.1", port))
-            except OSError:
-                continue
-        return port
 
 
 class Server:

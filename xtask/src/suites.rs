@@ -104,12 +104,13 @@ pub const SUITES: [Suite; 20] = [
     }),
     Suite::of_server("browser", browser),
     Suite::of_server("typescript", typescript_sample),
-    // It uses the SDK that `typescript` installs, and compiles into the same folder.
+    // These two use the SDK that `typescript` installs, and the first compiles into the same folder.
     Suite::of_server("security", |server, counts| pytest(server, &["tests/security"], counts)).after(&["typescript"]),
     Suite::of_server("packages", |server, counts| {
         with_apt_lock(setup::prepare_other_systems);
         pytest(server, &["tests/packages"], counts)
-    }),
+    })
+    .after(&["typescript"]),
     Suite::of_server("released", with_releases).after(&["compile released"]),
     Suite::of_server("go", go),
     Suite::of_server("kill", |server, counts| pytest(server, &["tests/python/kill"], counts)),
@@ -217,7 +218,8 @@ fn python(server: &Path, counts: &mut Counts) -> Outcome {
 
 /// What earlier releases stored, and a cluster that goes from the latest one to today's server and back. Only the second needs its server.
 fn with_releases(server: &Path, counts: &mut Counts) -> Outcome {
-    let stored = ["tests/released/test_recordings.py", "tests/released/test_damaged.py"];
+    let stored =
+        ["tests/released/test_recordings.py", "tests/released/test_damaged.py", "tests/released/test_data_tools.py"];
     if let Err(failure) = pytest(server, &stored, counts)? {
         return Ok(Err(failure));
     }

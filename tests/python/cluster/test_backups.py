@@ -6,7 +6,7 @@ import signal
 import subprocess
 from pathlib import Path
 
-from support import Server, binary, free_port
+from support import Server, binary, dev_cluster_port
 from temporalio.client import Client
 from temporalio.service import TLSConfig
 
@@ -147,7 +147,7 @@ async def test_one_node_becomes_three_and_three_become_one(tmp_path: Path) -> No
 
 
 async def test_a_secured_cluster_is_backed_up_with_its_key_and_has_it_afterwards(tmp_path: Path) -> None:
-    port = free_port()
+    port = dev_cluster_port()
     cluster = begin("cluster", "dev", "--secure", "--headless", "--port", port, "--data-dir", tmp_path / "old")
     try:
         known, tls = secured(cluster)

@@ -1,7 +1,7 @@
 // The server under test: the built binary, as a dev server that the SDK starts, or as a process that a test may kill.
 import { spawn, type ChildProcess } from 'node:child_process';
 import { accessSync, constants } from 'node:fs';
-import { createServer, type AddressInfo } from 'node:net';
+import { createServer } from 'node:net';
 import { homedir } from 'node:os';
 import { join } from 'node:path';
 import { Connection } from '@temporalio/client';
@@ -15,14 +15,17 @@ export function binary(): string {
   return path;
 }
 
+/** A port in this suite's own range, below the ephemeral one: no other suite and no client takes it while the server is down. */
 async function freePort(): Promise<number> {
-  return new Promise((resolve, reject) => {
-    const socket = createServer().on('error', reject);
-    socket.listen(0, '127.0.0.1', () => {
-      const { port } = socket.address() as AddressInfo;
-      socket.close(() => resolve(port));
+  for (let tries = 0; tries < 1_000; tries++) {
+    const port = 11_000 + Math.floor(Math.random() * 1_000);
+    const isFree = await new Promise<boolean>((resolve) => {
+      const socket = createServer().on('error', () => resolve(false));
+      socket.listen(port, '127.0.0.1', () => socket.close(() => resolve(true)));
     });
-  });
+    if (isFree) return port;
+  }
+  throw new Error('no port is free');
 }
 
 /** A server that keeps its data and its port over kills. */
