@@ -5,17 +5,16 @@ Who opened a connection is read from the kernel's tables, since on loopback all 
 """
 
 import asyncio
+import functools
 import os
 
 
-def owner(port: int, pids: list[int | None]) -> int | None:
-    """Which of these processes has a socket with this local port."""
-    inode = None
+def owner(port: int, to_port: int, pids: list[int | None]) -> int | None:
+    """Which of these processes has the connection between these ports. One local port may serve several destinations."""
+    ends = (f":{port:04X}", f":{to_port:04X}")
     with open("/proc/net/tcp") as table:
-        for row in table.readlines()[1:]:
-            fields = row.split()
-            if int(fields[1].rsplit(":", 1)[1], 16) == port and fields[3] == "01":
-                inode = fields[9]
+        rows = (row.split() for row in table if ends[0] in row)
+        inode = next((row[9] for row in rows if (row[1][-5:], row[2][-5:]) == ends and row[3] == "01"), None)
     for number, pid in enumerate(pids):
         try:
             for fd in os.listdir(f"/proc/{pid}/fd") if pid and inode else ():
@@ -65,8 +64,10 @@ class Proxies:
     async def _serve(self, target: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         task = asyncio.current_task()
         self._open.add(task)
-        source = owner(writer.get_extra_info("peername")[1], self._pids())
-        ends = {source, target}
+        port = writer.get_extra_info("peername")[1]
+        # Only when there is a cut. The table has the sockets of the whole machine, and while it is read no byte passes: on a busy
+        # machine handshakes would time out, and each new attempt would have it read again.
+        ends = functools.cache(lambda: {owner(port, self._ports[target][0], self._pids()), target})
         there = None
         try:
             await self._passes(ends)
@@ -80,11 +81,11 @@ class Proxies:
             if there:
                 there[1].close()
 
-    async def _passes(self, ends: set) -> None:
-        while self._cut & ends:
+    async def _passes(self, ends) -> None:
+        while self._cut and self._cut & ends():
             await self._healed.wait()
 
-    async def _pump(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, ends: set) -> None:
+    async def _pump(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, ends) -> None:
         try:
             while data := await reader.read(1 << 16):
                 await self._passes(ends)
