@@ -154,16 +154,16 @@ async def test_without_scripts(ui, browser, orders):
     await off(reads)
 
 
-async def test_a_page_of_a_hundred_is_small_and_quick(client, fetch):
+async def test_a_page_of_a_hundred_is_small_and_quick(server, client, fetch):
     for at in range(100):
         await client.start_workflow("Nobody", id=f"page-of-a-hundred-workflows-{at:03}-{uuid.uuid4()}", task_queue="nobody-polls")
     await off(fetch, "/namespaces/default/workflows")
     took = []
-    # The quickest of a few, as others may have the processor.
+    # In CPU time, as other suites share the machine; the least of a few, as the server has other work too.
     for _ in range(5):
-        began = time.monotonic()
+        began = server.cpu_s()
         status, _, text = await off(fetch, "/namespaces/default/workflows")
-        took.append(time.monotonic() - began)
+        took.append(server.cpu_s() - began)
         assert status == 200 and text.count("<tr") >= 100
         assert len(text.encode()) < 100_000, len(text.encode())
     assert min(took) < 0.2, took

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 from temporalio.client import Client, WorkflowExecutionStatus, WorkflowFailureError
+from temporalio.worker import UnsandboxedWorkflowRunner
 from temporalio.workflow import ParentClosePolicy
 
 from children import ALL, Canceller, Child, Leaver, Parent, Signaller, Stranger, Twins, Wide
@@ -13,7 +14,8 @@ from conftest import a_worker
 @pytest.fixture
 async def run(client: Client, task_queue, workflow_id):
     """Runs a workflow to its end, with a worker for all of them."""
-    async with a_worker(client, task_queue, workflows=ALL):
+    # The SDK's sandbox imports the module again for each run, which is most of the CPU time of two hundred children.
+    async with a_worker(client, task_queue, workflows=ALL, workflow_runner=UnsandboxedWorkflowRunner()):
         async def execute(workflow, *args, id=workflow_id):
             return await asyncio.wait_for(client.execute_workflow(workflow, args=args, id=id, task_queue=task_queue), 60)
         yield execute

@@ -6,7 +6,8 @@ import os
 import shlex
 import shutil
 import subprocess
-from collections.abc import Callable
+import tempfile
+from collections.abc import Callable, Iterator
 from datetime import timedelta
 from pathlib import Path
 
@@ -54,12 +55,16 @@ def tool(*words: str | Path, program: str | Path | None = None, **options: int) 
                           stdin=subprocess.DEVNULL, **options)
 
 
-def open_to_others(data: Path) -> Path:
-    """Lets every user reach a directory, and returns a program that they can reach, too: home directories are often closed."""
-    for folder in [data, *data.parents]:
-        if folder.is_relative_to(data.parents[2]):
-            folder.chmod(0o755)
-    return Path(shutil.copy(binary(), data.parent / "mainstay"))
+@pytest.fixture
+def public(data: Path) -> Iterator[tuple[Path, Path]]:
+    """Copies of the directory and of the program that every user can reach. Home directories are often closed, and each run of pytest
+    that starts closes the folder above `tmp_path` again."""
+    with tempfile.TemporaryDirectory(prefix="mainstay-public-") as name:
+        folder = Path(name)
+        copy = Path(shutil.copytree(data, folder / "data"))
+        for path in folder, copy:
+            path.chmod(0o755)
+        yield copy, Path(shutil.copy(binary(), folder / "mainstay"))
 
 
 def content(folder: Path) -> dict[str, bytes]:
@@ -132,15 +137,16 @@ def test_a_directory_in_use_is_refused(data: Path) -> None:
             assert said.returncode == 1 and "in use by a server that runs (process" in said.stderr and said.stderr.count("\n") == 1, said
 
 
-def test_files_of_another_user_are_named(data: Path) -> None:
+def test_files_of_another_user_are_named(public: tuple[Path, Path]) -> None:
+    data, program = public
     (data / "identity").chmod(0)
-    said = tool("check", data, program=open_to_others(data), user=NOBODY) if os.geteuid() == 0 else tool("check", data)
+    said = tool("check", data, program=program, user=NOBODY) if os.geteuid() == 0 else tool("check", data)
     assert said.returncode != 0 and "this user may not" in said.stderr + said.stdout, said
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can look as somebody else")
-def test_who_may_only_read_can_look(data: Path) -> None:
-    program = open_to_others(data)
+def test_who_may_only_read_can_look(public: tuple[Path, Path]) -> None:
+    data, program = public
     for path in data.rglob("*"):
         path.chmod(path.stat().st_mode | (0o055 if path.is_dir() else 0o044))
     checked = tool("check", data, program=program, user=NOBODY)

@@ -46,10 +46,6 @@ class Capped(Server):
             super().spawn()
         resource.prlimit(self.process.pid, resource.RLIMIT_DATA, (MEMORY_MAX, MEMORY_MAX))
 
-    def cpu_s(self) -> float:
-        times = Path(f"/proc/{self.process.pid}/stat").read_text().rsplit(")", 1)[1].split()[11:13]
-        return sum(map(int, times)) / os.sysconf("SC_CLK_TCK")
-
     def peak(self) -> int:
         return int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{self.process.pid}/status").read_text())[1]) << 10
 

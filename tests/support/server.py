@@ -88,6 +88,11 @@ class Server:
         self.kill()
         raise RuntimeError(f"the server was not ready within {within_s} s{self._tail()}")
 
+    def cpu_s(self) -> float:
+        """The CPU time of the process so far. Unlike wall time, it does not depend on what else the machine does."""
+        times = Path(f"/proc/{self.process.pid}/stat").read_text().rsplit(")", 1)[1].split()[11:13]
+        return sum(map(int, times)) / os.sysconf("SC_CLK_TCK")
+
     def kill(self) -> None:
         """SIGKILL, as a crash does it, and waits for the end."""
         atexit.unregister(self.kill)

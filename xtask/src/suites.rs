@@ -97,7 +97,7 @@ pub const SUITES: [Suite; 20] = [
     Suite::of_workspace("bench", |_| Ok(demo::bench_smoke())).after(&["compile tools", "rust", "fuzz"]),
     // For `cargo xtask lint`, if that follows: clippy does not look again at what it has seen.
     Suite { priority: Priority::Optional, ..Suite::of_workspace("clippy", clippy).after(&["bench"]) },
-    Suite::of_server("cluster", |server, counts| pytest(server, &["tests/python/cluster", "-n", "2"], counts)),
+    Suite::of_server("cluster", |server, counts| pytest(server, &["tests/python/cluster", "-n", &workers()], counts)),
     Suite::of_server("python", python),
     Suite::of_server("conformance", |server, counts| {
         against(server, &mut in_venv(&["python", "tests/conformance/run.py"]), CONFORMANCE_WITHIN, counts)
@@ -212,8 +212,14 @@ fn pytest(server: &Path, words: &[&str], counts: &mut Counts) -> Outcome {
     against(server, in_venv(&PYTEST).args(words), WITHIN, counts)
 }
 
+/// How many pytest-xdist workers a suite has whose tests mostly wait. Beyond four, its longest test sets its time.
+fn workers() -> String {
+    std::thread::available_parallelism().map_or(1, usize::from).min(4).to_string()
+}
+
+/// The tests of a file stay with one worker, so that its fixtures are set up once.
 fn python(server: &Path, counts: &mut Counts) -> Outcome {
-    pytest(server, &["tests/python", "-n", "2", "--dist", "loadfile"], counts)
+    pytest(server, &["tests/python", "-n", &workers(), "--dist", "loadfile"], counts)
 }
 
 /// What earlier releases stored, and a cluster that goes from the latest one to today's server and back. Only the second needs its server.
