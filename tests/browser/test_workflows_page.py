@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import time
 import urllib.parse
 import uuid
 
