@@ -3,6 +3,7 @@
 The transcripts leave empty messages out. Clients do not: Go programs crash on a field that is nil where the real server always
 sends a message. So this is looked at apart: for each kind of answer and each singular message field in it, how often it was set.
 """
+import functools
 import json
 import threading
 from pathlib import Path
@@ -24,22 +25,27 @@ def note(area: str, method: str, response: Message) -> None:
                 count[2].add(area)
 
 
+@functools.cache
+def _message_fields(descriptor) -> list[tuple[str, bool, bool]]:
+    """-> [(name, is repeated, is in a oneof)], without maps. Cached: an event has sixty, and descriptors are slow to ask."""
+    return [(field.name, field.is_repeated, bool(field.containing_oneof)) for field in descriptor.fields
+            if field.message_type and not field.message_type.GetOptions().map_entry]
+
+
 def _walk(message: Message, path: str, seen: list, depth: int) -> None:
     if depth > 8:
         return
-    for field in message.DESCRIPTOR.fields:
-        if not field.message_type or field.message_type.GetOptions().map_entry:
+    prefix = path + (" " if depth == 0 else ".")
+    for name, is_repeated, is_in_oneof in _message_fields(message.DESCRIPTOR):
+        if is_repeated:
+            for one in getattr(message, name):
+                _walk(one, prefix + name + "[]", seen, depth + 1)
             continue
-        name = f"{path}{' ' if depth == 0 else '.'}{field.name}"
-        if field.is_repeated:
-            for one in getattr(message, field.name):
-                _walk(one, name + "[]", seen, depth + 1)
-            continue
-        is_set = message.HasField(field.name)
-        if not field.containing_oneof:
-            seen.append((name, is_set))
+        is_set = message.HasField(name)
+        if not is_in_oneof:
+            seen.append((prefix + name, is_set))
         if is_set:
-            _walk(getattr(message, field.name), name, seen, depth + 1)
+            _walk(getattr(message, name), prefix + name, seen, depth + 1)
 
 
 def write() -> int:
