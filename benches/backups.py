@@ -26,6 +26,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
+from typing import Any
 
 import grpc
 from calls import Server, repeat
@@ -50,8 +51,8 @@ class Loaded:
     """How far the archive was behind at the end, if there is one."""
 
 
-def status(server: Path, subject: Subject) -> dict:
-    told = json.loads(say(server, "backup", "status", "-o", "json", "--address", subject.addresses[0]))
+def status(server: Path, subject: Subject) -> dict[str, Any]:
+    told: dict[str, Any] = json.loads(say(server, "backup", "status", "-o", "json", "--address", subject.addresses[0]))
     if told["problem"]:
         raise SystemExit(f"the archive has a problem: {told['problem']}")
     return told
@@ -63,7 +64,7 @@ def begin_archive(server: Path, subject: Subject, data: Path) -> str:
     archive.mkdir()
     say(server, "backup", "start", archive, "--address", subject.addresses[0])
     until("the first full copy", lambda: bool(status(server, subject)["spans"]), data / "mainstay.log", ARCHIVED_WITHIN_S)
-    return status(server, subject)["spans"][0]["from"]
+    return str(status(server, subject)["spans"][0]["from"])
 
 
 def under_load(server: Path, load: Path, data: Path, given: argparse.Namespace, *, archived: bool) -> Loaded:
@@ -103,10 +104,10 @@ def archiving(server: Path, load: Path, scratch: Path, given: argparse.Namespace
     yield "|---|---|---|---|"
     said = []
     for name, (of, digits) in MEASURES.items():
-        without, archived = ([of(run.figures) for run in runs[key]] for key in (False, True))
+        without, with_archive = ([of(run.figures) for run in runs[key]] for key in (False, True))
         # The machine may do other things in another round.
-        changes = [100 * (one / other - 1) for one, other in zip(archived, without, strict=True)]
-        yield f"| {name} | {spread(without, digits)} | {spread(archived, digits)} | {spread(changes, 1)} |"
+        changes = [100 * (one / other - 1) for one, other in zip(with_archive, without, strict=True)]
+        yield f"| {name} | {spread(without, digits)} | {spread(with_archive, digits)} | {spread(changes, 1)} |"
         is_clear = min(changes) > 0 or max(changes) < 0
         said.append(f"{name} {median(changes):+.1f} %" + ("" if is_clear else " (more in some rounds, less in others)"))
     behind = max(run.behind_s for run in runs[True])

@@ -63,7 +63,7 @@ async def payloads(server: Server, size: int) -> tuple[float, int]:
 async def polls(server: Server, count: int) -> tuple[float, int]:
     """Workflows that are started and given to workers while so many polls wait."""
     queue = str(uuid.uuid4())
-    waiting: dict[int, asyncio.Task] = {}
+    waiting: dict[int, asyncio.Task[None]] = {}
     taken: asyncio.Queue[int] = asyncio.Queue()
 
     async def poll(number: int, at: str) -> None:

@@ -57,7 +57,7 @@ def await_beginning(printed: IO[str]) -> None:
 
 def measure(subject: Subject, load: Path, clients: int, seconds: int, warmup_s: int = 3) -> Figures:
     roots = [process.pid for process in subject.processes]
-    command = [load, "-addresses", ",".join(subject.addresses), "-clients", str(clients), "-activities", str(ACTIVITIES), "-duration", f"{seconds}s"]
+    command: list[str | Path] = [load, "-addresses", ",".join(subject.addresses), "-clients", str(clients), "-activities", str(ACTIVITIES), "-duration", f"{seconds}s"]
     with started([*command, "-warmup", f"{warmup_s}s", *subject.credentials]) as printed:
         await_beginning(printed)
         before, _ = cpu_and_memory(roots)

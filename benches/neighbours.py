@@ -42,7 +42,7 @@ def greedy(subject: Subject, load: Path, clients: int, seconds: int) -> Iterator
     if not clients:
         yield had
         return
-    command = [load, "-addresses", subject.addresses[0], "-namespace", GREEDY, "-clients", str(clients), "-warmup", f"{BEGINS_WITHIN_S}s",
+    command: list[str | Path] = [load, "-addresses", subject.addresses[0], "-namespace", GREEDY, "-clients", str(clients), "-warmup", f"{BEGINS_WITHIN_S}s",
                "-duration", f"{seconds + AROUND_S}s"]
     with started(["nice", "-n", "19", *command]) as printed:
         await_beginning(printed)

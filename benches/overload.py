@@ -77,7 +77,7 @@ class Flood:
 
 
 def flooded(subject: Subject, load: Path, starts_per_second: float, seconds: int) -> Flood:
-    command = [load, "-addresses", ",".join(subject.addresses), "-warmup", f"{WARMUP_S}s", "-duration", f"{seconds}s"]
+    command: list[str | Path] = [load, "-addresses", ",".join(subject.addresses), "-warmup", f"{WARMUP_S}s", "-duration", f"{seconds}s"]
     with started([*command, "-clients", "0", "-parts", str(LOOKS)]) as of_workers, started([*command, "-flood", str(starts_per_second)]) as of_callers:
         await_beginning(of_workers)
         await_beginning(of_callers)

@@ -107,6 +107,7 @@ def free_ports(count: int) -> int:
 def mainstay(binary: Path, nodes: int, data: Path) -> Iterator[Subject]:
     """The data are in the directory `mainstay` of `data`."""
     log, port = data / "mainstay.log", free_ports(401)
+    command: list[str | Path]
     if nodes == 1:
         command = [binary, "server", "start", "--data-dir", data / "mainstay", "--listen", f"127.0.0.1:{port}", "--log-level", "error"]
     else:
@@ -137,7 +138,7 @@ def secured(binary: Path, data: Path, *, with_keys: bool) -> Iterator[Subject]:
     certs, directory, log, port = data / "certs", data / "mainstay", data / "mainstay.log", free_port()
     say(binary, "certs", "create-ca", "--dir", certs)
     say(binary, "certs", "create-node", "one", "--dir", certs, "--to", certs / "one")
-    flags = ["--listen", f"127.0.0.1:{port}", "--certs-dir", certs / "one", "--log-level", "error"]
+    flags: list[str | Path] = ["--listen", f"127.0.0.1:{port}", "--certs-dir", certs / "one", "--log-level", "error"]
     with running([binary, "server", "start", "--data-dir", directory, *flags], log) as process:
         until("Mainstay", lambda: listens(port) and (directory / "admin.sock").exists(), log)
         credentials: tuple[str | Path, ...] = ("-authority", certs / "one" / "ca.crt")

@@ -35,7 +35,7 @@ def work(server: Path, subject: Subject, load: Path) -> None:
 
 
 def flood(subject: Subject, load: Path) -> None:
-    command = [load, "-addresses", subject.addresses[0], "-warmup", "0s", "-duration", f"{2 * SECONDS}s"]
+    command: list[str | Path] = [load, "-addresses", subject.addresses[0], "-warmup", "0s", "-duration", f"{2 * SECONDS}s"]
     with started([*command, "-clients", "0"]), started([*command, "-flood", "2000"]) as printed:
         await_beginning(printed)
         printed.readline()

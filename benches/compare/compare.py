@@ -24,7 +24,8 @@ HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent))
 
 from load import ACTIVITIES, CACHE, Figures, build, machine, measure, spread
-from servers import Subject, free_port, listens, mainstay, running, secured, until
+from servers import Subject, listens, mainstay, running, secured, until
+from support import free_port
 
 RESTATE = ["@restatedev/restate-server@1", "@restatedev/restate-sdk@1"]
 # A cluster of Restate takes calls before its partitions have leaders. It is measured when so many workflows have found theirs.
@@ -78,7 +79,7 @@ def restate(nodes: int, data: Path) -> Iterator[Subject]:
                 "RESTATE_INGRESS__BIND_ADDRESS": f"127.0.0.1:{ingress}",
                 "RESTATE_ADMIN__BIND_ADDRESS": f"127.0.0.1:{admin}",
             }
-            command = [server, "--listen-mode", "tcp", "--base-dir", data / f"restate-{node}"]
+            command: list[str | Path] = [server, "--listen-mode", "tcp", "--base-dir", data / f"restate-{node}"]
             processes.append(stack.enter_context(running(command, log, env)))
         until("Restate", lambda: post(f"http://127.0.0.1:{admins[0]}/deployments", {"uri": f"http://127.0.0.1:{service}"}), log)
         until("Restate's ingress", lambda: all(map(listens, ingresses)), log)

@@ -51,6 +51,9 @@ def commit_time() -> int:
     said = os.environ.get("SOURCE_DATE_EPOCH")
     if said:
         return int(said)
+    if not (TOP / ".git").exists():
+        # A source tarball: `git archive` gives every file the time of the commit.
+        return int((TOP / "LICENSE").stat().st_mtime)
     shown = subprocess.run(["git", "log", "-1", "--format=%ct"], cwd=TOP, capture_output=True, text=True, check=False)
     return int(shown.stdout.strip() or 0)
 

@@ -1,20 +1,27 @@
 //! The linters. Rust is looked at as a whole; of other languages, only files that came after the first release.
+//!
+//! Nothing here calls git, so a shallow clone and a source tarball are linted like any checkout.
 
+use std::path::Path;
 use std::process::Command;
+use std::{fs, io};
 
 use crate::report::{Missing, Outcome, Report};
-use crate::{cargo, run, setup, sim};
+use crate::{Failure, cargo, run, setup, sim};
 
-/// The first release. Its files are not linted, since they were never cleaned up.
-const FIRST_RELEASE: &str = "b00438e7df8bf78a97edc13e2678f46b67d0dbc6";
+/// The files of the first release, one path a line.
+const EXEMPT: &str = include_str!("../lint-exempt.txt");
+/// The folders whose Python is source, and not a test or an example.
+const TYPE_CHECKED: [&str; 2] = ["benches/", "packages/"];
 
 /// A linter's name, the endings of its files, and what has it look at some.
 type Linter = (&'static str, &'static [&'static str], fn(&[String]) -> Outcome);
 
-const LINTERS: [Linter; 4] = [
+const LINTERS: [Linter; 5] = [
     ("ruff (Python)", &[".py"], |files| {
         Ok(run(Command::new("tests/venv").args(["ruff", "check", "--config", "tests/ruff.toml"]).args(files)))
     }),
+    ("mypy (Python)", &[".py"], mypy),
     ("gofmt (Go)", &[".go"], gofmt),
     ("biome (TypeScript, JavaScript)", &[".ts", ".js", ".mjs"], biome),
     ("shellcheck (shell)", &[".sh"], |files| {
@@ -31,9 +38,10 @@ pub fn check(report: &mut Report) {
     });
     report.run("clippy", |_| Ok(run(&mut clippy()).and_then(|()| sim::clippy())));
     for (name, endings, look) in LINTERS {
-        report.run(name, |_| {
-            let files = new_files(endings)?;
-            if files.is_empty() { Ok(Ok(())) } else { look(&files) }
+        report.run(name, |_| match new_files(endings) {
+            Ok(files) if files.is_empty() => Ok(Ok(())),
+            Ok(files) => look(&files),
+            Err(failure) => Ok(Err(failure)),
         });
     }
 }
@@ -43,21 +51,46 @@ pub fn clippy() -> Command {
     cargo::command(&["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"])
 }
 
-/// Files with one of these endings that the first release did not have. One that only moved is not new.
-fn new_files(endings: &[&str]) -> Result<Vec<String>, Missing> {
-    let added = git(&["diff", "--name-only", "--diff-filter=A", "--find-renames", FIRST_RELEASE])?;
-    let untracked = git(&["ls-files", "--others", "--exclude-standard"])?;
-    let is_one = |file: &&str| endings.iter().any(|ending| file.ends_with(ending));
-    Ok(added.lines().chain(untracked.lines()).filter(is_one).map(str::to_owned).collect())
+/// Files with one of these endings that the first release did not have.
+fn new_files(endings: &[&str]) -> Result<Vec<String>, Failure> {
+    let mut files = source_files(Path::new("."), &[]).map_err(|error| format!("cannot list the sources: {error}"))?;
+    files.retain(|file| endings.iter().any(|ending| file.ends_with(ending)) && !exempt().any(|old| old == file));
+    files.sort();
+    Ok(files)
 }
 
-fn git(arguments: &[&str]) -> Result<String, Missing> {
-    let output = Command::new("git").args(arguments).output();
-    let output = output.map_err(|error| Missing(format!("git did not start: {error}")))?;
-    if output.status.success() {
-        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+fn exempt() -> impl Iterator<Item = &'static str> {
+    EXEMPT.lines().filter(|line| !line.starts_with('#'))
+}
+
+/// The files below a folder, relative to it, without hidden folders and those that a `.gitignore` names. Of that
+/// format only `name`, `name/` and `/name` are understood, which is how ours name folders.
+fn source_files(folder: &Path, ignored_above: &[&str]) -> io::Result<Vec<String>> {
+    let gitignore = fs::read_to_string(folder.join(".gitignore")).unwrap_or_default();
+    let patterns = gitignore.lines().map(|line| line.trim_end_matches('/'));
+    let (ignored_here, mut ignored): (Vec<&str>, Vec<&str>) = patterns.partition(|name| name.starts_with('/'));
+    ignored.extend(ignored_above);
+    let mut files = Vec::new();
+    for entry in fs::read_dir(folder)? {
+        let entry = entry?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if ignored.contains(&name.as_str()) || ignored_here.contains(&format!("/{name}").as_str()) {
+            continue;
+        }
+        if !entry.file_type()?.is_dir() {
+            files.push(name);
+        } else if !name.starts_with('.') {
+            files.extend(source_files(&entry.path(), &ignored)?.iter().map(|file| format!("{name}/{file}")));
+        }
     }
-    Err(Missing(format!("git cannot tell which files are new since {FIRST_RELEASE}; fetch the whole history")))
+    Ok(files)
+}
+
+fn mypy(files: &[String]) -> Outcome {
+    let sources = files.iter().filter(|file| TYPE_CHECKED.iter().any(|folder| file.starts_with(folder)));
+    let mut command = Command::new("tests/venv");
+    command.args(["mypy", "--config-file", "xtask/mypy.ini", "--cache-dir"]).arg(cargo::build_directory().join("mypy"));
+    Ok(run(command.args(sources)))
 }
 
 fn gofmt(files: &[String]) -> Outcome {
@@ -67,17 +100,45 @@ fn gofmt(files: &[String]) -> Outcome {
     if !unlike.is_empty() {
         return Ok(Err(format!("not as gofmt writes them: {unlike}")));
     }
-    let modules = git(&["ls-files", "*go.mod"])?;
-    let mut folders = modules.lines().map(|module| module.trim_end_matches("go.mod"));
-    Ok(folders.try_for_each(|folder| run(Command::new("go").args(["vet", "./..."]).current_dir(folder))))
+    let vet =
+        |module: &String| run(Command::new("go").args(["vet", "./..."]).current_dir(module.trim_end_matches("go.mod")));
+    Ok(new_files(&["/go.mod"]).and_then(|modules| modules.iter().try_for_each(vet)))
 }
 
 /// Its version is the lock file's.
 fn biome(files: &[String]) -> Outcome {
     let program = "tests/typescript/node_modules/.bin/biome";
-    if !std::path::Path::new(program).exists() {
+    if !Path::new(program).exists() {
         let install = run(Command::new("npm").args(["ci", "--no-audit", "--no-fund"]).current_dir("tests/typescript"));
         install.map_err(|failure| Missing(format!("biome could not be installed: {failure}")))?;
     }
     Ok(run(Command::new(program).args(["lint", "--error-on-warnings"]).args(files)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sources_are_found_without_git() {
+        let top = std::env::temp_dir().join(format!("xtask-lint-{}", std::process::id()));
+        let sources = ["packages/build/a.py", "packages/target/b.py", "tests/web/c.js"];
+        let others = ["target/d.py", "tests/web/build/e.js", "tests/web/app/build/f.js", ".venv/g.py"];
+        let rules = [(".gitignore", "/target\n"), ("tests/web/.gitignore", "build/\n")];
+        for (path, text) in sources.iter().chain(&others).map(|path| (*path, "")).chain(rules) {
+            fs::create_dir_all(top.join(path).parent().expect("a folder")).expect("created");
+            fs::write(top.join(path), text).expect("written");
+        }
+        let mut found = source_files(&top, &[]).expect("listed");
+        fs::remove_dir_all(top).expect("removed");
+        found.retain(|file| !file.ends_with(".gitignore"));
+        found.sort();
+        assert_eq!(found, sources);
+    }
+
+    #[test]
+    fn every_exempt_file_exists() {
+        let gone: Vec<&str> = exempt().filter(|file| !Path::new("..").join(file).is_file()).collect();
+        assert!(gone.is_empty(), "correct these lines of xtask/lint-exempt.txt: {gone:?}");
+    }
 }

@@ -27,7 +27,8 @@ pub const LATEST: Release =
 /// About how much longer its build takes than that of RocksDB: eight processor minutes, most of them one after the other.
 const TO_ROCKSDB: f64 = 1.8;
 
-/// Where the server is, after it was built if need be. A clone without the release's commit misses it.
+/// Where the server is, after it was built if need be. Building needs the release's commit, which a shallow clone
+/// or a source tarball lacks.
 pub fn server(release: &Release) -> Result<Result<PathBuf, Failure>, Missing> {
     let cache =
         setup::cache().ok_or(Missing("there is no cache directory: neither XDG_CACHE_HOME nor HOME is set".into()))?;
@@ -47,8 +48,14 @@ fn look_for_commit(Release { version, commit, .. }: &Release) -> Result<(), Miss
     if found.is_ok_and(|found| found.status.success()) {
         return Ok(());
     }
+    let remedy = if Path::new(".git").exists() {
+        "this clone lacks it; `git fetch --unshallow` fetches it"
+    } else {
+        "a source tarball has none; run it in a full clone"
+    };
     Err(Missing(format!(
-        "this clone does not have the commit of release {version}, {commit}; `git fetch --unshallow` brings it"
+        "the rolling upgrade of the suite `released` needs the git history to build release {version} ({}), and {remedy}",
+        &commit[..7]
     )))
 }
 
@@ -75,6 +82,8 @@ fn build(release: &Release, directory: &Path, binary: &Path) -> Result<(), Failu
     let mut cargo = Command::new("cargo");
     cargo.args(["build", "--locked", "--package", release.package, "--bin", "mainstay"]);
     cargo.current_dir(&source).env("CARGO_TARGET_DIR", &target);
+    // It is built once, so the state of incremental compilation would only cost time.
+    cargo.env("CARGO_INCREMENTAL", "0");
     rocksdb::link_into(&mut cargo);
     first_build(
         &mut cargo,
