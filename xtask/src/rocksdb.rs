@@ -2,6 +2,8 @@
 //!
 //! Each of its 343 files reads the same headers for seconds, which is nearly all of the usual build's time: joined thirty by thirty they
 //! read them 12 times. `librocksdb-sys` takes the library through its variables. Where that cannot work, cargo builds RocksDB in its own way.
+//!
+//! The development profile has a library of its own that is cheaper to compile: see [`Profile`].
 
 use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -16,14 +18,15 @@ use crate::{Failure, setup};
 
 /// What `librocksdb-sys` reads: where the library is, and that it is to be linked into the binary.
 const VARIABLES: [&str; 2] = ["ROCKSDB_LIB_DIR", "ROCKSDB_STATIC"];
-const FILES_IN_ONE: usize = 30;
+/// Commands of cargo's that build in the development profile unless a flag says otherwise, or build nothing.
+const DEV_COMMANDS: [&str; 14] =
+    ["b", "build", "c", "check", "clean", "clippy", "doc", "fmt", "metadata", "r", "run", "t", "test", "tree"];
 /// What a compiler takes for one joined file.
 const BYTES_FOR_ONE: u64 = 2_500_000_000;
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
 
 /// The flags of the crate's own build for x86-64 Linux, and the processor's instructions for checksums, which that leaves out.
-const FLAGS: [&str; 25] = [
-    "-O2",
+const FLAGS: [&str; 24] = [
     "-std=c++20",
     "-include",
     "cstdint",
@@ -50,13 +53,99 @@ const FLAGS: [&str; 25] = [
     "-Irocksdb/third-party/gtest-1.8.1/fused-src",
 ];
 
+/// Prefixes of the files that the server never reaches: transactions, the backup engine, BlobDB, tools. The C API
+/// refers to them, but only from functions that the linker discards. If the linker misses a `rocksdb::` symbol, take
+/// its file off this list.
+const UNUSED: [&str; 29] = [
+    "db/db_impl/db_impl_follower.cc",
+    "db/experimental.cc",
+    "db/repair.cc",
+    "env/fs_on_demand.cc",
+    "table/adaptive/",
+    "table/external_table.cc",
+    "table/sst_file_",
+    "test_util/transaction_test_util.cc",
+    "tools/",
+    "util/auto_tune_compressor.cc",
+    "util/simple_mixed_compressor.cc",
+    "utilities/agg_merge/",
+    "utilities/backup/",
+    "utilities/blob_db/",
+    "utilities/cache_dump_load",
+    "utilities/cassandra/",
+    "utilities/debug.cc",
+    "utilities/env_mirror.cc",
+    "utilities/fault_injection_",
+    "utilities/option_change_migration/",
+    "utilities/persistent_cache/",
+    "utilities/secondary_index/",
+    "utilities/simulator_cache/",
+    "utilities/sorted_run_builder/",
+    "utilities/transactions/lock/",
+    "utilities/transactions/optimistic_",
+    "utilities/transactions/pessimistic_",
+    "utilities/transactions/transaction_",
+    "utilities/transactions/write_",
+];
+
+/// Which of the two libraries a command of cargo's gets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Profile {
+    /// `-O1` like the Rust code around it, and without [`UNUSED`].
+    Dev,
+    /// `-O2` and complete.
+    Release,
+}
+
+impl Profile {
+    /// Whatever is not known to use the development profile, such as `cargo install`, gets the library of releases.
+    fn of(cargo: &Command) -> Self {
+        let arguments = cargo.get_args().map(|argument| argument.to_string_lossy());
+        let arguments: Vec<_> = arguments.take_while(|argument| argument != "--").collect();
+        let defaults_to_dev = arguments.first().is_some_and(|name| DEV_COMMANDS.contains(&name.as_ref()));
+        let names_another =
+            arguments.iter().any(|flag| flag == "--release" || flag == "-r" || flag.starts_with("--profile"));
+        if defaults_to_dev && !names_another { Self::Dev } else { Self::Release }
+    }
+
+    fn optimisation(self) -> &'static str {
+        match self {
+            Self::Dev => "-O1",
+            Self::Release => "-O2",
+        }
+    }
+
+    /// The less is optimised, the more of the time goes into reading headers.
+    fn files_in_one(self) -> usize {
+        match self {
+            Self::Dev => 50,
+            Self::Release => 30,
+        }
+    }
+
+    fn omitted(self) -> &'static [&'static str] {
+        match self {
+            Self::Dev => &UNUSED,
+            Self::Release => &[],
+        }
+    }
+
+    /// The name under which the duration of its build is remembered.
+    fn step(self) -> &'static str {
+        match self {
+            Self::Dev => "rocksdb",
+            Self::Release => "rocksdb-release",
+        }
+    }
+}
+
 /// Tells cargo to link the library, and builds it first if it is missing.
 pub fn link_into(cargo: &mut Command) {
     let is_chosen = |name: &str| env::var_os(name).is_some();
     if is_chosen(VARIABLES[0]) || is_chosen("ROCKSDB_COMPILE") {
         return;
     }
-    match library(cargo.get_current_dir().unwrap_or(Path::new("."))) {
+    match library(cargo.get_current_dir().unwrap_or(Path::new(".")), Profile::of(cargo)) {
         Ok(directory) => {
             cargo.env(VARIABLES[0], directory).env(VARIABLES[1], "1");
         }
@@ -65,12 +154,12 @@ pub fn link_into(cargo: &mut Command) {
 }
 
 /// The directory with `librocksdb.a` for what a workspace has in its lock file.
-fn library(workspace: &Path) -> Result<PathBuf, Failure> {
+fn library(workspace: &Path, profile: Profile) -> Result<PathBuf, Failure> {
     if !cfg!(all(target_arch = "x86_64", target_os = "linux", target_env = "gnu")) {
         return Err("joined files are known to compile on x86-64 Linux alone".into());
     }
     let cache = setup::cache().ok_or("there is no cache directory: neither XDG_CACHE_HOME nor HOME is set")?;
-    let sources = Sources::find(workspace)?;
+    let sources = Sources::find(workspace, profile)?;
     let compiler = env::var("CXX").unwrap_or_else(|_| "c++".into());
     let directory = cache.join("rocksdb").join(sources.key(&compiler)?);
     if !directory.join("librocksdb.a").exists() {
@@ -86,20 +175,21 @@ fn library(workspace: &Path) -> Result<PathBuf, Failure> {
     Ok(directory)
 }
 
-/// Where cargo keeps the sources that the lock file names.
+/// Where cargo keeps the sources that the lock file names, and how they are compiled.
 struct Sources {
     rocksdb: PathBuf,
     lz4: PathBuf,
+    profile: Profile,
 }
 
 impl Sources {
-    fn find(workspace: &Path) -> Result<Self, Failure> {
+    fn find(workspace: &Path, profile: Profile) -> Result<Self, Failure> {
         let asked = ["metadata", "--format-version", "1", "--locked", "--filter-platform", "x86_64-unknown-linux-gnu"];
         let answer = Command::new("cargo").args(asked).current_dir(workspace).stderr(Stdio::inherit()).output();
         let answer = answer.map_err(|error| format!("cargo did not start: {error}"))?;
         let text = String::from_utf8_lossy(&answer.stdout);
         let of = |package: &str| directory_of(&text, package).ok_or(format!("cargo does not know {package}"));
-        Ok(Self { rocksdb: of("librocksdb-sys")?, lz4: of("lz4-sys")? })
+        Ok(Self { rocksdb: of("librocksdb-sys")?, lz4: of("lz4-sys")?, profile })
     }
 
     /// Another version, compiler or flag is another library.
@@ -107,7 +197,8 @@ impl Sources {
         let version = Command::new(compiler).arg("--version").output();
         let version = version.map_err(|error| format!("there is no C++ compiler `{compiler}`: {error}"))?.stdout;
         let mut hasher = DefaultHasher::new();
-        (&version, FLAGS, FILES_IN_ONE).hash(&mut hasher);
+        (&version, FLAGS, self.profile.files_in_one(), self.profile.optimisation(), self.profile.omitted())
+            .hash(&mut hasher);
         let name = self.rocksdb.file_name().unwrap_or_default().to_string_lossy().into_owned();
         Ok(format!("{name}-{:016x}", hasher.finish()))
     }
@@ -116,11 +207,12 @@ impl Sources {
     fn joined(&self) -> Result<Vec<String>, Failure> {
         let list = self.rocksdb.join("rocksdb_lib_sources.txt");
         let list = fs::read_to_string(&list).map_err(|error| format!("{}: {error}", list.display()))?;
-        let files: Vec<&str> =
+        let mut files: Vec<&str> =
             list.split_whitespace().filter(|file| file.ends_with(".cc") && *file != "util/build_version.cc").collect();
+        files.retain(|file| !self.profile.omitted().iter().any(|prefix| file.starts_with(prefix)));
         let include = |file: &&str| format!("#include \"rocksdb/{file}\"\n");
         let mut texts: Vec<String> =
-            files.chunks(FILES_IN_ONE).map(|part| part.iter().map(include).collect()).collect();
+            files.chunks(self.profile.files_in_one()).map(|part| part.iter().map(include).collect()).collect();
         texts.push("#include \"build_version.cc\"\n".into());
         Ok(texts)
     }
@@ -161,7 +253,8 @@ fn build(sources: &Sources, compiler: &str, directory: &Path) -> Result<(), Fail
 
 fn compile_all(sources: &Sources, compiler: &str, files: VecDeque<PathBuf>) -> Result<(), Failure> {
     let all = u32::try_from(files.len()).unwrap_or(u32::MAX);
-    let mut progress = Progress::begin("compiling RocksDB, once for this machine", progress::remembered("rocksdb"));
+    let step = sources.profile.step();
+    let mut progress = Progress::begin("compiling RocksDB, once for this machine", progress::remembered(step));
     let files = Mutex::new(files);
     let left = || files.lock().unwrap_or_else(PoisonError::into_inner);
     let (tell, told) = mpsc::channel();
@@ -190,14 +283,17 @@ fn compile_all(sources: &Sources, compiler: &str, files: VecDeque<PathBuf>) -> R
                 Err(_) => progress.tell(&format!("{done} of {all} parts")),
             }
         }
-        progress::remember("rocksdb", progress.end());
+        progress::remember(step, progress.end());
         Ok(())
     })
 }
 
 fn compile(sources: &Sources, compiler: &str, file: &Path) -> Result<(), Failure> {
     let mut command = Command::new(compiler);
-    command.args(FLAGS).arg(format!("-I{}", sources.lz4.join("liblz4/lib").display()));
+    command
+        .arg(sources.profile.optimisation())
+        .args(FLAGS)
+        .arg(format!("-I{}", sources.lz4.join("liblz4/lib").display()));
     command.arg("-c").arg(file).arg("-o").arg(file.with_extension("o")).current_dir(&sources.rocksdb);
     let output = command.output().map_err(|error| format!("{compiler} did not start: {error}"))?;
     if output.status.success() {
@@ -231,8 +327,20 @@ mod tests {
     }
 
     #[test]
+    fn only_development_builds_get_the_cheaper_library() {
+        let profile = |line: &str| Profile::of(Command::new("cargo").args(line.split(' ')));
+        for line in ["build --package mainstay", "test --workspace", "run --bin x -- --release"] {
+            assert_eq!(profile(line), Profile::Dev, "{line}");
+        }
+        for line in ["build --release", "run -r", "build --profile=release", "install --path x", "bench", "fuzz run x"]
+        {
+            assert_eq!(profile(line), Profile::Release, "{line}");
+        }
+    }
+
+    #[test]
     fn what_does_not_compile_is_named() {
-        let sources = Sources { rocksdb: env::temp_dir(), lz4: env::temp_dir() };
+        let sources = Sources { rocksdb: env::temp_dir(), lz4: env::temp_dir(), profile: Profile::Dev };
         let file = env::temp_dir().join(format!("mainstay-joined-{}.cc", std::process::id()));
         fs::write(&file, "int broken(").expect("a file");
         let sentence = compile(&sources, "c++", &file).expect_err("broken");
