@@ -56,14 +56,15 @@ const FLAGS: [&str; 24] = [
 /// Prefixes of the files that the server never reaches: transactions, the backup engine, BlobDB, tools. The C API
 /// refers to them, but only from functions that the linker discards. If the linker misses a `rocksdb::` symbol, take
 /// its file off this list.
-const UNUSED: [&str; 29] = [
+const UNUSED: [&str; 30] = [
     "db/db_impl/db_impl_follower.cc",
     "db/experimental.cc",
     "db/repair.cc",
     "env/fs_on_demand.cc",
     "table/adaptive/",
     "table/external_table.cc",
-    "table/sst_file_",
+    "table/sst_file_dumper.cc",
+    "table/sst_file_reader.cc",
     "test_util/transaction_test_util.cc",
     "tools/",
     "util/auto_tune_compressor.cc",
