@@ -14,6 +14,7 @@ mod stream;
 mod tasks;
 mod time;
 pub mod trace;
+mod watchdog;
 mod world;
 
 pub use disk::{Crash, Disk};

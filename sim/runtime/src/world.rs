@@ -20,6 +20,7 @@ use mainstay_base::Timestamp;
 use crate::stream::Line;
 use crate::tasks;
 use crate::trace::{self, Trace};
+use crate::watchdog;
 
 /// The beginning of the panic message when a node stops itself. A node built with `restart_on_panic_matching(FATAL)`
 /// then dies and starts again after some seconds, as under a supervisor. Any other panic is a failure of the run.
@@ -45,7 +46,7 @@ pub struct Settings {
     pub loss: f64,
     /// The run fails at this simulated time.
     pub limit: Duration,
-    /// The run fails after this real time: something spins.
+    /// The run fails after this real time, not counting waits for a CPU: something spins.
     pub patience: Duration,
     /// Show events as they happen.
     pub print: bool,
@@ -222,7 +223,9 @@ where
     watch_panics();
     let (sender, receiver) = channel();
     let own = settings.clone();
+    let (tell, statistics) = channel();
     let thread = std::thread::spawn(move || {
+        let _ = tell.send(watchdog::own_statistics());
         let _ = sender.send(run_here(&own, scenario));
     });
     let failed = |reason: String| Outcome {
@@ -232,7 +235,7 @@ where
         simulated: Duration::ZERO,
         packets: 0,
     };
-    match receiver.recv_timeout(settings.patience) {
+    match watchdog::receive(&receiver, settings.patience, statistics.recv().ok().flatten().as_deref()) {
         Ok(outcome) => {
             let _ = thread.join();
             outcome
