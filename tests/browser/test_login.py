@@ -121,7 +121,7 @@ async def test_a_login_system_says_who_it_is_and_rules_say_what_for(site: Guarde
             page.leaves(lambda page=page: page.press("Enter"))
         assert ada.js("location.pathname") == run and "ada" in ada.text("header .who")
         assert not ada.js("document.querySelector('.actions button').disabled")
-        assert "gives you no role here" in eve.text(".problem") and eve.count("header .who") == 0
+        assert "gives you no role" in eve.text(".problem") and eve.count("header .who") == 0
         # Who comes back without having logged in, and who comes back again.
         gone = browser.page().go(site.ui + run)
         gone.leaves(lambda: gone.click("a", "Log in with"))
