@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import time
 import urllib.parse
 import urllib.request
 from collections.abc import AsyncIterator
@@ -30,6 +31,7 @@ class Opened:
         self.told = recording.answers()
         self.http, self.ui = (f"http://127.0.0.1:{free_port()}" for _ in range(2))
         ports = [url.rsplit(":", 1)[1] for url in (self.http, self.ui)]
+        self.data = data
         recording.unpack(data)
         self.nodes = servers(data, recording.is_cluster, "--http-port", ports[0], "--ui-port", ports[1])
         self.now: Answers = {}
@@ -70,6 +72,12 @@ async def test_api_keys_are_good_or_revoked_as_before(opened: Opened) -> None:
 
 async def test_what_had_a_short_retention_is_gone(opened: Opened) -> None:
     """It closed in a namespace that keeps runs for an hour. A recording that was just made may be younger."""
+    if len(opened.nodes) == 1:
+        # A single node pauses retention after downtime. This is its clock history once the grace period is over.
+        await asyncio.to_thread(opened.nodes[0].stop)
+        [history] = opened.data.rglob("clock")
+        history.write_text(f"last = {time.time_ns()}\n")
+        await asyncio.to_thread(start, opened.nodes)
     brief = await Client.connect(opened.nodes[0].address, namespace="brief")
 
     async def is_gone() -> bool:
