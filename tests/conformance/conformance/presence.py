@@ -8,6 +8,7 @@ import json
 import threading
 from pathlib import Path
 
+from google.protobuf.descriptor import Descriptor
 from google.protobuf.message import Message
 
 FILE = Path(__file__).resolve().parent.parent / "golden" / "presence.json"
@@ -26,7 +27,7 @@ def note(area: str, method: str, response: Message) -> None:
 
 
 @functools.cache
-def _message_fields(descriptor) -> list[tuple[str, bool, bool]]:
+def _message_fields(descriptor: Descriptor) -> list[tuple[str, bool, bool]]:
     """-> [(name, is repeated, is in a oneof)], without maps. Cached: an event has sixty, and descriptors are slow to ask."""
     return [(field.name, field.is_repeated, bool(field.containing_oneof)) for field in descriptor.fields
             if field.message_type and not field.message_type.GetOptions().map_entry]
