@@ -27,6 +27,21 @@ def quarantined(address: str) -> int:
     return sum(bool(group["fenced"]) for node in status["nodes"] for group in node["groups"])
 
 
+def is_stopped(nodes: list[Server]) -> bool:
+    """A single node exits, which may happen while it is asked. A cluster quarantines all three replicas."""
+    if len(nodes) == 1:
+        return nodes[0].process.poll() is not None
+    return any(node.process.poll() is not None for node in nodes) or quarantined(nodes[0].address) == 3
+
+
+def fail_unreadably(nodes: list[Server], token: bytes) -> bool:
+    """Only the leader logs the command, since it refuses to read it from another node. An election may make a round miss the leader."""
+    for node in nodes:
+        with grpc.insecure_channel(node.address, raw_calls.OPTIONS) as direct, contextlib.suppress(grpc.RpcError):
+            raw_calls.fail_workflow(direct, token, UNREADABLE, timeout_s=2)
+    return is_stopped(nodes)
+
+
 async def check(address: str) -> None:
     client = await Client.connect(address)
     for name, depth in [("deep", BARELY_READABLE), ("deeper", UNREADABLE)]:
@@ -49,11 +64,7 @@ async def test_what_a_deep_failure_had_stopped_goes_on(tmp_path: Path, is_cluste
         with grpc.insecure_channel(nodes[0].address, raw_calls.OPTIONS) as channel:
             raw_calls.fail_workflow(channel, raw_calls.take_task(channel, "deep"), BARELY_READABLE)
             token = raw_calls.take_task(channel, "deeper")
-            # The leader would refuse to read the command from another node, so each is tried.
-            for node in nodes:
-                with grpc.insecure_channel(node.address, raw_calls.OPTIONS) as direct, contextlib.suppress(grpc.RpcError):
-                    raw_calls.fail_workflow(direct, token, UNREADABLE, timeout_s=2)
-        until(lambda: any(node.process.poll() is not None for node in nodes) or quarantined(nodes[0].address) == 3)
+        until(lambda: fail_unreadably(nodes, token))
         kill(nodes)
 
         nodes = servers(tmp_path, is_cluster)
