@@ -15,6 +15,7 @@ use crate::fault::{Fault, Kind};
 use crate::mutants::Mutant;
 use crate::worker::Habits;
 use crate::workload::operation::{Action, Manner, Operation};
+use crate::workload::tenants::Tenant;
 
 /// A run that takes longer than this spins. Long, since the machine may have other work.
 const PATIENCE: Duration = Duration::from_secs(600);
@@ -48,6 +49,8 @@ pub struct Shape {
     pub faults: Vec<Fault>,
     /// What clients do.
     pub operations: Vec<Operation>,
+    /// Workloads in other namespaces.
+    pub tenants: Vec<Tenant>,
     /// Whether more is damaged than the server promises to bear.
     pub beyond: bool,
     /// How long each operation of every disk takes, if not as usual.
@@ -109,6 +112,7 @@ impl Shape {
             rest: Duration::ZERO,
             faults: Vec::new(),
             operations: Operation::draw(prng, count, clients, workflows, span),
+            tenants: Vec::new(),
             beyond: false,
             disks: None,
             level: features::NEWEST,

@@ -144,6 +144,7 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
         let performer = Performer::new(&addresses, number, &journal, &ledger);
         working.push(world.clients.spawn(performer.perform(own)));
     }
+    working.extend(shape.tenants.iter().map(|tenant| world.clients.spawn(tenant.clone().work(addresses.clone()))));
     let keeper = Client::new(&addresses, 0, "keeper");
     let copying =
         shape.backups.map(|span| world.clients.spawn(backup::keep_making(keeper, Arc::clone(&ledger), *shards, span)));

@@ -7,6 +7,7 @@ mod cluster;
 mod engine_bug;
 pub mod lost_majority;
 mod single_node;
+mod swarm;
 pub mod upgrade;
 pub mod versions;
 mod wrong_clock;
@@ -18,6 +19,8 @@ use crate::shape::Shape;
 /// The scenarios by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Scenario {
+    /// Features, faults, limits and the mix of operations, each drawn independently of the others.
+    Swarm,
     /// One workflow with an activity and a timer, one crash.
     Smallest,
     /// Work and crashes.
@@ -70,6 +73,7 @@ impl Shape {
     #[must_use]
     pub fn draw(scenario: Scenario, seed: u64) -> Self {
         let draw = match scenario {
+            Scenario::Swarm => swarm::draw_shape,
             Scenario::Smallest => single_node::smallest,
             Scenario::Crashes => single_node::crashes,
             Scenario::Faults => single_node::faults,

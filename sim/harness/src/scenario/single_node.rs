@@ -38,6 +38,7 @@ pub(super) fn smallest(prng: &mut Prng, seed: u64) -> Shape {
         operations: action.into_iter().map(start).collect(),
         faults: vec![Fault::crash(prng, Duration::from_millis(2500))],
         seed,
+        tenants: Vec::new(),
         beyond: false,
         disks: None,
         level: features::NEWEST,

@@ -5,6 +5,7 @@ mod jobs;
 pub mod operation;
 mod operators;
 mod splits;
+pub mod tenants;
 mod updates;
 
 use std::collections::BTreeSet;
