@@ -1,0 +1,86 @@
+//! Buggify: sizes and time limits that are constants in production, and that each simulated run draws anew.
+//!
+//! Production's pages, batches and windows are far larger than a simulated load, so a second page would never be read.
+//! A [`Knob`] lists other values with which the code must be just as correct.
+
+/// A constant with alternatives for simulation.
+#[derive(Debug)]
+pub struct Knob<T: 'static> {
+    name: &'static str,
+    production: T,
+    alternatives: &'static [T],
+}
+
+impl<T: Copy + std::fmt::Debug> Knob<T> {
+    /// The name reads `area: what it limits`, and is unique: a run draws by it.
+    #[must_use]
+    pub const fn new(name: &'static str, production: T, alternatives: &'static [T]) -> Self {
+        assert!(!alternatives.is_empty(), "a knob without alternatives is a constant");
+        Self { name, production, alternatives }
+    }
+
+    /// Production's value. In a simulated run perhaps an alternative: the same one on all nodes, for the whole run.
+    #[inline]
+    #[must_use]
+    pub fn get(&self) -> T {
+        drawn(self.name, self.alternatives).unwrap_or(self.production)
+    }
+}
+
+#[cfg(not(feature = "simulation"))]
+#[inline]
+const fn drawn<T>(_name: &'static str, _alternatives: &[T]) -> Option<T> {
+    None
+}
+
+#[cfg(feature = "simulation")]
+use simulated::drawn;
+#[cfg(feature = "simulation")]
+pub use simulated::{Draw, changed, set};
+
+#[cfg(feature = "simulation")]
+mod simulated {
+    use std::cell::{Cell, RefCell};
+    use std::collections::BTreeMap;
+
+    use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+    /// How a run sets its knobs. Each is decided by its name alone, so a new knob changes no other.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+    pub struct Draw {
+        /// Decides which knobs leave production's value, and for which alternative.
+        pub seed: u64,
+        /// How many of them do, in percent.
+        pub percent: u64,
+    }
+
+    thread_local! {
+        static DRAW: Cell<Draw> = const { Cell::new(Draw { seed: 0, percent: 0 }) };
+        static CHANGED: RefCell<BTreeMap<&'static str, String>> = const { RefCell::new(BTreeMap::new()) };
+    }
+
+    /// Sets the knobs of this thread.
+    pub fn set(draw: Draw) {
+        DRAW.set(draw);
+        CHANGED.take();
+    }
+
+    /// The knobs that were read and did not have production's value.
+    #[must_use]
+    pub fn changed() -> BTreeMap<&'static str, String> {
+        CHANGED.with_borrow(Clone::clone)
+    }
+
+    pub(super) fn drawn<T: Copy + std::fmt::Debug>(name: &'static str, alternatives: &[T]) -> Option<T> {
+        let Draw { seed, percent } = DRAW.get();
+        let hash = xxh3_64_with_seed(name.as_bytes(), seed);
+        if hash % 100 >= percent {
+            return None;
+        }
+        let value = alternatives[(hash / 100 % alternatives.len() as u64) as usize];
+        CHANGED.with_borrow_mut(|changed| {
+            changed.entry(name).or_insert_with(|| format!("{value:?}"));
+        });
+        Some(value)
+    }
+}
