@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use mainstay_api::log::{self, Reply};
 use mainstay_api::record::{TimerRow, timer_row::Kind};
+use mainstay_base::sometimes;
 
 use crate::state::run::Run;
 use crate::state::run_timers::end_backoff;
@@ -52,10 +53,12 @@ fn fire_run(tx: &mut Transaction<'_>, run_id: &str, rows: Vec<TimerRow>) -> Answ
     let (mut changed, mut wake) = (false, false);
     for row in rows {
         if !tx.has_timer(&row)? {
+            sometimes!("timers: stale row skipped");
             continue;
         }
         tx.remove_timer(row.clone());
         if row.kind() == Kind::Retention {
+            sometimes!(!run.is_open(), "retention: closed run deleted");
             return if run.is_open() { Ok(()) } else { lifecycle::erase(tx, &run) };
         }
         if run.is_open() {

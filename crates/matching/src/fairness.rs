@@ -7,12 +7,14 @@
 
 use std::collections::BTreeMap;
 
+use mainstay_base::{Knob, sometimes};
+
 use crate::types::Fairness;
 
 /// The stride of weight 1.
 const STRIDE: u64 = 1_000_000;
 /// With more keys than this, those are forgotten whose last pass was handed out already: they would start anew anyway.
-const KEYS_KEPT: usize = 1_000;
+const KEYS_KEPT: Knob<usize> = Knob::new("fairness: keys kept", 1_000, &[1]);
 
 /// The turns of one priority of one queue.
 #[derive(Default)]
@@ -32,12 +34,14 @@ impl Turns {
         if !self.used {
             return 0;
         }
-        if self.last.len() > KEYS_KEPT {
+        if self.last.len() > KEYS_KEPT.get() {
+            sometimes!("fairness: idle keys forgotten");
             let reached = self.reached;
             self.last.retain(|_, pass| *pass > reached);
         }
         let last = self.last.entry(fairness.key).or_default();
         let stride = STRIDE * 1_000 / u64::from(fairness.weight_thousandths.max(1));
+        sometimes!(fairness.key != 0 && *last > self.reached, "fairness: task queued behind others of its key");
         *last = (*last).max(self.reached).saturating_add(stride.max(1));
         *last
     }

@@ -4,6 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use mainstay_base::sometimes;
+
 use crate::queue::{Held, Order};
 use crate::types::{Poller, VersionKey};
 
@@ -49,6 +51,7 @@ impl Lanes {
         let own = of_others().find(|(_, lane)| lane.version == version && !lane.is_idle());
         let at = own.or_else(|| of_others().find(|(_, lane)| lane.is_idle())).map(|(at, _)| at);
         let at = at.unwrap_or_else(|| {
+            sometimes!("matching: lane opened for a version");
             self.0.push(Lane::default());
             self.0.len() - 1
         });

@@ -27,7 +27,7 @@ pub use types::{
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mainstay_base::{Duration, Timestamp};
+use mainstay_base::{Duration, Timestamp, sometimes};
 
 use lanes::Place;
 use queue::{Order, Queue};
@@ -230,6 +230,7 @@ impl Matching {
 
     fn retract(&mut self, task: TaskId, now: Timestamp, out: &mut Vec<Output>) {
         let Some((number, order)) = self.tasks.remove(&task) else { return };
+        sometimes!("matching: queued task retracted");
         if let Some(slot) = self.slots.get_mut(&number) {
             slot.queue.remove_task(&order, now);
         }
@@ -288,6 +289,7 @@ impl Matching {
             slot.due = None;
             if slot.queue.is_forgettable(&self.limits, now) {
                 assert_eq!(slot.queue.backlog_count(), 0, "a queue is dropped only without a backlog");
+                sometimes!("matching: idle queue forgotten");
                 self.numbers.remove(&slot.key);
                 self.slots.remove(&number);
                 continue;

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mainstay_base::{Duration, Timestamp};
+use mainstay_base::{Duration, Timestamp, sometimes};
 
 use crate::fairness::Turns;
 use crate::flow::Flows;
@@ -200,8 +200,13 @@ impl Queue {
     pub fn take_match(&mut self, limits: &Limits, now: Timestamp) -> Option<(TaskId, PollerId)> {
         let order = self.lanes.next_match()?;
         if self.limiter.ready(now) != Ready::Now {
+            sometimes!("matching: task held back by the rate limit");
             return None;
         }
+        sometimes!(
+            self.counts.iter().skip(level(&order) + 1).any(|count| *count > 0),
+            "matching: task overtakes a lower priority"
+        );
         let lane = self.lanes.get_mut(order.lane)?;
         let (version, (_, poller)) = (lane.version, lane.waiting.pop_first()?);
         debug_assert_eq!(poller.version(), version, "a task only goes to a poller of its version");
@@ -223,6 +228,7 @@ impl Queue {
         if self.has_recent_poller(limits, now) {
             return None;
         }
+        sometimes!("matching: sticky queue has no poller");
         self.drop_task(&order);
         Some(order.id)
     }

@@ -2,7 +2,7 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use mainstay_base::{Duration, Timestamp};
+use mainstay_base::{Duration, Knob, Timestamp};
 
 /// A task's number: unique among all tasks held, chosen by the caller.
 pub type TaskId = u64;
@@ -181,12 +181,16 @@ pub struct Limits {
     pub identities_max: usize,
 }
 
+/// Longer than the sticky window: a queue that is forgotten has no recent poller.
+const QUEUE_IDLE: Knob<Duration> =
+    Knob::new("matching: idle time before a queue is forgotten", Duration::from_secs(300), &[Duration::from_secs(15)]);
+
 impl Default for Limits {
     fn default() -> Self {
         Self {
             sticky_window: Duration::from_secs(10),
             poller_history: Duration::from_secs(300),
-            queue_idle: Duration::from_secs(300),
+            queue_idle: QUEUE_IDLE.get(),
             identities_max: 1_000,
         }
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use mainstay_api::record::NamespaceRecord;
 use mainstay_api::record::split_record::Phase;
 use mainstay_api::temporal::enums::v1::NamespaceState;
+use mainstay_base::Knob;
 use mainstay_consensus::Log;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::METADATA_GROUP;
@@ -40,7 +41,7 @@ use crate::workflows::speculative_tasks;
 /// How long a starting node waits until it has heard of its cluster. After that it serves anyway.
 const MEET_WITHIN: Duration = Duration::from_secs(20);
 /// Rows of a shard that stay in memory, at most twice as many bytes. A running workflow has a few kilobytes of them.
-const RECENT_BYTES: usize = 2 << 20;
+const RECENT_BYTES: Knob<usize> = Knob::new("row cache: bytes of a generation", 2 << 20, &[512, 16_384]);
 
 impl<R: Runtime> Node<R> {
     /// Starts a single node: applies the entries that the log has beyond the state, then serves.
@@ -156,7 +157,7 @@ async fn open<R: Runtime>(
     clustering: Option<Clustering<R>>,
 ) -> Result<Node<R>, StartError> {
     let guard = Guard::new::<R>();
-    let rows = RowCache::new(guard.watch(stores.state), mainstay_shard::is_looked_up, RECENT_BYTES);
+    let rows = RowCache::new(guard.watch(stores.state), mainstay_shard::is_looked_up, RECENT_BYTES.get());
     let stores = Stores { state: Arc::new(rows), ..stores };
     let most = config.shards + 1 + SPLITS_MAX;
     let splits = Shard::new(METADATA_GROUP, Arc::clone(&stores.state)).splits()?;

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use mainstay_api::log::Reply;
 use mainstay_api::record::RunDetails;
-use mainstay_base::RunId;
+use mainstay_base::{Knob, RunId};
 use mainstay_consensus::{Entry, Machine, StateRange};
 use mainstay_engine::{EntityKey, Error};
 use mainstay_shard::{Effect, METADATA_GROUP, Shard};
@@ -18,7 +18,7 @@ use crate::discard_log::DiscardLog;
 use crate::state::NodeState;
 
 /// The state is flushed after this many applied bytes, so that a start has little of the log to apply again.
-const FLUSH_AFTER_BYTES: u64 = 64 << 20;
+const FLUSH_AFTER_BYTES: Knob<u64> = Knob::new("flush: applied bytes that cause one", 64 << 20, &[16 << 10, 256 << 10]);
 
 /// The shard as openraft's state machine for its group.
 pub(crate) struct ShardMachine {
@@ -95,7 +95,7 @@ impl Machine for ShardMachine {
             replies.push(one.reply);
         }
         let unflushed = self.state.unflushed_bytes.fetch_add(bytes as u64, Ordering::Relaxed) + bytes as u64;
-        if unflushed > FLUSH_AFTER_BYTES {
+        if unflushed > FLUSH_AFTER_BYTES.get() {
             self.state.flush_wanted.notify_one();
         }
         Ok(replies)

@@ -17,7 +17,7 @@ use mainstay_api::record::{
 };
 use mainstay_api::wire::decode_stored;
 use mainstay_base::limits::ROW_SIZE_MAX;
-use mainstay_base::{Failpoint, RunId, Slot, Timestamp, features};
+use mainstay_base::{Failpoint, RunId, Slot, Timestamp, features, sometimes};
 use mainstay_engine::{self as engine, Change, Context, EntityKey, Error, MessageId, Note, Table};
 use mainstay_storage::{StateStore, StateView, StorageError};
 
@@ -215,6 +215,7 @@ impl Shard {
                 match self.apply_or_discard(&mut pass, *log_index, bytes, failed.get(log_index))? {
                     Ok(done) => applied.push(done),
                     Err(reason) => {
+                        sometimes!("apply: batch repeated without a failed entry");
                         failed.insert(*log_index, reason);
                         continue 'pass;
                     }
@@ -256,9 +257,13 @@ impl Shard {
             pass.now_ns = pass.now_ns.max(end.now_ns);
         }
         let raised = level::raise(&mut pass.overlay, &mut pass.level, self.newest, &entry)?;
+        sometimes!(raised.is_some(), "shard: feature level raised");
         let entry = Entry { version: pass.level, ..entry };
         let mut done = match op_of(&entry) {
-            Some(Op::ConfirmDiscards(verdict)) if pass.isolates() => Ok(isolation::confirm(pass, verdict)?),
+            Some(Op::ConfirmDiscards(verdict)) if pass.isolates() => {
+                sometimes!("isolation: discards confirmed");
+                Ok(isolation::confirm(pass, verdict)?)
+            }
             _ if failure.is_some() || self.known_discards.contains(&log_index) => {
                 Ok(self.discard(pass, log_index, entry, failure)?)
             }
@@ -288,19 +293,24 @@ impl Shard {
         let recalled = outcomes::recall(&pass.overlay, &entry)?;
         if let Some(reply) = recalled.filter(|reply| !(is_forced && reply.as_ref().is_err_and(isolation::is_discarded)))
         {
+            sometimes!("shard: recorded outcome returned for a duplicate command");
             return Ok(Applied { reply, effects: Vec::new() });
         }
         outcomes::forget(&mut pass.overlay, log_index, now_ns)?;
         let mut command = entry.command.unwrap_or_default();
         // Not remembered: the shard that serves the entity answers.
         let Admitted::But(left_out) = pass.serving.admit(&mut command) else {
+            sometimes!("shard: command for a slot that has moved");
             return Ok(Applied { reply: Err(Error::Moved), effects: Vec::new() });
         };
         let mut effects = Vec::new();
         // Not remembered either: a retry may come after the hold.
         let deferred = match isolation::admit(pass, &mut command, &mut effects)? {
             Ok(deferred) => deferred,
-            Err(refusal) => return Ok(Applied { reply: Err(refusal), effects }),
+            Err(refusal) => {
+                sometimes!("isolation: command refused for a workflow on hold");
+                return Ok(Applied { reply: Err(refusal), effects });
+            }
         };
         let Pass { overlay, serving, .. } = pass;
         debug_assert!(concerns(serving, &command), "an entity of another shard's slot would be changed");
@@ -341,6 +351,7 @@ impl Shard {
             }
         }
         if let Some(Op::RemoveNamespace(removed)) = &command.op {
+            sometimes!("namespace deletion: removed from a shard");
             effects.extend(deployments::remove_all(overlay, &removed.namespace_id)?);
         }
         if isolates

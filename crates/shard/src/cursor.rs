@@ -7,6 +7,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use mainstay_api::record::VisibilityRecord;
+use mainstay_base::{Knob, sometimes};
 use mainstay_storage::{StateView, StorageError};
 use mainstay_visibility::plan::{Access, Point, Range, Span};
 use prost::Message;
@@ -17,8 +18,8 @@ use crate::keys::{Keys, after, read_posting};
 use crate::{Shard, corrupt, listed};
 
 /// Entries that a stream reads first, and at most at a time: each time it reads twice as many.
-const READ_FIRST: usize = 32;
-const READ_MAX: usize = 1_024;
+const READ_FIRST: Knob<usize> = Knob::new("lists: entries of a cursor's first read", 32, &[1, 2]);
+const READ_MAX: Knob<usize> = Knob::new("lists: entries of a cursor's later reads", 1_024, &[1, 4]);
 /// A row holds its memo, which may have megabytes.
 const READ_BYTES_MAX: usize = 1 << 20;
 
@@ -176,7 +177,7 @@ impl Lists<'_> {
             };
             from = from.max(behind);
         }
-        Stream { from, to, has_rows: *section.access == Access::Scan, count: READ_FIRST, buffer: VecDeque::new() }
+        Stream { from, to, has_rows: *section.access == Access::Scan, count: READ_FIRST.get(), buffer: VecDeque::new() }
     }
 
     /// What a range holds of a list, sorted as the list is.
@@ -185,6 +186,7 @@ impl Lists<'_> {
         for range in self.ranges(section) {
             all.buffer.extend(self.sorted(range, section, position)?.buffer);
         }
+        sometimes!(all.buffer.len() > 1, "lists: range of an index sorted");
         all.buffer.make_contiguous().sort_by(|a, b| a.place.cmp(&b.place));
         Ok(all)
     }
@@ -284,11 +286,12 @@ impl Stream {
         if let Some(error) = failed {
             return Err(error);
         }
+        sometimes!(buffer.len() >= *count, "lists: cursor reads another batch");
         *from = match last {
             Some(last) if buffer.len() >= *count || bytes >= READ_BYTES_MAX => after(&last),
             _ => to.clone(),
         };
-        *count = (*count * 2).min(READ_MAX);
+        *count = (*count * 2).min(READ_MAX.get());
         debug_assert!(*from > begun, "a stream that does not move on would be read for ever");
         Ok(())
     }

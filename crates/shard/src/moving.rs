@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use mainstay_api::log::{DropSlots, ImportRows, ImportedRow};
 use mainstay_api::record::{NamespaceRecord, SlotsLeft, TaskRow, TimerRow, VisibilityRecord};
+use mainstay_base::{Knob, sometimes};
 use mainstay_storage::StorageError;
 
 use crate::apply::Effect;
@@ -22,10 +23,10 @@ use crate::serving::{Serving, slot_of_row, slot_of_task, slot_of_timer};
 use crate::{Shard, corrupt, decode, listed};
 
 /// Rows that one comparison looks at, and bytes that it finds, at most; but one row more.
-const LOOKED_AT_MAX: usize = 4_000;
-const BYTES_MAX: usize = 512 << 10;
+const LOOKED_AT_MAX: Knob<usize> = Knob::new("split: rows compared at once", 4_000, &[32, 256]);
+const BYTES_MAX: Knob<usize> = Knob::new("split: bytes copied at once", 512 << 10, &[4_096, 32_768]);
 /// Rows that one entry looks at when it removes some.
-const DROP_LOOKED_AT_MAX: usize = 20_000;
+const DROP_LOOKED_AT_MAX: Knob<usize> = Knob::new("split: rows scanned by a drop", 20_000, &[64, 512]);
 
 /// The rows of some slots within the keys of a shard, which are without its number here.
 #[derive(Clone, Copy, Debug)]
@@ -125,7 +126,7 @@ impl Shard {
                     bytes += key.len() + value.len();
                     rows.insert(key.to_vec(), Bytes::copy_from_slice(value));
                 }
-                let go_on = looked_at < LOOKED_AT_MAX && bytes < BYTES_MAX;
+                let go_on = looked_at < LOOKED_AT_MAX.get() && bytes < BYTES_MAX.get();
                 last = (!go_on).then(|| after_key(key));
                 Ok(go_on)
             })?;
@@ -142,11 +143,13 @@ impl Shard {
             if section.is_exact {
                 found.exact += gone.len() + rows.len();
             }
+            sometimes!(!gone.is_empty(), "split: copied row is gone at the source");
             found.rows.extend(gone);
             let put = |(key, value): (Vec<u8>, Bytes)| ImportedRow { key: key.into(), value: Some(value) };
             found.rows.extend(rows.into_iter().map(put));
             if last.is_some() {
                 debug_assert!(last.as_deref() > Some(position), "a comparison goes on behind where it began");
+                sometimes!("split: comparison continues on another page");
                 found.next = last;
                 return Ok(found);
             }
@@ -190,7 +193,10 @@ pub(crate) fn import(
         let key = [&overlay.keys.number()[..], &row.key].concat();
         match (row.key.first().copied(), &row.value) {
             (Some(keys::LIST), Some(value)) => listed::put(overlay, &decode(WHAT, value)?)?,
-            (Some(keys::LIST), None) => unlist(overlay, &key)?,
+            (Some(keys::LIST), None) => {
+                sometimes!("split: copied list row removed");
+                unlist(overlay, &key)?;
+            }
             (Some(keys::NAMESPACE), Some(value)) => {
                 let record: NamespaceRecord = decode(WHAT, value)?;
                 overlay.put_namespace(&record);
@@ -238,7 +244,7 @@ pub(crate) fn drop_some(
                     Ok(false) => {}
                     Err(error) => failed = Some(error),
                 }
-                let go_on = going.len() < drop_slots.rows_max as usize && looked_at < DROP_LOOKED_AT_MAX;
+                let go_on = going.len() < drop_slots.rows_max as usize && looked_at < DROP_LOOKED_AT_MAX.get();
                 stopped = (!go_on).then(|| after_key(rest));
                 go_on && failed.is_none()
             },
@@ -251,6 +257,8 @@ pub(crate) fn drop_some(
         stopped.as_ref().is_none_or(|next| next.as_slice() > &left.position[..]),
         "the next entry would remove the same rows again, and the one after it, for ever"
     );
+    sometimes!(stopped.is_some(), "split: drop continues in another entry");
+    sometimes!(stopped.is_none(), "split: moved rows dropped");
     left.dropped = stopped.is_none();
     left.position = stopped.unwrap_or_default().into();
     for key in going {

@@ -9,6 +9,7 @@
 use std::cmp::Reverse;
 
 use mainstay_api::record::VisibilityRecord;
+use mainstay_base::{Knob, sometimes};
 use mainstay_storage::StorageError;
 use mainstay_visibility::ordered_scan::{Group, OrderedScan};
 use mainstay_visibility::plan::Plan;
@@ -20,6 +21,7 @@ use crate::ordered_scan::{Class, PlaceInGroup, ScanRange, ScannedRows};
 
 /// Rows that a scan reads for one page. A group that must be sorted is read to its end all the same.
 pub const SCANNED_MAX: usize = 50_000;
+const SCAN_LIMIT: Knob<usize> = Knob::new("lists: rows scanned for an ordered page", SCANNED_MAX, &[3, 16]);
 /// Rows that one page sorts.
 pub const SORTED_MAX: usize = 100_000;
 
@@ -133,6 +135,7 @@ impl OrderedPage<'_> {
         }
         let is_full = best.is_full();
         let rows = best.page();
+        sometimes!(is_full, "lists: sorted page is full");
         let end = rows.last().filter(|_| is_full).map(|row| self.place(row, as_of_ns));
         Ok((rows, end))
     }
@@ -150,7 +153,8 @@ impl OrderedPage<'_> {
             debug_assert!(group.as_ref().is_none_or(is_behind), "the next page would leave out what comes too late");
             let is_exact = scan.is_exact(&next);
             let is_new = group.as_ref() != Some(&next);
-            if (is_new || is_exact) && (best.is_full() || looked_at >= SCANNED_MAX) {
+            if (is_new || is_exact) && (best.is_full() || looked_at >= SCAN_LIMIT.get()) {
+                sometimes!(!best.is_full(), "lists: ordered page ended at the scan limit");
                 let was_sorted = group.as_ref().is_some_and(|group| !scan.is_exact(group));
                 return Ok(self.cut(best, if was_sorted { seen.behind_group() } else { seen }));
             }

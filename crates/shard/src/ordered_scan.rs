@@ -8,6 +8,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use mainstay_api::record::VisibilityRecord;
+use mainstay_base::sometimes;
 use mainstay_storage::StorageError;
 use mainstay_visibility::ordered_scan::{self, By, Group, OrderedScan};
 use mainstay_visibility::plan::Span;
@@ -60,6 +61,7 @@ impl<'a> ScannedRows<'a> {
     ) -> Result<Self, StorageError> {
         let mut scanned = Self { lists, scan_range, group: None, cursor: None, late: BTreeMap::new() };
         if let Some((group, place)) = position {
+            sometimes!("lists: ordered scan resumed from a token");
             scanned.open(group.clone(), Some(place))?;
         }
         scanned.settle()?;

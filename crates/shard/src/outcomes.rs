@@ -8,6 +8,7 @@
 use bytes::Bytes;
 use mainstay_api::log::{Entry, Outcome, Reply};
 use mainstay_api::wire::decode_stored;
+use mainstay_base::sometimes;
 use mainstay_engine::{self as engine, Error};
 use mainstay_storage::StorageError;
 
@@ -77,6 +78,7 @@ pub(crate) fn forget(overlay: &mut Overlay<'_>, log_index: u64, now_ns: i64) -> 
     })?;
     debug_assert!(old.iter().all(|key| key.starts_with(&all)), "only outcomes are forgotten");
     if let Some(last) = old.last() {
+        sometimes!("shard: old outcomes forgotten");
         overlay.put(keys.last_forgotten_outcome(), last.clone().into());
     }
     for key in old {

@@ -16,7 +16,7 @@ use mainstay_api::RawHistory;
 use mainstay_api::record::{ChildRecord, ExecutionRecord, RunDetails, RunRecord, ScheduleRecord};
 use mainstay_api::temporal::enums::v1::{ParentClosePolicy as Policy, WorkflowExecutionStatus as Status};
 use mainstay_api::temporal::history::v1::{HistoryEvent, history_event::Attributes};
-use mainstay_base::{RunId, Slot, Timestamp};
+use mainstay_base::{RunId, Slot, Timestamp, sometimes};
 use mainstay_engine::{
     self as engine, Context, EntityKey, MessageId, Repair, Row, Table, child_row, details_row, request_id_of_child,
 };
@@ -161,12 +161,14 @@ impl<'a> Comparison<'a> {
         match last {
             None if is_withdrawn || child.closed.is_some() => {}
             None if lives_on && there.shard.now()? <= heard_of_start(home, &parent, run, child)? => {
+                sometimes!("recovery: lost child started again");
                 self.found.started_again.push(child.workflow_id.clone());
                 self.repair(home, Repair::StartChild { run, initiated_event_id });
             }
             None if is_open => self.found.missing.push(child.workflow_id.clone()),
             None => {}
             Some((last, record)) if record.close_ns != 0 && is_open => {
+                sometimes!("recovery: end of a child told again");
                 self.repair(&there, Repair::TellEnd { run: last });
             }
             Some((_, record)) if record.close_ns != 0 => {}

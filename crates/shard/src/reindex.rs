@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use mainstay_api::record::VisibilityRecord;
-use mainstay_base::features;
+use mainstay_base::{Knob, features};
 use mainstay_storage::{StateBatch, StateView, StorageError};
 use mainstay_visibility::index::is_counted;
 use prost::Message;
@@ -22,7 +22,7 @@ use crate::keys::after;
 use crate::{Shard, corrupt, listed};
 
 /// Rows whose postings are written together.
-const TOGETHER: usize = 1_000;
+const TOGETHER: Knob<usize> = Knob::new("reindex: rows of a batch", 1_000, &[1, 3]);
 
 impl Shard {
     /// Makes the index if it is missing; answers how many rows it was made of. Blocks.
@@ -46,7 +46,7 @@ impl Shard {
             listed::posting_keys(self.keys(), row).into_iter().for_each(|key| batch_of.put(key, Bytes::new()));
             *counters.entry(listed::counter(self.keys(), row)?).or_insert(0i64) += 1;
             rows += 1;
-            if rows % TOGETHER == 0 {
+            if rows % TOGETHER.get() == 0 {
                 self.store().write(std::mem::take(&mut batch))?;
             }
             Ok(true)

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use mainstay_api::log::{BeginArrival, Command, EndArrival, HoldSlots, MessageOutcomes, Reply, command::Op, reply};
 use mainstay_api::record::{EntityMessage, MessageOutcome, SlotsRecord, TaskRow, TimerRow, VisibilityRecord};
-use mainstay_base::{SLOT_COUNT, Slot};
+use mainstay_base::{SLOT_COUNT, Slot, sometimes};
 use mainstay_engine::{Error, batch};
 use mainstay_storage::StorageError;
 use prost::Message;
@@ -146,6 +146,7 @@ impl Serving {
                 let left_out: Vec<usize> = left_out.collect();
                 delivery.messages.retain(|message| self.serves(destination(message)));
                 debug_assert_eq!(delivery.messages.len() + left_out.len(), count, "a message would have no outcome");
+                sometimes!(!left_out.is_empty(), "split: message for a moved slot left out");
                 return Admitted::But(left_out);
             }
             _ => {}
@@ -158,6 +159,7 @@ impl Serving {
         if self.has_arrived() || self.0.session == begin.session {
             return false;
         }
+        sometimes!(self.0.arriving, "split: copy restarted in a new session");
         self.0 = SlotsRecord { arriving: true, session: begin.session, ..SlotsRecord::default() };
         true
     }

@@ -55,14 +55,14 @@ impl<R: Runtime, M: Machine> Group<R, M> {
 fn read(log: &GroupLog, after: Option<u64>, upto: u64) -> Result<Option<LogPart>, StorageError> {
     // The first entry of all, 0, says who the members are.
     let (mut out, mut next) = (BytesMut::new(), after.unwrap_or_default() + 1);
-    while next <= upto && out.len() < PART_BYTES {
+    while next <= upto && out.len() < PART_BYTES.get() {
         let entries = log.read(next..next.saturating_add(CHUNK).min(upto + 1))?;
         // What is purged is left out.
         if entries.first().is_none_or(|first| first.log_id.index != next) {
             return Ok(None);
         }
         for entry in entries {
-            if out.len() >= PART_BYTES {
+            if out.len() >= PART_BYTES.get() {
                 break;
             }
             next = entry.log_id.index + 1;

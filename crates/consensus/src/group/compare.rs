@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use mainstay_base::sometimes;
 use mainstay_runtime::{Instant, Runtime};
 use openraft::errors::{ClientWriteError, RaftError};
 
@@ -61,6 +62,8 @@ impl<R: Runtime, M: Machine> Group<R, M> {
                 Some(_) => drop(found.differ.insert(node)),
             }
         }
+        sometimes!(found.differ.is_empty() && found.silent.is_empty(), "digests: all replicas agree");
+        sometimes!(!found.silent.is_empty(), "digests: a replica did not answer");
         debug_assert!(found.agree.is_disjoint(&found.differ), "a replica agrees or differs");
         debug_assert!(
             found.agree.len() + found.differ.len() >= known.len(),

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use mainstay_base::{Knob, sometimes};
 use mainstay_runtime::{Instant, Runtime, Select2, select2};
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -20,7 +21,7 @@ use crate::{Error, Group, Leadership, Machine};
 type Changed<C> = Result<ClientWriteResponse<C>, RaftError<C, ClientWriteError<C>>>;
 
 /// How many entries the next leader may lack when the hand-over begins.
-const TRANSFER_LAG_MAX: u64 = 1000;
+const TRANSFER_LAG_MAX: Knob<u64> = Knob::new("leader transfer: entries that the target may lack", 1000, &[8]);
 
 /// Who belongs to a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -215,9 +216,11 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         loop {
             let changed = self.leadership_changed();
             if !self.is_leader() || self.leadership().term != term {
+                sometimes!("leader transfer: leader stepped down");
                 return Ok(());
             }
             if let Select2::Second(()) = select2(changed, R::sleep_until(deadline)).await {
+                sometimes!("leader transfer: target did not take over in time");
                 return Err(Error::Members(format!("node {to} did not take over in time")));
             }
         }
@@ -229,10 +232,11 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             let positions = self.positions()?;
             let matched = positions.peers.get(&node).copied().flatten();
             let last = positions.last.unwrap_or(0);
-            if matched.is_some_and(|matched| last.saturating_sub(matched) <= TRANSFER_LAG_MAX) {
+            if matched.is_some_and(|matched| last.saturating_sub(matched) <= TRANSFER_LAG_MAX.get()) {
                 return Ok(());
             }
             if R::Instant::now() >= deadline {
+                sometimes!("leader transfer: target too far behind");
                 return Err(Error::Members(format!("node {node} is at {matched:?}, and the log at {last}")));
             }
             R::sleep(Duration::from_millis(20)).await;

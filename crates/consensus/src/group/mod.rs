@@ -17,6 +17,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use mainstay_base::sometimes;
 use mainstay_runtime::{Instant, Runtime, Select2, select2};
 use mainstay_storage::StorageError;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -304,9 +305,13 @@ impl<R: Runtime, M: Machine> Group<R, M> {
                 None => Err(Error::Unknown),
             },
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => {
+                sometimes!("proposal: refused by a former leader");
                 Err(Error::NotLeader { leader: to.leader_id })
             }
-            Err(RaftError::APIError(_)) => Err(Error::Unknown),
+            Err(RaftError::APIError(_)) => {
+                sometimes!("proposal: outcome unknown after a change of leader");
+                Err(Error::Unknown)
+            }
             Err(RaftError::Fatal(Fatal::Stopped)) => Err(Error::Stopped),
             Err(RaftError::Fatal(fatal)) => inner.log.health().fatal(&fatal.to_string()),
         }
@@ -317,6 +322,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     pub(crate) async fn wake(&self) -> Result<(), Error> {
         let quiescence = &self.0.quiescence;
         if quiescence.is_quiesced() && self.is_leader() {
+            sometimes!("quiescence: leader woken by a request");
             self.read_index().await?;
             quiescence.wake();
         } else {
@@ -340,6 +346,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     /// # Errors
     /// As above.
     pub async fn compact_tightly(&self) -> Result<(), Error> {
+        sometimes!("log: purged tightly on a full disk");
         self.compact_keeping(1, self.0.config.keep_entries).await
     }
 
@@ -376,6 +383,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         let wanted = matched.chain(transfers.low_water_mark()).min().unwrap_or(u64::MAX);
         let upto = kept.min(wanted.max(kept.saturating_sub(hold_entries))).min(self.archived(snapshot));
         assert!(upto <= snapshot, "the log was to be purged up to {upto}, and the state has {snapshot} durably");
+        sometimes!(wanted < kept && upto == wanted, "log: purge held back for a follower");
         (metrics.purged.is_none_or(|purged| purged.index < upto)).then_some(upto)
     }
 
@@ -435,8 +443,10 @@ fn stored_quarantine<M: Machine>(group: u32, machine: &Arc<M>) -> Result<Arc<Qua
     let range = machine.range();
     assert!(range.from <= range.mark && range.mark < range.to, "the applied position is a row of the state");
     if install::is_dormant(group, &range)? {
+        sometimes!("replica: dormant after a restart");
         quarantine.make_dormant();
     } else if let Some(reason) = install::stored_quarantine(group, &range)? {
+        sometimes!("quarantine: still in force after a restart");
         quarantine.begin(&reason);
     }
     Ok(quarantine)
@@ -452,6 +462,7 @@ async fn recover<R: Runtime, M: Machine>(
     let range = machine.range();
     match install::interrupted(group.id(), &range)? {
         Some(staged) => {
+            sometimes!("snapshot: interrupted install resumed at the start");
             let position = install::run::<R>(group, log, range, staged).await?;
             machine.replaced()?;
             Ok(position)
@@ -478,6 +489,7 @@ async fn watch<R: Runtime, M: Machine>(group: Weak<Inner<R, M>>) {
                 (metrics.current_leader, metrics.membership_config.clone())
             };
             if now.is_some() && now != leader {
+                sometimes!(now == Some(group.node), "election: became leader");
                 group.meter.elections.increment(1);
                 leader = now;
             }

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
+use mainstay_base::{Knob, sometimes};
 use mainstay_runtime::{Instant, Runtime, Select2, select2};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -33,7 +34,7 @@ use crate::wire::types::{Address, Data, LeaderId, LogId, Snapshot, Types, Vote};
 use crate::wire::vote_limit::VOTE_WITHIN;
 
 /// Appends on their way to one peer.
-const PIPELINE: usize = 8;
+const PIPELINE: Knob<usize> = Knob::new("replication: appends in flight", 8, &[2, 32]);
 /// An append that is not answered in this time counts as lost, and its entries are sent again. A slow disk needs less,
 /// also if it has to store a new leader's vote before. Peers that are gone are noticed sooner, since their connection
 /// is silent.
@@ -224,6 +225,7 @@ impl<R: Runtime, M: Machine> Peer<R, M> {
         async move {
             let append = Append::from(request);
             if append.entries.first().is_some_and(|first| cut.is_due(first.log_id.index)) {
+                sometimes!("replication: follower too far behind for the log");
                 let behind = format!("node {node} is too far behind and must take the whole state");
                 return Err(RPCError::Network(NetworkError::new(&AnyError::error(behind))));
             }
@@ -236,13 +238,19 @@ impl<R: Runtime, M: Machine> Peer<R, M> {
                     acknowledged.add(append.vote.leader_id, last);
                     Ok(last)
                 }
-                Appended::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote)),
+                Appended::HigherVote(vote) => {
+                    sometimes!("replication: append met a higher vote");
+                    Err(StreamAppendError::HigherVote(vote))
+                }
                 Appended::Conflict => match append.prev {
                     Some(prev) if acknowledged.has(append.vote.leader_id, prev) => {
                         let lost = format!("node {node} has lost entries that it acknowledged; it must join anew");
                         return Err(RPCError::Unreachable(Unreachable::new(&AnyError::error(lost))));
                     }
-                    Some(prev) => Err(StreamAppendError::Conflict(prev)),
+                    Some(prev) => {
+                        sometimes!("replication: follower's log does not match");
+                        Err(StreamAppendError::Conflict(prev))
+                    }
                     None => return Err(garbled(std::io::Error::other("a conflict before the first entry"))),
                 },
             })
@@ -282,7 +290,7 @@ impl<R: Runtime, M: Machine> RaftNetworkV2<T<R, M>> for Peer<R, M> {
         let peer = &*self;
         let input =
             commit_notices::thinned::<R, _>(input, |request| request.entries.is_empty(), peer.tell_commits_within);
-        let answers = input.map(move |request| peer.append(request)).buffered(PIPELINE);
+        let answers = input.map(move |request| peer.append(request)).buffered(PIPELINE.get());
         Box::pin(async move { Ok(Box::pin(answers) as BoxStream<'s, _>) })
     }
 
@@ -326,6 +334,7 @@ impl<R: Runtime, M: Machine> RaftNetworkV2<T<R, M>> for Peer<R, M> {
             Select2::First(closed) => Err(StreamingError::Closed(closed)),
             Select2::Second(Ok(vote)) => Ok(SnapshotResponse::new(vote)),
             Select2::Second(Err(error)) => {
+                sometimes!("snapshot: transfer failed at the sender");
                 Err(StreamingError::Unreachable(Unreachable::new(&AnyError::error(error.to_string()))))
             }
         }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use mainstay_base::sometimes;
 use mainstay_runtime::{Instant, Runtime, Select2, select2};
 use mainstay_storage::{StateBatch, StorageError};
 use openraft::Raft;
@@ -163,6 +164,7 @@ impl<R: Runtime, M: Machine> Replica for PeerCalls<R, M> {
         if accepted && still_idle {
             self.quiescence.begin();
         } else if self.quiescence.wake() {
+            sometimes!("quiescence: leader woke after a refused offer");
             // Members that accepted an earlier offer must hear of their leader before that offer runs out.
             self.bring_about(Due::Heartbeat);
         }
@@ -186,6 +188,7 @@ impl<R: Runtime, M: Machine> Replica for PeerCalls<R, M> {
 
     fn check_offers(&self) {
         if self.quiescence.has_lost_leader() {
+            sometimes!("quiescence: follower woke without its leader");
             self.quiescence.wake();
         }
     }
@@ -217,6 +220,7 @@ impl<R: Runtime, M: Machine> Replica for PeerCalls<R, M> {
             if is_only_member(metrics.id, members) || members.nodes().next().is_none() || self.quarantine.is_dormant() {
                 return false;
             } else if votes && !quarantined && past_lease.is_some_and(is_turn) && self.timer.may_stand(self.timeout) {
+                sometimes!("election: early candidacy for an unreachable leader");
                 Due::Election
             } else if quiesced {
                 return false;
@@ -310,6 +314,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
             // openraft takes up a new leader's vote before it is durable. Only a vote that is in the log may be
             // confirmed.
             if matches!(asked, Select2::Second(())) && self.log.tail().vote() == Some(vote) {
+                sometimes!("replication: heartbeat answered without waiting for the disk");
                 return Ok(Appended::Done.encode());
             }
             if let Select2::First(answer) = asked {
@@ -340,6 +345,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
     async fn vote(self, method: Method, body: Bytes) -> Result<Bytes, String> {
         let request = rpc::read_vote::<R, M::Reply>(body).map_err(said)?;
         if self.quiescence.has_leader() && !request.leadership_transfer {
+            sometimes!("election: vote refused by a quiesced replica");
             // The leader of a quiesced group sends no heartbeats, but its node was heard of.
             return Ok(rpc::vote_answer(&VoteResponse::<Types<R, M::Reply>>::new(self.held_vote(), None, false)));
         }
@@ -365,6 +371,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
             let _late = R::timeout(DURABLE_WITHIN, self.log.durable(last.index)).await;
         }
         let taken = self.raft.handle_transfer_leader(request).await.map_err(said)?;
+        sometimes!(taken.is_err(), "leader transfer: refused by the target");
         let answer: &'static [u8] = if taken.is_ok() { &[rpc::TRANSFER_BEGUN] } else { &[rpc::TRANSFER_REFUSED] };
         Ok(Bytes::from_static(answer))
     }
@@ -393,6 +400,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         }
         // Held while a state is being installed.
         let mut incoming = self.incoming.try_lock().map_err(|_| "another state is being installed".to_owned())?;
+        sometimes!(incoming.is_some(), "snapshot: unfinished transfer replaced by another");
         *incoming = None;
         self.write(install::discard(self.group)).await.map_err(said)?;
         self.disk_reserve.take(0)?;
@@ -403,6 +411,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
     async fn part(self, from: u64, body: Bytes) -> Result<Bytes, String> {
         self.disk_reserve.take(body.len())?;
         let part = Part::decode(body).map_err(said)?;
+        sometimes!(part.number == 1, "snapshot: second part received");
         let mut incoming = self.incoming.lock().await;
         let known = incoming.as_mut().filter(|known| (known.from, known.transfer) == (from, part.transfer));
         let known = known.ok_or_else(|| "a part of another transfer".to_owned())?;
@@ -454,6 +463,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
             // does: openraft sends such a replica a snapshot, and this transfer would be in its way.
             let matched = metrics.replication.as_ref().and_then(|matched| matched.get(&from)).and_then(Option::as_ref);
             if matched < metrics.purged.as_ref() {
+                sometimes!("quarantine: log too far behind for a rebuild");
                 return Err(format!("the log here begins after that of node {from}, which gets a snapshot first"));
             }
         }

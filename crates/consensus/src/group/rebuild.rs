@@ -14,6 +14,7 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
+use mainstay_base::sometimes;
 use mainstay_runtime::Runtime;
 
 use crate::group::Inner;
@@ -80,6 +81,7 @@ pub(crate) async fn run<R: Runtime, M: Machine>(group: Weak<Inner<R, M>>) {
         }
         let leader = group.leader().filter(|leader| *leader != group.0.node);
         if group.is_leader() {
+            sometimes!("quarantine: leader hands over its group");
             group.hand_over().await;
         } else if let (Some(leader), Some(peers)) = (leader, group.0.peers.clone()) {
             let transfer = R::random() as u64;

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
+use mainstay_base::sometimes;
 use mainstay_base::sync::lock;
 use mainstay_runtime::{Instant, Runtime, Select2, select2};
 use openraft::RaftMetrics;
@@ -84,6 +85,7 @@ impl<R: Runtime> BarrierState<R> {
                 return guard;
             }
             drop(guard);
+            sometimes!("barrier: proposal waits");
             Box::pin(self.lifted()).await;
         }
     }
@@ -94,6 +96,7 @@ impl<R: Runtime> BarrierState<R> {
             let changed = self.changed.notified();
             let Some((token, until)) = self.hold().as_ref().map(|hold| (hold.token, hold.until)) else { return };
             if R::Instant::now() >= until {
+                sometimes!("barrier: expired before it was lifted");
                 self.end(token);
                 return;
             }
@@ -164,6 +167,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         if drained.is_err() {
             barrier.end(token);
         }
+        sometimes!(drained.is_ok(), "barrier: writes are held");
         Ok(WriteBarrier { token, applied: drained? })
     }
 

@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use futures_util::{Stream, stream};
+use mainstay_base::{Knob, sometimes};
 use mainstay_runtime::Runtime;
 use mainstay_storage::{LogOp, LogStore, StorageError};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
@@ -28,9 +29,9 @@ use crate::wire::codec;
 use crate::wire::types::{Address, LeaderId, LogEntry, LogId, Membership, Payload, Types, Vote, size};
 
 /// Entries read at once for apply.
-const CHUNK: u64 = 256;
+const CHUNK: Knob<u64> = Knob::new("log: entries read at once", 256, &[3, 16]);
 /// Bytes read at once for a peer.
-const MESSAGE_BYTES: u64 = 1 << 20;
+const MESSAGE_BYTES: Knob<u64> = Knob::new("replication: bytes of an append", 1 << 20, &[1_024, 8_192]);
 
 /// The log of one group, shared by the parts of openraft that use it.
 pub(crate) struct GroupLog {
@@ -105,6 +106,7 @@ impl GroupLog {
             if parts.stored.is_empty() {
                 return Ok(parts.held);
             }
+            sometimes!("log: entries read from the store behind the tail cache");
             let wanted = parts.stored.end - parts.stored.start;
             match read_stored(&*self.store, self.id, parts.stored) {
                 Ok(mut entries) if entries.len() as u64 == wanted => {
@@ -142,6 +144,12 @@ impl GroupLog {
     }
 
     async fn append(self: Arc<Self>, entries: Vec<LogEntry>, done: Done) -> Result<(), StorageError> {
+        sometimes!(
+            entries.iter().any(
+                |entry| matches!(&entry.payload, Payload::Membership(members) if members.get_joint_config().len() > 1)
+            ),
+            "membership: joint configuration entered"
+        );
         let Some(first) = entries.first().map(|entry| entry.log_id.index) else {
             done.tell();
             return Ok(());
@@ -190,6 +198,7 @@ impl GroupLog {
     }
 
     async fn truncate_after(self: Arc<Self>, last: Option<LogId>) -> Result<(), StorageError> {
+        sometimes!(last < self.tail().last(), "log: conflicting entries truncated");
         let op = LogOp::Truncate { group: self.id, from: last.map_or(0, |last| last.index + 1) };
         self.submit(0, Done::Nobody, |tail| (tail.truncate_after(last), op)).await
     }
@@ -274,7 +283,7 @@ impl<R: Runtime, P: Send + Sync + 'static> RaftLogReader<Types<R, P>> for Adapte
             let log = log.clone();
             async move {
                 if ready.is_empty() && !range.is_empty() {
-                    let end = range.start.saturating_add(CHUNK).min(range.end);
+                    let end = range.start.saturating_add(CHUNK.get()).min(range.end);
                     ready = log.read(range.start..end).map_err(|error| log.health().failed(error))?.into();
                     range.start = if ready.is_empty() { range.end } else { end };
                 }
@@ -284,13 +293,14 @@ impl<R: Runtime, P: Send + Sync + 'static> RaftLogReader<Types<R, P>> for Adapte
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<LogEntry>, io::Error> {
-        let mut entries = self.checked(self.log.read(start..end.min(start.saturating_add(CHUNK))))?;
+        let mut entries = self.checked(self.log.read(start..end.min(start.saturating_add(CHUNK.get()))))?;
         let mut bytes = 0;
         let fit = entries.iter().take_while(|entry| {
             bytes += size(entry) as u64;
-            bytes <= MESSAGE_BYTES
+            bytes <= MESSAGE_BYTES.get()
         });
         let fit = fit.count().max(1);
+        sometimes!(fit < entries.len(), "replication: append cut at its byte limit");
         entries.truncate(fit);
         Ok(entries)
     }

@@ -21,6 +21,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
 
+use mainstay_base::{Knob, sometimes};
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_storage::{LogOp, LogStore, StorageError};
 use tokio::sync::mpsc;
@@ -33,7 +34,7 @@ use health::Health;
 use queue::{Item, Queue, Queued};
 
 /// Operations, and bytes of them, in one batch.
-const BATCH_OPERATIONS: usize = 1024;
+const BATCH_OPERATIONS: Knob<usize> = Knob::new("log: operations of a batch", 1024, &[16, 64]);
 const BATCH_BYTES: u64 = 16 << 20;
 /// A disk that needs longer than this counts as stopped, not as slow: elections do not wait longer for it.
 pub(crate) const SYNC_MAX: Duration = Duration::from_millis(1500);
@@ -211,7 +212,7 @@ impl<R: Runtime> Writer<R> {
     fn gather(&mut self, batch: &mut Vec<Queued>) {
         let bytes = |queued: &Queued| queued.item.op.as_ref().map_or(0, LogOp::size);
         let mut size: u64 = batch.iter().map(bytes).sum();
-        while batch.len() < BATCH_OPERATIONS && size < BATCH_BYTES {
+        while batch.len() < BATCH_OPERATIONS.get() && size < BATCH_BYTES {
             let Ok(queued) = self.receiver.try_recv() else {
                 return;
             };
@@ -221,6 +222,7 @@ impl<R: Runtime> Writer<R> {
     }
 
     async fn write(&self, mut batch: Vec<Queued>) {
+        sometimes!(batch.len() >= BATCH_OPERATIONS.get(), "log: batch of writes is full");
         assert!(!batch.is_empty(), "an empty batch was to be written");
         let ops: Vec<LogOp> = batch.iter_mut().filter_map(|queued| queued.item.op.take()).collect();
         let (count, bytes) = (ops.len() as u64, ops.iter().map(LogOp::size).sum());
@@ -234,11 +236,13 @@ impl<R: Runtime> Writer<R> {
             if !ops.is_empty() {
                 store.write(&ops)?;
             }
+            sometimes!("log: about to sync");
             store.sync()
         });
         if let Err(error) = written.await {
             R::fatal(&format!("the log cannot be written: {error}"));
         }
+        sometimes!("log: synced");
         let took = R::Instant::now() - begun;
         self.syncs.end(took);
         self.meter.synced(count, bytes, took);

@@ -8,11 +8,13 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
+use mainstay_base::Knob;
+
 use crate::wire::types::{LogEntry, LogId, Vote, size};
 
 /// Entries kept though they are durable, and bytes of them. They serve apply and followers that are a moment behind; whoever is
 /// further behind reads the store. A node pays for them with memory once for each of its groups.
-const KEEP_ENTRIES: usize = 512;
+const KEEP_ENTRIES: Knob<usize> = Knob::new("log: entries in the tail cache", 512, &[1, 16]);
 const KEEP_BYTES: usize = 4 << 20;
 
 struct Held {
@@ -63,7 +65,7 @@ impl Tail {
             accepted: 0,
             done: 0,
             removals: 0,
-            keep_entries: KEEP_ENTRIES,
+            keep_entries: KEEP_ENTRIES.get(),
             keep_bytes: KEEP_BYTES,
         }
     }

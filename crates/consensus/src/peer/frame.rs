@@ -14,6 +14,7 @@
 use std::io;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use mainstay_base::Knob;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadHalf, WriteHalf};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -29,7 +30,7 @@ pub(crate) const GREETING_BYTES_MAX: usize = 64 << 10;
 /// Bytes before the part that the length counts.
 const PREFIX: usize = 8;
 /// Bytes read at once.
-const READ_BYTES: usize = 64 << 10;
+const READ_BYTES: Knob<usize> = Knob::new("peer: bytes read at once", 64 << 10, &[64, 1_024]);
 
 const HELLO: u8 = 0;
 const WELCOME: u8 = 1;
@@ -211,7 +212,7 @@ impl<S: AsyncRead + Unpin> FrameReader<S> {
             if let Some(frame) = take(&mut self.read, self.limit)? {
                 return Ok(frame);
             }
-            self.read.reserve(READ_BYTES);
+            self.read.reserve(READ_BYTES.get());
             if self.stream.read_buf(&mut self.read).await? == 0 {
                 return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the other side closed the connection"));
             }

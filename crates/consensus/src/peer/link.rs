@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use mainstay_base::Certificate;
+use mainstay_base::{Certificate, sometimes};
 use mainstay_runtime::{Instant, Runtime, Select2, select2};
 use tokio::io::{AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::mpsc::error::TrySendError;
@@ -38,7 +38,7 @@ pub(crate) struct Outbox {
 
 impl Outbox {
     pub fn new() -> (Self, mpsc::Receiver<Queued>) {
-        let (sender, receiver) = mpsc::channel(QUEUE_FRAMES);
+        let (sender, receiver) = mpsc::channel(QUEUE_FRAMES.get());
         (Self { sender, room: Arc::new(Semaphore::new(QUEUE_UNITS as usize)) }, receiver)
     }
 
@@ -52,7 +52,10 @@ impl Outbox {
         // What is tried first does not yield to other tasks, so calls made one after the other keep their order.
         match self.sender.try_send(Queued { frame, room }) {
             Ok(()) => true,
-            Err(TrySendError::Full(queued)) => self.sender.send(queued).await.is_ok(),
+            Err(TrySendError::Full(queued)) => {
+                sometimes!("peer: queue of frames is full");
+                self.sender.send(queued).await.is_ok()
+            }
             Err(TrySendError::Closed(_)) => false,
         }
     }
@@ -78,12 +81,12 @@ pub(crate) async fn write_queued<W: AsyncWrite + Unpin>(
             written(&frame);
             frame::encode(&frame, &mut buffer);
             rooms.extend(room);
-            next = if buffer.len() < WRITE_BYTES { queue.try_recv().ok() } else { None };
+            next = if buffer.len() < WRITE_BYTES.get() { queue.try_recv().ok() } else { None };
         }
         stream.write_all(&buffer).await?;
         stream.flush().await?;
         buffer.clear();
-        if buffer.capacity() > 4 * WRITE_BYTES {
+        if buffer.capacity() > 4 * WRITE_BYTES.get() {
             buffer = BytesMut::new();
         }
     }
@@ -103,6 +106,7 @@ pub(crate) async fn watch_silence<R: Runtime>(heard: &Mutex<R::Instant>, outbox:
     loop {
         R::sleep(PING_EVERY).await;
         if R::Instant::now() - *lock(heard) > SILENCE_MAX {
+            sometimes!("peer: silent connection closed");
             return;
         }
         if let Some(outbox) = outbox {
@@ -190,8 +194,9 @@ impl<R: Runtime> Link<R> {
         let (tell, told) = oneshot::channel();
         {
             let mut waiting = lock(&self.waiting);
-            if waiting.len() >= CALLS_MAX {
-                return Err(PeerError::Unreachable(format!("{CALLS_MAX} calls of it are under way")));
+            if waiting.len() >= CALLS_MAX.get() {
+                sometimes!("peer: too many calls under way");
+                return Err(PeerError::Unreachable(format!("{} calls of it are under way", CALLS_MAX.get())));
             }
             let other = waiting.insert(id, Waiting { sent: false, tell });
             assert!(other.is_none(), "two calls have the number {id}, and one would get the answer of the other");
@@ -208,6 +213,7 @@ impl<R: Runtime> Link<R> {
             Ok(Err(_)) => Err(PeerError::Unreachable("the connection was closed".into())),
             Err(_) => {
                 let sent = lock(&self.waiting).get(&call.1).is_none_or(|waiting| waiting.sent);
+                sometimes!(sent, "peer: call timed out after it was sent");
                 let late = || PeerError::Unreachable("the call could not be sent in time".into());
                 Err(if sent { PeerError::TimedOut } else { late() })
             }
@@ -308,6 +314,7 @@ impl<R: Runtime> Link<R> {
     fn fail(&self, reason: &str, queue: &mut mpsc::Receiver<Queued>) {
         while queue.try_recv().is_ok() {}
         for (_, Waiting { sent, tell }) in std::mem::take(&mut *lock(&self.waiting)) {
+            sometimes!(sent, "peer: call lost with its connection");
             let error = if sent { PeerError::Lost(reason.into()) } else { PeerError::Unreachable(reason.into()) };
             let _gone = tell.send(Err(error));
         }
@@ -340,7 +347,10 @@ async fn connect<R: Runtime>(peers: &Weak<Inner<R>>, address: &str, node: u64) -
         Ok(Ok(Ok(greeted))) => greeted,
         Ok(Ok(Err(reason))) => return Err(PeerError::Refused(reason)),
         Ok(Err(error)) => return Err(PeerError::Unreachable(format!("{address}: {error}"))),
-        Err(_) => return Err(PeerError::Unreachable(format!("{address}: no answer within {CONNECT_WITHIN:?}"))),
+        Err(_) => {
+            sometimes!("peer: connecting timed out");
+            return Err(PeerError::Unreachable(format!("{address}: no answer within {CONNECT_WITHIN:?}")));
+        }
     };
     let certificate = R::certificate(reader.stream());
     if let Some(certificate) = &certificate {

@@ -25,8 +25,8 @@ use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use mainstay_base::Certificate;
 use mainstay_base::sync::lock;
+use mainstay_base::{Certificate, Knob};
 use mainstay_runtime::{AsyncRuntime, Instant, Runtime};
 use tokio::sync::{Notify, Semaphore};
 
@@ -44,14 +44,14 @@ pub const RAFT_SERVICE: u16 = 1;
 pub const GREETING_SERVICE: u16 = 2;
 
 /// Frames that wait to be written on one connection.
-const QUEUE_FRAMES: usize = 1024;
+const QUEUE_FRAMES: Knob<usize> = Knob::new("peer: frames in the queue of a connection", 1024, &[16, 128]);
 /// Bytes of them, in units of [`QUEUE_UNIT`].
 const QUEUE_UNITS: u32 = 64 << 10;
 const QUEUE_UNIT: usize = 1 << 10;
 /// Bytes of small frames that are written together.
-const WRITE_BYTES: usize = 256 << 10;
+const WRITE_BYTES: Knob<usize> = Knob::new("peer: bytes written together", 256 << 10, &[1, 512]);
 /// Calls of one connection that may be under way.
-const CALLS_MAX: usize = 4096;
+const CALLS_MAX: Knob<usize> = Knob::new("peer: calls under way on a connection", 4096, &[48, 128]);
 /// Connections to this node; more are closed at once. Other nodes make one each, and files are few.
 const CONNECTIONS_MAX: usize = 256;
 /// A connection must be made and greeted within this time.

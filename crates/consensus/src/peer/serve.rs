@@ -5,7 +5,7 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 
-use mainstay_base::Certificate;
+use mainstay_base::{Certificate, sometimes};
 use mainstay_runtime::{Instant, Runtime, Select2, select2};
 use tokio::io::ReadHalf;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -100,7 +100,7 @@ async fn answer_calls<R: Runtime>(
     heard: &Mutex<R::Instant>,
     outbox: Outbox,
 ) -> io::Result<()> {
-    let under_way = Arc::new(Semaphore::new(CALLS_MAX));
+    let under_way = Arc::new(Semaphore::new(CALLS_MAX.get()));
     let calls = Calls::default();
     loop {
         let frame = reader.next().await?;
@@ -137,7 +137,10 @@ async fn answer_calls<R: Runtime>(
                     let answer = match first {
                         Poll::Ready(answer) => answer,
                         Poll::Pending => match select2(call.gate.closed(), answer).await {
-                            Select2::First(()) => return,
+                            Select2::First(()) => {
+                                sometimes!("peer: call cancelled by its caller");
+                                return;
+                            }
                             Select2::Second(answer) => answer,
                         },
                     };

@@ -11,6 +11,7 @@ use std::io;
 use std::sync::Arc;
 
 use futures_util::{Stream, TryStreamExt};
+use mainstay_base::{Knob, sometimes};
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_storage::StorageError;
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
@@ -30,7 +31,7 @@ use crate::wire::types::{Data, LogEntry, LogId, Snapshot, SnapshotMeta, Staged, 
 use crate::{Entry, Machine};
 
 /// Entries, and bytes of them, applied as one batch.
-const BATCH_ENTRIES: usize = 256;
+const BATCH_ENTRIES: Knob<usize> = Knob::new("apply: entries of a batch", 256, &[1, 3]);
 const BATCH_BYTES: usize = 4 << 20;
 
 type Waiting<R, M> = Option<ApplyResponder<Types<R, <M as Machine>::Reply>>>;
@@ -73,6 +74,7 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
             let can_be_rebuilt = self.can_be_rebuilt() || entries.iter().any(names_others);
             match self.apply_batch(entries, waiting).await {
                 Err(StorageError::Corrupt(reason)) if can_be_rebuilt => {
+                    sometimes!("quarantine: damage found during apply");
                     self.quarantine.begin(&reason);
                     self.changes.notify();
                 }
@@ -109,6 +111,7 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
         let entries: Vec<Entry> = entries.into_iter().map(|entry| to_machine(entry, &mut position)).collect();
         let with_data: Vec<bool> = entries.iter().map(|entry| entry.data.is_some()).collect();
         let (count, begun) = (entries.len(), R::Instant::now());
+        sometimes!("apply: about to apply committed entries");
         let replies = match self.machine.apply(entries, codec::position(&position)) {
             Ok(replies) => replies,
             Err(error) => {
@@ -124,6 +127,7 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
         debug_assert!(self.position.applied < position.applied, "what is applied grows");
         self.position = position;
         self.changes.applied(last.leader_id.term);
+        sometimes!("apply: applied but not yet answered");
         let mut replies = replies.into_iter();
         for (has_data, waiting) in with_data.into_iter().zip(waiting) {
             let reply = if has_data { replies.next() } else { None };
@@ -172,7 +176,8 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
         self.changes.applied(self.position.applied.map_or(0, |applied| applied.leader_id.term));
         let mut next = from + 1;
         while next <= upto {
-            let end = next.saturating_add(BATCH_ENTRIES as u64).min(upto + 1);
+            let end = next.saturating_add(BATCH_ENTRIES.get() as u64).min(upto + 1);
+            sometimes!("quarantine: skipped entries applied after a rebuild");
             self.apply_batch(self.log.read(next..end)?, Vec::new()).await?;
             next = end;
         }
@@ -180,6 +185,7 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
             self.position.applied.is_some_and(|applied| applied.index >= upto),
             "all that was skipped is made up"
         );
+        sometimes!("quarantine: replica rebuilt");
         self.skipped = None;
         self.quarantine.end();
         self.changes.notify();
@@ -237,7 +243,8 @@ impl<R: Runtime, M: Machine> RaftStateMachine<Types<R, M::Reply>> for Applier<R,
             let checkpoint = matches!(&entry.payload, EntryPayload::Normal(data) if digests::is_checkpoint(&data.0));
             batch.push(entry);
             waiting.push(responder);
-            if checkpoint || batch.len() == BATCH_ENTRIES || bytes >= BATCH_BYTES {
+            sometimes!(batch.len() == BATCH_ENTRIES.get(), "apply: batch is full");
+            if checkpoint || batch.len() == BATCH_ENTRIES.get() || bytes >= BATCH_BYTES {
                 self.take(std::mem::take(&mut batch), std::mem::take(&mut waiting)).await?;
                 bytes = 0;
             }
@@ -277,6 +284,7 @@ pub(crate) fn to_machine(entry: LogEntry, position: &mut AppliedPosition) -> Ent
         EntryPayload::Blank => None,
         EntryPayload::Normal(command) => Some(command.0).filter(|data| !digests::is_checkpoint(data)),
         EntryPayload::Membership(members) => {
+            sometimes!(members.get_joint_config().len() > 1, "membership: joint configuration committed");
             position.membership = StoredMembership::new(Some(entry.log_id), members);
             None
         }

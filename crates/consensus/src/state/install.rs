@@ -13,6 +13,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use mainstay_base::sometimes;
 use mainstay_runtime::Runtime;
 use mainstay_storage::{StateBatch, StateView, StorageError};
 use xxhash_rust::xxh3::Xxh3;
@@ -164,6 +165,7 @@ pub(crate) fn forget(group: u32, range: &StateRange) -> Result<(), StorageError>
         found = true;
         false
     })?;
+    sometimes!(found, "snapshot: staged parts discarded at the start");
     if found { range.store.write(discard(group)) } else { Ok(()) }
 }
 
@@ -217,6 +219,7 @@ fn position(range: &StateRange) -> Result<AppliedPosition, StorageError> {
 /// Replaces the rows. After a crash before [`finish`], the install is done again.
 fn replace(group: u32, range: &StateRange, staged: &Staged) -> Result<(), StorageError> {
     assert!(range.to.as_slice() <= &SPACE[..], "the parts would be deleted with the old rows");
+    sometimes!("snapshot: install begins");
     let mut batch = StateBatch::new();
     let mut count = BytesMut::with_capacity(8);
     count.put_u64(staged.parts);
@@ -231,12 +234,14 @@ fn replace(group: u32, range: &StateRange, staged: &Staged) -> Result<(), Storag
             batch.put(key, value);
         }
         range.store.write(batch)?;
+        sometimes!("snapshot: part installed");
     }
     Ok(())
 }
 
 /// Ends the install: deletes its parts and its flag, and what was stored of a quarantine.
 fn finish(group: u32, range: &StateRange) -> Result<(), StorageError> {
+    sometimes!("snapshot: install about to finish");
     let mut batch = discard(group);
     batch.delete(key(group, INSTALLING, 0));
     batch.delete(key(group, QUARANTINE, 0));

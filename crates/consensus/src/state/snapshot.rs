@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use mainstay_base::Knob;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_storage::{StateView, StorageError};
 use xxhash_rust::xxh3::Xxh3;
@@ -22,9 +23,10 @@ use crate::wire::rpc::{self, Method};
 use crate::wire::types::Vote;
 
 /// Bytes of rows in one part; a single row may be larger.
-pub(crate) const PART_BYTES: usize = 1 << 20;
+pub(crate) const PART_BYTES: Knob<usize> = Knob::new("snapshot: bytes of a part", PART_BYTES_MAX, &[1_024, 16_384]);
+const PART_BYTES_MAX: usize = 1 << 20;
 
-const _: () = assert!(PART_BYTES < BODY_BYTES_MAX / 2, "a call could not hold a part that ends with a large row");
+const _: () = assert!(PART_BYTES_MAX < BODY_BYTES_MAX / 2, "a call could not hold a part that ends with a large row");
 /// A part that is not answered in this time has failed, and the transfer with it.
 const PART_WITHIN: Duration = Duration::from_secs(20);
 /// The receiver installs all parts before it answers the last call.
@@ -145,7 +147,7 @@ pub fn read_part(view: &dyn StateView, from: &[u8], to: &[u8]) -> Result<Option<
     view.scan(from, to, &mut |key, value| {
         put_row(&mut out, key, value);
         last = key.to_vec();
-        out.len() < PART_BYTES
+        out.len() < PART_BYTES.get()
     })?;
     debug_assert!(out.is_empty() || last.as_slice() >= from, "a part begins where the one before ended");
     // The first key after the last.

@@ -26,6 +26,7 @@ use std::collections::BTreeMap;
 
 use mainstay_api::log::{self, Reply, reply};
 use mainstay_api::record::{EntityMessage, MessageOutcome, entity_message::Body};
+use mainstay_base::sometimes;
 
 use crate::relations::{self, children};
 use crate::state::outbox::done;
@@ -48,6 +49,7 @@ pub(crate) fn deliver(tx: &mut Transaction<'_>, command: &log::DeliverMessages) 
         let id = id(message.source_slot, message.sequence)?;
         let lowest = marks.get(&id.source_slot).copied().unwrap_or(0).max(tx.low_water_mark(id.source_slot)?);
         if let Some(outcome) = tx.outcome(id)?.filter(|_| id.sequence >= lowest) {
+            sometimes!("messages: redelivery answered with the recorded outcome");
             outcomes[at] = outcome;
         } else if id.sequence >= lowest {
             let entity =

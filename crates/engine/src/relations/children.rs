@@ -22,7 +22,7 @@ use mainstay_api::temporal::history::v1::{
 };
 use mainstay_api::temporal::sdk::v1::UserMetadata;
 use mainstay_api::temporal::workflowservice::v1::StartWorkflowExecutionRequest;
-use mainstay_base::{RunId, features};
+use mainstay_base::{RunId, features, sometimes};
 
 use crate::Answer;
 use crate::state::convert::given;
@@ -164,6 +164,7 @@ pub(crate) fn start_answered(
         if let Outcome::ChildStarted(started) = outcome
             && tx.has(features::MESSAGES_OUTLIVE_RUNS)
         {
+            sometimes!("child: started after its parent closed");
             answer(tx, message, Body::ReleaseChild(ReleaseChild { run_id: started.run_id.clone() }));
         }
         return Ok(());
@@ -183,7 +184,10 @@ pub(crate) fn start_answered(
             record_start(tx, &mut run, &mut child, start, &started.run_id);
             answer(tx, message, Body::ReleaseChild(ReleaseChild { run_id: started.run_id.clone() }));
         }
-        Outcome::StartFailed(cause) => record_failed_start(tx, &mut run, &child, start, *cause),
+        Outcome::StartFailed(cause) => {
+            sometimes!("child: start failed");
+            record_failed_start(tx, &mut run, &child, start, *cause);
+        }
         _ => return Ok(()),
     }
     workflow_task::wake(tx, &mut run)?;
@@ -404,6 +408,7 @@ pub(crate) fn withdraw_starts(tx: &mut Transaction<'_>, run: &Run) -> Answer<()>
 
 fn withdraw(tx: &mut Transaction<'_>, run: &Run, child: &ChildRecord, to: &Address<'_>) {
     debug_assert!(child.run_id.is_empty(), "the message that started the child is answered, and cannot be replaced");
+    sometimes!("child: start withdrawn");
     let withdrawn = WithdrawStart { policy: child.policy };
     outbox::replace(tx, run, child.sequence, to, Body::WithdrawStart(withdrawn));
 }

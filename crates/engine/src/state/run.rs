@@ -13,7 +13,7 @@ use bytes::Bytes;
 use mainstay_api::record::{ChildRecord, ExecutionRecord, RequestIdRecord, RunDetails, RunRecord, VisibilityRecord};
 use mainstay_api::temporal::enums::v1::{EventType, WorkflowExecutionStatus};
 use mainstay_api::temporal::history::v1::HistoryEvent;
-use mainstay_base::{RunId, features, limits};
+use mainstay_base::{Knob, RunId, features, limits, sometimes};
 use prost::Message;
 
 use crate::state::early_limits;
@@ -27,7 +27,7 @@ use crate::{Answer, Error};
 /// What most batches fit into.
 const BATCH_SIZE: usize = 512;
 /// A batch of so many bytes takes no further event: with its last one, it fits into one message.
-pub(crate) const BATCH_SIZE_MAX: usize = 1 << 20;
+pub(crate) const BATCH_SIZE_MAX: Knob<usize> = Knob::new("history: bytes of a batch", 1 << 20, &[128, 1_024]);
 
 /// Where an event went.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -230,8 +230,12 @@ impl Run {
     fn append(&mut self, tx: &Transaction<'_>, append: impl FnOnce(&mut Vec<u8>) -> usize) -> i64 {
         let id = self.record.next_event_id;
         self.record.next_event_id = id + 1;
-        let size_max = if tx.has(features::LIMITS_SPARE_RECEIVERS) { BATCH_SIZE_MAX } else { usize::MAX };
+        let size_max = if tx.has(features::LIMITS_SPARE_RECEIVERS) { BATCH_SIZE_MAX.get() } else { usize::MAX };
         let full = |(_, batch): &(i64, Vec<u8>)| batch.len() >= size_max;
+        sometimes!(
+            self.open_batch && self.batches.last().is_some_and(full),
+            "history: full batch continued in another"
+        );
         if !self.open_batch || self.batches.last().is_some_and(full) {
             debug_assert!(
                 self.batches.last().is_none_or(|(first, _)| *first < id),
@@ -265,6 +269,7 @@ impl Run {
             let closes = event.attributes.as_mut().is_some_and(|a| event::item_close(a).is_some());
             if closes { last.push(event) } else { first.push(event) }
         }
+        sometimes!(!first.is_empty() && !last.is_empty(), "buffered events: closes written after other events");
         let mut started = BTreeMap::new();
         for mut event in first.into_iter().chain(last) {
             self.number(tx, &mut event, &mut started)?;

@@ -26,7 +26,7 @@ use mainstay_api::temporal::history::v1::{
 };
 use mainstay_api::temporal::workflowservice::v1::{PollActivityTaskQueueResponse, RecordActivityTaskHeartbeatResponse};
 use mainstay_base::time::NANOS_PER_SECOND;
-use mainstay_base::{features, limits};
+use mainstay_base::{features, limits, sometimes};
 use prost::Message;
 
 use crate::rules;
@@ -244,6 +244,7 @@ pub(crate) fn start_polled(tx: &mut Transaction<'_>, command: &log::StartActivit
     let mut activity = by_event(tx, &run, command.scheduled_event_id)?.ok_or_else(gone)?;
     let same_poll = !command.poll_request_id.is_empty() && activity.poll_request_id == command.poll_request_id;
     if activity.started_ns != 0 && same_poll {
+        sometimes!("activity: repeated start answered again");
         return Ok(reply_of(reply::Reply::ActivityTaskStarted(describe_started(tx, &run, &activity)?)));
     }
     if activity.started_ns != 0 || activity.task_sequence != command.task_sequence {
@@ -256,6 +257,7 @@ pub(crate) fn start_polled(tx: &mut Transaction<'_>, command: &log::StartActivit
             return Err(gone().into());
         }
         if goes_first(&run, version.as_ref(), command.workflow_target.as_ref()) {
+            sometimes!("activity: start moves the workflow to another version");
             return go_first(tx, run, version, command.workflow_target.as_ref());
         }
         activity.last_version = version;
@@ -379,6 +381,7 @@ fn find(tx: &Transaction<'_>, target: Option<&ActivityTarget>) -> Answer<(Run, A
             let current = activity.started_ns != 0
                 && activity.started_ns == token.started_ns
                 && activity.attempt == token.attempt;
+            sometimes!(!current, "activity: stale token refused");
             if current { Ok((run, activity)) } else { Err(gone().into()) }
         }
         Some(Target::ById(by)) => {
@@ -462,6 +465,7 @@ pub(crate) fn cancel(tx: &mut Transaction<'_>, command: &log::CancelActivity) ->
         let text = "unable to mark activity as canceled without activity being request canceled first";
         return Err(Error::invalid(text).into());
     }
+    sometimes!("activity: cancellation confirmed by the worker");
     let started_event_id = write_started(tx, &mut run, &activity, Closer { identity: &command.identity, worker: None });
     write_canceled(tx, &mut run, &activity, started_event_id, command.details.clone(), &command.identity);
     closed(tx, run, activity)
@@ -586,6 +590,7 @@ fn cut(mut failure: Failure) -> Failure {
     if failure.encoded_len() <= KEPT_FAILURE_SIZE_MAX {
         return failure;
     }
+    sometimes!("activity: large failure truncated");
     failure.stack_trace.clear();
     failure.cause = None;
     failure.encoded_attributes = None;
@@ -617,6 +622,7 @@ pub(crate) fn timer_fired(tx: &mut Transaction<'_>, run: &mut Run, row: &TimerRo
     }
     let (due, kind) = next_deadline(tx, run, &activity);
     if due == 0 || due > tx.now() {
+        sometimes!(kind == TimeoutType::Heartbeat, "activity: deadline extended by a heartbeat");
         arm(tx, run, &mut activity);
         put(tx, run, &activity);
         return Ok(false);
@@ -627,6 +633,8 @@ pub(crate) fn timer_fired(tx: &mut Transaction<'_>, run: &mut Run, row: &TimerRo
 /// An attempt timed out: retried, or the activity closes. Answers whether it closed.
 fn time_out(tx: &mut Transaction<'_>, run: &mut Run, activity: ActivityRecord, kind: TimeoutType) -> bool {
     debug_assert!(kind != TimeoutType::Unspecified, "the workflow would not learn which time is up");
+    sometimes!(kind == TimeoutType::StartToClose, "activity: start-to-close time-out");
+    sometimes!(kind == TimeoutType::Heartbeat, "activity: heartbeat time-out");
     let namespace_id = tx.entity.namespace_id.clone();
     tx.notes.push(Note::ActivityTimedOut { namespace_id, kind });
     let mut failure = timeout_failure(kind, &activity);

@@ -10,7 +10,7 @@
 use mainstay_api::log::{self, Reply, WorkflowTaskStarted};
 use mainstay_api::record::{QueueTarget, RunRecord, WorkflowTaskRecord};
 use mainstay_api::temporal::enums::v1::{TimeoutType, WorkflowExecutionStatus as Status};
-use mainstay_base::{Limits, Timestamp};
+use mainstay_base::{Limits, Timestamp, sometimes};
 
 use crate::state::run::Run;
 use crate::state::run_timers::end_backoff;
@@ -109,6 +109,7 @@ pub(crate) fn make_normal(tx: &mut Transaction<'_>, run: &mut Run) {
     let Some(task) = write(tx, run) else { return };
     let started = task.started_event_id != 0;
     debug_assert!(task.speculative_id == 0, "the run would be saved without its task");
+    sometimes!("speculative task: made normal");
     run.record.workflow_task = Some(task);
     if started { workflow_task::arm_started(tx, run) } else { workflow_task::dispatch(tx, run) }
 }
@@ -140,6 +141,7 @@ pub(crate) fn discard(run: &mut Run) {
 /// Ends a speculative task that drops without a trace. Answers the event that the worker goes back to.
 pub(crate) fn drop_completed(run: &mut Run, mut task: WorkflowTaskRecord) -> i64 {
     debug_assert!(task.speculative_id != 0, "history has the events of any other task, which stay");
+    sometimes!("speculative task: dropped without events");
     end(run, &mut task);
     run.record.last_completed_started_event_id
 }
@@ -156,6 +158,7 @@ pub(crate) fn time_out(tx: &mut Transaction<'_>, command: &log::TimeOutSpeculati
     let Some(task) = write(tx, &mut run) else { return Ok(empty()) };
     let started = task.started_event_id != 0;
     let kind = if started { TimeoutType::StartToClose } else { TimeoutType::ScheduleToStart };
+    sometimes!("speculative task: timed out");
     tx.notes.push(Note::WorkflowTaskTimedOut { namespace_id: tx.entity.namespace_id.clone(), kind });
     workflow_task::end_timed_out(tx, &mut run, &task, kind);
     workflow_task::wake(tx, &mut run)?;

@@ -21,7 +21,7 @@ use mainstay_api::temporal::history::v1::{
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1::PollWorkflowTaskQueueResponse;
 use mainstay_base::time::NANOS_PER_SECOND as SECOND;
-use mainstay_base::{Limits, features};
+use mainstay_base::{Limits, features, sometimes};
 use prost::Message;
 
 use crate::state::convert::{duration, given, time};
@@ -73,6 +73,7 @@ pub(crate) fn end_unstarted(tx: &mut Transaction<'_>, run: &mut Run) {
         return;
     }
     let Some(task) = take(tx, run) else { return };
+    sometimes!("workflow task: withdrawn by a pause");
     // A later attempt has no event of its own, nor has one that was only made for an update.
     if task.attempt == 1 && task.speculative_id == 0 {
         let attributes = WorkflowTaskFailedEventAttributes {
@@ -140,6 +141,7 @@ fn task_timeout(record: &RunRecord, attempt: i32) -> i64 {
     if attempt < GROWING_FROM_ATTEMPT {
         return base;
     }
+    sometimes!("workflow task: time-out grows after repeated failures");
     let doublings = u32::try_from(attempt - GROWING_FROM_ATTEMPT).unwrap_or(0).min(DOUBLINGS_MAX);
     base.saturating_add((GROWTH_FIRST << doublings).min(GROWTH_MAX))
 }
@@ -288,6 +290,7 @@ pub(crate) fn start_polled(tx: &mut Transaction<'_>, command: &log::StartWorkflo
         if !same {
             return Err(gone().into());
         }
+        sometimes!("workflow task: repeated start answered again");
         let started = describe_started(tx, &run, sticky_poll);
         return Ok(reply_of(reply::Reply::WorkflowTaskStarted(started)));
     }
@@ -324,6 +327,7 @@ pub(crate) fn start(tx: &mut Transaction<'_>, run: &mut Run, starter: &Starter<'
     debug_assert!(task.started_event_id == 0, "two workers would have the task");
     remove_rows(tx, run, &task);
     if task.attempt > 1 && task.scheduled_event_id != run.record.next_event_id {
+        sometimes!("workflow task: transient task made normal by new events");
         task.attempt = 1;
         task.scheduled_event_id = run.write(tx, scheduled_event(&run.record, &task));
         run.record.next_task_attempt = 1;
@@ -480,6 +484,7 @@ pub(crate) fn write_start(
     {
         run_version::notice(v, task.target.take().as_ref());
     }
+    sometimes!(task.speculative_id == 0, "workflow task: transient task written at its end");
     task.identity = identity.to_string();
     task.scheduled_event_id = run.write_foreseen(tx, scheduled_event(&run.record, task), task.scheduled_ns);
     task.started_event_id = run.write_foreseen(tx, started_event(task, worker), task.started_ns);
@@ -572,6 +577,8 @@ pub(crate) fn time_out(tx: &mut Transaction<'_>, run: &mut Run, row: &TimerRow) 
     let Some(task) = take(tx, run) else { return Ok(false) };
     let started = task.started_event_id != 0;
     let kind = if started { TimeoutType::StartToClose } else { TimeoutType::ScheduleToStart };
+    sometimes!(started, "workflow task: start-to-close time-out");
+    sometimes!(!started, "workflow task: sticky schedule-to-start time-out");
     tx.notes.push(Note::WorkflowTaskTimedOut { namespace_id: tx.entity.namespace_id.clone(), kind });
     end_timed_out(tx, run, &task, kind);
     Ok(true)

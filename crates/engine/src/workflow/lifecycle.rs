@@ -20,7 +20,7 @@ use mainstay_api::temporal::history::v1::{
 };
 use mainstay_api::temporal::sdk::v1::UserMetadata;
 use mainstay_base::time::NANOS_PER_SECOND as SECOND;
-use mainstay_base::{RunId, features};
+use mainstay_base::{RunId, features, sometimes};
 
 use crate::relations::{children, external};
 use crate::state::convert::{deadline, duration, given, least, nanos, time, time_ns};
@@ -280,6 +280,7 @@ pub(crate) fn terminate(tx: &mut Transaction<'_>, run: &mut Run, how: Terminatio
 /// Fails a started workflow task because the run closes under it, and writes the events it held back.
 fn force_task_closed(tx: &mut Transaction<'_>, run: &mut Run) -> Answer<()> {
     if run.task_started() {
+        sometimes!("workflow: closed while a worker has its task");
         let cause = WorkflowTaskFailedCause::ForceCloseCommand;
         workflow_task::fail(tx, run, TaskFailure { cause, failure: None, identity: HISTORY_SERVICE.into() });
     }
@@ -398,6 +399,7 @@ pub(crate) fn after_failure(
             };
             match retry::decide(&attempt) {
                 Decision::Retry(backoff) => {
+                    sometimes!("workflow: retried after a failure");
                     let mut attributes = started_attributes(tx, run)?;
                     attributes.attempt = run.record.attempt.saturating_add(1);
                     attributes.continued_failure = Some(failure.clone());
@@ -450,6 +452,7 @@ pub(crate) fn time_out(tx: &mut Transaction<'_>, run: &mut Run, row: &TimerRow) 
     if run.record.run_timer_ns != row.due_ns {
         return Ok(());
     }
+    sometimes!("workflow: timed out");
     run.record.run_timer_ns = 0;
     force_task_closed(tx, run)?;
     let by_execution = run.record.execution_deadline_ns != 0 && tx.now() >= run.record.execution_deadline_ns;

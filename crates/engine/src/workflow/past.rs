@@ -88,7 +88,7 @@ pub(crate) fn read(workflow_id: &str, events: &[Bytes]) -> Result<Past, Error> {
             }
             _ => {}
         }
-        if ends_batch || size >= BATCH_SIZE_MAX {
+        if ends_batch || size >= BATCH_SIZE_MAX.get() {
             past.batches.push((id, RawHistory::default()));
             size = 0;
         }

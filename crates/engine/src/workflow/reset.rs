@@ -16,7 +16,7 @@ use mainstay_api::temporal::failure::v1::{Failure, ResetWorkflowFailureInfo, fai
 use mainstay_api::temporal::history::v1::{HistoryEvent, WorkflowTaskFailedEventAttributes};
 use mainstay_api::temporal::workflow::v1::post_reset_operation::Variant;
 use mainstay_api::temporal::workflowservice::v1::{ResetWorkflowExecutionRequest, ResetWorkflowExecutionResponse};
-use mainstay_base::{RunId, features};
+use mainstay_base::{RunId, features, sometimes};
 
 use crate::relations::{children, external};
 use crate::state::batch_request_ids::run_of_reset;
@@ -55,6 +55,7 @@ pub(crate) fn reset(tx: &mut Transaction<'_>, request: &ResetWorkflowExecutionRe
         return Ok(made(id));
     }
     if let Some(run) = requests::run_of(tx, Kind::Reset, &request.request_id)? {
+        sometimes!("reset: duplicate request answered");
         return Ok(made(run.id));
     }
     let base = Run::load(tx, &execution.run_id)?;
@@ -321,9 +322,11 @@ fn reapply_event(
             return updates::admit_again(tx, run, a.request.as_ref(), links);
         }
         Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(a) if !excludes.contains(&Exclude::Update) => {
+            sometimes!("reset: update reapplied");
             return updates::admit_again(tx, run, a.accepted_request.as_ref(), links);
         }
         Attributes::WorkflowExecutionSignaledEventAttributes(a) if !excludes.contains(&Exclude::Signal) => {
+            sometimes!("reset: signal reapplied");
             run.record.signal_count += 1;
             // As recorded: who sent it is not said again.
             a.external_workflow_execution = None;

@@ -15,7 +15,7 @@ use mainstay_api::temporal::workflowservice::v1::{
     SignalWithStartWorkflowExecutionRequest, SignalWithStartWorkflowExecutionResponse, SignalWorkflowExecutionRequest,
     SignalWorkflowExecutionResponse, StartWorkflowExecutionRequest,
 };
-use mainstay_base::{RunId, features, limits};
+use mainstay_base::{RunId, features, limits, sometimes};
 
 use crate::state::convert::given;
 use crate::state::event::HISTORY_SERVICE;
@@ -54,6 +54,7 @@ pub(crate) fn signal(tx: &mut Transaction<'_>, request: &SignalWorkflowExecution
         reply_of(reply::Reply::SignalWorkflow(SignalWorkflowExecutionResponse { link }))
     };
     if let Some(taker) = taker(tx, &run, &request.request_id, execution.run_id.is_empty())? {
+        sometimes!("signal: duplicate request ignored");
         return Ok(reply(tx, &taker));
     }
     if !run.is_open() {

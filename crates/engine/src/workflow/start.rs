@@ -16,7 +16,7 @@ use mainstay_api::temporal::history::v1::{
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1::{StartWorkflowExecutionRequest, StartWorkflowExecutionResponse};
 
-use mainstay_base::RunId;
+use mainstay_base::{RunId, sometimes};
 
 use crate::state::convert::{duration, given, json_payloads, nanos};
 use crate::state::event::{Attributes, NewEvent};
@@ -100,11 +100,13 @@ pub(crate) fn resolve(tx: &Transaction<'_>, request_id: &str, policies: &Policie
     if let Some(run) = &current
         && let Some(seen) = run.seen(tx, request_id)?
     {
+        sometimes!("start: duplicate request answered");
         return Ok(Existing::Repeated(Box::new(run.clone()), seen));
     }
     if let Some(earlier) = requests::run_of(tx, Kind::Start, request_id)?
         && let Some(seen) = earlier.seen(tx, request_id)?
     {
+        sometimes!("start: duplicate request of an earlier run answered");
         return Ok(Existing::Repeated(Box::new(earlier), seen));
     }
     let (Some(execution), Some(run)) = (execution, current) else { return Ok(Existing::Start) };
@@ -152,6 +154,7 @@ fn already_started(execution: &ExecutionRecord, message: String) -> Error {
 
 /// Terminates the run that `successor` takes the place of.
 pub(crate) fn terminate_existing(tx: &mut Transaction<'_>, run: &mut Run, successor: RunId) -> Answer<()> {
+    sometimes!("start: running workflow terminated by the conflict policy");
     let mut how = Termination::by_history("TerminateIfRunning WorkflowIdReusePolicy");
     how.details = Some(json_payloads(&format!("\"terminated by new runID: {successor}\"")));
     lifecycle::terminate(tx, run, how)?;

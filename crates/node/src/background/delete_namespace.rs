@@ -12,6 +12,7 @@ use mainstay_api::log::{Command, EraseEntity, EraseRuns, RemoveNamespace};
 use mainstay_api::record::VisibilityRecord;
 use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::enums::v1::NamespaceState;
+use mainstay_base::{Knob, sometimes};
 use mainstay_engine::{EntityKey, Error, batch};
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::METADATA_GROUP;
@@ -31,7 +32,7 @@ use crate::unreadable;
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
 /// How many rows of one list are deleted before the next list is looked at: at least and at most.
-const ROWS: [usize; 2] = [4, 256];
+const ROWS: Knob<[usize; 2]> = Knob::new("namespace deletion: rows of a batch", [4, 256], &[[1, 1], [2, 4]]);
 const EMPTY_PASSES: u32 = 2;
 const SPACES: [ListSpace; 4] = [ListSpace::Schedules, ListSpace::Batches, ListSpace::Open, ListSpace::Closed];
 
@@ -54,7 +55,8 @@ struct Progress {
 /// Runs until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     let mut all: BTreeMap<String, Progress> = BTreeMap::new();
-    let mut batch_size = BatchSize::new(ROWS[0], ROWS[1]);
+    let [least, most] = ROWS.get();
+    let mut batch_size = BatchSize::new(least, most);
     while !node.is_stopped() {
         if !node.until_released().await {
             return;
@@ -113,6 +115,7 @@ async fn reclaim<R: Runtime>(
             node.shard(group)?.list(namespace_id, space, position, visit).map_err(unreadable)?;
             pass.found += rows.len();
             let Some(last) = rows.last().filter(|_| leads).map(ListPosition::of) else { continue };
+            sometimes!(rows.len() >= batch_size.size(), "namespace deletion: batch is full");
             pass.removed += rows.len();
             // Schedules and batch jobs are removed one by one.
             let is_whole = rows.len() >= batch_size.size() && matches!(space, ListSpace::Open | ListSpace::Closed);
@@ -153,6 +156,7 @@ async fn forget_namespace<R: Runtime>(node: &Node<R>, namespace: &Namespace) -> 
     for group in (1..node.group_count()).filter(|group| node.state().leads(*group)) {
         propose::propose(node, group, remove()).await?;
     }
+    sometimes!("namespace deletion: namespace about to be forgotten");
     propose::propose(node, METADATA_GROUP, remove()).await.map(drop)
 }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use mainstay_base::{Knob, sometimes};
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_storage::StorageError;
 
@@ -20,7 +21,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 const RECLAIM_EVERY: Duration = Duration::from_secs(3);
 
 /// Logs keep their last entries, which is little unless these are large. A log of this size gives them up if the disk stays full.
-const LARGE_LOG_BYTES: u64 = 32 << 20;
+const LARGE_LOG_BYTES: Knob<u64> = Knob::new("flush: bytes of a log that is purged tightly", 32 << 20, &[1_024]);
 
 /// Runs until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
@@ -38,9 +39,10 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
         let due = R::Instant::now() >= last_flush + every;
         if (wanted.is_some() || due) && !node.is_stopped() {
             let flushed = flush(&node).await;
-            let is_tight = full && was_full && node.0.log_bytes.load(Ordering::Relaxed) > LARGE_LOG_BYTES;
+            let is_tight = full && was_full && node.0.log_bytes.load(Ordering::Relaxed) > LARGE_LOG_BYTES.get();
             // Nothing may be applied any more while the disk is full.
             if flushed || (is_tight && !was_tight) {
+                sometimes!(flushed, "flush: state flushed but log not yet purged");
                 purge(&node, is_tight).await;
                 if full {
                     reclaim(&node).await;

@@ -13,6 +13,7 @@ use std::time::Duration;
 use mainstay_api::log::command::Op;
 use mainstay_api::log::{AcknowledgeMessages, AcknowledgedMessage, Command, DeliverMessages, reply};
 use mainstay_api::record::{EntityMessage, MessageOutcome};
+use mainstay_base::{Knob, sometimes};
 use mainstay_engine::{EntityKey, Error, MessageId};
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::is_deferred;
@@ -23,7 +24,7 @@ use crate::node::Node;
 use crate::routing::propose;
 use crate::state::outbox::Batch;
 
-const BATCH_BYTES: usize = 1 << 20;
+const BATCH_BYTES: Knob<usize> = Knob::new("outbox: bytes of a batch", 1 << 20, &[64, 1_024]);
 
 /// If there are no messages, low-water marks are sent after this pause.
 const LOW_WATER_MARKS_AFTER: Duration = Duration::from_secs(10);
@@ -83,6 +84,7 @@ async fn drain<R: Runtime>(node: Node<R>, source: u32, destination: u32, tell_lo
                 "messages were not delivered, and will be tried again"
             ),
         }
+        sometimes!("outbox: delivery retried");
         // Whatever the error was, the message must arrive. So the delivery tries again.
         node.rest_until(R::Instant::now() + backoff).await;
         backoff = (backoff * 2).min(BACKOFF_MAX);
@@ -116,16 +118,19 @@ async fn exchange<R: Runtime>(node: &Node<R>, source: u32, destination: u32, bat
     let mut executed = Vec::new();
     for (envelope, outcome) in envelopes.into_iter().zip(answered.outcomes) {
         if is_deferred(&outcome) {
+            sometimes!("outbox: message parked for a receiver on hold");
             park(node, source, destination, envelope.id, Some(envelope.receiver));
         } else if outcome.outcome.is_some() {
             executed.push((envelope, outcome));
         }
     }
     if !executed.is_empty() {
+        sometimes!("outbox: delivered but not yet acknowledged");
         acknowledge(node, source, destination, executed).await?;
         let took = R::Instant::now() - begun;
         operations.iter().for_each(|operation| tasks.done(operation, took, None));
     }
+    sometimes!(moved, "outbox: receiver moved to another shard");
     if moved { Err(Error::Moved) } else { Ok(()) }
 }
 
@@ -193,7 +198,8 @@ fn read<R: Runtime>(
             continue;
         }
         bytes += message.encoded_len();
-        if bytes > BATCH_BYTES && !messages.is_empty() {
+        if bytes > BATCH_BYTES.get() && !messages.is_empty() {
+            sometimes!("outbox: batch cut at its byte limit");
             break;
         }
         envelopes.push(envelope);

@@ -13,6 +13,7 @@ use std::time::Duration;
 use mainstay_api::log::command::Op;
 use mainstay_api::log::{Command, FireTimers};
 use mainstay_api::record::{TimerRow, timer_row::Kind};
+use mainstay_base::{Knob, sometimes};
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::slot_of_timer;
@@ -24,8 +25,8 @@ use crate::node::Node;
 use crate::routing::propose;
 
 /// How many runs one entry fires timers for: at least and at most.
-const RUNS: [usize; 2] = [32, 256];
-const ROWS_MAX: usize = 1_024;
+const RUNS: Knob<[usize; 2]> = Knob::new("timers: runs of a batch", [32, 256], &[[1, 4], [2, 2]]);
+const ROWS_MAX: Knob<usize> = Knob::new("timers: rows of a batch", 1_024, &[2, 8]);
 /// Bounds one read of the index when it passes over deletions.
 const DEFERRED_MAX: usize = 4_096;
 const RETRY_AFTER: Duration = Duration::from_millis(50);
@@ -36,7 +37,8 @@ const SLEEP_MAX: Duration = Duration::from_secs(10);
 /// Fires the timers of a shard until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>, group: u32) {
     let mut cursors = Cursors { low_water_ns: i64::MIN, deferred_ns: i64::MAX };
-    let mut batch_size = BatchSize::from_most(RUNS[0], RUNS[1]);
+    let [least, most] = RUNS.get();
+    let mut batch_size = BatchSize::from_most(least, most);
     while !node.is_stopped() {
         let Some(state) = node.state().group(group) else { return };
         let timer = &state.next_timer;
@@ -131,7 +133,8 @@ fn read<R: Runtime>(
         }
         // The next read must begin further on than this one.
         let has_read_enough = deferred >= DEFERRED_MAX && row.due_ns > due.deferred_ns;
-        if row.due_ns > now_ns || due.rows.len() >= ROWS_MAX || has_read_enough {
+        if row.due_ns > now_ns || due.rows.len() >= ROWS_MAX.get() || has_read_enough {
+            sometimes!(row.due_ns <= now_ns && !has_read_enough, "timers: batch cut at its row limit");
             due.next_ns = row.due_ns;
             return false;
         }
@@ -143,6 +146,7 @@ fn read<R: Runtime>(
         let same_run = due.rows.last().is_some_and(|last| last.run_id == row.run_id);
         due.runs += usize::from(!same_run);
         let fits = due.runs <= runs_max;
+        sometimes!(!fits, "timers: batch cut at its run limit");
         if fits {
             due.rows.push(row);
         }
@@ -165,6 +169,7 @@ async fn fire<R: Runtime>(
         Command { op: Some(Op::FireTimers(FireTimers { rows, ..FireTimers::default() })), ..Command::default() };
     let (begun, tasks) = (R::Instant::now(), &node.state().meter.tasks);
     if let Err(error) = propose::propose(node, group, command).await {
+        sometimes!("timers: proposal failed");
         due.iter().for_each(|(operation, _)| tasks.failed(operation));
         return Err(error);
     }

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use mainstay_api::peer::{self, StandsStill, call};
+use mainstay_base::sometimes;
 use mainstay_consensus::{Error as GroupError, WriteBarrier};
 use mainstay_engine::Error;
 use mainstay_runtime::Runtime;
@@ -41,7 +42,10 @@ impl LeaderCall for BarrierCall {
         if token != 0 {
             return match group.lift_barrier(token).await {
                 Ok(true) => Ok(StandsStill { token, applied: 0 }),
-                Ok(false) | Err(_) => Err(Error::Aborted(format!("shard {} changed its leader meanwhile", self.group))),
+                Ok(false) | Err(_) => {
+                    sometimes!("barrier: did not hold until it was lifted");
+                    Err(Error::Aborted(format!("shard {} changed its leader meanwhile", self.group)))
+                }
             };
         }
         match group.raise_barrier(Duration::from_millis(self.request.for_ms)).await {

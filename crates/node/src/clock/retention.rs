@@ -4,6 +4,7 @@
 
 use std::sync::Mutex;
 
+use mainstay_base::sometimes;
 use mainstay_runtime::{Instant, Runtime};
 use tokio::sync::Notify;
 
@@ -31,6 +32,7 @@ impl<R: Runtime> RetentionClock<R> {
         let elapsed = now.saturating_duration_since(std::mem::replace(last, now));
         let step = history.observe(clock_ns, elapsed, is_unverified);
         if let ClockStep::Forward(ns) = step {
+            sometimes!("clock: forward jump pauses retention");
             tracing::warn!(
                 component = "clock",
                 "the clock is {} minutes past its last reading: the node was off, or the clock is wrong. Timers that are due fire, and \

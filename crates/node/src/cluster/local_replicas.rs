@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use mainstay_base::sometimes;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::replicas_of;
 
@@ -28,6 +29,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
                 // The move is complete, so no other node needs the replica here.
                 match group.make_dormant().await {
                     Ok(()) => {
+                        sometimes!("replica move: old replica deleted");
                         tracing::info!(component = "replicas", "shard-id" = number, "the replica here was removed");
                     }
                     Err(error) => {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use mainstay_api::log::command::Op;
 use mainstay_api::log::{Command, PutMember};
 use mainstay_api::record::{ClusterRecord, MemberRecord};
+use mainstay_base::sometimes;
 use mainstay_consensus::Peers;
 use mainstay_runtime::{Instant, Runtime, select2};
 use mainstay_shard::METADATA_GROUP;
@@ -161,6 +162,7 @@ pub(crate) async fn watch<R: Runtime>(node: Node<R>) {
         }
         let cluster = node.state().members.now();
         for lost in mainstay_shard::live(&cluster).filter(|member| is_dead(&node, member, runs_since)) {
+            sometimes!("membership: silent member marked as dead");
             let put = PutMember {
                 member: Some(MemberRecord { alive: false, ..lost.clone() }),
                 expected_incarnation: lost.incarnation,
@@ -267,6 +269,7 @@ pub(crate) async fn hand_over<R: Runtime>(node: &Node<R>) {
     if others.is_empty() {
         return;
     }
+    sometimes!("shutdown: leaderships handed over");
     let handing = async {
         let gone = MemberRecord { alive: false, ..me.clone() };
         let put = PutMember { member: Some(gone), expected_incarnation: me.incarnation, sets_wishes: false };

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use mainstay_base::Knob;
 use mainstay_runtime::{Instant, Runtime};
 
 use crate::node::Node;
@@ -14,11 +15,23 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// How often a group's replicas are compared if it has changed. The longer time applies if it has not, since disks
 /// decay.
-const COMPARE_EVERY: Duration = Duration::from_secs(900);
-const COMPARE_QUIET_EVERY: Duration = Duration::from_hours(24);
+const COMPARE_EVERY: Knob<Duration> = Knob::new(
+    "digests: time between comparisons",
+    Duration::from_secs(900),
+    &[Duration::from_secs(5), Duration::from_secs(20)],
+);
+const COMPARE_QUIET_EVERY: Knob<Duration> = Knob::new(
+    "digests: time between comparisons of an idle group",
+    Duration::from_hours(24),
+    &[Duration::from_secs(30)],
+);
 
 /// How long replicas may take to read all of their rows.
-const COMPARE_WITHIN: Duration = Duration::from_secs(300);
+const COMPARE_WITHIN: Knob<Duration> = Knob::new(
+    "digests: time for a comparison",
+    Duration::from_secs(300),
+    &[Duration::from_secs(3), Duration::from_secs(10)],
+);
 
 /// When a group was last compared, and up to which entry.
 struct Compared<R: Runtime> {
@@ -40,7 +53,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
         // One group at a time, because a comparison reads all rows.
         if let Some((number, known)) = (0..).zip(&mut known).find(|(number, known)| is_due(&node, *number, known)) {
             known.at = R::Instant::now();
-            node.compare_replicas(number, COMPARE_WITHIN).await;
+            node.compare_replicas(number, COMPARE_WITHIN.get()).await;
             known.index = node.applied(number).unwrap_or_default();
         }
     }
@@ -68,10 +81,10 @@ fn tell<R: Runtime>(node: &Node<R>, number: u32, known: &mut Compared<R>) {
 
 fn is_due<R: Runtime>(node: &Node<R>, number: u32, known: &Compared<R>) -> bool {
     let since = R::Instant::now() - known.at;
-    if since < COMPARE_EVERY || !node.state().leads(number) {
+    if since < COMPARE_EVERY.get() || !node.state().leads(number) {
         return false;
     }
-    since >= COMPARE_QUIET_EVERY || node.applied(number).unwrap_or_default() > known.index + 1
+    since >= COMPARE_QUIET_EVERY.get() || node.applied(number).unwrap_or_default() > known.index + 1
 }
 
 impl<R: Runtime> Node<R> {

@@ -17,6 +17,7 @@ use mainstay_api::admin::{MoveShardRequest, MoveShardResponse};
 use mainstay_api::log::command::Op;
 use mainstay_api::log::{Command, PutReplicas};
 use mainstay_api::record::{ClusterRecord, MemberRecord, ReplicasRecord, ShardReplicas};
+use mainstay_base::sometimes;
 use mainstay_consensus::Members;
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
@@ -105,6 +106,7 @@ pub(crate) async fn decide_move<R: Runtime>(
     reads::catch_up(node, METADATA_GROUP).await?;
     match replicas_of(&node.state().replica_assignments.now(), decided.group) {
         Some(known) if known.version == decided.version && known.nodes == decided.nodes => {
+            sometimes!("replica move: decided by an operator");
             Ok(MoveShardResponse { replicas: Some(decided) })
         }
         _ => Err(Error::FailedPrecondition(
@@ -242,6 +244,7 @@ impl PlannerInput<'_> {
         });
         match same.or_else(|| self.least_loaded(&known.nodes)) {
             Some(new) => {
+                sometimes!("replica move: replacement chosen for a lost member");
                 let reason =
                     format!("{} takes the place of {}, which is gone or on its way out", new.name, self.name(gone));
                 Some(decision(known.group, Some(known), rest.chain([new.node_id]), reason))
@@ -280,6 +283,7 @@ impl PlannerInput<'_> {
         };
         let known = self.record.shards.iter().find(may_move)?;
         let nodes = known.nodes.iter().copied().filter(|id| *id != most.node_id).chain([least.node_id]);
+        sometimes!("replica move: decided to even out the load");
         let reason = format!("{} had {high} replicas and {} had {low}", most.name, least.name);
         Some(decision(known.group, Some(known), nodes, reason))
     }

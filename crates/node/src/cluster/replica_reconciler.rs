@@ -12,6 +12,7 @@ use std::time::Duration;
 use mainstay_api::log::command::Op;
 use mainstay_api::log::{Command, PutMember};
 use mainstay_api::record::{ClusterRecord, MemberRecord, ShardReplicas};
+use mainstay_base::{Knob, sometimes};
 use mainstay_consensus::Members;
 use mainstay_runtime::Runtime;
 use mainstay_shard::METADATA_GROUP;
@@ -25,7 +26,7 @@ use crate::state::cluster::is_replaced;
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// A learner may vote if it misses no more entries than this.
-const LAG_MAX: u64 = 1_000;
+const LAG_MAX: Knob<u64> = Knob::new("membership: entries that a new voter may lack", 1_000, &[16]);
 
 /// The next change of a group's members.
 #[derive(Debug, PartialEq, Eq)]
@@ -50,8 +51,10 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
             let members = group.members();
             let near = group.positions().map(|positions| {
                 let last = positions.last.unwrap_or_default();
-                let near =
-                    positions.peers.into_iter().filter(|(_, at)| at.is_some_and(|at| last - at.min(last) <= LAG_MAX));
+                let near = positions
+                    .peers
+                    .into_iter()
+                    .filter(|(_, at)| at.is_some_and(|at| last - at.min(last) <= LAG_MAX.get()));
                 near.map(|(id, _)| id).collect::<BTreeSet<u64>>()
             });
             let max = node.voters_max(number);
@@ -63,6 +66,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
             let record = node.state().replica_assignments.now();
             let decided = replicas_of(&record, number);
             if let Some(to) = decided.and_then(|decided| next_leader(decided, &members, node.id())) {
+                sometimes!("replica move: leader hands over before it leaves");
                 // A voter that is behind refuses. The next look tries again.
                 let _handed = group.transfer_leader(to).await;
                 continue;
@@ -103,6 +107,7 @@ fn next_step(
     max: usize,
 ) -> Option<Step> {
     if members.changing {
+        sometimes!("membership: joint configuration completed by a later attempt");
         // The leader that began this change may have died. Nobody else would complete it.
         return Some(Step::Voters(members.target.clone()));
     }
@@ -120,6 +125,7 @@ fn next_step(
     }
     let learners: BTreeSet<u64> = gone.intersection(&members.learners).copied().collect();
     if !learners.is_empty() {
+        sometimes!("membership: learner removed");
         return Some(Step::Remove(learners));
     }
     let live: BTreeSet<u64> = live.into_iter().map(|member| member.node_id).collect();
@@ -137,6 +143,10 @@ fn next_step(
         |id: &u64| is_unwanted(id) || cluster.members.iter().any(|member| member.node_id == *id && member.leaving);
     let only_wanted = members.voters.difference(&voters).all(leaving);
     let enough = voters.len() >= members.voters.len() || (nobody_comes && only_wanted);
+    sometimes!(
+        enough && !members.voters.is_subset(&voters) && !voters.is_subset(&members.voters),
+        "membership: voter replaced"
+    );
     (voters != members.voters && enough).then_some(Step::Voters(voters))
 }
 
@@ -147,6 +157,7 @@ async fn report_placed<R: Runtime>(node: &Node<R>, decided: Option<&ShardReplica
     let all: BTreeSet<u64> = members.voters.union(&members.learners).copied().collect();
     if all == wanted {
         let report = ShardReplicas { placed: true, ..decided.clone() };
+        sometimes!(decided.version > 1, "replica move: completed");
         // If it fails, the next look tries again.
         let _told = replica_planner::put_replicas(node, report).await;
     }
@@ -166,6 +177,8 @@ async fn forget_replaced<R: Runtime>(node: &Node<R>, cluster: &ClusterRecord) {
             if member.leaving {
                 member_keys::revoke(node, cluster, member).await;
             }
+            sometimes!(member.leaving, "membership: member removed on request");
+            sometimes!(!member.leaving, "membership: replaced member forgotten");
             let put = PutMember {
                 member: Some(MemberRecord { removed: true, alive: false, ..member.clone() }),
                 expected_incarnation: member.incarnation,

@@ -19,6 +19,7 @@ use mainstay_api::log::command::Op;
 use mainstay_api::log::{BeginArrival, Command, DropSlots, EndArrival, HoldSlots, ImportRows, PutSplit};
 use mainstay_api::record::split_record::Phase;
 use mainstay_api::record::{SlotsLeft, SplitRecord, SplitVoter};
+use mainstay_base::{Knob, sometimes};
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::METADATA_GROUP;
@@ -35,14 +36,15 @@ pub(crate) const IDLE_FOR: Duration = Duration::from_secs(60);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// The slots are frozen when no more rows than this differed at the last comparison, or after this many comparisons.
-const ROWS_LEFT: usize = 100;
+const ROWS_LEFT: Knob<usize> = Knob::new("split: rows left when slots are frozen", 100, &[0, 100_000]);
 const COMPARISONS_MAX: usize = 8;
 
-/// How long lists may read by the old table.
-const DROP_AFTER: Duration = Duration::from_secs(15);
+/// How long lists may read by the old table. Not less: a list may wait ten seconds for a replica before it reads.
+const DROP_AFTER: Knob<Duration> =
+    Knob::new("split: time before moved rows are dropped", Duration::from_secs(15), &[Duration::from_secs(30)]);
 
 /// How many rows one entry deletes.
-const DROPPED_TOGETHER: u32 = 1_000;
+const DROPPED_TOGETHER: Knob<u32> = Knob::new("split: rows dropped by an entry", 1_000, &[16, 128]);
 
 /// Carries splits out until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
@@ -58,6 +60,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
         {
             let (shard, target) = (split.source, split.target);
             tracing::warn!(component = "splits", "shard-id" = shard, target, %error, "the split failed and will be retried");
+            sometimes!("split: attempt failed");
             rest = RETRY_AFTER;
         }
         node.rest_until(R::Instant::now() + rest).await;
@@ -138,6 +141,7 @@ fn voters_of<R: Runtime>(node: &Node<R>, group: u32) -> Result<Vec<SplitVoter>, 
 pub(crate) fn reload_outboxes<R: Runtime>(node: &Node<R>) {
     for group in (1..node.group_count()).filter(|group| node.state().leads(*group)) {
         if let Some(state) = node.state().group(group) {
+            sometimes!("split: outbox reloaded for new slots");
             state.outbox.clear();
         }
         if let Err(error) = takeover::load_outbox(node, group) {
@@ -151,15 +155,16 @@ async fn go_on_with<R: Runtime>(node: &Node<R>, split: &SplitRecord) -> Result<(
     let begun = R::Instant::now();
     if split.phase() == Phase::Copying {
         move_slots(node, split).await?;
+        sometimes!("split: new shard ready but not yet published");
         put_phase(node, split, Phase::Served).await?;
         let took_ms = (R::Instant::now() - begun).as_millis() as u64;
         let (shard, target) = (split.source, split.target);
         tracing::info!(component = "splits", "shard-id" = shard, target, took_ms, "the new shard serves its slots");
     }
-    node.rest_until(R::Instant::now() + DROP_AFTER).await;
+    node.rest_until(R::Instant::now() + DROP_AFTER.get()).await;
     while !node.shard(split.source)?.serving().map_err(unreadable)?.has_dropped(split.target) {
         let began = R::Instant::now();
-        let some = DropSlots { target: split.target, rows_max: DROPPED_TOGETHER };
+        let some = DropSlots { target: split.target, rows_max: DROPPED_TOGETHER.get() };
         leader_calls::led(node, split.source, propose::propose(node, split.source, command(Op::DropSlots(some))))
             .await?;
         // Leaves half of the time to others.
@@ -182,10 +187,11 @@ async fn move_slots<R: Runtime>(node: &Node<R>, split: &SplitRecord) -> Result<(
     let id = session.id;
     propose::propose(node, split.target, command(Op::BeginArrival(BeginArrival { session: id }))).await?;
     if has_imported_all(node, split).await? {
+        sometimes!("split: resumed after all rows were imported");
         return Ok(());
     }
     for _ in 0..COMPARISONS_MAX {
-        if copy(node, split, &mut session).await? <= ROWS_LEFT {
+        if copy(node, split, &mut session).await? <= ROWS_LEFT.get() {
             break;
         }
     }
@@ -196,6 +202,7 @@ async fn move_slots<R: Runtime>(node: &Node<R>, split: &SplitRecord) -> Result<(
     if !node.shard(split.source)?.serving().map_err(unreadable)?.has_left_to(split.target) {
         return Err(Error::Moved);
     }
+    sometimes!("split: slots frozen");
     while copy(node, split, &mut session).await? > 0 {}
     let source = node.shard(split.source)?;
     let serving = source.serving().map_err(unreadable)?;
@@ -204,6 +211,7 @@ async fn move_slots<R: Runtime>(node: &Node<R>, split: &SplitRecord) -> Result<(
         now_ns: source.now().map_err(unreadable)?,
         sequence_base: serving.sequence_base() + node.applied(split.source)?,
     };
+    sometimes!("split: about to hand over");
     propose::propose(node, split.target, command(Op::EndArrival(end))).await?;
     if !has_imported_all(node, split).await? {
         return Err(Error::Moved);

@@ -4,7 +4,7 @@
 //! the effects of applied entries change the memory, too. Both may report the same task or message, which is then kept
 //! once. When the leadership ends, the calls that wait here go to the next leader (`routing::leader_calls`).
 
-use mainstay_base::Slot;
+use mainstay_base::{Slot, sometimes};
 use mainstay_consensus::Leadership;
 use mainstay_engine::MessageId;
 use mainstay_runtime::{Runtime, Select2, select2};
@@ -54,6 +54,7 @@ fn regain<R: Runtime>(node: &Node<R>, group: u32) -> Result<(), StorageError> {
     };
     shard.tasks(&mut |row| {
         if !serving.serves(slot_of_task(&row)) {
+            sometimes!("split: task of a moved slot retracted");
             node.state().dispatch.retract_row(group, &row, now);
         }
         true

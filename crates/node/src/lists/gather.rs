@@ -14,6 +14,7 @@ use bytes::Bytes;
 use mainstay_api::peer::{self, RowRead, RowsRead, call, read_rows};
 use mainstay_api::temporal::workflowservice::v1::CountWorkflowExecutionsResponse;
 use mainstay_base::limits::LIST_PAGE_SIZE_MAX;
+use mainstay_base::sometimes;
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::METADATA_GROUP;
@@ -70,7 +71,10 @@ async fn gather_page<R: Runtime>(node: &Node<R>, mut ask: Ask) -> Result<RowsRea
     }
     match <[RowsRead; 1]>::try_from(pages) {
         Ok([page]) => Ok(page),
-        Err(pages) => cut_to_size(&query, &ask, node.now().as_nanos(), merge(&query, &ask, pages)?),
+        Err(pages) => {
+            sometimes!("lists: pages of several nodes merged");
+            cut_to_size(&query, &ask, node.now().as_nanos(), merge(&query, &ask, pages)?)
+        }
     }
 }
 
@@ -356,6 +360,7 @@ fn merge(query: &Query, ask: &Ask, pages: Vec<RowsRead>) -> Result<RowsRead, Err
         }
     }
     if let Some((end, _)) = &cut {
+        sometimes!(rows.keys().any(|place| place > end), "lists: merged page ends where a shard's page does");
         rows.retain(|place, _| place <= end);
     }
     let is_full = rows.len() >= ask.size;

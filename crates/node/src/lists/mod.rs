@@ -95,7 +95,7 @@ pub(crate) async fn explain_filter<R: Runtime>(
     let node = node.clone();
     R::disk(move || {
         let plan = page::lists(&node, &namespace.id, &gather::part_here(&node))?.plan(&query, spaces_of(&query))?;
-        let pages = format!("; a page looks at {LOOKED_AT_MAX} rows at most");
+        let pages = format!("; a page looks at {} rows at most", LOOKED_AT_MAX.get());
         let list = match query.order() {
             Some(order) if plan.walk.is_some() => format!("{plan}; ordered by {order}{pages}"),
             Some(order) => format!("{plan}; sorted by {order}, at most {SORTED_MAX} rows"),

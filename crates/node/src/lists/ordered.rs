@@ -2,6 +2,7 @@
 
 use mainstay_api::peer::RowsRead;
 use mainstay_api::record::VisibilityRecord;
+use mainstay_base::sometimes;
 use mainstay_engine::Error;
 use mainstay_runtime::Runtime;
 use mainstay_shard::{ListSpace, OrderedPosition, PageError};
@@ -80,6 +81,7 @@ pub(crate) fn merge(
     let is_known =
         |row: &VisibilityRecord| cut.as_ref().is_none_or(|cut| order.key(row, as_of_ns).as_slice() <= cut.key());
     pages.into_iter().flat_map(request::rows).filter(is_known).for_each(|row| best.add(row));
+    sometimes!("lists: ordered pages of several nodes merged");
     let is_full = best.is_full();
     let rows = best.page();
     let last = rows.last().filter(|_| is_full).map(|row| OrderedPosition::of(query, order, row, as_of_ns));

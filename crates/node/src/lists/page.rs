@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use mainstay_api::record::VisibilityRecord;
 use mainstay_base::limits::LIST_PAGE_SIZE_MAX;
+use mainstay_base::sometimes;
 use mainstay_engine::Error;
 use mainstay_runtime::Runtime;
 use mainstay_shard::ListSpace;
@@ -36,8 +37,9 @@ pub(crate) fn row_page<R: Runtime>(
         looked_at += 1;
         let matches = page.query.matches(&row);
         bytes += if matches { row.encoded_len() } else { 0 };
-        let is_last = looked_at >= LOOKED_AT_MAX || bytes > LIST_PAGE_SIZE_MAX;
+        let is_last = looked_at >= LOOKED_AT_MAX.get() || bytes > LIST_PAGE_SIZE_MAX;
         if is_last {
+            sometimes!("lists: page ended at the scan limit");
             end = write_token(&row);
         }
         if matches {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use mainstay_api::peer::{ReadRows, RowsRead, read_rows};
 use mainstay_api::record::{SplitsRecord, VisibilityRecord};
+use mainstay_base::Knob;
 use mainstay_engine::Error;
 use mainstay_shard::{ListPosition, ListSpace, Placement};
 use mainstay_visibility::Query;
@@ -101,7 +102,8 @@ pub(crate) fn rows(read: RowsRead) -> impl Iterator<Item = VisibilityRecord> {
 const TOKEN_VERSION: u8 = 1;
 
 /// How many rows one page may read.
-pub(crate) const LOOKED_AT_MAX: usize = mainstay_shard::SCANNED_MAX;
+pub(crate) const LOOKED_AT_MAX: Knob<usize> =
+    Knob::new("lists: rows scanned for a page", mainstay_shard::SCANNED_MAX, &[3, 16]);
 
 /// The lists of workflow executions, in the order in which they are shown.
 const EXECUTIONS: [ListSpace; 2] = [ListSpace::Open, ListSpace::Closed];

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use mainstay_api::log::Command;
 use mainstay_api::temporal::enums::v1::ResourceExhaustedCause;
-use mainstay_base::{Duration as Nanos, Timestamp};
+use mainstay_base::{Duration as Nanos, Timestamp, sometimes};
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::METADATA_GROUP;
@@ -72,6 +72,7 @@ pub(crate) async fn acquire_for_command<R: Runtime>(
     if let Some(pace) = permit.pace() {
         // Pacing does not delay this caller's response, only the next permit.
         let kept = Arc::clone(&permit);
+        sometimes!("admission: new work is paced");
         drop(R::spawn(async move {
             R::sleep(Duration::from_nanos(pace.as_nanos().unsigned_abs())).await;
             drop(kept);
@@ -97,6 +98,7 @@ pub(crate) fn pre_decode_wait<R: Runtime>(
     let (queue, begun) = (limiter.pre_decode_queue(&namespace.id)?, R::Instant::now());
     let [give_up_at, reject_at] =
         [PRE_DECODE_WITHIN, REJECT_AFTER].map(|part| begun + round_to_step(node.now(), timeout.mul_f64(part)));
+    sometimes!("admission: call waits before it is decoded");
     Some(Box::pin(async move {
         let wait = limiter.wait_pre_decode(&queue, &namespace.id);
         if R::timeout_at(give_up_at, wait).await.is_ok() {
@@ -128,11 +130,18 @@ async fn await_permit<R: Runtime>(
     let begun = R::Instant::now();
     match R::timeout(timeout, queued).await {
         Ok(Some(permit)) => {
+            sometimes!("admission: queued call admitted");
             node.state().meter.admission.admitted(R::Instant::now() - begun);
             Ok(permit)
         }
-        Ok(None) => Err(reject(node, namespace_id, FULL)),
-        Err(_) => Err(reject(node, namespace_id, TIMED_OUT)),
+        Ok(None) => {
+            sometimes!("admission: call refused by a full queue");
+            Err(reject(node, namespace_id, FULL))
+        }
+        Err(_) => {
+            sometimes!("admission: call timed out in the queue");
+            Err(reject(node, namespace_id, TIMED_OUT))
+        }
     }
 }
 

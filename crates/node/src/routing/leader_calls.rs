@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mainstay_api::peer::{Answer, Call, answer, call};
+use mainstay_base::sometimes;
 use mainstay_consensus::PeerError;
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime, Select2, select2};
@@ -90,9 +91,12 @@ pub(crate) async fn at_leader<R: Runtime, C: LeaderCall>(
     // In a box, or it would be most of the future of every call.
     match select2(Box::pin(seek(node, &call, within)), cut_off(node, place)).await {
         Select2::First(result) => result,
-        Select2::Second(()) => Err(Error::Unavailable(
-            "this node cannot reach a majority of the nodes (quorum); call another node, or try again".into(),
-        )),
+        Select2::Second(()) => {
+            sometimes!("routing: node cut off from the majority");
+            Err(Error::Unavailable(
+                "this node cannot reach a majority of the nodes (quorum); call another node, or try again".into(),
+            ))
+        }
     }
 }
 
@@ -141,6 +145,7 @@ async fn seek<R: Runtime, C: LeaderCall>(node: &Node<R>, call: &C, within: Durat
         let me = node.id();
         let group = node.group_at(place);
         if before.replace(group).is_some_and(|before| before != group) {
+            sometimes!("routing: call redirected after a split");
             hint = None;
         }
         let leader = hint.take().filter(|id| *id != me).or_else(|| groups::known_leader(node, group));
@@ -150,11 +155,15 @@ async fn seek<R: Runtime, C: LeaderCall>(node: &Node<R>, call: &C, within: Durat
         tries += 1;
         let left = within.saturating_sub(R::Instant::now() - begun);
         if node.is_on_its_way(place, group) {
+            sometimes!("routing: call waits for a slot that is moving");
             // The slot is between two groups. The call waits until the new one serves it.
         } else if node.state().leads(group) {
             let attempt = Attempt { group, time_left: left, may_repeat };
             match carry_out(node, call.clone(), attempt).await {
-                Err(Error::Moved) => may_repeat = true,
+                Err(Error::Moved) => {
+                    sometimes!("routing: leadership lost during a local call");
+                    may_repeat = true;
+                }
                 result => return result,
             }
         } else if let Some(leader) = leader.filter(|leader| *leader != me) {
@@ -171,14 +180,19 @@ async fn seek<R: Runtime, C: LeaderCall>(node: &Node<R>, call: &C, within: Durat
                 // The asked node may say that it leads itself: it does so in a moment, when it has applied the entries
                 // before its term. A node that lost its leadership may have put the command into the log before.
                 Select2::First(Ok(PeerAnswer::Moved(next))) => {
+                    sometimes!("routing: call redirected to another leader");
                     hint = next.filter(|next| *next != leader);
                     may_repeat = true;
                 }
                 Select2::First(Err(PeerError::Unreachable(_))) => {}
-                Select2::First(Err(_)) | Select2::Second(()) => may_repeat = true,
+                Select2::First(Err(_)) | Select2::Second(()) => {
+                    sometimes!("routing: call repeated after an unknown outcome");
+                    may_repeat = true;
+                }
             }
         }
         if R::Instant::now() - begun >= within + SEEK_WITHIN || node.is_stopped() {
+            sometimes!("routing: no leader answered in time");
             return Err(Error::Unavailable(format!("shard {group} has no leader that answers; try again")));
         }
         if hint.is_none() {

@@ -15,7 +15,7 @@ use mainstay_api::log::{Command, Entry, PutMember, PutNamespace, Reply};
 use mainstay_api::peer::{self, call};
 use mainstay_api::record::{MemberRecord, NamespaceRecord};
 use mainstay_api::temporal::enums::v1::ResourceExhaustedCause;
-use mainstay_base::{RunId, features};
+use mainstay_base::{RunId, features, sometimes};
 use mainstay_engine::{Call, EntityKey, Error};
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::METADATA_GROUP;
@@ -158,6 +158,7 @@ pub(crate) fn admit<R: Runtime>(node: &Node<R>, command: &Command) -> Result<(),
     {
         return Ok(());
     }
+    sometimes!("proposal: refused on a full disk");
     Err(Error::ResourceExhausted {
         cause: ResourceExhaustedCause::PersistenceStorageLimit,
         message: "the server's disk is full: no new work is accepted until there is room".into(),
@@ -365,6 +366,7 @@ fn refusal(error: &mainstay_consensus::Error, is_single_node: bool) -> Error {
 async fn ensure_namespace<R: Runtime>(node: &Node<R>, group: u32, namespace_id: &str) -> Result<(), Error> {
     let mut missing = node.state().registry.missing(group, namespace_id);
     if let Err(Error::NamespaceNotFound(_)) = missing {
+        sometimes!("namespaces: leader had not heard of a namespace");
         reads::named_namespace(node, namespace_id).await?;
         missing = node.state().registry.missing(group, namespace_id);
     }

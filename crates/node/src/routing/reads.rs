@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use mainstay_api::peer::{Empty, ReadIndex, call};
+use mainstay_base::{Knob, sometimes};
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::METADATA_GROUP;
@@ -23,7 +24,7 @@ const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(2);
 
 /// A replica that misses more entries is not waited for.
-const LAG_MAX: u64 = 1_000;
+const LAG_MAX: Knob<u64> = Knob::new("reads: entries that the local replica may lack", 1_000, &[0, 4]);
 
 /// Returns when the replica here has everything that was committed before this call.
 pub(crate) async fn catch_up<R: Runtime>(node: &Node<R>, group: u32) -> Result<(), Error> {
@@ -72,6 +73,7 @@ pub(crate) async fn await_applied<R: Runtime>(node: &Node<R>, group: u32, index:
     let deadline = R::Instant::now() + CAUGHT_UP_WITHIN;
     while node.applied(group)? < index || groups::is_quarantined(node, group) {
         if R::Instant::now() >= deadline || !node.has_replica(group) {
+            sometimes!("reads: gave up waiting for the local replica");
             return Ok(false);
         }
         R::sleep(LOOK_EVERY).await;
@@ -88,8 +90,9 @@ pub(crate) async fn is_at_hand<R: Runtime>(node: &Node<R>, group: u32) -> Result
         return Ok(false);
     }
     let index = committed_at_leader(node, group).await?;
-    let is_near = |at: u64| at + LAG_MAX >= index;
+    let is_near = |at: u64| at + LAG_MAX.get() >= index;
     if !is_near(node.applied(group)?) || groups::is_quarantined(node, group) {
+        sometimes!("lists: local replica too far behind to be read");
         return Ok(false);
     }
     // Until a discard is confirmed, the leader may have applied what this replica has not.

@@ -14,7 +14,7 @@ use mainstay_api::log::command::Op;
 use mainstay_api::log::{Command, Reply, ReservedPoll, TaskToken};
 use mainstay_api::temporal::command::v1::command::Attributes;
 use mainstay_api::temporal::workflowservice::v1::RespondWorkflowTaskCompletedRequest;
-use mainstay_base::{Duration, RunId, features};
+use mainstay_base::{Duration, RunId, features, sometimes};
 use mainstay_matching::{QueueKey, QueueKind, Reservation};
 use mainstay_runtime::Runtime;
 
@@ -55,6 +55,7 @@ impl<R: Runtime> Reserved<R> {
 
 impl<R: Runtime> Drop for Reserved<R> {
     fn drop(&mut self) {
+        sometimes!(!self.polls.is_empty(), "matching: reserved poll released unused");
         for held in std::mem::take(&mut self.polls).into_values() {
             self.node.state().dispatch.release(held.reservation, self.node.now());
         }

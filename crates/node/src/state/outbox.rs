@@ -14,14 +14,15 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use mainstay_api::log::MessageFloor;
+use mainstay_base::{Knob, sometimes};
 use mainstay_engine::{EntityKey, MessageId};
 use tokio::sync::Notify;
 
 use crate::lock;
 
 /// What one batch holds at most. A message that is too large for a batch travels by itself.
-const BATCH_MESSAGES: usize = 256;
-const BATCH_LOW_WATER_MARKS: usize = 1_024;
+const BATCH_MESSAGES: Knob<usize> = Knob::new("outbox: messages of a batch", 256, &[1, 3]);
+const BATCH_LOW_WATER_MARKS: Knob<usize> = Knob::new("outbox: low-water marks of a batch", 1_024, &[1, 3]);
 const PARKED_FIRST: Duration = Duration::from_millis(20);
 const PARKED_MAX: Duration = Duration::from_secs(5);
 
@@ -180,9 +181,10 @@ impl Outbox {
         let id = |(sequence, source_slot): &(u64, u16)| MessageId { source_slot: *source_slot, sequence: *sequence };
         let floor =
             |(slot, sequence): (&u16, &u64)| MessageFloor { source_slot: u32::from(*slot), sequence: *sequence };
+        sometimes!(channel.pending.len() > BATCH_MESSAGES.get(), "outbox: batch cut at its message limit");
         Some(Batch {
-            ids: channel.pending.iter().take(BATCH_MESSAGES).map(id).collect(),
-            floors: channel.low_water_marks.iter().take(BATCH_LOW_WATER_MARKS).map(floor).collect(),
+            ids: channel.pending.iter().take(BATCH_MESSAGES.get()).map(id).collect(),
+            floors: channel.low_water_marks.iter().take(BATCH_LOW_WATER_MARKS.get()).map(floor).collect(),
         })
     }
 
@@ -314,6 +316,6 @@ mod tests {
         }
         let batch = outbox.next(2, false).expect("many are pending");
         let sequences: Vec<u64> = batch.ids.iter().map(|id| id.sequence).collect();
-        assert_eq!(sequences, (0..BATCH_MESSAGES as u64).collect::<Vec<_>>());
+        assert_eq!(sequences, (0..BATCH_MESSAGES.get() as u64).collect::<Vec<_>>());
     }
 }

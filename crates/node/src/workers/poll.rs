@@ -10,7 +10,7 @@ use mainstay_api::temporal::common::v1::WorkerVersionCapabilities;
 use mainstay_api::temporal::enums::v1::TaskQueueKind;
 use mainstay_api::temporal::taskqueue::v1::PollerScalingDecision;
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_base::{RunId, Timestamp};
+use mainstay_base::{RunId, Timestamp, sometimes};
 use mainstay_engine::{EntityKey, Error};
 use mainstay_matching::{Poller, QueueKey, QueueKind};
 use mainstay_runtime::{Instant, Runtime};
@@ -134,7 +134,10 @@ async fn begin_here<R: Runtime>(node: &Node<R>, group: u32, begin: BeginTask) ->
     let command = begin.command.unwrap_or_default();
     match propose::propose_here(node, group, command, Proposal::default()).await {
         Ok(reply) => Ok(reply.reply),
-        Err(Error::NotFound(_) | Error::NamespaceNotFound(_)) => Ok(None),
+        Err(Error::NotFound(_) | Error::NamespaceNotFound(_)) => {
+            sometimes!("matching: stale task dropped at its start");
+            Ok(None)
+        }
         Err(error) => Err(error),
     }
 }

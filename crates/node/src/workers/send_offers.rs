@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use mainstay_api::peer::{Offers, call};
+use mainstay_base::sometimes;
 use mainstay_runtime::{Instant, Runtime};
 
 use crate::metrics::Role;
@@ -35,6 +36,7 @@ async fn send<R: Runtime>(node: Node<R>, to: u64, offers: Offers) {
     let unsent = if sent.is_ok() {
         None
     } else {
+        sometimes!("matching: offers sent again");
         R::sleep(RETRY_AFTER).await;
         Some(offers)
     };

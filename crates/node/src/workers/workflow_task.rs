@@ -11,7 +11,7 @@ use mainstay_api::temporal::enums::v1::{CommandType, TaskQueueKind};
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::update::v1::Request as UpdateRequest;
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_base::{RunId, limits};
+use mainstay_base::{RunId, limits, sometimes};
 use mainstay_engine::speculative::Taker;
 use mainstay_engine::{EntityKey, Error};
 use mainstay_runtime::Runtime;
@@ -114,6 +114,7 @@ fn prolonged_task_of<R: Runtime>(
     };
     let mut read = history::read_events(node, group, &entity, run, &range)?;
     let is_whole = read.next >= started.next_event_id;
+    sometimes!(!is_whole, "workflow task: history continues on another page");
     if is_whole {
         read.events.extend(started.unwritten_events);
     }

@@ -15,8 +15,8 @@ use mainstay_api::RawHistory;
 use mainstay_api::record::{RunDetails, RunRecord};
 use mainstay_api::temporal::enums::v1::WorkflowExecutionStatus as Status;
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_base::RunId;
 use mainstay_base::limits::{self, GRPC_MESSAGE_SIZE_MAX};
+use mainstay_base::{Knob, RunId, sometimes};
 use mainstay_engine::{EntityKey, Error};
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::Shard;
@@ -27,7 +27,7 @@ use crate::service::{HistoryPage, HistoryPosition, HistoryQuery, Namespace};
 use crate::unreadable;
 
 /// A page ends before the batch that would make it larger than this, unless that is its first.
-const PAGE_BYTES: usize = 2 << 20;
+const PAGE_BYTES: Knob<usize> = Knob::new("history: bytes of a page", 2 << 20, &[512, 4_096]);
 
 /// How many bytes of events an answer may hold. The rest is for tokens, names and times.
 const ANSWER_BYTES: usize = GRPC_MESSAGE_SIZE_MAX - (64 << 10);
@@ -87,7 +87,8 @@ impl Read {
     fn take(&mut self, first: i64, mut batch: Vec<Bytes>, range: &Range) {
         let size = |event: &Bytes| event.len() + FRAME_BYTES;
         let all: usize = batch.iter().map(size).sum();
-        if !self.events.is_empty() && self.bytes + all > range.room().min(PAGE_BYTES) {
+        if !self.events.is_empty() && self.bytes + all > range.room().min(PAGE_BYTES.get()) {
+            sometimes!("history: page cut at its byte limit");
             self.is_full = true;
             return;
         }
@@ -109,7 +110,7 @@ impl Read {
             self.events.push(event);
         }
         self.next = if range.reverse { first - 1 } else { end };
-        self.is_full = self.bytes >= PAGE_BYTES;
+        self.is_full = self.bytes >= PAGE_BYTES.get();
     }
 
     /// Where the next page begins.
@@ -316,6 +317,7 @@ async fn awaited_page<R: Runtime>(
             return Ok(HistoryPage { history: RawHistory { events: read.events }, next });
         }
         if node.within(deadline, changed).await.is_none() {
+            sometimes!("history: long poll ended without events");
             return Ok(HistoryPage {
                 history: RawHistory::default(),
                 next: Some(HistoryPosition::long_poll(run, first)),

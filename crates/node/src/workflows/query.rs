@@ -18,7 +18,7 @@ use mainstay_api::temporal::enums::v1::{
 use mainstay_api::temporal::failure::v1::Failure;
 use mainstay_api::temporal::query::v1::{QueryRejected, WorkflowQueryResult};
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_base::{RunId, Timestamp};
+use mainstay_base::{RunId, Timestamp, sometimes};
 use mainstay_engine::{EntityKey, Error};
 use mainstay_matching::{QueueKey, QueueKind};
 use mainstay_runtime::{Instant, Runtime, Select2, select2};
@@ -123,6 +123,7 @@ async fn await_answer<R: Runtime>(
             }
             if let Some(at) = failures.are_enough_at(&record) {
                 if at <= node.now() {
+                    sometimes!("query: refused while the workflow task fails");
                     return Err(Error::WorkflowNotReady(FAILING.into()));
                 }
                 until = deadline.min(instant_of(node, at));
@@ -131,7 +132,10 @@ async fn await_answer<R: Runtime>(
         match node.within(until, select2(heard.recv(), changed)).await {
             // The time is up, or the run must be read again.
             None if until < deadline && !node.is_stopped() => {}
-            None => return Err(Error::DeadlineExceeded(TIMED_OUT.into())),
+            None => {
+                sometimes!("query: timed out waiting for a workflow task");
+                return Err(Error::DeadlineExceeded(TIMED_OUT.into()));
+            }
             Some(Select2::First(Some(QueryEvent::Answered(answer)))) => return Ok(answer),
             Some(_) => {}
         }
@@ -184,6 +188,7 @@ async fn ask_directly<R: Runtime>(
         if !node.state().dispatch.retract_query(&task, pending, node.now()) && taken_late(heard) {
             return hear_answer(node, heard, deadline).await;
         }
+        sometimes!("query: sticky worker did not take it");
         forget_sticky(node, pending).await;
     }
     let normal = queue(&record.task_queue);
@@ -196,6 +201,7 @@ async fn ask_directly<R: Runtime>(
         if let Select2::First(answer) = heard {
             return answer;
         }
+        sometimes!("query: offered again to a new queue owner");
         // The queue may have a new owner, which does not know the query. Offer it again.
     }
 }

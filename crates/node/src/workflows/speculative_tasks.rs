@@ -13,7 +13,7 @@ use mainstay_api::log::{Command, TimeOutSpeculativeTask, WorkflowTaskStarted};
 use mainstay_api::peer::{SpeculativeKey, SpeculativeOffer};
 use mainstay_api::record::{RunRecord, UpdateRecord, WorkflowTaskRecord};
 use mainstay_api::temporal::enums::v1::WorkflowExecutionStatus as Status;
-use mainstay_base::{RunId, Timestamp};
+use mainstay_base::{RunId, Timestamp, sometimes};
 use mainstay_engine::speculative::{self, Taker};
 use mainstay_engine::{EntityKey, Error};
 use mainstay_runtime::{Instant, Runtime};
@@ -179,6 +179,7 @@ pub(crate) fn offer_speculative_again<R: Runtime>(node: &Node<R>, group: u32) ->
     let Ok(shard) = node.shard(group) else { return Ok(()) };
     for (entity, run, task) in node.state().updates.unstarted(group) {
         if let Some(record) = shard.run(&entity, run)? {
+            sometimes!("speculative task: offered again to a new queue owner");
             node.state().dispatch.offer_speculative(offer_of(node, &entity, run, &record, &task), node.now());
         }
     }

@@ -22,7 +22,7 @@ use mainstay_api::temporal::history::v1::history_event::Attributes;
 use mainstay_api::temporal::protocol::v1::Message as ProtocolMessage;
 use mainstay_api::temporal::update::v1::{Meta, Outcome, Rejection, Request, UpdateRef, outcome};
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_base::RunId;
+use mainstay_base::{RunId, sometimes};
 use mainstay_engine::{EntityKey, Error};
 use mainstay_runtime::{Instant, Runtime};
 use prost::Message;
@@ -181,6 +181,7 @@ fn find_or_admit<R: Runtime>(
     {
         let _settling = updates.settling();
         if let Some(known) = follow_update(node, entity.clone(), run, &update.id)? {
+            sometimes!("update: repeated request joins the first");
             return Ok(known);
         }
         let group = node.route(entity);
@@ -256,6 +257,7 @@ fn update_progress<R: Runtime>(node: &Node<R>, followed: &Followed) -> Result<Pr
     }
     let closed = record.as_ref().is_none_or(|record| record.close_ns != 0);
     if known.accepted_event_id != 0 {
+        sometimes!(closed, "update: run closed after it was accepted");
         return Ok(if closed { Progress::failed(closed_before_completion()) } else { Progress::at(Stage::Accepted) });
     }
     match followed.update.as_ref().and_then(|update| update.fate()) {
@@ -352,7 +354,10 @@ pub(crate) fn end_updates<R: Runtime>(
     let fate = |id: &str, again: bool| match refused {
         // The task was over before its worker answered. That need not be the worker's fault, so the next task carries
         // the updates again.
-        Some(error) if mainstay_engine::is_task_gone(error) => None,
+        Some(error) if mainstay_engine::is_task_gone(error) => {
+            sometimes!("update: carried again by the next workflow task");
+            None
+        }
         // No task has failed: the worker sends its answer again, or the task times out.
         Some(error) if mainstay_shard::is_discarded(error) || mainstay_shard::is_on_hold(error) => None,
         Some(_) => {

@@ -10,7 +10,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use mainstay_api::log::{ConfirmDiscards, Entry, Reply, command::Op};
 use mainstay_api::record::{DiscardedEntry, DiscardsRecord, EntityName, SetAsideRecord};
 use mainstay_api::wire::decode_stored;
-use mainstay_base::{Failpoint, Slot};
+use mainstay_base::{Failpoint, Slot, sometimes};
 use mainstay_engine::{EntityKey, Error};
 use mainstay_storage::{StateView, StorageError};
 use prost::Message;
@@ -116,6 +116,7 @@ impl Shard {
         let named = entities::named_by(&pass.overlay, &command)?;
         let culprits = if reason.is_some() { self.culprits(pass, index, &entry, &named)? } else { Vec::new() };
         let name = |EntityKey { namespace_id, workflow_id }| EntityName { namespace_id, workflow_id };
+        sometimes!("isolation: entry discarded");
         pass.discards.unconfirmed.push(DiscardedEntry { index, entities: named.into_iter().map(name).collect() });
         write(pass);
         let reply = Err(Error::Internal(DISCARDED.into()));

@@ -18,6 +18,7 @@ use mainstay_api::temporal::enums::v1::{BatchOperationState as State, ResourceEx
 use mainstay_api::temporal::workflowservice::v1::{
     DescribeBatchOperationResponse, ListBatchOperationsResponse, StartBatchOperationRequest,
 };
+use mainstay_base::{Knob, sometimes};
 use mainstay_engine::Error;
 use mainstay_engine::batch::{Job, entity_id};
 use mainstay_runtime::{Instant, Runtime};
@@ -39,14 +40,14 @@ const RUNNING_MAX: usize = 1;
 pub(crate) const EVERY_JOB: &str = "TemporalNamespaceDivision = 'TemporalBatcher'";
 
 /// Jobs on one page.
-const JOBS_TOGETHER: usize = 200;
+const JOBS_TOGETHER: Knob<usize> = Knob::new("batch job: jobs on a page", 200, &[1]);
 
 /// Operations per second, if the job does not name a rate.
 const RATE_DEFAULT: f32 = 50.0;
 
 /// About how often a job reports its progress.
 const REPORTS_PER_SECOND: f32 = 5.0;
-const TARGETS_MAX: f32 = 100.0;
+const TARGETS_MAX: Knob<f32> = Knob::new("batch job: targets of a step", 100.0, &[1.0, 3.0]);
 
 /// How often the node looks for jobs, besides when one starts.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
@@ -84,6 +85,7 @@ async fn work<R: Runtime>(node: &Node<R>, namespace: &Namespace, job_id: &str) {
         let Some(job) = shown::read_job(node, &entity).ok().filter(Job::is_running) else { return };
         match step(node, namespace, &job, tries >= TRIES_MAX).await {
             Ok(report) => {
+                sometimes!(!job.record.position.is_empty(), "batch job: continued from a recorded position");
                 tries = 0;
                 let command = Command {
                     namespace_id: namespace.id.clone(),
@@ -116,7 +118,7 @@ async fn step<R: Runtime>(
 ) -> Result<AdvanceBatch, Error> {
     let asked = job.request.max_operations_per_second;
     let rate = if asked > 0.0 { asked } else { RATE_DEFAULT };
-    let size = (rate / REPORTS_PER_SECOND).clamp(1.0, TARGETS_MAX) as usize;
+    let size = (rate / REPORTS_PER_SECOND).clamp(1.0, TARGETS_MAX.get()) as usize;
     let mut report = AdvanceBatch {
         run_id: job.record.run_id.clone(),
         from: job.record.position.clone(),
@@ -142,6 +144,7 @@ async fn step<R: Runtime>(
         match operations::operate(node, namespace, job, &target.execution).await {
             Ok(()) => report.complete += 1,
             Err(error) if cannot_be_done_now(&error) && !(given_up && is_busy(&error)) => {
+                sometimes!("batch job: target postponed");
                 if report.to == report.from {
                     return Err(error);
                 }
@@ -205,7 +208,7 @@ async fn begin_batch_now<R: Runtime>(
     request: StartBatchOperationRequest,
 ) -> Result<(), Error> {
     let mut running = 0;
-    let mut ask = Ask::new(&namespace, Listed::Batches, EVERY_JOB).page(JOBS_TOGETHER, Vec::new());
+    let mut ask = Ask::new(&namespace, Listed::Batches, EVERY_JOB).page(JOBS_TOGETHER.get(), Vec::new());
     loop {
         let read = gather::gather_rows(node, ask.clone()).await?;
         ask.token = read.token.to_vec();

@@ -12,7 +12,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
-use mainstay_base::{Duration, Timestamp};
+use mainstay_base::{Duration, Knob, Timestamp};
 use tokio::sync::oneshot;
 
 use crate::lock;
@@ -26,10 +26,10 @@ pub(crate) use window::{Completion, Workers};
 /// responses of workers.
 const BYTES_MAX: usize = 32 << 20;
 /// Lists that may be read concurrently. They are CPU-bound, and no machine has many cores.
-const LISTS_MAX: usize = 64;
+const LISTS_MAX: Knob<usize> = Knob::new("admission: concurrent lists", 64, &[1, 4]);
 /// With so many queued calls of a namespace, further ones wait in its pre-decode queue. The limiter's queue must not
 /// run dry while those are decoded.
-const QUEUED_MAX: usize = 32;
+const QUEUED_MAX: Knob<usize> = Knob::new("admission: queued calls of a namespace", 32, &[4, 8]);
 /// The same while new work is paced. A call that leaves the pre-decode queue late must still meet its deadline.
 const QUEUED_MAX_PACED: usize = 4;
 
@@ -82,7 +82,7 @@ impl Limiter {
 
     /// The limiter of lists and counts.
     pub(crate) fn for_lists() -> Arc<Self> {
-        Self::new(LISTS_MAX)
+        Self::new(LISTS_MAX.get())
     }
 
     fn new(limit: usize) -> Arc<Self> {
@@ -152,7 +152,7 @@ impl Limiter {
     /// Scales the limit for lists by the same factor as that for commands.
     pub(crate) fn scale_with(&self, commands: &Self) {
         let share = lock(&commands.0).window.share();
-        lock(&self.0).limit = ((LISTS_MAX as f64 * share) as usize).max(1);
+        lock(&self.0).limit = ((LISTS_MAX.get() as f64 * share) as usize).max(1);
     }
 
     /// Grants permits to as many queued calls as there is room for.
@@ -176,7 +176,7 @@ impl Limiter {
 
 impl Inner {
     fn is_queue_short(&self, namespace: &str) -> bool {
-        self.queue.len_of(namespace) < if self.window.pace().is_some() { QUEUED_MAX_PACED } else { QUEUED_MAX }
+        self.queue.len_of(namespace) < if self.window.pace().is_some() { QUEUED_MAX_PACED } else { QUEUED_MAX.get() }
     }
 
     /// A call that is larger than the byte limit may go alone.
@@ -287,7 +287,7 @@ mod tests {
     fn a_long_queue_is_fed_from_the_pre_decode_queue_one_by_one() {
         let limiter = Limiter::new(1);
         let _permit = granted(&limiter, "greedy");
-        let mut queue: Vec<PermitFuture> = (1..QUEUED_MAX).map(|_| queued(&limiter, "greedy", 10)).collect();
+        let mut queue: Vec<PermitFuture> = (1..QUEUED_MAX.get()).map(|_| queued(&limiter, "greedy", 10)).collect();
         assert!(limiter.pre_decode_queue("greedy").is_none());
         // The queue stays long, as it does when other nodes forward calls.
         queue.extend((0..10).map(|_| queued(&limiter, "greedy", 10)));
@@ -317,11 +317,11 @@ mod tests {
     fn lists_wait_when_commands_do() {
         let (lists, commands) = (Limiter::for_lists(), Limiter::for_commands());
         lists.scale_with(&commands);
-        assert_eq!(lists.queued_and_limit().1, LISTS_MAX);
+        assert_eq!(lists.queued_and_limit().1, LISTS_MAX.get());
         drop(granted(&commands, "a"));
         complete_commands(&commands, 300, 10_000..20_000);
         lists.scale_with(&commands);
-        assert!(lists.queued_and_limit().1 < LISTS_MAX / 4);
+        assert!(lists.queued_and_limit().1 < LISTS_MAX.get() / 4);
     }
 
     #[test]

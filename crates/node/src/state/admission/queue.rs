@@ -4,10 +4,12 @@
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 
+use mainstay_base::Knob;
+
 /// The memory that a queued call needs besides its own bytes: its stream, and the future of its handler.
 const CALL_BYTES: usize = 16 << 10;
 /// The limit for all queued calls together.
-const BYTES_MAX: usize = 64 << 20;
+const BYTES_MAX: Knob<usize> = Knob::new("admission: bytes of queued calls", 64 << 20, &[64 << 10, 256 << 10]);
 
 /// Identifies a queued call: its namespace, and its number in the order of arrival.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -107,7 +109,7 @@ impl<T> FairQueue<T> {
 
     /// Load shedding: if the queue is over its limit, removes the newest call of the namespace with the most bytes.
     pub(super) fn shed(&mut self) -> Option<T> {
-        if self.bytes <= BYTES_MAX {
+        if self.bytes <= BYTES_MAX.get() {
             return None;
         }
         let (namespace, calls) = self.namespaces.iter().max_by_key(|(_, calls)| calls.bytes)?;
@@ -154,10 +156,10 @@ mod tests {
     #[test]
     fn a_full_queue_sheds_from_the_largest_namespace() {
         let mut queue = FairQueue::default();
-        queue.push("b", BYTES_MAX / 4, "b1");
+        queue.push("b", BYTES_MAX.get() / 4, "b1");
         for call in ["a1", "a2", "a3"] {
             assert_eq!(queue.shed(), None);
-            queue.push("a", BYTES_MAX / 4, call);
+            queue.push("a", BYTES_MAX.get() / 4, call);
         }
         assert_eq!((queue.shed(), queue.shed()), (Some("a3"), None));
     }

@@ -11,7 +11,7 @@
 //! two bursts. New work then gets only the [spare CPU](super::lag), and is paced: a permit is reused no more often than
 //! other commands would use it.
 
-use mainstay_base::{Duration, Timestamp};
+use mainstay_base::{Duration, Knob, Timestamp};
 
 use crate::state::admission::lag::Lag;
 
@@ -31,7 +31,7 @@ const SIZE_MIN: f64 = 1.0;
 const SIZE_MIN_PACED: f64 = 0.25;
 /// The window before the server's capacity is known, and the largest one, which only a long round trip to other nodes
 /// needs.
-const SIZE_INITIAL: f64 = 256.0;
+const SIZE_INITIAL: Knob<f64> = Knob::new("admission: initial window", 256.0, &[2.0, 8.0]);
 const SIZE_MAX: f64 = 4_096.0;
 const GROWTH: f64 = 1.5;
 const BACKOFF: f64 = 0.7;
@@ -101,7 +101,13 @@ pub(crate) enum Workers {
 
 impl Default for Window {
     fn default() -> Self {
-        Self { size: SIZE_INITIAL, pace: None, unloaded_latency: None, lag: Lag::default(), sample: Sample::default() }
+        Self {
+            size: SIZE_INITIAL.get(),
+            pace: None,
+            unloaded_latency: None,
+            lag: Lag::default(),
+            sample: Sample::default(),
+        }
     }
 }
 
@@ -117,7 +123,7 @@ impl Window {
 
     /// The window as a fraction of its initial size, if the server is busy; otherwise 1.
     pub(super) fn share(&self) -> f64 {
-        (self.size / SIZE_INITIAL).min(1.0)
+        (self.size / SIZE_INITIAL.get()).min(1.0)
     }
 
     /// Records that so many new commands are in flight.
@@ -176,22 +182,22 @@ impl Window {
         } else if new_work.are_slow() {
             // New work waits for new work. Others would have to wait behind it.
             (self.size.min(peak) * BACKOFF).max(least)
-        } else if self.size < SIZE_INITIAL {
-            (self.size * GROWTH).min(SIZE_INITIAL)
+        } else if self.size < SIZE_INITIAL.get() {
+            (self.size * GROWTH).min(SIZE_INITIAL.get())
         } else if peak + 1.0 > self.size {
             (self.size * GROWTH).min(SIZE_MAX)
         } else {
             // An unused window decays: the capacity has to be probed again.
-            self.size.min(2.0 * peak).max(SIZE_INITIAL)
+            self.size.min(2.0 * peak).max(SIZE_INITIAL.get())
         };
         debug_assert!((SIZE_MIN_PACED..=SIZE_MAX).contains(&self.size), "the window stays within its bounds");
-        let is_paced = self.size < if are_behind { SIZE_INITIAL } else { SIZE_MIN };
+        let is_paced = self.size < if are_behind { SIZE_INITIAL.get() } else { SIZE_MIN };
         self.pace = is_paced.then(|| {
             // Workers may be busy with the tasks of other leaders.
             let mean_latency = others.average().or(new_work.average()).unwrap_or_default();
             Duration::from_nanos((mean_latency * self.size() as f64 / self.size) as i64).min(SAMPLE_PERIOD)
         });
-        if self.size < SIZE_INITIAL {
+        if self.size < SIZE_INITIAL.get() {
             let (size, pace, slow_from) = (self.size, self.pace, self.slow_from());
             tracing::debug!(
                 component = "admission",

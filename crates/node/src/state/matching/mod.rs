@@ -22,7 +22,7 @@ use mainstay_api::peer::offer::What;
 use mainstay_api::peer::{Offer, Offers, SpeculativeKey, SpeculativeOffer};
 use mainstay_api::record::TaskRow;
 use mainstay_api::temporal::common::v1::Principal;
-use mainstay_base::{Duration, Timestamp};
+use mainstay_base::{Duration, Knob, Timestamp, sometimes};
 use mainstay_matching::{
     Event, Limits, Matching, Output, Poller, PollerId, QueueInfo, QueueKey, Reservation, TaskId, VersionKey,
 };
@@ -41,7 +41,11 @@ use crate::state::queries::PendingQuery;
 use crate::{lock, peer_messages};
 
 /// A task that a poller took must be started within this time. Otherwise it is offered again.
-const START_WITHIN: Duration = Duration::from_nanos(5_000_000_000);
+const START_WITHIN: Knob<Duration> = Knob::new(
+    "matching: time to start a task",
+    Duration::from_nanos(5_000_000_000),
+    &[Duration::from_millis(200), Duration::from_secs(1)],
+);
 
 /// A query that was offered here or to another node.
 pub(crate) struct OfferedQuery {
@@ -162,12 +166,14 @@ impl Dispatch {
             held.offered.iter().filter(|(_, offered)| !owners.is_mine(&offered.queue)).map(|(id, _)| *id).collect();
         let mut outputs = Vec::new();
         for task in gone {
+            sometimes!("matching: task dropped with its queue's ownership");
             held.forget(task);
             outputs.extend(matching.handle(Event::Retract { task }, now));
         }
         let gone: Vec<PollerId> =
             held.pollers.iter().filter(|(_, waiter)| !owners.is_mine(&waiter.queue)).map(|(id, _)| *id).collect();
         for poller in gone {
+            sometimes!("matching: poll ended with its queue's ownership");
             held.pollers.remove(&poller);
             outputs.extend(matching.handle(Event::EndPoll { poller }, now));
         }
@@ -192,7 +198,9 @@ impl Dispatch {
                     }
                 }
                 // The sender does not know the current owner yet. It offers the task again when it does.
-                (_, Some(queue)) if old && !inner.owners.is_mine(&queue) => {}
+                (_, Some(queue)) if old && !inner.owners.is_mine(&queue) => {
+                    sometimes!("matching: offer of an old epoch ignored");
+                }
                 (Some(What::Row(row)), Some(queue)) => {
                     let (group, key) = (offer.group, (offer.group, row.sequence));
                     // If a poller has the task, it was given back, or a new leader offers it again. If both start it,
@@ -423,6 +431,7 @@ impl Dispatch {
     pub(crate) fn give_back(&self, given: Given, now: Timestamp) {
         match given {
             Given::Row { group, row } => {
+                sometimes!("matching: task given back unstarted");
                 lock(&self.inner).held.unstarted.remove(&(group, row.sequence));
                 self.offer_row(group, row, now);
             }
@@ -519,6 +528,7 @@ impl Dispatch {
         while let Some((_, key)) = inner.held.unstarted_until.front().copied().filter(|(until, _)| *until <= now) {
             inner.held.unstarted_until.pop_front();
             if let Some((row, queue)) = inner.held.unstarted.remove(&key) {
+                sometimes!("matching: task offered again after no start");
                 self.offer_locked(&mut inner, Given::Row { group: key.0, row }, queue, now);
             }
         }
@@ -607,7 +617,7 @@ impl Tracked {
         if let Given::Row { group, row } = offered.given {
             let key = (group, row.sequence);
             self.unstarted.insert(key, (row, offered.queue));
-            self.unstarted_until.push_back((now + START_WITHIN, key));
+            self.unstarted_until.push_back((now + START_WITHIN.get(), key));
         }
     }
 

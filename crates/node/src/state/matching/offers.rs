@@ -7,12 +7,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Mutex;
 
 use mainstay_api::peer::{Offer, Offers};
+use mainstay_base::{Knob, sometimes};
 use tokio::sync::Notify;
 
 use crate::lock;
 
 /// Offers in one message.
-const BATCH: usize = 512;
+const BATCH: Knob<usize> = Knob::new("matching: offers of a message", 512, &[2, 8]);
 
 #[derive(Default)]
 struct Lists {
@@ -49,7 +50,8 @@ impl OfferOutbox {
         let mut batches = Vec::new();
         for (node, list) in waiting.iter_mut() {
             if !list.is_empty() && busy.insert(*node) {
-                let count = list.len().min(BATCH);
+                let count = list.len().min(BATCH.get());
+                sometimes!(count < list.len(), "matching: offers cut into batches");
                 batches.push((*node, Offers { epoch: *epoch, offers: list.drain(..count).collect() }));
             }
         }
