@@ -6,7 +6,7 @@
 //! A scan reads at most [`SCANNED_MAX`] rows for a page. If few of them match, the page is short or empty, and its token continues after the
 //! last row that was read. A list that must be sorted as a whole is refused beyond [`SORTED_MAX`] rows.
 
-use std::cmp::Reverse;
+use std::cmp::{Ordering, Reverse};
 
 use mainstay_api::record::VisibilityRecord;
 use mainstay_base::{Knob, sometimes};
@@ -269,6 +269,33 @@ impl OrderedPosition {
         &self.key
     }
 
+    /// Which of two positions comes first. Keys alone do not say it: a page that ends at the scan limit may end well
+    /// behind the last key that it saw.
+    #[must_use]
+    pub fn compare(&self, other: &Self, scan: Option<&OrderedScan>) -> Ordering {
+        let Some(scan) = scan else { return self.key.cmp(&other.key) };
+        let is_end = |at: &Self| at.class == Class::End as u32;
+        scan.compare(&self.group, &other.group).then_with(|| {
+            if is_end(self) || is_end(other) {
+                is_end(self).cmp(&is_end(other))
+            } else if scan.is_exact(&self.group) {
+                (self.class, Reverse(self.time_ns), &self.run_id).cmp(&(
+                    other.class,
+                    Reverse(other.time_ns),
+                    &other.run_id,
+                ))
+            } else {
+                self.key.cmp(&other.key)
+            }
+        })
+    }
+
+    /// The same position after a row before it was shown. A page that is sorted, not scanned, goes by the key alone.
+    #[must_use]
+    pub fn covering(self, shown: Self) -> Self {
+        Self { key: self.key.max(shown.key), ..self }
+    }
+
     /// Goes on to a row; `key` is its own if it is one of its group.
     fn look_at(&mut self, group: &Group, (class, Reverse(time_ns), run_id): &PlaceInGroup, key: Option<Vec<u8>>) {
         self.group.clone_from(group);
@@ -295,5 +322,35 @@ impl OrderedPosition {
             false => (class, Reverse(self.time_ns), self.run_id.clone()),
         };
         Some((self.group.clone(), place))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    fn scan(order: &str) -> OrderedScan {
+        Query::parse_list(order, &BTreeMap::<String, i32>::new()).unwrap().ordered_scan().unwrap()
+    }
+
+    fn at(group: &str, class: Class, time_ns: i64, key: u8) -> OrderedPosition {
+        let group = Some(group.as_bytes().to_vec());
+        OrderedPosition { group, class: class as u32, time_ns, key: vec![key], ..OrderedPosition::default() }
+    }
+
+    #[test]
+    fn the_end_of_a_sorted_group_is_behind_its_rows_in_all_shards() {
+        let scan = scan("ORDER BY WorkflowId ASC, StartTime ASC");
+        let end = at("a", Class::End, 0, 1);
+        assert!(at("a", Class::Open, 0, 2).compare(&end, Some(&scan)).is_lt());
+        assert!(at("b", Class::Open, 0, 3).compare(&end, Some(&scan)).is_gt());
+    }
+
+    #[test]
+    fn in_an_exact_group_the_place_counts_and_not_the_last_key() {
+        let scan = scan("ORDER BY WorkflowId ASC");
+        assert!(at("a", Class::Open, 9, 2).compare(&at("a", Class::Open, 5, 1), Some(&scan)).is_lt());
     }
 }

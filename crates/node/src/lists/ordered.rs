@@ -70,22 +70,28 @@ pub(crate) fn merge(
     let as_of_ns = position.as_ref().map_or(ask.as_of_ns, OrderedPosition::as_of_ns);
     // A shard's rows after the end of its page are not known. So the merged page ends at the first of these ends.
     let mut cut: Option<OrderedPosition> = None;
+    let scan = query.ordered_scan();
     for page in &pages {
         if let Some(end) = read_token(&page.token)?
-            && cut.as_ref().is_none_or(|nearest| end.key() < nearest.key())
+            && cut.as_ref().is_none_or(|nearest| end.compare(nearest, scan.as_ref()).is_lt())
         {
             cut = Some(end);
         }
     }
     let mut best = Best::new(order, as_of_ns, position.as_ref().map_or(&[], OrderedPosition::key), ask.size);
+    let place = |row: &VisibilityRecord| OrderedPosition::of(query, order, row, as_of_ns);
     let is_known =
-        |row: &VisibilityRecord| cut.as_ref().is_none_or(|cut| order.key(row, as_of_ns).as_slice() <= cut.key());
+        |row: &VisibilityRecord| cut.as_ref().is_none_or(|cut| place(row).compare(cut, scan.as_ref()).is_le());
     pages.into_iter().flat_map(request::rows).filter(is_known).for_each(|row| best.add(row));
     sometimes!("lists: ordered pages of several nodes merged");
     let is_full = best.is_full();
     let rows = best.page();
-    let last = rows.last().filter(|_| is_full).map(|row| OrderedPosition::of(query, order, row, as_of_ns));
-    Ok((rows, last.or(cut).map(|end| write_token(&end)).unwrap_or_default()))
+    let end = match rows.last().map(place) {
+        Some(last) if is_full => Some(last),
+        Some(last) => cut.map(|cut| cut.covering(last)),
+        None => cut,
+    };
+    Ok((rows, end.map(|end| write_token(&end)).unwrap_or_default()))
 }
 
 #[cfg(test)]
