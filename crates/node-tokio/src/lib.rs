@@ -1,19 +1,18 @@
 //! The node and its gRPC service on tokio, compiled once.
 //!
-//! `node`, `consensus` and `frontend` are generic over their runtime, so the compiler makes their code where a runtime is chosen: minutes of
-//! work. Here it is chosen by functions without type parameters, and whoever depends on this crate (the server, the fuzzer, the node's
-//! tests) links to what was made for it.
+//! `node`, `consensus`, `frontend` and the archiver are generic over their runtime, so the compiler makes their code
+//! where a runtime is chosen: minutes of work. Here it is chosen by functions without type parameters, and whoever
+//! depends on this crate (the server, the fuzzer, the node's tests) links to what was made for it.
 
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::Arc;
 
-use mainstay_api::admin::BackupPoint;
-use mainstay_api::record::{ArchiveRecord, BackupRecord};
-use mainstay_consensus::LogPart;
+use mainstay_backup::archiver::{Archiver, OpenStore, Schedule};
 use mainstay_engine::Error;
 use mainstay_frontend as frontend;
 use mainstay_node::service::BackupParts;
-use mainstay_node::{Clustering, Config, Service, StartError, Stores};
+use mainstay_node::{Clustering, Config, JoinError, Joining, Service, StartError, Stores};
 use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime;
 
@@ -28,6 +27,16 @@ type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 #[must_use]
 pub fn start(config: Config, stores: Stores) -> Boxed<Result<Node, StartError>> {
     Box::pin(Node::start(config, stores))
+}
+
+/// [`Joining::join`]: until the node is part of a cluster.
+#[must_use]
+pub fn join(
+    joining: Joining,
+    listener: Listener,
+    config: Config,
+) -> Boxed<Result<(Config, Clustering<TokioRuntime>), JoinError>> {
+    Box::pin(joining.join::<TokioRuntime>(listener, config))
 }
 
 /// [`mainstay_node::Node::start_in`]: a node of a cluster.
@@ -56,26 +65,8 @@ pub fn back_up(node: Node) -> Boxed<Result<BackupParts, Error>> {
     of(node)
 }
 
-/// [`Service::report_backup`]: a backup is complete.
+/// [`Archiver::run`], with the server's schedule: until the future is dropped.
 #[must_use]
-pub fn report_backup(node: Node, backup: BackupRecord) -> Boxed<Result<(), Error>> {
-    Box::pin(async move { Service::report_backup(&node, backup).await })
-}
-
-/// [`Service::put_archive`]: where the cluster archives itself.
-#[must_use]
-pub fn put_archive(node: Node, archive: ArchiveRecord) -> Boxed<Result<Option<ArchiveRecord>, Error>> {
-    Box::pin(async move { Service::put_archive(&node, archive).await })
-}
-
-/// [`mainstay_node::Node::archive_restore_point`]: the log positions of all groups.
-#[must_use]
-pub fn archive_restore_point(node: Node) -> Boxed<Result<BackupPoint, Error>> {
-    Box::pin(async move { node.archive_restore_point().await })
-}
-
-/// [`mainstay_node::Node::log_part`]: what a group logged behind an entry.
-#[must_use]
-pub fn log_part(node: Node, group: u32, after: Option<u64>, upto: u64) -> Boxed<Result<Option<LogPart>, Error>> {
-    Box::pin(async move { node.log_part(group, after, upto).await })
+pub fn archive(node: Node, open_store: OpenStore) -> Boxed<()> {
+    Box::pin(Archiver { node: Arc::new(node), open_store, schedule: Schedule::default() }.run::<TokioRuntime>())
 }

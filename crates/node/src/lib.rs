@@ -6,7 +6,7 @@
 //!
 //! Each folder uses only those below it:
 //!
-//! 1. `start`
+//! 1. `start`, `shutdown`
 //! 2. `service_impl` and `peer_server`: calls of the frontend and of other nodes
 //! 3. `calls`: one file for each call that a shard's leader carries out
 //! 4. `background`, `cluster`, `workers`
@@ -35,6 +35,7 @@ mod peer_server;
 mod routing;
 pub mod service;
 mod service_impl;
+mod shutdown;
 mod start;
 mod state;
 mod state_machine;
@@ -45,6 +46,7 @@ pub use backup::first_node::FirstNode;
 pub use backup::surviving_replicas::{RecoveryError, Replica, SurvivingReplicas, Survivor, follow_log, range_of};
 pub use clock::jumps::{ClockHistory, ClockHistoryStore, ClockJump, RETENTION_GRACE};
 pub use cluster::forming::Forming;
+pub use cluster::joining::{JoinError, Joining};
 pub use cluster::members::REMOVED;
 pub use cluster::upgrade::LEVEL_RISES_AFTER;
 pub use cluster::usable::without_usable_replica;
@@ -53,6 +55,7 @@ pub use discard_log::DiscardLog;
 pub use feature_level::{FeatureLevel, ReleaseRecord};
 pub use node::Node;
 pub use service::Service;
+pub use shutdown::DRAIN_WITHIN;
 
 use mainstay_base::sync::lock;
 

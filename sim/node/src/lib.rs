@@ -4,11 +4,17 @@
 //! It is a crate of its own because all of the server's generic code is compiled here, once, and not again with every
 //! change of a scenario or an oracle.
 
-mod archivist;
+mod archiver;
+mod cluster;
+mod directory;
 mod node;
+mod process;
 mod release;
 
-pub use archivist::ArchivistBug;
+pub use archiver::ArchivistBug;
+pub use cluster::{Around, Cluster};
+pub use directory::SavedDirectory;
 /// How a node is set up.
 pub use mainstay_node::Config;
-pub use node::{Around, Cluster, RESERVE_BYTES, SimNode, USUAL_DISK};
+pub use node::{SimNode, USUAL_DISK};
+pub use process::RESERVE_BYTES;

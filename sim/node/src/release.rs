@@ -8,6 +8,13 @@ use std::time::Duration;
 
 use mainstay_node::ReleaseRecord;
 
+/// What a data directory remembers about releases.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ReleaseFiles {
+    locked: u32,
+    held: bool,
+}
+
 /// The release of one machine.
 #[derive(Debug)]
 pub struct Release {
@@ -18,16 +25,14 @@ pub struct Release {
     held: AtomicBool,
     /// Whether the engine behaves differently than it did earlier in the run.
     has_changed: AtomicBool,
-    /// The highest level that any node is locked for: what others tell a node that joins.
-    told: Arc<AtomicU32>,
     /// A deliberate bug: nothing is locked.
     lies: bool,
 }
 
 impl Release {
-    pub(crate) fn new(newest: u32, told: Arc<AtomicU32>, lies: bool) -> Arc<Self> {
+    pub(crate) fn new(newest: u32, lies: bool) -> Arc<Self> {
         let (newest, locked, held) = (AtomicU32::new(newest), AtomicU32::new(0), AtomicBool::new(false));
-        Arc::new(Self { newest, locked, held, has_changed: AtomicBool::new(false), told, lies })
+        Arc::new(Self { newest, locked, held, has_changed: AtomicBool::new(false), lies })
     }
 
     pub(crate) fn newest(&self) -> u32 {
@@ -42,15 +47,23 @@ impl Release {
         self.has_changed.store(true, Ordering::Relaxed);
     }
 
-    /// The disk is lost.
-    pub(crate) fn forget(&self) {
-        self.locked.store(0, Ordering::Relaxed);
+    pub(crate) fn save(&self) -> ReleaseFiles {
+        ReleaseFiles { locked: self.locked.load(Ordering::Relaxed), held: self.held.load(Ordering::Relaxed) }
     }
 
-    /// The level of the data directory, if the installed release may open it. A new directory begins with what other nodes tell.
-    pub(crate) fn open(&self) -> Result<u32, String> {
-        let told = self.told.load(Ordering::Relaxed);
-        let _new = self.locked.compare_exchange(0, told, Ordering::Relaxed, Ordering::Relaxed);
+    pub(crate) fn restore(&self, files: ReleaseFiles) {
+        self.locked.store(files.locked, Ordering::Relaxed);
+        self.held.store(files.held, Ordering::Relaxed);
+    }
+
+    /// The node has agreed to a cluster at this level.
+    pub(crate) fn begin_with(&self, level: u32) {
+        self.locked.fetch_max(level, Ordering::Relaxed);
+    }
+
+    /// The level of the data directory, if the installed release may open it.
+    pub(crate) fn open(&self, level_if_new: u32) -> Result<u32, String> {
+        let _new = self.locked.compare_exchange(0, level_if_new, Ordering::Relaxed, Ordering::Relaxed);
         let level = self.locked.load(Ordering::Relaxed);
         if level > self.newest() {
             return Err(format!(
@@ -66,7 +79,6 @@ impl ReleaseRecord for Release {
     fn lock(&self, level: u32) -> Result<(), String> {
         if !self.lies {
             self.locked.fetch_max(level, Ordering::Relaxed);
-            self.told.fetch_max(level, Ordering::Relaxed);
         }
         Ok(())
     }

@@ -16,9 +16,9 @@ pub struct Crate {
 pub const CRATES: &[Crate] = &[
     Crate {
         name: "node",
-        order: "start → service_impl peer_server → calls → background cluster workers lists → backup workflows → routing
-            → groups → node → group_opener → state_machine → state → metrics → namespace_registry peer_messages
-            → service → config → feature_level clock damage discard_log",
+        order: "shutdown → start → service_impl peer_server → calls → background cluster workers lists
+            → backup workflows → routing → groups → node → group_opener → state_machine → state → metrics
+            → namespace_registry peer_messages → service → config → feature_level clock damage discard_log",
         more: &[("background", "lists", "a batch job finds its workflows by a list")],
         circles: &[],
     },

@@ -7,7 +7,7 @@ use mainstay_api::admin::{BackupPart, BackupPoint};
 use serde::{Deserialize, Serialize};
 
 use super::object::{self, Block, Object};
-use super::{Archive, End, PART_BYTES, Upload};
+use super::{Archive, End, PART_BYTES, StoreError, Upload};
 use crate::{Problem, series};
 
 /// The name of what is written last.
@@ -97,7 +97,7 @@ impl CopyWriter {
     /// Whether the next object is to be made.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.filled >= PART_BYTES || (self.is_whole && self.filled > 0)
+        self.filled >= PART_BYTES.get() || (self.is_whole && self.filled > 0)
     }
 
     /// Whether everything was taken.
@@ -197,7 +197,12 @@ impl Archive {
 
     /// Removes a copy. It does not count any more as soon as this begins.
     pub(super) async fn remove_copy(&self, folder: &str) -> Result<(), Problem> {
-        self.delete(&self.name(&format!("copies/{folder}/{COMPLETE}"))).await?;
+        let complete = self.name(&format!("copies/{folder}/{COMPLETE}"));
+        self.delete(&complete).await?;
+        // A store that acknowledges a delete and loses it would be left with a copy that counts and has no rows.
+        if self.store.size(&complete).await.map_err(|error| self.failed(&complete, &error))?.is_some() {
+            return Err(self.failed(&complete, &StoreError::Failed("it was deleted, and is still there".into())));
+        }
         for part in self.list(&format!("copies/{folder}")).await? {
             self.delete(&part.name).await?;
         }

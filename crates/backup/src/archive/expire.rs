@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use mainstay_base::sometimes;
 use mainstay_base::time::NANOS_PER_DAY;
 
 use super::Archive;
@@ -46,6 +47,7 @@ impl Archive {
             }
         }
         expired.parts = self.remove_parts_before(first.after).await?;
+        sometimes!(expired.copies > 0 && expired.parts > 0, "archive: a full copy and its log expired");
         Ok(expired)
     }
 }

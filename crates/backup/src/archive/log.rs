@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use mainstay_base::Knob;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -16,7 +17,7 @@ use crate::Problem;
 use crate::manifest::checksum;
 
 /// Parts in a folder.
-const FOLDER: u64 = 1000;
+const FOLDER: Knob<u64> = Knob::new("archive: log parts in a folder", 1000, &[2, 10]);
 
 /// How far a group is archived.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -131,7 +132,7 @@ impl Next {
     /// Whether no more should be added.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.bytes >= PART_BYTES
+        self.bytes >= PART_BYTES.get()
     }
 }
 
@@ -142,7 +143,7 @@ pub fn checksum_of(command: &[u8]) -> String {
 }
 
 fn name(number: u64) -> String {
-    format!("log/{:06}/{number:09}", number / FOLDER)
+    format!("log/{:06}/{number:09}", number / FOLDER.get())
 }
 
 /// The number in the name of a part or folder.
@@ -206,7 +207,8 @@ impl Archive {
     /// If the request to the object store fails.
     pub async fn parts_from(&self, first: u64) -> Result<BTreeMap<u64, u64>, Problem> {
         let mut parts = BTreeMap::new();
-        for folder in self.list("log").await?.iter().filter_map(number).filter(|folder| *folder >= first / FOLDER) {
+        for folder in self.list("log").await?.iter().filter_map(number).filter(|folder| *folder >= first / FOLDER.get())
+        {
             let found = self.list(&format!("log/{folder:06}")).await?;
             parts.extend(found.iter().filter_map(|part| Some((number(part)?, part.bytes?))));
         }

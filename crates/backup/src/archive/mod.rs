@@ -31,6 +31,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use mainstay_base::{Knob, sometimes};
 use serde::de::DeserializeOwned;
 
 pub use compare::{CopyPair, ReplayStats};
@@ -53,7 +54,9 @@ pub const MARK: &str = "mainstay-archive";
 const MARK_TEXT: &str = "This is an archive of Mainstay clusters: `mainstay backup verify` says what it has. Change nothing here by hand.\n";
 
 /// Objects are about this large.
-pub const PART_BYTES: usize = 16 << 20;
+const PART_BYTES: Knob<usize> = Knob::new("archive: bytes of an object", 16 << 20, &[4 << 10, 32 << 10]);
+/// Objects that are read concurrently.
+const READ_AHEAD: Knob<usize> = Knob::new("archive: objects that are read ahead", 4, &[1, 2]);
 
 /// An encoded object, ready to be uploaded.
 #[derive(Clone, Debug)]
@@ -215,14 +218,19 @@ impl Archive {
         match self.store.create(&name, content.clone()).await {
             // After a lost response the retry finds our own object.
             Err(StoreError::Exists) => {
-                return Ok(self.store.read(&name).await.map_err(failed)?.as_ref() == Some(content));
+                let is_ours = self.store.read(&name).await.map_err(failed)?.as_ref() == Some(content);
+                sometimes!(is_ours, "archive: a retried upload found its own object");
+                return Ok(is_ours);
             }
             created => created.map_err(failed)?,
         }
         // Read back the size: some stores acknowledge a write and lose it.
         match self.store.size(&name).await.map_err(failed)? {
             Some(bytes) if bytes == content.len() as u64 => Ok(true),
-            _ => Err(Problem::Lost(self.path(&name))),
+            _ => {
+                sometimes!("archive: the store lost an acknowledged object");
+                Err(Problem::Lost(self.path(&name)))
+            }
         }
     }
 

@@ -5,17 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use mainstay_api::record::RestoredRecord;
+use mainstay_base::{Knob, sometimes};
 use mainstay_node::FirstNode;
 use mainstay_shard::confirmed_by;
 
-use super::{Archive, Copy, End, Group};
+use super::{Archive, Copy, End, Group, READ_AHEAD};
 use crate::Problem;
 
-/// Objects that are read ahead.
-const AHEAD: usize = 4;
-
 /// Commands that are applied together, as in a server.
-const BATCH: usize = 256;
+const BATCH: Knob<usize> = Knob::new("archive: commands that a restore applies together", 256, &[1, 3]);
 
 /// A consistent state of the whole cluster that an archive can restore.
 #[derive(Clone, Debug)]
@@ -65,6 +63,7 @@ impl Archive {
         for last in parts.iter().take(reached).rev() {
             let part = self.part(*last).await?;
             if !copy.is_reached_by(&part.content) {
+                sometimes!("archive: a restore found log parts that are older than their full copy");
                 break;
             }
             if part.content.is_complete {
@@ -167,7 +166,7 @@ pub(super) async fn read_rows(
 ) -> Result<(), Problem> {
     let numbers = 1..=copy.parts.len() as u64;
     let read = stream::iter(numbers.clone()).map(|number| archive.part_of_copy(copy, number));
-    let mut parts = read.buffered(AHEAD).zip(stream::iter(numbers));
+    let mut parts = read.buffered(READ_AHEAD.get()).zip(stream::iter(numbers));
     while let Some((blocks, number)) = parts.next().await {
         let path = archive.path_of_part_of_copy(copy, number);
         for block in blocks? {
@@ -189,7 +188,7 @@ pub(super) async fn read_log(
         |(group, upto): (&String, &u64)| Some(Group { group: group.parse().ok()?, upto: *upto, ..Group::default() });
     let groups = copy.groups.iter().filter_map(of_copy).collect();
     let mut end = End { groups, ..archive.part(copy.after).await?.end() };
-    let mut parts = stream::iter(copy.after + 1..=last).map(|number| archive.part(number)).buffered(AHEAD);
+    let mut parts = stream::iter(copy.after + 1..=last).map(|number| archive.part(number)).buffered(READ_AHEAD.get());
     while let Some(part) = parts.try_next().await? {
         let path = archive.path_of_part(part.content.number);
         if part.content.previous != end.sum {
@@ -198,7 +197,7 @@ pub(super) async fn read_log(
         for block in part.blocks(&path, archive.key())? {
             let mut commands = block.commands(&path)?;
             commands.retain(|(index, _)| copy.upto(block.group).is_none_or(|upto| *index > upto));
-            for batch in commands.chunks(BATCH) {
+            for batch in commands.chunks(BATCH.get()) {
                 apply(block.group, batch).await?;
             }
         }

@@ -2,11 +2,8 @@
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-use super::{Archive, Span};
+use super::{Archive, READ_AHEAD, Span};
 use crate::Problem;
-
-/// Objects that are read concurrently.
-const AHEAD: usize = 4;
 
 /// What an intact archive contains.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,14 +29,14 @@ impl Archive {
         let copies = self.copies().await?;
         for copy in &copies {
             let parts = stream::iter(1..=copy.parts.len() as u64).map(|number| self.part_of_copy(copy, number));
-            parts.buffered(AHEAD).try_for_each(async |_| Ok(())).await?;
+            parts.buffered(READ_AHEAD.get()).try_for_each(async |_| Ok(())).await?;
         }
         let first = copies.first().map_or(1, |copy| copy.after);
         let parts = self.parts_from(first).await?;
         let last = parts.keys().next_back().copied().unwrap_or_default();
         let mut before = None;
         let mut is_opened = self.key().is_some() || copies.iter().all(|copy| copy.key_name.is_none());
-        let mut read = stream::iter(first..=last).map(|number| self.part(number)).buffered(AHEAD);
+        let mut read = stream::iter(first..=last).map(|number| self.part(number)).buffered(READ_AHEAD.get());
         while let Some(part) = read.try_next().await? {
             let path = self.path_of_part(part.content.number);
             if part.sealed.is_none() || self.key().is_some() {

@@ -18,7 +18,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use mainstay_api::peer::{Founding, Greeting};
 use mainstay_api::record::MemberRecord;
-use mainstay_base::{Certificate, RunId, features};
+use mainstay_base::{Certificate, RunId, features, sometimes};
 use mainstay_consensus::peer::{Answer, Answered, GREETING_SERVICE, wrong_holder};
 use mainstay_consensus::{Handler, PeerError, Peers};
 use mainstay_runtime::{Instant, Runtime};
@@ -108,6 +108,10 @@ impl<R: Runtime> Forming<R> {
         for address in join {
             let Some(greeting) = self.greet(address, None).await? else { continue };
             if let Some(cluster) = greeting.cluster {
+                sometimes!(
+                    self.agreed().is_none() && cluster.members.iter().any(|one| one.node_id == self.me.node_id),
+                    "forming: a founder learned of its cluster from a greeting"
+                );
                 return self.agree(&cluster);
             }
             let member = greeting.member.unwrap_or_default();
@@ -141,6 +145,7 @@ impl<R: Runtime> Forming<R> {
             let answer = self.greet(address, Some(proposal.clone())).await?;
             let agreed = answer.and_then(|greeting| greeting.cluster);
             if agreed.is_none_or(|agreed| agreed.cluster_id != proposal.cluster_id) {
+                sometimes!("forming: a proposal was not answered");
                 return Ok(());
             }
         }
@@ -217,6 +222,10 @@ impl<R: Runtime> Forming<R> {
         }
         self.refuse_twin(member)?;
         if agreed.is_some() && greeting.cluster.is_some() {
+            sometimes!(
+                self.peers.address(member.node_id).is_some_and(|known| known != member.peer_address),
+                "forming: a greeting told a new address"
+            );
             self.peers.set_address(member.node_id, member.peer_address.clone());
         }
         Ok(())
@@ -268,6 +277,7 @@ impl<R: Runtime> Forming<R> {
                 return Err(twin(&at()));
             }
             if *node != member.node_id && *name == member.name && runs(*node) {
+                sometimes!("forming: a name was refused while its last holder counted as running");
                 return Err(format!("the name {name} is that of the node at {}; choose another", at()));
             }
         }

@@ -4,6 +4,7 @@ pub(crate) mod check;
 pub(crate) mod clock_check;
 pub(crate) mod forming;
 pub(crate) mod gauges;
+pub(crate) mod joining;
 pub(crate) mod local_replicas;
 pub(crate) mod member_keys;
 pub(crate) mod member_requests;

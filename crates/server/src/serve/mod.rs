@@ -5,7 +5,6 @@
 //! from a crash anyway.
 
 pub mod admin_socket;
-mod archiving;
 pub mod audit;
 pub mod auth;
 mod certificates;
@@ -35,7 +34,7 @@ use std::time::Duration;
 
 use mainstay_base::{Failpoint, features};
 use mainstay_frontend as frontend;
-use mainstay_node::{Config, FeatureLevel, Service, StartError};
+use mainstay_node::{Config, DRAIN_WITHIN, FeatureLevel, Service, StartError};
 use mainstay_node_tokio::{Node, Router};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
@@ -54,11 +53,7 @@ use signals::{stop_requested, stop_signal};
 use sockets::{Listener, Sockets};
 use supervisor::Supervisor;
 
-/// How long calls in progress may go on after a stop was asked for.
-const DRAIN: Duration = Duration::from_secs(2);
-/// How long the node may take to stop after them.
-const NODE_STOP: Duration = Duration::from_secs(2);
-/// How long tasks and threads may take to end after that.
+/// How long tasks and threads may take to end after the node has stopped.
 const REST: Duration = Duration::from_millis(500);
 
 /// Runs a server until SIGINT or SIGTERM.
@@ -94,7 +89,7 @@ async fn serve(settings: Settings) -> Result<DataDirectory, Failure> {
 
     let (sockets, listener) = Sockets::bind(&settings, &stop).await?;
     let data = open_data(&settings)?;
-    let (node, listener, _forming) = open_node(&settings, &data, (&sockets, listener), &supervisor, &stop).await?;
+    let (node, listener) = open_node(&settings, &data, (&sockets, listener), &supervisor, &stop).await?;
     report_ready(&settings, &sockets, &node, &supervisor);
     let services = Services::start(&settings, sockets, &data, node, &stop)?;
 
@@ -107,15 +102,14 @@ async fn serve(settings: Settings) -> Result<DataDirectory, Failure> {
     Ok(data)
 }
 
-/// Opens the stores and starts the node on them. In a cluster, the last of the results answers the greetings of other
-/// nodes, and must live as long as the node.
+/// Opens the stores and starts the node on them.
 async fn open_node(
     settings: &Settings,
     data: &DataDirectory,
     (sockets, listener): (&Sockets, Listener),
     supervisor: &Supervisor,
     stop: &watch::Receiver<bool>,
-) -> Result<(Node, Listener, Option<join_cluster::Form>), Failure> {
+) -> Result<(Node, Listener), Failure> {
     let opened = stores::open(data)?;
     let stores = opened.stores.clone();
     let config = config(settings, data);
@@ -126,7 +120,7 @@ async fn open_node(
     let started = match &settings.cluster {
         None => {
             let node = mainstay_node_tokio::start(config, stores).await;
-            (node.map_err(|error| not_started(data.path(), &error))?, listener, None)
+            (node.map_err(|error| not_started(data.path(), &error))?, listener)
         }
         Some(cluster) => {
             // Until this node is part of the cluster, clients should connect to the others instead of waiting here.
@@ -135,12 +129,12 @@ async fn open_node(
             supervisor.ready("looks for the other nodes");
             let address = advertised(cluster, sockets.address);
             let joined = join_cluster::start(cluster, address, data, stores, (config, sockets.ports.peers.clone()));
-            let (node, forming) = tokio::select! {
+            let node = tokio::select! {
                 biased;
                 () = stop_requested(stop.clone()) => return Err("stopped before the node was part of its cluster".into()),
                 joined = joined => joined?,
             };
-            (node, sockets.bind_grpc_again().await?, Some(forming))
+            (node, sockets.bind_grpc_again().await?)
         }
     };
     // From here on the node owns the stores, and closes them.
@@ -187,7 +181,8 @@ impl Services {
         node: Node,
         stop: &watch::Receiver<bool>,
     ) -> Result<Self, Failure> {
-        let archiving = archiving::start(node.clone());
+        let open_store = |address: &str| mainstay_backup_store::open(address, &|name| std::env::var(name).ok());
+        let archiving = tokio::spawn(mainstay_node_tokio::archive(node.clone(), Arc::new(open_store)));
         let router = Router::new(node.clone(), frontend_config(settings, &sockets));
         let Sockets { callers, limits, http, ui, ops, .. } = sockets;
         let admin_socket = AdminSocket::serve(data.path(), router.clone(), stop.clone());
@@ -212,9 +207,7 @@ impl Services {
         }
         self.ui.into_iter().for_each(|pages| pages.abort());
         self.archiving.abort();
-        if TokioRuntime::timeout(NODE_STOP, self.node.stop()).await.is_err() {
-            tracing::warn!("the node did not stop in time; the next start recovers");
-        }
+        self.node.shut_down().await;
         if let Some(ops) = self.ops {
             ops.close().await;
         }
@@ -224,7 +217,7 @@ impl Services {
 fn frontend_config(settings: &Settings, sockets: &Sockets) -> frontend::Config {
     let (tuning, address, callers) = (settings.reload.tuning.clone(), sockets.address, &sockets.callers);
     frontend::Config {
-        shutdown_timeout: DRAIN,
+        shutdown_timeout: DRAIN_WITHIN,
         address: settings.cluster.as_ref().map_or_else(|| address.to_string(), |own| advertised(own, address)),
         ui_address: sockets.ui.as_ref().map(|socket| socket.address()).unwrap_or_default(),
         http_address: sockets.http.as_ref().map(|http| http.address().to_string()).unwrap_or_default(),

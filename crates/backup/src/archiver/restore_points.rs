@@ -1,30 +1,25 @@
 //! Creates restore points, and queues them until the log up to them is uploaded.
 
 use std::collections::VecDeque;
-use std::fmt::Display;
 use std::sync::Mutex;
 use std::time::Duration;
 
 use mainstay_api::admin::BackupPoint;
 use mainstay_base::sync::lock;
-use mainstay_node_tokio::{Node, archive_restore_point};
+use mainstay_base::{Knob, sometimes};
 use mainstay_runtime::Runtime;
-use mainstay_runtime_tokio::TokioRuntime;
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
 
+use super::error::ArchiverError;
 use super::status::StatusReporter;
-use crate::Failure;
+use super::{ArchiveSource, Archiver};
 
-/// The interval of restore points, if anything changes.
-const EVERY: Duration = Duration::from_secs(10);
-/// The pause after a failure, as during a shard split.
-const AGAIN_AFTER: Duration = Duration::from_secs(2);
+/// The pause after the first restore point of a log has failed.
 const FIRST_AGAIN_AFTER: Duration = Duration::from_millis(200);
 /// This many failures in a row are reported.
 const TRIES: u32 = 5;
 /// A day of restore points. If the store is unreachable for longer, every second one is dropped.
-const WAITING_MAX: usize = 8640;
+const WAITING_MAX: Knob<usize> = Knob::new("archive: restore points that wait for their upload", 8640, &[2, 8]);
 
 #[derive(Default)]
 pub struct RestorePoints {
@@ -39,18 +34,14 @@ fn ends(point: &BackupPoint) -> Vec<u64> {
     point.groups.iter().map(|group| group.applied).collect()
 }
 
-fn no_restore_point(error: &impl Display) -> Failure {
-    format!("the cluster cannot create a restore point: {error}")
-}
-
 /// The first restore point of a new log.
-pub async fn first(node: &Node) -> Result<BackupPoint, Failure> {
+pub async fn first<R: Runtime>(node: &dyn ArchiveSource) -> Result<BackupPoint, ArchiverError> {
     let mut tries = 1;
     loop {
-        match archive_restore_point(node.clone()).await {
-            Err(error) if tries == TRIES => return Err(no_restore_point(&error)),
+        match node.archive_restore_point().await {
+            Err(error) if tries == TRIES => return Err(ArchiverError::NoRestorePoint(error)),
             // Another write barrier may have been in place.
-            Err(_) => sleep(FIRST_AGAIN_AFTER * tries).await,
+            Err(_) => R::sleep(FIRST_AGAIN_AFTER * tries).await,
             Ok(point) => return Ok(point),
         }
         tries += 1;
@@ -59,20 +50,21 @@ pub async fn first(node: &Node) -> Result<BackupPoint, Failure> {
 
 impl RestorePoints {
     /// Creates restore points forever.
-    pub async fn run(&self, node: &Node, reporter: &StatusReporter) {
+    pub async fn run<R: Runtime>(&self, archiver: &Archiver, reporter: &StatusReporter) {
+        let Archiver { node, schedule, .. } = archiver;
         let mut failures = 0;
         loop {
             // In this order: what happens between the two is not said to be in the archive.
-            let now_ns = TokioRuntime::wall_clock().as_nanos();
+            let now_ns = R::wall_clock().as_nanos();
             let before = node.log_ends();
             if before == *lock(&self.last) {
                 if lock(&self.waiting).is_empty() {
                     reporter.complete(now_ns);
                 }
-                sleep(EVERY).await;
+                R::sleep(schedule.restore_point_every).await;
                 continue;
             }
-            match archive_restore_point(node.clone()).await {
+            match node.archive_restore_point().await {
                 Ok(point) => {
                     tracing::debug!(
                         component = "archive",
@@ -81,14 +73,15 @@ impl RestorePoints {
                     );
                     self.add(point);
                     failures = 0;
-                    sleep(EVERY).await;
+                    R::sleep(schedule.restore_point_every).await;
                 }
                 Err(error) => {
+                    sometimes!("archive: a restore point failed");
                     failures += 1;
                     if failures == TRIES {
-                        reporter.problem(no_restore_point(&error));
+                        reporter.problem(ArchiverError::NoRestorePoint(error).to_string());
                     }
-                    sleep(AGAIN_AFTER).await;
+                    R::sleep(schedule.restore_point_again_after()).await;
                 }
             }
         }
@@ -97,7 +90,8 @@ impl RestorePoints {
     fn add(&self, point: BackupPoint) {
         *lock(&self.last) = ends(&point);
         let mut waiting = lock(&self.waiting);
-        if waiting.len() >= WAITING_MAX {
+        if waiting.len() >= WAITING_MAX.get() {
+            sometimes!("archive: waiting restore points were thinned out");
             // The first one may be in flight, and stays.
             let mut is_odd = false;
             waiting.retain(|_| {
@@ -111,11 +105,11 @@ impl RestorePoints {
 
     /// The oldest restore point, or none if there is none `within` this time. It stays first until
     /// [`Self::mark_uploaded`].
-    pub async fn next(&self, within: Duration) -> Option<BackupPoint> {
+    pub async fn next<R: Runtime>(&self, within: Duration) -> Option<BackupPoint> {
         if let Some(point) = self.oldest() {
             return Some(point);
         }
-        let _added = timeout(within, self.added.notified()).await;
+        let _added = R::timeout(within, self.added.notified()).await;
         self.oldest()
     }
 
@@ -143,17 +137,17 @@ mod tests {
         BackupPoint { taken_ns, ..BackupPoint::default() }
     }
 
-    #[tokio::test]
-    async fn restore_points_wait_in_order_and_are_thinned_in_a_long_outage() {
+    #[test]
+    fn restore_points_wait_in_order_and_are_thinned_in_a_long_outage() {
         let points = RestorePoints::default();
-        assert_eq!(points.next(Duration::ZERO).await, None);
-        (0..=WAITING_MAX as i64).for_each(|time| points.add(point(time)));
-        assert_eq!(points.next(Duration::ZERO).await, Some(point(0)));
-        assert_eq!(points.next(Duration::ZERO).await, Some(point(0)), "it waits until it is uploaded");
+        assert_eq!(points.oldest(), None);
+        (0..=WAITING_MAX.get() as i64).for_each(|time| points.add(point(time)));
+        assert_eq!(points.oldest(), Some(point(0)));
+        assert_eq!(points.oldest(), Some(point(0)), "it waits until it is uploaded");
         points.mark_uploaded();
-        assert_eq!(points.next(Duration::ZERO).await, Some(point(2)));
-        assert_eq!(lock(&points.waiting).back(), Some(&point(WAITING_MAX as i64)), "the last one is there");
+        assert_eq!(points.oldest(), Some(point(2)));
+        assert_eq!(lock(&points.waiting).back(), Some(&point(WAITING_MAX.get() as i64)), "the last one is there");
         points.begin_at(&point(9));
-        assert_eq!(points.next(Duration::ZERO).await, None);
+        assert_eq!(points.oldest(), None);
     }
 }

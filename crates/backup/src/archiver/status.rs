@@ -5,10 +5,11 @@ use std::sync::{Arc, Mutex};
 
 use mainstay_api::admin::{ArchiveStatus, ArchivedSpan};
 use mainstay_api::record::ArchiveRecord;
-use mainstay_backup::archive::Span;
 use mainstay_base::sync::lock;
 use mainstay_node::ArchiveNote;
-use mainstay_node_tokio::Node;
+
+use super::ArchiveSource;
+use crate::archive::Span;
 
 /// Updates the node's archive status.
 pub struct StatusReporter {
@@ -21,7 +22,7 @@ pub struct StatusReporter {
 
 impl StatusReporter {
     /// For this archive. Its earlier status stays until there is a new one.
-    pub fn new(node: &Node, record: &ArchiveRecord) -> Arc<Self> {
+    pub fn new(node: &dyn ArchiveSource, record: &ArchiveRecord) -> Arc<Self> {
         let status = node.archive_note();
         let mut known = lock(&status);
         if known.as_ref().is_none_or(|known| known.begun_ns != record.begun_ns) {

@@ -1,0 +1,135 @@
+//! Full copy (base backup): writes all rows of the cluster into the archive, while the log upload continues.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::{AbortHandle, abortable};
+use mainstay_api::admin::{BackupPart, BackupPoint};
+use mainstay_api::record::BackupRecord;
+use mainstay_base::{Knob, sometimes};
+use mainstay_node::service::BackupParts;
+use mainstay_runtime::{Instant, Runtime};
+use tokio::sync::oneshot::{self, error::TryRecvError};
+
+use super::error::ArchiverError;
+use super::status::StatusReporter;
+use super::{ArchiveSource, Archiver, Schedule};
+use crate::archive::{Archive, Copy, CopyWriter, End, Upload};
+
+/// The rate limit of a copy, so that it does not add to the latency of calls.
+const BYTES_PER_SECOND: Knob<u64> = Knob::new("archive: bytes per second of a full copy", 64 << 20, &[256 << 10]);
+/// The checkpoint occupies the node's disk until it is read, so an unreachable store is retried only a few times.
+const TRIES: u32 = 4;
+
+/// The stream of all rows at one restore point.
+pub struct FullCopy {
+    point: BackupPoint,
+    parts: BackupParts,
+}
+
+impl FullCopy {
+    /// Asks a node for everything that the cluster holds.
+    pub async fn ask(node: &dyn ArchiveSource) -> Result<Self, ArchiverError> {
+        let mut parts = node.back_up().await?;
+        match parts.next().await {
+            Some(Ok(BackupPart { point: Some(point), .. })) => Ok(Self { point, parts }),
+            Some(Err(error)) => Err(error.into()),
+            _ => Err(ArchiverError::NoRows),
+        }
+    }
+
+    /// Writes them as a full copy. `end` is where the archived log ended before their restore point.
+    pub async fn copy<R: Runtime>(
+        mut self,
+        Archiver { node, schedule, .. }: Archiver,
+        archive: Archive,
+        end: End,
+        reporter: Arc<StatusReporter>,
+    ) -> Result<Copy, ArchiverError> {
+        let begun = R::Instant::now();
+        let mut writer = CopyWriter::new(&self.point, &end, R::random() as u64);
+        let (mut read, mut written) = (0, 0);
+        while !writer.is_whole() {
+            let part = self.parts.next().await.ok_or(ArchiverError::TooFewRows)??;
+            read += part.rows.len() as u64;
+            writer.take(part);
+            if !writer.is_full() {
+                continue;
+            }
+            sometimes!(written > 0, "archive: a full copy has several objects");
+            let of = archive.clone();
+            let (back, packed) = R::disk(move || {
+                let packed = writer.pack(&of);
+                (writer, packed)
+            })
+            .await;
+            writer = back;
+            let packed = packed?;
+            create::<R>(&archive, &packed, &schedule).await?;
+            written += packed.bytes();
+            reporter.copied(written);
+            R::sleep_until(begun + Duration::from_secs_f64(read as f64 / BYTES_PER_SECOND.get() as f64)).await;
+        }
+        let (packed, copy) = writer.complete(&archive)?;
+        create::<R>(&archive, &packed, &schedule).await?;
+        let backup = BackupRecord { taken_ns: copy.taken_ns, bytes: copy.bytes };
+        if let Err(error) = node.report_backup(backup).await {
+            tracing::info!(component = "archive", %error, "the cluster does not count the full copy");
+        }
+        Ok(copy)
+    }
+}
+
+async fn create<R: Runtime>(archive: &Archive, packed: &Upload, schedule: &Schedule) -> Result<(), ArchiverError> {
+    let mut tries = 1;
+    loop {
+        match archive.create(packed).await {
+            Ok(true) => return Ok(()),
+            Ok(false) => return Err(ArchiverError::CopyConflict),
+            Err(problem) if tries == TRIES => return Err(problem.into()),
+            Err(_) => R::sleep(schedule.copy_upload_again_after(tries)).await,
+        }
+        tries += 1;
+    }
+}
+
+/// A full copy in a task of its own, which is cancelled when this is dropped.
+pub struct CopyTask {
+    abort: AbortHandle,
+    outcome: oneshot::Receiver<Result<Copy, ArchiverError>>,
+}
+
+impl CopyTask {
+    pub fn spawn<R: Runtime>(copy: impl Future<Output = Result<Copy, ArchiverError>> + Send + 'static) -> Self {
+        let (sender, outcome) = oneshot::channel();
+        let (copy, abort) = abortable(copy);
+        drop(R::spawn(async move {
+            if let Ok(ended) = copy.await {
+                let _unwanted = sender.send(ended);
+            }
+        }));
+        Self { abort, outcome }
+    }
+
+    /// How the copy ended. None: it is still running.
+    pub fn try_join(&mut self) -> Option<Result<Copy, ArchiverError>> {
+        match self.outcome.try_recv() {
+            Ok(ended) => Some(ended),
+            Err(TryRecvError::Empty) => None,
+            Err(TryRecvError::Closed) => Some(Err(ArchiverError::CopyAbandoned)),
+        }
+    }
+
+    /// Cancels the copy, and waits until its task has ended.
+    pub async fn cancel(mut self) {
+        self.abort.abort();
+        let _ended = (&mut self.outcome).await;
+    }
+}
+
+impl Drop for CopyTask {
+    fn drop(&mut self) {
+        self.abort.abort();
+    }
+}

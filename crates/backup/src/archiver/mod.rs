@@ -1,0 +1,152 @@
+//! Continuous backup (log archiving). It runs on the leader of the metadata group; after a failover the next leader
+//! continues where the archive ends.
+//!
+//! Three tasks run concurrently. `restore_points` creates a restore point every few seconds. `log_upload` uploads
+//! the log between them, and waits while the object store is unreachable. `full_copy` copies all rows now and then.
+//! Callers wait only for the milliseconds of a restore point's write barrier.
+
+mod error;
+mod full_copy;
+mod log_upload;
+mod preflight;
+mod restore_points;
+mod schedule;
+mod source;
+mod status;
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join;
+use mainstay_api::record::ArchiveRecord;
+use mainstay_base::sometimes;
+use mainstay_runtime::{Instant, Runtime, Select2, select2};
+
+pub use schedule::Schedule;
+pub use source::ArchiveSource;
+
+use crate::archive::{Archive, End, Store, checksum_of};
+use crate::{Key, Problem};
+use error::ArchiverError;
+use log_upload::LogUploader;
+use restore_points::RestorePoints;
+use status::StatusReporter;
+
+/// How long a replica may take to have what the archive has.
+const CATCH_UP_WITHIN: Duration = Duration::from_secs(10);
+
+/// Opens the object store at an address, without a request to it.
+pub type OpenStore = Arc<dyn Fn(&str) -> Result<Arc<dyn Store>, Problem> + Send + Sync>;
+
+/// The archiver of one node. Every node has one, and all but the leader's wait.
+#[derive(Clone)]
+pub struct Archiver {
+    /// The node.
+    pub node: Arc<dyn ArchiveSource>,
+    /// How it reaches object stores.
+    pub open_store: OpenStore,
+    /// Its intervals.
+    pub schedule: Schedule,
+}
+
+impl Archiver {
+    /// Archives the cluster whenever this node is to do it, until the future is dropped.
+    pub async fn run<R: Runtime>(self) {
+        join(self.archive_while_leader::<R>(), preflight::watch::<R>(&self)).await;
+    }
+
+    async fn archive_while_leader<R: Runtime>(&self) {
+        loop {
+            let Some(record) = self.node.archive_to_write() else {
+                R::sleep(self.schedule.poll_every).await;
+                continue;
+            };
+            let reporter = StatusReporter::new(&*self.node, &record);
+            let retry = async {
+                while let Err(error) = self.archive::<R>(&record, &reporter).await {
+                    self.node.note_archived(None);
+                    reporter.problem(error.to_string());
+                    R::sleep(self.schedule.reopen_after()).await;
+                }
+            };
+            select2(self.is_over::<R>(&record), retry).await;
+            sometimes!("archive: a running node ceased to be the archiver");
+            self.node.note_archived(None);
+            // The problem too, or it would hide the status of the next leader.
+            reporter.clear();
+        }
+    }
+
+    /// The current settings of an archive, if this node is still to write it.
+    fn still_to_write(&self, begun: &ArchiveRecord) -> Option<ArchiveRecord> {
+        self.node.archive_to_write().filter(|now| now.begun_ns == begun.begun_ns)
+    }
+
+    /// Returns when this node is no longer the archiver, or the archive was stopped or replaced.
+    async fn is_over<R: Runtime>(&self, record: &ArchiveRecord) {
+        while self.still_to_write(record).is_some() {
+            R::sleep(self.schedule.poll_every).await;
+        }
+    }
+
+    /// Opens an archive's store and reads its key, without a request to the store.
+    fn store_and_key(&self, record: &ArchiveRecord) -> Result<(Arc<dyn Store>, Option<Key>), Problem> {
+        let key = (!record.key_file.is_empty()).then(|| Key::read(Path::new(&record.key_file))).transpose()?;
+        Ok(((self.open_store)(&record.address)?, key))
+    }
+
+    /// Continues an archive until an error occurs.
+    async fn archive<R: Runtime>(
+        &self,
+        begun: &ArchiveRecord,
+        reporter: &Arc<StatusReporter>,
+    ) -> Result<(), ArchiverError> {
+        // An earlier attempt may have opened it.
+        let Some(record) = self.still_to_write(begun) else { return Ok(()) };
+        let (store, key) = self.store_and_key(&record)?;
+        let (archive, copies, end) = Archive::open(store, &self.node.cluster_id(), key, !record.is_open).await?;
+        if let Some(end) = &end {
+            sometimes!(!end.is_complete, "archive: continued in the middle of a restore point");
+            self.check_not_diverged::<R>(end).await?;
+        }
+        if !record.is_open {
+            self.node.put_archive(ArchiveRecord { is_open: true, ..record.clone() }).await?;
+        }
+        let points = Arc::new(RestorePoints::default());
+        let keep = (record.keep_s > 0).then(|| Duration::from_secs(record.keep_s));
+        let uploader = LogUploader::<R>::new(self, archive, (copies, end), keep, reporter.clone(), points.clone());
+        match select2(uploader.run(), points.run::<R>(self, reporter)).await {
+            Select2::First(ended) => ended,
+            Select2::Second(()) => Ok(()),
+        }
+    }
+
+    /// Checks that the archived log has not diverged from the cluster's. It has if the machines were rolled back to a
+    /// snapshot, or if a clone of them runs elsewhere; continuing would mix two histories.
+    async fn check_not_diverged<R: Runtime>(&self, end: &End) -> Result<(), ArchiverError> {
+        let until = R::Instant::now() + CATCH_UP_WITHIN;
+        let is_behind = |ends: &[u64]| {
+            let place = |group: u32| ends.get(group as usize).copied().unwrap_or_default();
+            end.groups.iter().find(|known| place(known.group) < known.upto).map(|known| known.group)
+        };
+        while let Some(group) = is_behind(&self.node.log_ends()) {
+            if R::Instant::now() > until {
+                return Err(ArchiverError::ArchiveAhead(group));
+            }
+            R::sleep(self.schedule.poll_every).await;
+        }
+        for known in &end.groups {
+            let Some(before) = known.last.checked_sub(1) else { continue };
+            let part = self.node.log_part(known.group, Some(before), known.last).await?;
+            // It may be purged, or not applied yet.
+            let Some(part) = part.filter(|part| !part.commands.is_empty()) else { continue };
+            sometimes!("archive: the last archived command was compared with the log");
+            let command = mainstay_consensus::rows(part.commands).ok().and_then(|mut rows| rows.pop());
+            if command.is_some_and(|(_, command)| checksum_of(&command) != known.xxh3) {
+                return Err(ArchiverError::Diverged(known.group));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,99 @@
+//! What the archiver needs of a node. It is a trait so that the simulator can inject faults between the two.
+
+use futures_util::future::BoxFuture;
+use mainstay_api::admin::BackupPoint;
+use mainstay_api::record::{ArchiveRecord, BackupRecord};
+use mainstay_base::Timestamp;
+use mainstay_consensus::LogPart;
+use mainstay_engine::Error;
+use mainstay_node::service::BackupParts;
+use mainstay_node::{ArchiveNote, Node, Service};
+use mainstay_runtime::Runtime;
+
+/// The node that an archiver runs on. Each method is that of [`Node`] or [`Service`] with the same name.
+pub trait ArchiveSource: Send + Sync {
+    /// The id of its cluster.
+    fn cluster_id(&self) -> String;
+    /// The archive's settings, as far as the node has applied them.
+    fn archive_record(&self) -> Option<ArchiveRecord>;
+    /// The archive's settings, if this node is the one to write it now.
+    fn archive_to_write(&self) -> Option<ArchiveRecord>;
+    /// Changes the archive's settings.
+    fn put_archive(&self, record: ArchiveRecord) -> BoxFuture<'_, Result<Option<ArchiveRecord>, Error>>;
+    /// Where the archiver's status goes.
+    fn archive_note(&self) -> ArchiveNote;
+    /// Records why this node could not write the archive.
+    fn note_archive_preflight_error(&self, error: Option<String>);
+    /// Records up to which entry each group is archived, and so may be purged.
+    fn note_archived(&self, upto: Option<Vec<u64>>);
+    /// The time by which retention is counted.
+    fn retention_time(&self) -> Timestamp;
+    /// Creates a restore point.
+    fn archive_restore_point(&self) -> BoxFuture<'_, Result<BackupPoint, Error>>;
+    /// The last entry of each group.
+    fn log_ends(&self) -> Vec<u64>;
+    /// A part of a group's log. None: it is purged.
+    fn log_part(&self, group: u32, after: Option<u64>, upto: u64) -> BoxFuture<'_, Result<Option<LogPart>, Error>>;
+    /// All rows of the cluster, as of one restore point.
+    fn back_up(&self) -> BoxFuture<'_, Result<BackupParts, Error>>;
+    /// Records that a full copy is complete.
+    fn report_backup(&self, backup: BackupRecord) -> BoxFuture<'_, Result<(), Error>>;
+}
+
+impl<R: Runtime> ArchiveSource for Node<R> {
+    fn cluster_id(&self) -> String {
+        Service::cluster_id(self)
+    }
+
+    fn archive_record(&self) -> Option<ArchiveRecord> {
+        Node::archive_record(self)
+    }
+
+    fn archive_to_write(&self) -> Option<ArchiveRecord> {
+        Node::archive_to_write(self)
+    }
+
+    fn put_archive(&self, record: ArchiveRecord) -> BoxFuture<'_, Result<Option<ArchiveRecord>, Error>> {
+        Box::pin(Service::put_archive(self, record))
+    }
+
+    fn archive_note(&self) -> ArchiveNote {
+        Node::archive_note(self)
+    }
+
+    fn note_archive_preflight_error(&self, error: Option<String>) {
+        Node::note_archive_preflight_error(self, error);
+    }
+
+    fn note_archived(&self, upto: Option<Vec<u64>>) {
+        Node::note_archived(self, upto);
+    }
+
+    fn retention_time(&self) -> Timestamp {
+        Node::retention_time(self)
+    }
+
+    fn archive_restore_point(&self) -> BoxFuture<'_, Result<BackupPoint, Error>> {
+        Box::pin(Node::archive_restore_point(self))
+    }
+
+    fn log_ends(&self) -> Vec<u64> {
+        Node::log_ends(self)
+    }
+
+    fn log_part(&self, group: u32, after: Option<u64>, upto: u64) -> BoxFuture<'_, Result<Option<LogPart>, Error>> {
+        Box::pin(Node::log_part(self, group, after, upto))
+    }
+
+    fn back_up(&self) -> BoxFuture<'_, Result<BackupParts, Error>> {
+        // Of any service: what is known of this one hides from the compiler that its future is `Send`.
+        fn of<S: Service>(node: &S) -> BoxFuture<'_, Result<BackupParts, Error>> {
+            Box::pin(node.back_up())
+        }
+        of(self)
+    }
+
+    fn report_backup(&self, backup: BackupRecord) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(Service::report_backup(self, backup))
+    }
+}

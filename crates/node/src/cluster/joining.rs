@@ -1,0 +1,155 @@
+//! Cluster bootstrap and rejoin: what a process does between binding its peer port and starting its node.
+//!
+//! A node without a cluster forms or joins one ([`Forming`]). A member greets the others first, since they may refuse
+//! it. Both go on greeting while a member is silent, which is how nodes find each other at new addresses.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use mainstay_api::peer::Founding;
+use mainstay_api::record::MemberRecord;
+use mainstay_base::sometimes;
+use mainstay_consensus::Peers;
+use mainstay_runtime::{Instant, Runtime};
+
+use crate::cluster::forming::{Forming, Keep};
+use crate::config::{Clustering, Config, REPLICAS};
+
+/// A node that restarts may find that its former process still counts as running. It tries again for so long.
+const RESTART_RETRY: Duration = Duration::from_secs(5);
+const GREET_EVERY: Duration = Duration::from_millis(500);
+/// If a member is not heard of for so long, this node looks for it at the addresses of `--join`.
+const SILENT_AFTER: Duration = Duration::from_secs(2);
+
+/// What a process knows before it has met other nodes: its flags, and the identity in its data directory.
+pub struct Joining {
+    /// The id in its data directory.
+    pub node_id: u64,
+    /// Its name.
+    pub name: String,
+    /// Where other nodes reach it.
+    pub peer_address: String,
+    /// Where clients reach it.
+    pub address: String,
+    /// Where it looks for other nodes: `--join`.
+    pub join: Vec<String>,
+    /// How many nodes found a new cluster: `--bootstrap-expect`.
+    pub expect: u32,
+    /// The cluster that the data directory names, if any.
+    pub agreed: Option<Founding>,
+    /// Stores the cluster that it agrees to.
+    pub keep: Keep,
+}
+
+/// Why a node is not part of its cluster: the others refuse it, or it cannot store what it agreed to.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct JoinError(String);
+
+impl Joining {
+    /// Answers other nodes at the listener, and waits until this node is part of a cluster. A cluster that it founds
+    /// gets the shards and replicas of `config`. Returns the arguments of [`Node::start_in`](crate::Node::start_in).
+    ///
+    /// # Errors
+    /// If it is refused for several seconds. The listener is closed then.
+    pub async fn join<R: Runtime>(
+        self,
+        listener: R::Listener,
+        config: Config,
+    ) -> Result<(Config, Clustering<R>), JoinError> {
+        let Self { node_id, name, peer_address, address, join, expect, agreed, keep } = self;
+        let (incarnation, version) = ((R::random() as u64).max(1), config.level.binary());
+        let member = MemberRecord {
+            node_id,
+            name,
+            peer_address,
+            address,
+            incarnation,
+            alive: true,
+            version,
+            ..MemberRecord::default()
+        };
+        let agreed = agreed.map(|founding| with_address_of(&member, founding));
+        let peers = Peers::<R>::new(node_id, agreed.as_ref().map(|own| own.cluster_id.clone()).unwrap_or_default());
+        let new = Founding { shards: config.shards, replicas: config.replicas, ..Founding::default() };
+        let keep: Keep = Box::new(move |agreed| keep(&Founding { replicas: replicas_of(agreed), ..agreed.clone() }));
+        let level = Arc::clone(&config.level);
+        let forming = Forming::open(peers.clone(), member.clone(), (expect, new), agreed.clone(), (level, keep));
+        peers.serve(listener);
+        let founding = match agreed {
+            Some(founding) => greet_patiently(&forming, &join).await.map(|()| founding),
+            None => {
+                tracing::info!(name = member.name, expect, "waits for the other nodes of a new cluster");
+                forming.form(&join).await
+            }
+        };
+        let founding = founding.inspect_err(|_| peers.stop()).map_err(JoinError)?;
+        introduce(&peers, &founding.members);
+        let ids: Vec<u64> = founding.members.iter().map(|founder| founder.node_id).collect();
+        sometimes!(!ids.contains(&node_id), "joining: a node that is no founder started");
+        drop(R::spawn(keep_greeting(peers.clone(), forming, join, ids)));
+        let replicas = replicas_of(&founding);
+        let config = Config { cluster_id: founding.cluster_id, shards: founding.shards, replicas, ..config };
+        Ok((config, Clustering { peers, member, founders: founding.members }))
+    }
+}
+
+/// This node is where it listens now, whatever was noted when the cluster was founded.
+fn with_address_of(me: &MemberRecord, mut founding: Founding) -> Founding {
+    if let Some(founder) = founding.members.iter_mut().find(|founder| founder.node_id == me.node_id) {
+        founder.peer_address.clone_from(&me.peer_address);
+    }
+    founding
+}
+
+/// Replicas of each shard. Clusters that were founded by the first release do not say it; they have the default.
+fn replicas_of(founding: &Founding) -> u32 {
+    if founding.replicas == 0 { REPLICAS } else { founding.replicas }
+}
+
+/// Sets the founders' names, and the addresses of those that no greeting has told a newer one of.
+fn introduce<R: Runtime>(peers: &Peers<R>, founders: &[MemberRecord]) {
+    for founder in founders {
+        peers.set_name(founder.node_id, &founder.name, &founder.peer_address);
+    }
+    for founder in founders.iter().filter(|founder| peers.address(founder.node_id).is_none()) {
+        peers.set_address(founder.node_id, founder.peer_address.clone());
+    }
+}
+
+/// Introduces this node to the others before it sends them anything else: they may refuse it, or have other addresses
+/// by now.
+async fn greet_patiently<R: Runtime>(forming: &Forming<R>, join: &[String]) -> Result<(), String> {
+    let begun = R::Instant::now();
+    loop {
+        match forming.greet_all(join).await {
+            Ok(met) => {
+                sometimes!(met <= 1, "joining: a member restarted and met no other");
+                return Ok(());
+            }
+            Err(reason) if begun.elapsed() > RESTART_RETRY => return Err(reason),
+            Err(_) => {
+                sometimes!("joining: a restarted member was refused and greeted again");
+                R::sleep(GREET_EVERY).await;
+            }
+        }
+    }
+}
+
+/// As long as the process runs, looks for members that are not heard of or cannot be reached: they, or this node, may
+/// have another address now. A member that has moved is still heard of, on the connection that it makes itself.
+///
+/// This task also keeps `forming` alive, which answers the greetings of others.
+async fn keep_greeting<R: Runtime>(peers: Peers<R>, forming: Arc<Forming<R>>, join: Vec<String>, members: Vec<u64>) {
+    loop {
+        R::sleep(SILENT_AFTER).await;
+        let silent = |node: &u64| {
+            let heard = peers.last_heard(*node);
+            *node != peers.me() && heard.is_none_or(|heard| heard.elapsed() > SILENT_AFTER)
+        };
+        if members.iter().any(silent) || peers.is_any_unreachable() {
+            // Who refuses it logs the reason.
+            let _met = forming.greet_all(&join).await;
+        }
+    }
+}

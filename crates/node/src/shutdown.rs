@@ -1,0 +1,22 @@
+//! The time limits of a graceful shutdown. A process drains its clients' calls, ends its archiver, and then stops its
+//! node. What does not end in time is left to the next start, which recovers from a crash anyway.
+
+use std::time::Duration;
+
+use mainstay_runtime::Runtime;
+
+use crate::node::Node;
+
+/// How long calls in progress may go on after a stop was asked for.
+pub const DRAIN_WITHIN: Duration = Duration::from_secs(2);
+/// How long the node may take to stop after them.
+const STOP_WITHIN: Duration = Duration::from_secs(2);
+
+impl<R: Runtime> Node<R> {
+    /// [`Node::stop`] with a time limit, for a process that is about to exit.
+    pub async fn shut_down(&self) {
+        if R::timeout(STOP_WITHIN, self.stop()).await.is_err() {
+            tracing::warn!("the node did not stop in time; the next start recovers");
+        }
+    }
+}

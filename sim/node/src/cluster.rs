@@ -1,0 +1,65 @@
+//! What the nodes of a simulated cluster are started with, and where they listen.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use mainstay_backup::archive::Store;
+use mainstay_base::features;
+use mainstay_node::Config;
+use mainstay_storage::{LogStore, StateStore};
+
+use crate::archiver::ArchivistBug;
+
+/// Where frontends listen.
+pub(crate) const PORT: u16 = 7233;
+/// Where nodes listen for each other: at the first, until their address changes.
+pub(crate) const PEER_PORTS: [u16; 2] = [7234, 7235];
+
+/// What stands between a node and its stores: a deliberate bug.
+pub trait Around: Send + Sync {
+    /// The log with the bug.
+    fn log(&self, log: Arc<dyn LogStore>) -> Arc<dyn LogStore>;
+    /// The state with the bug, as a release opens it that knows feature levels up to `newest`.
+    fn state(&self, state: Arc<dyn StateStore>, newest: u32) -> Arc<dyn StateStore>;
+}
+
+/// What all nodes of a cluster have in common.
+#[derive(Clone)]
+pub struct Cluster {
+    /// How many found it (`--bootstrap-expect`); one is alone for ever.
+    pub size: u8,
+    /// How many machines `--join` names: the founders, and those that join later.
+    pub machines: u8,
+    /// How each is set up. Only a single node has this cluster id; a founder draws one.
+    pub config: Config,
+    /// The newest feature level that the first nodes know: the cluster is founded at it.
+    pub level: u32,
+    /// A deliberate bug: nodes do not lock out older releases.
+    pub forgets_locks: bool,
+    /// What stands between them and their stores, if anything does.
+    pub around: Option<Arc<dyn Around>>,
+    /// Where the cluster can archive itself.
+    pub archive: Option<Arc<dyn Store>>,
+    /// What is deliberately wrong with that.
+    pub archivist_bug: Option<ArchivistBug>,
+}
+
+impl Cluster {
+    /// A cluster of so many founders, at the newest feature level.
+    #[must_use]
+    pub fn new(size: u8, config: Config) -> Self {
+        let (machines, level) = (size, features::NEWEST);
+        Self { size, machines, config, level, forgets_locks: false, around: None, archive: None, archivist_bug: None }
+    }
+
+    /// `--join`: both peer ports of every machine, as a DNS name would follow a node to its new address.
+    pub(crate) fn join(&self) -> Vec<String> {
+        let of_port = |port| (1..=self.machines.max(self.size)).map(move |number| address(number, port).to_string());
+        PEER_PORTS.into_iter().flat_map(of_port).collect()
+    }
+}
+
+/// A port of the machine with this number.
+pub(crate) fn address(number: u8, port: u16) -> SocketAddr {
+    SocketAddr::new(IpAddr::from([10, 0, 0, number]), port)
+}

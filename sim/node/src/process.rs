@@ -1,0 +1,171 @@
+//! What the `mainstay` binary does from its start to its exit, without command line, files and TLS.
+
+use std::future::pending;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use mainstay_base::features;
+use mainstay_node::{Clustering, Config, DRAIN_WITHIN, FeatureLevel, JoinError, Joining, Node, StartError, Stores};
+use mainstay_runtime::{AsyncRuntime, Runtime, Select2, select2};
+use mainstay_sim_runtime::{Disk, Listener, SimRuntime, close_sockets, trace};
+use mainstay_storage::Budget;
+use tokio::sync::Notify;
+
+use crate::archiver;
+use crate::cluster::{Cluster, PEER_PORTS, PORT, address};
+use crate::directory::Directory;
+
+/// What a node keeps free of its disk.
+pub const RESERVE_BYTES: u64 = 1 << 20;
+/// When a supervisor starts a process again that has exited.
+const RESTART_AFTER: Duration = Duration::from_secs(1);
+/// How often a port is tried, a millisecond apart.
+const LISTEN_TRIES: u32 = 100;
+
+/// SIGTERM for one process: asks it to stop in order, and tells when it has.
+#[derive(Default)]
+pub(crate) struct Termination {
+    pub(crate) asked: Notify,
+    pub(crate) done: Notify,
+}
+
+/// What outlives the processes of one machine.
+pub(crate) struct Machine {
+    pub(crate) number: u8,
+    pub(crate) cluster: Cluster,
+    pub(crate) disk: Arc<Disk>,
+    pub(crate) directory: Directory,
+    /// Whether the next process listens on the second of the peer ports.
+    pub(crate) has_moved: AtomicBool,
+}
+
+/// One process, until it is killed or has stopped in order.
+pub(crate) async fn run(machine: Arc<Machine>, termination: Arc<Termination>) {
+    close_sockets();
+    let node = if machine.cluster.size == 1 {
+        machine.start_alone().await
+    } else {
+        match select2(termination.asked.notified(), machine.start_in_cluster()).await {
+            Select2::First(()) => return termination.done.notify_one(),
+            Select2::Second(node) => node,
+        }
+    };
+    let listener = machine.listen(address(machine.number, PORT)).await;
+    trace::event(format!("node{}: serves", machine.number));
+    let archiving: BoxFuture<'_, ()> = match &machine.cluster.archive {
+        Some(store) => archiver::run(node.clone(), Arc::clone(store), machine.cluster.archivist_bug),
+        None => Box::pin(pending()),
+    };
+    let settings = mainstay_frontend::Config {
+        shutdown_timeout: DRAIN_WITHIN,
+        workflow_pause: true.into(),
+        ..mainstay_frontend::Config::default()
+    };
+    let stop = termination.asked.notified();
+    select2(mainstay_frontend::serve::<SimRuntime, _>(listener, node.clone(), settings, stop), archiving).await;
+    node.shut_down().await;
+    termination.done.notify_one();
+}
+
+impl Machine {
+    /// Where the next process listens for other nodes.
+    pub(crate) fn peer_address(&self) -> SocketAddr {
+        address(self.number, PEER_PORTS[usize::from(self.has_moved.load(Ordering::Relaxed))])
+    }
+
+    async fn start_alone(&self) -> Node<SimRuntime> {
+        let config = self.open_directory(self.directory.release.newest()).await;
+        let stores = self.open_stores(&config);
+        self.started(Node::start(config, stores).await)
+    }
+
+    /// A binary that is refused exits, and its supervisor starts it again.
+    async fn start_in_cluster(self: &Arc<Self>) -> Node<SimRuntime> {
+        loop {
+            // The founders decide the level of a new directory.
+            match self.join(self.open_directory(features::FIRST).await).await {
+                Ok((config, clustering)) => {
+                    let stores = self.open_stores(&config);
+                    return self.started(Node::start_in(config, stores, clustering).await);
+                }
+                Err(refusal) => trace::event(format!("node{}: exits: {refusal}", self.number)),
+            }
+            SimRuntime::sleep(RESTART_AFTER).await;
+        }
+    }
+
+    async fn join(self: &Arc<Self>, config: Config) -> Result<(Config, Clustering<SimRuntime>), JoinError> {
+        let (identity, peer_address) = (self.directory.identity(), self.peer_address());
+        // A greeting that still waits for the disk must write nothing once its process counts as exited.
+        let running = Arc::new(Arc::clone(self));
+        let machine = Arc::downgrade(&running);
+        // Greetings lock out an older release, too, and would hide the deliberate bug.
+        let skips_greetings = self.cluster.forgets_locks && identity.cluster.is_some();
+        let joining = Joining {
+            node_id: identity.node_id,
+            name: format!("node{}", self.number),
+            peer_address: peer_address.to_string(),
+            address: address(self.number, PORT).to_string(),
+            join: if skips_greetings { Vec::new() } else { self.cluster.join() },
+            expect: self.cluster.size.into(),
+            agreed: identity.cluster,
+            keep: Box::new(move |founding| {
+                let machine = machine.upgrade().ok_or("the process has exited")?;
+                trace::event(format!("node{}: agrees to cluster {}", machine.number, founding.cluster_id));
+                machine.directory.keep(founding);
+                Ok(())
+            }),
+        };
+        joining.join(self.listen(peer_address).await, config).await
+    }
+
+    /// The settings of a process. It never returns if the installed release refuses the directory.
+    async fn open_directory(&self, level_if_new: u32) -> Config {
+        let release = &self.directory.release;
+        let level = match release.open(level_if_new) {
+            Ok(level) => level,
+            Err(refusal) => {
+                trace::event(format!("node{}: {refusal}", self.number));
+                return pending().await;
+            }
+        };
+        Config {
+            level: Arc::new(FeatureLevel::new(("0.1.0", release.newest()), level, release.clone())),
+            clock_history: self.directory.clock_history.clone(),
+            archive: Arc::default(),
+            budget: Budget { max_bytes: None, reserve_bytes: RESERVE_BYTES },
+            ..self.cluster.config.clone()
+        }
+    }
+
+    fn open_stores(&self, config: &Config) -> Stores {
+        let (log, state) = self.disk.open();
+        match &self.cluster.around {
+            Some(around) => Stores { log: around.log(log), state: around.state(state, config.level.newest()) },
+            None => Stores { log, state },
+        }
+    }
+
+    fn started(&self, node: Result<Node<SimRuntime>, StartError>) -> Node<SimRuntime> {
+        node.unwrap_or_else(|error| SimRuntime::fatal(&format!("node{} did not start: {error}", self.number)))
+    }
+
+    /// A process that follows another at once finds its sockets not closed yet: the tasks of the old one end when they
+    /// are polled next.
+    async fn listen(&self, address: SocketAddr) -> Listener {
+        let mut tries = 0;
+        loop {
+            match SimRuntime::bind(address).await {
+                Ok(listener) => return listener,
+                Err(error) if tries == LISTEN_TRIES => {
+                    SimRuntime::fatal(&format!("node{} cannot listen: {error}", self.number))
+                }
+                Err(_) => tries += 1,
+            }
+            SimRuntime::sleep(Duration::from_millis(1)).await;
+        }
+    }
+}
