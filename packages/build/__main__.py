@@ -19,7 +19,7 @@ import image
 import npm
 import tarball
 import wheel
-from binary import Binary
+from binary import Binary, stripped_simulator
 from dependencies import Dependencies
 from release import Release, Trouble
 from shell import documents
@@ -38,6 +38,8 @@ def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="cargo xtask dist", description="Makes the packages of a release.")
     parser.add_argument("--binary", type=Path, required=True, metavar="FILE",
                         help="the built server; without it, one is built")
+    parser.add_argument("--simulator", type=Path, metavar="FILE",
+                        help="the built mainstay-sim, for the tarball; it is built whenever the server is")
     parser.add_argument("--output", type=Path, default=Path("target/dist"), metavar="DIRECTORY",
                         help="where the packages go; what is there is replaced (default: %(default)s)")
     parser.add_argument("--only", choices=PARTS, action="append", metavar="PART",
@@ -72,6 +74,7 @@ def make(flags: argparse.Namespace, scratch: Path) -> None:
         machine=binary.machine,
         needs=binary.needs,
         stripped=binary.stripped(scratch),
+        simulator=flags.simulator and stripped_simulator(flags.simulator, binary.version, scratch),
         time=commit_time(),
         quick=flags.quick,
         documents=documents(binary.path, scratch),

@@ -72,3 +72,13 @@ class Binary:
         small = scratch / NAME
         run("strip", "--strip-unneeded", "-o", small, self.path)
         return small.read_bytes()
+
+
+def stripped_simulator(path: Path, version: str, scratch: Path) -> bytes:
+    """The bytes of the simulator, which must be that of the server's release."""
+    said = run(path, "--version").strip()
+    if said != f"{NAME}-sim {version}":
+        raise Trouble(f"{path} is not the simulator of release {version}: `--version` says {said!r}")
+    small = scratch / f"{NAME}-sim"
+    run("strip", "--strip-unneeded", "-o", small, path)
+    return small.read_bytes()

@@ -41,6 +41,8 @@ class Release:
     machine: Machine
     needs: Needs
     stripped: bytes
+    simulator: bytes | None
+    """The program `mainstay-sim`, which only the tarball has."""
     time: int
     quick: bool
     documents: dict[str, bytes]

@@ -12,6 +12,7 @@ def make(release: Release) -> Path:
     top = f"{NAME}-{release.version}-{release.machine.linux}-linux"
     files = [
         program(f"bin/{NAME}", release.stripped),
+        *([program(f"bin/{NAME}-sim", release.simulator)] if release.simulator else []),
         Entry(f"{DOC}/LICENSE", release.file("LICENSE")),
         Entry(f"{DOC}/THIRD-PARTY-NOTICES", release.notices),
         Entry(f"{DOC}/sbom.cdx.json", release.parts_list),

@@ -3,9 +3,9 @@
 use std::process::Command;
 
 use crate::cargo::build_directory;
-use crate::{Failure, guided, run, setup};
+use crate::{Failure, guided, run, setup, sim};
 
-/// Builds a server, unless one is given, and packs it.
+/// Builds a server and the simulator, unless a server is given, and packs them.
 pub fn dist(arguments: &[String]) -> Result<(), Failure> {
     let cache = build_directory();
     let mut packer = Command::new("python3");
@@ -13,7 +13,7 @@ pub fn dist(arguments: &[String]) -> Result<(), Failure> {
     let is_given = |word: &String| word == "--help" || word.starts_with("--binary");
     if !arguments.iter().any(is_given) {
         setup::prepare()?;
-        packer.arg("--binary").arg(guided::build()?);
+        packer.arg("--binary").arg(guided::build()?).arg("--simulator").arg(sim::build_release()?);
     }
     // The last of two equal flags counts.
     run(packer.args(arguments))

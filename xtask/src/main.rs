@@ -39,7 +39,7 @@ const USAGE: &str = "usage: cargo xtask demo | test | lint | ci | fix | tidy | b
          --binary FILE runs only those that test a built server, against that one; --sdk runs instead the programs of all SDKs:
          Python, Go, TypeScript, Java, and the examples; --long what takes an hour: a cluster under every fault, 100 failovers
   lint   format and linters: Rust as a whole, other languages' new files
-  ci     the read-only gate: lint, documentation, tests, 300 simulated clusters; --long fuzzes a minute for each target
+  ci     the read-only gate: lint, documentation, tests, 300 fresh seeds of swarm; --long fuzzes a minute for each target
   fix    format the code and apply clippy's suggestions
   tidy   check the structure: who may use whom, names in documents, lengths of files
   bench  the layers alone, then load on a fresh server; --smoke is short, --restart measures a start on much data; the rest goes to `mainstay bench`
@@ -119,7 +119,7 @@ fn ci(words: &[String]) -> Result<(), Failure> {
     if words.iter().any(|word| word == "--long") {
         report.run("fuzz, a minute a target", |_| Ok(fuzz(&["--seconds".into(), "60".into()])));
     }
-    report.run("300 clusters", |_| Ok(sim::gate()));
+    report.run("300 seeds of swarm", |_| Ok(sim::gate()));
     report.close()
 }
 

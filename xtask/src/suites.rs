@@ -128,7 +128,9 @@ const WITH_RELEASED_SERVER: [&str; 2] =
 
 /// Fixed seeds of each scenario.
 fn simulator(counts: &mut Counts) -> Outcome {
-    Ok(run_and_read(&mut sim::cargo(&["test", "--no-fail-fast"]), LOW_PRIORITY_WITHIN, |line| counts.read(line)))
+    let mut tests = sim::cargo(&["test", "--no-fail-fast"]);
+    tests.env("MAINSTAY_SIM_COMMIT", sim::commit());
+    Ok(run_and_read(&mut tests, LOW_PRIORITY_WITHIN, |line| counts.read(line)))
 }
 
 fn compile_rust(_: &mut Counts) -> Outcome {

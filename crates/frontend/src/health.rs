@@ -66,7 +66,7 @@ impl<R: Runtime, S: Service> health_server::Health for Health<R, S> {
                 };
                 loop {
                     if closing.unless(R::sleep(LOOK_EVERY)).await.is_none() {
-                        return Next::ConnectionCache;
+                        return Next::Closing;
                     }
                     let now = status_now(&frontend);
                     if known && now != last {
@@ -87,7 +87,7 @@ fn answer(status: ServingStatus) -> HealthCheckResponse {
 enum Next {
     Changed(ServingStatus),
     /// The server stops.
-    ConnectionCache,
+    Closing,
 }
 
 type After = Box<dyn Fn(Option<ServingStatus>) -> Pin<Box<dyn Future<Output = Next> + Send>> + Send>;
@@ -108,7 +108,7 @@ impl Stream for Watch {
                 self.state = Some((self.next)(Some(status)));
                 Poll::Ready(Some(Ok(answer(status))))
             }
-            Poll::Ready(Next::ConnectionCache) => {
+            Poll::Ready(Next::Closing) => {
                 self.state = None;
                 Poll::Ready(Some(Ok(answer(ServingStatus::NotServing))))
             }

@@ -13,8 +13,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use mainstay_consensus::{Config, Error, Log, Peers};
 use mainstay_runtime::{AsyncRuntime, Instant, Runtime};
+use mainstay_sim_runtime::net::{self, Effect, Rule, RuleId};
 use mainstay_sim_runtime::{
-    Crash, Disk, Handle, Listener, NetSim, NodeHandle, Settings, SimInstant, SimRuntime, close_sockets, run,
+    Attach, Crash, Disk, Handle, Listener, NodeHandle, Settings, SimInstant, SimRuntime, close_sockets, run,
     set_disk_delay,
 };
 
@@ -90,6 +91,7 @@ struct Host {
 pub struct Cluster {
     hosts: BTreeMap<u64, Host>,
     config: Config,
+    isolated: BTreeMap<u64, [RuleId; 2]>,
     /// The groups of those that run.
     pub running: BTreeMap<u64, Group>,
 }
@@ -132,7 +134,8 @@ impl Cluster {
             (id, Host { disk: Disk::new(), process, machine: None, founds: id <= voters })
         };
         let hosts = (1..=nodes).map(host).collect();
-        let mut cluster = Self { hosts, config: Config { founders, ..config }, running: BTreeMap::new() };
+        let mut cluster =
+            Self { hosts, config: Config { founders, ..config }, isolated: BTreeMap::new(), running: BTreeMap::new() };
         for id in 1..=voters {
             cluster.start(id).await;
         }
@@ -155,8 +158,8 @@ impl Cluster {
                 let (disk, process) = (host.disk.clone(), host.process.clone());
                 let init = move || run_process(id, nodes, disk.clone(), process.clone());
                 let handle = Handle::current();
-                let machine = handle.create_node().name(format!("node{id}")).ip(address(id).ip()).init(init);
-                host.machine = Some(machine.build());
+                let machine = handle.create_node().name(format!("node{id}")).init(init);
+                host.machine = Some(machine.build_at(address(id).ip()));
             }
         }
         let process = host.process.clone();
@@ -189,14 +192,12 @@ impl Cluster {
         host.founds = false;
     }
 
-    /// Cuts a node off from all others, or not any more. What was sent meanwhile arrives then.
-    pub fn isolate(&self, id: u64, cut: bool) {
-        let (net, node) = (NetSim::current(), self.machine(id).id());
-        for other in self.running.keys().filter(|other| **other != id) {
-            let other = self.machine(*other).id();
-            for (from, to) in [(node, other), (other, node)] {
-                if cut { net.clog_link(from, to) } else { net.unclog_link(from, to) }
-            }
+    /// Cuts a node off from all others, or not any more. What was sent meanwhile is retransmitted then.
+    pub fn isolate(&mut self, id: u64, cut: bool) {
+        self.isolated.remove(&id).into_iter().flatten().for_each(net::remove_rule);
+        if cut {
+            let (node, all) = (Some(self.machine(id).id()), Rule::all(Effect::Drop));
+            self.isolated.insert(id, [Rule { from: node, ..all.clone() }, Rule { to: node, ..all }].map(net::add_rule));
         }
     }
 

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::temporal::history::v1::history_event::Attributes;
+use mainstay_api::temporal::workflowservice::v1::PollActivityTaskQueueResponse;
 use mainstay_base::Timestamp;
 use mainstay_sim_runtime::{draw, trace};
 use prost::Message;
@@ -21,6 +22,8 @@ pub struct Promises {
     pub seen: BTreeMap<String, Vec<Bytes>>,
     /// Run, activity and attempt that a worker was given.
     pub starts: BTreeSet<(String, String, i32)>,
+    /// By run and activity: the last attempt that a worker was given.
+    pub attempts: BTreeMap<(String, String), Attempt>,
     /// Run and activity whose completion was acknowledged.
     pub activities: BTreeSet<(String, String)>,
     /// Run and started event of workflow tasks whose completion was acknowledged.
@@ -57,6 +60,25 @@ pub struct Promises {
     pub tolerance: Duration,
     /// When the last fault was over.
     pub quiet_since: Timestamp,
+}
+
+/// An attempt of an activity, and what decides when it may time out.
+#[derive(Clone, Copy, Debug)]
+pub struct Attempt {
+    /// Counted from 1.
+    pub number: i32,
+    /// Since 1970, in the servers' time.
+    pub started: Duration,
+    /// When the worker had it, in true time.
+    pub received: Duration,
+    /// How long it may take.
+    pub start_to_close: Duration,
+    /// How long it may be silent.
+    pub heartbeat_timeout: Option<Duration>,
+    /// At least so long after its start came the last heartbeat that was acknowledged.
+    pub heartbeat_after: Duration,
+    /// Whether the worker has said, or tried to say, that it failed.
+    pub has_failed: bool,
 }
 
 /// Retired worker versions: what the operator was told, and has done.
@@ -223,6 +245,12 @@ impl Ledger {
     pub fn activity_started(&self, execution: &WorkflowExecution, activity: &str, attempt: i32) {
         let new = self.promises().starts.insert((execution.run_id.clone(), activity.into(), attempt));
         hold(new, Invariant::SingleStart, || format!("activity {activity} of {execution:?}: attempt {attempt} again"));
+    }
+
+    /// Changes what is known of the attempt that this task is, unless a later one has begun.
+    pub fn note_attempt(&self, task: &PollActivityTaskQueueResponse, change: impl FnOnce(&mut Attempt)) {
+        let key = (task.workflow_execution.clone().unwrap_or_default().run_id, task.activity_id.clone());
+        self.promises().attempts.get_mut(&key).filter(|last| last.number == task.attempt).map(change);
     }
 
     /// The completion of an activity was acknowledged.

@@ -8,13 +8,14 @@ use std::time::Instant;
 use clap::{Parser, Subcommand};
 use mainstay_sim::runner::batch::{self, Batch, Code};
 use mainstay_sim::runner::report::{self, Line};
-use mainstay_sim::runner::{Seeds, What, minimize, mutation_test, name, page, shape};
+use mainstay_sim::runner::{Seeds, What, marks, minimize, mutation_test, name, page, shape, stored};
 use mainstay_sim::{Kept, Mutant, Shape, coverage, fault, play, play_with};
 use tracing_subscriber::EnvFilter;
 
 /// A Mainstay cluster in a simulated world, where one seed decides everything.
 ///
-/// Exit codes: 0 clean, 1 an invariant was violated, 2 wrong usage, 3 not deterministic, 4 a run did not end in time.
+/// Exit codes: 0 clean, 1 an invariant was violated, 2 wrong usage, 3 not deterministic, 4 a run did not end in time,
+/// 5 a long series left a coverage mark unreached.
 #[derive(Parser)]
 #[command(name = "mainstay-sim", version)]
 struct Arguments {
@@ -33,13 +34,17 @@ enum Task {
         /// Show which faults met which capabilities.
         #[arg(long)]
         coverage: bool,
+        /// Show how often each coverage mark was reached.
+        #[arg(long)]
+        marks: bool,
+        /// Write a JUnit report to this file, with the replay command of each failure.
+        #[arg(long, value_name = "FILE")]
+        junit: Option<PathBuf>,
     },
     /// Play one seed again and show what happens.
     Replay {
-        /// The seed.
-        seed: u64,
         #[command(flatten)]
-        what: What,
+        case: Case,
         /// Only the result and the hash.
         #[arg(long)]
         quiet: bool,
@@ -55,10 +60,11 @@ enum Task {
     },
     /// Make a failing seed smaller: fewer faults and operations, the same violation.
     Minimize {
-        /// The seed.
-        seed: u64,
         #[command(flatten)]
-        what: What,
+        case: Case,
+        /// Store what is left as a shape, for `replay --shape` and as a regression test.
+        #[arg(long, value_name = "FILE")]
+        save: Option<PathBuf>,
     },
     /// Play many seeds and write `report.json`, `junit.xml`, and `page.html` of the first that failed.
     Report {
@@ -81,10 +87,39 @@ enum Task {
     },
 }
 
+/// One run.
+#[derive(clap::Args)]
+struct Case {
+    /// The seed.
+    #[arg(required_unless_present = "shape")]
+    seed: Option<u64>,
+    /// A stored shape instead of a drawn one. A seed then changes only how its tasks interleave.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["scenario", "mutant", "level"])]
+    shape: Option<PathBuf>,
+    #[command(flatten)]
+    what: What,
+}
+
+impl Case {
+    fn shape(&self) -> Result<Shape, stored::Error> {
+        let Some(path) = &self.shape else { return Ok(shape(self.what, self.seed.unwrap_or_default())) };
+        stored::read(path).map(|stored| Shape { seed: self.seed.unwrap_or(stored.seed), ..stored })
+    }
+
+    fn show(&self, line: &Line) {
+        if self.shape.is_some() { batch::show_result(line) } else { batch::show(self.what, line) }
+    }
+}
+
+fn refuse(error: impl std::fmt::Display) -> Code {
+    eprintln!("{error}");
+    Code::Usage
+}
+
 fn main() -> ExitCode {
     let code = match Arguments::parse().task {
-        Task::Run { what, seeds, coverage } => run(what, seeds, coverage),
-        Task::Replay { seed, what, quiet, page, logs, log } => {
+        Task::Run { what, seeds, coverage, marks, junit } => run(what, seeds, (coverage, marks), junit.as_deref()),
+        Task::Replay { case, quiet, page, logs, log } => {
             if let Some(filter) = log {
                 tracing_subscriber::fmt()
                     .with_env_filter(EnvFilter::new(filter))
@@ -92,21 +127,32 @@ fn main() -> ExitCode {
                     .with_ansi(false)
                     .init();
             }
-            replay(what, seed, quiet, (page.as_deref(), logs.as_deref()))
+            replay(&case, quiet, (page.as_deref(), logs.as_deref()))
         }
-        Task::Minimize { seed, what } => smaller(what, seed),
+        Task::Minimize { case, save } => smaller(&case, save.as_deref()).unwrap_or_else(refuse),
         Task::Report { what, seeds, to } => written(what, seeds, &to),
         Task::Mutants { seeds, only } => mutation_test::hunt(seeds, only),
     };
     ExitCode::from(code as u8)
 }
 
-fn run(what: What, seeds: Seeds, coverage: bool) -> Code {
+fn run(what: What, seeds: Seeds, (coverage, reached): (bool, bool), junit: Option<&Path>) -> Code {
+    let write = |text: &str| {
+        let failed = |file: &Path, error| refuse(format!("{} cannot be written: {error}", file.display()));
+        junit.and_then(|file| std::fs::write(file, text).err().map(|error| failed(file, error)))
+    };
+    // Said before an hour of work, not after it.
+    if let Some(code) = write("") {
+        return code;
+    }
     let batch = Batch::play(what, seeds);
     if coverage {
         println!("{}", coverage::show(&batch.coverage, fault::NAMES));
     }
-    batch.code()
+    if reached {
+        print!("{}", marks::table(&marks::of(&batch.lines)));
+    }
+    write(&report::junit(&name(&what.scenario), &batch.lines)).unwrap_or_else(|| batch.code())
 }
 
 fn written(what: What, seeds: Seeds, to: &Path) -> Code {
@@ -140,12 +186,22 @@ fn worst_page(what: What, batch: &Batch) -> String {
     page::page(&format!("{} seed {}", name(&what.scenario), line.seed), &outcome.trace, failure)
 }
 
-fn replay(what: What, seed: u64, quiet: bool, (file, logs): (Option<&Path>, Option<&Path>)) -> Code {
-    let began = Instant::now();
-    let outcome = play_with(&shape(what, seed), !quiet, Kept { messages: file.is_some(), logs: logs.is_some() });
+fn replay(case: &Case, quiet: bool, (file, logs): (Option<&Path>, Option<&Path>)) -> Code {
+    let shape = match case.shape() {
+        Ok(shape) => shape,
+        Err(error) => return refuse(error),
+    };
+    let (what, seed, began) = (case.what, shape.seed, Instant::now());
+    if !quiet {
+        println!("{:?}", Shape { operations: Vec::new(), ..shape.clone() });
+    }
+    let outcome = play_with(&shape, !quiet, Kept { messages: file.is_some(), logs: logs.is_some() });
+    for (knob, value) in outcome.knobs.iter().filter(|_| !quiet) {
+        println!("knob {knob}: {value}");
+    }
     println!("trace {:032x}, {} bytes on wires", outcome.trace.hash, outcome.trace.bytes);
     let line = Line::of(seed, &outcome, began.elapsed());
-    batch::show(what, &line);
+    case.show(&line);
     if let Some(file) = file {
         let failure = line.failure.as_ref().map(|(_, reason)| reason.as_str());
         let title = format!("{} seed {seed}", name(&what.scenario));
@@ -166,14 +222,18 @@ fn replay(what: What, seed: u64, quiet: bool, (file, logs): (Option<&Path>, Opti
     Code::of(&line)
 }
 
-fn smaller(what: What, seed: u64) -> Code {
-    let shape = shape(what, seed);
+fn smaller(case: &Case, save: Option<&Path>) -> Result<Code, stored::Error> {
+    let shape = case.shape()?;
+    let seed = shape.seed;
+    // Said before minutes of work, not after them.
+    save.map_or(Ok(()), |file| stored::write(file, &shape))?;
     let mut told = |shape: &Shape| println!("{} faults, {} operations", shape.faults.len(), shape.operations.len());
     told(&shape);
     let Some(least) = minimize::minimize(&shape, &mut told) else {
         println!("seed {seed} does not fail");
-        return Code::Clean;
+        return Ok(Code::Clean);
     };
+    save.map_or(Ok(()), |file| stored::write(file, &least))?;
     let began = Instant::now();
     let outcome = play(&least, true);
     println!("what is left of seed {seed}:");
@@ -184,6 +244,6 @@ fn smaller(what: What, seed: u64) -> Code {
         println!("  {operation:?}");
     }
     let line = Line::of(seed, &outcome, began.elapsed());
-    batch::show(what, &line);
-    Code::of(&line)
+    case.show(&line);
+    Ok(Code::of(&line))
 }

@@ -8,13 +8,14 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
-use mainstay_base::{Prng, features};
+use mainstay_base::{Prng, features, knob};
 use mainstay_sim_runtime::Settings;
+use mainstay_sim_runtime::net::Conditions;
 
 use crate::fault::{Fault, Kind};
 use crate::mutants::Mutant;
 use crate::worker::Habits;
-use crate::workload::operation::{Action, Manner, Operation};
+use crate::workload::operation::{Action, Manner, Mix, Operation};
 use crate::workload::tenants::Tenant;
 
 /// A run that takes longer than this spins. Long, since the machine may have other work.
@@ -24,7 +25,8 @@ const PATIENCE: Duration = Duration::from_secs(600);
 const CLOCKS_AGREE_WITHIN: Duration = Duration::from_secs(2);
 
 /// What is drawn before a run begins.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct Shape {
     /// The seed.
     pub seed: u64,
@@ -35,8 +37,16 @@ pub struct Shape {
     pub clocks: Vec<(i64, i64)>,
     /// How many of the nodes, the last ones, are not there at the beginning.
     pub joiners: usize,
-    /// Share of packets that are lost.
-    pub loss: f64,
+    /// Packets in a thousand that are lost.
+    pub loss: u64,
+    /// Bytes that a connection buffers in each direction.
+    pub buffer_bytes: usize,
+    /// Reads and writes of sockets in a hundred that take only a part.
+    pub short_io: u64,
+    /// Buggify: a seed, and the percentage of production's knobs that it gives other values.
+    pub knobs: (u64, u64),
+    /// Whether a probe at each node measures availability.
+    pub probes: bool,
     /// Most latency of a packet.
     pub latency: Duration,
     /// How workers behave.
@@ -73,8 +83,42 @@ pub struct Shape {
     pub mutant: Option<Mutant>,
 }
 
+/// One node with nothing to do. A stored shape has this for each field that is newer than it.
+impl Default for Shape {
+    fn default() -> Self {
+        Self {
+            seed: 0,
+            shards: 4,
+            clocks: vec![(0, 0)],
+            joiners: 0,
+            loss: 0,
+            buffer_bytes: Conditions::default().buffer_bytes,
+            short_io: 0,
+            knobs: (0, 0),
+            probes: false,
+            latency: Duration::from_millis(3),
+            habits: Habits { pollers: 1, ..Habits::default() },
+            clients: 1,
+            rest: Duration::ZERO,
+            faults: Vec::new(),
+            operations: Vec::new(),
+            tenants: Vec::new(),
+            beyond: false,
+            disks: None,
+            level: features::NEWEST,
+            upgrades: false,
+            backups: None,
+            archives: false,
+            loses_majority: false,
+            access: false,
+            purges: None,
+            mutant: None,
+        }
+    }
+}
+
 /// How a node flushes its state and purges its log.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Purges {
     /// How often.
     pub every: Duration,
@@ -104,25 +148,12 @@ impl Shape {
             seed,
             shards: 1 + prng.below(4) as u32,
             clocks: vec![Self::clock(prng)],
-            joiners: 0,
-            loss: if prng.below(5) == 0 { 0.01 } else { 0.0 },
+            loss: if prng.below(5) == 0 { 10 } else { 0 },
             latency: Duration::from_millis(1 + prng.below(slowest)),
             habits,
             clients: clients as usize,
-            rest: Duration::ZERO,
-            faults: Vec::new(),
-            operations: Operation::draw(prng, count, clients, workflows, span),
-            tenants: Vec::new(),
-            beyond: false,
-            disks: None,
-            level: features::NEWEST,
-            upgrades: false,
-            backups: None,
-            archives: false,
-            loses_majority: false,
-            access: false,
-            purges: None,
-            mutant: None,
+            operations: Operation::draw(prng, Mix::EVEN, count, clients, workflows, span),
+            ..Self::default()
         }
     }
 
@@ -181,7 +212,9 @@ impl Shape {
     #[must_use]
     pub fn settings(&self, print: bool) -> Settings {
         let latency = Duration::from_micros(200)..self.latency;
-        Settings { print, loss: self.loss, latency, patience: PATIENCE, ..Settings::new(self.seed) }
+        let network = Conditions { latency, loss: self.loss, buffer_bytes: self.buffer_bytes, short_io: self.short_io };
+        let knobs = knob::Draw { seed: self.knobs.0, percent: self.knobs.1 };
+        Settings { print, network, knobs, patience: PATIENCE, ..Settings::new(self.seed) }
     }
 
     /// How long what was dated by a clock that was ahead may wait for its time.

@@ -32,6 +32,24 @@ pub enum Invariant {
     ResultFollowsHistory,
     /// After the last fault everything completes.
     EverythingCompletes,
+    /// While a healthy majority is connected, it serves within a bound, however long a fault lasts.
+    MajorityServes,
+    /// A node that cannot serve does not report that it is ready, and `cluster check` names a problem. One that can does.
+    HealthIsTrue,
+    /// A task meets a waiting poll promptly.
+    PromptDispatch,
+    /// A long poll never ends with an answer that an SDK takes for the end of a history that goes on.
+    LongPollsGoOn,
+    /// Every time-out was due.
+    TimeoutsAreDue,
+    /// No timer is late without a fault that explains it.
+    TimersAreOnTime,
+    /// After recovery every group has its full set of voters.
+    GroupsHaveAllVoters,
+    /// A closed workflow is deleted after its retention, and not before.
+    RetentionHolds,
+    /// A restore has nothing that happened after its time.
+    RestoreEndsInTime,
     /// What was shown is shown again after a power loss.
     NothingForgotten,
     /// The server never answers what tells of a fault inside it.

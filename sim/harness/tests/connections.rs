@@ -11,7 +11,7 @@ use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1::PollWorkflowTaskQueueRequest;
 use mainstay_runtime::{AsyncRuntime, Instant, Runtime};
 use mainstay_sim_node::{Cluster, Config, SimNode};
-use mainstay_sim_runtime::{Handle, HyperExecutor, HyperTimer, Settings, SimInstant, SimRuntime, run};
+use mainstay_sim_runtime::{Attach, Handle, HyperExecutor, HyperTimer, Settings, SimInstant, SimRuntime, run};
 use prost::Message;
 
 const POLL: &str = "http://node/temporal.api.workflowservice.v1.WorkflowService/PollWorkflowTaskQueue";
@@ -70,7 +70,7 @@ fn a_connection_ends_after_some_minutes_and_no_call_with_it() {
             let cluster_id = "00000000-0000-4000-8000-000000000001".into();
             let config = Config { cluster_id, shards: 1, ..Config::default() };
             let node = SimNode::boot(1, &Cluster::new(1, config), (0, 0));
-            let client = Handle::current().create_node().name("client").ip([10, 0, 1, 1].into()).build();
+            let client = Handle::current().create_node().name("client").build_at([10, 0, 1, 1].into());
             client.spawn(poll(node.address)).await.expect("the client lives")
         });
         let (age, answered) = outcome.result.expect("nothing is violated");

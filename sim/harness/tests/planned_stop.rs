@@ -10,7 +10,7 @@ use mainstay_api::temporal::workflowservice::v1::StartWorkflowExecutionRequest;
 use mainstay_runtime::{AsyncRuntime, Instant};
 use mainstay_sim::client::{CALL_TIMEOUT, Client, NAMESPACE, WORKFLOW_TYPE, call, task_queue};
 use mainstay_sim_node::{Cluster, Config, SimNode, USUAL_DISK};
-use mainstay_sim_runtime::{Crash, Handle, NodeHandle, Settings, SimInstant, SimRuntime, run};
+use mainstay_sim_runtime::{Attach, Crash, Handle, NodeHandle, Settings, SimInstant, SimRuntime, run};
 
 const NODES: u8 = 3;
 const SHARDS: u32 = 4;
@@ -117,7 +117,7 @@ async fn slowest_start(conditions: Conditions, in_order: bool) -> Duration {
     let cluster = Cluster::new(NODES, Config { cluster_id, shards: SHARDS, ..Config::default() });
     let nodes: Vec<SimNode> = (1..=NODES).map(|number| SimNode::boot(number, &cluster, (0, 0))).collect();
     nodes.iter().for_each(|node| node.slow(conditions.disks.clone()));
-    let machine: NodeHandle = Handle::current().create_node().name("clients").ip([10, 0, 1, 1].into()).build();
+    let machine: NodeHandle = Handle::current().create_node().name("clients").build_at([10, 0, 1, 1].into());
     let all: Vec<Client> = nodes.iter().map(|node| Client::new(&[node.address], 0, "client")).collect();
     let asked = all.clone();
     let ends = machine.spawn(async move { busiest(&asked).await }).await.expect("the operator lives");

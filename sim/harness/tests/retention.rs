@@ -9,7 +9,7 @@ use mainstay_api::temporal::workflowservice::v1::{
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim::client::{CALL_TIMEOUT, Client, NAMESPACE, WORKFLOW_TYPE, call, task_queue};
 use mainstay_sim_node::{Cluster, Config, SimNode};
-use mainstay_sim_runtime::{Crash, Handle, NodeHandle, Settings, SimRuntime, run};
+use mainstay_sim_runtime::{Attach, Crash, Handle, NodeHandle, Settings, SimRuntime, run};
 use tonic::Code;
 
 const WORKFLOWS: usize = 12;
@@ -31,7 +31,7 @@ impl World {
         let retention_ns = RETENTION.as_nanos() as i64;
         let cluster = Cluster::new(size, Config { cluster_id, shards: 2, retention_ns, ..Config::default() });
         let nodes: Vec<SimNode> = (1..=size).map(|number| SimNode::boot(number, &cluster, (0, 0))).collect();
-        let clients = Handle::current().create_node().name("clients").ip([10, 0, 1, 1].into()).build();
+        let clients = Handle::current().create_node().name("clients").build_at([10, 0, 1, 1].into());
         let client = Client::new(&[nodes[0].address], 0, "client");
         SimRuntime::sleep(SETTLE).await;
         for number in 0..WORKFLOWS {

@@ -8,7 +8,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use mainstay_runtime::AsyncRuntime;
-use mainstay_sim_runtime::{Crash, Disk, FATAL, Handle, NodeHandle, SimRuntime, set_clock, set_disk_delay, trace};
+use mainstay_sim_runtime::{
+    Attach, Crash, Disk, FATAL, Handle, NodeHandle, SimRuntime, set_clock, set_disk_delay, trace,
+};
 
 use crate::cluster::{Cluster, PORT, address};
 use crate::directory::{Directory, SavedDirectory};
@@ -76,7 +78,7 @@ impl SimNode {
         let start = move || process::run(own_machine.clone(), own_termination.begin());
         let world = Handle::current();
         let handle =
-            world.create_node().name(&name).ip(address.ip()).restart_on_panic_matching(FATAL).init(start).build();
+            world.create_node().name(&name).restart_on_panic_matching(FATAL).init(start).build_at(address.ip());
         set_clock(handle.id(), clock.0, clock.1);
         let (up, clock, disks_lost) = (Cell::new(true), Cell::new(clock), Cell::new(0));
         Self { name, handle, disk, address, up, clock, disks_lost, termination, machine }

@@ -22,7 +22,7 @@ use mainstay_storage::{
 use crate::{FATAL, draw, trace};
 
 /// How a process ends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Crash {
     /// The process dies; the system keeps what it was given: the whole log, and what the state flushed by itself.
     Process,
@@ -55,6 +55,18 @@ struct Inner {
     capacity: Option<u64>,
 }
 
+/// A copy of a disk, as a snapshot of a virtual machine takes it.
+#[derive(Clone, Debug)]
+pub struct DiskImage(Media);
+
+impl Media {
+    /// All that the system was given, as after a crash of the process.
+    fn copy(&self) -> Self {
+        let (log, state) = (self.log.after_crash(self.log.unsynced()), self.state.after_crash(0));
+        Self { log: Arc::new(log), state: Arc::new(state), ..self.clone() }
+    }
+}
+
 /// The disk of one node.
 #[derive(Debug, Default)]
 pub struct Disk(Mutex<Inner>);
@@ -75,9 +87,10 @@ impl Disk {
         self.inner().lies = true;
     }
 
-    /// The process dies in the middle of the `operations`-th write or sync from now. None: it does not.
-    pub fn set_trap(&self, operations: Option<u64>, crash: Crash) {
-        self.inner().trap = operations.map(|operations| (operations, crash));
+    /// The process dies in the middle of the `operations`-th write or sync from now. None: it does not. Returns
+    /// whether an earlier trap was still set.
+    pub fn set_trap(&self, operations: Option<u64>, crash: Crash) -> bool {
+        std::mem::replace(&mut self.inner().trap, operations.map(|operations| (operations, crash))).is_some()
     }
 
     /// The `operations`-th operation from now fails with an I/O error. None: it does not.
@@ -121,6 +134,25 @@ impl Disk {
     pub fn lose(&self) {
         trace::event("disk: lost");
         self.inner().media = Media::default();
+    }
+
+    /// A copy of what is on it now.
+    #[must_use]
+    pub fn image(&self) -> DiskImage {
+        DiskImage(self.inner().media.copy())
+    }
+
+    /// It holds an older copy from now on. The process must be dead.
+    pub fn restore(&self, image: &DiskImage) {
+        trace::event("disk: back at an old copy");
+        self.inner().media = image.0.copy();
+    }
+
+    /// Whether a bit has flipped in anything that is on it.
+    #[must_use]
+    pub fn is_damaged(&self) -> bool {
+        let media = &self.inner().media;
+        !media.damaged_entries.is_empty() || !media.damaged_rows.is_empty()
     }
 
     /// The stores, for a new process. They fail from the next crash on.

@@ -9,24 +9,22 @@ compile_error!("the simulator is built under `--cfg madsim`: run cargo inside `s
 
 mod disk;
 pub mod http;
+pub mod marks;
+pub mod net;
 mod runtime;
-mod stream;
 mod tasks;
 mod time;
 pub mod trace;
 mod watchdog;
 mod world;
 
-pub use disk::{Crash, Disk};
+pub use disk::{Crash, Disk, DiskImage};
 pub use http::{HyperExecutor, HyperTimer};
+pub use net::{Attach, Listener, Stream, close_sockets};
 pub use runtime::{Rng, SimRuntime};
-pub use stream::{Listener, Stream};
 pub use time::{Elapsed, SimInstant, Sleep, Timeout};
-pub use world::{
-    FATAL, Fatal, Outcome, Settings, close_sockets, draw, fatals, reset_connections, run, set_clock, set_disk_delay,
-};
+pub use world::{FATAL, Fatal, Outcome, Settings, draw, draw_span, fatals, hang_disk, run, set_clock, set_disk_delay};
 
-/// Nodes, links and their faults: madsim's own handles.
-pub use madsim::net::{Config as NetConfig, NetSim};
+/// Machines: madsim's own handles.
 pub use madsim::runtime::{Handle, NodeHandle};
 pub use madsim::task::{NodeId, yield_now};

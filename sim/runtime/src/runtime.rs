@@ -17,6 +17,9 @@ use openraft_rt_tokio::{TokioMpsc, TokioMutex, TokioOneshot};
 use crate::tasks::Task;
 use crate::{Elapsed, Listener, SimInstant, Sleep, Stream, Timeout, world};
 
+/// How soon an operation goes on when its disk does.
+const HUNG_POLL: Duration = Duration::from_millis(50);
+
 /// The runtime of simulated nodes.
 #[derive(Debug)]
 pub struct SimRuntime;
@@ -111,11 +114,11 @@ impl Runtime for SimRuntime {
     type Listener = Listener;
 
     async fn bind(address: SocketAddr) -> io::Result<Listener> {
-        Listener::bind(address).await
+        Listener::bind(address)
     }
 
     fn local_address(listener: &Listener) -> io::Result<SocketAddr> {
-        listener.local_address()
+        Ok(listener.local_address())
     }
 
     async fn accept(listener: &mut Listener) -> io::Result<(Stream, SocketAddr)> {
@@ -143,6 +146,9 @@ impl Runtime for SimRuntime {
     {
         let delay = world::disk_delay();
         Sleep::exact(delay / 2).await;
+        while world::is_disk_hung() {
+            Sleep::exact(HUNG_POLL).await;
+        }
         let done = operation();
         Sleep::exact(delay / 2).await;
         done

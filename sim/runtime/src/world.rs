@@ -8,19 +8,18 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::ops::Range;
 use std::panic::AssertUnwindSafe;
+use std::sync::Once;
 use std::sync::mpsc::{RecvTimeoutError, channel};
-use std::sync::{Arc, Once, Weak};
 use std::time::Duration;
 
-use madsim::net::NetSim;
 use madsim::runtime::Runtime;
 use madsim::task::NodeId;
-use mainstay_base::Timestamp;
+use mainstay_base::{Timestamp, knob};
 
-use crate::stream::Line;
-use crate::tasks;
+use crate::net::{self, Conditions};
 use crate::trace::{self, Trace};
 use crate::watchdog;
+use crate::{marks, tasks};
 
 /// The beginning of the panic message when a node stops itself. A node built with `restart_on_panic_matching(FATAL)`
 /// then dies and starts again after some seconds, as under a supervisor. Any other panic is a failure of the run.
@@ -40,10 +39,10 @@ pub struct Fatal {
 pub struct Settings {
     /// Everything random follows from it.
     pub seed: u64,
-    /// One-way latency of a packet.
-    pub latency: Range<Duration>,
-    /// Share of packets that are lost, and come late by a growing pause.
-    pub loss: f64,
+    /// The network while no fault is active.
+    pub network: Conditions,
+    /// Which constants of production code have other values.
+    pub knobs: knob::Draw,
     /// The run fails at this simulated time.
     pub limit: Duration,
     /// The run fails after this real time, not counting waits for a CPU: something spins.
@@ -60,8 +59,8 @@ impl Settings {
     pub fn new(seed: u64) -> Self {
         Self {
             seed,
-            latency: Duration::from_micros(200)..Duration::from_millis(3),
-            loss: 0.0,
+            network: Conditions::default(),
+            knobs: knob::Draw::default(),
             limit: Duration::from_secs(3600),
             patience: Duration::from_secs(120),
             print: false,
@@ -81,8 +80,10 @@ pub struct Outcome<T> {
     pub fatals: Vec<Fatal>,
     /// Simulated time.
     pub simulated: Duration,
-    /// Packets sent.
-    pub packets: u64,
+    /// The coverage marks that were reached.
+    pub marks: marks::Counts,
+    /// The knobs that did not have production's value.
+    pub knobs: BTreeMap<&'static str, String>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -97,8 +98,8 @@ struct World {
     disk_delays: BTreeMap<NodeId, Range<Duration>>,
     fatals: Vec<Fatal>,
     panic: Option<String>,
-    /// Ends of connections, by their node.
-    lines: BTreeMap<NodeId, Vec<Weak<Line>>>,
+    /// How many faults make each disk hang.
+    hung_disks: BTreeMap<NodeId, u32>,
 }
 
 thread_local! {
@@ -115,36 +116,16 @@ pub fn draw(range: Range<u64>) -> u64 {
     range.start + madsim::rand::random::<u64>() % (range.end - range.start)
 }
 
+/// A span of time out of the run's seed, in `range`.
+#[must_use]
+pub fn draw_span(range: &Range<Duration>) -> Duration {
+    Duration::from_nanos(draw(range.start.as_nanos() as u64..range.end.as_nanos() as u64))
+}
+
 /// Sets a node's clocks: the wall clock's distance from true time, and the rate of both against it. The rate must not
 /// change while the node runs.
 pub fn set_clock(node: NodeId, offset_nanos: i64, drift_ppm: i64) {
     WORLD.with_borrow_mut(|world| world.clocks.insert(node, Clock { offset_nanos, drift_ppm }));
-}
-
-/// A connection has an end on the current node.
-pub(crate) fn opened(line: &Arc<Line>) {
-    let node = madsim::plugin::node();
-    WORLD.with_borrow_mut(|world| {
-        let lines = world.lines.entry(node).or_default();
-        lines.retain(|line| line.strong_count() > 0);
-        lines.push(Arc::downgrade(line));
-    });
-}
-
-/// Resets a share of the connections that end on a node, in percent.
-pub fn reset_connections(node: NodeId, percent: u64) {
-    let lines = WORLD.with_borrow(|world| world.lines.get(&node).cloned()).unwrap_or_default();
-    for line in lines.iter().filter_map(Weak::upgrade) {
-        if draw(0..100) < percent {
-            line.cut();
-        }
-    }
-}
-
-/// Closes the sockets that an earlier process of the current node left open. madsim does not do this if the process was
-/// alive when it was replaced.
-pub fn close_sockets() {
-    NetSim::current().reset_node(madsim::plugin::node());
 }
 
 /// Nodes that stopped themselves so far.
@@ -156,6 +137,19 @@ pub fn fatals() -> Vec<Fatal> {
 /// Sets how long a node's disk takes; a stall is a long one.
 pub fn set_disk_delay(node: NodeId, delay: Range<Duration>) {
     WORLD.with_borrow_mut(|world| world.disk_delays.insert(node, delay));
+}
+
+/// No write or sync of a node's disk returns from now on, or they do again. Hangs may overlap.
+pub fn hang_disk(node: NodeId, hangs: bool) {
+    WORLD.with_borrow_mut(|world| {
+        let faults = world.hung_disks.entry(node).or_default();
+        *faults = if hangs { *faults + 1 } else { faults.saturating_sub(1) };
+    });
+}
+
+pub(crate) fn is_disk_hung() -> bool {
+    let node = madsim::plugin::node();
+    WORLD.with_borrow(|world| world.hung_disks.get(&node).is_some_and(|faults| *faults > 0))
 }
 
 fn clock() -> Clock {
@@ -179,7 +173,7 @@ pub(crate) fn disk_delay() -> Duration {
     let node = madsim::plugin::node();
     let usual = Duration::from_micros(200)..Duration::from_millis(2);
     let range = WORLD.with_borrow(|world| world.disk_delays.get(&node).cloned()).unwrap_or(usual);
-    Duration::from_nanos(draw(range.start.as_nanos() as u64..range.end.as_nanos() as u64))
+    draw_span(&range)
 }
 
 pub(crate) fn fatal(reason: &str) -> ! {
@@ -233,7 +227,8 @@ where
         trace: Trace { hash: 0, bytes: 0, events: Vec::new(), messages: Vec::new() },
         fatals: Vec::new(),
         simulated: Duration::ZERO,
-        packets: 0,
+        marks: marks::Counts::new(),
+        knobs: BTreeMap::new(),
     };
     match watchdog::receive(&receiver, settings.patience, statistics.recv().ok().flatten().as_deref()) {
         Ok(outcome) => {
@@ -247,35 +242,35 @@ where
 }
 
 fn run_here<T, F: Future<Output = T>>(settings: &Settings, scenario: impl FnOnce() -> F) -> Outcome<T> {
-    let mut config = madsim::Config::default();
-    config.net.send_latency = settings.latency.clone();
-    config.net.packet_loss_rate = settings.loss;
+    net::reset(settings.network.clone());
+    knob::set(settings.knobs);
+    marks::begin();
     trace::begin(settings.print, settings.messages);
     WORLD.set(World::default());
-    let mut runtime = Runtime::with_seed_and_config(settings.seed, config);
+    let mut runtime = Runtime::with_seed_and_config(settings.seed, madsim::Config::default());
+    runtime.add_simulator::<net::Kernel>();
     runtime.set_time_limit(settings.limit);
     let run = || {
         runtime.block_on(async {
             let answer = scenario().await;
-            (answer, trace::now(), NetSim::current().stat().msg_count)
+            (answer, trace::now())
         })
     };
     let ended = std::panic::catch_unwind(AssertUnwindSafe(run));
-    let trace = trace::end();
+    let (trace, marks, knobs) = (trace::end(), marks::end(), knob::changed());
     // In the world, since sockets and timers that are dropped say so there.
     let clean = || runtime.block_on(async { tasks::end_all() });
     let _panicked = std::panic::catch_unwind(AssertUnwindSafe(clean));
+    net::reset(Conditions::default());
     let world = WORLD.take();
     match ended {
-        Ok((answer, simulated, packets)) => {
-            Outcome { result: Ok(answer), trace, fatals: world.fatals, simulated, packets }
-        }
+        Ok((answer, simulated)) => Outcome { result: Ok(answer), trace, fatals: world.fatals, simulated, marks, knobs },
         Err(_) => {
             // Its tasks may panic again when dropped.
             std::mem::forget(runtime);
             let simulated = trace.events.last().map_or(Duration::ZERO, |event| event.at);
             let reason = world.panic.unwrap_or_else(|| "a panic without a message".into());
-            Outcome { result: Err(reason), trace, fatals: world.fatals, simulated, packets: 0 }
+            Outcome { result: Err(reason), trace, fatals: world.fatals, simulated, marks, knobs }
         }
     }
 }

@@ -17,8 +17,9 @@ use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use mainstay_runtime::{AsyncRuntime, Runtime};
+use mainstay_sim_runtime::net::{self, Effect, Rule};
 use mainstay_sim_runtime::{
-    Crash, Disk, Handle, HyperExecutor, HyperTimer, NetSim, Outcome, Settings, SimRuntime, draw, run, set_clock, trace,
+    Attach, Crash, Disk, Handle, HyperExecutor, HyperTimer, Outcome, Settings, SimRuntime, draw, run, set_clock, trace,
 };
 use mainstay_storage::LogOp;
 use openraft_rt::Watch;
@@ -98,8 +99,8 @@ async fn scenario() -> u64 {
     let disk = Disk::new();
     let own = disk.clone();
     let handle = Handle::current();
-    let server = handle.create_node().name("server").ip(address().ip()).init(move || serve(own.clone())).build();
-    let clients = handle.create_node().name("clients").ip([10, 0, 0, 2].into()).build();
+    let server = handle.create_node().name("server").init(move || serve(own.clone())).build_at(address().ip());
+    let clients = handle.create_node().name("clients").build_at([10, 0, 0, 2].into());
     set_clock(server.id(), 300_000_000, 50);
     let (progress, mut seen) = <SimRuntime as AsyncRuntime>::Watch::channel(0_u64);
     let progress = Arc::new(progress);
@@ -114,9 +115,9 @@ async fn scenario() -> u64 {
     handle.restart(server.id());
     SimRuntime::sleep(Duration::from_millis(500)).await;
     trace::event("partition");
-    NetSim::current().clog_link(server.id(), clients.id());
+    let partition = net::add_rule(Rule::link(server.id(), clients.id(), Effect::Drop));
     SimRuntime::sleep(Duration::from_secs(3)).await;
-    NetSim::current().unclog_link(server.id(), clients.id());
+    net::remove_rule(partition);
     for client in asking {
         client.await.expect("the client ends");
     }

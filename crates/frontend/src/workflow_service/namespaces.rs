@@ -14,7 +14,7 @@ use mainstay_api::temporal::workflowservice::v1::{
 };
 use mainstay_base::limits::{LIST_PAGE_SIZE_MAX, MEMO_SIZE_MAX, NAMESPACE_SIZE_MAX};
 use mainstay_base::time::NANOS_PER_SECOND as SECOND;
-use mainstay_base::{RunId, Timestamp};
+use mainstay_base::{Knob, RunId, Timestamp};
 use mainstay_engine::Error;
 use mainstay_node::service::{Namespace, Service};
 use mainstay_runtime::Runtime;
@@ -31,7 +31,7 @@ pub(crate) const CLUSTER: &str = "active";
 /// Name and id of the namespace that belongs to the server.
 pub(crate) const SYSTEM_NAMESPACE: &str = "temporal-system";
 const SYSTEM_NAMESPACE_ID: &str = "32049b68-7872-4094-8e63-d0dd59896a83";
-const RETENTION_MIN: i64 = 3600 * SECOND;
+const RETENTION_MIN: Knob<i64> = Knob::new("namespace: shortest retention", 3600 * SECOND, &[SECOND]);
 /// Longer ones are cut to a hundred years.
 const RETENTION_MAX: i64 = 876_000 * 3600 * SECOND;
 const PAGE_SIZE_MAX: usize = 1_000;
@@ -197,7 +197,7 @@ fn system_namespace() -> Namespace {
         state: NamespaceState::Registered as i32,
         description: "Temporal internal system namespace".into(),
         owner_email: "temporal-core@temporal.io".into(),
-        retention_ns: 7 * 24 * RETENTION_MIN,
+        retention_ns: 7 * 24 * 3600 * SECOND,
         ..NamespaceRecord::default()
     })
 }
@@ -218,7 +218,7 @@ fn name_is_set(name: &str) -> Answer<()> {
 
 fn retention(period: Option<&Duration>) -> Answer<i64> {
     let nanos = |d: &Duration| d.seconds.saturating_mul(SECOND).saturating_add(i64::from(d.nanos));
-    let period = period.map(nanos).filter(|period| *period >= RETENTION_MIN);
+    let period = period.map(nanos).filter(|period| *period >= RETENTION_MIN.get());
     let period = period.ok_or_else(|| invalid("A valid retention period is not set on request."))?;
     Ok(period.min(RETENTION_MAX))
 }
@@ -351,7 +351,7 @@ mod tests {
         let of = |hours: i64| retention(Some(&Duration { seconds: hours.saturating_mul(3600), nanos: 0 }));
         let refused = Err(invalid("A valid retention period is not set on request."));
         assert_eq!((retention(None), of(0), of(-1)), (refused.clone(), refused.clone(), refused));
-        assert_eq!(of(1), Ok(RETENTION_MIN));
+        assert_eq!(of(1), Ok(3600 * SECOND));
         assert_eq!((of(876_000), of(876_001), of(i64::MAX)), (Ok(RETENTION_MAX), Ok(RETENTION_MAX), Ok(RETENTION_MAX)));
     }
 }

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use http::Uri;
 use mainstay_api::RawHistory;
 use mainstay_api::admin::admin_service_client::AdminServiceClient;
+use mainstay_api::pb::grpc::health::v1::health_client::HealthClient;
 use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
@@ -50,6 +51,8 @@ pub struct Client {
     pub stub: Stub,
     /// For what operators ask, over the same connection.
     pub admin: AdminServiceClient<Channel>,
+    /// For load balancers' questions, over the same connection.
+    pub health: HealthClient<Channel>,
     /// Its name in the server's eyes.
     pub identity: String,
 }
@@ -158,7 +161,8 @@ impl Client {
         let origin: Uri = "http://mainstay".parse().expect("a valid origin");
         let channel = Channel::new(bearer, addresses, first);
         let admin = AdminServiceClient::with_origin(channel.clone(), origin.clone());
-        Self { stub: Stub::with_origin(channel, origin), admin, identity: identity.into() }
+        let health = HealthClient::with_origin(channel.clone(), origin.clone());
+        Self { stub: Stub::with_origin(channel, origin), admin, health, identity: identity.into() }
     }
 
     /// A run's whole history, encoded, in pages of a drawn size.

@@ -7,7 +7,7 @@ pub mod store;
 pub mod wire;
 
 /// A deliberate bug.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum, serde::Serialize, serde::Deserialize)]
 pub enum Mutant {
     /// The log's sync does nothing.
     SkipLogSync,

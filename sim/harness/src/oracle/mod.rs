@@ -3,6 +3,7 @@
 
 pub mod access;
 pub mod acknowledged_effects;
+pub mod availability;
 pub mod chains;
 pub mod children;
 pub mod event_grammar;
@@ -17,8 +18,10 @@ mod runs;
 pub mod schedules;
 pub mod slots;
 pub mod state_follows_history;
+pub mod timeliness;
 pub mod updates;
 pub mod versions;
+pub mod voters;
 
 pub use remembered::Remembered;
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! One run from its boot to its verdict.
 
+mod probing;
 mod recorded_log;
 mod settle;
 
@@ -41,6 +42,8 @@ const PATIENCE: Duration = Duration::from_secs(240);
 const STILL_SLOW: Range<Duration> = Duration::from_millis(350)..Duration::from_millis(450);
 /// Probes continue this long after the last fault: by then every node accepts only valid keys.
 const PROBED_AFTER: Duration = Duration::from_secs(15);
+/// Availability probes go on for so long, so that some of them meet the cluster that the last fault has left.
+const PROBED_CALM: Duration = Duration::from_secs(3);
 /// What is paused when clients have worked for so long after the last fault goes on.
 const GOES_ON_AFTER: Duration = Duration::from_secs(60);
 
@@ -115,6 +118,7 @@ fn needless(shape: &Shape, reason: &str) -> Option<String> {
         || (shape.beyond && reason.contains("checksum"))
         // It does not discard what it may have acknowledged before the bug came.
         || (reason.contains(failpoint::PANIC) && reason.contains("may have acknowledged"))
+        || (reason.contains("was removed from the cluster") && shape.faults.iter().any(|it| it.kind == Kind::Remove))
         // A task of a process that is dead already.
         || reason.contains("the process that opened this store is dead");
     (!excused).then(|| format!("[{}] {reason}", Invariant::NoNeedlessStop))
@@ -149,8 +153,10 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
     let copying =
         shape.backups.map(|span| world.clients.spawn(backup::keep_making(keeper, Arc::clone(&ledger), *shards, span)));
     let operator = || Client::new(&addresses, 0, "operator");
+    let acknowledged = archive::Acknowledged::default();
     if shape.archives {
         drop(world.clients.spawn(archive::begin(operator())));
+        drop(world.clients.spawn(acknowledged.clone().record(Arc::clone(&ledger))));
     }
     let upgraded = shape.upgrades.then(|| world.clients.spawn(upgrade::finalize(operator())));
     let promoted = shape.habits.versioned.then(|| {
@@ -159,8 +165,19 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
     });
     let until = shape.healed_at() + PROBED_AFTER;
     let breaking = join_all(shape.faults.iter().map(|fault| fault.strike(&world)));
-    if shape.access {
-        join(breaking, access::probe(&world, until)).await;
+    let breaking = async {
+        if shape.access {
+            join(breaking, access::probe(&world, until)).await;
+        } else {
+            breaking.await;
+        }
+    };
+    if shape.probes {
+        probing::during(&world, 0, async {
+            breaking.await;
+            SimRuntime::sleep(PROBED_CALM).await;
+        })
+        .await;
     } else {
         breaking.await;
     }
@@ -201,6 +218,10 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
     let Some(mut end) = patiently(&shape, done).await else {
         return report.stopped();
     };
+    if !shape.beyond && shape.disks.is_none() {
+        probing::check_recovery(&shape, &world).await;
+        oracle::timeliness::check_timers(&ledger, &world.timeline, world.nodes.len(), &end.runs);
+    }
     if verify(&shape, &world, &ledger, &journal, &end).await.is_none() {
         return report.stopped();
     }
@@ -230,7 +251,8 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
     if let Some(bucket) = &world.bucket
         && let Some((archive, point)) = archive::examine(bucket, &shape).await
     {
-        go_on_in_another(&shape, &world, &ledger, &journal, &Source::Archive(&archive, &point), None).await;
+        let source = Source::Archive(&archive, &point, acknowledged.by(point.taken_ns, &shape));
+        go_on_in_another(&shape, &world, &ledger, &journal, &source, None).await;
     }
     report.runs = runs.len();
     report.events = runs.iter().map(|run| run.events.len()).sum();
@@ -254,7 +276,7 @@ async fn go_on_in_another(
 ) -> usize {
     let ledger = match source {
         Source::Copy(copy) => Arc::clone(&copy.promised),
-        Source::Archive(..) => Arc::default(),
+        Source::Archive(_, _, promised) => Arc::clone(promised),
     };
     // How early timers fire is seen in the old cluster; here, clocks change with the machines.
     ledger.promises().tolerance = PATIENCE;
@@ -324,6 +346,7 @@ fn verify_histories(ledger: &Ledger, journal: &Journal, runs: &[Run]) {
             violated(Invariant::EventGrammar, format!("{:?}: {offence}", run.execution));
         }
         result_follows_history(run);
+        oracle::timeliness::check_timeouts(run);
     }
     oracle::acknowledged_effects::check(ledger, &journal.all(), runs);
     oracle::chains::check(ledger, runs);

@@ -1,14 +1,16 @@
 //! Many seeds, some at a time: a line for each failure, and the sum.
 
 use std::io::{IsTerminal, Write};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
+
+use mainstay_base::sync::lock;
 
 use super::report::{self, Line};
-use super::{Seeds, What, name, over, shape};
+use super::{Seeds, What, marks, name, shape};
 use crate::coverage;
 use crate::play::{Report, play};
+use crate::scenario::Scenario;
 
 /// What the process tells its caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,6 +20,7 @@ pub enum Code {
     Usage = 2,
     NotDeterministic = 3,
     OverTime = 4,
+    MarkUnreached = 5,
 }
 
 impl Code {
@@ -35,6 +38,7 @@ const NOT_DETERMINISTIC: &str = "not-deterministic";
 
 /// What came of many seeds.
 pub struct Batch {
+    what: What,
     pub lines: Vec<Line>,
     pub coverage: coverage::Table,
 }
@@ -44,37 +48,25 @@ impl Batch {
     pub fn play(what: What, seeds: Seeds) -> Self {
         let (began, spent) = (Instant::now(), cpu_seconds());
         let lines = Mutex::new(Vec::new());
-        let next = AtomicU64::new(seeds.seed);
-        let end = seeds.seed.saturating_add(seeds.seeds);
-        let bar = std::io::stdout().is_terminal();
-        let stop = AtomicBool::new(false);
+        let (range, progress) = (Mutex::new(seeds.range()), Mutex::new(Progress::new(seeds)));
+        let next = || lock(&range).next().filter(|_| seeds.minutes.is_none_or(|budget| began.elapsed() < budget));
         std::thread::scope(|scope| {
             for _ in 0..seeds.jobs.max(1) {
                 scope.spawn(|| {
-                    while !stop.load(Ordering::Relaxed) && !over(began, seeds.minutes) {
-                        let seed = next.fetch_add(1, Ordering::Relaxed);
-                        if seed >= end {
-                            return;
-                        }
+                    while let Some(seed) = next() {
                         let line = one(what, seed, seeds.twice);
-                        let mut lines = lines.lock().unwrap_or_else(PoisonError::into_inner);
-                        if line.failure.is_some() {
-                            show(what, &line);
-                        }
-                        lines.push(line);
-                        if bar {
-                            print!("\r{}/{} ", lines.len(), seeds.seeds);
-                            let _ = std::io::stdout().flush();
-                        }
+                        lock(&progress).note(what, &line);
+                        lock(&lines).push(line);
                     }
                 });
             }
         });
+        lock(&progress).clear();
         let mut lines = lines.into_inner().unwrap_or_else(PoisonError::into_inner);
         lines.sort_by_key(|line| line.seed);
         let mut table = coverage::Table::new();
         lines.iter().for_each(|line| coverage::add(&mut table, &line.report.coverage));
-        let batch = Self { lines, coverage: table };
+        let batch = Self { what, lines, coverage: table };
         batch.sum(what, began.elapsed().as_secs_f64(), cpu_seconds() - spent);
         batch
     }
@@ -99,11 +91,70 @@ impl Batch {
             self.lines.len() as f64 * 60.0 / cpu.max(0.001),
             simulated / cpu.max(0.001)
         );
+        let reached = marks::of(&self.lines);
+        let unreached: Vec<_> = reached.iter().filter(|reach| reach.runs == 0).collect();
+        println!("{} of {} coverage marks reached", reached.len() - unreached.len(), reached.len());
+        if self.has_gaps() {
+            println!("a series this long must reach all:\n{}", marks::table(unreached));
+        }
     }
 
-    /// The worst of all lines.
+    fn has_gaps(&self) -> bool {
+        let is_long = self.what.scenario == Scenario::Swarm && self.lines.len() >= marks::LONG_SERIES;
+        is_long && marks::of(&self.lines).iter().any(|reach| reach.runs == 0)
+    }
+
+    /// The worst of all lines. If they are clean: whether a long series has reached every mark.
     pub fn code(&self) -> Code {
-        self.lines.iter().map(Code::of).max().unwrap_or(Code::Clean)
+        match self.lines.iter().map(Code::of).max().unwrap_or(Code::Clean) {
+            Code::Clean if self.has_gaps() => Code::MarkUnreached,
+            code => code,
+        }
+    }
+}
+
+/// The progress line: rewritten in a terminal, and repeated now and then in a log.
+struct Progress {
+    seeds: Seeds,
+    began: Instant,
+    shown: Instant,
+    is_terminal: bool,
+    played: u64,
+    failed: u64,
+}
+
+impl Progress {
+    const LOGGED_EVERY: Duration = Duration::from_secs(60);
+
+    fn new(seeds: Seeds) -> Self {
+        let (began, is_terminal) = (Instant::now(), std::io::stdout().is_terminal());
+        Self { seeds, began, shown: began, is_terminal, played: 0, failed: 0 }
+    }
+
+    fn note(&mut self, what: What, line: &Line) {
+        self.played += 1;
+        self.clear();
+        if line.failure.is_some() {
+            self.failed += 1;
+            show(what, line);
+        }
+        let of = self.seeds.seeds.map(|seeds| format!(" of {seeds}")).unwrap_or_default();
+        let budget = self.seeds.minutes.map(|it| format!(" of {:.1}", it.as_secs_f64() / 60.0)).unwrap_or_default();
+        let minutes = self.began.elapsed().as_secs_f64() / 60.0;
+        let text = format!("{}{of} seeds, {} failed, {minutes:.1}{budget} minutes", self.played, self.failed);
+        if self.is_terminal {
+            print!("{text}");
+            let _ = std::io::stdout().flush();
+        } else if self.shown.elapsed() >= Self::LOGGED_EVERY {
+            self.shown = Instant::now();
+            println!("{text}");
+        }
+    }
+
+    fn clear(&self) {
+        if self.is_terminal {
+            print!("\r\x1b[K");
+        }
     }
 }
 
@@ -120,6 +171,16 @@ fn one(what: What, seed: u64, twice: bool) -> Line {
 
 /// One line, and how to see more if it failed.
 pub fn show(what: What, line: &Line) {
+    show_result(line);
+    if line.failure.is_some() {
+        let mutant = what.mutant.map(|mutant| format!(" --mutant {}", name(&mutant))).unwrap_or_default();
+        let level = what.level.map(|level| format!(" --level {level}")).unwrap_or_default();
+        println!("  {}{mutant}{level}", report::replay(&name(&what.scenario), line.seed));
+    }
+}
+
+/// One line.
+pub fn show_result(line: &Line) {
     let (seed, seconds) = (line.seed, line.simulated.as_secs_f64());
     match &line.failure {
         None => {
@@ -129,12 +190,7 @@ pub fn show(what: What, line: &Line) {
                 line.hash as u64
             );
         }
-        Some((_, reason)) => {
-            let mutant = what.mutant.map(|mutant| format!(" --mutant {}", name(&mutant))).unwrap_or_default();
-            println!("seed {seed} FAILED at {seconds:.3} s: {reason}");
-            let level = what.level.map(|level| format!(" --level {level}")).unwrap_or_default();
-            println!("  {}{mutant}{level}", report::replay(&name(&what.scenario), seed));
-        }
+        Some((_, reason)) => println!("seed {seed} FAILED at {seconds:.3} s: {reason}"),
     }
 }
 

@@ -7,6 +7,18 @@ use crate::play::play;
 use crate::shape::Shape;
 use crate::violation::kind;
 
+/// Features and conditions that a failure may not need.
+const SIMPLER: [fn(&mut Shape); 8] = [
+    |shape| shape.knobs = (0, 0),
+    |shape| (shape.loss, shape.short_io) = (0, 0),
+    |shape| shape.access = false,
+    |shape| shape.habits.versioned = false,
+    |shape| shape.backups = None,
+    |shape| shape.archives = false,
+    |shape| shape.purges = None,
+    |shape| shape.probes = false,
+];
+
 /// How a shape fails, if it does.
 #[must_use]
 pub fn failure(shape: &Shape) -> Option<String> {
@@ -17,9 +29,17 @@ pub fn failure(shape: &Shape) -> Option<String> {
 pub fn minimize(shape: &Shape, told: &mut dyn FnMut(&Shape)) -> Option<Shape> {
     let wanted = failure(shape)?;
     let mut best = shape.clone();
+    for simplify in SIMPLER {
+        let mut simpler = best.clone();
+        simplify(&mut simpler);
+        if format!("{simpler:?}") != format!("{best:?}") && failure(&simpler).as_ref() == Some(&wanted) {
+            best = simpler;
+        }
+    }
     loop {
         let before = (best.faults.len(), best.operations.len());
         shrink(&mut best, &wanted, |shape| shape.faults.len(), |shape, range| drop(shape.faults.drain(range)), told);
+        shrink(&mut best, &wanted, |shape| shape.tenants.len(), |shape, range| drop(shape.tenants.drain(range)), told);
         shrink(&mut best, &wanted, |it| it.operations.len(), |it, range| drop(it.operations.drain(range)), told);
         if (best.faults.len(), best.operations.len()) == before {
             return Some(best);

@@ -1,12 +1,15 @@
 //! What the command line does with runs: batches of seeds, minimization, mutation testing and reports.
 
 pub mod batch;
+pub mod marks;
 pub mod minimize;
 pub mod mutation_test;
 pub mod page;
 pub mod report;
+pub mod stored;
 
-use std::time::{Duration, Instant};
+use std::ops::Range;
+use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 
@@ -18,7 +21,7 @@ use crate::shape::Shape;
 #[derive(Args, Clone, Copy)]
 pub struct What {
     /// What happens.
-    #[arg(long, value_enum, default_value = "faults")]
+    #[arg(long, value_enum, default_value = "swarm")]
     pub scenario: Scenario,
     /// With this deliberate bug.
     #[arg(long, value_enum)]
@@ -31,15 +34,18 @@ pub struct What {
 /// Which seeds.
 #[derive(Args, Clone, Copy)]
 pub struct Seeds {
-    /// How many seeds.
-    #[arg(long, default_value_t = 20)]
-    pub seeds: u64,
+    /// How many seeds [default: 20, or as many as fit into --minutes]
+    #[arg(long)]
+    pub seeds: Option<u64>,
     /// The first one.
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// Stop after so many minutes.
-    #[arg(long)]
-    pub minutes: Option<f64>,
+    /// Derive the first seed from a text, such as a commit hash: each commit then plays seeds that no other has played.
+    #[arg(long, value_name = "TEXT", value_parser = |text: &str| Ok::<_, String>(seed_of(text)), conflicts_with = "seed")]
+    pub seed_from: Option<u64>,
+    /// Begin no run after so many minutes.
+    #[arg(long, value_parser = minutes)]
+    pub minutes: Option<Duration>,
     /// Runs at a time.
     #[arg(long, default_value_t = 1)]
     pub jobs: usize,
@@ -59,7 +65,21 @@ pub fn shape(what: What, seed: u64) -> Shape {
     Shape { mutant: what.mutant, level: what.level.unwrap_or(drawn.level), ..drawn }
 }
 
-/// Whether a time is over.
-fn over(began: Instant, minutes: Option<f64>) -> bool {
-    minutes.is_some_and(|minutes| began.elapsed() >= Duration::from_secs_f64(minutes.max(0.0) * 60.0))
+impl Seeds {
+    fn range(&self) -> Range<u64> {
+        let (first, usual) = (self.seed_from.unwrap_or(self.seed), if self.minutes.is_some() { u64::MAX } else { 20 });
+        first..first.saturating_add(self.seeds.unwrap_or(usual))
+    }
+}
+
+/// A seed of up to 12 digits for a text (FNV-1a).
+#[must_use]
+pub fn seed_of(text: &str) -> u64 {
+    let step = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
+    text.bytes().fold(0xcbf2_9ce4_8422_2325, step) % 1_000_000_000_000
+}
+
+fn minutes(text: &str) -> Result<Duration, String> {
+    let span = text.parse().ok().and_then(|minutes: f64| Duration::try_from_secs_f64(minutes * 60.0).ok());
+    span.filter(|span| !span.is_zero()).ok_or_else(|| "expected a number of minutes above 0, such as 10 or 0.5".into())
 }

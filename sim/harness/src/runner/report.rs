@@ -4,7 +4,9 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use mainstay_sim_runtime::Outcome;
+use mainstay_sim_runtime::marks::Counts;
 
+use super::marks::{self, Reach};
 use crate::coverage::Table;
 use crate::play::Report;
 use crate::violation::kind;
@@ -22,6 +24,8 @@ pub struct Line {
     pub simulated: Duration,
     /// Real time.
     pub real: Duration,
+    /// How often it reached each coverage mark.
+    pub marks: Counts,
     /// What the run did.
     pub report: Report,
 }
@@ -32,14 +36,24 @@ impl Line {
     pub fn of(seed: u64, outcome: &Outcome<Report>, real: Duration) -> Self {
         let failure = outcome.result.as_ref().err().map(|reason| (kind(reason).to_string(), reason.clone()));
         let report = outcome.result.clone().unwrap_or_default();
-        Self { seed, failure, hash: outcome.trace.hash, simulated: outcome.simulated, real, report }
+        Self {
+            seed,
+            failure,
+            hash: outcome.trace.hash,
+            simulated: outcome.simulated,
+            real,
+            marks: outcome.marks.clone(),
+            report,
+        }
     }
 }
 
 /// The command that plays a seed again.
 #[must_use]
 pub fn replay(scenario: &str, seed: u64) -> String {
-    format!("cargo xtask sim replay {seed} --scenario {scenario}")
+    // The binary of a release runs without cargo.
+    let program = if std::env::var_os("CARGO").is_some() { "cargo xtask sim" } else { "mainstay-sim" };
+    format!("{program} replay {seed} --scenario {scenario}")
 }
 
 /// A JSON string.
@@ -81,11 +95,15 @@ pub fn json(scenario: &str, lines: &[Line], coverage: &Table) -> String {
     let pair = |((fault, capability), count): (&(String, String), &u64)| {
         format!("    {{\"fault\": {}, \"capability\": {}, \"count\": {count}}}", quoted(fault), quoted(capability))
     };
+    let mark = |Reach { mark, runs, times }: &Reach| {
+        format!("    {{\"mark\": {}, \"runs\": {runs}, \"times\": {times}}}", quoted(mark.name))
+    };
     format!(
-        "{{\n  \"scenario\": {},\n  \"seeds\": [\n{}\n  ],\n  \"coverage\": [\n{}\n  ]\n}}\n",
+        "{{\n  \"scenario\": {},\n  \"seeds\": [\n{}\n  ],\n  \"coverage\": [\n{}\n  ],\n  \"marks\": [\n{}\n  ]\n}}\n",
         quoted(scenario),
         lines.iter().map(seed).collect::<Vec<_>>().join(",\n"),
-        coverage.iter().map(pair).collect::<Vec<_>>().join(",\n")
+        coverage.iter().map(pair).collect::<Vec<_>>().join(",\n"),
+        marks::of(lines).iter().map(mark).collect::<Vec<_>>().join(",\n")
     )
 }
 
@@ -133,7 +151,7 @@ mod tests {
         let failure = Some(("panic".to_string(), "a \"b\" <c>\n&".to_string()));
         let report = Report::default();
         let (simulated, real) = (Duration::from_secs(1), Duration::from_millis(5));
-        let line = Line { seed: 7, failure, hash: 1, simulated, real, report };
+        let line = Line { seed: 7, failure, hash: 1, simulated, real, marks: Counts::new(), report };
         assert!(json("calm", std::slice::from_ref(&line), &Table::new()).contains("a \\\"b\\\" <c>\\n&"));
         assert!(junit("calm", &[line]).contains("a &quot;b&quot; &lt;c&gt;\n&amp;"));
     }

@@ -2,21 +2,26 @@
 //! archive must be intact, each full copy must be what the log makes of the one before, and any restore point must be a
 //! consistent state of the whole cluster. One of them becomes a new cluster.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use mainstay_api::admin::PutArchiveRequest;
 use mainstay_api::record::ArchiveRecord;
 use mainstay_backup::Problem;
 use mainstay_backup::archive::{Archive, ReplayStats, RestorePoint, replay};
-use mainstay_base::Prng;
+use mainstay_base::sync::lock;
+use mainstay_base::{Prng, Timestamp};
 use mainstay_node::FirstNode;
+use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_shard::{Placement, Shard};
-use mainstay_sim_runtime::{draw, trace};
+use mainstay_sim_runtime::{SimRuntime, draw, trace};
 use mainstay_storage::{MemoryLog, MemoryState, StateStore};
 
 use super::backup;
 use crate::client::{CALL_TIMEOUT, Client, insist};
 use crate::fault::Kind;
+use crate::ledger::Ledger;
+use crate::oracle::never_early::TOLERANCE;
 use crate::oracle::state_follows_history;
 use crate::shape::Shape;
 use crate::violation::{Invariant, hold, violated};
@@ -32,9 +37,35 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
 
 /// An operator has the cluster archive itself.
 pub async fn begin(operator: Client) {
-    let archive = Some(ArchiveRecord { address: ADDRESS.into(), ..ArchiveRecord::default() });
+    let keep_s = if draw(0..3) == 0 { draw(10..60) } else { 0 };
+    let archive = Some(ArchiveRecord { address: ADDRESS.into(), keep_s, ..ArchiveRecord::default() });
     // If the first answer was lost, the next one says that it does so already.
     let _begun = insist!(operator.admin, CALL_TIMEOUT, put_archive, PutArchiveRequest { archive: archive.clone() });
+}
+
+/// What clients had been told at some moments of a run, each with its true time.
+#[derive(Clone, Default)]
+pub struct Acknowledged(Arc<Mutex<Vec<(Timestamp, Arc<Ledger>)>>>);
+
+impl Acknowledged {
+    /// Notes the ledger every second, while there is work. Never ends.
+    pub async fn record(self, ledger: Arc<Ledger>) {
+        loop {
+            SimRuntime::sleep(Duration::from_secs(1).max(trace::now() / 20)).await;
+            lock(&self.0).push((SimRuntime::wall_clock(), Arc::new(ledger.lasting())));
+        }
+    }
+
+    /// What a restore to this time must have.
+    pub fn by(&self, taken_ns: i64, shape: &Shape) -> Arc<Ledger> {
+        let surely_ns = taken_ns - clocks_apart_ns(shape);
+        let before = lock(&self.0).iter().rfind(|(at, _)| at.as_nanos() < surely_ns).cloned();
+        before.map(|(_, ledger)| ledger).unwrap_or_default()
+    }
+}
+
+fn clocks_apart_ns(shape: &Shape) -> i64 {
+    (TOLERANCE + shape.trusted_jump()).as_nanos() as i64
 }
 
 /// Nothing fails any more when the archive is looked at.
@@ -68,6 +99,13 @@ pub async fn examine(bucket: &Arc<Bucket>, shape: &Shape) -> Option<(Archive, Re
         let (log, state): (_, Arc<dyn StateStore>) = (MemoryLog::default(), Arc::<MemoryState>::default());
         let first = FirstNode { node: 1, log: &log, state: Arc::clone(&state) };
         right(replay(&archive, &point, first).await);
+        let last_ns = (0..=shape.shards).map(|group| Shard::new(group, Arc::clone(&state)).now().expect("it is there"));
+        let last_ns = last_ns.max().unwrap_or_default();
+        hold(
+            point.taken_ns <= at_ns && last_ns <= at_ns + clocks_apart_ns(shape),
+            Invariant::RestoreEndsInTime,
+            || format!("a restore to {at_ns} has the point {} and an entry of {last_ns}", point.taken_ns),
+        );
         let splits = Shard::new(0, Arc::clone(&state)).splits().expect("the splits can be read");
         state_follows_history::check_restore_point(&state, &Placement::of(shape.shards, &splits));
         drawn = Some(point);

@@ -14,7 +14,7 @@ use mainstay_node::FirstNode;
 use mainstay_runtime::{AsyncRuntime, Instant};
 use mainstay_shard::{Placement, Shard};
 use mainstay_sim_node::{Cluster, Config, SimNode};
-use mainstay_sim_runtime::{Crash, Handle, SimInstant, SimRuntime, draw, trace};
+use mainstay_sim_runtime::{Attach, Crash, Handle, SimInstant, SimRuntime, draw, trace};
 use mainstay_storage::{MemoryState, StateBatch, StateStore};
 
 use crate::client::{CALL_TIMEOUT, Client, insist, passing};
@@ -58,7 +58,8 @@ pub struct Copy {
 /// What a new cluster is made of.
 pub enum Source<'a> {
     Copy(&'a Copy),
-    Archive(&'a Archive, &'a RestorePoint),
+    /// With what had been acknowledged by the restore point.
+    Archive(&'a Archive, &'a RestorePoint, Arc<Ledger>),
 }
 
 /// Makes backups for so long; answers the last one.
@@ -109,11 +110,11 @@ pub async fn restore(old: &World, shape: &Shape, source: &Source<'_>, ledger: &A
     let first = FirstNode { node: NODE_ID, log: &*log, state };
     match source {
         Source::Copy(copy) => fill(first, copy),
-        Source::Archive(archive, point) => _ = replay(archive, point, first).await.expect("the archive is whole"),
+        Source::Archive(archive, point, _) => _ = replay(archive, point, first).await.expect("the archive is whole"),
     }
     node.restart().await;
     let operator = Client::new(&[node.address], 0, "operator");
-    let clients = Handle::current().create_node().name("clients again").ip([10, 0, 1, 4].into()).build();
+    let clients = Handle::current().create_node().name("clients again").build_at([10, 0, 1, 4].into());
     let released = clients.spawn(async move {
         let request = ReleaseClusterRequest { dry_run: false, missed: MissedActions::Run as i32 };
         insist!(operator.admin, CALL_TIMEOUT, release_cluster, request)
@@ -121,18 +122,7 @@ pub async fn restore(old: &World, shape: &Shape, source: &Source<'_>, ledger: &A
     let released = released.await.expect("the operator lives").expect("the cluster is released");
     trace::event(format!("released: {released:?}"));
     let workers = worker::boot([10, 0, 1, 3].into(), &[node.address], shape.habits, ledger);
-    let latency = old.latency.clone();
-    World {
-        nodes: vec![node],
-        workers,
-        clients,
-        shards: shape.shards,
-        beyond: false,
-        latency,
-        loss: old.loss,
-        bucket: None,
-        config: cluster.config,
-    }
+    World::of(vec![node], [workers, clients], cluster.config)
 }
 
 fn fill(first: FirstNode<'_>, copy: &Copy) {

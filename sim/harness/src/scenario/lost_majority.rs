@@ -26,7 +26,7 @@ use crate::oracle::Remembered;
 use crate::shape::Shape;
 use crate::worker::plan::{End, Plan, Step};
 use crate::workload::operation::{Action, Manner, Operation};
-use crate::world::World;
+use crate::world::{World, membership};
 
 /// Entries that the survivor lacks of a group at most.
 const BEHIND_MAX: u64 = 300;
@@ -77,6 +77,7 @@ fn add_families(shape: &mut Shape, prng: &mut Prng, span: Duration) {
 
 /// The majority dies, and then the survivor. Answers what was made of the rest.
 pub async fn lose(world: &World, shape: &Shape) -> (Copy, Remembered) {
+    membership::await_full_voters(world, 0).await;
     let survivor = draw(0..world.nodes.len() as u64) as usize;
     for (_, lost) in world.nodes.iter().enumerate().filter(|(number, _)| *number != survivor) {
         lost.lose_disk();

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use mainstay_base::{Prng, features};
+use mainstay_base::Prng;
 
 use crate::fault::{Fault, Kind};
 use crate::shape::Shape;
-use crate::worker::Habits;
 use crate::workload::operation::{Action, Manner, Operation};
 
 pub(super) fn smallest(prng: &mut Prng, seed: u64) -> Shape {
@@ -26,30 +25,8 @@ pub(super) fn smallest(prng: &mut Prng, seed: u64) -> Shape {
         action,
         manner: Manner::Insist,
     };
-    Shape {
-        shards: 4,
-        clocks: vec![(0, 0)],
-        joiners: 0,
-        loss: 0.0,
-        latency: Duration::from_millis(3),
-        habits: Habits { pollers: 1, ..Habits::default() },
-        clients: 1,
-        rest: Duration::ZERO,
-        operations: action.into_iter().map(start).collect(),
-        faults: vec![Fault::crash(prng, Duration::from_millis(2500))],
-        seed,
-        tenants: Vec::new(),
-        beyond: false,
-        disks: None,
-        level: features::NEWEST,
-        upgrades: false,
-        backups: None,
-        archives: false,
-        loses_majority: false,
-        access: false,
-        purges: None,
-        mutant: None,
-    }
+    let faults = vec![Fault::crash(prng, Duration::from_millis(2500))];
+    Shape { seed, operations: action.into_iter().map(start).collect(), faults, ..Shape::default() }
 }
 
 pub(super) fn calm(prng: &mut Prng, seed: u64) -> Shape {

@@ -1,16 +1,109 @@
-//! Scenario `swarm`: swarm testing.
+//! Scenario `swarm`: swarm testing. Features, faults, limits and the mix of operations are each drawn independently, so
+//! that any two of them meet in some run, and any one is absent in others.
+//!
+//! A new feature joins here with a line in [`draw_shape`]. Two things are kept apart only with a reason.
 
 use std::time::Duration;
 
-use mainstay_base::Prng;
+use mainstay_base::{Prng, features};
 
+use super::{access, engine_bug, upgrade, wrong_clock};
+use crate::fault::{Fault, Kind};
 use crate::shape::Shape;
+use crate::workload::operation::{Mix, Operation};
 use crate::workload::tenants::Tenant;
 
+fn one_in(prng: &mut Prng, runs: u64) -> bool {
+    prng.below(runs) == 0
+}
+
+fn pick<T: Copy>(prng: &mut Prng, values: &[T]) -> T {
+    values[prng.below(values.len() as u64) as usize]
+}
+
 pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
-    let shape = match prng.below(3) {
-        0 => super::single_node::faults(prng, seed),
-        _ => super::cluster::cluster(prng, seed),
-    };
-    Shape { tenants: Tenant::draw(prng, Duration::from_secs(15)), ..shape }
+    let (nodes, span) = (pick(prng, &[1, 3, 3, 3, 3, 5]), Duration::from_secs(pick(prng, &[8, 15, 15, 30])));
+    let mut shape = Shape::of(prng, seed, span).on(prng, nodes);
+    let (mix, count, workflows) = (Mix::draw(prng), 10 + prng.below(80), 1 + prng.below(8));
+    shape.operations = Operation::draw(prng, mix, count, shape.clients as u64, workflows, span);
+    shape.tenants = Tenant::draw(prng, span);
+    shape.knobs = (prng.next_u64(), pick(prng, &[0, 20, 50, 50, 90]));
+    // A window of a few packets needs a short round trip, or no large message arrives in time.
+    let smallest = if shape.latency < Duration::from_millis(5) { 16 << 10 } else { 256 << 10 };
+    (shape.buffer_bytes, shape.short_io) = (pick(prng, &[smallest, 1 << 20]), pick(prng, &[0, 0, 5, 30]));
+
+    let count = prng.below(7);
+    shape.faults = Fault::draw_any(prng, count, nodes, span);
+    let has_lasting = one_in(prng, 2);
+    shape.faults.extend(has_lasting.then(|| Fault::lasting(prng, nodes, span)));
+    shape.probes = has_lasting || one_in(prng, 3);
+    if one_in(prng, 2) {
+        shape.purge(prng);
+    }
+    shape.habits.versioned = one_in(prng, 6);
+    shape.backups = one_in(prng, 6).then_some(span);
+    shape.archives = one_in(prng, 5);
+    if nodes > 1 {
+        add_cluster_features(&mut shape, prng, span);
+    }
+    // The engine's failures are isolated from level 3 on.
+    if shape.level == features::NEWEST && one_in(prng, 10) {
+        engine_bug::add(&mut shape, prng, span);
+    }
+    if one_in(prng, 6) {
+        access::add(&mut shape, prng, span);
+    }
+    if shape.level == features::FIRST {
+        // The first level has none of these.
+        (shape.access, shape.habits.versioned, shape.backups, shape.archives) = (false, false, None, false);
+        shape.tenants.clear();
+    }
+    shape.faults.sort_by_key(|fault| fault.at);
+    shape
+}
+
+fn add_cluster_features(shape: &mut Shape, prng: &mut Prng, span: Duration) {
+    let nodes = shape.clocks.len();
+    let fault =
+        |prng: &mut Prng, kind| Fault { kind, node: prng.below(nodes as u64) as usize, ..Fault::crash(prng, span) };
+    if one_in(prng, 3) {
+        shape.split(prng, nodes, span);
+        let kind = Kind::aimed(prng, Kind::AT_SPLITS);
+        shape.faults.extend(one_in(prng, 2).then(|| fault(prng, kind)));
+    }
+    let (joins, replaces) = (one_in(prng, 5), one_in(prng, 4));
+    if joins {
+        shape.clocks.push(Shape::clock(prng));
+        shape.joiners = 1;
+        shape.faults.push(Fault { node: nodes, ..fault(prng, Kind::Join) });
+    }
+    if replaces {
+        let (first, count) = (prng.below(nodes as u64) as usize, pick(prng, &[1, 1, 2, nodes]));
+        shape
+            .faults
+            .extend((first..first + count).map(|node| Fault { node: node % nodes, ..fault(prng, Kind::LostDisk) }));
+    }
+    let has_spare = shape.clocks.len() > 3;
+    let removes = has_spare && one_in(prng, 3);
+    if removes {
+        shape.faults.push(fault(prng, Kind::Remove));
+    }
+    if has_spare && one_in(prng, 2) {
+        let shard = 1 + prng.below(shape.shards.into()) as u32;
+        shape.faults.push(fault(prng, Kind::Move(shard)));
+    }
+    if (joins || replaces) && one_in(prng, 2) {
+        let kind = Kind::aimed(prng, Kind::AT_NEW_REPLICAS);
+        shape.faults.push(fault(prng, kind));
+    }
+    if one_in(prng, 8) {
+        upgrade::add(shape, prng, span);
+    } else if !replaces && !removes && one_in(prng, 6) {
+        // A copy is of one member, at one feature level. It comes back after everything else.
+        let copy = fault(prng, Kind::OldCopy);
+        shape.faults.push(Fault { lasts: copy.lasts + shape.healed_at().max(span).saturating_sub(copy.at), ..copy });
+    }
+    if one_in(prng, 12) {
+        wrong_clock::add(shape, prng, span);
+    }
 }

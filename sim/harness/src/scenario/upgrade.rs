@@ -16,20 +16,26 @@ use crate::workload::operation::{Manner, Operation};
 pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     let span = Duration::from_secs(18);
     let mut shape = Shape::of(prng, seed, span).on(prng, 3);
-    let old = features::FIRST + (seed % u64::from(features::NEWEST - features::FIRST)) as u32;
+    let count = prng.below(6);
+    shape.faults = Fault::draw(prng, count, 3, span);
+    if prng.below(2) == 0 {
+        shape.purge(prng);
+    }
+    add(&mut shape, prng, span);
+    shape
+}
+
+/// The cluster is founded at an earlier level, and every node gets the new release.
+pub(super) fn add(shape: &mut Shape, prng: &mut Prng, span: Duration) {
+    let old = features::FIRST + (shape.seed % u64::from(features::NEWEST - features::FIRST)) as u32;
     (shape.level, shape.upgrades) = (old, true);
     // How the first release takes repeated requests is one of the faults that level 2 corrects.
     let repeats = |it: &&mut Operation| matches!(it.manner, Manner::Late(_) | Manner::Twice);
     for operation in shape.operations.iter_mut().filter(repeats) {
         operation.manner = Manner::Once;
     }
-    let count = prng.below(6);
-    shape.faults = Fault::draw(prng, count, 3, span);
-    if prng.below(2) == 0 {
-        shape.purge(prng);
-    }
-    for node in 0..3 {
-        let at = Duration::from_micros(prng.below(12_000_000));
+    for node in 0..shape.clocks.len() {
+        let at = Duration::from_micros(prng.below(span.as_micros() as u64 * 2 / 3));
         let lasts = Duration::from_millis(1 + prng.below(4_000));
         shape.faults.push(Fault { at, lasts, node, kind: Kind::Release(features::NEWEST) });
         if prng.below(2) == 0 {
@@ -38,7 +44,6 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
         }
     }
     shape.faults.sort_by_key(|fault| fault.at);
-    shape
 }
 
 /// Ends when the newest level is in force.

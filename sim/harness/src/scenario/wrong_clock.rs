@@ -12,6 +12,13 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     let mut shape = Shape::of(prng, seed, span).on(prng, nodes);
     let count = prng.below(5);
     shape.faults = Fault::draw(prng, count, nodes, span);
+    add(&mut shape, prng, span);
+    shape
+}
+
+/// One founder's clock is wrong at a start, and no other clock jumps.
+pub(super) fn add(shape: &mut Shape, prng: &mut Prng, span: Duration) {
+    let nodes = shape.clocks.len() - shape.joiners;
     shape.faults.retain(|fault| !matches!(fault.kind, Kind::ClockJump(_)));
     let crash = Fault { node: prng.below(nodes as u64) as usize, ..Fault::crash(prng, span / 2) };
     let day = if prng.below(4) == 0 { -86_400_000 } else { 86_400_000 };
@@ -21,5 +28,4 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
         shape.faults.push(Fault { at, kind: Kind::ClockJump(-day), ..crash });
     }
     shape.faults.sort_by_key(|fault| fault.at);
-    shape
 }

@@ -19,6 +19,7 @@ use crate::client::{CALL_TIMEOUT, Client, NAMESPACE, POLL_TIMEOUT, call, insist,
 use crate::conventions::{payloads, text};
 use crate::coverage;
 use crate::ledger::Ledger;
+use crate::oracle::timeliness;
 
 /// An abandoned activity gives up after this time.
 const ABANDONED: Duration = Duration::from_secs(8);
@@ -59,13 +60,17 @@ async fn handle(client: &Client, habits: Habits, ledger: &Ledger, task: api::Pol
         client.identity, execution.workflow_id, task.activity_id, task.attempt
     ));
     ledger.activity_started(&execution, &task.activity_id, task.attempt);
+    timeliness::attempt_begins(ledger, &execution, &task);
     if happens(habits.confuses) {
         confuse(client, ledger).await;
     }
     let token = task.task_token.clone();
-    let answer = match work(client, habits, &task).await {
+    let answer = match work(client, habits, ledger, &task).await {
         Ending::Silence => return trace::event(format!("{}: says nothing", client.identity)),
-        Ending::Failed => fail(client, token).await,
+        Ending::Failed => {
+            ledger.note_attempt(&task, |attempt| attempt.has_failed = true);
+            fail(client, token).await
+        }
         Ending::Cancelled => cancel(client, token).await,
         Ending::Done => {
             let result = Plan::answer(&task.activity_id);
@@ -83,7 +88,7 @@ async fn handle(client: &Client, habits: Habits, ledger: &Ledger, task: api::Pol
     }
 }
 
-async fn work(client: &Client, habits: Habits, task: &api::PollActivityTaskQueueResponse) -> Ending {
+async fn work(client: &Client, habits: Habits, ledger: &Ledger, task: &api::PollActivityTaskQueueResponse) -> Ending {
     let step: Step = text(task.input.as_ref()).parse().expect("a step");
     let (millis, failures, habit) = match step {
         Step::Activity { millis, failures, habit } => (Duration::from_millis(millis), failures, habit),
@@ -106,7 +111,7 @@ async fn work(client: &Client, habits: Habits, task: &api::PollActivityTaskQueue
             let pause = left.min(HEARTBEAT_EVERY);
             SimRuntime::sleep(pause).await;
             left -= pause;
-            if heartbeat(client, &task.task_token).await {
+            if heartbeat(client, ledger, task).await {
                 return Ending::Cancelled;
             }
         }
@@ -117,18 +122,22 @@ async fn work(client: &Client, habits: Habits, task: &api::PollActivityTaskQueue
 }
 
 /// A sign of life; answers whether the activity is to be cancelled.
-async fn heartbeat(client: &Client, task_token: &Bytes) -> bool {
+async fn heartbeat(client: &Client, ledger: &Ledger, task: &api::PollActivityTaskQueueResponse) -> bool {
     coverage::met("heartbeat");
+    let sent = trace::now();
     let request = api::RecordActivityTaskHeartbeatRequest {
         namespace: NAMESPACE.into(),
-        task_token: task_token.clone(),
+        task_token: task.task_token.clone(),
         identity: client.identity.clone(),
         ..Default::default()
     };
     let mut stub = client.stub.clone();
     match call(CALL_TIMEOUT, request, |request| async move { stub.record_activity_task_heartbeat(request).await }).await
     {
-        Ok(answer) => answer.cancel_requested,
+        Ok(answer) => {
+            ledger.note_attempt(task, |attempt| attempt.heartbeat_after = sent - attempt.received);
+            answer.cancel_requested
+        }
         Err(status) => {
             let known = status.code() == Code::NotFound || passing("RecordActivityTaskHeartbeat", &status);
             assert!(known, "RecordActivityTaskHeartbeat was refused: {status:?}");

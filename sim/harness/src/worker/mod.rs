@@ -28,7 +28,7 @@ use mainstay_api::temporal::query::v1::WorkflowQueryResult;
 use mainstay_api::temporal::taskqueue::v1::{StickyExecutionAttributes, TaskQueue};
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_runtime::AsyncRuntime;
-use mainstay_sim_runtime::{Handle, NodeHandle, SimRuntime, draw, trace};
+use mainstay_sim_runtime::{Attach, Handle, NodeHandle, SimRuntime, draw, trace};
 use tonic::{Code, Status};
 
 use crate::client::{
@@ -43,7 +43,7 @@ use progress::Progress;
 use updates::Answers;
 
 /// How a worker of this run behaves, in parts of a thousand of its tasks.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Habits {
     /// Pollers of each kind.
     pub pollers: usize,
@@ -89,7 +89,7 @@ pub fn boot(ip: IpAddr, servers: &[SocketAddr], habits: Habits, ledger: &Arc<Led
             std::future::pending::<()>().await
         }
     };
-    Handle::current().create_node().name("workers").ip(ip).init(start).build()
+    Handle::current().create_node().name("workers").init(start).build_at(ip)
 }
 
 /// A refused poll is repeated after a pause.

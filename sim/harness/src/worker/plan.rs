@@ -109,6 +109,19 @@ pub struct Plan {
     pub obeys: bool,
 }
 
+impl serde::Serialize for Plan {
+    fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_str(self)
+    }
+}
+
+impl<'a> serde::Deserialize<'a> for Plan {
+    fn deserialize<D: serde::Deserializer<'a>>(from: D) -> Result<Self, D::Error> {
+        let text = String::deserialize(from)?;
+        text.parse().map_err(|_| serde::de::Error::custom(format!("{text:?} is no plan")))
+    }
+}
+
 impl Plan {
     /// A small plan of everything that is possible.
     #[must_use]

@@ -16,7 +16,7 @@ use super::progress::{Progress, wish};
 use crate::conventions::{payloads, update_result};
 
 /// What an update asks for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Wish {
     /// To be completed with its acceptance.
     Now,

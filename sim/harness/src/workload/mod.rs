@@ -4,6 +4,7 @@ mod doomed;
 mod jobs;
 pub mod operation;
 mod operators;
+pub mod probe;
 mod splits;
 pub mod tenants;
 mod updates;
@@ -415,7 +416,13 @@ impl Performer {
         };
         let mut stub = self.client.stub.clone();
         match call(CALL_TIMEOUT, request, |it| async move { stub.get_workflow_execution_history(it).await }).await {
-            Ok(_) => true,
+            Ok(page) => {
+                let has_events = page.history.is_some_and(|history| !history.events.is_empty());
+                hold(has_events || !page.next_page_token.is_empty(), Invariant::LongPollsGoOn, || {
+                    format!("a wait for the end of {workflow_id} ended without an event and without a token")
+                });
+                true
+            }
             Err(status) => passing("GetWorkflowExecutionHistory", &status) || status.code() == Code::NotFound,
         }
     }

@@ -9,7 +9,7 @@ use crate::worker::plan::Plan;
 use crate::worker::updates::Wish;
 
 /// What follows a run by itself, beyond what its plan says.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Follow {
     /// Nothing.
     #[default]
@@ -21,15 +21,17 @@ pub enum Follow {
 }
 
 /// What is done.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Action {
     /// Starts a workflow.
     Start {
         /// What it does.
         plan: Plan,
         /// What if a run is open.
+        #[serde(with = "by_number")]
         conflict: WorkflowIdConflictPolicy,
         /// What if one is closed.
+        #[serde(with = "by_number")]
         reuse: WorkflowIdReusePolicy,
         /// Whether a signal comes with it.
         signal: bool,
@@ -116,7 +118,7 @@ pub enum Action {
 }
 
 /// How a call is repeated.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Manner {
     /// One try.
     Once,
@@ -129,7 +131,7 @@ pub enum Manner {
 }
 
 /// One thing that a client does.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Operation {
     /// Its name: unique in the run, and kept when others are taken away.
     pub label: String,
@@ -240,17 +242,59 @@ impl Action {
     }
 }
 
+/// How often each kind of action is drawn. Swarm testing leaves kinds out: what they would prevent can then happen.
+#[derive(Clone, Copy, Debug)]
+pub struct Mix(Option<u64>);
+
+impl Mix {
+    /// Every kind as often as usual.
+    pub const EVEN: Self = Self(None);
+
+    /// Each kind is absent, rare or frequent.
+    pub fn draw(prng: &mut Prng) -> Self {
+        Self(Some(prng.next_u64()))
+    }
+
+    fn action(self, prng: &mut Prng) -> Action {
+        loop {
+            let action = Action::draw(prng);
+            let Some(seed) = self.0 else { return action };
+            let kind = action.name().bytes().fold(seed, |hash, letter| hash.rotate_left(7) ^ u64::from(letter));
+            let weight = [0, 1, 1, 8][Prng::new(kind.into()).below(4) as usize];
+            // Nothing else has a workflow to act on without starts.
+            if prng.below(8) < if action.name() == "start" { weight.max(2) } else { weight } {
+                return action;
+            }
+        }
+    }
+}
+
+/// Stores a protobuf enum as its number.
+mod by_number {
+    use serde::de::Error;
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub fn serialize<T: Copy + Into<i32>, S: Serializer>(value: &T, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_i32((*value).into())
+    }
+
+    pub fn deserialize<'a, T: TryFrom<i32>, D: Deserializer<'a>>(from: D) -> Result<T, D::Error> {
+        let number = i32::deserialize(from)?;
+        T::try_from(number).map_err(|_| D::Error::custom(format!("no policy has the number {number}")))
+    }
+}
+
 impl Operation {
     /// Operations of some clients over some time, on few enough workflows that they meet.
     #[must_use]
-    pub fn draw(prng: &mut Prng, count: u64, clients: u64, workflows: u64, span: Duration) -> Vec<Self> {
+    pub fn draw(prng: &mut Prng, mix: Mix, count: u64, clients: u64, workflows: u64, span: Duration) -> Vec<Self> {
         let mut operations: Vec<Self> = (0..count)
             .map(|number| Self {
                 label: format!("op-{number}"),
                 client: prng.below(clients) as usize,
                 at: Duration::from_micros(prng.below(span.as_micros() as u64)),
                 workflow: prng.below(workflows),
-                action: Action::draw(prng),
+                action: mix.action(prng),
                 manner: match prng.below(20) {
                     0..6 => Manner::Once,
                     6 | 7 => Manner::Twice,

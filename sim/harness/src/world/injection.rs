@@ -1,133 +1,318 @@
 //! Fault injection: applies a drawn fault to the world at its time, and heals it afterwards.
 
+use std::cell::Cell;
+use std::rc::Rc;
 use std::time::Duration;
 
 use mainstay_base::features;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_node::{RESERVE_BYTES, SimNode, USUAL_DISK};
-use mainstay_sim_runtime::{Crash, NetSim, NodeId, SimRuntime, draw, reset_connections, trace};
+use mainstay_sim_runtime::net::{self, Effect, Rule};
+use mainstay_sim_runtime::{Crash, Handle, NodeId, SimRuntime, draw, fatals, hang_disk, marks, trace};
+use tokio::sync::oneshot;
 
-use super::{World, engine_bug};
+use super::{World, engine_bug, membership};
 use crate::coverage;
-use crate::fault::{Fault, Kind};
+use crate::fault::timeline::Scope;
+use crate::fault::{Blow, Fault, Kind, TARGETS};
+
+/// A supervisor starts a process that has stopped itself within this time.
+const SUPERVISOR_WITHIN: Duration = Duration::from_secs(10);
+/// How long a fault waits for a node to reach its mark.
+const AIM_FOR: Duration = Duration::from_secs(20);
+/// A node whose clock is further off than this leads nothing.
+const CLOCK_OFF_MILLIS: u64 = 1_000;
+/// A node that will start from an old copy is down for so long, so that the others have chosen leaders that know what
+/// it acknowledged. Raft cannot survive a voter that forgets before anybody could notice.
+const OLD_COPY_DOWN: Duration = Duration::from_secs(4);
 
 impl Fault {
     /// Waits for its time, injects the fault, and heals it.
     pub async fn strike(self, world: &World) {
         SimRuntime::sleep(self.at.saturating_sub(trace::now())).await;
+        if matches!(self.kind, Kind::Join | Kind::Release(_) | Kind::Remove | Kind::OldCopy) {
+            world.await_founding().await;
+        }
+        // An operator changes one member at a time, and waits until the cluster has all its replicas again.
+        let _turn = match self.kind {
+            Kind::LostDisk | Kind::Remove => Some(world.maintenance.lock().await),
+            _ => None,
+        };
+        if world.is_removed(self.node) {
+            return;
+        }
         trace::event(format!("fault: {:?} at node {} for {:?}", self.kind, self.node, self.lasts));
         coverage::begins(self.kind.name());
-        self.begin(world).await;
-        self.last(world).await;
-        self.end(world).await;
+        let impairment = self.scope(world).map(|scope| world.timeline.begin(scope));
+        self.inject(world).await;
+        if let (Kind::ClockJump(_), Some(impairment)) = (self.kind, impairment) {
+            impairment.keep();
+        }
         coverage::ends(self.kind.name());
         trace::event(format!("fault over: {:?}", self.kind));
     }
 
-    /// Waits until the fault is over. Resets are repeated meanwhile, so that some calls are sent again and again under
-    /// the same id.
-    async fn last(&self, world: &World) {
-        let over = trace::now() + self.lasts;
-        while let Kind::Resets(percent) = self.kind
-            && trace::now() < over
-        {
-            SimRuntime::sleep(Duration::from_millis(draw(20..400))).await;
-            reset_connections(world.nodes[self.node].handle.id(), percent);
+    /// What it impairs from its beginning to its end. None: clients may notice nothing.
+    fn scope(&self, world: &World) -> Option<Scope> {
+        let link = |further| world.another(self.node, further).map(|other| Scope::Links(vec![(self.node, other)]));
+        match self.kind {
+            Kind::Crash(_)
+            | Kind::CrashInDisk(..)
+            | Kind::CrashInStart(_)
+            | Kind::DiskError(_)
+            | Kind::DamagedLog
+            | Kind::DamagedState
+            | Kind::Partition { .. }
+            | Kind::Pause
+            | Kind::LostDisk
+            | Kind::Join
+            | Kind::PlannedStop
+            | Kind::Release(_)
+            | Kind::HungDisk
+            | Kind::ClosedPort { .. }
+            | Kind::NewAddress
+            | Kind::Remove => Some(Scope::Node(self.node)),
+            Kind::ClockJump(millis) => (millis.unsigned_abs() > CLOCK_OFF_MILLIS).then_some(Scope::Node(self.node)),
+            Kind::StalledDisk | Kind::SlowDisk | Kind::Resets(_) | Kind::DistantNode(_) => {
+                Some(Scope::SlowNode(self.node))
+            }
+            Kind::NodeLink(further) | Kind::SlowLink(further, _) => link(further),
+            Kind::Graph(bits) => Some(edges(bits, world)).filter(|edges| !edges.is_empty()).map(Scope::Links),
+            // Leaders refuse commands while any replica's disk is full.
+            Kind::FullDisk | Kind::Loss(_) | Kind::SlowNetwork => Some(Scope::Cluster),
+            Kind::WorkerLink | Kind::WorkersDie | Kind::EngineBug(_) | Kind::Drain | Kind::Move(_) => None,
+            // These find their victim, or their moment, later.
+            Kind::Aimed(..) | Kind::OldCopy => None,
         }
-        SimRuntime::sleep(over.saturating_sub(trace::now())).await;
     }
 
-    async fn begin(&self, world: &World) {
-        let node = &world.nodes[self.node];
+    async fn inject(&self, world: &World) {
+        let (node, lasting) = (&world.nodes[self.node], || SimRuntime::sleep(self.lasts));
+        let stops = fatals().len();
         match self.kind {
-            Kind::Crash(crash) => world.kill(node, crash),
-            Kind::CrashInDisk(operations, crash) => node.disk.set_trap(Some(operations), crash),
+            Kind::Crash(crash) => {
+                world.kill(node, crash);
+                self.stay_down(world, self.node, crash).await;
+            }
+            Kind::CrashInDisk(operations, crash) => {
+                node.disk.set_trap(Some(operations), crash);
+                lasting().await;
+                if !node.disk.set_trap(None, crash) {
+                    SimRuntime::sleep(SUPERVISOR_WITHIN).await;
+                }
+            }
             Kind::CrashInStart(micros) => {
                 node.crash(Crash::Power);
                 node.restart().await;
                 SimRuntime::sleep(Duration::from_micros(micros)).await;
-                world.kill(node, if draw(0..2) == 0 { Crash::Power } else { Crash::Process });
+                let crash = if draw(0..2) == 0 { Crash::Power } else { Crash::Process };
+                world.kill(node, crash);
+                self.stay_down(world, self.node, crash).await;
             }
-            Kind::StalledDisk => node.slow(Duration::from_millis(100)..Duration::from_secs(3)),
-            Kind::SlowDisk => node.slow(Duration::from_millis(5)..Duration::from_millis(60)),
-            Kind::DiskError(operations) => node.disk.set_failure(Some(operations)),
-            // The node notices within a second. What it writes until then fits into the reserve.
-            Kind::FullDisk => node.disk.set_room(Some(RESERVE_BYTES)),
+            Kind::StalledDisk => self.slow(node, Duration::from_millis(100)..Duration::from_secs(3)).await,
+            Kind::SlowDisk => self.slow(node, Duration::from_millis(5)..Duration::from_millis(60)).await,
+            Kind::HungDisk => {
+                hang_disk(node.handle.id(), true);
+                lasting().await;
+                hang_disk(node.handle.id(), false);
+            }
+            Kind::DiskError(operations) => {
+                node.disk.set_failure(Some(operations));
+                lasting().await;
+                node.disk.set_failure(None);
+                if fatals().len() > stops {
+                    SimRuntime::sleep(SUPERVISOR_WITHIN).await;
+                }
+            }
+            Kind::FullDisk => {
+                // The node notices within a second. What it writes until then fits into the reserve.
+                node.disk.set_room(Some(RESERVE_BYTES));
+                lasting().await;
+                node.disk.set_room(None);
+            }
             Kind::DamagedLog => drop(node.disk.damage_log(world.groups())),
             Kind::DamagedState => drop(node.disk.damage_state()),
-            Kind::Partition { from, to } => world.cut(node.handle.id(), &world.others(self.node), from, to),
-            Kind::NodeLink(further) => {
-                world.cut(node.handle.id(), &world.another(self.node, further), true, true);
+            Kind::Partition { .. }
+            | Kind::NodeLink(_)
+            | Kind::WorkerLink
+            | Kind::Loss(_)
+            | Kind::SlowNetwork
+            | Kind::ClosedPort { .. }
+            | Kind::DistantNode(_)
+            | Kind::SlowLink(..)
+            | Kind::Graph(_) => self.apply(self.rules(world)).await,
+            Kind::Resets(percent) => {
+                // Again and again, so that some calls are sent many times under the same id.
+                let over = trace::now() + self.lasts;
+                while trace::now() < over {
+                    net::reset_connections(node.handle.id(), percent);
+                    SimRuntime::sleep(Duration::from_millis(draw(20..400))).await;
+                }
             }
-            Kind::WorkerLink => world.cut(node.handle.id(), &[world.workers.id()], true, true),
-            Kind::Loss(per_mille) => network(|config| config.packet_loss_rate = per_mille as f64 / 1000.0),
-            Kind::SlowNetwork => {
-                network(|config| config.send_latency = Duration::from_millis(1)..Duration::from_millis(500));
+            Kind::Pause => {
+                node.pause();
+                lasting().await;
+                node.resume();
             }
-            Kind::Resets(percent) => reset_connections(node.handle.id(), percent),
-            Kind::Pause => node.pause(),
             Kind::ClockJump(millis) => node.jump(millis),
-            Kind::WorkersDie => world.kill_workers(),
-            Kind::LostDisk => node.lose_disk(),
-            Kind::Join => node.restart().await,
-            Kind::PlannedStop => world.stop(node).await,
-            Kind::Release(newest) => replace_release(world, node, newest).await,
-            Kind::EngineBug(workflow) => engine_bug::begin(world, workflow),
-        }
-    }
-
-    async fn end(&self, world: &World) {
-        let node = &world.nodes[self.node];
-        match self.kind {
-            Kind::Crash(_) | Kind::CrashInStart(_) | Kind::LostDisk | Kind::PlannedStop => node.restart().await,
-            Kind::CrashInDisk(_, crash) => node.disk.set_trap(None, crash),
-            Kind::StalledDisk | Kind::SlowDisk => node.slow(USUAL_DISK),
-            Kind::DiskError(_) => node.disk.set_failure(None),
-            Kind::FullDisk => node.disk.set_room(None),
-            Kind::Partition { from, to } => world.heal(node.handle.id(), &world.others(self.node), from, to),
-            Kind::NodeLink(further) => {
-                world.heal(node.handle.id(), &world.another(self.node, further), true, true);
+            Kind::WorkersDie => {
+                world.kill_workers();
+                lasting().await;
+                world.restart_workers();
             }
-            Kind::WorkerLink => world.heal(node.handle.id(), &[world.workers.id()], true, true),
-            Kind::Loss(_) => network(|config| config.packet_loss_rate = world.loss),
-            Kind::SlowNetwork => network(|config| config.send_latency = world.latency.clone()),
-            Kind::Pause => node.resume(),
-            Kind::WorkersDie => world.restart_workers(),
-            Kind::EngineBug(_) => engine_bug::end(world),
-            // Nobody stays with an old release.
-            Kind::Release(newest) if newest < features::NEWEST => replace_release(world, node, features::NEWEST).await,
-            Kind::Release(_)
-            | Kind::DamagedLog
-            | Kind::DamagedState
-            | Kind::Resets(_)
-            | Kind::ClockJump(_)
-            | Kind::Join => {}
+            Kind::LostDisk => {
+                node.lose_disk();
+                self.stay_down(world, self.node, Crash::Power).await;
+                membership::await_full_voters(world, 1).await;
+            }
+            Kind::Join => world.restart(self.node).await,
+            Kind::PlannedStop => {
+                world.stop(node).await;
+                self.stay_down(world, self.node, Crash::Process).await;
+            }
+            Kind::NewAddress => {
+                world.kill(node, Crash::Process);
+                node.change_peer_port();
+                self.stay_down(world, self.node, Crash::Process).await;
+            }
+            Kind::Release(newest) => {
+                self.replace_release(world, newest).await;
+                lasting().await;
+                // Nobody stays with an old release.
+                if newest < features::NEWEST {
+                    self.replace_release(world, features::NEWEST).await;
+                }
+            }
+            Kind::EngineBug(workflow) => {
+                engine_bug::begin(world, workflow);
+                lasting().await;
+                engine_bug::end(world);
+            }
+            Kind::Aimed(target, blow) => self.aim(world, TARGETS[target % TARGETS.len()], blow).await,
+            Kind::OldCopy => self.go_back(world).await,
+            Kind::Drain => membership::drain(world, self.node, self.lasts).await,
+            Kind::Move(shard) => membership::move_away(world, self.node, shard).await,
+            Kind::Remove => membership::remove(world, self.node).await,
         }
+    }
+
+    /// The firewall's rules for a fault of the network.
+    fn rules(&self, world: &World) -> Vec<Rule> {
+        let id = |node: usize| world.nodes[node].handle.id();
+        let (own, peers) = (id(self.node), (0..world.nodes.len()).filter(|other| *other != self.node));
+        let both = |other, effect: Effect| [Rule::link(own, other, effect.clone()), Rule::link(other, own, effect)];
+        let delay = |millis| Effect::Delay(Duration::from_millis(millis * 9 / 10)..Duration::from_millis(millis));
+        let port = |node: usize| Some(world.nodes[node].peer_address().port());
+        let link = |further, effect| world.another(self.node, further).map(|other| both(id(other), effect));
+        match self.kind {
+            Kind::Partition { from, to } => isolation(own, from, to),
+            Kind::NodeLink(further) => link(further, Effect::Drop).into_iter().flatten().collect(),
+            Kind::SlowLink(further, millis) => link(further, delay(millis)).into_iter().flatten().collect(),
+            Kind::DistantNode(millis) => peers.flat_map(|other| both(id(other), delay(millis))).collect(),
+            Kind::WorkerLink => both(world.workers.id(), Effect::Drop).into(),
+            Kind::Loss(per_mille) => vec![Rule::all(Effect::Loss(per_mille))],
+            Kind::SlowNetwork => vec![Rule::all(Effect::Delay(Duration::ZERO..Duration::from_millis(500)))],
+            Kind::ClosedPort { inbound: true } => {
+                vec![Rule { to: Some(own), port: port(self.node), ..Rule::all(Effect::Drop) }]
+            }
+            Kind::ClosedPort { inbound: false } => {
+                peers.map(|other| Rule { port: port(other), ..Rule::link(own, id(other), Effect::Drop) }).collect()
+            }
+            Kind::Graph(bits) => {
+                edges(bits, world).into_iter().map(|(from, to)| Rule::link(id(from), id(to), Effect::Drop)).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    async fn apply(&self, rules: Vec<Rule>) {
+        let rules: Vec<_> = rules.into_iter().map(net::add_rule).collect();
+        SimRuntime::sleep(self.lasts).await;
+        rules.into_iter().for_each(net::remove_rule);
+    }
+
+    /// The kernel of a dead process resets its connections; a machine without power is a black hole.
+    async fn stay_down(&self, world: &World, node: usize, crash: Crash) {
+        let is_off = crash == Crash::Power;
+        self.apply(isolation(world.nodes[node].handle.id(), is_off, is_off)).await;
+        world.restart(node).await;
+    }
+
+    async fn slow(&self, node: &SimNode, takes: std::ops::Range<Duration>) {
+        node.slow(takes);
+        SimRuntime::sleep(self.lasts).await;
+        node.slow(USUAL_DISK);
+    }
+
+    async fn replace_release(&self, world: &World, newest: u32) {
+        let node = &world.nodes[self.node];
+        match draw(0..3) {
+            0 => world.kill(node, Crash::Process),
+            _ => node.stop().await,
+        }
+        node.install(newest);
+        world.restart(self.node).await;
+    }
+
+    async fn aim(&self, world: &World, mark: &'static str, blow: Blow) {
+        let disks: Vec<_> = world.nodes.iter().map(|node| (node.handle.id(), node.disk.clone())).collect();
+        let (tell, told) = oneshot::channel();
+        let tell = Rc::new(Cell::new(Some(tell)));
+        let own = Rc::clone(&tell);
+        marks::break_at(mark, move |machine| {
+            let Some(victim) = disks.iter().position(|(id, _)| *id == machine) else { return false };
+            let Some(tell) = own.take() else { return true };
+            match blow {
+                Blow::CrashInDisk(crash) => _ = disks[victim].1.set_trap(Some(1), crash),
+                // No other task of it runs before the blow.
+                Blow::Crash(_) | Blow::Stall => Handle::current().pause(machine),
+            }
+            tell.send(victim).is_ok()
+        });
+        let Ok(Ok(victim)) = SimRuntime::timeout(AIM_FOR, told).await else { return drop(tell.take()) };
+        trace::event(format!("node {victim} is struck at \"{mark}\""));
+        let (node, _impairment) = (&world.nodes[victim], world.timeline.begin(Scope::Node(victim)));
+        match blow {
+            Blow::Crash(crash) => {
+                world.kill(node, crash);
+                self.stay_down(world, victim, crash).await;
+            }
+            Blow::CrashInDisk(crash) => {
+                SimRuntime::sleep(self.lasts).await;
+                node.disk.set_trap(None, crash);
+                SimRuntime::sleep(SUPERVISOR_WITHIN).await;
+            }
+            Blow::Stall => {
+                SimRuntime::sleep(self.lasts).await;
+                node.resume();
+            }
+        }
+    }
+
+    async fn go_back(&self, world: &World) {
+        let node = &world.nodes[self.node];
+        let (image, directory) = (node.disk.image(), node.save_directory());
+        SimRuntime::sleep(self.lasts).await;
+        // Beside another fault the copy could be part of a majority that lacks acknowledged entries.
+        membership::await_quiet(world).await;
+        let _impairment = world.timeline.begin(Scope::Node(self.node));
+        world.kill(node, Crash::Process);
+        SimRuntime::sleep(OLD_COPY_DOWN).await;
+        node.disk.restore(&image);
+        node.restore_directory(&directory);
+        world.restart(self.node).await;
     }
 }
 
-async fn replace_release(world: &World, node: &SimNode, newest: u32) {
-    match draw(0..3) {
-        0 => world.kill(node, Crash::Process),
-        _ => node.stop().await,
-    }
-    node.install(newest);
-    node.restart().await;
+/// The directed links that a [`Kind::Graph`] drops.
+fn edges(bits: u64, world: &World) -> Vec<(usize, usize)> {
+    let pairs = (0..world.nodes.len()).flat_map(|from| (0..world.nodes.len()).map(move |to| (from, to)));
+    pairs.filter(|(from, to)| from != to && (bits >> (8 * from + to)) & 1 == 1).collect()
 }
 
-fn network(change: impl FnOnce(&mut mainstay_sim_runtime::NetConfig)) {
-    NetSim::current().update_config(|config| change(config));
-}
-
-/// Holds back, or lets pass, what goes from a node to others and back.
-pub(super) fn links(node: NodeId, others: &[NodeId], from: bool, to: bool, change: impl Fn(&NetSim, NodeId, NodeId)) {
-    let net = NetSim::current();
-    for other in others {
-        if from {
-            change(&net, node, *other);
-        }
-        if to {
-            change(&net, *other, node);
-        }
-    }
+/// Drops all that comes from a machine, all that goes to it, or both.
+fn isolation(machine: NodeId, from: bool, to: bool) -> Vec<Rule> {
+    let (machine, all) = (Some(machine), Rule::all(Effect::Drop));
+    let (outgoing, incoming) = (Rule { from: machine, ..all.clone() }, Rule { to: machine, ..all });
+    from.then_some(outgoing).into_iter().chain(to.then_some(incoming)).collect()
 }

@@ -3,25 +3,28 @@
 pub mod bucket;
 pub mod engine_bug;
 mod injection;
+pub mod membership;
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use mainstay_backup::archive::Store;
 use mainstay_deployments::Settings;
+use mainstay_runtime::AsyncRuntime;
 use mainstay_shard::Placement;
 use mainstay_sim_node::{ArchivistBug, Cluster, Config, SimNode};
-use mainstay_sim_runtime::{Crash, Handle, NetSim, NodeHandle, NodeId, trace};
+use mainstay_sim_runtime::{Attach, Crash, Handle, NodeHandle, SimRuntime, trace};
 
+use crate::fault::timeline::Timeline;
 use crate::ledger::Ledger;
 use crate::mutants::Mutant;
 use crate::oracle::{slots, state_follows_history};
 use crate::shape::Shape;
 use crate::{mutants, worker};
 use bucket::Bucket;
-use injection::links;
 
 /// All machines of a run.
 pub struct World {
@@ -35,14 +38,18 @@ pub struct World {
     pub shards: u32,
     /// Whether more is damaged than the server promises to bear.
     pub beyond: bool,
-    /// Usual latency of a packet.
-    pub latency: Range<Duration>,
-    /// Usual share of packets that are lost.
-    pub loss: f64,
     /// Where the cluster archives itself, if it does.
     pub bucket: Option<Arc<Bucket>>,
     /// The settings of all nodes, with the failpoint and the log of discards that they share.
     pub config: Config,
+    /// Which faults were active when.
+    pub timeline: Timeline,
+    /// Held while a member is replaced or removed.
+    maintenance: tokio::sync::Mutex<()>,
+    /// Nodes that an operator has removed.
+    removed: RefCell<BTreeSet<usize>>,
+    /// Nodes that will join later.
+    unborn: RefCell<BTreeSet<usize>>,
 }
 
 impl World {
@@ -75,8 +82,15 @@ impl World {
             _ => None,
         };
         let archive = bucket.clone().map(|bucket| bucket as Arc<dyn Store>);
-        let cluster =
-            Cluster { level, forgets_locks, around, archive, archivist_bug, ..Cluster::new(founders as u8, config) };
+        let cluster = Cluster {
+            machines: shape.clocks.len() as u8,
+            level,
+            forgets_locks,
+            around,
+            archive,
+            archivist_bug,
+            ..Cluster::new(founders as u8, config)
+        };
         let boot = |(number, clock): (u8, &(i64, i64))| {
             let clock = if shape.mutant == Some(Mutant::FastClock) { (clock.0, 250_000) } else { *clock };
             let node = SimNode::boot(number, &cluster, clock);
@@ -93,18 +107,26 @@ impl World {
         nodes[founders..].iter().for_each(|node| node.crash(Crash::Process));
         let addresses: Vec<SocketAddr> = nodes.iter().map(|node| node.address).collect();
         let workers = worker::boot([10, 0, 1, 1].into(), &addresses, shape.habits, ledger);
-        let clients = Handle::current().create_node().name("clients").ip([10, 0, 1, 2].into()).build();
-        let settings = shape.settings(false);
+        let clients = Handle::current().create_node().name("clients").build_at([10, 0, 1, 2].into());
+        let unborn = RefCell::new((founders..nodes.len()).collect());
+        Self { beyond: shape.beyond, bucket, unborn, ..Self::of(nodes, [workers, clients], cluster.config) }
+    }
+
+    /// A world of these nodes, the workers' machine and the clients' machine.
+    #[must_use]
+    pub fn of(nodes: Vec<SimNode>, [workers, clients]: [NodeHandle; 2], config: Config) -> Self {
         Self {
             nodes,
             workers,
             clients,
-            shards: shape.shards,
-            beyond: shape.beyond,
-            latency: settings.latency,
-            loss: settings.loss,
-            bucket,
-            config: cluster.config,
+            shards: config.shards,
+            beyond: false,
+            bucket: None,
+            config,
+            timeline: Timeline::default(),
+            maintenance: tokio::sync::Mutex::default(),
+            removed: RefCell::default(),
+            unborn: RefCell::default(),
         }
     }
 
@@ -148,28 +170,34 @@ impl World {
         }
     }
 
-    /// All machines but one node.
+    /// Starts a node's process, unless the node was removed from the cluster.
+    pub async fn restart(&self, node: usize) {
+        if !self.is_removed(node) {
+            self.unborn.borrow_mut().remove(&node);
+            self.nodes[node].restart().await;
+        }
+    }
+
+    /// Waits until the founders have formed the cluster. A machine that starts before could become one of them.
+    pub async fn await_founding(&self) {
+        while self.nodes.len() > 1 && self.members().iter().any(|node| self.nodes[*node].cluster_id().is_none()) {
+            SimRuntime::sleep(Duration::from_millis(100)).await;
+        }
+    }
+
+    fn is_removed(&self, node: usize) -> bool {
+        self.removed.borrow().contains(&node)
+    }
+
+    /// The nodes that belong to the cluster now, whether they are up or not.
     #[must_use]
-    pub fn others(&self, node: usize) -> Vec<NodeId> {
-        let nodes = self.nodes.iter().enumerate().filter(|(number, _)| *number != node);
-        nodes.map(|(_, other)| other.handle.id()).chain([self.workers.id(), self.clients.id()]).collect()
+    pub fn members(&self) -> Vec<usize> {
+        (0..self.nodes.len()).filter(|node| !self.is_removed(*node) && !self.unborn.borrow().contains(node)).collect()
     }
 
     /// The node so many places further, if that is another one.
-    #[must_use]
-    pub fn another(&self, node: usize, further: usize) -> Vec<NodeId> {
-        let other = (node + further) % self.nodes.len();
-        (other != node).then(|| self.nodes[other].handle.id()).into_iter().collect()
-    }
-
-    /// Holds back packets between a machine and others.
-    pub fn cut(&self, node: NodeId, others: &[NodeId], from: bool, to: bool) {
-        links(node, others, from, to, NetSim::clog_link);
-    }
-
-    /// Lets them pass again.
-    pub fn heal(&self, node: NodeId, others: &[NodeId], from: bool, to: bool) {
-        links(node, others, from, to, NetSim::unclog_link);
+    fn another(&self, node: usize, further: usize) -> Option<usize> {
+        Some((node + further) % self.nodes.len()).filter(|other| *other != node)
     }
 
     /// All workers die.

@@ -29,16 +29,22 @@ const KEY_ADMINS: usize = 2;
 pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     let (nodes, span) = (if prng.below(4) == 0 { 5 } else { 3 }, Duration::from_secs(45));
     let mut shape = Shape::of(prng, seed, span).on(prng, nodes);
-    shape.access = true;
     let count = prng.below(7);
     shape.faults = Fault::draw(prng, count, nodes, span);
+    add(&mut shape, prng, span);
+    shape
+}
+
+/// Callers must authenticate.
+pub(super) fn add(shape: &mut Shape, prng: &mut Prng, span: Duration) {
+    shape.access = true;
+    let nodes = shape.clocks.len() - shape.joiners;
     // By a clock that is an hour off, an old secret is valid for an hour more or less.
     shape.faults.retain(|fault| !matches!(fault.kind, Kind::ClockJump(_)));
     for _ in 0..1 + prng.below(2) {
-        isolate(&mut shape, prng, nodes, span);
+        isolate(shape, prng, nodes, span);
     }
     shape.faults.sort_by_key(|fault| fault.at);
-    shape
 }
 
 /// Clients reach a node, and no other node does, often for longer than it may trust its cached keys.
@@ -46,7 +52,12 @@ fn isolate(shape: &mut Shape, prng: &mut Prng, nodes: usize, span: Duration) {
     let at = Duration::from_micros(prng.below(span.as_micros() as u64));
     let lasts = Duration::from_millis(2_000 + prng.below(28_000));
     let node = prng.below(nodes as u64) as usize;
-    shape.faults.extend((1..nodes).map(|further| Fault { at, lasts, node, kind: Kind::NodeLink(further) }));
+    shape.faults.extend((1..shape.clocks.len()).map(|further| Fault {
+        at,
+        lasts,
+        node,
+        kind: Kind::NodeLink(further),
+    }));
 }
 
 /// Drops the keys of an earlier run on this thread.

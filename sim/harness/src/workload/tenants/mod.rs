@@ -6,7 +6,7 @@ use std::time::Duration;
 use mainstay_base::Prng;
 
 /// One such workload.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Tenant {}
 
 impl Tenant {

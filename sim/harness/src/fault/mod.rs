@@ -1,15 +1,17 @@
 //! The faults of a run: what breaks, when, and for how long. They are drawn before the run begins, so that a failing
 //! run can be repeated with fewer of them.
 
+mod draw;
+pub mod timeline;
+
 use std::time::Duration;
 
-use mainstay_base::Prng;
 use mainstay_sim_runtime::Crash;
 
 /// What breaks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Kind {
-    /// A node dies, and starts again afterwards.
+    /// A node dies, and starts again afterwards. A machine without power answers nothing meanwhile.
     Crash(Crash),
     /// A node dies in the middle of a disk operation, this many from now.
     CrashInDisk(u64, Crash),
@@ -50,7 +52,8 @@ pub enum Kind {
     ClockJump(i64),
     /// The workers die, and others start afterwards.
     WorkersDie,
-    /// A machine dies with its disk, and comes back with an empty one, as another member of its cluster.
+    /// A machine dies with its disk, and comes back with an empty one, as another member of its cluster. The next
+    /// one waits until the cluster has replaced it.
     LostDisk,
     /// A node that was not there before joins its cluster.
     Join,
@@ -60,7 +63,62 @@ pub enum Kind {
     Release(u32),
     /// The engine panics for the workflow of this number, on all nodes.
     EngineBug(u64),
+    /// No write or sync of a disk returns.
+    HungDisk,
+    /// A firewall drops what comes to a node's port for peers, or what the node sends to theirs.
+    ClosedPort {
+        /// Its own port; else those of the others.
+        inbound: bool,
+    },
+    /// Packets between a node and all other nodes take so many milliseconds longer, each way.
+    DistantNode(u64),
+    /// The same between a node and one other node, so many places further.
+    SlowLink(usize, u64),
+    /// Any partition graph: if bit `8 * a + b` is set, packets from node `a` to node `b` are dropped.
+    Graph(u64),
+    /// Whichever node next reaches the coverage mark `TARGETS[.0]` is struck there.
+    Aimed(usize, Blow),
+    /// A node's directory is copied. In the end the node dies, and starts from the copy.
+    OldCopy,
+    /// A node dies, and starts again at another address for peers.
+    NewAddress,
+    /// An operator drains a node, and resumes it afterwards.
+    Drain,
+    /// An operator moves a replica of this shard away from a node.
+    Move(u32),
+    /// An operator removes a node for good.
+    Remove,
 }
+
+/// What happens to a node at a coverage mark.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub enum Blow {
+    /// It dies at its next wait.
+    Crash(Crash),
+    /// It dies in its next write or sync.
+    CrashInDisk(Crash),
+    /// It stands still.
+    Stall,
+}
+
+/// The coverage marks at which faults are aimed: moments of a few milliseconds, which a drawn time hardly ever hits.
+/// Stored shapes have places in this list, so new ones go at the end.
+pub const TARGETS: &[&str] = &[
+    "log: about to sync",
+    "log: synced",
+    "apply: about to apply committed entries",
+    "apply: applied but not yet answered",
+    "snapshot: install begins",
+    "snapshot: part installed",
+    "snapshot: install about to finish",
+    "membership: joint configuration entered",
+    "flush: state flushed but log not yet purged",
+    "split: slots frozen",
+    "split: about to hand over",
+    "outbox: delivered but not yet acknowledged",
+    "barrier: writes are held",
+    "election: became leader",
+];
 
 /// All names that [`Kind::name`] gives.
 pub const NAMES: &[&str] = &[
@@ -86,10 +144,20 @@ pub const NAMES: &[&str] = &[
     "planned-stop",
     "release",
     "engine-bug",
+    "hung-disk",
+    "closed-port",
+    "slow-link",
+    "graph",
+    "aimed",
+    "old-copy",
+    "new-address",
+    "drain",
+    "move",
+    "remove",
 ];
 
 /// A fault: from a moment on, for some time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Fault {
     /// When.
     pub at: Duration,
@@ -102,6 +170,11 @@ pub struct Fault {
 }
 
 impl Kind {
+    /// The [`TARGETS`] that are reached when a group gets a new replica.
+    pub const AT_NEW_REPLICAS: std::ops::Range<usize> = 4..8;
+    /// Those of a split.
+    pub const AT_SPLITS: std::ops::Range<usize> = 9..11;
+
     /// As the coverage table names it.
     #[must_use]
     pub fn name(self) -> &'static str {
@@ -128,89 +201,16 @@ impl Kind {
             Self::PlannedStop => "planned-stop",
             Self::Release(_) => "release",
             Self::EngineBug(_) => "engine-bug",
+            Self::HungDisk => "hung-disk",
+            Self::ClosedPort { .. } => "closed-port",
+            Self::DistantNode(_) | Self::SlowLink(..) => "slow-link",
+            Self::Graph(_) => "graph",
+            Self::Aimed(..) => "aimed",
+            Self::OldCopy => "old-copy",
+            Self::NewAddress => "new-address",
+            Self::Drain => "drain",
+            Self::Move(_) => "move",
+            Self::Remove => "remove",
         }
-    }
-
-    fn crash(prng: &mut Prng) -> Crash {
-        if prng.below(2) == 0 { Crash::Power } else { Crash::Process }
-    }
-
-    /// The kind with this number, below [`Kind::COUNT`].
-    fn draw(prng: &mut Prng, number: usize) -> Self {
-        match number {
-            0 => Self::Crash(Self::crash(prng)),
-            1 => Self::CrashInDisk(1 + prng.below(120), Self::crash(prng)),
-            2 => Self::CrashInStart(prng.below(40_000)),
-            3 => Self::StalledDisk,
-            4 => Self::SlowDisk,
-            5 => Self::DiskError(1 + prng.below(300)),
-            6 => Self::FullDisk,
-            7 => match prng.below(3) {
-                0 => Self::Partition { from: true, to: false },
-                1 => Self::Partition { from: false, to: true },
-                _ => Self::Partition { from: true, to: true },
-            },
-            8 => Self::WorkerLink,
-            9 => Self::Loss(1 + prng.below(100)),
-            10 => Self::SlowNetwork,
-            11 => Self::Resets(20 + prng.below(81)),
-            12 => Self::Pause,
-            13 => {
-                let size = [300, 3_000, 30_000, 3_600_000][prng.below(4) as usize];
-                let size = 1 + prng.below(size) as i64;
-                Self::ClockJump(if prng.below(2) == 0 { size } else { -size })
-            }
-            14 => Self::NodeLink(1 + prng.below(4) as usize),
-            _ => Self::WorkersDie,
-        }
-    }
-
-    /// Kinds that [`Kind::draw`] knows.
-    pub const COUNT: usize = 16;
-}
-
-impl Fault {
-    /// A crash within a time.
-    #[must_use]
-    pub fn crash(prng: &mut Prng, within: Duration) -> Self {
-        Self { kind: Kind::Crash(Kind::crash(prng)), ..Self::plain(prng, within) }
-    }
-
-    /// What a change of the cluster should bear: a node that dies, stands still, or is cut off.
-    #[must_use]
-    pub fn on_the_way(prng: &mut Prng, nodes: usize) -> Self {
-        let number = [0, 0, 1, 1, 3, 7, 12, 14][prng.below(8) as usize];
-        let kind = Kind::draw(prng, number);
-        Self { kind, node: prng.below(nodes as u64) as usize, ..Self::plain(prng, Duration::from_secs(1)) }
-    }
-
-    fn plain(prng: &mut Prng, within: Duration) -> Self {
-        let at = Duration::from_micros(1 + prng.below(within.as_micros() as u64));
-        let lasts = Duration::from_millis(1 + prng.below(3000));
-        Self { at, lasts, node: 0, kind: Kind::Pause }
-    }
-
-    /// Faults of some kinds within a time: each kind has a weight of its own, so that runs differ in character.
-    #[must_use]
-    pub fn draw(prng: &mut Prng, count: u64, nodes: usize, within: Duration) -> Vec<Self> {
-        let weights: Vec<u64> = (0..Kind::COUNT).map(|_| [0, 0, 1, 1, 4][prng.below(5) as usize]).collect();
-        let sum: u64 = weights.iter().sum();
-        let mut faults: Vec<Self> = (0..if sum == 0 { 0 } else { count })
-            .map(|_| {
-                let mut place = prng.below(sum);
-                let number = weights.iter().position(|weight| {
-                    let here = place < *weight;
-                    place = place.saturating_sub(*weight);
-                    here
-                });
-                let kind = Kind::draw(prng, number.unwrap_or_default());
-                let plain = Self::plain(prng, within);
-                // Some last long enough for keep-alives and deadlines to act.
-                let lasts = if prng.below(4) == 0 { plain.lasts * 6 } else { plain.lasts };
-                Self { lasts, kind, node: prng.below(nodes as u64) as usize, ..plain }
-            })
-            .collect();
-        faults.sort_by_key(|fault| fault.at);
-        faults
     }
 }

@@ -1,0 +1,35 @@
+name: gate
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: gate-${{ github.ref }}
+  cancel-in-progress: true
+
+jobs:
+  gate:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # The rolling upgrade builds the last release from its commit.
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: actions/cache@v4
+        with:
+          path: |
+            ~/.cache/mainstay/rocksdb
+            ~/.cache/mainstay/released
+          key: gate-${{ runner.arch }}-${{ hashFiles('Cargo.lock', 'xtask/src/rocksdb.rs', 'xtask/src/released.rs') }}
+      # As root, since it installs system packages and makes network namespaces.
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run
+      # The cache is saved by the runner's own user.
+      - if: always()
+        run: sudo chown -R "$USER" ~/.cache/mainstay

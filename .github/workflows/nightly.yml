@@ -1,0 +1,27 @@
+name: nightly seeds
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  swarm:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      # The run's id is part of the seeds, so that a commit that stays for days gets new ones each night.
+      - run: >-
+          cargo xtask sim --release run --minutes 120 --jobs "$(nproc)" --seed-from "$GITHUB_SHA $GITHUB_RUN_ID"
+          --marks --junit "$RUNNER_TEMP/junit.xml"
+      - if: always()
+        uses: actions/upload-artifact@v4
+        with:
+          name: swarm-junit
+          path: ${{ runner.temp }}/junit.xml

@@ -1,0 +1,69 @@
+//! Liveness with a bound: while a healthy majority is connected, it serves, however long the fault lasts. And what a
+//! node says of its health agrees with what its clients experience.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use mainstay_sim_runtime::trace;
+
+use crate::fault::timeline::{Period, Timeline};
+use crate::violation::{Invariant, hold};
+
+/// A probe's step takes no longer, counted from when the last fault began or ended: 5 s for a failover, and a call that
+/// the fault has swallowed and a task that must time out.
+pub const BOUND: Duration = Duration::from_secs(10);
+/// Without faults, a task reaches a waiting poll within this time.
+const DISPATCH_WITHIN: Duration = Duration::from_millis(1_500);
+
+/// What the probe of a node has seen.
+#[derive(Clone, Debug, Default)]
+pub struct Observation {
+    /// The step that has not succeeded yet, and since when.
+    pub waits: Option<(&'static str, Duration)>,
+    /// Why its last try failed.
+    pub last_error: String,
+    /// Since when the node says that it is ready, while the probe waits.
+    pub ready_since: Option<Duration>,
+    /// Since when `cluster check` at the node finds nothing, while the probe waits.
+    pub content_since: Option<Duration>,
+}
+
+/// Judges the probes of the cluster's members, each with its node's number.
+pub fn check(period: &Period, probes: &[(usize, Observation)]) {
+    let lasted = |since: Duration| trace::now().saturating_sub(since.max(period.since));
+    let stalled = probes.iter().filter(|(_, seen)| seen.waits.is_some_and(|(_, since)| lasted(since) > BOUND));
+    let stalled: Vec<_> = stalled.collect();
+    if stalled.is_empty() {
+        return;
+    }
+    let has_majority = period.faults.is_empty() || (probes.len() >= 3 && period.has_majority(8));
+    hold(
+        !has_majority || matches!(stalled[..], [(node, _)] if period.blames(*node)),
+        Invariant::MajorityServes,
+        || {
+            format!(
+                "since {:?} the faults are {:?}, and for {BOUND:?} these nodes wait: {stalled:?}",
+                period.since, period.faults
+            )
+        },
+    );
+    for (node, seen) in stalled.into_iter().filter(|_| !period.is_slow()) {
+        let waited = seen.waits.map_or(Duration::ZERO, |(_, since)| since);
+        let claims = |since: Option<Duration>| since.is_some_and(|since| lasted(since.max(waited)) > BOUND);
+        hold(!claims(seen.ready_since) && !claims(seen.content_since), Invariant::HealthIsTrue, || {
+            format!(
+                "under {:?} node {node} serves nothing for {BOUND:?} and reports no problem: {seen:?}",
+                period.faults
+            )
+        });
+    }
+}
+
+/// A poll came back empty although it had waited during all of `span`, when there was a task for it.
+pub fn check_dispatch(timeline: &Timeline, workflow_id: &str, span: &Range<Duration>) {
+    let period = timeline.now();
+    let is_calm = period.faults.is_empty() && period.since + BOUND < span.start;
+    hold(!is_calm || span.end.saturating_sub(span.start) < DISPATCH_WITHIN, Invariant::PromptDispatch, || {
+        format!("the task of {workflow_id} was there during {span:?}, and the poll that waited got nothing")
+    });
+}

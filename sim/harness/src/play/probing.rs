@@ -1,0 +1,95 @@
+//! Runs a probe at each node while faults strike, and checks afterwards that the cluster has recovered all the way.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures_util::future::{Either, select};
+use mainstay_base::sometimes;
+use mainstay_runtime::AsyncRuntime;
+use mainstay_sim_runtime::{Crash, SimRuntime, draw, trace};
+
+use crate::fault::timeline::Scope;
+use crate::oracle::availability;
+use crate::shape::Shape;
+use crate::violation::{Invariant, hold};
+use crate::workload::probe::{self, Probe};
+use crate::world::{World, membership};
+
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// A node keeps its notices of what it refused for a minute.
+const CONTENT_WITHIN: Duration = Duration::from_secs(90);
+
+/// Does some work while every member is probed. Each probe runs at least so many workflows.
+pub async fn during<T>(world: &World, workflows: u64, work: impl Future<Output = T>) -> T {
+    let is_over = Arc::new(AtomicBool::new(false));
+    let probes = world.nodes.iter().enumerate().map(|(number, node)| Probe::new(number, node.address, &world.timeline));
+    let probes: Vec<Probe> = probes.collect();
+    let tasks = probes.iter().map(|probe| {
+        let is_over = Arc::clone(&is_over);
+        let run = probe.clone().run(move |count| count < workflows || !is_over.load(Ordering::Relaxed));
+        [world.clients.spawn(run), world.clients.spawn(probe.clone().watch_health())]
+    });
+    let tasks: Vec<_> = tasks.collect();
+    let working = pin!(async {
+        let done = work.await;
+        is_over.store(true, Ordering::Relaxed);
+        let is_owed = |node: &usize| world.nodes[*node].is_up() && !world.timeline.now().blames(*node);
+        let has_majority = || world.timeline.now().has_majority(world.members().len());
+        while has_majority() && world.members().into_iter().filter(is_owed).any(|node| !tasks[node][0].is_finished()) {
+            SimRuntime::sleep(LOOK_EVERY).await;
+        }
+        done
+    });
+    let judging = pin!(async {
+        loop {
+            SimRuntime::sleep(LOOK_EVERY).await;
+            let seen: Vec<_> = world.members().into_iter().map(|node| (node, probes[node].observation())).collect();
+            availability::check(&world.timeline.now(), &seen);
+        }
+    });
+    let (Either::Left((done, _)) | Either::Right((done, _))) = select(working, judging).await;
+    tasks.iter().flatten().for_each(|task| task.abort());
+    done
+}
+
+/// After the last fault: every group has its voters, health says so, retention works, and the next failure is survived.
+pub async fn check_recovery(shape: &Shape, world: &World) {
+    membership::await_full_voters(world, 0).await;
+    if world.timeline.has_permanent() {
+        return sometimes!("excuse: health is not judged while a clock stays wrong");
+    }
+    let members = world.members();
+    let victim = members[draw(0..members.len() as u64) as usize];
+    let probe = Probe::new(victim, world.nodes[victim].address, &world.timeline);
+    world.clients.spawn(check_health(probe, shape.probes)).await.expect("the probe lives");
+    if members.len() >= 3 {
+        trace::event("the next failure");
+        let _impairment = world.timeline.begin(Scope::Node(victim));
+        world.kill(&world.nodes[victim], Crash::Power);
+        during(world, 2, async {}).await;
+        world.restart(victim).await;
+    }
+}
+
+async fn check_health(probe: Probe, has_workflows: bool) {
+    let began = trace::now();
+    loop {
+        // The faults have left these as they are: the number of nodes, and clocks that are less than a second off.
+        let is_true = |problem: &String| problem.contains("nodes survive no more") || problem.contains("the clock of");
+        let problems = probe.problems().await.map(|all| all.into_iter().filter(|it| !is_true(it)).collect::<Vec<_>>());
+        let (is_ready, kept) = (probe.is_ready().await, if has_workflows { probe.kept().await } else { Some(0) });
+        let (is_content, waited) = (is_ready && problems.as_ref().is_some_and(Vec::is_empty), trace::now() - began);
+        if is_content && kept == Some(0) {
+            return;
+        }
+        hold(is_content || waited < CONTENT_WITHIN, Invariant::HealthIsTrue, || {
+            format!("{waited:?} after recovery a node is ready: {is_ready}, and has the problems {problems:?}")
+        });
+        hold(kept == Some(0) || waited < probe::RETENTION + CONTENT_WITHIN, Invariant::RetentionHolds, || {
+            format!("{kept:?} closed workflows are kept {waited:?} after the last of them closed")
+        });
+        SimRuntime::sleep(4 * LOOK_EVERY).await;
+    }
+}

@@ -1,0 +1,242 @@
+//! Availability probes: at each node a client that calls no other node runs one small workflow after the other. That
+//! needs a write, a dispatch and a read, in a drawn shard and task queue. `oracle/availability.rs` judges their stalls.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use mainstay_api::admin::CheckClusterRequest;
+use mainstay_api::pb::grpc::health::v1::HealthCheckRequest;
+use mainstay_api::pb::grpc::health::v1::health_check_response::ServingStatus;
+use mainstay_api::temporal::common::v1::{WorkflowExecution, WorkflowType};
+use mainstay_api::temporal::enums::v1::{WorkflowExecutionStatus, WorkflowIdReusePolicy};
+use mainstay_api::temporal::taskqueue::v1::TaskQueue;
+use mainstay_api::temporal::workflowservice::v1 as api;
+use mainstay_base::sync::lock;
+use mainstay_runtime::AsyncRuntime;
+use mainstay_sim_runtime::{SimRuntime, draw, trace};
+use tonic::{Code, Status};
+
+use crate::client::{Client, call, passing};
+use crate::fault::timeline::Timeline;
+use crate::oracle::availability::{self, Observation};
+use crate::violation::{Invariant, hold};
+use crate::worker::commands;
+
+/// The namespace of all probes.
+pub const NAMESPACE: &str = "probes";
+/// Its retention, if the run's knobs allow one so short.
+pub const RETENTION: Duration = Duration::from_secs(20);
+
+/// Short, so that a call that a fault has swallowed costs little of the bound.
+const DEADLINE: Duration = Duration::from_secs(2);
+/// The server lets such a poll wait for a second less.
+const POLL_DEADLINE: Duration = Duration::from_secs(3);
+const TASK_TIMEOUT: Duration = Duration::from_secs(2);
+const QUEUES: u64 = 4;
+
+/// One try of a call. The outer error is one that may pass; it comes after a pause.
+macro_rules! attempt {
+    ($stub:expr, $deadline:expr, $method:ident, $request:expr) => {{
+        let mut stub = $stub.clone();
+        match call($deadline, $request, |request| async move { stub.$method(request).await }).await {
+            Err(status) if passing(stringify!($method), &status) => {
+                SimRuntime::sleep(Duration::from_millis(draw(100..300))).await;
+                Err(status)
+            }
+            answer => Ok(answer),
+        }
+    }};
+}
+
+/// The probe of one node. Clones share what it has observed.
+#[derive(Clone)]
+pub struct Probe {
+    node: usize,
+    client: Client,
+    timeline: Timeline,
+    seen: Arc<Mutex<Observation>>,
+}
+
+impl Probe {
+    pub fn new(node: usize, address: SocketAddr, timeline: &Timeline) -> Self {
+        let client = Client::new(&[address], 0, &format!("probe-{node}"));
+        Self { node, client, timeline: timeline.clone(), seen: Arc::default() }
+    }
+
+    pub fn observation(&self) -> Observation {
+        lock(&self.seen).clone()
+    }
+
+    /// Runs workflows while `goes_on` says so, given how many it has run.
+    pub async fn run(self, goes_on: impl Fn(u64) -> bool) {
+        self.begin("register the namespace");
+        self.register().await;
+        let mut count = 0;
+        while goes_on(count) {
+            self.run_workflow().await;
+            lock(&self.seen).waits = None;
+            count += 1;
+            SimRuntime::sleep(Duration::from_millis(draw(100..1_500))).await;
+        }
+        lock(&self.seen).waits = None;
+    }
+
+    /// Asks the node for its health while the probe waits. Never ends.
+    pub async fn watch_health(self) {
+        loop {
+            SimRuntime::sleep(Duration::from_secs(1)).await;
+            let waits = self.observation().waits.map_or(Duration::ZERO, |(_, since)| trace::now() - since);
+            let claims = waits > Duration::from_millis(500) && self.is_ready().await;
+            let is_content = waits > availability::BOUND / 2 && self.problems().await.is_some_and(|all| all.is_empty());
+            let mut seen = lock(&self.seen);
+            seen.ready_since = claims.then(|| seen.ready_since.unwrap_or_else(trace::now));
+            seen.content_since = is_content.then(|| seen.content_since.unwrap_or_else(trace::now));
+        }
+    }
+
+    /// What a load balancer is told.
+    pub async fn is_ready(&self) -> bool {
+        let health = attempt!(self.client.health, DEADLINE, check, HealthCheckRequest::default());
+        matches!(health, Ok(Ok(health)) if health.status() == ServingStatus::Serving)
+    }
+
+    /// What `cluster check` says, if it answers.
+    pub async fn problems(&self) -> Option<Vec<String>> {
+        Some(attempt!(self.client.admin, 3 * DEADLINE, check_cluster, CheckClusterRequest {}).ok()?.ok()?.problems)
+    }
+
+    /// How many of the probes' workflows the cluster has closed and still keeps, if their retention is short.
+    pub async fn kept(&self) -> Option<i64> {
+        let request = api::DescribeNamespaceRequest { namespace: NAMESPACE.into(), ..Default::default() };
+        let config = attempt!(self.client.stub, DEADLINE, describe_namespace, request).ok()?.ok()?.config?;
+        if config.workflow_execution_retention_ttl != RETENTION.try_into().ok() {
+            return Some(0);
+        }
+        let query = "ExecutionStatus = 'Completed'".into();
+        let request = api::CountWorkflowExecutionsRequest { namespace: NAMESPACE.into(), query };
+        Some(attempt!(self.client.stub, DEADLINE, count_workflow_executions, request).ok()?.ok()?.count)
+    }
+
+    fn begin(&self, step: &'static str) {
+        lock(&self.seen).waits = Some((step, trace::now()));
+    }
+
+    fn failed(&self, status: &Status) {
+        lock(&self.seen).last_error = format!("{:?}: {}", status.code(), status.message());
+    }
+
+    async fn register(&self) {
+        let mut retention = RETENTION;
+        loop {
+            let request = api::RegisterNamespaceRequest {
+                namespace: NAMESPACE.into(),
+                workflow_execution_retention_period: retention.try_into().ok(),
+                ..Default::default()
+            };
+            match attempt!(self.client.stub, DEADLINE, register_namespace, request) {
+                Err(status) => self.failed(&status),
+                Ok(Err(status)) if status.code() == Code::InvalidArgument && retention == RETENTION => {
+                    retention = Duration::from_hours(24 * 30);
+                }
+                Ok(Err(status)) => return assert_eq!(status.code(), Code::AlreadyExists, "{status:?}"),
+                Ok(Ok(_)) => return,
+            }
+        }
+    }
+
+    async fn run_workflow(&self) {
+        let workflow_id = format!("probe-{}-{:08x}", self.node, draw(0..1 << 32));
+        let queue = TaskQueue { name: format!("probe-{}-{}", self.node, draw(0..QUEUES)), ..TaskQueue::default() };
+        let began = trace::now();
+        self.begin("start a workflow");
+        // The poll waits already when the task comes.
+        let (first, started) = futures_util::future::join(self.poll(&queue), self.start(&workflow_id, &queue)).await;
+        self.begin("get its task");
+        if let Ok((None, ended)) = first {
+            availability::check_dispatch(&self.timeline, &workflow_id, &(started..ended));
+        }
+        let (mut task, mut was_dispatched) = (first.ok().and_then(|(task, _)| task), false);
+        loop {
+            if let Some(task) = task.take() {
+                if !std::mem::replace(&mut was_dispatched, true) {
+                    self.begin("complete it and read the result");
+                }
+                self.complete(task).await;
+            }
+            if was_dispatched && self.is_closed(&workflow_id, began).await {
+                return;
+            }
+            task = self.poll(&queue).await.ok().and_then(|(task, _)| task);
+        }
+    }
+
+    /// Returns when the start was acknowledged.
+    async fn start(&self, workflow_id: &str, queue: &TaskQueue) -> Duration {
+        SimRuntime::sleep(Duration::from_millis(draw(0..100))).await;
+        let request = api::StartWorkflowExecutionRequest {
+            namespace: NAMESPACE.into(),
+            workflow_id: workflow_id.into(),
+            request_id: workflow_id.into(),
+            workflow_type: Some(WorkflowType { name: "probe".into() }),
+            task_queue: Some(queue.clone()),
+            workflow_task_timeout: TASK_TIMEOUT.try_into().ok(),
+            workflow_id_reuse_policy: WorkflowIdReusePolicy::RejectDuplicate as i32,
+            ..Default::default()
+        };
+        loop {
+            match attempt!(self.client.stub, DEADLINE, start_workflow_execution, request.clone()) {
+                Err(status) => self.failed(&status),
+                Ok(Err(status)) => panic!("the start of {workflow_id} was refused: {status:?}"),
+                Ok(Ok(_)) => return trace::now(),
+            }
+        }
+    }
+
+    /// A task or none, and when the poll ended.
+    async fn poll(&self, queue: &TaskQueue) -> Result<(Option<api::PollWorkflowTaskQueueResponse>, Duration), ()> {
+        let request = api::PollWorkflowTaskQueueRequest {
+            namespace: NAMESPACE.into(),
+            task_queue: Some(queue.clone()),
+            identity: self.client.identity.clone(),
+            ..Default::default()
+        };
+        let task = attempt!(self.client.stub, POLL_DEADLINE, poll_workflow_task_queue, request);
+        let task = task.map_err(|status| self.failed(&status))?.expect("a probe may poll");
+        Ok((Some(task).filter(|task| !task.task_token.is_empty()), trace::now()))
+    }
+
+    async fn complete(&self, task: api::PollWorkflowTaskQueueResponse) {
+        let request = api::RespondWorkflowTaskCompletedRequest {
+            namespace: NAMESPACE.into(),
+            task_token: task.task_token,
+            commands: vec![commands::complete("probed")],
+            ..Default::default()
+        };
+        while let Err(status) = attempt!(self.client.stub, DEADLINE, respond_workflow_task_completed, request.clone()) {
+            self.failed(&status);
+        }
+    }
+
+    async fn is_closed(&self, workflow_id: &str, began: Duration) -> bool {
+        let execution = Some(WorkflowExecution { workflow_id: workflow_id.into(), run_id: String::new() });
+        let request = api::DescribeWorkflowExecutionRequest { namespace: NAMESPACE.into(), execution };
+        loop {
+            match attempt!(self.client.stub, DEADLINE, describe_workflow_execution, request.clone()) {
+                Err(status) => self.failed(&status),
+                Ok(Ok(it)) => {
+                    return it.workflow_execution_info.unwrap_or_default().status()
+                        == WorkflowExecutionStatus::Completed;
+                }
+                Ok(Err(status)) => {
+                    // A clock that has jumped ahead brings retention forward.
+                    let is_due = trace::now() - began > RETENTION / 2 || self.timeline.has_permanent();
+                    hold(status.code() == Code::NotFound && is_due, Invariant::RetentionHolds, || {
+                        format!("{workflow_id} was started at {began:?} and is not there: {status:?}")
+                    });
+                    return true;
+                }
+            }
+        }
+    }
+}

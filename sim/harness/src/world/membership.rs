@@ -1,0 +1,110 @@
+//! An operator who changes the members of the cluster, and who waits for it to be whole again.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use mainstay_api::admin::{
+    ChangeMemberRequest, GetClusterStatusRequest, GetClusterStatusResponse, MemberChange, MoveShardRequest,
+};
+use mainstay_runtime::AsyncRuntime;
+use mainstay_sim_runtime::{Crash, SimRuntime, draw, trace};
+use tonic::Code;
+
+use super::World;
+use crate::client::{CALL_TIMEOUT, Client, call, insist};
+use crate::oracle::voters;
+use crate::violation::{Invariant, hold};
+
+/// Without faults, every group has all its voters again within this time.
+const WHOLE_WITHIN: Duration = Duration::from_secs(60);
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+fn operator(world: &World) -> Client {
+    Client::new(&world.addresses(), draw(0..world.nodes.len() as u64) as usize, "operator")
+}
+
+async fn status(world: &World) -> Option<GetClusterStatusResponse> {
+    let mut admin = operator(world).admin;
+    let asking = call(CALL_TIMEOUT, GetClusterStatusRequest {}, |it| async move { admin.get_cluster_status(it).await });
+    world.clients.spawn(asking).await.ok()?.ok()
+}
+
+/// Waits until every group has a leader and all its voters, on the nodes that there are now. `own`: how many of the
+/// active faults are the caller's.
+pub async fn await_full_voters(world: &World, own: usize) {
+    let began = trace::now();
+    while world.nodes.len() > 1 {
+        let members = world.members();
+        let ids: BTreeSet<u64> = members.iter().map(|node| world.nodes[*node].id()).collect();
+        let status = status(world).await.ok_or_else(|| "no node tells its status".to_owned());
+        let Err(lack) = status.and_then(|status| voters::check(&status, &ids)) else { return };
+        let calm = trace::now() - world.timeline.now().since.max(began);
+        hold(world.timeline.transient() > own || calm < WHOLE_WITHIN, Invariant::GroupsHaveAllVoters, || {
+            format!("{WHOLE_WITHIN:?} after the last fault: {lack}")
+        });
+        SimRuntime::sleep(LOOK_EVERY).await;
+    }
+}
+
+/// Waits until no fault is active and the cluster is whole.
+pub(super) async fn await_quiet(world: &World) {
+    loop {
+        await_full_voters(world, 0).await;
+        if world.timeline.transient() == 0 {
+            return;
+        }
+        SimRuntime::sleep(LOOK_EVERY).await;
+    }
+}
+
+/// Whether the change was accepted. It is refused if too few nodes would serve after it.
+async fn change(world: &World, node: usize, change: MemberChange) -> bool {
+    let (operator, node) = (operator(world), world.nodes[node].name.clone());
+    let request = ChangeMemberRequest { change: change as i32, node, ..ChangeMemberRequest::default() };
+    let asking = async move { insist!(operator.admin, CALL_TIMEOUT, change_member, request) };
+    let answer = world.clients.spawn(asking).await.expect("the operator lives");
+    trace::event(format!("{change:?}: {answer:?}"));
+    answer.inspect_err(|status| assert_eq!(status.code(), Code::FailedPrecondition, "{change:?}: {status:?}")).is_ok()
+}
+
+pub(super) async fn drain(world: &World, node: usize, lasts: Duration) {
+    change(world, node, MemberChange::Drain).await;
+    // Also after a refusal: an earlier try may take effect until the server gives it up.
+    SimRuntime::sleep(lasts.max(CALL_TIMEOUT)).await;
+    change(world, node, MemberChange::Resume).await;
+}
+
+pub(super) async fn move_away(world: &World, node: usize, shard: u32) {
+    for to in (1..world.nodes.len()).filter_map(|further| world.another(node, further)) {
+        let (from, to) = (world.nodes[node].name.clone(), world.nodes[to].name.clone());
+        let (operator, request) = (operator(world), MoveShardRequest { shard, from, to });
+        let asking = async move { insist!(operator.admin, CALL_TIMEOUT, move_shard, request) };
+        let answer = world.clients.spawn(asking).await.expect("the operator lives");
+        trace::event(format!("move of shard {shard}: {answer:?}"));
+        let Err(status) = answer else { return };
+        assert_eq!(status.code(), Code::FailedPrecondition, "a move was refused: {status:?}");
+    }
+}
+
+/// Asks until the removal is accepted, waits until it is done, and switches the machine off.
+pub(super) async fn remove(world: &World, node: usize) {
+    let id = world.nodes[node].id();
+    let began = trace::now();
+    loop {
+        let is_member = |status: GetClusterStatusResponse| {
+            let mut members = status.nodes.into_iter().filter_map(|node| node.member);
+            members.any(|member| member.node_id == id && !member.removed)
+        };
+        if change(world, node, MemberChange::Remove).await && !status(world).await.is_none_or(is_member) {
+            break;
+        }
+        let calm = trace::now() - world.timeline.now().since.max(began);
+        hold(world.timeline.transient() > 1 || calm < WHOLE_WITHIN, Invariant::GroupsHaveAllVoters, || {
+            format!("{WHOLE_WITHIN:?} after the last fault, node {id} is not removed")
+        });
+        SimRuntime::sleep(LOOK_EVERY).await;
+    }
+    world.removed.borrow_mut().insert(node);
+    world.kill(&world.nodes[node], Crash::Process);
+    await_full_voters(world, 1).await;
+}
