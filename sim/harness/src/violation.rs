@@ -86,6 +86,28 @@ pub enum Invariant {
     GoodKeysOpen,
     /// No node accepts a key long after its end.
     EndedKeysClose,
+    /// A valid request is refused only with a status that allows a retry.
+    ValidRequestsSucceed,
+    /// No node says of a namespace whose registration was acknowledged that it does not exist.
+    NamespacesAreKnown,
+    /// Filtered, sorted and grouped lists and counts say what the search attributes say.
+    ListsFollowAttributes,
+    /// A task goes only to a poll of its own namespace and task queue.
+    TasksStayInTheirQueue,
+    /// Without a failover, a backlog is dispatched by priority, then in fair turns between fairness keys.
+    DispatchFollowsPriority,
+    /// Without a failover, a task queue dispatches no faster than its rate limit and one second's burst allow.
+    RateLimitsHold,
+    /// A request that is refused changes nothing.
+    RefusalsHaveNoEffect,
+    /// A long poll for a close event ends with that event, or with a token to go on.
+    WaitersSeeTheClose,
+    /// What is at a limit is stored whole, and what is beyond it is refused.
+    LimitsAreExact,
+    /// Nothing of a deleted namespace is shown or dispatched in a later one of its name.
+    DeletedNamespacesLeaveNothing,
+    /// What an operator must not do is refused, with the status for it.
+    InvalidOperationsAreRefused,
 }
 
 impl Invariant {

@@ -15,6 +15,7 @@ use mainstay_api::admin::admin_service_client::AdminServiceClient;
 use mainstay_api::pb::grpc::health::v1::health_client::HealthClient;
 use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::history::v1::HistoryEvent;
+use mainstay_api::temporal::operatorservice::v1::operator_service_client::OperatorServiceClient;
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflow::v1::WorkflowExecutionInfo;
 use mainstay_api::temporal::workflowservice::v1 as api;
@@ -53,6 +54,8 @@ pub struct Client {
     pub admin: AdminServiceClient<Channel>,
     /// For load balancers' questions, over the same connection.
     pub health: HealthClient<Channel>,
+    /// For search attributes and the deletion of namespaces, over the same connection.
+    pub operator: OperatorServiceClient<Channel>,
     /// Its name in the server's eyes.
     pub identity: String,
 }
@@ -162,7 +165,8 @@ impl Client {
         let channel = Channel::new(bearer, addresses, first);
         let admin = AdminServiceClient::with_origin(channel.clone(), origin.clone());
         let health = HealthClient::with_origin(channel.clone(), origin.clone());
-        Self { stub: Stub::with_origin(channel, origin), admin, health, identity: identity.into() }
+        let operator = OperatorServiceClient::with_origin(channel.clone(), origin.clone());
+        Self { stub: Stub::with_origin(channel, origin), admin, health, operator, identity: identity.into() }
     }
 
     /// A run's whole history, encoded, in pages of a drawn size.

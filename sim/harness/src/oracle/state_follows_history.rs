@@ -11,11 +11,12 @@ use std::sync::Arc;
 use mainstay_api::record::{EntityMessage, RunDetails, entity_message::Body};
 use mainstay_base::Slot;
 use mainstay_engine::{EntityKey, Store, Table};
-use mainstay_shard::{ListSpace, Placement, Shard};
+use mainstay_shard::{ListSpace, METADATA_GROUP, Placement, Shard};
 use mainstay_sim_runtime::Disk;
 use mainstay_storage::StateStore;
 
 use self::store::{MemStore, message_id, task_key, timer_key};
+use crate::client::NAMESPACE;
 use crate::violation::{Invariant, hold};
 
 #[allow(dead_code, missing_docs, clippy::unwrap_used, clippy::collapsible_match)]
@@ -32,7 +33,8 @@ const ELSEWHERE: [&str; 2] = [
     "has ended, and no message tells the run that waits for that",
 ];
 
-/// Holds the rows of a shard on a disk against the histories there; answers how many runs there are.
+/// Holds the rows of a shard on a disk against the histories there; answers how many runs the namespace of the
+/// main workload has.
 ///
 /// # Panics
 /// If they differ.
@@ -40,7 +42,20 @@ pub fn check(disk: &Disk, group: u32) -> usize {
     let (store, problems) = load(&Shard::new(group, disk.state()));
     let problems: Vec<String> = problems.into_iter().chain(rebuild::check_all(&store)).collect();
     hold(problems.is_empty(), Invariant::StateFollowsHistory, || format!("group {group}: {}", problems.join("; ")));
-    store.rows.keys().map(|entity| store.runs(entity).len()).sum()
+    let counted = id_of_namespace(disk, NAMESPACE);
+    let entities = store.rows.keys().filter(|entity| Some(&entity.namespace_id) == counted.as_ref());
+    entities.map(|entity| store.runs(entity).len()).sum()
+}
+
+/// As the metadata group has it, of which every node has a replica.
+fn id_of_namespace(disk: &Disk, name: &str) -> Option<String> {
+    let mut id = None;
+    let read = Shard::new(METADATA_GROUP, disk.state()).namespaces(&mut |namespace| {
+        id = (namespace.name == name).then_some(namespace.id);
+        id.is_none()
+    });
+    read.expect("namespaces can be read");
+    id
 }
 
 /// The same of what a dead node left. Shards in the middle of a split are left out: they have rows that are not theirs;

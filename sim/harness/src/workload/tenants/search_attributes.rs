@@ -1,0 +1,305 @@
+//! Workflows with custom search attributes, of which some change and some close: filtered lists, sorted lists, counts
+//! and groups equal a model.
+
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+
+use futures_util::future::join_all;
+use mainstay_api::temporal::command::v1::command::Attributes;
+use mainstay_api::temporal::command::v1::{Command, UpsertWorkflowSearchAttributesCommandAttributes};
+use mainstay_api::temporal::common::v1::{self as common, WorkflowExecution};
+use mainstay_api::temporal::enums::v1::{CommandType, IndexedValueType};
+use mainstay_base::Prng;
+use mainstay_sim_runtime::draw;
+
+use super::namespace::{Namespace, ids, json, named_queue, sorted_ids};
+use crate::client::TASK_QUEUE;
+use crate::coverage;
+use crate::violation::{Invariant, hold};
+use crate::worker::commands::complete;
+
+const ATTRIBUTES: [(&str, IndexedValueType); 4] = [
+    ("Color", IndexedValueType::Keyword),
+    ("Size", IndexedValueType::Int),
+    ("Urgent", IndexedValueType::Bool),
+    ("Tags", IndexedValueType::KeywordList),
+];
+/// One is a prefix of another, as index keys must keep apart.
+const WORDS: [&str; 4] = ["blue", "green", "red", "reddish"];
+/// The index keeps integers as floats, in which the last two are equal.
+const SIZES: [i64; 7] = [-20, -1, 0, 2, 10, 1 << 53, (1 << 53) + 1];
+/// The task queue of the workflows that no worker takes.
+const IDLE_QUEUE: &str = "idle";
+
+/// The parameters of this tenant.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SearchAttributes {
+    /// Workflows.
+    pub workflows: usize,
+    /// Filters that are tried before the changes, and again after them.
+    pub filters: usize,
+}
+
+/// The model of a workflow's row in lists.
+#[derive(Clone, Debug)]
+struct Row {
+    id: String,
+    status: &'static str,
+    color: Option<&'static str>,
+    size: Option<i64>,
+    urgent: Option<bool>,
+    tags: Vec<&'static str>,
+}
+
+/// What becomes of a workflow.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Change {
+    Nothing,
+    Terminate,
+    Upsert,
+    UpsertAndComplete,
+}
+
+#[derive(Clone, Debug)]
+enum Filter {
+    All,
+    Color(&'static str),
+    ColorIn(&'static str, &'static str),
+    ColorStartsWith(&'static str),
+    NoColor,
+    Size(i64),
+    SizeAbove(i64),
+    SizeBetween(i64, i64),
+    Urgent(bool),
+    Tag(&'static str),
+    Status(&'static str),
+    And(Box<Filter>, Box<Filter>),
+    Or(Box<Filter>, Box<Filter>),
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Column {
+    Color,
+    Size,
+    WorkflowId,
+}
+
+fn pick<T: Copy>(all: &[T]) -> T {
+    all[draw(0..all.len() as u64) as usize]
+}
+
+fn mostly<T: Copy>(all: &[T]) -> Option<T> {
+    (draw(0..5) != 0).then(|| pick(all))
+}
+
+impl Row {
+    fn draw(id: String) -> Self {
+        let tags = WORDS.into_iter().filter(|_| draw(0..3) == 0).collect();
+        Self {
+            id,
+            status: "Running",
+            color: mostly(&WORDS),
+            size: mostly(&SIZES),
+            urgent: mostly(&[false, true]),
+            tags,
+        }
+    }
+
+    /// Null and the empty list unset an attribute.
+    fn attributes(&self) -> common::SearchAttributes {
+        let values = [
+            self.color.map(|color| format!("{color:?}")),
+            self.size.map(|size| size.to_string()),
+            self.urgent.map(|urgent| urgent.to_string()),
+            Some(format!("{:?}", self.tags)),
+        ];
+        let fields = ATTRIBUTES.iter().zip(values);
+        let fields = fields.map(|((name, _), value)| (name.to_string(), json(value.unwrap_or("null".into()))));
+        common::SearchAttributes { indexed_fields: fields.collect() }
+    }
+
+    /// Draws new values. `Urgent` is not named, and so must stay.
+    fn upsert(&mut self) -> Command {
+        *self = Self { urgent: self.urgent, ..Self::draw(self.id.clone()) };
+        let mut changed = self.attributes();
+        changed.indexed_fields.remove("Urgent");
+        let upsert = UpsertWorkflowSearchAttributesCommandAttributes { search_attributes: Some(changed) };
+        let attributes = Some(Attributes::UpsertWorkflowSearchAttributesCommandAttributes(upsert));
+        Command { command_type: CommandType::UpsertWorkflowSearchAttributes as i32, attributes, ..Command::default() }
+    }
+}
+
+impl Filter {
+    fn draw(depth: u32) -> Self {
+        let operand = || Box::new(Self::draw(depth - 1));
+        match draw(0..if depth == 0 { 10 } else { 18 }) {
+            0 => Self::Color(pick(&WORDS)),
+            1 => Self::ColorIn(pick(&WORDS), pick(&WORDS)),
+            2 => Self::ColorStartsWith(pick(&WORDS)),
+            3 => Self::NoColor,
+            4 => Self::Size(pick(&SIZES)),
+            5 => Self::SizeAbove(pick(&SIZES)),
+            6 => Self::SizeBetween(pick(&SIZES[..4]), pick(&SIZES[2..])),
+            7 => Self::Urgent(pick(&[false, true])),
+            8 => Self::Tag(pick(&WORDS)),
+            9 => Self::Status(pick(&["Running", "Completed", "Terminated"])),
+            10..14 => Self::And(operand(), operand()),
+            _ => Self::Or(operand(), operand()),
+        }
+    }
+
+    fn text(&self) -> String {
+        match self {
+            Self::All => String::new(),
+            Self::Color(color) => format!("Color = '{color}'"),
+            Self::ColorIn(one, other) => format!("Color IN ('{one}', '{other}')"),
+            Self::ColorStartsWith(prefix) => format!("Color STARTS_WITH '{prefix}'"),
+            Self::NoColor => "Color IS NULL".into(),
+            Self::Size(size) => format!("Size = {size}"),
+            Self::SizeAbove(size) => format!("Size > {size}"),
+            Self::SizeBetween(from, to) => format!("Size BETWEEN {from} AND {to}"),
+            Self::Urgent(urgent) => format!("Urgent = {urgent}"),
+            Self::Tag(tag) => format!("Tags = '{tag}'"),
+            Self::Status(status) => format!("ExecutionStatus = '{status}'"),
+            Self::And(one, other) => format!("({} AND {})", one.text(), other.text()),
+            Self::Or(one, other) => format!("({} OR {})", one.text(), other.text()),
+        }
+    }
+
+    fn matches(&self, row: &Row) -> bool {
+        match self {
+            Self::All => true,
+            Self::Color(color) => row.color == Some(color),
+            Self::ColorIn(one, other) => row.color == Some(one) || row.color == Some(other),
+            Self::ColorStartsWith(prefix) => row.color.is_some_and(|color| color.starts_with(prefix)),
+            Self::NoColor => row.color.is_none(),
+            Self::Size(size) => row.size == Some(*size),
+            Self::SizeAbove(above) => row.size.is_some_and(|size| size > *above),
+            Self::SizeBetween(from, to) => row.size.is_some_and(|size| (*from..=*to).contains(&size)),
+            Self::Urgent(urgent) => row.urgent == Some(*urgent),
+            Self::Tag(tag) => row.tags.contains(tag),
+            Self::Status(status) => row.status == *status,
+            Self::And(one, other) => one.matches(row) && other.matches(row),
+            Self::Or(one, other) => one.matches(row) || other.matches(row),
+        }
+    }
+}
+
+impl Column {
+    /// Rows without a value come last in both directions.
+    fn compare(self, descends: bool, one: &Row, other: &Row) -> Ordering {
+        fn by<T: Ord>(descends: bool, one: Option<T>, other: Option<T>) -> Ordering {
+            let values = if descends { other.cmp(&one) } else { one.cmp(&other) };
+            one.is_none().cmp(&other.is_none()).then(values)
+        }
+        match self {
+            Self::Color => by(descends, one.color, other.color),
+            Self::Size => by(descends, one.size, other.size),
+            Self::WorkflowId => by(descends, Some(&one.id), Some(&other.id)),
+        }
+    }
+}
+
+impl SearchAttributes {
+    pub(super) fn draw(prng: &mut Prng) -> Self {
+        Self { workflows: 5 + prng.below(10) as usize, filters: 1 + prng.below(3) as usize }
+    }
+
+    pub(super) async fn work(&self, namespace: &Namespace) {
+        namespace.add_search_attributes(&ATTRIBUTES).await;
+        let mut rows: Vec<Row> = (0..self.workflows).map(|number| Row::draw(format!("row-{number:02}"))).collect();
+        let all = [Change::Nothing, Change::Terminate, Change::Upsert, Change::UpsertAndComplete];
+        let changes: Vec<Change> = rows.iter().map(|_| pick(&all)).collect();
+        let starts = rows.iter().zip(&changes).map(|(row, change)| {
+            let mut request = namespace.start_request(&row.id);
+            request.search_attributes = Some(row.attributes());
+            if matches!(change, Change::Nothing | Change::Terminate) {
+                request.task_queue = named_queue(IDLE_QUEUE);
+            }
+            namespace.start(request)
+        });
+        let runs: Vec<WorkflowExecution> = join_all(starts).await;
+        self.check(&namespace.reconnected(), &rows).await;
+        let mut decisions = Vec::new();
+        for ((row, change), run) in rows.iter_mut().zip(changes).zip(&runs) {
+            match change {
+                Change::Nothing => {}
+                Change::Terminate => {
+                    namespace.terminate(run).await;
+                    row.status = "Terminated";
+                }
+                Change::Upsert => decisions.push((run.clone(), vec![row.upsert()])),
+                Change::UpsertAndComplete => {
+                    decisions.push((run.clone(), vec![row.upsert(), complete("")]));
+                    row.status = "Completed";
+                }
+            }
+        }
+        coverage::met("upsert-search-attributes");
+        namespace.complete_first_tasks(TASK_QUEUE, decisions).await;
+        self.check(&namespace.reconnected(), &rows).await;
+        join_all(runs.iter().map(|run| namespace.terminate(run))).await;
+    }
+
+    async fn check(&self, namespace: &Namespace, rows: &[Row]) {
+        let filters: Vec<Filter> = (0..self.filters).map(|_| Filter::draw(2)).chain([Filter::All]).collect();
+        for filter in filters {
+            let matching: Vec<&Row> = rows.iter().filter(|row| filter.matches(row)).collect();
+            let usual = check_list(namespace, &filter.text(), &matching).await;
+            check_order(namespace, &filter.text(), usual).await;
+            check_counts(namespace, &filter.text(), &matching).await;
+        }
+    }
+}
+
+fn must_equal<T: PartialEq + std::fmt::Debug>(query: &str, shown: &T, model: &T, rows: &[&Row]) {
+    hold(shown == model, Invariant::ListsFollowAttributes, || {
+        format!("`{query}` is {shown:?}, not {model:?} of {rows:?}")
+    });
+}
+
+/// Answers the rows in the default order.
+async fn check_list<'a>(namespace: &Namespace, filter: &str, matching: &[&'a Row]) -> Vec<&'a Row> {
+    coverage::met("list-by-attributes");
+    let listed = namespace.list(filter, draw(2..10) as i32).await;
+    must_equal(filter, &sorted_ids(&listed), &matching.iter().map(|row| row.id.clone()).collect(), matching);
+    ids(&listed).iter().filter_map(|id| matching.iter().copied().find(|row| row.id == *id)).collect()
+}
+
+/// `rows` are in the default order, which ties keep.
+async fn check_order(namespace: &Namespace, filter: &str, mut rows: Vec<&Row>) {
+    coverage::met("list-in-order");
+    let mut columns = vec![Column::Color, Column::Size, Column::WorkflowId];
+    let mut key = |_| (columns.remove(draw(0..columns.len() as u64) as usize), pick(&[false, true]));
+    let keys: Vec<(Column, bool)> = (0..draw(1..3)).map(&mut key).collect();
+    for (column, descends) in keys.iter().rev() {
+        rows.sort_by(|one, other| column.compare(*descends, one, other));
+    }
+    let terms: Vec<String> = keys
+        .iter()
+        .map(|(column, descends)| format!("{column:?} {}", if *descends { "DESC" } else { "ASC" }))
+        .collect();
+    let query = format!("{filter} ORDER BY {}", terms.join(", "));
+    let listed = namespace.list(query.trim(), draw(1..5) as i32).await;
+    must_equal(&query, &ids(&listed), &rows.iter().map(|row| row.id.clone()).collect(), &rows);
+}
+
+async fn check_counts(namespace: &Namespace, filter: &str, matching: &[&Row]) {
+    coverage::met("count-groups");
+    must_equal(filter, &namespace.count(filter).await.count, &(matching.len() as i64), matching);
+    let by_color = pick(&[false, true]);
+    let mut model: BTreeMap<String, i64> = BTreeMap::new();
+    for row in matching {
+        let value = if by_color { row.color.unwrap_or_default() } else { row.status };
+        *model.entry(format!("{value:?}")).or_default() += 1;
+    }
+    let query = format!("{filter} GROUP BY {}", if by_color { "Color" } else { "ExecutionStatus" });
+    let counted = namespace.count(query.trim()).await;
+    let mut shown = Vec::new();
+    for group in counted.groups {
+        let value: String = group.group_values.iter().map(|value| String::from_utf8_lossy(&value.data)).collect();
+        shown.push((value, group.count));
+    }
+    shown.sort();
+    must_equal(&query, &(counted.count, shown), &(matching.len() as i64, model.into_iter().collect()), matching);
+}
