@@ -14,7 +14,7 @@ use mainstay_api::temporal::workflow::v1::NewWorkflowExecutionInfo;
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::Prng;
 use mainstay_runtime::AsyncRuntime;
-use mainstay_sim_runtime::SimRuntime;
+use mainstay_sim_runtime::{SimRuntime, trace};
 use tonic::Code;
 
 use super::namespace::{Namespace, back_off, once, succeed};
@@ -157,10 +157,12 @@ async fn delete(namespace: &Namespace, id: &str) {
         Err(status) if status.code() != Code::NotFound => namespace.refused("delete_namespace", &status),
         _ => {}
     }
+    trace::event(format!("namespace {id} is deleted"));
     let by_id = api::DescribeNamespaceRequest { id: id.into(), ..Default::default() };
     while describe(namespace, by_id.clone()).await.is_some() {
         SimRuntime::sleep(LOOK_EVERY).await;
     }
+    trace::event(format!("namespace {id} is gone"));
 }
 
 async fn register_again(namespace: &Namespace) -> NamespaceInfo {
