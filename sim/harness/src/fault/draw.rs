@@ -88,7 +88,9 @@ impl Fault {
     /// A fault of any kind that lasts longer than any failover may take.
     #[must_use]
     pub fn lasting(prng: &mut Prng, nodes: usize, within: Duration) -> Self {
-        let number = prng.below(Kind::ALL as u64) as usize;
+        // Every other one is a partial failure: those do their harm only by lasting.
+        let first = if prng.below(2) == 0 { 0 } else { Kind::CLEAN };
+        let number = first + prng.below((Kind::ALL - first) as u64) as usize;
         let (kind, lasts) = (Kind::draw(prng, number), Duration::from_millis(15_000 + prng.below(15_000)));
         Self { kind, lasts, node: prng.below(nodes as u64) as usize, ..Self::plain(prng, within) }
     }

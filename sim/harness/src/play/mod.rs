@@ -13,7 +13,7 @@ use futures_util::future::{Either, join, join_all, select};
 use mainstay_base::failpoint;
 use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_sim_node::SimNode;
-use mainstay_sim_runtime::{Crash, Outcome, Settings, SimRuntime, fatals, run, trace};
+use mainstay_sim_runtime::{Crash, Outcome, Settings, SimRuntime, draw, fatals, run, trace};
 
 use crate::client::Client;
 use crate::conventions::BUILDS;
@@ -243,14 +243,17 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
         let changed = changed.map(|run| (&run.execution, run.events.len()));
         format!("histories changed over a power loss: {} runs, then {}; {changed:?}", before.len(), again.len())
     });
+    let archived = match &world.bucket {
+        Some(bucket) => archive::examine(bucket, &shape).await,
+        None => None,
+    };
+    // One new cluster takes the place of the old one.
     if let Some(copying) = copying
         && let Some(copy) = copying.await.expect("the keeper lives")
+        && (archived.is_none() || draw(0..2) == 0)
     {
         go_on_in_another(&shape, &world, &ledger, &journal, &Source::Copy(&copy), None).await;
-    }
-    if let Some(bucket) = &world.bucket
-        && let Some((archive, point)) = archive::examine(bucket, &shape).await
-    {
+    } else if let Some((archive, point)) = archived {
         let source = Source::Archive(&archive, &point, acknowledged.by(point.taken_ns, &shape));
         go_on_in_another(&shape, &world, &ledger, &journal, &source, None).await;
     }

@@ -35,7 +35,11 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     let count = prng.below(7);
     shape.faults = Fault::draw_any(prng, count, nodes, span);
     let has_lasting = one_in(prng, 2);
-    shape.faults.extend(has_lasting.then(|| Fault::lasting(prng, nodes, span)));
+    if has_lasting {
+        // Mostly behind the others: beside them the cluster often owes nothing.
+        let (lasting, after) = (Fault::lasting(prng, nodes, span), shape.healed_at().min(span));
+        shape.faults.push(Fault { at: if one_in(prng, 3) { lasting.at } else { lasting.at.max(after) }, ..lasting });
+    }
     shape.probes = has_lasting || one_in(prng, 3);
     if one_in(prng, 2) {
         shape.purge(prng);
@@ -49,6 +53,8 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     // The engine's failures are isolated from level 3 on.
     if shape.level == features::NEWEST && one_in(prng, 10) {
         engine_bug::add(&mut shape, prng, span);
+        // It would strike the same workflow id in their namespaces, where nobody expects a command to be discarded.
+        shape.tenants.clear();
     }
     if one_in(prng, 6) {
         access::add(&mut shape, prng, span);
@@ -57,6 +63,10 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
         // The first level has none of these.
         (shape.access, shape.habits.versioned, shape.backups, shape.archives) = (false, false, None, false);
         shape.tenants.clear();
+    }
+    if shape.faults.iter().any(|fault| fault.kind == Kind::FullDisk) {
+        // The simulated reserve is a megabyte, where a real one holds a second of the largest commands.
+        shape.tenants.retain(|tenant| !tenant.writes_megabytes());
     }
     shape.faults.sort_by_key(|fault| fault.at);
     shape

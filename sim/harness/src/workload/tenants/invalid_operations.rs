@@ -22,7 +22,7 @@ const UNKNOWN: &str = "unknown";
 const UNKNOWN_SHARD: u32 = 10_000;
 
 /// The parameters of this tenant.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct InvalidOperations {
     /// What is tried, in order.
     pub operations: Vec<Operation>,
@@ -31,7 +31,7 @@ pub struct InvalidOperations {
 }
 
 /// What must be refused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Operation {
     /// To split a shard that does not exist.
     SplitUnknownShard,
@@ -59,7 +59,7 @@ pub enum Operation {
     RevokeUnknownKey,
     /// To register a namespace that exists.
     RegisterTwice,
-    /// To register a namespace with a retention of less than an hour.
+    /// To register a namespace with a retention of less than a second, which no knob allows.
     RegisterWithShortRetention,
     /// To delete the server's own namespace.
     DeleteSystemNamespace,
@@ -150,7 +150,7 @@ impl Operation {
             Self::RegisterWithShortRetention => {
                 let request = api::RegisterNamespaceRequest {
                     namespace: UNKNOWN.into(),
-                    workflow_execution_retention_period: Duration::from_secs(3_599).try_into().ok(),
+                    workflow_execution_retention_period: Duration::from_millis(999).try_into().ok(),
                     ..Default::default()
                 };
                 retry!(namespace, stub.register_namespace, request).map(drop)

@@ -31,7 +31,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(2);
 const EMPTY_POLL: Duration = Duration::from_secs(4);
 
 /// The parameters of this tenant.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct LifeCycle {
     /// Workflows that are open at the deletion, each with a task in its queue.
     pub open: u64,

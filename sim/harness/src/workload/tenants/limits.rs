@@ -16,14 +16,14 @@ use crate::violation::{Invariant, hold, violated};
 const ATTRIBUTE: &str = "Note";
 
 /// The parameters of this tenant.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Limits {
     /// The limits that are tried.
     pub tried: Vec<Limit>,
 }
 
 /// What is limited.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Limit {
     /// Bytes of a workflow id.
     WorkflowId,

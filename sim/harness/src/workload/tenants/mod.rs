@@ -35,10 +35,10 @@ use search_attributes::SearchAttributes;
 use waiters::Waiters;
 
 /// A run has each kind of tenant with a chance of one in so many.
-const ONE_IN: u64 = 4;
+const ONE_IN: u64 = 8;
 
 /// One such workload.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Tenant {
     /// When it begins.
     pub at: Duration,
@@ -47,7 +47,7 @@ pub struct Tenant {
 }
 
 /// What a tenant does.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Kind {
     /// Lists and counts by custom search attributes.
     SearchAttributes(SearchAttributes),

@@ -20,7 +20,7 @@ use crate::violation::{Invariant, hold};
 const TARGETS: [&str; 2] = ["target-0", "target-1"];
 
 /// The parameters of this tenant.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Overload {
     /// Calls at once.
     pub calls: usize,

@@ -28,7 +28,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 const OFFERED_ONCE_FOR: Duration = Duration::from_secs(3);
 
 /// The parameters of this tenant.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Priorities {
     /// Task queues that are drained side by side.
     pub queues: usize,

@@ -29,7 +29,7 @@ const FASTEST_CLOCK: f64 = 1.51;
 const ROUNDS: usize = 2;
 
 /// The parameters of this tenant.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct RateLimits {
     /// Tasks in a second.
     pub rate: u32,
@@ -40,7 +40,7 @@ pub struct RateLimits {
 }
 
 /// Who sets a rate limit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Source {
     /// The workers, with each poll.
     Workers,

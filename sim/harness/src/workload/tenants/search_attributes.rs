@@ -32,7 +32,7 @@ const SIZES: [i64; 7] = [-20, -1, 0, 2, 10, 1 << 53, (1 << 53) + 1];
 const IDLE_QUEUE: &str = "idle";
 
 /// The parameters of this tenant.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct SearchAttributes {
     /// Workflows.
     pub workflows: usize,

@@ -21,7 +21,7 @@ use crate::violation::{Invariant, hold};
 const SHORTEST_POLL: Duration = Duration::from_secs(2);
 
 /// The parameters of this tenant.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Waiters {
     /// Workflows that are waited for.
     pub workflows: usize,
