@@ -80,6 +80,9 @@ pub const FULL_DISKS_ARE_TOLD: u32 = 2;
 /// An entry that fails in apply is discarded by agreement of the replicas, and a workflow whose entries keep failing is set aside.
 pub const FAULT_ISOLATION: u32 = 3;
 
+/// Long polls are forwarded under a service number of their own, so that they do not count against the limit of other calls.
+pub const LONG_POLL_SERVICE: u32 = 3;
+
 /// Which release was the first to know each level.
 const RELEASES: [(u32, &str); 3] = [(1, "0.1.0"), (2, "0.1.1"), (3, "0.1.2")];
 

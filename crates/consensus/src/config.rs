@@ -6,7 +6,7 @@ use std::time::Duration;
 use openraft::SnapshotPolicy;
 
 use crate::Error;
-use crate::wire::vote_limit::VOTE_MARKER;
+use crate::wire::vote_limit::{HEARTBEAT_MARKER, VOTE_MARKER};
 
 /// Settings of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,13 +66,9 @@ impl Config {
     /// Its ticks are off: `timing/elections.rs` sends the heartbeats and begins the elections of all groups. A group
     /// with one voter elects itself when it starts, and needs neither.
     pub(crate) fn for_openraft(&self, group: u32) -> Result<openraft::Config, Error> {
-        debug_assert!(
-            self.heartbeat != VOTE_MARKER && self.election.1 != VOTE_MARKER,
-            "openraft would wait as long for a heartbeat as for a vote"
-        );
         let config = openraft::Config {
             cluster_name: format!("group {group}"),
-            heartbeat_interval: millis(self.heartbeat),
+            heartbeat_interval: millis(HEARTBEAT_MARKER),
             // Only the time limit of votes (`wire/vote_limit.rs`). How long a voter waits for its leader is decided in
             // `timing/elections.rs`.
             election_timeout_min: millis(VOTE_MARKER),

@@ -12,6 +12,7 @@ use mainstay_api::temporal::enums::v1::{IndexedValueType as Type, NamespaceState
 use mainstay_api::temporal::operatorservice::v1::operator_service_server::OperatorService;
 use mainstay_api::temporal::operatorservice::v1::*;
 use mainstay_base::limits::ID_LENGTH_MAX;
+use mainstay_engine::Error;
 use mainstay_node::service::{Namespace, Service};
 use mainstay_runtime::Runtime;
 use tonic::{Request, Response, Status};
@@ -20,7 +21,7 @@ use crate::auth::{CallOrigin, Policy};
 use crate::compression;
 use crate::log::About;
 use crate::measure::Calls;
-use crate::status::{Answer, invalid, not_found, precondition, status_of};
+use crate::status::{Answer, Refusal, invalid, not_found, precondition, status_of};
 use crate::validate;
 use crate::workflow_service::{CLUSTER, Frontend, SYSTEM_NAMESPACE};
 use mainstay_engine::search_attributes::{PREDEFINED, SYSTEM, type_name};
@@ -255,6 +256,10 @@ macro_rules! register {
                     let answer = match frontend.authorize(&POLICY, &origin, request.get_ref()) {
                         Ok(()) => self.$method(request.into_inner()).await,
                         Err(refusal) => Err(refusal),
+                    };
+                    let answer = match answer {
+                        Err(Refusal::Error(Error::NamespaceNotFound(named))) => Err(frontend.confirm_unknown(named).await),
+                        answer => answer,
                     };
                     measured.end(&answer);
                     frontend.audit(&POLICY, &origin, &about, answer.as_ref().err());

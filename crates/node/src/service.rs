@@ -187,6 +187,8 @@ pub trait Service: Clone + Send + Sync + 'static {
     fn namespace(&self, name: &str) -> Option<Namespace>;
     /// The error for a namespace that this node does not know, given by name or id.
     fn no_namespace(&self, named: &str) -> Error;
+    /// Catches up with the metadata group, so that this node knows every namespace that was acknowledged before.
+    fn catch_up_on_namespaces(&self) -> impl Future<Output = Result<(), Error>> + Send;
     /// A namespace by id.
     fn namespace_by_id(&self, id: &str) -> Option<Namespace>;
     /// All namespaces, by name.

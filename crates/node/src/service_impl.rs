@@ -23,6 +23,7 @@ use mainstay_deployments::Version;
 use mainstay_engine::Error;
 use mainstay_matching::{QueueKey, QueueKind};
 use mainstay_runtime::Runtime;
+use mainstay_shard::METADATA_GROUP;
 
 use crate::background::batches;
 use crate::backup::{archived_log, release, restore_point};
@@ -33,7 +34,7 @@ use crate::cluster::{check, member_requests, replica_planner, splits, status, up
 use crate::lists::{self, schedules};
 use crate::node::Node;
 use crate::peer_messages::{self, WorkerKey};
-use crate::routing::{access, admission, deployments, leader_calls, namespaces, propose, queue_calls};
+use crate::routing::{access, admission, deployments, leader_calls, namespaces, propose, queue_calls, reads};
 use crate::service::{
     Access, BackupParts, HistoryPage, HistoryQuery, ListPage, MultiError, Namespace, PreDecodeWait, Service,
     UpdatedWithStart, WaitLimit, WorkflowTask, WorkflowTaskCompletion,
@@ -53,6 +54,10 @@ impl<R: Runtime> Service for Node<R> {
         Error::Unavailable(format!(
             "this node has not reached its cluster yet, and does not know whether there is a namespace {named}; try again"
         ))
+    }
+
+    async fn catch_up_on_namespaces(&self) -> Result<(), Error> {
+        reads::catch_up(self, METADATA_GROUP).await
     }
 
     fn namespace_by_id(&self, id: &str) -> Option<Namespace> {

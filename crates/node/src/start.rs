@@ -11,6 +11,7 @@ use mainstay_api::record::split_record::Phase;
 use mainstay_api::temporal::enums::v1::NamespaceState;
 use mainstay_base::Knob;
 use mainstay_consensus::Log;
+use mainstay_consensus::peer::WAIT_SERVICE;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::METADATA_GROUP;
 use mainstay_shard::{Placement, SPLITS_MAX, Shard};
@@ -24,7 +25,8 @@ use crate::clock::Clock;
 use crate::clock::retention::RetentionClock;
 use crate::cluster::splits::{self, IDLE_FOR};
 use crate::cluster::{
-    clock_check, local_replicas, members, replica_check, replica_planner, replica_reconciler, takeover, upgrade, usable,
+    clock_check, local_replicas, members, replica_check, replica_planner, replica_reconciler, takeover, upgrade,
+    usable, watchdog,
 };
 use crate::config::{Clustering, Config, StartError, Stores};
 use crate::damage::Guard;
@@ -68,6 +70,7 @@ impl<R: Runtime> Node<R> {
         let node = open(config, stores, Some(clustering)).await?;
         if let Some(peers) = node.peers() {
             peers.register(leader_calls::SERVICE, Arc::new(PeerServer(node.downgrade())));
+            peers.register(WAIT_SERVICE, Arc::new(PeerServer(node.downgrade())));
         }
         begin(&node);
         for group in 0..node.group_count() {
@@ -140,8 +143,9 @@ async fn found<R: Runtime>(node: &Node<R>) -> Result<(), StartError> {
 async fn meet<R: Runtime>(node: &Node<R>) {
     while !node.is_stopped() {
         let known = node.state().members.now();
-        let registered =
-            known.members.iter().any(|member| node.clustering().is_some_and(|clustering| clustering.member == *member));
+        // It may be drained, or have withdrawn, and still serves clients.
+        let me = node.clustering().map(|clustering| (clustering.member.node_id, clustering.member.incarnation));
+        let registered = known.members.iter().any(|member| me == Some((member.node_id, member.incarnation)));
         if registered && ensure_configured_namespaces(node).await.is_ok() && access::renew_lease(node).await.is_ok() {
             node.state().has_met.store(true, Ordering::Release);
             return;
@@ -246,6 +250,7 @@ fn begin<R: Runtime>(node: &Node<R>) {
     drop(R::spawn(delete_namespace::run(node.clone())));
     drop(R::spawn(drainage::run(node.clone())));
     drop(R::spawn(clock_history::run(node.clone())));
+    drop(R::spawn(watchdog::run(node.clone())));
 }
 
 fn begin_shard<R: Runtime>(node: &Node<R>, group: u32) {

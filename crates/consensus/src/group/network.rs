@@ -3,8 +3,9 @@
 //! Appends are pipelined: several are on their way to a peer at the same time, and they arrive and are answered in
 //! order. A peer that is too far behind gets the state instead of entries, see [`crate::state::snapshot`].
 //!
-//! If a peer does not have an entry that it acknowledged to this very leader, it has lost its log. openraft assumes
-//! that this cannot happen. So it is told that the peer is unreachable, until the peer joins again as a new one.
+//! If a peer does not have an entry that it acknowledged to this very leader, it was started from an old copy of
+//! its directory. Raft's guarantees do not hold while such a replica votes, so it is sent what it lacks at once, and
+//! operators are told.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -136,6 +137,10 @@ impl Acknowledged {
         self.with(leader, |last| *last = entry.max(*last));
     }
 
+    fn forget(&self) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    }
+
     /// Whether an entry was acknowledged, so that its lack means that it was lost.
     pub fn has(&self, leader: LeaderId, entry: LogId) -> bool {
         self.with(leader, |last| *last >= Some(entry))
@@ -204,9 +209,19 @@ async fn call<R: Runtime>(
     within: Duration,
 ) -> Result<Bytes, PeerError> {
     match peers {
+        Some(peers) if peers.is_withdrawn() => Err(PeerError::Unreachable("this node is withdrawn".into())),
         Some(peers) => peers.call(node, RAFT_SERVICE, message, within).await,
         None => Err(PeerError::Unreachable("the group has no way to peers".into())),
     }
+}
+
+fn report_loss<R: Runtime>(peers: &Peers<R>, node: u64) {
+    let address = peers.address(node).unwrap_or_default();
+    peers.note(format!(
+        "the node at {address} had lost entries that it acknowledged, and is sent them again. Was it started from an old \
+         copy of its data directory, or does its disk ignore fsync? Either can lose acknowledged writes; replace a \
+         node's disk only with an empty directory"
+    ));
 }
 
 /// An answer that cannot be read.
@@ -231,7 +246,9 @@ impl<R: Runtime, M: Machine> Peer<R, M> {
             }
             let last = append.entries.last().map(|entry| entry.log_id).or(append.prev);
             sent.now(node);
-            let answer = call(peers, node, append.encode(group), APPEND_WITHIN).await;
+            // Asked before it is sent: an acknowledgement that comes meanwhile may be newer than the answer.
+            let must_match = append.prev.is_some_and(|prev| acknowledged.has(append.vote.leader_id, prev));
+            let answer = call(peers.clone(), node, append.encode(group), APPEND_WITHIN).await;
             let answer = answer.map_err(|error| failed(&error))?;
             Ok(match Appended::decode(answer).map_err(garbled)? {
                 Appended::Done => {
@@ -243,9 +260,11 @@ impl<R: Runtime, M: Machine> Peer<R, M> {
                     Err(StreamAppendError::HigherVote(vote))
                 }
                 Appended::Conflict => match append.prev {
-                    Some(prev) if acknowledged.has(append.vote.leader_id, prev) => {
-                        let lost = format!("node {node} has lost entries that it acknowledged; it must join anew");
-                        return Err(RPCError::Unreachable(Unreachable::new(&AnyError::error(lost))));
+                    Some(prev) if must_match => {
+                        sometimes!("replication: follower has lost acknowledged entries");
+                        acknowledged.forget();
+                        peers.iter().for_each(|peers| report_loss(peers, node));
+                        Err(StreamAppendError::Conflict(prev))
                     }
                     Some(prev) => {
                         sometimes!("replication: follower's log does not match");

@@ -119,6 +119,12 @@ impl<R: Runtime> Log<R> {
         &self.disk_reserve
     }
 
+    /// How long the sync that is under way has taken, if one is.
+    #[must_use]
+    pub fn sync_under_way(&self) -> Option<Duration> {
+        self.syncs.with(|recent| recent.begun.map(|begun| begun.elapsed()))
+    }
+
     /// How long syncs take at present.
     pub(crate) fn syncs(&self) -> &Arc<Syncs<R>> {
         &self.syncs

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -20,7 +20,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use super::frame::{self, Frame, FrameReader};
 use super::{
     Answered, BACKOFF_FIRST, BACKOFF_LAST, BODY_BYTES_MAX, CALLS_MAX, CONNECT_WITHIN, Gate, Inner, PING_EVERY,
-    PeerError, Peers, QUEUE_FRAMES, QUEUE_UNIT, QUEUE_UNITS, SILENCE_MAX, WRITE_BYTES, lock,
+    PeerError, Peers, QUEUE_FRAMES, QUEUE_UNIT, QUEUE_UNITS, SILENCE_MAX, SILENT_AFTER, WAITS_MAX, WRITE_BYTES,
+    is_wait, lock,
 };
 
 /// A frame that waits to be written, with the room that it takes.
@@ -66,20 +67,21 @@ impl Outbox {
     }
 }
 
-/// Writes what is queued, small frames together, until the queue or the stream ends. `written` hears of each frame
-/// before.
+/// Writes what is queued, small frames together, until the queue or the stream ends. `is_wanted` is asked about each
+/// frame before it is written.
 pub(crate) async fn write_queued<W: AsyncWrite + Unpin>(
     stream: &mut W,
     queue: &mut mpsc::Receiver<Queued>,
-    mut written: impl FnMut(&Frame),
+    mut is_wanted: impl FnMut(&Frame) -> bool,
 ) -> io::Result<()> {
     let mut buffer = BytesMut::new();
     while let Some(first) = queue.recv().await {
         let mut next = Some(first);
         let mut rooms = Vec::new();
         while let Some(Queued { frame, room }) = next {
-            written(&frame);
-            frame::encode(&frame, &mut buffer);
+            if is_wanted(&frame) {
+                frame::encode(&frame, &mut buffer);
+            }
             rooms.extend(room);
             next = if buffer.len() < WRITE_BYTES.get() { queue.try_recv().ok() } else { None };
         }
@@ -135,15 +137,18 @@ pub(crate) struct Link<R: Runtime> {
     outbox: Outbox,
     state: Mutex<State>,
     waiting: Mutex<BTreeMap<u64, Waiting>>,
+    /// Calls under way: ordinary ones, and long polls.
+    under_way: [AtomicUsize; 2],
     last_id: AtomicU64,
     heard: Mutex<R::Instant>,
 }
 
 /// Forgets a call when its caller goes away, and says so to the other side.
-struct Call<'a, R: Runtime>(&'a Link<R>, u64);
+struct Call<'a, R: Runtime>(&'a Link<R>, u64, &'a AtomicUsize);
 
 impl<R: Runtime> Drop for Call<'_, R> {
     fn drop(&mut self) {
+        self.2.fetch_sub(1, Ordering::Relaxed);
         let forgotten = lock(&self.0.waiting).remove(&self.1);
         if forgotten.is_some() {
             self.0.outbox.offer(Frame::Cancel { id: self.1 });
@@ -162,6 +167,7 @@ impl<R: Runtime> Link<R> {
             outbox,
             state: Mutex::new(State::Connecting),
             waiting: Mutex::default(),
+            under_way: Default::default(),
             last_id: AtomicU64::new(0),
             heard: Mutex::new(R::Instant::now()),
         });
@@ -182,6 +188,11 @@ impl<R: Runtime> Link<R> {
         matches!(&*lock(&self.state), State::Down(_))
     }
 
+    /// Whether a call would probably get no answer.
+    pub fn is_silent(&self) -> bool {
+        !matches!(&*lock(&self.state), State::Connected) || lock(&self.heard).elapsed() > SILENT_AFTER
+    }
+
     pub async fn call(&self, service: u16, body: Bytes, within: Duration) -> Result<Bytes, PeerError> {
         if body.len() > BODY_BYTES_MAX {
             let reason = format!("a call of {} bytes, where at most {BODY_BYTES_MAX} are allowed", body.len());
@@ -192,16 +203,17 @@ impl<R: Runtime> Link<R> {
         }
         let id = self.last_id.fetch_add(1, Ordering::Relaxed);
         let (tell, told) = oneshot::channel();
-        {
-            let mut waiting = lock(&self.waiting);
-            if waiting.len() >= CALLS_MAX.get() {
-                sometimes!("peer: too many calls under way");
-                return Err(PeerError::Unreachable(format!("{} calls of it are under way", CALLS_MAX.get())));
-            }
-            let other = waiting.insert(id, Waiting { sent: false, tell });
-            assert!(other.is_none(), "two calls have the number {id}, and one would get the answer of the other");
+        let (under_way, most) = match is_wait(service) {
+            true => (&self.under_way[1], WAITS_MAX),
+            false => (&self.under_way[0], CALLS_MAX.get()),
+        };
+        let (is_full, call) = (under_way.fetch_add(1, Ordering::Relaxed) >= most, Call(self, id, under_way));
+        if is_full {
+            sometimes!("peer: too many calls under way");
+            return Err(PeerError::Unreachable(format!("{most} calls of it are under way")));
         }
-        let call = Call(self, id);
+        let other = lock(&self.waiting).insert(id, Waiting { sent: false, tell });
+        assert!(other.is_none(), "two calls have the number {id}, and one would get the answer of the other");
         let bytes = body.len();
         let answered = async {
             // If nobody writes any more, the answer says why.
@@ -212,7 +224,11 @@ impl<R: Runtime> Link<R> {
             Ok(Ok(answer)) => answer,
             Ok(Err(_)) => Err(PeerError::Unreachable("the connection was closed".into())),
             Err(_) => {
-                let sent = lock(&self.waiting).get(&call.1).is_none_or(|waiting| waiting.sent);
+                // Taken out in the same step, so that it cannot be written after this answer.
+                let sent = lock(&self.waiting).remove(&call.1).is_none_or(|waiting| waiting.sent);
+                if sent {
+                    self.outbox.offer(Frame::Cancel { id });
+                }
                 sometimes!(sent, "peer: call timed out after it was sent");
                 let late = || PeerError::Unreachable("the call could not be sent in time".into());
                 Err(if sent { PeerError::TimedOut } else { late() })
@@ -269,12 +285,10 @@ impl<R: Runtime> Link<R> {
         mut writer: WriteHalf<R::Stream>,
         queue: &mut mpsc::Receiver<Queued>,
     ) -> String {
-        let sent = |frame: &Frame| {
-            if let Frame::Call { id, .. } = frame
-                && let Some(waiting) = lock(&self.waiting).get_mut(id)
-            {
-                waiting.sent = true;
-            }
+        // A caller that has gone may have been told that its call was not sent, so it must not be.
+        let sent = |frame: &Frame| match frame {
+            Frame::Call { id, .. } => lock(&self.waiting).get_mut(id).map(|waiting| waiting.sent = true).is_some(),
+            _ => true,
         };
         let write = write_queued(&mut writer, queue, sent);
         let read = async {
@@ -282,7 +296,7 @@ impl<R: Runtime> Link<R> {
                 let frame = reader.next().await?;
                 *lock(&self.heard) = R::Instant::now();
                 if let Some(peers) = peers.upgrade() {
-                    peers.heard(self.node);
+                    peers.answered(self.node);
                 }
                 match frame {
                     Frame::Answer { id, body } => self.answer(id, Ok(body)),

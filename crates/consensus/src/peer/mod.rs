@@ -14,13 +14,14 @@
 mod frame;
 mod link;
 mod names;
+pub(crate) mod relay;
 mod serve;
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
@@ -38,10 +39,12 @@ pub use names::wrong_holder;
 
 /// Bytes of one call or answer: what a frame holds, without its header.
 pub const BODY_BYTES_MAX: usize = FRAME_BYTES_MAX - 64;
-/// The service number of Raft. Numbers from 3 on are free for whoever uses this crate.
+/// The service number of Raft. Numbers from 3 to 32,767 are for whoever uses this crate.
 pub const RAFT_SERVICE: u16 = 1;
 /// The service number of greetings, the only one that a node without a cluster may call ([`Peers::call_address`]).
 pub const GREETING_SERVICE: u16 = 2;
+/// The service number of long polls. They have a limit of their own, so that no number of them displaces other calls.
+pub const WAIT_SERVICE: u16 = 4;
 
 /// Frames that wait to be written on one connection.
 const QUEUE_FRAMES: Knob<usize> = Knob::new("peer: frames in the queue of a connection", 1024, &[16, 128]);
@@ -52,6 +55,8 @@ const QUEUE_UNIT: usize = 1 << 10;
 const WRITE_BYTES: Knob<usize> = Knob::new("peer: bytes written together", 256 << 10, &[1, 512]);
 /// Calls of one connection that may be under way.
 const CALLS_MAX: Knob<usize> = Knob::new("peer: calls under way on a connection", 4096, &[48, 128]);
+/// The same of [`WAIT_SERVICE`].
+const WAITS_MAX: usize = 1 << 17;
 /// Connections to this node; more are closed at once. Other nodes make one each, and files are few.
 const CONNECTIONS_MAX: usize = 256;
 /// A connection must be made and greeted within this time.
@@ -64,11 +69,26 @@ const PING_EVERY: Duration = Duration::from_millis(500);
 /// How long a notice is shown.
 const NOTICE_FOR: Duration = Duration::from_secs(60);
 const NOTICES_MAX: usize = 64;
+/// A link on which nothing was heard for so long has missed a sign of life, and a relay is looked for.
+const SILENT_AFTER: Duration = Duration::from_secs(1);
 /// A connection on which nothing was heard for so long is closed.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 
 const _: () =
     assert!(3 * PING_EVERY.as_millis() <= SILENCE_MAX.as_millis(), "a late sign of life would end a connection");
+
+fn is_wait(service: u16) -> bool {
+    service & !relay::RELAYED == WAIT_SERVICE
+}
+
+/// When a node was last heard of, in each direction. A firewall may close one and leave the other.
+#[derive(Debug)]
+pub struct Contact<I> {
+    /// When it last answered this node.
+    pub answered: Option<I>,
+    /// When it last called this node.
+    pub called: Option<I>,
+}
 
 /// The future of an answer, or of a refusal in a sentence.
 pub type Answer = Pin<Box<dyn Future<Output = Result<Bytes, String>> + Send>>;
@@ -162,7 +182,12 @@ pub(crate) struct Inner<R: Runtime> {
     handlers: Mutex<BTreeMap<u16, Arc<dyn Handler>>>,
     admission: Mutex<Option<Admission>>,
     names: Names,
-    heard: Mutex<BTreeMap<u64, R::Instant>>,
+    answered: Mutex<BTreeMap<u64, R::Instant>>,
+    called: Mutex<BTreeMap<u64, R::Instant>>,
+    /// For each node whose link is silent: the node through which it is reached, if there is one.
+    relays: Mutex<BTreeMap<u64, u64>>,
+    /// See [`Peers::set_withdrawn`].
+    is_withdrawn: AtomicBool,
     stopped: Gate,
     /// See [`Peers::attach`].
     attached: OnceLock<Arc<dyn Any + Send + Sync>>,
@@ -214,7 +239,10 @@ impl<R: Runtime> Peers<R> {
             handlers: Mutex::default(),
             admission: Mutex::default(),
             names: Names::default(),
-            heard: Mutex::default(),
+            answered: Mutex::default(),
+            called: Mutex::default(),
+            relays: Mutex::default(),
+            is_withdrawn: AtomicBool::new(false),
             stopped: Gate::new(),
             attached: OnceLock::new(),
             broken: Arc::default(),
@@ -307,7 +335,8 @@ impl<R: Runtime> Peers<R> {
         if let Some(link) = lock(&self.0.links).remove(&node) {
             link.close();
         }
-        lock(&self.0.heard).remove(&node);
+        lock(&self.0.answered).remove(&node);
+        lock(&self.0.called).remove(&node);
     }
 
     /// Forgets a node for good: it is told this sentence whenever it connects, and is not answered.
@@ -355,6 +384,12 @@ impl<R: Runtime> Peers<R> {
     /// See [`PeerError`].
     pub async fn call(&self, node: u64, service: u16, body: Bytes, within: Duration) -> Result<Bytes, PeerError> {
         let link = lock(&self.0.links).get(&node).cloned();
+        let relay = lock(&self.0.relays).get(&node).copied();
+        let relay = relay.filter(|_| link.as_ref().is_some_and(|link| link.is_silent()));
+        if let Some(relay) = relay.and_then(|relay| lock(&self.0.links).get(&relay).cloned()) {
+            // In a box, or it would be part of the future of every call.
+            return Box::pin(relay::call(&self.0, (&relay, node), service, &body, within)).await;
+        }
         match link {
             Some(link) => link.call(service, body, within).await,
             None => Err(PeerError::Unreachable(format!("the address of node {node} is not known"))),
@@ -379,7 +414,39 @@ impl<R: Runtime> Peers<R> {
     /// When something was last heard from a node, on any connection.
     #[must_use]
     pub fn last_heard(&self, node: u64) -> Option<R::Instant> {
-        lock(&self.0.heard).get(&node).copied()
+        let Contact { answered, called } = self.contact(node);
+        answered.max(called)
+    }
+
+    /// The same for each direction.
+    #[must_use]
+    pub fn contact(&self, node: u64) -> Contact<R::Instant> {
+        let answered = lock(&self.0.answered).get(&node).copied();
+        Contact { answered, called: lock(&self.0.called).get(&node).copied() }
+    }
+
+    /// The nodes whose addresses are known.
+    #[must_use]
+    pub fn nodes(&self) -> Vec<u64> {
+        lock(&self.0.links).keys().copied().collect()
+    }
+
+    /// The nodes that are reached only through another one, each with that one.
+    #[must_use]
+    pub fn relays(&self) -> BTreeMap<u64, u64> {
+        lock(&self.0.relays).clone()
+    }
+
+    /// While a node is withdrawn, its replicas send no entries, heartbeats or requests for votes, so the others elect
+    /// new leaders as after a crash. They still follow and vote.
+    pub fn set_withdrawn(&self, is_withdrawn: bool) {
+        self.0.is_withdrawn.store(is_withdrawn, Ordering::Relaxed);
+    }
+
+    /// See [`Self::set_withdrawn`].
+    #[must_use]
+    pub fn is_withdrawn(&self) -> bool {
+        self.0.is_withdrawn.load(Ordering::Relaxed)
     }
 
     /// Closes all connections and stops listening. Calls from now on fail.
@@ -395,7 +462,13 @@ impl<R: Runtime> Peers<R> {
         lock(&self.0.links).get(&node).is_some_and(|link| link.is_down())
     }
 
-    /// Whether that is so of any node whose address is known.
+    /// Whether a node answers at the address that was last set for it.
+    #[must_use]
+    pub fn answers_at_its_address(&self, node: u64) -> bool {
+        lock(&self.0.links).get(&node).is_some_and(|link| !link.is_silent())
+    }
+
+    /// Whether any node whose address is known is unreachable.
     #[must_use]
     pub fn is_any_unreachable(&self) -> bool {
         lock(&self.0.links).values().any(|link| link.is_down())
@@ -405,9 +478,7 @@ impl<R: Runtime> Peers<R> {
     pub(crate) fn unreachable(&self) -> Vec<(u64, Duration)> {
         let down: Vec<u64> =
             lock(&self.0.links).iter().filter(|(_, link)| link.is_down()).map(|(node, _)| *node).collect();
-        let heard = lock(&self.0.heard);
-        let now = R::Instant::now();
-        down.into_iter().filter_map(|node| heard.get(&node).map(|heard| (node, now - *heard))).collect()
+        down.into_iter().filter_map(|node| self.last_heard(node).map(|heard| (node, heard.elapsed()))).collect()
     }
 
     pub(crate) fn broken(&self) -> Arc<Notify> {
@@ -470,9 +541,13 @@ impl<R: Runtime> Inner<R> {
         lock(&self.handlers).get(&service).cloned()
     }
 
-    fn heard(&self, node: u64) {
+    fn answered(&self, node: u64) {
+        lock(&self.answered).insert(node, R::Instant::now());
+    }
+
+    fn called_by(&self, node: u64) {
         if node != 0 {
-            lock(&self.heard).insert(node, R::Instant::now());
+            lock(&self.called).insert(node, R::Instant::now());
         }
     }
 }

@@ -12,9 +12,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::frame::{Frame, FrameReader};
 use super::link::{Outbox, watch_silence, write_one, write_queued};
+use super::relay::{self, RELAYED};
 use super::{
     Answer, BODY_BYTES_MAX, CALLS_MAX, CONNECT_WITHIN, CONNECTIONS_MAX, GREETING_SERVICE, Gate, Hello, Inner, Peers,
-    RAFT_SERVICE, lock,
+    RAFT_SERVICE, WAITS_MAX, is_wait, lock,
 };
 
 /// Accepts connections until the peers are stopped.
@@ -69,7 +70,7 @@ async fn serve<R: Runtime>(peers: Peers<R>, stream: R::Stream, _place: OwnedSema
     let (outbox, mut queue) = Outbox::new();
     let stopped = inner.stopped.clone();
     let read = answer_calls(&inner, caller, &mut reader, &heard, outbox);
-    let talk = select2(read, write_queued(&mut writer, &mut queue, |_| {}));
+    let talk = select2(read, write_queued(&mut writer, &mut queue, |_| true));
     let watch = select2(stopped.closed(), watch_silence::<R>(&heard, None));
     let _ended = select2(watch, talk).await;
 }
@@ -101,7 +102,7 @@ async fn answer_calls<R: Runtime>(
     outbox: Outbox,
 ) -> io::Result<()> {
     let under_way = Arc::new(Semaphore::new(CALLS_MAX.get()));
-    let calls = Calls::default();
+    let (waits, calls) = (Arc::new(Semaphore::new(WAITS_MAX)), Calls::default());
     loop {
         let frame = reader.next().await?;
         *lock(heard) = R::Instant::now();
@@ -114,7 +115,7 @@ async fn answer_calls<R: Runtime>(
         }
         let hello = &caller.hello;
         if hello.to != 0 {
-            inner.heard(hello.from);
+            inner.called_by(hello.from);
         }
         match frame {
             Frame::Ping => outbox.offer(Frame::Pong),
@@ -124,8 +125,10 @@ async fn answer_calls<R: Runtime>(
                 let _gone = outbox.send(Frame::Refusal { id, reason }, 0).await;
             }
             Frame::Call { id, service, body } => {
-                let Ok(permit) = under_way.clone().acquire_owned().await else { return Ok(()) };
+                let limit = if is_wait(service) { &waits } else { &under_way };
+                let Ok(permit) = limit.clone().acquire_owned().await else { return Ok(()) };
                 let mut answer: Answer = match inner.handler(service) {
+                    _ if service & RELAYED != 0 => relay::handle(inner, hello.from, service & !RELAYED, body),
                     Some(handler) => handler.handle_proven(hello.from, caller.certificate.as_ref(), body),
                     None => Box::pin(async move { Err(format!("there is no service {service}")) }),
                 };
@@ -174,7 +177,7 @@ struct Begun {
 impl Calls {
     fn begin(&self, id: u64, service: u16) -> Begun {
         let gate = Gate::new();
-        if service != RAFT_SERVICE {
+        if service & !RELAYED != RAFT_SERVICE {
             lock(&self.0).insert(id, gate.clone());
         }
         Begun { calls: self.0.clone(), id, gate }

@@ -13,6 +13,7 @@ use router::Router;
 /// Starts both loops for a node's groups, if they do not run yet.
 pub(crate) fn start<R: Runtime>(peers: &Peers<R>) {
     if Router::of(peers).starts_timers() {
+        drop(R::spawn(crate::peer::relay::run(peers.downgrade())));
         drop(R::spawn(quiescence::run(peers.downgrade())));
         drop(R::spawn(elections::run(peers.downgrade())));
     }

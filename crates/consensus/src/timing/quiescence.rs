@@ -135,8 +135,11 @@ pub(crate) async fn run<R: Runtime>(peers: WeakPeers<R>) {
             let message = encode(&offers);
             let peers = peers.clone();
             async move {
-                let answer = peers.call(node, RAFT_SERVICE, message, OFFER_WITHIN).await;
-                let accepted = answer.ok().and_then(|answer| decode_answer(answer).ok()).unwrap_or_default();
+                let answer = match peers.is_withdrawn() {
+                    true => None,
+                    false => peers.call(node, RAFT_SERVICE, message, OFFER_WITHIN).await.ok(),
+                };
+                let accepted = answer.and_then(|answer| decode_answer(answer).ok()).unwrap_or_default();
                 (node, offers.into_iter().zip(accepted).filter(|(_, accepted)| *accepted).map(|(offer, _)| offer.group))
             }
         });

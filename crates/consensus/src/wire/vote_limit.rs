@@ -1,10 +1,13 @@
-//! openraft's runtime: the node's own, but with a longer time limit for votes.
+//! openraft's runtime: the node's own, but with longer time limits for votes and heartbeats.
 //!
 //! openraft gives up a vote after its shortest election timeout, and a voter answers only when its vote is on the disk.
 //! That timeout is some hundred milliseconds here. If a disk needs as long for a sync, no vote ever arrives in time,
 //! and no group gets a leader. openraft has no setting for this limit alone, and the timeout must stay short because it
 //! is also the leader's lease. So openraft gets a timeout that nothing else has ([`VOTE_MARKER`]), and whoever asks
 //! this runtime for a time limit of exactly that length gets [`VOTE_WITHIN`].
+//!
+//! Likewise it gives up a heartbeat after the interval between two, so no read would be confirmed over a longer round
+//! trip ([`HEARTBEAT_MARKER`]).
 
 use std::future::Future;
 use std::io;
@@ -18,6 +21,11 @@ pub(crate) const VOTE_MARKER: Duration = Duration::from_millis(397);
 /// How long a vote may take: a voter may have to wait for a sync that is under way, for another vote, and then for this
 /// one.
 pub(crate) const VOTE_WITHIN: Duration = Duration::from_secs(6);
+
+/// What openraft takes for its heartbeat interval. Since its ticks are off, it uses it only as a time limit.
+pub(crate) const HEARTBEAT_MARKER: Duration = Duration::from_millis(199);
+/// The next heartbeat to a peer waits for this one, and must come before that peer's election timeout.
+const HEARTBEAT_WITHIN: Duration = Duration::from_millis(700);
 
 const _: () = assert!(VOTE_MARKER.as_millis() < VOTE_WITHIN.as_millis(), "votes would get less time, not more");
 
@@ -55,7 +63,12 @@ impl<Rt: AsyncRuntime> AsyncRuntime for LongVotes<Rt> {
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
-        Rt::timeout(if duration == VOTE_MARKER { VOTE_WITHIN } else { duration }, future)
+        let limit = match duration {
+            VOTE_MARKER => VOTE_WITHIN,
+            HEARTBEAT_MARKER => HEARTBEAT_WITHIN,
+            other => other,
+        };
+        Rt::timeout(limit, future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(deadline: Self::Instant, future: F) -> Self::Timeout<R, F> {

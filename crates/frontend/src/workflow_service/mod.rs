@@ -27,6 +27,7 @@ mod workflow_tasks;
 
 use std::marker::PhantomData;
 use std::ops::Deref;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -133,6 +134,22 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
 
     pub(crate) fn seal(&self) -> Seal {
         Seal::new(&self.service.cluster_id())
+    }
+
+    /// The response for a namespace that this node does not know. SDKs do not retry NOT_FOUND, and workers stop on it, so
+    /// a node that lags must not say it. In a box, since it is part of every call's future.
+    pub(crate) fn confirm_unknown(&self, named: String) -> Pin<Box<dyn Future<Output = Refusal> + Send + '_>> {
+        let is_known =
+            move |named: &str| self.service.namespace(named).or(self.service.namespace_by_id(named)).is_some();
+        Box::pin(async move {
+            // If it is known, the refusal is of a shard or about a namespace that is deleted.
+            let was_known = is_known(&named);
+            Refusal::Error(match self.service.catch_up_on_namespaces().await {
+                Ok(()) if was_known || !is_known(&named) => Error::NamespaceNotFound(named),
+                Ok(()) => Error::Unavailable(format!("this node has just learned of namespace {named}; try again")),
+                Err(error) => error,
+            })
+        })
     }
 
     /// The namespace that a request names, if it exists and is not deleted.
@@ -243,6 +260,10 @@ macro_rules! register {
                             answer.await.unwrap_or(Err(Refusal::Unauthorized))
                         }
                         Err(refusal) => Err(refusal),
+                    };
+                    let answer = match answer {
+                        Err(Refusal::Error(Error::NamespaceNotFound(named))) => Err(self.confirm_unknown(named).await),
+                        answer => answer,
                     };
                     trace::ended(&span, &answer);
                     let took = measured.end(&answer);

@@ -171,6 +171,10 @@ impl Service for Fake {
         Error::NamespaceNotFound(named.into())
     }
 
+    async fn catch_up_on_namespaces(&self) -> Result<(), Error> {
+        Ok(())
+    }
+
     fn namespace_by_id(&self, id: &str) -> Option<Namespace> {
         self.namespaces().into_iter().find(|namespace| namespace.id == id)
     }

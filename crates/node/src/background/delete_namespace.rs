@@ -68,7 +68,8 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
             let id = namespace.id.clone();
             let progress = all.entry(id.clone()).or_default();
             match reclaim(&node, &id, progress, &mut batch_size).await {
-                Ok(Pass { found: 0, .. }) if !progress.positions.is_empty() => {
+                // A row may have come behind a position meanwhile, as of a run that a schedule has started.
+                Ok(Pass { removed: 0, .. }) if !progress.positions.is_empty() => {
                     progress.positions.clear();
                     more = true;
                 }

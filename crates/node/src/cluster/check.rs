@@ -11,7 +11,7 @@ use mainstay_shard::METADATA_GROUP;
 
 use crate::backup::archived_log;
 use crate::cluster::member_requests::even;
-use crate::cluster::{clock_check, set_aside, status, usable};
+use crate::cluster::{clock_check, readiness, set_aside, status, usable};
 use crate::lock;
 use crate::node::Node;
 use crate::routing::full_disks;
@@ -35,6 +35,7 @@ pub(crate) async fn check<R: Runtime>(node: &Node<R>) -> Vec<String> {
     if node.is_single_node() {
         found.extend(lock(&node.config().remarks).problems.iter().cloned());
         found.extend(archived_log::problem(lock(&node.config().archive).as_ref()));
+        found.extend(readiness::notices(node));
         found.extend(full_disks::problem(node));
         found.extend(clock_check::problem(node));
         found.extend(set_aside::problems(status::own_status(node).groups.iter()));

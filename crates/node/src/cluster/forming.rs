@@ -33,9 +33,6 @@ const GREET_WITHIN: Duration = Duration::from_secs(2);
 /// How long a node keeps trying although another node runs with its id. That other process may just be ending.
 const TWIN_PATIENCE: Duration = Duration::from_secs(5);
 
-/// A node counts as running if it was heard of within this time.
-const RUNS: Duration = Duration::from_millis(1_200);
-
 /// Stores durably what a node agreed to. Blocks.
 pub type Keep = Box<dyn Fn(&Founding) -> Result<(), String> + Send + Sync>;
 
@@ -268,7 +265,8 @@ impl<R: Runtime> Forming<R> {
     /// directory.
     fn refuse_twin(&self, member: &MemberRecord) -> Result<(), String> {
         let mut met = lock(&self.met);
-        let runs = |node| self.peers.last_heard(node).is_some_and(|heard| R::Instant::now() - heard < RUNS);
+        // Not any sign of life: that may come from the very process that greets.
+        let runs = |node| self.peers.answers_at_its_address(node);
         for (node, (incarnation, name)) in met.iter() {
             let at = || self.peers.address(*node).unwrap_or_default();
             // There can be only one process at an address, so the earlier one has ended.

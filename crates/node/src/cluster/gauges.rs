@@ -2,28 +2,16 @@
 
 use std::sync::atomic::Ordering;
 
-use mainstay_runtime::{Instant, Runtime};
+use mainstay_runtime::Runtime;
 use mainstay_shard::METADATA_GROUP;
 use mainstay_storage::StoreFigures;
 use metrics::gauge;
 
 use crate::backup::archived_log::archived_until;
 use crate::backup::restore_point::last_backup;
+use crate::cluster::readiness::GroupReadiness;
 use crate::cluster::set_aside;
-use crate::lock;
 use crate::node::Node;
-
-/// A leader that was not heard of for this long counts as unreachable.
-const SILENT_AFTER: std::time::Duration = std::time::Duration::from_secs(3);
-
-/// Whether a group can be used from this node.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct GroupReadiness {
-    /// The group's number. 0 is the metadata group.
-    pub group: u32,
-    /// Why it cannot be used. None if it can.
-    pub problem: Option<String>,
-}
 
 impl<R: Runtime> Node<R> {
     /// Sets every gauge to what is true now. Takes milliseconds; for whoever is about to read them.
@@ -41,26 +29,6 @@ impl<R: Runtime> Node<R> {
         gauge!("mainstay_retention_delay_seconds").set(retention_delay_s(self) as f64);
         gauge!("mainstay_namespaces").set(self.state().registry.all().len() as f64);
     }
-
-    /// Whether every group has a usable replica, and a leader that can be reached from here.
-    #[must_use]
-    pub fn readiness(&self) -> Vec<GroupReadiness> {
-        let now = R::Instant::now();
-        let problem = |number: u32, leader: Option<u64>| {
-            if lock(&self.state().unusable).contains(&number) {
-                return Some("it has no usable replica".to_owned());
-            }
-            let Some(leader) = leader else { return Some("no leader is known".to_owned()) };
-            if leader == self.id() {
-                return (!self.state().leads(number)).then(|| "this node is becoming its leader".to_owned());
-            }
-            let heard = self.peers().and_then(|peers| peers.last_heard(leader));
-            let silent = heard.is_none_or(|heard| now - heard > SILENT_AFTER);
-            silent.then(|| format!("its leader, node {leader}, is unreachable"))
-        };
-        let groups = (0u32..).zip(self.groups());
-        groups.map(|(group, raft)| GroupReadiness { group, problem: problem(group, raft.metrics().leader) }).collect()
-    }
 }
 
 fn retention_delay_s<R: Runtime>(node: &Node<R>) -> i64 {
@@ -71,18 +39,17 @@ fn retention_delay_s<R: Runtime>(node: &Node<R>) -> i64 {
 
 fn set_groups<R: Runtime>(node: &Node<R>) {
     let (mut leads, mut set_aside) = (0, 0);
-    for (number, group) in (0u32..).zip(node.groups()) {
+    for (GroupReadiness { group: number, problem }, group) in node.readiness().into_iter().zip(node.groups()) {
         let metrics = group.metrics();
         let label = [("group", number.to_string())];
         let is_led = node.state().leads(number);
         leads += u32::from(is_led && number != METADATA_GROUP);
         let last = metrics.last.unwrap_or_default();
         let applied = metrics.applied.unwrap_or_default();
-        let has_leader = metrics.leader.is_some() && !lock(&node.state().unusable).contains(&number);
         set_aside += set_aside::of_group(node, number).0;
         gauge!("mainstay_raft_term", &label).set(metrics.term as f64);
         gauge!("mainstay_raft_leader", &label).set(f64::from(u8::from(is_led)));
-        gauge!("mainstay_raft_has_leader", &label).set(f64::from(u8::from(has_leader)));
+        gauge!("mainstay_raft_has_leader", &label).set(f64::from(u8::from(problem.is_none())));
         gauge!("mainstay_raft_last_log_index", &label).set(last as f64);
         gauge!("mainstay_raft_commit_index", &label).set(metrics.committed.unwrap_or_default() as f64);
         gauge!("mainstay_raft_applied_index", &label).set(applied as f64);

@@ -145,7 +145,8 @@ async fn keep_greeting<R: Runtime>(peers: Peers<R>, forming: Arc<Forming<R>>, jo
         R::sleep(SILENT_AFTER).await;
         let silent = |node: &u64| {
             let heard = peers.last_heard(*node);
-            *node != peers.me() && heard.is_none_or(|heard| heard.elapsed() > SILENT_AFTER)
+            // A founder that was removed has no address.
+            peers.address(*node).is_some() && heard.is_none_or(|heard| heard.elapsed() > SILENT_AFTER)
         };
         if members.iter().any(silent) || peers.is_any_unreachable() {
             // Who refuses it logs the reason.

@@ -2,6 +2,7 @@
 //! marks dead members. All nodes act on the record: it says where peers are, who owns which task queue, and who should
 //! lead which group.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -11,6 +12,7 @@ use mainstay_api::log::{Command, PutMember};
 use mainstay_api::record::{ClusterRecord, MemberRecord};
 use mainstay_base::sometimes;
 use mainstay_consensus::Peers;
+use mainstay_consensus::peer::Contact;
 use mainstay_runtime::{Instant, Runtime, select2};
 use mainstay_shard::METADATA_GROUP;
 use mainstay_shard::replicas_of;
@@ -26,6 +28,9 @@ use crate::workflows::offers;
 /// A member that was silent for this long counts as dead. The shorter time applies if its address refuses connections.
 const DEAD_AFTER: Duration = Duration::from_millis(1_500);
 const GONE_AFTER: Duration = Duration::from_millis(800);
+/// The same for a member that is heard of in one direction only. Longer than it takes itself to withdraw, so that it
+/// does not undo the verdict.
+const ONE_WAY_AFTER: Duration = Duration::from_millis(2_500);
 
 /// How often the leader looks for dead members.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -122,6 +127,7 @@ pub(crate) async fn refuse_keys<R: Runtime>(node: Node<R>) {
 /// Keeps this node's own entry up to date: alive, with its current start and addresses.
 pub(crate) async fn register<R: Runtime>(node: Node<R>) {
     let Some(me) = node.clustering().map(|clustering| clustering.member.clone()) else { return };
+    let mut has_registered = false;
     while !node.is_stopped() && !node.is_leaving() {
         let cluster = node.state().members.now();
         let known = member(&cluster, me.node_id);
@@ -132,11 +138,17 @@ pub(crate) async fn register<R: Runtime>(node: Node<R>) {
             let _either = select2(node.state().members.newer(cluster.epoch), node.stopping()).await;
             continue;
         }
+        // The first time it tells its address, which may be why nobody reaches it.
+        if has_registered && node.state().health.impairment().is_some() {
+            R::sleep(LOOK_EVERY).await;
+            continue;
+        }
         let put = PutMember { member: Some(me.clone()), ..PutMember::default() };
         let command = Command { op: Some(Op::PutMember(put)), ..Command::default() };
         if propose::propose(&node, METADATA_GROUP, command).await.is_err() {
             R::sleep(LOOK_EVERY).await;
         } else {
+            has_registered = true;
             // The change was applied at the leader. It is applied here in a moment.
             let _applied = R::timeout(LOOK_EVERY, node.state().members.newer(cluster.epoch)).await;
         }
@@ -147,6 +159,7 @@ pub(crate) async fn register<R: Runtime>(node: Node<R>) {
 pub(crate) async fn watch<R: Runtime>(node: Node<R>) {
     // If this node was paused itself, it cannot tell whether others were silent.
     let (mut runs_since, mut looked) = (R::Instant::now(), R::Instant::now());
+    let mut alive_since = BTreeMap::new();
     while !node.is_stopped() {
         R::sleep(LOOK_EVERY).await;
         let now = R::Instant::now();
@@ -157,11 +170,18 @@ pub(crate) async fn watch<R: Runtime>(node: Node<R>) {
         if node.peers().and_then(Peers::refusal).is_some_and(|reason| reason == REMOVED) {
             R::fatal(REMOVED);
         }
-        if !node.state().leads(METADATA_GROUP) {
+        let cluster = node.state().members.now();
+        let since = |id| alive_since.get(&id).copied().unwrap_or(now);
+        let live = || mainstay_shard::live(&cluster);
+        alive_since = live().map(|it| ((it.node_id, it.incarnation), since((it.node_id, it.incarnation)))).collect();
+        if !node.state().leads(METADATA_GROUP) || node.state().health.impairment().is_some() {
             continue;
         }
-        let cluster = node.state().members.now();
-        for lost in mainstay_shard::live(&cluster).filter(|member| is_dead(&node, member, runs_since)) {
+        let is_lost = |member: &&MemberRecord| {
+            let alive_since = alive_since.get(&(member.node_id, member.incarnation)).copied().unwrap_or(now);
+            is_dead(&node, member, runs_since) || is_impaired(&node, member, alive_since.max(runs_since))
+        };
+        for lost in live().filter(is_lost) {
             sometimes!("membership: silent member marked as dead");
             let put = PutMember {
                 member: Some(MemberRecord { alive: false, ..lost.clone() }),
@@ -180,6 +200,16 @@ fn is_dead<R: Runtime>(node: &Node<R>, member: &MemberRecord, since: R::Instant)
     let heard = peers.last_heard(member.node_id).map_or(since, |heard| heard.max(since));
     let after = if peers.is_unreachable(member.node_id) { GONE_AFTER } else { DEAD_AFTER };
     R::Instant::now() - heard > after
+}
+
+/// Whether a member runs, and can neither lead nor own queues. What was known of it before it was last recorded as alive
+/// does not count.
+fn is_impaired<R: Runtime>(node: &Node<R>, member: &MemberRecord, since: R::Instant) -> bool {
+    let Some(peers) = node.peers().filter(|_| member.node_id != node.id()) else { return false };
+    let Contact { answered, called } = peers.contact(member.node_id);
+    let both_ways = answered.min(called).map_or(since, |heard| heard.max(since));
+    let has_withdrawn = node.state().health.now().withdrawn.contains(&member.node_id);
+    both_ways.elapsed() > ONE_WAY_AFTER || (has_withdrawn && since.elapsed() > DEAD_AFTER)
 }
 
 /// Hands groups over to the nodes that should lead them, so that leaderships are spread over the live voters.
@@ -247,6 +277,8 @@ fn able<R: Runtime>(node: &Node<R>, cluster: &ClusterRecord, group: u32) -> Vec<
     // A node that is to lose its replica must not become the leader.
     let stays = |id: &u64| replicas_of(&assignments, group).is_none_or(|decided| decided.nodes.contains(id));
     let working = mainstay_shard::working(cluster).into_iter().map(|member| member.node_id);
+    let withdrawn = node.state().health.now().withdrawn;
+    let working = working.filter(|id| !withdrawn.contains(id));
     let spared = node.0.full_disks.spared(R::Instant::now());
     let (full, with_room): (Vec<u64>, Vec<u64>) =
         working.filter(|id| voters.contains(id) && stays(id)).partition(|id| spared.contains(id));

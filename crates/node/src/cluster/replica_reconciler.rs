@@ -85,6 +85,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
         }
         if node.state().leads(METADATA_GROUP) {
             member_keys::record(&node, &cluster).await;
+            record_lost_founders(&node, &cluster).await;
             forget_replaced(&node, &cluster).await;
         }
     }
@@ -160,6 +161,21 @@ async fn report_placed<R: Runtime>(node: &Node<R>, decided: Option<&ShardReplica
         sometimes!(decided.version > 1, "replica move: completed");
         // If it fails, the next look tries again.
         let _told = replica_planner::put_replicas(node, report).await;
+    }
+}
+
+/// A founder votes from the beginning, but is a member only once it has registered. If it lost its disk before that,
+/// nothing would say that the node which has its name now replaces it.
+async fn record_lost_founders<R: Runtime>(node: &Node<R>, cluster: &ClusterRecord) {
+    let founders = node.clustering().into_iter().flat_map(|clustering| &clustering.founders);
+    let unknown = founders.filter(|founder| cluster.members.iter().all(|member| member.node_id != founder.node_id));
+    let lost = unknown.map(|founder| MemberRecord { alive: false, ..founder.clone() });
+    for member in lost.filter(|founder| is_replaced(cluster, founder)).collect::<Vec<_>>() {
+        sometimes!("membership: founder replaced that never registered");
+        let put = PutMember { member: Some(member), ..PutMember::default() };
+        let command = Command { op: Some(Op::PutMember(put)), ..Command::default() };
+        // If it fails, the next look tries again.
+        let _put = propose::propose(node, METADATA_GROUP, command).await;
     }
 }
 

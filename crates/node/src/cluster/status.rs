@@ -9,7 +9,7 @@ use mainstay_consensus::Peers;
 use mainstay_runtime::{Instant, Runtime};
 
 use crate::backup::restore_point::last_backup;
-use crate::cluster::{clock_check, replica_planner, set_aside};
+use crate::cluster::{clock_check, readiness, replica_planner, set_aside};
 use crate::config::Remarks;
 use crate::lock;
 use crate::metrics::{Role, SHARED_NAME};
@@ -56,6 +56,7 @@ pub(crate) fn own_status<R: Runtime>(node: &Node<R>) -> NodeStatus {
         notices: notices
             .into_iter()
             .chain(problems)
+            .chain(readiness::notices(node))
             .chain(full_disks::problem(node))
             .chain(clock_check::problem(node))
             .collect(),

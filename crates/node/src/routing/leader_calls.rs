@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mainstay_api::peer::{Answer, Call, answer, call};
-use mainstay_base::sometimes;
+use mainstay_base::{features, sometimes};
 use mainstay_consensus::PeerError;
+use mainstay_consensus::peer::WAIT_SERVICE;
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime, Select2, select2};
 use mainstay_shard::METADATA_GROUP;
@@ -21,6 +22,7 @@ use crate::groups;
 use crate::metrics::Role;
 use crate::node::Node;
 use crate::peer_messages::Wire;
+use crate::state::health::Impairment;
 use crate::state::slots::Place;
 
 /// The service number of calls between nodes.
@@ -32,10 +34,9 @@ const SEEK_WITHIN: Duration = Duration::from_secs(10);
 /// What a call names that is for a node itself.
 const NO_GROUP: (u32, Place) = (METADATA_GROUP, Place::Group(METADATA_GROUP));
 
-/// This node is cut off if it heard of no majority for so long, and still does not at the next looks.
+/// This node is cut off if no majority has answered it for the first time, and still has not after the second.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(2);
-const CUT_OFF_LOOK_EVERY: Duration = Duration::from_millis(250);
-const CUT_OFF_LOOKS: u32 = 4;
+const CUT_OFF_FOR: Duration = Duration::from_secs(1);
 
 /// Between two attempts.
 const PAUSE: Duration = Duration::from_millis(25);
@@ -48,6 +49,8 @@ pub(crate) trait LeaderCall: Clone + Send + Sync + 'static {
     const ROLE: Role = Role::History;
     /// Whether the answer must not be older than the call. Then the leader makes sure that it still leads before it reads.
     const READS: bool = true;
+    /// Whether it is a long poll, if its caller gives it time to wait.
+    const WAITS: bool = true;
     /// What it is answered with.
     type Answer: Wire + 'static;
 
@@ -93,9 +96,11 @@ pub(crate) async fn at_leader<R: Runtime, C: LeaderCall>(
         Select2::First(result) => result,
         Select2::Second(()) => {
             sometimes!("routing: node cut off from the majority");
-            Err(Error::Unavailable(
-                "this node cannot reach a majority of the nodes (quorum); call another node, or try again".into(),
-            ))
+            let reason = match node.state().health.impairment().filter(|it| it.stops_service()) {
+                Some(impairment) => format!("this node cannot serve ({})", impairment.problem()),
+                None => "this node cannot reach a majority of the nodes (quorum)".into(),
+            };
+            Err(Error::Unavailable(format!("{reason}; call another node, or try again")))
         }
     }
 }
@@ -117,24 +122,41 @@ pub(crate) async fn carry_out<R: Runtime, C: LeaderCall>(
     led(node, attempt.group, work).await
 }
 
-/// Resolves when this node hears of too few others to do anything in a group, for a while.
+/// Resolves when this node has been unable to do anything in a group for a while.
 async fn cut_off<R: Runtime>(node: &Node<R>, place: Place) {
-    let mut seen = 0;
-    while seen < CUT_OFF_LOOKS {
-        R::sleep(CUT_OFF_LOOK_EVERY).await;
-        seen = if is_cut_off(node, node.group_at(place)) { seen + 1 } else { 0 };
+    loop {
+        node.state().health.cut_off.notified().await;
+        if is_cut_off(node, node.group_at(place)) {
+            R::sleep(CUT_OFF_FOR).await;
+            if is_cut_off(node, node.group_at(place)) {
+                return;
+            }
+        }
     }
 }
 
-/// Whether this node and those that it heard of lately have no majority of a group's voters.
+/// Whether calls for any group should give up.
+pub(crate) fn is_any_cut_off<R: Runtime>(node: &Node<R>) -> bool {
+    let Some(peers) = node.peers() else { return false };
+    // The usual case, without a look at each group.
+    let reaches_all = peers.nodes().into_iter().all(|id| reaches(node, id));
+    node.state().health.impairment().is_some_and(Impairment::stops_service)
+        || (!reaches_all && (0..node.group_count()).any(|group| is_cut_off(node, group)))
+}
+
+/// Whether a node has answered this one lately.
+pub(crate) fn reaches<R: Runtime>(node: &Node<R>, id: u64) -> bool {
+    let answered = || node.peers().and_then(|peers| peers.contact(id).answered);
+    id == node.id() || answered().is_some_and(|answered| answered.elapsed() <= CUT_OFF_AFTER)
+}
+
+/// Whether this node and those that it reaches have no majority of a group's voters, or it gets no entries at all.
 fn is_cut_off<R: Runtime>(node: &Node<R>, group: u32) -> bool {
     // A node without a replica of the group does not know the voters. Every node has a replica of the metadata group.
     let group = if node.has_replica(group) { group } else { METADATA_GROUP };
-    let (Some(peers), Ok(group)) = (node.peers(), node.group(group)) else { return false };
-    let (voters, now) = (group.members().voters, R::Instant::now());
-    let near =
-        |id: &&u64| **id == node.id() || peers.last_heard(**id).is_some_and(|heard| now - heard <= CUT_OFF_AFTER);
-    !voters.is_empty() && 2 * voters.iter().filter(near).count() <= voters.len()
+    let Ok(voters) = node.group(group).map(|group| group.members().voters) else { return false };
+    node.state().health.impairment().is_some_and(Impairment::stops_service)
+        || (!voters.is_empty() && 2 * voters.iter().filter(|id| reaches(node, **id)).count() <= voters.len())
 }
 
 async fn seek<R: Runtime, C: LeaderCall>(node: &Node<R>, call: &C, within: Duration) -> Result<C::Answer, Error> {
@@ -174,6 +196,7 @@ async fn seek<R: Runtime, C: LeaderCall>(node: &Node<R>, call: &C, within: Durat
                 (C::NAME, C::ROLE),
                 call.message(),
                 (left, left + SEEK_WITHIN),
+                C::WAITS && !left.is_zero(),
             );
             match select2(asked, groups::another_leader(node, group, leader)).await {
                 Select2::First(Ok(PeerAnswer::Done(result))) => return result,
@@ -203,8 +226,8 @@ async fn seek<R: Runtime, C: LeaderCall>(node: &Node<R>, call: &C, within: Durat
 
 /// Any other member, a different one at each attempt.
 fn somebody<R: Runtime>(node: &Node<R>, tries: usize) -> Option<u64> {
-    let founders = node.clustering().map(|clustering| clustering.founders.as_slice()).unwrap_or_default();
-    let others: Vec<u64> = founders.iter().map(|member| member.node_id).filter(|id| *id != node.id()).collect();
+    // Not only the founders: all of them may have been replaced.
+    let others: Vec<u64> = node.peers()?.nodes().into_iter().filter(|id| reaches(node, *id)).collect();
     others.get(tries % others.len().max(1)).copied()
 }
 
@@ -249,7 +272,7 @@ pub(crate) fn call_node<R: Runtime, T: Wire>(
     call: call::Call,
     within: Duration,
 ) -> impl Future<Output = Result<PeerAnswer<T>, PeerError>> + Send {
-    call_group(node, to, NO_GROUP, operation, call, (within, within))
+    call_group(node, to, NO_GROUP, operation, call, (within, within), false)
 }
 
 /// The same for a call that waits there until its time is up, as a poll does. Its answer is given more time.
@@ -260,7 +283,7 @@ pub(crate) fn wait_at_node<R: Runtime, T: Wire>(
     call: call::Call,
     may_wait: Duration,
 ) -> impl Future<Output = Result<PeerAnswer<T>, PeerError>> + Send {
-    call_group(node, to, NO_GROUP, operation, call, (may_wait, may_wait + SEEK_WITHIN))
+    call_group(node, to, NO_GROUP, operation, call, (may_wait, may_wait + SEEK_WITHIN), true)
 }
 
 /// Calls another node as the leader of the group of a place. It `may_wait` for so long, and must answer `within` the other time.
@@ -271,6 +294,7 @@ fn call_group<R: Runtime, T: Wire>(
     (name, role): (&'static str, Role),
     call: call::Call,
     (may_wait, within): (Duration, Duration),
+    is_long_poll: bool,
 ) -> impl Future<Output = Result<PeerAnswer<T>, PeerError>> + Send {
     // The message is encoded before the future is made, which would be as large as the largest message otherwise.
     let (measured, begun) = (node.state().meter.calls.begin(name, role), R::Instant::now());
@@ -280,10 +304,12 @@ fn call_group<R: Runtime, T: Wire>(
         Place::Group(_) => 0,
     };
     let principal = node.principal().cloned();
+    let service =
+        if is_long_poll && node.level().now() >= features::LONG_POLL_SERVICE { WAIT_SERVICE } else { SERVICE };
     let call: Bytes = Call { group, within_ms, slot_and_one, principal, call: Some(call) }.encode_to_vec().into();
     async move {
         let Some(peers) = node.peers() else { return Err(PeerError::Unreachable("this node has no cluster".into())) };
-        let answer = peers.call(to, SERVICE, call, within).await;
+        let answer = peers.call(to, service, call, within).await;
         measured.ended(R::Instant::now() - begun, answer.is_err());
         answer.map(read_answer)
     }

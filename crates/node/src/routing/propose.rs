@@ -77,6 +77,7 @@ impl Execute {
 impl LeaderCall for Execute {
     const NAME: &'static str = "ExecuteCommand";
     const READS: bool = false;
+    const WAITS: bool = false;
     type Answer = Reply;
 
     fn place(&self) -> Place {

@@ -13,6 +13,7 @@ pub(crate) mod deployments;
 pub(crate) mod discards;
 pub(crate) mod full_disks;
 pub(crate) mod group;
+pub(crate) mod health;
 pub(crate) mod lagging_workers;
 pub(crate) mod leaving_workers;
 pub(crate) mod log_retention;
@@ -91,6 +92,7 @@ pub(crate) struct NodeState {
     pub(crate) remote_checkpoints: RemoteCheckpoints,
     /// The groups that had no usable replica when `cluster::usable` last asked.
     pub(crate) unusable: Mutex<BTreeSet<u32>>,
+    pub(crate) health: health::Health,
     /// By number of the group. There is one for every group that can ever exist.
     groups: Vec<GroupState>,
     /// Admission control for new commands, and for lists and counts.
@@ -135,6 +137,7 @@ impl NodeState {
             log_retention: LogRetention::default(),
             remote_checkpoints: RemoteCheckpoints::default(),
             unusable: Mutex::default(),
+            health: health::Health::default(),
             groups: (0..groups).map(|_| GroupState::default()).collect(),
             command_limiter: Limiter::for_commands(),
             list_limiter: Limiter::for_lists(),

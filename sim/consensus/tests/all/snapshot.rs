@@ -85,7 +85,7 @@ fn a_lost_disk_is_replaced_by_a_new_replica() {
 }
 
 #[test]
-fn a_node_that_forgot_what_it_acknowledged_harms_nobody() {
+fn a_node_that_forgot_what_it_acknowledged_is_sent_it_again() {
     play(1..=4, || async {
         let mut cluster = Cluster::of(3, 3, Config::default()).await;
         let ledger = Ledger::default();
@@ -95,14 +95,12 @@ fn a_node_that_forgot_what_it_acknowledged_harms_nobody() {
         let lost = leader % 3 + 1;
         cluster.kill(lost).await;
         cluster.wipe(lost);
-        // It comes back under its old name, which whoever decides about names must prevent.
+        // It comes back under its old name, as from a very old copy of its directory.
         cluster.start(lost).await;
         write(&cluster, &ledger, 2, 50).await;
         sleep(Duration::from_secs(10)).await;
         write(&cluster, &ledger, 3, 10).await;
         assert!(cluster.group(leader).is_leader(), "the leader goes on");
-        assert!(cluster.group(lost).machine().all().is_empty(), "it is not rebuilt under its old name");
-        cluster.kill(lost).await;
         ledger.check(&cluster.agree().await);
     });
 }

@@ -1,0 +1,132 @@
+//! Relaying: while the link to a peer is lost, calls to it go through a third node that reaches both.
+//!
+//! Without it a partial partition stops work everywhere: both ends stay alive for the third node and keep their shards
+//! and task queues, and neither can use the other's. One hop is enough for any single link.
+//!
+//! A relayed call has the bit [`RELAYED`] in its service number, and a [`Header`] before its body. A release that does
+//! not know it refuses the call as one of an unknown service, and is not chosen.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use futures_util::future::join_all;
+use mainstay_base::sometimes;
+use mainstay_runtime::Runtime;
+
+use super::link::Link;
+use super::{Answer, GREETING_SERVICE, Inner, PeerError, WeakPeers, lock};
+
+/// Set in the service number of a call that is relayed.
+pub(super) const RELAYED: u16 = 1 << 15;
+/// The service of a call that only asks whether the route works.
+const PROBE: u16 = 0;
+
+const PROBE_EVERY: Duration = Duration::from_millis(300);
+const PROBE_WITHIN: Duration = Duration::from_secs(1);
+
+/// The first byte of a relay's answer: what came of its own call. The answer or the reason follows.
+const ANSWERED: u8 = 0;
+const NOT_SENT: u8 = 1;
+const UNKNOWN: u8 = 2;
+const REFUSED: u8 = 3;
+
+struct Header {
+    from: u64,
+    to: u64,
+    within: Duration,
+}
+
+impl Header {
+    fn before(&self, body: &[u8]) -> Bytes {
+        let mut out = BytesMut::with_capacity(24 + body.len());
+        out.put_u64(self.from);
+        out.put_u64(self.to);
+        out.put_u64(u64::try_from(self.within.as_millis()).unwrap_or(u64::MAX));
+        out.put_slice(body);
+        out.freeze()
+    }
+
+    fn take(body: &mut Bytes) -> Option<Self> {
+        let (from, to) = (body.try_get_u64().ok()?, body.try_get_u64().ok()?);
+        Some(Self { from, to, within: Duration::from_millis(body.try_get_u64().ok()?) })
+    }
+}
+
+/// Calls node `to` through the node at the other end of a link.
+pub(super) async fn call<R: Runtime>(
+    inner: &Inner<R>,
+    (relay, to): (&Link<R>, u64),
+    service: u16,
+    body: &[u8],
+    within: Duration,
+) -> Result<Bytes, PeerError> {
+    let message = Header { from: inner.me, to, within }.before(body);
+    let mut answer = match relay.call(service | RELAYED, message, within).await {
+        Err(PeerError::Refused(reason)) => Err(PeerError::Unreachable(reason)),
+        answer => answer,
+    }?;
+    let outcome = answer.try_get_u8().unwrap_or(UNKNOWN);
+    let reason = || String::from_utf8_lossy(&answer).into_owned();
+    match outcome {
+        NOT_SENT => Err(PeerError::Unreachable(reason())),
+        REFUSED => Err(PeerError::Refused(reason())),
+        ANSWERED => {
+            inner.answered(to);
+            Ok(answer)
+        }
+        _ => Err(PeerError::Lost(reason())),
+    }
+}
+
+/// Answers a relayed call that node `sender` has sent: as its relay, or as the node that it is for.
+pub(super) fn handle<R: Runtime>(inner: &Arc<Inner<R>>, sender: u64, service: u16, mut body: Bytes) -> Answer {
+    let refuse = |reason: String| -> Answer { Box::pin(async { Err(reason) }) };
+    let Some(Header { from, to, within }) = Header::take(&mut body).filter(|_| service != GREETING_SERVICE) else {
+        return refuse("a call that cannot be relayed".into());
+    };
+    if to == inner.me {
+        if inner.is_banned(from) {
+            return refuse(format!("node {from} was removed"));
+        }
+        inner.called_by(from);
+        return match inner.handler(service) {
+            _ if service == PROBE => Box::pin(async { Ok(Bytes::new()) }),
+            Some(handler) => handler.handle(from, body),
+            None => refuse(format!("there is no service {service}")),
+        };
+    }
+    // Only its own calls, so that nothing travels in a circle.
+    let link = lock(&inner.links).get(&to).filter(|link| from == sender && !link.is_silent()).cloned();
+    let Some(link) = link else { return refuse(format!("node {} does not reach node {to} either", inner.me)) };
+    let message = Header { from, to, within }.before(&body);
+    Box::pin(async move {
+        let (outcome, rest) = match link.call(service | RELAYED, message, within).await {
+            Ok(answer) => (ANSWERED, answer),
+            Err(PeerError::Unreachable(reason)) => (NOT_SENT, reason.into()),
+            Err(PeerError::Refused(reason)) => (REFUSED, reason.into()),
+            Err(unknown) => (UNKNOWN, unknown.to_string().into()),
+        };
+        Ok([&[outcome], &rest[..]].concat().into())
+    })
+}
+
+/// Keeps a relay for each silent link that has one, until the peers are stopped.
+pub(crate) async fn run<R: Runtime>(peers: WeakPeers<R>) {
+    loop {
+        R::sleep(PROBE_EVERY).await;
+        let Some(peers) = peers.upgrade() else { return };
+        let links = lock(&peers.0.links).clone();
+        let (silent, working): (Vec<_>, Vec<_>) = links.into_iter().partition(|(_, link)| link.is_silent());
+        let found = join_all(silent.iter().map(|(to, _)| find(&peers.0, *to, &working))).await;
+        sometimes!(found.iter().any(Option::is_some), "peer: calls relayed around a lost link");
+        *lock(&peers.0.relays) = found.into_iter().flatten().collect();
+    }
+}
+
+/// The node and its relay: the first of the candidates that reaches it.
+async fn find<R: Runtime>(inner: &Inner<R>, to: u64, candidates: &[(u64, Arc<Link<R>>)]) -> Option<(u64, u64)> {
+    let probes = candidates.iter().map(|(_, link)| call(inner, (link, to), PROBE, &[], PROBE_WITHIN));
+    let works = join_all(probes).await.iter().position(Result::is_ok)?;
+    candidates.get(works).map(|(relay, _)| (to, *relay))
+}

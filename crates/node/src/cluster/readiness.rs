@@ -1,0 +1,83 @@
+//! Readiness: whether each group can commit and read now, for a client of this node. Health checks, the gauge
+//! `mainstay_raft_has_leader` and `cluster check` all take it from here.
+
+use std::collections::BTreeSet;
+
+use mainstay_runtime::Runtime;
+use mainstay_shard::replicas_of;
+
+use crate::node::Node;
+use crate::routing::leader_calls::reaches;
+use crate::state::health::Findings;
+use crate::{groups, lock};
+
+/// Whether a group can be used from this node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GroupReadiness {
+    /// The group's number. 0 is the metadata group.
+    pub group: u32,
+    /// Why it cannot be used. None if it can.
+    pub problem: Option<String>,
+}
+
+impl<R: Runtime> Node<R> {
+    /// For every group, whether it can be used from here.
+    #[must_use]
+    pub fn readiness(&self) -> Vec<GroupReadiness> {
+        let findings = self.state().health.now();
+        (0..self.group_count())
+            .map(|group| GroupReadiness { group, problem: problem(self, group, &findings) })
+            .collect()
+    }
+}
+
+fn problem<R: Runtime>(node: &Node<R>, group: u32, findings: &Findings) -> Option<String> {
+    if lock(&node.state().unusable).contains(&group) {
+        return Some("it has no usable replica".into());
+    }
+    if let Some(impairment) = findings.impairment.filter(|impairment| impairment.stops_service()) {
+        return Some(format!("this node cannot serve: {}", impairment.problem()));
+    }
+    let voters = voters(node, group);
+    let silent = voters.iter().filter(|id| !reaches(node, **id)).count();
+    if silent > 0 && 2 * silent >= voters.len() {
+        return Some(format!("{silent} of {} nodes do not answer; start them, or check the network", voters.len()));
+    }
+    if findings.stalled.contains(&group) {
+        return Some("its entries are not committed or not applied; check the disks".into());
+    }
+    // Without a usable replica here, the leader is found when it is needed.
+    if !node.has_replica(group) || groups::is_quarantined(node, group) {
+        return None;
+    }
+    match groups::known_leader(node, group) {
+        None => Some("no leader is known".into()),
+        Some(leader) if leader == node.id() => {
+            (!node.state().leads(group)).then(|| "this node is becoming its leader".into())
+        }
+        Some(leader) => (!reaches(node, leader)).then(|| format!("its leader, node {leader}, is unreachable")),
+    }
+}
+
+/// As the replica here knows them, or else as they were assigned.
+fn voters<R: Runtime>(node: &Node<R>, group: u32) -> BTreeSet<u64> {
+    if node.has_replica(group) {
+        return node.group(group).map(|group| group.members().voters).unwrap_or_default();
+    }
+    let assignments = node.state().replica_assignments.now();
+    replicas_of(&assignments, group).map(|assigned| assigned.nodes.iter().copied().collect()).unwrap_or_default()
+}
+
+/// What the watchdog has found and no other line of `cluster check` tells.
+pub(crate) fn notices<R: Runtime>(node: &Node<R>) -> Vec<String> {
+    let Findings { impairment, stalled, .. } = node.state().health.now();
+    let stall = (impairment.is_none() && !stalled.is_empty())
+        .then(|| format!("entries of {} groups are not committed or not applied; check the disks", stalled.len()));
+    let cluster = node.state().members.now();
+    let name =
+        |id: u64| cluster.members.iter().find(|it| it.node_id == id).map_or(id.to_string(), |it| it.name.clone());
+    let relays = node.peers().map(|peers| peers.relays()).unwrap_or_default().into_iter().map(|(to, relay)| {
+        format!("it reaches node {} only through node {}; check the network between them", name(to), name(relay))
+    });
+    impairment.map(|impairment| impairment.problem().to_owned()).into_iter().chain(stall).chain(relays).collect()
+}

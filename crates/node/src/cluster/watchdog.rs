@@ -1,0 +1,262 @@
+//! Failure detection for partial failures, and self-fencing.
+//!
+//! Raft replaces a leader that is silent. One whose disk hangs, whose port is closed or that is far away still sends
+//! heartbeats, and would keep its shards. Only that node can tell, so it withdraws: it stops acting as a leader or a
+//! candidate, and the cluster treats it as down. It does so only while the others are better off, so slow disks or long
+//! links everywhere change nothing.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{join, join_all};
+use mainstay_base::sometimes;
+use mainstay_consensus::peer::{Answer, Contact};
+use mainstay_consensus::{Handler, PeerError, Peers};
+use mainstay_runtime::{Instant, Runtime};
+use prost::Message;
+
+use crate::lock;
+use crate::node::Node;
+use crate::routing::leader_calls;
+use crate::state::health::{Findings, Impairment};
+
+/// The service number at which nodes ask each other for their [`Vitals`].
+const SERVICE: u16 = 5;
+
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+const ASK_EVERY: Duration = Duration::from_secs(1);
+const ASK_WITHIN: Duration = Duration::from_secs(1);
+
+/// A sync that takes longer is overdue. Twice what elections wait for.
+const SYNC_OVERDUE: Duration = Duration::from_secs(3);
+/// Another node's disk is no better if one of its syncs took longer lately.
+const SYNC_SLOW: Duration = Duration::from_millis(1_500);
+/// How long a slow sync is remembered, so that a disk that hangs again and again does not get its shards back between.
+const SYNC_REMEMBERED: Duration = Duration::from_secs(5);
+/// Nodes that reach each other give a sign of life within this time. An unreachable node withdraws after twice as long.
+const CALLED_WITHIN: Duration = Duration::from_millis(900);
+/// A node withdraws above the first round trip, and comes back below the second.
+const DISTANT: (Duration, Duration) = (Duration::from_millis(150), Duration::from_millis(100));
+/// The shortest of so many round trips counts: load lengthens some, and distance all.
+const ROUND_TRIPS: usize = 3;
+/// A replica with entries that it has not applied for so long is stalled.
+const STALLED_AFTER: Duration = Duration::from_secs(5);
+
+/// What a node tells the others of itself.
+#[derive(Clone, Copy, PartialEq, Message)]
+struct Vitals {
+    #[prost(bool, tag = "1")]
+    is_withdrawn: bool,
+    /// Whether a sync took longer than [`SYNC_SLOW`] lately.
+    #[prost(bool, tag = "2")]
+    has_slow_disk: bool,
+    /// The round trip to the nearest other node; 0 if it is not known.
+    #[prost(uint64, tag = "3")]
+    nearest_us: u64,
+}
+
+/// Another node, as far as it has answered the last questions.
+#[derive(Default)]
+struct Other {
+    /// None if its release does not tell them.
+    vitals: Option<Vitals>,
+    round_trips: VecDeque<Duration>,
+}
+
+#[derive(Default)]
+struct Exchange {
+    own: Mutex<Vitals>,
+    others: Mutex<BTreeMap<u64, Other>>,
+}
+
+impl Handler for Exchange {
+    fn handle(&self, _from: u64, _body: Bytes) -> Answer {
+        let vitals = lock(&self.own).encode_to_vec();
+        Box::pin(async { Ok(vitals.into()) })
+    }
+}
+
+/// Watches this node until it stops.
+pub(crate) async fn run<R: Runtime>(node: Node<R>) {
+    let exchange = Arc::<Exchange>::default();
+    let asking = async {
+        let Some(peers) = node.peers() else { return };
+        peers.register(SERVICE, exchange.clone());
+        while !node.is_stopped() {
+            join(join_all(peers.nodes().into_iter().map(|id| ask(peers, id, &exchange))), R::sleep(ASK_EVERY)).await;
+        }
+    };
+    let looking = async {
+        let mut watchdog = Watchdog::<R>::default();
+        while !node.is_stopped() {
+            // A single node has nobody to leave its work to, and only reports.
+            R::sleep(if node.is_single_node() { ASK_EVERY } else { LOOK_EVERY }).await;
+            watchdog.look(&node, &exchange);
+        }
+    };
+    join(asking, looking).await;
+}
+
+async fn ask<R: Runtime>(peers: &Peers<R>, id: u64, exchange: &Exchange) {
+    let began = R::Instant::now();
+    let answer = peers.call(id, SERVICE, Bytes::new(), ASK_WITHIN).await;
+    let (known, mut others) = (peers.nodes(), lock(&exchange.others));
+    let has_answered = matches!(answer, Ok(_) | Err(PeerError::Refused(_)));
+    let other = others.entry(id).or_default();
+    other.vitals = answer.ok().and_then(|answer| Vitals::decode(answer).ok());
+    other.round_trips.push_front(began.elapsed());
+    other.round_trips.truncate(ROUND_TRIPS);
+    others.retain(|other, _| known.contains(other) && (*other != id || has_answered));
+}
+
+struct Watchdog<R: Runtime> {
+    /// When a sync was last seen to be slow, and to be overdue.
+    slow_at: Option<R::Instant>,
+    overdue_at: Option<R::Instant>,
+    /// Since when other nodes answer this one, and none of them calls it.
+    one_way_since: Option<R::Instant>,
+    /// For each group with entries to apply: what it had applied, and since when.
+    waiting: BTreeMap<u32, (Option<u64>, R::Instant)>,
+}
+
+impl<R: Runtime> Default for Watchdog<R> {
+    fn default() -> Self {
+        Self { slow_at: None, overdue_at: None, one_way_since: None, waiting: BTreeMap::new() }
+    }
+}
+
+impl<R: Runtime> Watchdog<R> {
+    fn look(&mut self, node: &Node<R>, exchange: &Exchange) {
+        let (now, health) = (R::Instant::now(), &node.state().health);
+        let sync = node.0.opening.log.sync_under_way().unwrap_or_default();
+        let remembered = |at: Option<R::Instant>| at.filter(|at| now - *at < SYNC_REMEMBERED);
+        self.slow_at = (sync > SYNC_SLOW).then_some(now).or(remembered(self.slow_at));
+        self.overdue_at = (sync > SYNC_OVERDUE).then_some(now).or(self.overdue_at.filter(|_| self.slow_at.is_some()));
+        let mut findings = Findings { stalled: self.stalled(node), ..Findings::default() };
+        if let Some(peers) = node.peers() {
+            let before = health.impairment();
+            let (nearest, vitals) = {
+                let others = lock(&exchange.others);
+                let measured = others.values().filter(|other| other.round_trips.len() == ROUND_TRIPS);
+                let nearest = measured.flat_map(|other| other.round_trips.iter().copied()).min();
+                (nearest, others.iter().filter_map(|(id, other)| Some((*id, other.vitals?))).collect())
+            };
+            let symptoms =
+                Symptoms { is_overdue: self.overdue_at.is_some(), is_one_way: self.is_one_way(peers), nearest };
+            let voters = || {
+                let held = (0..).zip(node.groups()).filter(|(number, _)| node.has_replica(*number));
+                held.map(|(_, group)| group.members().voters).collect()
+            };
+            findings.impairment = symptoms.impairment(before, &vitals, voters);
+            findings.withdrawn = vitals.iter().filter(|(_, other)| other.is_withdrawn).map(|(id, _)| *id).collect();
+            let (is_withdrawn, has_slow_disk) = (findings.impairment.is_some(), self.slow_at.is_some());
+            let nearest_us = nearest.map_or(0, |nearest| nearest.as_micros().max(1) as u64);
+            *lock(&exchange.own) = Vitals { is_withdrawn, has_slow_disk, nearest_us };
+            peers.set_withdrawn(is_withdrawn);
+            log_change(before, findings.impairment);
+        }
+        health.set(findings);
+        if leader_calls::is_any_cut_off(node) {
+            health.cut_off.notify_waiters();
+        }
+    }
+
+    fn is_one_way(&mut self, peers: &Peers<R>) -> bool {
+        let is_recent = |at: Option<R::Instant>| at.is_some_and(|at| at.elapsed() < CALLED_WITHIN);
+        let contacts = peers.nodes().into_iter().map(|id| peers.contact(id));
+        let reached: Vec<Contact<_>> = contacts.filter(|contact| is_recent(contact.answered)).collect();
+        let called = reached.iter().filter_map(|contact| contact.called).max();
+        if reached.is_empty() || is_recent(called) {
+            self.one_way_since = None;
+            return false;
+        }
+        // After a start, a pause or a partition, one direction works a moment before the other.
+        self.one_way_since.get_or_insert_with(R::Instant::now).elapsed() > CALLED_WITHIN
+    }
+
+    fn stalled(&mut self, node: &Node<R>) -> BTreeSet<u32> {
+        for (number, group) in (0..).zip(node.groups()) {
+            let metrics = group.metrics();
+            if metrics.last <= metrics.applied || !node.has_replica(number) {
+                self.waiting.remove(&number);
+            } else if self.waiting.get(&number).is_none_or(|(applied, _)| *applied != metrics.applied) {
+                self.waiting.insert(number, (metrics.applied, R::Instant::now()));
+            }
+        }
+        self.waiting.iter().filter(|(_, (_, since))| since.elapsed() > STALLED_AFTER).map(|(group, _)| *group).collect()
+    }
+}
+
+fn log_change(before: Option<Impairment>, now: Option<Impairment>) {
+    match (before, now) {
+        (None, Some(impairment)) => {
+            sometimes!(impairment == Impairment::HungDisk, "watchdog: withdrawn for a hung disk");
+            sometimes!(impairment == Impairment::Unreachable, "watchdog: withdrawn for a closed port");
+            sometimes!(!impairment.stops_service(), "watchdog: withdrawn for its distance");
+            tracing::warn!(component = "watchdog", "this node withdraws: {}", impairment.problem());
+        }
+        (Some(_), None) => tracing::info!(component = "watchdog", "this node may lead again"),
+        _ => {}
+    }
+}
+
+/// What a node has observed of itself.
+#[derive(Clone, Copy, Debug, Default)]
+struct Symptoms {
+    is_overdue: bool,
+    is_one_way: bool,
+    nearest: Option<Duration>,
+}
+
+impl Symptoms {
+    /// Whether the cluster is better off without this node as a leader. `voters`: those of each of its groups.
+    fn impairment(
+        self,
+        before: Option<Impairment>,
+        others: &BTreeMap<u64, Vitals>,
+        voters: impl Fn() -> Vec<BTreeSet<u64>>,
+    ) -> Option<Impairment> {
+        let has_majority = |voters: &BTreeSet<u64>, is_better: &dyn Fn(&Vitals) -> bool| {
+            let fit = voters.iter().filter_map(|id| others.get(id)).filter(|it| !it.is_withdrawn && !it.has_slow_disk);
+            2 * fit.filter(|other| is_better(other)).count() > voters.len()
+        };
+        // A group that has no majority without this node has none with it either.
+        if self.is_overdue && voters().iter().any(|voters| has_majority(voters, &|_| true)) {
+            return Some(Impairment::HungDisk);
+        }
+        if self.is_one_way {
+            return Some(Impairment::Unreachable);
+        }
+        let limit = if before == Some(Impairment::Distant) { DISTANT.1 } else { DISTANT.0 };
+        let nearest = self.nearest.filter(|nearest| *nearest > limit)?;
+        let is_near = |other: &Vitals| other.nearest_us > 0 && 2 * Duration::from_micros(other.nearest_us) < nearest;
+        let voters = voters();
+        let is_spare = !voters.is_empty() && voters.iter().all(|voters| has_majority(voters, &is_near));
+        is_spare.then_some(Impairment::Distant)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FIT: Vitals = Vitals { is_withdrawn: false, has_slow_disk: false, nearest_us: 500 };
+
+    fn decide(symptoms: Symptoms, others: &[Vitals]) -> Option<Impairment> {
+        symptoms.impairment(None, &(2..).zip(others.iter().copied()).collect(), || vec![[1, 2, 3].into()])
+    }
+
+    #[test]
+    fn a_node_withdraws_only_if_a_majority_is_better_off() {
+        let overdue = Symptoms { is_overdue: true, ..Symptoms::default() };
+        assert_eq!(decide(overdue, &[FIT, FIT]), Some(Impairment::HungDisk));
+        assert_eq!(decide(overdue, &[FIT, Vitals { has_slow_disk: true, ..FIT }]), None);
+        assert_eq!(decide(overdue, &[FIT]), None);
+        let distant = Symptoms { nearest: Some(Duration::from_millis(400)), ..Symptoms::default() };
+        assert_eq!(decide(distant, &[FIT, FIT]), Some(Impairment::Distant));
+        assert_eq!(decide(distant, &[Vitals { nearest_us: 300_000, ..FIT }; 2]), None);
+        assert_eq!(decide(Symptoms::default(), &[FIT, FIT]), None);
+    }
+}
