@@ -442,7 +442,7 @@ pub const METRICS: &[Metric] = &[
         Kind::Gauge,
         GROUP,
         When::Always,
-        "1 if this node knows the group's leader and has a usable replica.",
+        "1 if the group can commit and be read through this node, as /readyz judges it.",
     ),
     metric("mainstay_raft_last_log_index", Kind::Gauge, GROUP, When::Always, "Index of the last log entry."),
     metric(

@@ -145,7 +145,7 @@ impl OrderedPage<'_> {
         let mut best = self.best(as_of_ns);
         let mut seen = self.position.cloned().unwrap_or(OrderedPosition { as_of_ns, ..OrderedPosition::default() });
         let (mut looked_at, mut in_group) = (0, 0);
-        let mut group: Option<Group> = None;
+        let (mut group, mut last_place): (Option<Group>, Option<PlaceInGroup>) = (None, None);
         while let Some(at) = nearest(&streams, scan) {
             let Some((number, stream)) = streams.get_mut(at) else { break };
             let Some((next, place)) = stream.peek().map(|(next, place)| (next.clone(), place)) else { break };
@@ -153,7 +153,10 @@ impl OrderedPage<'_> {
             debug_assert!(group.as_ref().is_none_or(is_behind), "the next page would leave out what comes too late");
             let is_exact = scan.is_exact(&next);
             let is_new = group.as_ref() != Some(&next);
-            if (is_new || is_exact) && (best.is_full() || looked_at >= SCAN_LIMIT.get()) {
+            // During a split two shards have a row at one place, and the one that counts may be the second.
+            let is_copy = !is_new && last_place.as_ref() == Some(&place);
+            last_place = Some(place.clone());
+            if (is_new || is_exact) && !is_copy && (best.is_full() || looked_at >= SCAN_LIMIT.get()) {
                 sometimes!(!best.is_full(), "lists: ordered page ended at the scan limit");
                 let was_sorted = group.as_ref().is_some_and(|group| !scan.is_exact(group));
                 return Ok(self.cut(best, if was_sorted { seen.behind_group() } else { seen }));

@@ -66,6 +66,21 @@ fn a_report_is_json_and_junit() {
 }
 
 #[test]
+fn a_time_budget_ends_a_series_that_writes_junit_and_counts_marks() {
+    let to = directory("budget");
+    let junit = to.join("junit.xml");
+    let mut series = vec!["run", "--scenario", "smallest", "--minutes", "0.01", "--seed-from", "abc", "--marks"];
+    series.extend(["--junit", junit.to_str().expect("plain text")]);
+    let ran = sim(&series);
+    assert_eq!(code(&ran), 0, "{}", said(&ran));
+    assert!(said(&ran).contains("coverage marks reached") && said(&ran).contains("log: synced"), "{}", said(&ran));
+    let first = format!("name=\"seed {}\"", mainstay_sim::runner::seed_of("abc"));
+    assert!(std::fs::read_to_string(&junit).expect("a report").contains(&first));
+    assert_eq!(code(&sim(&["run", "--minutes", "0"])), 2);
+    std::fs::remove_dir_all(to).expect("removes");
+}
+
+#[test]
 fn a_page_shows_what_happened() {
     let to = directory("page");
     let file = to.join("page.html");

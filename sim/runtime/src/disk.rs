@@ -10,6 +10,7 @@
 //! A test can also make an operation fail, limit the space, damage stored bits, and crash the process in the middle of
 //! an operation.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -20,6 +21,16 @@ use mainstay_storage::{
 };
 
 use crate::{FATAL, draw, trace};
+
+thread_local! {
+    static HAS_FAILED: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Whether a disk of this run has given an I/O error, or been damaged.
+#[must_use]
+pub fn has_any_disk_failed() -> bool {
+    HAS_FAILED.get()
+}
 
 /// How a process ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -111,6 +122,7 @@ impl Disk {
         let Ok(LogBounds { first: Some(first), last: Some(last), .. }) = media.log.bounds(group) else { return false };
         let index = draw(first..last + 1);
         trace::event(format!("disk: entry {index} of group {group} is damaged"));
+        HAS_FAILED.set(true);
         self.inner().media.damaged_entries.insert((group, index))
     }
 
@@ -127,6 +139,7 @@ impl Disk {
         }
         let key = keys.swap_remove(draw(0..keys.len() as u64) as usize);
         trace::event(format!("disk: row {key:02x?} is damaged"));
+        HAS_FAILED.set(true);
         self.inner().media.damaged_rows.insert(key)
     }
 
@@ -146,13 +159,6 @@ impl Disk {
     pub fn restore(&self, image: &DiskImage) {
         trace::event("disk: back at an old copy");
         self.inner().media = image.0.copy();
-    }
-
-    /// Whether a bit has flipped in anything that is on it.
-    #[must_use]
-    pub fn is_damaged(&self) -> bool {
-        let media = &self.inner().media;
-        !media.damaged_entries.is_empty() || !media.damaged_rows.is_empty()
     }
 
     /// The stores, for a new process. They fail from the next crash on.
@@ -227,6 +233,7 @@ impl Fence {
             *left = left.saturating_sub(1);
             if *left == 0 {
                 inner.failure = None;
+                HAS_FAILED.set(true);
                 return Err(StorageError::Io("the medium does not answer".into()));
             }
         }

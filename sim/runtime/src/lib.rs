@@ -18,7 +18,7 @@ pub mod trace;
 mod watchdog;
 mod world;
 
-pub use disk::{Crash, Disk, DiskImage};
+pub use disk::{Crash, Disk, DiskImage, has_any_disk_failed};
 pub use http::{HyperExecutor, HyperTimer};
 pub use net::{Attach, Listener, Stream, close_sockets};
 pub use runtime::{Rng, SimRuntime};

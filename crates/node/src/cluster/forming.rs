@@ -16,6 +16,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use mainstay_api::peer::{Founding, Greeting};
 use mainstay_api::record::MemberRecord;
 use mainstay_base::{Certificate, RunId, features, sometimes};
@@ -89,11 +90,13 @@ impl<R: Runtime> Forming<R> {
     /// # Errors
     /// If the others refuse this node: a sentence that says why.
     pub async fn greet_all(&self, addresses: &[String]) -> Result<usize, String> {
-        let mut met = 0;
-        for address in addresses {
-            met += usize::from(self.greet(address, None).await?.is_some());
-        }
-        Ok(met)
+        self.greet_each(addresses).await.into_iter().try_fold(0, |met, answer| Ok(met + usize::from(answer?.is_some())))
+    }
+
+    /// All at once: each machine that is switched off costs the whole time limit.
+    async fn greet_each(&self, addresses: &[String]) -> Vec<Result<Option<Greeting>, String>> {
+        let greetings: Vec<_> = addresses.iter().map(|address| self.greet(address, None)).collect();
+        join_all(greetings).await
     }
 
     fn agreed(&self) -> Option<Founding> {
@@ -102,8 +105,8 @@ impl<R: Runtime> Forming<R> {
 
     async fn round(&self, join: &[String]) -> Result<(), String> {
         let mut others: BTreeMap<String, (MemberRecord, String)> = BTreeMap::new();
-        for address in join {
-            let Some(greeting) = self.greet(address, None).await? else { continue };
+        for (address, answer) in join.iter().zip(self.greet_each(join).await) {
+            let Some(greeting) = answer? else { continue };
             if let Some(cluster) = greeting.cluster {
                 sometimes!(
                     self.agreed().is_none() && cluster.members.iter().any(|one| one.node_id == self.me.node_id),

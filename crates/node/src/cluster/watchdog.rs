@@ -29,12 +29,12 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 const ASK_EVERY: Duration = Duration::from_secs(1);
 const ASK_WITHIN: Duration = Duration::from_secs(1);
 
-/// A sync that takes longer is overdue. Twice what elections wait for.
-const SYNC_OVERDUE: Duration = Duration::from_secs(3);
-/// Another node's disk is no better if one of its syncs took longer lately.
-const SYNC_SLOW: Duration = Duration::from_millis(1_500);
+/// A sync that takes longer is overdue: elections wait no longer for one either.
+const SYNC_OVERDUE: Duration = Duration::from_millis(1_500);
+/// Another node's disk is better if its slowest sync is so many times faster.
+const FASTER: u32 = 3;
 /// How long a slow sync is remembered, so that a disk that hangs again and again does not get its shards back between.
-const SYNC_REMEMBERED: Duration = Duration::from_secs(5);
+const SYNC_REMEMBERED: Duration = Duration::from_secs(10);
 /// Nodes that reach each other give a sign of life within this time. An unreachable node withdraws after twice as long.
 const CALLED_WITHIN: Duration = Duration::from_millis(900);
 /// A node withdraws above the first round trip, and comes back below the second.
@@ -49,9 +49,9 @@ const STALLED_AFTER: Duration = Duration::from_secs(5);
 struct Vitals {
     #[prost(bool, tag = "1")]
     is_withdrawn: bool,
-    /// Whether a sync took longer than [`SYNC_SLOW`] lately.
-    #[prost(bool, tag = "2")]
-    has_slow_disk: bool,
+    /// The longest that a sync was seen to take lately.
+    #[prost(uint64, tag = "2")]
+    slowest_sync_us: u64,
     /// The round trip to the nearest other node; 0 if it is not known.
     #[prost(uint64, tag = "3")]
     nearest_us: u64,
@@ -85,7 +85,8 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
         let Some(peers) = node.peers() else { return };
         peers.register(SERVICE, exchange.clone());
         while !node.is_stopped() {
-            join(join_all(peers.nodes().into_iter().map(|id| ask(peers, id, &exchange))), R::sleep(ASK_EVERY)).await;
+            let asked = peers.nodes().into_iter().map(|id| ask(peers, id, &exchange));
+            join(join_all(asked), pause(&node)).await;
         }
     };
     let looking = async {
@@ -97,6 +98,17 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
         }
     };
     join(asking, looking).await;
+}
+
+/// Shorter while a sync is under way for long: if all disks have stalled at once, that must be known in time.
+async fn pause<R: Runtime>(node: &Node<R>) {
+    let began = R::Instant::now();
+    loop {
+        R::sleep(2 * LOOK_EVERY).await;
+        if began.elapsed() >= ASK_EVERY || node.0.opening.log.sync_under_way().is_some_and(|sync| sync > LOOK_EVERY) {
+            return;
+        }
+    }
 }
 
 async fn ask<R: Runtime>(peers: &Peers<R>, id: u64, exchange: &Exchange) {
@@ -112,9 +124,8 @@ async fn ask<R: Runtime>(peers: &Peers<R>, id: u64, exchange: &Exchange) {
 }
 
 struct Watchdog<R: Runtime> {
-    /// When a sync was last seen to be slow, and to be overdue.
-    slow_at: Option<R::Instant>,
-    overdue_at: Option<R::Instant>,
+    /// When a sync was seen under way lately, and for how long it had been.
+    syncs: VecDeque<(R::Instant, Duration)>,
     /// Since when other nodes answer this one, and none of them calls it.
     one_way_since: Option<R::Instant>,
     /// For each group with entries to apply: what it had applied, and since when.
@@ -123,17 +134,16 @@ struct Watchdog<R: Runtime> {
 
 impl<R: Runtime> Default for Watchdog<R> {
     fn default() -> Self {
-        Self { slow_at: None, overdue_at: None, one_way_since: None, waiting: BTreeMap::new() }
+        Self { syncs: VecDeque::new(), one_way_since: None, waiting: BTreeMap::new() }
     }
 }
 
 impl<R: Runtime> Watchdog<R> {
     fn look(&mut self, node: &Node<R>, exchange: &Exchange) {
         let (now, health) = (R::Instant::now(), &node.state().health);
-        let sync = node.0.opening.log.sync_under_way().unwrap_or_default();
-        let remembered = |at: Option<R::Instant>| at.filter(|at| now - *at < SYNC_REMEMBERED);
-        self.slow_at = (sync > SYNC_SLOW).then_some(now).or(remembered(self.slow_at));
-        self.overdue_at = (sync > SYNC_OVERDUE).then_some(now).or(self.overdue_at.filter(|_| self.slow_at.is_some()));
+        self.syncs.retain(|(at, _)| now - *at < SYNC_REMEMBERED);
+        self.syncs.extend(node.0.opening.log.sync_under_way().map(|sync| (now, sync)));
+        let slowest_sync = self.syncs.iter().map(|(_, sync)| *sync).max().unwrap_or_default();
         let mut findings = Findings { stalled: self.stalled(node), ..Findings::default() };
         if let Some(peers) = node.peers() {
             let before = health.impairment();
@@ -143,17 +153,16 @@ impl<R: Runtime> Watchdog<R> {
                 let nearest = measured.flat_map(|other| other.round_trips.iter().copied()).min();
                 (nearest, others.iter().filter_map(|(id, other)| Some((*id, other.vitals?))).collect())
             };
-            let symptoms =
-                Symptoms { is_overdue: self.overdue_at.is_some(), is_one_way: self.is_one_way(peers), nearest };
+            let symptoms = Symptoms { slowest_sync, is_one_way: self.is_one_way(peers), nearest };
             let voters = || {
                 let held = (0..).zip(node.groups()).filter(|(number, _)| node.has_replica(*number));
                 held.map(|(_, group)| group.members().voters).collect()
             };
             findings.impairment = symptoms.impairment(before, &vitals, voters);
             findings.withdrawn = vitals.iter().filter(|(_, other)| other.is_withdrawn).map(|(id, _)| *id).collect();
-            let (is_withdrawn, has_slow_disk) = (findings.impairment.is_some(), self.slow_at.is_some());
+            let (is_withdrawn, slowest_sync_us) = (findings.impairment.is_some(), slowest_sync.as_micros() as u64);
             let nearest_us = nearest.map_or(0, |nearest| nearest.as_micros().max(1) as u64);
-            *lock(&exchange.own) = Vitals { is_withdrawn, has_slow_disk, nearest_us };
+            *lock(&exchange.own) = Vitals { is_withdrawn, slowest_sync_us, nearest_us };
             peers.set_withdrawn(is_withdrawn);
             log_change(before, findings.impairment);
         }
@@ -205,7 +214,7 @@ fn log_change(before: Option<Impairment>, now: Option<Impairment>) {
 /// What a node has observed of itself.
 #[derive(Clone, Copy, Debug, Default)]
 struct Symptoms {
-    is_overdue: bool,
+    slowest_sync: Duration,
     is_one_way: bool,
     nearest: Option<Duration>,
 }
@@ -219,11 +228,12 @@ impl Symptoms {
         voters: impl Fn() -> Vec<BTreeSet<u64>>,
     ) -> Option<Impairment> {
         let has_majority = |voters: &BTreeSet<u64>, is_better: &dyn Fn(&Vitals) -> bool| {
-            let fit = voters.iter().filter_map(|id| others.get(id)).filter(|it| !it.is_withdrawn && !it.has_slow_disk);
+            let fit = voters.iter().filter_map(|id| others.get(id)).filter(|it| !it.is_withdrawn);
             2 * fit.filter(|other| is_better(other)).count() > voters.len()
         };
-        // A group that has no majority without this node has none with it either.
-        if self.is_overdue && voters().iter().any(|voters| has_majority(voters, &|_| true)) {
+        let is_faster = |other: &Vitals| FASTER * Duration::from_micros(other.slowest_sync_us) < self.slowest_sync;
+        // A group that has no majority without a hung node has none with it either.
+        if self.slowest_sync > SYNC_OVERDUE && voters().iter().any(|voters| has_majority(voters, &is_faster)) {
             return Some(Impairment::HungDisk);
         }
         if self.is_one_way {
@@ -242,7 +252,7 @@ impl Symptoms {
 mod tests {
     use super::*;
 
-    const FIT: Vitals = Vitals { is_withdrawn: false, has_slow_disk: false, nearest_us: 500 };
+    const FIT: Vitals = Vitals { is_withdrawn: false, slowest_sync_us: 2_000, nearest_us: 500 };
 
     fn decide(symptoms: Symptoms, others: &[Vitals]) -> Option<Impairment> {
         symptoms.impairment(None, &(2..).zip(others.iter().copied()).collect(), || vec![[1, 2, 3].into()])
@@ -250,9 +260,9 @@ mod tests {
 
     #[test]
     fn a_node_withdraws_only_if_a_majority_is_better_off() {
-        let overdue = Symptoms { is_overdue: true, ..Symptoms::default() };
+        let overdue = Symptoms { slowest_sync: 2 * SYNC_OVERDUE, ..Symptoms::default() };
         assert_eq!(decide(overdue, &[FIT, FIT]), Some(Impairment::HungDisk));
-        assert_eq!(decide(overdue, &[FIT, Vitals { has_slow_disk: true, ..FIT }]), None);
+        assert_eq!(decide(overdue, &[FIT, Vitals { slowest_sync_us: 1_200_000, ..FIT }]), None);
         assert_eq!(decide(overdue, &[FIT]), None);
         let distant = Symptoms { nearest: Some(Duration::from_millis(400)), ..Symptoms::default() };
         assert_eq!(decide(distant, &[FIT, FIT]), Some(Impairment::Distant));

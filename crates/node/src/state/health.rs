@@ -10,7 +10,7 @@ use crate::lock;
 /// A partial failure of this node, for which it leaves leadership and task queues to the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Impairment {
-    /// A sync of the log does not return.
+    /// A sync of the log is overdue.
     HungDisk,
     /// It reaches other nodes, and none of them reaches it.
     Unreachable,
@@ -27,7 +27,7 @@ impl Impairment {
     /// For operators.
     pub(crate) fn problem(self) -> &'static str {
         match self {
-            Self::HungDisk => "its disk does not complete a sync, so it leads nothing; check the volume",
+            Self::HungDisk => "its disk hangs or is far slower than the others, so it leads nothing; check the volume",
             Self::Unreachable => {
                 "no other node reaches its peer address, so it leads nothing; check the firewall and --advertise"
             }

@@ -96,7 +96,8 @@ pub fn passing(name: &str, status: &Status) -> bool {
 /// What a failing disk makes of a read; of one of several operations, the details say it.
 fn is_of_failing_disk(status: &Status) -> bool {
     let said = "cannot be read";
-    status.message().contains(said) || String::from_utf8_lossy(status.details()).contains(said)
+    let is_unreadable = status.message().contains(said) || String::from_utf8_lossy(status.details()).contains(said);
+    is_unreadable && mainstay_sim_runtime::has_any_disk_failed()
 }
 
 /// One call with a deadline on both sides.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{Either, join, join_all, select};
-use mainstay_base::failpoint;
+use mainstay_base::{failpoint, sometimes};
 use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_sim_node::SimNode;
 use mainstay_sim_runtime::{Crash, Outcome, Settings, SimRuntime, draw, fatals, run, trace};
@@ -93,16 +93,7 @@ pub fn play(shape: &Shape, print: bool) -> Outcome<Report> {
 pub fn play_with(shape: &Shape, print: bool, kept: Kept) -> Outcome<Report> {
     let shape = shape.clone();
     let settings = Settings { messages: kept.messages, ..shape.settings(print) };
-    let mut outcome = run(&settings, {
-        let shape = shape.clone();
-        move || cluster(shape, kept)
-    });
-    if outcome.result.is_ok()
-        && let Some(needless) = outcome.fatals.iter().find_map(|fatal| needless(&shape, &fatal.reason))
-    {
-        outcome.result = Err(needless);
-    }
-    outcome
+    run(&settings, move || judge(shape, kept))
 }
 
 /// A node may stop itself when its disk fails, or rather than lose an entry, and only then.
@@ -111,17 +102,30 @@ fn needless(shape: &Shape, reason: &str) -> Option<String> {
     if reason.contains("the store is full") {
         return Some(format!("[{}] {reason}", Invariant::FullDiskRefuses));
     }
-    // Its logs lack what it had applied: see `lost_majority`. The product keeps such a node from starting.
-    let is_given_up = shape.loses_majority && reason.contains("did not start");
-    let excused = is_given_up
-        || (failing && reason.contains("the medium does not answer"))
-        || (shape.beyond && reason.contains("checksum"))
-        // It does not discard what it may have acknowledged before the bug came.
-        || (reason.contains(failpoint::PANIC) && reason.contains("may have acknowledged"))
-        || (reason.contains("was removed from the cluster") && shape.faults.iter().any(|it| it.kind == Kind::Remove))
-        // A task of a process that is dead already.
-        || reason.contains("the process that opened this store is dead");
-    (!excused).then(|| format!("[{}] {reason}", Invariant::NoNeedlessStop))
+    let is_removed = shape.faults.iter().any(|fault| fault.kind == Kind::Remove);
+    if shape.loses_majority && reason.contains("did not start") {
+        // Its logs lack what it had applied: see `lost_majority`. The product keeps such a node from starting.
+        sometimes!("excuse: the survivor of a lost majority does not start");
+    } else if reason.contains(failpoint::PANIC) && reason.contains("may have acknowledged") {
+        sometimes!("excuse: a node stops rather than discard what it may have acknowledged");
+    } else if reason.contains("the process that opened this store is dead") {
+        sometimes!("excuse: a task of a dead process stops it again");
+    } else if !(failing && reason.contains("the medium does not answer")
+        || shape.beyond && reason.contains("checksum")
+        || is_removed && reason.contains("was removed from the cluster"))
+    {
+        return Some(format!("[{}] {reason}", Invariant::NoNeedlessStop));
+    }
+    None
+}
+
+/// Plays the run, and looks whether each node that stopped itself had a reason.
+async fn judge(shape: Shape, kept: Kept) -> Report {
+    let report = cluster(shape.clone(), kept).await;
+    if let Some(needless) = fatals().iter().find_map(|fatal| needless(&shape, &fatal.reason)) {
+        panic!("{needless}");
+    }
+    report
 }
 
 async fn cluster(shape: Shape, kept: Kept) -> Report {
@@ -313,6 +317,7 @@ async fn patiently<T>(shape: &Shape, work: impl Future<Output = T>) -> Option<T>
     let last = fatals().pop();
     // What is damaged may stay out of reach for ever.
     if shape.beyond {
+        sometimes!("excuse: a damaged single node does not complete its work");
         return None;
     }
     violated(Invariant::EverythingCompletes, format!("not everything completed; the last stop: {last:?}"))

@@ -147,6 +147,7 @@ async fn jobs(client: &Client, ledger: &Ledger) -> BTreeMap<String, Job> {
 
 async fn resume(client: &Client, open: impl Iterator<Item = WorkflowExecution>, schedules: &[String]) {
     trace::event("what is paused goes on");
+    mainstay_base::sometimes!("excuse: the harness unpauses what may have been left paused");
     for execution in open {
         let request = api::UnpauseWorkflowExecutionRequest {
             namespace: NAMESPACE.into(),

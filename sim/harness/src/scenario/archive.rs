@@ -10,7 +10,7 @@ use mainstay_api::record::ArchiveRecord;
 use mainstay_backup::Problem;
 use mainstay_backup::archive::{Archive, ReplayStats, RestorePoint, replay};
 use mainstay_base::sync::lock;
-use mainstay_base::{Prng, Timestamp};
+use mainstay_base::{Prng, Timestamp, sometimes};
 use mainstay_node::FirstNode;
 use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_shard::{Placement, Shard};
@@ -84,6 +84,7 @@ pub async fn examine(bucket: &Arc<Bucket>, shape: &Shape) -> Option<(Archive, Re
     hold(may_have_gaps || unbroken_since == 1, Invariant::NothingForgotten, || {
         format!("the archive has a gap before part {unbroken_since}")
     });
+    sometimes!(unbroken_since != 1, "excuse: an archive has a gap");
     let pairs = right(archive.copy_pairs().await);
     let ReplayStats { copies, commands, rows } =
         right(archive.compare(&pairs, Arc::<MemoryState>::default(), async |_| ()).await);
@@ -91,6 +92,7 @@ pub async fn examine(bucket: &Arc<Bucket>, shape: &Shape) -> Option<(Archive, Re
         "the archive has {} copies and {} parts; Compared {{ copies: {copies}, commands: {commands}, rows: {rows} }}",
         whole.copies, whole.parts
     ));
+    sometimes!(whole.spans.is_empty(), "excuse: an archive has no restore point");
     let mut drawn = None;
     for _ in 0..=LOOKED_AT {
         let span = whole.spans.get(draw(0..whole.spans.len().max(1) as u64) as usize)?;

@@ -52,6 +52,18 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     shape
 }
 
+/// The majority is lost soon after the last fault, amid work that begins then.
+pub(super) fn add(shape: &mut Shape, prng: &mut Prng) {
+    let span = Duration::from_secs(10);
+    let mut families = Shape { operations: Vec::new(), ..shape.clone() };
+    add_families(&mut families, prng, span);
+    let healed_at = shape.healed_at();
+    let later = families.operations.into_iter().map(|family| Operation { at: healed_at + family.at, ..family });
+    shape.operations.extend(later);
+    shape.operations.sort_by_key(|operation| operation.at);
+    (shape.rest, shape.loses_majority) = (Duration::from_millis(1_000 + prng.below(10_000)), true);
+}
+
 /// More workflows, each of which has many children.
 fn add_families(shape: &mut Shape, prng: &mut Prng, span: Duration) {
     for number in 0..15 + prng.below(25) {

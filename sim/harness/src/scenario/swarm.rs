@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use mainstay_base::{Prng, features};
 
-use super::{access, engine_bug, upgrade, wrong_clock};
+use super::{access, engine_bug, lost_majority, upgrade, wrong_clock};
 use crate::fault::{Fault, Kind};
 use crate::shape::Shape;
 use crate::workload::operation::{Mix, Operation};
@@ -63,6 +63,13 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
         // The first level has none of these.
         (shape.access, shape.habits.versioned, shape.backups, shape.archives) = (false, false, None, false);
         shape.tenants.clear();
+    }
+    let changes_members = |fault: &Fault| matches!(fault.kind, Kind::LostDisk | Kind::OldCopy | Kind::ClockJump(_));
+    let is_plain = shape.clocks.len() == 3 && !shape.faults.iter().any(changes_members);
+    // Whoever recovers has no keys, no versions of workers and no other cluster to compare with.
+    let has_operators = shape.access || shape.upgrades || shape.habits.versioned || shape.backups.is_some();
+    if is_plain && !has_operators && one_in(prng, 6) {
+        lost_majority::add(&mut shape, prng);
     }
     if shape.faults.iter().any(|fault| fault.kind == Kind::FullDisk) {
         // The simulated reserve is a megabyte, where a real one holds a second of the largest commands.

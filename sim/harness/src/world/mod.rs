@@ -136,6 +136,12 @@ impl World {
         self.nodes.iter().map(|node| node.address).collect()
     }
 
+    /// Where those of the cluster's members listen.
+    #[must_use]
+    pub fn member_addresses(&self) -> Vec<SocketAddr> {
+        self.members().into_iter().map(|node| self.nodes[node].address).collect()
+    }
+
     /// Raft groups of a node, if all are at rest.
     #[must_use]
     pub fn groups(&self) -> u32 {

@@ -91,7 +91,7 @@ pub async fn probe(world: &World, until: Duration) {
 
 /// Checks that revoking a key cancels its long polls. Call it when no fault is active.
 pub async fn check_polls_cancelled(world: &World) {
-    let addresses = world.addresses();
+    let addresses = world.member_addresses();
     let asking = world.clients.spawn(async move { probes::check_polls_cancelled(&addresses).await });
     SimRuntime::timeout(Duration::from_secs(120), asking).await.expect("it ends").expect("the probe task lives");
 }

@@ -1,0 +1,48 @@
+//! The gate's share of swarm testing: the cases that once failed, and seeds that no other commit has played.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use mainstay_base::mark;
+use mainstay_sim::fault::TARGETS;
+use mainstay_sim::runner::{seed_of, stored};
+use mainstay_sim::{Scenario, Shape, play};
+
+const FRESH_SEEDS: u64 = 20;
+
+#[test]
+fn stored_regression_cases_pass() {
+    let cases = std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("regressions")).expect("the folder");
+    let cases: BTreeSet<_> = cases.map(|case| case.expect("a file").path()).collect();
+    assert!(!cases.is_empty());
+    for case in cases {
+        let outcome = play(&stored::read(&case).expect("a shape"), false);
+        assert!(outcome.result.is_ok(), "cargo xtask sim replay --shape {}: {:?}", case.display(), outcome.result);
+    }
+}
+
+/// `cargo xtask test` names the commit. A failure here is a bug that was there before, more often than not.
+#[test]
+fn fresh_seeds_pass() {
+    let first = seed_of(&std::env::var("MAINSTAY_SIM_COMMIT").unwrap_or_default());
+    for seed in first..first + FRESH_SEEDS {
+        let outcome = play(&Shape::draw(Scenario::Swarm, seed), false);
+        assert!(outcome.result.is_ok(), "cargo xtask sim replay {seed}: {:?}", outcome.result);
+    }
+}
+
+#[test]
+fn one_seed_gives_one_trace() {
+    for seed in 1..=3 {
+        let [first, second] = [(); 2].map(|()| play(&Shape::draw(Scenario::Swarm, seed), false));
+        assert_eq!((first.trace.hash, first.marks), (second.trace.hash, second.marks), "seed {seed}");
+    }
+}
+
+#[test]
+fn marks_have_unique_names_and_faults_aim_at_marks_that_exist() {
+    let marks = mark::all();
+    let names: BTreeSet<&str> = marks.iter().map(|mark| mark.name).collect();
+    assert_eq!(marks.windows(2).find(|pair| pair[0].name == pair[1].name), None);
+    assert_eq!(TARGETS.iter().find(|target| !names.contains(*target)), None);
+}
