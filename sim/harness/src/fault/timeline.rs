@@ -20,6 +20,8 @@ pub enum Scope {
     SlowNode(usize),
     /// Links between nodes fail.
     Links(Vec<(usize, usize)>),
+    /// A link works, but may be too slow for any bound at its ends.
+    SlowLink(usize, usize),
     /// Everything works, but may be too slow for any bound.
     Cluster,
 }
@@ -41,6 +43,7 @@ impl Period {
             && self.faults.iter().all(|scope| match scope {
                 Scope::Node(own) | Scope::SlowNode(own) => *own == node,
                 Scope::Links(links) => links.iter().all(|(from, to)| *from == node || *to == node),
+                Scope::SlowLink(one, other) => *one == node || *other == node,
                 Scope::Cluster => false,
             })
     }
@@ -54,7 +57,7 @@ impl Period {
     /// Whether calls may be slow although nothing has failed.
     #[must_use]
     pub fn is_slow(&self) -> bool {
-        self.faults.iter().any(|scope| matches!(scope, Scope::SlowNode(_) | Scope::Cluster))
+        self.faults.iter().any(|scope| matches!(scope, Scope::SlowNode(_) | Scope::SlowLink(..) | Scope::Cluster))
     }
 }
 

@@ -54,7 +54,7 @@ impl Fault {
 
     /// What it impairs from its beginning to its end. None: clients may notice nothing.
     fn scope(&self, world: &World) -> Option<Scope> {
-        let link = |further| world.another(self.node, further).map(|other| Scope::Links(vec![(self.node, other)]));
+        let other = |further| world.another(self.node, further);
         match self.kind {
             Kind::Crash(_)
             | Kind::CrashInDisk(..)
@@ -76,7 +76,8 @@ impl Fault {
             Kind::StalledDisk | Kind::SlowDisk | Kind::Resets(_) | Kind::DistantNode(_) => {
                 Some(Scope::SlowNode(self.node))
             }
-            Kind::NodeLink(further) | Kind::SlowLink(further, _) => link(further),
+            Kind::NodeLink(further) => other(further).map(|other| Scope::Links(vec![(self.node, other)])),
+            Kind::SlowLink(further, _) => other(further).map(|other| Scope::SlowLink(self.node, other)),
             Kind::Graph(bits) => Some(edges(bits, world)).filter(|edges| !edges.is_empty()).map(Scope::Links),
             // Leaders refuse commands while any replica's disk is full.
             Kind::FullDisk | Kind::Loss(_) | Kind::SlowNetwork => Some(Scope::Cluster),
