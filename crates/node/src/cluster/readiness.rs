@@ -46,8 +46,11 @@ fn problem<R: Runtime>(node: &Node<R>, group: u32, findings: &Findings) -> Optio
     if findings.stalled.contains(&group) {
         return Some("its entries are not committed or not applied; check the disks".into());
     }
-    // Without a usable replica here, the leader is found when it is needed.
-    if !node.has_replica(group) || groups::is_quarantined(node, group) {
+    if !node.has_replica(group) {
+        return findings.leaderless.contains(&group).then(|| "no leader is known".into());
+    }
+    // A quarantined replica may remember an old leader. The current one is found when it is needed.
+    if groups::is_quarantined(node, group) {
         return None;
     }
     match groups::known_leader(node, group) {

@@ -45,7 +45,7 @@ const ROUND_TRIPS: usize = 3;
 const STALLED_AFTER: Duration = Duration::from_secs(5);
 
 /// What a node tells the others of itself.
-#[derive(Clone, Copy, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message)]
 struct Vitals {
     #[prost(bool, tag = "1")]
     is_withdrawn: bool,
@@ -55,6 +55,9 @@ struct Vitals {
     /// The round trip to the nearest other node; 0 if it is not known.
     #[prost(uint64, tag = "3")]
     nearest_us: u64,
+    /// The groups that it leads and that make progress.
+    #[prost(uint32, repeated, tag = "4")]
+    leads: Vec<u32>,
 }
 
 /// Another node, as far as it has answered the last questions.
@@ -130,11 +133,13 @@ struct Watchdog<R: Runtime> {
     one_way_since: Option<R::Instant>,
     /// For each group with entries to apply: what it had applied, and since when.
     waiting: BTreeMap<u32, (Option<u64>, R::Instant)>,
+    /// For each group without a replica here: since when no other node says that it leads it.
+    unled: BTreeMap<u32, R::Instant>,
 }
 
 impl<R: Runtime> Default for Watchdog<R> {
     fn default() -> Self {
-        Self { syncs: VecDeque::new(), one_way_since: None, waiting: BTreeMap::new() }
+        Self { syncs: VecDeque::new(), one_way_since: None, waiting: BTreeMap::new(), unled: BTreeMap::new() }
     }
 }
 
@@ -151,7 +156,7 @@ impl<R: Runtime> Watchdog<R> {
                 let others = lock(&exchange.others);
                 let measured = others.values().filter(|other| other.round_trips.len() == ROUND_TRIPS);
                 let nearest = measured.flat_map(|other| other.round_trips.iter().copied()).min();
-                (nearest, others.iter().filter_map(|(id, other)| Some((*id, other.vitals?))).collect())
+                (nearest, others.iter().filter_map(|(id, other)| Some((*id, other.vitals.clone()?))).collect())
             };
             let symptoms = Symptoms { slowest_sync, is_one_way: self.is_one_way(peers), nearest };
             let voters = || {
@@ -162,7 +167,10 @@ impl<R: Runtime> Watchdog<R> {
             findings.withdrawn = vitals.iter().filter(|(_, other)| other.is_withdrawn).map(|(id, _)| *id).collect();
             let (is_withdrawn, slowest_sync_us) = (findings.impairment.is_some(), slowest_sync.as_micros() as u64);
             let nearest_us = nearest.map_or(0, |nearest| nearest.as_micros().max(1) as u64);
-            *lock(&exchange.own) = Vitals { is_withdrawn, slowest_sync_us, nearest_us };
+            let is_led = |group: &u32| !is_withdrawn && node.state().leads(*group) && !findings.stalled.contains(group);
+            let leads = (0..node.group_count()).filter(is_led).collect();
+            *lock(&exchange.own) = Vitals { is_withdrawn, slowest_sync_us, nearest_us, leads };
+            findings.leaderless = self.leaderless(node, exchange);
             peers.set_withdrawn(is_withdrawn);
             log_change(before, findings.impairment);
         }
@@ -183,6 +191,16 @@ impl<R: Runtime> Watchdog<R> {
         }
         // After a start, a pause or a partition, one direction works a moment before the other.
         self.one_way_since.get_or_insert_with(R::Instant::now).elapsed() > CALLED_WITHIN
+    }
+
+    fn leaderless(&mut self, node: &Node<R>, exchange: &Exchange) -> BTreeSet<u32> {
+        let others = lock(&exchange.others);
+        // A node of an earlier release may lead anything.
+        let is_led = |group| others.values().any(|it| it.vitals.as_ref().is_none_or(|it| it.leads.contains(&group)));
+        let unled = (0..node.group_count()).filter(|group| !node.has_replica(*group) && !is_led(*group));
+        self.unled =
+            unled.map(|group| (group, self.unled.get(&group).copied().unwrap_or_else(R::Instant::now))).collect();
+        self.unled.iter().filter(|(_, since)| since.elapsed() > 2 * ASK_EVERY).map(|(group, _)| *group).collect()
     }
 
     fn stalled(&mut self, node: &Node<R>) -> BTreeSet<u32> {
@@ -252,10 +270,10 @@ impl Symptoms {
 mod tests {
     use super::*;
 
-    const FIT: Vitals = Vitals { is_withdrawn: false, slowest_sync_us: 2_000, nearest_us: 500 };
+    const FIT: Vitals = Vitals { is_withdrawn: false, slowest_sync_us: 2_000, nearest_us: 500, leads: Vec::new() };
 
     fn decide(symptoms: Symptoms, others: &[Vitals]) -> Option<Impairment> {
-        symptoms.impairment(None, &(2..).zip(others.iter().copied()).collect(), || vec![[1, 2, 3].into()])
+        symptoms.impairment(None, &(2..).zip(others.iter().cloned()).collect(), || vec![[1, 2, 3].into()])
     }
 
     #[test]
@@ -266,7 +284,7 @@ mod tests {
         assert_eq!(decide(overdue, &[FIT]), None);
         let distant = Symptoms { nearest: Some(Duration::from_millis(400)), ..Symptoms::default() };
         assert_eq!(decide(distant, &[FIT, FIT]), Some(Impairment::Distant));
-        assert_eq!(decide(distant, &[Vitals { nearest_us: 300_000, ..FIT }; 2]), None);
+        assert_eq!(decide(distant, &[(); 2].map(|()| Vitals { nearest_us: 300_000, ..FIT })), None);
         assert_eq!(decide(Symptoms::default(), &[FIT, FIT]), None);
     }
 }

@@ -45,6 +45,8 @@ pub(crate) struct Findings {
     pub(crate) withdrawn: BTreeSet<u64>,
     /// Groups whose replica here has entries that wait to be applied, and has applied none for seconds.
     pub(crate) stalled: BTreeSet<u32>,
+    /// Groups without a replica here, of which no other node says that it leads them.
+    pub(crate) leaderless: BTreeSet<u32>,
 }
 
 #[derive(Default)]

@@ -89,18 +89,20 @@ pub(super) async fn move_away(world: &World, node: usize, shard: u32) {
 /// Asks until the removal is accepted, waits until it is done, and switches the machine off.
 pub(super) async fn remove(world: &World, node: usize) {
     let id = world.nodes[node].id();
-    let began = trace::now();
+    let (began, mut is_accepted) = (trace::now(), false);
     loop {
-        let is_member = |status: GetClusterStatusResponse| {
-            let mut members = status.nodes.into_iter().filter_map(|node| node.member);
+        let is_member = |status: &GetClusterStatusResponse| {
+            let mut members = status.nodes.iter().filter_map(|node| node.member.as_ref());
             members.any(|member| member.node_id == id && !member.removed)
         };
-        if change(world, node, MemberChange::Remove).await && !status(world).await.is_none_or(is_member) {
+        is_accepted = is_accepted || change(world, node, MemberChange::Remove).await;
+        let status = status(world).await;
+        if is_accepted && !status.as_ref().is_none_or(is_member) {
             break;
         }
         let calm = trace::now() - world.timeline.now().since.max(began);
         hold(world.timeline.transient() > 1 || calm < WHOLE_WITHIN, Invariant::GroupsHaveAllVoters, || {
-            format!("{WHOLE_WITHIN:?} after the last fault, node {id} is not removed")
+            format!("{WHOLE_WITHIN:?} after the last fault, node {id} is not removed: {status:?}")
         });
         SimRuntime::sleep(LOOK_EVERY).await;
     }
