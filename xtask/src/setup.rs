@@ -53,6 +53,13 @@ pub fn prepare_other_systems() {
     }
 }
 
+/// Installs what makes network namespaces. Where that cannot be, the tests that need it say so.
+pub fn prepare_network_namespaces() {
+    if let Err(sentence) = prepare_program(&["ip"], "iproute2") {
+        eprintln!("xtask: {sentence}");
+    }
+}
+
 /// Makes sure that one of these programs is installed, if necessary from Debian's package.
 fn prepare_program(names: &[&str], package: &str) -> Result<(), Failure> {
     let on_path = |name: &&str| {

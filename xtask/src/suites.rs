@@ -97,7 +97,10 @@ pub const SUITES: [Suite; 20] = [
     Suite::of_workspace("bench", |_| Ok(demo::bench_smoke())).after(&["compile tools", "rust", "fuzz"]),
     // For `cargo xtask lint`, if that follows: clippy does not look again at what it has seen.
     Suite { priority: Priority::Optional, ..Suite::of_workspace("clippy", clippy).after(&["bench"]) },
-    Suite::of_server("cluster", |server, counts| pytest(server, &["tests/python/cluster", "-n", &workers()], counts)),
+    Suite::of_server("cluster", |server, counts| {
+        with_apt_lock(setup::prepare_network_namespaces);
+        pytest(server, &["tests/python/cluster", "-n", &workers()], counts)
+    }),
     Suite::of_server("python", python),
     Suite::of_server("conformance", |server, counts| {
         against(server, &mut in_venv(&["python", "tests/conformance/run.py"]), CONFORMANCE_WITHIN, counts)
@@ -161,6 +164,10 @@ pub fn long() -> Result<(), Failure> {
     let mut cluster = Command::new("tests/venv");
     cluster.args(["python", "-m", "pytest", "-q", "-s", "tests/python/cluster/test_cluster.py"]);
     run(cluster.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), LONG_WITHIN)?;
+    with_apt_lock(setup::prepare_network_namespaces);
+    let mut partial = in_venv(&PYTEST);
+    partial.args(["-s", "tests/python/cluster/partial_failures"]);
+    run(partial.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), LONG_WITHIN)?;
     let mut conformance = Command::new("tests/venv");
     conformance.args(["python", "tests/conformance/run.py", "--cluster"]);
     run(conformance.env("MAINSTAY_BIN", &binary), LONG_WITHIN)?;

@@ -1,0 +1,1 @@
+"""Nodes that fail by halves, each in a network namespace of its own."""

@@ -1,0 +1,111 @@
+"""Three nodes in network namespaces, and what they tell an operator."""
+
+import asyncio
+import re
+import time
+import urllib.error
+import urllib.request
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+from support import Server, binary, free_port
+
+from ..nodes import Nodes
+from .forwarding import forwarded
+from .network import PEER_PORT, Network, address, inside
+
+ALL = (0, 1, 2)
+SHARDS = 3
+"""One for each node to lead."""
+GROUPS = SHARDS + 1
+REPORTED_WITHIN_S = 20.0
+RECOVERS_WITHIN_S = 120.0
+"""Some notices stay in `cluster check` for a minute."""
+
+
+async def until(ask: Callable[[], object], holds: Callable[..., object], what: str, within_s: float = REPORTED_WITHIN_S) -> None:
+    """Asks in a thread, so that the load goes on."""
+    began = time.monotonic()
+    while not holds(answer := await asyncio.to_thread(ask)):
+        assert time.monotonic() - began < within_s, f"not within {within_s:.0f} s: {what}; last answer: {answer}"
+        await asyncio.sleep(0.5)
+
+
+class NamespacedNodes(Nodes):
+    """Clients and commands reach them on 127.0.0.1, like any other `Nodes`."""
+
+    def __init__(self, scratch: Path) -> None:
+        self.network = Network(len(ALL))
+        self._metrics_ports = [free_port() for _ in ALL]
+        self._scratch = scratch
+        self.servers = [self._server(number) for number in ALL]
+
+    def _server(self, number: int) -> Server:
+        name = f"node-{number + 1}"
+        server = Server(log=self._scratch / f"{name}.log")
+        server._command = [*inside(self.network.namespaces[number]), binary(), "server", "start", "--insecure",
+                           "--data-dir", str(self.directory(name)), "--node-name", name, "--shards", str(SHARDS),
+                           "--listen", server.address, "--metrics-port", str(self._metrics_ports[number]),
+                           "--peer-listen", f"{address(number)}:{PEER_PORT}", "--advertise", address(number),
+                           "--join", ",".join(f"{address(other)}:{PEER_PORT}" for other in ALL), "--bootstrap-expect", str(len(ALL))]
+        return server
+
+    @contextmanager
+    def running(self) -> Iterator["NamespacedNodes"]:
+        with self.network.created(), ExitStack() as stack:
+            for namespace, server, metrics_port in zip(self.network.namespaces, self.servers, self._metrics_ports, strict=True):
+                stack.enter_context(forwarded(server.port, namespace))
+                stack.enter_context(forwarded(metrics_port, namespace))
+            stack.callback(self.kill)
+            self.start()
+            yield self
+
+    def get(self, number: int, path: str) -> tuple[int, str]:
+        """The status and text of a page of the metrics port. The status is 0 if there is no answer."""
+        try:
+            with urllib.request.urlopen(f"http://127.0.0.1:{self._metrics_ports[number]}{path}", timeout=10) as answer:
+                return answer.status, answer.read().decode()
+        except urllib.error.HTTPError as error:
+            return error.code, error.read().decode()
+        except OSError as error:
+            return 0, str(error)
+
+    def has_leader(self, number: int) -> list[float]:
+        """The gauge, for each group."""
+        return [float(value) for value in re.findall(r"^mainstay_raft_has_leader\{.*\} (\S+)$", self.get(number, "/metrics")[1], re.M)]
+
+    def check(self, asked: int) -> tuple[int, str]:
+        answer = self.command("check", asked=asked)
+        return answer.returncode, answer.stdout + answer.stderr
+
+    def replicas(self) -> list[list[dict]]:
+        """Those of each node that serves."""
+        try:
+            return [node["groups"] for node in self.status()["nodes"] if node["state"] == "serves"]
+        except RuntimeError:
+            return []
+
+    async def await_readyz(self, number: int, status: int) -> None:
+        await until(lambda: self.get(number, "/readyz"), lambda answer: answer[0] == status, f"/readyz of node-{number + 1} is {status}")
+
+    async def await_problem(self, pattern: str, asked: int) -> None:
+        await until(lambda: self.check(asked), lambda answer: answer[0] == 1 and re.search(pattern, answer[1]),
+                    f"`cluster check` at node-{asked + 1} says {pattern!r}")
+
+    async def await_whole(self) -> None:
+        """Every node is ready, votes in every group and leads a shard, so that the next fault hits a leader."""
+
+        def is_whole(nodes: list[list[dict]]) -> bool:
+            votes = [sum(group["voter"] for group in groups) for groups in nodes]
+            return votes == [GROUPS] * len(ALL) and all(any(group["leads"] and group["group"] for group in groups) for groups in nodes)
+
+        await until(self.replicas, is_whole, "every node votes and leads", RECOVERS_WITHIN_S)
+        for number in ALL:
+            await self.await_readyz(number, 200)
+
+    async def await_recovery(self) -> None:
+        await self.await_whole()
+        for number in ALL:
+            await until(lambda number=number: self.check(number), lambda answer: answer[0] == 0,
+                        f"`cluster check` at node-{number + 1} finds nothing", RECOVERS_WITHIN_S)

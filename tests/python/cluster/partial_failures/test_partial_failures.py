@@ -1,0 +1,156 @@
+"""One node fails by halves: the others go on serving, health checks tell the truth, all recovers, and nothing acknowledged is lost.
+
+    MAINSTAY_CLUSTER_LONG=1    every fault, for 20 seconds each; else a lost link and a closed port, briefly
+
+With `-s`, pytest prints the longest interruption of each fault.
+"""
+
+import asyncio
+import os
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from .disk import Disk
+from .load import under_load
+from .network import address
+from .nodes import ALL, GROUPS, NamespacedNodes, until
+from .waiters import waiting
+
+LONG = os.environ.get("MAINSTAY_CLUSTER_LONG") == "1"
+FAULT_S = 20.0 if LONG else 6.0
+HEALTHY, BROKEN = (0, 1), 2
+WAITERS = 5_000
+"""More than the 4,096 calls that a connection between nodes has for everything but long polls."""
+
+long = pytest.mark.skipif(not LONG, reason="runs in `cargo xtask test --long`")
+
+
+@pytest.fixture
+def nodes(tmp_path: Path) -> Iterator[NamespacedNodes]:
+    with NamespacedNodes(tmp_path).running() as nodes:
+        yield nodes
+
+
+async def await_only_broken_is_not_ready(nodes: NamespacedNodes) -> None:
+    for number in ALL:
+        await nodes.await_readyz(number, 503 if number == BROKEN else 200)
+
+
+async def test_a_lost_link_and_a_port_closed_inbound(nodes: NamespacedNodes, tmp_path: Path) -> None:
+    async with under_load(nodes, tmp_path) as load:
+        with nodes.network.lost_link(0, 2):
+            await load.assert_served("lost link", ALL, FAULT_S)
+            for number in ALL:
+                await nodes.await_readyz(number, 200)
+            await nodes.await_problem("node node-1: it reaches node node-3 only through node node-2", asked=1)
+        await nodes.await_recovery()
+        with nodes.network.closed_inbound(BROKEN):
+            await load.assert_served("port closed inbound", HEALTHY, FAULT_S)
+            await await_only_broken_is_not_ready(nodes)
+            await nodes.await_problem("node node-3 does not answer .* check the network", asked=0)
+            await nodes.await_problem("node node-3: no other node reaches its peer address.* firewall", asked=BROKEN)
+
+
+@long
+async def test_a_port_closed_outbound(nodes: NamespacedNodes, tmp_path: Path) -> None:
+    async with under_load(nodes, tmp_path) as load:
+        with nodes.network.closed_outbound(BROKEN):
+            await load.assert_served("port closed outbound", HEALTHY, FAULT_S)
+            await await_only_broken_is_not_ready(nodes)
+            await nodes.await_problem("node node-3.*(firewall|network)", asked=0)
+
+
+@long
+async def test_a_distant_node(nodes: NamespacedNodes, tmp_path: Path) -> None:
+    async with under_load(nodes, tmp_path) as load:
+        with nodes.network.delayed(BROKEN, each_way_s=0.3):
+            await asyncio.gather(load.assert_served("300 ms each way", HEALTHY, FAULT_S),
+                                 load.assert_served("300 ms each way, at the distant node", [BROKEN], FAULT_S))
+            for number in ALL:
+                await nodes.await_readyz(number, 200)
+            await nodes.await_problem("node node-3: its round trip to the other nodes is too long", asked=0)
+            await until(nodes.replicas, lambda serving: [len(serving), sum(it["leads"] for groups in serving for it in groups)] == [2, GROUPS],
+                        "the distant node counts as down, and the others lead every group")
+
+
+@long
+async def test_a_hung_disk(tmp_path: Path) -> None:
+    nodes = NamespacedNodes(tmp_path)
+    with Disk(tmp_path / "disk").mounted() as disk:
+        (disk.place / "data").mkdir()
+        nodes.directory("node-3").symlink_to(disk.place / "data")
+        with nodes.running():
+            async with under_load(nodes, tmp_path) as load:
+                with disk.frozen():
+                    await load.assert_served("hung disk", HEALTHY, FAULT_S)
+                    await await_only_broken_is_not_ready(nodes)
+                    await nodes.await_problem("node node-3: its disk hangs", asked=0)
+
+
+@long
+async def test_a_start_from_an_old_copy(nodes: NamespacedNodes, tmp_path: Path) -> None:
+    server, directory, copy = nodes.servers[BROKEN], nodes.directory("node-3"), tmp_path / "copy"
+    async with under_load(nodes, tmp_path) as load:
+        server.kill()
+        await asyncio.to_thread(shutil.copytree, directory, copy, ignore=shutil.ignore_patterns("*.sock"))
+        await asyncio.to_thread(server.start)
+        await nodes.await_whole()
+        await load.assert_served("after the copy", ALL, 5.0)
+        server.kill()
+        nodes.lose_disk(BROKEN)
+        copy.rename(directory)
+        server.spawn()
+        await load.assert_served("old copy", HEALTHY, FAULT_S)
+        await nodes.await_problem(f"{address(BROKEN)}.* had lost entries that it acknowledged.* old copy", asked=0)
+        await nodes.await_whole()
+        # With another node gone, nothing commits unless the old copy has caught up.
+        nodes.servers[1].kill()
+        await load.assert_served("the old copy in a majority of two", (0, BROKEN), 5.0)
+        await asyncio.to_thread(nodes.servers[1].start)
+
+
+@long
+async def test_the_disks_of_all_founders_are_replaced(nodes: NamespacedNodes, tmp_path: Path) -> None:
+    cluster = nodes.status()["cluster_id"]
+    async with under_load(nodes, tmp_path) as load:
+        for number, server in enumerate(nodes.servers):
+            server.kill()
+            nodes.lose_disk(number)
+            server.spawn()
+            await load.assert_served(f"new disk in node-{number + 1}", set(ALL) - {number}, FAULT_S / 2)
+            await nodes.await_whole()
+    assert [nodes.status(number)["cluster_id"] for number in ALL] == [cluster] * len(ALL)
+
+
+@long
+async def test_thousands_wait_for_a_result_through_one_node(nodes: NamespacedNodes, tmp_path: Path) -> None:
+    async def command(word: str) -> None:
+        answer = await asyncio.to_thread(nodes.command, word, "node-1")
+        assert answer.returncode == 0, answer.stdout + answer.stderr
+
+    async with under_load(nodes, tmp_path) as load:
+        # A drained node leads nothing, so it forwards every wait, and all over the same link.
+        await command("drain")
+        handle = await load.clients[0].start_workflow("Awaited", id="awaited", task_queue="no-worker")
+        async with waiting(nodes.servers[0].address, handle, WAITERS):
+            await load.assert_served(f"{WAITERS} waiting callers", ALL, FAULT_S)
+        await command("resume")
+
+
+@long
+async def test_the_survivor_of_three_reports_no_leader(nodes: NamespacedNodes) -> None:
+    await nodes.await_whole()
+    await until(lambda: nodes.has_leader(0), lambda gauges: gauges == [1] * GROUPS, "every group has a leader")
+    for server in nodes.servers[1:]:
+        server.kill()
+    await until(lambda: nodes.has_leader(0), lambda gauges: gauges == [0] * GROUPS, "no group has a leader")
+    await until(lambda: nodes.get(0, "/readyz"), lambda answer: answer[0] == 503 and "2 of 3 nodes do not answer" in answer[1],
+                "/readyz says why")
+    await nodes.await_problem("(?s)node node-2 does not answer.*node node-3 does not answer", asked=0)
+    for server in nodes.servers[1:]:
+        server.spawn()
+    await nodes.await_recovery()
+    await until(lambda: nodes.has_leader(0), lambda gauges: gauges == [1] * GROUPS, "every group has a leader again")
