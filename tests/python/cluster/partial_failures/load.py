@@ -36,13 +36,13 @@ SETTLE_S = 90.0
 class Probe:
     @workflow.run
     async def run(self) -> None:
-        """Starting it, its one task and reading its result need a shard's writes, a task queue and a shard's reads."""
+        """Its start, its one task, its result and its description need a shard's writes, a task queue and a shard's reads."""
 
 
 class Load:
     def __init__(self, clients: list[Client]) -> None:
         self.clients = clients
-        self.steps = [Clients(clients[number], f"steps-{number}", PAUSES_S, random.Random(number), updates=True) for number in ALL]
+        self.steps = [Clients(clients[number], f"steps-{number}", PAUSES_S, random.Random(number)) for number in ALL]
 
     async def assert_served(self, fault: str, numbers: Iterable[int], for_s: float) -> None:
         """Starts probes at these nodes for so long, and waits for all. Call it while the fault lasts: its end then helps none."""
@@ -65,6 +65,8 @@ class Load:
                 id_conflict_policy=WorkflowIDConflictPolicy.USE_EXISTING))
             progress.append(f"started after {time.monotonic() - began:.1f} s")
             await insist(handle.result)
+            progress.append(f"result after {time.monotonic() - began:.1f} s")
+            await insist(handle.describe)
 
         progress = [f"at node-{number + 1}", f"queue {queue}"]
         try:
