@@ -206,4 +206,7 @@ async def insist(call):
                 raise
             await asyncio.sleep(0.2)
         except WorkflowUpdateRPCTimeoutOrCancelledError:
+            # The SDK reports the cancellation of this very task that way too.
+            if asyncio.current_task().cancelling():
+                raise asyncio.CancelledError from None
             await asyncio.sleep(0.2)

@@ -30,7 +30,7 @@ const DEAD_AFTER: Duration = Duration::from_millis(1_500);
 const GONE_AFTER: Duration = Duration::from_millis(800);
 /// The same for a member that is heard of in one direction only. Longer than it takes itself to withdraw, so that it
 /// does not undo the verdict.
-const ONE_WAY_AFTER: Duration = Duration::from_millis(2_500);
+pub(crate) const ONE_WAY_AFTER: Duration = Duration::from_millis(2_500);
 
 /// How often the leader looks for dead members.
 const LOOK_EVERY: Duration = Duration::from_millis(200);

@@ -3,9 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use mainstay_runtime::Runtime;
+use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::replicas_of;
 
+use crate::cluster::members::ONE_WAY_AFTER;
 use crate::node::Node;
 use crate::routing::leader_calls::reaches;
 use crate::state::health::Findings;
@@ -82,5 +83,15 @@ pub(crate) fn notices<R: Runtime>(node: &Node<R>) -> Vec<String> {
     let relays = node.peers().map(|peers| peers.relays()).unwrap_or_default().into_iter().map(|(to, relay)| {
         format!("it reaches node {} only through node {}; check the network between them", name(to), name(relay))
     });
-    impairment.map(|impairment| impairment.problem().to_owned()).into_iter().chain(stall).chain(relays).collect()
+    let is_one_way = |id: &u64| {
+        let called = node.peers().and_then(|peers| peers.contact(*id).called);
+        reaches(node, *id) && called.is_none_or(|called| called.elapsed() > ONE_WAY_AFTER)
+    };
+    let dead = cluster.members.iter().filter(|member| !member.alive && !member.removed && member.node_id != node.id());
+    let one_way = dead
+        .map(|member| member.node_id)
+        .filter(is_one_way)
+        .map(|id| format!("node {} answers, but makes no connection to other nodes; check its firewall", name(id)));
+    let own = impairment.map(|impairment| impairment.problem().to_owned());
+    own.into_iter().chain(stall).chain(relays).chain(one_way).collect()
 }

@@ -71,7 +71,9 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
                 let _handed = group.transfer_leader(to).await;
                 continue;
             }
-            let step = near.ok().map(|near| next_step(&cluster, decided, &members, &near, max));
+            let postponed = (number == METADATA_GROUP).then(|| postpone_departures(&node, &cluster)).flatten();
+            let cluster = postponed.as_ref().unwrap_or(&cluster);
+            let step = near.ok().map(|near| next_step(cluster, decided, &members, &near, max));
             // If this fails, the next look tries again.
             let _done = match step.flatten() {
                 None => {
@@ -179,17 +181,29 @@ async fn record_lost_founders<R: Runtime>(node: &Node<R>, cluster: &ClusterRecor
     }
 }
 
+/// The members as the metadata group sees them, if that differs. It lets a member go last: without its entries the member
+/// might never learn that it is to leave, and keep the shards that it leads.
+fn postpone_departures<R: Runtime>(node: &Node<R>, cluster: &ClusterRecord) -> Option<ClusterRecord> {
+    let stays = |member: &MemberRecord| member.leaving && !member.removed && is_in_group(node, member.node_id, 1);
+    cluster.members.iter().any(stays).then(|| {
+        let members = cluster.members.iter().map(|it| MemberRecord { leaving: it.leaving && !stays(it), ..it.clone() });
+        ClusterRecord { members: members.collect(), ..cluster.clone() }
+    })
+}
+
+/// Whether any group from number `first` on may still have a replica on a node.
+fn is_in_group<R: Runtime>(node: &Node<R>, id: u64, first: u32) -> bool {
+    let record = node.state().replica_assignments.now();
+    let undecided =
+        (0..).zip(node.groups()).filter(|(number, _)| *number >= first && replicas_of(&record, *number).is_none());
+    undecided.map(|(_, group)| group.members()).any(|group| group.voters.contains(&id) || group.learners.contains(&id))
+        || record.shards.iter().any(|known| known.nodes.contains(&id) || !known.placed)
+}
+
 /// Marks a replaced member as removed when no group has it any more.
 async fn forget_replaced<R: Runtime>(node: &Node<R>, cluster: &ClusterRecord) {
-    let record = node.state().replica_assignments.now();
-    let undecided = (0..).zip(node.groups()).filter(|(number, _)| replicas_of(&record, *number).is_none());
-    let groups: Vec<Members> = undecided.map(|(_, group)| group.members()).collect();
-    let is_in = |id: &u64| {
-        groups.iter().any(|group| group.voters.contains(id) || group.learners.contains(id))
-            || record.shards.iter().any(|known| known.nodes.contains(id) || !known.placed)
-    };
     for member in cluster.members.iter().filter(|member| !member.removed && is_replaced(cluster, member)) {
-        if !is_in(&member.node_id) {
+        if !is_in_group(node, member.node_id, METADATA_GROUP) {
             if member.leaving {
                 member_keys::revoke(node, cluster, member).await;
             }

@@ -10,7 +10,7 @@ use mainstay_base::{Prng, features};
 use super::{access, engine_bug, lost_majority, upgrade, wrong_clock};
 use crate::fault::{Fault, Kind};
 use crate::shape::Shape;
-use crate::workload::operation::{Mix, Operation};
+use crate::workload::operation::{Action, Mix, Operation};
 use crate::workload::tenants::Tenant;
 
 fn one_in(prng: &mut Prng, runs: u64) -> bool {
@@ -65,7 +65,9 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
         shape.tenants.clear();
     }
     let changes_members = |fault: &Fault| matches!(fault.kind, Kind::LostDisk | Kind::OldCopy | Kind::ClockJump(_));
-    let is_plain = shape.clocks.len() == 3 && !shape.faults.iter().any(changes_members);
+    // `cluster recover` refuses what was left in the middle of a split.
+    let splits = shape.operations.iter().any(|operation| matches!(operation.action, Action::Split { .. }));
+    let is_plain = shape.clocks.len() == 3 && !splits && !shape.faults.iter().any(changes_members);
     // Whoever recovers has no keys, no versions of workers and no other cluster to compare with.
     let has_operators = shape.access || shape.upgrades || shape.habits.versioned || shape.backups.is_some();
     if is_plain && !has_operators && one_in(prng, 6) {
