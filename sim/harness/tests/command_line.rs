@@ -97,11 +97,11 @@ fn a_failure_gets_smaller_and_stays_the_same() {
     let ran = sim(&["minimize", "1", "--scenario", "smallest"]);
     assert_eq!(code(&ran), 0, "{}", said(&ran));
     assert!(said(&ran).contains("seed 1 does not fail"), "{}", said(&ran));
-    let ran = sim(&["minimize", "6", "--scenario", "calm", "--mutant", "drop-timer-row"]);
+    let ran = sim(&["minimize", "8", "--scenario", "calm", "--mutant", "drop-timer-row"]);
     let text = said(&ran);
     assert_eq!(code(&ran), 1, "{text}");
     let operations = |line: &str| line.split(", ").nth(1)?.strip_suffix(" operations")?.parse::<u32>().ok();
     let counts: Vec<u32> = text.lines().filter_map(operations).collect();
     assert!(counts.len() > 1 && counts.last() < counts.first(), "{counts:?}");
-    assert!(text.contains("what is left of seed 6"), "{text}");
+    assert!(text.contains("what is left of seed 8"), "{text}");
 }

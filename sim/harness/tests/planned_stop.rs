@@ -10,7 +10,7 @@ use mainstay_api::temporal::workflowservice::v1::StartWorkflowExecutionRequest;
 use mainstay_runtime::{AsyncRuntime, Instant};
 use mainstay_sim::client::{CALL_TIMEOUT, Client, NAMESPACE, WORKFLOW_TYPE, call, task_queue};
 use mainstay_sim_node::{Cluster, Config, SimNode, USUAL_DISK};
-use mainstay_sim_runtime::{Attach, Crash, Handle, NodeHandle, Settings, SimInstant, SimRuntime, run};
+use mainstay_sim_runtime::{Attach, Crash, Handle, NodeHandle, Settings, SimInstant, SimRuntime, net, run};
 
 const NODES: u8 = 3;
 const SHARDS: u32 = 4;
@@ -68,7 +68,7 @@ struct Conditions {
     name: &'static str,
     disks: Range<Duration>,
     latency: Duration,
-    loss: f64,
+    loss: u64,
     /// Starts go on for so long before the node stops.
     busy: Duration,
     /// Then nothing happens for so long; groups are quiesced after two seconds.
@@ -81,7 +81,7 @@ fn conditions() -> [Conditions; 6] {
         name: "usual",
         disks: USUAL_DISK,
         latency: Duration::from_millis(3),
-        loss: 0.0,
+        loss: 0,
         busy: second,
         idle: Duration::ZERO,
     };
@@ -90,7 +90,7 @@ fn conditions() -> [Conditions; 6] {
         Conditions { name: "just started", busy: Duration::from_millis(60), ..usual.clone() },
         Conditions { name: "quiesced", idle: 5 * second, ..usual.clone() },
         Conditions { name: "far apart", latency: Duration::from_millis(20), ..usual.clone() },
-        Conditions { name: "lossy", loss: 0.01, ..usual.clone() },
+        Conditions { name: "lossy", loss: 10, ..usual.clone() },
         Conditions { name: "slow disks", disks: Duration::from_millis(5)..Duration::from_millis(40), ..usual },
     ]
 }
@@ -135,7 +135,8 @@ async fn slowest_start(conditions: Conditions, in_order: bool) -> Duration {
 
 fn play(seed: u64, conditions: &Conditions, in_order: bool) -> Duration {
     let latency = Duration::from_micros(200)..conditions.latency;
-    let settings = Settings { latency, loss: conditions.loss, ..Settings::new(seed) };
+    let network = net::Conditions { latency, loss: conditions.loss, ..net::Conditions::default() };
+    let settings = Settings { network, ..Settings::new(seed) };
     let own = conditions.clone();
     let outcome = run(&settings, move || slowest_start(own, in_order));
     outcome.result.unwrap_or_else(|reason| panic!("seed {seed}, {conditions:?}: {reason}"))

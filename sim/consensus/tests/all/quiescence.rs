@@ -78,7 +78,7 @@ fn a_quiesced_leader_that_dies_is_replaced() {
 #[test]
 fn a_member_that_is_cut_off_keeps_the_others_awake_and_does_them_no_harm() {
     play(1..=8, || async {
-        let cluster = Cluster::of(3, 3, soon()).await;
+        let mut cluster = Cluster::of(3, 3, soon()).await;
         cluster.propose("first").await;
         all_quiesced(&cluster).await;
         let leader = cluster.leader().await;
@@ -100,7 +100,7 @@ fn a_member_that_is_cut_off_keeps_the_others_awake_and_does_them_no_harm() {
 #[test]
 fn a_hand_over_that_gets_lost_ends_in_an_election() {
     play(1..=8, || async {
-        let cluster = Cluster::of(3, 3, soon()).await;
+        let mut cluster = Cluster::of(3, 3, soon()).await;
         cluster.propose("before").await;
         cluster.agree().await;
         let leader = cluster.leader().await;
