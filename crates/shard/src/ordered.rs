@@ -335,7 +335,7 @@ mod tests {
     use super::*;
 
     fn scan(order: &str) -> OrderedScan {
-        Query::parse_list(order, &BTreeMap::<String, i32>::new()).unwrap().ordered_scan().unwrap()
+        Query::parse_list(order, &BTreeMap::<String, i32>::new()).expect("parses").ordered_scan().expect("is indexed")
     }
 
     fn at(group: &str, class: Class, time_ns: i64, key: u8) -> OrderedPosition {

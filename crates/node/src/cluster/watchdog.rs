@@ -147,7 +147,9 @@ impl<R: Runtime> Watchdog<R> {
     fn look(&mut self, node: &Node<R>, exchange: &Exchange) {
         let (now, health) = (R::Instant::now(), &node.state().health);
         self.syncs.retain(|(at, _)| now - *at < SYNC_REMEMBERED);
-        self.syncs.extend(node.0.opening.log.sync_under_way().map(|sync| (now, sync)));
+        let under_way = node.0.opening.log.sync_under_way();
+        self.syncs.extend(under_way.map(|sync| (now, sync)));
+        let current_sync = under_way.unwrap_or_default();
         let slowest_sync = self.syncs.iter().map(|(_, sync)| *sync).max().unwrap_or_default();
         let mut findings = Findings { stalled: self.stalled(node), ..Findings::default() };
         if let Some(peers) = node.peers() {
@@ -158,7 +160,7 @@ impl<R: Runtime> Watchdog<R> {
                 let nearest = measured.flat_map(|other| other.round_trips.iter().copied()).min();
                 (nearest, others.iter().filter_map(|(id, other)| Some((*id, other.vitals.clone()?))).collect())
             };
-            let symptoms = Symptoms { slowest_sync, is_one_way: self.is_one_way(peers), nearest };
+            let symptoms = Symptoms { current_sync, slowest_sync, is_one_way: self.is_one_way(peers), nearest };
             let voters = || {
                 let held = (0..).zip(node.groups()).filter(|(number, _)| node.has_replica(*number));
                 held.map(|(_, group)| group.members().voters).collect()
@@ -232,6 +234,7 @@ fn log_change(before: Option<Impairment>, now: Option<Impairment>) {
 /// What a node has observed of itself.
 #[derive(Clone, Copy, Debug, Default)]
 struct Symptoms {
+    current_sync: Duration,
     slowest_sync: Duration,
     is_one_way: bool,
     nearest: Option<Duration>,
@@ -250,8 +253,11 @@ impl Symptoms {
             2 * fit.filter(|other| is_better(other)).count() > voters.len()
         };
         let is_faster = |other: &Vitals| FASTER * Duration::from_micros(other.slowest_sync_us) < self.slowest_sync;
-        // A group that has no majority without a hung node has none with it either.
-        if self.slowest_sync > SYNC_OVERDUE && voters().iter().any(|voters| has_majority(voters, &is_faster)) {
+        let is_spare_in = |voters: &BTreeSet<u64>| has_majority(voters, &is_faster);
+        // While the disk hangs, a group that has no majority without this node has none with it either. Afterwards it has.
+        let hangs = self.current_sync > SYNC_OVERDUE && voters().iter().any(is_spare_in);
+        let has_hung = before == Some(Impairment::HungDisk) && self.slowest_sync > SYNC_OVERDUE;
+        if hangs || (has_hung && voters().iter().all(is_spare_in)) {
             return Some(Impairment::HungDisk);
         }
         if self.is_one_way {
@@ -278,10 +284,12 @@ mod tests {
 
     #[test]
     fn a_node_withdraws_only_if_a_majority_is_better_off() {
-        let overdue = Symptoms { slowest_sync: 2 * SYNC_OVERDUE, ..Symptoms::default() };
+        let overdue =
+            Symptoms { current_sync: 2 * SYNC_OVERDUE, slowest_sync: 2 * SYNC_OVERDUE, ..Symptoms::default() };
         assert_eq!(decide(overdue, &[FIT, FIT]), Some(Impairment::HungDisk));
         assert_eq!(decide(overdue, &[FIT, Vitals { slowest_sync_us: 1_200_000, ..FIT }]), None);
         assert_eq!(decide(overdue, &[FIT]), None);
+        assert_eq!(decide(Symptoms { current_sync: Duration::ZERO, ..overdue }, &[FIT, FIT]), None, "it has recovered");
         let distant = Symptoms { nearest: Some(Duration::from_millis(400)), ..Symptoms::default() };
         assert_eq!(decide(distant, &[FIT, FIT]), Some(Impairment::Distant));
         assert_eq!(decide(distant, &[(); 2].map(|()| Vitals { nearest_us: 300_000, ..FIT })), None);
