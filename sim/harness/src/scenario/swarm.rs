@@ -44,6 +44,10 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     if one_in(prng, 2) {
         shape.purge(prng);
     }
+    if let Some(purges) = shape.purges.as_mut().filter(|_| shape.probes) {
+        // Probes never stop writing, and a replica catches up only if the log holds what is written during its snapshot.
+        purges.hold += 500;
+    }
     shape.habits.versioned = one_in(prng, 6);
     shape.backups = one_in(prng, 6).then_some(span);
     shape.archives = one_in(prng, 5);
