@@ -45,7 +45,9 @@ pub async fn begin(operator: Client) {
 
 /// What clients had been told at some moments of a run, each with its true time.
 #[derive(Clone, Default)]
-pub struct Acknowledged(Arc<Mutex<Vec<(Timestamp, Arc<Ledger>)>>>);
+pub struct Acknowledged(Arc<Mutex<Vec<Sample>>>);
+
+type Sample = (Timestamp, Arc<Ledger>);
 
 impl Acknowledged {
     /// Notes the ledger every second, while there is work. Never ends.
