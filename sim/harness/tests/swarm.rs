@@ -8,7 +8,8 @@ use mainstay_sim::fault::TARGETS;
 use mainstay_sim::runner::{seed_of, stored};
 use mainstay_sim::{Scenario, Shape, play};
 
-const FRESH_SEEDS: u64 = 20;
+/// A sample: `cargo xtask ci` plays 300, and the nightly series thousands.
+const FRESH_SEEDS: u64 = 8;
 
 #[test]
 fn stored_regression_cases_pass() {

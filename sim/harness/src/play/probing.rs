@@ -56,6 +56,7 @@ pub async fn during<T>(world: &World, workflows: u64, work: impl Future<Output =
 
 /// After the last fault: every group has its voters, health says so, retention works, and the next failure is survived.
 pub async fn check_recovery(shape: &Shape, world: &World) {
+    world.bucket.iter().for_each(|bucket| bucket.stop_failing());
     membership::await_full_voters(world, 0).await;
     if world.timeline.has_permanent() {
         return sometimes!("excuse: health is not judged while a clock stays wrong");
