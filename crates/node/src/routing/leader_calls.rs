@@ -227,7 +227,10 @@ async fn seek<R: Runtime, C: LeaderCall>(node: &Node<R>, call: &C, within: Durat
 /// Any other member, a different one at each attempt.
 fn somebody<R: Runtime>(node: &Node<R>, tries: usize) -> Option<u64> {
     // Not only the founders: all of them may have been replaced.
-    let others: Vec<u64> = node.peers()?.nodes().into_iter().filter(|id| reaches(node, *id)).collect();
+    let mut others = node.peers()?.nodes();
+    // One that has withdrawn may still believe that it leads, and never respond.
+    let withdrawn = node.state().health.now().withdrawn;
+    others.retain(|id| reaches(node, *id) && !withdrawn.contains(id));
     others.get(tries % others.len().max(1)).copied()
 }
 
