@@ -1,5 +1,5 @@
-//! Readiness: whether each group can commit and read now, for a client of this node. Health checks, the gauge
-//! `mainstay_raft_has_leader` and `cluster check` all take it from here.
+//! Readiness: whether each group can commit and read now, for a client of this node. Health checks and the gauge
+//! `mainstay_raft_has_leader` take it from here; `cluster check` gets the watchdog's findings as notices.
 
 use std::collections::BTreeSet;
 

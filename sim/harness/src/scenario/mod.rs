@@ -25,7 +25,7 @@ pub enum Scenario {
     Smallest,
     /// Work and crashes.
     Crashes,
-    /// Work and every fault that a server must tolerate.
+    /// Work and clean failures on one node.
     Faults,
     /// As `faults`, over minutes, so that the state is flushed and the log purged between them.
     Long,
