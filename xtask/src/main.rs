@@ -11,6 +11,7 @@ mod gate;
 mod guided;
 mod libfuzzer;
 mod lint;
+mod mutants;
 mod processes;
 mod progress;
 mod released;
@@ -41,13 +42,15 @@ const USAGE: &str = "usage: cargo xtask demo | test | lint | ci | fix | tidy | b
   lint   format and linters: Rust as a whole, other languages' new files
   ci     the read-only gate: lint, documentation, tests, 300 fresh seeds of swarm; --long fuzzes a minute for each target
   fix    format the code and apply clippy's suggestions
-  tidy   check the structure: who may use whom, names in documents, lengths of files
+  tidy   check the structure: who may use whom, names in documents, lengths of files, sites of mutants
   bench  the layers alone, then load on a fresh server; --smoke is short, --restart measures a start on much data; the rest goes to `mainstay bench`
   compare  the same load on this server, Temporal's development server and Restate, in turn: cargo xtask compare --clients 1 64 --rounds 5
   guided  build the server of a release, optimised by what it does under load, and print where it is
   dist   make the packages of a release: tarball, deb, wheel, npm package, image; --binary FILE packs a built server
   released  build the server of the latest release, which some tests play against today's
   sim    build and run the simulator: cargo xtask sim run --seeds 20
+         production-mutants [NAME…] [--cpu-seconds 120] [--jobs N] [--first-seed N] plays seeds until each
+         mutant of sim/mutants is found, and fails below 90 %; with --check it only sees that they compile
   fuzz   fuzz every parser of bytes from outside: cargo xtask fuzz [TARGET…] [--seconds N]; --libfuzzer [SECONDS] is coverage-guided
   cargo  any command of cargo's with this project's build cache: cargo xtask cargo test -p mainstay-engine";
 

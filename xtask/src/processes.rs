@@ -1,4 +1,4 @@
-//! Process trees: ending a child with all that it started, and the CPU time of those that have ended.
+//! Process trees: ending a child with all that it started, and CPU time.
 
 use std::os::unix::process::parent_id;
 use std::process::{Child, Command, Stdio};
@@ -34,10 +34,16 @@ pub fn end_with_parent() {
 
 /// CPU seconds of this process and of all descendants that were waited for, where the system tells.
 pub fn cpu_seconds() -> Option<u64> {
-    let stat = fs::read_to_string("/proc/self/stat").ok()?;
+    cpu_time_of(std::process::id()).map(|time| time.as_secs())
+}
+
+/// The same of any process, also of a child that has ended and was not waited for yet.
+pub fn cpu_time_of(pid: u32) -> Option<Duration> {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // utime, stime, cutime and cstime. The program's name before them may contain anything.
     let times = stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(4);
-    Some(times.map(|ticks| ticks.parse::<u64>().ok()).sum::<Option<u64>>()? / TICKS_PER_SECOND)
+    let ticks = times.map(|ticks| ticks.parse::<u64>().ok()).sum::<Option<u64>>()?;
+    Some(Duration::from_millis(ticks * 1_000 / TICKS_PER_SECOND))
 }
 
 fn interrupt_all(mut tree: Vec<u32>) {

@@ -3,15 +3,19 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::{Failure, checkout, run, setup};
+use crate::{Failure, checkout, mutants, run, setup};
 
 /// Seeds of `swarm` that `cargo xtask ci` plays.
 const GATE_SEEDS: &str = "300";
 
 /// Builds and runs `mainstay-sim` with the arguments given after `cargo xtask sim`, and ends with its exit code, which says what it met.
 /// `--release` before them builds it for long runs.
+/// `production-mutants` is a task of its own, since it builds another simulator.
 pub fn command() -> Result<(), Failure> {
     let mut words = std::env::args().skip(2).peekable();
+    if words.next_if_eq(mutants::TASK).is_some() {
+        return mutants::command(&words.collect::<Vec<_>>());
+    }
     let mut simulator = simulator(if words.next_if_eq("--release").is_some() { "release" } else { "dev" });
     simulator.args(words);
     let status = simulator.status().map_err(|error| format!("cargo did not start: {error}"))?;

@@ -1,5 +1,5 @@
 //! The structure that ARCHITECTURE.md describes, checked on the sources as text: which crate and which module may use which, what
-//! documents name, how long a file may be.
+//! documents name, how long a file may be, whether the mutants still fit the code.
 
 mod documents;
 mod imports;
@@ -25,5 +25,6 @@ pub fn check() -> Result<(), Failure> {
     modules::CRATES.iter().for_each(|rules| imports::check(rules, &tree, &mut offences));
     documents::check(&tree, &mut offences);
     limits::check(&tree, &mut offences);
+    offences.extend(crate::mutants::check_sites(Path::new(".")).err());
     if offences.is_empty() { Ok(()) } else { Err(format!("tidy found:\n  {}", offences.join("\n  "))) }
 }

@@ -1,0 +1,83 @@
+//! Plays one seed of `swarm` in a process of its own, so that a mutant that aborts or spins ends nothing else.
+
+use std::io::Read;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::schemata::VARIABLE;
+use crate::{Failure, processes};
+
+const LOOK_AGAIN: Duration = Duration::from_millis(20);
+/// For a run that is blocked, and so takes no CPU time.
+const WALL_TIME_MAX: Duration = Duration::from_secs(900);
+const USAGE_ERROR: i32 = 2;
+/// The simulator's word for a run that took too long.
+pub const OVER_TIME: &str = "over-time";
+
+/// How a run ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Ending {
+    Clean,
+    /// With the invariant's name, or `panic`.
+    Failed(String),
+    /// It was ended at its limit.
+    Killed,
+}
+
+/// Plays a seed with at most so much CPU time, and says how much it took.
+pub fn play(binary: &Path, mutant: Option<&str>, seed: u64, limit: Duration) -> Result<(Ending, Duration), Failure> {
+    let failed = |error| format!("{}: {error}", binary.display());
+    let mut command = Command::new(binary);
+    command.args(["run", "--scenario", "swarm", "--seeds", "1", "--seed", &seed.to_string()]);
+    command.env(VARIABLE, mutant.unwrap_or_default()).stdout(Stdio::piped()).stderr(Stdio::null());
+    let (began, mut child) = (Instant::now(), command.spawn().map_err(failed)?);
+    let mut output = child.stdout.take().ok_or("the simulator has no output")?;
+    let reader = thread::spawn(move || {
+        let mut bytes = Vec::new();
+        output.read_to_end(&mut bytes).map(|_| String::from_utf8_lossy(&bytes).into_owned())
+    });
+    loop {
+        // The system forgets a child's times when it is waited for.
+        let cpu = processes::cpu_time_of(child.id()).unwrap_or_else(|| began.elapsed());
+        if let Some(status) = child.try_wait().map_err(failed)? {
+            let printed = reader.join().ok().and_then(Result::ok).unwrap_or_default();
+            return Ok((ending(status.code(), &printed)?, cpu));
+        }
+        if cpu >= limit || began.elapsed() >= WALL_TIME_MAX {
+            child.kill().and_then(|()| child.wait()).map_err(failed)?;
+            return Ok((Ending::Killed, cpu));
+        }
+        thread::sleep(LOOK_AGAIN);
+    }
+}
+
+/// The simulator prints `seed 7 FAILED at 1.500 s: [never-early] …`; a panic has no name in brackets.
+fn ending(code: Option<i32>, printed: &str) -> Result<Ending, Failure> {
+    let reason = printed.lines().find_map(|line| line.split_once(" FAILED at ")?.1.split_once(" s: "));
+    let invariant = reason.and_then(|(_, reason)| reason.strip_prefix('[')?.split_once(']')).map(|(name, _)| name);
+    match code {
+        Some(0) => Ok(Ending::Clean),
+        Some(USAGE_ERROR) => Err("the simulator refuses the arguments that play one seed".into()),
+        Some(4) => Ok(Ending::Failed(OVER_TIME.into())),
+        Some(_) => Ok(Ending::Failed(invariant.unwrap_or("panic").into())),
+        None => Ok(Ending::Failed("signal".into())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_exit_code_and_the_failing_line_say_how_a_run_ended() {
+        let failed = |name: &str| Ok(Ending::Failed(name.into()));
+        assert_eq!(ending(Some(0), "swarm: 1 seeds, 0 failed"), Ok(Ending::Clean));
+        assert_eq!(ending(Some(1), "seed 7 FAILED at 1.500 s: [never-early] a [timer]"), failed("never-early"));
+        assert_eq!(ending(Some(1), "seed 7 FAILED at 1.500 s: index [3] out of bounds"), failed("panic"));
+        assert_eq!(ending(Some(4), ""), failed(OVER_TIME));
+        assert_eq!(ending(None, ""), failed("signal"));
+        assert!(ending(Some(2), "").is_err());
+    }
+}
