@@ -22,7 +22,6 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::Bearer;
-use crate::mutants::wire;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
@@ -95,10 +94,6 @@ impl tower_service::Service<http::Request<Body>> for Channel {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        let channel = self.clone();
-        match wire::chosen() {
-            Some(mutant) => Box::pin(wire::call(move |request| channel.clone().send(request), mutant, request)),
-            None => Box::pin(channel.send(request)),
-        }
+        Box::pin(self.clone().send(request))
     }
 }

@@ -1,10 +1,9 @@
-//! Deliberate bugs, chosen at run time: wrappers around the stores of a node (`store.rs`), its clock and disk,
-//! and its edge, as clients and workers see it (`wire.rs`). The product's code is untouched.
+//! Deliberate bugs, chosen at run time: wrappers around the stores of a node (`store.rs`), its clock and its disk.
+//! The product's code is untouched; mistakes in that are in `sim/mutants`.
 //!
 //! A simulator that does not find them would not find their like either.
 
 pub mod store;
-pub mod wire;
 
 /// A deliberate bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum, serde::Serialize, serde::Deserialize)]
@@ -31,26 +30,8 @@ pub enum Mutant {
     ForgetRequestIds,
     /// Some rows of lists are not written.
     DropListRow,
-    /// A signal is acknowledged before it is committed.
-    ReplyBeforeCommit,
-    /// A signal is sent again under another request id.
-    RetryUnderAnotherId,
-    /// The completion of a task that is over is answered as if it had been one.
-    AcceptStaleToken,
-    /// An attempt of an activity is handed out again.
-    StartTwice,
-    /// A description is up to a second old.
-    StaleDescribe,
-    /// A page of a history ends an event early.
-    ShortPage,
-    /// A query is answered with what the last one was answered.
-    StaleQuery,
     /// A node's clocks run a quarter too fast.
     FastClock,
-    /// A command is dropped and acknowledged.
-    AcknowledgeNothing,
-    /// A start that finds an open run terminates it, whatever its policy.
-    IgnoreConflictPolicy,
     /// Messages from one workflow to another are not kept for those who deliver them.
     DropMessage,
     /// What became of a message is forgotten, so that a repeated one is executed again.
@@ -69,16 +50,6 @@ pub enum Mutant {
     ExportTorn,
     /// A shard that was split off counts its sequences from the beginning.
     RestartSequences,
-    /// An update is said to be completed before it is.
-    CompleteUpdateEarly,
-    /// An update is told the answer of the one before.
-    ConfuseUpdates,
-    /// A worker's completed activity is acknowledged and dropped.
-    LoseActivityResult,
-    /// A schedule that was made is not kept.
-    LoseSchedule,
-    /// A list leaves out its last row.
-    ShortList,
     /// Nodes say that they have locked out older releases, and have not.
     ForgetLevelLock,
     /// Nodes with the new release write a field of its feature level before the level is in force.

@@ -21,7 +21,6 @@ use crate::coverage;
 use crate::fault::Kind;
 use crate::journal::Journal;
 use crate::ledger::Ledger;
-use crate::mutants;
 use crate::oracle::{self, Remembered, Run};
 use crate::scenario::backup::{self, Source};
 use crate::scenario::versions::{self, retirement};
@@ -131,7 +130,6 @@ async fn judge(shape: Shape, kept: Kept) -> Report {
 async fn cluster(shape: Shape, kept: Kept) -> Report {
     let Shape { shards, clients, .. } = &shape;
     trace::event(format!("{} operations, {} faults, {shards} shards", shape.operations.len(), shape.faults.len()));
-    mutants::wire::choose(shape.mutant);
     access::forget();
     let ledger = Arc::new(Ledger::default());
     ledger.promises().tolerance = oracle::never_early::TOLERANCE + shape.trusted_jump();
