@@ -13,6 +13,7 @@ use mainstay_consensus::Peers;
 use mainstay_runtime::{Instant, Runtime};
 
 use crate::cluster::forming::{Forming, Keep};
+use crate::cluster::watchdog;
 use crate::config::{Clustering, Config, REPLICAS};
 
 /// A node that restarts may find that its former process still counts as running. It tries again for so long.
@@ -75,6 +76,7 @@ impl Joining {
         let keep: Keep = Box::new(move |agreed| keep(&Founding { replicas: replicas_of(agreed), ..agreed.clone() }));
         let level = Arc::clone(&config.level);
         let forming = Forming::open(peers.clone(), member.clone(), (expect, new), agreed.clone(), (level, keep));
+        watchdog::report_starting(&peers);
         peers.serve(listener);
         let founding = match agreed {
             Some(founding) => greet_patiently(&forming, &join).await.map(|()| founding),

@@ -81,6 +81,13 @@ impl Handler for Exchange {
     }
 }
 
+/// Until [`run`] takes over, this node says that it is withdrawn. It answers pings while it opens its groups, which may
+/// take long, and the others would leave it its task queues otherwise.
+pub(crate) fn report_starting<R: Runtime>(peers: &Peers<R>) {
+    let own = Mutex::new(Vitals { is_withdrawn: true, ..Vitals::default() });
+    peers.register(SERVICE, Arc::new(Exchange { own, ..Exchange::default() }));
+}
+
 /// Watches this node until it stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     let exchange = Arc::<Exchange>::default();
