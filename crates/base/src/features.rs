@@ -83,6 +83,9 @@ pub const FAULT_ISOLATION: u32 = 3;
 /// Long polls are forwarded under a service number of their own, so that they do not count against the limit of other calls.
 pub const LONG_POLL_SERVICE: u32 = 3;
 
+/// A replica that starts asks the other voters what is committed, and helps to elect nobody who lacks that.
+pub const COMMIT_QUERIES: u32 = 3;
+
 /// Which release was the first to know each level.
 const RELEASES: [(u32, &str); 3] = [(1, "0.1.0"), (2, "0.1.1"), (3, "0.1.2")];
 

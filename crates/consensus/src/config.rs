@@ -39,6 +39,8 @@ pub struct Config {
     pub ignores_disk_reserve: bool,
     /// How long followers may not know that an entry is committed, so that the next entries can tell them.
     pub tell_commits_within: Duration,
+    /// Whether a replica that starts asks the other voters what is committed, before it votes.
+    pub asks_for_commits: bool,
 }
 
 impl Default for Config {
@@ -56,6 +58,7 @@ impl Default for Config {
             hold_entries: 100_000,
             ignores_disk_reserve: false,
             tell_commits_within: Duration::from_millis(50),
+            asks_for_commits: true,
         }
     }
 }

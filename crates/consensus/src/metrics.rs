@@ -72,8 +72,15 @@ pub(crate) struct GroupMeter {
     pub elections: Counter,
 }
 
+/// Appends that a follower refused since it has committed other entries.
+pub(crate) fn divergences() -> Counter {
+    counter!("mainstay_raft_divergences_total")
+}
+
 impl GroupMeter {
     pub fn new() -> Self {
+        // An alert on its increase needs the series before the first one.
+        divergences().increment(0);
         Self {
             proposals: counter!("mainstay_raft_proposals_total"),
             latency: histogram!("mainstay_raft_proposal_latency_seconds"),

@@ -1,6 +1,6 @@
 //! The namespaces in memory, and which revision of each every shard's log has.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
 use mainstay_api::record::NamespaceRecord;
@@ -37,6 +37,21 @@ impl Registry {
         }
         known.id_by_name.insert(record.name.clone(), record.id.clone());
         known.by_id.insert(record.id.clone(), Arc::new(record));
+    }
+
+    /// These are all namespaces in a group's rows. Others were deleted by entries that a snapshot has skipped.
+    pub(crate) fn loaded(&self, group: u32, records: Vec<NamespaceRecord>) {
+        let known: Vec<String> = {
+            let known = lock(&self.known);
+            if group == METADATA_GROUP {
+                known.by_id.keys().cloned().collect()
+            } else {
+                known.revisions.keys().cloned().collect()
+            }
+        };
+        let stored: BTreeSet<&str> = records.iter().map(|record| record.id.as_str()).collect();
+        known.iter().filter(|id| !stored.contains(id.as_str())).for_each(|id| self.removed(group, id));
+        records.into_iter().for_each(|record| self.applied(group, record));
     }
 
     /// A group's log has deleted a namespace.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use mainstay_api::record::NamespaceRecord;
 use mainstay_api::record::split_record::Phase;
 use mainstay_api::temporal::enums::v1::NamespaceState;
-use mainstay_base::Knob;
+use mainstay_base::{Knob, features};
 use mainstay_consensus::Log;
 use mainstay_consensus::peer::WAIT_SERVICE;
 use mainstay_runtime::{Instant, Runtime};
@@ -37,7 +37,7 @@ use crate::peer_server::PeerServer;
 use crate::routing::{access, leader_calls, namespaces};
 use crate::state::NodeState;
 use crate::state::full_disks::FullDisks;
-use crate::workers::{send_offers, task_queues};
+use crate::workers::send_offers;
 use crate::workflows::speculative_tasks;
 
 /// How long a starting node waits until it has heard of its cluster. After that it serves anyway.
@@ -176,6 +176,7 @@ async fn open<R: Runtime>(
             address: clustering.as_ref().map(|one| one.member.peer_address.clone()).unwrap_or_default(),
             keep_entries: config.keep_entries,
             hold_entries: config.hold_entries,
+            asks_for_commits: config.level.required() >= features::COMMIT_QUERIES,
             ..Default::default()
         },
         peers: clustering.as_ref().map(|clustering| clustering.peers.clone()),
@@ -278,9 +279,6 @@ fn load<R: Runtime>(node: &Node<R>) -> Result<(), StorageError> {
     for (group, started) in (0..).zip(node.groups()) {
         node.state().load(group, &started.machine().shard)?;
         node.has_seen(started.machine().shard.now()?);
-        if group == METADATA_GROUP {
-            task_queues::load_queue_configurations(node, &started.machine().shard, node.now())?;
-        }
     }
     Ok(())
 }

@@ -529,6 +529,13 @@ pub const METRICS: &[Metric] = &[
         "Proposals that failed, or whose outcome is unknown.",
     ),
     metric(
+        "mainstay_raft_divergences_total",
+        Kind::Counter,
+        &[],
+        When::Always,
+        "Appends that a follower refused because it has committed other entries. Above 0, acknowledged writes were lost.",
+    ),
+    metric(
         "mainstay_raft_elections_total",
         Kind::Counter,
         &[],

@@ -2,8 +2,10 @@
 //! beside this one.
 
 pub(crate) mod archive;
+mod commit_floor;
 mod commit_notices;
 pub(crate) mod compare;
+mod divergence;
 mod dormant;
 pub(crate) mod members;
 mod network;
@@ -22,7 +24,7 @@ use mainstay_runtime::{Instant, Runtime, Select2, select2};
 use mainstay_storage::StorageError;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, Fatal, InitializeError, RaftError};
-use openraft::{Raft, RaftMetrics};
+use openraft::{Membership, Raft, RaftMetrics};
 use tokio::sync::{Mutex, Semaphore};
 
 use crate::leadership::Changes;
@@ -42,6 +44,7 @@ use crate::wire::codec::AppliedPosition;
 use crate::wire::trace::Trace;
 use crate::wire::types::{Address, Command, Types};
 use crate::{Config, Error, Log, Machine, timing};
+use commit_floor::CommitFloor;
 use members::is_only_member;
 use network::{Cut, Network, Sent};
 use peer_calls::PeerCalls;
@@ -228,13 +231,18 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         };
         let node = inner.node;
         // Asked of openraft itself: what it publishes may not be there yet.
-        let single = inner
-            .raft
-            .with_raft_state(move |state| is_only_member(node, state.membership_state.effective().membership()));
-        if single.await.map_err(|fatal| start_failure(inner.log.health(), &fatal))? {
+        let members = inner.raft.with_raft_state(|state| state.membership_state.effective().membership().clone());
+        let members = members.await.map_err(|fatal| start_failure(inner.log.health(), &fatal))?;
+        let floor = Arc::<CommitFloor>::default();
+        // A replica that has never voted belongs to a group that is being founded, or is no voter yet.
+        let has_voted = inner.log.tail().vote().is_some();
+        if is_only_member(node, &members) {
             self.lead(node).await?;
+        } else if inner.config.asks_for_commits && has_voted {
+            learn_addresses(peers, &members);
+            floor.ask(peers.clone(), inner.log.id(), members.voter_ids().filter(|id| *id != node).collect());
         }
-        Router::of(peers).open(inner.log.id(), Arc::new(PeerCalls::of(inner)));
+        Router::of(peers).open(inner.log.id(), Arc::new(PeerCalls::of(inner, floor)));
         timing::start(peers);
         drop(R::spawn(watch(Arc::downgrade(&self.0))));
         Ok(())
@@ -493,14 +501,9 @@ async fn watch<R: Runtime, M: Machine>(group: Weak<Inner<R, M>>) {
                 group.meter.elections.increment(1);
                 leader = now;
             }
-            let members = config.membership();
             group.quiescence.wake();
             if let Some(peers) = &group.peers {
-                for (id, Address(address)) in members.nodes().filter(|(_, address)| !address.0.is_empty()) {
-                    if peers.address(*id).is_none() {
-                        peers.set_address(*id, address.clone());
-                    }
-                }
+                learn_addresses(peers, config.membership());
             }
             group.changes.notify();
         }
@@ -509,6 +512,15 @@ async fn watch<R: Runtime, M: Machine>(group: Weak<Inner<R, M>>) {
             Select2::First(Ok(())) => {}
             Select2::First(Err(_)) => return,
             Select2::Second(()) => drop(R::spawn(rebuild::run(group.clone()))),
+        }
+    }
+}
+
+/// Tells the peers where those members are of which they know no address.
+fn learn_addresses<R: Runtime>(peers: &Peers<R>, members: &Membership<u64, Address>) {
+    for (id, Address(address)) in members.nodes().filter(|(_, address)| !address.0.is_empty()) {
+        if peers.address(*id).is_none() {
+            peers.set_address(*id, address.clone());
         }
     }
 }

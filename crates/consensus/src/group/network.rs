@@ -4,8 +4,8 @@
 //! order. A peer that is too far behind gets the state instead of entries, see [`crate::state::snapshot`].
 //!
 //! If a peer does not have an entry that it acknowledged to this very leader, it was started from an old copy of
-//! its directory. Raft's guarantees do not hold while such a replica votes, so it is sent what it lacks at once, and
-//! operators are told.
+//! its directory. It is sent what it lacks at once, and operators are told. Until it has caught up, [`super::commit_floor`]
+//! limits its vote.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -26,7 +26,7 @@ use openraft::raft::{
 use openraft::{AnyError, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 
 use crate::Machine;
-use crate::group::commit_notices;
+use crate::group::{commit_notices, divergence};
 use crate::log::SYNC_MAX;
 use crate::peer::{PeerError, Peers, RAFT_SERVICE};
 use crate::state::snapshot::{Outgoing, Transfers};
@@ -249,7 +249,10 @@ impl<R: Runtime, M: Machine> Peer<R, M> {
             // Asked before it is sent: an acknowledgement that comes meanwhile may be newer than the answer.
             let must_match = append.prev.is_some_and(|prev| acknowledged.has(append.vote.leader_id, prev));
             let answer = call(peers.clone(), node, append.encode(group), APPEND_WITHIN).await;
-            let answer = answer.map_err(|error| failed(&error))?;
+            let answer = answer.map_err(|error| {
+                peers.iter().for_each(|peers| divergence::report(peers, group, node, &error));
+                failed(&error)
+            })?;
             Ok(match Appended::decode(answer).map_err(garbled)? {
                 Appended::Done => {
                     acknowledged.add(append.vote.leader_id, last);

@@ -17,9 +17,10 @@ use openraft::raft::{AppendEntriesResponse, VoteResponse};
 use tokio::sync::Mutex;
 
 use crate::Machine;
-use crate::group::Inner;
+use crate::group::commit_floor::CommitFloor;
 use crate::group::members::is_only_member;
 use crate::group::network::{Acknowledged, Sent};
+use crate::group::{Inner, divergence};
 use crate::leadership::Changes;
 use crate::log::group_log::GroupLog;
 use crate::log::{DiskReserve, SYNC_MAX, Syncs};
@@ -56,6 +57,7 @@ pub(crate) struct PeerCalls<R: Runtime, M: Machine> {
     sent: Arc<Sent<R>>,
     /// The last entry that this replica reported as durable to a leader.
     confirmed: Arc<Acknowledged>,
+    floor: Arc<CommitFloor>,
     machine: Arc<M>,
     changes: Arc<Changes>,
     quiescence: Arc<Quiescence<R>>,
@@ -87,6 +89,7 @@ impl<R: Runtime, M: Machine> Clone for PeerCalls<R, M> {
             disk_reserve: self.disk_reserve.clone(),
             sent: self.sent.clone(),
             confirmed: self.confirmed.clone(),
+            floor: self.floor.clone(),
             machine: machine.clone(),
             changes: changes.clone(),
             quiescence: quiescence.clone(),
@@ -129,6 +132,7 @@ impl<R: Runtime, M: Machine> Replica for PeerCalls<R, M> {
                 Ok(digests::answer(own.digests.at(index)))
             }),
             Method::DigestMismatch => Box::pin(async move { own.mismatch(body) }),
+            Method::Committed => Box::pin(ready(Ok(self.floor.answer(self.log.tail().committed())))),
             Method::Quiesce => refused("offers to quiesce concern no single group"),
         }
     }
@@ -240,7 +244,7 @@ impl<R: Runtime, M: Machine> Replica for PeerCalls<R, M> {
 }
 
 impl<R: Runtime, M: Machine> PeerCalls<R, M> {
-    pub fn of(inner: &Inner<R, M>) -> Self {
+    pub fn of(inner: &Inner<R, M>, floor: Arc<CommitFloor>) -> Self {
         Self {
             group: inner.log.id(),
             raft: inner.raft.clone(),
@@ -253,6 +257,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
             },
             sent: inner.sent.clone(),
             confirmed: Arc::default(),
+            floor,
             machine: inner.machine.clone(),
             changes: inner.changes.clone(),
             quiescence: inner.quiescence.clone(),
@@ -278,6 +283,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         match due {
             Due::Nothing => {}
             Due::Heartbeat => drop(R::spawn(async move { raft.trigger().heartbeat().await.is_ok() })),
+            Due::Election if !self.has_all_commits() => sometimes!("election: no candidacy without a committed entry"),
             Due::Election => {
                 self.quiescence.wake();
                 drop(R::spawn(async move { raft.trigger().elect(true).await.is_ok() }));
@@ -291,6 +297,8 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         if append.entries.last().is_some_and(|last| last.log_id.leader_id > append.vote.leader_id) {
             return Err("an entry is of a later leader than the one that sends it".into());
         }
+        divergence::check::<R>(&self.log, &append)?;
+        self.floor.raise(append.commit);
         // The leader counts as heard now, not when the call is answered: the answer may have to wait for the disk.
         if append.vote.leader_id >= self.held_vote().leader_id {
             self.timer.hear();
@@ -344,10 +352,16 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
 
     async fn vote(self, method: Method, body: Bytes) -> Result<Bytes, String> {
         let request = rpc::read_vote::<R, M::Reply>(body).map_err(said)?;
+        let refusal = || Ok(rpc::vote_answer(&VoteResponse::<Types<R, M::Reply>>::new(self.held_vote(), None, false)));
+        self.floor.until_known().await;
         if self.quiescence.has_leader() && !request.leadership_transfer {
             sometimes!("election: vote refused by a quiesced replica");
             // The leader of a quiesced group sends no heartbeats, but its node was heard of.
-            return Ok(rpc::vote_answer(&VoteResponse::<Types<R, M::Reply>>::new(self.held_vote(), None, false)));
+            return refusal();
+        }
+        if !self.has_all_commits() && !self.floor.is_reached_by(request.last_log_id) {
+            sometimes!("election: vote refused to a candidate without a committed entry");
+            return refusal();
         }
         let answer = match method {
             Method::PreVote => self.raft.pre_vote(request).await,
@@ -380,6 +394,12 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
     /// disk, when openraft does not report it.
     fn is_electing(&self, told: &Vote) -> bool {
         !told.committed || self.log.tail().vote().is_some_and(|held| held.leader_id > told.leader_id)
+    }
+
+    /// Whether the log here has all that other replicas have said to be committed.
+    fn has_all_commits(&self) -> bool {
+        let last = self.log.tail().last();
+        self.floor.is_reached_by(last)
     }
 
     /// The vote that this replica holds.

@@ -32,9 +32,11 @@ pub(crate) enum Method {
     Digest,
     /// The leader tells the digest that most replicas have there.
     DigestMismatch,
+    /// A replica that starts asks for the last entry that is known to be committed.
+    Committed,
 }
 
-const METHODS: [Method; 11] = [
+const METHODS: [Method; 12] = [
     Method::Append,
     Method::Vote,
     Method::PreVote,
@@ -46,6 +48,7 @@ const METHODS: [Method; 11] = [
     Method::SendState,
     Method::Digest,
     Method::DigestMismatch,
+    Method::Committed,
 ];
 
 /// Begins a call.

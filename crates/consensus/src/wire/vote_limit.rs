@@ -1,4 +1,4 @@
-//! openraft's runtime: the node's own, but with longer time limits for votes and heartbeats.
+//! openraft's runtime: the node's own, but with longer time limits for votes and heartbeats, and supervised tasks.
 //!
 //! openraft gives up a vote after its shortest election timeout, and a voter answers only when its vote is on the disk.
 //! That timeout is some hundred milliseconds here. If a disk needs as long for a sync, no vote ever arrives in time,
@@ -13,7 +13,9 @@ use std::future::Future;
 use std::io;
 use std::time::Duration;
 
-use mainstay_runtime::{AsyncRuntime, OptionalSend};
+use mainstay_runtime::{AsyncRuntime, OptionalSend, Runtime};
+
+use crate::wire::supervision::supervised;
 
 /// What openraft takes for its shortest election timeout. Since its ticks are off, it uses it only as the limit of
 /// votes and hand-overs.
@@ -33,7 +35,7 @@ const _: () = assert!(VOTE_MARKER.as_millis() < VOTE_WITHIN.as_millis(), "votes 
 #[derive(Debug)]
 pub(crate) struct LongVotes<R>(R);
 
-impl<Rt: AsyncRuntime> AsyncRuntime for LongVotes<Rt> {
+impl<Rt: Runtime> AsyncRuntime for LongVotes<Rt> {
     type JoinError = Rt::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = Rt::JoinHandle<T>;
     type Sleep = Rt::Sleep;
@@ -51,7 +53,7 @@ impl<Rt: AsyncRuntime> AsyncRuntime for LongVotes<Rt> {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        Rt::spawn(future)
+        Rt::spawn(supervised::<Rt, _>(future))
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

@@ -38,7 +38,7 @@ use mainstay_api::record::{RestoredRecord, SetAsideRecord, SplitRecord};
 use mainstay_api::temporal::enums::v1::TaskQueueType;
 use mainstay_api::temporal::taskqueue::v1::TaskQueueConfig;
 use mainstay_base::Timestamp;
-use mainstay_engine::{MessageId, task_queue_config};
+use mainstay_engine::{EntityKey, MessageId, Table, task_queue_config};
 use mainstay_matching::{QueueKey, QueueKind};
 use mainstay_shard::METADATA_GROUP;
 use mainstay_shard::{Effect, Placement, Serving, Shard};
@@ -195,11 +195,14 @@ impl NodeState {
 
     /// Reads from a group's rows what every replica of the group remembers.
     pub(crate) fn load(&self, group: u32, shard: &Shard) -> Result<(), StorageError> {
+        let mut namespaces = Vec::new();
         shard.namespaces(&mut |record| {
-            self.registry.applied(group, record);
+            namespaces.push(record);
             true
         })?;
+        self.registry.loaded(group, namespaces);
         if group == METADATA_GROUP {
+            self.load_queue_configurations(shard)?;
             self.members.applied(shard.members()?);
             self.replica_assignments.applied(shard.replicas()?);
             self.access.loaded(shard.access_keys()?, shard.access_settings()?);
@@ -345,8 +348,19 @@ impl Configured {
 }
 
 impl NodeState {
-    /// Takes the configuration of a task queue that the metadata group's log changed, or that was read at a start.
-    pub(crate) fn configure_queue(&self, namespace_id: &str, row_id: &[u8], value: Bytes, now: Timestamp) {
+    fn load_queue_configurations(&self, metadata: &Shard) -> Result<(), StorageError> {
+        let now = Timestamp::from_nanos(metadata.now()?);
+        for namespace in self.registry.all() {
+            let entity = EntityKey { namespace_id: namespace.id.clone(), workflow_id: String::new() };
+            for (row_id, config) in metadata.records_of::<TaskQueueConfig>(&entity, Table::TaskQueueConfig, None)? {
+                self.configure_queue(&namespace.id, &row_id, config.encode_to_vec().into(), now);
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes the configuration of a task queue that the metadata group's log changed, or that its rows have.
+    fn configure_queue(&self, namespace_id: &str, row_id: &[u8], value: Bytes, now: Timestamp) {
         let Some((kind, name)) = task_queue_config::of_row_id(row_id) else { return };
         let Ok(config) = TaskQueueConfig::decode(value) else { return };
         let queue = |kind| QueueKey { namespace_id: namespace_id.to_string(), name: name.clone(), kind };
@@ -382,7 +396,7 @@ mod tests {
     use bytes::Bytes;
     use mainstay_api::log::command::Op;
     use mainstay_api::log::{BeginArrival, Command, EndArrival, Entry};
-    use mainstay_api::record::SplitsRecord;
+    use mainstay_api::record::{NamespaceRecord, SplitsRecord};
     use mainstay_shard::Shard;
     use mainstay_storage::MemoryState;
     use prost::Message;
@@ -399,6 +413,15 @@ mod tests {
         let entries: Vec<(u64, Bytes)> = (1..).zip(ops.map(|op| entry(op).encode_to_vec().into())).collect();
         shard.apply(&entries, Bytes::new()).expect("applies");
         shard.serving().expect("reads")
+    }
+
+    #[test]
+    fn a_snapshot_ends_the_namespaces_that_it_lacks() {
+        let state = NodeState::new(4, 2, (1, true), Arc::default());
+        let record = NamespaceRecord { id: "id".into(), name: "deleted".into(), ..NamespaceRecord::default() };
+        state.registry.applied(METADATA_GROUP, record);
+        state.load(METADATA_GROUP, &Shard::new(METADATA_GROUP, Arc::new(MemoryState::default()))).expect("reads");
+        assert!(state.registry.by_name("deleted").is_none() && state.registry.by_id("id").is_none());
     }
 
     #[test]

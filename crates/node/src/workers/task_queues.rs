@@ -19,13 +19,10 @@ use mainstay_api::temporal::workflowservice::v1::{
 };
 use mainstay_base::Timestamp;
 use mainstay_deployments::{QueueRouting, Version, old_string};
-use mainstay_engine::{EntityKey, Error, Table};
+use mainstay_engine::Error;
 use mainstay_matching::{QueueInfo, QueueKey, QueueKind};
 use mainstay_runtime::Runtime;
 use mainstay_shard::METADATA_GROUP;
-use mainstay_shard::Shard;
-use mainstay_storage::StorageError;
-use prost::Message;
 use prost_types::{Duration, Timestamp as ProtoTimestamp};
 
 use crate::metrics::Role;
@@ -41,22 +38,6 @@ const POLLER_RATE: f64 = 100_000.0;
 /// The rate that is shown for a queue without a limit.
 const SYSTEM_RATE: f32 = 4_000.0;
 const DEFAULT_PRIORITY: i32 = 3;
-
-/// Reads the configurations of all queues at a start.
-pub(crate) fn load_queue_configurations<R: Runtime>(
-    node: &Node<R>,
-    metadata: &Shard,
-    now: Timestamp,
-) -> Result<(), StorageError> {
-    for namespace in node.state().registry.all() {
-        let entity = EntityKey { namespace_id: namespace.id.clone(), workflow_id: String::new() };
-        let rows = metadata.records_of::<TaskQueueConfig>(&entity, Table::TaskQueueConfig, None)?;
-        for (row_id, config) in rows {
-            node.state().configure_queue(&namespace.id, &row_id, config.encode_to_vec().into(), now);
-        }
-    }
-    Ok(())
-}
 
 pub(crate) async fn update_queue_configuration<R: Runtime>(
     node: &Node<R>,

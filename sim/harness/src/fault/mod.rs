@@ -80,6 +80,8 @@ pub enum Kind {
     Aimed(usize, Blow),
     /// A node's directory is copied. In the end the node dies, and starts from the copy.
     OldCopy,
+    /// As `OldCopy`, while the next node is behind, and the others, which have all entries, answer but call nobody.
+    OldCopyBesideLaggard,
     /// A node dies, and starts again at another address for peers.
     NewAddress,
     /// An operator drains a node, and resumes it afterwards.
@@ -206,7 +208,7 @@ impl Kind {
             Self::DistantNode(_) | Self::SlowLink(..) => "slow-link",
             Self::Graph(_) => "graph",
             Self::Aimed(..) => "aimed",
-            Self::OldCopy => "old-copy",
+            Self::OldCopy | Self::OldCopyBesideLaggard => "old-copy",
             Self::NewAddress => "new-address",
             Self::Drain => "drain",
             Self::Move(_) => "move",

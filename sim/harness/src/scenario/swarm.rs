@@ -68,7 +68,9 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
         (shape.access, shape.habits.versioned, shape.backups, shape.archives) = (false, false, None, false);
         shape.tenants.clear();
     }
-    let changes_members = |fault: &Fault| matches!(fault.kind, Kind::LostDisk | Kind::OldCopy | Kind::ClockJump(_));
+    let changes_members = |fault: &Fault| {
+        matches!(fault.kind, Kind::LostDisk | Kind::OldCopy | Kind::OldCopyBesideLaggard | Kind::ClockJump(_))
+    };
     // `cluster recover` refuses what was left in the middle of a split.
     let splits = shape.operations.iter().any(|operation| matches!(operation.action, Action::Split { .. }));
     let is_plain = shape.clocks.len() == 3 && !splits && !shape.faults.iter().any(changes_members);
@@ -123,7 +125,13 @@ fn add_cluster_features(shape: &mut Shape, prng: &mut Prng, span: Duration) {
         upgrade::add(shape, prng, span);
     } else if !replaces && !removes && one_in(prng, 6) {
         // A copy is of one member, at one feature level. It comes back after everything else.
-        let copy = fault(prng, Kind::OldCopy);
+        let mut copy = fault(prng, Kind::OldCopy);
+        // Below level 3 nobody is asked for commits, and over a lossy network no answer may come in time.
+        if copy.at.as_micros().is_multiple_of(2) && shape.level == features::NEWEST && shape.loss == 0 {
+            // Probes write what the laggard misses.
+            (copy.kind, shape.probes) = (Kind::OldCopyBesideLaggard, true);
+            shape.purges.iter_mut().for_each(|purges| purges.hold += 500);
+        }
         shape.faults.push(Fault { lasts: copy.lasts + shape.healed_at().max(span).saturating_sub(copy.at), ..copy });
     }
     if one_in(prng, 12) {

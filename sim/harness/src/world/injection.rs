@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use futures_util::future::join;
 use mainstay_base::features;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_node::{RESERVE_BYTES, SimNode, USUAL_DISK};
@@ -30,7 +31,10 @@ impl Fault {
     /// Waits for its time, injects the fault, and heals it.
     pub async fn strike(self, world: &World) {
         SimRuntime::sleep(self.at.saturating_sub(trace::now())).await;
-        if matches!(self.kind, Kind::Join | Kind::Release(_) | Kind::Remove | Kind::OldCopy) {
+        if matches!(
+            self.kind,
+            Kind::Join | Kind::Release(_) | Kind::Remove | Kind::OldCopy | Kind::OldCopyBesideLaggard
+        ) {
             world.await_founding().await;
         }
         // An operator changes one member at a time, and waits until the cluster has all its replicas again.
@@ -83,7 +87,7 @@ impl Fault {
             Kind::FullDisk | Kind::Loss(_) | Kind::SlowNetwork => Some(Scope::Cluster),
             Kind::WorkerLink | Kind::WorkersDie | Kind::EngineBug(_) | Kind::Drain | Kind::Move(_) => None,
             // These find their victim, or their moment, later.
-            Kind::Aimed(..) | Kind::OldCopy => None,
+            Kind::Aimed(..) | Kind::OldCopy | Kind::OldCopyBesideLaggard => None,
         }
     }
 
@@ -190,7 +194,7 @@ impl Fault {
                 engine_bug::end(world);
             }
             Kind::Aimed(target, blow) => self.aim(world, TARGETS[target % TARGETS.len()], blow).await,
-            Kind::OldCopy => self.go_back(world).await,
+            Kind::OldCopy | Kind::OldCopyBesideLaggard => self.go_back(world).await,
             Kind::Drain => membership::drain(world, self.node, self.lasts).await,
             Kind::Move(shard) => membership::move_away(world, self.node, shard).await,
             Kind::Remove => membership::remove(world, self.node).await,
@@ -297,11 +301,27 @@ impl Fault {
         // Beside another fault the copy could be part of a majority that lacks acknowledged entries.
         membership::await_quiet(world).await;
         let _impairment = world.timeline.begin(Scope::Node(self.node));
+        let restart = async || {
+            node.disk.restore(&image);
+            node.restore_directory(&directory);
+            world.restart(self.node).await;
+        };
+        let laggard = world.another(self.node, 1).filter(|_| self.kind == Kind::OldCopyBesideLaggard);
+        let Some(laggard) = laggard else {
+            world.kill(node, Crash::Process);
+            SimRuntime::sleep(OLD_COPY_DOWN).await;
+            return restart().await;
+        };
+        let others = (0..world.nodes.len()).filter(|other| *other != self.node);
+        let _impairments: Vec<_> = others.clone().map(|other| world.timeline.begin(Scope::SlowNode(other))).collect();
+        let fault = |node, kind| Self { node, kind, lasts: OLD_COPY_DOWN, ..*self };
+        let cut_off = fault(laggard, Kind::Partition { from: true, to: true });
+        cut_off.apply(cut_off.rules(world)).await;
         world.kill(node, Crash::Process);
-        SimRuntime::sleep(OLD_COPY_DOWN).await;
-        node.disk.restore(&image);
-        node.restore_directory(&directory);
-        world.restart(self.node).await;
+        let muted =
+            others.filter(|other| *other != laggard).map(|other| fault(other, Kind::ClosedPort { inbound: false }));
+        let rules = muted.flat_map(|fault| fault.rules(world)).collect();
+        join(Self { lasts: 2 * OLD_COPY_DOWN, ..*self }.apply(rules), restart()).await;
     }
 }
 
