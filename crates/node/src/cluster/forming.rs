@@ -277,8 +277,7 @@ impl<R: Runtime> Forming<R> {
             if *node == member.node_id && *incarnation != member.incarnation && elsewhere && runs(*node) {
                 return Err(twin(&at()));
             }
-            if *node != member.node_id && *name == member.name && runs(*node) {
-                sometimes!("forming: a name was refused while its last holder counted as running");
+            if *node != member.node_id && *name == member.name && elsewhere && runs(*node) {
                 return Err(format!("the name {name} is that of the node at {}; choose another", at()));
             }
         }

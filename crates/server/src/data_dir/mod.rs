@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! identity   text: format version, feature level, cluster id, node id, shards, of a cluster's node also replicas,
-//!            its name and the founders; written atomically, and once more when a cluster is founded
+//!            its name and the founders, and a checksum; written atomically, and once more when a cluster is founded
 //! release    which release ran here last, and for how long: see `release_record`
 //! lock       held while a server runs
 //! stores     which log and state belong here, and how far the log was synced: see `mainstay_storage_rocksdb::Pair`
@@ -31,6 +31,7 @@ use mainstay_base::{RunId, features, sync};
 use mainstay_node::REPLICAS;
 use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::Failure;
 use release_record::ReleaseFile;
@@ -43,6 +44,7 @@ const FORMAT: u32 = 3;
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
 const TITLE: &str = "mainstay data directory";
 pub const IDENTITY: &str = "identity";
+const CHECKSUM: &str = "checksum = ";
 const NEW: &str = ".new";
 pub const LOCK: &str = "lock";
 /// Beside stores that a restore has not completed yet: see [`crate::data_dir::create`].
@@ -361,7 +363,8 @@ fn read_identity(path: &Path) -> Result<Option<Identity>, Failure> {
         Err(error) => return Err(cannot("read", &file, &error)),
     };
     let value = |wanted: &str| value_of(&text, wanted);
-    let damaged = || format!("{} is damaged; restore it from a backup of this directory", file.display());
+    let advice = if value("name").is_some() { stores::REJOIN } else { "restore it from a backup of this directory" };
+    let damaged = || format!("{} is damaged; {advice}", file.display());
     let format: u32 = value("format").and_then(|value| value.parse().ok()).ok_or_else(damaged)?;
     if format > FORMAT {
         return Err(format!(
@@ -381,6 +384,12 @@ fn read_identity(path: &Path) -> Result<Option<Identity>, Failure> {
             path.display(),
             features::NEWEST
         ));
+    }
+    // Earlier releases write none.
+    if let Some((before, written)) = text.split_once(&format!("\n{CHECKSUM}"))
+        && written.trim() != checksum(before)
+    {
+        return Err(damaged());
     }
     let identity = || {
         let name = value("name").unwrap_or_default().to_owned();
@@ -430,7 +439,17 @@ pub fn write_identity(path: &Path, identity: &Identity) -> io::Result<()> {
     for Founder { node_id, name, peer_address } in founders {
         text += &format!("founder = {node_id} {peer_address} {name}\n");
     }
-    write_whole(path, IDENTITY, &text)
+    write_whole(path, IDENTITY, &format!("{text}{CHECKSUM}{}\n", checksum(&text)))
+}
+
+/// Of the lines of `identity` before its last. An editor may have changed their ends.
+fn checksum(text: &str) -> String {
+    format!(
+        "{:016x}",
+        xxh3_64(
+            text.lines().map(str::trim_end).collect::<Vec<_>>().join("\n").trim_start_matches('\u{feff}').as_bytes()
+        )
+    )
 }
 
 /// Writes a file of a data directory whole or not at all, durably.

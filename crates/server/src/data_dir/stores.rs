@@ -10,6 +10,10 @@ use mainstay_storage_rocksdb::{Pair, Place, RocksLog, RocksState};
 use super::DataDirectory;
 use crate::Failure;
 
+/// What helps a node of a cluster. A backup of its directory would be an old copy.
+pub const REJOIN: &str =
+    "if the other nodes serve, start this one with an empty directory, and it is rebuilt from them";
+
 /// The stores of a starting node.
 pub struct Opened {
     pub stores: Stores,
@@ -24,7 +28,7 @@ pub fn place(data: &Path) -> Place {
 
 /// Opens or creates the stores.
 pub fn open(data: &DataDirectory) -> Result<Opened, Failure> {
-    let failed = |error| explained(data.path(), error);
+    let failed = |error| explained(data.path(), !data.identity().name.is_empty(), error);
     if data.is_temporary() {
         // It is not kept after a crash, so its log need not wait for the disk.
         let log = RocksLog::open_unsynced(&data.log()).map_err(failed)?;
@@ -50,9 +54,17 @@ impl Opened {
 }
 
 /// Why stores cannot be opened, and what to do.
-fn explained(data: &Path, error: StorageError) -> Failure {
+fn explained(data: &Path, is_member: bool, error: StorageError) -> Failure {
     let data = data.display();
     match error {
+        StorageError::Corrupt(what) if is_member => {
+            format!(
+                "the stored data is damaged ({what}); {REJOIN}. To see what can be saved: mainstay data check {data}"
+            )
+        }
+        StorageError::Lost(what) if is_member => {
+            format!("{what}; {REJOIN}. To see what can be saved: mainstay data check {data}")
+        }
         StorageError::Corrupt(what) => {
             format!(
                 "the stored data is damaged ({what}); restore it from a backup, or see what can be saved: mainstay data check {data}"

@@ -77,6 +77,23 @@ fn newer_and_damaged_directories_are_refused() {
 }
 
 #[test]
+fn no_flipped_bit_gives_another_identity() {
+    let parent = tempfile::tempdir().expect("a directory");
+    DataDirectory::open(parent.path(), &named("a")).expect("opens").close();
+    let (file, sound) = (parent.path().join(IDENTITY), look(parent.path()).expect("reads"));
+    let bytes = fs::read(&file).expect("reads");
+    for bit in 0..8 * bytes.len() {
+        let mut damaged = bytes.clone();
+        damaged[bit / 8] ^= 1 << (bit % 8);
+        fs::write(&file, &damaged).expect("writes");
+        let found = look(parent.path());
+        assert!(found.is_err() || found == Ok(sound.clone()), "{}", String::from_utf8_lossy(&damaged));
+    }
+    fs::write(&file, String::from_utf8_lossy(&bytes).replace("shards = ", "shards = 1")).expect("writes");
+    assert!(look(parent.path()).is_err_and(|text| text.contains("with an empty directory")));
+}
+
+#[test]
 fn a_level_locks_out_older_releases_for_good() {
     let parent = tempfile::tempdir().expect("a directory");
     let text = || fs::read_to_string(parent.path().join(IDENTITY)).expect("reads");
