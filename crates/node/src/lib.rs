@@ -48,6 +48,7 @@ pub use clock::jumps::{ClockHistory, ClockHistoryStore, ClockJump, RETENTION_GRA
 pub use cluster::forming::Forming;
 pub use cluster::joining::{JoinError, Joining};
 pub use cluster::members::REMOVED;
+pub use cluster::readiness::lost_majority;
 pub use cluster::upgrade::LEVEL_RISES_AFTER;
 pub use cluster::usable::without_usable_replica;
 pub use config::{ArchiveNote, Clustering, Config, REPLICAS, Remarks, StartError, Stores};

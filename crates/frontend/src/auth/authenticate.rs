@@ -45,8 +45,8 @@ const NAMESPACES: usize = 10_000;
 const DEPLOYMENT_READS_BURST: i64 = 10;
 /// Rate limit for log lines about failed authentication.
 const LOGGED_PER_SECOND: u32 = 5;
-const STALE_KEYS: &str =
-    "this node has lost contact with the cluster, so it cannot rule out that the API key was revoked";
+const STALE_KEYS: &str = "this node has lost contact with the cluster, so it cannot rule out that the API key was revoked; \
+     `mainstay cluster check` says why";
 
 /// State that all connections share: the credential cache, the rate limiters and the count of anonymous calls.
 pub(crate) struct AuthState {
@@ -146,7 +146,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         }
         // Read the epochs first, so that a change during authentication wakes the waiting call.
         let epochs = policy::is_long_running(method).then(|| self.all_epochs());
-        let found = self.resolve(Credentials::with(request), connection, now).await;
+        let credentials = Credentials { may_be_stale: policy::is_diagnostic(method), ..Credentials::with(request) };
+        let found = self.resolve(credentials, connection, now).await;
         match found {
             Ok(Some(Identity { caller, rate, .. })) => {
                 if rate.is_some_and(|rate| !rate.admits(policy::is_limited(method), self.service.living_nodes(), now)) {
@@ -202,7 +203,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> Resolution {
         match self.resolve_cached(credentials, connection, now) {
             Some(found) => found,
-            None => self.verify(credentials.authorization, connection, now).await,
+            None => self.verify(credentials, connection, now).await,
         }
     }
 
@@ -227,7 +228,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                     entry
                 }
             };
-            return Some(self.resolution_of(&entry));
+            return Some(self.resolution_of(&entry, credentials.may_be_stale));
         }
         let (Some(authenticator), Some(certificate)) = (authenticator, credentials.certificate) else {
             return Some(Ok(None));
@@ -264,10 +265,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         self.config.auth.authenticator.as_ref().map_or(0, |authenticator| authenticator.epoch())
     }
 
-    fn resolution_of(&self, entry: &CacheEntry) -> Resolution {
+    fn resolution_of(&self, entry: &CacheEntry, may_be_stale: bool) -> Resolution {
         match &entry.identity {
             Err(reason) => Err(AuthError::Rejected(reason.clone())),
-            Ok(identity) if identity.is_from_cluster && !self.service.is_access_current() => {
+            Ok(identity) if identity.is_from_cluster && !may_be_stale && !self.service.is_access_current() => {
                 Err(AuthError::Unavailable(STALE_KEYS.into()))
             }
             Ok(identity) => Ok(Some(identity.clone())),
@@ -277,15 +278,15 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     /// Verifies credentials after a cache miss, and caches the result.
     async fn verify(
         &self,
-        given: Option<&HeaderValue>,
+        credentials: Credentials<'_>,
         connection: Option<&ConnectionCache>,
         now: Timestamp,
     ) -> Resolution {
-        let Some(value) = given else { return Ok(None) };
+        let Some(value) = credentials.authorization else { return Ok(None) };
         // Read the epochs first, so that a change during verification invalidates the entry.
         let (value, epochs) = (value.as_bytes(), self.epochs(value.as_bytes()));
         let found = match Bearer::of(value) {
-            Bearer::Key(text) => self.verify_api_key(text, now).await,
+            Bearer::Key(text) => self.verify_api_key(text, credentials.may_be_stale, now).await,
             Bearer::Token(text) => self.verify_token(text, now).await,
             Bearer::Other => Err(AuthError::Rejected("the authorization header is not \"Bearer TOKEN\"".into())),
         };
@@ -310,7 +311,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(Identity { caller, rate: None, is_from_cluster: false })
     }
 
-    async fn verify_api_key(&self, text: &str, now: Timestamp) -> Result<Identity, AuthError> {
+    async fn verify_api_key(&self, text: &str, may_be_stale: bool, now: Timestamp) -> Result<Identity, AuthError> {
         let key =
             ApiKey::parse(text).map_err(|problem| AuthError::Rejected(format!("malformed API key: {problem}")))?;
         let mut found = self.look_up(&self.service.access(), &key, now);
@@ -332,7 +333,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         }
         match found {
             Err(KeyError::Invalidated(reason)) => Err(AuthError::Rejected(reason)),
-            _ if !self.service.is_access_current() => Err(AuthError::Unavailable(STALE_KEYS.into())),
+            _ if !may_be_stale && !self.service.is_access_current() => Err(AuthError::Unavailable(STALE_KEYS.into())),
             Err(KeyError::Unknown(reason)) => Err(AuthError::Rejected(reason)),
             Ok(identity) => {
                 self.service.key_used(key.id());

@@ -14,6 +14,8 @@ const LONG_RUNNING: [&str; 6] = [
     "PollWorkflowTaskQueue",
     "QueryWorkflow",
 ];
+/// Reads of the cluster's health. `/metrics` is authorized as `ListClusters`.
+const DIAGNOSTIC: [&str; 3] = ["CheckCluster", "GetClusterStatus", "ListClusters"];
 /// Name prefixes of workers' responses. They are charged to rate limits but never rejected: the work is already done.
 const WORKER_RESPONSES: [&str; 3] = ["Respond", "Record", "ShutdownWorker"];
 /// Name prefixes of methods that end something or change many workflows.
@@ -56,6 +58,12 @@ impl Policy {
 /// Whether calls of this method are reauthorized while they wait.
 pub(super) const fn is_long_running(method: &str) -> bool {
     begins_with_any(method, &LONG_RUNNING)
+}
+
+/// Whether a node without a majority accepts the API keys that it last knew for this method. It shows no workflow, and
+/// is needed most just then.
+pub(super) const fn is_diagnostic(method: &str) -> bool {
+    begins_with_any(method, &DIAGNOSTIC)
 }
 
 /// Whether a rate limit may reject this method.

@@ -18,6 +18,8 @@ pub(super) struct Credentials<'a> {
     /// The `authorization` header.
     pub(super) authorization: Option<&'a HeaderValue>,
     pub(super) certificate: Option<&'a Arc<Certificate>>,
+    /// Whether an API key counts although this node cannot rule out that it was revoked.
+    pub(super) may_be_stale: bool,
 }
 
 impl<'a> Credentials<'a> {
@@ -27,6 +29,7 @@ impl<'a> Credentials<'a> {
             preauthenticated: request.extensions().get(),
             authorization: request.headers().get(AUTHORIZATION),
             certificate: request.extensions().get(),
+            may_be_stale: false,
         }
     }
 }
@@ -65,6 +68,7 @@ impl SavedCredentials {
             preauthenticated: self.preauthenticated.as_ref(),
             authorization: self.authorization.as_ref(),
             certificate: self.certificate.as_ref(),
+            may_be_stale: false,
         }
     }
 }

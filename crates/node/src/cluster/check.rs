@@ -69,7 +69,7 @@ fn problems(status: &GetClusterStatusResponse) -> Vec<String> {
         .iter()
         .map(|status| NodeReport { member: status.member.clone().unwrap_or_default(), status })
         .collect();
-    let mut found = Vec::new();
+    let mut found = Vec::from_iter(readiness::lost_majority(status));
     of_members(&nodes, &mut found);
     of_clocks(&nodes, &mut found);
     let unusable = Vec::from_iter(usable::without_usable_replica(status));
@@ -229,6 +229,9 @@ mod tests {
     fn each_problem_has_its_sentence() {
         let three = || vec![node("a", true), node("b", true), node("c", true)];
         assert!(found(vec![node("a", true), node("b", false), node("c", true)]).contains("node b does not answer"));
+        assert!(
+            found(vec![node("a", true), node("b", false), node("c", false)]).starts_with("2 of 3 nodes do not answer")
+        );
         assert!(found(vec![node("a", true), node("b", true)]).contains("2 nodes survive no more"));
         assert!(found(vec![node("a", true), node("a", true), node("c", true)]).contains("2 nodes have the name a"));
         assert!(found(vec![node("b", true), node("d", true), node("c", true)]).contains("no leader for shard 1"));

@@ -1,8 +1,10 @@
-//! Readiness: whether each group can commit and read now, for a client of this node. Health checks and the gauge
-//! `mainstay_raft_has_leader` take it from here; `cluster check` gets the watchdog's findings as notices.
+//! Readiness: whether each group can commit and read now, for a client of this node. Health checks, the gauge
+//! `mainstay_raft_has_leader` and the node's status take it from here, and so `cluster status`, `cluster check`,
+//! `doctor` and the Cluster page.
 
 use std::collections::BTreeSet;
 
+use mainstay_api::admin::GetClusterStatusResponse;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::replicas_of;
 
@@ -40,9 +42,8 @@ fn problem<R: Runtime>(node: &Node<R>, group: u32, findings: &Findings) -> Optio
         return Some(format!("this node cannot serve: {}", impairment.problem()));
     }
     let voters = voters(node, group);
-    let silent = voters.iter().filter(|id| !reaches(node, **id)).count();
-    if silent > 0 && 2 * silent >= voters.len() {
-        return Some(format!("{silent} of {} nodes do not answer; start them, or check the network", voters.len()));
+    if let Some(problem) = no_majority(voters.iter().filter(|id| !reaches(node, **id)).count(), voters.len()) {
+        return Some(problem);
     }
     if findings.stalled.contains(&group) {
         return Some("its entries are not committed or not applied; check the disks".into());
@@ -61,6 +62,17 @@ fn problem<R: Runtime>(node: &Node<R>, group: u32, findings: &Findings) -> Optio
         }
         Some(leader) => (!reaches(node, leader)).then(|| format!("its leader, node {leader}, is unreachable")),
     }
+}
+
+/// A sentence for operators if so many of a cluster's nodes do not answer that the others are no majority.
+#[must_use]
+pub fn lost_majority(status: &GetClusterStatusResponse) -> Option<String> {
+    no_majority(status.nodes.iter().filter(|node| !node.answers).count(), status.nodes.len())
+}
+
+fn no_majority(silent: usize, all: usize) -> Option<String> {
+    (silent > 0 && 2 * silent >= all)
+        .then(|| format!("{silent} of {all} nodes do not answer; start them, or check the network"))
 }
 
 /// As the replica here knows them, or else as they were assigned.

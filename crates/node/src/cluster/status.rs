@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use mainstay_api::admin::{GetClusterStatusResponse, GroupStatus, NodeStatus};
 use mainstay_api::peer::{Empty, call};
 use mainstay_api::record::MemberRecord;
@@ -24,7 +25,10 @@ pub(crate) fn own_status<R: Runtime>(node: &Node<R>) -> NodeStatus {
     let single_node =
         || MemberRecord { node_id: node.id(), alive: true, version: node.level().binary(), ..MemberRecord::default() };
     let held = (0..).zip(node.groups()).filter(|(number, _)| node.has_replica(*number));
+    let readiness = node.readiness();
     let groups = held.map(|(number, group)| {
+        // A leader without a majority goes on believing that it leads.
+        let is_ready = readiness.get(number as usize).is_some_and(|group| group.problem.is_none());
         let metrics = group.metrics();
         let members = group.members();
         let (set_aside_count, set_aside) = set_aside::of_group(node, number);
@@ -33,8 +37,8 @@ pub(crate) fn own_status<R: Runtime>(node: &Node<R>) -> NodeStatus {
             set_aside,
             group: number,
             term: metrics.term,
-            leader: metrics.leader.unwrap_or_default(),
-            leads: node.state().leads(number),
+            leader: metrics.leader.filter(|_| is_ready).unwrap_or_default(),
+            leads: is_ready && node.state().leads(number),
             voter: members.voters.contains(&node.id()),
             learner: members.learners.contains(&node.id()),
             voters: members.voters.into_iter().collect(),
@@ -95,16 +99,12 @@ pub(super) async fn status_of<R: Runtime>(node: &Node<R>, member: &MemberRecord)
 /// The status of all members. A dead member is shown with its record alone.
 pub(crate) async fn status_of_all<R: Runtime>(node: &Node<R>) -> GetClusterStatusResponse {
     let cluster = node.state().members.now();
-    let mut nodes = Vec::new();
-    if cluster.members.is_empty() {
+    let (own, others): (Vec<_>, Vec<_>) =
+        cluster.members.iter().filter(|member| !member.removed).partition(|member| member.node_id == node.id());
+    let asked: Vec<_> = others.into_iter().map(|member| status_of(node, member)).collect();
+    let mut nodes = join_all(asked).await;
+    if cluster.members.is_empty() || !own.is_empty() {
         nodes.push(own_status(node));
-    }
-    for member in cluster.members.iter().filter(|member| !member.removed) {
-        if member.node_id == node.id() {
-            nodes.push(own_status(node));
-            continue;
-        }
-        nodes.push(status_of(node, member).await);
     }
     nodes.sort_by_key(|node| node.member.as_ref().map(|member| member.name.clone()));
     let placement = node.state().slots.placement();

@@ -5,7 +5,7 @@
 //! does not hear of a revocation, so each node renews a lease every few seconds by a read index: the leader, confirmed
 //! by a majority, reports its commit index, and the local replica has to catch up with it. A heartbeat of the leader
 //! would show less: it may have been deposed, or the local replica may lag. When the lease has expired ([`LEASE`]),
-//! this node neither accepts nor rejects keys.
+//! this node neither accepts nor rejects keys, except for reads of the cluster's health.
 
 use std::time::Duration;
 

@@ -116,6 +116,13 @@ impl Timeline {
         lock(&self.0).periods.last().cloned().unwrap_or_default()
     }
 
+    /// Whether no fault was active for so long.
+    #[must_use]
+    pub fn was_calm_for(&self, span: Duration) -> bool {
+        let period = self.now();
+        period.faults.is_empty() && period.since + span <= trace::now()
+    }
+
     /// How many faults are active that will end.
     #[must_use]
     pub fn transient(&self) -> usize {

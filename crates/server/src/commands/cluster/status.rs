@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use mainstay_api::admin::{GetClusterStatusRequest, GetClusterStatusResponse, GroupStatus, NodeStatus};
 use mainstay_api::record::split_record::Phase;
-use mainstay_node::without_usable_replica;
+use mainstay_node::{lost_majority, without_usable_replica};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 
@@ -168,13 +168,14 @@ pub fn nodes(status: &GetClusterStatusResponse) -> String {
     text + &unusable(status)
 }
 
-/// A line for each group that has no usable replica.
+/// A line if there is no majority, and one for each group that has no usable replica.
 fn unusable(status: &GetClusterStatusResponse) -> String {
     let line = |group| {
         let name = if group == 0 { "the metadata group".to_owned() } else { format!("shard {group}") };
         format!("{name} has no usable replica, so its workflows are unavailable: mainstay cluster check\n")
     };
-    without_usable_replica(status).into_iter().map(line).collect()
+    let majority = lost_majority(status).map(|problem| format!("{problem}: mainstay cluster check\n"));
+    majority.into_iter().chain(without_usable_replica(status).into_iter().map(line)).collect()
 }
 
 pub(super) fn state(status: &GetClusterStatusResponse, node: &NodeStatus) -> &'static str {
@@ -186,7 +187,7 @@ pub(super) fn state(status: &GetClusterStatusResponse, node: &NodeStatus) -> &'s
     }
     let alive = node.member.as_ref().is_some_and(|member| member.alive);
     match (node.answers, alive) {
-        (true, true) if !without_usable_replica(status).is_empty() => "impaired",
+        (true, true) if lost_majority(status).is_some() || !without_usable_replica(status).is_empty() => "impaired",
         (true, true) => "serves",
         (true, false) => "joins",
         (false, true) => "silent",

@@ -80,8 +80,8 @@ pub async fn probe(world: &World, until: Duration) {
         world.clients.spawn(async move { key_admins::churn(&addresses, number, &registry, until).await })
     });
     let probing = addresses.iter().map(|address| {
-        let (address, registry) = (*address, registry.clone());
-        world.clients.spawn(async move { probes::probe(address, &registry, until).await })
+        let (address, registry, timeline) = (*address, registry.clone(), world.timeline.clone());
+        world.clients.spawn(async move { probes::probe(address, &registry, &timeline, until).await })
     });
     let working = admins.chain(probing).collect::<Vec<_>>();
     let ended = join_all(working).await;

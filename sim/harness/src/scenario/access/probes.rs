@@ -15,6 +15,7 @@ use super::bootstrap::make_key;
 use super::key_registry::KeyRegistry;
 use crate::client::{Bearer, CALL_TIMEOUT, Client, NAMESPACE, POLL_TIMEOUT, call, insist};
 use crate::coverage;
+use crate::fault::timeline::Timeline;
 use crate::oracle::access::{Outcome, Probe, judge};
 use crate::violation::{Invariant, violated};
 
@@ -30,6 +31,9 @@ enum Method {
     Terminate,
     Status,
 }
+
+/// So long after the last fault every node knows of all revocations.
+const REVOKED_WITHIN: Duration = Duration::from_secs(10);
 
 const METHODS: [Method; 5] = [Method::Describe, Method::Count, Method::Poll, Method::Terminate, Method::Status];
 
@@ -105,7 +109,7 @@ async fn outcome<T>(asked: impl Future<Output = Result<T, Status>>) -> Outcome {
 }
 
 /// Tries keys at one node until a time.
-pub(super) async fn probe(address: SocketAddr, registry: &KeyRegistry, until: Duration) {
+pub(super) async fn probe(address: SocketAddr, registry: &KeyRegistry, timeline: &Timeline, until: Duration) {
     let client = Client::of(Bearer::Nobody, &[address], 0, "visitor");
     while trace::now() < until {
         if let Some(credential) = registry.draw() {
@@ -114,7 +118,12 @@ pub(super) async fn probe(address: SocketAddr, registry: &KeyRegistry, until: Du
             let began = trace::now();
             let answer = method.invoke(&client, &credential.text).await;
             let probe = Probe { began, ended: trace::now(), may: method.is_permitted_by(credential.grant), answer };
-            if let Err((invariant, offence)) = judge(&probe, registry.validity(&credential)) {
+            let mut validity = registry.validity(&credential);
+            if method == Method::Status && !timeline.was_calm_for(REVOKED_WITHIN) {
+                // A node without a majority shows its health to the keys that it last knew.
+                validity.ended = None;
+            }
+            if let Err((invariant, offence)) = judge(&probe, validity) {
                 violated(invariant, format!("{method:?} at {address} with {}: {offence}; {probe:?}", credential.grant));
             }
         }
