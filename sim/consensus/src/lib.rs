@@ -15,8 +15,8 @@ use mainstay_consensus::{Config, Error, Log, Peers};
 use mainstay_runtime::{AsyncRuntime, Instant, Runtime};
 use mainstay_sim_runtime::net::{self, Effect, Rule, RuleId};
 use mainstay_sim_runtime::{
-    Attach, Crash, Disk, Handle, Listener, NodeHandle, Settings, SimInstant, SimRuntime, close_sockets, run,
-    set_disk_delay,
+    Attach, Crash, Disk, FATAL, Handle, Listener, NodeHandle, Settings, SimInstant, SimRuntime, close_sockets, fatals,
+    run, set_disk_delay,
 };
 
 #[path = "../../../crates/consensus/tests/common/ledger.rs"]
@@ -38,12 +38,25 @@ const PORT: u16 = 7234;
 /// # Panics
 /// If the test does.
 pub fn play<F: Future<Output = ()>>(seeds: RangeInclusive<u64>, test: impl Fn() -> F + Copy + Send + 'static) {
+    play_with_stops(seeds, None, test);
+}
+
+/// The same for a test in which nodes may stop themselves, for a reason with these words.
+///
+/// # Panics
+/// If the test does.
+pub fn play_with_stops<F: Future<Output = ()>>(
+    seeds: RangeInclusive<u64>,
+    words: Option<&str>,
+    test: impl Fn() -> F + Copy + Send + 'static,
+) {
     for seed in seeds {
         let outcome = run(&Settings::new(seed), test);
         if let Err(reason) = outcome.result {
             panic!("seed {seed}: {reason}");
         }
-        assert!(outcome.fatals.is_empty(), "seed {seed}: {:?}", outcome.fatals);
+        let is_allowed = |reason: &str| words.is_some_and(|words| reason.contains(words));
+        assert!(outcome.fatals.iter().all(|fatal| is_allowed(&fatal.reason)), "seed {seed}: {:?}", outcome.fatals);
     }
 }
 
@@ -152,13 +165,16 @@ impl Cluster {
             config.founders.clear();
         }
         *host.process.config.lock().expect("not poisoned") = config;
+        // A process that stopped itself was followed by another.
+        *host.process.started.lock().expect("not poisoned") = None;
         match &host.machine {
             Some(machine) => Handle::current().restart(machine.id()),
             None => {
                 let (disk, process) = (host.disk.clone(), host.process.clone());
                 let init = move || run_process(id, nodes, disk.clone(), process.clone());
                 let handle = Handle::current();
-                let machine = handle.create_node().name(format!("node{id}")).init(init);
+                let machine =
+                    handle.create_node().name(format!("node{id}")).init(init).restart_on_panic_matching(FATAL);
                 host.machine = Some(machine.build_at(address(id).ip()));
             }
         }
@@ -190,6 +206,24 @@ impl Cluster {
         let host = self.hosts.get_mut(&id).expect("is a node");
         host.disk.lose();
         host.founds = false;
+    }
+
+    /// The disk of a node.
+    #[must_use]
+    pub fn disk(&self, id: u64) -> Arc<Disk> {
+        self.hosts[&id].disk.clone()
+    }
+
+    /// Whether a node has stopped itself.
+    #[must_use]
+    pub fn has_stopped(&self, id: u64) -> bool {
+        fatals().iter().any(|fatal| fatal.node == self.machine(id).id())
+    }
+
+    /// A node answers the others, and reaches none of them, until the rule is removed.
+    #[must_use]
+    pub fn mute(&self, id: u64) -> RuleId {
+        net::add_rule(Rule { from: Some(self.machine(id).id()), port: Some(PORT), ..Rule::all(Effect::Drop) })
     }
 
     /// Cuts a node off from all others, or not any more. What was sent meanwhile is retransmitted then.

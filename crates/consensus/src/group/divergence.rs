@@ -3,52 +3,71 @@
 //! If a voter forgets (an old copy of its directory, a disk that ignores fsync) and forms a majority with one that is
 //! behind, the new leader lacks committed entries, and Raft cannot know. The replica that has them knows as soon as it
 //! hears of that leader. openraft takes committed entries for equal without comparing them, so that replica would go on
-//! with a state of its own. Instead it tells the leader and stops its node, whose directory has the only copy of what
-//! was lost.
+//! with a state of its own. Instead it refuses that leader.
+//!
+//! Either side may hear of the other first. The majority then elects a leader among itself and goes on. The minority
+//! cannot, and stops its nodes, whose directories have the only copies of what was lost.
 
 use std::cmp::Ordering;
+use std::sync::Mutex;
 use std::time::Duration;
 
-use mainstay_runtime::Runtime;
+use mainstay_base::sync::lock;
+use mainstay_runtime::{Instant, Runtime};
 
 use crate::log::group_log::GroupLog;
 use crate::metrics;
 use crate::peer::{PeerError, Peers};
-use crate::wire::rpc::Append;
-use crate::wire::types::LogId;
+use crate::wire::types::{LeaderId, LogId};
 
 /// How the refusal of a diverged replica begins.
 const LOST: &str = "acknowledged writes were lost";
-/// Time for the refusal to reach the leader.
-const STOP_AFTER: Duration = Duration::from_secs(1);
+/// A majority that refuses a leader has elected another by then. So a replica that still hears of it is in the minority.
+const STOP_AFTER: Duration = Duration::from_secs(6);
 
-/// As a follower: refuses an append of a log that lacks an entry that is committed here, and stops the node.
-pub(crate) fn check<R: Runtime>(log: &GroupLog, append: &Append) -> Result<(), String> {
-    let (vote, committed) = {
-        let tail = log.tail();
-        (tail.vote(), tail.committed())
-    };
-    // A deposed leader may have anything. openraft refuses it.
-    let is_current = vote.is_some_and(|vote| append.vote.leader_id >= vote.leader_id);
-    let Some(committed) = committed.filter(|_| is_current) else { return Ok(()) };
-    let mut named = append.prev.into_iter().chain(append.commit).chain(append.entries.iter().map(|entry| entry.log_id));
-    if named.all(|theirs| fit_one_log(committed, theirs)) {
-        return Ok(());
+/// The leader whose log contradicts an entry that is committed here, and since when that is known.
+pub(crate) struct Divergence<R: Runtime>(Mutex<Option<(LeaderId, R::Instant)>>);
+
+impl<R: Runtime> Divergence<R> {
+    pub fn new() -> Self {
+        Self(Mutex::default())
     }
-    let reason = format!(
-        "{LOST} in group {}: this node has committed entries up to {} that the leader lacks, so another node was started \
-         from an old copy of its data directory, or its disk ignores fsync. This directory has the only copy of those \
-         writes: keep it, and start this node with an empty one. To get the writes back, see \"Old copies\" in \
-         docs/using/repair.md",
-        log.id(),
-        committed.index
-    );
-    let last_words = reason.clone();
-    drop(R::spawn(async move {
-        R::sleep(STOP_AFTER).await;
-        R::fatal(&last_words);
-    }));
-    Err(reason)
+
+    /// As a follower: refuses a leader that has named an entry which does not fit those that are committed here.
+    pub fn check(
+        &self,
+        log: &GroupLog,
+        leader: LeaderId,
+        mut named: impl Iterator<Item = LogId>,
+    ) -> Result<(), String> {
+        let (vote, committed) = {
+            let tail = log.tail();
+            (tail.vote(), tail.committed())
+        };
+        // A deposed leader may have anything. openraft refuses it.
+        let is_current = vote.is_some_and(|vote| leader >= vote.leader_id);
+        let Some(committed) = committed.filter(|_| is_current) else { return Ok(()) };
+        let since = {
+            let mut known = lock(&self.0);
+            match *known {
+                Some((refused, since)) if refused == leader => since,
+                _ if named.all(|theirs| fit_one_log(committed, theirs)) => return Ok(()),
+                _ => known.insert((leader, R::Instant::now())).1,
+            }
+        };
+        let reason = format!(
+            "{LOST} in group {}: this node has committed entries up to {} that the leader lacks, so a node was started \
+             from an old copy of its data directory, or its disk ignores fsync. Keep this directory, which has the lost \
+             writes. If the other nodes serve, start this one with an empty directory. To get the writes back, see \
+             \"Old copies\" in docs/using/repair.md",
+            log.id(),
+            committed.index
+        );
+        if since.elapsed() > STOP_AFTER {
+            R::fatal(&reason);
+        }
+        Err(reason)
+    }
 }
 
 /// Along a log indexes rise, and leaders never go back.
@@ -67,8 +86,8 @@ pub(crate) fn report<R: Runtime>(peers: &Peers<R>, group: u32, node: u64, error:
     }
     metrics::divergences().increment(1);
     peers.note(format!(
-        "{LOST} in group {group}: the node at {} has committed entries that the leader lacks, and stops. Keep its data \
-         directory, which has the only copy of them; its log says what to do",
+        "{LOST} in group {group}: this node and the one at {} have committed different entries. Whichever is in the \
+         minority stops; keep its data directory, and see its log for what to do",
         peers.address(node).unwrap_or_default()
     ));
 }
@@ -76,7 +95,6 @@ pub(crate) fn report<R: Runtime>(peers: &Peers<R>, group: u32, node: u64, error:
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::types::LeaderId;
 
     #[test]
     fn two_entries_fit_one_log_unless_their_order_differs() {

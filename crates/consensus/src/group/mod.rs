@@ -240,7 +240,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             self.lead(node).await?;
         } else if inner.config.asks_for_commits && has_voted {
             learn_addresses(peers, &members);
-            floor.ask(peers.clone(), inner.log.id(), members.voter_ids().filter(|id| *id != node).collect());
+            floor.ask(peers.clone(), inner.log.id());
         }
         Router::of(peers).open(inner.log.id(), Arc::new(PeerCalls::of(inner, floor)));
         timing::start(peers);

@@ -17,10 +17,11 @@ use openraft::raft::{AppendEntriesResponse, VoteResponse};
 use tokio::sync::Mutex;
 
 use crate::Machine;
+use crate::group::Inner;
 use crate::group::commit_floor::CommitFloor;
+use crate::group::divergence::Divergence;
 use crate::group::members::is_only_member;
 use crate::group::network::{Acknowledged, Sent};
-use crate::group::{Inner, divergence};
 use crate::leadership::Changes;
 use crate::log::group_log::GroupLog;
 use crate::log::{DiskReserve, SYNC_MAX, Syncs};
@@ -58,6 +59,7 @@ pub(crate) struct PeerCalls<R: Runtime, M: Machine> {
     /// The last entry that this replica reported as durable to a leader.
     confirmed: Arc<Acknowledged>,
     floor: Arc<CommitFloor>,
+    divergence: Arc<Divergence<R>>,
     machine: Arc<M>,
     changes: Arc<Changes>,
     quiescence: Arc<Quiescence<R>>,
@@ -90,6 +92,7 @@ impl<R: Runtime, M: Machine> Clone for PeerCalls<R, M> {
             sent: self.sent.clone(),
             confirmed: self.confirmed.clone(),
             floor: self.floor.clone(),
+            divergence: self.divergence.clone(),
             machine: machine.clone(),
             changes: changes.clone(),
             quiescence: quiescence.clone(),
@@ -132,7 +135,7 @@ impl<R: Runtime, M: Machine> Replica for PeerCalls<R, M> {
                 Ok(digests::answer(own.digests.at(index)))
             }),
             Method::DigestMismatch => Box::pin(async move { own.mismatch(body) }),
-            Method::Committed => Box::pin(ready(Ok(self.floor.answer(self.log.tail().committed())))),
+            Method::Committed => Box::pin(own.tell_committed(from, body)),
             Method::Quiesce => refused("offers to quiesce concern no single group"),
         }
     }
@@ -258,6 +261,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
             sent: inner.sent.clone(),
             confirmed: Arc::default(),
             floor,
+            divergence: Arc::new(Divergence::new()),
             machine: inner.machine.clone(),
             changes: inner.changes.clone(),
             quiescence: inner.quiescence.clone(),
@@ -297,7 +301,8 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         if append.entries.last().is_some_and(|last| last.log_id.leader_id > append.vote.leader_id) {
             return Err("an entry is of a later leader than the one that sends it".into());
         }
-        divergence::check::<R>(&self.log, &append)?;
+        let entries = append.entries.iter().map(|entry| entry.log_id);
+        self.check_leader(append.vote, append.prev.into_iter().chain(append.commit).chain(entries))?;
         self.floor.raise(append.commit);
         // The leader counts as heard now, not when the call is answered: the answer may have to wait for the disk.
         if append.vote.leader_id >= self.held_vote().leader_id {
@@ -396,6 +401,26 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         !told.committed || self.log.tail().vote().is_some_and(|held| held.leader_id > told.leader_id)
     }
 
+    /// Refuses a leader that may be deposed without this replica's remembering it, or whose log, of which these entries
+    /// are, has diverged from the one here.
+    fn check_leader(&self, vote: Vote, named: impl Iterator<Item = LogId>) -> Result<(), String> {
+        // openraft tells a leader of a later vote, which deposes it.
+        let has_later_vote = self.log.tail().vote().is_some_and(|held| held.leader_id > vote.leader_id);
+        if !has_later_vote && !self.floor.allows(vote.leader_id) {
+            return Err("this replica has just started, and cannot rule out a later leader".into());
+        }
+        // Its commits are not those of this replica's side.
+        self.divergence.check(&self.log, vote.leader_id, named).inspect_err(|_| self.floor.forget())
+    }
+
+    async fn tell_committed(self, from: u64, question: Bytes) -> Result<Bytes, String> {
+        if let Some(peers) = self.peers.as_ref().and_then(WeakPeers::upgrade) {
+            self.floor.pass_on(&peers, self.group, from, question).await;
+        }
+        let committed = self.log.tail().committed();
+        Ok(self.floor.answer(committed))
+    }
+
     /// Whether the log here has all that other replicas have said to be committed.
     fn has_all_commits(&self) -> bool {
         let last = self.log.tail().last();
@@ -418,6 +443,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         if held > vote {
             return Ok(snapshot::answer(&held));
         }
+        self.check_leader(vote, std::iter::empty())?;
         // Held while a state is being installed.
         let mut incoming = self.incoming.try_lock().map_err(|_| "another state is being installed".to_owned())?;
         sometimes!(incoming.is_some(), "snapshot: unfinished transfer replaced by another");
