@@ -24,10 +24,12 @@ const HOST: &[&str] = &[
     "bench",
 ];
 const BINARY: &[&str] = &["server"];
+/// Above all groups, so that no crate may depend on it: it replaces functions of the C library in whatever links it.
+const TESTS_ONLY: &[&str] = &["power-loss"];
 
 /// From the bottom to the top. A crate may use those of the groups before its own, and those before it in its group.
 /// `ARCHITECTURE.md` says what each of them is for.
-const GROUPS: [&[&str]; 4] = [PURE, SIMULATED, HOST, BINARY];
+const GROUPS: [&[&str]; 5] = [PURE, SIMULATED, HOST, BINARY, TESTS_ONLY];
 
 /// Checks what crates need to be built; their tests may use whatever helps.
 pub fn check(tree: &Tree, offences: &mut Vec<String>) {
