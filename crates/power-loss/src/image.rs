@@ -48,20 +48,23 @@ impl Image {
         Self { nodes: listings.map(|listing| Node::Directory(vec![listing])).collect() }
     }
 
-    /// Loses any part of what is not durable, and prints which. What is left is durable.
-    pub fn lose_power(&mut self, writeback: Writeback, random: &mut Prng) {
-        let mut loss = Loss { before: std::mem::take(&mut self.nodes), after: Vec::new(), kept: BTreeMap::new() };
+    /// Loses any part of what is not durable, and prints which. What is left is durable. Returns the paths of files with holes.
+    pub fn lose_power(&mut self, writeback: Writeback, random: &mut Prng) -> Vec<String> {
+        let mut loss = Loss { before: std::mem::take(&mut self.nodes), ..Loss::default() };
         loss.keep(0, ".", writeback, random);
         self.nodes = loss.after;
+        loss.with_holes
     }
 }
 
 /// Copies the nodes that can still be reached.
+#[derive(Default)]
 struct Loss {
     before: Vec<Node>,
     after: Vec<Node>,
     /// New numbers by old ones: a file may have several names.
     kept: BTreeMap<usize, usize>,
+    with_holes: Vec<String>,
 }
 
 impl Loss {
@@ -78,6 +81,7 @@ impl Loss {
                 let (left, holes) = tear(&synced, &written, writeback, random);
                 let (synced, written) = (synced.len(), written.len());
                 println!("torn {path}: {} bytes left, {synced} synced, {written} written, {holes} holes", left.len());
+                self.with_holes.extend((holes > 0).then(|| path.to_owned()));
                 Node::File { synced: left.clone(), written: left }
             }
             Node::Directory(mut listings) => {

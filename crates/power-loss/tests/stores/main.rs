@@ -78,17 +78,18 @@ fn a_series_of_crashes_loses_nothing_durable() {
         skip_list::fix_heights();
         mainstay_power_loss::simulate(Prng::new(random.next_u64().into()), || run::play(random));
     }
-    let (mut crashes, mut reached) = (0, [0; REACHED.len()]);
+    let (mut crashes, mut refused, mut reached) = (0, 0, [0; REACHED.len()]);
     let seeds = chosen_seeds().unwrap_or(0..40);
     for seed in seeds.clone() {
         for line in play(seed).lines() {
             crashes += usize::from(line == "power lost" || line == "killed");
+            refused += usize::from(line == run::REFUSED);
             for (count, (beginning, words)) in reached.iter_mut().zip(REACHED) {
                 *count += usize::from(line.starts_with(beginning) && line.contains(words));
             }
         }
     }
-    println!("seeds {seeds:?}: {crashes} crashes");
+    println!("seeds {seeds:?}: {crashes} crashes, {refused} {}", run::REFUSED);
     for (count, (beginning, words)) in reached.into_iter().zip(REACHED) {
         println!("{count:>8} {} {words}", beginning.trim());
         assert!(count > 0 || chosen_seeds().is_some(), "no seed reached: {beginning} {words}");
