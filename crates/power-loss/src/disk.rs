@@ -98,6 +98,8 @@ pub(crate) fn before(call: &str, path: &Path) {
     scheduler::preempt();
     let mut disk = lock();
     let Some(disk) = disk.as_mut().filter(|disk| !disk.has_crashed) else { return };
+    // Most calls are writes. A file that was made before one is seen at the next other call.
+    let is_write = call == "write";
     let call = format!("{call} ./{name} by thread {}", scheduler::this_thread().unwrap_or_default());
     let observed = if disk.calls_left == Some(0) {
         println!("crash before {call}");
@@ -105,7 +107,7 @@ pub(crate) fn before(call: &str, path: &Path) {
     } else {
         println!("  {call}");
         disk.calls_left = disk.calls_left.map(|left| left - 1);
-        disk.observe()
+        if is_write { Ok(()) } else { disk.observe() }
     };
     observed.expect("the directory can be read");
 }

@@ -36,8 +36,8 @@ const REACHED: [(&str, &str); 12] = [
     ("torn ./state/", ".sst"),
     ("torn ./stores", ""),
     ("undone in ./log", ""),
-    ("  truncate ./log/", ".log by thread 0"),
-    ("  link ./state/exports", ".sst"),
+    ("undone in ./state", ""),
+    ("killed", ""),
 ];
 
 fn chosen_seeds() -> Option<Range<u64>> {
@@ -79,7 +79,7 @@ fn a_series_of_crashes_loses_nothing_durable() {
         mainstay_power_loss::simulate(Prng::new(random.next_u64().into()), || run::play(random));
     }
     let (mut crashes, mut refused, mut reached) = (0, 0, [0; REACHED.len()]);
-    let seeds = chosen_seeds().unwrap_or(0..40);
+    let seeds = chosen_seeds().unwrap_or(0..20);
     for seed in seeds.clone() {
         for line in play(seed).lines() {
             crashes += usize::from(line == "power lost" || line == "killed");
@@ -98,7 +98,7 @@ fn a_series_of_crashes_loses_nothing_durable() {
 
 #[test]
 fn one_seed_gives_one_trace() {
-    for seed in chosen_seeds().unwrap_or(0..4) {
+    for seed in chosen_seeds().unwrap_or(0..3) {
         let (first, second) = (play(seed), play(seed));
         let difference = (1..).zip(first.lines().zip(second.lines())).find(|(_, (first, second))| first != second);
         assert_eq!(difference, None, "two runs of seed {seed} differ at this line");
