@@ -1,8 +1,8 @@
 //! The simulated disk of this process: a real directory, and beside it what of that is durable.
 //!
-//! The real files stand for the page cache. A sync copies a file's bytes or a directory's listing, and never waits for a device. So it does
-//! not matter through which calls a file was changed. At the crash point the [`Image`] is taken. The code under test goes on in a directory
-//! that no longer counts, so it can be closed in the usual way.
+//! The real files stand for the page cache. A sync copies a file's bytes or a directory's listing, and never waits for
+//! a device. So it does not matter through which calls a file was changed. At the crash point the [`Image`] is taken.
+//! The code under test goes on in a directory that no longer counts, so it can be closed in the usual way.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -92,7 +92,8 @@ pub fn unmount() -> Image {
     lock().take().expect("a disk is mounted").image
 }
 
-/// To be called before a file or directory is changed or synced. Another thread may run first, and the machine may crash.
+/// To be called before a file or directory is changed or synced. Another thread may run first, and the machine may
+/// crash.
 pub(crate) fn before(call: &str, path: &Path) {
     let Some(name) = lock().as_ref().and_then(|disk| disk.name_of(path)) else { return };
     scheduler::preempt();

@@ -1,7 +1,8 @@
 //! A tree of files at the moment of a crash, and what a power loss may leave of it.
 //!
-//! The model promises less than ext4 and XFS do in one respect: syncing a file does not make its name durable, only syncing its directory
-//! does. It promises two things that POSIX does not: a sector is written whole, and the changes of one directory reach the disk in order.
+//! The model promises less than ext4 and XFS do in one respect: syncing a file does not make its name durable, only
+//! syncing its directory does. It promises two things that POSIX does not: a sector is written whole, and the changes
+//! of one directory reach the disk in order.
 
 use std::collections::BTreeMap;
 
@@ -48,7 +49,8 @@ impl Image {
         Self { nodes: listings.map(|listing| Node::Directory(vec![listing])).collect() }
     }
 
-    /// Loses any part of what is not durable, and prints which. What is left is durable. Returns the paths of files with holes.
+    /// Loses any part of what is not durable, and prints which. What is left is durable. Returns the paths of files
+    /// with holes.
     pub fn lose_power(&mut self, writeback: Writeback, random: &mut Prng) -> Vec<String> {
         let mut loss = Loss { before: std::mem::take(&mut self.nodes), ..Loss::default() };
         loss.keep(0, ".", writeback, random);
@@ -110,8 +112,8 @@ fn between(low: usize, high: usize, random: &mut Prng) -> usize {
     }
 }
 
-/// What is left of a file, and how many of its sectors or pages were not written. The draws depend on lengths alone, since files may hold
-/// random ids.
+/// What is left of a file, and how many of its sectors or pages were not written. The draws depend on lengths alone,
+/// since files may hold random ids.
 fn tear(synced: &[u8], written: &[u8], writeback: Writeback, random: &mut Prng) -> (Vec<u8>, usize) {
     if written.len() < synced.len() {
         return (if random.below(2) == 0 { synced } else { written }.to_vec(), 0);

@@ -1,4 +1,5 @@
-//! A cooperative scheduler for real threads: one runs at a time, until it blocks or changes a file, and the seed chooses the next.
+//! A cooperative scheduler for real threads: one runs at a time, until it blocks or changes a file, and the seed
+//! chooses the next.
 //!
 //! It waits with Rust's own locks, which use futexes and so do not come back here through the replaced functions.
 

@@ -1,4 +1,5 @@
-//! Calls that change files. Each tells the simulated disk, and then makes the system call that the C library would make.
+//! Calls that change files. Each tells the simulated disk, and then makes the system call that the C library would
+//! make.
 
 use std::ffi::{CStr, OsStr, c_char, c_int, c_void};
 use std::fs;
@@ -51,7 +52,7 @@ const CWD: c_int = libc::AT_FDCWD;
 
 crash_point!(write(file: c_int, data: Data, size: size_t) -> ssize_t, SYS_write, before("write", file));
 crash_point!(pwrite(file: c_int, data: Data, size: size_t, at: off_t) -> ssize_t, SYS_pwrite64, before("write", file));
-crash_point!(pwrite64(file: c_int, data: Data, size: size_t, at: off_t) -> ssize_t, SYS_pwrite64, before("write", file));
+crash_point!(pwrite64(fd: c_int, data: Data, size: size_t, at: off_t) -> ssize_t, SYS_pwrite64, before("write", fd));
 crash_point!(ftruncate(file: c_int, size: off_t) -> c_int, SYS_ftruncate, before("truncate", file));
 crash_point!(ftruncate64(file: c_int, size: off_t) -> c_int, SYS_ftruncate, before("truncate", file));
 crash_point!(rename(from: Name, to: Name) -> c_int, SYS_rename, before_at("rename to", CWD, to));
@@ -83,7 +84,8 @@ extern "C" fn fallocate(_file: c_int, mode: c_int, _at: off_t, _size: off_t) -> 
     0
 }
 
-/// Every file system is called ext4. On Btrfs RocksDB would leave out syncs of directories, which the simulated disk needs.
+/// Every file system is called ext4. On Btrfs RocksDB would leave out syncs of directories, which the simulated disk
+/// needs.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn fstatfs(file: c_int, found: *mut libc::statfs) -> c_int {
     // SAFETY: the caller gives a `statfs` to write to.

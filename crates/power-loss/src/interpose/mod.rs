@@ -1,7 +1,8 @@
 //! The functions of the C library that are replaced, and all `unsafe` code of this library.
 //!
-//! The linker prefers a definition in the executable to that of a shared library, also for calls from other shared libraries such as the
-//! C++ runtime. Each function has the signature and the safety contract of the one that it replaces.
+//! The linker prefers a definition in the executable to that of a shared library, also for calls from other shared
+//! libraries such as the C++ runtime. Each function has the signature and the safety contract of the one that it
+//! replaces.
 
 mod files;
 mod threads;
@@ -17,7 +18,8 @@ const SECONDS_MAX: u32 = 300;
 
 /// Runs `test` with its threads under the scheduler, and ends the process: with status 0, or 1 at a panic.
 ///
-/// RocksDB's thread pools belong to the process and outlive its databases. So a run depends on its seed alone only in a process of its own.
+/// RocksDB's thread pools belong to the process and outlive its databases. So a run depends on its seed alone only in a
+/// process of its own.
 pub fn simulate(random: Prng, test: impl FnOnce()) -> ! {
     panic::set_hook(Box::new(|panic| {
         eprintln!("{panic}");

@@ -1,4 +1,5 @@
-//! Calls that start threads or block them, and the clock by which RocksDB's periodic tasks are due. They go to the scheduler.
+//! Calls that start threads or block them, and the clock by which RocksDB's periodic tasks are due. They go to the
+//! scheduler.
 //!
 //! Locks stay the C library's: a thread tries them, and lets others run while they are taken.
 
@@ -41,7 +42,8 @@ unsafe extern "C" fn pthread_create(
     routine: Routine,
     argument: *mut c_void,
 ) -> c_int {
-    // SAFETY: `Create` is that function's signature. The arguments are the caller's, or `run` with the box that it expects.
+    // SAFETY: `Create` is that function's signature. The arguments are the caller's, or `run` with the box that it
+    // expects.
     unsafe {
         let create = transmute::<*mut c_void, Create>(original(c"pthread_create"));
         if scheduler::this_thread().is_none() {
@@ -76,7 +78,8 @@ unsafe extern "C" fn run(start: *mut c_void) -> *mut c_void {
     }
 }
 
-/// Destructors of thread-local values take locks too, so the thread leaves after them: in the second round of destructors.
+/// Destructors of thread-local values take locks too, so the thread leaves after them: in the second round of
+/// destructors.
 extern "C" fn leave(round: *mut c_void) {
     if round.addr() == 1 {
         // SAFETY: the key exists, and its value is only a number.

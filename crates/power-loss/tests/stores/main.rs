@@ -23,8 +23,8 @@ const SEEDS: &str = "MAINSTAY_POWER_LOSS_SEEDS";
 const CHILD: &str = "MAINSTAY_POWER_LOSS_CHILD";
 const LINES_OF_A_FAILURE: usize = 60;
 
-/// What the seeds of the gate must reach, by the beginning of a line of the trace and words in it. A replaced function that is no longer
-/// called would otherwise leave a test that passes because nothing is lost.
+/// What the seeds of the gate must reach, by the beginning of a line of the trace and words in it. A replaced function
+/// that is no longer called would otherwise leave a test that passes because nothing is lost.
 const REACHED: [(&str, &str); 12] = [
     ("interrupted", "open"),
     ("interrupted", "log sync"),
@@ -63,7 +63,8 @@ fn play(seed: u64) -> String {
     let lines: Vec<&str> = trace.lines().collect();
     assert!(
         output.status.success() && lines.last() == Some(&run::PASSED),
-        "…\n{}\n{}\nseed {seed} failed ({}). Replay it:\n    {SEEDS}={seed} cargo test -p mainstay-power-loss series -- --nocapture",
+        "…\n{}\n{}\nseed {seed} failed ({}). Replay it:\n\
+         {SEEDS}={seed} cargo test -p mainstay-power-loss series -- --nocapture",
         lines[lines.len().saturating_sub(LINES_OF_A_FAILURE)..].join("\n"),
         String::from_utf8_lossy(&output.stderr),
         output.status,

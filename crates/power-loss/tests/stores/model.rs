@@ -1,5 +1,5 @@
-//! What the stores must hold. The model is their in-memory form, which the simulator uses, so this also shows that a real crash leaves
-//! nothing that a simulated one could not.
+//! What the stores must hold. The model is their in-memory form, which the simulator uses, so this also shows that a
+//! real crash leaves nothing that a simulated one could not.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -89,8 +89,8 @@ impl Model {
         self.state.flush_some((said - flushed) as usize);
     }
 
-    /// Checks that each store has all that was durable, and then whole batches in order. From now on all that they have counts as durable,
-    /// since a node acts on it.
+    /// Checks that each store has all that was durable, and then whole batches in order. From now on all that they have
+    /// counts as durable, since a node acts on it.
     pub fn recovered(&self, log: &[Group], state: &Rows) {
         let (unsynced, unflushed) = (self.log.unsynced(), self.state.unflushed());
         let Some(of_log) = (0..=unsynced).find(|kept| groups(&self.log.after_crash(*kept)) == log) else {

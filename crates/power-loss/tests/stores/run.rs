@@ -122,8 +122,9 @@ impl Run {
         Ok(())
     }
 
-    /// The one failure that is allowed. RocksDB takes a MANIFEST that ends early, but calls it corrupt if its unsynced end has a hole,
-    /// and the stores pass that on. It must be that very file, and a store that does open is checked as always.
+    /// The one failure that is allowed. RocksDB takes a MANIFEST that ends early, but calls it corrupt if its unsynced
+    /// end has a hole, and the stores pass that on. It must be that very file, and a store that does open is checked as
+    /// always.
     fn attempt_to_open<T>(&self, name: &str, open: impl FnOnce() -> Result<T, StorageError>) -> Result<T, Stop> {
         let mut manifests = self.with_holes.iter().filter(|path| path.contains("/MANIFEST-"));
         println!("{name}");
@@ -163,7 +164,8 @@ impl Run {
         Ok(pair)
     }
 
-    /// One operation. The model gets a write before the store, since it may survive; and a sync after, since only then it is promised.
+    /// One operation. The model gets a write before the store, since it may survive; and a sync after, since only then
+    /// it is promised.
     fn step<'a>(&mut self, pair: &'a Pair, readers: &mut Vec<(Box<dyn StateView + 'a>, Rows)>) -> Result<(), Stop> {
         let Pair { log, state, .. } = pair;
         match self.workload.random.below(32) {

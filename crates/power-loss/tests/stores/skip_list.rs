@@ -1,5 +1,5 @@
-//! RocksDB draws the heights of its skip lists from a generator that it seeds with the thread's address. Heights take room, and so move
-//! the moment at which a write buffer is full. The C API has no way to seed it.
+//! RocksDB draws the heights of its skip lists from a generator that it seeds with the thread's address. Heights take
+//! room, and so move the moment at which a write buffer is full. The C API has no way to seed it.
 #![allow(unsafe_code, reason = "it calls a function of RocksDB's C++")]
 
 unsafe extern "C" {
