@@ -10,6 +10,15 @@ groups:
           summary: "{{ $labels.instance }} is down"
           description: Restart it, or check its log for why it exits. A three-node cluster keeps serving with two nodes, but not with one.
 
+      # The other rules need a node that reports. `vector(0)` covers service discovery that lists no node any more.
+      - alert: MainstayAllNodesDown
+        expr: (sum(up{job="mainstay"}) or vector(0)) == 0
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: No Mainstay node can be scraped
+          description: Start the nodes, or check their logs for why they exit. If they run, check the network and the API key that Prometheus sends.
+
       - alert: MainstayNoLeader
         expr: max by (group) (mainstay_raft_has_leader) == 0
         for: 30s
@@ -17,6 +26,13 @@ groups:
         annotations:
           summary: "Group {{ $labels.group }} has no leader, so its workflows make no progress"
           description: The group has lost quorum, because most of its nodes are down or cannot reach each other. `mainstay cluster check` lists them.
+
+      - alert: MainstayWritesLost
+        expr: increase(mainstay_raft_divergences_total[1h]) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has found that acknowledged writes were lost"
+          description: A node was started from an old copy of its data directory. Keep the directory of the node that has exited, since it has the lost writes. Its log says what to do.
 
       - alert: MainstayWorkflowsSetAside
         expr: sum(mainstay_workflows_set_aside) > 0
@@ -48,6 +64,15 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has only {{ $value | humanizePercentage }} of its disk space left"
           description: A node with a full disk rejects new work. Enlarge the disk, raise --disk-budget, or shorten the retention of namespaces.
+
+      # A full disk, unless all other nodes are up and have room. Any two nodes may be the quorum of a shard with three replicas.
+      - alert: MainstayDisksFull
+        expr: count(mainstay_disk_room_bytes <= 0) unless count(mainstay_disk_room_bytes > 0) >= count(up{job="mainstay"}) - 1
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "Too few nodes have disk space left, so shards reject new work. Full disks: {{ $value }}"
+          description: Free space, enlarge the disks or raise --disk-budget, and start any node that is down. `mainstay cluster check` names the nodes.
 
       - alert: MainstayDiskSlow
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(mainstay_log_sync_latency_seconds_bucket[5m]))) > 0.25
