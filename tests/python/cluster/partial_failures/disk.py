@@ -1,5 +1,7 @@
-"""A file system in an image of the test's own, whose writes can be made to block as on a stuck network volume."""
+"""A file system in an image of the test's own, whose writes can be made to block as on a stuck network volume, and which can be filled."""
 
+import os
+import shutil
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -11,6 +13,8 @@ from .network import needs
 
 SIZE = 4 << 30
 """The image is sparse."""
+LEFT = 180 << 20
+"""Less than a server keeps free, and more than the half of it that a follower may use."""
 
 
 class Disk:
@@ -49,3 +53,13 @@ class Disk:
         finally:
             shell.communicate()
         assert shell.returncode == 0, "the disk was not thawed"
+
+    @contextmanager
+    def filled(self) -> Iterator[None]:
+        filler = self.place / "filler"
+        try:
+            with filler.open("wb") as file:
+                os.posix_fallocate(file.fileno(), 0, shutil.disk_usage(self.place).free - LEFT)
+            yield
+        finally:
+            filler.unlink()

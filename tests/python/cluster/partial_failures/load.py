@@ -21,7 +21,7 @@ from temporalio.client import Client
 from temporalio.common import WorkflowIDConflictPolicy
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
-from .nodes import ALL, NamespacedNodes
+from .nodes import ALL, NamespacedNodes, until
 
 INTERRUPTION_S = 15.0
 """The bound on a probe. Generous, since other suites share the machine."""
@@ -43,6 +43,13 @@ class Load:
     def __init__(self, clients: list[Client]) -> None:
         self.clients = clients
         self.steps = [Clients(clients[number], f"steps-{number}", PAUSES_S, random.Random(number)) for number in ALL]
+
+    async def end_steps(self) -> None:
+        """Starts no more of the ledger's workflows, and waits for the results of those in flight."""
+        for steps in self.steps:
+            steps.stop()
+        await until(lambda: [steps.book.started.keys() - steps.book.results.keys() for steps in self.steps], lambda waiting: not any(waiting),
+                    "the ledger's workflows end", SETTLE_S)
 
     async def assert_served(self, fault: str, numbers: Iterable[int], for_s: float) -> None:
         """Starts probes at these nodes for so long, and waits for all. Call it while the fault lasts: its end then helps none."""

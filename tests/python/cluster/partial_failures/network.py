@@ -81,6 +81,15 @@ class Network:
             yield
 
     @contextmanager
+    def cut_off(self, *numbers: int) -> Iterator[None]:
+        """Each of these nodes reaches no other, and no other reaches it."""
+        with ExitStack() as stack:
+            for number in numbers:
+                stack.enter_context(self._rule(f"iif to-{number} blackhole"))
+                stack.enter_context(self._rule(f"to {address(number)} blackhole"))
+            yield
+
+    @contextmanager
     def closed_inbound(self, number: int) -> Iterator[None]:
         """Nothing reaches the node's peer port. The connections that it opens itself work."""
         with self._rule(f"to {address(number)} ipproto tcp dport {PEER_PORT} blackhole"):

@@ -1,0 +1,144 @@
+"""Node A starts from an old copy of its directory while B is behind, so that only C has the latest acknowledged writes."""
+
+import asyncio
+import shutil
+import time
+from collections.abc import AsyncIterator
+from contextlib import AbstractContextManager, ExitStack, asynccontextmanager
+from pathlib import Path
+
+from conftest import a_worker
+from kill.load import insist
+from temporalio.client import Client
+from temporalio.common import WorkflowIDConflictPolicy
+from temporalio.service import RPCError, RPCStatusCode
+from test_planned_restart import Gate
+
+from ..test_members import done, refused
+from .length import long
+from .load import under_load
+from .nodes import NamespacedNodes, until
+from .prometheus import Prometheus
+
+pytestmark = long
+
+A, B, C = 0, 1, 2
+WORKFLOWS = 24
+"""So many that every shard has some."""
+QUEUE = "gates"
+LOSS = "acknowledged writes were lost"
+EXITS_WITHIN_S = 20.0
+RECOVER_WAITS_S = 60.0
+
+
+async def start_workflows(client: Client, prefix: str) -> list[str]:
+    names = [f"{prefix}-{number}" for number in range(WORKFLOWS)]
+    await asyncio.wait_for(asyncio.gather(*(insist(lambda name=name: client.start_workflow(
+        Gate.run, id=name, task_queue=QUEUE, id_conflict_policy=WorkflowIDConflictPolicy.USE_EXISTING)) for name in names)), 60)
+    return names
+
+
+async def missing(client: Client, names: list[str]) -> list[str]:
+    async def is_missing(name: str) -> bool:
+        try:
+            await insist(client.get_workflow_handle(name).describe)
+        except RPCError as error:
+            assert error.status == RPCStatusCode.NOT_FOUND, error
+            return True
+        return False
+
+    return [name for name in names if await asyncio.wait_for(is_missing(name), 60)]
+
+
+@asynccontextmanager
+async def old_copy_started(nodes: NamespacedNodes, scratch: Path, fault_of_c: AbstractContextManager) -> AsyncIterator[list[str]]:
+    """Gives the workflows that only C has. Its fault lasts for the block."""
+    server, directory, copy = nodes.servers[A], nodes.directory("node-1"), scratch / "copy"
+    await nodes.await_whole()
+    server.kill()
+    await asyncio.to_thread(shutil.copytree, directory, copy, ignore=shutil.ignore_patterns("*.sock"))
+    await asyncio.to_thread(server.start)
+    await nodes.await_whole()
+    with ExitStack() as stack:
+        with nodes.network.cut_off(B):
+            acknowledged = await start_workflows(await nodes.client(C), "acknowledged")
+            # Before B is back, since C would bring it up to date.
+            stack.enter_context(fault_of_c)
+            server.kill()
+            nodes.lose_disk(A)
+            copy.rename(directory)
+        server.spawn()
+        yield acknowledged
+
+
+async def test_an_old_copy_does_not_vote_while_a_node_that_knows_better_answers(nodes: NamespacedNodes, tmp_path: Path) -> None:
+    async with under_load(nodes, tmp_path) as load:
+        async with old_copy_started(nodes, tmp_path, nodes.network.closed_outbound(C)) as acknowledged:
+            await asyncio.sleep(8)
+        assert await missing(load.clients[A], acknowledged) == []
+        await nodes.await_whole()
+        for client in load.clients:
+            assert await missing(client, acknowledged) == []
+
+
+async def lose_writes(nodes: NamespacedNodes, scratch: Path) -> tuple[list[str], list[str]]:
+    """A and B go on without C, which exits when it is back. Gives the workflows that were lost, and those started since."""
+    async with old_copy_started(nodes, scratch, nodes.network.cut_off(C)) as lost:
+        await nodes.await_readyz(A, 200)
+        client = await nodes.client(A)
+        later = await start_workflows(client, "later")
+        assert await missing(client, lost) == lost
+    began = time.monotonic()
+    await until(nodes.pids, lambda pids: pids[C] is None, "node-3 exits", EXITS_WITHIN_S)
+    print(f"\nlost writes: node-3 exited {time.monotonic() - began:.1f} s after it was reconnected", flush=True)
+    assert nodes.servers[C].process.returncode != 0
+    assert LOSS in nodes.servers[C].log.read_text()
+    return lost, later
+
+
+async def test_lost_writes_are_reported_and_can_be_imported(nodes: NamespacedNodes, tmp_path: Path) -> None:
+    lost, later = await lose_writes(nodes, tmp_path)
+    await nodes.await_problem(LOSS, asked=A)
+    assert sum(value for number in (A, B) for value in nodes.metric(number, "mainstay_raft_divergences_total")) > 0
+    for number in (A, B):
+        client = await nodes.client(number)
+        later += await start_workflows(client, f"afterwards-at-{number}")
+        assert await missing(client, later) == []
+
+    kept = nodes.directory("node-3").rename(tmp_path / "kept")
+    await import_by_id(nodes, kept, lost[0])
+    assert await missing(client, lost) == lost[1:]
+    await import_all(nodes, kept)
+    nodes.servers[C].spawn()
+    await nodes.await_recovery()
+    client = await nodes.client(C)
+    async with a_worker(client, QUEUE, [Gate], []):
+        handles = [client.get_workflow_handle(name) for name in lost + later]
+        for handle in handles:
+            await handle.signal(Gate.open)
+        assert await asyncio.wait_for(asyncio.gather(*(handle.result() for handle in handles)), 60) == ["ended"] * len(handles)
+
+
+async def import_by_id(nodes: NamespacedNodes, kept: Path, workflow_id: str) -> None:
+    file = kept.with_name("history.json")
+    file.write_text(done(nodes.mainstay("data", "history", kept, workflow_id, at=C)))
+    done(nodes.mainstay("workflow", "import", file, at=A))
+
+
+async def import_all(nodes: NamespacedNodes, kept: Path) -> None:
+    """For an operator who does not know which workflows were lost."""
+    backup, restored = kept.with_name("backup"), kept.with_name("restored")
+    # `cluster recover` refuses while it reaches another node, and for a minute after the directory's last write.
+    assert "is not lost" in refused(nodes.mainstay("cluster", "recover", "--data-dir", kept, at=C))
+    with nodes.network.cut_off(C):
+        await until(lambda: nodes.mainstay("cluster", "recover", "--data-dir", kept, "--accept-loss", backup, at=C),
+                    lambda answer: answer.returncode == 0, "`cluster recover` writes a backup", 2 * RECOVER_WAITS_S)
+    done(nodes.mainstay("backup", "restore", backup, "--data-dir", restored, at=C))
+    print(done(nodes.mainstay("namespace", "import", restored, "--namespace", "default", at=A)))
+
+
+async def test_lost_writes_fire_a_critical_alert(nodes: NamespacedNodes, tmp_path: Path) -> None:
+    with Prometheus(tmp_path).scraping(nodes.metrics_ports) as prometheus:
+        await prometheus.await_scrapes()
+        await lose_writes(nodes, tmp_path)
+        await prometheus.await_firing("MainstayWritesLost", "lost writes")
