@@ -51,8 +51,12 @@ async def missing(client: Client, names: list[str]) -> list[str]:
 
 
 @asynccontextmanager
-async def old_copy_started(nodes: NamespacedNodes, scratch: Path, fault_of_c: AbstractContextManager) -> AsyncIterator[list[str]]:
-    """Gives the workflows that only C has. Its fault lasts for the block."""
+async def old_copy_started(nodes: NamespacedNodes, scratch: Path, fault_of_c: AbstractContextManager,
+                           restarts: int = 0) -> AsyncIterator[list[str]]:
+    """Gives the workflows that were acknowledged without B. C's fault lasts for the block.
+
+    Each restart of A or C while B is cut off raises terms that only C remembers afterwards.
+    """
     server, directory, copy = nodes.servers[A], nodes.directory("node-1"), scratch / "copy"
     await nodes.await_whole()
     server.kill()
@@ -61,6 +65,11 @@ async def old_copy_started(nodes: NamespacedNodes, scratch: Path, fault_of_c: Ab
     await nodes.await_whole()
     with ExitStack() as stack:
         with nodes.network.cut_off(B):
+            for turn in range(restarts):
+                await start_workflows(await nodes.client(C), f"before-restart-{turn}")
+                restarted = nodes.servers[C if turn % 2 else A]
+                restarted.kill()
+                await asyncio.to_thread(restarted.start)
             acknowledged = await start_workflows(await nodes.client(C), "acknowledged")
             # Before B is back, since C would bring it up to date.
             stack.enter_context(fault_of_c)
@@ -81,18 +90,28 @@ async def test_an_old_copy_does_not_vote_while_a_node_that_knows_better_answers(
             assert await missing(client, acknowledged) == []
 
 
-async def lose_writes(nodes: NamespacedNodes, scratch: Path) -> tuple[list[str], list[str]]:
+def last_words(nodes: NamespacedNodes) -> dict[int, str]:
+    """The last log line of each node that has exited."""
+    return {number: nodes.servers[number].log.read_text().splitlines()[-1] for number, pid in enumerate(nodes.pids()) if pid is None}
+
+
+async def lose_writes(nodes: NamespacedNodes, scratch: Path, restarts: int = 0) -> tuple[list[str], list[str]]:
     """A and B go on without C, which exits when it is back. Gives the workflows that were lost, and those started since."""
-    async with old_copy_started(nodes, scratch, nodes.network.cut_off(C)) as lost:
+    async with old_copy_started(nodes, scratch, nodes.network.cut_off(C), restarts) as acknowledged:
         await nodes.await_readyz(A, 200)
         client = await nodes.client(A)
         later = await start_workflows(client, "later")
-        assert await missing(client, lost) == lost
+        # Not always all: TCP may still deliver to B what A had sent before it was killed.
+        lost = await missing(client, acknowledged)
+        assert len(lost) > WORKFLOWS / 2
     began = time.monotonic()
-    await until(nodes.pids, lambda pids: pids[C] is None, "node-3 exits", EXITS_WITHIN_S)
+    await until(lambda: last_words(nodes), lambda words: C in words, "node-3 exits", EXITS_WITHIN_S)
     print(f"\nlost writes: node-3 exited {time.monotonic() - began:.1f} s after it was reconnected", flush=True)
     assert nodes.servers[C].process.returncode != 0
     assert LOSS in nodes.servers[C].log.read_text()
+    # C's entries and requests for votes may still be on their way.
+    await asyncio.sleep(3)
+    assert nodes.pids()[A] and nodes.pids()[B], f"the majority has not survived C's return: {last_words(nodes)}"
     return lost, later
 
 
@@ -135,6 +154,11 @@ async def import_all(nodes: NamespacedNodes, kept: Path) -> None:
                     lambda answer: answer.returncode == 0, "`cluster recover` writes a backup", 2 * RECOVER_WAITS_S)
     done(nodes.mainstay("backup", "restore", backup, "--data-dir", restored, at=C))
     print(done(nodes.mainstay("namespace", "import", restored, "--namespace", "default", at=A)))
+
+
+async def test_the_majority_goes_on_though_the_node_with_the_lost_writes_has_higher_terms(nodes: NamespacedNodes, tmp_path: Path) -> None:
+    _, later = await lose_writes(nodes, tmp_path, restarts=4)
+    assert await missing(await nodes.client(A), later) == []
 
 
 async def test_lost_writes_fire_a_critical_alert(nodes: NamespacedNodes, tmp_path: Path) -> None:
