@@ -35,9 +35,11 @@ async def test_results_are_waited_for_across_a_restart(tmp_path: Path, task_queu
         async with a_worker(client, task_queue, [Gate], []):
             handle = await client.start_workflow(Gate.run, id="gate", task_queue=task_queue)
             update = await handle.start_update(Gate.enter, wait_for_stage=WorkflowUpdateStage.ACCEPTED)
-            results = asyncio.gather(client.get_workflow_handle("gate").result(), handle.result(), update.result())
-            await asyncio.sleep(0.5)
+            results = asyncio.gather(client.get_workflow_handle("gate").result(), handle.result(), update.result(),
+                                     handle.execute_update(Gate.enter))
+            # The SDK retries an error only within 10 seconds of a call's beginning.
+            await asyncio.sleep(11)
             await asyncio.to_thread(server.stop)
             await asyncio.to_thread(server.start, 30)
             await handle.signal(Gate.open)
-            assert await asyncio.wait_for(results, 60) == ["ended", "ended", "entered"]
+            assert await asyncio.wait_for(results, 60) == ["ended", "ended", "entered", "entered"]

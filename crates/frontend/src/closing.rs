@@ -42,6 +42,18 @@ impl Closing {
         }
     }
 
+    /// Runs a long poll to its end. If the server begins to stop meanwhile, it ends with `empty`, as when its time is up:
+    /// SDKs retry an error only within seconds of the call's beginning, and poll again after such a response. A poll
+    /// that begins later is refused, or its caller would poll in a loop.
+    pub(crate) async fn long_poll<T>(
+        &self,
+        poll: impl Future<Output = Result<T, Error>>,
+        empty: impl FnOnce() -> T,
+    ) -> Result<T, Error> {
+        let is_late = self.0.begun.load(Ordering::Acquire);
+        self.unless(poll).await.unwrap_or_else(|| if is_late { Err(stopping()) } else { Ok(empty()) })
+    }
+
     /// Runs a future to its end; none if the server begins to stop before that.
     pub(crate) fn unless<T>(&self, work: impl Future<Output = T>) -> impl Future<Output = Option<T>> {
         either(work, self.begun())

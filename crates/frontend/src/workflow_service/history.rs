@@ -6,7 +6,7 @@ use mainstay_api::temporal::workflowservice::v1::{
     GetWorkflowExecutionHistoryReverseResponse,
 };
 use mainstay_base::limits::HISTORY_PAGE_MAX;
-use mainstay_node::service::{HistoryQuery, Service};
+use mainstay_node::service::{HistoryPage, HistoryPosition, HistoryQuery, Service};
 use mainstay_runtime::Runtime;
 
 use super::{Call, Frontend, follow};
@@ -29,7 +29,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             execution.run_id = position.run_id.clone();
         }
         let close_event_only = request.history_event_filter_type() == HistoryEventFilterType::CloseEvent;
-        let waits = request.wait_new_event || close_event_only;
+        let run_id = execution.run_id.clone();
         let query = HistoryQuery {
             execution,
             position: position.clone(),
@@ -41,18 +41,16 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             timeout: call.budget.within(self.config.history_timeout.min(call.valid_for)),
         };
         let read = self.service.history(namespace, query);
-        let page = if waits { self.closing.unless(read).await } else { Some(read.await) };
-        let Some(page) = page else {
-            // An empty page without a token would say that the history is over. SDKs retry UNAVAILABLE.
-            if request.next_page_token.is_empty() {
-                return Err(stopping().into());
-            }
-            // The server stops: the caller goes on from where it was, at another node or later.
-            let history = Some(Default::default());
-            let next_page_token = request.next_page_token;
-            return Ok(GetWorkflowExecutionHistoryResponse { history, next_page_token, ..Default::default() });
+        let mut page = if request.wait_new_event {
+            // Always with a token: an empty page without one would say that the history is over.
+            let beginning = || HistoryPosition { run_id, event_id: 1, wait: true, ..HistoryPosition::default() };
+            let empty = || HistoryPage { history: Default::default(), next: Some(position.unwrap_or_else(beginning)) };
+            self.closing.long_poll(read, empty).await?
+        } else if close_event_only {
+            self.closing.unless(read).await.unwrap_or_else(|| Err(stopping()))?
+        } else {
+            read.await?
         };
-        let mut page = page?;
         if close_event_only && !call.follows_next_run {
             follow::as_continued(&mut page.history);
         }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use mainstay_api::record::NamespaceRecord;
 use mainstay_api::temporal::enums::v1::UpdateWorkflowExecutionLifecycleStage as Stage;
+use mainstay_api::temporal::update::v1::UpdateRef;
 use mainstay_api::temporal::update::v1::WaitPolicy;
 use mainstay_api::temporal::workflowservice::v1::execute_multi_operation_request::operation::Operation;
 use mainstay_api::temporal::workflowservice::v1::execute_multi_operation_response::{Response, response};
@@ -34,8 +35,12 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let namespace = self.namespace(&request.namespace)?;
         normalise_update::<R>(&mut request)?;
         let patience = self.patience(call.budget, call.valid_for);
-        let updated = self.closing.unless(self.service.update(namespace, request, patience)).await;
-        Ok(updated.unwrap_or_else(|| Err(stopping()))?)
+        let meta = request.request.as_ref().and_then(|update| update.meta.as_ref());
+        let update_id = meta.map(|meta| meta.update_id.clone()).unwrap_or_default();
+        let update_ref = Some(UpdateRef { workflow_execution: request.workflow_execution.clone(), update_id });
+        // Without a stage, which tells the caller to send the update again.
+        let empty = || UpdateWorkflowExecutionResponse { update_ref, ..Default::default() };
+        Ok(self.closing.long_poll(self.service.update(namespace, request, patience), empty).await?)
     }
 
     pub(super) async fn poll_workflow_execution_update(
@@ -49,8 +54,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         };
         reference.workflow_execution = Some(validate::loaded_execution(reference.workflow_execution.as_ref())?);
         let patience = self.patience(call.budget, call.valid_for);
-        let polled = self.closing.unless(self.service.poll_update(namespace, request, patience)).await;
-        Ok(polled.unwrap_or_else(|| Err(stopping()))?)
+        let update_ref = request.update_ref.clone();
+        let empty = || PollWorkflowExecutionUpdateResponse { update_ref, ..Default::default() };
+        Ok(self.closing.long_poll(self.service.poll_update(namespace, request, patience), empty).await?)
     }
 
     pub(super) async fn execute_multi_operation(
