@@ -60,8 +60,12 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     /// # Errors
     /// [`Error::Stopped`].
     pub async fn stand_first(&self) -> Result<(), Error> {
-        let voted = self.0.log.tail().vote().is_some();
-        if !voted && self.members().voters.contains(&self.0.node) {
+        let may_stand = || self.0.log.tail().vote().is_none() && self.members().voters.contains(&self.0.node);
+        if may_stand() {
+            self.0.floor.until_known().await;
+        }
+        let last = self.0.log.tail().last();
+        if may_stand() && self.0.floor.is_reached_by(last) {
             self.0.raft.trigger().elect(true).await.map_err(|fatal| self.fatal(fatal))?;
         }
         Ok(())

@@ -77,6 +77,7 @@ pub(crate) struct Inner<R: Runtime, M: Machine> {
     pub peers: Option<Peers<R>>,
     pub transfers: Arc<Transfers>,
     cut: Arc<Cut>,
+    floor: Arc<CommitFloor>,
     pub sent: Arc<Sent<R>>,
     pub quarantine: Arc<Quarantine>,
     pub digests: Arc<Digests>,
@@ -196,6 +197,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             peers,
             transfers,
             cut,
+            floor: Arc::default(),
             sent,
             quarantine,
             digests,
@@ -233,16 +235,14 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         // Asked of openraft itself: what it publishes may not be there yet.
         let members = inner.raft.with_raft_state(|state| state.membership_state.effective().membership().clone());
         let members = members.await.map_err(|fatal| start_failure(inner.log.health(), &fatal))?;
-        let floor = Arc::<CommitFloor>::default();
-        // A replica that has never voted belongs to a group that is being founded, or is no voter yet.
-        let has_voted = inner.log.tail().vote().is_some();
         if is_only_member(node, &members) {
             self.lead(node).await?;
-        } else if inner.config.asks_for_commits && has_voted {
+        } else if inner.config.asks_for_commits {
+            // Also a new replica: the directory may be a copy from before the group was made.
             learn_addresses(peers, &members);
-            floor.ask(peers.clone(), inner.log.id());
+            inner.floor.ask(peers.clone(), inner.log.id());
         }
-        Router::of(peers).open(inner.log.id(), Arc::new(PeerCalls::of(inner, floor)));
+        Router::of(peers).open(inner.log.id(), Arc::new(PeerCalls::of(inner)));
         timing::start(peers);
         drop(R::spawn(watch(Arc::downgrade(&self.0))));
         Ok(())

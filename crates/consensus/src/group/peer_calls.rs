@@ -247,7 +247,7 @@ impl<R: Runtime, M: Machine> Replica for PeerCalls<R, M> {
 }
 
 impl<R: Runtime, M: Machine> PeerCalls<R, M> {
-    pub fn of(inner: &Inner<R, M>, floor: Arc<CommitFloor>) -> Self {
+    pub fn of(inner: &Inner<R, M>) -> Self {
         Self {
             group: inner.log.id(),
             raft: inner.raft.clone(),
@@ -260,7 +260,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
             },
             sent: inner.sent.clone(),
             confirmed: Arc::default(),
-            floor,
+            floor: inner.floor.clone(),
             divergence: Arc::new(Divergence::new()),
             machine: inner.machine.clone(),
             changes: inner.changes.clone(),
@@ -317,6 +317,13 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         let (vote, prev) = (append.vote, append.prev);
         let last = append.entries.last().map(|entry| entry.log_id).or(prev);
         let is_heartbeat = append.entries.is_empty();
+        // openraft remembers a commit also from an append that does not match, and would apply it to the log of the
+        // next leader if this one turns out to have diverged.
+        let may_match = {
+            let tail = self.log.tail();
+            prev <= tail.last() || tail.committed().is_none_or(|own| self.confirmed.has(vote.leader_id, own))
+        };
+        let append = Append { commit: append.commit.min(last).filter(|_| may_match), ..append };
         let mut answer = pin!(self.raft.append_entries(append.into()));
         // openraft answers a heartbeat only when everything before it is durable. On a slow disk under load, the leader
         // would give it up before that, and could answer no reads. But a heartbeat only asks whether this replica still
