@@ -362,7 +362,9 @@ fn read_identity(path: &Path) -> Result<Option<Identity>, Failure> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(cannot("read", &file, &error)),
     };
-    let value = |wanted: &str| value_of(&text, wanted);
+    // Earlier releases write no checksum.
+    let (text, written) = text.rsplit_once(CHECKSUM).map_or((text.as_str(), None), |(text, sum)| (text, Some(sum)));
+    let value = |wanted: &str| value_of(text, wanted);
     let advice = if value("name").is_some() { stores::REJOIN } else { "restore it from a backup of this directory" };
     let damaged = || format!("{} is damaged; {advice}", file.display());
     let format: u32 = value("format").and_then(|value| value.parse().ok()).ok_or_else(damaged)?;
@@ -385,10 +387,7 @@ fn read_identity(path: &Path) -> Result<Option<Identity>, Failure> {
             features::NEWEST
         ));
     }
-    // Earlier releases write none.
-    if let Some((before, written)) = text.split_once(&format!("\n{CHECKSUM}"))
-        && written.trim() != checksum(before)
-    {
+    if written.is_some_and(|written| written.trim() != checksum(text)) {
         return Err(damaged());
     }
     let identity = || {
@@ -396,7 +395,7 @@ fn read_identity(path: &Path) -> Result<Option<Identity>, Failure> {
         Some(Identity {
             level,
             cluster_id: value("cluster").filter(|id| !id.is_empty() || !name.is_empty())?.to_owned(),
-            founders: founders(&text)?,
+            founders: founders(text)?,
             name,
             node_id: value("node")?.parse().ok()?,
             shards: value("shards")?.parse().ok().filter(|shards| *shards > 0)?,
@@ -442,14 +441,10 @@ pub fn write_identity(path: &Path, identity: &Identity) -> io::Result<()> {
     write_whole(path, IDENTITY, &format!("{text}{CHECKSUM}{}\n", checksum(&text)))
 }
 
-/// Of the lines of `identity` before its last. An editor may have changed their ends.
+/// Of the lines of `identity` before its last, whatever an editor has made of their ends.
 fn checksum(text: &str) -> String {
-    format!(
-        "{:016x}",
-        xxh3_64(
-            text.lines().map(str::trim_end).collect::<Vec<_>>().join("\n").trim_start_matches('\u{feff}').as_bytes()
-        )
-    )
+    let lines: Vec<&str> = text.trim_start_matches('\u{feff}').lines().map(str::trim_end).collect();
+    format!("{:016x}", xxh3_64(lines.join("\n").as_bytes()))
 }
 
 /// Writes a file of a data directory whole or not at all, durably.
