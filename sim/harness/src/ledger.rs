@@ -253,6 +253,12 @@ impl Ledger {
         self.promises().attempts.get_mut(&key).filter(|last| last.number == task.attempt).map(change);
     }
 
+    /// Whether a worker was given a later attempt than this task.
+    pub fn has_later_attempt(&self, task: &PollActivityTaskQueueResponse) -> bool {
+        let key = (task.workflow_execution.clone().unwrap_or_default().run_id, task.activity_id.clone());
+        self.promises().attempts.get(&key).is_some_and(|last| last.number > task.attempt)
+    }
+
     /// The completion of an activity was acknowledged.
     pub fn activity_completed(&self, execution: &WorkflowExecution, activity: &str, token: Bytes) {
         let mut promises = self.promises();

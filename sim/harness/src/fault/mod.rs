@@ -55,6 +55,8 @@ pub enum Kind {
     /// A machine dies with its disk, and comes back with an empty one, as another member of its cluster. The next
     /// one waits until the cluster has replaced it.
     LostDisk,
+    /// So many rows of a member's state are damaged, and stay so when they are written again. Later it is a `LostDisk`.
+    FailingDisk(u64),
     /// A node that was not there before joins its cluster.
     Join,
     /// A node is stopped in order, as for an upgrade, and starts again afterwards.
@@ -188,7 +190,7 @@ impl Kind {
             Self::SlowDisk => "slow-disk",
             Self::DiskError(_) => "disk-error",
             Self::FullDisk => "full-disk",
-            Self::DamagedLog | Self::DamagedState => "damage",
+            Self::DamagedLog | Self::DamagedState | Self::FailingDisk(_) => "damage",
             Self::Partition { .. } => "partition",
             Self::NodeLink(_) => "node-link",
             Self::WorkerLink => "worker-link",

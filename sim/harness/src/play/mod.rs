@@ -101,6 +101,7 @@ fn needless(shape: &Shape, reason: &str) -> Option<String> {
     if reason.contains("the store is full") {
         return Some(format!("[{}] {reason}", Invariant::FullDiskRefuses));
     }
+    let is_damaged = shape.beyond || shape.faults.iter().any(|fault| matches!(fault.kind, Kind::FailingDisk(_)));
     let is_removed = shape.faults.iter().any(|fault| fault.kind == Kind::Remove);
     if shape.loses_majority && reason.contains("did not start") {
         // Its logs lack what it had applied: see `lost_majority`. The product keeps such a node from starting.
@@ -110,7 +111,7 @@ fn needless(shape: &Shape, reason: &str) -> Option<String> {
     } else if reason.contains("the process that opened this store is dead") {
         sometimes!("excuse: a task of a dead process stops it again");
     } else if !(failing && reason.contains("the medium does not answer")
-        || shape.beyond && reason.contains("checksum")
+        || is_damaged && reason.contains("checksum")
         || is_removed && reason.contains("was removed from the cluster"))
     {
         return Some(format!("[{}] {reason}", Invariant::NoNeedlessStop));

@@ -69,7 +69,10 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
         shape.tenants.clear();
     }
     let changes_members = |fault: &Fault| {
-        matches!(fault.kind, Kind::LostDisk | Kind::OldCopy | Kind::OldCopyBesideLaggard | Kind::ClockJump(_))
+        matches!(
+            fault.kind,
+            Kind::LostDisk | Kind::FailingDisk(_) | Kind::OldCopy | Kind::OldCopyBesideLaggard | Kind::ClockJump(_)
+        )
     };
     // `cluster recover` refuses what was left in the middle of a split.
     let splits = shape.operations.iter().any(|operation| matches!(operation.action, Action::Split { .. }));
@@ -104,9 +107,8 @@ fn add_cluster_features(shape: &mut Shape, prng: &mut Prng, span: Duration) {
     }
     if replaces {
         let (first, count) = (prng.below(nodes as u64) as usize, pick(prng, &[1, 1, 2, nodes]));
-        shape
-            .faults
-            .extend((first..first + count).map(|node| Fault { node: node % nodes, ..fault(prng, Kind::LostDisk) }));
+        let kind = pick(prng, &[Kind::LostDisk, Kind::LostDisk, Kind::FailingDisk(3), Kind::FailingDisk(40)]);
+        shape.faults.extend((first..first + count).map(|node| Fault { node: node % nodes, ..fault(prng, kind) }));
     }
     let has_spare = shape.clocks.len() > 3;
     let removes = has_spare && one_in(prng, 3);

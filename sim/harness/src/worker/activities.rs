@@ -20,6 +20,7 @@ use crate::conventions::{payloads, text};
 use crate::coverage;
 use crate::ledger::Ledger;
 use crate::oracle::timeliness;
+use crate::violation::{Invariant, hold};
 
 /// An abandoned activity gives up after this time.
 const ABANDONED: Duration = Duration::from_secs(8);
@@ -74,8 +75,15 @@ async fn handle(client: &Client, habits: Habits, ledger: &Ledger, task: api::Pol
         Ending::Cancelled => cancel(client, token).await,
         Ending::Done => {
             let result = Plan::answer(&task.activity_id);
+            let is_superseded = ledger.has_later_attempt(&task);
             let completed = complete(client, token.clone(), &result).await;
             if completed.is_ok() {
+                hold(!is_superseded, Invariant::StaleTokensRefused, || {
+                    format!(
+                        "attempt {} of {} of {execution:?} was completed after the next began",
+                        task.attempt, task.activity_id
+                    )
+                });
                 ledger.activity_completed(&execution, &task.activity_id, token);
             }
             completed

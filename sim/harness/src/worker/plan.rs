@@ -203,7 +203,9 @@ impl Step {
                     2..5 => Habit::Heartbeats,
                     _ => Habit::Plain,
                 };
-                Self::Activity { millis: prng.below(1500), failures, habit }
+                // Half of those with heartbeats outlast their heartbeat time-out.
+                let millis = prng.below(if habit == Habit::Heartbeats { 6000 } else { 1500 });
+                Self::Activity { millis, failures, habit }
             }
         }
     }

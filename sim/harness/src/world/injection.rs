@@ -23,6 +23,8 @@ const SUPERVISOR_WITHIN: Duration = Duration::from_secs(10);
 const AIM_FOR: Duration = Duration::from_secs(20);
 /// A node whose clock is further off than this leads nothing.
 const CLOCK_OFF_MILLIS: u64 = 1_000;
+/// Time for a node to meet its damaged rows, and for the others to show that they serve without it.
+const FAILING_FOR: Duration = Duration::from_secs(12);
 /// A node that will start from an old copy is down for so long, so that the others have chosen leaders that know what
 /// it acknowledged. Raft cannot survive a voter that forgets before anybody could notice.
 const OLD_COPY_DOWN: Duration = Duration::from_secs(4);
@@ -39,7 +41,7 @@ impl Fault {
         }
         // An operator changes one member at a time, and waits until the cluster has all its replicas again.
         let _turn = match self.kind {
-            Kind::LostDisk | Kind::Remove => Some(world.maintenance.lock().await),
+            Kind::LostDisk | Kind::FailingDisk(_) | Kind::Remove => Some(world.maintenance.lock().await),
             _ => None,
         };
         if world.is_removed(self.node) {
@@ -69,6 +71,7 @@ impl Fault {
             | Kind::Partition { .. }
             | Kind::Pause
             | Kind::LostDisk
+            | Kind::FailingDisk(_)
             | Kind::Join
             | Kind::PlannedStop
             | Kind::Release(_)
@@ -165,7 +168,11 @@ impl Fault {
                 lasting().await;
                 world.restart_workers();
             }
-            Kind::LostDisk => {
+            Kind::LostDisk | Kind::FailingDisk(_) => {
+                if let Kind::FailingDisk(rows) = self.kind {
+                    (0..rows).for_each(|_| _ = node.disk.damage_state());
+                    SimRuntime::sleep(FAILING_FOR).await;
+                }
                 node.lose_disk();
                 self.stay_down(world, self.node, Crash::Power).await;
                 membership::await_full_voters(world, 1).await;
