@@ -60,7 +60,7 @@ pub(super) const fn is_long_running(method: &str) -> bool {
     begins_with_any(method, &LONG_RUNNING)
 }
 
-/// Whether a node without a majority accepts the API keys that it last knew for this method. It shows no workflow, and
+/// Whether a node without a majority accepts the API keys that it last knew for this method. It shows no history, and
 /// is needed most just then.
 pub(super) const fn is_diagnostic(method: &str) -> bool {
     begins_with_any(method, &DIAGNOSTIC)
