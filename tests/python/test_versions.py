@@ -8,8 +8,10 @@ from datetime import timedelta
 import pytest
 from conftest import a_worker
 from temporalio import activity, workflow
+from temporalio.api.deployment.v1 import WorkerDeploymentVersion as WorkerDeploymentVersionMessage
 from temporalio.api.enums.v1 import VersioningBehavior as Behavior
 from temporalio.api.workflowservice.v1 import (
+    DescribeWorkerDeploymentVersionRequest,
     SetWorkerDeploymentCurrentVersionRequest,
     SetWorkerDeploymentRampingVersionRequest,
 )
@@ -95,8 +97,15 @@ async def route(client: Client, task_queue: str) -> AsyncIterator[Route]:
 
     async def to(build: str, percentage: float | None = None) -> None:
         named = {"namespace": client.namespace, "deployment_name": deployment, "build_id": build}
+        version = WorkerDeploymentVersionMessage(deployment_name=deployment, build_id=build)
+        describe = DescribeWorkerDeploymentVersionRequest(namespace=client.namespace, deployment_version=version)
         for _ in range(100):
             try:
+                # The first poll makes the version, and may be one for activities.
+                described = await client.workflow_service.describe_worker_deployment_version(describe)
+                if len(described.version_task_queues) < 2:
+                    await asyncio.sleep(0.1)
+                    continue
                 if percentage is None:
                     await client.workflow_service.set_worker_deployment_current_version(SetWorkerDeploymentCurrentVersionRequest(**named))
                 else:
