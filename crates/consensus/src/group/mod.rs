@@ -175,6 +175,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         let (transfers, cut, sent) = (Arc::<Transfers>::default(), Arc::<Cut>::default(), Arc::<Sent<R>>::default());
         let network = Network {
             group: id,
+            log: group_log.clone(),
             peers: peers.clone(),
             machine: machine.clone(),
             transfers: transfers.clone(),

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt};
+use futures_util::{Stream, StreamExt, stream};
 use mainstay_base::{Knob, sometimes};
 use mainstay_runtime::{Instant, Runtime, Select2, select2};
 use openraft::base::{BoxFuture, BoxStream};
@@ -28,6 +28,7 @@ use openraft::{AnyError, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use crate::Machine;
 use crate::group::{commit_notices, divergence};
 use crate::log::SYNC_MAX;
+use crate::log::group_log::GroupLog;
 use crate::peer::{PeerError, Peers, RAFT_SERVICE};
 use crate::state::snapshot::{Outgoing, Transfers};
 use crate::wire::rpc::{self, Append, Appended, Method};
@@ -46,6 +47,7 @@ const _: () = assert!(3 * SYNC_MAX.as_millis() < APPEND_WITHIN.as_millis(), "a s
 /// Makes openraft's clients for the other members.
 pub(crate) struct Network<R: Runtime, M> {
     pub group: u32,
+    pub log: Arc<GroupLog>,
     /// None for the group of a single node.
     pub peers: Option<Peers<R>>,
     pub machine: Arc<M>,
@@ -151,6 +153,7 @@ impl Acknowledged {
 pub(crate) struct Peer<R: Runtime, M> {
     id: u64,
     group: u32,
+    log: Arc<GroupLog>,
     peers: Option<Peers<R>>,
     machine: Arc<M>,
     transfers: Arc<Transfers>,
@@ -178,6 +181,7 @@ impl<R: Runtime, M: Machine> RaftNetworkFactory<T<R, M>> for Network<R, M> {
         Peer {
             id,
             group: self.group,
+            log: self.log.clone(),
             peers: self.peers.clone(),
             machine: self.machine.clone(),
             transfers: self.transfers.clone(),
@@ -310,6 +314,14 @@ impl<R: Runtime, M: Machine> RaftNetworkV2<T<R, M>> for Peer<R, M> {
         S: Stream<Item = AppendEntriesRequest<T<R, M>>> + OptionalSend + Unpin + 'static,
     {
         let peer = &*self;
+        // After a follower has lost entries and got a snapshot, openraft's old stream asks for purged entries without end.
+        // Ending it makes openraft go on behind the snapshot. A heartbeat may look the same, and is the last of its stream.
+        let input = Box::pin(stream::unfold(Some(input), move |input| async move {
+            let mut input = input?;
+            let request = input.next().await?;
+            let is_stale = request.entries.is_empty() && request.prev_log_id < peer.log.tail().purged();
+            Some((request, (!is_stale).then_some(input)))
+        }));
         let input =
             commit_notices::thinned::<R, _>(input, |request| request.entries.is_empty(), peer.tell_commits_within);
         let answers = input.map(move |request| peer.append(request)).buffered(PIPELINE.get());

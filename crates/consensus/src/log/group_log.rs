@@ -295,7 +295,7 @@ impl<R: Runtime, P: Send + Sync + 'static> RaftLogReader<Types<R, P>> for Adapte
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<LogEntry>, io::Error> {
         let mut entries = self.checked(self.log.read(start..end.min(start.saturating_add(CHUNK.get()))))?;
         // When a follower turns out to lack entries, openraft may purge what its old stream is still about to send. It
-        // takes an empty result for a heartbeat, and the stream ends with the follower's answer.
+        // takes an empty result for a heartbeat, and `group::network` ends the stream.
         if entries.first().is_some_and(|first| first.log_id.index != start) {
             return Ok(Vec::new());
         }
