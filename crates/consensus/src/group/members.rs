@@ -11,10 +11,10 @@ use mainstay_runtime::{Instant, Runtime, Select2, select2};
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, Fatal, RaftError};
-use openraft::raft::ClientWriteResponse;
+use openraft::raft::{ClientWriteResponse, VoteRequest};
 
 use crate::timing::elections::ELECTION_SYNCS;
-use crate::wire::types::{Address, Types};
+use crate::wire::types::{Address, Types, Vote};
 use crate::{Error, Group, Leadership, Machine};
 
 /// What came of a change.
@@ -225,8 +225,21 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             }
             if let Select2::Second(()) = select2(changed, R::sleep_until(deadline)).await {
                 sometimes!("leader transfer: target did not take over in time");
+                self.step_down(term, to).await?;
                 return Err(Error::Members(format!("node {to} did not take over in time")));
             }
+        }
+    }
+
+    /// Ends a term in which a transfer has failed. openraft cannot abort one: its leader would refuse proposals, send no
+    /// heartbeats and never stand again, which stops the group if no other voter can stand. The vote that the target would
+    /// have asked for makes this node a follower.
+    async fn step_down(&self, term: u64, target: u64) -> Result<(), Error> {
+        let last_log_id = self.0.log.tail().last();
+        let request = VoteRequest { vote: Vote::new(term + 1, target), last_log_id, leadership_transfer: true };
+        match self.0.raft.vote(request).await {
+            Err(RaftError::Fatal(fatal)) => Err(self.fatal(fatal)),
+            Ok(_) | Err(RaftError::APIError(_)) => Ok(()),
         }
     }
 

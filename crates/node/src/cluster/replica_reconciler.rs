@@ -18,6 +18,7 @@ use mainstay_runtime::Runtime;
 use mainstay_shard::METADATA_GROUP;
 use mainstay_shard::replicas_of;
 
+use crate::cluster::members::leader_of_able;
 use crate::cluster::{member_keys, replica_planner};
 use crate::node::Node;
 use crate::routing::propose;
@@ -65,7 +66,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
             }
             let record = node.state().replica_assignments.now();
             let decided = replicas_of(&record, number);
-            if let Some(to) = decided.and_then(|decided| next_leader(decided, &members, node.id())) {
+            if let Some(to) = decided.and_then(|decided| next_leader(&cluster, decided, &members, node.id())) {
                 sometimes!("replica move: leader hands over before it leaves");
                 // A voter that is behind refuses. The next look tries again.
                 let _handed = group.transfer_leader(to).await;
@@ -93,13 +94,15 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     }
 }
 
-/// The next leader, if this node is to lose its replica: a voter that keeps its own.
-fn next_leader(decided: &ShardReplicas, members: &Members, me: u64) -> Option<u64> {
+/// The next leader, if this node is to lose its replica: a live voter that keeps its own.
+fn next_leader(cluster: &ClusterRecord, decided: &ShardReplicas, members: &Members, me: u64) -> Option<u64> {
     if decided.nodes.contains(&me) {
         return None;
     }
-    let mut staying = decided.nodes.iter().copied().filter(|id| members.voters.contains(id));
-    staying.clone().nth(decided.group as usize % staying.clone().count().max(1)).or_else(|| staying.next())
+    let is_live = |id: u64| mainstay_shard::live(cluster).any(|member| member.node_id == id);
+    let staying: Vec<u64> =
+        decided.nodes.iter().copied().filter(|id| members.voters.contains(id) && is_live(*id)).collect();
+    leader_of_able(decided.group, staying.iter()).copied()
 }
 
 fn next_step(
@@ -326,9 +329,15 @@ mod tests {
     #[test]
     fn who_is_to_go_hands_over_to_one_that_stays() {
         let decided = decided(&[1, 3, 4]);
-        assert_eq!(next_leader(&decided, &group(&[1, 2, 3], &[4]), 1), None);
-        assert!(matches!(next_leader(&decided, &group(&[1, 2, 3], &[4]), 2), Some(1 | 3)));
-        assert_eq!(next_leader(&decided, &group(&[2], &[]), 2), None, "nobody can");
+        let next = |alive: [bool; 2], voters: &[u64], me| {
+            let four = cluster(&[(1, "a", alive[0]), (2, "b", true), (3, "c", alive[1]), (4, "d", true)]);
+            next_leader(&four, &decided, &group(voters, &[4]), me)
+        };
+        assert_eq!(next([true; 2], &[1, 2, 3], 1), None);
+        assert!(matches!(next([true; 2], &[1, 2, 3], 2), Some(1 | 3)));
+        assert_eq!(next([true, false], &[1, 2, 3], 2), Some(1));
+        assert_eq!(next([false, true], &[1, 2, 3], 2), Some(3));
+        assert_eq!(next([true; 2], &[2], 2), None, "nobody can");
     }
 
     #[test]

@@ -4,3 +4,4 @@ mod old_copy;
 mod quiescence;
 mod slow_disks;
 mod snapshot;
+mod transfer;

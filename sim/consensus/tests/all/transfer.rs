@@ -1,0 +1,28 @@
+//! Leadership transfers that fail.
+
+use std::time::Duration;
+
+use mainstay_consensus::Config;
+use mainstay_runtime::AsyncRuntime;
+use mainstay_sim_consensus::{Cluster, play, sleep};
+use mainstay_sim_runtime::SimRuntime;
+
+#[test]
+fn a_leader_goes_on_if_its_successor_can_vote_but_not_stand() {
+    play(1..=5, || async {
+        let mut cluster = Cluster::of(3, 3, Config::default()).await;
+        cluster.propose("before").await;
+        let leader = cluster.leader().await;
+        let (successor, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+        cluster.agree().await;
+        cluster.kill(third).await;
+        let _muted = cluster.mute(successor);
+        let _failed = cluster.group(leader).transfer_leader(successor).await;
+        let committed = SimRuntime::timeout(Duration::from_secs(15), async {
+            while cluster.group(leader).propose("after".into()).await.is_err() {
+                sleep(Duration::from_millis(50)).await;
+            }
+        });
+        assert!(committed.await.is_ok(), "the group has no leader");
+    });
+}
