@@ -1,7 +1,8 @@
 //! Relaying: while the link to a peer is lost, calls to it go through a third node that reaches both.
 //!
 //! Without it a partial partition stops work everywhere: both ends stay alive for the third node and keep their shards
-//! and task queues, and neither can use the other's. One hop is enough for any single link.
+//! and task queues, and neither can use the other's. A relay whose own link is lost uses its own relay, so nodes reach
+//! each other as long as the working links connect them.
 //!
 //! A relayed call has the bit [`RELAYED`] in its service number, and a [`Header`] before its body. A release that does
 //! not know it refuses the call as one of an unknown service, and is not chosen.
@@ -22,6 +23,9 @@ pub(super) const RELAYED: u16 = 1 << 15;
 /// The service of a call that only asks whether the route works.
 const PROBE: u16 = 0;
 
+/// How many relays a call may pass. It also ends a call that circles while routes change.
+const RELAYS_MAX: u8 = 3;
+
 const PROBE_EVERY: Duration = Duration::from_millis(300);
 const PROBE_WITHIN: Duration = Duration::from_secs(1);
 
@@ -35,21 +39,25 @@ struct Header {
     from: u64,
     to: u64,
     within: Duration,
+    /// How many relays it has passed.
+    relays: u8,
 }
 
 impl Header {
     fn before(&self, body: &[u8]) -> Bytes {
-        let mut out = BytesMut::with_capacity(24 + body.len());
+        let mut out = BytesMut::with_capacity(25 + body.len());
         out.put_u64(self.from);
         out.put_u64(self.to);
         out.put_u64(u64::try_from(self.within.as_millis()).unwrap_or(u64::MAX));
+        out.put_u8(self.relays);
         out.put_slice(body);
         out.freeze()
     }
 
     fn take(body: &mut Bytes) -> Option<Self> {
         let (from, to) = (body.try_get_u64().ok()?, body.try_get_u64().ok()?);
-        Some(Self { from, to, within: Duration::from_millis(body.try_get_u64().ok()?) })
+        let within = Duration::from_millis(body.try_get_u64().ok()?);
+        Some(Self { from, to, within, relays: body.try_get_u8().ok()? })
     }
 }
 
@@ -61,7 +69,7 @@ pub(super) async fn call<R: Runtime>(
     body: &[u8],
     within: Duration,
 ) -> Result<Bytes, PeerError> {
-    let message = Header { from: inner.me, to, within }.before(body);
+    let message = Header { from: inner.me, to, within, relays: 0 }.before(body);
     let mut answer = match relay.call(service | RELAYED, message, within).await {
         Err(PeerError::Refused(reason)) => Err(PeerError::Unreachable(reason)),
         answer => answer,
@@ -82,9 +90,10 @@ pub(super) async fn call<R: Runtime>(
 /// Answers a relayed call that node `sender` has sent: as its relay, or as the node that it is for.
 pub(super) fn handle<R: Runtime>(inner: &Arc<Inner<R>>, sender: u64, service: u16, mut body: Bytes) -> Answer {
     let refuse = |reason: String| -> Answer { Box::pin(async { Err(reason) }) };
-    let Some(Header { from, to, within }) = Header::take(&mut body).filter(|_| service != GREETING_SERVICE) else {
+    let Some(header) = Header::take(&mut body).filter(|_| service != GREETING_SERVICE) else {
         return refuse("a call that cannot be relayed".into());
     };
+    let Header { from, to, within, relays } = header;
     if to == inner.me {
         if inner.is_banned(from) {
             return refuse(format!("node {from} was removed"));
@@ -96,12 +105,21 @@ pub(super) fn handle<R: Runtime>(inner: &Arc<Inner<R>>, sender: u64, service: u1
             None => refuse(format!("there is no service {service}")),
         };
     }
-    // Only its own calls, so that nothing travels in a circle.
-    let link = lock(&inner.links).get(&to).filter(|link| from == sender && !link.is_silent()).cloned();
-    let Some(link) = link else { return refuse(format!("node {} does not reach node {to} either", inner.me)) };
-    let message = Header { from, to, within }.before(&body);
+    let working = |next: u64| Some((next, lock(&inner.links).get(&next).filter(|link| !link.is_silent())?.clone()));
+    let own_relay = lock(&inner.relays).get(&to).copied().filter(|next| ![from, sender].contains(next));
+    let route = working(to).or_else(|| working(own_relay?)).filter(|_| relays < RELAYS_MAX);
+    let Some((next, link)) = route else {
+        return refuse(format!("node {} does not reach node {to} either", inner.me));
+    };
+    let message = Header { relays: relays + 1, ..header }.before(&body);
     Box::pin(async move {
         let (outcome, rest) = match link.call(service | RELAYED, message, within).await {
+            Ok(answer) if next != to => {
+                sometimes!("peer: call passed two relays");
+                // It says what came of the call already.
+                return Ok(answer);
+            }
+            Err(PeerError::Refused(reason)) if next != to => (NOT_SENT, reason.into()),
             Ok(answer) => (ANSWERED, answer),
             Err(PeerError::Unreachable(reason)) => (NOT_SENT, reason.into()),
             Err(PeerError::Refused(reason)) => (REFUSED, reason.into()),
