@@ -57,9 +57,12 @@ pub(crate) fn cannot_read<R: Runtime>(node: &Node<R>, group: u32, error: &Storag
     }
 }
 
-/// The leader of a group, as the replica here knows. A replica that is gone or not rebuilt yet may remember an old
-/// leader, so it is not asked.
+/// False for a replica that is gone or not rebuilt yet, which may remember an old leader.
+pub(crate) fn has_usable_replica<R: Runtime>(node: &Node<R>, group: u32) -> bool {
+    node.has_replica(group) && !is_quarantined(node, group)
+}
+
+/// The leader of a group, as a usable replica here knows.
 pub(crate) fn known_leader<R: Runtime>(node: &Node<R>, group: u32) -> Option<u64> {
-    let is_member = node.has_replica(group) && !is_quarantined(node, group);
-    node.group(group).ok().filter(|_| is_member)?.leader()
+    node.group(group).ok().filter(|_| has_usable_replica(node, group))?.leader()
 }

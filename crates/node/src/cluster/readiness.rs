@@ -48,12 +48,8 @@ fn problem<R: Runtime>(node: &Node<R>, group: u32, findings: &Findings) -> Optio
     if findings.stalled.contains(&group) {
         return Some("its entries are not committed or not applied; check the disks".into());
     }
-    if !node.has_replica(group) {
+    if !groups::has_usable_replica(node, group) {
         return findings.leaderless.contains(&group).then(|| "no leader is known".into());
-    }
-    // A quarantined replica may remember an old leader. The current one is found when it is needed.
-    if groups::is_quarantined(node, group) {
-        return None;
     }
     match groups::known_leader(node, group) {
         None => Some("no leader is known".into()),

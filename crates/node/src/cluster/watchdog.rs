@@ -17,10 +17,10 @@ use mainstay_consensus::{Handler, PeerError, Peers};
 use mainstay_runtime::{Instant, Runtime};
 use prost::Message;
 
-use crate::lock;
 use crate::node::Node;
 use crate::routing::leader_calls;
 use crate::state::health::{Findings, Impairment};
+use crate::{groups, lock};
 
 /// The service number at which nodes ask each other for their [`Vitals`].
 const SERVICE: u16 = 5;
@@ -140,7 +140,7 @@ struct Watchdog<R: Runtime> {
     one_way_since: Option<R::Instant>,
     /// For each group with entries to apply: what it had applied, and since when.
     waiting: BTreeMap<u32, (Option<u64>, R::Instant)>,
-    /// For each group without a replica here: since when no other node says that it leads it.
+    /// For each group without a usable replica here: since when no other node says that it leads it.
     unled: BTreeMap<u32, R::Instant>,
 }
 
@@ -206,7 +206,8 @@ impl<R: Runtime> Watchdog<R> {
         let others = lock(&exchange.others);
         // A node of an earlier release may lead anything.
         let is_led = |group| others.values().any(|it| it.vitals.as_ref().is_none_or(|it| it.leads.contains(&group)));
-        let unled = (0..node.group_count()).filter(|group| !node.has_replica(*group) && !is_led(*group));
+        let unled =
+            (0..node.group_count()).filter(|group| !groups::has_usable_replica(node, *group) && !is_led(*group));
         self.unled =
             unled.map(|group| (group, self.unled.get(&group).copied().unwrap_or_else(R::Instant::now))).collect();
         self.unled.iter().filter(|(_, since)| since.elapsed() > 2 * ASK_EVERY).map(|(group, _)| *group).collect()
