@@ -25,8 +25,18 @@ const LOST: &str = "acknowledged writes were lost";
 /// A majority that refuses a leader has elected another by then. So a replica that still hears of it is in the minority.
 const STOP_AFTER: Duration = Duration::from_secs(6);
 
-/// The leader whose log contradicts an entry that is committed here, and since when that is known.
-pub(crate) struct Divergence<R: Runtime>(Mutex<Option<(LeaderId, R::Instant)>>);
+/// After a longer silence of that leader the time begins again: the network may have kept the majority from electing.
+const SILENCE_MAX: Duration = Duration::from_secs(2);
+
+/// The leader whose log contradicts an entry that is committed here.
+pub(crate) struct Divergence<R: Runtime>(Mutex<Option<Refused<R>>>);
+
+struct Refused<R: Runtime> {
+    leader: LeaderId,
+    /// Since when it is heard without a pause, and when last.
+    since: R::Instant,
+    last: R::Instant,
+}
 
 impl<R: Runtime> Divergence<R> {
     pub fn new() -> Self {
@@ -48,12 +58,14 @@ impl<R: Runtime> Divergence<R> {
         let is_current = vote.is_some_and(|vote| leader >= vote.leader_id);
         let Some(committed) = committed.filter(|_| is_current) else { return Ok(()) };
         let since = {
-            let mut known = lock(&self.0);
-            match *known {
-                Some((refused, since)) if refused == leader => since,
-                _ if named.all(|theirs| fit_one_log(committed, theirs)) => return Ok(()),
-                _ => known.insert((leader, R::Instant::now())).1,
-            }
+            let (mut known, now) = (lock(&self.0), R::Instant::now());
+            let since = match known.as_ref().filter(|refused| refused.leader == leader) {
+                Some(refused) if now - refused.last <= SILENCE_MAX => refused.since,
+                None if named.all(|theirs| fit_one_log(committed, theirs)) => return Ok(()),
+                _ => now,
+            };
+            *known = Some(Refused { leader, since, last: now });
+            since
         };
         let reason = format!(
             "{LOST} in group {}: this node has committed entries up to {} that the leader lacks, so a node was started \
