@@ -3,31 +3,44 @@
 //! The bug comes and goes at one instant on all nodes, while their replicas are at different entries. So some entries
 //! fail on all replicas and some on a part of them.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mainstay_api::admin::{GetClusterStatusRequest, ResumeWorkflowRequest};
 use mainstay_base::failpoint;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_node::SimNode;
-use mainstay_sim_runtime::{SimRuntime, trace};
+use mainstay_sim_runtime::{SimRuntime, fatals, trace};
 
 use crate::client::{CALL_TIMEOUT, Client};
 use crate::conventions::workflow_id;
 use crate::engine_panic;
+use crate::fault::timeline::Scope;
 use crate::violation::{Invariant, hold};
-use crate::world::World;
+use crate::world::{SUPERVISOR_WITHIN, World};
 
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
-pub(crate) fn begin(world: &World, workflow: u64) {
+/// A node does not start on a log whose entries fail now and may have been acknowledged. It is down until the fix.
+pub(crate) async fn inject(world: &World, workflow: u64, lasts: Duration) {
+    let (over, earlier) = (trace::now() + lasts, fatals().len());
+    let mut down = BTreeMap::new();
     engine_panic::record(workflow);
     world.nodes.iter().for_each(SimNode::change_engine);
     world.config.failpoint.set(Some(workflow_id(workflow)));
-}
-
-pub(crate) fn end(world: &World) {
+    while trace::now() < over {
+        SimRuntime::sleep(LOOK_EVERY.min(over - trace::now())).await;
+        for fatal in fatals().iter().skip(earlier).filter(|fatal| fatal.reason.contains(failpoint::PANIC)) {
+            if let Some(node) = world.nodes.iter().position(|node| node.handle.id() == fatal.node) {
+                down.entry(node).or_insert_with(|| world.timeline.begin(Scope::Node(node)));
+            }
+        }
+    }
     world.config.failpoint.set(None);
     resume_in(world);
+    if !down.is_empty() {
+        SimRuntime::sleep(SUPERVISOR_WITHIN).await;
+    }
 }
 
 /// Also for a cluster that was restored from a time when the bug was there.

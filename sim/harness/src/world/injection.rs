@@ -12,13 +12,11 @@ use mainstay_sim_runtime::net::{self, Effect, Rule};
 use mainstay_sim_runtime::{Crash, Handle, NodeId, SimRuntime, draw, fatals, hang_disk, marks, trace};
 use tokio::sync::oneshot;
 
-use super::{World, engine_bug, membership};
+use super::{SUPERVISOR_WITHIN, World, engine_bug, membership};
 use crate::coverage;
 use crate::fault::timeline::Scope;
 use crate::fault::{Blow, Fault, Kind, TARGETS};
 
-/// A supervisor starts a process that has stopped itself within this time.
-const SUPERVISOR_WITHIN: Duration = Duration::from_secs(10);
 /// How long a fault waits for a node to reach its mark.
 const AIM_FOR: Duration = Duration::from_secs(20);
 /// A node whose clock is further off than this leads nothing.
@@ -195,11 +193,7 @@ impl Fault {
                     self.replace_release(world, features::NEWEST).await;
                 }
             }
-            Kind::EngineBug(workflow) => {
-                engine_bug::begin(world, workflow);
-                lasting().await;
-                engine_bug::end(world);
-            }
+            Kind::EngineBug(workflow) => engine_bug::inject(world, workflow, self.lasts).await,
             Kind::Aimed(target, blow) => self.aim(world, TARGETS[target % TARGETS.len()], blow).await,
             Kind::OldCopy | Kind::OldCopyBesideLaggard => self.go_back(world).await,
             Kind::Drain => membership::drain(world, self.node, self.lasts).await,

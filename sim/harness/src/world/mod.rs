@@ -26,6 +26,9 @@ use crate::shape::Shape;
 use crate::{mutants, worker};
 use bucket::Bucket;
 
+/// A supervisor starts a process that has stopped itself within this time.
+const SUPERVISOR_WITHIN: Duration = Duration::from_secs(10);
+
 /// All machines of a run.
 pub struct World {
     /// The nodes.
