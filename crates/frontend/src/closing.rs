@@ -32,12 +32,16 @@ impl Closing {
         self.0.notify.notify_waiters();
     }
 
+    pub(crate) fn has_begun(&self) -> bool {
+        self.0.begun.load(Ordering::Acquire)
+    }
+
     /// Returns when the server begins to stop.
     pub(crate) async fn begun(&self) {
         let mut notified = pin!(self.0.notify.notified());
         // Registered before the flag is read, so that no signal falls between.
         notified.as_mut().enable();
-        if !self.0.begun.load(Ordering::Acquire) {
+        if !self.has_begun() {
             notified.await;
         }
     }
@@ -50,7 +54,7 @@ impl Closing {
         poll: impl Future<Output = Result<T, Error>>,
         empty: impl FnOnce() -> T,
     ) -> Result<T, Error> {
-        let is_late = self.0.begun.load(Ordering::Acquire);
+        let is_late = self.has_begun();
         self.unless(poll).await.unwrap_or_else(|| if is_late { Err(stopping()) } else { Ok(empty()) })
     }
 

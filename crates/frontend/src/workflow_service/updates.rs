@@ -74,8 +74,15 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             return Err(Refusal::MultiOperation(vec![part(begins.err()), part(updates.err())]));
         }
         let patience = self.patience(call.budget, call.valid_for);
-        let done = self.closing.unless(self.service.update_with_start(namespace, start, update, patience)).await;
-        let (started, updated) = match done.unwrap_or_else(|| Err(MultiError::Whole(stopping()))) {
+        let ask = |limit| self.service.update_with_start(namespace.clone(), start.clone(), update.clone(), limit);
+        let is_late = self.closing.has_begun();
+        let done = match self.closing.unless(ask(patience)).await {
+            Some(done) => done,
+            None if is_late => Err(MultiError::Whole(stopping())),
+            // The response must name the run, so it cannot be empty like that of other long polls. The ids make this a retry.
+            None => Box::pin(ask(WaitLimit::of_server(Duration::ZERO))).await,
+        };
+        let (started, updated) = match done {
             Ok(both) => both,
             Err(MultiError::Start(error)) => return Err(parts(Part::Refused(error.into()), Part::Aborted)),
             Err(MultiError::Update(error)) => return Err(parts(Part::Aborted, Part::Refused(error.into()))),
