@@ -55,6 +55,8 @@ pub(crate) struct Inner<R: Runtime> {
     pub(crate) access_lease: AccessLease<R>,
     /// How many bytes the stores may still grow, as far as is known. At 0 or below, new work is refused.
     pub(crate) room: AtomicI64,
+    /// See [`mainstay_storage::Budget::is_exhausted`].
+    pub(crate) is_disk_exhausted: AtomicBool,
     pub(crate) full_disks: FullDisks<R::Instant>,
     /// The size of the stores when it was last read.
     pub(crate) used: AtomicU64,

@@ -221,6 +221,7 @@ async fn open<R: Runtime>(
         namespace_changes: tokio::sync::Mutex::new(()),
         access_lease: AccessLease { renewed_at: Mutex::default(), renewing: tokio::sync::Mutex::default() },
         room: AtomicI64::new(i64::MAX),
+        is_disk_exhausted: AtomicBool::new(false),
         full_disks: FullDisks::default(),
         used: AtomicU64::new(0),
         log_bytes: AtomicU64::new(0),

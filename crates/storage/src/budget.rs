@@ -38,6 +38,12 @@ impl Budget {
         usage.available.saturating_sub(self.reserve_bytes / 2)
     }
 
+    /// Whether something else has used up the reserve, so that not even deletions and flushes can be written.
+    #[must_use]
+    pub fn is_exhausted(&self, usage: Usage) -> bool {
+        usage.available < self.reserve_bytes / 16
+    }
+
     /// Admits this many more bytes.
     ///
     /// # Errors

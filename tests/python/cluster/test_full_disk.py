@@ -2,8 +2,9 @@
 
 import os
 import shutil
+import time
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import grpc
@@ -15,6 +16,7 @@ from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceSt
 from test_full_disk import EXHAUSTED, INPUT_BYTES, await_space, check_kept, start
 
 from .nodes import Nodes
+from .partial_failures.length import long
 from .test_members import until
 
 DISK_MIB = 1536
@@ -25,9 +27,12 @@ WRITTEN_MIB = 120
 
 
 @contextmanager
-def filled(disk: Path) -> Iterator[None]:
-    with (disk / "filler").open("wb") as filler:
-        os.posix_fallocate(filler.fileno(), 0, shutil.disk_usage(disk).free - (LEFT_MIB << 20))
+def filled(disk: Path, left_mib: int = LEFT_MIB) -> Iterator[None]:
+    with (disk / "filler").open("ab", buffering=0) as filler:
+        os.posix_fallocate(filler.fileno(), 0, shutil.disk_usage(disk).free - (max(left_mib, 1) << 20))
+        with suppress(OSError):
+            while not left_mib:
+                filler.write(bytes(4096))
     yield
     (disk / "filler").unlink()
 
@@ -93,3 +98,21 @@ def test_two_full_disks_of_three_refuse_new_work_and_take_deletions(cluster: tup
         deletion = DeleteWorkflowExecutionRequest(namespace="default", workflow_execution=WorkflowExecution(workflow_id="old"))
         stubs[0].DeleteWorkflowExecution(deletion, timeout=10)
     await_space(stubs[0])
+
+
+@long
+def test_a_node_outlives_a_disk_that_is_filled_to_the_last_byte(cluster: tuple[Nodes, list[WorkflowServiceStub]], tmp_path: Path) -> None:
+    nodes, stubs = cluster
+    accepted = {f"before-{number}": os.urandom(64) for number in range(20)}
+    for workflow_id, data in accepted.items():
+        start(stubs[2], workflow_id, data)
+    with filled(tmp_path / "disk-of-node-3", left_mib=0):
+        until(lambda: "disk is full" in nodes.command("check").stdout and not leads(nodes, "node-3"))
+        # Longer than the pause between two flushes of a full node.
+        for number in range(20):
+            accepted[f"during-{number}"] = os.urandom(64)
+            start(stubs[number % 3], f"during-{number}", accepted[f"during-{number}"])
+            time.sleep(0.25)
+        assert all(nodes.pids()), "the full node lives"
+    until(lambda: applied(nodes, "node-3") == applied(nodes, "node-1") and leads(nodes, "node-3"), 90)
+    check_kept(stubs[2], accepted)

@@ -26,18 +26,18 @@ const LARGE_LOG_BYTES: Knob<u64> = Knob::new("flush: bytes of a log that is purg
 /// Runs until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     let mut last_flush = R::Instant::now();
-    let (mut is_told_full, mut was_full, mut was_tight) = (false, false, false);
+    let (mut is_told_full, mut was_full, mut was_tight, mut is_wanted) = (false, false, false, false);
     while !node.is_stopped() {
         if let Err(error) = look(&node, &mut is_told_full).await {
             // This happens for example when too many files are open for a moment. If the disk is gone for good, the
             // next write fails.
             tracing::warn!(component = "storage", %error, "the size of the stores cannot be read; using the last known size");
         }
-        let wanted = node.within(R::Instant::now() + LOOK_EVERY, node.state().flush_wanted.notified()).await;
         let full = full_disks::is_full(&node);
         let every = if full { RECLAIM_EVERY } else { node.config().flush_every };
         let due = R::Instant::now() >= last_flush + every;
-        if (wanted.is_some() || due) && !node.is_stopped() {
+        // A failed flush would end the process. The log has all that the state lacks.
+        if (is_wanted || due) && !full_disks::is_exhausted(&node) && !node.is_stopped() {
             let flushed = flush(&node).await;
             let is_tight = full && was_full && node.0.log_bytes.load(Ordering::Relaxed) > LARGE_LOG_BYTES.get();
             // Nothing may be applied any more while the disk is full.
@@ -52,6 +52,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
             // Counted from the end of the flush. A slow disk would do nothing but flush otherwise.
             last_flush = R::Instant::now();
         }
+        is_wanted = node.within(R::Instant::now() + LOOK_EVERY, node.state().flush_wanted.notified()).await.is_some();
     }
 }
 
@@ -66,6 +67,7 @@ async fn look<R: Runtime>(node: &Node<R>, is_told_full: &mut bool) -> Result<(),
     };
     let room = i64::try_from(node.config().budget.room(both)).unwrap_or(i64::MAX);
     node.0.room.store(room, Ordering::Relaxed);
+    node.0.is_disk_exhausted.store(node.config().budget.is_exhausted(both), Ordering::Relaxed);
     node.0.opening.log.disk_reserve().set(node.config().budget.room_for_replication(both));
     let was_told_full = std::mem::replace(is_told_full, room <= 0);
     if room <= 0 && !was_told_full {

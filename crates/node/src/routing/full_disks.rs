@@ -25,6 +25,11 @@ pub(crate) fn is_full<R: Runtime>(node: &Node<R>) -> bool {
     node.0.room.load(Ordering::Relaxed) <= 0
 }
 
+/// Whether this node can write nothing at all, not even a deletion.
+pub(crate) fn is_exhausted<R: Runtime>(node: &Node<R>) -> bool {
+    node.0.is_disk_exhausted.load(Ordering::Relaxed)
+}
+
 /// What operators are told of it.
 pub(crate) fn problem<R: Runtime>(node: &Node<R>) -> Option<String> {
     is_full(node).then(|| "the disk is full; free disk space, or raise --disk-budget if that is the limit".into())

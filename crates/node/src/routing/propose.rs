@@ -160,10 +160,14 @@ pub(crate) fn admit<R: Runtime>(node: &Node<R>, command: &Command) -> Result<(),
         return Ok(());
     }
     sometimes!("proposal: refused on a full disk");
-    Err(Error::ResourceExhausted {
+    Err(disk_is_full())
+}
+
+fn disk_is_full() -> Error {
+    Error::ResourceExhausted {
         cause: ResourceExhaustedCause::PersistenceStorageLimit,
         message: "the server's disk is full: no new work is accepted until there is room".into(),
-    })
+    }
 }
 
 /// Proposes a command to the group of a place, wherever its leader is.
@@ -214,6 +218,9 @@ async fn propose_as_leader<R: Runtime>(
     proposal: Proposal,
     queue_timeout: Duration,
 ) -> Result<Reply, Error> {
+    if full_disks::is_exhausted(node) {
+        return Err(disk_is_full());
+    }
     if group == METADATA_GROUP {
         admit_level(node, &command)?;
     } else if !command.workflow_id.is_empty() {
