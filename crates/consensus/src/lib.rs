@@ -34,6 +34,7 @@ pub use peer::{Handler, PeerError, Peers};
 pub use state::given::begin_with_rows;
 pub use state::install::is_being_replaced;
 pub use state::machine::{Entry, Machine, StateRange};
+pub use state::salvage::salvage;
 pub use state::snapshot::{read_part, rows};
 
 use bytes::Bytes;

@@ -31,6 +31,8 @@ pub struct RocksState {
 
 /// The directory of exports, inside that of the state: links do not reach other file systems.
 const EXPORTS: &str = "exports";
+/// A file that says that a checksum has failed. The damaged block stays in its table, and fails every compaction of it.
+const DAMAGED: &str = "DAMAGED";
 const EXPORT_CACHE_BYTES: usize = 4 << 20;
 
 impl RocksState {
@@ -50,6 +52,20 @@ impl RocksState {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(StorageError::Io(error.to_string())),
             _ => Ok(Self { db, directory: directory.to_path_buf(), exports: AtomicU64::new(0) }),
         }
+    }
+
+    /// Whether a process has met corruption in the state in this directory.
+    #[must_use]
+    pub fn was_found_damaged(directory: &Path) -> bool {
+        directory.join(DAMAGED).exists()
+    }
+
+    fn noting_damage<T>(&self, result: Result<T, StorageError>) -> Result<T, StorageError> {
+        if let Err(StorageError::Corrupt(what)) = &result {
+            // If this fails, the damage is met again.
+            let _noted = fs::write(self.directory.join(DAMAGED), what);
+        }
+        result
     }
 }
 
@@ -102,15 +118,19 @@ fn descend(mut rows: DBRawIteratorWithThreadMode<'_, DB>, visit: Visit<'_>) -> R
 
 impl StateView for RocksState {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        Ok(self.db.get(key).map_err(failed)?.map(Bytes::from))
+        Ok(self.noting_damage(self.db.get(key).map_err(failed))?.map(Bytes::from))
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        if from >= to { Ok(()) } else { ascend(self.db.raw_iterator_opt(bounded(from, to)), visit) }
+        if from >= to { Ok(()) } else { self.noting_damage(ascend(self.db.raw_iterator_opt(bounded(from, to)), visit)) }
     }
 
     fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        if from >= to { Ok(()) } else { descend(self.db.raw_iterator_opt(bounded(from, to)), visit) }
+        if from >= to {
+            Ok(())
+        } else {
+            self.noting_damage(descend(self.db.raw_iterator_opt(bounded(from, to)), visit))
+        }
     }
 }
 
@@ -181,13 +201,13 @@ impl StateStore for RocksState {
         }
         let mut options = WriteOptions::default();
         options.disable_wal(true);
-        self.db.write_opt(ops, &options).map_err(failed)
+        self.noting_damage(self.db.write_opt(ops, &options).map_err(failed))
     }
 
     fn flush(&self) -> Result<(), StorageError> {
         let mut options = FlushOptions::default();
         options.set_wait(true);
-        self.db.flush_opt(&options).map_err(failed)
+        self.noting_damage(self.db.flush_opt(&options).map_err(failed))
     }
 
     fn get_persisted(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {

@@ -103,6 +103,11 @@ pub(crate) fn stored_quarantine(group: u32, range: &StateRange) -> Result<Option
     Ok(reason.filter(|reason| !reason.ends_with(OBSOLETE_REASON)))
 }
 
+/// The keys of a group's flags and of the parts of a state that arrives.
+pub(crate) fn keys_of(group: u32) -> Range<Vec<u8>> {
+    key(group, INSTALLING, 0)..key(group, u8::MAX, 0)
+}
+
 /// Stores that the replica is in quarantine.
 pub(crate) fn store_quarantine(group: u32, range: &StateRange, reason: &str) -> Result<(), StorageError> {
     let mut batch = StateBatch::new();

@@ -8,4 +8,5 @@ pub(crate) mod given;
 pub(crate) mod install;
 pub(crate) mod machine;
 pub(crate) mod quarantine;
+pub(crate) mod salvage;
 pub(crate) mod snapshot;

@@ -18,6 +18,7 @@ pub mod clock_file;
 pub mod create;
 pub mod offline;
 mod release_record;
+mod salvage;
 pub mod stores;
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};

@@ -7,7 +7,7 @@ use mainstay_node::Stores;
 use mainstay_storage::StorageError;
 use mainstay_storage_rocksdb::{Pair, Place, RocksLog, RocksState};
 
-use super::DataDirectory;
+use super::{DataDirectory, salvage};
 use crate::Failure;
 
 /// What helps a node of a cluster. A backup of its directory would be an old copy.
@@ -28,7 +28,8 @@ pub fn place(data: &Path) -> Place {
 
 /// Opens or creates the stores.
 pub fn open(data: &DataDirectory) -> Result<Opened, Failure> {
-    let failed = |error| explained(data.path(), !data.identity().name.is_empty(), error);
+    let is_member = !data.identity().name.is_empty();
+    let failed = |error| explained(data.path(), is_member, error);
     if data.is_temporary() {
         // It is not kept after a crash, so its log need not wait for the disk.
         let log = RocksLog::open_unsynced(&data.log()).map_err(failed)?;
@@ -38,6 +39,9 @@ pub fn open(data: &DataDirectory) -> Result<Opened, Failure> {
     let place = place(data.path());
     if place.has_damaged_note() {
         tracing::warn!(path = %place.pair.display(), "the file is damaged, so nobody knows whether the log has lost its end; it is written anew");
+    }
+    if is_member {
+        salvage::replace_damaged_state(&place, data.identity().shards).map_err(failed)?;
     }
     let pair = Pair::open(place).map_err(failed)?;
     Ok(Opened { stores: Stores { log: pair.log.clone(), state: pair.state.clone() }, pair: Some(pair) })

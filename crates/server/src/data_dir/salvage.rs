@@ -1,0 +1,57 @@
+//! Replaces the damaged state of a cluster's node before it starts. Rebuilding a replica is not enough: the damaged block
+//! stays in its table, and RocksDB refuses all writes once a compaction has met it.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use mainstay_node::range_of;
+use mainstay_shard::{SPLITS_MAX, Shard};
+use mainstay_storage::{StateStore, StorageError};
+use mainstay_storage_rocksdb::{Place, RocksState, open_for_reading};
+
+/// Does nothing unless damage was found. A crash at any point leaves what the next call completes.
+pub fn replace_damaged_state(place: &Place, shards: u32) -> Result<(), StorageError> {
+    let (new, damaged) = (place.state.with_extension("salvaged"), place.state.with_extension("damaged"));
+    let io_error = |error: io::Error| StorageError::Io(format!("{}: {error}", place.state.display()));
+    if RocksState::was_found_damaged(&place.state) {
+        absent(fs::remove_dir_all(&new)).map_err(io_error)?;
+        let quarantined = copy(&place.state, &new, shards).inspect_err(|_| drop(fs::remove_dir_all(&new)))?;
+        tracing::warn!(
+            component = "storage",
+            "the state was damaged and is written anew; groups {quarantined:?} are rebuilt from the other nodes. Delete {} when \
+             `mainstay cluster check` passes, and replace the disk if this recurs",
+            damaged.display()
+        );
+        // It names the old state, and is written again when the node has started.
+        absent(fs::remove_file(&place.pair)).and_then(|()| absent(fs::remove_dir_all(&damaged))).map_err(io_error)?;
+        rename(&place.state, &damaged).map_err(io_error)?;
+    }
+    if new.exists() && !place.state.exists() {
+        rename(&new, &place.state).map_err(io_error)?;
+    }
+    Ok(())
+}
+
+/// Returns the groups that were not whole.
+fn copy(from: &Path, to: &Path, shards: u32) -> Result<Vec<u32>, StorageError> {
+    let old = open_for_reading(from)?;
+    let new: Arc<dyn StateStore> = Arc::new(RocksState::open(to)?);
+    let mut quarantined = Vec::new();
+    for group in 0..=shards + SPLITS_MAX {
+        if !mainstay_consensus::salvage(group, old.as_ref(), &range_of(&Shard::new(group, Arc::clone(&new))))? {
+            quarantined.push(group);
+        }
+    }
+    new.flush().map(|()| quarantined)
+}
+
+fn rename(from: &Path, to: &Path) -> io::Result<()> {
+    fs::rename(from, to)?;
+    to.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())
+}
+
+fn absent(removed: io::Result<()>) -> io::Result<()> {
+    removed.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}

@@ -1,0 +1,76 @@
+"""A bit flips in a table of a node's state. The node repairs itself from the others, with no help but a supervisor's."""
+
+import os
+import time
+from pathlib import Path
+
+import grpc
+from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceStub
+from test_backups import done, mainstay
+from test_data_directory import flip
+from test_full_disk import check_kept, start
+
+from .nodes import Nodes
+from .test_full_disk import groups_of
+from .test_members import until
+
+RESTARTS_MAX = 10
+"""Each stop flushes a table, and RocksDB compacts four of them."""
+
+
+def test_a_damaged_table_is_replaced_and_its_shard_rebuilt(tmp_path: Path) -> None:
+    nodes, accepted = Nodes(3, tmp_path), {}
+    victim, directory = nodes.servers[2], nodes.directory("node-3")
+
+    def write(stub: WorkflowServiceStub, count: int) -> None:
+        for _ in range(count):
+            workflow_id, data = f"w{len(accepted)}", os.urandom(1 << 16)
+            start(stub, workflow_id, data)
+            accepted[workflow_id] = data[:64]
+
+    try:
+        nodes.start()
+        with grpc.insecure_channel(nodes.servers[0].address) as channel:
+            stub = WorkflowServiceStub(channel)
+            write(stub, 100)
+            victim.stop()
+            flip(max(directory.glob("state/*.sst"), key=lambda table: table.stat().st_size))
+            assert "--rebuild-shard" in mainstay("data", "check", directory).stdout
+            for _ in range(RESTARTS_MAX):
+                victim.spawn()
+                write(stub, 10)
+                time.sleep(2)
+                if (directory / "state.damaged").exists():
+                    break
+                victim.stop()
+            assert "the state was damaged and is written anew" in (tmp_path / "node-3.log").read_text()
+            victim.await_ready(60)
+            until(lambda: (groups := groups_of(nodes, "node-3")) and not any(group["fenced"] for group in groups), 60)
+        for name in ("node-1", "node-2"):
+            done(nodes.command("drain", name))
+        until(lambda: all(group["leads"] for group in groups_of(nodes, "node-3")), 60)
+        with grpc.insecure_channel(victim.address) as channel:
+            check_kept(WorkflowServiceStub(channel), accepted)
+        victim.stop()
+        done(mainstay("data", "check", directory))
+    finally:
+        nodes.kill()
+
+
+def test_a_member_that_cannot_start_is_told_to_rejoin_and_does_at_its_address(tmp_path: Path) -> None:
+    nodes = Nodes(3, tmp_path)
+    victim = nodes.servers[2]
+    try:
+        nodes.start()
+        victim.stop()
+        (nodes.directory("node-3") / "state" / "CURRENT").unlink()
+        victim.spawn()
+        assert victim.process.wait(30) == 1
+        said = (tmp_path / "node-3.log").read_text()
+        assert "start this one with an empty directory" in said and "backup" not in said.splitlines()[-1]
+        nodes.lose_disk(2)
+        victim.start(60)
+        until(lambda: nodes.command("check").returncode == 0, 45)
+        assert "is that of the node at" not in (tmp_path / "node-3.log").read_text()
+    finally:
+        nodes.kill()
