@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 from support import Server
 from temporalio.client import Client, WorkflowExecutionStatus, WorkflowFailureError
-from test_backups import mainstay
+from test_archive import archived_now
+from test_backups import done, mainstay
 
 from .nodes import Nodes
 
@@ -64,17 +65,37 @@ async def test_one_clock_that_is_ahead_is_outvoted(tmp_path: Path, shifted: dict
         nodes.kill()
 
 
-async def test_a_single_node_says_that_its_log_is_ahead(tmp_path: Path, shifted: dict[str, str]) -> None:
-    server = Server(data_dir=tmp_path / "data", log=tmp_path / "log")
+async def test_a_log_that_is_ahead_is_reported_and_a_restore_is_the_way_back(tmp_path: Path, shifted: dict[str, str]) -> None:
+    server, restored = (Server(data_dir=tmp_path / name, log=tmp_path / f"{name}.log") for name in ("data", "restored"))
+    archive = tmp_path / "archive"
+    archive.mkdir()
     try:
+        server.start()
+        done(mainstay("backup", "start", archive, "--address", server.address))
+        await (await Client.connect(server.address)).start_workflow("Any", id="w", task_queue="nobody", run_timeout=timedelta(minutes=40))
+        before = await asyncio.to_thread(archived_now, server.address)
+        server.stop()
         await asyncio.to_thread(spawn_with, server, shifted)
-        await (await Client.connect(server.address)).start_workflow("Any", id="w", task_queue="nobody")
+        with pytest.raises(WorkflowFailureError):
+            await (await Client.connect(server.address)).get_workflow_handle("w").result()
+        await asyncio.to_thread(archived_now, server.address)
         server.stop()
         server.start()
         checked = mainstay("cluster", "check", "--address", server.address)
         assert "minutes ahead of the clock" in checked.stdout + checked.stderr
+        server.stop()
+
+        done(mainstay("backup", "restore", archive, "--at", before, "--data-dir", tmp_path / "restored"))
+        restored.start()
+        done(mainstay("cluster", "release", "--address", restored.address))
+        handle = (await Client.connect(restored.address)).get_workflow_handle("w")
+        assert (await handle.describe()).status == WorkflowExecutionStatus.RUNNING
+        await handle.terminate()
+        assert abs((await handle.describe()).close_time - datetime.now(timezone.utc)) < timedelta(minutes=1)
+        assert "ahead of the clock" not in mainstay("cluster", "check", "--address", restored.address).stdout
     finally:
         server.kill()
+        restored.kill()
 
 
 async def test_a_single_node_deletes_nothing_after_a_jump(tmp_path: Path, shifted: dict[str, str]) -> None:
