@@ -80,6 +80,10 @@ impl Lanes {
         self.0.iter().any(|lane| !lane.waiting.is_empty())
     }
 
+    pub fn has_pollers_in(&self, number: LaneNumber) -> bool {
+        self.0.get(number as usize).is_some_and(|lane| !lane.waiting.is_empty())
+    }
+
     /// Of the tasks that a poller waits for, the one that goes first.
     pub fn next_match(&self) -> Option<Order> {
         let ready = self.0.iter().filter(|lane| !lane.waiting.is_empty());

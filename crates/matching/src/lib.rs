@@ -12,6 +12,7 @@
 
 mod fairness;
 mod flow;
+mod key_limits;
 mod lanes;
 mod limiter;
 mod pollers;
@@ -69,6 +70,7 @@ pub struct Matching {
     pollers: BTreeMap<PollerId, (QueueNumber, Place)>,
     /// Rates that people set; they outlive the queue's other memory.
     rates: BTreeMap<QueueKey, f64>,
+    key_rates: BTreeMap<QueueKey, f64>,
     /// When each queue has to be looked at though no event comes, as [`Queue::deadline`] says; earliest first.
     due: BTreeSet<(Timestamp, QueueNumber)>,
     next_number: QueueNumber,
@@ -85,6 +87,7 @@ impl Matching {
             tasks: BTreeMap::new(),
             pollers: BTreeMap::new(),
             rates: BTreeMap::new(),
+            key_rates: BTreeMap::new(),
             due: BTreeSet::new(),
             next_number: 0,
             next_poller: 0,
@@ -102,6 +105,7 @@ impl Matching {
             Event::EndPoll { poller } => self.end_poll(poller, now, &mut out),
             Event::Unload { queue } => self.unload(&queue, now, &mut out),
             Event::SetRate { queue, per_second } => self.set_rate(queue, per_second, now, &mut out),
+            Event::SetKeyRate { queue, per_second } => self.set_key_rate(queue, per_second, now, &mut out),
             Event::Tick => {}
         }
         assert_eq!(self.numbers.len(), self.slots.len(), "each queue has one key");
@@ -163,9 +167,28 @@ impl Matching {
         queues.filter_map(|(_, number)| self.slots.get(number)).flat_map(|slot| slot.queue.waiting())
     }
 
+    /// The pollers that wait in one queue.
+    pub fn waiting_in(&self, queue: &QueueKey) -> impl Iterator<Item = &Poller> {
+        self.find(queue).into_iter().flat_map(|slot| slot.queue.waiting())
+    }
+
     /// Whether a poller waits now, or was there in the sticky window (10 s).
     pub fn has_recent_poller(&self, queue: &QueueKey, now: Timestamp) -> bool {
         self.find(queue).is_some_and(|slot| slot.queue.has_recent_poller(&self.limits, now))
+    }
+
+    /// Whether an operator or a worker has limited the rate of a queue or of its fairness keys.
+    pub fn is_rate_limited(&self, queue: &QueueKey) -> bool {
+        self.rates.contains_key(queue)
+            || self.key_rates.contains_key(queue)
+            || self.find(queue).is_some_and(|slot| slot.queue.is_rate_limited())
+    }
+
+    /// Leaves a worker out of a queue's description until it polls again.
+    pub fn forget_poller(&mut self, queue: &QueueKey, identity: &str) {
+        if let Some(slot) = self.numbers.get(queue).and_then(|number| self.slots.get_mut(number)) {
+            slot.queue.forget_poller(identity);
+        }
     }
 
     /// By how many polls a worker should change what it does, after one of its polls was answered that waited this long.
@@ -212,6 +235,7 @@ impl Matching {
         self.numbers.insert(key.clone(), number);
         let mut queue = Queue::new(key.kind, now);
         queue.set_rate(self.rates.get(&key).copied(), now);
+        queue.set_key_rate(self.key_rates.get(&key).copied());
         self.slots.insert(number, Slot { queue, key, due: None });
         number
     }
@@ -275,6 +299,19 @@ impl Matching {
         let Some(number) = number else { return };
         if let Some(slot) = self.slots.get_mut(&number) {
             slot.queue.set_rate(per_second, now);
+        }
+        self.settle(number, now, out);
+    }
+
+    fn set_key_rate(&mut self, key: QueueKey, per_second: Option<f64>, now: Timestamp, out: &mut Vec<Output>) {
+        let number = self.numbers.get(&key).copied();
+        match per_second {
+            Some(rate) => self.key_rates.insert(key, rate),
+            None => self.key_rates.remove(&key),
+        };
+        let Some(number) = number else { return };
+        if let Some(slot) = self.slots.get_mut(&number) {
+            slot.queue.set_key_rate(per_second);
         }
         self.settle(number, now, out);
     }

@@ -18,8 +18,8 @@ enum Rate {
     },
 }
 
-/// When a task may go.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// When a task may go. Sooner is less.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Ready {
     Now,
     At(Timestamp),
@@ -72,6 +72,10 @@ impl Limiter {
                 if at <= now { Ready::Now } else { Ready::At(at) }
             }
         }
+    }
+
+    pub fn is_full(&self, now: Timestamp) -> bool {
+        self.spent_until <= now
     }
 
     /// Spends one token.

@@ -48,6 +48,11 @@ impl PollerHistory {
         assert_eq!(self.traces.len(), self.by_age.len(), "each trace is in the index by age once");
     }
 
+    pub fn forget(&mut self, identity: &str) {
+        self.traces.retain(|(own, _), _| own != identity);
+        self.by_age.retain(|(_, (own, _))| own != identity);
+    }
+
     pub fn clear(&mut self) {
         self.traces.clear();
         self.by_age.clear();

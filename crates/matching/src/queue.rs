@@ -10,16 +10,19 @@ use mainstay_base::{Duration, Timestamp, sometimes};
 
 use crate::fairness::Turns;
 use crate::flow::Flows;
+use crate::key_limits::KeyLimits;
 use crate::lanes::{LaneNumber, Lanes, Place};
 use crate::limiter::{Limiter, Ready};
 use crate::pollers::PollerHistory;
 use crate::scaling::{Advisor, Pressure};
-use crate::types::{Limits, Poller, PollerId, QueueInfo, QueueKind, Task, TaskId, VersionKey};
+use crate::types::{Fairness, Limits, Poller, PollerId, QueueInfo, QueueKind, Task, TaskId, VersionKey};
 
 const PRIORITY_FIRST: i32 = 1;
 const PRIORITY_LAST: i32 = 5;
 const PRIORITY_DEFAULT: i32 = 3;
 const PRIORITIES: usize = (PRIORITY_LAST - PRIORITY_FIRST + 1) as usize;
+/// As long as the window of the rates beside it.
+const LIMITING_SHOWN: Duration = Duration::from_secs(30);
 
 /// A task's place in its queue: priority, then turn, then age, then id. Its lane decides nothing, since ids are unique.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -28,7 +31,7 @@ pub struct Order {
     pass: u64,
     created: Timestamp,
     id: TaskId,
-    lane: LaneNumber,
+    pub lane: LaneNumber,
 }
 
 impl Order {
@@ -46,6 +49,7 @@ impl Order {
 pub struct Held {
     sticky: bool,
     query: bool,
+    fairness: Fairness,
 }
 
 pub struct Queue {
@@ -54,8 +58,8 @@ pub struct Queue {
     turns: [Turns; PRIORITIES],
     /// The tasks that may become unavailable.
     sticky: BTreeSet<Order>,
-    /// Tasks of each priority that are no queries.
-    counts: [usize; PRIORITIES],
+    /// Tasks of each priority that are no queries, oldest first.
+    backlog: [BTreeSet<(Timestamp, TaskId)>; PRIORITIES],
     history: PollerHistory,
     last_poller: Option<Timestamp>,
     last_used: Timestamp,
@@ -63,6 +67,9 @@ pub struct Queue {
     /// The rate that an operator set. It counts instead of the one that workers ask for.
     own_rate: Option<f64>,
     asked_rate: Option<f64>,
+    key_limits: Option<KeyLimits>,
+    /// When a rate limit last kept a task from a waiting poller.
+    last_limited: Option<Timestamp>,
     advisor: Advisor,
     flows: Flows,
 }
@@ -74,13 +81,15 @@ impl Queue {
             lanes: Lanes::new(),
             turns: Default::default(),
             sticky: BTreeSet::new(),
-            counts: [0; PRIORITIES],
+            backlog: Default::default(),
             history: PollerHistory::default(),
             last_poller: None,
             last_used: now,
             limiter: Limiter::new(),
             own_rate: None,
             asked_rate: None,
+            key_limits: None,
+            last_limited: None,
             advisor: Advisor::new(now),
             flows: Flows::new(now),
         }
@@ -90,7 +99,8 @@ impl Queue {
         let lane = self.lanes.open(task.version);
         let order = Order::of(&task, lane, &mut self.turns);
         if let Some(lane) = self.lanes.get_mut(lane) {
-            let replaced = lane.tasks.insert(order, Held { sticky: task.sticky, query: task.query });
+            let replaced =
+                lane.tasks.insert(order, Held { sticky: task.sticky, query: task.query, fairness: task.fairness });
             assert!(replaced.is_none(), "a task is queued once");
         }
         if task.sticky {
@@ -98,8 +108,9 @@ impl Queue {
         }
         if !task.query {
             self.flows.add(task.version, now);
-            self.counts[level(&order)] += 1;
+            self.backlog[level(&order)].insert((order.created, order.id));
         }
+        self.key_limits.iter_mut().for_each(|limits| limits.add(order, task.fairness.key));
         self.last_used = now;
         order
     }
@@ -117,9 +128,10 @@ impl Queue {
             assert!(was_listed, "every sticky task is in the sticky set");
         }
         if !held.query {
-            assert!(self.counts[level(order)] > 0, "the backlog counts every task that is not a query");
-            self.counts[level(order)] -= 1;
+            let was_counted = self.backlog[level(order)].remove(&(order.created, order.id));
+            assert!(was_counted, "the backlog counts every task that is not a query");
         }
+        self.key_limits.iter_mut().for_each(|limits| limits.remove(order, held.fairness.key));
         Some(held)
     }
 
@@ -135,8 +147,9 @@ impl Queue {
 
     /// Takes the poller without a version that has waited longest, if a task without one that came now would be given to it at once.
     pub fn take_poller(&mut self, limits: &Limits, now: Timestamp) -> Option<(u64, Poller)> {
+        let is_rate_limited = self.is_rate_limited();
         let lane = self.lanes.get_mut(0)?;
-        if !lane.tasks.is_empty() || self.limiter.asked().is_some() {
+        if !lane.tasks.is_empty() || is_rate_limited {
             return None;
         }
         let (number, poller) = lane.waiting.pop_first()?;
@@ -165,6 +178,24 @@ impl Queue {
     pub fn set_rate(&mut self, per_second: Option<f64>, now: Timestamp) {
         self.own_rate = per_second;
         self.limiter.set(self.own_rate.or(self.asked_rate), now);
+    }
+
+    /// Sets the rate of each fairness key of weight 1, or removes that limit.
+    pub fn set_key_rate(&mut self, per_second: Option<f64>) {
+        if per_second == self.key_limits.as_ref().map(KeyLimits::per_second) {
+            return;
+        }
+        self.key_limits = per_second.map(KeyLimits::new);
+        if let Some(limits) = &mut self.key_limits {
+            self.lanes
+                .iter()
+                .flat_map(|lane| &lane.tasks)
+                .for_each(|(order, held)| limits.add(*order, held.fairness.key));
+        }
+    }
+
+    pub fn is_rate_limited(&self) -> bool {
+        self.limiter.asked().is_some() || self.key_limits.is_some()
     }
 
     pub fn advise(&mut self, waited: Duration, now: Timestamp) -> i32 {
@@ -196,15 +227,30 @@ impl Queue {
         self.lanes.take_pollers().map(|poller| poller.id).collect()
     }
 
+    /// Leaves a worker out of the description until it polls again.
+    pub fn forget_poller(&mut self, identity: &str) {
+        self.history.forget(identity);
+    }
+
+    /// The task that goes now, or when the rate limits let one go. None if no poller waits for any task.
+    fn next_match(&self, now: Timestamp) -> Option<Result<Order, Ready>> {
+        let first = self.lanes.next_match()?;
+        match (self.limiter.ready(now), &self.key_limits) {
+            (Ready::Now, None) => Some(Ok(first)),
+            (Ready::Now, Some(limits)) => limits.next(|lane| self.lanes.has_pollers_in(lane), now),
+            (later, _) => Some(Err(later)),
+        }
+    }
+
     /// The next pair, if there is one and the rate allows it.
     pub fn take_match(&mut self, limits: &Limits, now: Timestamp) -> Option<(TaskId, PollerId)> {
-        let order = self.lanes.next_match()?;
-        if self.limiter.ready(now) != Ready::Now {
+        let Ok(order) = self.next_match(now)? else {
             sometimes!("matching: task held back by the rate limit");
+            self.last_limited = Some(now);
             return None;
-        }
+        };
         sometimes!(
-            self.counts.iter().skip(level(&order) + 1).any(|count| *count > 0),
+            self.backlog.iter().skip(level(&order) + 1).any(|tasks| !tasks.is_empty()),
             "matching: task overtakes a lower priority"
         );
         let lane = self.lanes.get_mut(order.lane)?;
@@ -218,6 +264,7 @@ impl Queue {
             self.flows.dispatch(version, now);
         }
         self.limiter.spend(now);
+        self.key_limits.iter_mut().for_each(|limits| limits.spend(held.fairness, now));
         self.note(&poller, limits, now);
         Some((order.id, poller.id))
     }
@@ -247,9 +294,9 @@ impl Queue {
         match (self.lanes.has_tasks(), self.lanes.has_pollers()) {
             (false, false) => Some(self.last_used + limits.queue_idle),
             (true, false) if !self.sticky.is_empty() => self.last_poller.map(|at| at + limits.sticky_window),
-            (true, true) if self.lanes.next_match().is_some() => match self.limiter.ready(now) {
-                Ready::At(at) => Some(at),
-                Ready::Now | Ready::Never => None,
+            (true, true) => match self.next_match(now)? {
+                Err(Ready::At(at)) => Some(at),
+                Ok(_) | Err(Ready::Now | Ready::Never) => None,
             },
             _ => None,
         }
@@ -260,7 +307,7 @@ impl Queue {
     }
 
     pub fn backlog_count(&self) -> usize {
-        self.counts.iter().sum()
+        self.backlog.iter().map(BTreeSet::len).sum()
     }
 
     pub fn describe(&self, limits: &Limits, now: Timestamp) -> QueueInfo {
@@ -274,6 +321,7 @@ impl Queue {
             dispatch_rate: rates.dispatched,
             rate_limit: self.limiter.asked(),
             rate_set_by_people: self.own_rate.is_some(),
+            is_limiting: self.is_limiting(now),
         }
     }
 
@@ -292,35 +340,28 @@ impl Queue {
             backlog_by_priority: waiting.into_iter().map(|(priority, (count, age))| (priority, count, age)).collect(),
             add_rate: rates.added,
             dispatch_rate: rates.dispatched,
+            is_limiting: self.is_limiting(now),
             ..QueueInfo::default()
         }
     }
 
+    fn is_limiting(&self, now: Timestamp) -> bool {
+        self.last_limited.is_some_and(|at| now - at < LIMITING_SHOWN) || matches!(self.next_match(now), Some(Err(_)))
+    }
+
     pub fn backlog_age(&self, now: Timestamp) -> Duration {
-        self.oldest().map_or(Duration::ZERO, |created| (now - created).max(Duration::ZERO))
+        self.backlog.iter().map(|tasks| age(tasks, now)).max().unwrap_or_default()
     }
 
     fn backlog_by_priority(&self, now: Timestamp) -> Vec<(i32, i64, Duration)> {
-        let levels = (PRIORITY_FIRST..=PRIORITY_LAST).zip(self.counts).filter(|(_, count)| *count > 0);
-        let age = |priority| self.oldest_of(priority as u8).map_or(Duration::ZERO, |created| now - created);
-        levels.map(|(priority, count)| (priority, count as i64, age(priority).max(Duration::ZERO))).collect()
+        let levels = (PRIORITY_FIRST..=PRIORITY_LAST).zip(&self.backlog).filter(|(_, tasks)| !tasks.is_empty());
+        levels.map(|(priority, tasks)| (priority, tasks.len() as i64, age(tasks, now))).collect()
     }
+}
 
-    /// Creation of the oldest task that is no query.
-    fn oldest(&self) -> Option<Timestamp> {
-        (PRIORITY_FIRST as u8..=PRIORITY_LAST as u8).filter_map(|priority| self.oldest_of(priority)).min()
-    }
-
-    /// The same of one priority; where turns are taken, of the task whose turn is next. Queries are few and short-lived, so stepping
-    /// over them is cheap.
-    fn oldest_of(&self, priority: u8) -> Option<Timestamp> {
-        let start = Order { priority, pass: 0, created: Timestamp::from_nanos(i64::MIN), id: 0, lane: 0 };
-        let first = self.lanes.iter().filter_map(|lane| {
-            let mut level = lane.tasks.range(start..).take_while(|(order, _)| order.priority == priority);
-            level.find(|(_, held)| !held.query).map(|(order, _)| *order)
-        });
-        first.min().map(|order| order.created)
-    }
+/// Of the oldest task.
+fn age(tasks: &BTreeSet<(Timestamp, TaskId)>, now: Timestamp) -> Duration {
+    tasks.first().map_or(Duration::ZERO, |(created, _)| (now - *created).max(Duration::ZERO))
 }
 
 /// The place of an order's priority in an array of them.

@@ -147,6 +147,13 @@ pub enum Event {
         /// Tasks per second; 0 means pause.
         per_second: Option<f64>,
     },
+    /// The rate of each fairness key was set, or is no longer.
+    SetKeyRate {
+        /// The queue.
+        queue: QueueKey,
+        /// Tasks per second of a key of weight 1; 0 means pause.
+        per_second: Option<f64>,
+    },
     /// Time passed.
     Tick,
 }
@@ -230,4 +237,6 @@ pub struct QueueInfo {
     pub rate_limit: Option<f64>,
     /// Whether people set it; else the last worker did.
     pub rate_set_by_people: bool,
+    /// Whether a rate limit has kept a task from a poller in the last 30 s.
+    pub is_limiting: bool,
 }
