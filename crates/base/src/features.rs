@@ -86,6 +86,28 @@ pub const LONG_POLL_SERVICE: u32 = 3;
 /// A replica that starts asks the other voters what is committed, and helps to elect nobody who lacks that.
 pub const COMMIT_QUERIES: u32 = 3;
 
+/// A reset renews the execution time-out, needs no current run, and always applies changes of options again.
+pub const RESETS_START_AFRESH: u32 = 3;
+
+/// What operators do to an activity takes effect at once, also during its backoff, and none starts while its workflow is paused.
+pub const ACTIVITIES_OBEY_OPERATORS: u32 = 3;
+
+/// An action of a schedule that waits for its jitter survives an update, a pause that is over by then, and a restore.
+pub const JITTER_SURVIVES_CHANGES: u32 = 3;
+
+/// The least time between the runs of a chain counts from the end of a run's backoff.
+pub const RUN_INTERVAL_AFTER_BACKOFF: u32 = 3;
+
+/// A run can be pinned to its own version though the leader had not seen it there yet.
+pub const PINNING_IN_PLACE: u32 = 3;
+
+/// Events and descriptions have more of what Temporal's have: rising task ids, no null memo fields, `use_workflow_build_id`,
+/// binary checksums, the identity of a heartbeat, and the count of external payloads.
+pub const FAITHFUL_DETAILS: u32 = 3;
+
+/// Nodes ask a task queue's owner whether it has a rate limit, and tell it of pollers that have shut down.
+pub const QUEUE_OWNER_CALLS: u32 = 3;
+
 /// Which release was the first to know each level.
 const RELEASES: [(u32, &str); 3] = [(1, "0.1.0"), (2, "0.1.1"), (3, "0.1.2")];
 

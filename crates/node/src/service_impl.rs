@@ -380,6 +380,13 @@ impl<R: Runtime> Service for Node<R> {
         if !request.worker_instance_key.is_empty() {
             let worker = WorkerKey { namespace_id: namespace.id.clone(), instance_key: request.worker_instance_key };
             queue_calls::end_polls_of(self, worker).await;
+            let kinds =
+                [(TaskQueueType::Workflow, QueueKind::Workflow), (TaskQueueType::Activity, QueueKind::Activity)];
+            let types = &request.task_queue_types;
+            for (_, kind) in kinds.into_iter().filter(|(it, _)| types.is_empty() || types.contains(&(*it as i32))) {
+                let queue = QueueKey { namespace_id: namespace.id.clone(), name: request.task_queue.clone(), kind };
+                queue_calls::forget_poller(self, queue, &request.identity).await;
+            }
         }
         let queue =
             QueueKey { namespace_id: namespace.id.clone(), name: request.sticky_task_queue, kind: QueueKind::Workflow };

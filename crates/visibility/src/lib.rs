@@ -127,11 +127,11 @@ impl Query {
             return Err(refuse_clause("LIMIT"));
         }
         let condition = statement.filter.map(|filter| converter.condition(&filter)).transpose()?;
-        let hides_system = !converter.names_division;
         if statement.group_by.len() > 1 {
             return Err(refuse_group("supports only a single field"));
         }
         let group_by = statement.group_by.first().map(|group| converter.attribute(group)).transpose()?;
+        let hides_system = !converter.names_division;
         if let Some(group) = group_by.as_ref().filter(|group| group.kind != IndexedValueType::Keyword) {
             return Err(refuse_group(&format!("is not supported for search attribute {}", group.alias)));
         }

@@ -8,6 +8,7 @@
 //! - [`decode_stored`] reads what earlier releases stored without that step.
 
 mod codec;
+mod external_payloads;
 mod failure;
 mod fields;
 mod scan;
@@ -20,6 +21,7 @@ use mainstay_base::limits::FAILURE_DEPTH_MAX;
 use prost::{DecodeError, Message, Name};
 
 pub use codec::Codec;
+pub use external_payloads::ExternalPayloads;
 pub use failure::{OUTERMOST_KEPT, omission, omitted_by};
 pub use scan::{Violation, repeated_max};
 

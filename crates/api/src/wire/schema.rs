@@ -1,6 +1,10 @@
 //! The messages and fields of all descriptors as a static table, which `build/schema.rs` generates.
 
+use std::sync::LazyLock;
+
 use prost::Name;
+
+use crate::temporal::history::v1::HistoryEvent;
 
 /// A message type.
 #[derive(Debug)]
@@ -42,6 +46,12 @@ impl Schema {
     /// The schema of a top-level message type.
     pub(super) fn of<M: Name>() -> Option<&'static Self> {
         Self::named(M::PACKAGE, M::NAME)
+    }
+
+    /// That of `HistoryEvent`, without a search: it is needed for every event that is written.
+    pub(super) fn event() -> Option<&'static Self> {
+        static EVENT: LazyLock<Option<&Schema>> = LazyLock::new(Schema::of::<HistoryEvent>);
+        *EVENT
     }
 
     pub(super) fn named(package: &str, name: &str) -> Option<&'static Self> {

@@ -6,13 +6,15 @@ use mainstay_api::temporal::enums::v1::WorkflowTaskFailedCause as Cause;
 use mainstay_api::temporal::history::v1::{
     ActivityTaskCancelRequestedEventAttributes, ActivityTaskScheduledEventAttributes,
 };
+use mainstay_base::features;
 
 use super::{Checked, Completion, Rejection, check_pending, size_of};
 use crate::state::convert::{duration, json_payloads, nanos};
 use crate::state::event::Attributes;
 use crate::state::run::Run;
 use crate::state::transaction::Transaction;
-use crate::tasks::activities::{self, Described, Timeouts};
+use crate::tasks::activities;
+use crate::tasks::activity_options::{Described, Timeouts};
 use crate::tasks::retry;
 use crate::tasks::workflow_task::normal_queue;
 
@@ -44,6 +46,7 @@ pub(super) fn schedule(
     let queue = a.task_queue.as_ref().map(|q| q.name.clone()).unwrap_or_default();
     let timeouts = timeouts(a).normalised(c.run.record.run_timeout_ns);
     let policy = retry::with_defaults(a.retry_policy.as_ref());
+    #[allow(deprecated)]
     let attributes = ActivityTaskScheduledEventAttributes {
         activity_id: a.activity_id.clone(),
         activity_type: a.activity_type.clone(),
@@ -57,11 +60,12 @@ pub(super) fn schedule(
         workflow_task_completed_event_id: c.completed_event_id,
         retry_policy: Some(policy),
         priority: a.priority.clone(),
-        ..ActivityTaskScheduledEventAttributes::default()
+        use_workflow_build_id: a.use_workflow_build_id && c.tx.has(features::FAITHFUL_DETAILS),
     };
     let mut activity = activities::scheduled(c.tx.now(), &attributes);
     activity.scheduled_event_id = c.write(command, Attributes::ActivityTaskScheduledEventAttributes(attributes));
-    if a.request_eager_execution {
+    let is_held = c.run.is_paused() && c.tx.has(features::ACTIVITIES_OBEY_OPERATORS);
+    if a.request_eager_execution && !is_held {
         c.eager.push(activity.scheduled_event_id);
     } else {
         activities::dispatch(c.tx, c.run, &mut activity);

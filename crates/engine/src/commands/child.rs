@@ -80,7 +80,7 @@ fn initiated(c: &Completion<'_, '_>, a: &ChildAttributes, namespace: String) -> 
         retry_policy: a.retry_policy.as_ref().map(|policy| retry::with_defaults(Some(policy))),
         cron_schedule: a.cron_schedule.clone(),
         header: a.header.clone(),
-        memo: a.memo.clone(),
+        memo: crate::state::search_attributes::first_memo(c.tx, a.memo.clone()),
         search_attributes,
         inherit_build_id: a.inherit_build_id,
         priority: a.priority.clone(),

@@ -161,7 +161,7 @@ pub(super) fn continue_as_new(
         failure: a.failure.clone(),
         last_completion_result: a.last_completion_result.clone(),
         header: a.header.clone(),
-        memo: a.memo.clone(),
+        memo: crate::state::search_attributes::first_memo(c.tx, a.memo.clone()),
         search_attributes,
         ..WorkflowExecutionContinuedAsNewEventAttributes::default()
     };

@@ -6,11 +6,11 @@ use mainstay_api::temporal::enums::v1::ScheduleOverlapPolicy as Overlap;
 use mainstay_base::{Timestamp, features};
 use mainstay_calendar::Occurrence;
 
-use crate::state::convert::{time, time_ns};
+use crate::state::convert::{nanos, time, time_ns};
 use crate::state::transaction::Transaction;
 use crate::{Answer, ScheduleNote, empty};
 
-use super::{NANOS_PER_DAY, Schedule, definition_row, requests, state_row};
+use super::{NANOS_PER_DAY, SECOND, Schedule, definition_row, requests, state_row};
 
 /// Actions that wait at most; more are dropped and counted.
 const BUFFER_MAX: usize = 1_000;
@@ -29,7 +29,7 @@ pub(crate) fn fire(tx: &mut Transaction<'_>, row: &TimerRow, missed_until_ns: i6
         return Ok(empty());
     }
     schedule.record.timer_ns = 0;
-    schedule.record.processed_ns = schedule.record.processed_ns.max(missed_until_ns);
+    schedule.skip_until(tx, missed_until_ns);
     if schedule.is_closed() {
         tx.delete(state_row());
         tx.delete(definition_row());
@@ -122,8 +122,40 @@ impl Schedule {
         }
         // Only then: with jitter, what is due later may stand for a time that has passed.
         if !self.may_act() || (*times_left > 0 && !tx.has(features::EVERY_SCHEDULED_TIME)) {
-            self.record.processed_ns = self.record.processed_ns.max(now);
+            self.skip_until(tx, now);
         }
+    }
+
+    /// Passes over the actions that were due by then.
+    pub(super) fn skip_until(&mut self, tx: &Transaction<'_>, until_ns: i64) {
+        let after = if tx.has(features::JITTER_SURVIVES_CHANGES) { self.before_next_due(until_ns) } else { until_ns };
+        self.record.processed_ns = self.record.processed_ns.max(after);
+    }
+
+    /// The time after which to look for the first action that is due after `now`. That is `now`, unless an action whose
+    /// nominal time has passed still waits for its jitter. Only the last one can, since jitter ends before the next.
+    pub(super) fn before_next_due(&self, now: i64) -> i64 {
+        let jitter_ns = nanos(self.definition.spec.as_ref().and_then(|spec| spec.jitter.as_ref()));
+        let passed =
+            |second: i64| self.next_after(second.saturating_mul(SECOND)).filter(|next| next.nominal.as_nanos() <= now);
+        let earliest = self.record.processed_ns.max(now.saturating_sub(jitter_ns));
+        let (mut low, mut high) = (earliest.div_euclid(SECOND), now.div_euclid(SECOND));
+        if low >= high || passed(low).is_none() {
+            return now;
+        }
+        // A binary search: the jitter may be as long as millions of intervals.
+        while high - low > 1 {
+            let middle = low + (high - low) / 2;
+            if passed(middle).is_some() { low = middle } else { high = middle }
+        }
+        if passed(low).is_some_and(|last| last.actual.as_nanos() > now) { low * SECOND } else { now }
+    }
+
+    /// The nominal time of the action that is about to be taken: its time has come, and its jitter or its timer has not.
+    pub(super) fn owed(&self, now: i64) -> Option<Timestamp> {
+        let next = self.next_after(self.record.processed_ns).filter(|_| self.may_act())?;
+        let is_owed = next.nominal.as_nanos() <= now && now.saturating_sub(next.actual.as_nanos()) <= self.catchup_ns();
+        is_owed.then_some(next.nominal)
     }
 
     /// Buffers the next times of what is to be filled in, as far as there is room.

@@ -6,7 +6,7 @@ use mainstay_api::temporal::schedule::v1::{BackfillRequest, Schedule as Definiti
 use mainstay_api::temporal::workflowservice::v1::{
     CreateScheduleRequest, CreateScheduleResponse, DeleteScheduleRequest, PatchScheduleRequest, UpdateScheduleRequest,
 };
-use mainstay_base::Timestamp;
+use mainstay_base::{Timestamp, features};
 use mainstay_calendar::{Occurrence, SpecError, canonical_at};
 
 use crate::state::convert::{time, time_ns};
@@ -66,6 +66,7 @@ pub(crate) fn update(tx: &mut Transaction<'_>, request: &UpdateScheduleRequest) 
     if !request.conflict_token.is_empty() && request.conflict_token != schedule.token() {
         return Ok(empty());
     }
+    let owed = schedule.owed(tx.now()).filter(|_| tx.has(features::JITTER_SURVIVES_CHANGES));
     let asked = request.schedule.clone().unwrap_or_default();
     let state = asked.state.clone().unwrap_or_default();
     let (memo, attributes) = (schedule.definition.memo.take(), schedule.definition.search_attributes.take());
@@ -78,8 +79,10 @@ pub(crate) fn update(tx: &mut Transaction<'_>, request: &UpdateScheduleRequest) 
     schedule.definition_changed = true;
     schedule.change_state(|old| *old = state);
     schedule.record.update_ns = tx.now();
-    // Times before the update are not made up for.
-    schedule.record.processed_ns = schedule.record.processed_ns.max(tx.now());
+    // Times before the update are not made up for, unless the old spec owes the same action.
+    if owed.is_none() || owed != schedule.owed(tx.now()) {
+        schedule.skip_until(tx, tx.now());
+    }
     schedule.go_on(tx)?;
     schedule.save(tx);
     Ok(empty())
@@ -142,7 +145,9 @@ impl Schedule {
         }
         if !patch.unpause.is_empty() {
             // What came while it was paused is not made up for.
-            self.record.processed_ns = self.record.processed_ns.max(tx.now());
+            if !self.may_act() || !tx.has(features::JITTER_SURVIVES_CHANGES) {
+                self.skip_until(tx, tx.now());
+            }
             self.set_paused(false, &patch.unpause);
         }
     }

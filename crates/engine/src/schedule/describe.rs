@@ -163,7 +163,7 @@ impl Schedule {
         let state = self.state();
         let remaining = usize::try_from(state.remaining_actions).unwrap_or(0);
         let most = if state.limited_actions { most.min(remaining) } else { most };
-        self.times(now, i64::MAX, most)
+        self.times(self.before_next_due(now), i64::MAX, most)
     }
 
     fn times(&self, from: i64, to: i64, most: usize) -> Vec<ProtoTimestamp> {

@@ -13,12 +13,14 @@ use bytes::Bytes;
 use mainstay_api::record::{ChildRecord, ExecutionRecord, RequestIdRecord, RunDetails, RunRecord, VisibilityRecord};
 use mainstay_api::temporal::enums::v1::{EventType, WorkflowExecutionStatus};
 use mainstay_api::temporal::history::v1::HistoryEvent;
+use mainstay_api::wire::ExternalPayloads;
 use mainstay_base::{Knob, RunId, features, limits, sometimes};
 use prost::Message;
 
 use crate::state::early_limits;
 use crate::state::event::{self, Attributes, NewEvent};
 use crate::state::invariants;
+use crate::state::search_attributes;
 use crate::state::store::{EntityKey, Fault, Row, Table};
 use crate::state::transaction::{Transaction, decode, details_row, named, numbered, run_row};
 use crate::tasks::speculative;
@@ -223,6 +225,9 @@ impl Run {
     }
 
     fn task_id(&self, tx: &Transaction<'_>) -> i64 {
+        if tx.has(features::FAITHFUL_DETAILS) {
+            return tx.next_event_task_id();
+        }
         ((tx.context.log_index << 10) as i64).saturating_add(self.record.next_event_id & 0x3ff)
     }
 
@@ -245,7 +250,8 @@ impl Run {
             self.open_batch = true;
         }
         if let Some((_, batch)) = self.batches.last_mut() {
-            self.record.history_size_bytes += append(batch) as i64;
+            let size = append(batch);
+            count_event(tx, &mut self.record, &batch[batch.len() - size..]);
         }
         id
     }
@@ -485,10 +491,26 @@ impl Run {
     }
 }
 
+/// Adds an encoded event of the run's history to its sizes.
+pub(crate) fn count_event(tx: &Transaction<'_>, record: &mut RunRecord, event: &[u8]) {
+    record.history_size_bytes += event.len() as i64;
+    if tx.has(features::FAITHFUL_DETAILS) {
+        let ExternalPayloads { count, bytes } = ExternalPayloads::of_event(event);
+        record.external_payload_count += count;
+        record.external_payload_bytes = record.external_payload_bytes.saturating_add(bytes);
+    }
+}
+
 /// What lists show of a run.
 #[must_use]
-pub fn listed_run(entity: &EntityKey, run: RunRecord, details: RunDetails) -> VisibilityRecord {
+pub fn listed_run(entity: &EntityKey, run: RunRecord, mut details: RunDetails) -> VisibilityRecord {
     let closed = !matches!(run.status(), WorkflowExecutionStatus::Running | WorkflowExecutionStatus::Paused);
+    if closed && run.external_payload_count > 0 {
+        let all = &mut details.search_attributes.get_or_insert_default().indexed_fields;
+        let number = |value: i64| search_attributes::typed_json("Int", &value.to_string());
+        all.insert(search_attributes::EXTERNAL_COUNT.into(), number(run.external_payload_count));
+        all.insert(search_attributes::EXTERNAL_BYTES.into(), number(run.external_payload_bytes));
+    }
     VisibilityRecord {
         namespace_id: entity.namespace_id.clone(),
         workflow_id: entity.workflow_id.clone(),

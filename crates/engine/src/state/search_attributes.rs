@@ -20,6 +20,9 @@ pub(crate) const BUILD_IDS: &str = "BuildIds";
 pub(crate) const BEHAVIOR: &str = "TemporalWorkflowVersioningBehavior";
 /// The build of a worker that has no version, and what the others' begin with.
 pub(crate) const UNVERSIONED: &str = "unversioned";
+pub(crate) const EXTERNAL_COUNT: &str = "TemporalExternalPayloadCount";
+pub(crate) const EXTERNAL_BYTES: &str = "TemporalExternalPayloadSizeBytes";
+const CHECKSUMS: &str = "BinaryChecksums";
 const PROBLEMS: &str = "TemporalReportedProblems";
 const PAUSE_INFO: &str = "TemporalPauseInfo";
 const DIVISION: &str = "TemporalNamespaceDivision";
@@ -42,8 +45,8 @@ pub const SYSTEM: [(&str, Type); 22] = [
     ("StartTime", Type::Datetime),
     ("StateTransitionCount", Type::Int),
     ("TaskQueue", Type::Keyword),
-    ("TemporalExternalPayloadCount", Type::Int),
-    ("TemporalExternalPayloadSizeBytes", Type::Int),
+    (EXTERNAL_COUNT, Type::Int),
+    (EXTERNAL_BYTES, Type::Int),
     ("TemporalUsedWorkerDeploymentVersions", Type::KeywordList),
     ("TemporalWorkerDeployment", Type::Keyword),
     ("TemporalWorkerDeploymentVersion", Type::Keyword),
@@ -56,7 +59,7 @@ pub const SYSTEM: [(&str, Type); 22] = [
 pub const PREDEFINED: [(&str, Type); 11] = [
     ("BatcherNamespace", Type::Keyword),
     ("BatcherUser", Type::Keyword),
-    ("BinaryChecksums", Type::KeywordList),
+    (CHECKSUMS, Type::KeywordList),
     (BUILD_IDS, Type::KeywordList),
     ("TemporalChangeVersion", Type::KeywordList),
     ("TemporalNamespaceDivision", Type::Keyword),
@@ -160,6 +163,27 @@ pub(crate) fn merge_memo(into: &mut Option<Memo>, upserted: &Memo) {
             memo.fields.insert(name.clone(), value.clone());
         }
     }
+}
+
+/// The memo with which a run begins: a null field is none.
+pub(crate) fn first_memo(tx: &Transaction<'_>, memo: Option<Memo>) -> Option<Memo> {
+    let mut memo = memo?;
+    if !tx.has(features::FAITHFUL_DETAILS) || !memo.fields.values().any(is_null) {
+        return Some(memo);
+    }
+    memo.fields.retain(|_, value| !is_null(value));
+    (!memo.fields.is_empty()).then_some(memo)
+}
+
+/// Lists the binary checksums of the run's reset points.
+#[allow(deprecated)]
+pub(crate) fn show_checksums(tx: &Transaction<'_>, run: &mut Run) {
+    let details = run.details_mut(tx);
+    let points = details.reset_points.iter().flat_map(|all| &all.points);
+    let checksums: Vec<String> =
+        points.map(|point| point.binary_checksum.clone()).filter(|it| !it.is_empty()).collect();
+    details.search_attributes.get_or_insert_default().indexed_fields.insert(CHECKSUMS.into(), keyword_list(&checksums));
+    run.mark_listed();
 }
 
 /// Adds a worker's build to the list of builds that worked on the run.

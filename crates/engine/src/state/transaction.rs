@@ -1,6 +1,6 @@
 //! The working set of one entry: reads see earlier writes of the same entry, and all writes end as one list of changes.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -47,6 +47,7 @@ pub(crate) struct Transaction<'a> {
     pub(crate) principal: Option<&'a Principal>,
     tasks: u64,
     messages: u64,
+    events: Cell<u64>,
     /// Whether what was written stays if the command is refused.
     keeps: bool,
     /// The last namespace that was looked at.
@@ -72,6 +73,7 @@ impl<'a> Transaction<'a> {
             principal: None,
             tasks: 0,
             messages: 0,
+            events: Cell::new(0),
             keeps: false,
             namespace: RefCell::default(),
             fault: RefCell::default(),
@@ -289,6 +291,12 @@ impl<'a> Transaction<'a> {
         self.tasks += 1;
         debug_assert!(self.tasks >> SEQUENCE_BITS == 0, "the sequences of one entry would run into those of the next");
         (self.context.log_index << SEQUENCE_BITS) + self.tasks
+    }
+
+    /// The `task_id` of the next event. It rises through a shard's log, and so along a chain of runs.
+    pub(crate) fn next_event_task_id(&self) -> i64 {
+        self.events.set(self.events.get() + 1);
+        ((self.context.log_index << SEQUENCE_BITS) + self.events.get()) as i64
     }
 
     pub(crate) fn add_task(&mut self, row: TaskRow) {

@@ -15,7 +15,7 @@ use mainstay_api::log::{
 };
 use mainstay_api::record::{ActivityRecord, QueueTarget, TaskRow, TimerRow, task_row, timer_row};
 use mainstay_api::temporal::common::v1::{
-    ActivityType, Payloads, Priority, RetryPolicy, WorkerVersionStamp, WorkflowExecution, WorkflowType,
+    ActivityType, Payloads, Priority, WorkerVersionStamp, WorkflowExecution, WorkflowType,
 };
 use mainstay_api::temporal::deployment::v1::WorkerDeploymentVersion;
 use mainstay_api::temporal::enums::v1::{RetryState, TimeoutType, VersioningBehavior};
@@ -26,7 +26,7 @@ use mainstay_api::temporal::history::v1::{
 };
 use mainstay_api::temporal::workflowservice::v1::{PollActivityTaskQueueResponse, RecordActivityTaskHeartbeatResponse};
 use mainstay_base::time::NANOS_PER_SECOND;
-use mainstay_base::{features, limits, sometimes};
+use mainstay_base::{features, sometimes};
 use prost::Message;
 
 use crate::rules;
@@ -224,8 +224,13 @@ fn next_deadline(tx: &Transaction<'_>, run: &Run, activity: &ActivityRecord) -> 
 
 /// Puts the activity's timer row where it belongs.
 pub(crate) fn arm(tx: &mut Transaction<'_>, run: &Run, activity: &mut ActivityRecord) {
-    let due =
-        if is_backing_off(run, activity) { activity.attempt_scheduled_ns } else { next_deadline(tx, run, activity).0 };
+    let due = match is_backing_off(run, activity) {
+        false => next_deadline(tx, run, activity).0,
+        true if tx.has(features::ACTIVITIES_OBEY_OPERATORS) => {
+            least(activity.attempt_scheduled_ns, deadline(activity.scheduled_ns, activity.schedule_to_close_ns))
+        }
+        true => activity.attempt_scheduled_ns,
+    };
     if due == activity.timer_ns {
         return;
     }
@@ -508,6 +513,9 @@ pub(crate) fn heartbeat(tx: &mut Transaction<'_>, command: &log::HeartbeatActivi
     }
     activity.last_heartbeat_ns = tx.now();
     activity.heartbeat_details = command.details.clone();
+    if activity.identity.is_empty() && !command.identity.is_empty() && tx.has(features::FAITHFUL_DETAILS) {
+        activity.last_worker_identity.clone_from(&command.identity);
+    }
     let is_counted = early_limits::count_details(tx, &mut run, &mut activity);
     put(tx, &run, &activity);
     let response = RecordActivityTaskHeartbeatResponse {
@@ -572,17 +580,22 @@ fn after_attempt(tx: &Transaction<'_>, activity: &ActivityRecord, failure: &Fail
 /// Sets the activity back for its next attempt.
 fn retry(tx: &mut Transaction<'_>, run: &Run, mut activity: ActivityRecord, failure: Failure, interval: i64) {
     activity.attempt = activity.attempt.saturating_add(1);
-    activity.was_reset = false;
-    if std::mem::take(&mut activity.reset_heartbeat) {
-        forget_heartbeat(&mut activity);
-    }
-    activity.started_ns = 0;
-    activity.poll_request_id.clear();
-    activity.identity.clear();
+    end_attempt(&mut activity);
     activity.attempt_scheduled_ns = tx.now().saturating_add(interval);
     activity.last_failure = Some(cut(failure));
     arm(tx, run, &mut activity);
     put(tx, run, &activity);
+}
+
+/// No worker has the activity any more.
+pub(crate) fn end_attempt(activity: &mut ActivityRecord) {
+    activity.was_reset = false;
+    if std::mem::take(&mut activity.reset_heartbeat) {
+        forget_heartbeat(activity);
+    }
+    activity.started_ns = 0;
+    activity.poll_request_id.clear();
+    activity.identity.clear();
 }
 
 /// Keeps of a large failure what people need to see it.
@@ -685,89 +698,6 @@ fn timeout_failure(kind: TimeoutType, activity: &ActivityRecord) -> Failure {
         source: "Server".into(),
         failure_info: Some(FailureInfo::TimeoutFailureInfo(info)),
         ..Failure::default()
-    }
-}
-
-/// The time-outs of an activity as its Scheduled event shows them, in nanoseconds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Timeouts {
-    pub(crate) schedule_to_close: i64,
-    pub(crate) schedule_to_start: i64,
-    pub(crate) start_to_close: i64,
-    pub(crate) heartbeat: i64,
-}
-
-impl Timeouts {
-    /// Fills and caps what a command gave; one of the first and third must be set.
-    pub(crate) fn normalised(self, run_timeout: i64) -> Self {
-        let mut t = self;
-        if t.schedule_to_close > 0 {
-            t.schedule_to_start = least(t.schedule_to_start, t.schedule_to_close);
-            t.start_to_close = least(t.start_to_close, t.schedule_to_close);
-        } else {
-            t.schedule_to_close = run_timeout;
-            if t.schedule_to_start == 0 {
-                t.schedule_to_start = run_timeout;
-            }
-        }
-        if run_timeout > 0 {
-            t.schedule_to_close = least(t.schedule_to_close, run_timeout);
-            t.schedule_to_start = least(t.schedule_to_start, run_timeout);
-            t.start_to_close = least(t.start_to_close, run_timeout);
-        }
-        t.heartbeat = if t.heartbeat == 0 { 0 } else { least(t.heartbeat, t.start_to_close) };
-        debug_assert!(
-            t.schedule_to_close <= 0 || t.start_to_close <= t.schedule_to_close,
-            "an attempt may take longer than its activity"
-        );
-        t
-    }
-}
-
-/// What an activity is to be, before it is accepted: by a command, or by a change of options.
-pub(crate) struct Described<'a> {
-    pub(crate) id: &'a str,
-    pub(crate) kind: &'a str,
-    pub(crate) task_queue: &'a str,
-    pub(crate) retry_policy: Option<&'a RetryPolicy>,
-    pub(crate) priority: Option<&'a Priority>,
-    pub(crate) timeouts: Timeouts,
-}
-
-impl Described<'_> {
-    /// Refuses what cannot be, with Temporal's text.
-    pub(crate) fn check(&self, tx: &Transaction<'_>) -> Result<(), String> {
-        let named = [("activityId", self.id), ("activityType", self.kind), ("taskQueue", self.task_queue)];
-        if let Some((what, _)) = named.iter().find(|(_, text)| text.is_empty()) {
-            return Err(format!("{what} is not set"));
-        }
-        if let Some(policy) = self.retry_policy {
-            rules::check_retry_policy(policy)?;
-        }
-        for (what, text) in named {
-            let length = text.chars().count();
-            if length > limits::ID_LENGTH_MAX {
-                return Err(format!("{what} exceeds length limit. Length={length} Limit={}", limits::ID_LENGTH_MAX));
-            }
-        }
-        check_queue(tx, self.task_queue)?;
-        check_priority(tx, self.priority).map_err(|text| format!("invalid priorities: {text}"))?;
-        let t = &self.timeouts;
-        for (what, value) in [
-            ("ScheduleToCloseTimeout", t.schedule_to_close),
-            ("ScheduleToStartTimeout", t.schedule_to_start),
-            ("StartToCloseTimeout", t.start_to_close),
-            ("HeartbeatTimeout", t.heartbeat),
-        ] {
-            if value < 0 {
-                return Err(format!("invalid {what}: negative duration"));
-            }
-        }
-        if t.schedule_to_close == 0 && t.start_to_close == 0 {
-            let text = "a valid StartToCloseTimeout or ScheduleToCloseTimeout must be set on the activity.";
-            return Err(format!("{text} ActivityId={} ActivityType={}", self.id, self.kind));
-        }
-        Ok(())
     }
 }
 

@@ -2,8 +2,8 @@
 //!
 //! (Rules: docs/internals/temporal-semantics.md, "Activities".)
 //!
-//! None of it writes an event: history shows what workflow code decided, and these are decisions of operators. A running attempt is
-//! never taken from its worker; it learns from its next heartbeat what was asked. An attempt that nobody took loses its task row, or
+//! None of it writes an event: history shows what workflow code decided, and these are decisions of operators. A running attempt
+//! stays with its worker, which learns from its next heartbeat what was asked, unless a reset makes its token invalid. An attempt that nobody took loses its task row, or
 //! gets a new one. One command names one activity, all of a type, or all; it applies to each of them or to none.
 
 use std::collections::BTreeSet;
@@ -17,6 +17,7 @@ use mainstay_api::temporal::activity::v1::ActivityOptions;
 use mainstay_api::temporal::common::v1::{Priority, RetryPolicy};
 use mainstay_api::temporal::enums::v1::TaskQueueKind;
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
+use mainstay_base::features;
 
 use crate::state::convert::{duration, given, nanos};
 use crate::state::field_mask::Mask;
@@ -24,7 +25,8 @@ use crate::state::run::Run;
 use crate::state::search_attributes;
 use crate::state::store::Table;
 use crate::state::transaction::Transaction;
-use crate::tasks::activities::{self, Described, Timeouts};
+use crate::tasks::activities;
+use crate::tasks::activity_options::{Described, Timeouts};
 use crate::tasks::retry;
 use crate::{Answer, Error, empty, reply_of};
 
@@ -117,7 +119,7 @@ fn unpause(tx: &mut Transaction<'_>, run: &Run, activity: &mut ActivityRecord, h
         return;
     }
     if how.reset_attempts {
-        activity.attempt = 1;
+        reset_attempts(tx, activity);
     }
     if how.reset_heartbeat {
         forget_heartbeat(activity);
@@ -127,9 +129,18 @@ fn unpause(tx: &mut Transaction<'_>, run: &Run, activity: &mut ActivityRecord, h
     }
 }
 
-/// This attempt counts as the first again. A running one goes on; if it was another than the first, its token no longer fits.
-fn reset(tx: &mut Transaction<'_>, run: &Run, activity: &mut ActivityRecord, how: &log::Reset) {
+/// A running first attempt goes on. The token of a later one no longer fits, so its worker can report nothing, and it ends here.
+/// One that is to be cancelled gets no new attempt, and times out.
+fn reset_attempts(tx: &Transaction<'_>, activity: &mut ActivityRecord) {
+    let is_lost = activity.started_ns != 0 && activity.attempt > 1 && !activity.cancel_requested;
+    if is_lost && tx.has(features::ACTIVITIES_OBEY_OPERATORS) {
+        activities::end_attempt(activity);
+    }
     activity.attempt = 1;
+}
+
+fn reset(tx: &mut Transaction<'_>, run: &Run, activity: &mut ActivityRecord, how: &log::Reset) {
+    reset_attempts(tx, activity);
     activities::withdraw(tx, run, activity);
     if !how.keep_paused {
         activity.pause = None;
@@ -150,6 +161,8 @@ fn reset(tx: &mut Transaction<'_>, run: &Run, activity: &mut ActivityRecord, how
     }
     if activity.pause.is_none() {
         dispatch_within(tx, run, activity, how.jitter_ns);
+    } else if tx.has(features::ACTIVITIES_OBEY_OPERATORS) {
+        activities::arm(tx, run, activity);
     }
 }
 

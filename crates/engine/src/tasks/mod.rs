@@ -2,6 +2,7 @@
 
 pub(crate) mod activities;
 pub(crate) mod activity_operations;
+pub(crate) mod activity_options;
 pub(crate) mod reserved_polls;
 pub(crate) mod retry;
 pub mod speculative;

@@ -99,4 +99,7 @@ fn add_reset_point(tx: &Transaction<'_>, run: &mut Run, build: &WorkerBuild, now
     if points.len() > RESET_POINTS_MAX {
         points.remove(0);
     }
+    if !build.checksum.is_empty() && tx.has(features::FAITHFUL_DETAILS) {
+        search_attributes::show_checksums(tx, run);
+    }
 }

@@ -121,6 +121,8 @@ fn info(tx: &Transaction<'_>, run: &Run) -> WorkflowExecutionInfo {
         task_queue: r.task_queue.clone(),
         state_transition_count: r.state_transition_count,
         history_size_bytes: r.history_size_bytes,
+        external_payload_count: r.external_payload_count,
+        external_payload_size_bytes: r.external_payload_bytes,
         execution_duration: if r.close_ns == 0 { None } else { duration(r.close_ns - r.execution_ns) },
         root_execution: execution(&details.root_workflow_id, &details.root_run_id),
         first_run_id: details.first_execution_run_id.clone(),

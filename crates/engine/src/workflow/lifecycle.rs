@@ -1,6 +1,6 @@
 //! How runs begin, end, and follow each other: creation, closing, termination, continue-as-new, retry and cron.
 //!
-//! A chain of runs shares its workflow id, first run id and execution deadline. A follow-up run is created in the transition that
+//! A chain of runs shares its workflow id, first run id and execution deadline, which only a reset renews. A follow-up run is created in the transition that
 //! closes its predecessor, whose close event names it.
 
 use mainstay_api::RawHistory;
@@ -63,6 +63,7 @@ pub(crate) fn create(tx: &mut Transaction<'_>, new: NewRun) -> Run {
         attributes.first_execution_run_id.clone_from(&attributes.original_execution_run_id);
     }
     attributes.attempt = attributes.attempt.max(1);
+    attributes.memo = search_attributes::first_memo(tx, attributes.memo);
     let backoff = nanos(attributes.first_workflow_task_backoff.as_ref());
     debug_assert!(backoff >= 0, "lists would show a run that began before it was made");
     // A run that continues another shows only a wait that there is. (Recorded.)
@@ -125,6 +126,14 @@ pub(crate) fn record_of(id: RunId, a: &StartedAttributes, now: i64, backoff: i64
         priority: a.priority.clone(),
         problems_reported: search_attributes::has_problems(a.search_attributes.as_ref()),
         ..RunRecord::default()
+    }
+}
+
+/// A reset at `at_ns` has begun the chain's time anew. The run's own counts from its start.
+pub(crate) fn renew_deadlines(tx: &Transaction<'_>, record: &mut RunRecord, at_ns: i64) {
+    if tx.has(features::RESETS_START_AFRESH) {
+        record.execution_deadline_ns = deadline(at_ns, record.execution_timeout_ns);
+        record.run_deadline_ns = least(deadline(record.start_ns, record.run_timeout_ns), record.execution_deadline_ns);
     }
 }
 
@@ -318,7 +327,13 @@ pub(crate) fn successor(
     backoff: i64,
 ) -> Answer<Successor> {
     let run_id = tx.new_run_id();
-    let lived = tx.now().saturating_sub(run.record.start_ns);
+    let began_ns = if tx.has(features::RUN_INTERVAL_AFTER_BACKOFF) {
+        // A signal may have cut the backoff short.
+        run.record.execution_ns.min(tx.now())
+    } else {
+        run.record.start_ns
+    };
+    let lived = tx.now().saturating_sub(began_ns);
     let backoff = backoff.max(RUN_INTERVAL_MIN - lived).max(0);
     attributes.continued_execution_run_id = run.record.run_id.clone();
     if !tx.has(features::WORKFLOW_VERSIONS) {

@@ -144,7 +144,9 @@ fn check_named(tx: &Transaction<'_>, run: &Run, wanted: Option<&VersioningOverri
         Some(Override::OneTime(once)) if tx.has(features::WORKFLOW_VERSIONS) => given(&once.target_deployment_version),
         _ => return Ok(()),
     };
-    if tx.is_version_in(queue, &version) == Some(true) {
+    // The leader asks about the version that it saw the run on, and a task may have completed since.
+    let is_own = || tx.has(features::PINNING_IN_PLACE) && run_version::of(&run.record).1 == Some(&version);
+    if tx.is_version_in(queue, &version).unwrap_or_else(is_own) {
         return Ok(());
     }
     Err(Error::FailedPrecondition(format!(

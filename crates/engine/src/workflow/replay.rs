@@ -24,7 +24,7 @@ use crate::Answer;
 use crate::relations::children;
 use crate::state::convert::{nanos, time_ns};
 use crate::state::event::{self, Attributes as A};
-use crate::state::run::Run;
+use crate::state::run::{Run, count_event};
 use crate::state::run_version::Completed;
 use crate::state::store::{Fault, Table};
 use crate::state::transaction::{Transaction, decode};
@@ -86,7 +86,7 @@ impl Replayed {
                     return Err(Fault(format!("a history is damaged: it has event {found} where {next} should be")));
                 }
                 made.run.record.next_event_id += 1;
-                made.run.record.history_size_bytes += encoded.len() as i64;
+                count_event(tx, &mut made.run.record, encoded);
                 made.take(tx, event);
             }
         }
@@ -141,6 +141,7 @@ impl Replayed {
                 record.workflow_task = None;
                 record.failed_tasks += 1;
                 record.set_last_task_failure(Cause::ResetWorkflow);
+                lifecycle::renew_deadlines(tx, record, at);
             }
             A::WorkflowTaskFailedEventAttributes(a) if a.cause() == Cause::WorkflowPauseRequestedBeforeTaskStarted => {
                 record.workflow_task = None;

@@ -70,6 +70,7 @@ pub(crate) fn reset(tx: &mut Transaction<'_>, request: &ResetWorkflowExecutionRe
     };
     let base_id = base.id;
     inherit(tx, &base, &mut replayed.run, finish);
+    lifecycle::renew_deadlines(tx, &mut replayed.run.record, tx.now());
     end_current(tx, &request.reason)?;
     fail_task(tx, &mut replayed.run, task, base_id.to_string(), &request.reason);
     catch_up(tx, &mut replayed, base_id)?;
@@ -142,8 +143,11 @@ fn inherit(tx: &Transaction<'_>, base: &Run, run: &mut Run, finish: i64) {
     run.record.scheduled_by.clone_from(&base.record.scheduled_by);
 }
 
-/// The current run is superseded.
+/// The current run is superseded, unless it was deleted.
 fn end_current(tx: &mut Transaction<'_>, reason: &str) -> Answer<()> {
+    if tx.has(features::RESETS_START_AFRESH) && tx.execution()?.is_none() {
+        return Ok(());
+    }
     let mut current = Run::load(tx, "")?;
     if !current.is_open() {
         return Ok(());
@@ -281,12 +285,12 @@ fn reapply(
     base: RunId,
     request: &ResetWorkflowExecutionRequest,
 ) -> Answer<()> {
-    if request.reset_reapply_type() == ResetReapplyType::None {
-        return Ok(());
-    }
     let mut excludes: Vec<Exclude> = request.reset_reapply_exclude_types().collect();
-    if request.reset_reapply_type() == ResetReapplyType::Signal {
-        excludes.push(Exclude::Update);
+    match request.reset_reapply_type() {
+        ResetReapplyType::None if !tx.has(features::RESETS_START_AFRESH) => return Ok(()),
+        ResetReapplyType::None => excludes.extend([Exclude::Signal, Exclude::Update]),
+        ResetReapplyType::Signal => excludes.push(Exclude::Update),
+        ResetReapplyType::Unspecified | ResetReapplyType::AllEligible => {}
     }
     let (mut from, mut source) = (request.workflow_task_finish_event_id, Some(base));
     while let Some(id) = source.take() {

@@ -104,6 +104,11 @@ pub(crate) fn answer<R: Runtime>(node: Node<R>, attempt: Attempt, call: call::Ca
         }
         C::ReadDiscards(asked) => at_once(discards::of_replica(&node, asked.group)),
         C::HasPoller(queue) => at_once(Ok(node_calls::has_poller(&node, queue))),
+        C::IsRateLimited(queue) => at_once(Ok(node_calls::is_rate_limited(&node, queue))),
+        C::ForgetPoller(forget) => {
+            node_calls::forget_poller(&node, forget);
+            at_once(Ok(()))
+        }
         C::Offers(offers) => {
             node_calls::receive_offers(&node, offers);
             at_once(Ok(()))

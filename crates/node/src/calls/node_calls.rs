@@ -90,6 +90,15 @@ pub(super) fn has_poller<R: Runtime>(node: &Node<R>, queue: Queue) -> Flag {
     Flag { yes }
 }
 
+pub(super) fn is_rate_limited<R: Runtime>(node: &Node<R>, queue: Queue) -> Flag {
+    Flag { yes: node.state().dispatch.is_rate_limited(&peer_messages::own_queue(queue)) }
+}
+
+pub(super) fn forget_poller<R: Runtime>(node: &Node<R>, forget: peer::ForgetPoller) {
+    let queue = peer_messages::own_queue(forget.queue.unwrap_or_default());
+    node.state().dispatch.forget_poller(&queue, &forget.identity, node.now());
+}
+
 /// Takes tasks for queues that this node owns, and learns which queries of this node lost their sticky worker.
 pub(super) fn receive_offers<R: Runtime>(node: &Node<R>, offers: Offers) {
     for offer in &offers.offers {

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use mainstay_api::peer::offer::What;
 use mainstay_api::peer::{self, Flag, Given as GivenAway, call};
+use mainstay_base::features;
 use mainstay_engine::Error;
 use mainstay_matching::{Poller, QueueKey};
 use mainstay_runtime::{Instant, Runtime, Select2, select2};
@@ -17,6 +19,8 @@ use crate::state::leaving_workers::PollOf;
 use crate::state::matching::given::Given;
 
 pub(crate) const ASK_WITHIN: Duration = Duration::from_secs(2);
+/// The completion of a workflow task waits for this answer.
+const LIMIT_WITHIN: Duration = Duration::from_millis(250);
 const PAUSE: Duration = Duration::from_millis(25);
 
 /// Waits for the next task for a poll. None if the time is up, or if the worker shuts down.
@@ -27,6 +31,10 @@ pub(crate) async fn next_given<R: Runtime>(
     worker: &PollOf<'_>,
     deadline: R::Instant,
 ) -> Option<Given> {
+    // It would be described again.
+    if worker.ends().now_or_never().is_some() {
+        return None;
+    }
     loop {
         let owners = node.state().dispatch.owners();
         let owner = owners.of(queue);
@@ -106,6 +114,36 @@ pub(crate) async fn has_recent_poller<R: Runtime>(node: &Node<R>, queue: &QueueK
     )
     .await;
     asked.is_ok_and(|asked| asked.result().is_ok_and(|flag| flag.yes))
+}
+
+/// Whether a queue has a rate limit. It counts as limited if its owner does not say.
+pub(crate) async fn is_rate_limited<R: Runtime>(node: &Node<R>, queue: QueueKey) -> bool {
+    let (dispatch, cache) = (&node.state().dispatch, &node.state().remote_limits);
+    let (is_known_here, owner) = (dispatch.is_rate_limited(&queue), dispatch.owners().of(&queue));
+    if is_known_here || owner == node.id() || node.level().now() < features::QUEUE_OWNER_CALLS {
+        return is_known_here;
+    }
+    if let Some(cached) = cache.get(&queue, node.now()) {
+        return cached;
+    }
+    let call = call::Call::IsRateLimited(peer_messages::queue(&queue));
+    let asked = leader_calls::call_node::<_, Flag>(node, owner, (SHARED_NAME, Role::History), call, LIMIT_WITHIN).await;
+    let is_limited = !asked.is_ok_and(|asked| asked.result().is_ok_and(|flag| !flag.yes));
+    cache.put(queue, is_limited);
+    is_limited
+}
+
+/// Removes a worker that has shut down from a queue's description.
+pub(crate) async fn forget_poller<R: Runtime>(node: &Node<R>, queue: QueueKey, identity: &str) {
+    let owner = node.state().dispatch.owners().of(&queue);
+    if owner == node.id() {
+        node.state().dispatch.forget_poller(&queue, identity, node.now());
+    } else if node.level().now() >= features::QUEUE_OWNER_CALLS {
+        let forget = peer::ForgetPoller { queue: Some(peer_messages::queue(&queue)), identity: identity.into() };
+        let call = call::Call::ForgetPoller(forget);
+        // If the call is lost, the worker is described for five more minutes.
+        let _told = leader_calls::call_node::<_, ()>(node, owner, (SHARED_NAME, Role::History), call, ASK_WITHIN).await;
+    }
 }
 
 /// Ends the polls of a sticky queue whose worker shuts down.

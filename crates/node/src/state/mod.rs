@@ -21,6 +21,7 @@ pub(crate) mod matching;
 pub(crate) mod outbox;
 pub(crate) mod queries;
 pub(crate) mod remote_checkpoints;
+pub(crate) mod remote_limits;
 pub(crate) mod restored;
 pub(crate) mod run_watchers;
 pub(crate) mod slots;
@@ -77,6 +78,7 @@ pub(crate) struct NodeState {
     pub(crate) registry: Arc<Registry>,
     pub(crate) meter: Meter,
     pub(crate) configured: Configured,
+    pub(crate) remote_limits: remote_limits::RemoteLimits,
     pub(crate) workers: Workers,
     pub(crate) lagging: Lagging,
     pub(crate) leaving: Leaving,
@@ -127,6 +129,7 @@ impl NodeState {
             registry,
             meter: Meter::default(),
             configured: Configured::default(),
+            remote_limits: remote_limits::RemoteLimits::default(),
             workers: Workers::default(),
             lagging: Lagging::default(),
             leaving: Leaving::default(),
@@ -364,14 +367,10 @@ impl NodeState {
         let Some((kind, name)) = task_queue_config::of_row_id(row_id) else { return };
         let Ok(config) = TaskQueueConfig::decode(value) else { return };
         let queue = |kind| QueueKey { namespace_id: namespace_id.to_string(), name: name.clone(), kind };
-        if kind == TaskQueueType::Workflow as i32 {
-            self.dispatch.set_weights(queue(QueueKind::Workflow), config.fairness_weight_overrides.clone());
-        }
-        if kind == TaskQueueType::Activity as i32 {
-            self.dispatch.set_weights(queue(QueueKind::Activity), config.fairness_weight_overrides.clone());
-            let rate = config.queue_rate_limit.as_ref().and_then(|limit| limit.rate_limit.as_ref());
-            let per_second = rate.map(|rate| f64::from(rate.requests_per_second));
-            self.dispatch.set_rate(queue(QueueKind::Activity), per_second, now);
+        match TaskQueueType::try_from(kind) {
+            Ok(TaskQueueType::Workflow) => self.dispatch.configure(&queue(QueueKind::Workflow), &config, now),
+            Ok(TaskQueueType::Activity) => self.dispatch.configure(&queue(QueueKind::Activity), &config, now),
+            _ => {}
         }
         lock(&self.configured.0).insert((namespace_id.to_string(), kind, name), config);
     }

@@ -98,6 +98,10 @@ impl PendingQuery {
         !self.is_taken.swap(true, Ordering::AcqRel) && self.events.send(QueryEvent::Taken).is_ok()
     }
 
+    pub(crate) fn is_taken(&self) -> bool {
+        self.is_taken.load(Ordering::Acquire)
+    }
+
     pub(crate) fn sticky_unavailable(&self) {
         let _gone = self.events.send(QueryEvent::StickyUnavailable);
     }

@@ -1,6 +1,7 @@
 //! Serves workers: polls, workflow tasks, and what there is to know about task queues.
 
 pub(crate) mod busy_queues;
+mod eager_activities;
 pub(crate) mod poll;
 pub(crate) mod send_offers;
 pub(crate) mod stale_caches;

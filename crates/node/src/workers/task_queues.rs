@@ -174,7 +174,7 @@ fn stats(info: &QueueInfo) -> TaskQueueStats {
         approximate_backlog_age: Some(proto_duration(info.backlog_age)),
         tasks_add_rate: info.add_rate as f32,
         tasks_dispatch_rate: info.dispatch_rate as f32,
-        ..TaskQueueStats::default()
+        rate_limiting_active: info.is_limiting,
     }
 }
 

@@ -182,6 +182,7 @@ pub(crate) async fn complete_workflow<R: Runtime>(
     if node.state().restored.record().is_some() {
         Box::pin(stale_caches::reject_first_response(node, group, &token, &request)).await?;
     }
+    super::eager_activities::decline_in_limited_queues(node, &entity.namespace_id, &mut request.commands).await;
     let results = std::mem::take(&mut request.query_results);
     let held = node.state().queries.hold(&entity, run);
     let _updates = speculative_tasks::hold_updates(node, &entity, run);

@@ -256,7 +256,8 @@ pub(crate) fn page<R: Runtime>(
     query: &HistoryQuery,
 ) -> Result<HistoryPage, Error> {
     let at = query.position.clone().unwrap_or_default();
-    let bound = if at.until_event_id > 0 { at.until_event_id } else { record.next_event_id };
+    // Not the end that the first page saw: a task that was unwritten then may have been written since, and must not be left out.
+    let bound = record.next_event_id;
     let forks = forks(node, group, entity, run, record)?;
     let range = Range {
         first: at.event_id.max(1),
@@ -268,7 +269,7 @@ pub(crate) fn page<R: Runtime>(
     };
     let mut read = read_events(node, group, entity, run, &range)?;
     let next = read.is_full.then(|| read.position(run, bound));
-    if next.is_none() && !query.skip_unwritten && bound == record.next_event_id {
+    if next.is_none() && !query.skip_unwritten {
         read.events.extend(mainstay_engine::unwritten(record));
     }
     Ok(HistoryPage { history: RawHistory { events: read.events }, next })

@@ -13,12 +13,14 @@ use mainstay_api::log::{Command, ResetStickyTaskQueue};
 use mainstay_api::record::RunRecord;
 use mainstay_api::temporal::common::v1::{Link, link};
 use mainstay_api::temporal::enums::v1::{
-    QueryRejectCondition, QueryResultType, ResourceExhaustedCause, WorkflowExecutionStatus as Status,
+    QueryRejectCondition, QueryResultType, ResourceExhaustedCause, WorkerDeploymentVersionStatus,
+    WorkflowExecutionStatus as Status,
 };
 use mainstay_api::temporal::failure::v1::Failure;
 use mainstay_api::temporal::query::v1::{QueryRejected, WorkflowQueryResult};
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::{RunId, Timestamp, sometimes};
+use mainstay_deployments::{Version, status_of};
 use mainstay_engine::{EntityKey, Error};
 use mainstay_matching::{QueueKey, QueueKind};
 use mainstay_runtime::{Instant, Runtime, Select2, select2};
@@ -41,6 +43,8 @@ const FAILURES_MAX: i32 = 2;
 /// SDKs report only the first failure of a workflow task, and let later attempts time out. So after a failure, a worker
 /// that has had the task for this long counts as failed.
 const SILENT_FAILURE: mainstay_base::Duration = mainstay_base::Duration::from_secs(3);
+/// A drained version counts as without workers if none takes a query in this time.
+const DRAINED_WITHIN: Duration = Duration::from_secs(3);
 const BUFFER_FULL: &str = "consistent query buffer is full, this may be caused by too many queries and workflow not able to process query fast enough";
 const TIMED_OUT: &str = "query timed out before a worker could process it";
 const NOT_SCHEDULED: &str = "Workflow task is not scheduled yet.";
@@ -195,8 +199,17 @@ async fn ask_directly<R: Runtime>(
     loop {
         let epoch = node.state().dispatch.owners().epoch;
         let task = node.state().dispatch.offer_query(Arc::clone(pending), normal.clone(), false, node.now());
-        let heard =
-            select2(hear_answer(node, heard, deadline), node.state().members.queues_assigned_after(epoch)).await;
+        let answered = async {
+            if let Some(version) = drained_version(node, pending).filter(|_| !pending.is_taken()) {
+                match node.within(deadline.min(R::Instant::now() + DRAINED_WITHIN), news_of_task(heard)).await {
+                    Some(Some(QueryEvent::Answered(answer))) => return Ok(answer),
+                    None if !node.is_stopped() => return Err(no_workers_of(&version)),
+                    _ => {}
+                }
+            }
+            hear_answer(node, heard, deadline).await
+        };
+        let heard = select2(answered, node.state().members.queues_assigned_after(epoch)).await;
         node.state().dispatch.retract_query(&task, pending, node.now());
         if let Select2::First(answer) = heard {
             return answer;
@@ -204,6 +217,26 @@ async fn ask_directly<R: Runtime>(
         sometimes!("query: offered again to a new queue owner");
         // The queue may have a new owner, which does not know the query. Offer it again.
     }
+}
+
+/// The version that the run is pinned to, if operators were told that its workers may go.
+fn drained_version<R: Runtime>(node: &Node<R>, pending: &PendingQuery) -> Option<Version> {
+    let versioning = pending.of_run.get()?.versioning.as_ref().filter(|versioning| versioning.pinned)?;
+    let version = Version::of(versioning.version.as_ref()?)?;
+    let deployment = node.state().deployments.get(&pending.entity.namespace_id, &version.deployment)?;
+    let own = deployment.versions.iter().find(|own| own.build_id == version.build)?;
+    (status_of(&deployment, own) == WorkerDeploymentVersionStatus::Drained).then_some(version)
+}
+
+/// Temporal's words.
+fn no_workers_of(Version { build, .. }: &Version) -> Error {
+    Error::FailedPrecondition(format!(
+        "You are trying to query a closed Workflow that is PINNED to Worker Deployment Version {build}, but {build} is drained and has \
+         no pollers to answer the query. Immediately: You can re-deploy Workers in this Deployment Version to take those queries, or \
+         you can workflow update-options to change your workflow to AUTO_UPGRADE. For the future: In your infrastructure, consider \
+         waiting longer after the last queried timestamp as reported in Describe Deployment before you sunset Workers. Or mark this \
+         workflow as AUTO_UPGRADE."
+    ))
 }
 
 /// What becomes of a query that was offered as a task. Before that it may have waited for a workflow task, and that this one ended is no news any more.

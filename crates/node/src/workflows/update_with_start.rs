@@ -185,7 +185,7 @@ async fn start_with<R: Runtime>(
     start: api::StartWorkflowExecutionRequest,
     request: Request,
 ) -> Result<(Followed, api::StartWorkflowExecutionResponse), MultiError> {
-    let update = Update::new(request.clone());
+    let (update, request_id) = (Update::new(request.clone()), start.request_id.clone());
     let updates = &node.state().updates;
     updates.expect_start(entity, &start.request_id, Arc::clone(&update));
     let expected = Expected { updates, update: &update };
@@ -208,8 +208,13 @@ async fn start_with<R: Runtime>(
     // The start used the existing run, or another call created one meanwhile.
     let record = history::read_record(node, node.route(entity), entity, run).map_err(MultiError::Whole)?;
     if record.close_ns != 0 {
-        // Temporal answers the same.
-        return Err(MultiError::Start(Error::Unavailable("Workflow was not started: StartDeduped".into())));
+        let is_repeated = || node.shard(node.route(entity))?.run_of_start(entity, &request_id).map_err(unreadable);
+        return Err(if is_repeated().map_err(MultiError::Whole)? == Some(run) {
+            // A retry would find the same run again.
+            MultiError::Update(Error::not_found("workflow execution already completed"))
+        } else {
+            MultiError::Start(Error::Unavailable("Workflow was not started: StartDeduped".into()))
+        });
     }
     let (followed, existing) = update_existing(node, namespace, entity, run, request).await?;
     Ok((followed, if started.started { started } else { existing }))

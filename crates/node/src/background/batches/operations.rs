@@ -11,12 +11,13 @@ use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::common::v1::reset_options::Target;
 use mainstay_api::temporal::enums::v1::{EventType, ResetType};
 use mainstay_api::temporal::history::v1::HistoryEvent;
+use mainstay_api::temporal::workflow::v1::ResetPoints;
 use mainstay_api::temporal::workflowservice::v1::start_batch_operation_request::Operation;
 use mainstay_api::temporal::workflowservice::v1::{
     DeleteWorkflowExecutionRequest, RequestCancelWorkflowExecutionRequest, ResetWorkflowExecutionRequest,
     SignalWorkflowExecutionRequest, TerminateWorkflowExecutionRequest, UpdateWorkflowExecutionOptionsRequest,
 };
-use mainstay_base::RunId;
+use mainstay_base::{RunId, Timestamp};
 use mainstay_engine::batch::{Job, request_id};
 use mainstay_engine::{EntityKey, Error};
 use mainstay_runtime::Runtime;
@@ -29,6 +30,7 @@ use crate::routing::propose;
 use crate::service::Namespace;
 use crate::state::slots::Place;
 use crate::unreadable;
+use crate::workflows::history;
 
 /// The command for the pending activities of a target.
 fn activities_command(operation: &Operation, execution: &WorkflowExecution) -> Result<Op, Error> {
@@ -140,7 +142,7 @@ async fn reset_command<R: Runtime>(
         reset_reapply_type: reapply,
         reset_reapply_exclude_types: options.reset_reapply_exclude_types,
         identity: WORKER.into(),
-        ..ResetWorkflowExecutionRequest::default()
+        post_reset_operations: operation.post_reset_operations.clone(),
     }))
 }
 
@@ -202,8 +204,10 @@ fn reset_point<R: Runtime>(
     let target = operation.options.as_ref().and_then(|options| options.target.clone());
     let is_first = match target {
         Some(Target::WorkflowTaskId(event_id)) => return Ok(FoundResetPoint { run_id, event_id }),
-        Some(Target::BuildId(_)) => {
-            return Err(Error::Unimplemented("resets to a build id are not implemented".into()));
+        Some(Target::BuildId(build_id)) => {
+            let points = history::read_details(node, node.route(&entity), &entity, run)?.reset_points;
+            let only_in = operation.options.as_ref().filter(|options| options.current_run_only).map(|_| &*run_id);
+            return point_of_build(points.unwrap_or_default(), &build_id, only_in, node.now());
         }
         Some(Target::FirstWorkflowTask(())) => true,
         Some(Target::LastWorkflowTask(())) => false,
@@ -225,6 +229,25 @@ fn reset_point<R: Runtime>(
     let none = || Error::FailedPrecondition("unable to find any scheduled or completed task".into());
     let event_id = completed.or(scheduled).ok_or_else(none)?;
     Ok(FoundResetPoint { run_id, event_id })
+}
+
+/// The first workflow task that a build completed, which may be of an earlier run of the chain.
+fn point_of_build(
+    all: ResetPoints,
+    build_id: &str,
+    only_in_run: Option<&str>,
+    now: Timestamp,
+) -> Result<FoundResetPoint, Error> {
+    let refused = |why: &str| Error::FailedPrecondition(format!("the reset point of build {build_id} {why}"));
+    let point =
+        all.points.into_iter().find(|point| point.build_id == build_id).ok_or_else(|| refused("does not exist"))?;
+    if point.expire_time.is_some_and(|at| Timestamp::from_parts(at.seconds, at.nanos) < now) {
+        return Err(refused("has expired"));
+    }
+    if only_in_run.is_some_and(|run_id| run_id != point.run_id) {
+        return Err(refused("is in an earlier run, and current_run_only is set"));
+    }
+    Ok(FoundResetPoint { run_id: point.run_id, event_id: point.first_workflow_task_completed_id })
 }
 
 /// The command for one target, except for a reset.

@@ -83,11 +83,11 @@ fn changed_since(job: &Job) -> i64 {
     }
 }
 
-/// The filter of a job. Most operations apply only to running workflows.
+/// The filter of a job. Most operations apply only to open workflows.
 fn filter(job: &Job) -> String {
     let query = &job.request.visibility_query;
     match &job.request.operation {
         Some(Operation::DeletionOperation(_) | Operation::ResetOperation(_)) | None => query.clone(),
-        Some(_) => format!("({query}) AND (ExecutionStatus = 'Running')"),
+        Some(_) => format!("({query}) AND (ExecutionStatus = 'Running' OR ExecutionStatus = 'Paused')"),
     }
 }

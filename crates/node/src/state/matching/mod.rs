@@ -7,6 +7,7 @@
 //! queues go to the outbox (`offers`). An owner offers a task again if a poller took it and the task's leader does not
 //! report its start in time.
 
+mod configuration;
 pub(crate) mod given;
 mod late_tasks;
 pub(crate) mod offers;
@@ -503,16 +504,12 @@ impl Dispatch {
         self.carry_out(&mut inner, outputs, now);
     }
 
-    /// Sets the rate limit of a queue, or removes it.
-    pub(crate) fn set_rate(&self, queue: QueueKey, per_second: Option<f64>, now: Timestamp) {
-        let mut inner = lock(&self.inner);
-        let outputs = inner.matching.handle(Event::SetRate { queue, per_second }, now);
-        self.carry_out(&mut inner, outputs, now);
-    }
-
-    /// Sets the fairness weights of a queue. Tasks that already wait keep their order.
-    pub(crate) fn set_weights(&self, queue: QueueKey, weights: Weights) {
-        lock(&self.inner).weights.insert(queue, weights);
+    /// A worker has shut down: its polls of a queue end empty, and it is no longer described.
+    pub(crate) fn forget_poller(&self, queue: &QueueKey, identity: &str, now: Timestamp) {
+        let own = |poller: &&Poller| poller.identity == identity;
+        let polls: Vec<PollerId> = lock(&self.inner).matching.waiting_in(queue).filter(own).map(|it| it.id).collect();
+        polls.into_iter().for_each(|id| self.end_poll(id, now));
+        lock(&self.inner).matching.forget_poller(queue, identity);
     }
 
     /// By how many polls a worker should change its number of pollers, after a poll that waited this long.
