@@ -5,6 +5,7 @@
 
 use mainstay_api::log::operate_activities::UpdateOptions;
 use mainstay_api::temporal::activity::v1::ActivityOptions;
+use prost_types::FieldMask;
 
 use crate::status::{Answer, invalid};
 use crate::validate::{priority, retry, task_queue, times};
@@ -33,7 +34,7 @@ pub(crate) fn check(update: &UpdateOptions) -> Answer<()> {
     let Some((options, paths)) = change(update)? else { return Ok(()) };
     if paths.iter().any(|path| path == "task_queue.name" || path == "task_queue") {
         // Where there is none at all, it is the activity's that says so.
-        options.task_queue.clone().map_or(Ok(()), |queue| task_queue::normalise(&mut Some(queue)))?;
+        options.task_queue.clone().map_or(Ok(()), |queue| task_queue::normalise_target(&mut Some(queue)))?;
     }
     Ok(())
 }
@@ -49,7 +50,7 @@ pub(crate) fn check_one(update: &UpdateOptions) -> Answer<()> {
     }
     let named = |path: &str| paths.iter().any(|own| own == path);
     if named("task_queue.name") {
-        task_queue::normalise(&mut options.task_queue.clone())?;
+        task_queue::normalise_target(&mut options.task_queue.clone())?;
     }
     for (path, name, value) in [
         ("schedule_to_close_timeout", "ScheduleToCloseTimeout", options.schedule_to_close_timeout),
@@ -85,7 +86,17 @@ fn change(update: &UpdateOptions) -> Answer<Option<(&ActivityOptions, Vec<String
     if update.mask.is_none() {
         return Err(invalid("UpdateMask is not provided"));
     }
+    no_start_delay(options, update.mask.as_ref())?;
     Ok(Some((options, paths)))
+}
+
+/// Only standalone activities have a start delay.
+pub(crate) fn no_start_delay(options: &ActivityOptions, mask: Option<&FieldMask>) -> Answer<()> {
+    let is_named = mask.is_some_and(|mask| mask.paths.iter().any(|path| snake(path) == "start_delay"));
+    if is_named && times::is_set(options.start_delay.as_ref()) {
+        return Err(invalid("start_delay is not supported for the activities of a workflow"));
+    }
+    Ok(())
 }
 
 /// A path in the spelling of the proto files; that of JSON means the same.

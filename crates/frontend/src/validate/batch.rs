@@ -1,11 +1,13 @@
 //! What starts a batch job.
 
+use mainstay_api::camel;
 use mainstay_api::temporal::activity::v1::ActivityOptions;
 use mainstay_api::temporal::batch::v1::{
     BatchOperationReset, batch_operation_reset_activities, batch_operation_unpause_activities,
     batch_operation_update_activity_options,
 };
-use mainstay_api::temporal::enums::v1::ResetType;
+use mainstay_api::temporal::common::v1::Execution;
+use mainstay_api::temporal::enums::v1::{ExecutionType, ResetType};
 use mainstay_api::temporal::workflowservice::v1::{
     StartBatchOperationRequest, start_batch_operation_request::Operation,
 };
@@ -15,7 +17,7 @@ use mainstay_visibility::Query;
 
 use crate::status::{Answer, invalid};
 use crate::validate::sizes::Blobs;
-use crate::validate::task_queue;
+use crate::validate::{activity_options, task_queue, workflow_options};
 
 /// Checks a request, but for its namespace.
 #[allow(deprecated)]
@@ -40,7 +42,21 @@ pub(crate) fn start(request: &StartBatchOperationRequest, blobs: Blobs) -> Answe
     }
     Query::check_syntax_of_batch(&request.visibility_query)
         .map_err(|wrong| invalid(format!("invalid visibility query: {wrong}")))?;
-    check_operation(operation, blobs)
+    check_operation(operation, blobs)?;
+    check_targets(&request.target_executions)
+}
+
+/// Every supported operation is on workflows. A target without a type is taken for one.
+fn check_targets(targets: &[Execution]) -> Answer<()> {
+    for (index, target) in targets.iter().enumerate() {
+        let kind = target.r#type();
+        if !matches!(kind, ExecutionType::Unspecified | ExecutionType::Workflow) {
+            let name = camel(kind.as_str_name().trim_start_matches("EXECUTION_TYPE_"));
+            let text = format!("target_executions[{index}] has type {name}, but the operation requires Workflow");
+            return Err(invalid(text));
+        }
+    }
+    Ok(())
 }
 
 fn check_operation(operation: &Operation, blobs: Blobs) -> Answer<()> {
@@ -57,7 +73,7 @@ fn check_operation(operation: &Operation, blobs: Blobs) -> Answer<()> {
             if o.workflow_execution_options.is_none() || o.update_mask.is_none() {
                 return Err(invalid("must provide UpdateOptions"));
             }
-            Ok(())
+            workflow_options::check(o.workflow_execution_options.as_ref(), o.update_mask.as_ref())
         }
         Operation::UnpauseActivitiesOperation(o) => {
             use batch_operation_unpause_activities::Activity;
@@ -88,8 +104,11 @@ fn check_operation(operation: &Operation, blobs: Blobs) -> Answer<()> {
                 let text = "Either activity type must be set, or restore original should be set to true";
                 return Err(invalid(text));
             }
-            let queue = options.and_then(|options| options.task_queue.as_ref());
-            task_queue::unreserved(queue.map_or("", |queue| &queue.name))
+            let Some(options) = options else { return Ok(()) };
+            activity_options::no_start_delay(options, o.update_mask.as_ref())?;
+            let queue = options.task_queue.as_ref().map_or("", |queue| &queue.name);
+            task_queue::unreserved(queue)?;
+            task_queue::not_internal(queue)
         }
         Operation::CancelActivitiesOperation(_)
         | Operation::TerminateActivitiesOperation(_)
@@ -106,6 +125,6 @@ fn reset(operation: &BatchOperationReset) -> Answer<()> {
         None if operation.reset_type() == ResetType::Unspecified => {
             Err(invalid("unknown batch reset type Unspecified"))
         }
-        _ => Ok(()),
+        _ => workflow_options::after_reset(&operation.post_reset_operations),
     }
 }

@@ -13,7 +13,9 @@ pub(crate) mod sizes;
 pub(crate) mod start;
 pub(crate) mod task_queue;
 pub(crate) mod times;
+pub(crate) mod unsupported;
 pub(crate) mod versioning;
+pub(crate) mod workflow_options;
 
 use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_base::RunId;

@@ -69,7 +69,7 @@ fn action(workflow: &mut NewWorkflowExecutionInfo, namespace: &NamespaceRecord, 
     workflow_id_length(workflow.workflow_id.len() + TIME_SUFFIX_LENGTH)?;
     start::workflow_type(workflow.workflow_type.as_ref(), "WorkflowType is not set on request.")?;
     workflow.task_queue.get_or_insert_default();
-    task_queue::normalise(&mut workflow.task_queue)?;
+    task_queue::normalise_target(&mut workflow.task_queue)?;
     versioning::at_start(workflow.versioning_override.as_ref())?;
     let (execution, run, task) = (
         &mut workflow.workflow_execution_timeout,

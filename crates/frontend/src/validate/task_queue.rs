@@ -7,10 +7,28 @@ use mainstay_engine::rules;
 
 use crate::status::{Answer, invalid};
 
+/// The queues of Temporal's own workers in each namespace: those with this prefix, and one more.
+const INTERNAL_PREFIX: &str = "temporal-sys-per-ns-";
+const INTERNAL_CONTROLLER: &str = "temporal-sys-worker-controller-per-ns-tq";
+
 /// Checks a task queue and gives it a kind.
 pub(crate) fn normalise(queue: &mut Option<TaskQueue>) -> Answer<()> {
     normalise_any(queue)?;
     queue.iter().flat_map(|queue| [&queue.name, &queue.normal_name]).try_for_each(|name| unreserved(name))
+}
+
+/// The same for a queue that a client sends work to. Polls are not checked so, as on Temporal: what is in such a queue can finish.
+pub(crate) fn normalise_target(queue: &mut Option<TaskQueue>) -> Answer<()> {
+    normalise(queue)?;
+    not_internal(queue.as_ref().map_or("", |queue| &queue.name))
+}
+
+/// Refuses the queues of Temporal's own workers.
+pub(crate) fn not_internal(name: &str) -> Answer<()> {
+    if name.starts_with(INTERNAL_PREFIX) || name == INTERNAL_CONTROLLER {
+        return Err(invalid(format!("cannot use internal per-namespace task queue:{name}")));
+    }
+    Ok(())
 }
 
 /// A name that is the server's own.

@@ -24,7 +24,7 @@ use prost_types::Duration;
 use super::{Call, Frontend};
 use crate::operator::{aliases, update_aliases};
 use crate::status::{Answer, invalid};
-use crate::validate;
+use crate::validate::{self, unsupported};
 
 /// The one cluster's name.
 pub(crate) const CLUSTER: &str = "active";
@@ -56,6 +56,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             return Err(invalid("Cannot register global namespace when not enabled"));
         }
         check_clusters(&r.active_cluster_name, &r.clusters)?;
+        unsupported::archival(r.history_archival_state(), r.visibility_archival_state())?;
         if self.namespace_by_name(&r.namespace).is_some() {
             return Err(Error::NamespaceAlreadyExists(format!("Namespace \"{}\" already exists", r.namespace)).into());
         }
@@ -251,6 +252,7 @@ fn update(record: &mut NamespaceRecord, r: &UpdateNamespaceRequest, now: Timesta
         update_info(record, info)?;
     }
     let Some(config) = &r.config else { return Ok(()) };
+    unsupported::archival(config.history_archival_state(), config.visibility_archival_state())?;
     update_aliases(record, &config.custom_search_attribute_aliases)
 }
 

@@ -5,12 +5,13 @@ use mainstay_api::temporal::workflowservice::v1::{
     PauseWorkflowExecutionRequest, PauseWorkflowExecutionResponse, UnpauseWorkflowExecutionRequest,
     UnpauseWorkflowExecutionResponse,
 };
+use mainstay_base::limits::ID_LENGTH_MAX;
 use mainstay_engine::Error;
 use mainstay_node::Service;
 use mainstay_runtime::Runtime;
 
 use super::{Call, Frontend};
-use crate::status::Answer;
+use crate::status::{Answer, invalid};
 use crate::validate;
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
@@ -24,8 +25,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             let text = format!("workflow pause is not enabled for namespace: {}", namespace.name);
             return Err(Error::Unimplemented(text).into());
         }
-        check(&request.workflow_id, &request.run_id, &request.identity, &request.reason)?;
-        validate::length("RequestId", &request.request_id)?;
+        check(&request.workflow_id, &request.run_id, &request.reason, &request.request_id, &request.identity)?;
         let workflow_id = request.workflow_id.clone();
         self.execute(&namespace, &workflow_id, Op::PauseWorkflow(request)).await?;
         Ok(PauseWorkflowExecutionResponse::default())
@@ -37,17 +37,20 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> Answer<UnpauseWorkflowExecutionResponse> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
-        check(&request.workflow_id, &request.run_id, &request.identity, &request.reason)?;
-        validate::length("RequestId", &request.request_id)?;
+        check(&request.workflow_id, &request.run_id, &request.reason, &request.request_id, &request.identity)?;
         let workflow_id = request.workflow_id.clone();
         self.execute(&namespace, &workflow_id, Op::UnpauseWorkflow(request)).await?;
         Ok(UnpauseWorkflowExecutionResponse::default())
     }
 }
 
-fn check(workflow_id: &str, run_id: &str, identity: &str, reason: &str) -> Answer<()> {
+fn check(workflow_id: &str, run_id: &str, reason: &str, request_id: &str, identity: &str) -> Answer<()> {
     validate::workflow_id(workflow_id)?;
     validate::run_id(run_id)?;
-    validate::length("Identity", identity)?;
-    validate::length("Reason", reason)
+    for (name, value) in [("reason", reason), ("request id", request_id), ("identity", identity)] {
+        if value.len() > ID_LENGTH_MAX {
+            return Err(invalid(format!("{name} is too long.")));
+        }
+    }
+    Ok(())
 }

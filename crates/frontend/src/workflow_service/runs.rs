@@ -1,14 +1,13 @@
 //! What clients do to a workflow, and how they look at one: signal, cancel, terminate, delete, describe.
 
 use mainstay_api::log::{ResetStickyTaskQueue, command::Op, reply};
-use mainstay_api::temporal::workflow::v1::post_reset_operation::Variant;
 use mainstay_api::temporal::workflowservice::v1::*;
 use mainstay_node::Service;
 use mainstay_runtime::Runtime;
 
-use super::{Call, Frontend, options, unexpected};
+use super::{Call, Frontend, unexpected};
 use crate::status::{Answer, invalid};
-use crate::validate::{self, sizes};
+use crate::validate::{self, sizes, workflow_options};
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn signal_workflow_execution(
@@ -81,13 +80,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         if request.request_id.is_empty() {
             return Err(invalid("RequestId is not set on request."));
         }
-        for operation in &request.post_reset_operations {
-            let Some(Variant::UpdateWorkflowOptions(update)) = &operation.variant else {
-                let text = "unsupported post reset operation: *workflow.PostResetOperation_SignalWorkflow_";
-                return Err(invalid(text));
-            };
-            options::check(update.workflow_execution_options.as_ref(), update.update_mask.as_ref())?;
-        }
+        workflow_options::after_reset(&request.post_reset_operations)?;
         validate::length("RequestId", &request.request_id)?;
         match self.execute(&namespace, &execution.workflow_id, Op::Reset(request)).await?.reply {
             Some(reply::Reply::Reset(response)) => Ok(response),

@@ -14,7 +14,7 @@ use super::workflow_tasks::with_token;
 use super::{Call, Frontend, unexpected};
 use crate::status::{Answer, invalid};
 use crate::validate::sizes::{self, Blobs};
-use crate::validate::{self, priority, search_attributes, start, task_queue, versioning};
+use crate::validate::{self, priority, search_attributes, start, task_queue, unsupported, versioning};
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn start_workflow_execution(
@@ -64,7 +64,7 @@ pub(super) fn normalise_start<R: Runtime>(
     start::delay(&r.cron_schedule, &mut r.workflow_start_delay)?;
     start::cron(level, &r.cron_schedule)?;
     start::workflow_type(r.workflow_type.as_ref(), "WorkflowType is not set on request.")?;
-    task_queue::normalise(&mut r.task_queue)?;
+    task_queue::normalise_target(&mut r.task_queue)?;
     let (execution, run, task) =
         (&mut r.workflow_execution_timeout, &mut r.workflow_run_timeout, &mut r.workflow_task_timeout);
     start::Timeouts { execution, run, task }.normalise()?;
@@ -80,6 +80,7 @@ pub(super) fn normalise_start<R: Runtime>(
     sizes::memo(r.memo.as_ref())?;
     priority::check(r.priority.as_ref())?;
     versioning::at_start(r.versioning_override.as_ref())?;
+    unsupported::time_skipping(r.time_skipping_config.as_ref())?;
     search_attributes::normalise(&mut r.search_attributes, namespace)
 }
 
@@ -95,7 +96,7 @@ fn normalise_signal_with_start<R: Runtime>(
     }
     validate::length("SignalName", &r.signal_name)?;
     start::workflow_type(r.workflow_type.as_ref(), "workflow type not set")?;
-    task_queue::normalise(&mut r.task_queue)?;
+    task_queue::normalise_target(&mut r.task_queue)?;
     validate::length("Identity", &r.identity)?;
     validate::request_id::<R>(&mut r.request_id)?;
     let (execution, run, task) =
@@ -117,5 +118,6 @@ fn normalise_signal_with_start<R: Runtime>(
     sizes::memo(r.memo.as_ref())?;
     priority::check(r.priority.as_ref())?;
     versioning::at_start(r.versioning_override.as_ref())?;
+    unsupported::time_skipping(r.time_skipping_config.as_ref())?;
     search_attributes::normalise(&mut r.search_attributes, namespace)
 }

@@ -32,13 +32,16 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         // That form shows whole queues only.
         if is_enhanced {
             task_queue::unreserved(name)?;
-        } else {
-            task_queue::is_partition(name)?;
+        } else if task_queue::is_partition(name)? && request.report_stats {
+            return Err(invalid("DescribeTaskQueue stats are only supported for the root partition"));
         }
         let sticky = request.task_queue.as_ref().is_some_and(|queue| queue.kind() == TaskQueueKind::Sticky);
         if sticky && is_enhanced {
             let text = "Enhanced DescribeTaskQueue is not valid for a sticky queue, use api_mode=UNSPECIFIED or a normal queue.";
             return Err(invalid(text));
+        }
+        if request.task_queue_type == TaskQueueType::Unspecified as i32 {
+            request.task_queue_type = TaskQueueType::Workflow as i32;
         }
         Ok(self.service.describe_task_queue(namespace, request).await?)
     }

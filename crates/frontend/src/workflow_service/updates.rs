@@ -114,7 +114,17 @@ fn start_and_update(
 ) -> Answer<(StartWorkflowExecutionRequest, UpdateWorkflowExecutionRequest)> {
     let mut operations = request.operations.into_iter().map(|operation| operation.operation);
     match (operations.next().flatten(), operations.next().flatten(), operations.next()) {
-        (Some(Operation::StartWorkflow(start)), Some(Operation::UpdateWorkflow(update)), None) => Ok((start, update)),
+        (Some(Operation::StartWorkflow(start)), Some(Operation::UpdateWorkflow(update)), None) => {
+            let is_foreign = |named: &str| !named.is_empty() && named != request.namespace;
+            let part = |named: &str| {
+                let text = "Operation namespace did not match request's namespace.";
+                if is_foreign(named) { Part::Refused(invalid(text)) } else { Part::Aborted }
+            };
+            if is_foreign(&start.namespace) || is_foreign(&update.namespace) {
+                return Err(parts(part(&start.namespace), part(&update.namespace)));
+            }
+            Ok((start, update))
+        }
         _ => Err(invalid("Operations have to be exactly [Start, Update].")),
     }
 }
@@ -170,6 +180,7 @@ fn normalise_update<R: Runtime>(update: &mut UpdateWorkflowExecutionRequest) -> 
     if input.name.is_empty() {
         return Err(invalid("Update name is not set on request."));
     }
+    validate::start::callbacks(&request.completion_callbacks)?;
     let policy = update.wait_policy.get_or_insert_with(WaitPolicy::default);
     match policy.lifecycle_stage() {
         Stage::Unspecified => policy.set_lifecycle_stage(Stage::Completed),

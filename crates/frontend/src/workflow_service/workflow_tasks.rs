@@ -16,7 +16,7 @@ use crate::page_token;
 use crate::status::Answer;
 use crate::token::Seal;
 use crate::validate::sizes::{self, Blobs};
-use crate::validate::{self, task_queue};
+use crate::validate::{self, task_queue, unsupported};
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
     #[allow(deprecated)]
@@ -44,6 +44,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let (namespace, token) = self.namespace_of_token(&request.namespace, &sealed, Kind::WorkflowTask)?;
         validate::length("Identity", &request.identity)?;
         validate::versioning::completed(&request)?;
+        unsupported::completion_pages(&request, &namespace.name)?;
         request.namespace = namespace.name.clone();
         let blobs = self.blobs();
         request.query_results.values_mut().for_each(|result| bound_query_result(result, blobs));

@@ -1,0 +1,38 @@
+//! Fields that ask for a feature which this server does not have. Ignoring them would report a success that is none.
+//!
+//! `tests/python/api_fields.toml` has the decision for every field of the API.
+
+use mainstay_api::temporal::common::v1::TimeSkippingConfig;
+use mainstay_api::temporal::enums::v1::ArchivalState;
+use mainstay_api::temporal::workflowservice::v1::RespondWorkflowTaskCompletedRequest;
+use mainstay_engine::Error;
+
+use crate::status::{Answer, invalid, precondition};
+
+/// Any configuration is refused, also an empty one, as by Temporal with the feature off.
+pub(crate) fn time_skipping(config: Option<&TimeSkippingConfig>) -> Answer<()> {
+    if config.is_some() {
+        return Err(Error::Unimplemented("The Time-Skipping feature is not enabled for namespace.".into()).into());
+    }
+    Ok(())
+}
+
+/// One page of a completion has only some of the task's commands, so it must not complete the task.
+pub(crate) fn completion_pages(request: &RespondWorkflowTaskCompletedRequest, namespace: &str) -> Answer<()> {
+    if request.intermediate_page || request.page_number > 0 {
+        let text = format!("workflow task completion pagination is disabled for this namespace {namespace}");
+        return Err(precondition(text));
+    }
+    Ok(())
+}
+
+/// Whoever enables Archival counts on histories outliving the retention period.
+pub(crate) fn archival(history: ArchivalState, visibility: ArchivalState) -> Answer<()> {
+    if history == ArchivalState::Enabled || visibility == ArchivalState::Enabled {
+        return Err(invalid(
+            "Archival is not supported by this server: closed workflows are deleted after the retention period. \
+             Set a longer retention period instead.",
+        ));
+    }
+    Ok(())
+}

@@ -1,0 +1,37 @@
+//! Changes of a workflow's options, by a call, after a reset or by a batch job: which fields may be named, and what their values may be.
+
+use mainstay_api::temporal::workflow::v1::post_reset_operation::Variant;
+use mainstay_api::temporal::workflow::v1::{PostResetOperation, WorkflowExecutionOptions};
+use prost_types::FieldMask;
+
+use crate::status::{Answer, invalid};
+use crate::validate::{priority, unsupported, versioning};
+
+/// The fields of the options; what is under one of them is checked where it is used.
+const FIELDS: [&str; 3] = ["versioning_override", "priority", "time_skipping_config"];
+
+/// Checks options and their mask.
+pub(crate) fn check(options: Option<&WorkflowExecutionOptions>, mask: Option<&FieldMask>) -> Answer<()> {
+    let options = options.ok_or_else(|| invalid("WorkflowExecutionOptions is required"))?;
+    let mask = mask.ok_or_else(|| invalid("UpdateMask is required"))?;
+    let known = |path: &str| FIELDS.contains(&path.split('.').next().unwrap_or_default());
+    if let Some(path) = mask.paths.iter().find(|path| !known(path)) {
+        return Err(invalid(format!(
+            "error parsing UpdateMask: proto: invalid path \"{path}\" for message \"temporal.api.workflow.v1.WorkflowExecutionOptions\""
+        )));
+    }
+    versioning::of_running(options.versioning_override.as_ref())?;
+    priority::check(options.priority.as_ref())?;
+    unsupported::time_skipping(options.time_skipping_config.as_ref())
+}
+
+/// Checks what is to be done to the new run of a reset. Only its options can be changed.
+pub(crate) fn after_reset(operations: &[PostResetOperation]) -> Answer<()> {
+    for operation in operations {
+        let Some(Variant::UpdateWorkflowOptions(update)) = &operation.variant else {
+            return Err(invalid("unsupported post reset operation: *workflow.PostResetOperation_SignalWorkflow_"));
+        };
+        check(update.workflow_execution_options.as_ref(), update.update_mask.as_ref())?;
+    }
+    Ok(())
+}
