@@ -1,20 +1,25 @@
-"""The table "Unimplemented methods" of docs/using/compatibility.md lists exactly the methods that return UNIMPLEMENTED.
+"""docs/using/compatibility.md gives the state of every method, and has a row for every scenario that the conformance suite excuses.
 
 The methods come from the server's own reflection service, so one that is added to the API is called without a change here.
+`MAINSTAY_WRITE=1` rewrites the table of methods.
 """
 
+import os
 import re
+import tempfile
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 
 import grpc
-import pytest
+import tomllib
 from google.protobuf import message_factory
 from google.protobuf.descriptor import MethodDescriptor
 from support import Server
 from test_reflection import learn
 
 PAGE = Path(__file__).parents[2] / "docs" / "using" / "compatibility.md"
+AREAS = Path(__file__).parents[1] / "conformance" / "areas.toml"
 SERVICES = ["temporal.api.workflowservice.v1.WorkflowService", "temporal.api.operatorservice.v1.OperatorService"]
 NAMESPACE = "default"
 DISPOSABLE = {"DeleteNamespace": "to-delete", "DeprecateNamespace": "to-deprecate"}
@@ -23,12 +28,35 @@ DISPOSABLE = {"DeleteNamespace": "to-delete", "DeprecateNamespace": "to-deprecat
 INCONCLUSIVE = {grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED}
 """The handler may not have run, so these do not show that a method is implemented."""
 
+ALL_FEATURES = ["--dynamic-config-value", "frontend.WorkflowPauseEnabled=true"]
+"""Turns on what is off by default."""
+
+ALWAYS_REFUSED = re.compile("is disabled on this namespace|not configured for visibility archival|cannot be found in clusters cache")
+"""Temporal's texts for a feature that it has not been configured for. Here they are the answer to every request."""
+
+SUPPORTED, OFF, REFUSED, UNIMPLEMENTED = STATES = ("supported", "off by default", "refused as on Temporal", "unimplemented")
+
+
+def section(page: str, heading: str) -> str:
+    return page.split(f"\n## {heading}\n")[1].split("\n## ")[0]
+
+
+def rows(text: str) -> list[list[str]]:
+    """The cells of the tables in a text, without their heads."""
+    tables = re.findall(r"^\|---.*\n((?:\|.*\n)+)", text, re.MULTILINE)
+    return [[cell.strip() for cell in row.split("|")[1:-1]] for table in tables for row in table.splitlines()]
+
 
 def listed(page: str) -> list[str]:
-    """The methods in the last column of the page's table."""
-    section = page.split("\n## Unimplemented methods\n")[1].split("\n## ")[0]
-    cells = [row.split("|")[-2] for row in section.splitlines() if row.startswith("|")]
-    return [name for cell in cells for name in re.findall(r"`(\w+)`", cell)]
+    """The methods in the last column of the table of unimplemented methods."""
+    return [name for row in rows(section(page, "Unimplemented methods")) for name in re.findall(r"`(\w+)`", row[-1])]
+
+
+def assert_current(page: Path, text: str) -> None:
+    """A generated page is as it would be written now."""
+    if os.environ.get("MAINSTAY_WRITE") == "1":
+        page.write_text(text)
+    assert page.read_text() == text, f"{page.name} is out of date; MAINSTAY_WRITE=1 rewrites it"
 
 
 def methods(channel: grpc.Channel) -> Iterator[MethodDescriptor]:
@@ -36,7 +64,7 @@ def methods(channel: grpc.Channel) -> Iterator[MethodDescriptor]:
         yield from learn(channel, "grpc.reflection.v1", service).FindServiceByName(service).methods
 
 
-def status_of(channel: grpc.Channel, method: MethodDescriptor) -> grpc.StatusCode:
+def state_of(channel: grpc.Channel, method: MethodDescriptor) -> str:
     """Calls a method with an almost empty request: an implemented one rejects it or succeeds at once, and no poll waits."""
     request = message_factory.GetMessageClass(method.input_type)()
     if "namespace" in method.input_type.fields_by_name:
@@ -47,25 +75,65 @@ def status_of(channel: grpc.Channel, method: MethodDescriptor) -> grpc.StatusCod
     try:
         channel.unary_unary(f"/{method.containing_service.full_name}/{method.name}")(request.SerializeToString(), timeout=20)
     except grpc.RpcError as error:
-        return error.code()
-    return grpc.StatusCode.OK
+        assert error.code() not in INCONCLUSIVE, f"{method.name}: {error}"
+        if error.code() == grpc.StatusCode.UNIMPLEMENTED:
+            return UNIMPLEMENTED
+        if ALWAYS_REFUSED.search(error.details()):
+            return REFUSED
+    return SUPPORTED
 
 
-@pytest.fixture(scope="module")
-def unimplemented(tmp_path_factory: pytest.TempPathFactory) -> set[str]:
+def probe(*settings: str) -> dict[str, str]:
     flags = [word for name in DISPOSABLE.values() for word in ("--namespace", name)]
-    with Server(*flags, log=tmp_path_factory.mktemp("compatibility") / "log") as server, grpc.insecure_channel(server.address) as channel:
-        statuses = {method.name: status_of(channel, method) for method in methods(channel)}
-    assert len(statuses) > 100
-    assert {name: status for name, status in statuses.items() if status in INCONCLUSIVE} == {}
-    return {name for name, status in statuses.items() if status == grpc.StatusCode.UNIMPLEMENTED}
+    with (
+        tempfile.TemporaryDirectory() as scratch,
+        Server(*flags, *settings, log=Path(scratch) / "log") as server,
+        grpc.insecure_channel(server.address) as channel,
+    ):
+        return {method.name: state_of(channel, method) for method in methods(channel)}
 
 
-def test_every_unimplemented_method_is_listed(unimplemented: set[str]) -> None:
-    missing = sorted(unimplemented - set(listed(PAGE.read_text())))
+@cache
+def states() -> dict[str, str]:
+    """The state of each method, by what a server does with the default settings and with all features."""
+    default, enabled = probe(), probe(*ALL_FEATURES)
+    assert len(default) > 100
+    return {name: state if state == enabled[name] else OFF for name, state in default.items()}
+
+
+def unimplemented() -> set[str]:
+    """With the default settings."""
+    return {name for name, state in states().items() if state in (UNIMPLEMENTED, OFF)}
+
+
+def test_every_unimplemented_method_is_listed() -> None:
+    missing = sorted(unimplemented() - set(listed(PAGE.read_text())))
     assert not missing, f"these return UNIMPLEMENTED; add them to {PAGE.name}: {missing}"
 
 
-def test_every_listed_method_is_unimplemented(unimplemented: set[str]) -> None:
-    outdated = sorted(set(listed(PAGE.read_text())) - unimplemented)
+def test_every_listed_method_is_unimplemented() -> None:
+    outdated = sorted(set(listed(PAGE.read_text())) - unimplemented())
     assert not outdated, f"these are implemented or do not exist; remove them from {PAGE.name}: {outdated}"
+
+
+def test_every_method_is_listed_with_its_state() -> None:
+    table = "| state | count | methods |\n|---|---|---|\n"
+    for state in STATES:
+        names = [f"`{name}`" for name, its in sorted(states().items()) if its == state]
+        table += f"| {state} | {len(names)} | {', '.join(names)} |\n"
+    text, found = re.subn(r"^\| state \| count \| methods \|\n(\|.*\n)+", table, PAGE.read_text(), flags=re.MULTILINE)
+    assert found == 1
+    assert_current(PAGE, text)
+
+
+def test_every_excused_scenario_names_one_row() -> None:
+    page = PAGE.read_text()
+    cases = [row[0] for heading in ("Unsupported features", "Intentional differences") for row in rows(section(page, heading))]
+    excuses = tomllib.loads(AREAS.read_text())["differs"]
+    wrong = {}
+    for scenario, excuse in excuses.items():
+        named = re.search(r"\[([^\[\]]+)\]$", excuse)
+        count = sum(case.startswith(named[1]) for case in cases) if named else 0
+        if count != 1:
+            wrong[scenario] = f"{count} rows"
+    assert excuses and not wrong, f"an excuse must end with [the first words of one row of {PAGE.name}]: {wrong}"
