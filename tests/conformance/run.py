@@ -19,9 +19,8 @@ import subprocess
 import sys
 import tempfile
 import tomllib
-from contextlib import contextmanager, nullcontext
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from types import SimpleNamespace
 
 import grpc
 
@@ -44,6 +43,9 @@ DYNAMIC_CONFIG = {
 }
 """What it was told besides, so that versions of workers drain within seconds."""
 
+WORKFLOW_PAUSE = ["--dynamic-config-value", "frontend.WorkflowPauseEnabled=true"]
+"""For a second server, since other scenarios show that pause is off by default."""
+
 
 TIMING = "timing: "
 """Begins the reason of a scenario that differs or not with the speed of the machine; such may pass."""
@@ -56,12 +58,13 @@ def arguments() -> argparse.Namespace:
     p.add_argument("--only", action="append", default=[], metavar="GLOB", help="area/name pattern instead of areas")
     p.add_argument("--address", help="use the server at this address and start none")
     p.add_argument("--http", help="where the server at --address has its HTTP API; without it what needs that is left out")
+    p.add_argument("--pause-address", help="with --address: a server that allows workflow pause; without it what needs that is left out")
     p.add_argument("--cluster", action="store_true", help="start three nodes, and ask one of them")
     p.add_argument("--jobs", default="8", help="scenarios in parallel")
     p.add_argument("--retry", default="3", help="how often scenarios that differ are tried again, each alone after all others")
     p.add_argument("--show", action="store_true", help="print the differences of every failed scenario")
     p.add_argument("--json", metavar="FILE", help="keep results and transcripts of failures here")
-    p.add_argument("--log", metavar="FILE", help="the server's output; default: stderr")
+    p.add_argument("--log", metavar="FILE", help="the server's output, and in FILE.pause that of the second server; default: stderr")
     return p.parse_args()
 
 
@@ -83,14 +86,14 @@ def dynamic_config() -> list[str]:
 
 
 @contextmanager
-def cluster(scratch: Path):
+def cluster(scratch: Path, flags: list[str]):
     """Three nodes; the areas run against one of them."""
     sys.path.insert(0, str(HERE.parent / "python"))
     from cluster.nodes import Nodes
 
     nodes = Nodes(3, scratch)
     for server in nodes.servers:
-        server._command += dynamic_config()
+        server._command += flags
     try:
         nodes.start()
         add_search_attributes(nodes.servers[0].address)
@@ -99,19 +102,35 @@ def cluster(scratch: Path):
         nodes.kill()
 
 
+def start(stack: ExitStack, args: argparse.Namespace, scratch: Path, flags: list[str], log: str | None) -> str:
+    """Starts a server, or a cluster, that ends with the stack; returns its address."""
+    scratch.mkdir()
+    flags = [*dynamic_config(), *flags]
+    if args.cluster:
+        return stack.enter_context(cluster(scratch, flags)).address
+    flags += [word for name, kind in SEARCH_ATTRIBUTES.items() for word in ("--search-attribute", f"{name}={kind}")]
+    return stack.enter_context(Server(*flags, data_dir=scratch / "data", log=log)).address
+
+
+def needs_pause(selection: list[str]) -> bool:
+    """Whether any of the selected scenarios needs the second server."""
+    listed = subprocess.run([sys.executable, "-m", "conformance", "list", *selection], cwd=HERE, stdout=subprocess.PIPE, text=True, check=True)
+    return any("workflow_pause" in line.partition(" [needs ")[2] for line in listed.stdout.splitlines())
+
+
 def replay(
-    args: argparse.Namespace, areas: list[str], rules: dict, address: str, http: str | None, report: Path,
+    args: argparse.Namespace, selection: list[str], rules: dict, address: str, http: str | None, pause_address: str | None, report: Path,
 ) -> tuple[list[dict], list[str]]:
     """Runs the suite as the child process it is. Its results come back as JSON, and what it prints of fields that are missing."""
     report.unlink(missing_ok=True)
-    patterns = args.only or [f"{area}/*" for area in areas]
     command = [sys.executable, "-m", "conformance", "run", "--address", address, "--jobs", args.jobs,
                "--retry", args.retry, "--differs", ",".join(rules.get("differs", {})), "--without", ",".join(rules["without"]),
                "--absent", ",".join(rules["absent"]), "--more", ",".join(rules["more"]), "--json", str(report)]
     if http:
         command += ["--http", http]
-    for pattern in patterns:
-        command += ["--only", pattern]
+    if pause_address:
+        command += ["--pause-address", pause_address]
+    command += selection
     done = subprocess.run(command, cwd=HERE, stdout=subprocess.PIPE, text=True)
     if args.show or done.returncode not in (0, 1) or not report.exists():
         print(done.stdout)
@@ -154,19 +173,20 @@ def main() -> int:
     args = arguments()
     rules = tomllib.loads((HERE / "areas.toml").read_text())
     areas = args.areas or (["*"] if args.all else rules["gated"])
-    flags = [word for name, kind in SEARCH_ATTRIBUTES.items() for word in ("--search-attribute", f"{name}={kind}")]
-    flags += dynamic_config()
-    elsewhere = args.address or args.cluster
-    http = args.http if elsewhere else f"127.0.0.1:{free_port()}"
-    if http and not elsewhere:
-        flags += ["--http-port", http.rpartition(":")[2]]
-    with tempfile.TemporaryDirectory(prefix="mainstay-conformance-") as scratch:
-        server = (nullcontext(SimpleNamespace(address=args.address)) if args.address
-                  else cluster(Path(scratch)) if args.cluster
-                  else Server(*flags, data_dir=Path(scratch) / "data", log=args.log))
-        with server as s:
-            report = Path(args.json).resolve() if args.json else Path(scratch) / "report.json"
-            results, unset = replay(args, areas, rules, s.address, http, report)
+    selection = [word for pattern in args.only or [f"{area}/*" for area in areas] for word in ("--only", pattern)]
+    address, http, pause_address = args.address, args.http, args.pause_address
+    with tempfile.TemporaryDirectory(prefix="mainstay-conformance-") as folder, ExitStack() as stack:
+        scratch = Path(folder)
+        if not address:
+            flags = []
+            if not args.cluster:
+                http = f"127.0.0.1:{free_port()}"
+                flags = ["--http-port", http.rpartition(":")[2]]
+            address = start(stack, args, scratch / "default", flags, args.log)
+            if needs_pause(selection):
+                pause_address = start(stack, args, scratch / "pause", WORKFLOW_PAUSE, args.log and f"{args.log}.pause")
+        report = Path(args.json).resolve() if args.json else scratch / "report.json"
+        results, unset = replay(args, selection, rules, address, http, pause_address, report)
     return judge(results, unset, rules["gated"], rules.get("differs", {}))
 
 
