@@ -54,6 +54,8 @@ pub struct Promises {
     pub begun: BTreeSet<String>,
     /// Runs whose close was shown.
     pub closed: BTreeSet<String>,
+    /// The versions of workers that became current after the first.
+    pub promotions: Vec<Promotion>,
     /// What became of versions of workers that nobody needs any more.
     pub ended: Retirements,
     /// What timers may be early.
@@ -90,6 +92,17 @@ pub struct Retirements {
     pub drained: Vec<DrainedVersion>,
     /// Builds that were deleted, and when each had been made.
     pub deleted: BTreeMap<&'static str, Option<prost_types::Timestamp>>,
+}
+
+/// How a version became current.
+#[derive(Clone, Copy, Debug)]
+pub struct Promotion {
+    /// Its build.
+    pub build: &'static str,
+    /// The largest share of workflows that its ramp was given, in percent.
+    pub percentage: u64,
+    /// When it became current, by the server's clock.
+    pub at: Timestamp,
 }
 
 /// A version that was said to have no workflows left.

@@ -50,9 +50,10 @@ pub async fn check(client: &Client, listed: &[WorkflowExecutionInfo], runs: &[Ru
         });
     }
     filters(client, runs).await;
+    time_ranges(client, runs, &rows).await;
 }
 
-/// Filters that indexes answer: by workflow id, with and without a status, and by the time of the start.
+/// Filters that indexes answer: by one or several workflow ids, with and without a status, and by the time of the start.
 async fn filters(client: &Client, runs: &[Run]) {
     let mut by_workflow: BTreeMap<&str, Vec<&Run>> = BTreeMap::new();
     for run in runs {
@@ -64,11 +65,34 @@ async fn filters(client: &Client, runs: &[Run]) {
         let query = format!("WorkflowId = '{workflow_id}' AND ExecutionStatus = 'Completed'");
         exact(client, &query, &completed).await;
     }
+    let some: Vec<(&&str, &Vec<&Run>)> = by_workflow.iter().take(3).collect();
+    if !some.is_empty() {
+        let parts: Vec<String> = some.iter().map(|(workflow_id, _)| format!("WorkflowId = '{workflow_id}'")).collect();
+        let of_any: Vec<&Run> = some.iter().flat_map(|(_, runs)| runs.iter().copied()).collect();
+        exact(client, &parts.join(" OR "), &of_any).await;
+    }
     let all: Vec<&Run> = runs.iter().collect();
     exact(client, "WorkflowType = 'planned' AND StartTime > '2001-01-01T00:00:00Z'", &all).await;
     exact(client, "StartTime < '2001-01-01T00:00:00Z'", &[]).await;
     let others: Vec<&Run> = runs.iter().filter(|run| run.fate.status != Status::Completed).collect();
     exact(client, "ExecutionStatus != 'Completed' AND CloseTime IS NOT NULL", &others).await;
+}
+
+/// Ranges of start and close times that end amid the runs, at the second of the median start.
+async fn time_ranges(client: &Client, runs: &[Run], rows: &BTreeMap<String, &WorkflowExecutionInfo>) {
+    let mut starts: Vec<i64> = rows.values().filter_map(|row| Some(row.start_time?.seconds)).collect();
+    starts.sort_unstable();
+    let Some(&seconds) = starts.get(starts.len() / 2) else { return };
+    let bound = prost_types::Timestamp { seconds, nanos: 0 };
+    for (field, operator) in [("StartTime", "<"), ("StartTime", ">="), ("CloseTime", "<"), ("CloseTime", ">=")] {
+        let is_within = |run: &&Run| {
+            let row = rows[&run.execution.run_id];
+            let time = if field == "StartTime" { row.start_time } else { row.close_time };
+            time.is_some_and(|time| (time.seconds < seconds) == (operator == "<"))
+        };
+        let within: Vec<&Run> = runs.iter().filter(is_within).collect();
+        exact(client, &format!("{field} {operator} '{bound}'"), &within).await;
+    }
 }
 
 /// A filter must list these runs and no others, and count as many.

@@ -4,6 +4,7 @@ use mainstay_api::temporal::enums::v1::VersioningBehavior;
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::temporal::history::v1::history_event::Attributes as Event;
 use mainstay_base::{Duration, Timestamp};
+use mainstay_deployments::place_in_ramp;
 
 use super::Run;
 use crate::conventions::BUILDS;
@@ -16,13 +17,7 @@ use crate::violation::{Invariant, hold};
 /// If one differs.
 pub fn check(runs: &[Run]) {
     for run in runs {
-        // A run may begin where the one is from which it comes, and then goes where its own id belongs.
-        let follows = match run.events.first().and_then(|event| event.attributes.as_ref()) {
-            Some(Event::WorkflowExecutionStartedEventAttributes(it)) => {
-                it.inherited_auto_upgrade_info.is_some() || it.inherited_pinned_version.is_some()
-            }
-            _ => false,
-        };
+        let follows = inherits_version(run);
         // The place of the build that decided last, and whether the workflow is pinned to it.
         let mut last: Option<(usize, bool)> = None;
         for event in &run.events {
@@ -51,15 +46,51 @@ pub fn check(runs: &[Run]) {
     }
 }
 
+/// A run may begin on the version of the one from which it comes, and then goes where its own id belongs.
+fn inherits_version(run: &Run) -> bool {
+    match run.events.first().and_then(|event| event.attributes.as_ref()) {
+        Some(Event::WorkflowExecutionStartedEventAttributes(it)) => {
+            it.inherited_auto_upgrade_info.is_some() || it.inherited_pinned_version.is_some()
+        }
+        _ => false,
+    }
+}
+
+/// Until a version is current, it gets only the workflows within the share of its ramp.
+///
+/// # Panics
+/// If it got another.
+pub fn check_ramps(runs: &[Run], ledger: &Ledger) {
+    let (apart, promotions) = (clocks_apart(ledger), ledger.promises().promotions.clone());
+    for (run, promotion) in runs.iter().flat_map(|run| promotions.iter().map(move |promotion| (run, promotion))) {
+        let place = place_in_ramp(&run.execution.workflow_id);
+        if inherits_version(run) || place <= promotion.percentage as f64 {
+            continue;
+        }
+        let is_early = |event: &HistoryEvent| match event.attributes.as_ref() {
+            Some(Event::WorkflowTaskCompletedEventAttributes(it)) => {
+                it.deployment_version.as_ref().is_some_and(|version| version.build_id == promotion.build)
+                    && event.event_time.is_some_and(|at| time(at) + apart < promotion.at)
+            }
+            _ => false,
+        };
+        hold(!run.events.iter().any(is_early), Invariant::VersionsHold, || {
+            format!("{:?} is at {place} % of a ramp, and ran on the version before {promotion:?}", run.execution)
+        });
+    }
+}
+
+/// Runs and deployments are of groups whose leaders have clocks of their own.
+fn clocks_apart(ledger: &Ledger) -> Duration {
+    Duration::from_nanos(2 * i64::try_from(ledger.promises().tolerance.as_nanos()).unwrap_or(i64::MAX / 2))
+}
+
 /// Holds what was said of drained versions against the histories: no run was pinned to one all the time.
 ///
 /// # Panics
 /// If one was.
 pub fn check_drained(runs: &[Run], ledger: &Ledger) {
-    let tolerance = ledger.promises().tolerance;
-    let drained = ledger.promises().ended.drained.clone();
-    // Runs and deployments are of groups whose leaders have clocks of their own.
-    let apart = Duration::from_nanos(2 * i64::try_from(tolerance.as_nanos()).unwrap_or(i64::MAX / 2));
+    let (apart, drained) = (clocks_apart(ledger), ledger.promises().ended.drained.clone());
     for (run, version) in runs.iter().flat_map(|run| drained.iter().map(move |version| (run, version))) {
         let Some(pinned) = pinned_to(run, version.build) else { continue };
         let closed = run.events.last().and_then(|event| event.event_time).map(time);

@@ -334,6 +334,7 @@ async fn verify(shape: &Shape, world: &World, ledger: &Arc<Ledger>, journal: &Ar
     oracle::external::check(runs);
     if shape.habits.versioned {
         oracle::versions::check(runs);
+        oracle::versions::check_ramps(runs, ledger);
         oracle::versions::check_drained(runs, ledger);
         let addresses = world.nodes.iter().filter(|node| node.is_up()).map(|node| node.address).collect();
         let checking = world.clients.spawn(retirement::check(addresses, Arc::clone(ledger)));

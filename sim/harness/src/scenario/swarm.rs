@@ -68,6 +68,9 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
         (shape.access, shape.habits.versioned, shape.backups, shape.archives) = (false, false, None, false);
         shape.tenants.clear();
     }
+    if shape.level < features::JITTER_SURVIVES_CHANGES {
+        shape.tenants.retain(|tenant| !tenant.needs_level_3());
+    }
     let changes_members = |fault: &Fault| {
         matches!(
             fault.kind,

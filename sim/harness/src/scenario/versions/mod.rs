@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_base::Prng;
+use mainstay_base::{Prng, Timestamp};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{NodeId, SimRuntime, draw, trace};
 use tonic::{Code, Status};
@@ -16,8 +16,9 @@ use crate::client::{CALL_TIMEOUT, Client, NAMESPACE, insist};
 use crate::conventions::{BUILDS, DEPLOYMENT};
 use crate::coverage;
 use crate::fault::Fault;
-use crate::ledger::Ledger;
+use crate::ledger::{Ledger, Promotion};
 use crate::shape::Shape;
+use crate::violation::{Invariant, hold};
 use retirement::{call_back, retire};
 
 pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
@@ -71,6 +72,23 @@ async fn ramp(client: &Client, build: &str, percentage: u64) {
     trace::event(format!("version {build} gets {percentage} %"));
 }
 
+/// When a build became current, which also ends its ramp.
+async fn promoted_at(client: &Client, build: &str) -> Timestamp {
+    let request = api::DescribeWorkerDeploymentRequest { namespace: NAMESPACE.into(), deployment_name: DEPLOYMENT.into() };
+    loop {
+        let described = insist!(client.stub, CALL_TIMEOUT, describe_worker_deployment, request.clone());
+        let info = described.expect("it has versions").worker_deployment_info.unwrap_or_default();
+        let routing = info.routing_config.unwrap_or_default();
+        let (current, ramping) = (routing.current_deployment_version, routing.ramping_deployment_version);
+        hold(current != ramping, Invariant::VersionsHold, || format!("{current:?} is current, and ramps up too"));
+        // A node that lags shows the change later.
+        if current.is_some_and(|current| current.build_id == build) {
+            return retirement::time(routing.current_version_changed_time);
+        }
+        SimRuntime::sleep(Duration::from_millis(draw(20..400))).await;
+    }
+}
+
 /// Promotes each build after the first, and ends those that went before, at once or later.
 pub async fn promote(client: Client, workers: NodeId, ledger: Arc<Ledger>) {
     let mut left = Vec::new();
@@ -83,6 +101,8 @@ pub async fn promote(client: Client, workers: NodeId, ledger: Arc<Ledger>) {
         }
         SimRuntime::sleep(Duration::from_millis(draw(100..2_500))).await;
         make_current(&client, build).await;
+        let at = promoted_at(&client, build).await;
+        ledger.promises().promotions.push(Promotion { build, percentage, at });
         if draw(0..2) == 0 {
             retire(&client, workers, &ledger, before).await;
         } else {

@@ -25,7 +25,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// A version whose workflows take longer than so many looks is left alone.
 const LOOKS: u32 = 40;
 
-fn time(given: Option<prost_types::Timestamp>) -> Timestamp {
+pub(super) fn time(given: Option<prost_types::Timestamp>) -> Timestamp {
     let given = given.expect("the server tells the time");
     Timestamp::from_nanos(given.seconds * 1_000_000_000 + i64::from(given.nanos))
 }

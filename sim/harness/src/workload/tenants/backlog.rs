@@ -14,6 +14,7 @@ use tonic::Code;
 use super::namespace::{Namespace, back_off, named_queue, once, retry, succeed};
 use crate::client::TASK_QUEUE;
 use crate::conventions::workflow_id;
+use crate::coverage;
 use crate::violation::{Invariant, hold};
 use crate::worker::commands::{ACTIVITY_TYPE, START_TO_CLOSE};
 
@@ -60,7 +61,7 @@ impl<'a> Backlog<'a> {
             let mut request = self.namespace.start_request(&id);
             request.task_queue = named_queue(&self.queue);
             let own = priorities.iter().enumerate().filter(|(activity, _)| activity % WORKFLOWS == workflow);
-            let commands: Vec<_> = own.map(|(activity, priority)| self.schedule(activity, priority.clone())).collect();
+            let commands: Vec<_> = own.map(|(activity, priority)| self.schedule(activity, priority.clone(), false)).collect();
             runs.push((self.namespace.start(request).await, commands));
         }
         self.runs = runs.iter().map(|(run, _)| run.clone()).collect();
@@ -68,13 +69,26 @@ impl<'a> Backlog<'a> {
         self.namespace.complete_first_tasks(&self.queue, runs).await;
     }
 
-    fn schedule(&self, activity: usize, priority: Option<Priority>) -> Command {
+    /// Another workflow asks to run an activity of this queue at once. Returns whether it may.
+    pub(super) async fn gets_eager_activity(&self) -> bool {
+        coverage::met("eager-activity");
+        let own_queue = format!("{}-eager", self.queue);
+        let mut request = self.namespace.start_request(&own_queue);
+        request.task_queue = named_queue(&own_queue);
+        let (run, command) = (self.namespace.start(request).await, self.schedule(0, None, true));
+        let eager = self.namespace.complete_first_tasks(&own_queue, vec![(run.clone(), vec![command])]).await;
+        self.namespace.terminate(&run).await;
+        eager > 0
+    }
+
+    fn schedule(&self, activity: usize, priority: Option<Priority>, request_eager_execution: bool) -> Command {
         let attributes = ScheduleActivityTaskCommandAttributes {
             activity_id: activity.to_string(),
             activity_type: Some(ActivityType { name: ACTIVITY_TYPE.into() }),
             task_queue: named_queue(&self.queue),
             start_to_close_timeout: START_TO_CLOSE.try_into().ok(),
             priority,
+            request_eager_execution,
             ..Default::default()
         };
         let attributes = Some(Attributes::ScheduleActivityTaskCommandAttributes(attributes));

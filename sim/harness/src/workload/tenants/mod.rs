@@ -5,6 +5,8 @@
 //! and leaves no workflow running.
 
 mod backlog;
+mod chain_model;
+mod exactly_once;
 mod invalid_operations;
 mod life_cycle;
 mod limits;
@@ -12,6 +14,7 @@ mod namespace;
 mod overload;
 mod priorities;
 mod rate_limits;
+mod schedule_changes;
 mod search_attributes;
 mod topology;
 mod waiters;
@@ -24,6 +27,8 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, trace};
 
 use crate::violation::{Invariant, hold};
+use chain_model::ChainModel;
+use exactly_once::ExactlyOnce;
 use invalid_operations::InvalidOperations;
 use life_cycle::LifeCycle;
 use limits::Limits;
@@ -31,11 +36,9 @@ use namespace::Namespace;
 use overload::Overload;
 use priorities::Priorities;
 use rate_limits::RateLimits;
+use schedule_changes::ScheduleChanges;
 use search_attributes::SearchAttributes;
 use waiters::Waiters;
-
-/// A run has each kind of tenant with a chance of one in so many.
-const ONE_IN: u64 = 8;
 
 /// One such workload.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -65,9 +68,24 @@ pub enum Kind {
     LifeCycle(LifeCycle),
     /// An operator who tries what must be refused.
     InvalidOperations(InvalidOperations),
+    /// One workflow, compared with a model after each step.
+    ChainModel(ChainModel),
+    /// Schedules that are updated, paused and backfilled.
+    ScheduleChanges(ScheduleChanges),
+    /// A stream of commands that no client repeats.
+    ExactlyOnce(ExactlyOnce),
 }
 
 impl Kind {
+    /// A run has it with a chance of one in so many.
+    fn one_in(&self) -> u64 {
+        match self {
+            // These cost little, and find something only where a fault or a sequence of steps meets them.
+            Self::ChainModel(_) | Self::ExactlyOnce(_) => 3,
+            _ => 8,
+        }
+    }
+
     /// Also the name of its namespace.
     fn name(&self) -> &'static str {
         match self {
@@ -79,6 +97,9 @@ impl Kind {
             Self::Limits(_) => "limits",
             Self::LifeCycle(_) => "life-cycle",
             Self::InvalidOperations(_) => "invalid-operations",
+            Self::ChainModel(_) => "chain-model",
+            Self::ScheduleChanges(_) => "schedule-changes",
+            Self::ExactlyOnce(_) => "exactly-once",
         }
     }
 }
@@ -95,10 +116,13 @@ impl Tenant {
             Kind::Limits(Limits::draw(prng)),
             Kind::LifeCycle(LifeCycle::draw(prng)),
             Kind::InvalidOperations(InvalidOperations::draw(prng)),
+            Kind::ChainModel(ChainModel::draw(prng)),
+            Kind::ScheduleChanges(ScheduleChanges::draw(prng)),
+            Kind::ExactlyOnce(ExactlyOnce::draw(prng)),
         ];
         let chosen = kinds.into_iter().filter_map(|kind| {
             let at = Duration::from_micros(prng.below(span.as_micros() as u64));
-            (prng.below(ONE_IN) == 0).then_some(Self { at, kind })
+            (prng.below(kind.one_in()) == 0).then_some(Self { at, kind })
         });
         chosen.collect()
     }
@@ -107,6 +131,16 @@ impl Tenant {
     #[must_use]
     pub fn writes_megabytes(&self) -> bool {
         matches!(&self.kind, Kind::Limits(limits) if limits.writes_megabytes())
+    }
+
+    /// Whether it checks what a cluster below feature level 3 does not promise.
+    #[must_use]
+    pub fn needs_level_3(&self) -> bool {
+        match &self.kind {
+            Kind::RateLimits(limits) => limits.has_eager_activity,
+            Kind::ScheduleChanges(_) => true,
+            _ => false,
+        }
     }
 
     /// Does its work and checks the results.
@@ -125,6 +159,9 @@ impl Tenant {
             Kind::Limits(it) => it.work(&namespace).await,
             Kind::LifeCycle(it) => it.work(&namespace).await,
             Kind::InvalidOperations(it) => it.work(&namespace).await,
+            Kind::ChainModel(it) => it.work(&namespace).await,
+            Kind::ScheduleChanges(it) => it.work(&namespace).await,
+            Kind::ExactlyOnce(it) => it.work(&namespace).await,
         }
         let running = namespace.list("ExecutionStatus = 'Running'", 100).await;
         hold(running.is_empty(), Invariant::AcknowledgedEffects, || {

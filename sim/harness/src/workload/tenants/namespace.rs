@@ -227,8 +227,9 @@ impl Namespace {
     }
 
     /// Works on a task queue until each of these runs has completed its first workflow task, with these commands. Only
-    /// they have tasks there.
-    pub(super) async fn complete_first_tasks(&self, queue: &str, runs: Vec<(WorkflowExecution, Vec<Command>)>) {
+    /// they have tasks there. Returns how many eager activities the responses had.
+    pub(super) async fn complete_first_tasks(&self, queue: &str, runs: Vec<(WorkflowExecution, Vec<Command>)>) -> usize {
+        let mut eager = 0;
         let mut pending: BTreeSet<String> = runs.iter().map(|(run, _)| run.run_id.clone()).collect();
         while !pending.is_empty() {
             let task = succeed!(self, stub.poll_workflow_task_queue, self.poll_request(queue));
@@ -244,7 +245,10 @@ impl Namespace {
                 ..Default::default()
             };
             let is_completed = match retry!(self, stub.respond_workflow_task_completed, request) {
-                Ok(_) => true,
+                Ok(response) => {
+                    eager += response.activity_tasks.len();
+                    true
+                }
                 // The task has timed out, or an earlier try has ended it.
                 Err(status) if status.code() == Code::NotFound => {
                     let events = self.history(&run).await;
@@ -256,6 +260,7 @@ impl Namespace {
                 pending.remove(&run.run_id);
             }
         }
+        eager
     }
 }
 
@@ -268,6 +273,11 @@ pub(super) async fn back_off(failures: &mut u32) {
 
 pub(super) fn named_queue(name: &str) -> Option<TaskQueue> {
     Some(TaskQueue { name: name.into(), ..TaskQueue::default() })
+}
+
+/// Nanoseconds since 1970; 0 for none.
+pub(super) fn nanos(time: Option<prost_types::Timestamp>) -> i64 {
+    time.map_or(0, |time| time.seconds * 1_000_000_000 + i64::from(time.nanos))
 }
 
 pub(super) fn json(text: String) -> Payload {

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use mainstay_api::temporal::common::v1::Priority;
 use mainstay_api::temporal::enums::v1::{RateLimitSource, TaskQueueType};
 use mainstay_api::temporal::taskqueue::v1::RateLimit;
 use mainstay_api::temporal::workflowservice::v1 as api;
@@ -27,6 +28,8 @@ const ROUNDING: Duration = Duration::from_micros(1);
 const FASTEST_CLOCK: f64 = 1.51;
 /// A backlog that met a failover is followed by another, up to so many in all.
 const ROUNDS: usize = 2;
+/// A limit that no backlog reaches.
+const HIGH_RATE: u32 = 1_000;
 
 /// The parameters of this tenant.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -37,6 +40,9 @@ pub struct RateLimits {
     pub source: Source,
     /// Polls at a time.
     pub pollers: usize,
+    /// Whether a workflow asks for an eager activity, which would bypass the limit.
+    #[serde(default)]
+    pub has_eager_activity: bool,
 }
 
 /// Who sets a rate limit.
@@ -48,12 +54,15 @@ pub enum Source {
     Operator,
     /// An operator, while the workers ask for more.
     OperatorOverWorkers,
+    /// An operator, for each fairness key. The backlog has one key, and the queue a limit far above it.
+    FairnessKey,
 }
 
 impl RateLimits {
     pub(super) fn draw(prng: &mut Prng) -> Self {
-        let source = [Source::Workers, Source::Operator, Source::OperatorOverWorkers][prng.below(3) as usize];
-        Self { rate: 1 + prng.below(5) as u32, source, pollers: 1 + prng.below(4) as usize }
+        let sources = [Source::Workers, Source::Operator, Source::OperatorOverWorkers, Source::FairnessKey];
+        let (source, has_eager_activity) = (sources[prng.below(4) as usize], prng.below(2) == 0);
+        Self { rate: 1 + prng.below(5) as u32, source, pollers: 1 + prng.below(4) as usize, has_eager_activity }
     }
 
     pub(super) async fn work(&self, namespace: &Namespace) {
@@ -67,7 +76,8 @@ impl RateLimits {
     /// Fills a queue and empties it. Answers whether the rate could be checked.
     async fn drain(&self, namespace: &Namespace, number: usize) -> bool {
         let mut backlog = Backlog::new(namespace, number);
-        backlog.fill(&vec![None; self.rate as usize * SECONDS]).await;
+        let key = Priority { fairness_key: "key".into(), ..Priority::default() };
+        backlog.fill(&vec![(self.source == Source::FairnessKey).then_some(key); self.rate as usize * SECONDS]).await;
         if self.source != Source::Workers {
             self.configure(namespace, &backlog.queue).await;
         }
@@ -79,8 +89,8 @@ impl RateLimits {
         }
         let asked = match self.source {
             Source::Workers => Some(f64::from(self.rate)),
-            Source::Operator => None,
-            Source::OperatorOverWorkers => Some(1_000.0),
+            Source::Operator | Source::FairnessKey => None,
+            Source::OperatorOverWorkers => Some(f64::from(HIGH_RATE)),
         };
         let (begun, mut received) = (trace::now(), Vec::new());
         while backlog.left() > 0 {
@@ -91,6 +101,7 @@ impl RateLimits {
             }
             join_all(deliveries.iter().map(|delivery| backlog.complete(delivery))).await;
         }
+        let is_bypassed = self.has_eager_activity && backlog.gets_eager_activity().await;
         // An owner that has restarted has forgotten polls, and has a full bucket again.
         let matched = match_times(&backlog.describe().await, &received);
         let is_checked = matched.len() == received.len() && Topology::is_unchanged(namespace, before).await;
@@ -103,6 +114,7 @@ impl RateLimits {
             let mut counted = (1..).zip(&received);
             let is_slow = counted.all(|(count, (_, after))| allows(self.rate, count, after.mul_f64(FASTEST_CLOCK)));
             hold(is_slow, Invariant::RateLimitsHold, || format!("{self:?}: tasks were received after {received:?}"));
+            hold(!is_bypassed, Invariant::RateLimitsHold, || format!("{self:?}: an eager activity was handed out"));
         }
         backlog.terminate().await;
         is_checked
@@ -110,20 +122,28 @@ impl RateLimits {
 
     async fn configure(&self, namespace: &Namespace, queue: &str) {
         coverage::met("configure-task-queue");
-        let rate_limit = Some(RateLimit { requests_per_second: self.rate as f32 });
+        let limit = |rate: u32| RateLimitUpdate {
+            rate_limit: Some(RateLimit { requests_per_second: rate as f32 }),
+            reason: String::new(),
+        };
         let request = api::UpdateTaskQueueConfigRequest {
             namespace: namespace.name.into(),
             task_queue: queue.into(),
             task_queue_type: TaskQueueType::Activity as i32,
-            update_queue_rate_limit: Some(RateLimitUpdate { rate_limit, reason: String::new() }),
+            update_queue_rate_limit: Some(limit(self.queue_rate())),
+            update_fairness_key_rate_limit_default: (self.source == Source::FairnessKey).then(|| limit(self.rate)),
             ..Default::default()
         };
         succeed!(namespace, stub.update_task_queue_config, request);
     }
 
+    fn queue_rate(&self) -> u32 {
+        if self.source == Source::FairnessKey { HIGH_RATE } else { self.rate }
+    }
+
     fn is_configured(&self, described: &api::DescribeTaskQueueResponse) -> bool {
         described.effective_rate_limit.is_some_and(|limit| {
-            limit.rate_limit_source() == RateLimitSource::Api && limit.requests_per_second == self.rate as f32
+            limit.rate_limit_source() == RateLimitSource::Api && limit.requests_per_second == self.queue_rate() as f32
         })
     }
 }
