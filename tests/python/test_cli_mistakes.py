@@ -13,6 +13,7 @@ BETTER = "this server says what is wrong"
 DIFFERS = [
     (r"\.capabilities\.standaloneActivit", TO_COME),
     (r"\.capabilities\.workerPollCompleteOnShutdown$", "this server always ends the polls of a worker that goes"),
+    (r"^operator namespace (create|update) .*-archival-state enabled", "enabling Archival is refused"),
     (r"^operator cluster list: \.out\[0\]\.(address|httpAddress)$", "where the server is"),
     (r"^operator cluster upsert .*: \.err\[0\]$", "there are no remote clusters"),
     (r"^operator search-attribute create .* --type Nothing: \.err\[0\]$", "the CLI says it in any order"),

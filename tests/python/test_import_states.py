@@ -12,13 +12,12 @@ from pathlib import Path
 
 import grpc
 import pytest
-from conformance.conformance import commands, states
-from conformance.conformance.wire import Run, Wire, WireError
 from google.protobuf.json_format import MessageToDict
 from support import Server
 from temporalio.api.enums.v1 import WorkflowExecutionStatus as Status
 from temporalio.api.history.v1 import HistoryEvent
 from test_backups import done, mainstay, refused
+from wire_calls import Run, Wire, WireError, commands, states
 
 
 @dataclass

@@ -12,11 +12,11 @@ from support import Server
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "conformance"))
 
-from conformance import commands
+from conformance import commands, states
 from conformance.deployments import Deployment
 from conformance.wire import Run, Wire, WireError
 
-__all__ = ["WITHIN_S", "Deployment", "Run", "Wire", "WireError", "commands", "until", "wire_to"]
+__all__ = ["WITHIN_S", "Deployment", "Run", "Wire", "WireError", "commands", "states", "until", "wire_to"]
 
 WITHIN_S = 30
 Found = TypeVar("Found")

@@ -89,10 +89,11 @@ pub const COMMIT_QUERIES: u32 = 3;
 /// A reset renews the execution time-out, needs no current run, and always applies changes of options again.
 pub const RESETS_START_AFRESH: u32 = 3;
 
-/// What operators do to an activity takes effect at once, also during its backoff, and none starts while its workflow is paused.
-pub const ACTIVITIES_OBEY_OPERATORS: u32 = 3;
+/// What operators do to a task that waits takes effect at once: a priority, a time-out during a backoff, a reset, a workflow's pause.
+pub const TASKS_OBEY_OPERATORS: u32 = 3;
 
 /// An action of a schedule that waits for its jitter survives an update, a pause that is over by then, and a restore.
+/// A repeated update is applied once.
 pub const JITTER_SURVIVES_CHANGES: u32 = 3;
 
 /// The least time between the runs of a chain counts from the end of a run's backoff.
@@ -102,7 +103,7 @@ pub const RUN_INTERVAL_AFTER_BACKOFF: u32 = 3;
 pub const PINNING_IN_PLACE: u32 = 3;
 
 /// Events and descriptions have more of what Temporal's have: rising task ids, no null memo fields, `use_workflow_build_id`,
-/// binary checksums, the identity of a heartbeat, and the count of external payloads.
+/// binary checksums, the identity of a heartbeat, the count of external payloads, and attempts and failures across a pause.
 pub const FAITHFUL_DETAILS: u32 = 3;
 
 /// Nodes ask a task queue's owner whether it has a rate limit, and tell it of pollers that have shut down.

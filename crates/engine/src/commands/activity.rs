@@ -64,7 +64,7 @@ pub(super) fn schedule(
     };
     let mut activity = activities::scheduled(c.tx.now(), &attributes);
     activity.scheduled_event_id = c.write(command, Attributes::ActivityTaskScheduledEventAttributes(attributes));
-    let is_held = c.run.is_paused() && c.tx.has(features::ACTIVITIES_OBEY_OPERATORS);
+    let is_held = c.run.is_paused() && c.tx.has(features::TASKS_OBEY_OPERATORS);
     if a.request_eager_execution && !is_held {
         c.eager.push(activity.scheduled_event_id);
     } else {

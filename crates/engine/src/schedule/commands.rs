@@ -66,6 +66,9 @@ pub(crate) fn update(tx: &mut Transaction<'_>, request: &UpdateScheduleRequest) 
     if !request.conflict_token.is_empty() && request.conflict_token != schedule.token() {
         return Ok(empty());
     }
+    if tx.has(features::JITTER_SURVIVES_CHANGES) && !requests::is_new(tx, &request.request_id)? {
+        return Ok(empty());
+    }
     let owed = schedule.owed(tx.now()).filter(|_| tx.has(features::JITTER_SURVIVES_CHANGES));
     let asked = request.schedule.clone().unwrap_or_default();
     let state = asked.state.clone().unwrap_or_default();

@@ -128,7 +128,7 @@ impl Schedule {
             buffer_dropped: r.buffer_dropped,
             buffer_size: r.buffered.len() as i64,
             running_workflows: running.collect(),
-            recent_actions: r.recent.iter().map(result).collect(),
+            recent_actions: r.recent.iter().map(|action| self.result(action)).collect(),
             future_action_times: self.future(now, FUTURE_DESCRIBED),
             create_time: time(r.create_ns),
             update_time: time(r.update_ns),
@@ -146,7 +146,7 @@ impl Schedule {
             workflow_type: self.workflow().and_then(|workflow| workflow.workflow_type.clone()),
             notes: state.notes,
             paused: state.paused,
-            recent_actions: self.record.recent.iter().skip(recent).map(result).collect(),
+            recent_actions: self.record.recent.iter().skip(recent).map(|action| self.result(action)).collect(),
             future_action_times: self.future(now, FUTURE_LISTED),
             ..ScheduleListInfo::default()
         };
@@ -176,14 +176,17 @@ impl Schedule {
         }
         times
     }
-}
 
-fn result(action: &RecentAction) -> ScheduleActionResult {
-    ScheduleActionResult {
-        schedule_time: time(action.nominal_ns),
-        actual_time: time(action.actual_ns),
-        start_workflow_result: Some(execution(&action.workflow_id, &action.run_id)),
-        start_workflow_status: action.status,
+    /// The scheduled time includes the jitter. It is computed from today's spec, and is never after the action.
+    fn result(&self, action: &RecentAction) -> ScheduleActionResult {
+        let planned = self.next_after(action.nominal_ns.saturating_sub(1));
+        let planned = planned.filter(|it| it.nominal.as_nanos() == action.nominal_ns).map(|it| it.actual.as_nanos());
+        ScheduleActionResult {
+            schedule_time: time(planned.filter(|at| *at <= action.actual_ns).unwrap_or(action.nominal_ns)),
+            actual_time: time(action.actual_ns),
+            start_workflow_result: Some(execution(&action.workflow_id, &action.run_id)),
+            start_workflow_status: action.status,
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Patches that a schedule has carried out. One whose answer was lost is sent again under the same request id, and has its effect once.
+//! Patches and updates that a schedule has carried out. One whose answer was lost is sent again under the same request id, and has its effect once.
 
 use bytes::Bytes;
 use mainstay_base::features;

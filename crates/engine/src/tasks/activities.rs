@@ -226,7 +226,7 @@ fn next_deadline(tx: &Transaction<'_>, run: &Run, activity: &ActivityRecord) -> 
 pub(crate) fn arm(tx: &mut Transaction<'_>, run: &Run, activity: &mut ActivityRecord) {
     let due = match is_backing_off(run, activity) {
         false => next_deadline(tx, run, activity).0,
-        true if tx.has(features::ACTIVITIES_OBEY_OPERATORS) => {
+        true if tx.has(features::TASKS_OBEY_OPERATORS) => {
             least(activity.attempt_scheduled_ns, deadline(activity.scheduled_ns, activity.schedule_to_close_ns))
         }
         true => activity.attempt_scheduled_ns,

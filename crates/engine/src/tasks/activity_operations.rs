@@ -133,7 +133,7 @@ fn unpause(tx: &mut Transaction<'_>, run: &Run, activity: &mut ActivityRecord, h
 /// One that is to be cancelled gets no new attempt, and times out.
 fn reset_attempts(tx: &Transaction<'_>, activity: &mut ActivityRecord) {
     let is_lost = activity.started_ns != 0 && activity.attempt > 1 && !activity.cancel_requested;
-    if is_lost && tx.has(features::ACTIVITIES_OBEY_OPERATORS) {
+    if is_lost && tx.has(features::TASKS_OBEY_OPERATORS) {
         activities::end_attempt(activity);
     }
     activity.attempt = 1;
@@ -161,7 +161,7 @@ fn reset(tx: &mut Transaction<'_>, run: &Run, activity: &mut ActivityRecord, how
     }
     if activity.pause.is_none() {
         dispatch_within(tx, run, activity, how.jitter_ns);
-    } else if tx.has(features::ACTIVITIES_OBEY_OPERATORS) {
+    } else if tx.has(features::TASKS_OBEY_OPERATORS) {
         activities::arm(tx, run, activity);
     }
 }

@@ -498,15 +498,24 @@ pub(crate) fn write_start(
 /// Offers the pending task anew, to workers of the version that the run is on now. One that somebody has started stays.
 pub(crate) fn reroute(tx: &mut Transaction<'_>, run: &mut Run) {
     clear_sticky(run);
-    if run.record.workflow_task.as_ref().is_none_or(|task| task.started_event_id != 0 || task.task_sequence == 0) {
-        return;
-    }
-    let Some(mut task) = run.record.workflow_task.take() else { return };
-    remove_rows(tx, run, &task);
-    (task.sticky, task.timer_ns) = (false, 0);
+    let Some(mut task) = take_offered(tx, run) else { return };
+    task.sticky = false;
     task.task_queue.clone_from(&run.record.task_queue);
     run.record.workflow_task = Some(task);
     dispatch(tx, run);
+}
+
+/// Offers the pending task anew in the same queue, with the run's current priority.
+pub(crate) fn requeue(tx: &mut Transaction<'_>, run: &mut Run) {
+    let Some(task) = take_offered(tx, run) else { return };
+    run.record.workflow_task = Some(task);
+    dispatch(tx, run);
+}
+
+fn take_offered(tx: &mut Transaction<'_>, run: &mut Run) -> Option<WorkflowTaskRecord> {
+    let task = run.record.workflow_task.take_if(|task| task.started_event_id == 0 && task.task_sequence != 0)?;
+    remove_rows(tx, run, &task);
+    Some(WorkflowTaskRecord { timer_ns: 0, ..task })
 }
 
 pub(crate) fn clear_sticky(run: &mut Run) {

@@ -29,7 +29,7 @@ use crate::state::run::Run;
 use crate::state::store::{EntityKey, Fault, Store, Table};
 use crate::state::transaction::{Transaction, decode};
 use crate::state::versioning;
-use crate::tasks::activities::{is_backing_off, is_held};
+use crate::tasks::activities::is_backing_off;
 use crate::tasks::activity_operations::without_error_types;
 use crate::tasks::workflow_task::normal_queue;
 use crate::workflow::lifecycle;
@@ -177,7 +177,7 @@ fn task_info(task: &WorkflowTaskRecord) -> PendingWorkflowTaskInfo {
 
 #[allow(deprecated)]
 fn activity_info(run: &Run, a: &ActivityRecord) -> PendingActivityInfo {
-    let state = match (a.cancel_requested, a.started_ns != 0, is_held(run, a)) {
+    let state = match (a.cancel_requested, a.started_ns != 0, a.pause.is_some()) {
         (true, ..) => PendingActivityState::CancelRequested,
         (false, false, false) => PendingActivityState::Scheduled,
         (false, true, false) => PendingActivityState::Started,

@@ -46,7 +46,7 @@ pub(crate) fn import(tx: &mut Transaction<'_>, command: &ImportWorkflow) -> Answ
         replayed.run.buffer_encoded(tx, event);
     }
     let children: Vec<ChildRecord> = replayed.children.values().cloned().collect();
-    let mut run = reset::store(tx, replayed);
+    let mut run = reset::store(tx, replayed)?;
     run.make_current(tx);
     children.iter().for_each(|child| children::ask(tx, &run, child));
     workflow_task::wake(tx, &mut run)?;

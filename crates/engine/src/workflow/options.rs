@@ -57,7 +57,10 @@ pub(crate) fn apply(
         return Err(Error::invalid("versioning_override fields must be updated together").into());
     }
     merge_priority(&mut merged.priority, wanted.priority.as_ref(), &mask);
-    if merged == current {
+    // Temporal compares the request as it came with what it stored without the deprecated fields, which the CLI sends too.
+    let is_restated = mask.has("versioning_override")
+        && wanted.versioning_override.as_ref().is_some_and(|given| *given != versioning::newest(given));
+    if merged == current && !(is_restated && tx.has(features::FAITHFUL_DETAILS)) {
         return Ok(merged);
     }
     if merged.versioning_override != current.versioning_override {
@@ -78,6 +81,9 @@ pub(crate) fn apply(
     run.add(tx, Attributes::WorkflowExecutionOptionsUpdatedEventAttributes(event));
     if goes_elsewhere {
         workflow_task::reroute(tx, run);
+        activities::hand_out_again(tx, run)?;
+    } else if run.record.priority != current.priority && tx.has(features::TASKS_OBEY_OPERATORS) {
+        workflow_task::requeue(tx, run);
         activities::hand_out_again(tx, run)?;
     }
     Ok(merged)

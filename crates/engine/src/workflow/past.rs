@@ -104,7 +104,9 @@ pub(crate) fn read(workflow_id: &str, events: &[Bytes]) -> Result<Past, Error> {
         return Err(refused("the history has no events"));
     }
     if !has_worked {
-        return Err(refused("the workflow had not begun to work by then: nothing is lost if you start it anew"));
+        return Err(refused(
+            "the workflow had not begun to work by then: start it anew, and send it the signals that it had received",
+        ));
     }
     Ok(past)
 }

@@ -13,6 +13,7 @@ use mainstay_api::temporal::history::v1::{
     WorkflowExecutionPausedEventAttributes, WorkflowExecutionUnpausedEventAttributes,
 };
 use mainstay_api::temporal::workflowservice::v1::{PauseWorkflowExecutionRequest, UnpauseWorkflowExecutionRequest};
+use mainstay_base::features;
 
 use crate::state::event::Attributes;
 use crate::state::run::Run;
@@ -57,9 +58,14 @@ pub(crate) fn unpause(tx: &mut Transaction<'_>, request: &UnpauseWorkflowExecuti
     run.add(tx, Attributes::WorkflowExecutionUnpausedEventAttributes(attributes));
     each_unstarted(tx, &run, |tx, run, activity| {
         if activity.pause.is_none() {
+            let last_failure = activity.last_failure.take().filter(|_| tx.has(features::FAITHFUL_DETAILS));
             activity_operations::dispatch_at(tx, run, activity, activity.attempt_scheduled_ns);
+            activity.last_failure = last_failure;
         }
     })?;
+    if run.record.workflow_task.is_none() && tx.has(features::FAITHFUL_DETAILS) {
+        run.record.next_task_attempt = 1;
+    }
     workflow_task::wake(tx, &mut run)?;
     changed(tx, run)
 }

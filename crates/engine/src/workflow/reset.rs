@@ -29,7 +29,7 @@ use crate::state::run_timers::arm_run_timer;
 use crate::state::store::{Fault, Table};
 use crate::state::transaction::{Transaction, decode, numbered};
 use crate::state::updates;
-use crate::tasks::{activities, timers, workflow_task};
+use crate::tasks::{activities, activity_operations, timers, workflow_task};
 use crate::workflow::lifecycle::{self, Termination};
 use crate::workflow::options;
 use crate::workflow::replay::{Initiated, Replayed};
@@ -78,7 +78,7 @@ pub(crate) fn reset(tx: &mut Transaction<'_>, request: &ResetWorkflowExecutionRe
     for (first, batch) in &prefix.batches {
         tx.put(numbered(Table::History, id, *first), batch);
     }
-    let mut run = store(tx, replayed);
+    let mut run = store(tx, replayed)?;
     reapply(tx, &mut run, base_id, request)?;
     operate(tx, &mut run, request)?;
     run.make_current(tx);
@@ -172,7 +172,7 @@ fn mark_reset(tx: &mut Transaction<'_>, base: RunId, id: RunId) -> Answer<()> {
 }
 
 /// Stores what was pending: activities are handed out anew, timers keep their time, unanswered messages are sent again.
-pub(crate) fn store(tx: &mut Transaction<'_>, replayed: Replayed) -> Run {
+pub(crate) fn store(tx: &mut Transaction<'_>, replayed: Replayed) -> Answer<Run> {
     let Replayed { mut run, activities, timers, children, initiated, request_ids, .. } = replayed;
     for (id, update) in replayed.updates {
         if update.admitted_event_id != 0 && update.accepted_event_id == 0 {
@@ -206,7 +206,10 @@ pub(crate) fn store(tx: &mut Transaction<'_>, replayed: Replayed) -> Run {
         }
     }
     arm_run_timer(tx, &mut run);
-    run
+    if run.is_paused() && tx.has(features::FAITHFUL_DETAILS) {
+        activity_operations::show_paused(tx, &mut run)?;
+    }
+    Ok(run)
 }
 
 /// Fails the workflow task that is open at the reset point; one that was not started is started first.
@@ -272,7 +275,9 @@ fn operate(tx: &mut Transaction<'_>, run: &mut Run, request: &ResetWorkflowExecu
     for operation in &request.post_reset_operations {
         let Some(Variant::UpdateWorkflowOptions(update)) = &operation.variant else { continue };
         let wanted = given(&update.workflow_execution_options);
-        options::apply(tx, run, &wanted, update.update_mask.as_ref(), &request.identity)?;
+        // Temporal names nobody.
+        let identity = if tx.has(features::FAITHFUL_DETAILS) { "" } else { &request.identity };
+        options::apply(tx, run, &wanted, update.update_mask.as_ref(), identity)?;
     }
     Ok(())
 }

@@ -58,6 +58,9 @@ fn queue_info<R: Runtime>(
     request: &DescribeTaskQueueRequest,
     kind: TaskQueueType,
 ) -> QueueInfo {
+    if kind == TaskQueueType::Nexus {
+        return QueueInfo::default();
+    }
     let name = request.task_queue.as_ref().map(|queue| queue.name.as_str()).unwrap_or_default();
     node.state().dispatch.describe(&key_of(namespace, name, kind), node.now())
 }
@@ -137,7 +140,7 @@ fn by_version(
 ) -> DescribeTaskQueueResponse {
     let asked = request.versions.clone();
     let mut versions = asked.as_ref().map(|asked| asked.build_ids.clone()).unwrap_or_default();
-    if asked.as_ref().is_none_or(|asked| asked.unversioned) {
+    if asked.as_ref().is_none_or(|asked| asked.unversioned || asked.all_active) {
         versions.push(String::new());
     }
     let types = if request.task_queue_types.is_empty() {
