@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from support import Server
-from wire_calls import WITHIN_S, Deployment, Run, Wire, WireError, until, wire_to
+from wire_calls import WITHIN_S, Deployment, Run, Wire, WireError, states, until, wire_to
 from wire_calls import commands as c
 
 WORKFLOW = ("WORKFLOW",)
@@ -42,6 +42,33 @@ def test_task_ids_rise_within_a_long_batch_of_events(w: Wire) -> None:
     run = w.start()
     w.turn(*[c.record_marker()] * 1100)
     assert [later.event_id for earlier, later in pairwise(w.events(run)) if later.task_id <= earlier.task_id] == []
+
+
+@pytest.fixture
+def pausing(tmp_path: Path) -> Iterator[Wire]:
+    flags = ["--dynamic-config-value", "frontend.WorkflowPauseEnabled=true"]
+    with Server(*flags, data_dir=tmp_path / "data", log=tmp_path / "server.log") as server, wire_to(server) as wire:
+        yield wire
+
+
+def test_a_run_that_is_paused_in_its_backoff_gets_its_first_task_after_the_pause(pausing: Wire) -> None:
+    run = states.backing_off(pausing, 1).run
+    states.pause(pausing, run)
+    states.after(1)()
+    assert pausing.no_workflow_task() is None
+    states.unpause(pausing, run)
+    assert pausing.poll_workflow().workflow_execution.run_id == run.run_id
+
+
+def test_an_attempt_that_fails_during_a_pause_is_retried_after_it(pausing: Wire) -> None:
+    run = states.running(pausing, 0).run
+    task = pausing.poll_activity()
+    states.pause(pausing, run)
+    pausing.fail_activity(task)
+    states.after(1)()
+    assert pausing.no_activity_task() is None
+    states.unpause(pausing, run)
+    assert pausing.poll_activity().attempt == 2
 
 
 @pytest.mark.parametrize("reset_by", ["ResetActivity", "ResetActivityExecution"])
