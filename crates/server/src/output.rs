@@ -1,6 +1,7 @@
 //! What commands print. Whoever reads it may go away before the end, as `head` does. Then nobody is left to tell, and
 //! the command goes on as if it had been read. `println!` would panic.
 
+mod escape;
 mod json;
 
 use std::fmt::Display;
@@ -9,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use crate::global_flags::Global;
 use crate::{FAILED, Failure};
+pub use escape::printable;
 pub use json::to_json;
 
 /// How often a long command says how far it is.
