@@ -7,6 +7,7 @@ from pathlib import Path
 from machine import Machine, until
 from work import RESULT
 
+TOP = Path(__file__).resolve().parents[2]
 ADDRESS = "127.0.0.1:7233"
 DATA = "/var/lib/mainstay"
 
@@ -57,3 +58,29 @@ def test_from_install_to_purge(machine: Machine, the: Callable[[str], Path], tmp
     left = machine.run("find", "/", "-xdev", "-not", "-path", "/proc/*", "-not", "-path", "/root/*", "-name", "*mainstay*", check=False)
     assert [path for path in left.split() if not path.startswith(("/var/log/journal", "/sys/"))] == []
     assert "mainstay" not in machine.run("cat", "/etc/passwd", "/etc/group")
+
+
+def test_backups_logs_and_settings_as_the_manual_has_them(machine: Machine, the: Callable[[str], Path]) -> None:
+    machine.run("dpkg", "--install", machine.copy_in(the("*.deb")))
+    settings, data = machine.root.path / "etc/mainstay/mainstay.toml", f"{DATA}/cluster"
+    # The last key is as after a downgrade: it must not keep the server from starting.
+    good = f'data-dir = "{data}"\naudit-log = "/var/log/mainstay/audit.log"\nof-a-later-release = 1\n'
+    settings.write_text(good)
+    machine.run("sh", "-c", "umask 077; echo AWS_REGION=eu-central-1 > /etc/mainstay/environment")
+    machine.run("install", "-d", "-o", "mainstay", "-g", "mainstay", "-m", "700", "/var/backups/mainstay", "/var/backups/mainstay/archive")
+    machine.run("systemctl", "restart", "mainstay")
+    assert "AWS_REGION=eu-central-1" in machine.run("cat", f"/proc/{show(machine, 'MainPID')}/environ").split("\0")
+
+    machine.run("mainstay", "backup", "start", "/var/backups/mainstay/archive", "--data-dir", data)
+    until("an archive", lambda: any((machine.root.path / "var/backups/mainstay/archive").iterdir()))
+    until("a line in the audit log", (machine.root.path / "var/log/mainstay/audit.log").read_text)
+
+    machine.run("cp", machine.copy_in(TOP / "deploy/systemd/mainstay-backup.service"), "/etc/systemd/system/")
+    machine.run("systemctl", "start", "mainstay-backup")
+    assert len(list((machine.root.path / "var/backups/mainstay").glob("*/manifest.toml"))) == 1
+
+    settings.write_text(f'{good}shards = "many"\n')
+    machine.run("systemctl", "restart", "mainstay", check=False)
+    until("the service gives up", lambda: show(machine, "ActiveState") == "failed", 20)
+    assert show(machine, "NRestarts") == "0"
+    until("the reason in the journal", lambda: 'shards cannot be "many"' in machine.run("journalctl", "--identifier=mainstay", "--no-pager"))
