@@ -11,10 +11,15 @@ SCRIPTS = ("postinst", "prerm", "postrm")
 SETTINGS = f"etc/{NAME}/{NAME}.toml"
 
 
+def debian_version(version: str) -> str:
+    """With a hyphen, dpkg would take `0.3.0-rc.1` for newer than `0.3.0`."""
+    return version.replace("-", "~")
+
+
 def control(release: Release, installed: int) -> str:
     return f"""\
 Package: {NAME}
-Version: {release.version}
+Version: {debian_version(release.version)}
 Architecture: {release.machine.debian}
 Maintainer: The Mainstay project <maintainers@mainstay.invalid>
 Installed-Size: {installed // 1024}
@@ -48,7 +53,7 @@ def make(release: Release) -> Path:
     ]
     tree = release.scratch / "deb"
     lay_out([*files, *about], tree)
-    path = release.output / f"{NAME}_{release.version}_{release.machine.debian}.deb"
+    path = release.output / f"{NAME}_{debian_version(release.version)}_{release.machine.debian}.deb"
     packed = ["-Znone"] if release.quick else ["-Zxz"]
     run("dpkg-deb", "--root-owner-group", *packed, "--build", tree, path, SOURCE_DATE_EPOCH=str(release.time))
     return path

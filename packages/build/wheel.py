@@ -3,24 +3,35 @@
 import base64
 import hashlib
 import io
+import re
 import time
 import zipfile
 from pathlib import Path
 
 from archive import Entry, program
 from binary import GLIBC_NEWEST
-from release import DESCRIPTION, NAME, Release
+from release import DESCRIPTION, NAME, Release, Trouble
 
 DISTRIBUTION = f"{NAME}_server"
+PRE_RELEASES = {"alpha": "a", "beta": "b", "rc": "rc", "dev": ".dev"}
+
+
+def python_version(version: str) -> str:
+    """Cargo's `0.3.0-rc.1` as PEP 440 writes it: `0.3.0rc1`."""
+    parts = re.fullmatch(rf"(\d+\.\d+\.\d+)(?:-({'|'.join(PRE_RELEASES)})\.?(\d*))?", version)
+    if not parts:
+        raise Trouble(f"a wheel cannot have the version {version}; write it as 1.2.3 or 1.2.3-rc.1, with one of {', '.join(PRE_RELEASES)}")
+    return parts[1] + (f"{PRE_RELEASES[parts[2]]}{int(parts[3] or 0)}" if parts[2] else "")
 
 
 def make(release: Release) -> Path:
+    version = python_version(release.version)
     tag = f"py3-none-manylinux_{GLIBC_NEWEST[0]}_{GLIBC_NEWEST[1]}_{release.machine.linux}"
-    about = f"{DISTRIBUTION}-{release.version}.dist-info"
+    about = f"{DISTRIBUTION}-{version}.dist-info"
     files = [
         Entry(f"{DISTRIBUTION}/__init__.py", release.file("packages/python/__init__.py")),
         Entry(f"{DISTRIBUTION}/py.typed", b""),
-        program(f"{DISTRIBUTION}-{release.version}.data/scripts/{NAME}", release.stripped),
+        program(f"{DISTRIBUTION}-{version}.data/scripts/{NAME}", release.stripped),
         Entry(f"{about}/METADATA", metadata(release).encode()),
         Entry(f"{about}/WHEEL", f"Wheel-Version: 1.0\nGenerator: {NAME}\nRoot-Is-Purelib: false\nTag: {tag}\n".encode()),
         Entry(f"{about}/licenses/LICENSE", release.file("LICENSE")),
@@ -29,7 +40,7 @@ def make(release: Release) -> Path:
     ]
     record = "".join(f"{file.path},{digest(file.data or b'')},{len(file.data or b'')}\n" for file in files)
     files.append(Entry(f"{about}/RECORD", f"{record}{about}/RECORD,,\n".encode()))
-    path = release.output / f"{DISTRIBUTION}-{release.version}-{tag}.whl"
+    path = release.output / f"{DISTRIBUTION}-{version}-{tag}.whl"
     path.write_bytes(zipped(files, release))
     return path
 
@@ -54,7 +65,7 @@ def metadata(release: Release) -> str:
     return f"""\
 Metadata-Version: 2.4
 Name: {DISTRIBUTION.replace("_", "-")}
-Version: {release.version}
+Version: {python_version(release.version)}
 Summary: {DESCRIPTION}
 License-Expression: Apache-2.0
 License-File: LICENSE

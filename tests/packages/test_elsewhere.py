@@ -70,6 +70,17 @@ os._exit(0)  # as in work.py
     assert done.stdout.splitlines()[-1:] == [RESULT], done.stderr
 
 
+@pytest.mark.parametrize("flag", ["--prefix", "--target"])
+def test_the_wheel_outside_the_environment_of_the_interpreter(tmp_path: Path, the: Callable[[str], Path], flag: str) -> None:
+    """`uv run --with` lays it out as `--prefix` does."""
+    install = [sys.executable, "-m", "pip", "install", "--quiet", "--no-index", "--disable-pip-version-check"]
+    subprocess.run([*install, flag, tmp_path, the("*.whl")], check=True)
+    (package,) = tmp_path.rglob("mainstay_server")
+    ask = [sys.executable, "-c", "import mainstay_server; print(mainstay_server.path())"]
+    done = subprocess.run(ask, env={"PYTHONPATH": str(package.parent)}, capture_output=True, text=True, check=False)
+    assert done.stdout.strip() == str(tmp_path / "bin" / "mainstay"), done.stderr
+
+
 def test_the_npm_package_in_a_fresh_folder(tmp_path: Path, the: Callable[[str], Path]) -> None:
     if not shutil.which("npm"):
         pytest.skip("there is no npm here; install Node.js 20 or newer")
