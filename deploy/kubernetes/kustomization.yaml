@@ -1,5 +1,6 @@
 # A highly available three-node cluster that tolerates the loss of one node: see docs/using/containers.md.
 #   ./certificates.sh NAMESPACE && kubectl apply --namespace NAMESPACE --kustomize .
+# After each later change, apply again and run ./rollout.sh NAMESPACE.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 
@@ -8,7 +9,7 @@ resources:
   - services.yaml
 
 configMapGenerator:
-  # Editing the file changes the ConfigMap's name, which triggers a rolling restart.
+  # Editing the file changes the ConfigMap's name, so that rollout.sh sees the pods as outdated.
   - name: mainstay
     files:
       - mainstay.toml

@@ -1,3 +1,15 @@
+# Rendered from deploy/helm/mainstay by deploy/helm/render.py. Edit your own copy as you like.
+# Draining machines and rollout.sh evict one pod at a time, which preserves quorum.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: mainstay
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: mainstay
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -9,6 +21,11 @@ spec:
   replicas: 3
   # A new cluster bootstraps only once all nodes are up, so no pod may wait for another to become ready.
   podManagementPolicy: Parallel
+  # With that policy, a RollingUpdate deletes a pod even while another is down, and ignores the PodDisruptionBudget.
+  # So rollout.sh replaces the pods. The null removes the default that an earlier installation has.
+  updateStrategy:
+    type: OnDelete
+    rollingUpdate: null
   selector:
     matchLabels:
       app.kubernetes.io/name: mainstay
@@ -29,17 +46,24 @@ spec:
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile:
           type: RuntimeDefault
-      # Spread the pods so that a machine failure takes down only one. With fewer machines, use ScheduleAnyway.
+      # A machine failure takes down only one node. A pod without a machine of its own stays Pending.
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels:
+                  app.kubernetes.io/name: mainstay
       topologySpreadConstraints:
         - maxSkew: 1
-          topologyKey: kubernetes.io/hostname
-          whenUnsatisfiable: DoNotSchedule
+          topologyKey: topology.kubernetes.io/zone
+          whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels:
               app.kubernetes.io/name: mainstay
       containers:
         - name: mainstay
-          image: mainstay
+          image: "mainstay:latest"
           args: [server, start]
           env:
             - name: POD_NAME
@@ -72,7 +96,7 @@ spec:
             - name: metrics
               containerPort: 9233
           # /livez succeeds from the start, even while the node replays its log after a crash. /readyz succeeds once
-          # the node has caught up, and only then does a rolling update stop the next pod.
+          # the node has caught up, and only then can the next pod be evicted.
           startupProbe:
             httpGet: { scheme: HTTPS, path: /livez, port: metrics }
             periodSeconds: 2
@@ -87,7 +111,9 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 2
           resources:
-            requests: { cpu: 500m, memory: 1Gi }
+            requests:
+              cpu: 500m
+              memory: 1Gi
           securityContext:
             readOnlyRootFilesystem: true
             allowPrivilegeEscalation: false
@@ -113,14 +139,3 @@ spec:
         resources:
           requests:
             storage: 20Gi
----
-# Draining machines evicts one pod at a time, which preserves quorum.
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: mainstay
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels:
-      app.kubernetes.io/name: mainstay

@@ -1,3 +1,4 @@
+# Rendered from deploy/helm/mainstay by deploy/helm/render.py. Edit your own copy as you like.
 # For workers, clients and browsers: any node can serve any request.
 apiVersion: v1
 kind: Service

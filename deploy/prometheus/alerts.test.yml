@@ -1,7 +1,7 @@
 # promtool test rules alerts.test.yml
 rule_files:
   - alerts.yml
-evaluation_interval: 15s
+evaluation_interval: 1m
 
 tests:
   - name: a cluster that lost most of its nodes
@@ -19,7 +19,7 @@ tests:
       - eval_time: 5m
         alertname: MainstayNoLeader
         exp_alerts:
-          - exp_labels: { severity: critical, group: "0" }
+          - exp_labels: { severity: critical, job: mainstay, group: "0" }
             exp_annotations:
               summary: Group 0 has no leader, so its workflows make no progress
               description: The group has lost quorum, because most of its nodes are down or cannot reach each other. `mainstay cluster check` lists them.
@@ -34,9 +34,9 @@ tests:
   - name: a workflow that the server fails on
     interval: 15s
     input_series:
-      - series: mainstay_workflows_set_aside{instance="a:9233"}
+      - series: mainstay_workflows_set_aside{job="mainstay", instance="a:9233"}
         values: 0x8 1x32
-      - series: mainstay_apply_failures_total{instance="a:9233"}
+      - series: mainstay_apply_failures_total{job="mainstay", instance="a:9233"}
         values: 0x8 3x32
     alert_rule_test:
       - eval_time: 1m
@@ -44,14 +44,14 @@ tests:
       - eval_time: 5m
         alertname: MainstayCommandsDiscarded
         exp_alerts:
-          - exp_labels: { severity: warning, instance: "a:9233" }
+          - exp_labels: { severity: warning, job: mainstay, instance: "a:9233" }
             exp_annotations:
               summary: a:9233 failed to apply a command and discarded it
               description: This is a bug in the server. Its log names the workflow and the reason; please report both.
       - eval_time: 5m
         alertname: MainstayWorkflowsSetAside
         exp_alerts:
-          - exp_labels: { severity: critical }
+          - exp_labels: { severity: critical, job: mainstay }
             exp_annotations:
               summary: "Workflows set aside because the server keeps failing to process them: 1"
               description: "`mainstay cluster check` lists them. Terminate them, or upgrade and run `mainstay workflow resume`."
@@ -59,7 +59,7 @@ tests:
   - name: a server whose clock jumped ahead
     interval: 15s
     input_series:
-      - series: mainstay_retention_delay_seconds{instance="a:9233"}
+      - series: mainstay_retention_delay_seconds{job="mainstay", instance="a:9233"}
         values: 0x8 172800+15x32
     alert_rule_test:
       - eval_time: 1m
@@ -67,7 +67,7 @@ tests:
       - eval_time: 5m
         alertname: MainstayClockInDoubt
         exp_alerts:
-          - exp_labels: { severity: warning, instance: "a:9233" }
+          - exp_labels: { severity: warning, job: mainstay, instance: "a:9233" }
             exp_annotations:
               summary: a:9233 was off, or its clock is or was wrong
               description: "Check its clock before histories are deleted early. `mainstay cluster check` has the details."
@@ -75,7 +75,7 @@ tests:
   - name: a task queue without workers
     interval: 15s
     input_series:
-      - series: approximate_backlog_age_seconds{namespace="default", taskqueue="orders", task_type="Workflow", instance="a:9233"}
+      - series: approximate_backlog_age_seconds{job="mainstay", namespace="default", taskqueue="orders", task_type="Workflow", instance="a:9233"}
         values: 0+15x80
     alert_rule_test:
       - eval_time: 5m
@@ -83,29 +83,10 @@ tests:
       - eval_time: 15m
         alertname: MainstayNoWorkers
         exp_alerts:
-          - exp_labels: { severity: warning, namespace: default, taskqueue: orders, task_type: Workflow }
+          - exp_labels: { severity: warning, job: mainstay, namespace: default, taskqueue: orders, task_type: Workflow }
             exp_annotations:
               summary: Tasks of orders (default) have been waiting for 15m 0s
               description: The task queue has a backlog. Check that its workers are running, or add more.
-
-  - name: backups that stopped
-    # Samples must be less than five minutes apart, or the series is stale between them and the alert never fires.
-    interval: 4m
-    input_series:
-      - series: mainstay_last_backup_timestamp_seconds{job="mainstay", instance="a:9233"}
-        values: 3600x800
-      - series: mainstay_last_backup_timestamp_seconds{job="mainstay", instance="b:9233"}
-        values: 0x800
-    alert_rule_test:
-      - eval_time: 24h
-        alertname: MainstayBackupOld
-      - eval_time: 50h
-        alertname: MainstayBackupOld
-        exp_alerts:
-          - exp_labels: { severity: warning }
-            exp_annotations:
-              summary: The last backup is 2d 1h 0m 0s old
-              description: Backups have stopped. Check `systemctl status mainstay-backup`, or the log of the last backup job.
 
   - name: an archive that stopped
     interval: 1m
@@ -120,7 +101,79 @@ tests:
       - eval_time: 20m
         alertname: MainstayArchiveBehind
         exp_alerts:
-          - exp_labels: { severity: warning }
+          - exp_labels: { severity: warning, job: mainstay }
             exp_annotations:
               summary: Continuous backup is behind by 19m 0s
               description: "Run `mainstay backup status` to see why the archive is not being written."
+
+  - name: a healthy cluster does not hide one that has stopped
+    interval: 15s
+    input_series:
+      - { series: 'up{job="mainstay/good", instance="a"}', values: 1x40 }
+      - { series: 'up{job="mainstay/good", instance="b"}', values: 1x40 }
+      - { series: 'up{job="mainstay/good", instance="c"}', values: 0x40 }
+      - { series: 'up{job="mainstay/half", instance="a"}', values: 1x40 }
+      - { series: 'up{job="mainstay/half", instance="b"}', values: 0x40 }
+      - { series: 'up{job="mainstay/half", instance="c"}', values: 0x40 }
+      - { series: 'up{job="mainstay/gone", instance="a"}', values: 0x40 }
+      - { series: 'up{job="mainstay-workers", instance="a"}', values: 0x40 }
+      - { series: 'mainstay_raft_has_leader{job="mainstay/good", instance="a", group="0"}', values: 1x40 }
+      - { series: 'mainstay_raft_has_leader{job="mainstay/half", instance="a", group="0"}', values: 0x40 }
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: MainstayMajorityDown
+        exp_alerts:
+          - exp_labels: { severity: critical, job: mainstay/half }
+            exp_annotations:
+              summary: "At least half of the nodes cannot be scraped. Nodes that can: 1"
+              description: Without a quorum, workflows make no progress. Start the nodes that are down, or check their logs for why they exit.
+      - eval_time: 5m
+        alertname: MainstayAllNodesDown
+        exp_alerts:
+          - exp_labels: { severity: critical, job: mainstay/gone }
+            exp_annotations: &all-down
+              summary: No Mainstay node can be scraped
+              description: Start the nodes, or check their logs for why they exit. If they run, check the network and the API key that Prometheus sends.
+      - eval_time: 5m
+        alertname: MainstayNoLeader
+        exp_alerts:
+          - exp_labels: { severity: critical, job: mainstay/half, group: "0" }
+            exp_annotations:
+              summary: Group 0 has no leader, so its workflows make no progress
+              description: The group has lost quorum, because most of its nodes are down or cannot reach each other. `mainstay cluster check` lists them.
+
+  - name: service discovery that lists no node
+    interval: 15s
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: MainstayAllNodesDown
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations: *all-down
+
+  - name: certificates of a day and of a year, and one on a node that reports no lifetime
+    interval: 1m
+    input_series:
+      - { series: 'mainstay_certificate_lifetime_seconds{job="mainstay", instance="day", certificate="node"}', values: 86400 }
+      - { series: 'mainstay_certificate_seconds_left{job="mainstay", instance="day", certificate="node"}', values: 28800 7200 }
+      - { series: 'mainstay_certificate_lifetime_seconds{job="mainstay", instance="year", certificate="node"}', values: 31536000 }
+      - { series: 'mainstay_certificate_seconds_left{job="mainstay", instance="year", certificate="node"}', values: 1296000 864000 }
+      - { series: 'mainstay_certificate_seconds_left{job="mainstay", instance="older", certificate="node"}', values: 1296000 864000 }
+    alert_rule_test:
+      - eval_time: 0s
+        alertname: MainstayCertificateExpires
+      - eval_time: 1m
+        alertname: MainstayCertificateExpires
+        exp_alerts:
+          - exp_labels: { severity: warning, job: mainstay, instance: day, certificate: node }
+            exp_annotations:
+              summary: The certificate node of day expires in 2h 0m 0s
+              description: Renew it with `mainstay certs create-node NAME --renew`, or check why your issuer has not. The server reloads certificates without a restart.
+          - exp_labels: { severity: warning, job: mainstay, instance: year, certificate: node }
+            exp_annotations:
+              summary: The certificate node of year expires in 10d 0h 0m 0s
+              description: Renew it with `mainstay certs create-node NAME --renew`, or check why your issuer has not. The server reloads certificates without a restart.
+          - exp_labels: { severity: warning, job: mainstay, instance: older, certificate: node }
+            exp_annotations:
+              summary: The certificate node of older expires in 10d 0h 0m 0s
+              description: Renew it with `mainstay certs create-node NAME --renew`, or check why your issuer has not. The server reloads certificates without a restart.

@@ -1,3 +1,4 @@
+# Rendered from deploy/helm/mainstay by deploy/helm/render.py. Edit your own copy as you like.
 # Nightly backups, keeping the last 14: see docs/using/backups.md. Apply this once the cluster is running:
 #
 #   kubectl exec --namespace NAMESPACE mainstay-0 -- mainstay auth key create backup --grant cluster:admin --no-expiry
@@ -9,6 +10,8 @@ apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   name: mainstay-backups
+  annotations:
+    helm.sh/resource-policy: keep
 spec:
   accessModes: [ReadWriteOnce]
   resources:
@@ -40,11 +43,12 @@ spec:
             runAsUser: 1000
             runAsGroup: 1000
             fsGroup: 1000
+            fsGroupChangePolicy: OnRootMismatch
             seccompProfile:
               type: RuntimeDefault
           containers:
             - name: backup
-              image: mainstay
+              image: "mainstay:latest"
               args:
                 - backup
                 - create
@@ -57,7 +61,7 @@ spec:
                 - name: TEMPORAL_API_KEY
                   valueFrom:
                     secretKeyRef:
-                      name: mainstay-backup
+                      name: "mainstay-backup"
                       key: api-key
               securityContext:
                 readOnlyRootFilesystem: true
@@ -73,5 +77,5 @@ spec:
                 claimName: mainstay-backups
             - name: secrets
               secret:
-                secretName: mainstay-backup
+                secretName: "mainstay-backup"
                 defaultMode: 0440

@@ -1,0 +1,6 @@
+apiVersion: v2
+name: mainstay
+description: A highly available Mainstay cluster, which runs durable workflows for Temporal's SDKs
+type: application
+version: 0.1.2
+appVersion: 0.1.2

@@ -1,0 +1,157 @@
+# Copied from deploy/prometheus by deploy/helm/render.py.
+# Alerting rules for servers and clusters. Each is scraped by a job of its own, named `mainstay` or `mainstay/NAME`.
+# Each description says what to do.
+groups:
+  - name: mainstay
+    rules:
+      - alert: MainstayNodeDown
+        expr: up{job=~"mainstay(/.*)?"} == 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is down"
+          description: Restart it, or check its log for why it exits. A three-node cluster keeps serving with two nodes, but not with one.
+
+      # The other rules need a node that reports. `absent` covers service discovery that lists no node any more.
+      - alert: MainstayAllNodesDown
+        expr: sum by (job) (up{job=~"mainstay(/.*)?"}) == 0 or absent(up{job=~"mainstay(/.*)?"})
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: No Mainstay node can be scraped
+          description: Start the nodes, or check their logs for why they exit. If they run, check the network and the API key that Prometheus sends.
+
+      # This needs no metric of the nodes, so it also fires if the survivor's are wrong or missing.
+      - alert: MainstayMajorityDown
+        expr: (sum by (job) (up{job=~"mainstay(/.*)?"}) > 0) <= count by (job) (up{job=~"mainstay(/.*)?"}) / 2
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "At least half of the nodes cannot be scraped. Nodes that can: {{ $value }}"
+          description: Without a quorum, workflows make no progress. Start the nodes that are down, or check their logs for why they exit.
+
+      - alert: MainstayNoLeader
+        expr: max by (job, group) (mainstay_raft_has_leader{job=~"mainstay(/.*)?"}) == 0
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "Group {{ $labels.group }} has no leader, so its workflows make no progress"
+          description: The group has lost quorum, because most of its nodes are down or cannot reach each other. `mainstay cluster check` lists them.
+
+      - alert: MainstayWritesLost
+        expr: increase(mainstay_raft_divergences_total{job=~"mainstay(/.*)?"}[1h]) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has found that acknowledged writes were lost"
+          description: A node was started from an old copy of its data directory. Keep the directory of the node that has exited, since it has the lost writes. Its log says what to do.
+
+      - alert: MainstayWorkflowsSetAside
+        expr: sum by (job) (mainstay_workflows_set_aside{job=~"mainstay(/.*)?"}) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Workflows set aside because the server keeps failing to process them: {{ $value }}"
+          description: "`mainstay cluster check` lists them. Terminate them, or upgrade and run `mainstay workflow resume`."
+
+      - alert: MainstayCommandsDiscarded
+        expr: increase(mainstay_apply_failures_total{job=~"mainstay(/.*)?"}[15m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} failed to apply a command and discarded it"
+          description: This is a bug in the server. Its log names the workflow and the reason; please report both.
+
+      - alert: MainstayErrors
+        expr: sum by (job) (rate(service_errors{job=~"mainstay(/.*)?", service_name="frontend"}[5m])) / sum by (job) (rate(service_requests{job=~"mainstay(/.*)?", service_name="frontend"}[5m])) > 0.01
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of requests fail with a server-side error"
+          description: Run `mainstay cluster check`, and check the server log.
+
+      - alert: MainstayDiskFillsUp
+        expr: mainstay_disk_room_bytes{job=~"mainstay(/.*)?"} / (mainstay_disk_room_bytes{job=~"mainstay(/.*)?"} + mainstay_disk_used_bytes{job=~"mainstay(/.*)?"}) < 0.15
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has only {{ $value | humanizePercentage }} of its disk space left"
+          description: A node with a full disk rejects new work. Enlarge the disk, raise --disk-budget, or shorten the retention of namespaces.
+
+      # A full disk, unless all other nodes are up and have room. Any two nodes may be the quorum of a shard with three replicas.
+      - alert: MainstayDisksFull
+        expr: count by (job) (mainstay_disk_room_bytes{job=~"mainstay(/.*)?"} <= 0) unless count by (job) (mainstay_disk_room_bytes{job=~"mainstay(/.*)?"} > 0) >= count by (job) (up{job=~"mainstay(/.*)?"}) - 1
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "Too few nodes have disk space left, so shards reject new work. Full disks: {{ $value }}"
+          description: Free space, enlarge the disks or raise --disk-budget, and start any node that is down. `mainstay cluster check` names the nodes.
+
+      - alert: MainstayDiskSlow
+        expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(mainstay_log_sync_latency_seconds_bucket{job=~"mainstay(/.*)?"}[5m]))) > 0.25
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has a p99 fsync latency of {{ $value | humanizeDuration }}"
+          description: Every write waits for an fsync. Give the server a dedicated low-latency disk.
+
+      - alert: MainstayWritesStopped
+        expr: mainstay_rocksdb_write_stopped{job=~"mainstay(/.*)?"} > 0 or mainstay_rocksdb_background_errors{job=~"mainstay(/.*)?"} > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The {{ $labels.store }} store of {{ $labels.instance }} has stopped accepting writes"
+          description: Its disk is too slow, full or failing. The server log has the error.
+
+      - alert: MainstayNoWorkers
+        expr: max by (job, namespace, taskqueue, task_type) (approximate_backlog_age_seconds{job=~"mainstay(/.*)?"}) > 300
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Tasks of {{ $labels.taskqueue }} ({{ $labels.namespace }}) have been waiting for {{ $value | humanizeDuration }}"
+          description: The task queue has a backlog. Check that its workers are running, or add more.
+
+      # A certificate with a short lifetime is renewed automatically, and is overdue only in the last tenth of it.
+      - alert: MainstayCertificateExpires
+        expr: mainstay_certificate_seconds_left{job=~"mainstay(/.*)?"} < 14 * 86400 unless mainstay_certificate_seconds_left{job=~"mainstay(/.*)?"} >= mainstay_certificate_lifetime_seconds{job=~"mainstay(/.*)?"} / 10
+        labels: { severity: warning }
+        annotations:
+          summary: "The certificate {{ $labels.certificate }} of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          description: Renew it with `mainstay certs create-node NAME --renew`, or check why your issuer has not. The server reloads certificates without a restart.
+
+      - alert: MainstayBackupOld
+        expr: (time() - (max by (job) (mainstay_last_backup_timestamp_seconds{job=~"mainstay(/.*)?"}) > 0) > 2 * 86400) unless max by (job) (mainstay_archive_timestamp_seconds{job=~"mainstay(/.*)?"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The last backup is {{ $value | humanizeDuration }} old"
+          description: Backups have stopped. Check `systemctl status mainstay-backup`, or the log of the last backup job.
+
+      - alert: MainstayBackupMissing
+        expr: max by (job) (mainstay_last_backup_timestamp_seconds{job=~"mainstay(/.*)?"}) == 0 unless max by (job) (mainstay_archive_timestamp_seconds{job=~"mainstay(/.*)?"}) > 0
+        for: 2d
+        labels: { severity: warning }
+        annotations:
+          summary: There has never been a backup
+          description: Run `mainstay backup start`, or schedule nightly backups. If you have, check `systemctl status mainstay-backup`, or the log of the last backup job.
+
+      - alert: MainstayArchiveBehind
+        expr: time() - (max by (job) (mainstay_archive_timestamp_seconds{job=~"mainstay(/.*)?"}) > 0) > 600
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Continuous backup is behind by {{ $value | humanizeDuration }}"
+          description: "Run `mainstay backup status` to see why the archive is not being written."
+
+      - alert: MainstayClockInDoubt
+        expr: mainstay_retention_delay_seconds{job=~"mainstay(/.*)?"} > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} was off, or its clock is or was wrong"
+          description: "Check its clock before histories are deleted early. `mainstay cluster check` has the details."
+
+      - alert: MainstayRestarts
+        expr: changes(process_start_time_seconds{job=~"mainstay(/.*)?"}[15m]) > 2
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has restarted {{ $value }} times in 15 minutes"
+          description: The last log lines before each restart show why it exited.
