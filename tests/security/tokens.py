@@ -39,10 +39,10 @@ class Issuer:
         key = {"kty": "RSA", "use": "sig", "alg": "RS256", "kid": self._name, "n": modulus, "e": encode(EXPONENT.to_bytes(3, "big"))}
         path.write_text(json.dumps({"keys": [key]}))
 
-    def token(self, name: str, *permissions: str, for_s: float = 600.0, audience: str = "mainstay") -> str:
-        """A token with Temporal's claims."""
+    def token(self, name: str, *permissions: str, for_s: float = 600.0, audience: str = "mainstay", **more: object) -> str:
+        """A token with Temporal's claims, and any others."""
         now = int(time.time())
-        claims = {"sub": name, "aud": audience, "iat": now, "exp": now + int(for_s), "permissions": permissions}
+        claims = {"sub": name, "aud": audience, "iat": now, "exp": now + int(for_s), "permissions": permissions, **more}
         parts = [{"alg": "RS256", "typ": "JWT", "kid": self._name}, claims]
         signed = ".".join(encode(json.dumps(part).encode()) for part in parts)
         digest = SHA_256 + hashlib.sha256(signed.encode()).digest()

@@ -56,6 +56,28 @@ impl Grant {
     }
 }
 
+/// Splits a list of grants as a user writes it, such as `billing:worker, hr:read`.
+///
+/// A namespace's name may contain any character, so a separator counts only after something that looks like a grant.
+/// Stored grants are never split: that would give a key roles that it did not have.
+#[must_use]
+pub fn split_grants(text: &str) -> Vec<&str> {
+    let is_separator = |c: char| c == ',' || c == ';' || c.is_whitespace();
+    let (mut all, mut rest) = (Vec::new(), text);
+    loop {
+        let ends_grant = |(at, separator): &(usize, &str)| {
+            rest[..*at].rsplit_once(':').is_some_and(|(_, role)| *separator == "," || Role::parse(role).is_some())
+        };
+        let Some((at, _)) = rest.match_indices(is_separator).find(ends_grant) else { break };
+        all.push(&rest[..at]);
+        rest = rest[at..].trim_start_matches(is_separator);
+    }
+    if !rest.is_empty() || all.is_empty() {
+        all.push(rest);
+    }
+    all
+}
+
 impl FromStr for Grant {
     type Err = String;
 
@@ -104,6 +126,19 @@ mod tests {
         for wrong in ["billing", "billing:boss", ":read", "a*b:read", "**:read", ""] {
             assert!(wrong.parse::<Grant>().is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn a_list_is_split_only_after_a_grant() {
+        for text in ["a:worker,b:read", "a:worker, b:read", "a:worker b:read", "a:worker ; b:read,"] {
+            assert_eq!(split_grants(text), ["a:worker", "b:read"], "{text}");
+        }
+        for one in ["a,b:read", "my team:read", "with:colon:read", ""] {
+            assert_eq!(split_grants(one), [one]);
+        }
+        assert_eq!(split_grants("a:wroker,b:read"), ["a:wroker", "b:read"], "so that the typo is reported");
+        let stored = grant("a:worker,b:read");
+        assert_eq!(stored, Grant { scope: Scope::Namespace("a:worker,b".into()), role: Role::Read });
     }
 
     #[test]

@@ -16,7 +16,7 @@ pub mod rules;
 
 pub use authenticator::{AuthError, AuthFuture, Authenticator, ChangeFuture};
 pub use caller::{Caller, CallerKind};
-pub use grant::{Grant, Scope};
+pub use grant::{Grant, Scope, split_grants};
 pub use key::{ApiKey, KeyProblem, hash_of_secret, is_api_key};
 pub use methods::Needs;
 pub use role::{Rights, Role};

@@ -8,6 +8,10 @@
 //! [[rule]]                       # the name in braces is used below
 //! when = { certificate = "spiffe://prod/ns/{ns}/sa/worker" }
 //! grant = ["{ns}:worker"]
+//!
+//! [[rule]]                       # every condition of a list must hold
+//! when = [{ claim = "tid", equals = "acme" }, { claim = "roles", has = "ops" }]
+//! grant = ["cluster:admin"]
 //! ```
 //!
 //! The table `[jwt]` configures token verification. A file with an error is rejected as a whole: a partial rule set
@@ -16,18 +20,21 @@
 use std::fmt;
 
 use mainstay_base::Certificate;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 use crate::pattern::{Captures, Pattern, fill};
 use crate::{Grant, Scope};
 
+mod claims;
 mod file;
 mod jwt;
 
-pub use jwt::{JwtSettings, read_span};
+pub use claims::{Claims, VERIFIABLE_CLAIMS, claim, why_omitted, why_unverified};
+pub use jwt::{DurationParser, JwtSettings, read_span};
 
-/// The claims of a token.
-pub type Claims = Map<String, Value>;
+/// The claims that hold OAuth scopes, which are one space-separated string. Any other string is one value: some
+/// providers send `groups` as a string for a user with one group, and "Former Admins" must not match "Admins".
+const SCOPE_CLAIMS: [&str; 2] = ["scope", "scp"];
 
 /// A parsed rules file.
 #[derive(Clone, Debug, Default)]
@@ -57,7 +64,7 @@ pub struct Verdict<'a> {
     pub applies: bool,
     /// The roles that it grants.
     pub grants: Vec<Grant>,
-    /// Grants that were skipped, and why.
+    /// Grants that were skipped and claims that did not count, and why.
     pub remarks: Vec<String>,
 }
 
@@ -72,8 +79,8 @@ struct Rule {
 
 #[derive(Clone, Debug)]
 enum Condition {
-    /// A claim by its path.
-    Claim(String, Test),
+    /// Claims by their paths, which must all match.
+    Claims(Vec<(String, Test)>),
     /// Certificate fields that must all match.
     Certificate(Vec<(Field, Pattern)>),
 }
@@ -82,7 +89,7 @@ enum Condition {
 enum Test {
     /// The claim equals this value.
     Equals(Value),
-    /// The claim is a list or a space-separated string with a matching element.
+    /// The claim is this string, or has it as an element or as an OAuth scope.
     Has(Pattern),
     /// The claim matches, or is a list with a matching element.
     Matches(Pattern),
@@ -104,15 +111,23 @@ impl Rules {
     /// # Errors
     /// On the first error; no rule of the file applies then.
     pub fn parse(text: &str) -> Result<Self, RuleError> {
-        file::read(text)
+        Self::parse_with(text, read_span)
+    }
+
+    /// Parses a rules file whose durations have the caller's grammar.
+    ///
+    /// # Errors
+    /// As [`Self::parse`].
+    pub fn parse_with(text: &str, read_duration: DurationParser) -> Result<Self, RuleError> {
+        file::read(text, read_duration)
     }
 
     /// Evaluates each rule against a token's claims.
     #[must_use]
     pub fn explain_claims(&self, claims: &Claims) -> Vec<Verdict<'_>> {
         self.explain(|when| match when {
-            Condition::Claim(path, test) => claim(claims, path).map(|value| test.found_in(value)).unwrap_or_default(),
-            Condition::Certificate(_) => Vec::new(),
+            Condition::Claims(all) => match_claims(all, claims),
+            Condition::Certificate(_) => Ok(Vec::new()),
         })
     }
 
@@ -120,19 +135,29 @@ impl Rules {
     #[must_use]
     pub fn explain_certificate(&self, certificate: &Certificate) -> Vec<Verdict<'_>> {
         self.explain(|when| match when {
-            Condition::Claim(..) => Vec::new(),
-            Condition::Certificate(all) => all.iter().fold(vec![Captures::new()], |found, (field, pattern)| {
-                let more = field.found_in(certificate, pattern);
-                found.iter().flat_map(|names| more.iter().filter_map(|more| merge(names, more))).collect()
-            }),
+            Condition::Claims(_) => Ok(Vec::new()),
+            Condition::Certificate(all) => {
+                Ok(conjunction(all.iter().map(|(field, pattern)| field.found_in(certificate, pattern))))
+            }
         })
     }
 
-    /// `matches` returns the captures of each way in which a condition holds.
-    fn explain(&self, matches: impl Fn(&Condition) -> Vec<Captures>) -> Vec<Verdict<'_>> {
+    /// The grants that have no placeholder, each with the line of its rule.
+    pub fn literal_grants(&self) -> impl Iterator<Item = (usize, Grant)> {
+        self.rules.iter().flat_map(|rule| {
+            let literal = rule.grants.iter().filter(|template| !template.contains('{'));
+            literal.filter_map(move |text| Some((rule.line, text.parse::<Grant>().ok()?)))
+        })
+    }
+
+    /// `matches` returns the captures of each way in which a condition holds, or a remark on why it does not.
+    fn explain(&self, matches: impl Fn(&Condition) -> Result<Vec<Captures>, String>) -> Vec<Verdict<'_>> {
         let verdict = |rule: &'_ Rule| {
-            let found = matches(&rule.when);
-            let (mut grants, mut remarks) = (Vec::new(), Vec::new());
+            let (found, mut remarks) = match matches(&rule.when) {
+                Ok(found) => (found, Vec::new()),
+                Err(remark) => (Vec::new(), vec![remark]),
+            };
+            let mut grants = Vec::new();
             for names in &found {
                 for template in &rule.grants {
                     match granted(template, names) {
@@ -164,13 +189,29 @@ pub fn sum(verdicts: &[Verdict<'_>]) -> Vec<Grant> {
     all
 }
 
-/// A claim by its name, or by a path with dots: `realm_access.roles`. Names may have dots themselves, as
-/// `https://example.com/roles`.
-#[must_use]
-pub fn claim<'a>(claims: &'a Claims, path: &str) -> Option<&'a Value> {
-    claims.get(path).or_else(|| {
-        let splits = path.match_indices('.').map(|(at, _)| (&path[..at], &path[at + 1..]));
-        splits.into_iter().find_map(|(name, rest)| claim(claims.get(name)?.as_object()?, rest))
+/// The captures of each way in which all tests hold. The error is for a rule that only a claim that is unverified or
+/// left out keeps from applying.
+fn match_claims(tests: &[(String, Test)], claims: &Claims) -> Result<Vec<Captures>, String> {
+    let mut obstacle = None;
+    let found = conjunction(tests.iter().map(|(path, test)| {
+        if let Some(why) = why_omitted(claims, path) {
+            obstacle = Some(why);
+            return vec![Captures::new()];
+        }
+        obstacle = obstacle.take().or_else(|| why_unverified(claims, path));
+        claim(claims, path).map(|value| test.found_in(path, value)).unwrap_or_default()
+    }));
+    match obstacle {
+        Some(why) if !found.is_empty() => Err(why),
+        _ => Ok(found),
+    }
+}
+
+/// Combines the matches of conditions that must all hold. A name that several capture must have one value.
+fn conjunction(conditions: impl Iterator<Item = Vec<Captures>>) -> Vec<Captures> {
+    conditions.fold(vec![Captures::new()], |found, mut more| {
+        more.dedup();
+        found.iter().flat_map(|names| more.iter().filter_map(|more| merge(names, more))).collect()
     })
 }
 
@@ -194,13 +235,12 @@ fn merge(one: &Captures, other: &Captures) -> Option<Captures> {
 }
 
 impl Test {
-    fn found_in(&self, value: &Value) -> Vec<Captures> {
+    fn found_in(&self, path: &str, value: &Value) -> Vec<Captures> {
         let texts: Vec<&str> = match (self, value) {
             (Self::Equals(wanted), value) => return if wanted == value { vec![Captures::new()] } else { Vec::new() },
             (_, Value::Array(all)) => all.iter().filter_map(Value::as_str).collect(),
-            // OAuth scopes are one space-separated string.
-            (Self::Has(_), Value::String(words)) => words.split_whitespace().collect(),
-            (Self::Matches(_), Value::String(text)) => vec![text],
+            (Self::Has(_), Value::String(words)) if SCOPE_CLAIMS.contains(&path) => words.split_whitespace().collect(),
+            (_, Value::String(text)) => vec![text],
             _ => Vec::new(),
         };
         match self {

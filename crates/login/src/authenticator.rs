@@ -36,6 +36,7 @@ pub struct Login {
 struct Setup {
     rules: Rules,
     audience: Option<String>,
+    issuers: Vec<String>,
     permissions: Permissions,
     keys: KeySources,
 }
@@ -50,7 +51,7 @@ impl Setup {
         let refresh = jwt.refresh.filter(|span| *span > Duration::ZERO).unwrap_or(REFRESH);
         let before = before.map(|setup| &setup.keys);
         let keys = KeySources::new(&jwt.key_sources, fetcher, refresh, epoch, before).map_err(wrong("key_sources"))?;
-        Ok(Self { rules, audience: jwt.audience.clone(), permissions, keys })
+        Ok(Self { rules, audience: jwt.audience.clone(), issuers: jwt.issuers.clone(), permissions, keys })
     }
 }
 
@@ -106,6 +107,13 @@ impl Login {
                     .into(),
             );
         }
+        if setup.issuers.is_empty() && !setup.keys.is_empty() {
+            warnings.push(
+                "no issuer is set, so a token of another tenant of the identity provider is accepted if the same keys \
+                 sign it; set --jwt-issuer to the iss claim of your tokens"
+                    .into(),
+            );
+        }
         warnings
     }
 
@@ -146,6 +154,7 @@ impl Login {
         let token = Token::read(text)?;
         // Check the claims first, so that a token that can never be valid triggers no JWKS fetch.
         let until = token.check_claims(setup.audience.as_deref(), now)?;
+        token.check_issuer(&setup.issuers)?;
         token.check_signature(&setup.keys, now).await?;
         self.caller(&token.claims, Some(until))
     }

@@ -1,20 +1,23 @@
 //! HTTP client for identity providers, which also reads `file:` URLs. Every response is bounded in time and size, since
-//! a provider may hang or misbehave.
+//! a provider may hang or misbehave. Requests follow `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`.
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{ACCEPT, HOST, LOCATION};
+use http::header::{ACCEPT, LOCATION};
 use http::request::Builder;
 use http::{Request, Response, StatusCode, Uri};
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
-use mainstay_tls::{Client, ClientOptions, HTTP_1, Stream};
-use tokio::net::TcpStream;
+use reqwest::Client;
+use reqwest::redirect::Policy;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use rustls::{ClientConfig, RootCertStore};
 
+/// Web application firewalls reject requests without one.
+const USER_AGENT: &str = concat!("mainstay/", env!("CARGO_PKG_VERSION"));
 /// Timeout of a request, including DNS, handshakes and redirects.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum response size.
@@ -39,7 +42,6 @@ pub enum Address {
 pub struct Web {
     uri: Uri,
     host: String,
-    port: u16,
     has_tls: bool,
 }
 
@@ -77,16 +79,18 @@ impl Web {
             return Err(format!("the URL for {} contains a user name; remove it", authority.host()));
         }
         let host = authority.host().to_owned();
-        let port = authority.port_u16().unwrap_or(if has_tls { 443 } else { 80 });
-        Ok(Self { uri, host, port, has_tls })
+        Ok(Self { uri, host, has_tls })
     }
 
     /// Whether a man in the middle could read or change the traffic: plain HTTP to a host other than loopback.
     #[must_use]
     pub fn is_insecure(&self) -> bool {
+        !self.has_tls && !self.is_loopback()
+    }
+
+    fn is_loopback(&self) -> bool {
         let host = self.host.trim_matches(['[', ']']);
-        let is_loopback = host == "localhost" || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback());
-        !self.has_tls && !is_loopback
+        host == "localhost" || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
     }
 
     /// Resolves a redirect. A downgrade from HTTPS is an error.
@@ -117,7 +121,12 @@ impl std::fmt::Display for Web {
 
 /// Fetches URLs. Clones share the TLS configuration.
 #[derive(Clone)]
-pub struct Fetcher(Client);
+pub struct Fetcher {
+    /// Uses the proxy that the environment names, if any.
+    remote: Client,
+    /// For loopback, which is another machine to a proxy.
+    local: Client,
+}
 
 impl Fetcher {
     /// A client that trusts the CAs in `ca_file`, or else the system's trust store.
@@ -125,9 +134,17 @@ impl Fetcher {
     /// # Errors
     /// If the file cannot be used.
     pub fn new(ca_file: Option<&Path>) -> Result<Self, Problem> {
-        let options =
-            ClientOptions { ca_file: ca_file.map(Path::to_owned), protocols: vec![HTTP_1], ..ClientOptions::default() };
-        Client::new(&options).map(Self)
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let tls = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+        let tls = tls.map_err(|error| error.to_string())?;
+        let tls = tls.with_root_certificates(trust_store(ca_file)?).with_no_client_auth();
+        let builder = || {
+            // Requests are minutes apart, and `get` checks each redirect itself.
+            let builder = Client::builder().pool_max_idle_per_host(0).redirect(Policy::none());
+            builder.user_agent(USER_AGENT).tls_backend_preconfigured(tls.clone())
+        };
+        let failed = |error: reqwest::Error| causes(&error);
+        Ok(Self { remote: builder().build().map_err(failed)?, local: builder().no_proxy().build().map_err(failed)? })
     }
 
     /// Reads a file or sends a GET request, following redirects.
@@ -163,35 +180,48 @@ impl Fetcher {
     }
 
     async fn exchange(&self, web: &Web, request: Builder, body: Bytes) -> Result<Response<Bytes>, Problem> {
-        let failed = |error: &dyn std::error::Error| format!("{web} is unreachable: {}", causes(error));
-        let host = web.host.trim_matches(['[', ']']);
-        let stream = TcpStream::connect((host, web.port)).await.map_err(|error| failed(&error))?;
-        let stream = match web.has_tls {
-            true => self.0.connect(host, stream).await.map_err(|error| {
-                let text = failed(&error);
-                let unknown = text.contains("UnknownIssuer");
-                text + if unknown { "; pass the CA that signed its certificate with --jwt-ca" } else { "" }
-            })?,
-            false => Stream::from(stream),
+        let failed = |error: reqwest::Error| {
+            let text = format!("{web} is unreachable: {}", causes(&error.without_url()));
+            let unknown = text.contains("UnknownIssuer");
+            text + if unknown { "; pass the CA that signed its certificate with --jwt-ca" } else { "" }
         };
-        let path = web.uri.path_and_query().map_or("/", |path| path.as_str());
-        let request = request.uri(path).header(HOST, web.host_and_port()).header(ACCEPT, "application/json");
-        let request = request.body(Full::new(body)).map_err(|error| failed(&error))?;
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(|error| failed(&error))?;
-        let response = async {
-            let (head, body) = sender.send_request(request).await.map_err(|error| failed(&error))?.into_parts();
-            let body = Limited::new(body, SIZE_MAX).collect().await;
-            let body = body.map_err(|error| format!("{web} sent an invalid response: {error}"))?;
-            Ok(Response::from_parts(head, body.to_bytes()))
-        };
-        tokio::pin!(response);
-        tokio::select! {
-            biased;
-            response = &mut response => response,
-            // The connection may finish before the body is fully read.
-            _ = connection => response.await,
+        let request = request.uri(web.uri.clone()).header(ACCEPT, "application/json").body(body);
+        let request = request.map_err(|error| format!("the request for {web} is invalid: {error}"))?;
+        let request = reqwest::Request::try_from(request).map_err(failed)?;
+        let client = if web.is_loopback() { &self.local } else { &self.remote };
+        let mut response = client.execute(request).await.map_err(failed)?;
+        let invalid = |why: String| format!("{web} sent an invalid response: {why}");
+        let mut content = Vec::new();
+        while let Some(chunk) = response.chunk().await.map_err(|error| invalid(causes(&error.without_url())))? {
+            if content.len() + chunk.len() > SIZE_MAX {
+                return Err(invalid(format!("it is larger than {} MiB", SIZE_MAX >> 20)));
+            }
+            content.extend_from_slice(&chunk);
         }
+        let mut whole = Response::new(Bytes::from(content));
+        *whole.status_mut() = response.status();
+        *whole.headers_mut() = std::mem::take(response.headers_mut());
+        Ok(whole)
     }
+}
+
+/// The CAs of a PEM bundle, or else those of the system. A system without any can still use `file:` and `http:` URLs.
+fn trust_store(ca_file: Option<&Path>) -> Result<RootCertStore, Problem> {
+    let mut roots = RootCertStore::empty();
+    let Some(path) = ca_file else {
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        return Ok(roots);
+    };
+    let name = path.display();
+    let content = mainstay_tls::pem::read(path)?;
+    for certificate in CertificateDer::pem_slice_iter(content.as_bytes()) {
+        let certificate = certificate.map_err(|error| format!("{name} is not a PEM certificate: {error}"))?;
+        roots.add(certificate).map_err(|error| format!("{name} is not a CA certificate: {error}"))?;
+    }
+    if roots.is_empty() {
+        return Err(format!("{name} contains no certificate; it should begin with -----BEGIN CERTIFICATE-----"));
+    }
+    Ok(roots)
 }
 
 async fn with_timeout<T>(web: &Web, response: impl Future<Output = Result<T, Problem>>) -> Result<T, Problem> {

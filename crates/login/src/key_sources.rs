@@ -5,12 +5,15 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures_util::future::join_all;
 use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, PublicKeyUse};
 use jsonwebtoken::{Algorithm, DecodingKey, crypto};
 use mainstay_base::sync::lock;
 use mainstay_base::{Duration, Timestamp};
 use serde::Deserialize;
+use serde_json::Value;
 
 use crate::epoch::Epoch;
 use crate::fetch::{Address, Fetcher, Problem};
@@ -85,12 +88,25 @@ struct SourceState {
 fn parse_jwks(content: &[u8]) -> Result<Vec<Key>, Problem> {
     #[derive(Deserialize)]
     struct Set {
-        keys: Vec<serde_json::Value>,
+        keys: Vec<Value>,
     }
     let set: Set = serde_json::from_slice(content).map_err(|error| format!("is not a JWKS document: {error}"))?;
-    let keys = set.keys.into_iter().filter_map(|key| parse_jwk(&serde_json::from_value(key).ok()?));
+    let keys = set.keys.into_iter().filter_map(|key| parse_jwk(&serde_json::from_value(normalized(key)).ok()?));
     let keys: Vec<Key> = keys.take(KEYS_MAX).collect();
     if keys.is_empty() { Err("has no supported signing key".into()) } else { Ok(keys) }
+}
+
+/// Rewrites the numbers of a key as RFC 7518 requires. Some providers use padded or standard Base64, or keep the sign
+/// byte of an RSA modulus. Coordinates have a fixed length, so their leading zeros stay.
+fn normalized(mut key: Value) -> Value {
+    for (name, is_integer) in [("n", true), ("e", true), ("x", false), ("y", false)] {
+        let Some(Value::String(text)) = key.get_mut(name) else { continue };
+        let url_safe = text.trim_end_matches('=').replace('+', "-").replace('/', "_");
+        let Ok(bytes) = URL_SAFE_NO_PAD.decode(url_safe) else { continue };
+        let zeros = if is_integer { bytes.iter().take_while(|byte| **byte == 0).count() } else { 0 };
+        *text = URL_SAFE_NO_PAD.encode(&bytes[zeros..]);
+    }
+    key
 }
 
 /// The key's type decides the allowed algorithms. Trusting the token's `alg` would allow algorithm confusion, such as

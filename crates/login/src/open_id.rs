@@ -15,7 +15,7 @@ use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{HeaderValue, Request, StatusCode};
 use mainstay_access::AuthError;
-use mainstay_access::rules::Claims;
+use mainstay_access::rules::{Claims, VERIFIABLE_CLAIMS, why_unverified};
 use mainstay_base::sync::lock;
 use mainstay_base::{Duration, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -198,7 +198,14 @@ impl OpenId {
             )));
         }
         token.check_signature(&provider.keys, now).await?;
-        self.add_userinfo(&provider.discovery, token.claims, tokens.access_token).await
+        let mut userinfo = Claims::new();
+        if let (Some(address), Some(access_token)) = (&provider.discovery.userinfo_endpoint, &tokens.access_token) {
+            match self.userinfo(address, access_token, &token.claims).await {
+                Ok(claims) => userinfo = claims,
+                Err(problem) => tracing::warn!("{problem}; using only the ID token's claims"),
+            }
+        }
+        Ok(merge_claims(token.claims, userinfo))
     }
 
     /// Exchanges a code for tokens. The PKCE verifier proves that we started this login.
@@ -239,23 +246,20 @@ impl OpenId {
         }
     }
 
-    /// Adds the claims of the UserInfo endpoint: many providers put little more than the subject into the ID token.
-    async fn add_userinfo(
-        &self,
-        discovery: &DiscoveryDocument,
-        claims: Claims,
-        token: Option<String>,
-    ) -> Result<Claims, AuthError> {
-        let (Some(address), Some(token)) = (&discovery.userinfo_endpoint, token) else { return Ok(claims) };
-        let request = Request::get("/").header(AUTHORIZATION, sensitive_header(&format!("Bearer {token}"))?);
-        let response = self.fetcher.send(&web(address)?, request, String::new()).await.map_err(unavailable)?;
-        let mut more: Claims = serde_json::from_slice(response.body()).unwrap_or_default();
-        if response.status() != StatusCode::OK || more.get("sub") != claims.get("sub") {
-            tracing::warn!("{address} returned no matching user info; using only the ID token's claims");
-            return Ok(claims);
+    /// The claims of the UserInfo endpoint: many providers put little more than the subject into the ID token.
+    async fn userinfo(&self, address: &str, access_token: &str, id_token: &Claims) -> Result<Claims, Problem> {
+        let text = |error| match error {
+            AuthError::Rejected(text) | AuthError::Unavailable(text) => text,
+        };
+        let header = sensitive_header(&format!("Bearer {access_token}")).map_err(text)?;
+        let request = Request::get("/").header(AUTHORIZATION, header);
+        let response = self.fetcher.send(&Web::parse(address)?, request, String::new()).await;
+        let response = response.map_err(unavailable).map_err(text)?;
+        let claims: Claims = serde_json::from_slice(response.body()).unwrap_or_default();
+        if response.status() != StatusCode::OK || claims.get("sub") != id_token.get("sub") {
+            return Err(format!("{address} returned no matching user info"));
         }
-        more.extend(claims);
-        Ok(more)
+        Ok(claims)
     }
 
     async fn discover(&self, now: Timestamp) -> Result<Arc<ProviderMetadata>, AuthError> {
@@ -280,6 +284,20 @@ impl OpenId {
         *lock(&self.provider) = Some(provider.clone());
         Ok(provider)
     }
+}
+
+/// The ID token takes precedence, but a claim that either side calls unverified is dropped, so that it is not shown as
+/// the user's name either.
+fn merge_claims(mut id_token: Claims, mut userinfo: Claims) -> Claims {
+    for (name, flag) in VERIFIABLE_CLAIMS {
+        if why_unverified(&id_token, name).is_some() || why_unverified(&userinfo, name).is_some() {
+            id_token.remove(name);
+            userinfo.remove(name);
+            id_token.insert(flag.into(), false.into());
+        }
+    }
+    userinfo.extend(id_token);
+    userinfo
 }
 
 fn random() -> Result<String, AuthError> {

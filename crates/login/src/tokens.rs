@@ -16,6 +16,8 @@ use crate::key_sources::{KeySources, SignedMessage, Verification};
 const LEEWAY: Duration = Duration::from_secs(60);
 /// Longer tokens are rejected without parsing.
 const TOKEN_MAX_BYTES: usize = 64 << 10;
+/// How many characters of an unverified claim the log quotes.
+const QUOTED_MAX: usize = 200;
 
 /// Symmetric algorithms, with which any verifier could also forge tokens.
 const SYMMETRIC_ALGORITHMS: [Algorithm; 3] = [Algorithm::HS256, Algorithm::HS384, Algorithm::HS512];
@@ -98,6 +100,23 @@ impl<'a> Token<'a> {
                 rejected(format!("the token has the wrong audience: its aud is not {audience:?}"))
             }
             _ => Ok(until),
+        }
+    }
+
+    /// Validates `iss`, unless `issuers` is empty. A signature alone does not identify the issuer: some providers sign
+    /// the tokens of all their tenants with the same keys.
+    ///
+    /// # Errors
+    /// If the token has none of these issuers.
+    pub fn check_issuer(&self, issuers: &[String]) -> Result<(), AuthError> {
+        match self.claims.get("iss").and_then(Value::as_str) {
+            _ if issuers.is_empty() => Ok(()),
+            Some(issuer) if issuers.iter().any(|known| known == issuer) => Ok(()),
+            Some(issuer) => {
+                let issuer: String = issuer.chars().take(QUOTED_MAX).collect();
+                rejected(format!("the token has the wrong issuer: its iss is {issuer:?}, not one of {issuers:?}"))
+            }
+            None => rejected("the token's iss is missing or not a string"),
         }
     }
 

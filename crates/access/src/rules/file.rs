@@ -1,14 +1,18 @@
 //! Parser of the rules file. Each error has its line and a suggested fix.
 
+use std::fmt;
+use std::marker::PhantomData;
 use std::path::PathBuf;
 
-use serde::Deserialize;
+use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer, StrDeserializer};
+use serde::de::{self, MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 use toml::Spanned;
 
-use super::{Condition, Field, JwtSettings, Rule, RuleError, Rules, Test, read_span};
-use crate::Grant;
+use super::{Condition, DurationParser, Field, JwtSettings, Rule, RuleError, Rules, Test};
 use crate::pattern::{Captures, Pattern, fill};
+use crate::{Grant, split_grants};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -24,6 +28,7 @@ struct File {
 struct Jwt {
     key_sources: Vec<Spanned<String>>,
     audience: Option<Spanned<String>>,
+    issuer: Option<Spanned<OneOrMany<String>>>,
     permissions_claim: Option<Spanned<String>>,
     permissions_regex: Option<Spanned<String>>,
     refresh: Option<Spanned<String>>,
@@ -33,7 +38,7 @@ struct Jwt {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawRule {
-    when: Spanned<When>,
+    when: Spanned<OneOrMany<When>>,
     grant: Spanned<Vec<Spanned<String>>>,
 }
 
@@ -47,23 +52,55 @@ struct When {
     certificate: Option<String>,
     dns_name: Option<String>,
     common_name: Option<String>,
+    #[serde(alias = "organization")]
     organisation: Option<String>,
 }
 
-pub(super) fn read(text: &str) -> Result<Rules, RuleError> {
+/// A value or a list of values. An untagged enum would hide which field of a value is wrong.
+struct OneOrMany<T>(Vec<T>);
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for OneOrMany<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(OneOrManyVisitor(PhantomData)).map(Self)
+    }
+}
+
+struct OneOrManyVisitor<T>(PhantomData<T>);
+
+impl<'de, T: Deserialize<'de>> Visitor<'de> for OneOrManyVisitor<T> {
+    type Value = Vec<T>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a string, a table or a list")
+    }
+
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<Vec<T>, E> {
+        T::deserialize(StrDeserializer::<E>::new(text)).map(|one| vec![one])
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Vec<T>, A::Error> {
+        T::deserialize(MapAccessDeserializer::new(map)).map(|one| vec![one])
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<Vec<T>, A::Error> {
+        Vec::deserialize(SeqAccessDeserializer::new(list))
+    }
+}
+
+pub(super) fn read(text: &str, read_duration: DurationParser) -> Result<Rules, RuleError> {
     let line = |at: usize| 1 + text.bytes().take(at).filter(|byte| *byte == b'\n').count();
     let file: File = toml::from_str(text).map_err(|error| RuleError {
         line: line(error.span().map_or(text.len(), |span| span.start)),
         text: error.message().lines().collect::<Vec<_>>().join("; "),
     })?;
-    let jwt = read_jwt(file.jwt, &line)?;
+    let jwt = read_jwt(file.jwt, &line, read_duration)?;
     let rules = file.rule.into_iter().map(|rule| read_rule(rule, text, &line)).collect::<Result<_, _>>()?;
     Ok(Rules { jwt, rules })
 }
 
 type Line<'a> = &'a dyn Fn(usize) -> usize;
 
-fn read_jwt(raw: Jwt, line: Line<'_>) -> Result<JwtSettings, RuleError> {
+fn read_jwt(raw: Jwt, line: Line<'_>, read_duration: DurationParser) -> Result<JwtSettings, RuleError> {
     let mut read = JwtSettings::default();
     let mut place = |name, text: Option<Spanned<String>>| {
         let text = text?;
@@ -77,8 +114,15 @@ fn read_jwt(raw: Jwt, line: Line<'_>) -> Result<JwtSettings, RuleError> {
     let ca = place("ca", raw.ca).map(PathBuf::from);
     let refresh = refresh.map(|text| {
         let wrong = format!("refresh {text:?} is not a duration; write it as 10m or 1h");
-        read_span(&text).ok_or(RuleError { line: read.lines["refresh"], text: wrong })
+        read_duration(&text).ok_or(RuleError { line: read.lines["refresh"], text: wrong })
     });
+    if let Some(issuer) = raw.issuer {
+        let line = line(issuer.span().start);
+        read.issuers = issuer.into_inner().0;
+        if read.issuers.is_empty() || read.issuers.iter().any(String::is_empty) {
+            return Err(RuleError { line, text: "issuer is empty; write the iss claim of your tokens".into() });
+        }
+    }
     for source in raw.key_sources {
         let line = line(source.span().start);
         read.lines.entry("key_sources").or_insert(line);
@@ -95,20 +139,43 @@ fn read_jwt(raw: Jwt, line: Line<'_>) -> Result<JwtSettings, RuleError> {
 fn read_rule(raw: RawRule, file: &str, line: Line<'_>) -> Result<Rule, RuleError> {
     let at = raw.when.span();
     let when_line = line(at.start);
-    let text = file.get(at).unwrap_or_default().trim_matches(['{', '}', ' ']).to_owned();
+    let text = file.get(at).unwrap_or_default().trim_matches(['{', '}', ' ']);
+    let text = text.lines().map(str::trim).collect::<Vec<_>>().join(" ");
     let wrong = |line| move |text| RuleError { line, text };
-    let when = read_when(raw.when.into_inner()).map_err(wrong(when_line))?;
+    let when = read_conditions(raw.when.into_inner().0).map_err(wrong(when_line))?;
     let grant_line = line(raw.grant.span().start);
     let mut grants = Vec::new();
-    for grant in raw.grant.into_inner() {
-        let line = line(grant.span().start);
-        check_grant(grant.get_ref(), &when).map_err(wrong(line))?;
-        grants.push(grant.into_inner());
+    for list in raw.grant.into_inner() {
+        for grant in split_grants(list.get_ref()) {
+            check_grant(grant, &when).map_err(wrong(line(list.span().start)))?;
+            grants.push(grant.to_owned());
+        }
     }
     if grants.is_empty() {
         return Err(wrong(grant_line)("the rule grants nothing; write grant = [\"NAMESPACE:ROLE\"]".to_owned()));
     }
     Ok(Rule { line: when_line, text, when, grants })
+}
+
+const NO_CONDITION: &str = "the rule has no condition; write when = { claim = \"groups\", has = \"NAME\" }, \
+                            or when = { certificate = \"URI\" }; any certificate is { certificate = \"*\" }";
+const MIXED_CONDITIONS: &str = "a rule cannot match both a claim and a certificate; write two rules";
+
+/// Joins conditions that must all hold.
+fn read_conditions(list: Vec<When>) -> Result<Condition, String> {
+    let (mut claims, mut fields) = (Vec::new(), Vec::new());
+    for when in list {
+        match read_when(when)? {
+            Condition::Claims(more) => claims.extend(more),
+            Condition::Certificate(more) => fields.extend(more),
+        }
+    }
+    match (claims.is_empty(), fields.is_empty()) {
+        (false, true) => Ok(Condition::Claims(claims)),
+        (true, false) => Ok(Condition::Certificate(fields)),
+        (true, true) => Err(NO_CONDITION.into()),
+        (false, false) => Err(MIXED_CONDITIONS.into()),
+    }
 }
 
 fn read_when(when: When) -> Result<Condition, String> {
@@ -118,14 +185,12 @@ fn read_when(when: When) -> Result<Condition, String> {
             return Err("equals, has and matches apply to a claim; add claim = \"NAME\"".into());
         }
         if fields.is_empty() {
-            return Err("the rule has no condition; write when = { claim = \"groups\", has = \"NAME\" }, \
-                        or when = { certificate = \"URI\" }; any certificate is { certificate = \"*\" }"
-                .into());
+            return Err(NO_CONDITION.into());
         }
         return Ok(Condition::Certificate(fields));
     };
     if !fields.is_empty() {
-        return Err("a rule cannot match both a claim and a certificate; write two rules".into());
+        return Err(MIXED_CONDITIONS.into());
     }
     let test = match (when.equals, when.has, when.matches) {
         (Some(value), None, None) => Test::Equals(read_value(value)?),
@@ -139,7 +204,7 @@ fn read_when(when: When) -> Result<Condition, String> {
         (None, None, Some(text)) => Test::Matches(Pattern::parse(&text)?),
         _ => return Err(format!("the claim {path:?} needs one of equals, has and matches")),
     };
-    Ok(Condition::Claim(path, test))
+    Ok(Condition::Claims(vec![(path, test)]))
 }
 
 fn read_value(value: toml::Value) -> Result<Value, String> {
@@ -183,8 +248,13 @@ fn read_fields(when: &When) -> Result<Vec<(Field, Pattern)>, String> {
 /// Checks that a grant parses whatever its captures match.
 fn check_grant(grant: &str, when: &Condition) -> Result<(), String> {
     let known: Vec<&str> = match when {
-        Condition::Claim(_, Test::Equals(_)) => Vec::new(),
-        Condition::Claim(_, Test::Has(pattern) | Test::Matches(pattern)) => pattern.names().collect(),
+        Condition::Claims(all) => {
+            let patterns = all.iter().filter_map(|(_, test)| match test {
+                Test::Equals(_) => None,
+                Test::Has(pattern) | Test::Matches(pattern) => Some(pattern),
+            });
+            patterns.flat_map(Pattern::names).collect()
+        }
         Condition::Certificate(all) => all.iter().flat_map(|(_, pattern)| pattern.names()).collect(),
     };
     if grant.rsplit(':').next().is_some_and(|role| role.contains('{')) {

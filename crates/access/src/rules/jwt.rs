@@ -13,6 +13,8 @@ pub struct JwtSettings {
     pub key_sources: Vec<String>,
     /// The required `aud` claim.
     pub audience: Option<String>,
+    /// The accepted values of the `iss` claim; any if empty.
+    pub issuers: Vec<String>,
     /// The claim with a list of `NAMESPACE:ROLE`, if not `permissions`.
     pub permissions_claim: Option<String>,
     /// The format of a permission: a regular expression with the groups `namespace` and `role`.
@@ -24,6 +26,9 @@ pub struct JwtSettings {
     /// The line of each setting in the file, for error messages.
     pub lines: BTreeMap<&'static str, usize>,
 }
+
+/// Parses a duration; `None` if the text is not one.
+pub type DurationParser = fn(&str) -> Option<Duration>;
 
 const UNITS: [(&str, i64); 5] =
     [("ms", 1_000_000), ("s", 1_000_000_000), ("m", 60_000_000_000), ("h", 3_600_000_000_000), ("d", NANOS_PER_DAY)];

@@ -57,7 +57,8 @@ fn claims_give_roles() {
     for (claims, expected) in [
         (json!({}), " > "),
         (json!({"groups": ["x", "payments-oncall"]}), "8 > payments-*:write cluster:read"),
-        (json!({"groups": "payments-oncall x"}), "8 > payments-*:write cluster:read"),
+        (json!({"groups": "payments-oncall"}), "8 > payments-*:write cluster:read"),
+        (json!({"groups": "payments-oncall x"}), " > "),
         (json!({"groups": ["payments-oncall-2", 7, null]}), " > "),
         (json!({"groups": {"payments-oncall": true}}), " > "),
         (json!({"groups": ["team/a", "team/b"]}), "12 > a:write a-*:read b:write b-*:read"),
@@ -74,6 +75,67 @@ fn claims_give_roles() {
         let Value::Object(map) = &claims else { panic!("{claims}") };
         assert_eq!(told(&rules.explain_claims(map)), expected, "{claims}");
     }
+}
+
+/// The grants and remarks of one rule.
+fn outcome(when: &str, grant: &str, claims: &Value) -> String {
+    let rules = Rules::parse(&format!("[[rule]]\nwhen = {when}\ngrant = [{grant:?}]")).unwrap();
+    let verdict = rules.explain_claims(claims.as_object().unwrap()).remove(0);
+    verdict.grants.iter().map(ToString::to_string).chain(verdict.remarks).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn only_scopes_are_split_into_words() {
+    for (name, has, value, expected) in [
+        ("groups", "Admins", "Former Admins", ""),
+        ("groups", "Payments Team", "Payments Team", "a:read"),
+        ("scope", "write", "read write", "a:read"),
+        ("scp", "write", "read write", "a:read"),
+    ] {
+        let when = format!("{{ claim = {name:?}, has = {has:?} }}");
+        assert_eq!(outcome(&when, "a:read", &json!({name: value})), expected, "{name} {value}");
+    }
+}
+
+#[test]
+fn an_unverified_address_gives_no_role() {
+    let ignored = "the claim email is ignored because email_verified is false";
+    for (verified, expected) in [
+        (json!(true), "a:read"),
+        (json!("true"), "a:read"),
+        (json!(null), "a:read"),
+        (json!(false), ignored),
+        (json!("false"), ignored),
+        (json!("False"), ignored),
+    ] {
+        let claims = json!({"email": "ada@example.com", "email_verified": verified});
+        assert_eq!(outcome(r#"{ claim = "email", matches = "*@example.com" }"#, "a:read", &claims), expected);
+        assert_eq!(outcome(r#"{ claim = "email", equals = "eve@example.com" }"#, "a:read", &claims), "");
+    }
+}
+
+#[test]
+fn every_condition_of_a_list_must_hold() {
+    let when = r#"[
+        { claim = "tid", equals = "acme" },
+        { claim = "groups", has = "team/{ns}" },
+        { claim = "roles", has = "{ns}-lead" },
+    ]"#;
+    let given = |claims| outcome(when, "{ns}:admin, shared:read", &claims);
+    let groups = ["team/a", "team/b"];
+    assert_eq!(given(json!({"tid": "acme", "groups": groups, "roles": ["b-lead", "c-lead"]})), "b:admin shared:read");
+    assert_eq!(given(json!({"tid": "other", "groups": groups, "roles": ["b-lead"]})), "");
+    assert_eq!(given(json!({"tid": "acme", "groups": groups})), "");
+    let overage = given(json!({"tid": "acme", "_claim_names": {"groups": "src1"}, "roles": ["b-lead"]}));
+    assert!(overage.starts_with("the identity provider left the claim groups out"), "{overage}");
+}
+
+#[test]
+fn organisation_has_two_spellings() {
+    let rules = Rules::parse(&RULES.replace("organisation", "organization")).unwrap();
+    let holder =
+        Certificate { common_name: "a-batch".into(), organisations: vec!["Payments".into()], ..Certificate::default() };
+    assert_eq!(told(&rules.explain_certificate(&holder)), "32 36 > payments:write a:read public:read");
 }
 
 #[test]
@@ -149,6 +211,14 @@ fn an_error_has_its_line_and_a_fix() {
             rule("certificate = \"billing\"", "\"a:read\""),
             "line 3: certificate = \"billing\" is not a URI; the other certificate fields",
         ),
+        ("[jwt]\nissuer = []".to_owned(), "line 2: issuer is empty"),
+        ("[[rule]]\nwhen = []\ngrant = [\"a:read\"]".to_owned(), "line 2: the rule has no condition"),
+        (
+            "[[rule]]\nwhen = [{ claim = \"a\", has = \"b\" }, { certificate = \"*\" }]\ngrant = [\"a:read\"]"
+                .to_owned(),
+            "line 2: a rule cannot match both",
+        ),
+        (rule(any, "\"a:wroker, b:read\""), "line 4: \"wroker\" is not a role"),
         (rule(any, ""), "line 4: the rule grants nothing"),
         (rule(any, "\"a:boss\""), "line 4: \"boss\" is not a role; the roles are read, worker, write and admin"),
         (rule(any, "\"a\""), "line 4: \"a\" is not NAMESPACE:ROLE, such as billing:worker"),

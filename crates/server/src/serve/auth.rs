@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use mainstay_access::rules::{JwtSettings, Rules, read_span};
+use clap::builder::NonEmptyStringValueParser;
+use mainstay_access::rules::{JwtSettings, RuleError, Rules};
 use mainstay_frontend::auth::{AuditSink, AuthConfig};
 use mainstay_login::admin_keys::AdminKeys;
 use mainstay_login::authenticator::{InvalidSetting, Login};
@@ -17,7 +18,7 @@ use mainstay_runtime_tokio::TokioRuntime;
 
 use super::audit::{AuditLevel, AuditLog};
 use super::reload::Reload;
-use crate::Failure;
+use crate::{Failure, durations};
 
 /// How often the server checks whether a JWKS refresh is due.
 const REFRESH_CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -34,6 +35,10 @@ pub struct AuthFlags {
     /// The audience (aud) that a JWT must have. Without it, every token of the identity provider is accepted.
     #[arg(long, value_name = "NAME")]
     pub jwt_audience: Option<String>,
+    /// The issuer (iss) that a JWT must have. Without it, tokens of the identity provider's other tenants may be
+    /// accepted. Repeatable.
+    #[arg(long, value_name = "URL", value_parser = NonEmptyStringValueParser::new())]
+    pub jwt_issuer: Vec<String>,
     /// The JWT claim that lists NAMESPACE:ROLE. Default: permissions.
     #[arg(long, value_name = "NAME")]
     pub jwt_permissions_claim: Option<String>,
@@ -68,6 +73,7 @@ pub fn open(flags: &AuthFlags, node: &str, reload: &Reload) -> Result<AuthConfig
     let Some(mut files) = files else { return Ok(AuthConfig { audit, ..AuthConfig::default() }) };
     let login = files.login.clone();
     reload.add("the access rules", move || files.reload_changed());
+    login.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
     let identify = Some(login.clone() as _);
     tokio::spawn(async move {
         loop {
@@ -104,7 +110,6 @@ impl AuthFiles {
         seen[2] = content(jwt.ca.as_ref());
         let login = Login::new(rules, &jwt).map_err(|wrong| flags.explain(&wrong, &jwt))?;
         login.set_admin_keys(flags.admin_keys()?);
-        login.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
         Ok(Some(Self { flags: flags.clone(), login: Arc::new(login), ca: jwt.ca, seen }))
     }
 
@@ -144,10 +149,16 @@ impl AuthFiles {
 }
 
 impl AuthFlags {
+    /// Reads the files as a start does, without fetching anything. Returns the warnings of that start.
+    pub fn check(&self) -> Result<Vec<String>, Failure> {
+        Ok(AuthFiles::open(self)?.map(|files| files.login.warnings()).unwrap_or_default())
+    }
+
     /// The first JWT flag that is given, if any.
     fn first_jwt_flag(&self) -> Option<&'static str> {
         let given = [
             ("--jwt-audience", self.jwt_audience.is_some()),
+            ("--jwt-issuer", !self.jwt_issuer.is_empty()),
             ("--jwt-permissions-claim", self.jwt_permissions_claim.is_some()),
             ("--jwt-permissions-regex", self.jwt_permissions_regex.is_some()),
             ("--jwt-refresh", self.jwt_refresh.is_some()),
@@ -157,24 +168,27 @@ impl AuthFlags {
     }
 
     /// The rules, and the JWT settings of flags and file together. Flags take precedence.
-    fn rules(&self) -> Result<(Rules, JwtSettings), Failure> {
+    pub fn rules(&self) -> Result<(Rules, JwtSettings), Failure> {
         let rules = match &self.access_rules {
             Some(path) => {
                 let text = read("--access-rules", path)?;
-                Rules::parse(&text).map_err(|wrong| format!("--access-rules {}, {wrong}", path.display()))?
+                parse_rules(&text).map_err(|wrong| format!("--access-rules {}, {wrong}", path.display()))?
             }
             None => Rules::default(),
         };
         let refresh = match &self.jwt_refresh {
             Some(text) => {
                 let wrong = || format!("--jwt-refresh {text} is not a duration; write it as 10m or 1h");
-                Some(read_span(text).ok_or_else(wrong)?)
+                Some(read_duration(text).ok_or_else(wrong)?)
             }
             None => None,
         };
         let mut jwt = rules.jwt.clone();
         if !self.jwt_key_source.is_empty() {
             jwt.key_sources.clone_from(&self.jwt_key_source);
+        }
+        if !self.jwt_issuer.is_empty() {
+            jwt.issuers.clone_from(&self.jwt_issuer);
         }
         let first = |flag: &Option<String>, file: Option<String>| flag.clone().or(file);
         jwt.audience = first(&self.jwt_audience, jwt.audience);
@@ -210,6 +224,16 @@ impl AuthFlags {
             _ => format!("{flag}: {}", wrong.text),
         }
     }
+}
+
+/// Parses a rules file, with the same grammar of durations as the flags.
+pub fn parse_rules(text: &str) -> Result<Rules, RuleError> {
+    Rules::parse_with(text, read_duration)
+}
+
+fn read_duration(text: &str) -> Option<mainstay_base::Duration> {
+    let nanos = durations::parse(text).ok()?.as_nanos();
+    i64::try_from(nanos).ok().map(mainstay_base::Duration::from_nanos)
 }
 
 /// What a file holds; none if it cannot be read.

@@ -1,7 +1,7 @@
 //! `auth key create|list|rotate|revoke`.
 
 use clap::{Args, Subcommand};
-use mainstay_access::Grant;
+use mainstay_access::{Grant, split_grants};
 use mainstay_api::admin::{CreateKeyRequest, ListKeysRequest, RevokeKeyRequest, RotateKeyRequest};
 use mainstay_api::record::KeyRecord;
 use mainstay_base::Timestamp;
@@ -10,9 +10,9 @@ use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime;
 use serde_json::{Value, json};
 
-use super::{programs, say};
+use super::{programs, say, scopes};
 use crate::Failure;
-use crate::client::{ClientFlags, Target};
+use crate::client::{ClientFlags, ConnectFlags, Target};
 use crate::durations;
 use crate::output::tell;
 
@@ -39,7 +39,7 @@ pub struct Create {
     /// A namespace, or a prefix such as 'billing-*'. Repeatable.
     #[arg(long, short = 'n', value_name = "NAMESPACE", requires = "role")]
     pub namespace: Vec<String>,
-    /// A role in a scope, such as billing:worker or cluster:read. Repeatable.
+    /// A role in a scope, such as billing:worker or cluster:read. Repeatable, or separated by commas.
     #[arg(long, value_name = "SCOPE:ROLE")]
     pub grant: Vec<String>,
     /// How long the key is valid, such as 90d or 12h.
@@ -95,7 +95,14 @@ async fn create(flags: &Create, json_wanted: bool) -> Result<(), Failure> {
     let target = Target::new(&flags.client.connect, None)?;
     let made = target.admin().await?.create_key(request).await;
     let made = made.map_err(|refusal| target.explain(&refusal))?.into_inner();
-    show(&target, &made.key, &made.record.unwrap_or_default(), json_wanted).await;
+    let record = made.record.unwrap_or_default();
+    show(&target, &flags.client.connect, &made.key, &record, json_wanted).await;
+    if let Some(namespaces) = scopes::namespaces(&target).await {
+        let grants = record.grants.iter().filter_map(|grant| grant.parse::<Grant>().ok());
+        for warning in grants.filter_map(|grant| scopes::warning(&grant, &namespaces)) {
+            tell(format_args!("warning: {warning}"));
+        }
+    }
     Ok(())
 }
 
@@ -103,7 +110,7 @@ async fn create(flags: &Create, json_wanted: bool) -> Result<(), Failure> {
 fn grants(flags: &Create) -> Result<Vec<String>, Failure> {
     let role = flags.role.as_deref().unwrap_or_default();
     let by_namespace = flags.namespace.iter().map(|namespace| format!("{namespace}:{role}"));
-    let all = by_namespace.chain(flags.grant.iter().cloned());
+    let all = by_namespace.chain(flags.grant.iter().flat_map(|list| split_grants(list)).map(str::to_owned));
     let all = all.map(|text| text.parse::<Grant>().map(|grant| grant.to_string())).collect::<Result<Vec<_>, _>>()?;
     if all.is_empty() {
         return Err("the key needs a role: pass --role worker --namespace NAMESPACE, or --grant cluster:admin".into());
@@ -127,12 +134,12 @@ async fn rotate(flags: &Rotate, json_wanted: bool) -> Result<(), Failure> {
     let request = RotateKeyRequest { key: flags.key.clone(), overlap_s: flags.overlap };
     let made = target.admin().await?.rotate_key(request).await;
     let made = made.map_err(|refusal| target.explain(&refusal))?.into_inner();
-    show(&target, &made.key, &made.record.unwrap_or_default(), json_wanted).await;
+    show(&target, &flags.client.connect, &made.key, &made.record.unwrap_or_default(), json_wanted).await;
     Ok(())
 }
 
 /// Shows a new secret: alone on stdout, so that scripts can take it, with all that people want to know on stderr.
-async fn show(target: &Target, key: &str, record: &KeyRecord, json_wanted: bool) {
+async fn show(target: &Target, flags: &ConnectFlags, key: &str, record: &KeyRecord, json_wanted: bool) {
     if json_wanted {
         return say(json(record, Some(key)).to_string());
     }
@@ -142,7 +149,7 @@ async fn show(target: &Target, key: &str, record: &KeyRecord, json_wanted: bool)
     if let Some(until) = older_until(record) {
         tell(format_args!("Its previous secret is valid until {}.", durations::shown(until)));
     }
-    let lines = programs::lines(target, grants).await;
+    let lines = programs::lines(target, flags, grants).await;
     tell(format_args!("\n{}", lines.trim_end()));
 }
 

@@ -7,6 +7,7 @@ mod hash;
 pub mod keys;
 pub mod link;
 mod programs;
+pub mod scopes;
 mod try_rules;
 pub mod whoami;
 

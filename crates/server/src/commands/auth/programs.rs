@@ -1,13 +1,22 @@
 //! How programs use a new key: a line to paste for each SDK. The key itself is not in them, since programs read it from
 //! the environment.
 
-use mainstay_access::{Grant, Scope};
+use std::time::Duration;
 
-use crate::client::{LOCAL, LOCAL_NAMESPACE, Target};
+use mainstay_access::{Grant, Scope};
+use mainstay_tls::{Client, ClientOptions, HTTP_2};
+use tokio::net::TcpStream;
+
+use crate::client::profile::{Environment, Profile};
+use crate::client::{ConnectFlags, LOCAL, LOCAL_NAMESPACE, Target};
 use crate::commands::cluster::status;
 
+/// Stands for the file of a private CA whose path is not known.
+const CA_FILE: &str = "ca.crt";
+const HANDSHAKE_WITHIN: Duration = Duration::from_secs(5);
+
 /// The lines, for the server that made the key.
-pub async fn lines(target: &Target, grants: &[String]) -> String {
+pub async fn lines(target: &Target, flags: &ConnectFlags, grants: &[String]) -> String {
     let (address, has_tls) = match target.address() {
         Some(known) => known,
         None => {
@@ -19,7 +28,37 @@ pub async fn lines(target: &Target, grants: &[String]) -> String {
             (address, has_tls)
         }
     };
-    for_server(&address, has_tls, &namespace(grants))
+    let ca = match named_ca(flags).filter(|_| target.address().is_some()) {
+        _ if !has_tls => None,
+        Some(path) => Some(path),
+        None => has_private_ca(&address).await.then(|| CA_FILE.to_owned()),
+    };
+    for_server(&address, has_tls, ca.as_deref(), &namespace(grants))
+}
+
+/// The CA file that this command was given: by a flag, the environment or a profile.
+fn named_ca(flags: &ConnectFlags) -> Option<String> {
+    let environment: Environment = std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+        .collect();
+    let of_profile = || Some(Profile::load(flags, &environment).ok()?.tls?.server_ca_cert_path);
+    let path = flags.tls_ca_path.clone().or_else(of_profile).filter(|path| !path.is_empty())?;
+    Some(std::path::absolute(path).ok()?.display().to_string())
+}
+
+/// Whether none of the system's CAs has signed the server's certificate.
+async fn has_private_ca(address: &str) -> bool {
+    let refusal = async {
+        let client = Client::new(&ClientOptions { protocols: vec![HTTP_2], ..ClientOptions::default() }).ok()?;
+        let (host, _) = address.rsplit_once(':')?;
+        let stream = TcpStream::connect(address).await.ok()?;
+        client.connect(host, stream).await.err()
+    };
+    let refusal = tokio::time::timeout(HANDSHAKE_WITHIN, refusal).await.ok().flatten();
+    refusal.is_some_and(|error| {
+        let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
+        matches!(cause, Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)))
+    })
 }
 
 /// Where the node listens that was asked through its socket.
@@ -37,28 +76,86 @@ fn namespace(grants: &[String]) -> String {
     named.next().unwrap_or_else(|| LOCAL_NAMESPACE.to_owned())
 }
 
-fn for_server(address: &str, has_tls: bool, namespace: &str) -> String {
-    // SDKs turn TLS on for a key unless they are told not to.
-    let choose = |with: &'static str, without: &'static str| if has_tls { with } else { without };
-    let shell = choose("", " TEMPORAL_TLS=false");
-    let go = choose("", ", ConnectionOptions: client.ConnectionOptions{TLSDisabled: true}");
-    let net = choose("new()", "new() { Disabled = true }");
-    let ca = if has_tls {
-        format!("If its certificate is not from a public CA, `mainstay certs show {address}` says what to add.\n")
-    } else {
-        String::new()
+/// What each SDK is told about TLS.
+#[derive(Default)]
+struct TlsOptions {
+    shell: String,
+    /// Statements before the call.
+    go_setup: String,
+    go: String,
+    java: String,
+    python: String,
+    typescript: String,
+    net: String,
+    ruby: String,
+}
+
+impl TlsOptions {
+    /// SDKs turn TLS on for a key unless they are told not to.
+    fn off() -> Self {
+        Self {
+            shell: " TEMPORAL_TLS=false".into(),
+            go_setup: String::new(),
+            go: ", ConnectionOptions: client.ConnectionOptions{TLSDisabled: true}".into(),
+            java: "setEnableHttps(false)".into(),
+            python: "False".into(),
+            typescript: "false".into(),
+            net: "new() { Disabled = true }".into(),
+            ruby: "false".into(),
+        }
+    }
+
+    fn public_ca() -> Self {
+        Self {
+            java: "setEnableHttps(true)".into(),
+            python: "True".into(),
+            typescript: "true".into(),
+            net: "new()".into(),
+            ruby: "true".into(),
+            ..Self::default()
+        }
+    }
+
+    fn private_ca(path: &str) -> Self {
+        Self {
+            shell: format!(" TEMPORAL_TLS_SERVER_CA_CERT_PATH='{}'", path.replace('\'', r"'\''")),
+            go_setup: format!(
+                "ca, _ := os.ReadFile({path:?}); roots := x509.NewCertPool(); roots.AppendCertsFromPEM(ca); "
+            ),
+            go: ", ConnectionOptions: client.ConnectionOptions{TLS: &tls.Config{RootCAs: roots}}".into(),
+            java: format!("setSslContext(GrpcSslContexts.forClient().trustManager(new File({path:?})).build())"),
+            python: format!("TLSConfig(server_root_ca_cert=Path({path:?}).read_bytes())"),
+            typescript: format!("{{ serverRootCACertificate: readFileSync({path:?}) }}"),
+            net: format!("new() {{ ServerRootCACert = File.ReadAllBytes({path:?}) }}"),
+            ruby: format!("Temporalio::Client::Connection::TLSOptions.new(server_root_ca_cert: File.read({path:?}))"),
+        }
+    }
+}
+
+/// `ca` is the file of the server's CA, unless the system trusts it.
+fn for_server(address: &str, has_tls: bool, ca: Option<&str>, namespace: &str) -> String {
+    let TlsOptions { shell, go_setup, go, java, python, typescript, net, ruby } = match ca {
+        _ if !has_tls => TlsOptions::off(),
+        Some(path) => TlsOptions::private_ca(path),
+        None => TlsOptions::public_ca(),
+    };
+    let note = match ca {
+        _ if !has_tls => String::new(),
+        Some(path) => format!("{path} is the certificate of the server's CA; copy it to where programs run.\n"),
+        None => {
+            format!("If its certificate is not from a public CA, `mainstay certs show {address}` says what to add.\n")
+        }
     };
     format!(
         r#"Put it into TEMPORAL_API_KEY where programs run. They then reach {address} so:
   shell       export TEMPORAL_ADDRESS={address} TEMPORAL_NAMESPACE={namespace}{shell}
-  Go          client.Dial(client.Options{{HostPort: "{address}", Namespace: "{namespace}", Credentials: client.NewAPIKeyStaticCredentials(os.Getenv("TEMPORAL_API_KEY")){go}}})
-  Java        WorkflowServiceStubsOptions.newBuilder().setTarget("{address}").setEnableHttps({has_tls}).addApiKey(() -> System.getenv("TEMPORAL_API_KEY")).build()
-  Python      await Client.connect("{address}", namespace="{namespace}", api_key=os.environ["TEMPORAL_API_KEY"], tls={})
-  TypeScript  await Connection.connect({{ address: "{address}", apiKey: process.env.TEMPORAL_API_KEY, tls: {has_tls} }})
+  Go          {go_setup}client.Dial(client.Options{{HostPort: "{address}", Namespace: "{namespace}", Credentials: client.NewAPIKeyStaticCredentials(os.Getenv("TEMPORAL_API_KEY")){go}}})
+  Java        WorkflowServiceStubsOptions.newBuilder().setTarget("{address}").{java}.addApiKey(() -> System.getenv("TEMPORAL_API_KEY")).build()
+  Python      await Client.connect("{address}", namespace="{namespace}", api_key=os.environ["TEMPORAL_API_KEY"], tls={python})
+  TypeScript  await Connection.connect({{ address: "{address}", apiKey: process.env.TEMPORAL_API_KEY, tls: {typescript} }})
   .NET        await TemporalClient.ConnectAsync(new("{address}") {{ Namespace = "{namespace}", ApiKey = Environment.GetEnvironmentVariable("TEMPORAL_API_KEY"), Tls = {net} }})
-  Ruby        Temporalio::Client.connect("{address}", "{namespace}", api_key: ENV["TEMPORAL_API_KEY"], tls: {has_tls})
-{ca}"#,
-        choose("True", "False")
+  Ruby        Temporalio::Client.connect("{address}", "{namespace}", api_key: ENV["TEMPORAL_API_KEY"], tls: {ruby})
+{note}"#
     )
 }
 
@@ -69,12 +166,12 @@ mod tests {
     #[test]
     fn every_line_knows_whether_there_is_tls() {
         let grants = ["cluster:read", "b*:read", "billing:worker"].map(str::to_owned);
-        let plain = for_server("a:1", false, &namespace(&grants));
+        let plain = for_server("a:1", false, None, &namespace(&grants));
         for part in ["TEMPORAL_TLS=false", "TLSDisabled: true", "tls=False", "tls: false", "Disabled = true"] {
             assert!(plain.contains(part), "{part}: {plain}");
         }
         assert_eq!(plain.matches("billing").count(), 5);
-        let secure = for_server("a:1", true, "billing");
+        let secure = for_server("a:1", true, None, "billing");
         assert!(!secure.contains("alse") && secure.contains("certs show"), "{secure}");
     }
 }

@@ -14,6 +14,7 @@ use mainstay_runtime_tokio::TokioRuntime;
 
 use crate::Failure;
 use crate::output::print;
+use crate::serve::auth::parse_rules;
 
 /// Nobody's token or certificate is larger.
 const INPUT_MAX_BYTES: u64 = 1 << 20;
@@ -35,7 +36,7 @@ pub struct TryRules {
 /// Prints which rules apply and what comes out.
 pub fn run(flags: &TryRules) -> Result<(), Failure> {
     let text = read(&flags.rules)?;
-    let rules = Rules::parse(&text).map_err(|wrong| format!("{}, {wrong}", flags.rules.display()))?;
+    let rules = parse_rules(&text).map_err(|wrong| format!("{}, {wrong}", flags.rules.display()))?;
     let told = match (&flags.token, &flags.cert) {
         (Some(path), _) => token(&rules, &read(path)?, TokioRuntime::wall_clock())?,
         (None, Some(path)) => certificate(&rules, path, TokioRuntime::wall_clock())?,
@@ -64,7 +65,8 @@ fn token(rules: &Rules, text: &str, now: Timestamp) -> Result<String, Failure> {
     let name = subject(&token.claims).map_err(refused)?;
     let jwt = &rules.jwt;
     let permissions = Permissions::new(jwt.permissions_claim.as_deref(), jwt.permissions_regex.as_deref())?;
-    let mut told = match token.check_claims(jwt.audience.as_deref(), now) {
+    let checked = token.check_claims(jwt.audience.as_deref(), now);
+    let mut told = match checked.and_then(|until| token.check_issuer(&jwt.issuers).map(|()| until)) {
         Ok(until) => format!("The token of {name} is valid until {}, if its signature is.\n", rfc3339(until)),
         Err(why) => format!("The token of {name} would be refused now: {}. If it were valid:\n", refused(why)),
     };

@@ -16,6 +16,7 @@ mod secrets;
 mod server;
 mod settings;
 mod subject;
+mod tokens;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -89,6 +90,9 @@ async fn look(cli: &Command, global: &Global, flags: &DoctorFlags) -> Result<Fin
         disk::check(data, &mut found);
     }
     subject.settings().iter().for_each(|settings| certificates::check(&settings.tls, &mut found));
+    if let Some(settings) = subject.settings() {
+        tokens::check(&settings.callers, status.is_some().then_some(&target), &mut found).await;
+    }
 
     print(if is_json { found.json() + "\n" } else { found.text() });
     if let Some(path) = &path {
