@@ -1,10 +1,12 @@
 //! What is logged of calls: those that failed by the server's fault, and those that took long. Never what they carry.
 
+use std::any::Any;
 use std::time::Duration;
 
 use mainstay_api::Addressed;
 use mainstay_engine::Error;
 
+use crate::auth::Subject;
 use crate::status::Refusal;
 
 /// Calls that wait for something by themselves are never slow.
@@ -24,25 +26,20 @@ pub(crate) struct About {
     workflow_id: String,
     run_id: String,
     /// What calls of administrators are about.
-    subject: String,
+    subject: Subject,
 }
 
 impl About {
-    pub(crate) fn of(request: &impl Addressed) -> Self {
+    pub(crate) fn of(request: &(impl Addressed + Any)) -> Self {
         Self {
             namespace: request.namespace().to_owned(),
             workflow_id: request.workflow_id().to_owned(),
             run_id: request.run_id().to_owned(),
-            subject: String::new(),
+            subject: Subject::of(request),
         }
     }
 
-    /// The same, and about an API key, a member of the cluster, or a person.
-    pub(crate) fn and(self, subject: String) -> Self {
-        Self { subject, ..self }
-    }
-
-    pub(crate) fn subject(&self) -> &str {
+    pub(crate) fn subject(&self) -> &Subject {
         &self.subject
     }
 

@@ -6,7 +6,6 @@ mod import;
 mod keys;
 mod login_links;
 
-use std::any::Any;
 use std::sync::Arc;
 
 use mainstay_access::{Caller, methods};
@@ -82,25 +81,6 @@ impl<R: Runtime, S: Service> Admin<R, S> {
     }
 }
 
-/// The subject of the request's audit event.
-fn subject_of(request: &dyn Any) -> String {
-    let of_keys = || {
-        let named = request.downcast_ref().map(|CreateKeyRequest { name, .. }| name);
-        let rotated = || request.downcast_ref().map(|RotateKeyRequest { key, .. }| key);
-        let revoked = || request.downcast_ref().map(|RevokeKeyRequest { key }| key);
-        named.or_else(rotated).or_else(revoked)
-    };
-    let of_others = || {
-        let member = request.downcast_ref().map(|ChangeMemberRequest { node, .. }| node);
-        member.or_else(|| request.downcast_ref().map(|EndSessionsRequest { name }| name))
-    };
-    if let Some(EnforceAccessRequest { enforce, dry_run }) = request.downcast_ref() {
-        let change = if *enforce { "on" } else { "off" };
-        return if *dry_run { format!("{change}, dry run") } else { change.into() };
-    }
-    of_keys().or_else(of_others).cloned().unwrap_or_default()
-}
-
 /// Registers the calls: the name is that of the method on [`Admin`], which gets the caller and the request.
 macro_rules! register {
     ($($name:ident($request:ty) -> $response:ty,)*) => {
@@ -110,7 +90,7 @@ macro_rules! register {
                 async fn $name(&self, request: Request<$request>) -> Result<Response<$response>, Status> {
                     const POLICY: Policy = Policy::of(methods::ADMIN_SERVICE, stringify!($name));
                     let origin = CallOrigin::of(request.extensions());
-                    let about = About::of(request.get_ref()).and(subject_of(request.get_ref()));
+                    let about = About::of(request.get_ref());
                     let caller = caller_of(request.extensions());
                     let answer = match self.0.authorize(&POLICY, &origin, request.get_ref()) {
                         Ok(()) => Admin::<R, S>::$name(self, &caller, request.into_inner()).await,

@@ -151,7 +151,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         match found {
             Ok(Some(Identity { caller, rate, .. })) => {
                 if rate.is_some_and(|rate| !rate.admits(policy::is_limited(method), self.service.living_nodes(), now)) {
-                    return Err(rate_limit_exceeded());
+                    return Err(rate_limit_exceeded(Some(&caller.name)));
                 }
                 if let Some(epochs) = epochs {
                     let saved = SavedCredentials::new(Credentials::with(request), epochs, (now, caller.until));
@@ -350,7 +350,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(Identity { caller, rate, is_from_cluster: true })
     }
 
-    /// Logs and audits a failed authentication. The client does not learn the reason.
+    /// Counts, logs and audits a failed authentication. The client does not learn the reason.
     fn reject(
         &self,
         service: &str,
@@ -359,6 +359,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         address: Option<SocketAddr>,
         reason: &str,
     ) -> Refusal {
+        count_failure(service, method);
         let now = R::wall_clock();
         if self.auth.logged.take(now) {
             let from = address.map(|address| address.to_string()).unwrap_or_default();
@@ -373,6 +374,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 kind: policy::kind_of(methods::needs(service, method).unwrap_or(Needs::Nothing), method),
                 namespace: named_namespace(request.headers()),
                 subject: "",
+                change: "",
                 workflow_id: "",
                 run_id: "",
                 refusal: Some(reason),
@@ -381,6 +383,20 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         }
         Refusal::Unauthorized
     }
+}
+
+/// Counts a failed authentication. An unauthenticated client must not be able to create series, so the namespace that
+/// it names is no label, and neither is an unknown method.
+fn count_failure(service: &str, method: &str) {
+    const UNKNOWN: &str = "_unknown_";
+    let operation = match service.rsplit('.').next() {
+        _ if methods::needs(service, method).is_none() => UNKNOWN.to_owned(),
+        Some("OperatorService") => format!("Operator{method}"),
+        Some("AdminService") => format!("Admin{method}"),
+        _ => method.to_owned(),
+    };
+    let labels = [("operation", operation), ("service_name", "frontend".into()), ("namespace", UNKNOWN.into())];
+    metrics::counter!("service_errors_unauthorized", &labels).increment(1);
 }
 
 /// The namespace in the request's header. It is available before decoding, and untrusted.

@@ -60,7 +60,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         }
         let Some(rate) = self.auth.namespace_limiter(request.namespace()) else { return Ok(()) };
         let nodes = self.service.living_nodes();
-        if rate.admits(policy.is_limited, nodes, R::wall_clock()) { Ok(()) } else { Err(rate_limit_exceeded()) }
+        if rate.admits(policy.is_limited, nodes, R::wall_clock()) { Ok(()) } else { Err(rate_limit_exceeded(None)) }
     }
 
     /// The denial precedes any lookup whose result the caller would see, so a namespace in which it has no role is
@@ -113,7 +113,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             method: policy.method,
             kind: policy.kind,
             namespace: about.namespace(),
-            subject: about.subject(),
+            subject: &about.subject().name,
+            change: &about.subject().change,
             workflow_id: about.workflow_id(),
             run_id: about.run_id(),
             refusal: text.as_deref().filter(|_| is_denied),
@@ -122,8 +123,12 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     }
 }
 
-/// The error for an exceeded rate limit. Clients back off and retry.
-pub(super) fn rate_limit_exceeded() -> Refusal {
-    let message = "namespace rate limit exceeded".to_owned();
+/// The error for the exceeded rate limit of a namespace, or of the API key with this name. Clients back off and retry.
+pub(super) fn rate_limit_exceeded(key: Option<&str>) -> Refusal {
+    // Programs match Temporal's text, so both messages begin with it.
+    let mut message = "namespace rate limit exceeded".to_owned();
+    if let Some(key) = key {
+        message += &format!(": the limit is that of the API key {key}");
+    }
     Error::ResourceExhausted { cause: ResourceExhaustedCause::RpsLimit, message }.into()
 }

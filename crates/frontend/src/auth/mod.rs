@@ -19,6 +19,7 @@ mod policy;
 mod rate_limiter;
 mod request;
 mod revocation;
+mod subject;
 mod targets;
 
 use std::fmt;
@@ -34,6 +35,7 @@ pub(crate) use bearer::invalidity;
 pub(crate) use cache::ConnectionCache;
 pub(crate) use policy::Policy;
 pub(crate) use request::valid_for;
+pub(crate) use subject::Subject;
 
 /// How a node authenticates and audits calls.
 #[derive(Clone, Default)]
@@ -61,8 +63,8 @@ pub enum MethodKind {
     Work,
     /// Changes data in a namespace, as starts and signals do.
     Write,
-    /// Destructive or administrative: terminates, deletes, resets, runs a batch, or changes namespaces, keys, sessions
-    /// or the cluster.
+    /// Destructive or administrative: terminates, deletes, resets, runs a batch, or changes namespaces, keys, sessions,
+    /// the routing of tasks to worker versions, or the cluster.
     Change,
 }
 
@@ -81,8 +83,10 @@ pub struct AuditEvent<'a> {
     pub kind: MethodKind,
     /// The target namespace, or empty.
     pub namespace: &'a str,
-    /// Another target: an API key, a cluster member or a user; or empty.
+    /// Another target: an API key, a cluster member, a shard, a worker deployment or a user; or empty.
     pub subject: &'a str,
+    /// What is done to the subject, if the method does not say it; or empty.
+    pub change: &'a str,
     /// The workflow, or empty.
     pub workflow_id: &'a str,
     /// The run, or empty.

@@ -21,6 +21,9 @@ const WORKER_RESPONSES: [&str; 3] = ["Respond", "Record", "ShutdownWorker"];
 /// Name prefixes of methods that end something or change many workflows.
 const DESTRUCTIVE: [&str; 5] =
     ["Delete", "ResetWorkflowExecution", "StartBatchOperation", "StopBatchOperation", "Terminate"];
+/// Name prefixes of methods that decide which workers get tasks, or who may decide that.
+const ROUTING: [&str; 4] =
+    ["SetCurrentDeployment", "SetWorkerDeployment", "UpdateWorkerBuildIdCompatibility", "UpdateWorkerVersioningRules"];
 
 /// The policy of one method.
 #[derive(Debug)]
@@ -82,7 +85,10 @@ pub(super) const fn kind_of(needs: Needs, method: &str) -> MethodKind {
                 MethodKind::Read
             } else if any_of.intersects(Rights::WORK) {
                 MethodKind::Work
-            } else if any_of.intersects(Rights::WRITE) && !begins_with_any(method, &DESTRUCTIVE) {
+            } else if any_of.intersects(Rights::WRITE)
+                && !begins_with_any(method, &DESTRUCTIVE)
+                && !begins_with_any(method, &ROUTING)
+            {
                 MethodKind::Write
             } else {
                 MethodKind::Change

@@ -36,8 +36,8 @@ const LAST_LINES: Duration = Duration::from_secs(1);
 /// Which calls are audited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum AuditLevel {
-    /// Terminations, deletions, resets, batches, logins, changes to namespaces, keys and the cluster, and every denied
-    /// call.
+    /// Terminations, deletions, resets, batches, logins, changes to namespaces, keys, deployment routing and the
+    /// cluster, and every denied call.
     #[default]
     Changes,
     /// Also starts, signals and all other writes to workflows.

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::Args;
-use mainstay_access::rules::{Claims, JwtSettings, Rules};
+use mainstay_access::rules::{Claims, JwtSettings, Rules, why_omitted, why_unverified};
 use mainstay_access::{AuthError, Authenticator, Caller};
 use mainstay_api::log::{PutAccess, put_access::Row};
 use mainstay_api::record::{AccessRecord, KeyRecord};
@@ -111,6 +111,7 @@ impl WebLogin {
             kind: MethodKind::Change,
             namespace: "",
             subject: "",
+            change: "",
             workflow_id: "",
             run_id: "",
             refusal,
@@ -163,7 +164,9 @@ impl AuthBackend for WebLogin {
     fn caller_from_claims(&self, claims: &Claims) -> Result<Caller, AuthError> {
         let caller = self.rules.caller_from_claims(claims)?;
         if caller.grants.is_empty() {
-            return Err(AuthError::Rejected(format!("no rule gives {} a role, and no permission does", caller.name)));
+            let no_role = format!("no rule gives {} a role, and no permission does", caller.name);
+            let reasons = [Some(no_role), why_omitted(claims, "groups"), why_unverified(claims, "email")];
+            return Err(AuthError::Rejected(reasons.into_iter().flatten().collect::<Vec<_>>().join("; ")));
         }
         Ok(caller)
     }

@@ -26,6 +26,7 @@ pub struct Details {
     method: String,
     namespace: String,
     subject: String,
+    change: String,
     workflow_id: String,
     run_id: String,
     outcome: &'static str,
@@ -52,6 +53,8 @@ struct Line<'a> {
     namespace: &'a str,
     #[serde(skip_serializing_if = "str::is_empty")]
     subject: &'a str,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    change: &'a str,
     #[serde(skip_serializing_if = "str::is_empty")]
     workflow_id: &'a str,
     #[serde(skip_serializing_if = "str::is_empty")]
@@ -83,6 +86,7 @@ impl Entry {
             method: event.method.to_owned(),
             namespace: event.namespace.to_owned(),
             subject: event.subject.to_owned(),
+            change: event.change.to_owned(),
             workflow_id: event.workflow_id.to_owned(),
             run_id: event.run_id.to_owned(),
             outcome,
@@ -119,6 +123,7 @@ impl Entry {
             method: &what.method,
             namespace: &what.namespace,
             subject: &what.subject,
+            change: &what.change,
             workflow_id: &what.workflow_id,
             run_id: &what.run_id,
             outcome: what.outcome,
@@ -141,6 +146,7 @@ pub fn example() -> String {
         method: word(),
         namespace: word(),
         subject: word(),
+        change: word(),
         workflow_id: word(),
         run_id: word(),
         outcome: "refused",

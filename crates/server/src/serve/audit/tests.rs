@@ -16,6 +16,7 @@ fn event<'a>(kind: MethodKind, method: &'a str, refusal: Option<&'a str>) -> Aud
         kind,
         namespace: "billing",
         subject: "",
+        change: "",
         workflow_id: "",
         run_id: "",
         refusal,

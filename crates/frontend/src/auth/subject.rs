@@ -1,0 +1,117 @@
+//! What an audit event says about a request besides its namespace and workflow.
+
+use std::any::Any;
+
+use mainstay_api::admin::{
+    ChangeMemberRequest, CreateKeyRequest, EndSessionsRequest, EnforceAccessRequest, MemberChange, MoveShardRequest,
+    RevokeKeyRequest, RotateKeyRequest, SplitShardRequest, UpgradeAction, UpgradeClusterRequest,
+};
+use mainstay_api::temporal::workflowservice::v1::set_worker_deployment_manager_request::NewManagerIdentity;
+use mainstay_api::temporal::workflowservice::v1::{
+    DeleteWorkerDeploymentRequest, DeleteWorkerDeploymentVersionRequest, SetWorkerDeploymentCurrentVersionRequest,
+    SetWorkerDeploymentManagerRequest, SetWorkerDeploymentRampingVersionRequest,
+    UpdateWorkerBuildIdCompatibilityRequest, UpdateWorkerVersioningRulesRequest,
+};
+
+/// The target of a change, and the change. Both are empty for most requests.
+#[derive(Debug, Default)]
+pub(crate) struct Subject {
+    pub(crate) name: String,
+    pub(crate) change: String,
+}
+
+impl Subject {
+    /// Generic, so that the compiler resolves the type tests and other requests pay nothing.
+    pub(crate) fn of<T: Any>(request: &T) -> Self {
+        of_access(request).or_else(|| of_cluster(request)).or_else(|| of_routing(request)).unwrap_or_default()
+    }
+
+    fn new(name: impl Into<String>, change: impl Into<String>) -> Self {
+        Self { name: name.into(), change: change.into() }
+    }
+}
+
+fn of_access<T: Any>(request: &T) -> Option<Subject> {
+    let request: &dyn Any = request;
+    if let Some(CreateKeyRequest { name, grants, .. }) = request.downcast_ref() {
+        return Some(Subject::new(name, grants.join(" ")));
+    }
+    if let Some(EnforceAccessRequest { enforce, dry_run }) = request.downcast_ref() {
+        let state = if *enforce { "on" } else { "off" };
+        return Some(Subject::new(if *dry_run { format!("{state}, dry run") } else { state.into() }, ""));
+    }
+    let rotated = request.downcast_ref().map(|RotateKeyRequest { key, .. }| key);
+    let revoked = request.downcast_ref().map(|RevokeKeyRequest { key }| key);
+    let user = request.downcast_ref().map(|EndSessionsRequest { name }| name);
+    rotated.or(revoked).or(user).map(|name| Subject::new(name, ""))
+}
+
+fn of_cluster<T: Any>(request: &T) -> Option<Subject> {
+    let request: &dyn Any = request;
+    if let Some(member) = request.downcast_ref::<ChangeMemberRequest>() {
+        let change = match member.change() {
+            MemberChange::Unspecified => String::new(),
+            MemberChange::Add => "add".into(),
+            MemberChange::Promote => "promote".into(),
+            MemberChange::Remove => "remove".into(),
+            MemberChange::Replace => format!("replace by {}", member.by),
+            MemberChange::Drain => "drain".into(),
+            MemberChange::Resume => "resume".into(),
+        };
+        let forced = if member.force_quorum_loss { ", forced after quorum loss" } else { "" };
+        return Some(Subject::new(&member.node, change + forced));
+    }
+    if let Some(MoveShardRequest { shard, from, to, .. }) = request.downcast_ref() {
+        return Some(Subject::new(format!("shard {shard}"), format!("from {from} to {to}")));
+    }
+    if let Some(SplitShardRequest { shard, .. }) = request.downcast_ref() {
+        return Some(Subject::new(format!("shard {shard}"), ""));
+    }
+    let action = match request.downcast_ref::<UpgradeClusterRequest>()?.action() {
+        UpgradeAction::Unspecified => "",
+        UpgradeAction::Finalize => "finalize",
+        UpgradeAction::Hold => "hold",
+        UpgradeAction::Resume => "resume",
+    };
+    Some(Subject::new("", action))
+}
+
+// Older clients name a version in the deprecated fields.
+#[allow(deprecated)]
+fn of_routing<T: Any>(request: &T) -> Option<Subject> {
+    let request: &dyn Any = request;
+    if let Some(set) = request.downcast_ref::<SetWorkerDeploymentCurrentVersionRequest>() {
+        let version = version(&set.build_id, &set.version).unwrap_or("unversioned");
+        return Some(Subject::new(&set.deployment_name, format!("current version {version}")));
+    }
+    if let Some(set) = request.downcast_ref::<SetWorkerDeploymentRampingVersionRequest>() {
+        let change = match version(&set.build_id, &set.version) {
+            None if set.percentage == 0.0 => "no ramping version".to_owned(),
+            version => format!("ramping version {} at {}%", version.unwrap_or("unversioned"), set.percentage),
+        };
+        return Some(Subject::new(&set.deployment_name, change));
+    }
+    if let Some(set) = request.downcast_ref::<SetWorkerDeploymentManagerRequest>() {
+        let manager = match &set.new_manager_identity {
+            Some(NewManagerIdentity::ManagerIdentity(manager)) => manager.as_str(),
+            Some(NewManagerIdentity::Self_(true)) => set.identity.as_str(),
+            _ => "",
+        };
+        let change = if manager.is_empty() { "no manager".to_owned() } else { format!("manager {manager}") };
+        return Some(Subject::new(&set.deployment_name, change));
+    }
+    if let Some(delete) = request.downcast_ref::<DeleteWorkerDeploymentVersionRequest>() {
+        return Some(match &delete.deployment_version {
+            Some(named) => Subject::new(&named.deployment_name, format!("delete version {}", named.build_id)),
+            None => Subject::new(&delete.version, ""),
+        });
+    }
+    let deleted = request.downcast_ref().map(|DeleteWorkerDeploymentRequest { deployment_name, .. }| deployment_name);
+    let rules = request.downcast_ref().map(|UpdateWorkerVersioningRulesRequest { task_queue, .. }| task_queue);
+    let sets = request.downcast_ref().map(|UpdateWorkerBuildIdCompatibilityRequest { task_queue, .. }| task_queue);
+    deleted.or(rules).or(sets).map(|name| Subject::new(name, ""))
+}
+
+fn version<'a>(build_id: &'a str, deprecated: &'a str) -> Option<&'a str> {
+    [build_id, deprecated].into_iter().find(|name| !name.is_empty())
+}
