@@ -3,9 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use object_store::path::Path as Name;
 use object_store::prefix::PrefixStore;
 use object_store::{BackoffConfig, ClientOptions, ObjectStore, RetryConfig};
 
+use crate::adapter::Location;
 use crate::environment::{Environment, is_part_of_name};
 use crate::{Variable, azure, google, s3};
 
@@ -16,8 +18,7 @@ pub(crate) const ADDRESS_FORMS: &str =
 /// The first backoff after a failed request.
 pub(crate) const RETRY_AFTER: Duration = Duration::from_millis(100);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Few, since the archiver has its own retry loop.
+/// Few, since the archiver and commands have their own retry loops.
 const RETRIES: usize = 2;
 const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -25,7 +26,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 ///
 /// # Errors
 /// A sentence that says what is missing.
-pub(crate) fn open(scheme: &str, rest: &str, variable: Variable<'_>) -> Result<Arc<dyn ObjectStore>, String> {
+pub(crate) fn open(scheme: &str, rest: &str, variable: Variable<'_>) -> Result<Location, String> {
     let open = match scheme {
         "s3" => s3::open,
         "gs" => google::open,
@@ -36,14 +37,22 @@ pub(crate) fn open(scheme: &str, rest: &str, variable: Variable<'_>) -> Result<A
     if bucket.is_empty() || !bucket.chars().all(is_part_of_name) {
         return Err(format!("the address has no valid bucket name; {ADDRESS_FORMS}"));
     }
-    Ok(Arc::new(PrefixStore::new(open(bucket, Environment(variable))?, prefix)))
+    let bucket = open(bucket, Environment(variable))?;
+    let below = |prefix: Name| -> Arc<dyn ObjectStore> { Arc::new(PrefixStore::new(Arc::clone(&bucket), prefix)) };
+    let encoded = Name::from(prefix);
+    // Policies and lifecycle rules name the prefix as it is written.
+    Ok(match Name::parse(prefix) {
+        Ok(literal) if literal != encoded => Location { store: below(literal), encoded: Some(below(encoded)) },
+        _ => Location { store: below(encoded), encoded: None },
+    })
 }
 
 /// The HTTP client options for an endpoint.
 pub(crate) fn client(endpoint: &str) -> ClientOptions {
     // Plain HTTP only if the endpoint asks for it explicitly.
     let is_plain = endpoint.starts_with("http://");
-    ClientOptions::new().with_connect_timeout(CONNECT_TIMEOUT).with_timeout(RESPONSE_TIMEOUT).with_allow_http(is_plain)
+    // The library's timeout is for a whole object, which a slow line cannot meet. The adapter has its own.
+    ClientOptions::new().with_connect_timeout(CONNECT_TIMEOUT).with_timeout_disabled().with_allow_http(is_plain)
 }
 
 /// The retry policy, with this initial backoff.

@@ -3,8 +3,8 @@
 use std::fs::File;
 use std::sync::Arc;
 
-use object_store::ObjectStore;
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
+use object_store::{Certificate, ClientOptions, ObjectStore};
 
 use crate::bucket::{RETRY_AFTER, client, retries};
 use crate::environment::Environment;
@@ -67,6 +67,25 @@ impl Credentials {
     }
 }
 
+/// The private certificate authorities that are trusted beside those of the system.
+fn authorities(environment: Environment<'_>) -> Result<Vec<Certificate>, String> {
+    let Some(path) = environment.text(&["AWS_CA_BUNDLE"]) else { return Ok(Vec::new()) };
+    let pem = std::fs::read(&path).map_err(|error| format!("AWS_CA_BUNDLE: {path}: {error}"))?;
+    // The parser would skip the first certificate after a byte order mark.
+    let found = Certificate::from_pem_bundle(pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&pem));
+    let found = found.ok().filter(|found| !found.is_empty());
+    found.ok_or_else(|| format!("AWS_CA_BUNDLE: {path} holds no valid certificates in PEM format"))
+}
+
+/// Whether uploads have a checksum header. A bucket with Object Lock requires it, and some compatible stores reject it.
+fn sends_checksums(environment: Environment<'_>) -> Result<bool, String> {
+    match environment.text(&["AWS_REQUEST_CHECKSUM_CALCULATION"]).map(|value| value.to_ascii_lowercase()).as_deref() {
+        None | Some("when_supported") => Ok(true),
+        Some("when_required") => Ok(false),
+        Some(_) => Err("AWS_REQUEST_CHECKSUM_CALCULATION must be when_supported or when_required".into()),
+    }
+}
+
 /// Opens a bucket.
 pub(crate) fn open(bucket: &str, environment: Environment<'_>) -> Result<Arc<dyn ObjectStore>, String> {
     let settings = Settings::read(environment)?;
@@ -83,12 +102,17 @@ pub(crate) fn open(bucket: &str, environment: Environment<'_>) -> Result<Arc<dyn
             (AmazonS3ConfigKey::StsEndpoint, endpoint),
         ],
     };
-    let builder = AmazonS3Builder::new()
+    let client = client(settings.endpoint.as_deref().unwrap_or_default());
+    let client = authorities(environment)?.into_iter().fold(client, ClientOptions::with_root_certificate);
+    let mut builder = AmazonS3Builder::new()
         .with_bucket_name(bucket)
         // Not every store supports bulk deletes.
         .with_disable_bulk_delete(true)
-        .with_client_options(client(settings.endpoint.as_deref().unwrap_or_default()))
+        .with_client_options(client)
         .with_retry(retries(RETRY_AFTER));
+    if sends_checksums(environment)? {
+        builder = builder.with_checksum_algorithm(Checksum::SHA256);
+    }
     let place = [(AmazonS3ConfigKey::Region, settings.region), (AmazonS3ConfigKey::Endpoint, settings.endpoint)];
     let said = credentials.into_iter().chain(place).filter_map(|(name, value)| Some((name, value?)));
     let builder = said.fold(builder, |builder, (name, value)| builder.with_config(name, value));

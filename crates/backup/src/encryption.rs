@@ -12,7 +12,7 @@ use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use aws_lc_rs::{hkdf, hmac, rand};
 use serde::{Deserialize, Serialize};
 
-use crate::Problem;
+use crate::{Problem, key_spellings};
 
 /// A secret with fewer characters can be guessed.
 const SHORTEST: usize = 32;
@@ -53,6 +53,20 @@ impl Key {
         hex(tag.as_ref().get(..NAME).unwrap_or_default())
     }
 
+    /// The key of this name, if it is this one or another spelling of it.
+    pub(crate) fn named(&self, name: &str) -> Option<Self> {
+        if self.name() == name {
+            return Some(Self(self.0.clone()));
+        }
+        key_spellings::of(&self.0).into_iter().map(Self).find(|key| key.name() == name)
+    }
+
+    /// The keys of the backup or object at `path`, which was encrypted with this key.
+    pub(crate) fn open(&self, path: &Path, sealed: &KeyInfo) -> Result<Cipher, Problem> {
+        let other = || Problem::OtherKey { path: path.to_owned(), key: sealed.key.clone(), given: self.name() };
+        Cipher::of(&self.named(&sealed.key).ok_or_else(other)?, sealed)
+    }
+
     /// For a new backup.
     pub(crate) fn begin(&self) -> Result<(KeyInfo, Cipher), Problem> {
         let mut salt = [0; SALT];
@@ -78,7 +92,7 @@ pub(crate) struct Cipher {
 
 impl Cipher {
     /// The keys of a backup, if this is its key.
-    pub fn of(key: &Key, sealed: &KeyInfo) -> Result<Self, Problem> {
+    fn of(key: &Key, sealed: &KeyInfo) -> Result<Self, Problem> {
         let from = hkdf::Salt::new(hkdf::HKDF_SHA256, sealed.salt.as_bytes()).extract(&key.0);
         let rows = from.expand(&[b"mainstay backup: rows"], &AES_256_GCM).map_err(|_| Problem::Encryption)?;
         let manifest = from.expand(&[b"mainstay backup: manifest"], hmac::HMAC_SHA256);

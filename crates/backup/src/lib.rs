@@ -14,11 +14,13 @@
 pub mod archive;
 pub mod archiver;
 mod encryption;
+mod key_spellings;
 mod manifest;
 mod problem;
 mod read;
 mod restore;
 pub mod series;
+mod system_entries;
 mod write;
 
 pub use encryption::{Key, KeyInfo};
@@ -26,4 +28,5 @@ pub use manifest::{GroupFile, MANIFEST, Manifest};
 pub use problem::Problem;
 pub use read::verify;
 pub use restore::restore;
+pub use system_entries::is_system_entry;
 pub use write::Writer;

@@ -141,13 +141,9 @@ impl Manifest {
     /// The manifest, and the keys of the backup if it is encrypted and its key was given.
     pub(crate) fn open(directory: &Path, key: Option<&Key>) -> Result<(Self, Option<Cipher>), Problem> {
         let (manifest, text) = Self::read_signed(directory)?;
-        let path = || directory.to_path_buf();
         let cipher = match (&manifest.sealed, key) {
-            (None, Some(_)) => return Err(Problem::NotSealed(path())),
-            (Some(sealed), Some(key)) if sealed.key != key.name() => {
-                return Err(Problem::OtherKey { path: path(), key: sealed.key.clone(), given: key.name() });
-            }
-            (Some(sealed), Some(key)) => Some(Cipher::of(key, sealed)?),
+            (None, Some(_)) => return Err(Problem::NotSealed(directory.to_path_buf())),
+            (Some(sealed), Some(key)) => Some(key.open(directory, sealed)?),
             (_, None) => None,
         };
         if let Some(cipher) = &cipher {

@@ -86,6 +86,14 @@ pub enum Problem {
         /// What the store says.
         reason: String,
     },
+    /// The object store rejects the credentials, or they do not allow a request.
+    #[error("{path}: {reason}")]
+    Denied {
+        /// What was asked for.
+        path: PathBuf,
+        /// What the store says.
+        reason: String,
+    },
     /// The object store acknowledged a write and lost it.
     #[error("{0} is missing after the object store acknowledged the upload; use another object store")]
     Lost(PathBuf),

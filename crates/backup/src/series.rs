@@ -49,6 +49,19 @@ pub fn examine(folder: &Path) -> Result<(), Problem> {
 /// # Errors
 /// If something cannot be read or removed.
 pub fn keep_newest(folder: &Path, cluster: &str, count: usize) -> Result<Vec<PathBuf>, Problem> {
+    remove_oldest(folder, cluster, |times| times.len().saturating_sub(count))
+}
+
+/// As [`keep_newest`], but keeps the backups of this time and later ones. The newest one always stays.
+///
+/// # Errors
+/// If something cannot be read or removed.
+pub fn keep_since(folder: &Path, cluster: &str, from_ns: i64) -> Result<Vec<PathBuf>, Problem> {
+    remove_oldest(folder, cluster, |times| times.partition_point(|taken_ns| *taken_ns < from_ns))
+}
+
+/// `surplus` says how many to remove, given the times of all in order.
+fn remove_oldest(folder: &Path, cluster: &str, surplus: impl FnOnce(&[i64]) -> usize) -> Result<Vec<PathBuf>, Problem> {
     let mut whole = Vec::new();
     for entry in fs::read_dir(folder).map_err(Problem::at(folder))? {
         let entry = entry.map_err(Problem::at(folder))?;
@@ -67,7 +80,8 @@ pub fn keep_newest(folder: &Path, cluster: &str, count: usize) -> Result<Vec<Pat
         }
     }
     whole.sort_by_key(|(taken_ns, ..)| *taken_ns);
-    let surplus = whole.len().saturating_sub(count.max(1));
+    let times: Vec<i64> = whole.iter().map(|(taken_ns, ..)| *taken_ns).collect();
+    let surplus = surplus(&times).min(times.len().saturating_sub(1));
     let mut removed = Vec::new();
     for (_, path, manifest) in whole.into_iter().take(surplus) {
         remove(&path, &manifest)?;

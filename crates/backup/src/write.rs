@@ -14,7 +14,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::encryption::{Cipher, Key};
 use crate::manifest::{Manifest, NEW_MANIFEST, checksum};
-use crate::{Problem, read, series};
+use crate::{Problem, is_system_entry, read, series};
 
 /// A backup that is being written. What it has written is removed again, unless it is finished.
 pub struct Writer {
@@ -88,10 +88,11 @@ impl Writer {
         match fs::read_dir(directory) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => series::examine(parent(directory)),
             Err(error) => Err(Problem::at(directory)(error)),
-            Ok(mut entries) => match entries.next() {
-                None => Ok(()),
-                Some(_) => Err(Problem::NotEmpty(directory.to_path_buf())),
-            },
+            Ok(mut entries) => {
+                let is_empty = entries
+                    .all(|entry| entry.is_ok_and(|entry| entry.file_name().to_str().is_some_and(is_system_entry)));
+                if is_empty { Ok(()) } else { Err(Problem::NotEmpty(directory.to_path_buf())) }
+            }
         }
     }
 

@@ -12,7 +12,7 @@ use mainstay_api::temporal::common::v1::WorkflowType;
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1::StartWorkflowExecutionRequest;
 use mainstay_backup::archive::{
-    Archive, ConflictingCluster, CopyWriter, End, ListEntry, ReplayStats, Span, Store, StoreError, replay,
+    Archive, ConflictingCluster, CopyWriter, End, ListEntry, MARK, ReplayStats, Span, Store, StoreError, replay,
 };
 use mainstay_backup::{Key, Problem};
 use mainstay_consensus::read_part;
@@ -331,6 +331,25 @@ async fn faulty_object_stores_are_detected() {
     assert!(matches!(Archive::open(other.clone(), CLUSTER, None, false).await, Err(Problem::NoArchive(_))));
     assert!(matches!(Archive::find(other.clone(), None, None).await, Err(Problem::NoArchive(_))));
     assert_eq!(other.objects().expect("is there").len(), 1, "nothing was written");
+}
+
+#[tokio::test]
+async fn a_lost_marker_is_written_again_only_beside_what_can_be_restored() {
+    let (store, mut old) = (Arc::<Fake>::default(), Old::new());
+    let (archive, _) = open(&store, None).await.expect("opens");
+    let lose = |name: &str| store.objects().expect("is there").remove(name).expect("was there");
+    old.grow(3);
+    let end = old.begin(&archive, 0, 100).await;
+    lose(MARK);
+    open(&store, None).await.expect("goes on");
+    lose(MARK);
+    old.grow(5);
+    let end = old.deliver(&archive, &end, 200).await;
+    lose(MARK);
+    lose("old/log/000000/000000001");
+    let (upload, _) = archive.pack(end.next(), (300, true), 2).expect("packs");
+    assert!(matches!(archive.create(&upload).await, Err(Problem::NoArchive(_))));
+    assert!(matches!(open(&store, None).await, Err(Problem::NoArchive(_))));
 }
 
 #[tokio::test]

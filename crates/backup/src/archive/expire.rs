@@ -23,31 +23,57 @@ pub struct ExpiryStats {
     pub first_ns: Option<i64>,
 }
 
+/// What is to be removed. Uploads and full copies that begin later never need any of it, so they may run meanwhile.
+#[derive(Clone, Debug)]
+pub(crate) struct Expiry {
+    /// The folders of full copies.
+    copies: Vec<String>,
+    /// The first part of the log that stays.
+    first_part: u64,
+    /// The first restore point that stays, in nanoseconds since 1970.
+    pub(crate) first_ns: i64,
+}
+
 impl Archive {
     /// Removes what no restore to this time or a later one needs. One full copy always stays.
     ///
     /// # Errors
     /// If something cannot be read or removed. What was removed until then is of no use.
     pub async fn expire(&self, keep_from_ns: i64, now_ns: i64) -> Result<ExpiryStats, Problem> {
+        match self.plan_expiry(keep_from_ns, now_ns).await? {
+            Some(expiry) => self.remove(expiry).await,
+            None => Ok(ExpiryStats::default()),
+        }
+    }
+
+    /// Finds what [`Archive::expire`] removes, and changes nothing. None: there is no complete copy.
+    pub(crate) async fn plan_expiry(&self, keep_from_ns: i64, now_ns: i64) -> Result<Option<Expiry>, Problem> {
         let copies = self.copies().await?;
         let Some(first) = copies.iter().rfind(|copy| copy.taken_ns <= keep_from_ns).or(copies.first()) else {
-            return Ok(ExpiryStats::default());
+            return Ok(None);
         };
         let complete: BTreeSet<&str> = copies.iter().map(|copy| copy.name.as_str()).collect();
         let old: BTreeSet<&str> =
             copies.iter().filter(|copy| copy.taken_ns < first.taken_ns).map(|copy| copy.name.as_str()).collect();
         let abandoned = series::name(now_ns.saturating_sub(ABANDONED_AFTER_NS));
-        let mut expired = ExpiryStats { first_ns: Some(first.taken_ns), ..ExpiryStats::default() };
+        let mut expiry = Expiry { copies: Vec::new(), first_part: first.after, first_ns: first.taken_ns };
         for folder in self.list("copies").await? {
             let Some(name) = folder.name.rsplit('/').next() else { continue };
             // Names sort chronologically.
             if old.contains(name) || (!complete.contains(name) && name < abandoned.as_str()) {
-                self.remove_copy(name).await?;
-                expired.copies += 1;
+                expiry.copies.push(name.to_owned());
             }
         }
-        expired.parts = self.remove_parts_before(first.after).await?;
-        sometimes!(expired.copies > 0 && expired.parts > 0, "archive: a full copy and its log expired");
-        Ok(expired)
+        Ok(Some(expiry))
+    }
+
+    /// Removes the copies first, so that no copy that counts lacks its log.
+    pub(crate) async fn remove(&self, expiry: Expiry) -> Result<ExpiryStats, Problem> {
+        for folder in &expiry.copies {
+            self.remove_copy(folder).await?;
+        }
+        let (copies, parts) = (expiry.copies.len() as u64, self.remove_parts_before(expiry.first_part).await?);
+        sometimes!(copies > 0 && parts > 0, "archive: a full copy and its log expired");
+        Ok(ExpiryStats { copies, parts, first_ns: Some(expiry.first_ns) })
     }
 }

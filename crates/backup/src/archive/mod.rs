@@ -19,6 +19,7 @@ mod compare;
 mod copies;
 mod expire;
 mod log;
+mod marker;
 mod object;
 mod restore;
 mod split_brain;
@@ -38,6 +39,7 @@ pub use compare::{CopyPair, ReplayStats};
 pub use copies::{Copy, CopyWriter};
 pub use expire::ExpiryStats;
 pub use log::{End, Group, Next, checksum_of};
+pub use marker::{MARK, is_in_directory};
 pub use object::Block;
 pub use restore::{RestorePoint, replay};
 pub use split_brain::{ConflictingCluster, SplitBrainCheck};
@@ -46,12 +48,8 @@ pub use times::Span;
 pub use verify::ArchiveSummary;
 
 use crate::{Key, Problem};
+use marker::MARK_TEXT;
 use object::Object;
-
-/// The name of the object that says that there is an archive.
-pub const MARK: &str = "mainstay-archive";
-/// What it holds, for people who find it.
-const MARK_TEXT: &str = "This is an archive of Mainstay clusters: `mainstay backup verify` says what it has. Change nothing here by hand.\n";
 
 /// Objects are about this large.
 const PART_BYTES: Knob<usize> = Knob::new("archive: bytes of an object", 16 << 20, &[4 << 10, 32 << 10]);
@@ -98,15 +96,10 @@ impl Archive {
         let failed = |error: StoreError| archive.failed("", &error);
         let exists = archive.store.read(MARK).await.map_err(failed)?.is_some();
         if !exists {
-            if !is_new {
-                return Err(Problem::NoArchive(archive.path("")));
-            }
-            if !archive.store.list("").await.map_err(failed)?.is_empty() {
-                return Err(Problem::OtherFiles(archive.path("")));
-            }
-            match archive.store.create(MARK, MARK_TEXT.into()).await {
-                Ok(()) | Err(StoreError::Exists) => {}
-                Err(error) => return Err(failed(error)),
+            if is_new {
+                archive.mark_new().await?;
+            } else {
+                archive.mark_again().await?;
             }
         }
         // Check that the store honours conditional writes, the only fence between two writers. The text never changes,
@@ -127,7 +120,9 @@ impl Archive {
         if let (Some(key), None) = (key_name, archive.key()) {
             return Err(Problem::NeedsKey { path: archive.path(""), key: key.clone() });
         }
-        Ok((archive, copies, end))
+        // One archive has one spelling of its key, however each node's file has it.
+        let key = key_name.and_then(|name| archive.key()?.named(name)).map(Arc::new).or_else(|| archive.key.clone());
+        Ok((Self { key, ..archive }, copies, end))
     }
 
     /// Opens an archive to read it. `cluster`: whose, if it has more than one.
@@ -136,13 +131,7 @@ impl Archive {
     /// If there is none, or if it must be said whose.
     pub async fn find(store: Arc<dyn Store>, cluster: Option<&str>, key: Option<Key>) -> Result<Self, Problem> {
         let archive = Self { store, cluster: String::new(), key: key.map(Arc::new) };
-        let failed = |error: StoreError| archive.failed("", &error);
-        if archive.store.read(MARK).await.map_err(failed)?.is_none() {
-            return Err(Problem::NoArchive(archive.path("")));
-        }
-        let found = archive.store.list("").await.map_err(failed)?;
-        let clusters: Vec<String> =
-            found.into_iter().filter(|found| found.bytes.is_none()).map(|found| found.name).collect();
+        let clusters = archive.clusters().await?;
         let cluster = match (cluster, clusters.as_slice()) {
             (Some(wanted), all) => all.iter().find(|known| *known == wanted),
             (None, [only]) => Some(only),
@@ -177,7 +166,11 @@ impl Archive {
     }
 
     fn failed(&self, name: &str, error: &StoreError) -> Problem {
-        Problem::Unreachable { path: self.path(name), reason: error.to_string() }
+        let (path, reason) = (self.path(name), error.to_string());
+        match error {
+            StoreError::Denied(_) => Problem::Denied { path, reason },
+            StoreError::Exists | StoreError::Failed(_) => Problem::Unreachable { path, reason },
+        }
     }
 
     /// What there is of this cluster in a folder.
@@ -203,13 +196,6 @@ impl Archive {
         let is_ours = self.put(upload).await?;
         self.check_mounted().await?;
         Ok(is_ours)
-    }
-
-    /// An unmounted network share leaves an empty directory, which would accept every object and hide it once the share
-    /// is mounted again.
-    async fn check_mounted(&self) -> Result<(), Problem> {
-        let mark = self.store.size(MARK).await.map_err(|error| self.failed(MARK, &error))?;
-        mark.map(drop).ok_or_else(|| Problem::NoArchive(self.path("")))
     }
 
     async fn put(&self, Upload { name, content }: &Upload) -> Result<bool, Problem> {

@@ -139,14 +139,10 @@ pub fn read<T: DeserializeOwned>(path: &Path, object: &Bytes, key: Option<&Key>)
 
 /// The keys of an object, if it has some and its key was given.
 fn cipher_of(path: &Path, sealed: Option<&KeyInfo>, key: Option<&Key>) -> Result<Option<Cipher>, Problem> {
-    let path = path.to_owned();
     match (sealed, key) {
-        (None, None) | (Some(_), None) => Ok(None),
-        (None, Some(_)) => Err(Problem::NotSealed(path)),
-        (Some(sealed), Some(key)) if sealed.key != key.name() => {
-            Err(Problem::OtherKey { path, key: sealed.key.clone(), given: key.name() })
-        }
-        (Some(sealed), Some(key)) => Cipher::of(key, sealed).map(Some),
+        (_, None) => Ok(None),
+        (None, Some(_)) => Err(Problem::NotSealed(path.to_owned())),
+        (Some(sealed), Some(key)) => key.open(path, sealed).map(Some),
     }
 }
 

@@ -9,6 +9,9 @@ pub enum StoreError {
     /// There is an object of this name, which stays as it is.
     #[error("there is an object of this name already")]
     Exists,
+    /// The credentials are invalid, or do not allow the request. A message as in `Failed`.
+    #[error("{0}")]
+    Denied(String),
     /// The store's response as a message for users, without secrets.
     #[error("{0}")]
     Failed(String),
@@ -23,7 +26,7 @@ pub struct ListEntry {
     pub bytes: Option<u64>,
 }
 
-/// An object store, or a prefix in one. Every request completes or times out within about a minute.
+/// An object store, or a prefix in one. Every request ends: one that makes no progress times out.
 pub trait Store: Send + Sync {
     /// Its address in messages: a path, or `s3://bucket/prefix`.
     fn address(&self) -> &str;

@@ -30,6 +30,6 @@ pub enum ArchiverError {
     NoRows,
     #[error("the node sent too few rows")]
     TooFewRows,
-    #[error("the full copy was given up")]
-    CopyAbandoned,
+    #[error("its task ended early")]
+    Abandoned,
 }

@@ -4,13 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use futures_util::future::{AbortHandle, abortable};
 use mainstay_api::admin::{BackupPart, BackupPoint};
 use mainstay_api::record::BackupRecord;
 use mainstay_base::{Knob, sometimes};
 use mainstay_node::service::BackupParts;
 use mainstay_runtime::{Instant, Runtime};
-use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use super::error::ArchiverError;
 use super::status::StatusReporter;
@@ -91,45 +89,5 @@ async fn create<R: Runtime>(archive: &Archive, packed: &Upload, schedule: &Sched
             Err(_) => R::sleep(schedule.copy_upload_again_after(tries)).await,
         }
         tries += 1;
-    }
-}
-
-/// A full copy in a task of its own, which is cancelled when this is dropped.
-pub struct CopyTask {
-    abort: AbortHandle,
-    outcome: oneshot::Receiver<Result<Copy, ArchiverError>>,
-}
-
-impl CopyTask {
-    pub fn spawn<R: Runtime>(copy: impl Future<Output = Result<Copy, ArchiverError>> + Send + 'static) -> Self {
-        let (sender, outcome) = oneshot::channel();
-        let (copy, abort) = abortable(copy);
-        drop(R::spawn(async move {
-            if let Ok(ended) = copy.await {
-                let _unwanted = sender.send(ended);
-            }
-        }));
-        Self { abort, outcome }
-    }
-
-    /// How the copy ended. None: it is still running.
-    pub fn try_join(&mut self) -> Option<Result<Copy, ArchiverError>> {
-        match self.outcome.try_recv() {
-            Ok(ended) => Some(ended),
-            Err(TryRecvError::Empty) => None,
-            Err(TryRecvError::Closed) => Some(Err(ArchiverError::CopyAbandoned)),
-        }
-    }
-
-    /// Cancels the copy, and waits until its task has ended.
-    pub async fn cancel(mut self) {
-        self.abort.abort();
-        let _ended = (&mut self.outcome).await;
-    }
-}
-
-impl Drop for CopyTask {
-    fn drop(&mut self) {
-        self.abort.abort();
     }
 }

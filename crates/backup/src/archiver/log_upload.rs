@@ -1,4 +1,4 @@
-//! Log shipping: uploads the log up to each restore point in turn, and decides when a full copy is due.
+//! Log shipping: uploads the log up to each restore point in turn, and decides when a full copy or expiry is due.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,10 +9,11 @@ use mainstay_runtime::{Instant, Runtime};
 
 use super::Archiver;
 use super::error::ArchiverError;
-use super::full_copy::{CopyTask, FullCopy};
+use super::full_copy::FullCopy;
 use super::restore_points::{self, RestorePoints};
 use super::status::StatusReporter;
-use crate::archive::{Archive, Copy, End, Next};
+use super::task::Task;
+use crate::archive::{Archive, Copy, End, ExpiryStats, Next};
 
 /// A shorter log replays quickly, and is no reason for a full copy.
 const LOG_BYTES_MIN: Knob<u64> = Knob::new("archive: bytes of log that make a full copy due", 64 << 20, &[32 << 10]);
@@ -39,8 +40,12 @@ pub struct LogUploader<'a, R: Runtime> {
     reporter: Arc<StatusReporter>,
     points: Arc<RestorePoints>,
     /// The full copy in progress, if any.
-    copying: Option<CopyTask>,
+    copying: Option<Task<Copy>>,
     copy_not_before: R::Instant,
+    /// The deletion of expired data in progress, if any.
+    expiring: Option<Task<ExpiryStats>>,
+    /// Whether a full copy was completed since the last expiry began.
+    is_expiry_due: bool,
 }
 
 impl<'a, R: Runtime> LogUploader<'a, R> {
@@ -53,7 +58,20 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
         points: Arc<RestorePoints>,
     ) -> Self {
         let (copying, copy_not_before) = (None, R::Instant::now());
-        Self { archiver, archive, copies, end, log_bytes: 0, keep, reporter, points, copying, copy_not_before }
+        Self {
+            archiver,
+            archive,
+            copies,
+            end,
+            log_bytes: 0,
+            keep,
+            reporter,
+            points,
+            copying,
+            copy_not_before,
+            expiring: None,
+            is_expiry_due: false,
+        }
     }
 
     /// Uploads until an error occurs that retrying does not fix.
@@ -68,6 +86,7 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
         }
         self.report_spans().await?;
         loop {
+            self.poll_expiry().await;
             self.poll_copy().await?;
             let Some(point) = self.points.next::<R>(self.archiver.schedule.poll_every * 2).await else { continue };
             match self.upload(&point).await? {
@@ -101,12 +120,12 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
     fn copy(&mut self, rows: FullCopy) {
         let Some(end) = self.end.clone() else { return };
         let copy = rows.copy::<R>(self.archiver.clone(), self.archive.clone(), end, self.reporter.clone());
-        self.copying = Some(CopyTask::spawn::<R>(copy));
+        self.copying = Some(Task::spawn::<R>(copy));
     }
 
     /// Takes note of a copy that has ended, and begins one that is due.
     async fn poll_copy(&mut self) -> Result<(), ArchiverError> {
-        if let Some(ended) = self.copying.as_mut().and_then(CopyTask::try_join) {
+        if let Some(ended) = self.copying.as_mut().and_then(Task::try_join) {
             self.copying = None;
             match ended {
                 Ok(copy) => {
@@ -117,7 +136,8 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
                     if let Some(end) = self.end.clone() {
                         self.reached(end);
                     }
-                    self.expire().await;
+                    self.is_expiry_due = true;
+                    self.begin_expiry().await;
                     self.report_spans().await?;
                 }
                 Err(reason) => self.copy_later(&reason),
@@ -223,18 +243,53 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
         Ok(())
     }
 
-    /// Deletes what is older than the retention. A failure is only logged: the server's credentials may not allow
-    /// deletes.
-    async fn expire(&mut self) {
-        let Some(keep) = self.keep else { return };
+    /// Takes note of an expiry that has ended, and begins one that had to wait for it.
+    async fn poll_expiry(&mut self) {
+        let Some(ended) = self.expiring.as_mut().and_then(Task::try_join) else { return };
+        self.expiring = None;
+        if let Err(reason) = ended {
+            warn_of_expiry(&reason);
+            self.recall_copies().await;
+        }
+        self.begin_expiry().await;
+        // After a failure the status keeps its spans until the next full copy.
+        let _unreported = self.report_spans().await;
+    }
+
+    /// Begins to delete what is older than the retention, if that is due. It is chosen while no full copy is in
+    /// progress, which could be taken for an abandoned one.
+    async fn begin_expiry(&mut self) {
+        let is_idle = self.expiring.is_none() && self.copying.is_none();
+        let Some(keep) = self.keep.filter(|_| self.is_expiry_due && is_idle) else { return };
+        self.is_expiry_due = false;
         let now = self.archiver.node.retention_time().as_nanos();
         let from = now.saturating_sub(i64::try_from(keep.as_nanos()).unwrap_or(i64::MAX));
-        match self.archive.expire(from, now).await {
-            Ok(expired) => self.copies.retain(|copy| Some(copy.taken_ns) >= expired.first_ns),
-            Err(problem) => tracing::warn!(
-                component = "archive",
-                "data older than the retention was not deleted: {problem}; with permission to delete, run: mainstay backup expire"
-            ),
+        match self.archive.plan_expiry(from, now).await {
+            Ok(Some(expiry)) => {
+                // From now on neither are their times promised, nor their log parts read.
+                self.copies.retain(|copy| copy.taken_ns >= expiry.first_ns);
+                let archive = self.archive.clone();
+                self.expiring = Some(Task::spawn::<R>(async move { Ok(archive.remove(expiry).await?) }));
+            }
+            Ok(None) => {}
+            Err(problem) => warn_of_expiry(&problem.into()),
         }
     }
+
+    /// Counts the expired copies again that could not be deleted, since they can still be restored.
+    async fn recall_copies(&mut self) {
+        let Ok(mut copies) = self.archive.copies().await else { return };
+        let first = self.copies.first().map(|copy| (copy.after, copy.taken_ns));
+        copies.retain(|copy| Some((copy.after, copy.taken_ns)) < first);
+        copies.append(&mut self.copies);
+        self.copies = copies;
+    }
+}
+
+/// A failed expiry is only logged: the server's credentials may not allow deletes.
+fn warn_of_expiry(reason: &ArchiverError) {
+    tracing::warn!(
+        component = "archive",
+        "data older than the retention was not deleted: {reason}; with permission to delete, run: mainstay backup expire"
+    );
 }

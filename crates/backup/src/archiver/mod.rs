@@ -1,9 +1,10 @@
 //! Continuous backup (log archiving). It runs on the leader of the metadata group; after a failover the next leader
 //! continues where the archive ends.
 //!
-//! Three tasks run concurrently. `restore_points` creates a restore point every few seconds. `log_upload` uploads
+//! Four tasks run concurrently. `restore_points` creates a restore point every few seconds. `log_upload` uploads
 //! the log between them, and waits while the object store is unreachable. `full_copy` copies all rows now and then.
-//! Callers wait only for the milliseconds of a restore point's write barrier.
+//! After each copy, another task deletes what has expired. Callers wait only for the milliseconds of a restore point's
+//! write barrier.
 
 mod error;
 mod full_copy;
@@ -13,6 +14,7 @@ mod restore_points;
 mod schedule;
 mod source;
 mod status;
+mod task;
 
 use std::path::Path;
 use std::sync::Arc;

@@ -4,26 +4,66 @@
 //! An unreachable store is not a preflight error. It affects all nodes alike, and only the archiver retains the log
 //! while it lasts.
 
+use std::time::Duration;
+
 use mainstay_api::record::ArchiveRecord;
-use mainstay_runtime::Runtime;
+use mainstay_runtime::{Instant, Runtime};
 
 use super::Archiver;
 use crate::Problem;
 use crate::archive::Archive;
+
+/// Denied access may affect one node or all. If it is all, the archiver must stay, since only it retains the log. So it
+/// is the last to report a denial, and the first to withdraw it.
+struct Denial {
+    reason: String,
+    /// The first and the last denied check, counted from any fixed time.
+    first: Duration,
+    last: Duration,
+}
+
+impl Denial {
+    /// Takes the result of a check into `known`, and returns the error to report. `delay`: how long all nodes take to
+    /// check.
+    fn weigh(
+        known: &mut Option<Self>,
+        found: Option<Problem>,
+        is_archiver: bool,
+        (now, delay): (Duration, Duration),
+    ) -> Option<String> {
+        match found {
+            Some(denied @ Problem::Denied { .. }) => {
+                let first = known.as_ref().map_or(now, |denial| denial.first);
+                let denial = known.insert(Self { reason: denied.to_string(), first, last: now });
+                (!is_archiver || now >= first + delay).then(|| denial.reason.clone())
+            }
+            Some(problem) => Some(problem.to_string()),
+            None => {
+                known.take_if(|denial| is_archiver || now >= denial.last + delay);
+                known.as_ref().map(|denial| denial.reason.clone())
+            }
+        }
+    }
+}
 
 /// Reports the result of each check to the node, forever.
 pub async fn watch<R: Runtime>(archiver: &Archiver) {
     let Archiver { node, schedule, .. } = archiver;
     // Until the archive is open, only the leader reports on it, and `backup start` waits for that.
     let current = || node.archive_record().filter(|record| record.is_open);
+    let (begun, mut denial) = (R::Instant::now(), None);
     loop {
         let record = current();
         let found = match &record {
             Some(record) => find(archiver, record).await,
             None => None,
         };
-        let pause = if found.is_some() { schedule.reopen_after() } else { schedule.preflight_every };
-        node.note_archive_preflight_error(found.map(|problem| problem.to_string()));
+        let times = (R::Instant::now() - begun, schedule.all_checked_within());
+        denial = denial.filter(|_| record.is_some());
+        let error = Denial::weigh(&mut denial, found, node.archive_to_write().is_some(), times);
+        let pause =
+            if error.is_some() || denial.is_some() { schedule.reopen_after() } else { schedule.preflight_every };
+        node.note_archive_preflight_error(error);
         let changed = async {
             while current() == record {
                 R::sleep(schedule.poll_every).await;
@@ -41,5 +81,29 @@ async fn find(archiver: &Archiver, record: &ArchiveRecord) -> Option<Problem> {
     let cluster = archiver.node.cluster_id();
     let read = async { Archive::find(store, Some(&cluster), key).await?.copies().await };
     // The first one is a directory that this machine has for itself, as when a share is not mounted.
-    read.await.err().filter(|problem| matches!(problem, Problem::NoArchive(_) | Problem::OtherKey { .. }))
+    read.await
+        .err()
+        .filter(|problem| matches!(problem, Problem::NoArchive(_) | Problem::OtherKey { .. } | Problem::Denied { .. }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Whether an error is reported after each check, given its second and whether it was denied.
+    fn reported<const N: usize>(is_archiver: bool, checks: [(u64, bool); N]) -> [bool; N] {
+        let mut known = None;
+        checks.map(|(second, is_denied)| {
+            let found = is_denied.then(|| Problem::Denied { path: "s3://b".into(), reason: "no".into() });
+            let times = (Duration::from_secs(second), Duration::from_secs(70));
+            Denial::weigh(&mut known, found, is_archiver, times).is_some()
+        })
+    }
+
+    #[test]
+    fn the_archiver_reports_a_denial_last_and_withdraws_it_first() {
+        let checks = [(0, false), (10, true), (79, true), (80, true), (85, false), (150, false), (155, true)];
+        assert_eq!(reported(true, checks), [false, false, false, true, false, false, false]);
+        assert_eq!(reported(false, checks), [false, true, true, true, true, false, true]);
+    }
 }

@@ -53,6 +53,11 @@ impl Schedule {
         self.backoff * 5 * tries
     }
 
+    /// The time within which every node has made a preflight check.
+    pub(super) fn all_checked_within(&self) -> Duration {
+        self.preflight_every + self.reopen_after() * 2
+    }
+
     /// The pause after a failed full copy.
     pub(super) fn copy_again_after(&self) -> Duration {
         self.backoff * 60

@@ -21,7 +21,7 @@ use crate::client::{ClientFlags, Target};
 use crate::commands::cluster::status;
 use crate::durations;
 use crate::global_flags::Global;
-use crate::output::{print, say, wants_json};
+use crate::output::{print, say, tell, wants_json};
 
 /// How long a server may take to open an archive.
 const BEGIN_WITHIN: Duration = Duration::from_secs(120);
@@ -65,15 +65,15 @@ pub struct Expire {
 
 /// The archive at an address.
 pub async fn find(address: &str, cluster: Option<&str>, key: Option<Key>) -> Result<Archive, Failure> {
-    let store = mainstay_backup_store::open(address, &|name| std::env::var(name).ok());
+    let store =
+        mainstay_backup_store::open_with_retries(address, &|name| std::env::var(name).ok(), |notice| tell(notice));
     let found = Archive::find(store.map_err(|problem| problem.to_string())?, cluster, key).await;
     found.map_err(|problem| problem.to_string())
 }
 
 /// Whether there is an archive, and not a single backup.
 pub fn is_archive(address: &Path) -> bool {
-    address.to_str().is_some_and(mainstay_backup_store::is_remote)
-        || address.join(mainstay_backup::archive::MARK).exists()
+    address.to_str().is_some_and(mainstay_backup_store::is_remote) || mainstay_backup::archive::is_in_directory(address)
 }
 
 /// An address that means the same wherever a command is typed.

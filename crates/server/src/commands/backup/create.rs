@@ -15,6 +15,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::{describe, key_of, pace};
 use crate::Failure;
 use crate::client::{ClientFlags, Target};
+use crate::durations;
 use crate::output::{say, tell};
 
 /// A part is about a megabyte, unless a single row is larger.
@@ -29,15 +30,46 @@ pub struct Create {
     /// Creates the backup in a new subdirectory of this folder, named by its time.
     #[arg(long, value_name = "FOLDER", conflicts_with = "directory")]
     pub into: Option<PathBuf>,
-    /// Keeps this many backups of the cluster in the folder. Older ones are deleted after the new one is verified.
-    #[arg(long, value_name = "COUNT", requires = "into", value_parser = clap::value_parser!(u32).range(1..))]
-    pub keep: Option<u32>,
+    /// Keeps this many backups of the cluster in the folder, such as 14, or those of this long, such as 14d. Older ones
+    /// are deleted after the new one is verified.
+    #[arg(long, value_name = "COUNT|SPAN", requires = "into", value_parser = Retention::parse)]
+    pub keep: Option<Retention>,
     /// Encrypts the backup with the key in this file: 32 or more random characters. It cannot be restored without the
     /// key.
     #[arg(long, value_name = "FILE")]
     pub key_file: Option<PathBuf>,
     #[command(flatten)]
     pub client: ClientFlags,
+}
+
+/// Which backups of a folder are kept.
+#[derive(Clone, Copy, Debug)]
+pub enum Retention {
+    Count(u32),
+    Seconds(u64),
+}
+
+impl Retention {
+    fn parse(text: &str) -> Result<Self, String> {
+        match text.parse::<i128>().map(u32::try_from) {
+            Ok(Ok(count @ 1..)) => Ok(Self::Count(count)),
+            Ok(_) => Err(format!("the number of backups must be from 1 to {}", u32::MAX)),
+            Err(_) => durations::some_seconds(text)
+                .map(Self::Seconds)
+                .map_err(|reason| format!("it is neither a number of backups nor a valid duration: {reason}")),
+        }
+    }
+
+    /// Removes the others. A duration counts back from the newest backup, so this machine's clock does not matter.
+    fn apply(self, folder: &Path, newest: &Manifest) -> Result<Vec<PathBuf>, Problem> {
+        match self {
+            Self::Count(count) => series::keep_newest(folder, &newest.cluster, count as usize),
+            Self::Seconds(seconds) => {
+                let span_ns = i64::try_from(Duration::from_secs(seconds).as_nanos()).unwrap_or(i64::MAX);
+                series::keep_since(folder, &newest.cluster, newest.taken_ns.saturating_sub(span_ns))
+            }
+        }
+    }
 }
 
 /// Writes the backup, and removes what it wrote if something goes wrong.
@@ -71,7 +103,7 @@ pub fn run(flags: &Create) -> Result<(), Failure> {
         tell(format_args!("the backup is complete, but metrics and `doctor` do not count it: {reason}"));
     }
     if let (Some(folder), Some(keep)) = (&flags.into, flags.keep) {
-        let removed = series::keep_newest(folder, &manifest.cluster, keep as usize).map_err(sentence)?;
+        let removed = keep.apply(folder, &manifest).map_err(sentence)?;
         say("the new backup was verified");
         removed.iter().for_each(|old| say(format_args!("removed {}", old.display())));
     }

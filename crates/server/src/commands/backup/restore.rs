@@ -9,12 +9,12 @@ use std::time::Instant;
 
 use bytesize::ByteSize;
 use clap::Args;
-use mainstay_backup::archive::replay;
+use mainstay_backup::archive::{Archive, replay};
 use mainstay_backup::{Key, Problem};
 use mainstay_base::Timestamp;
-use mainstay_calendar::{read_time, rfc3339_nanos};
+use mainstay_calendar::{rfc3339, rfc3339_nanos};
 use mainstay_node::FirstNode;
-use mainstay_runtime::AsyncRuntime;
+use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_runtime_tokio::TokioRuntime;
 use mainstay_storage::{RowCache, StateStore, StorageError};
 use mainstay_storage_rocksdb::{RocksLog, RocksState};
@@ -23,6 +23,7 @@ use super::{describe, key_of, pace};
 use crate::Failure;
 use crate::data_dir::create::{self, ClusterShape};
 use crate::output::{print, say};
+use crate::times;
 
 /// The size of the row cache during replay, as in a server.
 const RECENT_BYTES: usize = 2 << 20;
@@ -41,8 +42,8 @@ pub struct Restore {
     /// The file with the encryption key, if the backup is encrypted.
     #[arg(long, value_name = "FILE")]
     pub key_file: Option<PathBuf>,
-    /// The point in time to restore an archive to, in UTC, such as 2026-12-18T11:59. The last restore point at or
-    /// before it is used. Default: the latest.
+    /// The point in time to restore an archive to, such as 2026-12-18T11:59 (in UTC), 2026-12-18T12:59+01:00 or '1h ago'.
+    /// The last restore point at or before it is used. Default: the latest.
     #[arg(long, value_name = "TIME")]
     pub at: Option<String>,
     /// The cluster id, if the location holds archives of several clusters.
@@ -82,15 +83,21 @@ fn of_backup(flags: &Restore, key: Option<&Key>) -> Result<(), Failure> {
 
 /// Checks each object of the archive as it is read. If one is damaged, the new directory is removed again.
 fn of_archive(flags: &Restore, key: Option<Key>) -> Result<(), Failure> {
-    let at = flags.at.as_deref().map(|text| {
-        read_time(text).ok_or_else(|| format!("--at {text} is not a time; write it as 2026-12-18T11:59, in UTC"))
-    });
-    let at_ns = at.transpose()?.map(|time| time.as_nanos());
+    let now = TokioRuntime::wall_clock();
+    let at = flags
+        .at
+        .as_deref()
+        .map(|text| times::parse(text, now).map_err(|reason| format!("--at {text} is not a time: {reason}")));
+    let at = at.transpose()?;
     let mut runtime = TokioRuntime::new(2);
     let (archive, point) = runtime.block_on(async {
         let address = super::archive::whole_address(&flags.directory.to_string_lossy())?;
         let archive = super::archive::find(&address, flags.cluster.as_deref(), key).await?;
-        let point = archive.restore_point(at_ns).await.map_err(|problem| problem.to_string())?;
+        if let Some(at) = at {
+            check_not_future(&archive, at, now).await?;
+        }
+        let point =
+            archive.restore_point(at.map(|time| time.as_nanos())).await.map_err(|problem| problem.to_string())?;
         Ok::<_, Failure>((archive, point))
     })?;
     let copy = &point.copy;
@@ -104,6 +111,9 @@ fn of_archive(flags: &Restore, key: Option<Key>) -> Result<(), Failure> {
     })?;
     let time = rfc3339_nanos(Timestamp::from_nanos(point.taken_ns));
     say(format_args!("{} has cluster {} as of {time}", flags.data_dir.display(), copy.cluster));
+    if at.is_some() && point.last == point.newest {
+        say("that is the archive's newest restore point; if you meant an earlier one, check the time zone of --at");
+    }
     say(format_args!(
         "restored in {:.1} s, from a full copy of {} and {commands} commands that were logged after it",
         begun.elapsed().as_secs_f64(),
@@ -111,6 +121,25 @@ fn of_archive(flags: &Restore, key: Option<Key>) -> Result<(), Failure> {
     ));
     tell_next_steps(flags);
     Ok(())
+}
+
+/// A time in the future is most likely a local time that was taken for UTC. It would restore the newest state, with the
+/// accident that the restore is to undo.
+async fn check_not_future(archive: &Archive, at: Timestamp, now: Timestamp) -> Result<(), Failure> {
+    if at <= now {
+        return Ok(());
+    }
+    // This machine's clock may be behind the cluster's.
+    let end = archive.end().await.map_err(|problem| problem.to_string())?;
+    if end.is_some_and(|end| end.taken_ns >= at.as_nanos()) {
+        return Ok(());
+    }
+    Err(format!(
+        "--at {} is in the future: it is now {}. A time without a time zone is in UTC; add the offset of a local time, as \
+         in 2026-12-18T12:59+01:00, or leave out --at for the newest restore point",
+        rfc3339(at),
+        rfc3339(now)
+    ))
 }
 
 /// Adds a row cache, since replayed commands read what earlier ones wrote.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytesize::ByteSize;
 use clap::Args;
-use mainstay_backup::archive::{Archive, ArchiveSummary, CopyPair, ReplayStats};
+use mainstay_backup::archive::{Archive, ArchiveSummary, CopyPair, MARK, ReplayStats};
 use mainstay_backup::{Key, Manifest, Problem};
 use mainstay_base::{RunId, Timestamp};
 use mainstay_calendar::rfc3339;
@@ -68,6 +68,11 @@ fn of_archive(flags: &Verify, key: Option<Key>) -> Result<(), Failure> {
         // Before much is read: it may need a key.
         let stretches = if flags.replay { archive.copy_pairs().await.map_err(sentence)? } else { Vec::new() };
         let found = archive.verify().await.map_err(sentence)?;
+        if !archive.is_marked().await.map_err(sentence)? {
+            tell(format_args!(
+                "the object {MARK} is missing; if a lifecycle rule deleted it, remove the rule, since it also deletes what a restore needs"
+            ));
+        }
         Ok::<_, Failure>((archive, stretches, found))
     })?;
     tell_whole(&address, &found);

@@ -1,0 +1,195 @@
+//! The archive's [`Store`] on top of the library's [`ObjectStore`], with timeouts.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, StreamExt, stream};
+use mainstay_backup::archive::{ListEntry, Store, StoreError};
+use mainstay_backup::is_system_entry;
+use object_store::path::Path as Name;
+use object_store::{GetOptions, GetRange, GetResultPayload, ListResult, ObjectStore, ObjectStoreExt, PutMode};
+
+use crate::fault::Fault;
+use crate::retry::{Backoff, RetryPolicy};
+
+/// How long a store may send nothing. A network file system may hang forever.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The library does not show the progress of an upload, so its timeout grows with its size.
+const UPLOAD_BYTES_PER_SECOND_MIN: u64 = 64 << 10;
+/// A file is read in pieces, each with its own timeout.
+const FILE_PIECE: usize = 2 << 20;
+
+/// Where the objects of an archive are.
+pub(crate) struct Location {
+    pub(crate) store: Arc<dyn ObjectStore>,
+    /// The same prefix percent-encoded, if that differs. Earlier releases wrote there, and their archives stay there.
+    pub(crate) encoded: Option<Arc<dyn ObjectStore>>,
+}
+
+pub(crate) struct Adapter {
+    location: Location,
+    /// Whichever store of the location has the archive.
+    chosen: OnceLock<Arc<dyn ObjectStore>>,
+    address: String,
+    /// None: the caller retries.
+    retries: Option<RetryPolicy>,
+}
+
+async fn within<T>(limit: Duration, response: impl Future<Output = object_store::Result<T>>) -> Result<T, Fault> {
+    match tokio::time::timeout(limit, response).await {
+        Ok(response) => Ok(response?),
+        Err(_) => Err(Fault::Transient(format!("the object store did not respond within {} s", limit.as_secs()))),
+    }
+}
+
+/// None: the object does not exist.
+fn optional<T>(response: Result<T, Fault>) -> Result<Option<T>, StoreError> {
+    match response {
+        Err(Fault::Missing) => Ok(None),
+        response => Ok(Some(response?)),
+    }
+}
+
+/// Appends the rest of an object to what earlier attempts have read. Objects never change.
+async fn download(store: &dyn ObjectStore, name: &Name, content: &mut Vec<u8>) -> Result<(), Fault> {
+    let from = content.len() as u64;
+    let options = GetOptions { range: (from > 0).then_some(GetRange::Offset(from)), ..GetOptions::default() };
+    let found = within(IDLE_TIMEOUT, store.get_opts(name, options)).await?;
+    let size = found.meta.size;
+    let mut pieces = match found.payload {
+        GetResultPayload::Stream(pieces) => pieces,
+        GetResultPayload::File(..) => stream::iter((from..size).step_by(FILE_PIECE))
+            .then(move |start| store.get_range(name, start..size.min(start + FILE_PIECE as u64)))
+            .boxed(),
+    };
+    loop {
+        match within(IDLE_TIMEOUT, pieces.next().map(Option::transpose)).await {
+            Ok(Some(piece)) => content.extend_from_slice(&piece),
+            _ if content.len() as u64 >= size => return Ok(()),
+            Ok(None) => return Err(Fault::Transient("the object store's response ended early".into())),
+            Err(fault) => return Err(fault),
+        }
+    }
+}
+
+/// The content of a folder, without what is no part of an archive.
+fn entries(folder: &Name, found: ListResult) -> Vec<ListEntry> {
+    let folders = found.common_prefixes.into_iter().map(|name| (name, None));
+    let objects = found.objects.into_iter().map(|object| (object.location, Some(object.size)));
+    let mut all: Vec<ListEntry> = folders
+        .chain(objects)
+        // A console creates a folder as an empty object with the folder's name.
+        .filter(|(name, _)| name != folder && !name.filename().is_some_and(is_system_entry))
+        .map(|(name, bytes)| ListEntry { name: name.into(), bytes })
+        .collect();
+    all.sort_by(|one, other| one.name.cmp(&other.name));
+    all
+}
+
+impl Adapter {
+    pub(crate) fn new(location: Location, address: &str, retries: Option<RetryPolicy>) -> Self {
+        Self { location, chosen: OnceLock::new(), address: address.trim_end_matches('/').to_owned(), retries }
+    }
+
+    async fn store(&self) -> Result<&dyn ObjectStore, Fault> {
+        let Location { store, encoded: Some(encoded) } = &self.location else { return Ok(&*self.location.store) };
+        if let Some(chosen) = self.chosen.get() {
+            return Ok(&**chosen);
+        }
+        let is_encoded = match self.request(IDLE_TIMEOUT, || encoded.list_with_delimiter(None)).await {
+            Ok(found) => !entries(&Name::default(), found).is_empty(),
+            // A policy may allow only the prefix as it is written.
+            Err(Fault::Missing | Fault::Denied(_)) => false,
+            Err(fault) => return Err(fault),
+        };
+        Ok(&**self.chosen.get_or_init(|| Arc::clone(if is_encoded { encoded } else { store })))
+    }
+
+    /// Sends a request, and repeats it as the retry policy says.
+    async fn request<T, F>(&self, limit: Duration, send: impl Fn() -> F) -> Result<T, Fault>
+    where
+        F: Future<Output = object_store::Result<T>>,
+    {
+        let mut backoff = Backoff::new();
+        loop {
+            let fault = match within(limit, send()).await {
+                Ok(response) => {
+                    self.responded();
+                    return Ok(response);
+                }
+                Err(fault) => fault,
+            };
+            self.wait(&mut backoff, fault).await?;
+        }
+    }
+
+    fn responded(&self) {
+        if let Some(retries) = &self.retries {
+            retries.responded();
+        }
+    }
+
+    async fn wait(&self, backoff: &mut Backoff, fault: Fault) -> Result<(), Fault> {
+        match &self.retries {
+            Some(retries) => retries.wait(backoff, fault).await,
+            None => Err(fault),
+        }
+    }
+
+    async fn content(&self, name: &Name) -> Result<Bytes, Fault> {
+        let store = self.store().await?;
+        let (mut content, mut backoff, mut reached) = (Vec::new(), Backoff::new(), 0);
+        while let Err(fault) = download(store, name, &mut content).await {
+            if content.len() > reached {
+                (backoff, reached) = (Backoff::new(), content.len());
+            }
+            self.wait(&mut backoff, fault).await?;
+        }
+        self.responded();
+        Ok(content.into())
+    }
+}
+
+impl Store for Adapter {
+    fn address(&self) -> &str {
+        &self.address
+    }
+
+    fn create<'a>(&'a self, name: &'a str, content: Bytes) -> BoxFuture<'a, Result<(), StoreError>> {
+        Box::pin(async move {
+            let (store, name) = (self.store().await?, Name::from(name));
+            let limit = IDLE_TIMEOUT + Duration::from_secs(content.len() as u64 / UPLOAD_BYTES_PER_SECOND_MIN);
+            self.request(limit, || store.put_opts(&name, content.clone().into(), PutMode::Create.into())).await?;
+            Ok(())
+        })
+    }
+
+    fn read<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<Bytes>, StoreError>> {
+        Box::pin(async move { optional(self.content(&Name::from(name)).await) })
+    }
+
+    fn size<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<u64>, StoreError>> {
+        Box::pin(async move {
+            let (store, name) = (self.store().await?, Name::from(name));
+            Ok(optional(self.request(IDLE_TIMEOUT, || store.head(&name)).await)?.map(|found| found.size))
+        })
+    }
+
+    fn list<'a>(&'a self, folder: &'a str) -> BoxFuture<'a, Result<Vec<ListEntry>, StoreError>> {
+        Box::pin(async move {
+            let (store, name) = (self.store().await?, Name::from(folder));
+            let prefix = (!folder.is_empty()).then_some(&name);
+            let found = optional(self.request(IDLE_TIMEOUT, || store.list_with_delimiter(prefix)).await)?;
+            Ok(found.map(|found| entries(&name, found)).unwrap_or_default())
+        })
+    }
+
+    fn delete<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), StoreError>> {
+        Box::pin(async move {
+            let (store, name) = (self.store().await?, Name::from(name));
+            optional(self.request(IDLE_TIMEOUT, || store.delete(&name)).await).map(drop)
+        })
+    }
+}

@@ -1,0 +1,76 @@
+//! Retries for commands. A restore sends thousands of requests, and needs every one of them to succeed.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use crate::fault::Fault;
+
+/// How long a request is retried before the store has ever responded. The address may be wrong, and nothing is lost yet.
+const AT_FIRST_FOR: Duration = Duration::from_secs(5);
+/// How long a request that makes no progress is retried after that.
+const LATER_FOR: Duration = Duration::from_mins(15);
+const PAUSE_MIN: Duration = Duration::from_millis(250);
+const PAUSE_MAX: Duration = Duration::from_secs(15);
+const NOTIFY_EVERY: Duration = Duration::from_secs(30);
+
+/// What the requests to one store share.
+pub(crate) struct RetryPolicy {
+    notify: fn(&str),
+    notified: Mutex<Option<Instant>>,
+    has_responded: AtomicBool,
+}
+
+/// The exponential backoff of one request.
+pub(crate) struct Backoff {
+    begun: Instant,
+    pause: Duration,
+}
+
+impl Backoff {
+    pub(crate) fn new() -> Self {
+        Self { begun: Instant::now(), pause: PAUSE_MIN }
+    }
+}
+
+impl RetryPolicy {
+    /// `notify` tells the user why nothing moves.
+    pub(crate) fn new(notify: fn(&str)) -> Self {
+        Self { notify, notified: Mutex::default(), has_responded: AtomicBool::new(false) }
+    }
+
+    /// The store has served a request.
+    pub(crate) fn responded(&self) {
+        self.has_responded.store(true, Ordering::Relaxed);
+    }
+
+    /// Waits until the request is to be sent again, or returns the fault if it is not.
+    pub(crate) async fn wait(&self, backoff: &mut Backoff, fault: Fault) -> Result<(), Fault> {
+        let has_responded = self.has_responded.load(Ordering::Relaxed);
+        let limit = if has_responded { LATER_FOR } else { AT_FIRST_FOR };
+        let reason = match fault {
+            Fault::Transient(reason) if backoff.begun.elapsed() < limit => reason,
+            fault => return Err(fault),
+        };
+        if has_responded && self.is_notice_due() {
+            (self.notify)(&format!(
+                "a request to the object store failed: {reason}; retrying for up to {} minutes",
+                LATER_FOR.as_secs() / 60
+            ));
+        }
+        sleep(backoff.pause).await;
+        backoff.pause = (backoff.pause * 2).min(PAUSE_MAX);
+        Ok(())
+    }
+
+    fn is_notice_due(&self) -> bool {
+        let mut notified = self.notified.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_due = notified.is_none_or(|last| last.elapsed() >= NOTIFY_EVERY);
+        if is_due {
+            *notified = Some(Instant::now());
+        }
+        is_due
+    }
+}

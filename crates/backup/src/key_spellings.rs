@@ -1,0 +1,45 @@
+//! The ways in which editors, shells and people save the same key.
+//!
+//! The secret is the bytes of its file, so a byte order mark, UTF-16 or other line ends make another one. A backup
+//! names its key, by which the spelling that it was written with is found among these.
+
+const BYTE_ORDER_MARK: char = '\u{feff}';
+
+/// The secrets of other files with the same text. None if the secret is not text.
+pub(crate) fn of(secret: &[u8]) -> Vec<Vec<u8>> {
+    let Some(text) = decode(secret) else { return Vec::new() };
+    let is_padding = |c: char| c.is_whitespace() || c.is_control() || [BYTE_ORDER_MARK, '\u{200b}'].contains(&c);
+    let lines: Vec<&str> = text.split(['\r', '\n']).map(|line| line.trim_matches(is_padding)).collect();
+    let lines: Vec<&str> = lines.into_iter().filter(|line| !line.is_empty()).collect();
+    let mut texts = vec![lines.join("\n"), lines.join("\r\n")];
+    texts.dedup();
+    // Only in hexadecimal digits does the case mean nothing.
+    if lines.iter().all(|line| line.bytes().all(|digit| digit.is_ascii_hexdigit())) {
+        texts = texts.iter().flat_map(|text| [text.to_lowercase(), text.to_uppercase(), text.clone()]).collect();
+    }
+    texts.iter().flat_map(|text| encodings(text)).map(|file| file.trim_ascii().to_vec()).collect()
+}
+
+fn decode(secret: &[u8]) -> Option<String> {
+    // Half of the last character may have been trimmed as white space.
+    let utf16 = |unit: fn([u8; 2]) -> u16| {
+        let units: Vec<u16> = secret.as_chunks::<2>().0.iter().copied().map(unit).collect();
+        String::from_utf16(&units).ok()
+    };
+    match secret {
+        [0xfe, 0xff, ..] | [0, ..] => utf16(u16::from_be_bytes),
+        [0xff, 0xfe, ..] | [_, 0, ..] => utf16(u16::from_le_bytes),
+        _ => String::from_utf8(secret.to_vec()).ok(),
+    }
+}
+
+fn encodings(text: &str) -> Vec<Vec<u8>> {
+    let marked = format!("{BYTE_ORDER_MARK}{text}");
+    let mut files = vec![text.as_bytes().to_vec(), marked.as_bytes().to_vec()];
+    // In UTF-16 the end of the line is not trimmed, so it is part of the secret.
+    for line in ["", "\n", "\r\n"].map(|end| format!("{marked}{end}")) {
+        files.push(line.encode_utf16().flat_map(u16::to_le_bytes).collect());
+        files.push(line.encode_utf16().flat_map(u16::to_be_bytes).collect());
+    }
+    files
+}
