@@ -29,14 +29,19 @@ pub(crate) struct Past {
     pub(crate) user_metadata: Option<UserMetadata>,
     /// The children that were known to run, each with its first run, by Initiated event.
     children: BTreeMap<i64, WorkflowExecution>,
+    /// The Started events of activities that no event ends, by Scheduled event.
+    started_activities: BTreeMap<i64, i64>,
 }
 
 impl Past {
-    fn note_child(&mut self, attributes: &mut Attributes) {
+    fn note_pending(&mut self, id: i64, attributes: &mut Attributes) {
         if let Attributes::ChildWorkflowExecutionStartedEventAttributes(a) = attributes {
             self.children.insert(a.initiated_event_id, a.workflow_execution.clone().unwrap_or_default());
-        } else if let Some((initiated, _)) = event::item_close(attributes) {
-            self.children.remove(&initiated);
+        } else if let Attributes::ActivityTaskStartedEventAttributes(a) = attributes {
+            self.started_activities.insert(a.scheduled_event_id, id);
+        } else if let Some((began, _)) = event::item_close(attributes) {
+            self.children.remove(&began);
+            self.started_activities.remove(&began);
         }
     }
 }
@@ -46,7 +51,20 @@ impl Past {
 /// # Errors
 /// If it is not whole, not of this workflow, too large, or if the workflow had ended or not begun to work.
 pub fn check(workflow_id: &str, events: &[Bytes]) -> Result<Vec<WorkflowExecution>, Error> {
-    Ok(read(workflow_id, events)?.children.into_values().collect())
+    let past = read(workflow_id, events)?;
+    // The activity would run again and be started twice in one history, which no SDK replays. This is not part of `read`: entries that
+    // earlier releases logged with such a history must be applied as they were.
+    if let Some(&started) = past.started_activities.values().min_by_key(|id| (**id == 0, **id)) {
+        let (start, rest) = match started {
+            0 => ("a waiting event".to_owned(), "the waiting events".to_owned()),
+            id => (format!("event {id}"), format!("the events from {id} on")),
+        };
+        return Err(refused(format!(
+            "the history is cut off: {start} starts an activity, and the event that ends it is missing; \
+             export the history again, or remove {rest} to have the activity run again"
+        )));
+    }
+    Ok(past.children.into_values().collect())
 }
 
 pub(crate) fn read(workflow_id: &str, events: &[Bytes]) -> Result<Past, Error> {
@@ -61,7 +79,7 @@ pub(crate) fn read(workflow_id: &str, events: &[Bytes]) -> Result<Past, Error> {
             let name = EventType::try_from(kind).map_or("unknown", |kind| kind.as_str_name());
             return Err(refused(format!("this server cannot go on from event {next} of the history, which is {name}")));
         };
-        past.note_child(&mut attributes);
+        past.note_pending(id, &mut attributes);
         if id == 0 && next > 1 && event::is_buffered(&attributes) {
             past.waiting.push(encoded.clone());
             continue;

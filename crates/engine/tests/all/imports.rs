@@ -6,7 +6,8 @@ use mainstay_api::temporal::common::v1::WorkflowType;
 use mainstay_api::temporal::enums::v1::EventType;
 use mainstay_api::temporal::history::v1::history_event::Attributes;
 use mainstay_api::temporal::history::v1::{
-    HistoryEvent, NexusOperationScheduledEventAttributes, WorkflowExecutionUpdateCompletedEventAttributes,
+    ActivityTaskCompletedEventAttributes, ActivityTaskStartedEventAttributes, HistoryEvent,
+    NexusOperationScheduledEventAttributes, WorkflowExecutionUpdateCompletedEventAttributes,
 };
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1 as api;
@@ -75,6 +76,38 @@ fn each_mistake_is_named() {
         Ok(Vec::new()),
         "an event may wait for the answer of a worker"
     );
+}
+
+#[test]
+fn an_activity_that_starts_must_end() {
+    let mut events = history();
+    let event = |id: i64, kind: EventType, attributes: Attributes| -> Bytes {
+        let event =
+            HistoryEvent { event_id: id, event_type: kind as i32, attributes: Some(attributes), ..Default::default() };
+        event.encode_to_vec().into()
+    };
+    let started = |id, scheduled_event_id| {
+        let a = ActivityTaskStartedEventAttributes { scheduled_event_id, ..Default::default() };
+        event(id, EventType::ActivityTaskStarted, Attributes::ActivityTaskStartedEventAttributes(a))
+    };
+    let completed = |id, scheduled_event_id| {
+        let a = ActivityTaskCompletedEventAttributes { scheduled_event_id, ..Default::default() };
+        event(id, EventType::ActivityTaskCompleted, Attributes::ActivityTaskCompletedEventAttributes(a))
+    };
+    for (next, reason) in [
+        (started(4, 1), Some("event 4 starts an activity")),
+        (started(5, 2), Some("event 4 starts an activity")),
+        (completed(6, 1), Some("event 5 starts an activity")),
+        (completed(7, 2), None),
+        (started(0, 3), Some("a waiting event starts an activity")),
+        (completed(0, 3), None),
+    ] {
+        events.push(next);
+        match (check_past("wf", &events), reason) {
+            (Err(refusal), Some(reason)) => assert!(refusal.to_string().contains(reason), "{refusal}"),
+            (answer, reason) => assert_eq!((answer, reason), (Ok(Vec::new()), None)),
+        }
+    }
 }
 
 /// Ends and answers that never began would be counted all the same.
