@@ -2,6 +2,8 @@
 //!
 //! It is read page by page and written as it is read, so that neither its size nor a slow client costs memory.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Response};
@@ -20,6 +22,7 @@ use tonic::{Code, Status};
 
 use crate::call::{self, Backend};
 use crate::handler::Answer;
+use crate::json::UnknownNames;
 use crate::problem::Problem;
 use crate::routes::unescape;
 use crate::{Dialect, json};
@@ -85,8 +88,17 @@ pub(crate) async fn download<B: Backend>(
     Ok(answer)
 }
 
-/// Editors on Windows put it before UTF-8.
-const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+/// The text of a file as UTF-8. Editors on Windows put a byte order mark first, and PowerShell's `>` writes UTF-16.
+fn utf8(file: &[u8]) -> Result<Cow<'_, [u8]>, String> {
+    let (text, unit): (_, fn([u8; 2]) -> u16) = match file {
+        [0xff, 0xfe, text @ ..] => (text, u16::from_le_bytes),
+        [0xfe, 0xff, text @ ..] => (text, u16::from_be_bytes),
+        [0xef, 0xbb, 0xbf, text @ ..] | text => return Ok(text.into()),
+    };
+    let units = text.chunks_exact(2).map(|pair| unit([pair[0], pair[1]]));
+    let text: Result<String, _> = char::decode_utf16(units).collect();
+    Ok(text.map_err(|error| format!("invalid UTF-16: {error}"))?.into_bytes().into())
+}
 
 /// The fields of a history as JSON.
 #[derive(Deserialize)]
@@ -95,6 +107,38 @@ struct Lists<'a> {
     events: &'a RawValue,
     /// Events that had arrived while a worker had a workflow task, and are not in the history yet.
     waiting: Option<&'a RawValue>,
+    namespace: Option<&'a RawValue>,
+}
+
+const NO_EVENTS: &str = "not a workflow history: it has no list of events";
+
+impl<'a> Lists<'a> {
+    /// Of an object with `events`, an array of events, or an array of one such object.
+    fn of(history: &'a RawValue) -> Result<Self, String> {
+        let of_object = |value: &'a RawValue| -> Option<Self> {
+            value.get().starts_with('{').then(|| serde_json::from_str(value.get()).ok()).flatten()
+        };
+        if history.get().starts_with('{') {
+            return of_object(history).ok_or_else(|| NO_EVENTS.into());
+        }
+        let first = json::elements(history, 1).ok_or("not a workflow history")?;
+        match first.first().copied().and_then(of_object) {
+            Some(only) if first.len() == 1 => Ok(only),
+            Some(_) => Err("it has several histories: put each in a file of its own".into()),
+            None => Ok(Self { events: history, waiting: None, namespace: None }),
+        }
+    }
+}
+
+/// What a file with a history says.
+#[derive(Debug)]
+pub struct HistoryFile {
+    /// The encoded events, and behind them those that were waiting.
+    pub events: Vec<Bytes>,
+    /// The namespace that it is from. Temporal's tools name none.
+    pub namespace: Option<String>,
+    /// What was left out of the events.
+    pub unknown: UnknownNames,
 }
 
 /// Writes and reads events as the elements of such an array, for whoever has a history without a server.
@@ -119,30 +163,26 @@ impl Events {
         Ok(json::write(&event, Dialect { pretty: false, shorthand: false, reads_shorthand: false }))
     }
 
-    /// The encoded events of a history: of an object with `events`, behind which those that are `waiting` come, or of an array.
+    /// Reads a history as `mainstay data history` prints it, or as any release of Temporal's tools and SDKs does.
     ///
     /// # Errors
     /// What is wrong with the text. Reading stops at the first event that exceeds the limits of an import.
-    pub fn read_history(&self, text: &[u8]) -> Result<Vec<Bytes>, String> {
-        let text = text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text);
-        let history: &RawValue = serde_json::from_slice(text).map_err(|error| format!("invalid JSON: {error}"))?;
-        let lists = match history.get().as_bytes().first() {
-            Some(b'[') => Some(Lists { events: history, waiting: None }),
-            Some(b'{') => serde_json::from_str(history.get()).ok(),
-            _ => return Err("not a workflow history".into()),
-        };
-        let no_list = || "not a workflow history: it has no list of events".to_owned();
-        let Lists { events, waiting } = lists.ok_or_else(no_list)?;
+    pub fn read_history(&self, file: &[u8]) -> Result<HistoryFile, String> {
+        let text = utf8(file)?;
+        let history: &RawValue = serde_json::from_slice(&text).map_err(|error| format!("invalid JSON: {error}"))?;
+        let Lists { events, waiting, namespace } = Lists::of(history)?;
+        let namespace = namespace.map(|name| serde_json::from_str::<String>(name.get())).transpose();
+        let namespace = namespace.map_err(|_| "its namespace is not a string")?.filter(|name| !name.is_empty());
         let (max, mut all) = (HISTORY_COUNT_MAX as usize, Vec::new());
         for list in [Some(events), waiting].into_iter().flatten() {
-            all.extend(json::elements(list, max).ok_or_else(no_list)?);
+            all.extend(json::elements(list, max).ok_or(NO_EVENTS)?);
         }
         if all.len() > max {
             return Err(format!("the history is too long: it has more than {max} events, which is the limit"));
         }
-        let mut size = 0;
+        let (mut size, mut unknown) = (0, UnknownNames::default());
         let encoded = all.into_iter().zip(1..).map(|(event, number)| {
-            let event = json::read(self.0.clone(), event.get().as_bytes(), false);
+            let event = json::read_recorded(self.0.clone(), event.get().as_bytes(), &mut unknown);
             let event = event.map_err(|wrong| format!("event {number}: {wrong}"))?.encode_to_vec();
             size += event.len();
             if size > IMPORT_SIZE_MAX {
@@ -152,7 +192,8 @@ impl Events {
             }
             Ok(event.into())
         });
-        encoded.collect()
+        let events = encoded.collect::<Result<Vec<Bytes>, String>>()?;
+        Ok(HistoryFile { events, namespace, unknown })
     }
 }
 

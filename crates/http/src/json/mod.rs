@@ -4,11 +4,14 @@ mod causes;
 mod compact;
 mod indent;
 mod read;
+mod recorded;
 mod shorthand;
 mod tree;
 mod write;
 
 pub(crate) use read::{from_base64, read};
+pub use recorded::UnknownNames;
+pub(crate) use recorded::read_recorded;
 pub(crate) use tree::elements;
 pub(crate) use write::write;
 

@@ -115,6 +115,14 @@ pub(super) fn expanded(value: &RawValue, eager: bool) -> serde_json::Result<Opti
     Ok(Some(json!({"metadata": metadata, "data": STANDARD.encode(data)})))
 }
 
+/// An object whose metadata name an encoding, whatever else it has.
+pub(super) fn has_encoding(value: &RawValue) -> bool {
+    fn member<'a>(object: &'a RawValue, name: &str) -> Option<&'a RawValue> {
+        serde_json::from_str::<Members<'a>>(object.get()).ok()?.remove(name)
+    }
+    member(value, "metadata").and_then(|metadata| member(metadata, ENCODING)).is_some()
+}
+
 fn string(value: &RawValue) -> Option<String> {
     serde_json::from_str(value.get()).ok()
 }

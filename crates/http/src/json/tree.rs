@@ -19,9 +19,17 @@ const ELEMENTS_OF_PAYLOAD: usize = 3;
 
 /// The canonical JSON of a message. `eager`: see [`crate::Dialect::reads_shorthand`].
 pub(super) fn read(message: &MessageDescriptor, text: &[u8], eager: bool) -> Result<Value, String> {
-    let reading = Reading { eager, elements: Cell::new(0), exceeded: RefCell::new(None) };
+    parse(message, text, &Reading { eager, ..Reading::default() })
+}
+
+/// The same for a message from a file, whose payloads may have fields that this release does not know.
+pub(super) fn read_recorded(message: &MessageDescriptor, text: &[u8]) -> Result<Value, String> {
+    parse(message, text, &Reading { is_recorded: true, ..Reading::default() })
+}
+
+fn parse(message: &MessageDescriptor, text: &[u8], reading: &Reading) -> Result<Value, String> {
     let mut parser = serde_json::Deserializer::from_slice(text);
-    let root = Node { reading: &reading, shape: Shape::Message(message.clone()), field: "the request" };
+    let root = Node { reading, shape: Shape::Message(message.clone()), field: "the request" };
     let read = root.deserialize(&mut parser).and_then(|value| parser.end().map(|()| value));
     read.map_err(|error| reading.exceeded.take().unwrap_or_else(|| format!("invalid JSON: {error}")))
 }
@@ -48,8 +56,10 @@ pub(crate) fn elements(array: &RawValue, max: usize) -> Option<Vec<&RawValue>> {
 }
 
 /// What all nodes of one tree share.
+#[derive(Default)]
 struct Reading {
     eager: bool,
+    is_recorded: bool,
     elements: Cell<usize>,
     /// The limit that ended the parse. It is kept here, since the parser would add a position to it.
     exceeded: RefCell<Option<String>>,
@@ -140,6 +150,9 @@ impl<'de> DeserializeSeed<'de> for Node<'_> {
         match &self.shape {
             Shape::Message(message) if shorthand::Kind::of(message) == Some(shorthand::Kind::Payload) => {
                 let raw = <&RawValue>::deserialize(parser)?;
+                if self.reading.is_recorded && shorthand::has_encoding(raw) {
+                    return self.with(Shape::Plain).parse(raw.get());
+                }
                 match shorthand::expanded(raw, self.reading.eager).map_err(D::Error::custom)? {
                     Some(payload) => self.count(ELEMENTS_OF_PAYLOAD).map(|()| payload),
                     None => self.with(Shape::Plain).parse(raw.get()),

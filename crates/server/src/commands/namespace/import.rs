@@ -14,7 +14,7 @@ use super::destination::Destination;
 use super::source::Source;
 use crate::Failure;
 use crate::client::{ClientFlags, Target};
-use crate::output::{Progress, say};
+use crate::output::{Progress, printable, say};
 
 /// For a call, which may have a long history in it.
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
@@ -104,18 +104,20 @@ impl Importer<'_> {
         let (mut counts, mut progress) = (Counts::default(), Progress::new());
         for (done, id) in ids.iter().enumerate() {
             progress.tell(|| format!("{done} of {} {kind}s", ids.len()));
-            let ended = |status| format!("at {kind} {id}: {}; run this again to go on", self.target.explain(&status));
+            let shown = printable(id);
+            let ended =
+                |status| format!("at {kind} {shown}: {}; run this again to go on", self.target.explain(&status));
             if is_there(id).await.map_err(ended)? {
                 counts.there += 1;
             } else if self.dry_run {
-                say(format_args!("{kind} {id} is missing"));
+                say(format_args!("{kind} {shown} is missing"));
                 counts.missing += 1;
             } else {
                 match take(id).await? {
                     Ok(()) => counts.missing += 1,
                     Err(status) if status.code() == Code::AlreadyExists => counts.there += 1,
                     Err(status) if matches!(status.code(), Code::InvalidArgument | Code::FailedPrecondition) => {
-                        say(format_args!("{kind} {id} is refused: {}", status.message()));
+                        say(format_args!("{kind} {shown} is refused: {}", printable(status.message())));
                         counts.refused += 1;
                     }
                     Err(status) => return Err(ended(status)),

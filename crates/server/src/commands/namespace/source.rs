@@ -16,6 +16,7 @@ use prost::Message;
 
 use crate::Failure;
 use crate::data_dir::offline::{OfflineDirectory, Rows};
+use crate::output::printable;
 
 /// A namespace as it was.
 pub struct Source {
@@ -62,7 +63,8 @@ impl Source {
         let (shard, entity) = self.home(workflow_id);
         let failed = |error| self.held.unreadable(error);
         let run = shard.execution(&entity).map_err(failed)?.and_then(|found| found.current_run_id.parse().ok());
-        let run = run.ok_or_else(|| self.held.unreadable(format!("workflow {workflow_id} is listed and missing")))?;
+        let missing = || format!("workflow {} is listed and missing", printable(workflow_id));
+        let run = run.ok_or_else(|| self.held.unreadable(missing()))?;
         let mut events = Vec::new();
         let read = shard.history(&entity, run, 1, i64::MAX, false, &mut |(_, batch)| {
             events.extend(batch.events);

@@ -10,7 +10,8 @@ use crate::Failure;
 
 #[derive(Debug, Subcommand)]
 pub enum WorkflowCommand {
-    /// Continues a lost workflow that was open in a backup, from its history as `mainstay data history` prints it.
+    /// Continues an open workflow from its history, as `mainstay data history` or `temporal workflow show -o json`
+    /// prints it.
     Import(import::ImportFlags),
     /// Resumes a workflow that was set aside because the server kept failing on it.
     Resume(resume::ResumeFlags),
