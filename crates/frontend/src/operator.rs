@@ -1,9 +1,9 @@
 //! OperatorService: search attributes of a namespace, the cluster, deleting namespaces.
 //!
-//! As on Temporal's SQL stores, a namespace has a pool of columns for each type, and a custom attribute is an alias of one. Here a
-//! column is no storage, only a name that the namespace's record keeps beside the attribute.
+//! As on Temporal's SQL stores, a custom attribute is an alias of a column of its type. Here a column is no storage, only a name that
+//! the namespace's record keeps beside the attribute, so there can be more than those stores have.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use mainstay_access::methods;
@@ -26,7 +26,9 @@ use crate::validate;
 use crate::workflow_service::{CLUSTER, Frontend, SYSTEM_NAMESPACE};
 use mainstay_engine::search_attributes::{PREDEFINED, SYSTEM, type_name};
 
-/// Columns of each type.
+/// Custom attributes of each type in a namespace.
+const ATTRIBUTES_PER_TYPE_MAX: usize = 100;
+/// The columns of each type that Temporal's SQL stores have.
 const POOL: [(Type, usize); 7] = [
     (Type::Bool, 3),
     (Type::Datetime, 3),
@@ -73,10 +75,7 @@ impl<R: Runtime, S: Service> Operator<R, S> {
             }
         }
         self.namespace(&r.namespace)?;
-        let add = |record: &mut NamespaceRecord| {
-            let mut all = r.search_attributes.iter();
-            all.try_for_each(|(name, kind)| add_attribute(record, name, Type::try_from(*kind).unwrap_or_default()))
-        };
+        let add = |record: &mut NamespaceRecord| add_attributes(record, &r.search_attributes);
         self.frontend.change_namespace(&r.namespace, add).await?;
         Ok(AddSearchAttributesResponse::default())
     }
@@ -165,37 +164,60 @@ fn is_reserved(name: &str) -> bool {
     known(&SYSTEM) || known(&PREDEFINED) || RESERVED.contains(&name) || name.starts_with(RESERVED_PREFIX)
 }
 
+fn add_attributes(record: &mut NamespaceRecord, attributes: &BTreeMap<String, i32>) -> Answer<()> {
+    let before = record.search_attributes.len();
+    for (name, kind) in attributes {
+        add_attribute(record, name, Type::try_from(*kind).unwrap_or_default())?;
+    }
+    if record.search_attributes.len() > before {
+        record.search_attribute_columns = aliases(record);
+    }
+    Ok(())
+}
+
 /// An attribute that exists keeps its type; an empty name is no attribute, and no error.
 fn add_attribute(record: &mut NamespaceRecord, name: &str, kind: Type) -> Answer<()> {
     if name.is_empty() || record.search_attributes.contains_key(name) {
         return Ok(());
     }
     validate::at_most("a name in search_attributes", name.len(), "bytes", ID_LENGTH_MAX)?;
-    let limit = POOL.iter().find(|(of, _)| *of == kind).map_or(0, |(_, count)| *count);
+    let limit = if kind == Type::Unspecified { 0 } else { ATTRIBUTES_PER_TYPE_MAX };
     let used = record.search_attributes.values().filter(|of| **of == kind as i32).count();
     if used >= limit {
         let text = format!("cannot have more than {limit} search attribute of type {}.", type_name(kind));
         return Err(invalid(format!("Unable to create search attributes: {text}")));
     }
     record.search_attributes.insert(name.into(), kind as i32);
-    record.search_attribute_columns = aliases(record);
     Ok(())
 }
 
-/// All columns by name: `Bool01` and so on.
+fn column_name(kind: Type, number: usize) -> String {
+    format!("{}{number:02}", type_name(kind))
+}
+
+/// The type of a column that an attribute can have.
+fn column_type(column: &str) -> Option<Type> {
+    POOL.into_iter().map(|(kind, _)| kind).find(|kind| {
+        let number = column.strip_prefix(type_name(*kind)).and_then(|number| number.parse().ok());
+        number.is_some_and(|n| (1..=ATTRIBUTES_PER_TYPE_MAX).contains(&n) && column_name(*kind, n) == column)
+    })
+}
+
+/// The columns that Temporal lists among its own attributes: `Bool01` and so on.
 pub(crate) fn columns() -> impl Iterator<Item = (String, Type)> {
-    POOL.into_iter().flat_map(|(kind, count)| (1..=count).map(move |n| (format!("{}{n:02}", type_name(kind)), kind)))
+    POOL.into_iter().flat_map(|(kind, count)| (1..=count).map(move |n| (column_name(kind, n), kind)))
 }
 
 /// Which column stands for which custom attribute. An attribute that was given without a column has the first free one of its type.
 pub(crate) fn aliases(namespace: &NamespaceRecord) -> BTreeMap<String, String> {
     let mut aliases = namespace.search_attribute_columns.clone();
-    for (name, kind) in &namespace.search_attributes {
-        if aliases.values().any(|alias| alias == name) {
-            continue;
-        }
-        let free = (1..).map(|n| format!("{}{n:02}", type_name(Type::try_from(*kind).unwrap_or_default())));
-        if let Some(column) = free.into_iter().find(|column| !aliases.contains_key(column)) {
+    let placed: BTreeSet<&String> = namespace.search_attribute_columns.values().collect();
+    // For each type, the numbers that have not been tried.
+    let mut untried = BTreeMap::new();
+    for (name, kind) in namespace.search_attributes.iter().filter(|(name, _)| !placed.contains(name)) {
+        let kind = Type::try_from(*kind).unwrap_or_default();
+        let mut free = untried.entry(kind).or_insert(1..usize::MAX).map(|n| column_name(kind, n));
+        if let Some(column) = free.find(|column| !aliases.contains_key(column)) {
             aliases.insert(column, name.clone());
         }
     }
@@ -222,7 +244,7 @@ pub(crate) fn update_aliases(record: &mut NamespaceRecord, update: &BTreeMap<Str
                 let longest = alias.len().max(column.len());
                 validate::at_most("a name in custom_search_attribute_aliases", longest, "bytes", ID_LENGTH_MAX)?;
                 present.insert(column.clone(), alias.to_string());
-                if let Some((_, kind)) = columns().find(|(name, _)| name == column) {
+                if let Some(kind) = column_type(column) {
                     record.search_attributes.insert(alias.to_string(), kind as i32);
                 }
             }
@@ -290,13 +312,13 @@ mod tests {
     }
 
     #[test]
-    fn a_pool_bounds_each_type() {
+    fn each_type_has_its_limit() {
         let mut record = NamespaceRecord::default();
-        for n in 0..3 {
+        for n in 0..100 {
             assert_eq!(text(add_attribute(&mut record, &format!("B{n}"), Type::Bool)), "");
         }
-        let full = "Unable to create search attributes: cannot have more than 3 search attribute of type Bool.";
-        assert_eq!(text(add_attribute(&mut record, "B3", Type::Bool)), full);
+        let full = "Unable to create search attributes: cannot have more than 100 search attribute of type Bool.";
+        assert_eq!(text(add_attribute(&mut record, "B100", Type::Bool)), full);
         assert_eq!(text(add_attribute(&mut record, "B1", Type::Int)), "");
         assert_eq!(record.search_attributes["B1"], Type::Bool as i32);
     }
