@@ -168,9 +168,9 @@ pub fn long() -> Result<(), Failure> {
     let mut partial = in_venv(&PYTEST);
     partial.args(["-s", "tests/python/cluster/partial_failures"]);
     run(partial.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), LONG_WITHIN)?;
-    let mut kubernetes = in_venv(&PYTEST);
-    kubernetes.arg("tests/packages/test_kubernetes.py");
-    run(kubernetes.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), LONG_WITHIN)?;
+    let mut deployed = in_venv(&PYTEST);
+    deployed.args(["tests/packages/test_kubernetes.py", "tests/packages/test_manual.py::test_cluster"]);
+    run(deployed.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), LONG_WITHIN)?;
     let mut conformance = Command::new("tests/venv");
     conformance.args(["python", "tests/conformance/run.py", "--cluster"]);
     run(conformance.env("MAINSTAY_BIN", &binary), LONG_WITHIN)?;

@@ -1,0 +1,78 @@
+"""The command blocks of the manual's pages, and a terminal on a test machine to type them into."""
+
+import os
+import re
+import shlex
+import shutil
+import sys
+from pathlib import Path
+
+from machine import Machine, until
+from support import server
+
+PAGES = Path(__file__).resolve().parents[2] / "docs" / "using"
+# The test machines have no sudo, and commands run as root.
+PRELUDE = 'set -e; sudo() { "$@"; }; cd /root; '
+
+
+class Page:
+    """Hands out each block once, in the order in which it stands under its heading. Blocks that name a language are not commands."""
+
+    def __init__(self, name: str) -> None:
+        self.left: dict[str, list[list[str]]] = {}
+        self.listings: dict[str, str] = {}
+        heading = ""
+        for found in re.finditer(r"^#+ ([^\n]+)$|^ *```(\w*)\n(.*?)^ *```$", (PAGES / name).read_text(), re.MULTILINE | re.DOTALL):
+            title, language, text = found.groups()
+            heading = title or heading
+            if language:
+                self.listings[heading] = text
+            elif text:
+                self.left.setdefault(heading, []).append([line.strip() for line in text.replace("\\\n", " ").splitlines()])
+
+    def block(self, heading: str, instead: dict[str, str] | None = None) -> list[str]:
+        """`instead`: what a reader would replace by a value of their own."""
+        commands = self.left[heading].pop(0)
+        if not self.left[heading]:
+            del self.left[heading]
+        for example, own in (instead or {}).items():
+            commands = [command.replace(example, own) for command in commands]
+        return commands
+
+
+class Terminal:
+    """Remembers what was exported."""
+
+    def __init__(self, machine: Machine) -> None:
+        self.machine = machine
+        self._exports = ""
+
+    def install_programs(self) -> None:
+        """`mainstay` without its service, and Temporal's CLI."""
+        for name, program in [("mainstay", server.binary()), ("temporal", Path(sys.executable).with_name("temporal"))]:
+            shutil.copy(program, self.machine.root.path / "usr/local/bin" / name)
+
+    def type(self, *commands: str, check: bool = True) -> str:
+        """What the commands print. Each must succeed."""
+        printed = ""
+        for command in commands:
+            if command.startswith("export "):
+                self._exports += command + "; "
+            printed += self.machine.run("bash", "-c", PRELUDE + self._exports + command, check=check)
+        return printed
+
+    def repeat(self, command: str) -> None:
+        """For a command that succeeds only after a while."""
+        until(command, lambda: self.type(f"{{ {command}\n}} >/dev/null 2>&1 && echo done || sleep 1").strip() == "done")
+
+    def start(self, unit: str, command: str) -> None:
+        """For a command that keeps running."""
+        self.machine.start(f"--unit={unit}", "--working-directory=/root", "--setenv=HOME=/root", "/usr/bin/env", *shlex.split(command, comments=True))
+
+    def await_output(self, unit: str, text: str) -> None:
+        until(f"{unit} prints {text}", lambda: text in self.machine.run("journalctl", "--no-pager", f"--unit={unit}"))
+
+    def send(self, folder: str, to: "Terminal", path: str) -> None:
+        """Copies a folder of the home directory to another machine."""
+        target = to.machine.root.path / os.path.relpath(path, "/")
+        shutil.copytree(self.machine.root.path / "root" / folder, target)
