@@ -18,6 +18,7 @@ async def pages(ui, client, worker):
     name = f"reach-{uuid.uuid4().hex[:8]}"
     run = await client.start_workflow(Order.run, args=[name, 1000], id=name, task_queue=QUEUE)
     waits = await client.start_workflow(Stocktaking.run, id=f"{name}-waits", task_queue=QUEUE)
+    unpolled = await client.start_workflow(Stocktaking.run, id=f"{name}-unpolled", task_queue="nobody-polls")
     for _ in range(200):
         if (await run.describe()).raw_description.pending_activities:
             break
@@ -28,10 +29,12 @@ async def pages(ui, client, worker):
     paths = [f"{below}/workflows", own, f"{own}?view=full", f"{own}/relations", f"{own}/queries", f"{own}/stack",
              f"{own}/activity?act=pause&id=2", f"{below}/schedules", f"{below}/new-schedule", f"{below}/batches", f"{below}/task-queues",
              f"{below}/task-queues/{QUEUE}", f"{below}/deployments", f"{below}/deployments/{name}",
-             f"{below}/deployments/{name}/change?what=ramp&build=1.0", "/namespaces", below, "/cluster"]
+             f"{below}/deployments/{name}/change?what=ramp&build=1.0", "/namespaces", below, "/cluster",
+             f"{below}/new-workflow", f"{below}/workflows/{unpolled.id}", f"{below}/workflows?column=RunId&column=Colour"]
     yield [ui + path for path in paths]
     await run.terminate()
     await waits.terminate()
+    await unpolled.terminate()
 
 
 def nameless(page) -> list[str]:

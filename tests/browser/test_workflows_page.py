@@ -86,7 +86,7 @@ async def test_keys(ui, page, orders):
         page.press("Escape")
         assert not page.js("document.getElementById('help').matches(':popover-open')")
         page.press("t")
-        assert page.text("#times") == "local"
+        assert page.text("#times") == "local time"
         page.leaves(lambda: page.press("Enter"))
         assert page.count("table.timeline") == 1
 

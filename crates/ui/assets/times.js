@@ -1,5 +1,6 @@
 // Times as the reader wants them: how long ago, by the local clock, or in UTC. Each has the other forms in its tooltip.
 const kinds = ["ago", "local", "utc"];
+const labels = { ago: "relative time", local: "local time", utc: "UTC" };
 const button = document.getElementById("times");
 let kind = localStorage.getItem("mainstay-times");
 if (!kinds.includes(kind)) kind = "ago";
@@ -28,7 +29,9 @@ const writers = { ago, local, utc };
 
 /** Writes every time on the page anew. */
 export function times() {
-  for (const element of document.querySelectorAll("time[datetime]")) {
+  const all = document.querySelectorAll("time[datetime]");
+  if (all.length) button.hidden = false;
+  for (const element of all) {
     const date = new Date(element.dateTime);
     const text = writers[kind](date);
     if (element.textContent !== text) element.textContent = text;
@@ -39,7 +42,7 @@ export function times() {
 function choose(next) {
   kind = next;
   localStorage.setItem("mainstay-times", kind);
-  button.textContent = kind === "utc" ? "UTC" : kind;
+  button.textContent = labels[kind];
   times();
 }
 
@@ -48,7 +51,6 @@ export function turn() {
   choose(kinds[(kinds.indexOf(kind) + 1) % kinds.length]);
 }
 
-button.hidden = false;
 button.addEventListener("click", turn);
 choose(kind);
 setInterval(() => { if (kind === "ago" && !document.hidden) times(); }, 1000);

@@ -41,6 +41,12 @@ pub trait Server: Send + Sync + 'static {
     fn auth(&self) -> Option<&dyn AuthBackend> {
         None
     }
+
+    /// Whether the cluster was restored from a backup and is not released yet. Every page says so, also to users who
+    /// may not ask for the cluster's status.
+    fn is_held(&self) -> bool {
+        false
+    }
 }
 
 /// Clients of a server's services.
@@ -61,6 +67,11 @@ impl Api {
     /// Whether other machines can reach the server while authentication is off.
     pub fn is_exposed(&self) -> bool {
         self.channel.0.auth().is_some_and(|auth| !auth.requires_auth() && auth.is_reachable())
+    }
+
+    /// Whether the cluster is held after a restore.
+    pub fn is_held(&self) -> bool {
+        self.channel.0.is_held()
     }
 
     pub fn workflows(&self) -> WorkflowServiceClient<Channel> {

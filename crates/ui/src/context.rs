@@ -24,7 +24,7 @@ pub struct RequestContext {
     pub theme: &'static str,
     /// Set by `guard` before any handler runs.
     pub csrf_token: CsrfToken,
-    /// The codec server that decodes payloads; empty for none.
+    /// The codec server that decodes payloads and encodes input; empty for none.
     pub codec: String,
     /// `None` if authentication is off or the user has not logged in.
     pub caller: Option<Arc<Caller>>,
@@ -96,6 +96,9 @@ pub fn codec(headers: &HeaderMap, default: &str) -> String {
         .map(|text| percent_encoding::percent_decode_str(text).decode_utf8_lossy().into_owned());
     chosen.filter(|text| is_endpoint(text)).unwrap_or_else(|| default.to_owned())
 }
+
+/// [`is_endpoint`] for a form field, so that a browser refuses what the server would not use.
+pub const ENDPOINT_PATTERN: &str = r"https?://(?!/)[A-Za-z0-9\-._~:\/\[\]%]+";
 
 /// Whether a URL is safe to put into the Content Security Policy and to fetch from a script.
 pub fn is_endpoint(text: &str) -> bool {

@@ -131,6 +131,8 @@ fn constant_time_eq(one: &[u8], other: &[u8]) -> bool {
 /// Sets the Content Security Policy and related headers: scripts and styles only from this server, connections only to
 /// it and the codec server, and no framing.
 fn set_security_headers(headers: &mut HeaderMap, codec: &str) {
+    // A path without a final slash would allow only itself, not `/encode` and `/decode` below it.
+    let codec = if codec.is_empty() { String::new() } else { format!("{}/", codec.trim_end_matches('/')) };
     let policy = format!(
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self' {codec}; \
          form-action 'self'; base-uri 'none'; frame-ancestors 'none'"

@@ -29,6 +29,14 @@ pub fn of(type_name: &str, encoded: &[u8]) -> Value {
         .unwrap_or_default()
 }
 
+/// A message from its JSON.
+pub fn parse<M: prost::Message + Default>(type_name: &str, text: &str) -> Result<M, serde_json::Error> {
+    use serde::de::Error;
+    let kind = POOL.get_message_by_name(type_name).ok_or_else(|| serde_json::Error::custom("unknown message type"))?;
+    let message = DynamicMessage::deserialize(kind, serde_json::from_str::<Value>(text)?)?;
+    message.transcode_to().map_err(serde_json::Error::custom)
+}
+
 /// Whatever a value is.
 pub fn any(value: &Value) -> Markup {
     drawn(value, 0)

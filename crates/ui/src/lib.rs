@@ -18,6 +18,7 @@ mod context;
 mod events;
 mod format;
 mod guard;
+mod input;
 mod json;
 mod link;
 mod live;
@@ -54,7 +55,7 @@ pub struct Config {
     pub public_path: String,
     /// Names of hosts at which browsers may reach the pages, besides `localhost` and IP addresses.
     pub hosts: Vec<String>,
-    /// A codec server that browsers ask to decode payloads, unless they chose another.
+    /// A codec server that browsers ask to decode payloads and to encode input, unless they chose another.
     pub codec_endpoint: String,
     /// The product's version, as shown.
     pub version: String,

@@ -8,7 +8,7 @@ use maud::{DOCTYPE, Markup, html};
 use crate::Ui;
 use crate::api::ask;
 use crate::assets;
-use crate::context::RequestContext;
+use crate::context::{ENDPOINT_PATTERN, RequestContext};
 use crate::link::Links;
 use crate::pages::csrf_field;
 use crate::rights::roles;
@@ -81,6 +81,7 @@ impl Shell<'_> {
                     @if ui.api.is_exposed() {
                         p.open role="note" { "Other machines can reach this server and authentication is off: anyone who connects has full access." }
                     }
+                    div #held data-region { @if !context.needs_login && ui.api.is_held() { (held()) } }
                     main #main tabindex="-1" data-events=[self.events.as_deref()] { (body) }
                     (footer(ui))
                     (help())
@@ -129,12 +130,21 @@ impl Shell<'_> {
                 }
                 div.switches {
                     span.live #live hidden title="This page updates live" { i.dot {} "live" }
-                    button #times type="button" hidden title="Relative, local or UTC times (t)" { "ago" }
+                    button #times type="button" hidden title="Relative, local or UTC times (t)" { "relative time" }
                     button #theme type="button" hidden aria-label="Light or dark" title="Light or dark" { "◐" }
                     button type="button" popovertarget="help" aria-label="Keyboard shortcuts and settings" title="Keyboard shortcuts and settings (?)" { "?" }
                 }
                 (who(ui, context))
             }
+        }
+    }
+}
+
+fn held() -> Markup {
+    html! {
+        p.held role="note" {
+            b { "This cluster was restored from a backup and is held." }
+            " It can be read, but no task, timer or schedule runs until " code { "mainstay cluster release" } "."
         }
     }
 }
@@ -184,8 +194,9 @@ fn help() -> Markup {
             dl.keys { @for (key, what) in keys { dt { kbd { (key) } } dd { (what) } } }
             h2 { "Codec server" }
             form #codec-form {
-                label { "Endpoint that decodes payloads; this browser calls it with POST …/decode"
-                    input type="url" name="endpoint" placeholder="http://localhost:8081" autocomplete="off"; }
+                label { "Endpoint that this browser calls to decode payloads and to encode input"
+                    input type="url" name="endpoint" pattern=(ENDPOINT_PATTERN) title="An http or https URL without credentials, query or fragment"
+                        placeholder="http://localhost:8081" autocomplete="off"; }
                 button { "Save" }
                 p.muted #codec-note { "Requires JavaScript." }
             }

@@ -16,13 +16,15 @@ use super::workflow::{Head, Run, Shown};
 use super::{IDENTITY, execution, request_id};
 use crate::api::ask;
 use crate::context::RequestContext;
+use crate::input::Input as FormInput;
 use crate::link::parameters;
 use crate::problem::Problem;
 use crate::shell::{Section, Shell};
 use crate::{Ui, json, payload};
 
 /// What was done, by the name in the address.
-const DONE: [(&str, &str); 14] = [
+const DONE: [(&str, &str); 15] = [
+    ("start", "The workflow was started."),
     ("signal", "The signal was sent."),
     ("cancel", "Cancellation was requested."),
     ("terminate", "The run was terminated."),
@@ -52,11 +54,19 @@ pub struct Fields {
     #[serde(default)]
     input: String,
     #[serde(default)]
+    encoded: String,
+    #[serde(default)]
     reason: String,
     #[serde(default)]
     event: i64,
     #[serde(default)]
     reapply: String,
+}
+
+impl Fields {
+    fn input<'a>(&'a self, context: &'a RequestContext) -> FormInput<'a> {
+        FormInput { codec: &context.codec, text: &self.input, encoded: &self.encoded }
+    }
 }
 
 fn back(ui: &Ui, shown: &Shown, done: &str) -> Response {
@@ -66,6 +76,7 @@ fn back(ui: &Ui, shown: &Shown, done: &str) -> Response {
 pub async fn signal(
     State(ui): State<Arc<Ui>>,
     Path(run): Path<Run>,
+    context: RequestContext,
     Form(fields): Form<Fields>,
 ) -> Result<Response, Problem> {
     let shown = Shown::from(run);
@@ -73,7 +84,7 @@ pub async fn signal(
         namespace: shown.namespace.clone(),
         workflow_execution: Some(execution(&shown.workflow_id, &shown.run_id)),
         signal_name: fields.name.trim().to_owned(),
-        input: payload::typed(&fields.input),
+        input: fields.input(&context).payloads()?,
         identity: IDENTITY.into(),
         request_id: request_id(),
         ..Default::default()
@@ -165,7 +176,7 @@ pub async fn update(
             meta: Some(Meta { update_id: request_id(), identity: IDENTITY.into() }),
             input: Some(Input {
                 name: fields.name.trim().to_owned(),
-                args: payload::typed(&fields.input),
+                args: fields.input(&context).payloads()?,
                 ..Default::default()
             }),
             ..Default::default()

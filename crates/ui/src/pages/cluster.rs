@@ -12,7 +12,7 @@ use serde::Deserialize;
 use super::{actions, members};
 use crate::api::ask;
 use crate::context::RequestContext;
-use crate::format::count;
+use crate::format::{count, time};
 use crate::problem::Problem;
 use crate::rights::{Lack, note};
 use crate::shell::{Section, Shell};
@@ -41,7 +41,8 @@ pub async fn page(
 ) -> Result<Response, Problem> {
     let status = status(&ui).await?;
     let seen = live::print(&status);
-    let map = Map::of(&ui.config.public_path, status, context.lacks("ChangeMember", ""));
+    let map =
+        Map { is_held: ui.api.is_held(), ..Map::of(&ui.config.public_path, status, context.lacks("ChangeMember", "")) };
     let body = html! {
         @if let Some(done) = actions::done(&asked.done) { p.done role="status" { (done) } }
         h1 { "Cluster" }
@@ -68,12 +69,17 @@ struct Map<'a> {
     groups: Vec<u32>,
     /// What is missing to change members.
     lack: Lack,
+    /// Whether the cluster is held after a restore.
+    is_held: bool,
 }
 
 /// How a node is, as `mainstay cluster status` names it: the word, its class, and what it means.
-fn state(node: &NodeStatus) -> (&'static str, &'static str, &'static str) {
+fn state(node: &NodeStatus, is_held: bool) -> (&'static str, &'static str, &'static str) {
     let alive = node.member.as_ref().is_some_and(|member| member.alive);
     match (node.answers, alive) {
+        (true, true) if is_held => {
+            ("held", "timedout", "It is reachable, but does no work until the cluster is released.")
+        }
         (true, true) => ("serves", "completed", "It is reachable and a live member."),
         (true, false) => ("joins", "running", "It is reachable, but not a live member yet."),
         (false, true) => ("silent", "timedout", "It is unreachable, but not declared down yet."),
@@ -85,7 +91,7 @@ impl<'a> Map<'a> {
     fn of(base: &'a str, status: GetClusterStatusResponse, lack: Lack) -> Self {
         let groups: BTreeSet<u32> =
             status.nodes.iter().flat_map(|node| &node.groups).map(|group| group.group).collect();
-        Self { base, status, groups: groups.into_iter().collect(), lack }
+        Self { base, status, groups: groups.into_iter().collect(), lack, is_held: false }
     }
 
     /// Entries of a group that some replica has applied.
@@ -114,10 +120,15 @@ impl<'a> Map<'a> {
                     @if !unusable.is_empty() {
                         (fact("Without a usable replica", &html! { span.bad { @for group in &unusable { (name(*group)) " " } } }))
                     }
+                    (fact("Last backup", &html! {
+                        @match &self.status.last_backup { Some(backup) => { (time(Some(backup.taken_ns))) } None => { "none" } }
+                    }))
+                    (fact("Archive", &self.archive()))
                     (fact("Membership epoch", &html! { (self.status.epoch) }))
                     (fact("Cluster id", &html! { span.mono { (self.status.cluster_id) } }))
                 }
             }
+            (self.notices())
             (self.set_aside())
             @if nodes.len() == 1 {
                 p.muted.note { "This server is a single node. " code { "mainstay cluster dev --nodes 3" } " shows a cluster on this machine." }
@@ -152,6 +163,39 @@ impl<'a> Map<'a> {
         replicas.any(|other| other.group == group && other.fenced.is_empty())
     }
 
+    /// How far the continuous backup is.
+    fn archive(&self) -> Markup {
+        let Some(record) = self.status.archive.as_ref().filter(|record| !record.address.is_empty()) else {
+            return html! { "off" };
+        };
+        let mut reports = self.status.nodes.iter().filter_map(|node| node.archive.as_ref());
+        html! {
+            @match reports.find(|report| report.begun_ns == record.begun_ns) {
+                Some(report) if !report.problem.is_empty() => { span.bad { (report.problem) } }
+                Some(report) if report.complete_ns != 0 => { "complete as of " (time(Some(report.complete_ns))) }
+                Some(_) => { "not complete yet" }
+                None => { span.bad { "no node is writing it" } }
+            }
+        }
+    }
+
+    /// What nodes report of themselves, such as a full disk or a certificate that expires.
+    fn notices(&self) -> Markup {
+        html! {
+            @for node in &self.status.nodes {
+                @let name = node.member.as_ref().map(|member| member.name.as_str()).filter(|name| !name.is_empty());
+                @for text in node.notices.iter().chain(&node.remarks) {
+                    p.warning.note {
+                        // One of the nodes also carries the remarks about the whole cluster.
+                        @if let Some(rest) = text.strip_prefix("this cluster") { "This cluster" (rest) } @else {
+                            b { (name.unwrap_or("This node")) ": " } (text)
+                        }
+                    }
+                }
+            }
+        }
+    }
+
     /// The workflows that the server keeps failing on, if there are any.
     fn set_aside(&self) -> Markup {
         let groups = self.status.nodes.iter().flat_map(|node| &node.groups);
@@ -175,7 +219,7 @@ impl<'a> Map<'a> {
 
     fn row(&self, node: &NodeStatus) -> Markup {
         let member = node.member.clone().unwrap_or_default();
-        let (word, class, meaning) = state(node);
+        let (word, class, meaning) = state(node, self.is_held);
         let leads = node.groups.iter().filter(|group| group.leads && group.group > 0).count();
         let behind = self.behind(node);
         html! {
@@ -282,6 +326,28 @@ mod tests {
         let (first, second) = (page(vec![failing]), page(vec![damaged]));
         assert!(first.contains("set aside: 1") && first.contains("&lt;b&gt;w") && !first.contains("usable"), "{first}");
         assert!(second.contains("Without a usable replica") && !second.contains("set aside"), "{second}");
+    }
+
+    #[test]
+    fn nodes_of_a_held_cluster_are_not_green() {
+        let nodes = vec![node(1, true, vec![GroupStatus::default()])];
+        let map = Map::of("", GetClusterStatusResponse { nodes, ..Default::default() }, None);
+        assert!(map.markup().into_string().contains("st completed"));
+        let page = Map { is_held: true, ..map }.markup().into_string();
+        assert!(page.contains(">held<") && !page.contains("st completed"), "{page}");
+    }
+
+    #[test]
+    fn the_map_shows_the_archive_and_what_nodes_report() {
+        let archive = mainstay_api::record::ArchiveRecord { address: "s3://b".into(), ..Default::default() };
+        let report = mainstay_api::admin::ArchiveStatus { problem: "access denied".into(), ..Default::default() };
+        let (notices, remarks) = (vec!["the disk is <full>".into()], vec!["a certificate expires".into()]);
+        let nodes = vec![NodeStatus { notices, remarks, archive: Some(report), ..node(1, true, vec![]) }];
+        let status = GetClusterStatusResponse { nodes, archive: Some(archive), ..Default::default() };
+        let page = Map::of("", status, None).markup().into_string();
+        for words in ["access denied", "node-1: </b>the disk is &lt;full&gt;", "a certificate expires"] {
+            assert!(page.contains(words), "{words}: {page}");
+        }
     }
 
     #[test]

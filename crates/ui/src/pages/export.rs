@@ -1,19 +1,17 @@
 //! What a list shows, as a file: CSV for spreadsheets, JSON for programs. It is sent while it is read, page by page.
 
-use std::convert::Infallible;
+use std::io;
 use std::sync::Arc;
 
 use axum::body::Body;
 use axum::extract::{Path, Query, State};
 use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
-use bytes::Bytes;
 use mainstay_api::temporal::common::v1::Payload;
 use mainstay_api::temporal::workflow::v1::WorkflowExecutionInfo;
 use mainstay_api::temporal::workflowservice::v1::ListWorkflowExecutionsRequest;
 use serde::Deserialize;
 use tokio::sync::mpsc;
-use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::STATUSES;
@@ -21,7 +19,7 @@ use crate::api::ask;
 use crate::format::{nanos, rfc3339};
 use crate::link::unsegment;
 use crate::problem::Problem;
-use crate::{Ui, payload};
+use crate::{Ui, payload, user};
 
 const PAGE: i32 = 1_000;
 /// A file ends after so many rows.
@@ -63,8 +61,8 @@ pub async fn export(
     };
     // The first page is read before anything is sent, so that a wrong filter is an answer of its own.
     let first = ask(ui.api.workflows().list_workflow_executions(request.clone())).await?;
-    let (send, sent) = mpsc::channel::<String>(2);
-    tokio::spawn(async move {
+    let (send, sent) = mpsc::channel::<io::Result<String>>(2);
+    tokio::spawn(user::inherit(async move {
         let mut page = first;
         let mut rows = 0;
         let (open, close) = if format == Format::Csv { (HEAD, "") } else { ("[", "]\n") };
@@ -74,7 +72,7 @@ pub async fn export(
                 text += &line(row, format, rows == 0);
                 rows += 1;
             }
-            if send.send(std::mem::take(&mut text)).await.is_err() {
+            if send.send(Ok(std::mem::take(&mut text))).await.is_err() {
                 return;
             }
             if page.next_page_token.is_empty() || rows >= ROWS_MAX {
@@ -84,12 +82,15 @@ pub async fn export(
             match ask(ui.api.workflows().list_workflow_executions(request)).await {
                 Ok(next) => page = next,
                 // After an error the stream breaks off without its end, so that nobody takes the file for complete.
-                Err(_) => return,
+                Err(problem) => {
+                    let _ = send.send(Err(io::Error::other(problem.message))).await;
+                    return;
+                }
             }
         }
-        let _ = send.send(close.to_owned()).await;
-    });
-    let body = Body::from_stream(ReceiverStream::new(sent).map(|text| Ok::<_, Infallible>(Bytes::from(text))));
+        let _ = send.send(Ok(close.to_owned())).await;
+    }));
+    let body = Body::from_stream(ReceiverStream::new(sent));
     let disposition = format!("attachment; filename=\"{name}\"");
     Ok(([(CONTENT_TYPE, kind.to_owned()), (CONTENT_DISPOSITION, disposition)], body).into_response())
 }

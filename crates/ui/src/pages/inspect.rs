@@ -16,6 +16,7 @@ use crate::api::ask;
 use crate::context::RequestContext;
 use crate::events::Page;
 use crate::format::time_of;
+use crate::input::Input;
 use crate::payload::{self, Shown as Value};
 use crate::problem::Problem;
 use crate::shell::{Section, Shell};
@@ -34,6 +35,8 @@ pub struct Asked {
     name: String,
     #[serde(default)]
     input: String,
+    #[serde(default)]
+    encoded: String,
 }
 
 /// The tree of workflows that this run belongs to.
@@ -112,13 +115,14 @@ pub async fn queries(
 ) -> Result<Response, Problem> {
     let shown = Shown::from(run);
     let name = asked.name.trim();
-    let answered = if name.is_empty() { None } else { Some(ask_worker(&ui, &shown, name, &asked.input).await) };
+    let input = Input { codec: &context.codec, text: &asked.input, encoded: &asked.encoded };
+    let answered = if name.is_empty() { None } else { Some(ask_worker(&ui, &shown, name, input).await) };
     let body = html! {
         h2 { "Queries" }
         form.query method="get" {
             label { "Name" input name="name" value=(name) required autocomplete="off" list="known"; }
             datalist #known { option value="__temporal_workflow_metadata"; option value=(STACK_QUERY); }
-            label { "Input, as JSON" textarea.mono name="input" rows="2" spellcheck="false" { (asked.input) } }
+            (input.field(2))
             button.primary { "Run query" }
         }
         @match answered {
@@ -137,7 +141,7 @@ pub async fn stack(
     context: RequestContext,
 ) -> Result<Response, Problem> {
     let shown = Shown::from(run);
-    let body = match ask_worker(&ui, &shown, STACK_QUERY, "").await {
+    let body = match ask_worker(&ui, &shown, STACK_QUERY, Input::default()).await {
         Ok(trace) => html! { h2 { "Stack trace" } (trace) },
         Err(problem) => html! { h2 { "Stack trace" } (failed(&problem)) },
     };
@@ -150,15 +154,11 @@ fn failed(problem: &Problem) -> Markup {
     }
 }
 
-async fn ask_worker(ui: &Ui, shown: &Shown, name: &str, input: &str) -> Result<Markup, Problem> {
+async fn ask_worker(ui: &Ui, shown: &Shown, name: &str, input: Input<'_>) -> Result<Markup, Problem> {
     let request = QueryWorkflowRequest {
         namespace: shown.namespace.clone(),
         execution: Some(execution(&shown.workflow_id, &shown.run_id)),
-        query: Some(WorkflowQuery {
-            query_type: name.to_owned(),
-            query_args: payload::typed(input),
-            ..Default::default()
-        }),
+        query: Some(WorkflowQuery { query_type: name.to_owned(), query_args: input.payloads()?, ..Default::default() }),
         ..Default::default()
     };
     let answer = ask(ui.api.workflows().query_workflow(request)).await?;

@@ -4,6 +4,7 @@ mod actions;
 mod activities;
 mod batches;
 mod cluster;
+mod columns;
 mod deployment_change;
 mod deployments;
 mod export;
@@ -14,6 +15,7 @@ mod members;
 mod namespaces;
 mod schedule_form;
 mod schedules;
+mod start;
 mod task_queues;
 mod workflow;
 mod workflows;
@@ -62,6 +64,8 @@ pub fn routes() -> Vec<Route> {
         ("/namespaces/{namespace}/task-queues/{queue}", get(task_queues::page)),
         ("/namespaces/{namespace}/task-queues/{queue}/events", get(task_queues::events)),
         ("/namespaces/{namespace}/workflows", get(workflows::page)),
+        ("/namespaces/{namespace}/new-workflow", get(start::form).post(start::start)),
+        ("/namespaces/{namespace}/columns", get(columns::choose)),
         ("/namespaces/{namespace}/counts", get(workflows::counts)),
         ("/namespaces/{namespace}/events", get(workflows::events)),
         ("/namespaces/{namespace}/export", get(export::export)),
@@ -118,6 +122,16 @@ pub fn request_id() -> String {
 /// The hidden CSRF field that every form has.
 pub fn csrf_field(context: &RequestContext) -> Markup {
     html! { input type="hidden" name=(CSRF_FIELD) value=(context.csrf_token.0); }
+}
+
+/// A labelled field for one line of text.
+pub fn line(words: &str, name: &str, value: &str, required: bool, placeholder: &str) -> Markup {
+    html! {
+        label { (words)
+            input name=(name) value=(value) required[required] autocomplete="off"
+                placeholder=[Some(placeholder).filter(|words| !words.is_empty())];
+        }
+    }
 }
 
 pub fn execution(workflow_id: &str, run_id: &str) -> WorkflowExecution {

@@ -25,9 +25,10 @@ use maud::{Markup, html};
 use serde::Deserialize;
 
 use super::schedules::cron;
-use super::{IDENTITY, csrf_field, request_id};
+use super::{IDENTITY, csrf_field, line, request_id};
 use crate::api::ask;
 use crate::context::RequestContext;
+use crate::input::{self, Input};
 use crate::link::{Links, parameters, unsegment};
 use crate::problem::Problem;
 use crate::rights::note;
@@ -54,6 +55,8 @@ pub struct Fields {
     task_queue: String,
     /// Missing if the input is not for a form.
     input: Option<String>,
+    /// The input as a codec server encoded it. Empty if the browser left it alone; missing if it is not encoded.
+    encoded: Option<String>,
     /// A line for each time.
     times: String,
     zone: String,
@@ -86,6 +89,7 @@ impl Fields {
             workflow_id: start.workflow_id,
             task_queue: start.task_queue.unwrap_or_default().name,
             input: editable(start.input.as_ref()),
+            encoded: start.input.as_ref().filter(|all| is_encoded(all)).map(input::encoded),
             times: lines(&spec).join("\n"),
             overlap: policies.overlap_policy,
             catchup: span_text(policies.catchup_window.as_ref()),
@@ -99,7 +103,7 @@ impl Fields {
     }
 
     /// The schedule that `known` becomes.
-    fn apply(&self, known: Schedule) -> Result<Schedule, Problem> {
+    fn apply(&self, known: Schedule, codec: &str) -> Result<Schedule, Problem> {
         let mut schedule = known;
         let spec = schedule.spec.get_or_insert_default();
         self.set_times(spec)?;
@@ -112,8 +116,10 @@ impl Fields {
         *queue = TaskQueue { name: self.task_queue.trim().to_owned(), ..queue.clone() };
         // Browsers send line ends as CR LF.
         let text = self.input.as_ref().map(|text| text.replace("\r\n", "\n"));
-        if let Some(text) = text.filter(|text| editable(start.input.as_ref()).as_ref() != Some(text)) {
-            start.input = payload::typed(&text);
+        let text = text.filter(|text| editable(start.input.as_ref()).as_ref() != Some(text));
+        let encoded = self.encoded.as_deref().unwrap_or_default();
+        if text.is_some() || !encoded.is_empty() {
+            start.input = Input { codec, text: &text.unwrap_or_default(), encoded }.payloads()?;
         }
         schedule.action = Some(ScheduleAction { action: Some(Action::StartWorkflow(start)) });
         let policies = schedule.policies.get_or_insert_default();
@@ -153,6 +159,11 @@ fn editable(input: Option<&Payloads>) -> Option<String> {
         },
         _ => None,
     }
+}
+
+/// Whether the input is one value that a codec server can turn into text.
+fn is_encoded(input: &Payloads) -> bool {
+    matches!(input.payloads.as_slice(), [one] if matches!(payload::of(one), payload::Shown::Encoded(..)))
 }
 
 /// When it starts, one line for each: as cron and `@every` say it.
@@ -231,7 +242,7 @@ impl Drawn<'_> {
                 (csrf_field(self.context))
                 input type="hidden" name="token" value=(fields.token);
                 @if self.changes.is_none() { (line("Name", "id", &fields.id, true, "")) }
-                (what(fields))
+                (what(fields, &self.context.codec))
                 (when(fields))
                 (how(fields))
                 div.buttons { a.button href=(back) { "Go back" } button.primary disabled[lack.is_some()] { @if self.changes.is_some() { "Change" } @else { "Create" } } }
@@ -241,16 +252,9 @@ impl Drawn<'_> {
     }
 }
 
-fn line(words: &str, name: &str, value: &str, required: bool, placeholder: &str) -> Markup {
-    html! {
-        label { (words)
-            input name=(name) value=(value) required[required] autocomplete="off"
-                placeholder=[Some(placeholder).filter(|words| !words.is_empty())];
-        }
-    }
-}
-
-fn what(fields: &Fields) -> Markup {
+fn what(fields: &Fields, codec: &str) -> Markup {
+    let (text, encoded) = (fields.input.as_deref(), fields.encoded.as_deref().filter(|_| !codec.is_empty()));
+    let input = Input { codec, text: text.unwrap_or_default(), encoded: encoded.unwrap_or_default() };
     html! {
         fieldset {
             legend { "What it starts" }
@@ -259,10 +263,8 @@ fn what(fields: &Fields) -> Markup {
                 (line("Task queue", "task_queue", &fields.task_queue, true, ""))
             }
             (line("Workflow id; the time is appended", "workflow_id", &fields.workflow_id, true, ""))
-            @match &fields.input {
-                Some(input) => label { "Input, as JSON; other text is sent as a string"
-                    textarea.mono name="input" rows="4" spellcheck="false" { "\n" (input) } },
-                None => p.muted { "Its input is not a single JSON value and stays as it is." },
+            @if text.is_some() || encoded.is_some() { (input.field(4)) } @else {
+                p.muted { "Its input is not a single JSON value and stays as it is." }
             }
         }
     }
@@ -333,7 +335,7 @@ pub async fn create(
         let request = CreateScheduleRequest {
             namespace: namespace.clone(),
             schedule_id: fields.id.trim().to_owned(),
-            schedule: Some(fields.apply(Schedule::default())?),
+            schedule: Some(fields.apply(Schedule::default(), &context.codec)?),
             identity: IDENTITY.into(),
             request_id: request_id(),
             ..Default::default()
@@ -377,7 +379,7 @@ pub async fn change(
         let request = UpdateScheduleRequest {
             namespace: namespace.clone(),
             schedule_id: id.clone(),
-            schedule: Some(fields.apply(known)?),
+            schedule: Some(fields.apply(known, &context.codec)?),
             conflict_token: token.into(),
             identity: IDENTITY.into(),
             request_id: request_id(),
@@ -452,7 +454,7 @@ mod tests {
     #[test]
     fn a_form_that_nobody_changed_changes_nothing() {
         let before = known();
-        let after = Fields::of("s", &described(before.clone())).apply(before.clone()).unwrap();
+        let after = Fields::of("s", &described(before.clone())).apply(before.clone(), "").unwrap();
         let start = |schedule: &Schedule| schedule.action.clone().unwrap().action;
         assert_eq!(after.spec, before.spec);
         let Some(Action::StartWorkflow(start)) = start(&after) else { panic!("a start") };
@@ -466,7 +468,7 @@ mod tests {
         let mut fields = Fields::of("s", &described(before.clone()));
         fields.times = " @daily \n\n0 12 * * 1\n".into();
         fields.catchup = "1h 30m".into();
-        let after = fields.apply(before.clone()).unwrap();
+        let after = fields.apply(before.clone(), "").unwrap();
         let spec = after.spec.unwrap();
         assert_eq!(spec.cron_string, ["@daily", "0 12 * * 1"]);
         assert!(spec.interval.is_empty() && spec.structured_calendar.is_empty());
@@ -484,7 +486,7 @@ mod tests {
         }
         let fields = Fields::of("s", &described(before.clone()));
         assert_eq!(fields.input, None);
-        let Some(Action::StartWorkflow(start)) = fields.apply(before).unwrap().action.unwrap().action else {
+        let Some(Action::StartWorkflow(start)) = fields.apply(before, "").unwrap().action.unwrap().action else {
             panic!("a start")
         };
         assert_eq!(start.input, input);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use axum::extract::{Path, Query, State};
+use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -14,7 +15,7 @@ use mainstay_api::temporal::schedule::v1::{
 };
 use mainstay_api::temporal::workflowservice::v1::{
     DeleteScheduleRequest, DescribeScheduleRequest, DescribeScheduleResponse, ListScheduleMatchingTimesRequest,
-    ListSchedulesRequest, PatchScheduleRequest,
+    ListSchedulesRequest, ListSchedulesResponse, PatchScheduleRequest,
 };
 use maud::{Markup, html};
 use serde::Deserialize;
@@ -38,6 +39,8 @@ const LOOK_AHEAD_DAYS: i64 = 400;
 #[derive(Debug, Default, Deserialize)]
 pub struct Asked {
     #[serde(default)]
+    query: String,
+    #[serde(default)]
     token: String,
     #[serde(default)]
     done: String,
@@ -57,15 +60,31 @@ pub async fn list(
         namespace: namespace.clone(),
         maximum_page_size: PAGE,
         next_page_token: token.into(),
-        ..Default::default()
+        query: asked.query.clone(),
     };
-    let listed = ask(ui.api.workflows().list_schedules(request)).await?;
+    let (listed, error) = match ask(ui.api.workflows().list_schedules(request)).await {
+        Ok(listed) => (listed, None),
+        // A filter that does not parse is corrected where it was typed.
+        Err(problem) if problem.status == StatusCode::BAD_REQUEST => (ListSchedulesResponse::default(), Some(problem)),
+        Err(problem) => return Err(problem),
+    };
     let lack = context.lacks("CreateSchedule", &namespace);
     let body = html! {
         div.head { h1 { "Schedules" } (button(&lack, &links.page("new-schedule"), "", &html! { "New schedule" })) }
         (note(&[lack]))
+        form.filter method="get" role="search" {
+            label.sr for="query" { "Filter" }
+            input.mono #query type="search" name="query" value=(asked.query) spellcheck="false" autocomplete="off" autocapitalize="off"
+                placeholder="ScheduleId STARTS_WITH 'nightly' AND TemporalSchedulePaused = false"
+                aria-invalid=[error.as_ref().map(|_| "true")] aria-describedby=[error.as_ref().map(|_| "query-error")];
+            button.primary { "Filter" }
+        }
         div #rows data-region {
-            @if listed.schedules.is_empty() {
+            @if let Some(error) = &error {
+                div.parse-error #query-error role="alert" { p { (error.message) } }
+            } @else if listed.schedules.is_empty() && !asked.query.is_empty() {
+                div.nothing { p { "No schedule matches." } p { a href=(links.page("schedules")) { "Show all" } } }
+            } @else if listed.schedules.is_empty() {
                 div.nothing { p { "No schedules." } p.muted { "Create one here, with an SDK, or with " code { "temporal schedule create" } "." } }
             } @else {
                 table.list {
@@ -79,13 +98,17 @@ pub async fn list(
             }
             nav.pager aria-label="Pages" {
                 @if !listed.next_page_token.is_empty() {
-                    a rel="next" href={ (links.page("schedules")) (parameters(&[("token", &URL_SAFE_NO_PAD.encode(&listed.next_page_token))])) } { "More →" }
+                    a rel="next" href={ (links.page("schedules")) (parameters(&[("query", &asked.query), ("token", &URL_SAFE_NO_PAD.encode(&listed.next_page_token))])) } { "More →" }
                 }
             }
         }
     };
     let shell = Shell { section: Section::Schedules, namespace: Some(&namespace), title: "Schedules", events: None };
-    Ok(shell.answer(&ui, &context, body).await)
+    let mut answer = shell.answer(&ui, &context, body).await;
+    if let Some(problem) = error {
+        *answer.status_mut() = problem.status;
+    }
+    Ok(answer)
 }
 
 fn row(links: &Links<'_>, entry: &ScheduleListEntry) -> Markup {

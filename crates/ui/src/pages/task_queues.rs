@@ -37,7 +37,7 @@ pub struct Asked {
     name: String,
 }
 
-async fn describe(
+pub async fn describe(
     ui: &Ui,
     namespace: &str,
     name: &str,

@@ -33,8 +33,10 @@ use crate::timeline::Timeline;
 use crate::{Ui, json, live, payload};
 
 mod head;
+mod unpolled;
 
 pub use head::Head;
+use unpolled::UnpolledQueues;
 
 /// The query parameters of the page's address.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -111,7 +113,9 @@ pub async fn page(
     let run = execution(&shown.workflow_id, &shown.run_id);
     let history = Page::read(&ui.api, &shown.namespace, run, token.into(), newest).await?;
     let head = Head { ui: &ui, shown: &shown, described: &described, context: &context };
+    let unpolled = UnpolledQueues::of(&ui, &shown.namespace, &described).await;
     let body = html! {
+        (unpolled.markup(&shown.links(&ui)))
         (head.markup("history", actions::done(&asked.done)))
         (head.outcome(&history))
         (pending(&head))
@@ -123,7 +127,7 @@ pub async fn page(
         (head.dialogs(&history))
     };
     let events =
-        head.is_running().then(|| live::address(&format!("{}/events", shown.address(&ui)), live::print(&described)));
+        head.is_running().then(|| live::address(&format!("{}/events", shown.address(&ui)), unpolled.print(&described)));
     let shell =
         Shell { section: Section::Workflows, namespace: Some(&shown.namespace), title: &shown.workflow_id, events };
     Ok(shell.answer(&ui, &context, body).await)
@@ -134,7 +138,10 @@ pub async fn events(State(ui): State<Arc<Ui>>, Path(run): Path<Run>, Query(seen)
     let shown = Arc::new(Shown::from(run));
     live::changes(&seen, move || {
         let (ui, shown) = (ui.clone(), shown.clone());
-        async move { live::print(&shown.describe(&ui).await.ok()?) }
+        async move {
+            let described = shown.describe(&ui).await.ok()?;
+            UnpolledQueues::of(&ui, &shown.namespace, &described).await.print(&described)
+        }
     })
 }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::{Path, Query, State};
+use axum::http::HeaderMap;
 use axum::response::{IntoResponse, Redirect, Response};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -18,12 +19,14 @@ use mainstay_api::temporal::workflowservice::v1::{CountWorkflowExecutionsRequest
 use maud::{Markup, html};
 use serde::Deserialize;
 
+use super::columns::{self, Columns};
 use super::{STATUSES, status};
 use crate::api::ask;
 use crate::context::RequestContext;
 use crate::format::{self, count, nanos, span, time_of};
 use crate::link::{Links, parameters, unsegment};
 use crate::problem::Problem;
+use crate::rights::{button, note};
 use crate::shell::{Section, Shell};
 use crate::{Ui, live, query};
 
@@ -80,15 +83,15 @@ pub struct Rows {
     sorted_here: bool,
 }
 
-/// The columns that sort: name in the address, in the query language, in words, and what to compare.
+/// The columns that sort: name in the address, in the query language, and what to compare.
 type Key = fn(&WorkflowExecutionInfo) -> (i64, String);
-const COLUMNS: [(&str, &str, &str, Key); 6] = [
-    ("status", STATUS_FIELD, "Status", |row| (i64::from(row.status), String::new())),
-    ("id", "WorkflowId", "Workflow", |row| (0, row.execution.clone().unwrap_or_default().workflow_id)),
-    ("type", "WorkflowType", "Type", |row| (0, row.r#type.clone().unwrap_or_default().name)),
-    ("queue", "TaskQueue", "Task queue", |row| (0, row.task_queue.clone())),
-    ("start", "StartTime", "Started", |row| (row.start_time.as_ref().map_or(0, nanos), String::new())),
-    ("took", "ExecutionDuration", "Duration", |row| (took(row).0, String::new())),
+const COLUMNS: [(&str, &str, Key); 6] = [
+    ("status", STATUS_FIELD, |row| (i64::from(row.status), String::new())),
+    ("id", "WorkflowId", |row| (0, row.execution.clone().unwrap_or_default().workflow_id)),
+    ("type", "WorkflowType", |row| (0, row.r#type.clone().unwrap_or_default().name)),
+    ("queue", "TaskQueue", |row| (0, row.task_queue.clone())),
+    ("start", "StartTime", |row| (row.start_time.as_ref().map_or(0, nanos), String::new())),
+    ("took", "ExecutionDuration", |row| (took(row).0, String::new())),
 ];
 
 /// How long a run has taken so far, and whether it is closed.
@@ -147,12 +150,15 @@ pub async fn page(
     State(ui): State<Arc<Ui>>,
     Path(namespace): Path<String>,
     Query(asked): Query<Asked>,
+    Query(given): Query<columns::Parameters>,
+    headers: HeaderMap,
     context: RequestContext,
 ) -> Result<Response, Problem> {
     let namespace = unsegment(namespace);
     let links = Links { base: &ui.config.public_path, namespace: &namespace };
+    let columns = Columns::of(&given, &headers)?;
     if let Some(filter) = asked.clicked() {
-        let address = links.page("workflows") + &parameters(&[("query", &filter), ("sort", &asked.sort)]);
+        let address = columns.address(&links, &[("query", &filter), ("sort", &asked.sort)]);
         return Ok(Redirect::to(&address).into_response());
     }
     let counting = tokio::time::timeout(COUNTS_WITHIN, counts_of(&ui, &namespace, &asked.query));
@@ -163,15 +169,25 @@ pub async fn page(
         Err(problem) if problem.status == axum::http::StatusCode::BAD_REQUEST => (Rows::default(), Some(problem)),
         Err(problem) => return Err(problem),
     };
-    let words = attributes(&ui, &namespace).await;
-    let view = View { links: &links, asked: &asked, words: &words };
+    let (custom, system) = attributes(&ui, &namespace).await;
+    let words = [custom.as_slice(), system.as_slice()].concat().join(" ");
+    let view = View { links: &links, asked: &asked, columns: &columns, words: &words };
+    let lack = context.lacks("StartWorkflowExecution", &namespace);
     let body = html! {
-        h1 { "Recent workflows" }
+        div.head {
+            h1 { "Recent workflows" }
+            div.acts {
+                button type="button" popovertarget="columns" { "Columns" }
+                (button(&lack, &links.page("new-workflow"), "", &html! { "Start workflow" }))
+            }
+        }
+        (note(&[lack]))
         (view.filter(error.as_ref()))
         @if error.is_none() { (view.chips(counts.ok().and_then(Result::ok).as_deref())) }
         div #rows data-region {
             @if error.is_none() { (view.table(&rows)) (view.pager(&rows)) }
         }
+        (columns.dialog(&links, &custom, &[("query", &asked.query), ("sort", &asked.sort)]))
     };
     let events = links.page("events") + &parameters(&[("query", &asked.query), ("token", &asked.token)]);
     let events = error.is_none().then(|| live::address(&events, print(&rows.rows)));
@@ -183,12 +199,11 @@ pub async fn page(
     Ok(answer)
 }
 
-/// The names of a namespace's attributes; empty if they cannot be read, since the page works without them.
-async fn attributes(ui: &Ui, namespace: &str) -> String {
+/// The names of a namespace's custom and system attributes; empty if they cannot be read, since the page works without them.
+async fn attributes(ui: &Ui, namespace: &str) -> (Vec<String>, Vec<String>) {
     let request = ListSearchAttributesRequest { namespace: namespace.to_owned() };
     let listed = ask(ui.api.operator().list_search_attributes(request)).await.unwrap_or_default();
-    let names: Vec<String> = listed.custom_attributes.into_keys().chain(listed.system_attributes.into_keys()).collect();
-    names.join(" ")
+    (listed.custom_attributes.into_keys().collect(), listed.system_attributes.into_keys().collect())
 }
 
 /// The chips alone, for a page that came without numbers.
@@ -200,7 +215,7 @@ pub async fn counts(
     let namespace = unsegment(namespace);
     let links = Links { base: &ui.config.public_path, namespace: &namespace };
     let counts = counts_of(&ui, &namespace, &asked.query).await?;
-    Ok(View { links: &links, asked: &asked, words: "" }.chips(Some(&counts)))
+    Ok(View { links: &links, asked: &asked, columns: &Columns::default(), words: "" }.chips(Some(&counts)))
 }
 
 /// The event stream that tells the browser when the list changes.
@@ -231,6 +246,7 @@ fn print(rows: &[WorkflowExecutionInfo]) -> live::Print {
 struct View<'a> {
     links: &'a Links<'a>,
     asked: &'a Asked,
+    columns: &'a Columns,
     /// What a filter may name, for completion.
     words: &'a str,
 }
@@ -248,6 +264,7 @@ impl View<'_> {
                         data-words=(self.words) aria-invalid=[error.map(|_| "true")] aria-describedby=[error.map(|_| "query-error")];
                 }
                 @if !self.asked.sort.is_empty() { input type="hidden" name="sort" value=(self.asked.sort); }
+                (self.columns.hidden_fields())
                 button.primary { "Filter" }
                 details.menu #views data-namespace=(self.links.namespace) {
                     summary { "Views" }
@@ -309,11 +326,16 @@ impl View<'_> {
     fn table(&self, rows: &Rows) -> Markup {
         html! {
             @if rows.rows.is_empty() { (self.nothing()) } @else {
-                table.list.workflows {
+                div.added-columns[self.columns.added().next().is_some()] { table.list.workflows {
                     caption.sr { "Workflow executions" }
-                    thead { tr { @for (name, _, words, _) in COLUMNS { (self.heading(name, words)) } } }
+                    thead { tr {
+                        @for (name, field, _) in COLUMNS {
+                            @if self.columns.shows(field) { (self.heading(name, columns::heading(field))) }
+                        }
+                        @for name in self.columns.added() { th.c-added scope="col" { (columns::heading(name)) } }
+                    } }
                     tbody { @for row in &rows.rows { (self.row(row)) } }
-                }
+                } }
                 @if rows.sorted_here && (!rows.next.is_empty() || !self.asked.token.is_empty()) {
                     p.muted.note { "Sorted within this page." }
                 }
@@ -336,7 +358,7 @@ impl View<'_> {
             (_, true) => Some("descending"),
             _ => None,
         };
-        let address = self.links.page("workflows") + &parameters(&[("query", &self.asked.query), ("sort", &next)]);
+        let address = self.columns.address(self.links, &[("query", &self.asked.query), ("sort", &next)]);
         html! { th scope="col" class={ "c-" (name) } aria-sort=[order] { a href=(address) { (words) } } }
     }
 
@@ -344,14 +366,18 @@ impl View<'_> {
         let execution = row.execution.clone().unwrap_or_default();
         let kind = row.r#type.as_ref().map(|kind| kind.name.as_str()).unwrap_or_default();
         let (took, is_over) = took(row);
+        let shows = |name: &str| self.columns.shows(name);
         html! {
             tr {
-                td.c-status { (status(row.status())) }
+                @if shows(STATUS_FIELD) { td.c-status { (status(row.status())) } }
                 td.c-id { a.mono href=(self.links.run(&execution.workflow_id, &execution.run_id)) { (execution.workflow_id) } }
-                td.c-type { button.word form="filter" name="type" value=(kind) { (kind) } }
-                td.c-queue { button.word form="filter" name="queue" value=(row.task_queue) { (row.task_queue) } }
-                td.c-start { (time_of(row.start_time.as_ref())) }
-                td.c-took { @if is_over { (span(took)) } @else { span.muted title="so far" { (span(took)) } } }
+                @if shows("WorkflowType") { td.c-type { button.word form="filter" name="type" value=(kind) { (kind) } } }
+                @if shows("TaskQueue") { td.c-queue { button.word form="filter" name="queue" value=(row.task_queue) { (row.task_queue) } } }
+                @if shows("StartTime") { td.c-start { (time_of(row.start_time.as_ref())) } }
+                @if shows("ExecutionDuration") { td.c-took { @if is_over { (span(took)) } @else { span.muted title="so far" { (span(took)) } } } }
+                @for name in self.columns.added() {
+                    td.c-added data-label=(columns::heading(name)) { (columns::cell(self.links, row, name)) }
+                }
             }
         }
     }
@@ -361,7 +387,7 @@ impl View<'_> {
             div.nothing {
                 @if self.asked.query.is_empty() && self.asked.token.is_empty() {
                     p { "No workflows yet." }
-                    p.muted { "Start one with any Temporal SDK or with " code { "temporal workflow start" } "; it appears here at once." }
+                    p.muted { "Start one here, with any Temporal SDK or with " code { "temporal workflow start" } "; it appears here at once." }
                 } @else {
                     p { "No workflow matches." }
                     p { a href=(self.links.workflows("")) { "Show all" } }
@@ -373,7 +399,7 @@ impl View<'_> {
     fn pager(&self, rows: &Rows) -> Markup {
         let to = |token: &str| {
             let pairs = [("query", self.asked.query.as_str()), ("sort", &self.asked.sort), ("token", token)];
-            self.links.page("workflows") + &parameters(&pairs)
+            self.columns.address(self.links, &pairs)
         };
         html! {
             nav.pager aria-label="Pages" {

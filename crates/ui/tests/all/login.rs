@@ -12,6 +12,7 @@ use mainstay_api::admin::admin_service_server::{AdminService, AdminServiceServer
 use mainstay_api::admin::{WhoAmIRequest, WhoAmIResponse};
 use mainstay_api::record::{AccessRecord, EndedSessions, KeyRecord, KeySecret, LoginLink};
 use mainstay_api::temporal::namespace::v1::NamespaceInfo;
+use mainstay_api::temporal::workflow::v1::WorkflowExecutionInfo;
 use mainstay_api::temporal::workflowservice::v1::workflow_service_server::{WorkflowService, WorkflowServiceServer};
 use mainstay_api::temporal::workflowservice::v1::*;
 use mainstay_base::Certificate;
@@ -29,6 +30,7 @@ struct State {
     requires_auth: bool,
     encrypted: bool,
     reachable: bool,
+    held: bool,
     settings: Mutex<AccessRecord>,
     keys: Mutex<BTreeMap<String, Arc<KeyRecord>>>,
     key: ApiKey,
@@ -57,6 +59,7 @@ impl Fake {
             requires_auth: true,
             encrypted: false,
             reachable: false,
+            held: false,
             settings: Mutex::default(),
             keys: Mutex::new(keys),
             key,
@@ -103,7 +106,17 @@ impl WorkflowService for Fake {
             let who = format!("{} has {rights}; ListWorkflowExecutions needs read", caller.name);
             return Err(Status::permission_denied(format!("Request unauthorized. {who}.")));
         }
-        Ok(tonic::Response::new(ListWorkflowExecutionsResponse::default()))
+        // Two filters have a second page, which is the only one with a row.
+        let mut page = ListWorkflowExecutionsResponse::default();
+        match (request.get_ref().query.as_str(), request.get_ref().next_page_token.is_empty()) {
+            ("long" | "broken", true) => page.next_page_token = "more".into(),
+            ("long", false) => {
+                page.executions.push(WorkflowExecutionInfo { task_queue: "last".into(), ..Default::default() })
+            }
+            ("broken", false) => return Err(Status::unavailable("no leader")),
+            _ => {}
+        }
+        Ok(tonic::Response::new(page))
     }
 
     async fn list_schedules(
@@ -145,6 +158,10 @@ impl Server for Fake {
 
     fn auth(&self) -> Option<&dyn AuthBackend> {
         Some(&*self.0)
+    }
+
+    fn is_held(&self) -> bool {
+        self.0.held
     }
 }
 
@@ -489,4 +506,45 @@ async fn a_link_logs_in_once() {
     let mut other = Browser::new(&fake);
     let requires_auth = other.get("/login").await;
     assert_eq!(other.post(&requires_auth, "/login/link", "secret=good").await.status, StatusCode::UNAUTHORIZED);
+}
+
+#[tokio::test]
+async fn starting_a_workflow_needs_the_role_write() {
+    for (grant, is_disabled) in [("billing:read", true), ("billing:write", false)] {
+        let mut browser = Browser::new(&Fake::new(&[grant]));
+        browser.log_in().await.leads_to();
+        assert_eq!(browser.get(LIST).await.text.contains("/new-workflow"), !is_disabled);
+        let form = browser.get("/namespaces/billing/new-workflow").await.text;
+        assert_eq!(form.contains("disabled>Start<"), is_disabled, "{form}");
+    }
+}
+
+#[tokio::test]
+async fn every_page_after_the_login_tells_of_a_hold() {
+    for held in [false, true] {
+        let mut fake = Fake::new(&["billing:read"]);
+        Arc::get_mut(&mut fake.0).unwrap().held = held;
+        let mut browser = Browser::new(&fake);
+        assert!(!browser.get("/login").await.text.contains("is held"));
+        browser.log_in().await.leads_to();
+        for path in [LIST, "/namespaces/billing/schedules", "/namespaces/default/workflows", "/no/such/page"] {
+            assert_eq!(browser.get(path).await.text.contains("mainstay cluster release"), held, "{path}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_export_is_complete_or_fails() {
+    let fake = Fake::new(&["billing:read"]);
+    let export = async |query: &str| {
+        let request = Request::get(format!("/namespaces/billing/export?format=csv&query={query}"))
+            .header(header::HOST, "localhost")
+            .header(header::AUTHORIZATION, format!("Bearer {}", fake.0.key.reveal()));
+        let Ok(response) =
+            router(Arc::new(fake.clone()), Config::default()).call(request.body(Body::empty()).unwrap()).await;
+        to_bytes(response.into_body(), usize::MAX).await
+    };
+    let file = export("long").await.unwrap();
+    assert!(String::from_utf8_lossy(&file).contains(",last,"), "later pages are read with the user's roles too");
+    assert!(export("broken").await.is_err());
 }

@@ -316,3 +316,21 @@ async fn files_may_be_kept() {
     assert_eq!(response.status(), StatusCode::OK);
     assert!(response.headers()[header::CACHE_CONTROL].to_str().unwrap().contains("immutable"));
 }
+
+#[tokio::test]
+async fn names_of_columns_are_escaped_and_limited() {
+    let (response, page) = get(&format!("{LIST}?column=%22%3E%3Cscript%3E")).await;
+    assert_eq!(response.status(), StatusCode::OK);
+    assert!(page.contains("data-label=\"&quot;&gt;&lt;script&gt;\"") && !page.contains("c-queue"));
+    is_harmless(&page);
+    let (response, _) = get("/namespaces/default/columns?column=a%3B%0D%0Ab&sort=id").await;
+    assert_eq!(response.headers()[header::LOCATION], format!("{LIST}?sort=id&column=a%3B%0D%0Ab"));
+    let cookie = response.headers()[header::SET_COOKIE].to_str().unwrap();
+    assert!(cookie.starts_with("mainstay-columns=c=a%3B%0D%0Ab; Path=/namespaces/default;"), "{cookie}");
+    let many: Vec<String> = (0..31).map(|at| format!("column=c{at}")).collect();
+    for (given, limit) in [(many.join("&"), "at most 30"), (format!("column={}", "a".repeat(4_000)), "3900 bytes")] {
+        let (response, page) = get(&format!("/namespaces/default/columns?{given}")).await;
+        assert_eq!(response.status(), StatusCode::BAD_REQUEST);
+        assert!(page.contains(limit), "{limit}");
+    }
+}

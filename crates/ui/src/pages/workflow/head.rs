@@ -9,6 +9,7 @@ use super::{Shown, is_open};
 use crate::context::RequestContext;
 use crate::events::Page;
 use crate::format::{self, bytes, count, nanos, span, span_of, time_of};
+use crate::input::Input;
 use crate::json::{self, at, text};
 use crate::pages::{csrf_field, status};
 use crate::rights::{Lack, note};
@@ -179,14 +180,15 @@ impl Head<'_> {
             .iter()
             .filter(|event| event.is_reset_point() && event.name().ends_with("completed"))
             .collect();
+        let input = Input { codec: &self.context.codec, ..Input::default() };
         html! {
             (self.dialog("signal", "Send a signal", "", html! {
                 label { "Name" input name="name" required autocomplete="off"; }
-                (input("Input, as JSON; other text is sent as a string"))
+                (input.field(5))
             }, "Send"))
             (self.dialog("update", "Send an update", "The page waits for its result, at most ten seconds.", html! {
                 label { "Name" input name="name" required autocomplete="off"; }
-                (input("Input, as JSON; other text is sent as a string"))
+                (input.field(5))
             }, "Send"))
             (self.dialog("cancel", "Request cancellation?", "The workflow is notified and may clean up before it ends.", html! {
                 label { "Reason" input name="reason" autocomplete="off"; }
@@ -227,10 +229,6 @@ impl Head<'_> {
             }
         }
     }
-}
-
-fn input(words: &str) -> Markup {
-    html! { label { (words) textarea.mono name="input" rows="5" spellcheck="false" {} } }
 }
 
 fn fact(name: &str, value: &Markup) -> Markup {
