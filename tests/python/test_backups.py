@@ -76,8 +76,8 @@ class Nap:
         return "awake"
 
 
-def mainstay(*words: object) -> subprocess.CompletedProcess:
-    return subprocess.run([binary(), *map(str, words)], capture_output=True, text=True, timeout=60)
+def mainstay(*words: object, within_s: float = 60) -> subprocess.CompletedProcess:
+    return subprocess.run([binary(), *map(str, words)], capture_output=True, text=True, timeout=within_s)
 
 
 def done(answer: subprocess.CompletedProcess) -> str:
