@@ -21,6 +21,7 @@ mod shell;
 #[cfg(test)]
 mod surface;
 mod telemetry;
+mod times;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
