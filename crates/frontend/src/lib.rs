@@ -19,6 +19,7 @@ mod health;
 mod log;
 mod measure;
 mod operator;
+mod overrides;
 mod page_token;
 mod pre_decode;
 mod reflection;
@@ -33,6 +34,7 @@ mod unpacking;
 mod validate;
 mod workflow_service;
 
+pub use overrides::{NamespaceOverrides, NamespaceSettings};
 pub use router::Router;
 pub use serve::{serve, serve_router};
 pub use status::{Refusal, UNAUTHORIZED, status_of};
@@ -81,8 +83,26 @@ pub struct Config {
     pub namespace_rps: Live<u32>,
     /// What an operator can change about worker deployments.
     pub deployments: Live<mainstay_deployments::Settings>,
+    /// The namespaces whose limits and switches differ from those above.
+    pub overrides: NamespaceOverrides,
     /// Authentication and the audit log.
     pub auth: auth::AuthConfig,
+}
+
+impl Config {
+    fn blob_size_of(&self, namespace: &str) -> u64 {
+        self.overrides.get(namespace).map_or_else(|| self.limits.get().blob_size, |own| own.blob_size)
+    }
+
+    fn workflow_pause_of(&self, namespace: &str) -> bool {
+        self.overrides.get(namespace).map_or_else(|| self.workflow_pause.get(), |own| own.workflow_pause)
+    }
+
+    fn deployment_reads_of(&self, namespace: &str) -> u32 {
+        self.overrides
+            .get(namespace)
+            .map_or_else(|| self.deployments.get().reads_per_second, |own| own.deployment_reads)
+    }
 }
 
 impl Default for Config {
@@ -105,6 +125,7 @@ impl Default for Config {
             shard_count: 1,
             namespace_rps: Live::default(),
             deployments: Live::default(),
+            overrides: NamespaceOverrides::default(),
             auth: auth::AuthConfig::default(),
         }
     }

@@ -53,7 +53,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     /// The same of a call that describes deployments, of which there may be too many.
     fn namespace_to_describe(&self, name: &str) -> Answer<Namespace> {
         let namespace = self.namespace_with_versions(name)?;
-        let (most, nodes) = (self.config.deployments.get().reads_per_second, self.service.living_nodes());
+        let (most, nodes) = (self.config.deployment_reads_of(&namespace.name), self.service.living_nodes());
         if self.auth.may_read_deployments(name, most, nodes, R::wall_clock()) {
             return Ok(namespace);
         }

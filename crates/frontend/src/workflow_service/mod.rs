@@ -127,9 +127,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Self { service, common: Arc::clone(&self.common), runtime: PhantomData }
     }
 
-    /// How large payloads, headers and failures may be.
-    pub(crate) fn blobs(&self) -> Blobs {
-        Blobs(self.config.limits.get().blob_size as usize)
+    /// How large payloads, headers and failures may be in a namespace.
+    pub(crate) fn blobs(&self, namespace: &Namespace) -> Blobs {
+        Blobs(self.config.blob_size_of(&namespace.name) as usize)
     }
 
     pub(crate) fn seal(&self) -> Seal {

@@ -209,7 +209,7 @@ fn given_size(record: &NamespaceRecord) -> usize {
 }
 
 fn check_size(record: &NamespaceRecord) -> Answer<()> {
-    let field = "the namespace with its description, data and bad_binaries";
+    let field = "the namespace with its description, data, bad_binaries and search attributes";
     validate::at_most(field, given_size(record), "bytes", NAMESPACE_SIZE_MAX)
 }
 
@@ -315,11 +315,11 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                     worker_poll_complete_on_shutdown: true,
                     sync_update: true,
                     async_update: true,
-                    workflow_pause: self.config.workflow_pause.get(),
+                    workflow_pause: self.config.workflow_pause_of(&namespace.name),
                     ..Capabilities::default()
                 }),
                 limits: Some(Limits {
-                    blob_size_limit_error: self.config.limits.get().blob_size as i64,
+                    blob_size_limit_error: self.config.blob_size_of(&namespace.name) as i64,
                     memo_size_limit_error: MEMO_SIZE_MAX as i64,
                     workflow_task_completion_size_limit_error: COMPLETION_SIZE_MAX,
                 }),

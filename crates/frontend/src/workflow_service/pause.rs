@@ -21,7 +21,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> Answer<PauseWorkflowExecutionResponse> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
-        if !self.config.workflow_pause.get() {
+        if !self.config.workflow_pause_of(&namespace.name) {
             let text = format!("workflow pause is not enabled for namespace: {}", namespace.name);
             return Err(Error::Unimplemented(text).into());
         }

@@ -20,7 +20,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         validate::required("RequestId", &request.request_id)?;
         validate::length("Identity", &request.identity)?;
         let (asked, level) = (request.schedule.get_or_insert_default(), self.service.feature_level());
-        schedule::definition(asked, &namespace, self.blobs(), level)?;
+        schedule::definition(asked, &namespace, self.blobs(&namespace), level)?;
         request.initial_patch.as_ref().map_or(Ok(()), schedule::backfills)?;
         sizes::memo(request.memo.as_ref())?;
         search_attributes::normalise(&mut request.search_attributes, &namespace)?;
@@ -48,7 +48,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         validate::length("Identity", &request.identity)?;
         schedule::has_action(request.schedule.as_ref())?;
         let (asked, level) = (request.schedule.get_or_insert_default(), self.service.feature_level());
-        schedule::definition(asked, &namespace, self.blobs(), level)?;
+        schedule::definition(asked, &namespace, self.blobs(&namespace), level)?;
         sizes::memo(request.memo.as_ref())?;
         // Given and empty is more than not given: it clears them.
         let given = request.search_attributes.is_some();

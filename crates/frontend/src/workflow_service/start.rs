@@ -23,7 +23,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> Answer<StartWorkflowExecutionResponse> {
         let mut request = call.request;
         let namespace = self.namespace_for_start(&request.namespace)?;
-        normalise_start::<R>(&mut request, &namespace, self.blobs(), self.service.feature_level())?;
+        normalise_start::<R>(&mut request, &namespace, self.blobs(&namespace), self.service.feature_level())?;
         let workflow_id = request.workflow_id.clone();
         let op = Op::StartWorkflow(StartWorkflow { request: Some(request) });
         let reply = self.execute(&namespace, &workflow_id, op).await?;
@@ -44,7 +44,12 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> Answer<SignalWithStartWorkflowExecutionResponse> {
         let mut request = call.request;
         let namespace = self.namespace_for_start(&request.namespace)?;
-        normalise_signal_with_start::<R>(&mut request, &namespace, self.blobs(), self.service.feature_level())?;
+        normalise_signal_with_start::<R>(
+            &mut request,
+            &namespace,
+            self.blobs(&namespace),
+            self.service.feature_level(),
+        )?;
         let workflow_id = request.workflow_id.clone();
         match self.execute(&namespace, &workflow_id, Op::SignalWithStart(request)).await?.reply {
             Some(reply::Reply::SignalWithStart(response)) => Ok(response),

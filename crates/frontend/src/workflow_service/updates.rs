@@ -66,8 +66,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let namespace = self.namespace_for_start(&call.request.namespace)?;
         let (mut start, mut update) = start_and_update(call.request)?;
         start.namespace.clone_from(&namespace.name);
-        let begins = normalise_start_part::<R>(&mut start, &namespace, self.blobs(), self.service.feature_level())
-            .map(|()| start.workflow_id.clone());
+        let begins =
+            normalise_start_part::<R>(&mut start, &namespace, self.blobs(&namespace), self.service.feature_level())
+                .map(|()| start.workflow_id.clone());
         let updates = normalise_update_part::<R>(&mut update, begins.as_ref().ok());
         let part = |refused: Option<Refusal>| refused.map_or(Part::Aborted, Part::Refused);
         if begins.is_err() || updates.is_err() {

@@ -46,7 +46,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         validate::versioning::completed(&request)?;
         unsupported::completion_pages(&request, &namespace.name)?;
         request.namespace = namespace.name.clone();
-        let blobs = self.blobs();
+        let blobs = self.blobs(&namespace);
         request.query_results.values_mut().for_each(|result| bound_query_result(result, blobs));
         let kinds: Vec<_> = request.commands.iter().map(|command| command.command_type()).collect();
         let name = request.namespace.clone();
@@ -69,7 +69,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let (namespace, token) = self.namespace_of_token(&request.namespace, &sealed, Kind::WorkflowTask)?;
         validate::length("Identity", &request.identity)?;
         request.namespace = namespace.name.clone();
-        if self.blobs().is_too_large(request.failure.as_ref()) {
+        if self.blobs(&namespace).is_too_large(request.failure.as_ref()) {
             request.failure = request.failure.take().map(sizes::without_details);
         }
         let workflow_id = token.workflow_id.clone();

@@ -10,22 +10,45 @@ use super::completed::{complete, settings};
 use super::definitions::{Definitions, Which};
 use super::file::{self, Mistake};
 use super::layers::{Given, Layers, Origin};
+use super::named_files;
 use super::sources::Refused;
 use crate::Failure;
 use crate::processes::Variables;
+use crate::serve::addresses;
+use crate::serve::dynamic_config::file::DynamicFile;
 
-/// Says what is wrong, and how many values are fine if nothing is.
-pub fn run(cli: &Command, path: &Path) -> Result<String, Failure> {
-    let name = path.display();
-    match layers(cli, &file::read(path)?) {
-        Ok(layers) => {
-            let missing = together(cli, path, &layers)?.map(|missing| format!("\n{missing}")).unwrap_or_default();
-            Ok(format!("{name} is fine; settings in it: {}{missing}", layers.given.len()))
+/// Says what is wrong, and how many values are fine if nothing is. Of `variables` only the names count: the server may
+/// get other values.
+pub fn run(cli: &Command, path: &Path, variables: &Variables) -> Result<String, Failure> {
+    const BETWEEN: &str = "\nmainstay: ";
+    let (name, content) = (path.display(), file::read(path)?);
+    let lines = |mistakes: Vec<Mistake>| -> Vec<String> {
+        mistakes.iter().map(|mistake| format!("{name}, line {}: {}", mistake.line, mistake.what)).collect()
+    };
+    if is_dynamic(path, &content) {
+        let file = DynamicFile::parse(&content).map_err(|mistakes| lines(mistakes).join(BETWEEN))?;
+        return Ok(format!("{name} is a valid dynamic configuration file{}", file.report(&[]).text()));
+    }
+    let mut of_variables = Layers::default();
+    of_variables.add_variables(&Definitions::of(cli, Which::Start), variables, None);
+    let insecure: Vec<_> = of_variables.insecure.into_iter().map(|remark| remark.what).collect();
+    match layers(cli, &content).map_err(lines) {
+        Ok(layers) if insecure.is_empty() => {
+            let more = together(cli, path, &layers)?;
+            Ok(format!("{name} is fine; settings in it: {}{more}", layers.given.len()))
         }
-        Err(mistakes) => {
-            let line = |mistake: &Mistake| format!("{name}, line {}: {}", mistake.line, mistake.what);
-            Err(mistakes.iter().map(line).collect::<Vec<_>>().join("\nmainstay: "))
-        }
+        Ok(_) => Err(insecure.join(BETWEEN)),
+        Err(mistakes) => Err([mistakes, insecure].concat().join(BETWEEN)),
+    }
+}
+
+/// Whether a file is meant as Temporal's dynamic configuration.
+pub fn is_dynamic(path: &Path, content: &[u8]) -> bool {
+    let is_named_so =
+        path.extension().is_some_and(|it| it.eq_ignore_ascii_case("yaml") || it.eq_ignore_ascii_case("yml"));
+    match file::entries(content) {
+        Ok(entries) => is_named_so && entries.is_empty(),
+        Err(_) => is_named_so || DynamicFile::parse(content).is_ok_and(|file| !file.is_empty()),
     }
 }
 
@@ -40,14 +63,15 @@ pub fn layers(cli: &Command, content: &[u8]) -> Result<Layers, Vec<Mistake>> {
 
 fn mistakes(layers: &Layers) -> Vec<Mistake> {
     let line = |origin: &Origin| if let Origin::File(line) = origin { *line } else { 0 };
-    let all = layers.wrong.iter().chain(&layers.unknown);
+    let all = layers.wrong.iter().chain(&layers.unknown).chain(&layers.insecure);
     let mut all: Vec<_> = all.map(|remark| Mistake { line: line(&remark.origin), what: remark.what.clone() }).collect();
     all.sort_by_key(|mistake| mistake.line);
     all
 }
 
-/// Whether a server would start with the file. Returns what it needs besides, which may come from flags or variables.
-fn together(cli: &Command, path: &Path, layers: &Layers) -> Result<Option<String>, Failure> {
+/// Whether a server would start with the file. Returns further lines, each beginning with a new line: what it needs
+/// besides, which may come from flags or variables, and what there is to say about the files that it names.
+fn together(cli: &Command, path: &Path, layers: &Layers) -> Result<String, Failure> {
     let definitions = Definitions::of(cli, Which::Start);
     let which = |given: &Given| definitions.find(&given.name).map(|setting| setting.which);
     let is_for_dev = layers.given.values().any(|given| which(given) == Some(Which::Dev));
@@ -62,14 +86,22 @@ fn together(cli: &Command, path: &Path, layers: &Layers) -> Result<Option<String
     let missing = needed.filter(|name| given.iter().any(|setting| setting.name == *name && setting.values.is_none()));
     let missing = missing.map(|name| OsString::from(format!("--{name}=…")));
     let arguments: Vec<_> = completed.arguments.iter().cloned().chain(missing).collect();
-    match cli.clone().try_get_matches_from(arguments) {
-        Ok(matches) => settings(&matches).transpose().map(|_| None).map_err(|wrong| completed.located(wrong)),
+    let needs = match cli.clone().try_get_matches_from(arguments) {
+        Ok(matches) => {
+            settings(&matches).transpose().map(|_| String::new()).map_err(|wrong| completed.located(wrong))?
+        }
         Err(error) if error.kind() == ErrorKind::MissingRequiredArgument => {
             let places = completed.places(&error.to_string());
-            Ok(Some(Refused::Usage(error, places).into_sentence()))
+            format!("\n{}", Refused::Usage(error, places).into_sentence())
         }
-        Err(error) => Err(completed.located(error.to_string())),
+        Err(error) => return Err(completed.located(error.to_string())),
+    };
+    // These are checked also in a file that the nodes of a cluster share, which lacks what is each node's own.
+    let join = layers.given.get("join").into_iter().flat_map(|given| &given.values);
+    if let Some(wrong) = addresses::unreachable_of(join.flat_map(|list| list.split(','))).into_iter().next() {
+        return Err(completed.located(wrong));
     }
+    Ok(needs + &named_files::check(&completed).map_err(|wrong| completed.located(wrong))?)
 }
 
 #[cfg(test)]
@@ -83,7 +115,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().expect("there is room");
         std::fs::write(file.path(), text).expect("can be written");
         let named = |said: String| said.replace(&file.path().display().to_string(), "F");
-        run(&Cli::command(), file.path()).map(named).map_err(named)
+        run(&Cli::command(), file.path(), &Variables::new()).map(named).map_err(named)
     }
 
     #[test]

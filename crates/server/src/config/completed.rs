@@ -30,6 +30,8 @@ pub struct Completed {
     given: BTreeMap<String, Given>,
     /// What was odd and is no reason not to start.
     pub warnings: Vec<String>,
+    /// Unknown names that resemble a security setting. A start goes on: a newer release may know them.
+    pub insecure: Vec<String>,
     /// What is worth a line for those who wonder.
     pub notes: Vec<String>,
 }
@@ -58,6 +60,7 @@ pub fn complete(cli: &Command, arguments: &[OsString], variables: &Variables) ->
         content: Vec::new(),
         given: BTreeMap::new(),
         warnings: Vec::new(),
+        insecure: Vec::new(),
         notes: Vec::new(),
     };
     let matches = lenient(cli, arguments);
@@ -77,6 +80,7 @@ pub fn complete(cli: &Command, arguments: &[OsString], variables: &Variables) ->
     let sentences =
         |remarks: &[Remark]| remarks.iter().map(|remark| remark.sentence(file.as_deref())).collect::<Vec<_>>();
     let (mut warnings, mut notes) = (sentences(&layers.unknown), sentences(&layers.foreign));
+    let insecure = sentences(&layers.insecure);
     let mut more = Vec::new();
     for given in given.values() {
         let Some(setting) = definitions.find(&given.name) else { continue };
@@ -93,19 +97,19 @@ pub fn complete(cli: &Command, arguments: &[OsString], variables: &Variables) ->
     // What stands behind `--` is no flag.
     let end = arguments.iter().position(|argument| argument == "--").unwrap_or(arguments.len());
     let arguments = [&arguments[..end], &more, &arguments[end..]].concat();
-    Ok(Completed { cli: unchanged.cli, arguments, file, content, given, warnings, notes })
+    Ok(Completed { cli: unchanged.cli, arguments, file, content, given, warnings, insecure, notes })
 }
 
 /// The name that clap has for the flag of the dynamic configuration.
 const DYNAMIC_ID: &str = "dynamic_config_value";
 
 /// What can be read of a command line, though flags may be missing or wrong; none if it asks for help.
-fn lenient(cli: &Command, arguments: &[OsString]) -> Option<ArgMatches> {
+pub fn lenient(cli: &Command, arguments: &[OsString]) -> Option<ArgMatches> {
     cli.clone().ignore_errors(true).try_get_matches_from(arguments).ok()
 }
 
 /// The start command of a command line, and its flags.
-fn start(matches: &ArgMatches) -> Option<(Which, &ArgMatches)> {
+pub fn start(matches: &ArgMatches) -> Option<(Which, &ArgMatches)> {
     let ("server", server) = matches.subcommand()? else { return None };
     let (word, flags) = server.subcommand()?;
     let which = [Which::Start, Which::Dev].into_iter().find(|which| which.word() == word)?;

@@ -8,7 +8,11 @@ use std::error::Error;
 use std::rc::Rc;
 
 use clap::error::ErrorKind;
-use clap::{Arg, ArgAction, Command, ValueHint};
+use clap::{Arg, ArgAction, Args, Command, ValueHint};
+
+use crate::serve::auth::AuthFlags;
+use crate::serve::tls::TlsFlags;
+use crate::serve::web_login::WebLoginFlags;
 
 /// The two commands that start a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +40,10 @@ impl Which {
 
 /// The flag that takes values of Temporal's dynamic configuration; in the file they have a table of their own.
 pub const DYNAMIC: &str = "dynamic-config-value";
+/// The table of the file with these values.
+pub const DYNAMIC_TABLE: &str = "dynamic";
+/// Security settings besides the flags of TLS, authentication and single sign-on.
+const MORE_OF_SECURITY: [&str; 3] = ["insecure", "http-allowed-hosts", "ui-allowed-host"];
 /// Why a flag that takes numbers refuses a text.
 pub const NUMBER: &str = "it must be a whole number";
 /// Flags that say where settings are, and so are none.
@@ -71,6 +79,13 @@ impl Setting {
 
     pub fn is_hidden(&self) -> bool {
         self.arg.is_hide_set()
+    }
+
+    /// Whether it decides who may connect, or who may do what.
+    pub fn is_of_security(&self) -> bool {
+        let flags = WebLoginFlags::augment_args(AuthFlags::augment_args(TlsFlags::augment_args(Command::new("flags"))));
+        let name = self.name.as_str();
+        MORE_OF_SECURITY.contains(&name) || flags.get_arguments().any(|arg| arg.get_long() == Some(name))
     }
 
     /// Whether nobody may read the value in a log or on a screen. Files that hold secrets are named openly.
@@ -177,6 +192,9 @@ fn flags(cli: &Command, which: Which) -> Vec<(String, Arg)> {
 /// Settings that begin with the same word stand in a table of that name, if there are two of them or more.
 fn key(name: &str, all: &[String]) -> String {
     let Some((table, rest)) = name.split_once('-') else { return name.to_owned() };
+    if table == DYNAMIC_TABLE {
+        return name.to_owned();
+    }
     let is_beside = |other: &&String| other.split_once('-').is_some_and(|(first, _)| first == table);
     let is_table = all.iter().filter(is_beside).count() > 1 && !all.iter().any(|other| other == table);
     if is_table { format!("{table}.{rest}") } else { name.to_owned() }

@@ -1,24 +1,10 @@
-//! The bytes of a settings' file as a list of values, each with its line. People save files in many ways; what marks
-//! itself is understood (a byte-order mark, UTF-16), and the rest is named with its line and the cure.
-
-use std::fs::File;
-use std::io::{ErrorKind, Read};
-use std::path::Path;
+//! The bytes of a settings' file as a list of values, each with its line.
 
 use toml::de::{DeTable, DeValue};
 
 use super::mistakes;
-use crate::Failure;
-
-/// More is no file with settings.
-const LONGEST: u64 = 1 << 20;
-
-/// Something that is wrong in a line; lines count from 1.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Mistake {
-    pub line: usize,
-    pub what: String,
-}
+use crate::serve::settings_file::text;
+pub use crate::serve::settings_file::{Mistake, read};
 
 /// A value of the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,23 +21,8 @@ pub struct Entry {
     pub path: Vec<String>,
     pub line: usize,
     pub value: Value,
-}
-
-/// Reads the whole file.
-pub fn read(path: &Path) -> Result<Vec<u8>, Failure> {
-    let name = path.display();
-    let mut bytes = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(LONGEST + 1).read_to_end(&mut bytes));
-    match read.map_err(|error| (error.kind(), error)) {
-        Ok(_) if bytes.len() as u64 > LONGEST => {
-            Err(format!("{name} is larger than 1 MiB, so it is not a configuration file"))
-        }
-        Ok(_) => Ok(bytes),
-        Err((ErrorKind::NotFound, _)) => Err(format!("the configuration file {name} does not exist")),
-        Err((ErrorKind::IsADirectory, _)) => Err(format!("{name} is a directory; name the file in it")),
-        Err((ErrorKind::PermissionDenied, _)) => Err(format!("this user may not read the configuration file {name}")),
-        Err((_, error)) => Err(format!("the configuration file {name} cannot be read: {error}")),
-    }
+    /// The header of the file's first table, such as `[peer]`, if the value stands below it.
+    pub below: Option<String>,
 }
 
 /// All values, in the order of the file.
@@ -74,32 +45,15 @@ pub fn entries(bytes: &[u8]) -> Result<Vec<Entry>, Vec<Mistake>> {
     let mut found = Vec::new();
     flatten(table.get_ref(), &[], &text, &mut found);
     found.sort_by_key(|entry| entry.line);
+    let header = |line: &str| Some(format!("[{}]", line.trim_start().strip_prefix('[')?.split_once(']')?.0));
+    if let Some((at, header)) = (1..).zip(text.lines()).find_map(|(at, line)| Some((at, header(line)?))) {
+        found.iter_mut().filter(|entry| entry.line > at).for_each(|entry| entry.below = Some(header.clone()));
+    }
     Ok(found)
 }
 
 fn line_of(text: &str, at: usize) -> usize {
     1 + text.bytes().take(at).filter(|byte| *byte == b'\n').count()
-}
-
-fn text(bytes: &[u8]) -> Result<String, Mistake> {
-    let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = rest.as_chunks().0.iter().map(|pair| unit(*pair)).collect();
-        String::from_utf16_lossy(&units)
-    };
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => Ok(wide(rest, u16::from_le_bytes)),
-        [0xfe, 0xff, rest @ ..] => Ok(wide(rest, u16::from_be_bytes)),
-        _ => match std::str::from_utf8(bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes)) {
-            // As old programs end lines.
-            Ok(text) if !text.contains('\n') => Ok(text.replace('\r', "\n")),
-            Ok(text) => Ok(text.to_owned()),
-            Err(error) => {
-                let before = bytes.iter().take(error.valid_up_to());
-                let line = 1 + before.filter(|byte| **byte == b'\n').count();
-                Err(Mistake { line, what: "a character is not UTF-8; save the file as UTF-8".into() })
-            }
-        },
-    }
 }
 
 fn flatten(table: &DeTable<'_>, above: &[String], text: &str, found: &mut Vec<Entry>) {
@@ -116,7 +70,7 @@ fn flatten(table: &DeTable<'_>, above: &[String], text: &str, found: &mut Vec<En
             }
             one => scalar(one).map_or(Value::Strange, Value::One),
         };
-        found.push(Entry { path, line: line_of(text, key.span().start), value });
+        found.push(Entry { path, line: line_of(text, key.span().start), value, below: None });
     }
 }
 
@@ -185,14 +139,5 @@ mod tests {
     fn each_wrong_line_is_named_once() {
         let wrong = entries(b"a = yes\nb = 1\nc = 500MiB\n").expect_err("two lines are wrong");
         assert_eq!(wrong.iter().map(|mistake| mistake.line).collect::<Vec<_>>(), [1, 3]);
-    }
-
-    #[test]
-    fn a_place_that_is_no_file_is_said() {
-        let folder = tempfile::tempdir().expect("there is room");
-        let said = read(folder.path()).expect_err("a directory");
-        assert!(said.ends_with("is a directory; name the file in it"), "{said}");
-        let said = read(&folder.path().join("x")).expect_err("nothing");
-        assert!(said.ends_with("does not exist"), "{said}");
     }
 }

@@ -4,15 +4,12 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use super::definitions::{DYNAMIC, Definitions, Setting};
+use super::definitions::{DYNAMIC, DYNAMIC_TABLE, Definitions, Setting};
 use super::file::{Entry, Value};
 use super::mistakes::truth;
 use super::variables;
 use crate::processes::Variables;
 use crate::serve::dynamic_config::{DynamicConfig, KEYS};
-
-/// The table of the file with values of Temporal's dynamic configuration.
-const DYNAMIC_TABLE: &str = "dynamic";
 
 /// Where a value comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,6 +83,8 @@ pub struct Layers {
     pub wrong: Vec<Remark>,
     /// Names that mean nothing. A newer release may know them, so a start goes on.
     pub unknown: Vec<Remark>,
+    /// The same where a security setting was probably meant, which then is not in effect.
+    pub insecure: Vec<Remark>,
     /// Variables that resemble no setting: others may have their own, as `MAINSTAY_IMAGE`.
     pub foreign: Vec<Remark>,
 }
@@ -97,19 +96,23 @@ impl Layers {
     /// Adds what the file says.
     pub fn add_file(&mut self, definitions: &Definitions, entries: Vec<Entry>, home: Home<'_>) {
         let mut lines: BTreeMap<String, usize> = BTreeMap::new();
-        for Entry { path, line, value } in entries {
+        for Entry { path, line, value, below } in entries {
             let origin = Origin::File(line);
-            if let [table, key @ ..] = path.as_slice()
-                && table == DYNAMIC_TABLE
-                && !key.is_empty()
-            {
-                self.add_dynamic(&key.join("."), &value, &origin);
-                continue;
-            }
-            let (key, name) = (path.join("."), path.join("-").replace('_', "-"));
-            let Some(setting) = definitions.find(&name) else {
-                let nearest = definitions.nearest(&name).map(|setting| setting.key.as_str());
-                self.unknown.push(Remark { origin, what: unknown(&key, nearest) });
+            let (key, name) = (path.join("."), name_of(&path));
+            let is_dynamic = path.len() > 1 && path[0] == DYNAMIC_TABLE;
+            let Some(setting) = definitions.find(&name).filter(|_| !is_dynamic) else {
+                match misplaced(definitions, &path, below.as_deref()) {
+                    Some((_, what)) if is_dynamic && !matches!(value, Value::One(_)) => {
+                        self.wrong.push(Remark { origin, what });
+                    }
+                    Some((meant, what)) => self.add_unknown(Some(meant), Remark { origin, what }),
+                    None if is_dynamic => self.add_dynamic(&path[1..].join("."), &value, &origin),
+                    None => {
+                        let meant = definitions.nearest(&name);
+                        let what = unknown(&key, meant.map(|setting| setting.key.as_str()));
+                        self.add_unknown(meant, Remark { origin, what });
+                    }
+                }
                 continue;
             };
             if let Some(first) = lines.insert(name, line) {
@@ -126,12 +129,13 @@ impl Layers {
         for (variable, value) in variables.iter().filter(|(name, value)| variables::is_meant(name, value)) {
             let (name, origin) = (variables::setting(variable), Origin::Variable(variable.clone()));
             let Some(setting) = definitions.find(&name) else {
-                let nearest = definitions.nearest(&name).map(|setting| variables::variable(&setting.name));
+                let meant = definitions.nearest(&name);
+                let nearest = meant.map(|setting| variables::variable(&setting.name));
                 let remark = Remark { origin, what: unknown(variable, nearest.as_deref()) };
-                if nearest.is_some() {
-                    self.unknown.push(remark)
+                if meant.is_some() {
+                    self.add_unknown(meant, remark);
                 } else {
-                    self.foreign.push(remark)
+                    self.foreign.push(remark);
                 }
                 continue;
             };
@@ -144,6 +148,16 @@ impl Layers {
                 }
             };
             self.add(setting, variable, value, origin, home);
+        }
+    }
+
+    fn add_unknown(&mut self, meant: Option<&Setting>, mut remark: Remark) {
+        if meant.is_some_and(Setting::is_of_security) {
+            remark.what += if remark.what.ends_with('?') { " " } else { ". " };
+            remark.what += "That is a security setting, and this does not set it";
+            self.insecure.push(remark);
+        } else {
+            self.unknown.push(remark);
         }
     }
 
@@ -195,6 +209,26 @@ impl Layers {
             }
         }
     }
+}
+
+/// The flag that the names of tables and of a key stand for.
+fn name_of(path: &[String]) -> String {
+    path.join("-").replace('_', "-")
+}
+
+/// A setting that was written into a table where it does not belong, as any line at the end of a file is, and the cure.
+fn misplaced<'a>(definitions: &'a Definitions, path: &[String], below: Option<&str>) -> Option<(&'a Setting, String)> {
+    let (first_table, (table, inside)) = (below?, path.split_first()?);
+    let name = name_of(inside);
+    // Temporal's keys all have a dot, so a single word in [dynamic] is a setting even with a typo.
+    let near = || definitions.nearest(&name).filter(|_| table == DYNAMIC_TABLE && inside.len() == 1);
+    let meant = definitions.find(&name).or_else(near)?;
+    let cure = match meant.key.split_once('.') {
+        Some((table, key)) => format!("write it as {key} below [{table}]"),
+        None if meant.name == name => format!("move it above {first_table}"),
+        None => format!("write it as {} above {first_table}", meant.key),
+    };
+    Some((meant, format!("{} is not a setting of the table [{table}]; {cure}", inside.join("."))))
 }
 
 fn unknown(called: &str, nearest: Option<&str>) -> String {
@@ -280,6 +314,32 @@ mod tests {
         let counts = "dynamic.limit.historycount.suggestcontinueasnew";
         assert_eq!(values(counts), "limit.historycount.suggestcontinueasnew=10");
         assert_eq!(layers.given.len(), 3);
+    }
+
+    #[test]
+    fn a_setting_in_the_wrong_table_is_told_its_place() {
+        let layers = layers("[peer]\n[log]\nshards = 4\n[dynamic]\ndata-dir = 'd'\nhttp-port = 1\nreplica = 3", &[]);
+        assert_eq!(
+            said(&layers.unknown),
+            [
+                "shards is not a setting of the table [log]; move it above [peer]",
+                "data-dir is not a setting of the table [dynamic]; move it above [peer]",
+                "http-port is not a setting of the table [dynamic]; write it as port below [http]",
+                "replica is not a setting of the table [dynamic]; write it as replicas above [peer]",
+            ]
+        );
+    }
+
+    #[test]
+    fn near_misses_of_security_settings_are_kept_apart() {
+        let file = "require-client-certs = true\nshard = 4\n[jwt]\naudiences = 'a'\n[dynamic]\naccess-rules = 'r'";
+        let layers = layers(file, &[("MAINSTAY_CERT_DIR", "c"), ("MAINSTAY_IMAGE", "i")]);
+        assert_eq!(said(&layers.unknown), ["shard is not a setting; did you mean shards?"]);
+        let meant = ["mean require-client-cert?", "mean jwt.audience?", "move it above [jwt].", "MAINSTAY_CERTS_DIR?"];
+        assert_eq!(layers.insecure.len(), meant.len());
+        for (said, meant) in said(&layers.insecure).into_iter().zip(meant) {
+            assert!(said.ends_with(&format!("{meant} That is a security setting, and this does not set it")), "{said}");
+        }
     }
 
     #[test]

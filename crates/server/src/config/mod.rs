@@ -8,12 +8,13 @@ pub mod definitions;
 mod file;
 mod layers;
 mod mistakes;
+mod named_files;
 mod sources;
 mod text;
 pub mod variables;
 
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::error::ErrorKind;
 use clap::{Args, Command, Subcommand};
@@ -28,9 +29,10 @@ pub use variables::of_process;
 
 #[derive(Debug, Subcommand)]
 pub enum ConfigCommand {
-    /// Validates a configuration file and reports each error with its line. Exits with 1 if there is one.
+    /// Validates a configuration file and reports each error with its line. Exits with 1 if there is one. It also reads
+    /// the files that it names, and says which values of a dynamic configuration file are obeyed.
     Check {
-        /// The configuration file.
+        /// The configuration file (TOML), or a dynamic configuration file (YAML).
         file: PathBuf,
     },
     /// Shows each setting that a server would start with, and where it comes from.
@@ -58,6 +60,9 @@ pub struct ShowFlags {
 pub fn check_content(cli: &Command, content: &[u8]) -> Result<(), Failure> {
     let said =
         |mistakes: Vec<file::Mistake>| mistakes.into_iter().map(|mistake| mistake.what).collect::<Vec<_>>().join("; ");
+    if check::is_dynamic(Path::new(""), content) {
+        return Ok(());
+    }
     check::layers(cli, content).map(drop).map_err(said)
 }
 
@@ -89,13 +94,18 @@ pub fn look(cli: &Command, typed: &[OsString], variables: &Variables) -> Result<
         Err(error) => Err(Refused::Usage(error, String::new()).into_sentence()),
     };
     let settings = settings.map_err(|wrong| completed.located(wrong));
-    Ok(Inspection { settings, file: completed.file, lines, warnings: completed.warnings })
+    Ok(Inspection {
+        settings,
+        file: completed.file,
+        lines,
+        warnings: [completed.insecure, completed.warnings].concat(),
+    })
 }
 
 /// Does what one of the commands says; `typed` is the whole command line.
 pub fn run(cli: &Command, command: &ConfigCommand, typed: &[OsString]) -> Result<(), Failure> {
     let text = match command {
-        ConfigCommand::Check { file } => check::run(cli, file)? + "\n",
+        ConfigCommand::Check { file } => check::run(cli, file, &of_process())? + "\n",
         ConfigCommand::Example { dev } => text::example(cli, if *dev { Which::Dev } else { Which::Start }),
         ConfigCommand::Show(_) => return show(cli, typed),
     };
@@ -111,7 +121,7 @@ fn show(cli: &Command, typed: &[OsString]) -> Result<(), Failure> {
     }
     let (settings, file) = (completed.effective(), completed.file.as_deref());
     print(&if completed.wants_json() { text::json(&settings, file) + "\n" } else { text::lines(&settings, file) });
-    completed.warnings.iter().for_each(|warning| tell(format_args!("mainstay: {warning}")));
+    completed.insecure.iter().chain(&completed.warnings).for_each(|warning| tell(format_args!("mainstay: {warning}")));
     // What is missing may be on the command line of the real start.
     let missing = problem.map(|error| completed.located(Refused::Usage(error, String::new()).into_sentence()));
     missing.iter().for_each(|missing| tell(format_args!("mainstay: {missing}")));

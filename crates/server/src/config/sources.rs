@@ -60,6 +60,7 @@ impl Sources {
 
 impl SettingsSource for Sources {
     fn log(&self) {
+        self.completed.insecure.iter().for_each(|error| tracing::error!(component = "settings", "{error}"));
         self.completed.warnings.iter().for_each(|warning| tracing::warn!(component = "settings", "{warning}"));
         self.completed.notes.iter().for_each(|note| tracing::info!(component = "settings", "{note}"));
     }

@@ -1,26 +1,37 @@
-//! What `--dynamic-config-value` may change: a few settings of Temporal's dynamic configuration that clients and
-//! workers notice.
+//! What `--dynamic-config-value` and `--dynamic-config-file` may change: a few settings of Temporal's dynamic
+//! configuration that clients and workers notice.
 
-use std::str::FromStr;
+pub mod file;
+mod others;
+mod yaml;
+
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bytesize::ByteSize;
 use mainstay_base::limits::{BLOB_SIZE_MAX, HISTORY_COUNT_SUGGEST, HISTORY_SIZE_SUGGEST};
 use mainstay_base::{Limits, Live};
 use mainstay_deployments::Settings as Deployments;
+use mainstay_frontend::{NamespaceOverrides, NamespaceSettings};
 
-use crate::Failure;
+use crate::{Failure, durations};
 
 type Set = fn(&mut DynamicConfig, &str, &str) -> Result<(), Failure>;
 
 /// The keys that are known here, and what each of them sets. Any case will do, as in Temporal.
-pub const KEYS: [(&str, Set); 14] = [
+pub const KEYS: [(&str, Set); 15] = [
     ("frontend.WorkflowPauseEnabled", |config, key, value| {
-        config.workflow_pause = parsed(key, value, "true or false")?;
+        config.workflow_pause = truth(key, value)?;
         Ok(())
     }),
     // The rate limit of a namespace over all nodes, in calls per second; 0 for no limit.
     ("frontend.namespaceRPS", |config, key, value| {
         config.namespace_rps = parsed(key, value, "a number of calls a second")?;
+        Ok(())
+    }),
+    // The same, and it comes first unless it is 0, as in Temporal.
+    ("frontend.globalNamespaceRPS", |config, key, value| {
+        config.global_namespace_rps = parsed(key, value, "a number of calls a second")?;
         Ok(())
     }),
     // Events and bytes of a history from which its worker is told to continue as new.
@@ -30,18 +41,18 @@ pub const KEYS: [(&str, Set); 14] = [
         Ok(())
     }),
     ("limit.historySize.suggestContinueAsNew", |config, key, value| {
-        let size: i64 = parsed(key, value, "a number of bytes")?;
+        let size = bytes(key, value)?;
         config.limits.history_size_suggest = if size > 0 { size } else { HISTORY_SIZE_SUGGEST };
         Ok(())
     }),
     // Payloads, headers and failures that are larger are refused.
     ("limit.blobSize.error", |config, key, value| {
-        config.limits.blob_size = blob_size(key, value)? as u64;
+        config.limits.blob_size = blob_size(key, value)?;
         Ok(())
     }),
     // Whether workers register versions and people route workflows to them.
     ("system.enableDeploymentVersions", |config, key, value| {
-        config.deployments.enabled = parsed(key, value, "true or false")?;
+        config.deployments.enabled = truth(key, value)?;
         Ok(())
     }),
     // How often a second all nodes together describe the worker deployments of a namespace; 0 for no limit.
@@ -82,13 +93,41 @@ pub const KEYS: [(&str, Set); 14] = [
     }),
 ];
 
+/// For whom a key can have a value of its own.
+#[derive(Clone, Copy)]
+enum Scope {
+    Server,
+    Namespace,
+    /// With what still follows the server's value.
+    NamespaceInPart(&'static str),
+}
+
+/// Only the frontend knows of namespaces' own values: log entries carry the limits of the whole server.
+fn scope(key: &str) -> Scope {
+    match key {
+        "frontend.WorkflowPauseEnabled" | "frontend.globalNamespaceWorkerDeploymentReadRPS" => Scope::Namespace,
+        "limit.blobSize.error" => {
+            Scope::NamespaceInPart("the commands of a workflow task keep the limit of all namespaces")
+        }
+        _ => Scope::Server,
+    }
+}
+
+/// A known key as [`KEYS`] spells it.
+fn key_of(written: &str) -> Option<&'static str> {
+    KEYS.iter().map(|(known, _)| *known).find(|known| written.eq_ignore_ascii_case(known))
+}
+
 /// The settings that are known here.
 #[derive(Debug, Default, PartialEq)]
 pub struct DynamicConfig {
     pub workflow_pause: bool,
     pub namespace_rps: u32,
+    pub global_namespace_rps: u32,
     pub limits: Limits,
     pub deployments: Deployments,
+    /// Those that have values of their own, by name.
+    pub namespaces: BTreeMap<String, NamespaceSettings>,
     /// Keys that mean nothing here.
     pub ignored: Vec<String>,
 }
@@ -100,14 +139,16 @@ pub struct Tuning {
     pub namespace_rps: Live<u32>,
     pub limits: Live<Limits>,
     pub deployments: Live<Deployments>,
+    pub overrides: NamespaceOverrides,
 }
 
 impl Tuning {
     pub fn set(&self, config: &DynamicConfig) {
         self.workflow_pause.set(config.workflow_pause);
-        self.namespace_rps.set(config.namespace_rps);
+        self.namespace_rps.set(config.of_namespace().rps);
         self.limits.set(config.limits);
         self.deployments.set(config.deployments);
+        self.overrides.set(config.namespaces.clone());
     }
 }
 
@@ -126,6 +167,16 @@ impl DynamicConfig {
         Ok(config)
     }
 
+    /// What these settings mean for a namespace.
+    fn of_namespace(&self) -> NamespaceSettings {
+        NamespaceSettings {
+            rps: if self.global_namespace_rps > 0 { self.global_namespace_rps } else { self.namespace_rps },
+            deployment_reads: self.deployments.reads_per_second,
+            blob_size: self.limits.blob_size,
+            workflow_pause: self.workflow_pause,
+        }
+    }
+
     /// What to tell about keys that mean nothing here.
     pub fn remarks(&self) -> Vec<String> {
         self.ignored.iter().map(|key| format!("dynamic config value {key} is not known here and ignored")).collect()
@@ -133,10 +184,28 @@ impl DynamicConfig {
 }
 
 /// No larger than the usual limit: a message must hold it, and what goes with it.
-fn blob_size(key: &str, value: &str) -> Result<usize, Failure> {
-    match parsed(key, value, "a number of bytes")? {
-        size @ 1..=BLOB_SIZE_MAX => Ok(size),
-        size => Err(format!("{key} is {size}, and must be 1 to {BLOB_SIZE_MAX}")),
+fn blob_size(key: &str, value: &str) -> Result<u64, Failure> {
+    let size = bytes(key, value)?;
+    let wrong = format!("{key} is {size}, and must be 1 to {BLOB_SIZE_MAX}");
+    match u64::try_from(size) {
+        Ok(size) if size > BLOB_SIZE_MAX as u64 => Err(format!(
+            "{wrong}: payloads over {} MiB are not supported. Remove the key, and keep larger data outside of workflows",
+            BLOB_SIZE_MAX >> 20
+        )),
+        Ok(size @ 1..) => Ok(size),
+        _ => Err(wrong),
+    }
+}
+
+fn bytes(key: &str, value: &str) -> Result<i64, Failure> {
+    size(value).and_then(|size| size.try_into().ok()).map_or_else(|| parsed(key, value, "a number of bytes"), Ok)
+}
+
+/// A number, or a size with its unit as `--disk-budget` takes it.
+fn size(value: &str) -> Option<u64> {
+    match number(value) {
+        Some(number) => number.try_into().ok(),
+        None => unquoted(value).parse::<ByteSize>().ok().map(|size| size.as_u64()),
     }
 }
 
@@ -151,33 +220,34 @@ fn count(key: &str, value: &str) -> Result<u32, Failure> {
 /// A time as Temporal writes it, such as `"1m30s"`; a bare number is seconds.
 fn duration(key: &str, value: &str) -> Result<Duration, Failure> {
     let wrong = || format!("{key} is a time such as \"3m\" or \"15s\", not {value}");
-    let mut rest = value.trim().trim_matches('"');
-    if let Ok(seconds) = rest.parse() {
-        return Ok(Duration::from_secs(seconds));
-    }
-    let mut total = Duration::ZERO;
-    while !rest.is_empty() {
-        let unit = rest.find(|c: char| !c.is_ascii_digit()).ok_or_else(wrong)?;
-        let (number, after) = rest.split_at(unit);
-        let end = after.find(|c: char| c.is_ascii_digit()).unwrap_or(after.len());
-        let (unit, next) = after.split_at(end);
-        let millis: u64 = match unit {
-            "ms" => 1,
-            "s" => 1_000,
-            "m" => 60_000,
-            "h" => 3_600_000,
-            _ => return Err(wrong()),
-        };
-        let number: u64 = number.parse().map_err(|_| wrong())?;
-        let part = number.checked_mul(millis).map(Duration::from_millis).ok_or_else(wrong)?;
-        total = total.checked_add(part).ok_or_else(wrong)?;
-        rest = next;
-    }
-    if total.is_zero() { Err(wrong()) } else { Ok(total) }
+    let text = unquoted(value);
+    let fraction = || Duration::try_from_secs_f64(text.parse().ok()?).ok();
+    let span = durations::parse_or_number(text, Duration::from_secs(1)).ok().or_else(fraction).ok_or_else(wrong)?;
+    if span.is_zero() && number(text) != Some(0) { Err(wrong()) } else { Ok(span) }
 }
 
-fn parsed<T: FromStr>(key: &str, value: &str, what: &str) -> Result<T, Failure> {
-    value.trim().parse().map_err(|_| format!("{key} is {what}, not {value}"))
+fn truth(key: &str, value: &str) -> Result<bool, Failure> {
+    match unquoted(value).to_ascii_lowercase().as_str() {
+        "true" | "t" | "yes" | "on" | "1" => Ok(true),
+        "false" | "f" | "no" | "off" | "0" => Ok(false),
+        _ => Err(format!("{key} is true or false, not {value}")),
+    }
+}
+
+fn parsed<T: TryFrom<i64>>(key: &str, value: &str, what: &str) -> Result<T, Failure> {
+    number(value).and_then(|number| number.try_into().ok()).ok_or_else(|| format!("{key} is {what}, not {value}"))
+}
+
+/// A whole number, also as `1_000`, or as Helm writes a large one: `2.097152e+06`. `1.000` may mean 1 or 1000, and is none.
+fn number(value: &str) -> Option<i64> {
+    let text = unquoted(value).replace('_', "");
+    let scientific = || text.parse::<f64>().ok().filter(|_| text.contains(['e', 'E']))?.to_string().parse().ok();
+    text.parse().ok().or_else(scientific)
+}
+
+/// The flag takes JSON, in which a text has quotes.
+fn unquoted(value: &str) -> &str {
+    value.trim().trim_matches('"')
 }
 
 #[cfg(test)]
@@ -199,8 +269,8 @@ mod tests {
         ]);
         let limits = Limits { history_count_suggest: 50, blob_size: 10_240, ..Limits::default() };
         let ignored = vec!["frontend.enableUpdateWorkflowExecution".to_owned()];
-        let deployments = Deployments::default();
-        let expected = DynamicConfig { workflow_pause: true, namespace_rps: 2400, limits, deployments, ignored };
+        let expected =
+            DynamicConfig { workflow_pause: true, namespace_rps: 2400, limits, ignored, ..DynamicConfig::default() };
         assert_eq!(config, Ok(expected));
         assert_eq!(parse(&[]), Ok(DynamicConfig::default()));
     }
@@ -212,9 +282,25 @@ mod tests {
             parse(&[&pair]).map(|config| config.deployments.drainage_grace.as_millis())
         };
         assert_eq!((grace("\"15s\""), grace("\"1m30s\""), grace("7")), (Ok(15_000), Ok(90_000), Ok(7_000)));
-        for wrong in ["\"\"", "\"s\"", "\"1d\"", "\"1.5s\"", "\"99999999999999999999s\"", "\"0s\""] {
+        assert_eq!((grace("\"1d\""), grace("30 s"), grace("1.5s")), (Ok(86_400_000), Ok(30_000), Ok(1_500)));
+        assert_eq!((grace("0"), grace("0.5"), grace("1000000h")), (Ok(0), Ok(500), Ok(3_600_000_000_000)));
+        for wrong in ["\"\"", "\"s\"", "\"1mo\"", "-1", "nan", "\"99999999999999999999s\"", "\"0s\""] {
             assert!(grace(wrong).is_err_and(|text| text.contains("is a time such as")), "{wrong}");
         }
+    }
+
+    #[test]
+    fn sizes_may_have_a_unit() {
+        for size in ["1048576", "1MiB", "\"1 MiB\"", "1024Ki", "1_048_576", "1.048576e+06"] {
+            let config = parse(&[&format!("limit.blobSize.error={size}")]);
+            assert_eq!(config.map(|config| config.limits.blob_size), Ok(1 << 20), "{size}");
+        }
+    }
+
+    #[test]
+    fn the_global_rate_comes_first_unless_it_is_zero() {
+        let rps = |global| parse(&[global, "frontend.namespaceRPS=5"]).map(|config| config.of_namespace().rps);
+        assert_eq!([rps("frontend.globalNamespaceRPS=9"), rps("frontend.globalNamespaceRPS=0")], [Ok(9), Ok(5)]);
     }
 
     #[test]

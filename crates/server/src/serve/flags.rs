@@ -44,6 +44,10 @@ pub struct StartDev {
     /// Unknown keys are ignored. Repeatable.
     #[arg(long, value_name = "KEY=JSON")]
     pub dynamic_config_value: Vec<String>,
+    /// Temporal's dynamic configuration file (YAML). Reloaded when it changes. `mainstay config check FILE` says which
+    /// of its values are obeyed.
+    #[arg(long, value_name = "FILE")]
+    pub dynamic_config_file: Option<PathBuf>,
     #[command(flatten)]
     pub http: HttpFlags,
     #[command(flatten)]
@@ -160,6 +164,10 @@ pub struct Start {
     /// Unknown keys are ignored. Repeatable.
     #[arg(long, value_name = "KEY=JSON")]
     pub dynamic_config_value: Vec<String>,
+    /// Temporal's dynamic configuration file (YAML). Reloaded when it changes. `mainstay config check FILE` says which
+    /// of its values are obeyed.
+    #[arg(long, value_name = "FILE")]
+    pub dynamic_config_file: Option<PathBuf>,
 }
 
 /// What a new data directory or cluster begins with. What is there already stays as it is.

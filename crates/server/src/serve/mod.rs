@@ -4,6 +4,7 @@
 //! starts wait in its queue. A stop is bounded: what does not end in time is left to the next start, which recovers
 //! from a crash anyway.
 
+pub mod addresses;
 pub mod admin_socket;
 pub mod audit;
 pub mod auth;
@@ -17,6 +18,7 @@ mod open_files;
 pub mod ops;
 pub mod reload;
 pub mod settings;
+pub mod settings_file;
 mod signals;
 mod sockets;
 mod supervisor;
@@ -60,6 +62,7 @@ const REST: Duration = Duration::from_millis(500);
 pub fn run(settings: Settings) -> Result<(), Failure> {
     telemetry::start(&settings.log, settings.cluster.as_ref().map(|cluster| cluster.name.as_str()));
     settings.remarks.iter().for_each(|remark| tracing::info!("{remark}"));
+    settings.warnings.iter().for_each(|warning| tracing::warn!(component = "settings", "{warning}"));
     let mut runtime = TokioRuntime::new(workers());
     let outcome = runtime.block_on(serve(settings));
     let (done, wait) = mpsc::channel();
@@ -84,7 +87,7 @@ fn announce(what: &str, place: impl Display) {
 /// Returns the data directory when nothing uses it any more.
 async fn serve(settings: Settings) -> Result<DataDirectory, Failure> {
     let supervisor = Supervisor::of_process();
-    settings.reload.start(&settings);
+    settings.reload.start(&settings)?;
     let stop = stop_signal(settings.stop_with_stdin).map_err(|error| format!("signals cannot be handled: {error}"))?;
 
     let (sockets, listener) = Sockets::bind(&settings, &stop).await?;
@@ -225,6 +228,7 @@ fn frontend_config(settings: &Settings, sockets: &Sockets) -> frontend::Config {
         workflow_pause: tuning.workflow_pause,
         namespace_rps: tuning.namespace_rps,
         deployments: tuning.deployments,
+        overrides: tuning.overrides,
         slow_call: settings.reload.slow_call.clone(),
         traced_per_second: settings.log.traced_per_second,
         auth: callers.clone(),

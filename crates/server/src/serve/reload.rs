@@ -1,7 +1,8 @@
-//! Hot reload of the configuration file, and of what other modules register here: access rules and certificates. All
-//! are checked every 10 seconds and on SIGHUP.
+//! Hot reload of the configuration file, the dynamic configuration file, and what other modules register here: access
+//! rules and certificates. All are checked every 10 seconds and on SIGHUP.
 
 use std::fmt;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -11,8 +12,10 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 
 use super::dynamic_config::Tuning;
+use super::dynamic_config::file::DynamicFile;
 use super::hangup::Hangups;
 use super::settings::Settings;
+use super::settings_file;
 use crate::{Failure, telemetry};
 
 const EVERY: Duration = Duration::from_secs(10);
@@ -38,6 +41,7 @@ pub trait SettingsSource: Send {
 #[derive(Clone, Default)]
 pub struct Reload {
     inner: Arc<Mutex<Inner>>,
+    dynamic: Arc<Mutex<DynamicSources>>,
     pub tuning: Tuning,
     /// Calls that take longer are logged.
     pub slow_call: Live<Option<Duration>>,
@@ -47,6 +51,17 @@ pub struct Reload {
 struct Inner {
     settings: Option<Box<dyn SettingsSource>>,
     others: Vec<(String, Again)>,
+}
+
+/// What the dynamic configuration in use is made of. Either part changes without the other.
+#[derive(Default)]
+struct DynamicSources {
+    /// KEY=JSON, from flags, variables and the configuration file.
+    pairs: Vec<String>,
+    /// The last good content of the dynamic configuration file.
+    file: DynamicFile,
+    /// That file, and what it held when it was last looked at or why that could not be read.
+    seen: Option<(PathBuf, Result<Vec<u8>, Failure>)>,
 }
 
 impl fmt::Debug for Reload {
@@ -71,8 +86,11 @@ impl Reload {
     }
 
     /// Logs what was odd about the settings, and looks for changes from now on, in a task of its own.
-    pub fn start(&self, settings: &Settings) {
-        self.tune(settings);
+    pub fn start(&self, settings: &Settings) -> Result<(), Failure> {
+        self.tune(settings)?;
+        if let Some(path) = &settings.dynamic_file {
+            self.read_dynamic_file(path, true)?;
+        }
         if let Some(sources) = &self.inner().settings {
             sources.log();
             if settings.log_all {
@@ -88,12 +106,35 @@ impl Reload {
                 let _ = tokio::task::spawn_blocking(move || all.look(asked)).await;
             }
         });
+        Ok(())
     }
 
     /// Passes on what a running server can take over.
-    fn tune(&self, settings: &Settings) {
-        self.tuning.set(&settings.dynamic);
+    fn tune(&self, settings: &Settings) -> Result<(), Failure> {
         self.slow_call.set(settings.log.slow);
+        let mut dynamic = lock(&self.dynamic);
+        self.tuning.set(&dynamic.file.config(&settings.dynamic_values)?);
+        dynamic.pairs.clone_from(&settings.dynamic_values);
+        Ok(())
+    }
+
+    /// Uses the file if it has changed, and answers whether it had. If somebody `asked`, its error is returned again.
+    fn read_dynamic_file(&self, path: &Path, asked: bool) -> Result<bool, Failure> {
+        let now = settings_file::read(path);
+        let mut dynamic = lock(&self.dynamic);
+        let is_new = dynamic.seen.as_ref().is_none_or(|(_, seen)| *seen != now);
+        if !is_new && !asked {
+            return Ok(false);
+        }
+        let file = now.as_ref().map_err(Clone::clone).and_then(|content| DynamicFile::of(path, content));
+        dynamic.seen = Some((path.to_owned(), now));
+        let file = file?;
+        self.tuning.set(&file.config(&dynamic.pairs)?);
+        if is_new {
+            file.report(&dynamic.pairs).log(path);
+        }
+        dynamic.file = file;
+        Ok(is_new)
     }
 
     /// Reads again what has changed. If somebody `asked` for it, they hear of it in any case.
@@ -101,10 +142,15 @@ impl Reload {
         let mut inner = self.inner();
         let take_over = |settings: &Settings| {
             telemetry::change(&settings.log);
-            self.tune(settings);
+            told("the dynamic configuration's values", self.tune(settings).map(|()| false));
         };
         let settings = inner.settings.as_mut();
         let mut changed = settings.is_some_and(|settings| told("the settings", settings.again(asked, &take_over)));
+        let path = lock(&self.dynamic).seen.as_ref().map(|(path, _)| path.clone());
+        // A pipe can be read once.
+        if let Some(path) = path.filter(|path| !path.exists() || path.is_file()) {
+            changed |= told("the dynamic configuration's values", self.read_dynamic_file(&path, asked));
+        }
         for (what, again) in &mut inner.others {
             changed |= told(what, again());
         }
@@ -127,6 +173,30 @@ fn told(what: &str, outcome: Result<bool, Failure>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_changed_dynamic_file_is_used_unless_it_is_wrong_or_gone() {
+        let folder = tempfile::tempdir().expect("there is room");
+        let (path, reload) = (folder.path().join("dynamic.yaml"), Reload::default());
+        let save =
+            |size: &str| std::fs::write(&path, format!("limit.blobSize.error: [value: {size}]")).expect("writes");
+        let size_after_a_look = || {
+            reload.look(false);
+            reload.tuning.limits.get().blob_size
+        };
+        save("1");
+        assert_eq!(reload.read_dynamic_file(&path, true), Ok(true));
+        save("2");
+        assert_eq!(size_after_a_look(), 2);
+        save("much");
+        assert_eq!(size_after_a_look(), 2);
+        assert_eq!(reload.read_dynamic_file(&path, false), Ok(false), "the error is logged once");
+        assert!(reload.read_dynamic_file(&path, true).is_err(), "and again for whoever asks");
+        std::fs::remove_file(&path).expect("is there");
+        assert_eq!(size_after_a_look(), 2);
+        save("3");
+        assert_eq!(size_after_a_look(), 3);
+    }
 
     #[test]
     fn everything_is_looked_at_though_one_part_fails() {

@@ -2,7 +2,7 @@
 //! is found here, before anything is touched.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use bytesize::ByteSize;
@@ -10,6 +10,8 @@ use mainstay_api::temporal::enums::v1::IndexedValueType;
 use mainstay_node::REPLICAS;
 use mainstay_storage::Budget;
 
+use super::addresses;
+pub use super::addresses::resolve;
 use super::auth::AuthFlags;
 use super::dynamic_config::DynamicConfig;
 use super::flags::{Disk, ServerCommand, Start, StartDev};
@@ -42,7 +44,10 @@ pub struct Settings {
     pub namespaces: Vec<String>,
     /// Of the namespaces above.
     pub search_attributes: BTreeMap<String, IndexedValueType>,
-    pub dynamic: DynamicConfig,
+    /// Values of the dynamic configuration as KEY=JSON, each of them valid.
+    pub dynamic_values: Vec<String>,
+    /// It is not read here, so that a mistake in it does not hold up a reload of the other settings.
+    pub dynamic_file: Option<PathBuf>,
     /// None for no HTTP API.
     pub http: Option<HttpSettings>,
     pub log: LogSettings,
@@ -63,6 +68,8 @@ pub struct Settings {
     pub log_all: bool,
     /// Lines to log once logging is set up.
     pub remarks: Vec<String>,
+    /// Mistakes that a server can run with, and that `config check` refuses.
+    pub warnings: Vec<String>,
     /// What is read again while the server runs.
     pub reload: Reload,
 }
@@ -81,10 +88,18 @@ pub struct ClusterSettings {
 impl Settings {
     /// From either start command.
     pub fn of(global: &Global, command: ServerCommand) -> Result<Self, Failure> {
-        match command {
-            ServerCommand::StartDev(flags) => Self::dev(global, *flags),
-            ServerCommand::Start(flags) => Self::start(global, *flags),
-        }
+        let (settings, api) = match command {
+            ServerCommand::StartDev(flags) => (Self::dev(global, *flags)?, "--port"),
+            ServerCommand::Start(flags) => (Self::start(global, *flags)?, "--listen"),
+        };
+        addresses::check_distinct(&[
+            (api, Some(settings.listen)),
+            ("--peer-listen", settings.cluster.as_ref().map(|cluster| cluster.peer_listen)),
+            ("--http-port", settings.http.as_ref().map(|http| http.listen)),
+            ("--ui-port", settings.ui.as_ref().map(|ui| ui.listen)),
+            ("--metrics-port", settings.ops),
+        ])?;
+        Ok(settings)
     }
 
     /// From the flags of `server start-dev`.
@@ -107,7 +122,8 @@ impl Settings {
             search_attributes: search_attributes(&flags.search_attribute)?,
             cluster: None,
             stop_with_stdin: false,
-            dynamic,
+            dynamic_values: flags.dynamic_config_value,
+            dynamic_file: flags.dynamic_config_file,
             log: global.log.settings(LogLevel::Warn)?,
             requires_auth: flags.tls.tls_outside,
             tls: flags.tls,
@@ -115,6 +131,7 @@ impl Settings {
             reminders: Vec::new(),
             log_all: flags.log_config,
             remarks,
+            warnings: Vec::new(),
             reload: Reload::default(),
         })
     }
@@ -122,7 +139,7 @@ impl Settings {
     /// From the flags of `server start`.
     fn start(global: &Global, flags: Start) -> Result<Self, Failure> {
         let dynamic = DynamicConfig::parse(&flags.dynamic_config_value)?;
-        let listen = address("--listen", &flags.listen)?;
+        let listen = addresses::listen("--listen", &flags.listen)?;
         let policy = ExposurePolicy::new(&flags.tls, flags.insecure)?;
         policy.check("--listen", listen)?;
         let cluster = cluster(&flags)?;
@@ -137,6 +154,8 @@ impl Settings {
         let requires_auth = ports.iter().any(|port| policy.requires_auth(*port, flags.tls.tls_outside));
         let peers = cluster.as_ref().map(|cluster| cluster.peer_listen);
         let reminders = policy.reminders(&ports, peers, flags.tls.peer_tls);
+        // One wrong address among others does not keep a node from its cluster.
+        let warnings = addresses::unreachable_of(flags.join.iter().map(String::as_str));
         let advertised = cluster.as_ref().and_then(|cluster| Some(cluster.advertise.as_ref()?.0.clone()));
         Ok(Self {
             listen,
@@ -158,7 +177,9 @@ impl Settings {
             reminders,
             log_all: false,
             remarks: dynamic.remarks(),
-            dynamic,
+            warnings,
+            dynamic_values: flags.dynamic_config_value,
+            dynamic_file: flags.dynamic_config_file,
             reload: Reload::default(),
         })
     }
@@ -186,14 +207,8 @@ fn cluster(flags: &Start) -> Result<Option<ClusterSettings>, Failure> {
     if name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c)) {
         return Err(format!("--node-name {name:?} may have letters, digits, '-', '_' and '.' only"));
     }
-    let peer_listen = address("--peer-listen", peer_listen)?;
-    let advertise = flags.advertise.as_ref().map(|text| match text.rsplit_once(':') {
-        Some((host, port)) if !host.ends_with(':') => {
-            let wrong = || format!("--advertise {text} is not HOST or HOST:PORT");
-            port.parse().map(|port| (host.to_owned(), Some(port))).map_err(|_| wrong())
-        }
-        _ => Ok((text.clone(), None)),
-    });
+    let peer_listen = addresses::listen("--peer-listen", peer_listen)?;
+    let advertise = flags.advertise.as_ref().map(|text| addresses::advertised(text, peer_listen.port()));
     if advertise.is_none() && peer_listen.ip().is_unspecified() {
         return Err("--peer-listen on all addresses needs --advertise: where do the other nodes reach this one?".into());
     }
@@ -206,12 +221,6 @@ fn cluster(flags: &Start) -> Result<Option<ClusterSettings>, Failure> {
     }))
 }
 
-fn address(flag: &str, text: &str) -> Result<SocketAddr, Failure> {
-    let (host, port) = text.rsplit_once(':').unwrap_or((text, ""));
-    let port = port.parse().map_err(|_| format!("{flag} {text} is not ADDRESS:PORT"))?;
-    resolve(host.trim_matches(['[', ']']), port)
-}
-
 fn namespaces(more: Vec<String>) -> Vec<String> {
     let mut all = vec!["default".to_owned()];
     for name in more {
@@ -220,17 +229,6 @@ fn namespaces(more: Vec<String>) -> Vec<String> {
         }
     }
     all
-}
-
-/// Resolves a host name. IPv4 is preferred, since clients try it first for `localhost`.
-pub fn resolve(host: &str, port: u16) -> Result<SocketAddr, Failure> {
-    let found: Vec<SocketAddr> = (host, port).to_socket_addrs().map(Iterator::collect).unwrap_or_default();
-    let best = found.iter().find(|address| address.is_ipv4()).or(found.first());
-    // This name is the machine itself, also where no file says so, as on a small system.
-    let itself = (host == "localhost").then(|| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
-    best.copied()
-        .or(itself)
-        .ok_or_else(|| format!("the address {host} is not known; use an IP address of this machine, as 127.0.0.1"))
 }
 
 const TYPES: [(&str, IndexedValueType); 7] = [
@@ -275,11 +273,5 @@ mod tests {
     #[test]
     fn default_comes_first_and_once() {
         assert_eq!(namespaces(vec!["a".into(), "default".into(), "a".into()]), ["default", "a"]);
-    }
-
-    #[test]
-    fn localhost_is_ipv4() {
-        assert_eq!(resolve("localhost", 1).expect("resolves").to_string(), "127.0.0.1:1");
-        assert!(resolve("no such host", 1).is_err());
     }
 }

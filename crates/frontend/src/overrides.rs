@@ -1,0 +1,34 @@
+//! Limits and switches that single namespaces have instead of the server's.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, PoisonError, RwLock};
+
+/// The settings of a namespace that has its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NamespaceSettings {
+    /// Rate limit in calls per second, shared by the live nodes; 0 for no limit.
+    pub rps: u32,
+    /// The same for descriptions of worker deployments.
+    pub deployment_reads: u32,
+    /// Largest payload, header or failure in a request, in bytes.
+    pub blob_size: u64,
+    /// Whether workflows can be paused.
+    pub workflow_pause: bool,
+}
+
+/// The namespaces that have their own settings, by name. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub struct NamespaceOverrides(Arc<RwLock<BTreeMap<String, NamespaceSettings>>>);
+
+impl NamespaceOverrides {
+    /// None for a namespace that has the server's settings.
+    #[must_use]
+    pub fn get(&self, namespace: &str) -> Option<NamespaceSettings> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).get(namespace).copied()
+    }
+
+    /// Replaces all of them.
+    pub fn set(&self, all: BTreeMap<String, NamespaceSettings>) {
+        *self.0.write().unwrap_or_else(PoisonError::into_inner) = all;
+    }
+}
