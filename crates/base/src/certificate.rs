@@ -1,6 +1,8 @@
 //! The identity in a verified X.509 certificate. Whoever creates one of these has checked the chain and the validity
 //! period.
 
+use std::net::IpAddr;
+
 use crate::Timestamp;
 
 /// The subject of a verified certificate.
@@ -43,8 +45,23 @@ impl Certificate {
         if self.nodes().next().is_some() {
             return self.nodes().any(|node| node == name);
         }
+        self.names_host(host)
+    }
+
+    /// Whether it is for a host, as TLS clients judge it (RFC 9525): a wildcard stands for the whole first label of a
+    /// name, and never for a part of an IP address.
+    #[must_use]
+    pub fn names_host(&self, host: &str) -> bool {
         let host = host.trim_matches(['[', ']']);
-        self.dns_names.iter().any(|dns| dns.eq_ignore_ascii_case(host)) || self.addresses.iter().any(|ip| ip == host)
+        if self.dns_names.iter().any(|dns| dns.eq_ignore_ascii_case(host)) {
+            return true;
+        }
+        if let Ok(address) = host.parse::<IpAddr>() {
+            return self.addresses.iter().any(|known| known.parse() == Ok(address));
+        }
+        let Some((label, parent)) = host.split_once('.') else { return false };
+        let mut wildcards = self.dns_names.iter().filter_map(|dns| dns.strip_prefix("*."));
+        !label.is_empty() && parent.contains('.') && wildcards.any(|domain| domain.eq_ignore_ascii_case(parent))
     }
 }
 
@@ -65,5 +82,17 @@ mod tests {
         };
         assert!(plain.is_of_node("b", "B.example") && plain.is_of_node("b", "[::1]"));
         assert!(!plain.is_of_node("b", "c.example"));
+    }
+
+    #[test]
+    fn a_wildcard_stands_for_one_label() {
+        let names = ["*.nodes.example", "*.org", "*.0.0.1", "n*.example.net"];
+        let wild = Certificate { dns_names: names.map(String::from).into(), ..Certificate::default() };
+        assert!(wild.is_of_node("a", "a.nodes.example") && wild.is_of_node("b", "B.Nodes.Example"));
+        for host in ["nodes.example", ".nodes.example", "x.a.nodes.example", "a.org", "127.0.0.1", "n1.example.net"] {
+            assert!(!wild.is_of_node("a", host), "{host}");
+        }
+        let named = Certificate { uris: vec![uri_of_node("a")], ..wild };
+        assert!(!named.is_of_node("b", "b.nodes.example"), "the URI decides");
     }
 }
