@@ -11,7 +11,7 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::{CertificateError, Error};
 
 use crate::certificate::read_one;
-use crate::{Problem, files, provider};
+use crate::{Problem, files, provider, rejection};
 
 /// The role in which a certificate is presented.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,6 +64,13 @@ pub fn check(certificate: &Path, ca_file: &Path, side: Side, now: Duration) -> R
             let side = if side == Side::Server { "servers" } else { "clients" };
             Err(format!("{certificate} may not be used by {side}: its extended key usage does not allow it"))
         }
-        Err(error) => Err(format!("{certificate} fails verification against {ca_file}: {error}")),
+        // The leaf is valid at that time.
+        Err(Error::InvalidCertificate(CertificateError::Expired | CertificateError::ExpiredContext { .. })) => {
+            Err(format!("an intermediate CA in {certificate} has expired; get a new chain from its issuer"))
+        }
+        Err(error) => Err(match rejection::explanation(&error) {
+            Some(explained) => format!("{certificate} {explained}"),
+            None => format!("{certificate} fails verification against {ca_file}: {error}"),
+        }),
     }
 }

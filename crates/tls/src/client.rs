@@ -121,6 +121,9 @@ fn system_trust_store() -> RootCertStore {
     let mut roots = RootCertStore::empty();
     // Unparsable roots are skipped: a server that needs one fails verification, and the error names it.
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    // That library reads this file too, but skips a certificate that follows a byte order mark.
+    let named = std::env::var_os("SSL_CERT_FILE").and_then(|path| files::certificates(path.as_ref()).ok());
+    roots.add_parsable_certificates(named.unwrap_or_default());
     roots
 }
 

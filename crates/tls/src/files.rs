@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use rustls::RootCertStore;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::pem::{Error as PemError, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 
-use crate::Problem;
+use crate::{Problem, pem, rejection};
 
 /// Paths of a certificate and its private key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,11 +21,8 @@ pub struct Pair {
 }
 
 pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Problem> {
-    let failed = |error| match error {
-        rustls::pki_types::pem::Error::Io(error) => format!("{} cannot be read: {error}", path.display()),
-        error => format!("{} is not a PEM certificate: {error}", path.display()),
-    };
-    let read = CertificateDer::pem_file_iter(path).map_err(failed)?.collect::<Result<Vec<_>, _>>().map_err(failed)?;
+    let read = CertificateDer::pem_slice_iter(pem::read(path)?.as_bytes()).collect::<Result<Vec<_>, _>>();
+    let read = read.map_err(|error| format!("{} is not a PEM certificate: {}", path.display(), malformed(&error)))?;
     if read.is_empty() {
         return Err(format!(
             "{} contains no certificate; it should begin with -----BEGIN CERTIFICATE-----",
@@ -33,6 +30,32 @@ pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
         ));
     }
     Ok(read)
+}
+
+fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, Problem> {
+    let (text, path) = (pem::read(path)?, path.display());
+    PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| {
+        // PKCS #8, and OpenSSL's traditional format.
+        if text.contains("BEGIN ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED") {
+            format!(
+                "{path} is encrypted with a passphrase, which is not supported; decrypt it: openssl pkey -in {path} \
+                 -out NEW.key"
+            )
+        } else {
+            format!("{path} is not a PEM private key: {}", malformed(&error))
+        }
+    })
+}
+
+/// The library's messages show lines as lists of bytes.
+fn malformed(error: &PemError) -> String {
+    match error {
+        PemError::MissingSectionEnd { .. } => "an -----END line is missing; was all of it copied?".into(),
+        PemError::IllegalSectionStart { .. } => "a -----BEGIN line is damaged; were its line breaks lost?".into(),
+        PemError::Base64Decode(_) => "the text between -----BEGIN and -----END is not Base64".into(),
+        PemError::NoItemsFound => "it should begin with -----BEGIN PRIVATE KEY-----".into(),
+        error => error.to_string(),
+    }
 }
 
 /// Reads a CA bundle as a trust store.
@@ -48,18 +71,14 @@ impl Pair {
     /// Loads both files and checks that the key matches the certificate.
     pub(crate) fn load(&self, provider: &CryptoProvider) -> Result<Arc<CertifiedKey>, Problem> {
         let chain = certificates(&self.certificate)?;
-        let key = PrivateKeyDer::from_pem_file(&self.key).map_err(|error| match error {
-            rustls::pki_types::pem::Error::Io(error) => format!("{} cannot be read: {error}", self.key.display()),
-            error => format!("{} is not a PEM private key: {error}", self.key.display()),
-        })?;
-        let pair = CertifiedKey::from_der(chain, key, provider);
-        Ok(Arc::new(pair.map_err(|error| match error {
-            rustls::Error::InconsistentKeys(_) => format!(
-                "{} is not the key of {}: was only one of the two files replaced?",
-                self.key.display(),
-                self.certificate.display()
-            ),
-            error => format!("{} with {} cannot be used: {error}", self.certificate.display(), self.key.display()),
+        let pair = CertifiedKey::from_der(chain, private_key(&self.key)?, provider);
+        let (certificate, key) = (self.certificate.display(), self.key.display());
+        Ok(Arc::new(pair.map_err(|error| match (rejection::explanation(&error), error) {
+            (Some(explained), _) => format!("{certificate} {explained}"),
+            (_, rustls::Error::InconsistentKeys(_)) => {
+                format!("{key} is not the key of {certificate}: was only one of the two files replaced?")
+            }
+            (_, error) => format!("{certificate} with {key} cannot be used: {error}"),
         })?))
     }
 }

@@ -80,9 +80,14 @@ impl ClientIdentities {
         };
         let is_invalid = |identity: &&Arc<ClientIdentity>| {
             let Some((leaf, others)) = identity.chain.split_first() else { return false };
-            let end = u64::try_from(identity.certificate.not_after.as_nanos() / 1_000_000_000).unwrap_or_default();
-            let at = if allow_expired { now.as_secs().min(end) } else { now.as_secs() };
-            verifier.verify_client_cert(leaf, others, UnixTime::since_unix_epoch(Duration::from_secs(at))).is_err()
+            let is_valid_at = |seconds: u64| {
+                let at = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
+                verifier.verify_client_cert(leaf, others, at).is_ok()
+            };
+            // Any certificate of the chain may be the one that has expired.
+            let ends = identity.chain.iter().filter_map(read_one).map(|one| one.subject.not_after.to_parts().0);
+            let mut passed = ends.filter_map(|end| u64::try_from(end).ok()).filter(|end| *end < now.as_secs());
+            !(is_valid_at(now.as_secs()) || allow_expired && passed.any(is_valid_at))
         };
         let wrong: Vec<&Arc<ClientIdentity>> = identities.iter().filter(is_invalid).collect();
         wrong.iter().for_each(|identity| identity.revoke());

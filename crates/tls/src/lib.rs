@@ -9,9 +9,12 @@
 mod certificate;
 pub mod chain;
 mod client;
+pub mod expiry;
 mod files;
 mod identity;
+pub mod pem;
 mod port;
+pub mod rejection;
 mod server;
 mod sniff;
 mod stream;

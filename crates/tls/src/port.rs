@@ -8,7 +8,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 
 use crate::sniff::{self, HANDSHAKE, log_throttled, refuse_plain};
-use crate::{Server, Stream};
+use crate::{Server, Stream, rejection};
 
 /// Handshake timeout.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -71,7 +71,7 @@ where
             if let (Err(error), Some(from)) = (&accepted, from)
                 && error.kind() == io::ErrorKind::InvalidData
             {
-                log_throttled(from.ip(), &format!("failed the TLS handshake: {error}"));
+                log_throttled(from.ip(), &format!("failed the TLS handshake: {}", rejection::of_handshake(error)));
             }
             accepted
         }

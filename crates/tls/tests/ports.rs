@@ -145,3 +145,20 @@ async fn a_connection_ends_with_its_certificate_unless_it_is_a_nodes() {
         assert_eq!(ping(&mut stream).await.is_err(), ends);
     }
 }
+
+#[tokio::test]
+async fn a_connection_of_a_node_outlives_an_intermediate_too() {
+    let folder = tempfile::tempdir().unwrap();
+    let ca = new_ca(folder.path(), "ca");
+    let server = server(folder.path(), ClientCertificates::Nodes(folder.path().join("ca.crt")), &ca);
+    let address = echo(Port::Tls(server.clone())).await;
+    let intermediate = made::intermediate(&ca, Duration::from_secs(3));
+    let files = pair(folder.path(), "b", "b.example", &intermediate);
+    let chain = std::fs::read_to_string(&files.certificate).unwrap() + &intermediate.pem();
+    std::fs::write(&files.certificate, chain).unwrap();
+    let mut stream = connect(&client(folder.path(), Some(files)), address).await.unwrap();
+    ping(&mut stream).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    assert_eq!(server.refresh().unwrap().closed, 0);
+    ping(&mut stream).await.unwrap();
+}

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use mainstay_base::Certificate;
 use mainstay_calendar::rfc3339;
-use mainstay_tls::{HTTP_2, Verify};
+use mainstay_tls::expiry::Chain;
+use mainstay_tls::{HTTP_2, Verify, rejection};
 use rustls::{AlertDescription, CertificateError, Error as TlsError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
@@ -89,6 +90,9 @@ impl Target {
             Err(error) => error,
         };
         let tls_error = error.get_ref().and_then(|inner| inner.downcast_ref::<TlsError>());
+        if let Some(explained) = tls_error.and_then(rejection::explanation) {
+            return format!("the certificate of {address} {explained}");
+        }
         match tls_error {
             Some(TlsError::InvalidCertificate(problem)) => bad_certificate(address, &secure.said, problem).await,
             Some(TlsError::AlertReceived(AlertDescription::CertificateRequired)) => {
@@ -123,7 +127,8 @@ fn unreachable(address: &Address, error: &io::Error) -> String {
 }
 
 async fn bad_certificate(address: &Address, said: &Tls, problem: &CertificateError) -> String {
-    let shown = certificate(address).await.unwrap_or_default();
+    let chain = presented(address).await;
+    let shown = chain.as_ref().map(|chain| chain.leaf.subject.clone()).unwrap_or_default();
     match problem {
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
             let whose = match (said.server_ca_cert_path.as_str(), said.server_ca_cert_data.is_empty()) {
@@ -137,10 +142,19 @@ async fn bad_certificate(address: &Address, said: &Tls, problem: &CertificateErr
             let name = if said.server_name.is_empty() { &address.host } else { &said.server_name };
             wrong_name(address, name, &shown)
         }
-        CertificateError::Expired | CertificateError::ExpiredContext { .. } => format!(
-            "the certificate of {address} expired at {}; its server needs a new one: mainstay certs create-node NAME --renew",
-            rfc3339(shown.not_after)
-        ),
+        CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
+            match chain.as_ref().map(Chain::first_to_expire).filter(|first| first.subject != shown) {
+                Some(issuer) => format!(
+                    "the intermediate CA {:?} in the certificate chain of {address} expired at {}; its server needs a new chain",
+                    issuer.subject.common_name,
+                    rfc3339(issuer.subject.not_after)
+                ),
+                None => format!(
+                    "the certificate of {address} expired at {}; its server needs a new one: mainstay certs create-node NAME --renew",
+                    rfc3339(shown.not_after)
+                ),
+            }
+        }
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
             format!("the certificate of {address} is not valid yet: is the clock of this machine right?")
         }
@@ -159,17 +173,17 @@ fn wrong_name(address: &Address, name: &str, shown: &Certificate) -> String {
     }
 }
 
-/// The certificate that an address presents, unverified.
-async fn certificate(address: &Address) -> Option<Certificate> {
+/// The certificates that an address presents, unverified.
+async fn presented(address: &Address) -> Option<Chain> {
     let client = Tls::default().client(Verify::Nothing, HTTP_2).ok()?;
     let stream = address.open().await.ok()?;
     let stream = timeout(LOOK_WITHIN, client.connect(&address.host, stream)).await.ok()?.ok()?;
-    Some((*stream.certificate()?).clone())
+    Chain::new(stream.peer_certificates())
 }
 
 /// Whether TLS is spoken at an address.
 async fn speaks_tls(address: &Address) -> bool {
-    certificate(address).await.is_some()
+    presented(address).await.is_some()
 }
 
 async fn speaks_plain(address: &Address) -> bool {

@@ -12,7 +12,8 @@ use mainstay_calendar::rfc3339;
 use mainstay_node::Remarks;
 use mainstay_runtime::{AsyncRuntime, Instant, Runtime};
 use mainstay_runtime_tokio::TokioRuntime;
-use mainstay_tls::{CertificateInfo, read_certificates};
+use mainstay_tls::expiry::{Chain, Urgency};
+use mainstay_tls::{CertificateInfo, read_certificates, rejection};
 use metrics::gauge;
 
 use super::reload::Reload;
@@ -22,9 +23,8 @@ use crate::{Failure, durations};
 /// How often the log repeats what is wrong.
 const LOG_INTERVAL: Duration = durations::DAY;
 const DAY_S: i64 = durations::DAY_S.cast_signed();
-/// Days before expiry from which it is a warning, and from which it is a problem.
-const WARNING_DAYS: i64 = 30;
-const PROBLEM_DAYS: i64 = 7;
+/// What Temporal's gauge `certificates_expiring` counts.
+const EXPIRING_WITHIN_S: i64 = 30 * DAY_S;
 
 /// What a file of certificates is for: its name where `--certs-dir` finds it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,11 +56,11 @@ impl Role {
     }
 }
 
-/// A file, and the certificate in it that counts.
+/// A file, and the certificates in it that count.
 struct CertificateFile {
     role: Role,
     path: PathBuf,
-    certificate: CertificateInfo,
+    chain: Chain,
 }
 
 impl CertificateFile {
@@ -73,38 +73,44 @@ impl CertificateFile {
     }
 
     fn at(role: Role, path: &Path) -> Option<Self> {
-        let all = read_certificates(path).ok()?.into_iter();
-        let certificate = match role {
-            Role::Node | Role::Peer => all.into_iter().next(),
+        let all = read_certificates(path).ok()?;
+        let chain = match role {
+            Role::Node | Role::Peer => Chain::new(all)?,
             // During a CA rotation there are two, and the newest one stays.
-            Role::ClientCa | Role::PeerCa => all.max_by_key(|one| one.subject.not_after),
+            Role::ClientCa | Role::PeerCa => {
+                Chain { leaf: all.into_iter().max_by_key(|one| one.subject.not_after)?, issuers: Vec::new() }
+            }
         };
-        Some(Self { role, path: path.to_owned(), certificate: certificate? })
+        Some(Self { role, path: path.to_owned(), chain })
     }
 
     fn seconds_left(&self, now: Timestamp) -> i64 {
-        (self.certificate.subject.not_after.as_nanos() - now.as_nanos()).div_euclid(1_000_000_000)
+        self.chain.first_to_expire().seconds_left(now)
     }
 
     /// A warning about its validity period, and whether it is a problem.
     fn remark(&self, now: Timestamp) -> Option<(bool, String)> {
-        let (path, end) = (self.path.display(), rfc3339(self.certificate.subject.not_after));
-        let renew_command = self.role.renew_command(&self.certificate);
-        if self.certificate.not_before > now {
-            let (begin, now) = (rfc3339(self.certificate.not_before), rfc3339(now));
+        let (path, leaf) = (self.path.display(), &self.chain.leaf);
+        if leaf.not_before > now {
+            let (begin, now) = (rfc3339(leaf.not_before), rfc3339(now));
             return Some((
                 true,
                 format!("{path} is valid only from {begin} on, and the clock here says {now}: set the clock"),
             ));
         }
-        match self.seconds_left(now) {
-            ..=0 => Some((true, format!("{path} expired at {end}; renew it: {renew_command}"))),
-            left if left < WARNING_DAYS * DAY_S => {
-                let text = format!("{path} expires at {end}, in {} days; renew it: {renew_command}", left / DAY_S);
-                Some((left < PROBLEM_DAYS * DAY_S, text))
-            }
-            _ => None,
-        }
+        let (urgency, ending) = self.chain.most_urgent(now)?;
+        let (what, cure) = if ending == leaf {
+            (path.to_string(), format!("renew it: {}", self.role.renew_command(leaf)))
+        } else {
+            let name = &ending.subject.common_name;
+            (format!("the intermediate CA {name:?} in {path}"), "get a new chain from its issuer".to_owned())
+        };
+        let end = rfc3339(ending.subject.not_after);
+        let text = match urgency {
+            Urgency::Expired => format!("{what} expired at {end}; {cure}"),
+            _ => format!("{what} expires at {end}, in {}; {cure}", ending.time_left(now)),
+        };
+        Some((urgency > Urgency::Warning, text))
     }
 }
 
@@ -114,7 +120,8 @@ pub fn check(files: &Files) -> Result<(), Failure> {
     let now = TokioRuntime::wall_clock();
     let peers =
         CertificateFile::read_all(files).into_iter().filter(|file| matches!(file.role, Role::Peer | Role::PeerCa));
-    let wrong = peers.filter(|file| file.certificate.not_before > now || file.seconds_left(now) <= 0);
+    // Whether other nodes need an expired intermediate shows when the chain is verified.
+    let wrong = peers.filter(|file| file.chain.leaf.not_before > now || file.chain.leaf.seconds_left(now) <= 0);
     match wrong.filter_map(|file| file.remark(now)).next() {
         Some((_, problem)) => Err(problem),
         None => Ok(()),
@@ -177,10 +184,7 @@ fn missing_host(ports: &Ports, name: &str, host: &str) -> Option<String> {
     let server = ports.api.server()?;
     let (holder, file) = (server.certificate().subject, server.files().pair.certificate.display());
     let host = host.trim_matches(['[', ']']);
-    let of_parent = host.split_once('.').map(|(_, parent)| format!("*.{parent}")).unwrap_or_default();
-    let is_named = |dns: &String| dns.eq_ignore_ascii_case(host) || dns.eq_ignore_ascii_case(&of_parent);
-    let is_fine = holder.dns_names.iter().any(is_named) || holder.addresses.iter().any(|address| address == host);
-    (!is_fine).then(|| {
+    (!holder.names_host(host)).then(|| {
         format!(
             "{file} does not name {host}, at which clients reach this node, so they refuse it; make it again: mainstay certs create-node \
              {name} --renew --host {host}"
@@ -194,17 +198,21 @@ fn inspect(ports: &Ports, standing: Vec<String>) -> Remarks {
     let certificates = CertificateFile::read_all(&ports.files);
     let mut found = Remarks { problems: Vec::new(), remarks: standing };
     found.remarks.extend(open_keys(&ports.files));
+    let marked = certificates.iter().filter(|file| file.role == Role::Node && file.chain.leaf.is_ca);
+    found.remarks.extend(marked.map(|file| format!("{} {}", file.path.display(), rejection::MARKED_AS_CA)));
     for (is_problem, text) in certificates.iter().filter_map(|file| file.remark(now)) {
         if is_problem { found.problems.push(text) } else { found.remarks.push(text) }
     }
     for file in &certificates {
         gauge!("mainstay_certificate_seconds_left", "certificate" => file.role.name())
             .set(file.seconds_left(now) as f64);
+        gauge!("mainstay_certificate_lifetime_seconds", "certificate" => file.role.name())
+            .set(file.chain.first_to_expire().lifetime_seconds() as f64);
     }
     if !certificates.is_empty() {
         let within = |seconds: i64| certificates.iter().filter(|file| file.seconds_left(now) <= seconds).count();
         gauge!("certificates_expired").set(within(0) as f64);
-        gauge!("certificates_expiring").set((within(WARNING_DAYS * DAY_S) - within(0)) as f64);
+        gauge!("certificates_expiring").set((within(EXPIRING_WITHIN_S) - within(0)) as f64);
     }
     found
 }
@@ -255,7 +263,8 @@ mod tests {
     fn whoever_must_renew_hears_of_it_in_time_and_how() {
         let holder = Certificate { uris: vec![uri_of_node("a")], not_after: at(365), ..Certificate::default() };
         let certificate = CertificateInfo { subject: holder, not_before: at(0), issuer: String::new(), is_ca: false };
-        let file = CertificateFile { role: Role::Peer, path: "certs/peer.crt".into(), certificate };
+        let chain = Chain { leaf: certificate, issuers: Vec::new() };
+        let file = CertificateFile { role: Role::Peer, path: "certs/peer.crt".into(), chain };
         assert_eq!(file.remark(at(300)), None);
         let (is_problem, text) = file.remark(at(340)).expect("it is said");
         assert!(!is_problem && text.contains("in 25 days") && text.contains("create-node a --renew"), "{text}");

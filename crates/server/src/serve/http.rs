@@ -9,7 +9,7 @@ use mainstay_tls::Port;
 use tokio::task::JoinHandle;
 
 use super::flags::{IgnoredDev, Ui};
-use super::not_bound;
+use super::{not_bound, tls};
 use crate::Failure;
 
 /// Flags of both start commands.
@@ -18,8 +18,9 @@ pub struct HttpFlags {
     /// Port of the HTTP/JSON API. Default: a free port for start-dev, disabled for start.
     #[arg(long, value_name = "PORT")]
     pub http_port: Option<u16>,
-    /// Host names that the HTTP API accepts besides IP addresses and localhost, separated by commas, such as
-    /// flow.example.com or *.example.com; * accepts any. Others are rejected, against DNS rebinding.
+    /// Host names that the HTTP API accepts besides IP addresses, localhost, the advertised host and the names in the
+    /// server certificate, separated by commas, such as flow.example.com or *.example.com; * accepts any. Others are
+    /// rejected, against DNS rebinding.
     #[arg(long, value_name = "HOST", value_delimiter = ',')]
     pub http_allowed_hosts: Vec<String>,
 }
@@ -73,10 +74,11 @@ impl Http {
     /// Binds the port. This comes first, so that a port in use stops the start before the data is touched.
     pub async fn bind(settings: &HttpSettings, connections_max: usize, port: Port) -> Result<Self, Failure> {
         let failed = |error| format!("the HTTP API: {}", not_bound(settings.listen, &error));
+        let allowed_hosts = settings.allowed_hosts.iter().cloned().chain(tls::host_names(&port)).collect();
         let socket = Socket::bind(settings.listen, port).await.map_err(failed)?;
         let address = socket.local_address().map_err(|error| error.to_string())?;
         let config = Config {
-            allowed_hosts: settings.allowed_hosts.clone(),
+            allowed_hosts,
             codec_endpoint: settings.codec_endpoint.clone(),
             ui_assets: settings.ui_assets.clone(),
             connections_max,

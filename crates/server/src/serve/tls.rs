@@ -7,6 +7,7 @@
 //! | metrics and probes | `node.crt` | nothing |
 //! | other nodes | `peer.crt` | a node's certificate |
 
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
@@ -87,13 +88,13 @@ impl TlsFlags {
             ));
         }
         let server = server.filter(|_| !self.tls_outside);
-        let client_ca = self.find(&self.client_ca, "client-ca.crt");
+        let client_ca = self.find(&self.client_ca, "client-ca.crt")?;
         if self.require_client_cert && (client_ca.is_none() || server.is_none()) {
             return Err("--require-client-cert needs a server certificate and the CA of the client certificates: \
                         --certs-dir with node.crt and client-ca.crt, or --tls-cert, --tls-key and --client-ca"
                 .into());
         }
-        let peer_ca = self.find(&self.peer_ca, "peer-ca.crt");
+        let peer_ca = self.find(&self.peer_ca, "peer-ca.crt")?;
         let peer = match (peer, peer_ca) {
             (Some(pair), Some(authority)) => Some((pair, authority)),
             (Some(pair), None) => {
@@ -107,8 +108,17 @@ impl TlsFlags {
         Ok(Files { server, client_ca, peer })
     }
 
-    fn find(&self, flag: &Option<PathBuf>, name: &str) -> Option<PathBuf> {
-        flag.clone().or_else(|| self.certs_dir.as_ref().map(|folder| folder.join(name)).filter(|path| path.exists()))
+    fn find(&self, flag: &Option<PathBuf>, name: &str) -> Result<Option<PathBuf>, Failure> {
+        let (None, Some(folder)) = (flag, &self.certs_dir) else { return Ok(flag.clone()) };
+        let (path, folder) = (folder.join(name), folder.display());
+        match path.try_exists() {
+            Ok(exists) => Ok(exists.then_some(path)),
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => Err(format!(
+                "--certs-dir {folder} cannot be read: this user lacks permission; let the server's group read it, and \
+                 enter the directories above it: chgrp -R GROUP {folder} && chmod -R g+rX {folder}"
+            )),
+            Err(error) => Err(format!("--certs-dir {folder} cannot be read: {error}")),
+        }
     }
 
     /// A certificate and its key; each by its flag, or else by its name in the directory.
@@ -117,7 +127,7 @@ impl TlsFlags {
         (cert_flag, cert, cert_name): (&str, &Option<PathBuf>, &str),
         (key_flag, key, key_name): (&str, &Option<PathBuf>, &str),
     ) -> Result<Option<Pair>, Failure> {
-        match (self.find(cert, cert_name), self.find(key, key_name)) {
+        match (self.find(cert, cert_name)?, self.find(key, key_name)?) {
             (Some(certificate), Some(key)) => Ok(Some(Pair { certificate, key })),
             (None, None) => Ok(None),
             (Some(certificate), None) => Err(format!(
@@ -197,6 +207,13 @@ impl Ports {
     pub fn servers(&self) -> impl Iterator<Item = &Server> {
         [&self.api, &self.http, &self.pages, &self.ops, &self.peers].into_iter().filter_map(Port::server)
     }
+}
+
+/// The host names in a port's certificate, which browsers may therefore use. Wildcards are left out: they also cover
+/// other people's sites, which must not count as this server's origin.
+pub fn host_names(port: &Port) -> Vec<String> {
+    let names = port.server().into_iter().flat_map(|server| server.certificate().subject.dns_names);
+    names.filter(|name| !name.contains('*')).collect()
 }
 
 /// What a start command requires of ports that other machines can reach: TLS and authentication, or --insecure.

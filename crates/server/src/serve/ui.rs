@@ -17,7 +17,7 @@ use tokio::task::JoinHandle;
 use super::flags::Ui;
 use super::settings::resolve;
 use super::web_login::WebLogin;
-use super::{not_bound, scheme};
+use super::{not_bound, scheme, tls};
 use crate::Failure;
 
 type Router = mainstay_frontend::Router<TokioRuntime, Node<TokioRuntime>>;
@@ -69,9 +69,11 @@ impl UiSettings {
             )
         };
         let scheme = scheme(&port);
+        let mut config = self.config.clone();
+        config.hosts.extend(tls::host_names(&port));
         let socket = Socket::bind(self.listen, port).await.map_err(failed)?;
         let address = socket.local_address().map_err(failed)?;
-        Ok(UiSocket { socket, scheme, address, config: self.config.clone(), open_id: self.open_id.clone() })
+        Ok(UiSocket { socket, scheme, address, config, open_id: self.open_id.clone() })
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use mainstay_base::certificate::uri_of_node;
 use mainstay_tls::Pair;
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, SanType};
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SanType};
 
 pub type Ca = CertifiedIssuer<'static, KeyPair>;
 
@@ -16,6 +16,15 @@ pub fn new_ca(folder: &Path, name: &str) -> Ca {
     let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
     std::fs::write(folder.join(format!("{name}.crt")), issuer.pem()).unwrap();
     issuer
+}
+
+/// A CA below another; it expires after a while.
+pub fn intermediate(ca: &Ca, time: Duration) -> Ca {
+    let mut params = CertificateParams::new(Vec::new()).unwrap();
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.distinguished_name.push(DnType::CommonName, "intermediate");
+    params.not_after = (SystemTime::now() + time).into();
+    CertifiedIssuer::signed_by(params, KeyPair::generate().unwrap(), ca).unwrap()
 }
 
 pub fn pair(folder: &Path, name: &str, host: &str, ca: &Ca) -> Pair {

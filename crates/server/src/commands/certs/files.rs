@@ -5,6 +5,8 @@ use std::io::{ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use mainstay_tls::pem;
+
 use crate::Failure;
 
 /// Signs the certificates of servers and clients.
@@ -81,7 +83,15 @@ pub fn is_open_to_all(path: &Path) -> bool {
 }
 
 pub fn read(path: &Path) -> Result<String, Failure> {
-    fs::read_to_string(path).map_err(|error| format!("{} cannot be read: {error}", path.display()))
+    pem::read(path)
+}
+
+/// Whether a file exists. Fails if this user may not look.
+pub fn exists(path: &Path) -> Result<bool, Failure> {
+    match path.try_exists() {
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => Err(pem::unreadable(path, &error)),
+        found => Ok(found.unwrap_or(false)),
+    }
 }
 
 /// The certificates of a file, each as the text that it has there.

@@ -5,16 +5,13 @@ use std::time::Duration;
 
 use mainstay_base::Timestamp;
 use mainstay_tls::chain::{self, Side};
-use mainstay_tls::{CertificateInfo, ClientCertificates, Pair, Server, ServerFiles, read_certificates};
+use mainstay_tls::expiry::{Chain, Urgency};
+use mainstay_tls::{CertificateInfo, ClientCertificates, Pair, Server, ServerFiles, read_certificates, rejection};
 
 use super::files::{self, CA, CLIENT_CA, NODE, PEER, PEER_CA};
 use super::make::day;
 use crate::Failure;
 use crate::durations::DAY_NS;
-
-/// Days before expiry from which it is a warning, and from which it is a problem.
-const WARNING_DAYS: i64 = 30;
-const PROBLEM_DAYS: i64 = 7;
 
 /// What a certificate is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,7 +31,7 @@ pub struct Inspection {
     /// Its file, or the address of the server that showed it.
     pub at: String,
     pub kind: Kind,
-    pub certificate: CertificateInfo,
+    pub chain: Chain,
     /// The file of its CA.
     pub signed_by: Option<PathBuf>,
     pub problems: Vec<String>,
@@ -51,24 +48,22 @@ pub fn fit(certificate: &Path, key: &Path) -> Result<(), Failure> {
 pub fn file(path: &Path, now: Duration) -> Result<Inspection, Failure> {
     let mut inspection = dated(path, now)?;
     inspection.key(path);
-    inspection.chain(path, now);
+    inspection.verify(path, now);
     Ok(inspection)
 }
 
 /// Inspects only the validity period.
 pub fn dated(path: &Path, now: Duration) -> Result<Inspection, Failure> {
-    let Some(certificate) = read_certificates(path)?.into_iter().next() else {
+    let Some(mut chain) = Chain::new(read_certificates(path)?) else {
         return Err(format!("{} holds no certificate", path.display()));
     };
-    let kind = kind(path, &certificate);
-    let mut inspection = Inspection {
-        at: path.display().to_string(),
-        kind,
-        certificate,
-        signed_by: None,
-        problems: Vec::new(),
-        remarks: Vec::new(),
-    };
+    let kind = kind(path, &chain.leaf);
+    if kind == Kind::Authority {
+        // A bundle of CAs is no chain: during a rotation the old ones follow the new one.
+        chain.issuers.clear();
+    }
+    let at = path.display().to_string();
+    let mut inspection = Inspection { at, kind, chain, signed_by: None, problems: Vec::new(), remarks: Vec::new() };
     inspection.dates(now, path.parent().unwrap_or(Path::new("")));
     Ok(inspection)
 }
@@ -87,24 +82,34 @@ fn kind(path: &Path, certificate: &CertificateInfo) -> Kind {
 impl Inspection {
     /// The name of its subject.
     pub fn name(&self) -> &str {
-        let holder = &self.certificate.subject;
+        let holder = &self.chain.leaf.subject;
         let names = holder.nodes().chain([holder.common_name.as_str()]);
         names.chain(holder.dns_names.iter().map(String::as_str)).find(|name| !name.is_empty()).unwrap_or("nobody")
     }
 
     /// Every name that it is good for.
     pub fn names(&self) -> Vec<&str> {
-        let holder = &self.certificate.subject;
+        let holder = &self.chain.leaf.subject;
         holder.dns_names.iter().chain(&holder.addresses).chain(&holder.uris).map(String::as_str).collect()
     }
 
+    /// When the first certificate of its chain expires.
+    pub fn end(&self) -> Timestamp {
+        self.chain.first_to_expire().subject.not_after
+    }
+
     pub fn days_left(&self, now: Duration) -> i64 {
-        (self.certificate.subject.not_after.as_nanos() - nanos(now)).div_euclid(DAY_NS)
+        (self.end().as_nanos() - nanos(now)).div_euclid(DAY_NS)
+    }
+
+    /// The same for people, in days or hours.
+    pub fn time_left(&self, now: Duration) -> String {
+        self.chain.first_to_expire().time_left(Timestamp::from_nanos(nanos(now)))
     }
 
     /// Reports problems with the validity period, and the command that fixes them.
     pub fn dates(&mut self, now: Duration, directory: &Path) {
-        let (at, begins, ends) = (&self.at, self.certificate.not_before, self.certificate.subject.not_after);
+        let (at, begins) = (&self.at, self.chain.leaf.not_before);
         let today = day(Timestamp::from_nanos(nanos(now)));
         if begins.as_nanos() > nanos(now) {
             self.problems.push(format!(
@@ -113,6 +118,7 @@ impl Inspection {
             ));
             return;
         }
+        let Some((urgency, ending)) = self.chain.most_urgent(Timestamp::from_nanos(nanos(now))) else { return };
         let name = self.name();
         let flag = files::flag(directory);
         let renew_command = match self.kind {
@@ -120,17 +126,17 @@ impl Inspection {
             Kind::Node | Kind::Peer => format!("`mainstay certs create-node {name} --renew{flag}`"),
             Kind::Client => format!("`mainstay certs create-client {name} --renew{flag}`"),
         };
-        if ends.as_nanos() <= nanos(now) {
-            self.problems
-                .push(format!("{at} expired on {}, and today is {today}: renew it with {renew_command}", day(ends)));
-            return;
-        }
-        let left = self.days_left(now);
-        let line = format!("{at} expires on {}: renew it with {renew_command}", day(ends));
-        if left < PROBLEM_DAYS {
-            self.problems.push(line);
-        } else if left < WARNING_DAYS {
-            self.remarks.push(line);
+        let (what, cure) = if *ending == self.chain.leaf {
+            (at.clone(), format!("renew it with {renew_command}"))
+        } else {
+            let name = &ending.subject.common_name;
+            (format!("the intermediate CA {name:?} in {at}"), "get a new chain from its issuer".to_owned())
+        };
+        let end = day(ending.subject.not_after);
+        match urgency {
+            Urgency::Expired => self.problems.push(format!("{what} expired on {end}, and today is {today}: {cure}")),
+            Urgency::Problem => self.problems.push(format!("{what} expires on {end}: {cure}")),
+            Urgency::Warning => self.remarks.push(format!("{what} expires on {end}: {cure}")),
         }
     }
 
@@ -153,7 +159,11 @@ impl Inspection {
         }
     }
 
-    fn chain(&mut self, path: &Path, now: Duration) {
+    fn verify(&mut self, path: &Path, now: Duration) {
+        if self.kind != Kind::Authority && self.chain.leaf.is_ca {
+            self.problems.push(format!("{} {}", self.at, rejection::MARKED_AS_CA));
+            return;
+        }
         let directory = path.parent().unwrap_or(Path::new(""));
         let there = |name: &str| Some(files::certificate(directory, name)).filter(|path| path.exists());
         let (authority, sides) = match self.kind {
@@ -176,13 +186,15 @@ impl Inspection {
         let wrong = sides.iter().find_map(|side| chain::check(path, &authority, *side, now).err());
         match wrong {
             None => self.signed_by = Some(authority),
+            // Loading it with its key may have failed for the same reason.
+            Some(problem) if self.problems.contains(&problem) => {}
             Some(problem) => self.problems.push(problem),
         }
     }
 
     /// Whoever may sign client certificates must not be able to impersonate a node.
     fn authority(&mut self, path: &Path, of_nodes: Option<PathBuf>) {
-        if !self.certificate.is_ca {
+        if !self.chain.leaf.is_ca {
             self.problems.push(format!(
                 "{} is not a CA: it may not sign certificates. Was a node's or client's certificate copied there?",
                 self.at
@@ -190,7 +202,7 @@ impl Inspection {
         }
         let Some(of_nodes) = of_nodes.filter(|of_nodes| of_nodes != path) else { return };
         let Ok(nodes) = read_certificates(&of_nodes) else { return };
-        if nodes.iter().any(|node| node.subject.fingerprint == self.certificate.subject.fingerprint) {
+        if nodes.iter().any(|node| node.subject.fingerprint == self.chain.leaf.subject.fingerprint) {
             let of_nodes = of_nodes.display();
             self.problems.push(format!(
                 "{of_nodes} is the same CA as {}: whoever may issue client certificates could impersonate nodes. Put the peer-ca.crt \

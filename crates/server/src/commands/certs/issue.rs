@@ -60,7 +60,7 @@ impl Authority {
     /// Reads a CA and its key.
     pub fn read(directory: &Path, name: &str) -> Result<Self, Failure> {
         let (certificate, key) = (files::certificate(directory, name), files::key(directory, name));
-        if !key.exists() {
+        if !files::exists(&key)? {
             let flag = files::flag(directory);
             return Err(format!(
                 "there is no {}: create the CAs first, with `mainstay certs create-ca{flag}`",

@@ -17,7 +17,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use crate::Failure;
-use crate::durations::DAY_S;
+use crate::durations::{self, DAY_S};
 use crate::global_flags::Global;
 use crate::output::say;
 
@@ -100,6 +100,9 @@ pub struct Show {
     /// A directory, a certificate's file, or the HOST:PORT of a server. Default: the directory of --dir.
     #[arg(value_name = "WHAT")]
     pub what: Option<String>,
+    /// The namespace in the connection code. Also TEMPORAL_NAMESPACE.
+    #[arg(long, short = 'n', value_name = "NAMESPACE")]
+    pub namespace: Option<String>,
     #[command(flatten)]
     pub directory: Directory,
 }
@@ -132,18 +135,9 @@ pub struct Outcome {
     pub told: String,
 }
 
-/// Reads a span of time as `90d`, `12h`, `30m` or `45s`.
+/// Reads a certificate's lifetime.
 fn span(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("{text} is not a duration such as 90d, 12h, 30m or 45s");
-    let unit = match text.chars().last() {
-        Some('d') => DAY_S,
-        Some('h') => 3_600,
-        Some('m') => 60,
-        Some('s') => 1,
-        _ => return Err(wrong()),
-    };
-    let count: u64 = text[..text.len() - 1].parse().map_err(|_| wrong())?;
-    let seconds = count.checked_mul(unit).filter(|seconds| (1..=3_650 * DAY_S).contains(seconds));
+    let seconds = Some(durations::seconds(text)?).filter(|seconds| (1..=3_650 * DAY_S).contains(seconds));
     seconds.map(Duration::from_secs).ok_or_else(|| format!("{text} is not between 1s and 3650d"))
 }
 

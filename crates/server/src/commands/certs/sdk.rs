@@ -18,15 +18,29 @@ pub struct Way<'a> {
 /// The name of an SDK, and the lines to paste.
 pub type Lines = (&'static str, String);
 
-/// The lines of every SDK, and of the `temporal` command.
+/// The namespace that every server has.
+pub const DEFAULT_NAMESPACE: &str = "default";
+
+/// The lines of every SDK, and of the `temporal` command, for the default namespace.
 pub fn lines(way: &Way<'_>) -> [Lines; 5] {
+    lines_for(way, DEFAULT_NAMESPACE)
+}
+
+/// The same for any namespace.
+pub fn lines_for(way: &Way<'_>, namespace: &str) -> [Lines; 5] {
     [
-        ("temporal", command(way)),
-        ("python", python(way)),
-        ("go", go(way)),
-        ("typescript", typescript(way)),
-        ("java", java(way)),
+        ("temporal", command(way, namespace)),
+        ("python", python(way, namespace)),
+        ("go", go(way, namespace)),
+        ("typescript", typescript(way, namespace)),
+        ("java", java(way, namespace)),
     ]
+}
+
+/// A text as one word of a shell.
+fn quoted(text: &str) -> String {
+    let is_plain = !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_./@".contains(c));
+    if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
 fn files<'a>(way: &Way<'a>) -> (Option<String>, Option<(String, String)>) {
@@ -35,14 +49,14 @@ fn files<'a>(way: &Way<'a>) -> (Option<String>, Option<(String, String)>) {
     (way.ca.map(text), pair)
 }
 
-fn command(way: &Way<'_>) -> String {
+fn command(way: &Way<'_>, namespace: &str) -> String {
     let (ca, pair) = files(way);
-    let mut line = format!("temporal workflow list --address {} --tls", way.address);
+    let mut line = format!("temporal workflow list --address {} --namespace {} --tls", way.address, quoted(namespace));
     if let Some(ca) = ca {
-        line += &format!(" --tls-ca-path {ca}");
+        line += &format!(" --tls-ca-path {}", quoted(&ca));
     }
     if let Some((certificate, key)) = pair {
-        line += &format!(" --tls-cert-path {certificate} --tls-key-path {key}");
+        line += &format!(" --tls-cert-path {} --tls-key-path {}", quoted(&certificate), quoted(&key));
     }
     if let Some(key) = way.key {
         line += &format!(" --api-key {key}");
@@ -50,7 +64,7 @@ fn command(way: &Way<'_>) -> String {
     line
 }
 
-fn python(way: &Way<'_>) -> String {
+fn python(way: &Way<'_>, namespace: &str) -> String {
     let (ca, pair) = files(way);
     let read = |path: &str| format!("Path({path:?}).read_bytes()");
     let mut tls: Vec<String> = ca.iter().map(|ca| format!("server_root_ca_cert={}", read(ca))).collect();
@@ -59,10 +73,10 @@ fn python(way: &Way<'_>) -> String {
     }
     let tls = if tls.is_empty() { "True".to_owned() } else { format!("TLSConfig({})", tls.join(", ")) };
     let key = way.key.map(|key| format!(", api_key={key:?}")).unwrap_or_default();
-    format!("await Client.connect({:?}, tls={tls}{key})", way.address)
+    format!("await Client.connect({:?}, namespace={namespace:?}, tls={tls}{key})", way.address)
 }
 
-fn go(way: &Way<'_>) -> String {
+fn go(way: &Way<'_>, namespace: &str) -> String {
     let (ca, pair) = files(way);
     let (mut before, mut config) = (String::new(), Vec::new());
     if let Some(ca) = ca {
@@ -75,14 +89,14 @@ fn go(way: &Way<'_>) -> String {
     }
     let key = way.key.map(|key| format!(",\n\tCredentials: client.NewAPIKeyStaticCredentials({key:?})"));
     format!(
-        "{before}client.Dial(client.Options{{HostPort: {:?},\n\tConnectionOptions: client.ConnectionOptions{{TLS: &tls.Config{{{}}}}}{}}})",
+        "{before}client.Dial(client.Options{{HostPort: {:?}, Namespace: {namespace:?},\n\tConnectionOptions: client.ConnectionOptions{{TLS: &tls.Config{{{}}}}}{}}})",
         way.address,
         config.join(", "),
         key.unwrap_or_default()
     )
 }
 
-fn typescript(way: &Way<'_>) -> String {
+fn typescript(way: &Way<'_>, namespace: &str) -> String {
     let (ca, pair) = files(way);
     let mut tls: Vec<String> = ca.iter().map(|ca| format!("serverRootCACertificate: readFileSync({ca:?})")).collect();
     if let Some((certificate, key)) = &pair {
@@ -90,10 +104,13 @@ fn typescript(way: &Way<'_>) -> String {
     }
     let tls = if tls.is_empty() { "true".to_owned() } else { format!("{{ {} }}", tls.join(", ")) };
     let key = way.key.map(|key| format!(", apiKey: {key:?}")).unwrap_or_default();
-    format!("await Connection.connect({{ address: {:?}, tls: {tls}{key} }})", way.address)
+    format!(
+        "const connection = await Connection.connect({{ address: {:?}, tls: {tls}{key} }});\nnew Client({{ connection, namespace: {namespace:?} }})",
+        way.address
+    )
 }
 
-fn java(way: &Way<'_>) -> String {
+fn java(way: &Way<'_>, namespace: &str) -> String {
     let (ca, pair) = files(way);
     let mut context = "GrpcSslContexts.forClient()".to_owned();
     if let Some(ca) = ca {
@@ -104,7 +121,7 @@ fn java(way: &Way<'_>) -> String {
     }
     let key = way.key.map(|key| format!(".addApiKey(() -> {key:?})")).unwrap_or_default();
     format!(
-        "WorkflowServiceStubs.newServiceStubs(WorkflowServiceStubsOptions.newBuilder().setTarget({:?})\n    .setSslContext({context}.build()){key}.build())",
+        "WorkflowClient.newInstance(WorkflowServiceStubs.newServiceStubs(WorkflowServiceStubsOptions.newBuilder().setTarget({:?})\n    .setSslContext({context}.build()){key}.build()),\n    WorkflowClientOptions.newBuilder().setNamespace({namespace:?}).build())",
         way.address
     )
 }

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
-use mainstay_tls::{CertificateInfo, Client, ClientOptions, HTTP_1, HTTP_2, Stream, Verify, is_without_tls};
+use mainstay_tls::expiry::Chain;
+use mainstay_tls::{CertificateInfo, Client, ClientOptions, HTTP_1, HTTP_2, Stream, Verify, is_without_tls, rejection};
 use tokio::net::TcpStream;
 
 use super::files::{self, CA, PEER_CA};
@@ -20,22 +21,16 @@ pub fn inspect(address: &str, directory: &Path, now: Duration) -> Result<Inspect
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let authorities = [CA, PEER_CA].map(|name| files::certificate(directory, name));
     let authorities: Vec<PathBuf> = authorities.into_iter().filter(|path| path.exists()).collect();
-    let (certificate, trusted) = TokioRuntime::new(1).block_on(async {
+    let (chain, trusted) = TokioRuntime::new(1).block_on(async {
         let stream =
             handshake(address, host, ClientOptions { verify: Verify::Nothing, ..ClientOptions::default() }).await?;
-        let shown = stream.peer_certificates().into_iter().next();
-        let certificate = shown.ok_or_else(|| format!("{address} presents no certificate"))?;
-        Ok::<_, Failure>((certificate, trusted(address, host, &authorities).await))
+        let chain = Chain::new(stream.peer_certificates());
+        let chain = chain.ok_or_else(|| format!("{address} presents no certificate"))?;
+        Ok::<_, Failure>((chain, trusted(address, host, &authorities).await))
     })?;
-    let kind = if is_peer(&certificate, &trusted) { Kind::Peer } else { Kind::Node };
-    let mut inspection = Inspection {
-        at: address.to_owned(),
-        kind,
-        certificate,
-        signed_by: None,
-        problems: Vec::new(),
-        remarks: Vec::new(),
-    };
+    let kind = if is_peer(&chain.leaf, &trusted) { Kind::Peer } else { Kind::Node };
+    let at = address.to_owned();
+    let mut inspection = Inspection { at, kind, chain, signed_by: None, problems: Vec::new(), remarks: Vec::new() };
     inspection.dates(now, directory);
     match trusted {
         Ok(authority) => inspection.signed_by = authority,
@@ -77,8 +72,8 @@ async fn handshake(address: &str, host: &str, mut options: ClientOptions) -> Res
         let plain = plain.map_err(|error| format!("nothing answers at {address}: {error}"))?;
         client.connect(host, plain).await.map_err(|error| match options.verify {
             _ if is_without_tls(&error) => format!("{address} responds, but does not use TLS: it has no certificate"),
-            Verify::Nothing => format!("{address} presents no certificate: {error}"),
-            _ => format!("a client that trusts {ca} rejects {address}: {error}"),
+            Verify::Nothing => format!("{address} presents no usable certificate: {}", rejection::of_handshake(&error)),
+            _ => format!("a client that trusts {ca} rejects {address}: {}", rejection::of_handshake(&error)),
         })
     };
     let late = || format!("{address} does not answer within {} s", WITHIN.as_secs());

@@ -12,6 +12,7 @@ use super::inspect::{self, Inspection, Kind};
 use super::sdk::{self, Way};
 use super::{Show, issue, server};
 use crate::Failure;
+use crate::client::profile;
 use crate::output::say;
 
 /// Where clients connect to if nothing says it.
@@ -32,7 +33,10 @@ struct Report {
 pub fn run(flags: &Show, is_json: bool) -> Result<(), Failure> {
     let now = issue::now();
     let shown = shown(flags, now)?;
-    say(if is_json { json(&shown, now).to_string() } else { text(&shown, now) });
+    let of_environment = || std::env::var(profile::NAMESPACE).ok().filter(|name| !name.is_empty());
+    let namespace = flags.namespace.clone().or_else(of_environment);
+    let namespace = namespace.as_deref().unwrap_or(sdk::DEFAULT_NAMESPACE);
+    say(if is_json { json(&shown, namespace, now).to_string() } else { text(&shown, namespace, now) });
     match shown.inspections.iter().map(|inspection| inspection.problems.len()).sum::<usize>() + shown.unreadable.len() {
         0 => Ok(()),
         1 => Err("one thing is wrong".into()),
@@ -46,7 +50,7 @@ fn shown(flags: &Show, now: Duration) -> Result<Report, Failure> {
     if what.is_dir() {
         return of_directory(what, now);
     }
-    if what.is_file() {
+    if files::exists(what)? && what.is_file() {
         let inspection = inspect::file(what, now)?;
         let ca = Some(files::certificate(what.parent().unwrap_or(Path::new("")), CA)).filter(|ca| ca.exists());
         return Ok(Report {
@@ -96,7 +100,7 @@ fn address_of(inspections: &[&Inspection]) -> String {
     let node = inspections
         .iter()
         .find(|inspection| inspection.kind == Kind::Node)
-        .map(|inspection| &inspection.certificate.subject);
+        .map(|inspection| &inspection.chain.leaf.subject);
     let hosts = node.into_iter().flat_map(|holder| holder.dns_names.iter().chain(&holder.addresses));
     let mut known =
         hosts.filter(|host| !matches!(host.as_str(), "localhost" | "127.0.0.1" | "::1") && !host.contains('*'));
@@ -114,10 +118,10 @@ impl Report {
 }
 
 /// The lines for SDKs, with an API key or a client's certificate.
-fn sdks(shown: &Report) -> [sdk::Lines; 5] {
+fn sdks(shown: &Report, namespace: &str) -> [sdk::Lines; 5] {
     let certificate = shown.client();
     let key = if certificate.is_none() { Some(KEY) } else { None };
-    sdk::lines(&Way { address: &shown.address, ca: shown.ca.as_deref(), certificate, key })
+    sdk::lines_for(&Way { address: &shown.address, ca: shown.ca.as_deref(), certificate, key }, namespace)
 }
 
 fn is_for_clients(shown: &Report) -> bool {
@@ -133,26 +137,26 @@ fn what(kind: Kind) -> &'static str {
     }
 }
 
-fn text(shown: &Report, now: Duration) -> String {
+fn text(shown: &Report, namespace: &str, now: Duration) -> String {
     let mut text = String::new();
     for inspection in &shown.inspections {
-        let until = rfc3339(inspection.certificate.subject.not_after);
+        let until = rfc3339(inspection.end());
         let _ = writeln!(text, "{}: {}, {}", inspection.at, inspection.name(), what(inspection.kind));
-        let _ = writeln!(text, "  until      {until}, {} days", inspection.days_left(now));
+        let _ = writeln!(text, "  until      {until}, {}", inspection.time_left(now));
         if !inspection.names().is_empty() {
             let _ = writeln!(text, "  names      {}", inspection.names().join(", "));
         }
         if inspection.kind != Kind::Authority {
             let by =
                 inspection.signed_by.as_ref().map(|path| format!(", as {} shows", path.display())).unwrap_or_default();
-            let _ = writeln!(text, "  signed by  {}{by}", inspection.certificate.issuer);
+            let _ = writeln!(text, "  signed by  {}{by}", inspection.chain.leaf.issuer);
         }
         inspection.remarks.iter().for_each(|remark| text += &format!("  note       {remark}\n"));
         inspection.problems.iter().for_each(|problem| text += &format!("  wrong      {problem}\n"));
     }
     shown.unreadable.iter().for_each(|problem| text += &format!("wrong: {problem}\n"));
     if is_for_clients(shown) {
-        for (name, lines) in sdks(shown) {
+        for (name, lines) in sdks(shown, namespace) {
             let _ = write!(text, "\n{name}:\n{lines}\n");
         }
         if shown.client().is_none() {
@@ -162,24 +166,25 @@ fn text(shown: &Report, now: Duration) -> String {
     text.trim_end().to_owned()
 }
 
-fn json(shown: &Report, now: Duration) -> Value {
+fn json(shown: &Report, namespace: &str, now: Duration) -> Value {
     let certificates = shown.inspections.iter().map(|inspection| {
-        let holder = &inspection.certificate.subject;
+        let holder = &inspection.chain.leaf.subject;
         json!({
             "at": inspection.at,
             "kind": format!("{:?}", inspection.kind).to_lowercase(),
             "name": inspection.name(),
             "names": inspection.names(),
-            "not_before": rfc3339(inspection.certificate.not_before),
-            "not_after": rfc3339(holder.not_after),
+            "not_before": rfc3339(inspection.chain.leaf.not_before),
+            "not_after": rfc3339(inspection.end()),
             "days_left": inspection.days_left(now),
-            "issuer": inspection.certificate.issuer,
+            "issuer": inspection.chain.leaf.issuer,
             "signed_by": inspection.signed_by,
             "public_key_sha256": holder.fingerprint.iter().map(|byte| format!("{byte:02x}")).collect::<String>(),
             "remarks": inspection.remarks,
             "problems": inspection.problems,
         })
     });
-    let lines = is_for_clients(shown).then(|| sdks(shown).into_iter().collect::<std::collections::BTreeMap<_, _>>());
+    let lines =
+        is_for_clients(shown).then(|| sdks(shown, namespace).into_iter().collect::<std::collections::BTreeMap<_, _>>());
     json!({ "certificates": certificates.collect::<Vec<_>>(), "problems": shown.unreadable, "connect": lines })
 }

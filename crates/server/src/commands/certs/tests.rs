@@ -89,7 +89,7 @@ fn mistakes_are_told_with_their_cure() {
     assert!(refused("create-node a --host a.example:7233").contains("without a scheme or port"));
     assert!(refused("create-node a --host 0.0.0.0").contains("all addresses"));
     assert!(refused("create-node a/b").contains("is not a valid name"));
-    assert!(refused("create-client c --ttl soon").contains("90d"));
+    assert!(refused("create-client c --ttl soon").contains("with its unit"));
 }
 
 #[test]
@@ -151,7 +151,8 @@ fn what_is_wrong_is_shown() {
 fn spans_are_read() {
     assert_eq!(span("90d"), Ok(Duration::from_secs(90 * DAY_S)));
     assert_eq!(span("12h"), Ok(Duration::from_secs(43_200)));
-    for wrong in ["", "d", "0s", "5", "5w", "99999d", "-1d", "99999999999999999999d", "1ä"] {
+    assert_eq!(span("1h 30m"), Ok(Duration::from_mins(90)));
+    for wrong in ["", "d", "0s", "5", "3651d", "99999d", "-1d", "99999999999999999999d", "1ä"] {
         assert!(span(wrong).is_err(), "{wrong}");
     }
 }

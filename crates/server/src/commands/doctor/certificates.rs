@@ -9,7 +9,9 @@ const ABOUT: &str = "certificates";
 
 pub fn check(flags: &TlsFlags, found: &mut Findings) {
     // As at a start.
-    let files = match (Ports::open(flags), flags.files()) {
+    let opened = Ports::open(flags);
+    let can_start = opened.is_ok();
+    let files = match (opened, flags.files()) {
         (Err(wrong), _) | (_, Err(wrong)) => {
             found.remark(ABOUT, wrong);
             Vec::new()
@@ -23,14 +25,19 @@ pub fn check(flags: &TlsFlags, found: &mut Findings) {
     // Flags may name keys and CAs anywhere; in a directory they are beside the certificates.
     let named = files.iter().filter(|path| !folder.contains(path)).map(|path| inspect::dated(path, issue::now()));
     let looks: Vec<_> = folder.iter().map(|path| inspect::file(path, issue::now())).chain(named).collect();
-    if looks.is_empty() {
+    if looks.is_empty() && can_start {
         found.fact(ABOUT, "none, so clients connect without TLS");
     }
     for look in looks {
         match look {
             Err(wrong) => found.remark(ABOUT, wrong),
             Ok(look) => {
-                found.fact(ABOUT, format!("{} is valid for {} days", look.at, look.days_left(issue::now())));
+                let now = issue::now();
+                let left = match look.days_left(now) {
+                    ..0 => "has expired".to_owned(),
+                    0.. => format!("is valid for {}", look.time_left(now)),
+                };
+                found.fact(ABOUT, format!("{} {left}", look.at));
                 look.problems.into_iter().chain(look.remarks).for_each(|wrong| found.remark(ABOUT, wrong));
             }
         }
