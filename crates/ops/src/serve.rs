@@ -123,15 +123,20 @@ async fn metrics(State(ops): State<Ops>, headers: HeaderMap) -> Response {
     if let Err((status, reason)) = ops.host.admit(&headers).await {
         return text(status, &format!("{reason}\n"));
     }
-    let rendered = tokio::task::spawn_blocking(move || {
-        ops.host.measure();
-        process::measure();
-        ops.recorder.render()
-    });
-    match rendered.await {
-        Ok(body) => ([(header::CONTENT_TYPE, PROMETHEUS)], body).into_response(),
-        Err(_) => text(StatusCode::INTERNAL_SERVER_ERROR, "the metrics could not be rendered\n"),
+    match scrape(ops.recorder, ops.host).await {
+        Some(body) => ([(header::CONTENT_TYPE, PROMETHEUS)], body).into_response(),
+        None => text(StatusCode::INTERNAL_SERVER_ERROR, "the metrics could not be rendered\n"),
     }
+}
+
+/// The metrics as they are now, for a caller who may see them; none if measuring panicked.
+pub async fn scrape(recorder: Recorder, host: Arc<dyn Host>) -> Option<String> {
+    let rendered = tokio::task::spawn_blocking(move || {
+        host.measure();
+        process::measure();
+        recorder.render()
+    });
+    rendered.await.ok()
 }
 
 async fn ready(State(ops): State<Ops>, RawQuery(query): RawQuery) -> Response {

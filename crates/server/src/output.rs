@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use crate::global_flags::Global;
 use crate::{FAILED, Failure};
-pub use escape::printable;
+pub use escape::{printable, printable_json, printable_lines, printable_record};
 pub use json::to_json;
 
 /// How often a long command says how far it is.
@@ -49,9 +49,9 @@ pub fn say(line: impl Display) {
     print(format_args!("{line}\n"));
 }
 
-/// A line for people, on stderr.
+/// A line for people, on stderr. Errors quote what users and servers say, so it is escaped.
 pub fn tell(line: impl Display) {
-    let _unread = writeln!(io::stderr(), "{line}");
+    let _unread = writeln!(io::stderr(), "{}", printable_lines(&line.to_string()));
 }
 
 /// Says now and then how far a long command is.

@@ -18,12 +18,12 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tonic::codegen::InterceptedService;
 use tonic::codegen::http::Uri;
-use tonic::transport::Endpoint;
+use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status, TimeoutExpired};
 
 use super::Admin;
-use super::socket;
 use super::target::{Address, Target, Way};
+use super::{pages, socket};
 use crate::Failure;
 
 /// For the connection and, with TLS, the handshake.
@@ -57,6 +57,13 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 impl Target {
     /// Connects, and sees that the other side answers. Each call may take as long as `within` says.
     pub async fn connect(&self, within: Option<Duration>) -> Result<Connection, Problem> {
+        let connection = InterceptedService::new(self.channel(within).await?.into(), self.headers.clone());
+        self.greet(connection.clone(), within.unwrap_or(ANSWER_WITHIN)).await?;
+        Ok(connection)
+    }
+
+    /// A connection that speaks HTTP/2, and adds no credentials.
+    pub(super) async fn channel(&self, within: Option<Duration>) -> Result<Channel, Problem> {
         let (authority, scheme) = match &self.way {
             Way::Network(address, secure) => (address.to_string(), if secure.is_some() { "https" } else { "http" }),
             Way::Socket(_) => ("localhost".to_owned(), "http"),
@@ -71,9 +78,7 @@ impl Target {
         let Ok(channel) = endpoint.connect_with_connector(Dialer(self.clone())).await else {
             return Err(Problem::Unreachable(self.reason().await));
         };
-        let connection = InterceptedService::new(channel.into(), self.headers.clone());
-        self.greet(connection.clone(), within.unwrap_or(ANSWER_WITHIN)).await?;
-        Ok(connection)
+        Ok(channel)
     }
 
     /// Makes a call that everybody may make. A connection alone says little: the wrong protocol shows only now.
@@ -84,6 +89,10 @@ impl Target {
             Err(status) if is_late(&status) => Err(Problem::Late(self.explain(&status))),
             // Only what happened on the way has a source. Whatever the server itself says, it answers.
             Err(status) if status.source().is_some() => Err(Problem::Unreachable(self.reason().await)),
+            // A proxy may keep this one call from a server that it lets others reach.
+            Err(status) if pages::http_status(&status).is_some() => {
+                self.wrong_port().await.map_or(Ok(()), |sentence| Err(Problem::Unreachable(sentence)))
+            }
             _ => Ok(()),
         }
     }
@@ -96,6 +105,11 @@ impl Target {
     /// What to say of a call that failed.
     pub fn explain(&self, status: &Status) -> String {
         let text = status.message();
+        if let Some(http) = pages::http_status(status) {
+            return format!(
+                "{self} responds with HTTP status {http}, not with gRPC; is this the gRPC port, or is a proxy in the way?"
+            );
+        }
         match status.code() {
             Code::PermissionDenied | Code::Unauthenticated => match text.strip_prefix(UNAUTHORIZED).map(str::trim) {
                 Some("") => self.unknown_caller(),

@@ -6,12 +6,14 @@
 //! profile   what the environment and a file of profiles say, as for `temporal` and the SDKs
 //! target    all of them together: where the server is, and how it is spoken to
 //! connect   a connection, and a sentence for each refusal
+//! pages     plain HTTP: metrics from the socket, and which port was named by mistake
 //! socket    the admin socket in a data directory
 //! reason    why there is no connection: a second look at the server
 //! ```
 
 mod connect;
 mod flags;
+mod pages;
 mod pem;
 pub mod profile;
 mod reason;

@@ -9,6 +9,8 @@ use tokio::net::UnixStream;
 
 /// The socket's name in the data directory.
 pub const NAME: &str = "admin.sock";
+/// Where the socket serves the metrics, beside gRPC.
+pub const METRICS: &str = "/metrics";
 /// The kernel takes no longer paths of sockets; Linux has room for a few bytes more.
 const PATH_MAX_BYTES: usize = 100;
 

@@ -7,6 +7,8 @@ use std::io::{self, Write};
 use serde::Serialize;
 use serde_json::ser::{CharEscape, Formatter, Serializer};
 
+use crate::telemetry::line::is_unprintable;
+
 /// One line of JSON, without its end.
 pub fn to_json(value: &impl Serialize) -> String {
     let mut bytes = Vec::new();
@@ -64,7 +66,7 @@ impl Formatter for StableFormat {
 fn write_char(out: &mut (impl Write + ?Sized), c: char) -> io::Result<()> {
     match c {
         '"' | '\\' => write!(out, "\\{c}"),
-        c if c.is_control() => write!(out, "\\u{:04x}", u32::from(c)),
+        c if is_unprintable(c) => write!(out, "\\u{:04x}", u32::from(c)),
         c => write!(out, "{c}"),
     }
 }

@@ -24,8 +24,9 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::watch;
 use tonic::body::Body;
 
+use super::ops;
 use super::signals::stop_requested;
-use crate::client::socket::{NAME, with_short_path};
+use crate::client::socket::{METRICS, NAME, with_short_path};
 
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// How long open calls may go on when the server stops.
@@ -128,7 +129,12 @@ async fn serve_connection(stream: UnixStream, router: Router, caller: Arc<Caller
     let service = service_fn(move |mut request: hyper::Request<Incoming>| {
         let router = router.clone();
         request.extensions_mut().insert(caller.clone());
-        async move { Ok::<_, Infallible>(router.handle(request.map(Body::new)).await) }
+        async move {
+            if request.uri().path() == METRICS {
+                return Ok(metrics().await);
+            }
+            Ok::<_, Infallible>(router.handle(request.map(Body::new)).await)
+        }
     });
     let mut builder = http2::Builder::new(TokioExecutor::new());
     let connection = builder.timer(TokioTimer::new()).serve_connection(TokioIo::new(stream), service);
@@ -142,6 +148,15 @@ async fn serve_connection(stream: UnixStream, router: Router, caller: Arc<Caller
         // A broken connection is its client's affair.
         _ = connection.as_mut() => {}
     }
+}
+
+/// For `doctor`, which has no key for the port of metrics.
+async fn metrics() -> hyper::Response<Body> {
+    let page = ops::metrics().await;
+    let status = if page.is_some() { hyper::StatusCode::OK } else { hyper::StatusCode::NOT_FOUND };
+    let mut response = hyper::Response::new(Body::new(page.unwrap_or_default()));
+    *response.status_mut() = status;
+    response
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 use std::future::Future;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use clap::Args;
@@ -24,11 +24,22 @@ use tonic::{Code, Status};
 
 use super::not_bound;
 use crate::Failure;
+use crate::telemetry::line::is_unprintable;
 
 /// A call that needs the same role as reading metrics.
 const READS_THE_CLUSTER: &str = "/temporal.api.operatorservice.v1.OperatorService/ListClusters";
 /// The frontend's message for an unauthenticated caller.
 const UNAUTHORIZED: &str = "Request unauthorized.";
+
+/// The process's one recorder, and what it measures. The node must be able to end, so it is not kept from here.
+static INSTALLED: OnceLock<(Recorder, Weak<Probes>)> = OnceLock::new();
+
+/// The metrics, for a caller who is authorized already; none if the server records none.
+pub(super) async fn metrics() -> Option<String> {
+    let (recorder, probes) = INSTALLED.get()?;
+    let probes: Arc<Probes> = probes.upgrade()?;
+    mainstay_ops::scrape(recorder.clone(), probes).await
+}
 
 /// Flags of either start command.
 #[derive(Clone, Debug, Default, Args)]
@@ -68,8 +79,9 @@ impl Ops {
     ) -> Result<Self, Failure> {
         let socket = Socket::bind(listen, port).await.map_err(|error| not_bound(listen, &error))?;
         let address = socket.local_address().map_err(|error| error.to_string())?;
-        let recorder = mainstay_ops::install()?;
+        let recorder = mainstay_ops::install(is_unprintable)?;
         let probes = Arc::new(Probes { requires_auth, node: OnceLock::new(), router: OnceLock::new(), stop });
+        let _first = INSTALLED.set((recorder.clone(), Arc::downgrade(&probes)));
         let served = tokio::spawn(run(socket, connections, recorder, Arc::clone(&probes)));
         Ok(Self { address, probes, served })
     }

@@ -100,8 +100,14 @@ impl Fields {
     }
 }
 
+/// Whether a terminal obeys a character instead of showing it. That includes Unicode's line breaks and its overrides of
+/// the writing direction.
+pub fn is_unprintable(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
 fn is_plain(text: &str) -> bool {
-    let plain = |c: char| !c.is_whitespace() && !c.is_control() && c != '"' && c != '\\' && c != '=';
+    let plain = |c: char| !c.is_whitespace() && !is_unprintable(c) && c != '"' && c != '\\' && c != '=';
     !text.is_empty() && text.chars().all(plain)
 }
 
@@ -117,7 +123,7 @@ fn escape(line: &mut String, text: &str) {
             '"' => line.push_str("\\\""),
             '\\' => line.push_str("\\\\"),
             '\n' => line.push_str("\\n"),
-            c if c.is_control() => drop(write!(line, "\\u{:04x}", u32::from(c))),
+            c if is_unprintable(c) => drop(write!(line, "\\u{:04x}", u32::from(c))),
             c => line.push(c),
         }
     }
@@ -170,6 +176,7 @@ mod tests {
         let mut line = String::new();
         quote(&mut line, "a\"b\\c\nd\u{1}é");
         assert_eq!(line, r#""a\"b\\c\nd\u0001é""#);
+        assert!(!is_plain("a\u{202e}b"));
         assert!(is_plain("n-1") && !is_plain("a b") && !is_plain("") && !is_plain("a=b"));
     }
 

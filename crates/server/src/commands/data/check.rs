@@ -14,13 +14,13 @@ use crate::Failure;
 use crate::data_dir::offline::{OfflineDirectory, Rows};
 use crate::data_dir::{self, stores};
 use crate::global_flags::Global;
-use crate::output::wants_json;
-use crate::output::{Progress, print};
+use crate::output::{Progress, print, printable_json, wants_json};
+use crate::telemetry::line::is_unprintable;
 
 pub fn run(global: &Global, path: &Path) -> Result<ExitCode, Failure> {
     let is_json = wants_json(global)?;
     let found = check(path)?;
-    print(if is_json { found.json() + "\n" } else { found.text() });
+    print(if is_json { printable_json(&found.json()) + "\n" } else { found.text() });
     Ok(ExitCode::from(found.exit_code()))
 }
 
@@ -260,6 +260,11 @@ fn quoted(word: &str) -> String {
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "-_./:@".contains(letter);
     if !word.is_empty() && word.chars().all(is_plain) {
         word.to_owned()
+    } else if word.contains(is_unprintable) {
+        // Printed escaped between plain quotes, it would name another workflow.
+        let byte =
+            |byte: u8| if is_plain(byte.into()) { char::from(byte).to_string() } else { format!("\\x{byte:02x}") };
+        format!("$'{}'", word.bytes().map(byte).collect::<String>())
     } else {
         format!("'{}'", word.replace('\'', "'\\''"))
     }
@@ -294,4 +299,14 @@ fn tell_problems(group: u32, audit: &Audit, advice: &Advice, found: &mut Finding
 /// A group, for people.
 fn name(group: u32) -> String {
     if group == 0 { "the metadata".into() } else { format!("shard {group}") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_id_can_be_pasted_into_a_shell() {
+        assert_eq!(["a-1", "a'b", "a\u{1b}'\n"].map(quoted), ["a-1", r"'a'\''b'", r"$'a\x1b\x27\x0a'"]);
+    }
 }

@@ -2,6 +2,8 @@
 
 use serde_json::{Value, json};
 
+use crate::output::printable;
+
 /// How bad something is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
@@ -45,17 +47,17 @@ impl Findings {
     /// For people. What several findings have in common is said once.
     pub fn text(&self) -> String {
         let mut text = format!("{}\n", self.title);
-        self.facts.iter().for_each(|(about, fact)| text += &format!("  {about:<6} {fact}\n"));
+        self.facts.iter().for_each(|(about, fact)| text += &format!("  {about:<6} {}\n", printable(fact)));
         let mut next: Vec<&str> = Vec::new();
         for finding in &self.wrong {
             let word = if finding.severity == Severity::Damage { "damage" } else { "remark" };
-            text += &format!("{word}: {}\n", finding.text);
+            text += &format!("{word}: {}\n", printable(&finding.text));
             if !next.contains(&finding.next.as_str()) {
                 next.push(&finding.next);
             }
         }
         text += if next.is_empty() { "nothing is wrong\n" } else { "what to do:\n" };
-        next.into_iter().for_each(|next| text += &format!("- {next}\n"));
+        next.into_iter().for_each(|next| text += &format!("- {}\n", printable(next)));
         text
     }
 

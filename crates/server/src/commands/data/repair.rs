@@ -18,7 +18,7 @@ use super::{RepairFlags, Repairs, copy};
 use crate::Failure;
 use crate::data_dir::offline::{OfflineDirectory, catch_up};
 use crate::data_dir::stores;
-use crate::output::{say, tell};
+use crate::output::{printable, say, tell};
 
 /// What is to be done, and what it costs.
 struct Plan {
@@ -34,7 +34,7 @@ pub fn run(flags: &RepairFlags) -> Result<(), Failure> {
     let held = OfflineDirectory::take(&flags.data.directory, true)?;
     let plan = plan(&held, flags)?;
     say(held.title());
-    say(&plan.loses);
+    say(printable(&plan.loses));
     if flags.dry_run {
         say("nothing was changed (--dry-run)");
         return Ok(());

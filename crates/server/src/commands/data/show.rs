@@ -18,8 +18,7 @@ use super::findings::number;
 use crate::Failure;
 use crate::data_dir::offline::{OfflineDirectory, Rows};
 use crate::global_flags::Global;
-use crate::output::print;
-use crate::output::wants_json;
+use crate::output::{print, printable, printable_json, wants_json};
 
 /// How many histories are shown.
 const LARGEST: usize = 10;
@@ -69,7 +68,7 @@ pub fn run(global: &Global, path: &Path) -> Result<(), Failure> {
     let held = OfflineDirectory::take(path, false)?;
     let shown = look(&held)
         .map_err(|error| format!("{error}; see what else is wrong: mainstay data check {}", path.display()))?;
-    print(if is_json { shown.json() + "\n" } else { shown.text() });
+    print(if is_json { printable_json(&shown.json()) + "\n" } else { shown.text() });
     Ok(())
 }
 
@@ -213,11 +212,16 @@ impl Shown {
                 index(from),
                 index(group.stand.last),
                 group.voters.join(", "),
-                group.set_aside.as_ref().map(|reason| format!("  (not used: {reason})")).unwrap_or_default()
+                group
+                    .set_aside
+                    .as_ref()
+                    .map(|reason| format!("  (not used: {})", printable(reason)))
+                    .unwrap_or_default()
             );
         }
         text += &format!("\n{:<30} {:>10} {:>10} {:>10}\n", "namespace", "open", "closed", "schedules");
         for Namespace { name, open, closed, schedules } in &self.namespaces {
+            let name = printable(name);
             text += &format!("{name:<30} {:>10} {:>10} {:>10}\n", number(*open), number(*closed), number(*schedules));
         }
         if !self.largest.is_empty() {
@@ -229,9 +233,9 @@ impl Shown {
                 "{:>10} {:>8} events  {state:<6}  {} (run {}, namespace {})\n",
                 ByteSize(history.bytes.unsigned_abs()).to_string(),
                 number(history.events.unsigned_abs()),
-                history.workflow_id,
+                printable(&history.workflow_id),
                 history.run_id,
-                history.namespace
+                printable(&history.namespace)
             );
         }
         text

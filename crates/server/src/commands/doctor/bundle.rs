@@ -21,6 +21,7 @@ use super::{ports, secrets};
 use crate::Failure;
 use crate::client::Target;
 use crate::commands::cluster::json;
+use crate::output::tell;
 use crate::processes::{Listener, Process};
 
 /// The directory that the archive unpacks to.
@@ -49,7 +50,14 @@ pub async fn write(path: &Path, known: &Evidence<'_>) -> Result<Vec<&'static str
         files.push(("settings.txt", looked.lines.clone()));
     }
     files.extend(known.status.map(|found| ("status.json", json::status(found))));
-    files.push(("metrics.txt", metrics(known).await));
+    let metrics = metrics(known).await.unwrap_or_else(|reasons| {
+        tell(
+            "the bundle has no metrics, and metrics.txt says why: the server needs --metrics-port, and this command \
+             --data-dir or a key with the role cluster:read",
+        );
+        reasons
+    });
+    files.push(("metrics.txt", metrics));
     files.extend(log(known)?.map(|text| ("log.txt", text)));
     let written = archive(path, &files);
     written.map_err(|error| format!("{} cannot be written: {error}; choose another --bundle", path.display()))?;
@@ -87,8 +95,12 @@ fn versions() -> String {
     )
 }
 
-/// From the port that the settings name, or from whichever port of the server's process has them.
-async fn metrics(known: &Evidence<'_>) -> String {
+/// From the admin socket, from the port that the settings name, or from whichever port of the server's process has
+/// them. Otherwise what each attempt met.
+async fn metrics(known: &Evidence<'_>) -> Result<String, String> {
+    if let Some(text) = known.target.local_metrics().await {
+        return Ok(text);
+    }
     let named = known.subject.settings().into_iter().flat_map(ports::of);
     let named = named.filter(|(_, purpose)| *purpose == "metrics").map(|(address, _)| address);
     let process = known.subject.process.as_ref();
@@ -96,13 +108,13 @@ async fn metrics(known: &Evidence<'_>) -> String {
     let mut missing = String::from("no port with metrics was found\n");
     for address in named.chain(own.map(|known| known.address)) {
         match timeout(ANSWER_WITHIN, page(known.target, &address.to_string(), "/metrics")).await {
-            Ok(Ok(text)) => return text,
+            Ok(Ok(text)) => return Ok(text),
             Ok(Err(reason)) => missing += &format!("{reason}\n"),
             // It speaks something else.
             Err(_) => {}
         }
     }
-    missing
+    Err(missing)
 }
 
 /// The newest lines of the named log, or of where the server's process writes to.

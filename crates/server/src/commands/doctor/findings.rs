@@ -3,6 +3,8 @@
 
 use serde_json::{Value, json};
 
+use crate::output::{printable_json, printable_lines};
+
 /// A line about one thing that was looked at.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Line {
@@ -33,8 +35,8 @@ impl Findings {
 
     /// For people.
     pub fn text(&self) -> String {
-        let facts = self.facts.iter().map(|line| format!("{:<13} {}\n", line.about, line.text));
-        let remarks = self.remarks.iter().map(|line| format!("- {}\n", line.text));
+        let facts = self.facts.iter().map(|line| format!("{:<13} {}\n", line.about, printable_lines(&line.text)));
+        let remarks = self.remarks.iter().map(|line| format!("- {}\n", printable_lines(&line.text)));
         let end = match self.remarks.len() {
             0 => "nothing to do\n".to_owned(),
             1 => "one thing to do\n".to_owned(),
@@ -48,7 +50,7 @@ impl Findings {
         let lines = |lines: &[Line]| {
             lines.iter().map(|line| json!({ "about": line.about, "text": line.text })).collect::<Vec<Value>>()
         };
-        json!({ "facts": lines(&self.facts), "remarks": lines(&self.remarks) }).to_string()
+        printable_json(&json!({ "facts": lines(&self.facts), "remarks": lines(&self.remarks) }).to_string())
     }
 }
 

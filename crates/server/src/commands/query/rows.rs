@@ -10,6 +10,7 @@ use mainstay_base::Timestamp;
 use mainstay_calendar::rfc3339;
 
 use super::Export;
+use crate::output::{printable, printable_json, printable_record};
 
 /// Columns of the table.
 const SHOWN: [&str; 6] = ["status", "workflow id", "type", "started", "closed", "task queue"];
@@ -105,13 +106,8 @@ fn shown(row: &WorkflowExecutionInfo) -> Vec<String> {
         row.task_queue.clone(),
     ]
     .into_iter()
-    .map(|text| visible(&text))
+    .map(|text| printable(&text).into_owned())
     .collect()
-}
-
-/// What would move a terminal's cursor is shown as a code.
-fn visible(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() { c.escape_default().to_string() } else { c.to_string() }).collect()
 }
 
 fn status(row: &WorkflowExecutionInfo) -> String {
@@ -172,12 +168,13 @@ fn json(cells: &[(&'static str, Cell)]) -> String {
         Cell::Json(text) => Some(format!("\"{name}\":{text}")),
         Cell::Nothing => None,
     };
-    format!("{{{}}}\n", cells.iter().filter_map(field).collect::<Vec<_>>().join(","))
+    printable_json(&format!("{{{}}}\n", cells.iter().filter_map(field).collect::<Vec<_>>().join(",")))
 }
 
 fn csv(cells: &[(&'static str, Cell)]) -> String {
     let field = |(_, cell): &(&str, Cell)| match cell {
-        Cell::Text(text) | Cell::Json(text) => csv_text(text),
+        Cell::Text(text) => csv_text(text),
+        Cell::Json(json) => csv_text(&printable_json(json)),
         Cell::Number(number) => number.to_string(),
         Cell::Nothing => String::new(),
     };
@@ -186,8 +183,9 @@ fn csv(cells: &[(&'static str, Cell)]) -> String {
 
 /// As RFC 4180; what a spreadsheet would take for a formula is made text.
 fn csv_text(text: &str) -> String {
+    let text = printable_record(text);
     let formula = text.starts_with(['=', '+', '-', '@', '\t', '\r']);
-    let text = if formula { format!("'{text}") } else { text.to_owned() };
+    let text = if formula { format!("'{text}") } else { text.into_owned() };
     if text.contains([',', '"', '\n', '\r']) { format!("\"{}\"", text.replace('"', "\"\"")) } else { text }
 }
 
@@ -203,7 +201,7 @@ pub fn counts(counted: &CountWorkflowExecutionsResponse, export: Option<Export>)
     let mut groups: Vec<(String, i64)> = Vec::new();
     for group in &counted.groups {
         let values = group.group_values.iter().map(json_of).collect::<Vec<_>>();
-        groups.push((values.join(","), group.count));
+        groups.push((printable_json(&values.join(",")), group.count));
     }
     groups.sort_by(|(a, a_count), (b, b_count)| b_count.cmp(a_count).then_with(|| a.cmp(b)));
     let plain = |json: &str| serde_json::from_str::<String>(json).unwrap_or_else(|_| json.to_owned());
@@ -218,7 +216,7 @@ pub fn counts(counted: &CountWorkflowExecutionsResponse, export: Option<Export>)
             let mut table = Table::new();
             table.load_style(presets::NOTHING).set_header(["count", "group"]);
             for (group, count) in &groups {
-                table.add_row([count.to_string(), visible(&plain(group))]);
+                table.add_row([count.to_string(), printable(&plain(group)).into_owned()]);
             }
             table.trim_fmt() + "\n"
         }
@@ -238,6 +236,8 @@ mod tests {
 
     #[test]
     fn a_terminal_is_not_moved() {
-        assert_eq!(visible("a\u{1b}[2Jb"), "a\\u{1b}[2Jb");
+        let cells = [("a", Cell::Text("a\u{1b}[2J\u{9b}\nb".into()))];
+        assert_eq!(csv(&cells), "\"a\\u{1b}[2J\\u{9b}\nb\"\r\n");
+        assert_eq!(json(&cells), "{\"a\":\"a\\u001b[2J\\u009b\\nb\"}\n");
     }
 }
