@@ -16,6 +16,7 @@ pub use pair::{Pair, Place};
 pub use state::{RocksState, open_for_reading};
 
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::{fs, io};
 
 use mainstay_storage::StorageError;
@@ -66,6 +67,20 @@ fn open_files() -> i32 {
     limit.map_or(OPEN_FILES_MAX, |limit| limit / 8).clamp(32, OPEN_FILES_MAX) as i32
 }
 
+/// With this much memory, caches and write buffers have their full sizes.
+const FULL_MEMORY: u64 = 1 << 30;
+static MEMORY: AtomicU64 = AtomicU64::new(FULL_MEMORY);
+
+/// Says how much memory the process may use. Below 1 GiB, stores that are opened from now on have smaller caches and
+/// write buffers, down to a quarter.
+pub fn limit_memory(bytes: u64) {
+    MEMORY.store(bytes.clamp(FULL_MEMORY / 4, FULL_MEMORY), Ordering::Relaxed);
+}
+
+fn within_memory(full_bytes: usize) -> usize {
+    usize::try_from(full_bytes as u64 * MEMORY.load(Ordering::Relaxed) / FULL_MEMORY).unwrap_or(full_bytes)
+}
+
 /// Keys of both databases begin with a group and a kind, five bytes, and the next key of a kind is mostly near the last. So the search for its
 /// place in the write buffer begins there. The bindings have no setter for this.
 const INSERT_HINTS: &str = "memtable_insert_with_hint_prefix_extractor=capped:5";
@@ -75,7 +90,7 @@ fn options(write_buffer_bytes: usize) -> Result<rocksdb::Options, StorageError> 
     let mut options = rocksdb::Options::default().get_options_from_string(INSERT_HINTS).map_err(failed)?;
     options.create_if_missing(true);
     options.set_compression_type(rocksdb::DBCompressionType::Lz4);
-    options.set_write_buffer_size(write_buffer_bytes);
+    options.set_write_buffer_size(within_memory(write_buffer_bytes));
     options.set_keep_log_file_num(2);
     options.set_max_log_file_size(INFO_LOG_BYTES);
     options.set_log_level(rocksdb::LogLevel::Warn);
@@ -101,7 +116,7 @@ fn table(cache_bytes: usize) -> rocksdb::BlockBasedOptions {
     let mut table = rocksdb::BlockBasedOptions::default();
     table.set_format_version(TABLE_FORMAT);
     table.set_checksum_type(rocksdb::ChecksumType::XXH3);
-    table.set_block_cache(&rocksdb::Cache::new_lru_cache(cache_bytes));
+    table.set_block_cache(&rocksdb::Cache::new_lru_cache(within_memory(cache_bytes)));
     table.set_cache_index_and_filter_blocks(true);
     table.set_index_type(rocksdb::BlockBasedIndexType::TwoLevelIndexSearch);
     table.set_partition_filters(true);

@@ -42,6 +42,7 @@ pub fn make(
     // Somebody may have been quicker.
     examine(path)?;
     clear(path);
+    data_dir::resources::size_stores();
     let node_id = if beginning.name.is_empty() { 1 } else { new_node_id() };
     let made = fs::write(path.join(MARK), "")
         .map_err(|error| data_dir::cannot("write to", path, &error))

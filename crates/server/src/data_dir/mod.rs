@@ -18,9 +18,11 @@ pub mod clock_file;
 pub mod create;
 pub mod offline;
 mod release_record;
+pub mod resources;
 mod salvage;
 pub mod stores;
 
+use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::DirBuilderExt;
@@ -52,6 +54,8 @@ pub const LOCK: &str = "lock";
 pub const MARK: &str = "restoring";
 /// Says that the node is not to run in its cluster any more: see [`give_up`].
 const GIVEN_UP: &str = "given-up";
+/// What file systems keep at the top of a volume: ext4's folder for `fsck`, and a NAS's snapshots and deleted files.
+const OF_FILE_SYSTEMS: [&str; 3] = ["lost+found", ".snapshot", "#recycle"];
 const TEMPORARY_PREFIX: &str = "mainstay-dev-";
 /// Younger temporary directories may belong to a server that is just starting.
 const ABANDONED_AFTER: Duration = Duration::from_secs(60);
@@ -244,7 +248,7 @@ pub fn examine(path: &Path) -> Result<(), Failure> {
     }
     for entry in fs::read_dir(path).map_err(|error| cannot("read", path, &error))? {
         let name = entry.map_err(|error| cannot("read", path, &error))?.file_name();
-        if name != LOCK && name.to_str() != Some("identity.new") {
+        if name != LOCK && name.to_str() != Some("identity.new") && !is_of_file_system(&name) {
             return Err(format!(
                 "{} holds other files ({}) and no data of this server; choose a new or empty directory",
                 path.display(),
@@ -255,14 +259,19 @@ pub fn examine(path: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Whether an entry of a directory is there on an empty volume, too. It is root's, and nothing here reads or removes it.
+pub fn is_of_file_system(name: &OsStr) -> bool {
+    OF_FILE_SYSTEMS.iter().any(|known| name == *known)
+}
+
 /// Refuses a directory that is another node's.
 fn belongs(path: &Path, found: &Identity, wanted: &Identity) -> Result<(), Failure> {
     let path = path.display();
     match (found.name.as_str(), wanted.name.as_str()) {
         (found, wanted) if found == wanted => Ok(()),
         ("", wanted) => Err(format!(
-            "{path} holds the data of a single-node server, and {wanted} is to be part of a cluster; \
-             choose a new or empty directory for it"
+            "{path} holds the data of a single-node server, and {wanted} is to be part of a cluster. If it was restored from a \
+             backup, restore again into an empty directory with --node-name {wanted}; otherwise choose a new or empty directory"
         )),
         (found, "") => Err(format!(
             "{path} holds the data of {found}, a node of a cluster; start it with --node-name {found}, --peer-listen and --join"

@@ -43,6 +43,7 @@ impl OfflineDirectory {
         if !path.exists() {
             return Err(format!("{} does not exist", path.display()));
         }
+        data_dir::resources::size_stores();
         let lock = data_dir::hold(path, alone)?;
         match data_dir::look(path)? {
             Some(identity) => Ok(Self { path: path.to_path_buf(), identity, _lock: lock }),

@@ -7,7 +7,7 @@ use mainstay_node::Stores;
 use mainstay_storage::StorageError;
 use mainstay_storage_rocksdb::{Pair, Place, RocksLog, RocksState};
 
-use super::{DataDirectory, salvage};
+use super::{DataDirectory, resources, salvage};
 use crate::Failure;
 
 /// What helps a node of a cluster. A backup of its directory would be an old copy.
@@ -28,6 +28,12 @@ pub fn place(data: &Path) -> Place {
 
 /// Opens or creates the stores.
 pub fn open(data: &DataDirectory) -> Result<Opened, Failure> {
+    let limits = resources::size_stores();
+    let cpus = std::thread::available_parallelism().map_or(0, usize::from);
+    tracing::info!(component = "process", cpus, "the process has {limits}");
+    if let Some(problem) = limits.problem() {
+        tracing::warn!(component = "process", "{problem}");
+    }
     let is_member = !data.identity().name.is_empty();
     let failed = |error| explained(data.path(), is_member, error);
     if data.is_temporary() {

@@ -39,6 +39,7 @@ fn another_nodes_directory_is_refused() {
     assert!(refused(&cluster, &named("b")).contains("data of a, not of b"));
     assert!(refused(&cluster, &new()).contains("--node-name a"));
     assert!(refused(&single, &named("a")).contains("single-node server"));
+    assert!(refused(&single, &named("a")).contains("restore again into an empty directory with --node-name a"));
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::Failure;
-use crate::data_dir::cannot;
+use crate::data_dir::{cannot, is_of_file_system};
 
 /// What is copied.
 const PARTS: [&str; 3] = ["log", "state", "stores"];
@@ -36,7 +36,7 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
         fs::create_dir(to)?;
         return fs::read_dir(from)?.try_for_each(|entry| {
             let name = entry?.file_name();
-            copy(&from.join(&name), &to.join(&name))
+            if is_of_file_system(&name) { Ok(()) } else { copy(&from.join(&name), &to.join(&name)) }
         });
     }
     let is_table = from.extension().is_some_and(|ending| ending == "sst");

@@ -57,7 +57,10 @@ pub fn check(data: &Path, found: &mut Findings) {
 fn owners(data: &Path) -> BTreeSet<u32> {
     let folders = [data.to_owned(), data.join("log"), data.join("state")];
     let files = folders.iter().filter_map(|folder| fs::read_dir(folder).ok()).flatten().flatten();
-    files.filter_map(|file| Some(file.metadata().ok()?.uid())).collect()
+    files
+        .filter(|file| !data_dir::is_of_file_system(&file.file_name()))
+        .filter_map(|file| Some(file.metadata().ok()?.uid()))
+        .collect()
 }
 
 #[cfg(test)]

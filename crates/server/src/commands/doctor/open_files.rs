@@ -1,11 +1,13 @@
-//! How many files a server may have open: connections and the stores share them.
+//! What the system allows a server: open files, which connections and the stores share, CPUs and memory.
 
 use rustix::process::{Resource, getrlimit};
 
 use super::findings::Findings;
+use crate::data_dir::resources::ResourceLimits;
 use crate::processes::Process;
 
 const ABOUT: &str = "open files";
+const RESOURCES: &str = "resources";
 /// Fewer leave little for connections.
 const LEAST: u64 = 8_192;
 
@@ -13,6 +15,11 @@ pub fn check(server: Option<&Process>, found: &mut Findings) {
     // A server raises its limit as far as the system lets it.
     let most = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
     judge(server.and_then(Process::files_max).unwrap_or(most), found);
+    let limits = ResourceLimits::of(server.map_or_else(std::process::id, |server| server.id));
+    found.fact(RESOURCES, format!("{} has {limits}", if server.is_some() { "the server" } else { "this command" }));
+    if let Some(problem) = limits.problem().filter(|_| server.is_some()) {
+        found.remark(RESOURCES, problem);
+    }
 }
 
 fn judge(files: u64, found: &mut Findings) {
