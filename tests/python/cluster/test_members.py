@@ -1,6 +1,7 @@
 """Operators change the members of a cluster by command, while clients use it; what is wrong is said in sentences."""
 
 import asyncio
+import json
 import time
 
 from temporalio.api.common.v1 import WorkflowExecution, WorkflowType
@@ -103,7 +104,8 @@ def walk(nodes: Nodes, new, stranger) -> None:
     new.spawn()
     new.await_ready(60.0)
     assert "has 13 of 17 groups" in done(nodes.command("add", "node-4"))
-    assert "4 nodes survive no more failures than 3" in nodes.command("check").stdout
+    assert "no problem yet: 4 nodes survive no more failures than 3" in nodes.command("check").stdout
+    assert not any("4 nodes" in problem for problem in json.loads(nodes.command("check", "-o", "json").stdout)["problems"])
     assert "cannot vote" in refused(nodes.command("promote", "node-4"))
     print(done(nodes.command("replace", "node-1", "--by", "node-4", asked=1)))
     voters = [group["voter"] for group in nodes.status(1)["nodes"][-1]["groups"]]

@@ -25,6 +25,9 @@ const HAND_OVER: Duration = Duration::from_millis(1_500);
 const HELD: &str = "this cluster was restored from a backup and is held: no task, timer or schedule runs; mainstay cluster release --dry-run \
                     shows what is overdue, and mainstay cluster release resumes the work";
 
+const UNPROTECTED: &str = "this cluster was restored from an archive, and has no backup of its own yet: archiving is off after \
+                           a restore; to turn it on: mainstay backup start";
+
 /// A replica that is this many entries behind is a problem.
 const BEHIND: u64 = 10_000;
 
@@ -51,6 +54,17 @@ pub(crate) async fn check<R: Runtime>(node: &Node<R>) -> Vec<String> {
     found
 }
 
+/// What a restore leaves to do, for the status. Commands know a remark about the whole cluster by its first two words,
+/// and the hold by "is held".
+pub(super) fn restore_remark<R: Runtime>(node: &Node<R>, status: &GetClusterStatusResponse) -> Option<String> {
+    let record = node.state().restored.record()?;
+    if record.released_ns == 0 {
+        return Some(HELD.to_owned());
+    }
+    let is_protected = status.archive.is_some() || status.last_backup.is_some();
+    (!record.archive.is_empty() && !is_protected).then(|| UNPROTECTED.to_owned())
+}
+
 fn has_leaders(status: &GetClusterStatusResponse) -> bool {
     let all = status.nodes.iter().flat_map(|node| &node.groups);
     let led: BTreeSet<u32> = all.clone().filter(|group| group.leads).map(|group| group.group).collect();
@@ -70,7 +84,8 @@ fn problems(status: &GetClusterStatusResponse) -> Vec<String> {
         .map(|status| NodeReport { member: status.member.clone().unwrap_or_default(), status })
         .collect();
     let mut found = Vec::from_iter(readiness::lost_majority(status));
-    of_members(&nodes, &mut found);
+    let has_majority = found.is_empty();
+    of_members(&nodes, has_majority, &mut found);
     of_clocks(&nodes, &mut found);
     let unusable = Vec::from_iter(usable::without_usable_replica(status));
     if !unusable.is_empty() {
@@ -93,13 +108,19 @@ fn problems(status: &GetClusterStatusResponse) -> Vec<String> {
     found
 }
 
-fn of_members(nodes: &[NodeReport<'_>], found: &mut Vec<String>) {
+fn of_members(nodes: &[NodeReport<'_>], has_majority: bool, found: &mut Vec<String>) {
     let mut names: BTreeMap<&str, usize> = BTreeMap::new();
     let mut versions: BTreeSet<&str> = BTreeSet::new();
     for NodeReport { member, status } in nodes {
         if status.answers {
             *names.entry(&member.name).or_default() += 1;
             versions.insert(features::release_of(&member.version));
+        } else if !has_majority {
+            // Replacing or removing a node takes a majority.
+            found.push(format!(
+                "node {} does not answer at {}; start it with its data directory, or check the network between the nodes",
+                member.name, member.peer_address
+            ));
         } else {
             found.push(format!(
                 "node {} does not answer at {}; start it, or check the network between the nodes. If its disk is lost, start it \
@@ -125,7 +146,8 @@ fn of_members(nodes: &[NodeReport<'_>], found: &mut Vec<String>) {
         found.push(format!("nodes run different versions ({}); finish the rolling upgrade", versions.join(", ")));
     }
     let count = nodes.iter().filter(|node| !node.member.leaving).count();
-    if count.is_multiple_of(2) {
+    // A fourth or sixth node adds capacity, and takes nothing away.
+    if count == 2 {
         found.push(even(count));
     } else if count == 1 {
         found.push("there is one node only; a cluster that survives a failure has three".into());
@@ -223,6 +245,19 @@ mod tests {
     #[test]
     fn a_sound_cluster_has_no_problems() {
         assert_eq!(found(vec![node("a", true), node("b", true), node("c", true)]), "");
+    }
+
+    #[test]
+    fn a_fourth_node_is_no_problem() {
+        assert_eq!(found(["a", "b", "c", "d"].map(|name| node(name, true)).to_vec()), "");
+    }
+
+    #[test]
+    fn what_takes_a_majority_is_not_advised_without_one() {
+        assert!(found(vec![node("a", true), node("b", false), node("c", true)]).contains("cluster remove b"));
+        let lines = found(vec![node("a", true), node("b", false), node("c", false)]);
+        assert!(lines.contains("node b does not answer"), "{lines}");
+        assert!(!lines.contains("cluster remove") && !lines.contains("empty directory"), "{lines}");
     }
 
     #[test]

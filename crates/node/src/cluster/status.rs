@@ -10,7 +10,7 @@ use mainstay_consensus::Peers;
 use mainstay_runtime::{Instant, Runtime};
 
 use crate::backup::restore_point::last_backup;
-use crate::cluster::{clock_check, readiness, replica_planner, set_aside};
+use crate::cluster::{check, clock_check, readiness, replica_planner, set_aside};
 use crate::config::Remarks;
 use crate::lock;
 use crate::metrics::{Role, SHARED_NAME};
@@ -108,7 +108,7 @@ pub(crate) async fn status_of_all<R: Runtime>(node: &Node<R>) -> GetClusterStatu
     }
     nodes.sort_by_key(|node| node.member.as_ref().map(|member| member.name.clone()));
     let placement = node.state().slots.placement();
-    GetClusterStatusResponse {
+    let mut status = GetClusterStatusResponse {
         cluster_id: node.config().cluster_id.clone(),
         epoch: cluster.epoch,
         asked_node: node.id(),
@@ -121,5 +121,10 @@ pub(crate) async fn status_of_all<R: Runtime>(node: &Node<R>) -> GetClusterStatu
         last_backup: last_backup(node),
         archive: node.archive_record(),
         next_move: replica_planner::next_decision(node).map(|next| next.reason).unwrap_or_default(),
+    };
+    let remark = check::restore_remark(node, &status);
+    if let Some(answering) = status.nodes.iter_mut().find(|node| node.answers) {
+        answering.remarks.extend(remark);
     }
+    status
 }

@@ -28,7 +28,6 @@ WORKFLOWS = 24
 QUEUE = "gates"
 LOSS = "acknowledged writes were lost"
 EXITS_WITHIN_S = 20.0
-RECOVER_WAITS_S = 60.0
 
 
 async def start_workflows(client: Client, prefix: str) -> list[str]:
@@ -147,11 +146,9 @@ async def import_by_id(nodes: NamespacedNodes, kept: Path, workflow_id: str) -> 
 async def import_all(nodes: NamespacedNodes, kept: Path) -> None:
     """For an operator who does not know which workflows were lost."""
     backup, restored = kept.with_name("backup"), kept.with_name("restored")
-    # `cluster recover` refuses while it reaches another node, and for a minute after the directory's last write.
-    assert "is not lost" in refused(nodes.mainstay("cluster", "recover", "--data-dir", kept, at=C))
-    with nodes.network.cut_off(C):
-        await until(lambda: nodes.mainstay("cluster", "recover", "--data-dir", kept, "--accept-loss", backup, at=C),
-                    lambda answer: answer.returncode == 0, "`cluster recover` writes a backup", 2 * RECOVER_WAITS_S)
+    refusal = refused(nodes.mainstay("cluster", "recover", "--data-dir", kept, at=C))
+    assert "is not lost" in refusal and "--diverged" in refusal
+    done(nodes.mainstay("cluster", "recover", "--data-dir", kept, "--diverged", backup, at=C))
     done(nodes.mainstay("backup", "restore", backup, "--data-dir", restored, at=C))
     print(done(nodes.mainstay("namespace", "import", restored, "--namespace", "default", at=A)))
 

@@ -5,10 +5,11 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 use serde::Serialize;
 
+use super::status::{is_hold, is_of_cluster};
 use crate::Failure;
 use crate::client::{ClientFlags, Target};
 use crate::global_flags::Global;
-use crate::output::{say, to_json};
+use crate::output::{printable, say, to_json};
 
 /// Prints what is wrong, and what may become so; fails if something is wrong.
 pub fn run(global: &Global, flags: &ClientFlags) -> Result<(), Failure> {
@@ -18,15 +19,16 @@ pub fn run(global: &Global, flags: &ClientFlags) -> Result<(), Failure> {
         let mut admin = target.admin().await?;
         let answer = admin.check_cluster(CheckClusterRequest {}).await.map_err(|refusal| target.explain(&refusal))?;
         let status = admin.get_cluster_status(GetClusterStatusRequest {}).await;
-        let remarks =
-            status.map_err(|refusal| target.explain(&refusal))?.into_inner().nodes.into_iter().flat_map(remarks);
+        let nodes = status.map_err(|refusal| target.explain(&refusal))?.into_inner().nodes;
+        let even = even_count(&nodes);
+        let remarks = nodes.into_iter().flat_map(remarks).chain(even);
         Ok::<_, Failure>((answer.into_inner().problems, remarks.collect::<Vec<_>>()))
     })?;
     if global.ignored.output.as_deref() == Some("json") {
         say(json(&problems, &remarks));
     } else {
-        problems.iter().for_each(|problem| say(format_args!("- {problem}")));
-        remarks.iter().for_each(|remark| say(format_args!("  no problem yet: {remark}")));
+        problems.iter().for_each(|problem| say(format_args!("- {}", printable(problem))));
+        remarks.iter().for_each(|remark| say(format_args!("  no problem yet: {}", printable(remark))));
     }
     match problems.len() {
         0 => {
@@ -40,11 +42,19 @@ pub fn run(global: &Global, flags: &ClientFlags) -> Result<(), Failure> {
     }
 }
 
-/// What is no problem of a node yet.
+/// Two nodes are a problem, which the cluster reports itself.
+fn even_count(nodes: &[NodeStatus]) -> Option<String> {
+    let count = nodes.iter().filter_map(|node| node.member.as_ref()).filter(|member| !member.leaving).count();
+    (count > 2 && count.is_multiple_of(2))
+        .then(|| format!("{count} nodes survive no more failures than {}; the last one adds only capacity", count - 1))
+}
+
+/// What is no problem of a node yet. A hold is among the problems.
 pub fn remarks(node: NodeStatus) -> impl Iterator<Item = String> {
     let name = node.member.map(|member| member.name).filter(|name| !name.is_empty());
     let begin = name.map(|name| format!("node {name}: ")).unwrap_or_default();
-    node.remarks.into_iter().map(move |remark| format!("{begin}{remark}"))
+    let remarks = node.remarks.into_iter().filter(|remark| !is_hold(remark));
+    remarks.map(move |remark| if is_of_cluster(&remark) { remark } else { format!("{begin}{remark}") })
 }
 
 /// What `-o json` prints.

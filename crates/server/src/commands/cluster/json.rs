@@ -7,7 +7,7 @@ use mainstay_api::record::{ShardReplicas, SplitRecord};
 use mainstay_node::without_usable_replica;
 use serde::Serialize;
 
-use super::status::state;
+use super::status::{is_held, state};
 use crate::output::to_json;
 
 #[derive(Serialize)]
@@ -21,6 +21,7 @@ struct Cluster<'a> {
     next_move: &'a str,
     without_usable_replica: BTreeSet<u32>,
     nodes: Vec<Node<'a>>,
+    held: bool,
 }
 
 #[derive(Serialize)]
@@ -89,6 +90,7 @@ pub fn status(status: &GetClusterStatusResponse) -> String {
         next_move: &status.next_move,
         without_usable_replica: without_usable_replica(status),
         nodes: status.nodes.iter().map(|one| node(status, one)).collect(),
+        held: is_held(status),
     })
 }
 

@@ -2,7 +2,9 @@
 //!
 //! The cluster does it by itself, also if this command is interrupted.
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
 use mainstay_api::admin::{ChangeMemberRequest, GetClusterStatusResponse, MemberChange, NodeStatus};
 use mainstay_runtime::AsyncRuntime;
@@ -12,7 +14,10 @@ use super::flags::MemberFlags;
 use super::status;
 use crate::Failure;
 use crate::client::Target;
-use crate::output::say;
+use crate::output::{printable, say};
+
+/// The counts change with every look, so they are not printed more often than this.
+const SHOW_EVERY: Duration = Duration::from_secs(3);
 
 /// Asks for the change, and waits until it is done or the time is up.
 pub fn run(change: MemberChange, flags: &MemberFlags, by: Option<&str>, force: Option<&str>) -> Result<(), Failure> {
@@ -37,8 +42,15 @@ async fn change_member(
     let before = status::of(&target).await?;
     let meant = find(&before, &flags.node).and_then(|node| node.member.as_ref()).map(|member| member.node_id);
     let decided = target.admin().await?.change_member(request).await.map_err(|refusal| target.explain(&refusal))?;
-    decided.into_inner().remarks.iter().for_each(say);
-    let progress = |status: &GetClusterStatusResponse| progress(change, status, &flags.node, meant);
+    decided.into_inner().remarks.iter().for_each(|remark| say(printable(remark)));
+    let shown: RefCell<Option<(Instant, String)>> = RefCell::default();
+    let progress = |status: &GetClusterStatusResponse| {
+        let (done, line) = progress(change, status, &flags.node, meant);
+        let recent = shown.take().filter(|(at, _)| !done && at.elapsed() < SHOW_EVERY);
+        let (at, line) = recent.unwrap_or_else(|| (Instant::now(), line));
+        shown.replace(Some((at, line.clone())));
+        (done, line)
+    };
     status::follow(&target, flags.wait_s, "mainstay cluster nodes", progress).await
 }
 

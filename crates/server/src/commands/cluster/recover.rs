@@ -25,7 +25,7 @@ use crate::Failure;
 use crate::commands::backup::{describe, key_of};
 use crate::data_dir::offline::OfflineDirectory;
 use crate::data_dir::{give_up, take_back};
-use crate::output::{print, say};
+use crate::output::{print, printable, say};
 
 /// A majority that is gone for less than this may come back by itself.
 const GONE_FOR: i64 = 60 * NANOS_PER_SECOND;
@@ -41,13 +41,17 @@ pub struct Recover {
     pub data_dir: Vec<PathBuf>,
     /// Writes the surviving replicas as a backup into this new or empty directory. Changes that only the lost nodes had
     /// are lost.
-    #[arg(long, value_name = "BACKUP")]
+    #[arg(long, value_name = "BACKUP", group = "backup")]
     pub accept_loss: Option<PathBuf>,
+    /// For a node that exited with "acknowledged writes were lost": writes its replicas as a backup into this new or
+    /// empty directory, to import workflows from. The cluster keeps running, and the node's data is not changed.
+    #[arg(long, value_name = "BACKUP", group = "backup")]
+    pub diverged: Option<PathBuf>,
     /// Encrypts the backup with the key in this file.
-    #[arg(long, value_name = "FILE", requires = "accept_loss")]
+    #[arg(long, value_name = "FILE", requires = "backup")]
     pub key_file: Option<PathBuf>,
     /// Lets the surviving nodes run in the old cluster again. Safe only if no recovered cluster was released.
-    #[arg(long, conflicts_with = "accept_loss")]
+    #[arg(long, conflicts_with = "backup")]
     pub undo: bool,
 }
 
@@ -64,15 +68,28 @@ pub fn run(flags: &Recover) -> Result<(), Failure> {
         return undo(&held);
     }
     let key = key_of(flags.key_file.as_deref())?;
-    if let Some(backup) = &flags.accept_loss {
+    if let Some(backup) = flags.accept_loss.as_ref().or(flags.diverged.as_ref()) {
         Writer::examine(backup).map_err(|problem| problem.to_string())?;
     }
     let survivors = held.iter().map(survivor).collect::<Result<Vec<_>, _>>()?;
     let shards = held.first().map_or(0, |held| held.identity.shards);
     let mut remains = SurvivingReplicas::of(&survivors, shards).map_err(|reason| reason.to_string())?;
+    let end_ns = remains.replicas.iter().map(|replica| replica.end_ns).max().unwrap_or_default();
+    if let Some(backup) = &flags.diverged {
+        let reconciled = remains.reconcile().map_err(|error| error.to_string())?;
+        let manifest = write(&remains, &held, end_ns, backup, key.as_ref())?;
+        say(format_args!("{} has {}", backup.display(), describe(&manifest)));
+        print(describe_reconciliation(&reconciled));
+        print(format_args!(
+            "Leave the other nodes running, and do not start a cluster from this backup. To bring back the workflows that they lack:\n\
+             \x20 mainstay backup restore {} --data-dir NEW\n\
+             \x20 mainstay namespace import NEW --namespace NAMESPACE\n",
+            backup.display()
+        ));
+        return Ok(());
+    }
     let lost = lost(&remains, &held)?;
     check(&remains, &held, &lost)?;
-    let end_ns = remains.replicas.iter().map(|replica| replica.end_ns).max().unwrap_or_default();
     let names = |lost: &[LostNode]| lost.iter().map(|lost| lost.name.as_str()).collect::<Vec<_>>().join(", ");
     let lost = names(&lost);
     let Some(backup) = &flags.accept_loss else {
@@ -210,7 +227,8 @@ fn check(remains: &SurvivingReplicas, held: &[OfflineDirectory], lost: &[LostNod
     if let Some(LostNode { name, address }) = lost.iter().find(|lost| answers(&lost.address)) {
         return Err(format!(
             "{name} is not lost: something is listening at {address}. Start {} again, and the cluster may have its majority; if that is another \
-             server, stop it for as long as this command runs",
+             server, stop it for as long as this command runs. If this node exited with \"acknowledged writes were lost\", use \
+             --diverged BACKUP",
             title(held)
         ));
     }
@@ -272,7 +290,7 @@ fn describe_reconciliation(reconciled: &Reconciliation) -> String {
             let named: Vec<&str> = ids.iter().take(NAMED_MAX).map(String::as_str).collect();
             let more = ids.len().saturating_sub(NAMED_MAX);
             let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-            text += &format!("  {} {what}: {}{more}\n", count(ids.len(), "workflow"), named.join(", "));
+            text += &format!("  {} {what}: {}{more}\n", count(ids.len(), "workflow"), printable(&named.join(", ")));
         }
     };
     list(started_again, "had been started by others and were lost; they begin again");

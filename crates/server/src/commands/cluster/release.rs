@@ -13,6 +13,10 @@ use crate::Failure;
 use crate::client::{ClientFlags, Target};
 use crate::output::{print, say};
 
+/// What a restore undoes that nobody wanted undone.
+pub const REVOKED_KEYS: &str =
+    "API keys that were revoked after the restore point are valid again; see mainstay auth key list, and revoke them";
+
 /// Flags of `cluster release`.
 #[derive(Debug, Args)]
 pub struct Release {
@@ -86,6 +90,10 @@ fn describe(answer: &ReleaseClusterResponse, dry_run: bool, now_ns: i64) -> Stri
     text += &format!(
         "  {schedules} schedules have missed actions\n  {closed} closed runs are past their retention, and are deleted\n"
     );
+    text += &format!("  {REVOKED_KEYS}\n");
+    if !restored.archive.is_empty() {
+        text += "  archiving is off; to turn it on after the release: mainstay backup start\n";
+    }
     if dry_run {
         text += &format!(
             "  cluster {} must not run any more: two clusters that serve the same workflows do everything twice\n\

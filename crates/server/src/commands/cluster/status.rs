@@ -13,7 +13,7 @@ use super::{json, split_shard};
 use crate::Failure;
 use crate::client::{ClientFlags, Target};
 use crate::global_flags::Global;
-use crate::output::{self, print, say, wants_json};
+use crate::output::{self, print, printable, printable_lines, say, wants_json};
 
 const WATCH_EVERY: Duration = Duration::from_secs(1);
 const FOLLOW_EVERY: Duration = Duration::from_millis(400);
@@ -33,7 +33,8 @@ pub fn run(
     runtime.block_on(async {
         loop {
             let status = of(&target).await?;
-            let text = if json_wanted { json::status(&status) + "\n" } else { table(&status) };
+            let text =
+                if json_wanted { json::status(&status) + "\n" } else { printable_lines(&table(&status)).into_owned() };
             let clear = if watch && !json_wanted { CLEAR } else { "" };
             if !watch {
                 print(text);
@@ -75,7 +76,7 @@ pub async fn follow(
         if let Ok(status) = of(target).await {
             let (done, line) = progress(&status);
             if line != last {
-                say(&line);
+                say(printable(&line));
                 last = line;
             }
             if done {
@@ -158,7 +159,11 @@ pub fn nodes(status: &GetClusterStatusResponse) -> String {
             Some(_) => "learner",
             None => "-",
         };
-        let state = state(status, node);
+        // JSON has a key for it, and keeps the state that scripts wait for.
+        let state = match state(status, node) {
+            "serves" if is_held(status) => "held",
+            state => state,
+        };
         let behind = behind(status, node);
         text += &format!(
             "{:<12} {state:<8} {:<22} {:<22} {leads:>6} {behind:>7}  {metadata}\n",
@@ -168,14 +173,34 @@ pub fn nodes(status: &GetClusterStatusResponse) -> String {
     text + &unusable(status)
 }
 
-/// A line if there is no majority, and one for each group that has no usable replica.
+/// A line if there is no majority or the cluster is held, and one for each group that has no usable replica.
 fn unusable(status: &GetClusterStatusResponse) -> String {
     let line = |group| {
         let name = if group == 0 { "the metadata group".to_owned() } else { format!("shard {group}") };
         format!("{name} has no usable replica, so its workflows are unavailable: mainstay cluster check\n")
     };
     let majority = lost_majority(status).map(|problem| format!("{problem}: mainstay cluster check\n"));
-    majority.into_iter().chain(without_usable_replica(status).into_iter().map(line)).collect()
+    let held = hold(status).map(|remark| format!("{remark}\n"));
+    majority.into_iter().chain(held).chain(without_usable_replica(status).into_iter().map(line)).collect()
+}
+
+/// Whether a node's remark is about the whole cluster.
+pub(super) fn is_of_cluster(remark: &str) -> bool {
+    remark.starts_with("this cluster ")
+}
+
+/// Whether a node's remark says that the cluster was restored and is not released yet.
+pub(super) fn is_hold(remark: &str) -> bool {
+    is_of_cluster(remark) && remark.contains(" is held")
+}
+
+fn hold(status: &GetClusterStatusResponse) -> Option<&String> {
+    status.nodes.iter().flat_map(|node| &node.remarks).find(|remark| is_hold(remark))
+}
+
+/// Whether the cluster was restored and is not released yet.
+pub fn is_held(status: &GetClusterStatusResponse) -> bool {
+    hold(status).is_some()
 }
 
 pub(super) fn state(status: &GetClusterStatusResponse, node: &NodeStatus) -> &'static str {

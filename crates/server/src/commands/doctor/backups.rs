@@ -7,6 +7,8 @@ use mainstay_base::Timestamp;
 
 use super::findings::Findings;
 use crate::commands::backup::archive::age;
+use crate::commands::cluster::release::REVOKED_KEYS;
+use crate::commands::cluster::status::is_held;
 
 const ABOUT: &str = "backups";
 const HOUR_NS: i64 = 3_600_000_000_000;
@@ -16,6 +18,9 @@ const OLD_HOURS: i64 = 7 * 24;
 const ARCHIVE_OLD_NS: i64 = 300_000_000_000;
 
 pub fn check(status: &GetClusterStatusResponse, now: Timestamp, found: &mut Findings) {
+    if is_held(status) {
+        found.remark(ABOUT, REVOKED_KEYS);
+    }
     if let Some(record) = &status.archive {
         return of_archive(status, record, now, found);
     }
