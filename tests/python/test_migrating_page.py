@@ -106,6 +106,7 @@ def follow_page(folder: Path, addresses: dict[str, str]) -> subprocess.Completed
     for example, address in addresses.items():
         script = script.replace(example, address)
     assert "example.com" not in script
+    (folder / "dynamic.yaml").write_text("limit.blobSize.error:\n  - value: 1000000\n")
     (folder / "bin").mkdir()
     (folder / "bin/mainstay").symlink_to(Path(binary()).resolve())
     (folder / "bin/temporal").symlink_to(TEMPORAL)
@@ -124,6 +125,7 @@ async def test_the_page_moves_a_namespace(tmp_path: Path, old_address: str) -> N
         answer = follow_page(tmp_path, {"temporal.example.com:7233": old_address, "mainstay.example.com:7233": server.address,
                                         "mainstay.example.com:7243": f"127.0.0.1:{http_port}"})
         assert answer.returncode == 0, answer.stdout + answer.stderr
+        assert "limit.blobSize.error" in answer.stdout
         assert "had not begun to work" in answer.stderr and "warning" not in answer.stderr
         assert len(list((tmp_path / "open").iterdir())) == 1
 
