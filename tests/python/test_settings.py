@@ -63,7 +63,7 @@ async def limits(client: Client, namespace: str) -> tuple[int, bool]:
     ("access-rules = 'missing'", "--access-rules missing cannot be read"),
     ("access-rules = 'missing'\npeer-listen = '127.0.0.1:23402'", "--access-rules missing cannot be read"),
     ("access-rules = 'mainstay.toml'", "--access-rules mainstay.toml, line 1"),
-    ("tls-cert = 'mainstay.toml'\ntls-key = 'mainstay.toml'", "holds no certificate"),
+    ("tls-cert = 'mainstay.toml'\ntls-key = 'mainstay.toml'", "no certificate; it should begin with"),
     ("dynamic-config-file = 'missing.yaml'", "missing.yaml does not exist"),
     ("listen = '127.0.0.1:23401'\nui-port = 23401", "--listen and --ui-port both have the port 23401"),
     ("join = ['grpc://127.0.0.1:23412']", "is not HOST:PORT; leave out grpc://"),
