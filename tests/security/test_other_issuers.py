@@ -139,6 +139,7 @@ def test_nodes_share_a_wildcard_certificate(tmp_path: Path, ca: Issued) -> None:
     with with_wildcard(tmp_path, ca, 3) as site:
         listed = site.first.command("cluster", "nodes")
         assert all(f"{node.name}.nodes.test" in listed for node in site.nodes), listed
+        assert status(site.first, site.first.ui, "node-1.nodes.test", "/namespaces/default/workflows") == 200
 
 
 def test_a_wildcard_stands_for_one_label(tmp_path: Path, ca: Issued) -> None:
@@ -252,3 +253,24 @@ def test_the_connection_code_names_the_namespace(stopped: Site) -> None:
     assert of_environment["connect"] == shown(certs, "--namespace", "billing")["connect"]
     assert all("billing" in code for code in of_environment["connect"].values())
     assert "--namespace 'my team'" in shown(certs, "-n", "my team")["connect"]["temporal"]
+
+
+def test_removing_a_node_does_not_revoke_the_renewed_wildcard_of_the_others(tmp_path: Path, ca: Issued) -> None:
+    """Open connections keep the old certificate, so only a node that joined later has been seen with the new one."""
+    site = with_wildcard(tmp_path, ca, 4)
+    last = site.nodes.pop()
+    for node in [*site.nodes, last]:
+        at = node._command.index("--bootstrap-expect")
+        node._command[at : at + 2] = [] if node is last else ["--bootstrap-expect", "3"]
+    with site:
+        renewed = ca.sign("renewed", for_hosts("DNS:*.nodes.test"))
+        for node in [*site.nodes, last]:
+            renewed.install(node.certs, "peer")
+        site.reload()
+        site.nodes.append(last)
+        last.spawn()
+        last.await_ready()
+        await_that(lambda: mainstay("cluster", "remove", last.name, "--data-dir", site.first.data).returncode == 0, "it is not removed")
+        site.nodes[1].kill()
+        site.nodes[1].spawn()
+        site.nodes[1].await_ready()

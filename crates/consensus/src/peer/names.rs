@@ -59,6 +59,11 @@ impl Names {
             Some((name, host)) if !certificate.is_of_node(&name, &host) => Err(wrong_holder(certificate, &name, &host)),
             _ => {
                 self.note_use(node, certificate.fingerprint);
+                // After a renewal, others may hold this key without having shown it yet. It must count as shared, or
+                // removing this node would revoke it for all.
+                for other in self.covered_by(certificate) {
+                    self.note_use(other, certificate.fingerprint);
+                }
                 Ok(())
             }
         }
@@ -67,6 +72,12 @@ impl Names {
     /// Whether a node that is known by its id uses a key that was refused meanwhile.
     pub fn is_leaving(&self, node: u64, certificate: &Certificate) -> bool {
         lock(&self.known).contains_key(&node) && lock(&self.refused).contains(&certificate.fingerprint)
+    }
+
+    /// The known nodes for which a certificate is valid.
+    fn covered_by(&self, certificate: &Certificate) -> Vec<u64> {
+        let known = lock(&self.known);
+        known.iter().filter(|(_, (name, host))| certificate.is_of_node(name, host)).map(|(node, _)| *node).collect()
     }
 
     fn note_use(&self, node: u64, key: [u8; 32]) {
