@@ -108,6 +108,7 @@ async def test_a_file_names_its_namespace(tmp_path: Path, monkeypatch: pytest.Mo
 
         monkeypatch.setenv("TEMPORAL_NAMESPACE", "billing")
         assert done(mainstay(*export, "both")) == file.read_text()
+        assert json.loads(done(mainstay(*export, "both", "-n", "default")))["namespace"] == "default"
         assert "namespace billing has no workflow none" in refused(mainstay(*export, "none"))
         # What scripts did before files named their namespace.
         answer = mainstay(*export, "one")

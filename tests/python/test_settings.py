@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 from support import Server, binary
-from temporalio.api.workflowservice.v1 import DescribeNamespaceRequest
+from temporalio.api.workflowservice.v1 import CountWorkflowExecutionsRequest, DescribeNamespaceRequest
 from temporalio.client import Client
-from temporalio.service import RPCError
+from temporalio.service import RPCError, RPCStatusCode
 
 LOGGED_WITHIN_S = 40.0
 DYNAMIC = """\
@@ -144,3 +144,22 @@ async def test_the_dynamic_configuration_file_is_obeyed_and_reloaded(tmp_path: P
         await_logged(log, "the dynamic configuration's values: read again")
         assert [await limits(client, "default"), await limits(client, "small")] == [(50_000, True), (50_000, False)]
         await small.start_workflow("Any", "x" * 2_000, id="w", task_queue="q")
+
+
+async def test_each_namespace_can_have_its_own_rate_limit(tmp_path: Path) -> None:
+    dynamic = tmp_path / "dynamic.yaml"
+    dynamic.write_text("frontend.namespaceRPS:\n- value: 1\n- {value: 0, constraints: {namespace: free}}\n"
+                       "frontend.globalNamespaceRPS:\n- {value: 10000, constraints: {namespace: fast}}\n")
+    with Server("--dynamic-config-file", str(dynamic), "-n", "free", "-n", "fast", log=tmp_path / "log") as server:
+        service = (await Client.connect(server.address)).workflow_service
+
+        async def is_limited(namespace: str) -> bool:
+            try:
+                for _ in range(50):
+                    await service.count_workflow_executions(CountWorkflowExecutionsRequest(namespace=namespace), retry=False)
+            except RPCError as error:
+                assert error.status == RPCStatusCode.RESOURCE_EXHAUSTED, error
+                return True
+            return False
+
+        assert [await is_limited(name) for name in ("default", "free", "fast")] == [True, False, False]

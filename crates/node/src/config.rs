@@ -74,6 +74,10 @@ pub struct Config {
     pub hold_entries: u64,
     /// Where the node notes entries that failed in apply.
     pub discards: DiscardLog,
+    /// Ends the process when the node finds that it was removed from its cluster. Without it that is a fatal error.
+    pub on_removal: Option<fn() -> !>,
+    /// How many bytes of memory the process may use, if that is limited.
+    pub memory_limit: Option<u64>,
     /// Fault injection for tests.
     pub failpoint: Failpoint,
 }
@@ -100,6 +104,8 @@ impl Default for Config {
             keep_entries: log.keep_entries,
             hold_entries: log.hold_entries,
             discards: DiscardLog::default(),
+            on_removal: None,
+            memory_limit: None,
             failpoint: Failpoint::default(),
         }
     }

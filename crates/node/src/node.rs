@@ -136,6 +136,12 @@ impl<R: Runtime> Node<R> {
         }
     }
 
+    /// Whether the cluster is known to be restored from a backup and not released yet.
+    #[must_use]
+    pub fn awaits_release(&self) -> bool {
+        self.state().restored.record().is_some_and(|record| record.released_ns == 0)
+    }
+
     /// Returns when the cluster is not held, as one that was restored from a backup is at first. False if the node
     /// stops before.
     pub(crate) async fn until_released(&self) -> bool {

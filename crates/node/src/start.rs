@@ -169,6 +169,10 @@ async fn open<R: Runtime>(
     let clustered = clustering.is_some();
     let id = clustering.as_ref().map_or(NODE_ID, |clustering| clustering.member.node_id);
     let state = Arc::new(NodeState::new(most, config.shards, (id, clustered), Arc::clone(&config.level)));
+    if let Some(bytes) = config.memory_limit {
+        state.command_limiter.limit_memory(bytes);
+        state.list_limiter.limit_memory(bytes);
+    }
     let clock = Arc::new(Clock::<R>::new(clustered));
     let opening = Opening {
         id,

@@ -202,7 +202,7 @@ pub const METRICS: &[Metric] = &[
         Kind::Counter,
         SERVICE,
         When::Once,
-        "Requests rejected with PERMISSION_DENIED because the caller is not authorized or the feature is disabled. Requests that fail authentication are not counted.",
+        "Requests rejected with PERMISSION_DENIED because the caller is not authorized or the feature is disabled. Requests that fail authentication are counted with the namespace `_unknown_`.",
     ),
     metric(
         "action",
@@ -681,6 +681,13 @@ pub const METRICS: &[Metric] = &[
         &["certificate"],
         When::Certificates,
         "Seconds until a TLS certificate of this server expires: `node`, `client-ca`, `peer` or `peer-ca`.",
+    ),
+    metric(
+        "mainstay_certificate_lifetime_seconds",
+        Kind::Gauge,
+        &["certificate"],
+        When::Certificates,
+        "Length of the validity period of that certificate; in a chain, of the one that expires first.",
     ),
     metric("certificates_expiring", Kind::Gauge, &[], When::Certificates, "Certificates that expire within 30 days."),
     metric("certificates_expired", Kind::Gauge, &[], When::Certificates, "Certificates that have expired."),

@@ -114,6 +114,9 @@ def walk(nodes: Nodes, new, stranger) -> None:
     # The removed node ends, and does not come back.
     assert until(lambda: first.process.poll() is not None)
     assert "was removed from the cluster" in first._tail()
+    assert first.process.returncode == 1 and "needs a new certificate" in first._tail()
+    for server in (*nodes.servers, new):
+        assert "the replica is quarantined" not in server.log.read_text(), "a replica that moves is no error"
     first.spawn()
     assert until(lambda: first.process.poll() is not None)
     assert "was removed from the cluster; start it with an empty data directory" in first._tail()

@@ -7,6 +7,7 @@
 
 use mainstay_runtime::Runtime;
 
+use crate::state::quarantine::NO_MEMBER;
 use crate::{Error, Group, Machine};
 
 impl<R: Runtime, M: Machine> Group<R, M> {
@@ -27,6 +28,12 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     /// Rebuilds the replica here if it is dormant: its node is to be a member again.
     pub fn end_dormancy(&self) {
         self.0.quarantine.end_dormancy();
+    }
+
+    /// Why the replica here is in quarantine, unless it only is dormant, or was so and waits for its state.
+    #[must_use]
+    pub fn fault(&self) -> Option<String> {
+        self.quarantined().filter(|reason| reason != NO_MEMBER)
     }
 
     /// Whether the replica here is dormant.

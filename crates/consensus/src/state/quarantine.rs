@@ -11,7 +11,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 
 /// The reason of a dormant replica.
-const NO_MEMBER: &str = "this node is no member of the group";
+pub(crate) const NO_MEMBER: &str = "this node is no member of the group";
 
 /// The quarantine of one replica.
 #[derive(Debug, Default)]

@@ -1,6 +1,6 @@
 //! API key management: create, list, rotate and revoke. The caller must be admin of every scope that the key covers.
 
-use mainstay_access::{ApiKey, Caller, Grant};
+use mainstay_access::{ApiKey, Caller, Grant, split_grants};
 use mainstay_api::admin::{
     CreateKeyRequest, CreateKeyResponse, ListKeysRequest, ListKeysResponse, RevokeKeyRequest, RevokeKeyResponse,
     RotateKeyRequest, RotateKeyResponse,
@@ -173,6 +173,9 @@ fn read_grants(texts: &[String]) -> Answer<Vec<Grant>> {
     }
     if texts.len() > GRANTS_MAX {
         return Err(invalid(format!("the API key has {} roles; the limit is {GRANTS_MAX}", texts.len())));
+    }
+    if let Some(list) = texts.iter().find(|text| split_grants(text).len() > 1) {
+        return Err(invalid(format!("{list:?} is more than one grant; pass each one separately")));
     }
     texts.iter().map(|text| text.parse().map_err(|error: String| invalid(error))).collect()
 }

@@ -54,6 +54,7 @@ pub(crate) struct AuthState {
     key_limiters: Mutex<BTreeMap<String, Arc<RateLimiter>>>,
     namespace_limiters: Cached<String, RateLimiter>,
     namespace_rps: Live<u32>,
+    overrides: crate::NamespaceOverrides,
     deployment_reads: Cached<String, RateLimiter>,
     failures: Cached<Option<IpAddr>, RateLimiter>,
     unknown_keys: RateLimiter,
@@ -72,6 +73,7 @@ impl AuthState {
             key_limiters: Mutex::default(),
             namespace_limiters: Cached::new(NAMESPACES),
             namespace_rps: config.namespace_rps.clone(),
+            overrides: config.overrides.clone(),
             deployment_reads: Cached::new(NAMESPACES),
             failures: Cached::new(ADDRESSES),
             unknown_keys: RateLimiter::new(UNKNOWN_KEYS_PER_SECOND),
@@ -82,7 +84,7 @@ impl AuthState {
 
     /// The rate limiter of a namespace, if a limit is set.
     pub(super) fn namespace_limiter(&self, name: &str) -> Option<Arc<RateLimiter>> {
-        let per_second = self.namespace_rps.get();
+        let per_second = self.overrides.get(name).map_or_else(|| self.namespace_rps.get(), |own| own.rps);
         if per_second == 0 || name.is_empty() {
             return None;
         }

@@ -33,7 +33,8 @@ async fn a_key_has_a_limit_of_its_own() {
     let (first, second) = (count(&server, &slow, "default").await, count(&server, &slow, "default").await);
     assert!(first.is_ok() && second.is_ok());
     let refused = count(&server, &slow, "default").await;
-    assert_eq!(refusal(refused), (Code::ResourceExhausted, EXHAUSTED.into()));
+    let expected = format!("{EXHAUSTED}: the limit is that of the API key slow");
+    assert_eq!(refusal(refused), (Code::ResourceExhausted, expected));
     beat(&server, &slow).await.unwrap();
     count(&server, &other, "default").await.unwrap();
 }

@@ -48,6 +48,13 @@ const HAND_OVER_WITHIN: Duration = Duration::from_millis(1_500);
 pub const REMOVED: &str =
     "this node was removed from the cluster; start it with an empty data directory to join it as a new node";
 
+fn end_removed<R: Runtime>(node: &Node<R>) -> ! {
+    match node.config().on_removal {
+        Some(end) => end(),
+        None => R::fatal(REMOVED),
+    }
+}
+
 fn member(cluster: &ClusterRecord, node: u64) -> Option<&MemberRecord> {
     cluster.members.iter().find(|member| member.node_id == node)
 }
@@ -132,7 +139,7 @@ pub(crate) async fn register<R: Runtime>(node: Node<R>) {
         let cluster = node.state().members.now();
         let known = member(&cluster, me.node_id);
         if known.is_some_and(|known| known.removed) {
-            R::fatal(REMOVED);
+            end_removed(&node);
         }
         if known.is_some_and(|known| MemberRecord { drained: false, leaving: false, ..known.clone() } == me) {
             let _either = select2(node.state().members.newer(cluster.epoch), node.stopping()).await;
@@ -168,7 +175,7 @@ pub(crate) async fn watch<R: Runtime>(node: Node<R>) {
         }
         looked = now;
         if node.peers().and_then(Peers::refusal).is_some_and(|reason| reason == REMOVED) {
-            R::fatal(REMOVED);
+            end_removed(&node);
         }
         let cluster = node.state().members.now();
         let since = |id| alive_since.get(&id).copied().unwrap_or(now);

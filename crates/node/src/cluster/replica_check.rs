@@ -61,7 +61,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
 
 /// Logs when a replica is quarantined, and when it was rebuilt.
 fn tell<R: Runtime>(node: &Node<R>, number: u32, known: &mut Compared<R>) {
-    let reason = node.group(number).ok().and_then(mainstay_consensus::Group::quarantined);
+    let reason = node.group(number).ok().and_then(mainstay_consensus::Group::fault);
     match &reason {
         Some(reason) if !known.quarantined => {
             tracing::error!(

@@ -105,7 +105,10 @@ enum Scope {
 /// Only the frontend knows of namespaces' own values: log entries carry the limits of the whole server.
 fn scope(key: &str) -> Scope {
     match key {
-        "frontend.WorkflowPauseEnabled" | "frontend.globalNamespaceWorkerDeploymentReadRPS" => Scope::Namespace,
+        "frontend.namespaceRPS"
+        | "frontend.globalNamespaceRPS"
+        | "frontend.WorkflowPauseEnabled"
+        | "frontend.globalNamespaceWorkerDeploymentReadRPS" => Scope::Namespace,
         "limit.blobSize.error" => {
             Scope::NamespaceInPart("the commands of a workflow task keep the limit of all namespaces")
         }

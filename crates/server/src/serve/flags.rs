@@ -103,10 +103,11 @@ pub struct Ui {
     /// Path prefix of the web interface, such as /mainstay.
     #[arg(long, value_name = "PATH", default_value = "")]
     pub ui_public_path: String,
-    /// The codec server that browsers call to decode payloads.
+    /// The codec server that browsers call to decode payloads and to encode input.
     #[arg(long, value_name = "URL", default_value = "")]
     pub ui_codec_endpoint: String,
-    /// A host name under which browsers may open the web interface, besides localhost and IP addresses. Repeatable.
+    /// A host name under which browsers may open the web interface, besides localhost, IP addresses, the
+    /// advertised host and the names in the server certificate. Repeatable.
     #[arg(long, value_name = "NAME")]
     pub ui_allowed_host: Vec<String>,
     #[command(flatten)]

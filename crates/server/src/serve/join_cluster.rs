@@ -6,15 +6,16 @@ use std::time::Duration;
 use mainstay_api::peer::Founding;
 use mainstay_api::record::MemberRecord;
 use mainstay_consensus::peer::wrong_holder;
-use mainstay_node::{Config, Joining, Node, Service, Stores};
+use mainstay_node::{Config, Joining, Node, REMOVED, Service, Stores};
 use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_runtime_tokio::TokioRuntime;
 use mainstay_tls::Port;
 
 use super::not_started;
 use super::settings::ClusterSettings;
-use crate::Failure;
 use crate::data_dir::{DataDirectory, Founder, Identity};
+use crate::output::tell;
+use crate::{FAILED, Failure};
 
 /// How often the node checks the cluster, to log what is wrong with it.
 const CHECK_EVERY: Duration = Duration::from_secs(15);
@@ -37,7 +38,7 @@ pub async fn start(
     };
     check_certificate(&port, &settings.name, &peer_address)?;
     let identity = data.identity().clone();
-    let config = Config { replicas: identity.replicas, ..config };
+    let config = Config { replicas: identity.replicas, on_removal: Some(exit_removed), ..config };
     let write = data.identity_writer();
     let joining = Joining {
         node_id: identity.node_id,
@@ -55,6 +56,17 @@ pub async fn start(
     let node = node.map_err(|error| not_started(data.path(), &error))?;
     tokio::spawn(tell_problems(node.clone()));
     Ok(node)
+}
+
+/// Nothing is left to hand over or to write: the other nodes refuse this one already.
+fn exit_removed() -> ! {
+    // Two tasks may find it out at once.
+    static EXITING: std::sync::Mutex<()> = std::sync::Mutex::new(());
+    let _first = EXITING.lock();
+    tell(format_args!(
+        "mainstay: {REMOVED}. With TLS it also needs a new certificate: mainstay certs create-node NAME --renew --host HOST"
+    ));
+    std::process::exit(i32::from(FAILED))
 }
 
 /// A node with the certificate of another would be refused by all others.

@@ -45,6 +45,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::data_dir::clock_file::ClockFile;
+use crate::data_dir::resources::ResourceLimits;
 use crate::data_dir::{DataDirectory, Identity, new_cluster_id, new_node_id, stores};
 use crate::{Failure, output, processes, telemetry};
 use admin_socket::AdminSocket;
@@ -299,6 +300,7 @@ fn config(settings: &Settings, data: &DataDirectory) -> Config {
         search_attributes: settings.search_attributes.clone(),
         limits: settings.reload.tuning.limits.clone(),
         deployments: settings.reload.tuning.deployments.clone(),
+        memory_limit: ResourceLimits::of(std::process::id()).memory,
         failpoint: failpoint(),
         ..Config::default()
     }

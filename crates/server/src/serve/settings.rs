@@ -157,6 +157,7 @@ impl Settings {
         // One wrong address among others does not keep a node from its cluster.
         let warnings = addresses::unreachable_of(flags.join.iter().map(String::as_str));
         let advertised = cluster.as_ref().and_then(|cluster| Some(cluster.advertise.as_ref()?.0.clone()));
+        let ui = ui.map(|ui| ui.advertised_as(advertised.clone()));
         Ok(Self {
             listen,
             ui,

@@ -46,6 +46,12 @@ impl UiSettings {
         flags.ui_port.map(|port| Self::new(flags, api, port)).transpose()
     }
 
+    /// Also allows the name by which others know this node.
+    pub fn advertised_as(mut self, host: Option<String>) -> Self {
+        self.config.hosts.extend(host);
+        self
+    }
+
     fn new(flags: &Ui, api: SocketAddr, port: u16) -> Result<Self, Failure> {
         let listen = match &flags.ui_ip {
             Some(host) => resolve(host, port)?,
@@ -127,5 +133,9 @@ impl ui::Server for InProcess {
 
     fn auth(&self) -> Option<&dyn ui::AuthBackend> {
         Some(&self.1)
+    }
+
+    fn is_held(&self) -> bool {
+        self.1.node().awaits_release()
     }
 }

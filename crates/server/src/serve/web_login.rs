@@ -102,6 +102,11 @@ impl WebLogin {
         Ok(Self { node, callers, open_id, rules, encrypted, local: listen.ip().is_loopback() })
     }
 
+    /// The node that serves the pages.
+    pub fn node(&self) -> &Node<TokioRuntime> {
+        &self.node
+    }
+
     fn record(&self, caller: Option<&Caller>, refusal: Option<&str>) {
         let event = AuditEvent {
             at: TokioRuntime::wall_clock(),

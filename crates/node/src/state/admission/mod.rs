@@ -25,6 +25,8 @@ pub(crate) use window::{Completion, Workers};
 /// Bytes of new commands that may be in flight. A group accepts twice as many, so there is always room for the
 /// responses of workers.
 const BYTES_MAX: usize = 32 << 20;
+/// With this much memory, the queue has its full size.
+const FULL_MEMORY: u64 = 1 << 30;
 /// Lists that may be read concurrently. They are CPU-bound, and no machine has many cores.
 const LISTS_MAX: Knob<usize> = Knob::new("admission: concurrent lists", 64, &[1, 4]);
 /// With so many queued calls of a namespace, further ones wait in its pre-decode queue. The limiter's queue must not
@@ -95,6 +97,12 @@ impl Limiter {
             queue,
             pre_decode,
         })))
+    }
+
+    /// Shortens the queue for a process with little memory, down to a quarter.
+    pub(crate) fn limit_memory(&self, bytes: u64) {
+        let percent = bytes.clamp(FULL_MEMORY / 4, FULL_MEMORY) * 100 / FULL_MEMORY;
+        lock(&self.0).queue.percent = usize::try_from(percent).unwrap_or(100);
     }
 
     /// The queue in which a call has to wait before it is decoded, if any.
@@ -311,6 +319,16 @@ mod tests {
         drop(pre_decode_queues);
         assert!(limiter.pre_decode_queue("greedy").is_none());
         assert_eq!(limiter.queued_and_limit().0, 0);
+    }
+
+    #[test]
+    fn with_little_memory_calls_are_shed_sooner() {
+        for (memory, is_shed) in [(FULL_MEMORY, false), (FULL_MEMORY / 4, true)] {
+            let limiter = Limiter::new(1);
+            limiter.limit_memory(memory);
+            let _permit = granted(&limiter, "a");
+            assert_eq!(matches!(queued(&limiter, "a", BYTES_MAX).now_or_never(), Some(None)), is_shed);
+        }
     }
 
     #[test]

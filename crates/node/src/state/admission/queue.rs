@@ -36,11 +36,13 @@ pub(super) struct FairQueue<T> {
     served: String,
     last_number: u64,
     bytes: usize,
+    /// How much of its limit the queue may use.
+    pub(super) percent: usize,
 }
 
 impl<T> Default for FairQueue<T> {
     fn default() -> Self {
-        Self { namespaces: BTreeMap::new(), served: String::new(), last_number: 0, bytes: 0 }
+        Self { namespaces: BTreeMap::new(), served: String::new(), last_number: 0, bytes: 0, percent: 100 }
     }
 }
 
@@ -109,7 +111,7 @@ impl<T> FairQueue<T> {
 
     /// Load shedding: if the queue is over its limit, removes the newest call of the namespace with the most bytes.
     pub(super) fn shed(&mut self) -> Option<T> {
-        if self.bytes <= BYTES_MAX.get() {
+        if self.bytes <= BYTES_MAX.get() * self.percent / 100 {
             return None;
         }
         let (namespace, calls) = self.namespaces.iter().max_by_key(|(_, calls)| calls.bytes)?;

@@ -67,8 +67,8 @@ pub struct Upgrade {
 pub struct MemberFlags {
     /// The node's name.
     pub node: String,
-    /// How many seconds to wait until it is done.
-    #[arg(long, value_name = "SECONDS", default_value_t = 600)]
+    /// How long to wait until it is done: seconds, or a duration such as 10m.
+    #[arg(long, value_name = "SECONDS", default_value_t = 600, value_parser = crate::durations::seconds_or_number)]
     pub wait_s: u64,
     #[command(flatten)]
     pub client: ClientFlags,
@@ -79,8 +79,8 @@ pub struct MemberFlags {
 pub struct SplitShard {
     /// The shard's number, as `cluster shards` shows it.
     pub shard: u32,
-    /// How many seconds to wait until it is done.
-    #[arg(long, value_name = "SECONDS", default_value_t = 600)]
+    /// How long to wait until it is done: seconds, or a duration such as 10m.
+    #[arg(long, value_name = "SECONDS", default_value_t = 600, value_parser = crate::durations::seconds_or_number)]
     pub wait_s: u64,
     #[command(flatten)]
     pub client: ClientFlags,
@@ -97,8 +97,8 @@ pub struct MoveShard {
     /// The node that receives it.
     #[arg(long, value_name = "NODE")]
     pub to: String,
-    /// How many seconds to wait until it is done.
-    #[arg(long, value_name = "SECONDS", default_value_t = 600)]
+    /// How long to wait until it is done: seconds, or a duration such as 10m.
+    #[arg(long, value_name = "SECONDS", default_value_t = 600, value_parser = crate::durations::seconds_or_number)]
     pub wait_s: u64,
     #[command(flatten)]
     pub client: ClientFlags,

@@ -30,7 +30,7 @@ pub fn run(flags: &HistoryFlags) -> Result<(), Failure> {
         let run_id = flags.run_id.clone().or(execution.map(|found| found.current_run_id)).ok_or_else(missing)?;
         Ok::<_, Failure>((namespace.to_owned(), entity, group, run_id))
     };
-    let typed = Some(flags.namespace.as_str()).filter(|name| *name != LOCAL_NAMESPACE);
+    let typed = flags.namespace.typed();
     let (namespace, entity, group, run_id) = match (typed, std::env::var(NAMESPACE)) {
         // Earlier releases did not read the variable, and scripts set it for the import that follows.
         (None, Ok(name)) if !name.is_empty() => find(&name).or_else(|missing| {

@@ -16,6 +16,7 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 
 use crate::FAILED;
+use crate::client::FlagValue;
 use crate::global_flags::Global;
 use crate::output::tell;
 
@@ -56,9 +57,9 @@ pub struct HistoryFlags {
     /// The run id. Default: the latest run.
     #[arg(long, short = 'r', value_name = "ID")]
     pub run_id: Option<String>,
-    /// The namespace.
+    /// The namespace. Also TEMPORAL_NAMESPACE.
     #[arg(long, short = 'n', value_name = "NAMESPACE", default_value = "default")]
-    pub namespace: String,
+    pub namespace: FlagValue,
 }
 
 /// Flags of `data repair`.

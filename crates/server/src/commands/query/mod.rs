@@ -56,7 +56,7 @@ pub struct QueryFlags {
     #[arg(long, short = 'n')]
     pub namespace: Option<String>,
     /// The timeout of each call.
-    #[arg(long, value_name = "SECONDS", default_value_t = 30)]
+    #[arg(long, value_name = "SECONDS", default_value_t = 30, value_parser = crate::durations::seconds_or_number)]
     pub timeout: u64,
     #[command(flatten)]
     pub connect: ConnectFlags,
