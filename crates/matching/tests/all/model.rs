@@ -18,6 +18,7 @@ enum Step {
     EndPoll(u8),
     Unload(u8),
     SetRate { queue: u8, pause: bool },
+    SetKeyRate { queue: u8, per_second: Option<f64> },
     Pass(u32),
 }
 
@@ -41,6 +42,9 @@ fn step(rates: Vec<Option<f64>>) -> impl Strategy<Value = Step> {
         6 => poll.prop_map(|(queue, id, rate, version)| Step::Poll { queue, id, rate, version }),
         2 => any::<u8>().prop_map(Step::EndPoll),
         1 => queue.clone().prop_map(Step::Unload),
+        // The high rate holds nothing back, but tasks are then chosen by their keys.
+        1 => (queue.clone(), proptest::sample::select(vec![None, Some(0.0), Some(1e6)]))
+            .prop_map(|(queue, per_second)| Step::SetKeyRate { queue, per_second }),
         1 => (queue, any::<bool>()).prop_map(|(queue, pause)| Step::SetRate { queue, pause }),
         3 => (0u32..20_000).prop_map(Step::Pass),
         1 => (200_000u32..400_000).prop_map(Step::Pass),
@@ -84,6 +88,7 @@ fn event(step: &Step) -> Event {
         Step::EndPoll(id) => Event::EndPoll { poller: id as u64 },
         Step::Unload(queue) => Event::Unload { queue: key(queue) },
         Step::SetRate { queue, pause } => Event::SetRate { queue: key(queue), per_second: pause.then_some(0.0) },
+        Step::SetKeyRate { queue, per_second } => Event::SetKeyRate { queue: key(queue), per_second },
         Step::Pass(_) => Event::Tick,
     }
 }
@@ -104,6 +109,7 @@ struct Naive {
     seen: BTreeMap<QueueKey, Timestamp>,
     paused: BTreeMap<QueueKey, bool>,
     paused_by_people: BTreeMap<QueueKey, bool>,
+    paused_keys: BTreeMap<QueueKey, bool>,
 }
 
 impl Naive {
@@ -140,6 +146,9 @@ impl Naive {
             Event::SetRate { queue, per_second } => {
                 self.paused_by_people.insert(queue, per_second == Some(0.0));
             }
+            Event::SetKeyRate { queue, per_second } => {
+                self.paused_keys.insert(queue, per_second == Some(0.0));
+            }
             Event::Tick => {}
         }
         self.rest(now, &mut out);
@@ -155,7 +164,8 @@ impl Naive {
         let place = |task: &Task| (if task.priority == 0 { 3 } else { task.priority }, task.created, task.id);
         self.tasks.sort_by_key(|(_, task)| place(task));
         while let Some((t, p)) = self.tasks.iter().enumerate().find_map(|(t, (queue, task))| {
-            let paused = [&self.paused, &self.paused_by_people].iter().any(|p| p.get(queue) == Some(&true));
+            let paused =
+                [&self.paused, &self.paused_by_people, &self.paused_keys].iter().any(|p| p.get(queue) == Some(&true));
             let fits =
                 |(at, _, version): &(QueueKey, u64, VersionKey)| at == queue && *version == task.version && !paused;
             let p = self.pollers.iter().position(fits)?;
@@ -215,7 +225,8 @@ proptest! {
                 now = now + Duration::from_millis(*millis as i64);
             }
             // Queue 0 has no rate; leave it out.
-            if !matches!(step, Step::Offer { queue: 0, .. } | Step::Poll { queue: 0, .. } | Step::SetRate { .. }) {
+            let is_set = matches!(step, Step::SetRate { .. } | Step::SetKeyRate { .. });
+            if !is_set && !matches!(step, Step::Offer { queue: 0, .. } | Step::Poll { queue: 0, .. }) {
                 let outputs = machine.handle(event(&unversioned(step)), now);
                 matches += outputs.iter().filter(|o| matches!(o, Output::Match { .. })).count();
             }

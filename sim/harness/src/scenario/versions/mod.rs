@@ -74,7 +74,8 @@ async fn ramp(client: &Client, build: &str, percentage: u64) {
 
 /// When a build became current, which also ends its ramp.
 async fn promoted_at(client: &Client, build: &str) -> Timestamp {
-    let request = api::DescribeWorkerDeploymentRequest { namespace: NAMESPACE.into(), deployment_name: DEPLOYMENT.into() };
+    let request =
+        api::DescribeWorkerDeploymentRequest { namespace: NAMESPACE.into(), deployment_name: DEPLOYMENT.into() };
     loop {
         let described = insist!(client.stub, CALL_TIMEOUT, describe_worker_deployment, request.clone());
         let info = described.expect("it has versions").worker_deployment_info.unwrap_or_default();

@@ -61,7 +61,8 @@ impl<'a> Backlog<'a> {
             let mut request = self.namespace.start_request(&id);
             request.task_queue = named_queue(&self.queue);
             let own = priorities.iter().enumerate().filter(|(activity, _)| activity % WORKFLOWS == workflow);
-            let commands: Vec<_> = own.map(|(activity, priority)| self.schedule(activity, priority.clone(), false)).collect();
+            let commands: Vec<_> =
+                own.map(|(activity, priority)| self.schedule(activity, priority.clone(), false)).collect();
             runs.push((self.namespace.start(request).await, commands));
         }
         self.runs = runs.iter().map(|(run, _)| run.clone()).collect();

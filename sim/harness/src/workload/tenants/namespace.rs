@@ -228,7 +228,11 @@ impl Namespace {
 
     /// Works on a task queue until each of these runs has completed its first workflow task, with these commands. Only
     /// they have tasks there. Returns how many eager activities the responses had.
-    pub(super) async fn complete_first_tasks(&self, queue: &str, runs: Vec<(WorkflowExecution, Vec<Command>)>) -> usize {
+    pub(super) async fn complete_first_tasks(
+        &self,
+        queue: &str,
+        runs: Vec<(WorkflowExecution, Vec<Command>)>,
+    ) -> usize {
         let mut eager = 0;
         let mut pending: BTreeSet<String> = runs.iter().map(|(run, _)| run.run_id.clone()).collect();
         while !pending.is_empty() {
