@@ -148,6 +148,8 @@ fn activity(task: Option<started_task::Task>) -> ActivityTaskStarted {
 
 fn sequence(rides: bool) -> Worker {
     let mut worker = Worker { machine: Machine::new(), rides, polls: 0, entries: 0 };
+    // From here on all task ids are varints of one length, so that the sizes of the histories can be compared.
+    worker.machine.log_index = 1 << 10;
     let request = api::StartWorkflowExecutionRequest {
         workflow_id: "wf".into(),
         workflow_type: Some(WorkflowType { name: "T".into() }),

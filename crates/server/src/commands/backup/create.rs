@@ -32,7 +32,7 @@ pub struct Create {
     pub into: Option<PathBuf>,
     /// Keeps this many backups of the cluster in the folder, such as 14, or those of this long, such as 14d. Older ones
     /// are deleted after the new one is verified.
-    #[arg(long, value_name = "COUNT|SPAN", requires = "into", value_parser = Retention::parse)]
+    #[arg(long, value_name = "COUNT", requires = "into", value_parser = Retention::parse)]
     pub keep: Option<Retention>,
     /// Encrypts the backup with the key in this file: 32 or more random characters. It cannot be restored without the
     /// key.
