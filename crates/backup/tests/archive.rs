@@ -353,6 +353,13 @@ async fn a_lost_marker_is_written_again_only_beside_what_can_be_restored() {
 }
 
 #[tokio::test]
+async fn an_archive_that_has_only_begun_asks_for_no_cluster() {
+    let store = Arc::<Fake>::default();
+    open(&store, None).await.expect("opens");
+    assert!(matches!(Archive::find(store, None, None).await, Err(Problem::NoCopy(_))));
+}
+
+#[tokio::test]
 async fn damage_and_wrong_keys_are_named() {
     let (store, mut old, secret) = (Arc::<Fake>::default(), Old::new(), "k".repeat(32));
     let (archive, _) = open(&store, Some(&secret)).await.expect("opens");

@@ -139,6 +139,7 @@ impl Archive {
         };
         match cluster {
             Some(cluster) => Ok(Self { cluster: cluster.clone(), ..archive.clone() }),
+            None if clusters.is_empty() => Err(Problem::NoCopy(archive.path(""))),
             None => Err(Problem::WhichCluster { path: archive.path(""), clusters: clusters.join(", ") }),
         }
     }
