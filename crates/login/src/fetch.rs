@@ -12,8 +12,6 @@ use http::request::Builder;
 use http::{Request, Response, StatusCode, Uri};
 use reqwest::Client;
 use reqwest::redirect::Policy;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, RootCertStore};
 
 /// Web application firewalls reject requests without one.
@@ -207,20 +205,11 @@ impl Fetcher {
 
 /// The CAs of a PEM bundle, or else those of the system. A system without any can still use `file:` and `http:` URLs.
 fn trust_store(ca_file: Option<&Path>) -> Result<RootCertStore, Problem> {
+    if let Some(path) = ca_file {
+        return mainstay_tls::trust_store(path);
+    }
     let mut roots = RootCertStore::empty();
-    let Some(path) = ca_file else {
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        return Ok(roots);
-    };
-    let name = path.display();
-    let content = mainstay_tls::pem::read(path)?;
-    for certificate in CertificateDer::pem_slice_iter(content.as_bytes()) {
-        let certificate = certificate.map_err(|error| format!("{name} is not a PEM certificate: {error}"))?;
-        roots.add(certificate).map_err(|error| format!("{name} is not a CA certificate: {error}"))?;
-    }
-    if roots.is_empty() {
-        return Err(format!("{name} contains no certificate; it should begin with -----BEGIN CERTIFICATE-----"));
-    }
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     Ok(roots)
 }
 

@@ -59,7 +59,10 @@ fn malformed(error: &PemError) -> String {
 }
 
 /// Reads a CA bundle as a trust store.
-pub(crate) fn trust_store(path: &Path) -> Result<RootCertStore, Problem> {
+///
+/// # Errors
+/// If the file cannot be read, is empty, or has something other than CA certificates.
+pub fn trust_store(path: &Path) -> Result<RootCertStore, Problem> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates(path)? {
         roots.add(certificate).map_err(|error| format!("{} is not a CA certificate: {error}", path.display()))?;
