@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
+use mainstay_calendar::durations::{fractional_seconds, parse_or_number};
 
 pub use lists::Lists;
 use load::Load;
@@ -43,11 +44,11 @@ pub struct Options {
     /// Activities of each workflow, one after the other; with 0 a workflow completes in its first task.
     #[arg(long, short = 'a', default_value_t = 3)]
     pub activities: u32,
-    /// Seconds to measure.
-    #[arg(long, short = 'd', default_value_t = 10.0)]
+    /// Seconds to measure, or a duration such as 5m.
+    #[arg(long, short = 'd', default_value_t = 10.0, value_parser = fractional_seconds)]
     pub duration: f64,
     /// Seconds of load before that, not measured.
-    #[arg(long, default_value_t = 2.0)]
+    #[arg(long, default_value_t = 2.0, value_parser = fractional_seconds)]
     pub warmup: f64,
     /// Measures this many workflows instead of a time.
     #[arg(long)]
@@ -56,7 +57,7 @@ pub struct Options {
     #[arg(long, default_value_t = 0)]
     pub open: u64,
     /// Seconds until those have something to do. Until then each has a timer, and no task.
-    #[arg(long, value_name = "SECONDS", default_value_t = 0)]
+    #[arg(long, value_name = "SECONDS", default_value_t = 0, value_parser = whole_seconds)]
     pub open_delay: u32,
     /// Pollers of each kind of task. Default: as many as clients, at most 64.
     #[arg(long)]
@@ -88,6 +89,12 @@ pub struct Options {
     /// Process id of the server, to report its CPU time and memory (on this machine only).
     #[arg(long)]
     pub pid: Option<u32>,
+}
+
+fn whole_seconds(text: &str) -> Result<u32, String> {
+    let span = parse_or_number(text, Duration::from_secs(1))?;
+    let seconds = u32::try_from(span.as_secs()).ok().filter(|_| span.subsec_nanos() == 0);
+    seconds.ok_or_else(|| format!("it must be whole seconds, at most {}", u32::MAX))
 }
 
 /// Runs the load; blocks until it ended.

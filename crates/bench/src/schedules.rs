@@ -14,6 +14,7 @@ use mainstay_api::temporal::schedule::v1 as schedule;
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflow::v1::NewWorkflowExecutionInfo;
 use mainstay_api::temporal::workflowservice::v1 as api;
+use mainstay_calendar::durations::fractional_seconds;
 use prost_types::Timestamp;
 
 use crate::process::{Memory, Process};
@@ -47,7 +48,7 @@ pub struct ScheduleOptions {
     #[arg(long, short = 'c', default_value_t = 64, value_parser = clap::value_parser!(u64).range(1..))]
     pub clients: u64,
     /// Seconds of rest in which the server's CPU time is read.
-    #[arg(long, default_value_t = 20.0)]
+    #[arg(long, default_value_t = 20.0, value_parser = fractional_seconds)]
     pub idle: f64,
     /// Process id of the server, to report its CPU time and memory (on this machine only).
     #[arg(long)]

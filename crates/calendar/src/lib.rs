@@ -7,6 +7,7 @@
 mod canonical;
 mod civil;
 mod cron;
+pub mod durations;
 mod fields;
 mod skipping_civil;
 mod skipping_cron;

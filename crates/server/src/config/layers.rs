@@ -379,7 +379,7 @@ mod tests {
                 "listen is one value, not a list",
                 "http.port cannot be \"70000\": it must be 0 to 65535",
                 "limit.blobSize.error is 0, and must be 1 to 2097152",
-                "MAINSTAY_LOG_SLOW_MS cannot be \"x\": it must be a whole number",
+                "MAINSTAY_LOG_SLOW_MS cannot be \"x\": write a duration with its unit, such as 30s, 1h30m or 14d",
             ]
         );
     }

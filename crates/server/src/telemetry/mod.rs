@@ -11,6 +11,7 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::{Duration, SystemTime};
 
 use clap::{Args, ValueEnum};
+use mainstay_calendar::durations::parse_or_number;
 use tracing::level_filters::LevelFilter;
 use tracing::{Event, Subscriber};
 use tracing_subscriber::filter::Targets;
@@ -54,8 +55,8 @@ pub struct LogFlags {
     /// Log levels for single modules, such as mainstay_node=debug,openraft=info. Also MAINSTAY_LOG_FILTER.
     #[arg(long, global = true, value_name = "MODULE=LEVEL,...")]
     pub log_filter: Option<String>,
-    /// Logs calls with a higher latency than this, except long polls. 0 disables it.
-    #[arg(long, global = true, value_name = "MILLISECONDS", default_value_t = 2_000)]
+    /// Logs calls with a higher latency than this, except long polls: milliseconds, or a duration such as 5s. 0 disables it.
+    #[arg(long, global = true, value_name = "MILLISECONDS", default_value_t = 2_000, value_parser = millis_or_number)]
     pub log_slow_ms: u64,
     /// Exports traces to this OpenTelemetry collector over OTLP/HTTP, such as `http://127.0.0.1:4318`. Also
     /// OTEL_EXPORTER_OTLP_ENDPOINT.
@@ -64,6 +65,15 @@ pub struct LogFlags {
     /// How many calls per second are sampled for tracing. Calls that the client traces are always traced.
     #[arg(long, global = true, value_name = "CALLS", default_value_t = 100)]
     pub otlp_calls_per_second: u32,
+}
+
+/// Milliseconds, for a flag whose bare number is milliseconds.
+fn millis_or_number(text: &str) -> Result<u64, String> {
+    let span = parse_or_number(text, Duration::from_millis(1))?;
+    if span.subsec_nanos() % 1_000_000 != 0 {
+        return Err("it must be whole milliseconds".into());
+    }
+    Ok(u64::try_from(span.as_millis()).unwrap_or(u64::MAX))
 }
 
 /// How a server logs.
@@ -217,6 +227,13 @@ mod tests {
         let flags = LogFlags { log_filter: own.map(str::to_owned), ..LogFlags::default() };
         let filter = filter(&flags.settings_in(level, |_| None).expect("is a filter"));
         ["openraft::core::raft_core", "openraft::raft::raft_inner"].map(|of| filter.would_enable(of, &Level::ERROR))
+    }
+
+    #[test]
+    fn the_threshold_of_slow_calls_is_milliseconds_or_a_duration() {
+        assert_eq!(["1500", "+1500", "1.5s"].map(millis_or_number), [Ok(1500), Ok(1500), Ok(1500)]);
+        assert_eq!(millis_or_number(&u64::MAX.to_string()), Ok(u64::MAX));
+        assert!(millis_or_number("500us").is_err(), "it would become 0, which turns the setting off");
     }
 
     #[test]

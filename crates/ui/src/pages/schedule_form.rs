@@ -21,6 +21,7 @@ use mainstay_api::temporal::workflow::v1::NewWorkflowExecutionInfo;
 use mainstay_api::temporal::workflowservice::v1::{
     CreateScheduleRequest, DescribeScheduleRequest, DescribeScheduleResponse, UpdateScheduleRequest,
 };
+use mainstay_calendar::durations;
 use maud::{Markup, html};
 use serde::Deserialize;
 
@@ -195,9 +196,12 @@ fn span(field: &str, text: &str) -> Result<Option<prost_types::Duration>, Proble
     if text.is_empty() {
         return Ok(None);
     }
-    let parsed = text.parse::<SignedDuration>().ok().filter(|span| !span.is_negative());
-    let span = parsed
-        .ok_or_else(|| Problem::invalid(format!("{field}: {text:?} is not a duration like 90s, 15m or 1h30m.")))?;
+    // The form has always taken a decimal comma and more than a hundred years, which the common grammar refuses.
+    let as_before = || text.parse::<SignedDuration>().ok().filter(|span| !span.is_negative());
+    let span = durations::parse(text)
+        .and_then(|span| SignedDuration::try_from(span).map_err(|error| error.to_string()))
+        .or_else(|why| as_before().ok_or(why))
+        .map_err(|why| Problem::invalid(format!("{field}: {text:?} is not a duration: {why}.")))?;
     Ok(Some(prost_types::Duration { seconds: span.as_secs(), nanos: span.subsec_nanos() }))
 }
 
@@ -497,6 +501,9 @@ mod tests {
         for text in ["90s", "1m30s", "1h", "8760h", "1500ms"] {
             let parsed = span("x", text).unwrap();
             assert_eq!(span("x", &span_text(parsed.as_ref())).unwrap(), parsed, "{text}");
+        }
+        for (text, hours) in [("14d", 336), ("2 weeks", 336), ("1y", 8760), ("0,5h", 0), ("1000000h", 1_000_000)] {
+            assert_eq!(span("x", text).unwrap().unwrap().seconds / 3600, hours, "{text}");
         }
         assert!(span("x", "soon").is_err() && span("x", "-1s").is_err());
     }
