@@ -3,15 +3,18 @@
 import asyncio
 import http.server
 import json
+import re
 import threading
 import urllib.parse
 import uuid
 from base64 import b64decode, b64encode
 from collections.abc import AsyncIterator, Iterator, Sequence
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 from chromium import Chromium, Page
+from support import Server, free_port
 from temporalio import workflow
 from temporalio.api.common.v1 import Payload
 from temporalio.api.workflowservice.v1 import DescribeScheduleRequest
@@ -43,11 +46,12 @@ class Reversing(PayloadCodec):
 
 
 class CodecHandler(http.server.BaseHTTPRequestHandler):
-    """The same codec below /codec. Below /empty it answers without payloads, and elsewhere with 503."""
+    """The same codec below /codec, and with a cookie below /private. Below /empty it answers without payloads, and elsewhere with 503."""
 
     def answer(self, status: int, body: bytes = b"") -> None:
         self.send_response(status)
-        self.send_header("Access-Control-Allow-Origin", "*")
+        self.send_header("Access-Control-Allow-Origin", self.headers["origin"])
+        self.send_header("Access-Control-Allow-Credentials", "true")
         self.send_header("Access-Control-Allow-Headers", "content-type,x-namespace")
         self.end_headers()
         self.wfile.write(body)
@@ -57,7 +61,8 @@ class CodecHandler(http.server.BaseHTTPRequestHandler):
 
     def do_POST(self) -> None:
         asked = json.loads(self.rfile.read(int(self.headers["content-length"])))["payloads"]
-        convert = {"/codec/encode": reverse, "/codec/decode": restore}.get(self.path)
+        path = re.sub(r"^/private/\w+", "/codec", self.path) if "pass=1" in self.headers.get("cookie", "") else self.path
+        convert = {"/codec/encode": reverse, "/codec/decode": restore}.get(path)
         if convert is None or self.headers["x-namespace"] != "default":
             self.answer(200 if self.path.startswith("/empty") else 503, b"{}")
             return
@@ -227,3 +232,26 @@ async def test_nothing_is_sent_unencoded(ui: str, browser: Chromium, codec: str,
     assert await signals(idle) == []
     await asyncio.to_thread(without_scripts)
     assert await signals(idle) == [[]]
+
+
+@pytest.mark.parametrize("flags", [[], ["--ui-codec-include-credentials"]])
+async def test_only_the_configured_codec_server_gets_credentials(browser: Chromium, codec: str, tmp_path: Path, flags: list[str]) -> None:
+    port = free_port()
+    ui = f"http://127.0.0.1:{port}"
+
+    def is_decoded(page: Page) -> bool:
+        page.go(f"{ui}{BELOW}/workflows/secret")
+        page.until("document.querySelector('[data-payload].decoded, [data-payload][title*=\"503\"]') !== null")
+        return page.count("[data-payload].decoded") > 0
+
+    def looks() -> None:
+        page = browser.page()
+        page.cookie(codec, "pass", "1")
+        assert is_decoded(page) == bool(flags)
+        use(page, ui, f"{codec}/private/chosen")
+        assert not is_decoded(page)
+
+    with Server("--ui-port", str(port), "--ui-codec-endpoint", f"{codec}/private/configured", *flags, log=tmp_path / "log", headless=False) as server:
+        client = await Client.connect(server.address, data_converter=replace(DataConverter.default, payload_codec=Reversing()))
+        await client.start_workflow("Nobody", "card 4111", id="secret", task_queue="nobody-polls")
+        await asyncio.to_thread(looks)

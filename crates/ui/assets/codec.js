@@ -26,6 +26,7 @@ const base64 = plain => btoa(Array.from(new TextEncoder().encode(plain), byte =>
 async function call(method, payloads) {
   const answer = await fetch(`${endpoint}/${method}`, {
     method: "POST",
+    credentials: "codecCredentials" in root.dataset ? "include" : "same-origin",
     headers: { "content-type": "application/json", "x-namespace": root.dataset.namespace || "" },
     body: JSON.stringify({ payloads }),
     signal: AbortSignal.timeout(WITHIN_MS),

@@ -57,6 +57,8 @@ pub struct Config {
     pub hosts: Vec<String>,
     /// A codec server that browsers ask to decode payloads and to encode input, unless they chose another.
     pub codec_endpoint: String,
+    /// Whether browsers send their credentials to that codec server. One that a user chose never gets them.
+    pub codec_includes_credentials: bool,
     /// The product's version, as shown.
     pub version: String,
 }

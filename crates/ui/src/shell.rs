@@ -62,10 +62,12 @@ impl Shell<'_> {
     pub fn page(&self, ui: &Ui, context: &RequestContext, namespaces: &[String], body: &Markup) -> Response {
         let base = &ui.config.public_path;
         let asset = |name| assets::href(base, name);
+        let has_credentials = ui.config.codec_includes_credentials && context.codec == ui.config.codec_endpoint;
         let page = html! {
             (DOCTYPE)
             html lang="en" data-theme=[Some(context.theme).filter(|theme| !theme.is_empty())] data-base=(base)
-                data-codec=[Some(&context.codec).filter(|codec| !codec.is_empty())] data-namespace=[self.namespace] {
+                data-codec=[Some(&context.codec).filter(|codec| !codec.is_empty())] data-namespace=[self.namespace]
+                data-codec-credentials[has_credentials] {
                 head {
                     meta charset="utf-8";
                     meta name="viewport" content="width=device-width, initial-scale=1";

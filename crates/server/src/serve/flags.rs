@@ -106,6 +106,10 @@ pub struct Ui {
     /// The codec server that browsers call to decode payloads and to encode input.
     #[arg(long, value_name = "URL", default_value = "")]
     pub ui_codec_endpoint: String,
+    /// Has browsers send their cookies and HTTP authentication for the codec server of --ui-codec-endpoint with each
+    /// request to it.
+    #[arg(long)]
+    pub ui_codec_include_credentials: bool,
     /// A host name under which browsers may open the web interface, besides localhost, IP addresses, the
     /// advertised host and the names in the server certificate. Repeatable.
     #[arg(long, value_name = "NAME")]

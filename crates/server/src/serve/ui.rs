@@ -57,10 +57,16 @@ impl UiSettings {
             Some(host) => resolve(host, port)?,
             None => SocketAddr::new(api.ip(), port),
         };
+        if flags.ui_codec_include_credentials && flags.ui_codec_endpoint.is_empty() {
+            return Err(
+                "--ui-codec-include-credentials needs --ui-codec-endpoint: no other codec server gets them".into()
+            );
+        }
         let config = ui::Config {
             public_path: flags.ui_public_path.clone(),
             hosts: flags.ui_allowed_host.clone(),
             codec_endpoint: flags.ui_codec_endpoint.clone(),
+            codec_includes_credentials: flags.ui_codec_include_credentials,
             version: env!("CARGO_PKG_VERSION").into(),
         };
         Ok(Self { listen, config, open_id: flags.login.open_id()? })
