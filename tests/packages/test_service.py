@@ -84,3 +84,26 @@ def test_backups_logs_and_settings_as_the_manual_has_them(machine: Machine, the:
     until("the service gives up", lambda: show(machine, "ActiveState") == "failed", 20)
     assert show(machine, "NRestarts") == "0"
     until("the reason in the journal", lambda: 'shards cannot be "many"' in machine.run("journalctl", "--identifier=mainstay", "--no-pager"))
+
+
+def test_only_failures_that_may_pass_are_retried(machine: Machine, the: Callable[[str], Path]) -> None:
+    machine.run("dpkg", "--install", machine.copy_in(the("*.deb")))
+    settings, good = machine.root.path / "etc/mainstay/mainstay.toml", f'data-dir = "{DATA}"\n'
+    machine.run("install", "-d", "-o", "mainstay", "/srv/outside-the-sandbox")
+    for text, words in [
+        (f'{good}tls-cert = "/etc/mainstay/missing.pem"\ntls-key = "/etc/mainstay/missing.key"', "/etc/mainstay/missing."),
+        (f'{good}listen = "127.0.0.1:443"', "may not listen"),
+        ('data-dir = "/srv/outside-the-sandbox"', "read-only"),
+    ]:
+        settings.write_text(text)
+        machine.run("systemctl", "restart", "mainstay", check=False)
+        until("the service gives up", lambda: show(machine, "ActiveState") == "failed", 20)
+        assert (show(machine, "NRestarts"), show(machine, "ExecMainStatus")) == ("0", "2")
+        until("the reason in the journal", lambda words=words: words in machine.run("journalctl", "--identifier=mainstay", "--no-pager"))
+
+    settings.write_text(good)
+    machine.run("systemd-run", "--unit=other", "--service-type=notify", "mainstay", "server", "start-dev", "--headless")
+    machine.run("systemctl", "restart", "mainstay", check=False)
+    until("a retry while the port is in use", lambda: show(machine, "NRestarts") != "0")
+    machine.run("systemctl", "stop", "other")
+    until("the service runs", lambda: show(machine, "ActiveState") == "active")

@@ -64,11 +64,13 @@ pub fn main() -> ExitCode {
     if let Command::Data { command } = &cli.command {
         return data::run(&cli.global, command);
     }
+    // Service managers restart after status 1, and not after 2.
+    let is_preflight = matches!(cli.command, Command::Config { command: config::ConfigCommand::Preflight { .. } });
     match run(cli, sources, &typed) {
         Ok(()) => ExitCode::SUCCESS,
         Err(sentence) => {
             tell(format_args!("mainstay: {sentence}"));
-            ExitCode::from(FAILED)
+            ExitCode::from(if is_preflight { USAGE } else { FAILED })
         }
     }
 }

@@ -9,6 +9,7 @@ mod file;
 mod layers;
 mod mistakes;
 mod named_files;
+mod preflight;
 mod sources;
 mod text;
 pub mod variables;
@@ -34,6 +35,13 @@ pub enum ConfigCommand {
     Check {
         /// The configuration file (TOML), or a dynamic configuration file (YAML).
         file: PathBuf,
+    },
+    /// Exits with 2 if `server start` would fail until somebody corrects its settings, the files that they name, or the
+    /// data directory. It is for service managers, and passes whatever a retry may cure, such as a port in use.
+    Preflight {
+        /// The flags of `server start`, such as --config FILE.
+        #[arg(value_name = "FLAGS", trailing_var_arg = true, allow_hyphen_values = true)]
+        flags: Vec<OsString>,
     },
     /// Shows each setting that a server would start with, and where it comes from.
     Show(ShowFlags),
@@ -107,6 +115,7 @@ pub fn run(cli: &Command, command: &ConfigCommand, typed: &[OsString]) -> Result
     let text = match command {
         ConfigCommand::Check { file } => check::run(cli, file, &of_process())? + "\n",
         ConfigCommand::Example { dev } => text::example(cli, if *dev { Which::Dev } else { Which::Start }),
+        ConfigCommand::Preflight { flags } => return preflight::run(cli, flags),
         ConfigCommand::Show(_) => return show(cli, typed),
     };
     print(&text);

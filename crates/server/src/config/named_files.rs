@@ -50,6 +50,11 @@ fn check_security(completed: &Completed) -> Result<(), Failure> {
         return Ok(());
     };
     Ports::open(&tls)?;
+    check_callers(callers)
+}
+
+/// Reads the files that configure authentication.
+pub fn check_callers(callers: AuthFlags) -> Result<(), Failure> {
     // Nobody runs this runtime, so the task that would fetch the keys of the identity provider never begins.
     let idle = tokio::runtime::Builder::new_current_thread().build().map_err(|error| error.to_string())?;
     let _inside = idle.enter();

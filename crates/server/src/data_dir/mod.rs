@@ -54,8 +54,6 @@ pub const LOCK: &str = "lock";
 pub const MARK: &str = "restoring";
 /// Says that the node is not to run in its cluster any more: see [`give_up`].
 const GIVEN_UP: &str = "given-up";
-/// What file systems keep at the top of a volume: ext4's folder for `fsck`, and a NAS's snapshots and deleted files.
-const OF_FILE_SYSTEMS: [&str; 3] = ["lost+found", ".snapshot", "#recycle"];
 const TEMPORARY_PREFIX: &str = "mainstay-dev-";
 /// Younger temporary directories may belong to a server that is just starting.
 const ABANDONED_AFTER: Duration = Duration::from_secs(60);
@@ -122,15 +120,7 @@ impl DataDirectory {
                 write_identity(path, new).map(|()| new.clone()).map_err(|error| cannot("write to", path, &error))?
             }
         };
-        belongs(path, &identity, new)?;
-        if let Ok(backup) = fs::read_to_string(path.join(GIVEN_UP)) {
-            return Err(format!(
-                "{path} is not to run any more: its cluster lost a majority, and what was left of it was written as a backup to {}. Start the \
-                 cluster that is restored from that; only if there is none: mainstay cluster recover --data-dir {path} --undo",
-                backup.trim(),
-                path = path.display()
-            ));
-        }
+        may_run(path, &identity, new)?;
         for part in ["log", "state"] {
             let part = path.join(part);
             fs::create_dir_all(&part).map_err(|error| cannot("create", &part, &error))?;
@@ -259,9 +249,23 @@ pub fn examine(path: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Whether an entry of a directory is there on an empty volume, too. It is root's, and nothing here reads or removes it.
+/// Whether an entry of a directory is there on an empty volume, too. Nothing here reads or removes it.
 pub fn is_of_file_system(name: &OsStr) -> bool {
-    OF_FILE_SYSTEMS.iter().any(|known| name == *known)
+    name.to_str().is_some_and(mainstay_backup::is_system_entry)
+}
+
+/// Refuses a directory in which this node must not run.
+pub fn may_run(path: &Path, found: &Identity, wanted: &Identity) -> Result<(), Failure> {
+    belongs(path, found, wanted)?;
+    if let Ok(backup) = fs::read_to_string(path.join(GIVEN_UP)) {
+        return Err(format!(
+            "{path} is not to run any more: its cluster lost a majority, and what was left of it was written as a backup to {}. Start the \
+             cluster that is restored from that; only if there is none: mainstay cluster recover --data-dir {path} --undo",
+            backup.trim(),
+            path = path.display()
+        ));
+    }
+    Ok(())
 }
 
 /// Refuses a directory that is another node's.

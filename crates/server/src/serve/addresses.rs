@@ -20,6 +20,8 @@ pub fn listen(flag: &str, text: &str) -> Result<SocketAddr, Failure> {
     resolve(host.trim_matches(['[', ']']), port)
 }
 
+const UNRESOLVED: &str = "is not known; use an IP address of this machine, as 127.0.0.1";
+
 /// Resolves a host name. IPv4 is preferred, since clients try it first for `localhost`.
 pub fn resolve(host: &str, port: u16) -> Result<SocketAddr, Failure> {
     let found: Vec<SocketAddr> = (host, port).to_socket_addrs().map(Iterator::collect).unwrap_or_default();
@@ -27,9 +29,12 @@ pub fn resolve(host: &str, port: u16) -> Result<SocketAddr, Failure> {
     // This name is the machine itself, also where no file says so, as on a small system.
     let itself = (host == "localhost").then(|| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
     let host = if host.is_empty() { "\"\"" } else { host };
-    best.copied()
-        .or(itself)
-        .ok_or_else(|| format!("the address {host} is not known; use an IP address of this machine, as 127.0.0.1"))
+    best.copied().or(itself).ok_or_else(|| format!("the address {host} {UNRESOLVED}"))
+}
+
+/// Whether [`resolve`] caused a failure. The name may resolve later, when DNS is reachable.
+pub fn is_unresolved(failure: &str) -> bool {
+    failure.contains(UNRESOLVED)
 }
 
 /// The host and the port of `--advertise`. An IPv6 address gets brackets, so that a port can be put behind it.
@@ -89,7 +94,7 @@ mod tests {
     #[test]
     fn localhost_is_ipv4() {
         assert_eq!(resolve("localhost", 1).expect("resolves").to_string(), "127.0.0.1:1");
-        assert!(resolve("no such host", 1).is_err());
+        assert!(resolve("no such host", 1).is_err_and(|failure| is_unresolved(&failure)));
     }
 
     #[test]

@@ -158,6 +158,12 @@ impl Ports {
     pub fn open(flags: &TlsFlags) -> Result<Self, Failure> {
         let files = flags.files()?;
         certificates::check(&files)?;
+        Self::load(flags)
+    }
+
+    /// The same as [`Self::open`], without the checks that depend on the clock.
+    pub fn load(flags: &TlsFlags) -> Result<Self, Failure> {
+        let files = flags.files()?;
         let mut ports = Self { files: files.clone(), ..Self::default() };
         if let Some(pair) = &files.server {
             let optional = files.client_ca.clone().map_or(ClientCertificates::No, ClientCertificates::Optional);
