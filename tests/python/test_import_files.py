@@ -159,3 +159,27 @@ async def test_a_history_cut_at_any_event_is_refused_or_runs_to_its_end(bring: I
         stuck = [(length, events[length - 1]["eventType"]) for length, result in results.items() if result.cancel()]
         assert not stuck
         assert {result.result() for result in results.values()} == {24}
+
+
+async def test_a_cut_among_the_commands_of_a_task_is_warned_of_and_repaired(bring: Import, client: Client, task_queue: str) -> None:
+    async with a_worker(client, task_queue, [Steps], [double]):
+        whole = await client.start_workflow(Steps.run, id=task_queue, task_queue=task_queue)
+        assert await whole.result() == 24
+    events = (await whole.fetch_history()).to_json_dict()["events"]
+    del start_of({"events": events})["workflowId"]
+    assert [event["eventType"][11:] for event in events[3:6]] == ["WORKFLOW_TASK_COMPLETED", *2 * ["ACTIVITY_TASK_SCHEDULED"]]
+    confirmed = next(at for at, event in enumerate(events, 1) if at > 6 and event["eventType"].endswith("WORKFLOW_TASK_SCHEDULED"))
+    answer = bring(events[:confirmed], "-w", f"{task_queue}-whole")
+    assert done(answer) and not answer.stderr
+    assert "no event is left out" in done(bring(events[:3], "-w", f"{task_queue}-3", "--redo-last-task"))
+
+    for length in (4, 5):
+        name = f"{task_queue}-{length}"
+        answer = bring(events[:length], "-w", name)
+        assert done(answer) and "--redo-last-task --terminate-running" in answer.stderr and "reset --event-id 4" in answer.stderr
+        answer = bring(events[:length], "-w", name, "--redo-last-task", "--terminate-running")
+        assert f"events 4 to {length} are left out" in done(answer) and not answer.stderr
+        imported = (await client.get_workflow_handle(name).fetch_history()).events
+        assert imported[3].event_type == EventType.EVENT_TYPE_WORKFLOW_TASK_FAILED
+    async with a_worker(client, task_queue, [Steps], [double]):
+        assert [await client.get_workflow_handle(f"{task_queue}-{length}").result() for length in (4, 5)] == [24, 24]

@@ -16,6 +16,7 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 use prost::Message;
 
+use super::last_task;
 use crate::Failure;
 use crate::client::profile::Profile;
 use crate::client::{ClientFlags, Target};
@@ -40,6 +41,10 @@ pub struct ImportFlags {
     /// import the children first.
     #[arg(long)]
     pub accept_lost_children: bool,
+    /// For a file that was cut short: if it ends with the commands of a workflow task, leaves that task's result out,
+    /// so that a worker runs the task again.
+    #[arg(long)]
+    pub redo_last_task: bool,
     /// The reason that the new history records.
     #[arg(long, value_name = "TEXT", default_value = "goes on from a backup")]
     pub reason: String,
@@ -53,7 +58,11 @@ pub fn run(flags: &ImportFlags) -> Result<(), Failure> {
     let mut file = Events::new()?.read_history(&text).map_err(of_file)?;
     warn_of_unknown(&file.unknown);
     let workflow_id = complete_start(&mut file, flags.workflow_id.as_deref()).map_err(of_file)?;
-    let HistoryFile { events, namespace, .. } = file;
+    let HistoryFile { mut events, namespace, .. } = file;
+    let (unconfirmed, count) = (last_task::unconfirmed(&events), events.len());
+    if let Some(completed) = unconfirmed.filter(|_| flags.redo_last_task) {
+        events.truncate(completed - 1);
+    }
     // The server checks too, but a history that is too large would not reach it.
     mainstay_engine::check_past(&workflow_id, &events).map_err(|refusal| of_file(refusal.to_string()))?;
     let target = Target::new(&flags.client.connect, choose_namespace(flags, namespace)?.as_deref())?;
@@ -75,6 +84,18 @@ pub fn run(flags: &ImportFlags) -> Result<(), Failure> {
     })?;
     let (workflow_id, namespace) = (printable(&workflow_id), printable(&namespace));
     say(format_args!("workflow {workflow_id} goes on in namespace {namespace}, as run {}", made.run_id));
+    match (unconfirmed, flags.redo_last_task) {
+        (Some(completed), true) => {
+            say(format_args!("events {completed} to {count} are left out: a worker runs the last workflow task again"));
+        }
+        (None, true) => say("no event is left out: the file does not end within the commands of a workflow task"),
+        (Some(completed), false) => tell(format_args!(
+            "warning: the file does not show whether it has all commands of its last workflow task. An unedited export \
+             does. If it was cut short, workers may report nondeterminism: import it again with --redo-last-task \
+             --terminate-running, or run `temporal workflow reset --event-id {completed}` on the workflow"
+        )),
+        (None, false) => {}
+    }
     Ok(())
 }
 

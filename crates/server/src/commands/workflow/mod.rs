@@ -2,6 +2,7 @@
 //! word for.
 
 mod import;
+mod last_task;
 mod resume;
 
 use clap::Subcommand;
