@@ -1,7 +1,6 @@
 """The chart, the plain manifests and their scripts, against the API server, scheduler and controller manager of Kubernetes."""
 
 import json
-import os
 import subprocess
 import time
 from collections.abc import Iterator
@@ -11,8 +10,9 @@ import pytest
 from chart import CHART, EVERYTHING, TOP
 from control_plane import ControlPlane, Namespace
 from machine import WITHIN_S, until
+from support.long_suite import long
 
-pytestmark = pytest.mark.skipif(os.environ.get("MAINSTAY_CLUSTER_LONG") != "1", reason="runs in `cargo xtask test --long`")
+pytestmark = long
 
 PLAIN = TOP / "deploy/kubernetes"
 RELEASED = "491048c"

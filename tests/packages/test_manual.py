@@ -3,7 +3,6 @@
 Each test ends by checking that no block of its page is left, so a new block fails it until it is run here.
 """
 
-import os
 import re
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
@@ -14,6 +13,7 @@ import pytest
 from machine import Machine, Root, until
 from manual import Page, Terminal
 from network import Network
+from support.long_suite import long
 
 NODES = ("a", "b", "c")
 START_ORDER = "temporal workflow start --type Order --task-queue orders --workflow-id order-17"
@@ -94,7 +94,7 @@ def test_security(site: dict[str, Terminal]) -> None:
     assert page.left == {}
 
 
-@pytest.mark.skipif(os.environ.get("MAINSTAY_CLUSTER_LONG") != "1", reason="runs in `cargo xtask test --long`")
+@long
 def test_cluster(site: dict[str, Terminal]) -> None:
     page, desk, survivor = Page("cluster.md"), site["desk"], site["a"]
     for terminal in site.values():

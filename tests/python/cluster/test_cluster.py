@@ -15,12 +15,12 @@ import random
 import time
 from pathlib import Path
 
-from temporalio.client import Client
-from temporalio.service import RPCError
-
 from kill import judge
 from kill.ledger import Ledger
 from kill.load import LOST
+from support.long_suite import LONG
+from temporalio.client import Client
+from temporalio.service import RPCError
 
 from .cutting import Proxies
 from .faults import Faults, say
@@ -28,7 +28,6 @@ from .go_worker import build, is_possible, replay
 from .loads import Loads, workers
 from .nodes import Balancer, Nodes
 
-LONG = os.environ.get("MAINSTAY_CLUSTER_LONG") == "1"
 IN_FLIGHT = int(os.environ.get("MAINSTAY_CLUSTER_WORKFLOWS", 60 if LONG else 20))
 SEED = int(os.environ.get("MAINSTAY_CLUSTER_SEED", 7))
 WORKFLOWS = 2000

@@ -10,13 +10,13 @@ from pathlib import Path
 import grpc
 import pytest
 from support.disks import small_disk
+from support.long_suite import long
 from temporalio.api.common.v1 import WorkflowExecution
 from temporalio.api.workflowservice.v1 import CountWorkflowExecutionsRequest, DeleteWorkflowExecutionRequest
 from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceStub
 from test_full_disk import EXHAUSTED, INPUT_BYTES, await_space, check_kept, start
 
 from .nodes import Nodes
-from .partial_failures.length import long
 from .test_members import until
 
 DISK_MIB = 1536

@@ -11,11 +11,11 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 import pytest
+from support.long_suite import long
 from temporalio.client import Client
 from temporalio.service import RPCError, RPCStatusCode
 
 from .disk import Disk
-from .length import long
 from .nodes import ALL, NamespacedNodes
 from .prometheus import Prometheus
 

@@ -9,13 +9,13 @@ from pathlib import Path
 
 from conftest import a_worker
 from kill.load import insist
+from support.long_suite import long
 from temporalio.client import Client
 from temporalio.common import WorkflowIDConflictPolicy
 from temporalio.service import RPCError, RPCStatusCode
 from test_planned_restart import Gate
 
 from ..test_members import done, refused
-from .length import long
 from .load import under_load
 from .nodes import NamespacedNodes, until
 from .prometheus import Prometheus

@@ -13,6 +13,7 @@ from datetime import datetime, timedelta, timezone
 from pathlib import Path
 
 from conftest import a_worker
+from support.long_suite import long
 from temporalio import workflow
 from temporalio.api.enums.v1 import EventType
 from temporalio.api.workflowservice.v1 import DescribeNamespaceRequest
@@ -21,7 +22,7 @@ from test_planned_restart import Gate
 
 from ..test_wrong_clock import shifted, spawn_with  # noqa: F401
 from .disk import Disk
-from .length import FAULT_S, long
+from .length import FAULT_S
 from .load import under_load
 from .network import address
 from .nodes import ALL, GROUPS, NamespacedNodes, until
