@@ -1,7 +1,6 @@
 """S3 servers that others wrote, on 127.0.0.1: `moto`, and for the long suite MinIO and SeaweedFS."""
 
 import json
-import os
 import subprocess
 import time
 import uuid
@@ -10,7 +9,6 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import boto3
-import pytest
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 from moto.server import ThreadedMotoServer
@@ -20,8 +18,6 @@ from support import free_port
 
 CONDA_FORGE.update(minio="minio-server=2025.01.20.14.49.07", weed="seaweedfs=4.18")
 READY_WITHIN_S = 120
-
-long = pytest.mark.skipif(os.environ.get("MAINSTAY_CLUSTER_LONG") != "1", reason="runs in `cargo xtask test --long`")
 
 
 def environment(endpoint: str) -> dict[str, str]:

@@ -4,6 +4,7 @@ MAINSTAY_CLUSTER_LONG=1 adds MinIO and SeaweedFS, and the faults that last for m
 """
 
 import os
+import shutil
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,8 +14,9 @@ from bucket_relay import Relay, Request, relay_to
 from cluster.nodes import Nodes
 from cluster.test_archive import archived, leader
 from s3 import S3WithRole
-from s3_servers import Bucket, environment, long, minio, moto, seaweedfs
-from support import Server
+from s3_servers import Bucket, environment, minio, moto, seaweedfs
+from support import Server, free_port
+from support.long_suite import long
 from test_archive import archived_now, exists, status, until
 from test_archive_buckets import without_credentials  # noqa: F401
 from test_backups import done, mainstay, refused, start
@@ -80,6 +82,44 @@ def test_a_restore_outlasts_throttling_and_broken_connections(bucket: Bucket, re
 
     relay.refusal, relay.cut_after = lambda request: 403 if "/log/" in request.path else None, None
     assert "AccessDenied" in refused(mainstay("backup", "verify", place)), "a denial is not retried"
+
+
+def test_a_restore_that_gave_up_is_resumed(bucket: Bucket, relay: Relay, source: Server, tmp_path: Path) -> None:
+    place, new = f"s3://{bucket.name}/prod", tmp_path / "new"
+    archive(source, place)
+    restore, copied = ("backup", "restore", place, "--data-dir", new), []
+
+    def is_of_copy(request: Request) -> bool:
+        return "/copies/" in request.path and request.path.endswith("/000000001")
+
+    def expire_after_the_copy(request: Request) -> int | None:
+        if is_of_copy(request):
+            copied.append(request.path)
+        return 403 if copied and "/log/" in request.path else None
+
+    def give_up() -> None:
+        copied.clear()
+        relay.refusal = expire_after_the_copy
+        assert "run the same command again to resume" in refused(mainstay(*restore))
+
+    relay.refusal = lambda request: 403 if is_of_copy(request) else None
+    assert "resume" not in refused(mainstay(*restore)) and not new.exists(), "there is nothing to keep"
+
+    give_up()
+    assert "did not end" in refused(mainstay("server", "start", "--data-dir", new, "--listen", f"127.0.0.1:{free_port()}"))
+    relay.refusal = lambda request: 403 if is_of_copy(request) else None
+    assert "resuming" in done(mainstay(*restore)), "the full copy is not read again"
+    with Server(data_dir=new, log=tmp_path / "log") as server:
+        assert exists(server.address, "first")
+
+    shutil.rmtree(new)
+    give_up()
+    for table in (new / "state").glob("*.sst"):
+        table.unlink()
+    relay.refusal = lambda _: None
+    assert "starting over" in done(mainstay(*restore))
+    with Server(data_dir=new, log=tmp_path / "log") as server:
+        assert exists(server.address, "first")
 
 
 @long

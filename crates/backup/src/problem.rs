@@ -170,6 +170,12 @@ fn or_from(time_ns: Option<i64>) -> String {
 }
 
 impl Problem {
+    /// Whether the object store did not serve a request. Nothing is known to be wrong with the archive.
+    #[must_use]
+    pub fn is_interruption(&self) -> bool {
+        matches!(self, Self::Unreachable { .. } | Self::Denied { .. })
+    }
+
     /// For errors of the system about a file.
     pub(crate) fn at(path: &Path) -> impl FnOnce(io::Error) -> Self + use<'_> {
         move |error| match error.kind() {

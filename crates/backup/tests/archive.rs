@@ -12,7 +12,8 @@ use mainstay_api::temporal::common::v1::WorkflowType;
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1::StartWorkflowExecutionRequest;
 use mainstay_backup::archive::{
-    Archive, ConflictingCluster, CopyWriter, End, ListEntry, MARK, ReplayStats, Span, Store, StoreError, replay,
+    Archive, ConflictingCluster, CopyWriter, End, ListEntry, MARK, Progress, ReplayStats, Span, Store, StoreError,
+    replay,
 };
 use mainstay_backup::{Key, Problem};
 use mainstay_consensus::read_part;
@@ -33,6 +34,10 @@ struct Fake {
     loses: AtomicBool,
     /// It replaces objects.
     replaces: AtomicBool,
+    /// It does not serve the object of this name.
+    withheld: Mutex<String>,
+    /// The objects that were read.
+    read: Mutex<Vec<String>>,
 }
 
 impl Fake {
@@ -63,7 +68,13 @@ impl Store for Fake {
     }
 
     fn read<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<Bytes>, StoreError>> {
-        Box::pin(async move { Ok(self.objects()?.get(name).cloned()) })
+        Box::pin(async move {
+            if *self.withheld.lock().expect("nobody panicked") == name {
+                return Err(StoreError::Failed("it is throttled".into()));
+            }
+            self.read.lock().expect("nobody panicked").push(name.into());
+            Ok(self.objects()?.get(name).cloned())
+        })
     }
 
     fn size<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<u64>, StoreError>> {
@@ -261,6 +272,74 @@ async fn every_restore_point_is_recovered_from_copy_and_log() {
         assert_eq!(restored(&archive, Some(400)).await.expect("restores"), 20);
         assert_eq!(archive.verify().await.expect("is whole").spans, [Span { from_ns: 350, to_ns: 500 }]);
         assert_eq!(archive.expire(9_000, 9_000).await.expect("expires").copies, 0, "one copy stays");
+    }
+}
+
+/// All rows of a state, as they are after a crash.
+fn durable_rows(state: &MemoryState) -> Vec<(Vec<u8>, Vec<u8>)> {
+    state.crash();
+    let mut rows = Vec::new();
+    let scanned = mainstay_storage::StateView::scan(state, &[], &[u8::MAX; 4], &mut |key, value| {
+        rows.push((key.to_vec(), value.to_vec()));
+        true
+    });
+    scanned.expect("reads");
+    rows
+}
+
+#[tokio::test]
+async fn a_restore_that_is_interrupted_at_any_object_resumes_to_the_same_rows() {
+    let (store, mut old) = (Arc::<Fake>::default(), Old::new());
+    let (archive, _) = open(&store, None).await.expect("opens");
+    old.grow(10);
+    let (upload, mut end) = archive.pack(End::begin(CLUSTER, 0, [(1, 10)]), (100, true), 2).expect("packs");
+    archive.create(&upload).await.expect("stores");
+    // A copy of two objects.
+    let mut writer = CopyWriter::new(&old.point(100), &end, 1);
+    let (_, from, to, _) = old.shard().range();
+    old.state.flush().expect("flushes");
+    let all = durable_rows(&old.state);
+    let middle = &all[all.len() / 2].0;
+    for (from, to) in [(&from, middle), (middle, &to)] {
+        let (rows, _) = read_part(&*old.state, from, to).expect("reads").expect("has some");
+        writer.take(BackupPart { point: None, group: 1, rows });
+        archive.create(&writer.pack(&archive).expect("packs")).await.expect("stores");
+    }
+    writer.take(BackupPart::default());
+    archive.create(&writer.complete(&archive).expect("packs").0).await.expect("stores");
+    for (upto, taken_ns) in [(12, 200), (15, 300), (19, 400)] {
+        old.grow(upto);
+        end = old.deliver(&archive, &end, taken_ns).await;
+    }
+    let point = archive.restore_point(None).await.expect("has one");
+    let earlier = archive.restore_point(Some(200)).await.expect("has one");
+    let restore = async |state: &Arc<MemoryState>, withheld: &str| {
+        *store.withheld.lock().expect("nobody panicked") = withheld.into();
+        store.read.lock().expect("nobody panicked").clear();
+        let first = FirstNode { node: 9, log: &MemoryLog::default(), state: state.clone() };
+        let commands = replay(&archive, &point, first).await;
+        (commands, store.read.lock().expect("nobody panicked").clone())
+    };
+    let whole = Arc::<MemoryState>::default();
+    let (commands, objects) = restore(&whole, "").await;
+    assert_eq!((commands.expect("restores"), objects.len()), (9, 6), "{objects:?}");
+    assert!(Progress::toward(&point, &*whole).is_none(), "a finished restore leaves no record");
+
+    for (at, withheld) in objects.iter().enumerate().skip(1) {
+        let state = Arc::<MemoryState>::default();
+        assert!(restore(&state, withheld).await.0.is_err_and(|problem| problem.is_interruption()));
+        state.crash();
+        assert!(Progress::toward(&point, &*state).is_some(), "{withheld}");
+        assert_eq!(Progress::toward(&earlier, &*state).is_some(), at < 5, "commands cannot be taken back");
+        let mut other = point.clone();
+        other.copy.name.push('x');
+        assert!(Progress::toward(&other, &*state).is_none(), "it is of another full copy");
+
+        let (commands, again) = restore(&state, "").await;
+        assert_eq!(commands.expect("resumes"), 9);
+        // The last part of the log that it has is read again, for its checksum.
+        assert_eq!(again, objects[if at > 2 { at - 1 } else { at }..]);
+        assert_eq!(durable_rows(&state), durable_rows(&whole), "{withheld}");
     }
 }
 

@@ -1,6 +1,7 @@
 //! Point-in-time recovery: builds the stores of a new cluster from a full copy and the log after it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -9,7 +10,7 @@ use mainstay_base::{Knob, sometimes};
 use mainstay_node::FirstNode;
 use mainstay_shard::confirmed_by;
 
-use super::{Archive, Copy, End, Group, READ_AHEAD};
+use super::{Archive, Copy, End, Group, Progress, READ_AHEAD};
 use crate::Problem;
 
 /// Commands that are applied together, as in a server.
@@ -87,20 +88,27 @@ impl Archive {
 }
 
 /// Fills the stores of a new cluster's first node with what a cluster had at a restore point. Returns how many commands
-/// were applied to the full copy.
+/// were applied to the full copy. The log must be empty, and so must the state unless it has [`Progress::toward`] the
+/// point: then the restore resumes.
 ///
 /// # Errors
-/// If the archive cannot be read, or the stores cannot be written or are not empty. Then they are of no use.
+/// If the archive cannot be read, or the stores cannot be written. Unless [`Problem::is_interruption`], they are then
+/// of no use.
 pub async fn replay(archive: &Archive, point: &RestorePoint, first: FirstNode<'_>) -> Result<u64, Problem> {
     let copy = &point.copy;
     let (end, applied) = match replay_log(archive, point, &first, &Verdicts::default()).await {
         Ok(replayed) => replayed,
+        Err(problem) if problem.is_interruption() => {
+            first.state.flush()?;
+            return Err(problem);
+        }
         Err(problem) => {
             let verdicts = Verdicts::read(archive, copy, point.newest).await.ok_or(problem)?;
             first.clear()?;
             replay_log(archive, point, &first, &verdicts).await?
         }
     };
+    Progress::remove(&*first.state)?;
     let mut taken_ns = point.taken_ns;
     for group in &end.groups {
         // A leader's clock may have been ahead of that which dated the restore point.
@@ -126,13 +134,40 @@ async fn replay_log(
     first: &FirstNode<'_>,
     verdicts: &Verdicts,
 ) -> Result<(End, u64), Problem> {
-    read_rows(archive, &point.copy, async |_, rows| Ok(first.take_unsettled(rows)?)).await?;
-    let mut applied = 0;
-    let end = read_log(archive, &point.copy, point.last, async |group, commands| {
-        applied += commands.len() as u64;
-        Ok(first.apply(group, commands, verdicts.of(group))?)
-    });
-    Ok((end.await?, applied))
+    let (copy, state) = (&point.copy, &*first.state);
+    let mut progress = Progress::toward(point, state).unwrap_or_else(|| Progress::new(point));
+    // The next restore begins without verdicts, so it must not resume a replay that had some.
+    let record = |progress: &Progress| if verdicts.0.is_empty() { progress.write(state) } else { Ok(()) };
+
+    // Rows can be written twice, so the record stays while the next object is taken.
+    let take = async |_: u32, rows: Vec<(Vec<u8>, Bytes)>| Ok::<_, Problem>(first.take_unsettled(rows)?);
+    read_rows_after(archive, copy, progress.copy_parts, take, |number| {
+        progress.copy_parts = number;
+        Ok(record(&progress)?)
+    })
+    .await?;
+
+    let begin = match &progress.log_part {
+        None => end_of_copy(archive, copy).await?,
+        Some((number, sum)) => {
+            Some(archive.part(*number).await?.end()).filter(|end| end.sum == *sum).ok_or_else(|| {
+                Problem::damaged(&archive.path_of_part(*number), "it has changed since the restore began")
+            })?
+        }
+    };
+    let applied = AtomicU64::new(progress.commands);
+    let apply = async |group: u32, commands: &[(u64, Bytes)]| {
+        Progress::remove(state)?;
+        applied.fetch_add(commands.len() as u64, Ordering::Relaxed);
+        Ok::<_, Problem>(first.apply(group, commands, verdicts.of(group))?)
+    };
+    let end = read_log_after(archive, copy, (begin, point.last), apply, |end| {
+        progress.log_part = Some((end.number, end.sum.clone()));
+        progress.commands = applied.load(Ordering::Relaxed);
+        Ok(record(&progress)?)
+    })
+    .await?;
+    Ok((end, applied.into_inner()))
 }
 
 /// The entries that each group discarded. A binary with a fix would apply them, and then fail at the group's verdict.
@@ -162,9 +197,20 @@ impl Verdicts {
 pub(super) async fn read_rows(
     archive: &Archive,
     copy: &Copy,
-    mut take: impl AsyncFnMut(u32, Vec<(Vec<u8>, Bytes)>) -> Result<(), Problem>,
+    take: impl AsyncFnMut(u32, Vec<(Vec<u8>, Bytes)>) -> Result<(), Problem>,
 ) -> Result<(), Problem> {
-    let numbers = 1..=copy.parts.len() as u64;
+    read_rows_after(archive, copy, 0, take, |_| Ok(())).await
+}
+
+/// The same without the first objects. `reached` gets the number of each object whose rows were all taken.
+async fn read_rows_after(
+    archive: &Archive,
+    copy: &Copy,
+    skipped: u64,
+    mut take: impl AsyncFnMut(u32, Vec<(Vec<u8>, Bytes)>) -> Result<(), Problem>,
+    mut reached: impl FnMut(u64) -> Result<(), Problem>,
+) -> Result<(), Problem> {
+    let numbers = skipped + 1..=copy.parts.len() as u64;
     let read = stream::iter(numbers.clone()).map(|number| archive.part_of_copy(copy, number));
     let mut parts = read.buffered(READ_AHEAD.get()).zip(stream::iter(numbers));
     while let Some((blocks, number)) = parts.next().await {
@@ -172,6 +218,7 @@ pub(super) async fn read_rows(
         for block in blocks? {
             take(block.group, block.pairs(&path)?).await?;
         }
+        reached(number)?;
     }
     Ok(())
 }
@@ -182,13 +229,29 @@ pub(super) async fn read_log(
     archive: &Archive,
     copy: &Copy,
     last: u64,
-    mut apply: impl AsyncFnMut(u32, &[(u64, Bytes)]) -> Result<(), Problem>,
+    apply: impl AsyncFnMut(u32, &[(u64, Bytes)]) -> Result<(), Problem>,
 ) -> Result<End, Problem> {
+    let begin = end_of_copy(archive, copy).await?;
+    read_log_after(archive, copy, (begin, last), apply, |_| Ok(())).await
+}
+
+/// How far all groups are in a full copy.
+async fn end_of_copy(archive: &Archive, copy: &Copy) -> Result<End, Problem> {
     let of_copy =
         |(group, upto): (&String, &u64)| Some(Group { group: group.parse().ok()?, upto: *upto, ..Group::default() });
     let groups = copy.groups.iter().filter_map(of_copy).collect();
-    let mut end = End { groups, ..archive.part(copy.after).await?.end() };
-    let mut parts = stream::iter(copy.after + 1..=last).map(|number| archive.part(number)).buffered(READ_AHEAD.get());
+    Ok(End { groups, ..archive.part(copy.after).await?.end() })
+}
+
+/// The same as [`read_log`] from a later part on. `reached` gets the end of each part whose commands were all applied.
+async fn read_log_after(
+    archive: &Archive,
+    copy: &Copy,
+    (mut end, last): (End, u64),
+    mut apply: impl AsyncFnMut(u32, &[(u64, Bytes)]) -> Result<(), Problem>,
+    mut reached: impl FnMut(&End) -> Result<(), Problem>,
+) -> Result<End, Problem> {
+    let mut parts = stream::iter(end.number + 1..=last).map(|number| archive.part(number)).buffered(READ_AHEAD.get());
     while let Some(part) = parts.try_next().await? {
         let path = archive.path_of_part(part.content.number);
         if part.content.previous != end.sum {
@@ -202,6 +265,7 @@ pub(super) async fn read_log(
             }
         }
         end = part.end();
+        reached(&end)?;
     }
     Ok(end)
 }

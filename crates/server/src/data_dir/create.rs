@@ -1,7 +1,7 @@
 //! Creates a data directory that starts with data, for a restore.
 //!
 //! The file `identity` is written last, and no server starts without it. Until then a marker file shows that a restore
-//! is running, so that the next one removes what a killed process left.
+//! is running, so that the next one resumes from what it left, or removes that.
 
 use std::fs;
 use std::path::Path;
@@ -28,12 +28,26 @@ pub fn examine(path: &Path) -> Result<(), Failure> {
     if path.join(MARK).exists() { Ok(()) } else { examined }
 }
 
-/// Has `fill` fill the stores of a new data directory: it gets the node's id, and the directories of log and state. If
-/// it fails, the directory is as it was before.
+/// Why the stores were not filled.
+pub enum Unfilled {
+    /// They are of no use.
+    Failed(Failure),
+    /// The next restore may be able to resume.
+    Interrupted(Failure),
+}
+
+/// Whether an unfinished restore has left a state there that `can_resume` accepts, given its directory.
+pub fn is_resumable(path: &Path, can_resume: impl Fn(&Path) -> bool) -> bool {
+    path.join(MARK).exists() && can_resume(&path.join("state"))
+}
+
+/// Has `fill` fill the stores of a new data directory: it gets the node's id, and the directories of log and state. They
+/// are empty, except for a state that `can_resume` accepts. If it fails, only such a state is kept.
 pub fn make(
     path: &Path,
     beginning: ClusterShape,
-    fill: impl FnOnce(u64, &Path, &Path) -> Result<(), Failure>,
+    can_resume: impl Fn(&Path) -> bool,
+    fill: impl FnOnce(u64, &Path, &Path) -> Result<(), Unfilled>,
 ) -> Result<(), Failure> {
     examine(path)?;
     let is_new = !path.exists();
@@ -41,19 +55,31 @@ pub fn make(
     let _lock = data_dir::lock(path)?;
     // Somebody may have been quicker.
     examine(path)?;
-    clear(path);
-    data_dir::resources::size_stores();
-    let node_id = if beginning.name.is_empty() { 1 } else { new_node_id() };
-    let made = fs::write(path.join(MARK), "")
-        .map_err(|error| data_dir::cannot("write to", path, &error))
-        .and_then(|()| fill(node_id, &path.join("log"), &path.join("state")))
-        .and_then(|()| {
-            data_dir::write_identity(path, &identity(beginning, node_id))
-                .map_err(|error| data_dir::cannot("write to", path, &error))
-        });
-    if made.is_err() {
+    if is_resumable(path, &can_resume) {
+        let _removed = fs::remove_dir_all(path.join("log"));
+    } else {
         clear(path);
     }
+    data_dir::resources::size_stores();
+    let node_id = if beginning.name.is_empty() { 1 } else { new_node_id() };
+    let unwritten = |error| Unfilled::Failed(data_dir::cannot("write to", path, &error));
+    let made = fs::write(path.join(MARK), "")
+        .map_err(unwritten)
+        .and_then(|()| fill(node_id, &path.join("log"), &path.join("state")))
+        .and_then(|()| data_dir::write_identity(path, &identity(beginning, node_id)).map_err(unwritten));
+    let made = match made {
+        Ok(()) => Ok(()),
+        Err(Unfilled::Interrupted(failure)) if is_resumable(path, &can_resume) => {
+            let path = path.display();
+            return Err(format!(
+                "{failure}; {path} keeps what was restored so far: run the same command again to resume"
+            ));
+        }
+        Err(Unfilled::Failed(failure) | Unfilled::Interrupted(failure)) => {
+            clear(path);
+            Err(failure)
+        }
+    };
     // The mark means nothing where there is an identity, so it may stay.
     let _removed = fs::remove_file(path.join(MARK));
     if made.is_err() {
@@ -84,6 +110,15 @@ fn identity(beginning: ClusterShape, node_id: u64) -> Identity {
 mod tests {
     use super::*;
     use crate::data_dir::DataDirectory;
+
+    /// As for a backup, which cannot be resumed.
+    fn make(
+        path: &Path,
+        beginning: ClusterShape,
+        fill: impl FnOnce(u64, &Path, &Path) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        super::make(path, beginning, |_| false, |node, log, state| fill(node, log, state).map_err(Unfilled::Failed))
+    }
 
     fn beginning(name: &str) -> ClusterShape {
         ClusterShape { name: name.into(), level: 2, shards: 16, replicas: 3 }

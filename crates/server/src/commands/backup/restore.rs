@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use bytesize::ByteSize;
 use clap::Args;
-use mainstay_backup::archive::{Archive, replay};
+use mainstay_backup::archive::{Archive, Progress, replay};
 use mainstay_backup::{Key, Problem};
 use mainstay_base::Timestamp;
 use mainstay_calendar::{rfc3339, rfc3339_nanos};
@@ -17,11 +17,12 @@ use mainstay_node::FirstNode;
 use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_runtime_tokio::TokioRuntime;
 use mainstay_storage::{RowCache, StateStore, StorageError};
-use mainstay_storage_rocksdb::{RocksLog, RocksState};
+use mainstay_storage_rocksdb::{RocksLog, RocksState, open_for_reading};
 
 use super::{describe, key_of, pace};
 use crate::Failure;
-use crate::data_dir::create::{self, ClusterShape};
+use crate::data_dir::MARK;
+use crate::data_dir::create::{self, ClusterShape, Unfilled};
 use crate::output::{print, say};
 use crate::times;
 
@@ -74,14 +75,15 @@ fn of_backup(flags: &Restore, key: Option<&Key>) -> Result<(), Failure> {
     check_room(manifest.bytes(), &flags.data_dir)?;
     let begun = Instant::now();
     let (level, shards, replicas) = (manifest.level, manifest.shards, manifest.replicas);
-    make(flags, (level, shards, replicas), |first| mainstay_backup::restore(directory, key, first))?;
+    make(flags, (level, shards, replicas), |_| false, |first| mainstay_backup::restore(directory, key, first))?;
     say(format_args!("{} has {}", flags.data_dir.display(), describe(&manifest)));
     say(format_args!("restored {}", pace(manifest.unpacked(), begun.elapsed())));
     tell_next_steps(flags);
     Ok(())
 }
 
-/// Checks each object of the archive as it is read. If one is damaged, the new directory is removed again.
+/// Checks each object of the archive as it is read. If one is damaged, the new directory is removed again. If the
+/// object store fails, the directory keeps what it has, and the next restore resumes.
 fn of_archive(flags: &Restore, key: Option<Key>) -> Result<(), Failure> {
     let now = TokioRuntime::wall_clock();
     let at = flags
@@ -101,10 +103,19 @@ fn of_archive(flags: &Restore, key: Option<Key>) -> Result<(), Failure> {
         Ok::<_, Failure>((archive, point))
     })?;
     let copy = &point.copy;
-    check_room(copy.bytes, &flags.data_dir)?;
+    let can_resume =
+        |state: &Path| open_for_reading(state).is_ok_and(|state| Progress::toward(&point, &*state).is_some());
+    if create::is_resumable(&flags.data_dir, can_resume) {
+        say(format_args!("resuming the unfinished restore in {}", flags.data_dir.display()));
+    } else {
+        check_room(copy.bytes, &flags.data_dir)?;
+        if flags.data_dir.join(MARK).exists() {
+            say("the unfinished restore in the data directory cannot be resumed to this restore point; starting over");
+        }
+    }
     let begun = Instant::now();
     let mut commands = 0;
-    make(flags, (point.level, copy.shards, copy.replicas), |first| {
+    make(flags, (point.level, copy.shards, copy.replicas), can_resume, |first| {
         let state = with_recent_rows(first.state);
         commands = runtime.block_on(replay(&archive, &point, FirstNode { state, ..first }))?;
         Ok(())
@@ -151,13 +162,18 @@ pub(super) fn with_recent_rows(state: Arc<dyn StateStore>) -> Arc<dyn StateStore
 fn make(
     flags: &Restore,
     (level, shards, replicas): (u32, u32, u32),
+    can_resume: impl Fn(&Path) -> bool,
     fill: impl FnOnce(FirstNode<'_>) -> Result<(), Problem>,
 ) -> Result<(), Failure> {
     let beginning = ClusterShape { name: flags.node_name.clone().unwrap_or_default(), level, shards, replicas };
-    create::make(&flags.data_dir, beginning, |node, log, state| {
-        let log = RocksLog::open(log).map_err(|error| error.to_string())?;
-        let state: Arc<dyn StateStore> = Arc::new(RocksState::open(state).map_err(|error| error.to_string())?);
-        fill(FirstNode { node, log: &log, state }).map_err(|problem| explain(problem, &flags.data_dir))
+    create::make(&flags.data_dir, beginning, can_resume, |node, log, state| {
+        let unopened = |error: StorageError| Unfilled::Failed(error.to_string());
+        let log = RocksLog::open(log).map_err(unopened)?;
+        let state: Arc<dyn StateStore> = Arc::new(RocksState::open(state).map_err(unopened)?);
+        fill(FirstNode { node, log: &log, state }).map_err(|problem| match problem.is_interruption() {
+            true => Unfilled::Interrupted(problem.to_string()),
+            false => Unfilled::Failed(explain(problem, &flags.data_dir)),
+        })
     })
 }
 
