@@ -217,3 +217,22 @@ async def test_a_version_ends(tmp_path: Path, task_queue: str, workflow_id: str)
         await command("delete-version", *of_two, "--skip-drainage")
         await command("delete", "--name", "shop")
         await command("describe", "--name", "shop", refused="no Worker Deployment found")
+
+
+async def test_a_ramp_is_deleted_only_without_a_build_id(client: Client, task_queue: str, workflow_id: str, command: Command) -> None:
+    """With a build id, `--delete` has the CLI ask for that version at 0 percent. Temporal keeps it ramping, too."""
+    name = f"shop-{workflow_id[-8:]}"
+    ramp = ("set-ramping-version", "--deployment-name", name, "--yes")
+
+    async def ramping() -> tuple[str, float]:
+        routing = (await command("describe", "--name", name))["routingConfig"]
+        return routing["rampingVersionBuildID"], routing["rampingVersionPercentage"]
+
+    async with deployed(client, task_queue, name, "2.0"):
+        await until_known(command, name, "2.0")
+        await command(*ramp, "--build-id", "2.0", "--percentage", "10")
+        assert await ramping() == ("2.0", 10)
+        await command(*ramp, "--build-id", "2.0", "--delete")
+        assert await ramping() == ("2.0", 0)
+        await command(*ramp, "--delete")
+        assert await ramping() == ("", 0)
