@@ -45,6 +45,7 @@ mod workflows;
 pub use backup::first_node::FirstNode;
 pub use backup::surviving_replicas::{RecoveryError, Replica, SurvivingReplicas, Survivor, follow_log, range_of};
 pub use clock::jumps::{ClockHistory, ClockHistoryStore, ClockJump, RETENTION_GRACE};
+pub use cluster::check::{is_hold, is_of_cluster};
 pub use cluster::forming::Forming;
 pub use cluster::joining::{JoinError, Joining};
 pub use cluster::members::REMOVED;

@@ -46,7 +46,8 @@ pub struct HistoryPosition {
     pub run_id: String,
     /// The next event to send. Reversed reads count down.
     pub event_id: i64,
-    /// The end that the first page saw, exclusive. 0 if there is none.
+    /// The end that the first page saw, exclusive; 0 if there is none. Only nodes of earlier releases stop there, and
+    /// one of them may serve the next page. This release reads to the end that the history has now.
     pub until_event_id: i64,
     /// Whether a long poll follows after the last event.
     pub wait: bool,

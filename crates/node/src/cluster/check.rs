@@ -54,8 +54,20 @@ pub(crate) async fn check<R: Runtime>(node: &Node<R>) -> Vec<String> {
     found
 }
 
-/// What a restore leaves to do, for the status. Commands know a remark about the whole cluster by its first two words,
-/// and the hold by "is held".
+/// Whether a node's remark is about the whole cluster. Commands of other releases read it too, so these words stay.
+#[must_use]
+pub fn is_of_cluster(remark: &str) -> bool {
+    remark.starts_with("this cluster ")
+}
+
+/// Whether a node's remark says that the cluster was restored and is not released yet. The advice after the colon may
+/// differ between releases.
+#[must_use]
+pub fn is_hold(remark: &str) -> bool {
+    remark.split(':').next() == HELD.split(':').next()
+}
+
+/// What a restore leaves to do, for the status.
 pub(super) fn restore_remark<R: Runtime>(node: &Node<R>, status: &GetClusterStatusResponse) -> Option<String> {
     let record = node.state().restored.record()?;
     if record.released_ns == 0 {
@@ -228,6 +240,13 @@ fn list(groups: &[u32]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn commands_know_the_remarks_of_a_restore() {
+        assert!(is_of_cluster(HELD) && is_of_cluster(UNPROTECTED));
+        assert!(is_hold(HELD) && !is_hold(UNPROTECTED));
+        assert!(is_hold("this cluster was restored from a backup and is held: the advice of another release"));
+    }
 
     fn node(name: &str, answers: bool) -> NodeStatus {
         let member = MemberRecord { name: name.into(), alive: answers, version: "1".into(), ..MemberRecord::default() };

@@ -1,11 +1,11 @@
 //! `cluster check`: what is wrong with a cluster, and what to do about it.
 
 use mainstay_api::admin::{CheckClusterRequest, GetClusterStatusRequest, NodeStatus};
+use mainstay_node::{is_hold, is_of_cluster};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 use serde::Serialize;
 
-use super::status::{is_hold, is_of_cluster};
 use crate::Failure;
 use crate::client::{ClientFlags, Target};
 use crate::global_flags::Global;

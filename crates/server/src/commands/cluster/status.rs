@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use mainstay_api::admin::{GetClusterStatusRequest, GetClusterStatusResponse, GroupStatus, NodeStatus};
 use mainstay_api::record::split_record::Phase;
-use mainstay_node::{lost_majority, without_usable_replica};
+use mainstay_node::{is_hold, lost_majority, without_usable_replica};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 
@@ -182,16 +182,6 @@ fn unusable(status: &GetClusterStatusResponse) -> String {
     let majority = lost_majority(status).map(|problem| format!("{problem}: mainstay cluster check\n"));
     let held = hold(status).map(|remark| format!("{remark}\n"));
     majority.into_iter().chain(held).chain(without_usable_replica(status).into_iter().map(line)).collect()
-}
-
-/// Whether a node's remark is about the whole cluster.
-pub(super) fn is_of_cluster(remark: &str) -> bool {
-    remark.starts_with("this cluster ")
-}
-
-/// Whether a node's remark says that the cluster was restored and is not released yet.
-pub(super) fn is_hold(remark: &str) -> bool {
-    is_of_cluster(remark) && remark.contains(" is held")
 }
 
 fn hold(status: &GetClusterStatusResponse) -> Option<&String> {
