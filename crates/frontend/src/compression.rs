@@ -1,4 +1,5 @@
-//! Which answers are worth compressing.
+//! Which answers are worth compressing, on a server that is set to compress any. By default none is: with large payloads that takes a third
+//! of the server's processor time, and clients apply their size limits to the decompressed answer anyway.
 //!
 //! Most clients send gzip, and take answers with it and without. For some hundred bytes a compressor costs both sides many times what the
 //! bytes cost: it is made anew for each message, with hundreds of kilobytes of memory.

@@ -61,6 +61,8 @@ pub struct Config {
     pub shutdown_timeout: Duration,
     /// Streams that one connection may have open.
     pub streams_max: u32,
+    /// Whether large answers are compressed for clients that compress their requests.
+    pub compress_responses: bool,
     /// Name of the store that GetClusterInfo shows. The web UI offers lists by query only for stores whose names it knows.
     pub store_name: String,
     /// Where this frontend is: what a server that is alone gives as the owner of its task queues.
@@ -114,6 +116,7 @@ impl Default for Config {
             update_timeout: Duration::from_secs(20),
             shutdown_timeout: Duration::from_secs(3),
             streams_max: 10_000,
+            compress_responses: false,
             store_name: "sqlite".into(),
             address: String::new(),
             http_address: String::new(),

@@ -124,8 +124,9 @@ impl<R: Runtime, S: Service> Router<R, S> {
         {
             return status_of(&refusal).into_http();
         }
-        // As grpc-go: an answer is compressed only for who sends compressed requests.
         let gzip = request.headers().get("grpc-encoding").is_some_and(|encoding| encoding == "gzip");
+        // As grpc-go: an answer is compressed only for who sends compressed requests.
+        let compress = gzip && self.config().compress_responses;
         let size_max = size_max(service, method);
         let answer = match service {
             WORKFLOW_SERVICE => {
@@ -143,13 +144,13 @@ impl<R: Runtime, S: Service> Router<R, S> {
                 let server = WorkflowServiceServer::from_arc(frontend)
                     .accept_compressed(Gzip)
                     .max_decoding_message_size(size_max);
-                if gzip { server.send_compressed(Gzip).call(request).await } else { call(server, request).await }
+                if compress { server.send_compressed(Gzip).call(request).await } else { call(server, request).await }
             }
             OPERATOR_SERVICE => {
                 let server = OperatorServiceServer::from_arc(self.operator.clone())
                     .accept_compressed(Gzip)
                     .max_decoding_message_size(size_max);
-                if gzip { server.send_compressed(Gzip).call(request).await } else { call(server, request).await }
+                if compress { server.send_compressed(Gzip).call(request).await } else { call(server, request).await }
             }
             ADMIN_SERVICE => {
                 let server = AdminServiceServer::new(Admin(self.frontend.clone()));

@@ -82,6 +82,10 @@ struct Server {
 
 impl Server {
     async fn start() -> Self {
+        Self::with(Config::default()).await
+    }
+
+    async fn with(config: Config) -> Self {
         let node = Fake::new();
         let listener = TokioRuntime::bind("127.0.0.1:0".parse().unwrap()).await.unwrap();
         let address = TokioRuntime::local_address(&listener).unwrap();
@@ -89,7 +93,7 @@ impl Server {
         let stopped = async move {
             let _ = stopped.await;
         };
-        let ended = tokio::spawn(serve::<TokioRuntime, _>(listener, node.clone(), Config::default(), stopped));
+        let ended = tokio::spawn(serve::<TokioRuntime, _>(listener, node.clone(), config, stopped));
         Self { node, address, stop, ended }
     }
 
@@ -287,13 +291,17 @@ async fn messages_over_the_limit_are_refused_as_grpc_go_does() {
 }
 
 #[tokio::test]
-async fn compressed_requests_get_compressed_answers() {
-    let server = Server::start().await;
-    let client = server.client().await;
-    let mut client = client.send_compressed(CompressionEncoding::Gzip).accept_compressed(CompressionEncoding::Gzip);
-    let response = client.get_system_info(GetSystemInfoRequest {}).await.unwrap();
-    assert_eq!(response.metadata().get("grpc-encoding").unwrap(), "gzip");
-    assert_eq!(response.into_inner().server_version, "1.32.0");
+async fn compressed_requests_get_compressed_answers_only_if_that_is_set() {
+    for (config, encoding) in
+        [(Config::default(), None), (Config { compress_responses: true, ..Config::default() }, Some("gzip"))]
+    {
+        let server = Server::with(config).await;
+        let client = server.client().await;
+        let mut client = client.send_compressed(CompressionEncoding::Gzip).accept_compressed(CompressionEncoding::Gzip);
+        let response = client.get_system_info(GetSystemInfoRequest {}).await.unwrap();
+        assert_eq!(response.metadata().get("grpc-encoding").map(|it| it.to_str().unwrap()), encoding);
+        assert_eq!(response.into_inner().server_version, "1.32.0");
+    }
 }
 
 #[tokio::test]
