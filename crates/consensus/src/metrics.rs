@@ -40,6 +40,30 @@ impl LogMeter {
     }
 }
 
+/// The writer of a connection to a peer.
+pub(crate) struct PeerMeter {
+    frames: Counter,
+    writes: Counter,
+    bytes: Counter,
+}
+
+impl PeerMeter {
+    pub fn new() -> Self {
+        Self {
+            frames: counter!("mainstay_peer_sent_frames_total"),
+            writes: counter!("mainstay_peer_writes_total"),
+            bytes: counter!("mainstay_peer_sent_bytes_total"),
+        }
+    }
+
+    /// Some frames were written together.
+    pub fn written(&self, frames: u64, bytes: usize) {
+        self.frames.increment(frames);
+        self.writes.increment(u64::from(frames > 0));
+        self.bytes.increment(bytes as u64);
+    }
+}
+
 /// A group's applier.
 pub(crate) struct ApplyMeter {
     entries: Counter,

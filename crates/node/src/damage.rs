@@ -11,6 +11,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use mainstay_runtime::Runtime;
 use mainstay_storage::{StateBatch, StateStore, StateView, StorageError, StoreFigures, Usage};
+use metrics::{Counter, counter};
 
 /// Quarantines the replica of a group, with a reason. Returns whether that is possible.
 type Quarantine = Box<dyn Fn(u32, &str) -> bool + Send + Sync>;
@@ -41,7 +42,7 @@ impl Guard {
 
     /// The same store, with its errors watched.
     pub(crate) fn watch(&self, store: Arc<dyn StateStore>) -> Arc<dyn StateStore> {
-        Arc::new(Watched { store, guard: self.clone() })
+        Arc::new(Watched { store, guard: self.clone(), row_changes: counter!("mainstay_state_row_changes_total") })
     }
 
     /// Checks the result of reading this key, or the rows from it on.
@@ -68,6 +69,8 @@ impl Guard {
 struct Watched {
     store: Arc<dyn StateStore>,
     guard: Guard,
+    /// Counted here, below all caches.
+    row_changes: Counter,
 }
 
 impl StateView for Watched {
@@ -91,6 +94,7 @@ impl StateView for Watched {
 
 impl StateStore for Watched {
     fn write(&self, batch: StateBatch) -> Result<(), StorageError> {
+        self.row_changes.increment(batch.ops().len() as u64);
         self.guard.checked(self.store.write(batch))
     }
 

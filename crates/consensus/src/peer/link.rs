@@ -23,6 +23,7 @@ use super::{
     PeerError, Peers, QUEUE_FRAMES, QUEUE_UNIT, QUEUE_UNITS, SILENCE_MAX, SILENT_AFTER, WAITS_MAX, WRITE_BYTES,
     is_wait, lock,
 };
+use crate::metrics::PeerMeter;
 
 /// A frame that waits to be written, with the room that it takes.
 pub(crate) struct Queued {
@@ -74,19 +75,21 @@ pub(crate) async fn write_queued<W: AsyncWrite + Unpin>(
     queue: &mut mpsc::Receiver<Queued>,
     mut is_wanted: impl FnMut(&Frame) -> bool,
 ) -> io::Result<()> {
-    let mut buffer = BytesMut::new();
+    let (mut buffer, meter) = (BytesMut::new(), PeerMeter::new());
     while let Some(first) = queue.recv().await {
         let mut next = Some(first);
-        let mut rooms = Vec::new();
+        let (mut rooms, mut frames) = (Vec::new(), 0);
         while let Some(Queued { frame, room }) = next {
             if is_wanted(&frame) {
                 frame::encode(&frame, &mut buffer);
+                frames += 1;
             }
             rooms.extend(room);
             next = if buffer.len() < WRITE_BYTES.get() { queue.try_recv().ok() } else { None };
         }
         stream.write_all(&buffer).await?;
         stream.flush().await?;
+        meter.written(frames, buffer.len());
         buffer.clear();
         if buffer.capacity() > 4 * WRITE_BYTES.get() {
             buffer = BytesMut::new();
