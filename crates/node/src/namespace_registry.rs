@@ -58,7 +58,10 @@ impl Registry {
     pub(crate) fn removed(&self, group: u32, id: &str) {
         let mut known = lock(&self.known);
         if group != METADATA_GROUP {
-            known.revisions.entry(id.to_string()).or_default().remove(&group);
+            // A replica may apply this after the metadata group's has forgotten the namespace.
+            if let Some(groups) = known.revisions.get_mut(id) {
+                groups.remove(&group);
+            }
             return;
         }
         known.revisions.remove(id);

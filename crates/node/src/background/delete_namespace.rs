@@ -138,7 +138,7 @@ async fn reclaim<R: Runtime>(
     Ok(pass)
 }
 
-/// Deletes the record of an empty namespace.
+/// Deletes the record of an empty namespace, in every shard and then in the metadata group.
 async fn forget_namespace<R: Runtime>(node: &Node<R>, namespace: &Namespace) -> Result<(), Error> {
     if !node.state().leads(METADATA_GROUP) {
         return Ok(());
@@ -154,7 +154,8 @@ async fn forget_namespace<R: Runtime>(node: &Node<R>, namespace: &Namespace) -> 
         op: Some(Op::RemoveNamespace(RemoveNamespace { namespace_id: namespace.id.clone() })),
         ..Command::default()
     };
-    for group in (1..node.group_count()).filter(|group| node.state().leads(*group)) {
+    // Wherever they are led: once the metadata group has forgotten the namespace, nobody comes back to it.
+    for group in 1..node.group_count() {
         propose::propose(node, group, remove()).await?;
     }
     sometimes!("namespace deletion: namespace about to be forgotten");

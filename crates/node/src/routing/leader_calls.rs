@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mainstay_api::peer::{Answer, Call, answer, call};
+use mainstay_api::temporal::enums::v1::ResourceExhaustedCause;
 use mainstay_base::{features, sometimes};
 use mainstay_consensus::PeerError;
 use mainstay_consensus::peer::WAIT_SERVICE;
@@ -66,6 +67,11 @@ pub(crate) trait LeaderCall: Clone + Send + Sync + 'static {
         node: &Node<R>,
         attempt: Attempt,
     ) -> impl Future<Output = Result<Self::Answer, Error>> + Send;
+
+    /// The answer, if an earlier attempt may have had an effect. One that holds errors passes them through [`of_repetition`].
+    fn answer_of_repetition(answer: Self::Answer) -> Self::Answer {
+        answer
+    }
 }
 
 /// One attempt at a call.
@@ -186,7 +192,7 @@ async fn seek<R: Runtime, C: LeaderCall>(node: &Node<R>, call: &C, within: Durat
                     sometimes!("routing: leadership lost during a local call");
                     may_repeat = true;
                 }
-                result => return result,
+                result => return outcome::<C>(result, may_repeat),
             }
         } else if let Some(leader) = leader.filter(|leader| *leader != me) {
             let asked = call_group::<_, C::Answer>(
@@ -199,7 +205,7 @@ async fn seek<R: Runtime, C: LeaderCall>(node: &Node<R>, call: &C, within: Durat
                 C::WAITS && !left.is_zero(),
             );
             match select2(asked, groups::another_leader(node, group, leader)).await {
-                Select2::First(Ok(PeerAnswer::Done(result))) => return result,
+                Select2::First(Ok(PeerAnswer::Done(result))) => return outcome::<C>(result, may_repeat),
                 // The asked node may say that it leads itself: it does so in a moment, when it has applied the entries
                 // before its term. A node that lost its leadership may have put the command into the log before.
                 Select2::First(Ok(PeerAnswer::Moved(next))) => {
@@ -221,6 +227,23 @@ async fn seek<R: Runtime, C: LeaderCall>(node: &Node<R>, call: &C, within: Durat
         if hint.is_none() {
             pause(node, group).await;
         }
+    }
+}
+
+/// What the caller is told of the last attempt.
+fn outcome<C: LeaderCall>(result: Result<C::Answer, Error>, may_repeat: bool) -> Result<C::Answer, Error> {
+    if may_repeat { result.map(C::answer_of_repetition).map_err(of_repetition) } else { result }
+}
+
+/// The error, if an earlier attempt may have had an effect. A leader refuses for overload or a full disk before it looks
+/// for that attempt's outcome, and clients take RESOURCE_EXHAUSTED to mean that nothing happened.
+pub(crate) fn of_repetition(error: Error) -> Error {
+    use ResourceExhaustedCause::{PersistenceStorageLimit, SystemOverloaded};
+    match error {
+        Error::ResourceExhausted { cause: SystemOverloaded | PersistenceStorageLimit, message } => {
+            Error::Unavailable(format!("an earlier attempt may have taken effect, and the next was refused: {message}"))
+        }
+        other => other,
     }
 }
 

@@ -111,13 +111,23 @@ impl Cluster {
 
     /// How many rows of a group are in a node's store.
     pub(crate) fn rows(&self, at: usize, group: u32) -> usize {
+        self.rows_ending_with(at, group, b"")
+    }
+
+    /// The same for the rows whose keys end so.
+    pub(crate) fn rows_ending_with(&self, at: usize, group: u32, end: &[u8]) -> usize {
         let mut count = 0;
-        let scanned = self.hosts[at].state.scan(&group.to_be_bytes(), &(group + 1).to_be_bytes(), &mut |_, _| {
-            count += 1;
+        let scanned = self.hosts[at].state.scan(&group.to_be_bytes(), &(group + 1).to_be_bytes(), &mut |key, _| {
+            count += usize::from(key.ends_with(end));
             true
         });
         scanned.expect("memory is readable");
         count
+    }
+
+    /// The connections of a node to the others.
+    pub(crate) fn peers(&self, at: usize) -> &Peers<TokioRuntime> {
+        &self.peers[&self.hosts[at].id]
     }
 
     /// The other nodes are not told.
