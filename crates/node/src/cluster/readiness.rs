@@ -2,11 +2,11 @@
 //! `mainstay_raft_has_leader` and the node's status take it from here, and so `cluster status`, `cluster check`,
 //! `doctor` and the Cluster page.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use mainstay_api::admin::GetClusterStatusResponse;
+use mainstay_api::admin::{GetClusterStatusResponse, GroupStatus};
 use mainstay_runtime::{Instant, Runtime};
-use mainstay_shard::replicas_of;
+use mainstay_shard::{METADATA_GROUP, replicas_of};
 
 use crate::cluster::members::ONE_WAY_AFTER;
 use crate::node::Node;
@@ -60,10 +60,35 @@ fn problem<R: Runtime>(node: &Node<R>, group: u32, findings: &Findings) -> Optio
     }
 }
 
-/// A sentence for operators if so many of a cluster's nodes do not answer that the others are no majority.
+/// A sentence for operators if so many voters of a group do not answer that the others are no majority.
 #[must_use]
 pub fn lost_majority(status: &GetClusterStatusResponse) -> Option<String> {
-    no_majority(status.nodes.iter().filter(|node| !node.answers).count(), status.nodes.len())
+    let silent = status.nodes.iter().filter(|node| !node.answers);
+    let voters = reported_voters(status);
+    if !voters.contains_key(&METADATA_GROUP) {
+        return no_majority(silent.count(), status.nodes.len());
+    }
+    let silent: Vec<u64> = silent.filter_map(|node| Some(node.member.as_ref()?.node_id)).collect();
+    voters.into_iter().find_map(|(group, voters)| {
+        let (lost, all) = (voters.iter().filter(|id| silent.contains(id)).count(), voters.len());
+        let problem = no_majority(lost, all)?;
+        Some(match group {
+            _ if all == status.nodes.len() => problem,
+            METADATA_GROUP => format!("the metadata group has no majority of its voters: {problem}"),
+            _ => format!("shard {group} has no majority of its voters: {problem}"),
+        })
+    })
+}
+
+/// The voters of each group, as its most recent replica knows them, or else as they were assigned.
+fn reported_voters(status: &GetClusterStatusResponse) -> BTreeMap<u32, &[u64]> {
+    let replicas = status.nodes.iter().flat_map(|node| &node.groups);
+    let mut replicas: Vec<&GroupStatus> = replicas.filter(|replica| !replica.voters.is_empty()).collect();
+    replicas.sort_by_key(|replica| (replica.term, replica.last));
+    let mut voters: BTreeMap<u32, &[u64]> =
+        status.replicas.iter().map(|assigned| (assigned.group, assigned.nodes.as_slice())).collect();
+    voters.extend(replicas.into_iter().map(|replica| (replica.group, replica.voters.as_slice())));
+    voters
 }
 
 fn no_majority(silent: usize, all: usize) -> Option<String> {
@@ -102,4 +127,37 @@ pub(crate) fn notices<R: Runtime>(node: &Node<R>) -> Vec<String> {
         .map(|id| format!("node {} answers, but makes no connection to other nodes; check its firewall", name(id)));
     let own = impairment.map(|impairment| impairment.problem().to_owned());
     own.into_iter().chain(stall).chain(relays).chain(one_way).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use mainstay_api::admin::NodeStatus;
+    use mainstay_api::record::MemberRecord;
+
+    use super::*;
+
+    /// Of a cluster of nodes 1 to `size`. `voters`: those of each group, from the metadata group on.
+    fn lost(size: u64, silent: &[u64], voters: &[&[u64]]) -> Option<String> {
+        let replica =
+            |(group, voters): (u32, &&[u64])| GroupStatus { group, voters: voters.to_vec(), ..Default::default() };
+        let node = |node_id: u64| {
+            let answers = !silent.contains(&node_id);
+            let groups = (0..).zip(voters).filter(|_| answers).map(replica).collect();
+            let member = Some(MemberRecord { node_id, ..MemberRecord::default() });
+            NodeStatus { member, answers, groups, ..NodeStatus::default() }
+        };
+        lost_majority(&GetClusterStatusResponse { nodes: (1..=size).map(node).collect(), ..Default::default() })
+    }
+
+    #[test]
+    fn a_majority_is_one_of_voters() {
+        let three: &[u64] = &[1, 2, 3];
+        assert_eq!(lost(3, &[3], &[three, three]), None);
+        assert!(lost(3, &[2, 3], &[three, three]).is_some_and(|it| it.starts_with("2 of 3 nodes do not answer")));
+        assert_eq!(lost(4, &[3, 4], &[three, three]), None, "node 4 votes nowhere");
+        assert!(
+            lost(5, &[2, 3], &[three, three]).is_some_and(|it| it.starts_with("the metadata group has no majority"))
+        );
+        assert!(lost(5, &[3, 4], &[three, &[3, 4, 5]]).is_some_and(|it| it.starts_with("shard 1 has no majority")));
+    }
 }
