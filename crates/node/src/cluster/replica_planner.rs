@@ -10,7 +10,7 @@
 //! The leaders of the shards carry the decisions out step by step ([`crate::cluster::replica_reconciler`]) and report.
 //! Only then comes the next decision, so that no more than one shard is copied at a time.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use mainstay_api::admin::{MoveShardRequest, MoveShardResponse};
@@ -24,6 +24,7 @@ use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::METADATA_GROUP;
 use mainstay_shard::{Placement, replicas_of};
 
+use crate::cluster::members::leader_of_able;
 use crate::node::Node;
 use crate::routing::{propose, reads};
 use crate::state::cluster::is_replaced;
@@ -267,7 +268,8 @@ impl PlannerInput<'_> {
         Some(decision(known.group, Some(known), known.nodes.iter().copied().chain([new.node_id]), reason))
     }
 
-    /// Moves a replica from the member with the most to the one with the fewest.
+    /// Moves a replica from the member with the most to the one with the fewest. A shard's leader follows from its
+    /// number and its replicas, so the choice of the shard is also what spreads the leaders.
     fn spread(&self) -> Option<ShardReplicas> {
         let most = able(self.cluster).max_by_key(|member| (self.load(member.node_id), member.node_id))?;
         let least = able(self.cluster).min_by_key(|member| (self.load(member.node_id), member.node_id))?;
@@ -281,8 +283,22 @@ impl PlannerInput<'_> {
                 && !known.by_operator
                 && !is_splitting(self.placement, known.group)
         };
-        let known = self.record.shards.iter().find(may_move)?;
-        let nodes = known.nodes.iter().copied().filter(|id| *id != most.node_id).chain([least.node_id]);
+        let after = |known: &ShardReplicas| -> BTreeSet<u64> {
+            known.nodes.iter().copied().filter(|id| *id != most.node_id).chain([least.node_id]).collect()
+        };
+        let mut led: BTreeMap<Option<u64>, i64> = BTreeMap::new();
+        for known in &self.record.shards {
+            *led.entry(leader_of_able(known.group, known.nodes.iter()).copied()).or_default() += 1;
+        }
+        // How many more shards the new leader then leads than the old one does now.
+        let imbalance = |known: &&ShardReplicas| {
+            let old = leader_of_able(known.group, known.nodes.iter()).copied();
+            let new = leader_of_able(known.group, after(known).iter()).copied();
+            let count = |id: Option<u64>| led.get(&id).copied().unwrap_or_default();
+            if old == new { 0 } else { count(new) + 1 - count(old) }
+        };
+        let known = self.record.shards.iter().filter(may_move).min_by_key(imbalance)?;
+        let nodes = after(known);
         sometimes!("replica move: decided to even out the load");
         let reason = format!("{} had {high} replicas and {} had {low}", most.name, least.name);
         Some(decision(known.group, Some(known), nodes, reason))
@@ -364,6 +380,21 @@ mod tests {
         assert_eq!(loads.iter().sum::<usize>(), 3 * SHARDS as usize);
         assert!(loads.iter().all(|load| (4..=5).contains(load)), "{loads:?}");
         assert_eq!(count, loads[3] + loads[4], "one move for each replica of the new nodes");
+    }
+
+    #[test]
+    fn a_fourth_node_leaves_the_leaders_spread() {
+        let (four, mut record) = (cluster(&FIVE[..4]), ReplicasRecord::default());
+        let placement = Placement::of(16, &SplitsRecord::default());
+        (1..=16).for_each(|group| take(&mut record, first(group, [1, 2, 3])));
+        loop {
+            let next = PlannerInput { cluster: &four, record: &record, placement: &placement, replicas: 3 }.next();
+            let Some(decided) = next else { break };
+            take(&mut record, decided);
+        }
+        let leaders = || record.shards.iter().map(|known| leader_of_able(known.group, known.nodes.iter()));
+        let led = [1, 2, 3, 4].map(|id| leaders().filter(|leader| *leader == Some(&id)).count());
+        assert!(led.iter().all(|count| (3..=5).contains(count)), "{led:?}");
     }
 
     #[test]

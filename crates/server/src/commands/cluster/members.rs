@@ -94,7 +94,8 @@ fn progress(change: MemberChange, status: &GetClusterStatusResponse, name: &str,
             let line = format!("{name} has {replicas} of {groups} groups, votes in {votes}, {behind} entries behind");
             // More nodes than a shard has voters need not vote there.
             let enough = if change == MemberChange::Promote { votes > 0 } else { true };
-            (replicas == wanted && is_settled && behind < 100 && enough, line)
+            let is_done = replicas == wanted && is_settled && behind < 100 && enough;
+            (is_done, if is_done { format!("{line}; leadership follows within some seconds") } else { line })
         }
     }
 }
