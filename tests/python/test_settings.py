@@ -111,8 +111,8 @@ def test_check_says_what_becomes_of_each_dynamic_value(tmp_path: Path) -> None:
 
 
 def test_payloads_beyond_the_limit_are_refused_by_name(tmp_path: Path) -> None:
-    said = "large.yaml, line 2: limit.blobSize.error is 15728640, and must be 1 to 2097152: payloads over 2 MiB are not supported"
-    status, output = check(tmp_path, "limit.blobSize.error:\n  - value: 15728640\n", "large.yaml")
+    said = "large.yaml, line 2: limit.blobSize.error is 16777217, and must be 1 to 16777216: payloads over 16 MiB are not supported"
+    status, output = check(tmp_path, "limit.blobSize.error:\n  - value: 16777217\n", "large.yaml")
     assert status == 1 and said in output, output
     started = mainstay(tmp_path, "server", "start", "--data-dir", "data", "--listen", "127.0.0.1:0", "--dynamic-config-file", "large.yaml")
     assert started.returncode == 1 and said in started.stderr, started

@@ -170,7 +170,7 @@ pub fn long() -> Result<(), Failure> {
     run(partial.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), LONG_WITHIN)?;
     let mut deployed = in_venv(&PYTEST);
     deployed.args(["tests/packages/test_kubernetes.py", "tests/packages/test_manual.py::test_cluster"]);
-    deployed.arg("tests/python/test_archive_stores.py");
+    deployed.args(["tests/python/test_archive_stores.py", "tests/python/cluster/test_large_payloads.py"]);
     run(deployed.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), LONG_WITHIN)?;
     let mut conformance = Command::new("tests/venv");
     conformance.args(["python", "tests/conformance/run.py", "--cluster"]);
@@ -237,8 +237,12 @@ fn python(server: &Path, counts: &mut Counts) -> Outcome {
 
 /// What earlier releases stored, and a cluster that goes from the latest one to today's server and back. Only the second needs its server.
 fn with_releases(server: &Path, counts: &mut Counts) -> Outcome {
-    let stored =
-        ["tests/released/test_recordings.py", "tests/released/test_damaged.py", "tests/released/test_data_tools.py"];
+    let stored = [
+        "tests/released/test_recordings.py",
+        "tests/released/test_damaged.py",
+        "tests/released/test_data_tools.py",
+        "tests/released/test_raised_limits.py",
+    ];
     if let Err(failure) = pytest(server, &stored, counts)? {
         return Ok(Err(failure));
     }

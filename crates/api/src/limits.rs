@@ -24,7 +24,12 @@ impl Entry {
     #[must_use]
     pub fn limits(&self) -> Limits {
         let suggest = self.suggest_from.as_ref().map(Limits::from).unwrap_or_default();
-        Limits { blob_size: or_default(self.blob_size_max, suggest.blob_size), ..suggest }
+        Limits {
+            blob_size: or_default(self.blob_size_max, suggest.blob_size),
+            transaction_size: self.transaction_size_max,
+            history_size: or_default(self.history_size_max, suggest.history_size),
+            ..suggest
+        }
     }
 
     /// The entry under these limits. What is a default takes no bytes.
@@ -38,6 +43,8 @@ impl Entry {
         };
         self.suggest_from = (suggest != SuggestFrom::default()).then_some(suggest);
         self.blob_size_max = if limits.blob_size == default.blob_size { 0 } else { limits.blob_size };
+        self.transaction_size_max = limits.transaction_size;
+        self.history_size_max = unless(limits.history_size, default.history_size);
         self
     }
 }
@@ -58,5 +65,7 @@ mod tests {
         let as_before = Entry { suggest_from, blob_size_max: 10_240, ..Entry::default() };
         assert_eq!(Entry::default().with_limits(&set).encode_to_vec(), as_before.encode_to_vec());
         assert_eq!(as_before.limits(), set);
+        let large = Limits { blob_size: 16 << 20, transaction_size: 20 << 20, history_size: 200 << 20, ..default };
+        assert_eq!(Entry::default().with_limits(&large).limits(), large);
     }
 }

@@ -109,6 +109,9 @@ pub const FAITHFUL_DETAILS: u32 = 3;
 /// Nodes ask a task queue's owner whether it has a rate limit, and tell it of pollers that have shut down.
 pub const QUEUE_OWNER_CALLS: u32 = 3;
 
+/// Payloads may be larger than 2 MiB, and operators can set the sizes of a transaction and of a history.
+pub const LARGE_PAYLOADS: u32 = 3;
+
 /// Which release was the first to know each level.
 const RELEASES: [(u32, &str); 3] = [(1, "0.1.0"), (2, "0.1.1"), (3, "0.1.2")];
 

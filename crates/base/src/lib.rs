@@ -19,7 +19,7 @@ pub use certificate::Certificate;
 pub use failpoint::Failpoint;
 pub use id::RunId;
 pub use knob::Knob;
-pub use limits::Limits;
+pub use limits::{Limits, NamespaceLimits};
 pub use live::Live;
 pub use prng::Prng;
 pub use slot::{SLOT_COUNT, Slot};

@@ -1,11 +1,20 @@
 //! Every limit that a client can meet, with Temporal's default values and their relations checked at compile time.
 
+use std::collections::BTreeMap;
+use std::sync::{Arc, PoisonError, RwLock};
+
+use crate::features;
+
 /// The limits that an operator can change. They are carried as one value, so that a further one is added here, where it is read from the
 /// configuration, and where log entries hold it (`mainstay_api::log::Entry::limits`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// Largest payload, failure or other blob, in bytes.
     pub blob_size: u64,
+    /// Bytes of events that one completion of a workflow task may write; 0 if that follows from the blob size.
+    pub transaction_size: u64,
+    /// Bytes of history of one run before the server terminates it.
+    pub history_size: i64,
     /// Events from which a worker is told to continue as new.
     pub history_count_suggest: i64,
     /// Bytes of history from which a worker is told to continue as new.
@@ -16,9 +25,103 @@ impl Default for Limits {
     fn default() -> Self {
         Self {
             blob_size: BLOB_SIZE_MAX as u64,
+            transaction_size: 0,
+            history_size: HISTORY_SIZE_MAX,
             history_count_suggest: HISTORY_COUNT_SUGGEST,
             history_size_suggest: HISTORY_SIZE_SUGGEST,
         }
+    }
+}
+
+impl Limits {
+    /// Those that are in force at a feature level.
+    #[must_use]
+    pub fn at_level(self, level: u32) -> Self {
+        if level >= features::LARGE_PAYLOADS {
+            return self;
+        }
+        let Self { blob_size, transaction_size, history_size, .. } = Self::default();
+        Self { blob_size: self.blob_size.min(blob_size), transaction_size, history_size, ..self }
+    }
+
+    /// These limits with the sizes of the other ones where those are larger.
+    #[must_use]
+    pub fn or_larger(self, other: &Self) -> Self {
+        Self {
+            blob_size: self.blob_size.max(other.blob_size),
+            transaction_size: self.transaction_size.max(other.transaction_size),
+            history_size: self.history_size.max(other.history_size),
+            ..self
+        }
+    }
+
+    /// By how many bytes a blob may exceed the default.
+    fn raised_by(&self) -> usize {
+        self.blob_size.clamp(BLOB_SIZE_MAX as u64, BLOB_SIZE_CEILING as u64) as usize - BLOB_SIZE_MAX
+    }
+
+    /// Largest request that carries a payload. It has as much room beside the payload as by default.
+    #[must_use]
+    pub fn request_size_max(&self) -> usize {
+        GRPC_MESSAGE_SIZE_MAX + self.raised_by()
+    }
+
+    /// Largest response of a worker that carries two payloads, as the request and the result of an update.
+    #[must_use]
+    pub fn worker_response_size_max(&self) -> usize {
+        self.two_blobs().max(self.transaction_size_max())
+    }
+
+    /// Bytes of events that one completion of a workflow task may write.
+    #[must_use]
+    pub fn transaction_size_max(&self) -> usize {
+        match self.transaction_size {
+            0 => self.two_blobs(),
+            set => set.min(TRANSACTION_SIZE_CEILING as u64) as usize,
+        }
+    }
+
+    fn two_blobs(&self) -> usize {
+        match self.raised_by() {
+            0 => TRANSACTION_SIZE_MAX,
+            more => self.request_size_max() + BLOB_SIZE_MAX + more,
+        }
+    }
+
+    /// Bytes of events buffered behind a started workflow task.
+    #[must_use]
+    pub fn buffered_bytes_max(&self) -> usize {
+        BUFFERED_BYTES_MAX + self.raised_by()
+    }
+}
+
+/// The namespaces that have limits of their own, by name. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub struct NamespaceLimits(Arc<RwLock<ByName>>);
+
+#[derive(Debug, Default)]
+struct ByName {
+    limits: BTreeMap<String, Limits>,
+    largest: Option<Limits>,
+}
+
+impl NamespaceLimits {
+    /// None for a namespace that has the server's limits.
+    #[must_use]
+    pub fn get(&self, namespace: &str) -> Option<Limits> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).limits.get(namespace).copied()
+    }
+
+    /// The largest sizes that any of them has. None if no namespace has limits of its own.
+    #[must_use]
+    pub fn largest(&self) -> Option<Limits> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).largest
+    }
+
+    /// Replaces all of them.
+    pub fn set(&self, limits: BTreeMap<String, Limits>) {
+        let largest = limits.values().copied().reduce(|one, other| one.or_larger(&other));
+        *self.0.write().unwrap_or_else(PoisonError::into_inner) = ByName { limits, largest };
     }
 }
 
@@ -51,9 +154,15 @@ pub const WORKER_HEARTBEAT_SIZE_MAX: usize = 64 << 10;
 /// Bytes after which a page of a list ends early, so that a client with gRPC's default limit can read it.
 pub const LIST_PAGE_SIZE_MAX: usize = 3 << 20;
 /// Largest row, in bytes. Splits, snapshots and backups must be able to carry each row in one piece.
-pub const ROW_SIZE_MAX: usize = 28 << 20;
+pub const ROW_SIZE_MAX: usize = 58 << 20;
 /// Largest payload, failure or other blob, in bytes.
 pub const BLOB_SIZE_MAX: usize = 2 << 20;
+/// The most that an operator can allow instead.
+pub const BLOB_SIZE_CEILING: usize = 16 << 20;
+/// Largest command of a workflow task, in bytes.
+pub const COMMAND_SIZE_MAX: usize = 18 << 20;
+/// Bytes of heartbeat details in the description of a run, beyond which those over [`BLOB_SIZE_MAX`] are left out.
+pub const DESCRIBED_DETAILS_SIZE_MAX: usize = 32 << 20;
 /// Largest memo, in bytes.
 pub const MEMO_SIZE_MAX: usize = 2 << 20;
 /// Longest id or name, in characters.
@@ -62,12 +171,16 @@ pub const ID_LENGTH_MAX: usize = 1_000;
 pub const HISTORY_COUNT_MAX: i64 = 51_200;
 /// Bytes of history of one run before the server terminates it.
 pub const HISTORY_SIZE_MAX: i64 = 50 << 20;
+/// The most that an operator can allow instead.
+pub const HISTORY_SIZE_CEILING: i64 = 256 << 20;
 /// Bytes of a history of the past that a workflow can go on from: it comes in one request, and is one entry of a log.
 pub const IMPORT_SIZE_MAX: usize = 24 << 20;
 /// Bytes of the JSON file of such a history.
 pub const IMPORT_FILE_SIZE_MAX: usize = 128 << 20;
 /// Bytes of events that one completion of a workflow task may write.
 pub const TRANSACTION_SIZE_MAX: usize = 4 << 20;
+/// The most that an operator can allow instead.
+pub const TRANSACTION_SIZE_CEILING: usize = 34 << 20;
 /// Events from which a worker is told to continue as new.
 pub const HISTORY_COUNT_SUGGEST: i64 = 4_096;
 /// Bytes of history from which a worker is told to continue as new.
@@ -98,5 +211,36 @@ const _: () = assert!(BLOB_SIZE_MAX < GRPC_MESSAGE_SIZE_MAX);
 const _: () = assert!(HISTORY_COUNT_SUGGEST < HISTORY_COUNT_MAX);
 const _: () = assert!(HISTORY_SIZE_SUGGEST < HISTORY_SIZE_MAX);
 const _: () = assert!(LIST_PAGE_SIZE_MAX < GRPC_MESSAGE_SIZE_MAX);
-const _: () = assert!(IMPORT_SIZE_MAX < ROW_SIZE_MAX);
+// The first event of a run has what started it, and the last result and failure of the runs before it.
+const _: () = assert!(IMPORT_SIZE_MAX + 2 * BLOB_SIZE_CEILING < ROW_SIZE_MAX && COMMAND_SIZE_MAX < IMPORT_SIZE_MAX);
+const _: () = assert!(COMMAND_SIZE_MAX == GRPC_MESSAGE_SIZE_MAX - BLOB_SIZE_MAX + BLOB_SIZE_CEILING);
+const _: () = assert!(TRANSACTION_SIZE_CEILING == COMMAND_SIZE_MAX + BLOB_SIZE_CEILING);
+const _: () = assert!(TRANSACTION_SIZE_MAX == GRPC_MESSAGE_SIZE_MAX && COMMAND_SIZE_MAX < UPDATES_IN_FLIGHT_BYTES_MAX);
 const _: () = assert!(LONG_REPEATED_MAX < JSON_ELEMENTS_MAX);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// In MiB.
+    fn sizes(limits: Limits) -> [usize; 4] {
+        let sizes = [
+            limits.request_size_max(),
+            limits.worker_response_size_max(),
+            limits.transaction_size_max(),
+            limits.buffered_bytes_max(),
+        ];
+        sizes.map(|size| size >> 20)
+    }
+
+    #[test]
+    fn sizes_grow_with_the_blob_size_from_their_feature_level_on() {
+        let default = Limits::default();
+        let large = Limits { blob_size: 16 << 20, ..default };
+        assert_eq!([sizes(default), sizes(Limits { blob_size: 1, ..default })], [[4, 4, 4, 2]; 2]);
+        assert_eq!(sizes(large.at_level(features::LARGE_PAYLOADS)), [18, 34, 34, 16]);
+        assert_eq!(sizes(Limits { transaction_size: 8 << 20, ..default }), [4, 8, 8, 2]);
+        assert_eq!(sizes(Limits { transaction_size: 8 << 20, ..large }), [18, 34, 8, 16]);
+        assert_eq!(Limits { transaction_size: 1, history_size: 1, ..large }.at_level(2), default);
+    }
+}

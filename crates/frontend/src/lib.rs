@@ -92,10 +92,6 @@ pub struct Config {
 }
 
 impl Config {
-    fn blob_size_of(&self, namespace: &str) -> u64 {
-        self.overrides.get(namespace).map_or_else(|| self.limits.get().blob_size, |own| own.blob_size)
-    }
-
     fn workflow_pause_of(&self, namespace: &str) -> bool {
         self.overrides.get(namespace).map_or_else(|| self.workflow_pause.get(), |own| own.workflow_pause)
     }

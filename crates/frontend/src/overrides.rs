@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
 
+use mainstay_base::NamespaceLimits;
+
 /// The settings of a namespace that has its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NamespaceSettings {
@@ -10,25 +12,27 @@ pub struct NamespaceSettings {
     pub rps: u32,
     /// The same for descriptions of worker deployments.
     pub deployment_reads: u32,
-    /// Largest payload, header or failure in a request, in bytes.
-    pub blob_size: u64,
     /// Whether workflows can be paused.
     pub workflow_pause: bool,
 }
 
 /// The namespaces that have their own settings, by name. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub struct NamespaceOverrides(Arc<RwLock<BTreeMap<String, NamespaceSettings>>>);
+pub struct NamespaceOverrides {
+    settings: Arc<RwLock<BTreeMap<String, NamespaceSettings>>>,
+    /// Their limits on sizes, which the node must have too.
+    pub limits: NamespaceLimits,
+}
 
 impl NamespaceOverrides {
     /// None for a namespace that has the server's settings.
     #[must_use]
     pub fn get(&self, namespace: &str) -> Option<NamespaceSettings> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).get(namespace).copied()
+        self.settings.read().unwrap_or_else(PoisonError::into_inner).get(namespace).copied()
     }
 
-    /// Replaces all of them.
+    /// Replaces the settings of all of them.
     pub fn set(&self, all: BTreeMap<String, NamespaceSettings>) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = all;
+        *self.settings.write().unwrap_or_else(PoisonError::into_inner) = all;
     }
 }

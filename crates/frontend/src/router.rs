@@ -10,6 +10,7 @@ use mainstay_api::admin::admin_service_server::AdminServiceServer;
 use mainstay_api::pb::grpc::health::v1::health_server::HealthServer;
 use mainstay_api::temporal::operatorservice::v1::operator_service_server::OperatorServiceServer;
 use mainstay_api::temporal::workflowservice::v1::workflow_service_server::WorkflowServiceServer;
+use mainstay_base::features;
 use mainstay_base::limits::{ANONYMOUS_MESSAGE_SIZE_MAX, GRPC_MESSAGE_SIZE_MAX, IMPORT_SIZE_MAX};
 use mainstay_node::Service;
 use mainstay_runtime::Runtime;
@@ -31,6 +32,7 @@ use crate::pre_decode;
 use crate::reflection::Reflection;
 use crate::status::{response, status_of};
 use crate::unpacking::unpack;
+use crate::validate::message_size;
 use crate::workflow_service::Frontend;
 
 const WORKFLOW_SERVICE: &str = "temporal.api.workflowservice.v1.WorkflowService";
@@ -101,13 +103,17 @@ impl<R: Runtime, S: Service> Router<R, S> {
             return response(Status::unimplemented(format!("malformed method name: \"{path}\"")));
         };
         let budget = Budget::of(request.headers());
-        let work = self.dispatch(service, method, request, budget);
+        let size_max = self.size_max(service, method, self.frontend.service.feature_level());
+        let work = self.dispatch(service, method, request, budget, size_max);
         let answer = match budget.0 {
             Some(timeout) => either(work, R::sleep(timeout)).await,
             None => Some(work.await),
         };
         match answer {
-            Some(answer) => translate(answer, service, method),
+            Some(answer) => {
+                let is_held_down = || size_max < self.size_max(service, method, features::NEWEST);
+                translate(answer, service, method, size_max, is_held_down)
+            }
             None => response(Status::deadline_exceeded("context deadline exceeded")),
         }
     }
@@ -118,6 +124,7 @@ impl<R: Runtime, S: Service> Router<R, S> {
         method: &str,
         mut request: Request<Body>,
         budget: Budget,
+        size_max: usize,
     ) -> Response<Body> {
         if let Err(refusal) =
             self.frontend.authenticate(service, method, &mut request, self.connection.as_deref()).await
@@ -127,7 +134,6 @@ impl<R: Runtime, S: Service> Router<R, S> {
         let gzip = request.headers().get("grpc-encoding").is_some_and(|encoding| encoding == "gzip");
         // As grpc-go: an answer is compressed only for who sends compressed requests.
         let compress = gzip && self.config().compress_responses;
-        let size_max = size_max(service, method);
         let answer = match service {
             WORKFLOW_SERVICE => {
                 let frontend = match pre_decode::with_deadline(&self.frontend.service, method, budget) {
@@ -169,15 +175,16 @@ impl<R: Runtime, S: Service> Router<R, S> {
         let Ok(answer) = answer;
         answer
     }
-}
 
-/// The largest request of a method, in bytes.
-fn size_max(service: &str, method: &str) -> usize {
-    match (service, method) {
-        // A whole history comes in one request. Its caller is authenticated by now.
-        (ADMIN_SERVICE, "ImportWorkflow") => IMPORT_SIZE_MAX + GRPC_MESSAGE_SIZE_MAX,
-        _ if methods::needs_nothing(service, method) => ANONYMOUS_MESSAGE_SIZE_MAX,
-        _ => GRPC_MESSAGE_SIZE_MAX,
+    /// The largest request of a method at a feature level, in bytes.
+    fn size_max(&self, service: &str, method: &str, level: u32) -> usize {
+        match (service, method) {
+            // A whole history comes in one request. Its caller is authenticated before it is read.
+            (ADMIN_SERVICE, "ImportWorkflow") => IMPORT_SIZE_MAX + GRPC_MESSAGE_SIZE_MAX,
+            _ if methods::needs_nothing(service, method) => ANONYMOUS_MESSAGE_SIZE_MAX,
+            (WORKFLOW_SERVICE, _) => message_size::largest(self.config(), method, level),
+            _ => GRPC_MESSAGE_SIZE_MAX,
+        }
     }
 }
 
@@ -203,11 +210,21 @@ fn not_grpc() -> Response<Body> {
     answer
 }
 
-/// Gives errors of the gRPC library the texts that Temporal's clients know.
-fn translate(answer: Response<Body>, service: &str, method: &str) -> Response<Body> {
+/// Gives errors of the gRPC library the texts that Temporal's clients know. `is_held_down`: whether the limit is lower than
+/// configured, because of the feature level.
+fn translate(
+    answer: Response<Body>,
+    service: &str,
+    method: &str,
+    limit: usize,
+    is_held_down: impl Fn() -> bool,
+) -> Response<Body> {
     let Some(status) = Status::from_header_map(answer.headers()) else { return answer };
     let text = status.message();
-    let limit = size_max(service, method);
+    let too_large = |text: String| {
+        let text = if is_held_down() { format!("{text}. {}", message_size::needs_level()) } else { text };
+        response(Status::resource_exhausted(text))
+    };
     match status.code() {
         Code::Unimplemented if text == STUB_MESSAGE => {
             response(Status::unimplemented(format!("method {method} is not implemented")))
@@ -217,12 +234,10 @@ fn translate(answer: Response<Body>, service: &str, method: &str) -> Response<Bo
         }
         Code::OutOfRange if text.contains("decoded message length too large") => {
             let found = text.split_once("found ").and_then(|(_, rest)| rest.split(' ').next()).unwrap_or_default();
-            let text = format!("grpc: received message larger than max ({found} vs. {limit})");
-            response(Status::resource_exhausted(text))
+            too_large(message_size::too_large(found, limit))
         }
         Code::ResourceExhausted if text.starts_with("Error decompressing: size limit") => {
-            let text = format!("grpc: received message after decompression larger than max {limit}");
-            response(Status::resource_exhausted(text))
+            too_large(format!("grpc: received message after decompression larger than max {limit}"))
         }
         Code::Internal if text.starts_with("failed to decode Protobuf message") => {
             response(Status::internal(format!("grpc: error unmarshalling request: {text}")))

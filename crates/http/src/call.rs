@@ -13,6 +13,7 @@ use http_body::Frame;
 use http_body_util::{BodyExt, Full};
 use mainstay_access::Caller;
 use mainstay_base::Certificate;
+use mainstay_base::limits::GRPC_MESSAGE_SIZE_MAX;
 use mainstay_frontend::{Router, SERVER_VERSION};
 use mainstay_node::Service;
 use mainstay_runtime::Runtime;
@@ -21,6 +22,8 @@ use prost_reflect::MethodDescriptor;
 use tokio::sync::oneshot;
 use tonic::Status;
 use tonic::body::Body;
+
+use crate::BODY_SIZE_MAX;
 
 const GRPC: &str = "application/grpc";
 /// The bytes before a gRPC message: whether it is compressed, and its length.
@@ -48,11 +51,24 @@ const OWN_NAME: &str = "temporal-server-http";
 pub trait Backend: Clone + Send + Sync + 'static {
     /// Answers one call. Dropping the future cancels the call.
     fn call(&self, request: Request<Body>) -> impl Future<Output = Response<Body>> + Send;
+
+    /// Most bytes that the body of a request may have.
+    fn body_size_max(&self) -> usize {
+        BODY_SIZE_MAX
+    }
 }
 
 impl<R: Runtime, S: Service> Backend for Router<R, S> {
     async fn call(&self, request: Request<Body>) -> Response<Body> {
         self.handle(request).await
+    }
+
+    fn body_size_max(&self) -> usize {
+        match self.request_size_max() {
+            ..=GRPC_MESSAGE_SIZE_MAX => BODY_SIZE_MAX,
+            // JSON has payloads in Base64.
+            raised => raised / 3 * 4,
+        }
     }
 }
 

@@ -146,7 +146,8 @@ impl<B: Backend> Handler<B> {
         if let Some(found) = api.routes.find(&verb, path)? {
             let (rpc, mut body) = (found.route.rpc.clone(), Some(body));
             let query = head.uri.query().unwrap_or_default();
-            let message = async { request_message(found, query, &head.headers, body.take(), dialect).await };
+            let size_max = self.backend.body_size_max();
+            let message = async { request_message(found, query, &head.headers, body.take(), size_max, dialect).await };
             let answer = call::call_lazily(&backend, &rpc, message, call::headers(&head.headers)).await;
             if let Some(unread) = body {
                 let _drained = timeout(DRAIN_TIMEOUT, collect(unread, 0)).await;
@@ -204,6 +205,7 @@ async fn request_message<T>(
     query: &str,
     headers: &HeaderMap,
     body: Option<T>,
+    size_max: usize,
     dialect: Dialect,
 ) -> Result<DynamicMessage, Problem>
 where
@@ -215,7 +217,7 @@ where
     let mut message = match &route.body {
         Body::None => DynamicMessage::new(route.rpc.input()),
         Body::Whole => {
-            let text = read_body(headers, body).await?;
+            let text = read_body(headers, body, size_max).await?;
             if text.is_empty() {
                 DynamicMessage::new(route.rpc.input())
             } else {
@@ -223,7 +225,7 @@ where
             }
         }
         Body::Field(field) => {
-            let text = read_body(headers, body).await?;
+            let text = read_body(headers, body, size_max).await?;
             let mut message = DynamicMessage::new(route.rpc.input());
             if let (prost_reflect::Kind::Message(kind), false) = (field.kind(), text.is_empty()) {
                 let value = json::read(kind, &text, eager).map_err(Problem::invalid)?;
@@ -242,14 +244,14 @@ where
     Ok(message)
 }
 
-async fn read_body<T>(headers: &HeaderMap, body: Option<T>) -> Result<Bytes, Problem>
+async fn read_body<T>(headers: &HeaderMap, body: Option<T>, size_max: usize) -> Result<Bytes, Problem>
 where
     T: http_body::Body<Data = Bytes> + Send,
     T::Error: std::error::Error + Send + Sync + 'static,
 {
     let Some(body) = body else { return Ok(Bytes::new()) };
     let late = || Problem::invalid("timed out reading the request body").with(StatusCode::REQUEST_TIMEOUT);
-    let text = timeout(BODY_TIMEOUT, collect(body, BODY_SIZE_MAX)).await.map_err(|_| late())??;
+    let text = timeout(BODY_TIMEOUT, collect(body, size_max)).await.map_err(|_| late())??;
     if !text.is_empty() {
         expect_json(headers)?;
     }
@@ -270,7 +272,7 @@ where
         length += data.len();
         if length <= size_max {
             text.extend_from_slice(&data);
-        } else if length > BODY_SIZE_DRAINED {
+        } else if length > BODY_SIZE_DRAINED.max(2 * size_max) {
             break;
         }
     }

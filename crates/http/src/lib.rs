@@ -35,7 +35,7 @@ pub use serve::{Bounds, Socket, serve, serve_with};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Most bytes that the body of a request may have, as for a message of gRPC.
+/// Most bytes that the body of a request may have by default, as for a message of gRPC.
 pub const BODY_SIZE_MAX: usize = 4 << 20;
 
 /// What can be set.

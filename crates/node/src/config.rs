@@ -8,7 +8,7 @@ use mainstay_api::admin::ArchiveStatus;
 use mainstay_api::record::MemberRecord;
 use mainstay_api::temporal::enums::v1::IndexedValueType;
 use mainstay_base::time::NANOS_PER_DAY;
-use mainstay_base::{Failpoint, Limits, Live};
+use mainstay_base::{Failpoint, Limits, Live, NamespaceLimits};
 use mainstay_consensus::Peers;
 use mainstay_deployments::Settings;
 use mainstay_engine::Error;
@@ -64,6 +64,8 @@ pub struct Config {
     pub buffered_queries_max: usize,
     /// The limits that an operator can change.
     pub limits: Live<Limits>,
+    /// The namespaces that have other limits.
+    pub namespace_limits: NamespaceLimits,
     /// What an operator can change about worker deployments.
     pub deployments: Live<Settings>,
     /// How often the state is flushed while it changes. After that the log behind it is purged.
@@ -99,6 +101,7 @@ impl Default for Config {
             retention_ns: NANOS_PER_DAY,
             buffered_queries_max: 1,
             limits: Live::default(),
+            namespace_limits: NamespaceLimits::default(),
             deployments: Live::default(),
             flush_every: Duration::from_secs(30),
             keep_entries: log.keep_entries,

@@ -7,7 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use mainstay_api::peer::Call;
 use mainstay_api::wire::decode_stored;
+use mainstay_base::features;
 use mainstay_consensus::Handler;
+use mainstay_consensus::peer::EARLIER_BODY_BYTES_MAX;
 use mainstay_engine::Error;
 use mainstay_runtime::Runtime;
 use prost::Message;
@@ -26,7 +28,12 @@ impl<R: Runtime> Handler for PeerServer<R> {
         Box::pin(async move {
             let node = node.filter(|node| !node.is_stopped()).ok_or("the node is stopping")?;
             let call = decode_stored::<Call>(body).map_err(|error| format!("a call that cannot be read: {error}"))?;
-            Ok(answer(node, call).await.encode_to_vec().into())
+            let is_earlier = node.level().now() < features::LARGE_PAYLOADS;
+            let answer = answer(node, call).await.encode_to_vec();
+            if is_earlier && answer.len() > EARLIER_BODY_BYTES_MAX {
+                return Err("the answer is too large".into());
+            }
+            Ok(answer.into())
         })
     }
 }

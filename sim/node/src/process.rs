@@ -59,11 +59,12 @@ pub(crate) async fn run(machine: Arc<Machine>, termination: Arc<Termination>) {
         Some(store) => archiver::run(node.clone(), Arc::clone(store), machine.cluster.archivist_bug),
         None => Box::pin(pending()),
     };
-    let settings = mainstay_frontend::Config {
+    let mut settings = mainstay_frontend::Config {
         shutdown_timeout: DRAIN_WITHIN,
         workflow_pause: true.into(),
         ..mainstay_frontend::Config::default()
     };
+    settings.overrides.limits = machine.cluster.config.namespace_limits.clone();
     let stop = termination.asked.notified();
     select2(mainstay_frontend::serve::<SimRuntime, _>(listener, node.clone(), settings, stop), archiving).await;
     node.shut_down().await;

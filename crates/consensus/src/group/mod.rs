@@ -54,7 +54,9 @@ use write_barrier::BarrierState;
 type Handle<R, M> = Raft<Types<R, <M as Machine>::Reply>, Applier<R, M>>;
 
 /// Bytes of one proposal: a message must hold it, and others of its kind.
-const PROPOSAL_BYTES_MAX: usize = 32 << 20;
+const PROPOSAL_BYTES_MAX: usize = 60 << 20;
+
+const _: () = assert!(mainstay_base::limits::ROW_SIZE_MAX < PROPOSAL_BYTES_MAX, "a split could not copy each row");
 
 const _: () = assert!(PROPOSAL_BYTES_MAX < BODY_BYTES_MAX, "an entry that no call can hold is never replicated");
 

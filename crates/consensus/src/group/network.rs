@@ -29,7 +29,7 @@ use crate::Machine;
 use crate::group::{commit_notices, divergence};
 use crate::log::SYNC_MAX;
 use crate::log::group_log::GroupLog;
-use crate::peer::{PeerError, Peers, RAFT_SERVICE};
+use crate::peer::{LARGE_FRAME_BYTES, PeerError, Peers, RAFT_SERVICE};
 use crate::state::snapshot::{Outgoing, Transfers};
 use crate::wire::rpc::{self, Append, Appended, Method};
 use crate::wire::types::{Address, Data, LeaderId, LogId, Snapshot, Types, Vote};
@@ -43,6 +43,11 @@ const PIPELINE: Knob<usize> = Knob::new("replication: appends in flight", 8, &[2
 const APPEND_WITHIN: Duration = Duration::from_secs(6);
 
 const _: () = assert!(3 * SYNC_MAX.as_millis() < APPEND_WITHIN.as_millis(), "a slow disk would get all entries again");
+
+/// A large append gets a second more for each MiB. Otherwise a slow link would be sent it again and again.
+fn append_within(bytes: usize) -> Duration {
+    APPEND_WITHIN + Duration::from_secs((bytes.saturating_sub(LARGE_FRAME_BYTES) >> 20) as u64)
+}
 
 /// Makes openraft's clients for the other members.
 pub(crate) struct Network<R: Runtime, M> {
@@ -252,7 +257,9 @@ impl<R: Runtime, M: Machine> Peer<R, M> {
             sent.now(node);
             // Asked before it is sent: an acknowledgement that comes meanwhile may be newer than the answer.
             let must_match = append.prev.is_some_and(|prev| acknowledged.has(append.vote.leader_id, prev));
-            let answer = call(peers.clone(), node, append.encode(group), APPEND_WITHIN).await;
+            let message = append.encode(group);
+            let within = append_within(message.len());
+            let answer = call(peers.clone(), node, message, within).await;
             let answer = answer.map_err(|error| {
                 peers.iter().for_each(|peers| divergence::report(peers, group, node, &error));
                 failed(&error)

@@ -40,6 +40,8 @@ use crate::wire::types::{Data, LogId, Snapshot, SnapshotMeta, Staged, Types, Vot
 
 /// How long a replica in quarantine waits until it knows that the state it was sent is committed.
 const COMMITTED_WITHIN: Duration = Duration::from_secs(10);
+/// How long large messages of a leader's node excuse its silence. A node that sends them may still have stopped leading.
+const HEARTBEAT_DELAY_MAX: Duration = Duration::from_secs(30);
 /// How long the next leader waits for its own disk before it takes over.
 const DURABLE_WITHIN: Duration = Duration::from_millis(2500);
 
@@ -235,7 +237,7 @@ impl<R: Runtime, M: Machine> Replica for PeerCalls<R, M> {
                 let peers = members.nodes().map(|(id, _)| *id).filter(|id| *id != metrics.id);
                 let sent = self.sent.to_all(peers);
                 if self.timer.owes_heartbeat(self.timeout, sent) { Due::Heartbeat } else { Due::Nothing }
-            } else if votes && self.timer.is_over(self.timeout, more) {
+            } else if votes && self.timer.is_over(self.timeout, more + self.heartbeat_delay(&metrics.vote)) {
                 Due::Election
             } else {
                 Due::Nothing
@@ -278,6 +280,15 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
             peers: inner.peers.as_ref().map(Peers::downgrade),
             transfers: inner.transfers.clone(),
             snapshot_bytes_per_second: inner.config.snapshot_bytes_per_second,
+        }
+    }
+
+    /// How much longer the leader's heartbeats may take, because they wait behind a large message of its node.
+    fn heartbeat_delay(&self, vote: &Vote) -> Duration {
+        let peers = self.peers.as_ref().and_then(WeakPeers::upgrade);
+        match peers.is_some_and(|peers| peers.receives_large_call(vote.leader_id.node_id, self.timeout.lease)) {
+            true => HEARTBEAT_DELAY_MAX,
+            false => Duration::ZERO,
         }
     }
 

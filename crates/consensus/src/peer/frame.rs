@@ -22,9 +22,11 @@ use super::Hello;
 
 pub(crate) const VERSION: u8 = 1;
 /// Bytes of one frame. Larger than any message that this crate makes.
-pub(crate) const FRAME_BYTES_MAX: usize = 64 << 20;
+pub(crate) const FRAME_BYTES_MAX: usize = 128 << 20;
 const _: () = assert!(FRAME_BYTES_MAX <= u32::MAX as usize, "the length of a frame has four bytes");
 
+/// A frame of more bytes may take so long that those behind it are missed.
+pub(crate) const LARGE_FRAME_BYTES: usize = 4 << 20;
 /// Bytes of a frame from someone who was not let in yet.
 pub(crate) const GREETING_BYTES_MAX: usize = 64 << 10;
 /// Bytes before the part that the length counts.
@@ -208,9 +210,17 @@ impl<S: AsyncRead + Unpin> FrameReader<S> {
 
     /// The next frame; an error at the end of the stream.
     pub async fn next(&mut self) -> io::Result<Frame> {
+        self.next_with_progress(|| {}).await
+    }
+
+    /// The same. `progress` is called whenever a part of a large frame has arrived.
+    pub async fn next_with_progress(&mut self, mut progress: impl FnMut()) -> io::Result<Frame> {
         loop {
             if let Some(frame) = take(&mut self.read, self.limit)? {
                 return Ok(frame);
+            }
+            if self.read.first_chunk().is_some_and(|length| u32::from_be_bytes(*length) as usize > LARGE_FRAME_BYTES) {
+                progress();
             }
             self.read.reserve(READ_BYTES.get());
             if self.stream.read_buf(&mut self.read).await? == 0 {

@@ -295,12 +295,15 @@ impl<R: Runtime> Link<R> {
         };
         let write = write_queued(&mut writer, queue, sent);
         let read = async {
-            loop {
-                let frame = reader.next().await?;
+            let hear = || {
                 *lock(&self.heard) = R::Instant::now();
                 if let Some(peers) = peers.upgrade() {
                     peers.answered(self.node);
                 }
+            };
+            loop {
+                let frame = reader.next_with_progress(&hear).await?;
+                hear();
                 match frame {
                     Frame::Answer { id, body } => self.answer(id, Ok(body)),
                     Frame::Refusal { id, reason } => self.answer(id, Err(PeerError::Refused(reason))),

@@ -34,11 +34,13 @@ use tokio::sync::{Notify, Semaphore};
 use link::Link;
 use names::Names;
 
-pub(crate) use frame::FRAME_BYTES_MAX;
+pub(crate) use frame::{FRAME_BYTES_MAX, LARGE_FRAME_BYTES};
 pub use names::wrong_holder;
 
 /// Bytes of one call or answer: what a frame holds, without its header.
 pub const BODY_BYTES_MAX: usize = FRAME_BYTES_MAX - 64;
+/// The same for releases before [`mainstay_base::features::LARGE_PAYLOADS`], which end the connection at a larger one.
+pub const EARLIER_BODY_BYTES_MAX: usize = (64 << 20) - 64;
 /// The service number of Raft. Numbers from 3 to 32,767 are for whoever uses this crate.
 pub const RAFT_SERVICE: u16 = 1;
 /// The service number of greetings, the only one that a node without a cluster may call ([`Peers::call_address`]).
@@ -184,6 +186,8 @@ pub(crate) struct Inner<R: Runtime> {
     names: Names,
     answered: Mutex<BTreeMap<u64, R::Instant>>,
     called: Mutex<BTreeMap<u64, R::Instant>>,
+    /// When a part of a large call last arrived from each node.
+    large_calls: Mutex<BTreeMap<u64, R::Instant>>,
     /// For each node whose link is silent: the node through which it is reached, if there is one.
     relays: Mutex<BTreeMap<u64, u64>>,
     /// See [`Peers::set_withdrawn`].
@@ -241,6 +245,7 @@ impl<R: Runtime> Peers<R> {
             names: Names::default(),
             answered: Mutex::default(),
             called: Mutex::default(),
+            large_calls: Mutex::default(),
             relays: Mutex::default(),
             is_withdrawn: AtomicBool::new(false),
             stopped: Gate::new(),
@@ -337,6 +342,7 @@ impl<R: Runtime> Peers<R> {
         }
         lock(&self.0.answered).remove(&node);
         lock(&self.0.called).remove(&node);
+        lock(&self.0.large_calls).remove(&node);
     }
 
     /// Forgets a node for good: it is told this sentence whenever it connects, and is not answered.
@@ -423,6 +429,11 @@ impl<R: Runtime> Peers<R> {
     pub fn contact(&self, node: u64) -> Contact<R::Instant> {
         let answered = lock(&self.0.answered).get(&node).copied();
         Contact { answered, called: lock(&self.0.called).get(&node).copied() }
+    }
+
+    /// Whether a part of a large call arrived from a node within this time. Its other calls wait behind that one.
+    pub(crate) fn receives_large_call(&self, node: u64, within: Duration) -> bool {
+        lock(&self.0.large_calls).get(&node).is_some_and(|at| at.elapsed() < within)
     }
 
     /// The nodes whose addresses are known.

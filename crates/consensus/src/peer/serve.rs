@@ -14,8 +14,8 @@ use super::frame::{Frame, FrameReader};
 use super::link::{Outbox, watch_silence, write_one, write_queued};
 use super::relay::{self, RELAYED};
 use super::{
-    Answer, BODY_BYTES_MAX, CALLS_MAX, CONNECT_WITHIN, CONNECTIONS_MAX, GREETING_SERVICE, Gate, Hello, Inner, Peers,
-    RAFT_SERVICE, WAITS_MAX, is_wait, lock,
+    Answer, BODY_BYTES_MAX, CALLS_MAX, CONNECT_WITHIN, CONNECTIONS_MAX, GREETING_SERVICE, Gate, Hello, Inner,
+    PING_EVERY, Peers, RAFT_SERVICE, WAITS_MAX, is_wait, lock,
 };
 
 /// Accepts connections until the peers are stopped.
@@ -103,8 +103,21 @@ async fn answer_calls<R: Runtime>(
 ) -> io::Result<()> {
     let under_way = Arc::new(Semaphore::new(CALLS_MAX.get()));
     let (waits, calls) = (Arc::new(Semaphore::new(WAITS_MAX)), Calls::default());
+    let mut ponged = R::Instant::now();
     loop {
-        let frame = reader.next().await?;
+        // The caller's pings and heartbeats wait behind a large frame, whose bytes stand in for them.
+        let from = caller.hello.from;
+        let progress = || {
+            let now = R::Instant::now();
+            *lock(heard) = now;
+            inner.called_by(from);
+            lock(&inner.large_calls).insert(from, now);
+            if now - ponged >= PING_EVERY {
+                ponged = now;
+                outbox.offer(Frame::Pong);
+            }
+        };
+        let frame = reader.next_with_progress(progress).await?;
         *lock(heard) = R::Instant::now();
         if inner.is_banned(caller.hello.from) && inner.is_member(&caller.hello) {
             return Ok(());

@@ -15,7 +15,7 @@ use mainstay_api::temporal::history::v1::{
     WorkflowExecutionCompletedEventAttributes, WorkflowExecutionContinuedAsNewEventAttributes,
     WorkflowExecutionFailedEventAttributes, WorkflowExecutionStartedEventAttributes as StartedAttributes,
 };
-use mainstay_base::features;
+use mainstay_base::{features, limits};
 
 use super::{Checked, Completion, Rejection, size_of};
 use crate::rules;
@@ -128,7 +128,12 @@ pub(super) fn continue_as_new(
     validate(c.tx, a, &kind, &queue)?;
     let cause = Cause::BadContinueAsNewAttributes;
     c.check_size(cause, size_of(a.input.as_ref()), "ContinueAsNewWorkflowExecutionCommandAttributes. Input")?;
-    c.check_size(cause, size_of(a.memo.as_ref()), "ContinueAsNewWorkflowExecutionCommandAttributes. Memo")?;
+    let (memo_size, memo_name) = (size_of(a.memo.as_ref()), "ContinueAsNewWorkflowExecutionCommandAttributes. Memo");
+    c.check_size(cause, memo_size, memo_name)?;
+    // Lists show memos, so they do not grow with payloads.
+    if memo_size > limits::MEMO_SIZE_MAX {
+        return Err(Rejection::Fatal(cause, format!("{memo_name} exceeds size limit.")));
+    }
     let mut next = new_attributes(c, a, &kind, &queue)?;
     next.search_attributes = search_attributes.clone();
     let initiator = match a.initiator() {

@@ -147,10 +147,14 @@ pub(crate) fn complete(tx: &mut Transaction<'_>, command: &log::CompleteWorkflow
         return Err(Error::not_found("workflow task heartbeat timeout").into());
     }
     let rejection = match apply(tx, &mut run, &request, command) {
-        Ok(Applied { size, .. }) if size > limits::TRANSACTION_SIZE_MAX => return too_large(tx, &token, size),
+        Ok(Applied { size, .. }) if size > tx.context.limits.transaction_size_max() => {
+            return too_large(tx, &token, size);
+        }
         Ok(Applied { completed, nothing_to_say, .. }) => {
             let dropped = completed.response.as_ref().is_some_and(|r| r.reset_history_event_id != 0);
-            let over = run.over_limit().filter(|_| run.is_open() && tx.has(features::LIMITS_SPARE_RECEIVERS));
+            let over = run
+                .over_limit(tx.context.limits.history_size)
+                .filter(|_| run.is_open() && tx.has(features::LIMITS_SPARE_RECEIVERS));
             if dropped {
                 run.save_uncounted(tx)
             } else {
@@ -192,7 +196,7 @@ fn too_large(tx: &mut Transaction<'_>, token: &TaskToken, size: usize) -> Answer
     tx.start_over();
     terminate(tx, token, "Transaction size exceeds limit.")?;
     tx.keep();
-    let max = limits::TRANSACTION_SIZE_MAX;
+    let max = tx.context.limits.transaction_size_max();
     Err(Error::InvalidArgument(format!("transaction size of {size} bytes exceeds limit of {max} bytes")).into())
 }
 

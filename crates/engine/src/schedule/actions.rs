@@ -10,7 +10,7 @@ use mainstay_api::record::{
 use mainstay_api::temporal::enums::v1::{WorkflowExecutionStatus as Status, WorkflowIdReusePolicy as Reuse};
 use mainstay_api::temporal::workflow::v1::NewWorkflowExecutionInfo;
 use mainstay_api::temporal::workflowservice::v1::StartWorkflowExecutionRequest;
-use mainstay_base::{Timestamp, features};
+use mainstay_base::{Timestamp, features, limits};
 use mainstay_calendar::{rfc3339, rfc3339_millis};
 
 use crate::state::search_attributes::{quote, typed_json};
@@ -269,6 +269,8 @@ impl Schedule {
         }
         let note = if closed.status() == Status::Failed {
             let message = closed.failure.as_ref().map(|failure| failure.message.as_str()).unwrap_or_default();
+            // The row keeps the failure itself as well, and lists show the note.
+            let message = &message[..message.floor_char_boundary(limits::BLOB_SIZE_MAX)];
             format!("paused due to workflow failure: {workflow_id}: {message}")
         } else {
             format!("paused due to workflow timeout: {workflow_id}")

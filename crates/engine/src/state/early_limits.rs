@@ -4,7 +4,7 @@
 //! what ends such a run, and nothing here has an effect. The end itself is in `workflow::early_limits`.
 
 use mainstay_api::record::ActivityRecord;
-use mainstay_base::features;
+use mainstay_base::{features, limits};
 use prost::Message;
 
 use crate::state::run::Run;
@@ -18,7 +18,7 @@ const COUNTED_DETAILS_SIZE_MIN: usize = 64 << 10;
 /// Why a run is too large, if it is.
 pub(crate) fn over_limit(run: &Run) -> Option<&'static str> {
     let is_over = run.record.buffered_bytes + run.record.large_details_bytes > STATE_SIZE_MAX;
-    run.over_limit().or(is_over.then_some("Workflow mutable state size exceeds limit."))
+    run.over_limit(limits::HISTORY_SIZE_MAX).or(is_over.then_some("Workflow mutable state size exceeds limit."))
 }
 
 /// Notes a run that is being saved, if it is too large.

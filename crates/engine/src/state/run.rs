@@ -451,8 +451,8 @@ impl Run {
     }
 
     /// Why the server ends a run whose worker goes on with it: its history is too long or too large.
-    pub(crate) fn over_limit(&self) -> Option<&'static str> {
-        if self.record.history_size_bytes > limits::HISTORY_SIZE_MAX {
+    pub(crate) fn over_limit(&self, size_max: i64) -> Option<&'static str> {
+        if self.record.history_size_bytes > size_max {
             Some("Workflow history size exceeds limit.")
         } else if self.record.next_event_id - 1 > limits::HISTORY_COUNT_MAX {
             Some("Workflow history count exceeds limit.")
@@ -464,7 +464,7 @@ impl Run {
     /// Whether its history, with what is to come into it, has no room for signals.
     pub(crate) fn is_full(&self, tx: &Transaction<'_>) -> bool {
         tx.has(features::LIMITS_SPARE_RECEIVERS)
-            && (self.record.history_size_bytes + self.record.buffered_bytes > limits::HISTORY_SIZE_MAX
+            && (self.record.history_size_bytes + self.record.buffered_bytes > tx.context.limits.history_size
                 || self.record.next_event_id + self.record.buffered_count > limits::HISTORY_COUNT_MAX)
     }
 

@@ -125,7 +125,7 @@ fn full() -> Error {
 /// A buffer over its limits fails the started task, so that a storm of events cannot keep a run from progressing.
 fn relieve_buffer(tx: &mut Transaction<'_>, run: &mut Run) -> Answer<()> {
     let over = run.record.buffered_count > limits::BUFFERED_EVENTS_MAX as i64
-        || run.record.buffered_bytes > limits::BUFFERED_BYTES_MAX as i64;
+        || run.record.buffered_bytes > tx.context.limits.buffered_bytes_max() as i64;
     if !over || !run.task_started() {
         return Ok(());
     }

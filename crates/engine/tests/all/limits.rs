@@ -14,7 +14,7 @@ use mainstay_api::temporal::enums::v1::{CommandType, WorkflowExecutionStatus};
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::update::v1::Acceptance;
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_base::limits;
+use mainstay_base::{Limits, limits};
 use mainstay_engine::Table;
 use prost::Message;
 
@@ -164,6 +164,32 @@ fn a_completion_too_large_for_one_write_ends_the_run() {
     assert!(text.starts_with("transaction size of 62") && text.ends_with("exceeds limit of 4194304 bytes"), "{text}");
     assert_eq!(run_status(&machine), WorkflowExecutionStatus::Terminated);
     assert_eq!(rebuild::check_all(&machine.store), Vec::<String>::new());
+}
+
+#[test]
+fn the_sizes_of_an_entry_decide_what_a_completion_may_write() {
+    let raised = Limits { blob_size: 16 << 20, ..Limits::default() };
+    let too_large = "exceeds limit of 8388608 bytes";
+    for (limits, said, status) in [
+        (raised, "", WorkflowExecutionStatus::Running),
+        (Limits::default(), "Input exceeds size limit.", WorkflowExecutionStatus::Terminated),
+        (Limits { transaction_size: 8 << 20, ..raised }, too_large, WorkflowExecutionStatus::Terminated),
+        (Limits { history_size: 8 << 20, ..raised }, "", WorkflowExecutionStatus::Terminated),
+    ] {
+        let mut machine = Machine::new();
+        machine.limits = limits;
+        let token = begin(&mut machine);
+        let mut command = activity(0);
+        if let Some(Attributes::ScheduleActivityTaskCommandAttributes(a)) = &mut command.attributes {
+            a.input = payloads((16 << 20) - 100);
+        }
+        let request = api::RespondWorkflowTaskCompletedRequest { commands: vec![command], ..Default::default() };
+        let complete = log::CompleteWorkflowTask { token, request: Some(request), ..Default::default() };
+        let (reply, _) = machine.apply("wf", Op::CompleteWorkflowTask(complete));
+        let text = reply.err().map(|error| error.to_string()).unwrap_or_default();
+        assert!(text.ends_with(said) && text.is_empty() == said.is_empty(), "{limits:?}: {text}");
+        assert_eq!(run_status(&machine), status, "{limits:?}");
+    }
 }
 
 /// Completes the workflow task; answers what the worker is given with the answer.

@@ -5,6 +5,7 @@
 pub(crate) mod activity_options;
 pub(crate) mod batch;
 pub(crate) mod deployment;
+pub(crate) mod message_size;
 pub(crate) mod priority;
 pub(crate) mod retry;
 pub(crate) mod schedule;

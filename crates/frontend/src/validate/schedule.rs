@@ -99,7 +99,7 @@ mod tests {
     use super::*;
     use crate::status::status_of;
 
-    const BLOBS: Blobs = Blobs(1 << 20);
+    const BLOBS: Blobs = Blobs { size_max: 1 << 20, needs_level: false };
 
     fn text(answer: Answer<()>) -> String {
         answer.err().map(|refusal| status_of(&refusal).message().to_string()).unwrap_or_default()

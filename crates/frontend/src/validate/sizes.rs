@@ -1,12 +1,14 @@
 //! Sizes of what clients store.
 
+use mainstay_api::temporal::command::v1::Command;
 use mainstay_api::temporal::common::v1::{Link, Memo};
 use mainstay_api::temporal::failure::v1::failure::FailureInfo;
 use mainstay_api::temporal::failure::v1::{Failure, ServerFailureInfo};
-use mainstay_base::limits::MEMO_SIZE_MAX;
+use mainstay_base::limits::{COMMAND_SIZE_MAX, MEMO_SIZE_MAX};
 use prost::Message;
 
 use crate::status::{Answer, invalid};
+use crate::validate::message_size;
 
 /// Text of a blob over its limit, also used where the refusal is not a status.
 pub(crate) const BLOB_TOO_LARGE: &str = "Blob data size exceeds limit.";
@@ -17,18 +19,36 @@ const LINK_SIZE_MAX: usize = 4_000;
 
 /// How large payloads, headers and failures may be, in bytes.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Blobs(pub usize);
+pub(crate) struct Blobs {
+    pub size_max: usize,
+    /// Whether a higher limit is set, which the feature level does not allow yet.
+    pub needs_level: bool,
+}
 
 impl Blobs {
     /// Whether a blob is over the limit.
     pub fn is_too_large<M: Message>(self, value: Option<&M>) -> bool {
-        value.is_some_and(|value| value.encoded_len() > self.0)
+        value.is_some_and(|value| value.encoded_len() > self.size_max)
     }
 
     /// # Errors
     /// If a blob is over the limit.
     pub fn check<M: Message>(self, value: Option<&M>) -> Answer<()> {
-        if self.is_too_large(value) { Err(invalid(BLOB_TOO_LARGE)) } else { Ok(()) }
+        match self.is_too_large(value) {
+            true if self.needs_level => Err(invalid(format!("{BLOB_TOO_LARGE} {}", message_size::needs_level()))),
+            true => Err(invalid(BLOB_TOO_LARGE)),
+            false => Ok(()),
+        }
+    }
+}
+
+/// A completion has room for two payloads, but one command has not: its event and its row get further ones later.
+pub(crate) fn commands(commands: &[Command]) -> Answer<()> {
+    match commands.iter().map(Message::encoded_len).enumerate().find(|(_, size)| *size > COMMAND_SIZE_MAX) {
+        Some((at, size)) => {
+            Err(invalid(format!("commands[{at}] has {size} bytes, and the limit is {COMMAND_SIZE_MAX}")))
+        }
+        None => Ok(()),
     }
 }
 

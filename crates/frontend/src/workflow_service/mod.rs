@@ -34,6 +34,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use mainstay_access::{Caller, methods};
 use mainstay_api::log::{Command, Reply, TaskToken, command::Op, reply, task_token::Kind};
+use mainstay_api::record::NamespaceRecord;
 use mainstay_api::temporal::enums::v1::NamespaceState;
 use mainstay_api::temporal::workflowservice::v1::workflow_service_server::WorkflowService;
 use mainstay_api::temporal::workflowservice::v1::*;
@@ -51,6 +52,7 @@ use crate::log::About;
 use crate::measure::Calls;
 use crate::status::{Answer, Refusal, invalid, status_of};
 use crate::token::Seal;
+use crate::validate::message_size;
 use crate::validate::sizes::Blobs;
 use crate::{compression, trace, validate};
 
@@ -128,8 +130,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     }
 
     /// How large payloads, headers and failures may be in a namespace.
-    pub(crate) fn blobs(&self, namespace: &Namespace) -> Blobs {
-        Blobs(self.config.blob_size_of(&namespace.name) as usize)
+    pub(crate) fn blobs(&self, namespace: &NamespaceRecord) -> Blobs {
+        let set = self.config.limits_of(&namespace.name);
+        let in_force = set.at_level(self.service.feature_level());
+        Blobs { size_max: in_force.blob_size as usize, needs_level: in_force.blob_size < set.blob_size }
     }
 
     pub(crate) fn seal(&self) -> Seal {
@@ -252,7 +256,10 @@ macro_rules! register {
                     let about = About::of(request.get_ref());
                     let span = trace::call::<R>(&self.traced, SERVICE, stringify!($name), &request);
                     let origin = CallOrigin::of(request.extensions());
-                    let answer: Answer<$response> = match self.authorize(&POLICY, &origin, request.get_ref()) {
+                    let admitted = self
+                        .authorize(&POLICY, &origin, request.get_ref())
+                        .and_then(|()| message_size::check(&self.config, stringify!($name), request.get_ref()));
+                    let answer: Answer<$response> = match admitted {
                         Ok(()) => {
                             let signed = self.with_principal(&POLICY, &origin);
                             let handled = Frontend::<R, S>::$name(signed.as_ref().unwrap_or(self), request.into());

@@ -319,7 +319,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                     ..Capabilities::default()
                 }),
                 limits: Some(Limits {
-                    blob_size_limit_error: self.config.blob_size_of(&namespace.name) as i64,
+                    blob_size_limit_error: self.blobs(namespace).size_max as i64,
                     memo_size_limit_error: MEMO_SIZE_MAX as i64,
                     workflow_task_completion_size_limit_error: COMPLETION_SIZE_MAX,
                 }),

@@ -45,6 +45,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         validate::length("Identity", &request.identity)?;
         validate::versioning::completed(&request)?;
         unsupported::completion_pages(&request, &namespace.name)?;
+        sizes::commands(&request.commands)?;
         request.namespace = namespace.name.clone();
         let blobs = self.blobs(&namespace);
         request.query_results.values_mut().for_each(|result| bound_query_result(result, blobs));

@@ -6,6 +6,7 @@ pub(crate) mod deployments;
 pub(crate) mod force;
 pub(crate) mod full_disks;
 pub(crate) mod leader_calls;
+pub(crate) mod limits;
 pub(crate) mod namespaces;
 pub(crate) mod op_class;
 pub(crate) mod propose;

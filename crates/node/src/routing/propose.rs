@@ -26,7 +26,7 @@ use crate::node::Node;
 use crate::routing::admission::{self, InFlight};
 use crate::routing::leader_calls::{self, Attempt, LeaderCall};
 use crate::routing::op_class::OpClass;
-use crate::routing::{force, full_disks, reads, reserved_polls, version_facts};
+use crate::routing::{force, full_disks, limits, reads, reserved_polls, version_facts};
 use crate::state::slots::Place;
 
 /// The target of spans that belong to traces.
@@ -327,6 +327,7 @@ fn stamped<R: Runtime>(node: &Node<R>, command: Command, proposal: Proposal) -> 
         Some(Op::RaiseLevel(raise)) => raise.level,
         _ => node.level().now(),
     };
+    let limits = limits::of_namespace(node, &command.namespace_id, version);
     let entry = Entry {
         command_id: proposal.command_id,
         may_repeat: proposal.may_repeat,
@@ -337,7 +338,7 @@ fn stamped<R: Runtime>(node: &Node<R>, command: Command, proposal: Proposal) -> 
         command: Some(command),
         ..Entry::default()
     };
-    entry.with_limits(&node.config().limits.get()).encode_to_vec().into()
+    entry.with_limits(&limits).encode_to_vec().into()
 }
 
 fn answered<R: Runtime>(

@@ -21,6 +21,7 @@ use crate::metrics::{Role, SHARED_NAME};
 use crate::node::Node;
 use crate::peer_messages::Maybe;
 use crate::routing::leader_calls;
+use crate::routing::limits::admit_completion;
 use crate::routing::propose::{self, Proposal};
 use crate::routing::queue_calls::ASK_WITHIN;
 use crate::service::{WorkflowTask, WorkflowTaskCompletion};
@@ -179,6 +180,7 @@ pub(crate) async fn complete_workflow<R: Runtime>(
 ) -> Result<WorkflowTaskCompletion, Error> {
     let (entity, run) = entity_of(&token)?;
     let group = node.route(&entity);
+    admit_completion(node, &entity.namespace_id, &request)?;
     if node.state().restored.record().is_some() {
         Box::pin(stale_caches::reject_first_response(node, group, &token, &request)).await?;
     }

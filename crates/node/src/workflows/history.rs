@@ -386,5 +386,16 @@ pub(crate) fn describe_here<R: Runtime>(
     let shard = node.shard(node.route(entity))?;
     let tasks = node.state().updates.tasks(entity);
     let described = shard.read(|store| mainstay_engine::describe(store, entity, run_id, &tasks));
-    described.map_err(unreadable)?
+    let mut described = described.map_err(unreadable)??;
+    // A few activities with large heartbeats would make a description that no message can hold.
+    let mut bytes = 0;
+    for activity in &mut described.pending_activities {
+        let size = activity.heartbeat_details.as_ref().map_or(0, prost::Message::encoded_len);
+        if size > limits::BLOB_SIZE_MAX && bytes + size > limits::DESCRIBED_DETAILS_SIZE_MAX {
+            activity.heartbeat_details = None;
+        } else {
+            bytes += size;
+        }
+    }
+    Ok(described)
 }

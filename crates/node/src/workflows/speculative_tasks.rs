@@ -217,8 +217,8 @@ pub(crate) fn start_speculative<R: Runtime>(
     let offered = |task: &WorkflowTaskRecord| task.speculative_id == id && task.started_event_id == 0;
     let task = updates.task(entity, run).filter(offered).filter(|task| speculative::fits(&record, task));
     let Some(mut task) = task else { return Ok(None) };
-    let started =
-        speculative::start(entity, &record, &mut task, taker, event_time(node, entity)?, &node.config().limits.get());
+    let limits = crate::routing::limits::of_namespace(node, &entity.namespace_id, node.level().now());
+    let started = speculative::start(entity, &record, &mut task, taker, event_time(node, entity)?, &limits);
     expire(node, entity, run, &task, Duration::from_nanos(task.timeout_ns.max(0).unsigned_abs()));
     updates.replace_task(entity, run, task);
     node.state().dispatch.started_speculative(id);

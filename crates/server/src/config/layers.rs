@@ -378,7 +378,7 @@ mod tests {
                 "insecure is true or false, not \"maybe\"",
                 "listen is one value, not a list",
                 "http.port cannot be \"70000\": it must be 0 to 65535",
-                "limit.blobSize.error is 0, and must be 1 to 2097152",
+                "limit.blobSize.error is 0, and must be 1 to 16777216",
                 "MAINSTAY_LOG_SLOW_MS cannot be \"x\": write a duration with its unit, such as 30s, 1h30m or 14d",
             ]
         );

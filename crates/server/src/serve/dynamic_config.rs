@@ -9,7 +9,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytesize::ByteSize;
-use mainstay_base::limits::{BLOB_SIZE_MAX, HISTORY_COUNT_SUGGEST, HISTORY_SIZE_SUGGEST};
+use mainstay_base::limits::{
+    BLOB_SIZE_CEILING, HISTORY_COUNT_SUGGEST, HISTORY_SIZE_CEILING, HISTORY_SIZE_MAX, HISTORY_SIZE_SUGGEST,
+    TRANSACTION_SIZE_CEILING,
+};
 use mainstay_base::{Limits, Live};
 use mainstay_deployments::Settings as Deployments;
 use mainstay_frontend::{NamespaceOverrides, NamespaceSettings};
@@ -19,7 +22,7 @@ use crate::{Failure, durations};
 type Set = fn(&mut DynamicConfig, &str, &str) -> Result<(), Failure>;
 
 /// The keys that are known here, and what each of them sets. Any case will do, as in Temporal.
-pub const KEYS: [(&str, Set); 15] = [
+pub const KEYS: [(&str, Set); 17] = [
     ("frontend.WorkflowPauseEnabled", |config, key, value| {
         config.workflow_pause = truth(key, value)?;
         Ok(())
@@ -48,6 +51,17 @@ pub const KEYS: [(&str, Set); 15] = [
     // Payloads, headers and failures that are larger are refused.
     ("limit.blobSize.error", |config, key, value| {
         config.limits.blob_size = blob_size(key, value)?;
+        Ok(())
+    }),
+    // Bytes of events that one completion of a workflow task may write.
+    ("system.transactionSizeLimit", |config, key, value| {
+        config.limits.transaction_size = config.capped(key, value, TRANSACTION_SIZE_CEILING as i64)?.unsigned_abs();
+        Ok(())
+    }),
+    // Bytes of a history beyond which its run is terminated.
+    ("limit.historySize.error", |config, key, value| {
+        let size = config.capped(key, value, HISTORY_SIZE_CEILING)?;
+        config.limits.history_size = if size > 0 { size } else { HISTORY_SIZE_MAX };
         Ok(())
     }),
     // Whether workers register versions and people route workflows to them.
@@ -98,20 +112,19 @@ pub const KEYS: [(&str, Set); 15] = [
 enum Scope {
     Server,
     Namespace,
-    /// With what still follows the server's value.
-    NamespaceInPart(&'static str),
 }
 
-/// Only the frontend knows of namespaces' own values: log entries carry the limits of the whole server.
 fn scope(key: &str) -> Scope {
     match key {
         "frontend.namespaceRPS"
         | "frontend.globalNamespaceRPS"
         | "frontend.WorkflowPauseEnabled"
-        | "frontend.globalNamespaceWorkerDeploymentReadRPS" => Scope::Namespace,
-        "limit.blobSize.error" => {
-            Scope::NamespaceInPart("the commands of a workflow task keep the limit of all namespaces")
-        }
+        | "frontend.globalNamespaceWorkerDeploymentReadRPS"
+        | "limit.blobSize.error"
+        | "limit.historySize.error"
+        | "limit.historyCount.suggestContinueAsNew"
+        | "limit.historySize.suggestContinueAsNew"
+        | "system.transactionSizeLimit" => Scope::Namespace,
         _ => Scope::Server,
     }
 }
@@ -131,8 +144,12 @@ pub struct DynamicConfig {
     pub deployments: Deployments,
     /// Those that have values of their own, by name.
     pub namespaces: BTreeMap<String, NamespaceSettings>,
+    /// Those of them whose limits differ from the server's.
+    pub namespace_limits: BTreeMap<String, Limits>,
     /// Keys that mean nothing here.
     pub ignored: Vec<String>,
+    /// Keys whose value is more than is possible here, each with what applies instead.
+    pub capped: Vec<(String, i64)>,
 }
 
 /// The same for a running server, which takes over what changes.
@@ -150,6 +167,7 @@ impl Tuning {
         self.workflow_pause.set(config.workflow_pause);
         self.namespace_rps.set(config.of_namespace().rps);
         self.limits.set(config.limits);
+        self.overrides.limits.set(config.namespace_limits.clone());
         self.deployments.set(config.deployments);
         self.overrides.set(config.namespaces.clone());
     }
@@ -175,25 +193,41 @@ impl DynamicConfig {
         NamespaceSettings {
             rps: if self.global_namespace_rps > 0 { self.global_namespace_rps } else { self.namespace_rps },
             deployment_reads: self.deployments.reads_per_second,
-            blob_size: self.limits.blob_size,
             workflow_pause: self.workflow_pause,
         }
     }
 
-    /// What to tell about keys that mean nothing here.
+    /// A size of at most `ceiling`; 0 for the default. More is no error, since earlier releases start with any value of the key.
+    fn capped(&mut self, key: &str, value: &str, ceiling: i64) -> Result<i64, Failure> {
+        let size = bytes(key, value)?;
+        if size > ceiling {
+            self.capped.push((key.to_owned(), ceiling));
+        }
+        Ok(size.clamp(0, ceiling))
+    }
+
+    /// What to tell about keys that mean nothing here, or not all that they say.
     pub fn remarks(&self) -> Vec<String> {
-        self.ignored.iter().map(|key| format!("dynamic config value {key} is not known here and ignored")).collect()
+        let ignored =
+            self.ignored.iter().map(|key| format!("dynamic config value {key} is not known here and ignored"));
+        let capped =
+            self.capped.iter().map(|(key, ceiling)| format!("dynamic config value {key}: {}", at_most(*ceiling)));
+        ignored.chain(capped).collect()
     }
 }
 
-/// No larger than the usual limit: a message must hold it, and what goes with it.
+fn at_most(ceiling: i64) -> String {
+    format!("this limit can be at most {ceiling}, which applies instead")
+}
+
+/// No larger than what rows and messages between nodes can hold, with what goes with it.
 fn blob_size(key: &str, value: &str) -> Result<u64, Failure> {
     let size = bytes(key, value)?;
-    let wrong = format!("{key} is {size}, and must be 1 to {BLOB_SIZE_MAX}");
+    let wrong = format!("{key} is {size}, and must be 1 to {BLOB_SIZE_CEILING}");
     match u64::try_from(size) {
-        Ok(size) if size > BLOB_SIZE_MAX as u64 => Err(format!(
-            "{wrong}: payloads over {} MiB are not supported. Remove the key, and keep larger data outside of workflows",
-            BLOB_SIZE_MAX >> 20
+        Ok(size) if size > BLOB_SIZE_CEILING as u64 => Err(format!(
+            "{wrong}: payloads over {} MiB are not supported. Lower the value, and keep larger data outside of workflows",
+            BLOB_SIZE_CEILING >> 20
         )),
         Ok(size @ 1..) => Ok(size),
         _ => Err(wrong),
@@ -301,6 +335,17 @@ mod tests {
     }
 
     #[test]
+    fn sizes_can_be_raised_up_to_their_ceilings() {
+        let pairs = ["limit.blobSize.error=16MiB", "system.transactionSizeLimit=20MiB", "limit.historySize.error=1GiB"];
+        let config = parse(&pairs).expect("is fine");
+        let Limits { blob_size, transaction_size, history_size, .. } = config.limits;
+        assert_eq!((blob_size, transaction_size, history_size), (16 << 20, 20 << 20, 256 << 20));
+        let said =
+            "dynamic config value limit.historySize.error: this limit can be at most 268435456, which applies instead";
+        assert_eq!(config.remarks(), [said]);
+    }
+
+    #[test]
     fn the_global_rate_comes_first_unless_it_is_zero() {
         let rps = |global| parse(&[global, "frontend.namespaceRPS=5"]).map(|config| config.of_namespace().rps);
         assert_eq!([rps("frontend.globalNamespaceRPS=9"), rps("frontend.globalNamespaceRPS=0")], [Ok(9), Ok(5)]);
@@ -310,7 +355,7 @@ mod tests {
     fn what_is_wrong_is_said() {
         let said = |pair| parse(&[pair]).expect_err("wrong");
         assert_eq!(said("x"), "--dynamic-config-value x is not KEY=JSON");
-        assert_eq!(said("limit.blobSize.error=0"), "limit.blobSize.error is 0, and must be 1 to 2097152");
+        assert_eq!(said("limit.blobSize.error=0"), "limit.blobSize.error is 0, and must be 1 to 16777216");
         assert_eq!(
             said("limit.historySize.suggestContinueAsNew=much"),
             "limit.historySize.suggestContinueAsNew is a number of bytes, not much"

@@ -299,6 +299,7 @@ fn config(settings: &Settings, data: &DataDirectory) -> Config {
         namespaces: settings.namespaces.clone(),
         search_attributes: settings.search_attributes.clone(),
         limits: settings.reload.tuning.limits.clone(),
+        namespace_limits: settings.reload.tuning.overrides.limits.clone(),
         deployments: settings.reload.tuning.deployments.clone(),
         memory_limit: ResourceLimits::of(std::process::id()).memory,
         failpoint: failpoint(),

@@ -79,7 +79,8 @@ pub async fn keep_making(client: Client, ledger: Arc<Ledger>, shards: u32, span:
 
 /// None if it was refused, or the node died on the way.
 async fn make(client: &Client, promised: Arc<Ledger>) -> Option<Copy> {
-    let mut admin = client.admin.clone();
+    // A part holds at least one row, however large.
+    let mut admin = client.admin.clone().max_decoding_message_size(usize::MAX);
     let asked = SimRuntime::timeout(3 * CALL_TIMEOUT, admin.create_backup(CreateBackupRequest {})).await.ok()?;
     let mut parts = asked.inspect_err(|status| _ = passing("create_backup", status)).ok()?.into_inner();
     let (mut point, state) = (None, MemoryState::default());

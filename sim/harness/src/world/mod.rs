@@ -74,6 +74,7 @@ impl World {
                 ..config.deployments.get()
             });
         }
+        config.namespace_limits.set(shape.tenants.iter().filter_map(|tenant| tenant.own_limits()).collect());
         let around = mutants::store::around(shape.mutant);
         let founders = shape.clocks.len() - shape.joiners;
         let level = shape.level;

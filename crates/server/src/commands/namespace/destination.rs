@@ -31,7 +31,7 @@ pub struct Destination {
 
 impl Destination {
     fn workflows(&self) -> WorkflowServiceClient<Connection> {
-        WorkflowServiceClient::new(self.connection.clone())
+        WorkflowServiceClient::new(self.connection.clone()).max_decoding_message_size(usize::MAX)
     }
 
     pub async fn exists(&self) -> Result<bool, Status> {

@@ -5,7 +5,7 @@ use std::fmt::Write;
 use std::path::Path;
 
 use super::yaml::{self, Content, Node};
-use super::{DynamicConfig, KEYS, Scope, key_of, others, scope, size};
+use super::{DynamicConfig, KEYS, Scope, at_most, key_of, others, scope, size};
 use crate::Failure;
 use crate::serve::settings_file::{self, Mistake};
 
@@ -40,7 +40,7 @@ struct Value {
 enum Verdict {
     Obeyed,
     /// With what is not.
-    Partly(&'static str),
+    Partly(String),
     /// With the reason.
     NotObeyed(String),
     /// It tunes a part of Temporal that does not exist here, or switches on what is always on.
@@ -103,9 +103,14 @@ impl DynamicFile {
         }
         for_all.extend_from_slice(pairs);
         let mut config = DynamicConfig::parse(&for_all)?;
+        // The report tells those of the file.
+        config.capped = DynamicConfig::parse(pairs)?.capped;
         for (name, own) in own {
-            let settings = DynamicConfig::parse(&[for_all.as_slice(), &own].concat())?.of_namespace();
-            config.namespaces.insert(name.to_owned(), settings);
+            let own = DynamicConfig::parse(&[for_all.as_slice(), &own].concat())?;
+            config.namespaces.insert(name.to_owned(), own.of_namespace());
+            if own.limits != config.limits {
+                config.namespace_limits.insert(name.to_owned(), own.limits);
+            }
         }
         Ok(config)
     }
@@ -119,7 +124,7 @@ impl DynamicFile {
             let is_replaced = value.namespace.is_none() && key_of(&value.key).is_some() && pairs.iter().any(is_same);
             let shown = value.shown();
             match verdict {
-                Verdict::Obeyed if is_replaced => {
+                Verdict::Obeyed | Verdict::Partly(_) if is_replaced => {
                     report.not_obeyed.push(format!("{shown}: --dynamic-config-value or [dynamic] replaces it"));
                 }
                 Verdict::Obeyed => report.obeyed.push(shown),
@@ -263,16 +268,15 @@ impl Value {
     /// An error is a value that would be obeyed, and is wrong.
     fn judge(&self, firsts: &mut BTreeMap<Option<String>, usize>) -> Result<Verdict, Failure> {
         let Some(key) = key_of(&self.key) else { return Ok(self.judge_unknown()) };
-        let verdict = match (self.constraints.first(), &self.namespace, scope(key)) {
+        match (self.constraints.first(), &self.namespace, scope(key)) {
             (Some((name, _)), ..) => {
                 return Ok(Verdict::NotObeyed(format!("this key takes no constraint {}", name.escape_debug())));
             }
             (None, Some(_), Scope::Server) => {
                 return Ok(Verdict::NotObeyed("this key has one value for all namespaces here".into()));
             }
-            (None, Some(_), Scope::NamespaceInPart(why)) => Verdict::Partly(why),
-            (None, ..) => Verdict::Obeyed,
-        };
+            (None, ..) => {}
+        }
         if let Some(first) = firsts.get(&self.namespace) {
             return Ok(Verdict::NotObeyed(format!(
                 "line {first} has the same constraints, and the first value counts"
@@ -280,7 +284,8 @@ impl Value {
         }
         firsts.insert(self.namespace.clone(), self.line);
         let text = self.text.as_ref().ok_or_else(|| format!("{key} needs a single value"))?;
-        DynamicConfig::parse(&[format!("{key}={text}")]).map(|_| verdict).map_err(|wrong| printable(&wrong))
+        let config = DynamicConfig::parse(&[format!("{key}={text}")]).map_err(|wrong| printable(&wrong))?;
+        Ok(config.capped.first().map_or(Verdict::Obeyed, |(_, ceiling)| Verdict::Partly(at_most(*ceiling))))
     }
 
     fn judge_unknown(&self) -> Verdict {

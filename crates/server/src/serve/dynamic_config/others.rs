@@ -1,16 +1,14 @@
 //! Keys of Temporal's dynamic configuration that cannot be set here, but that somebody who relied on them must hear of.
 
 use mainstay_base::limits::{
-    HISTORY_COUNT_MAX, HISTORY_SIZE_MAX, ID_LENGTH_MAX, MEMO_SIZE_MAX, PENDING_MAX, SIGNALS_MAX, TRANSACTION_SIZE_MAX,
-    UPDATES_IN_FLIGHT_MAX, UPDATES_MAX,
+    HISTORY_COUNT_MAX, ID_LENGTH_MAX, MEMO_SIZE_MAX, PENDING_MAX, SIGNALS_MAX, UPDATES_IN_FLIGHT_MAX, UPDATES_MAX,
 };
 
 /// Limits that are constants here.
-const FIXED: [(&str, u64); 12] = [
+const FIXED: [(&str, u64); 10] = [
     ("limit.memoSize.error", MEMO_SIZE_MAX as u64),
     ("limit.maxIDLength", ID_LENGTH_MAX as u64),
     ("limit.historyCount.error", HISTORY_COUNT_MAX.unsigned_abs()),
-    ("limit.historySize.error", HISTORY_SIZE_MAX.unsigned_abs()),
     ("limit.numPendingActivities.error", PENDING_MAX as u64),
     ("limit.numPendingChildExecutions.error", PENDING_MAX as u64),
     ("limit.numPendingSignals.error", PENDING_MAX as u64),
@@ -18,7 +16,6 @@ const FIXED: [(&str, u64); 12] = [
     ("history.maximumSignalsPerExecution", SIGNALS_MAX.unsigned_abs()),
     ("history.maxInFlightUpdates", UPDATES_IN_FLIGHT_MAX as u64),
     ("history.maxTotalUpdates", UPDATES_MAX as u64),
-    ("system.transactionSizeLimit", TRANSACTION_SIZE_MAX as u64),
 ];
 
 const QUEUE_RATE: &str = "limit a task queue with: temporal task-queue config set --queue-rps-limit";
@@ -27,7 +24,8 @@ const NAMESPACE_RATE: &str =
 const RETRY_POLICY: &str = "the default retry policy is fixed; set one in the code that needs another";
 
 /// What is done in another way here.
-const ALTERNATIVES: [(&str, &str); 8] = [
+const ALTERNATIVES: [(&str, &str); 9] = [
+    ("history.maximumBufferedEventsSizeInBytes", "this size follows limit.blobSize.error"),
     ("frontend.httpAllowedHosts", "set --http-allowed-hosts instead, which needs a restart"),
     ("rpc.slowRequestLoggingThreshold", "set --log-slow-ms instead"),
     ("admin.matchingNamespaceToPartitionDispatchRate", QUEUE_RATE),

@@ -14,6 +14,8 @@ use crate::coverage;
 use crate::violation::{Invariant, hold, violated};
 
 const ATTRIBUTE: &str = "Note";
+/// The blob size limit of the namespace in a run that raises it: more than a message holds by default.
+const RAISED_BLOB_SIZE: usize = (4 << 20) + (64 << 10);
 
 /// The parameters of this tenant.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -45,6 +47,8 @@ pub enum Limit {
     Input,
     /// Bytes of a memo.
     Memo,
+    /// Bytes of an input, in a namespace whose limit is raised.
+    RaisedInput,
 }
 
 impl Limit {
@@ -58,7 +62,7 @@ impl Limit {
         Self::Payloads,
         Self::SignalName,
     ];
-    const LARGE: [Self; 2] = [Self::Input, Self::Memo];
+    const LARGE: [Self; 3] = [Self::Input, Self::Memo, Self::RaisedInput];
 
     /// As docs/using/limits.md has it. The product's constants would follow a mistake in them.
     fn value(self) -> usize {
@@ -68,6 +72,7 @@ impl Limit {
             Self::SearchAttribute => 2 << 10,
             Self::Payloads => 10_000,
             Self::Input | Self::Memo => 2 << 20,
+            Self::RaisedInput => RAISED_BLOB_SIZE,
         }
     }
 
@@ -86,7 +91,9 @@ impl Limit {
             }
             Self::Payloads => request.input = Some(Payloads { payloads: vec![Payload::default(); size] }),
             Self::SignalName => {}
-            Self::Input => request.input = Some(encoded_in(size, |payload| Payloads { payloads: vec![payload] })),
+            Self::Input | Self::RaisedInput => {
+                request.input = Some(encoded_in(size, |payload| Payloads { payloads: vec![payload] }))
+            }
             Self::Memo => {
                 request.memo = Some(encoded_in(size, |payload| Memo { fields: [("m".into(), payload)].into() }))
             }
@@ -130,7 +137,17 @@ impl Limits {
         self.tried.iter().any(|limit| Limit::LARGE.contains(limit))
     }
 
+    /// The limit that the nodes must have for the namespace, if it is not the default.
+    pub(super) fn blob_size(&self) -> Option<u64> {
+        self.tried.contains(&Limit::RaisedInput).then_some(RAISED_BLOB_SIZE as u64)
+    }
+
     pub(super) async fn work(&self, namespace: &Namespace) {
+        let namespace = &mut namespace.clone();
+        if self.blob_size().is_some() {
+            // As users must do it.
+            namespace.client.stub = namespace.client.stub.clone().max_decoding_message_size(2 * RAISED_BLOB_SIZE);
+        }
         namespace.add_search_attributes(&[(ATTRIBUTE, IndexedValueType::Keyword)]).await;
         let mut accepted = Vec::new();
         for limit in &self.tried {

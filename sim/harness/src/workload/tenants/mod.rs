@@ -133,12 +133,20 @@ impl Tenant {
         matches!(&self.kind, Kind::Limits(limits) if limits.writes_megabytes())
     }
 
+    /// Its namespace with the limits that the nodes must have for it, if those are not the defaults.
+    #[must_use]
+    pub fn own_limits(&self) -> Option<(String, mainstay_base::Limits)> {
+        let Kind::Limits(limits) = &self.kind else { return None };
+        Some((self.kind.name().into(), mainstay_base::Limits { blob_size: limits.blob_size()?, ..Default::default() }))
+    }
+
     /// Whether it checks what a cluster below feature level 3 does not promise.
     #[must_use]
     pub fn needs_level_3(&self) -> bool {
         match &self.kind {
             Kind::RateLimits(limits) => limits.has_eager_activity,
             Kind::ScheduleChanges(_) => true,
+            Kind::Limits(limits) => limits.blob_size().is_some(),
             _ => false,
         }
     }

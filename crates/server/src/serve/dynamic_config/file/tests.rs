@@ -35,7 +35,8 @@ fn wrong(text: &str) -> Failure {
 fn a_namespace_has_its_own_values_and_the_others_of_the_server() {
     let config = file(FILE).config(&[]).expect("is fine");
     assert_eq!((config.limits.blob_size, config.workflow_pause), (1 << 20, false));
-    let of = |name: &str| config.namespaces.get(name).map(|own| (own.blob_size, own.workflow_pause));
+    let blob_size = |name: &str| config.namespace_limits.get(name).unwrap_or(&config.limits).blob_size;
+    let of = |name: &str| config.namespaces.get(name).map(|own| (blob_size(name), own.workflow_pause));
     assert_eq!([of("small"), of("ops"), of("default")], [Some((10_240, false)), Some((1 << 20, true)), None]);
     assert_eq!(config.deployments, DynamicConfig::default().deployments);
 }
@@ -45,11 +46,11 @@ fn every_value_is_accounted_for() {
     let wanted = "
 obeyed; a change needs no restart:
   line 6: limit.blobSize.error = 1_048_576
+  line 7: limit.blobSize.error = 10KiB for namespace small
   line 14: frontend.workflowPauseEnabled = true for namespace ops
   line 20: limit.memoSize.error = 2.097152e+06
 not obeyed, or only in part:
   line 3: limit.maxIDLength = 255: this limit is fixed at 1000
-  line 7: limit.blobSize.error = 10KiB for namespace small: the commands of a workflow task keep the limit of all namespaces
   line 10: limit.blobSize.error = 5 for namespace small, taskQueueName q: this key takes no constraint taskQueueName
   line 12: limit.blobSize.error = 7: line 6 has the same constraints, and the first value counts
   line 16: matching.maxDeployments = 3 for namespace ops: this key has one value for all namespaces here
@@ -63,7 +64,8 @@ without a meaning here:
 fn a_flag_replaces_the_value_without_constraints() {
     let pairs = ["LIMIT.blobSize.error=99".to_owned()];
     let config = file(FILE).config(&pairs).expect("is fine");
-    let sizes = [config.limits.blob_size, config.namespaces["ops"].blob_size, config.namespaces["small"].blob_size];
+    let sizes =
+        ["default", "ops", "small"].map(|name| config.namespace_limits.get(name).unwrap_or(&config.limits).blob_size);
     assert_eq!(sizes, [99, 99, 10_240]);
     let said = file(FILE).report(&pairs).text();
     assert!(said.contains("1_048_576: --dynamic-config-value or [dynamic] replaces it"), "{said}");
@@ -88,8 +90,8 @@ fn files_are_read_as_they_are_saved() {
 fn a_mistake_is_named_with_its_line() {
     for (text, said) in [
         (
-            "limit.blobSize.error:\n- value: 15728640",
-            "line 2: limit.blobSize.error is 15728640, and must be 1 to 2097152",
+            "limit.blobSize.error:\n- value: 16777217",
+            "line 2: limit.blobSize.error is 16777217, and must be 1 to 16777216",
         ),
         ("limit.blobSize.error: 5", "line 1: limit.blobSize.error has no list of values"),
         ("limit.blobSize.error:\n- 5", "line 2: an item of limit.blobSize.error has no value"),

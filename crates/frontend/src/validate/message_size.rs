@@ -1,0 +1,111 @@
+//! How large a request may be. Those that carry payloads grow with the blob size limit.
+//!
+//! A request names its namespace only when it is decoded. So the router lets in what any namespace may send, and the service then
+//! holds the request to the limit of its own.
+
+use mainstay_api::Addressed;
+use mainstay_api::temporal::enums::v1::ResourceExhaustedCause;
+use mainstay_base::limits::GRPC_MESSAGE_SIZE_MAX;
+use mainstay_base::{Limits, features};
+use mainstay_engine::Error;
+use mainstay_node::Service;
+use mainstay_runtime::Runtime;
+use prost::Message;
+
+use crate::status::Answer;
+use crate::{Config, Router};
+
+/// The methods of WorkflowService whose requests carry a payload.
+const ONE_PAYLOAD: [&str; 18] = [
+    "CreateSchedule",
+    "ExecuteMultiOperation",
+    "QueryWorkflow",
+    "RecordActivityTaskHeartbeat",
+    "RecordActivityTaskHeartbeatById",
+    "RespondActivityTaskCanceled",
+    "RespondActivityTaskCanceledById",
+    "RespondActivityTaskCompleted",
+    "RespondActivityTaskCompletedById",
+    "RespondQueryTaskCompleted",
+    "RespondWorkflowTaskFailed",
+    "SignalWithStartWorkflowExecution",
+    "SignalWorkflowExecution",
+    "StartBatchOperation",
+    "StartWorkflowExecution",
+    "TerminateWorkflowExecution",
+    "UpdateSchedule",
+    "UpdateWorkflowExecution",
+];
+/// Those in which a worker cannot help sending two.
+const TWO_PAYLOADS: [&str; 3] =
+    ["RespondActivityTaskFailed", "RespondActivityTaskFailedById", "RespondWorkflowTaskCompleted"];
+
+impl Config {
+    /// The limits that are set for a namespace.
+    pub(crate) fn limits_of(&self, namespace: &str) -> Limits {
+        self.overrides.limits.get(namespace).unwrap_or_else(|| self.limits.get())
+    }
+
+    /// The largest sizes that any namespace has.
+    fn largest_limits(&self) -> Limits {
+        let server = self.limits.get();
+        self.overrides.limits.largest().map_or(server, |largest| server.or_larger(&largest))
+    }
+}
+
+impl<R: Runtime, S: Service> Router<R, S> {
+    /// The largest request with a payload that a client of any namespace may send, in bytes.
+    #[must_use]
+    pub fn request_size_max(&self) -> usize {
+        self.config().largest_limits().request_size_max()
+    }
+}
+
+/// The largest request of a method of WorkflowService, whose name is spelled as in its path or as in Rust.
+fn size_max(method: &str, limits: &Limits) -> usize {
+    let letters = || method.bytes().filter(|letter| *letter != b'_').map(|letter| letter.to_ascii_lowercase());
+    let is_meant = |known: &&str| known.bytes().map(|letter| letter.to_ascii_lowercase()).eq(letters());
+    if limits.worker_response_size_max() == GRPC_MESSAGE_SIZE_MAX {
+        GRPC_MESSAGE_SIZE_MAX
+    } else if ONE_PAYLOAD.iter().any(is_meant) {
+        limits.request_size_max()
+    } else if TWO_PAYLOADS.iter().any(is_meant) {
+        limits.worker_response_size_max()
+    } else {
+        GRPC_MESSAGE_SIZE_MAX
+    }
+}
+
+/// The same in any namespace.
+pub(crate) fn largest(config: &Config, method: &str, level: u32) -> usize {
+    size_max(method, &config.largest_limits().at_level(level))
+}
+
+/// As grpc-go says it: SDKs look for these words.
+pub(crate) fn too_large(found: impl std::fmt::Display, limit: usize) -> String {
+    format!("grpc: received message larger than max ({found} vs. {limit})")
+}
+
+/// What is added to a refusal if the limit that is set is not in force yet.
+pub(crate) fn needs_level() -> String {
+    let needed = features::LARGE_PAYLOADS;
+    format!(
+        "The configured limit needs feature level {needed}; `mainstay cluster upgrade` tells what keeps it from rising."
+    )
+}
+
+/// Holds a request that the router let in to the limit of its namespace.
+pub(crate) fn check(config: &Config, method: &str, request: &(impl Addressed + Message)) -> Answer<()> {
+    if config.overrides.limits.largest().is_none() {
+        return Ok(());
+    }
+    let size = request.encoded_len();
+    if size <= GRPC_MESSAGE_SIZE_MAX {
+        return Ok(());
+    }
+    let limit = size_max(method, &config.limits_of(request.namespace()));
+    if size <= limit {
+        return Ok(());
+    }
+    Err(Error::ResourceExhausted { cause: ResourceExhaustedCause::Unspecified, message: too_large(size, limit) }.into())
+}

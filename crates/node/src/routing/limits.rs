@@ -1,0 +1,44 @@
+//! Which limits a leader puts into an entry.
+
+use mainstay_api::temporal::workflowservice::v1::RespondWorkflowTaskCompletedRequest;
+use mainstay_base::Limits;
+use mainstay_base::limits::GRPC_MESSAGE_SIZE_MAX;
+use mainstay_engine::Error;
+use mainstay_runtime::Runtime;
+use prost::Message;
+
+use crate::node::Node;
+
+/// The limits of a namespace at a feature level. An entry without a namespace, such as a delivery of messages, may concern
+/// any, and gets the largest sizes.
+pub(crate) fn of_namespace<R: Runtime>(node: &Node<R>, namespace_id: &str, level: u32) -> Limits {
+    let (server, own) = (node.config().limits.get(), &node.config().namespace_limits);
+    let limits = match own.largest() {
+        None => server,
+        Some(largest) if namespace_id.is_empty() => server.or_larger(&largest),
+        Some(_) => node.state().registry.by_id(namespace_id).and_then(|it| own.get(&it.name)).unwrap_or(server),
+    };
+    limits.at_level(level)
+}
+
+/// Refuses a completion that only another node's settings let in. Applied under the limits here, it would end its workflow.
+pub(crate) fn admit_completion<R: Runtime>(
+    node: &Node<R>,
+    namespace_id: &str,
+    request: &RespondWorkflowTaskCompletedRequest,
+) -> Result<(), Error> {
+    // The frontend may have added the namespace's name to a request that was at the limit.
+    let size = request.encoded_len().saturating_sub(request.namespace.len() + 3);
+    if size <= GRPC_MESSAGE_SIZE_MAX {
+        return Ok(());
+    }
+    let level = node.level().now();
+    let max = of_namespace(node, namespace_id, level).worker_response_size_max();
+    if size <= max {
+        return Ok(());
+    }
+    Err(Error::FailedPrecondition(format!(
+        "the completion of the workflow task has {size} bytes, and the limit is {max} on the node that leads its shard, at \
+         feature level {level}; give all nodes the same limit.blobSize.error and system.transactionSizeLimit"
+    )))
+}

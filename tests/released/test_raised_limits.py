@@ -1,0 +1,41 @@
+"""Payloads over 2 MiB wait for feature level 3, since the release before could not go on with them."""
+
+import asyncio
+import subprocess
+from pathlib import Path
+
+import pytest
+from large_payloads import MIB, RAISED
+from recording import ALL, Recording, kill, servers, start
+from support import binary
+from temporalio.api.workflowservice.v1 import DescribeNamespaceRequest
+from temporalio.client import Client
+from temporalio.service import RPCError
+from work import until
+
+
+async def blob_size(client: Client) -> int:
+    described = await client.workflow_service.describe_namespace(DescribeNamespaceRequest(namespace="default"))
+    return described.namespace_info.limits.blob_size_limit_error
+
+
+async def test_a_raised_limit_takes_effect_when_the_level_rises(tmp_path: Path) -> None:
+    Recording(ALL / "level-2" / "one-node").unpack(tmp_path)
+    nodes = servers(tmp_path, False, *RAISED)
+    try:
+        start(nodes)
+        client = await Client.connect(nodes[0].address)
+
+        async def is_raised() -> bool:
+            return await blob_size(client) == 16 * MIB
+
+        assert await blob_size(client) == 2 * MIB
+        for size in (3 * MIB, 5 * MIB):
+            with pytest.raises(RPCError, match="The configured limit needs feature level 3"):
+                await client.start_workflow("Any", bytes(size), id="large", task_queue="nobody")
+        finalize = [binary(), "cluster", "upgrade", "--finalize", "--address", nodes[0].address]
+        await asyncio.to_thread(subprocess.run, finalize, check=True, timeout=120)
+        await until(is_raised)
+        await client.start_workflow("Any", bytes(5 * MIB), id="large", task_queue="nobody")
+    finally:
+        kill(nodes)
