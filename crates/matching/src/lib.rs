@@ -31,6 +31,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use mainstay_base::{Duration, Timestamp, sometimes};
 
 use lanes::Place;
+use limiter::Token;
 use queue::{Order, Queue};
 
 /// A queue's number: short where its key would be copied into every index.
@@ -50,6 +51,7 @@ pub struct Reservation {
     queue: QueueKey,
     number: u64,
     poller: Poller,
+    token: Token,
 }
 
 impl Reservation {
@@ -114,13 +116,13 @@ impl Matching {
     }
 
     /// Takes the poller without a version that has waited longest out of its line, for a task without one that is about to be made; none if
-    /// no such poller waits, if tasks wait before that one, or if the queue has a rate, which must be asked when the task is there.
+    /// no such poller waits, if tasks wait before that one, or if a rate limit might hold that one back.
     pub fn reserve(&mut self, queue: &QueueKey, now: Timestamp) -> Option<Reservation> {
         let number = *self.numbers.get(queue)?;
         let slot = self.slots.get_mut(&number)?;
-        let (line, poller) = slot.queue.take_poller(&self.limits, now)?;
+        let (line, poller, token) = slot.queue.take_poller(&self.limits, now)?;
         self.pollers.remove(&poller.id);
-        Some(Reservation { queue: queue.clone(), number: line, poller })
+        Some(Reservation { queue: queue.clone(), number: line, poller, token })
     }
 
     /// A reserved poller was given its task.
@@ -132,12 +134,13 @@ impl Matching {
         self.settle(number, now, &mut Vec::new());
     }
 
-    /// There is no task for a reserved poller: it has its old place again.
+    /// There is no task for a reserved poller: it has its old place again, and the rate limit its token.
     pub fn release(&mut self, reservation: Reservation, now: Timestamp) -> Vec<Output> {
         let mut out = Vec::new();
-        let Reservation { queue, number: line, poller } = reservation;
+        let Reservation { queue, number: line, poller, token } = reservation;
         let number = self.open(queue, now);
         if let Some(slot) = self.slots.get_mut(&number) {
+            slot.queue.return_token(&token, now);
             let id = poller.id;
             debug_assert!(!self.pollers.contains_key(&id), "a reserved poller does not wait elsewhere");
             self.pollers.insert(id, (number, slot.queue.return_poller(line, poller)));

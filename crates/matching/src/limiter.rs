@@ -27,6 +27,13 @@ pub enum Ready {
     Never,
 }
 
+/// A token that was taken for a task which may not come.
+#[derive(Debug)]
+pub struct Token {
+    rate: Rate,
+    taken: Timestamp,
+}
+
 pub struct Limiter {
     asked: Option<f64>,
     rate: Rate,
@@ -83,6 +90,25 @@ impl Limiter {
         if let Rate::Every { interval, .. } = self.rate {
             self.spent_until = self.spent_until.max(now) + Duration::from_nanos(interval);
             self.clip(now);
+        }
+    }
+
+    /// Spends one token, if a task may go now.
+    pub fn take(&mut self, now: Timestamp) -> Option<Token> {
+        if self.ready(now) != Ready::Now {
+            return None;
+        }
+        self.spend(now);
+        Some(Token { rate: self.rate, taken: now })
+    }
+
+    /// Returns a token, less what has been refilled since it was taken: the bucket might have had no room for both.
+    pub fn give_back(&mut self, token: &Token, now: Timestamp) {
+        if let Rate::Every { interval, .. } = self.rate
+            && self.rate == token.rate
+        {
+            let refilled = (now - token.taken).as_nanos().clamp(0, interval);
+            self.spent_until = self.spent_until + Duration::from_nanos(refilled - interval);
         }
     }
 

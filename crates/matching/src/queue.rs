@@ -12,7 +12,7 @@ use crate::fairness::Turns;
 use crate::flow::Flows;
 use crate::key_limits::KeyLimits;
 use crate::lanes::{LaneNumber, Lanes, Place};
-use crate::limiter::{Limiter, Ready};
+use crate::limiter::{Limiter, Ready, Token};
 use crate::pollers::PollerHistory;
 use crate::scaling::{Advisor, Pressure};
 use crate::types::{Fairness, Limits, Poller, PollerId, QueueInfo, QueueKind, Task, TaskId, VersionKey};
@@ -23,6 +23,8 @@ const PRIORITY_DEFAULT: i32 = 3;
 const PRIORITIES: usize = (PRIORITY_LAST - PRIORITY_FIRST + 1) as usize;
 /// As long as the window of the rates beside it.
 const LIMITING_SHOWN: Duration = Duration::from_secs(30);
+/// The rate that workers of Go's SDK ask for if their user has set none.
+const UNLIMITED_RATE: f64 = 100_000.0;
 
 /// A task's place in its queue: priority, then turn, then age, then id. Its lane decides nothing, since ids are unique.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -146,15 +148,21 @@ impl Queue {
     }
 
     /// Takes the poller without a version that has waited longest, if a task without one that came now would be given to it at once.
-    pub fn take_poller(&mut self, limits: &Limits, now: Timestamp) -> Option<(u64, Poller)> {
-        let is_rate_limited = self.is_rate_limited();
+    /// That takes a token of the rate limit. Limits of fairness keys rule it out, since the task's key is not known.
+    pub fn take_poller(&mut self, limits: &Limits, now: Timestamp) -> Option<(u64, Poller, Token)> {
         let lane = self.lanes.get_mut(0)?;
-        if !lane.tasks.is_empty() || is_rate_limited {
+        if !lane.tasks.is_empty() || lane.waiting.is_empty() || self.key_limits.is_some() {
             return None;
         }
+        let token = self.limiter.take(now)?;
         let (number, poller) = lane.waiting.pop_first()?;
         self.note(&poller, limits, now);
-        Some((number, poller))
+        Some((number, poller, token))
+    }
+
+    /// The token of a poller that was taken for nothing.
+    pub fn return_token(&mut self, token: &Token, now: Timestamp) {
+        self.limiter.give_back(token, now);
     }
 
     /// A poller that was taken for nothing waits again.
@@ -195,7 +203,8 @@ impl Queue {
     }
 
     pub fn is_rate_limited(&self) -> bool {
-        self.limiter.asked().is_some() || self.key_limits.is_some()
+        let is_limit = |rate: f64| self.own_rate.is_some() || rate < UNLIMITED_RATE;
+        self.limiter.asked().is_some_and(is_limit) || self.key_limits.is_some()
     }
 
     pub fn advise(&mut self, waited: Duration, now: Timestamp) -> i32 {

@@ -281,14 +281,64 @@ fn a_reserved_poller_is_out_of_its_line_until_it_is_fulfilled_or_released() {
     assert!(described.dispatch_rate > 0.0);
 }
 
+/// An activity queue with four pollers that ask for this rate.
+fn with_rate(per_second: f64) -> (Matching, QueueKey) {
+    let (mut m, q) = (Matching::new(Limits::default()), queue("q", QueueKind::Activity));
+    for id in 1..5 {
+        m.handle(poll(&q, Poller { rate_per_second: Some(per_second), ..poller(id) }), at(0));
+    }
+    (m, q)
+}
+
 #[test]
-fn a_queue_with_a_rate_reserves_nobody() {
-    let mut m = Matching::new(Limits::default());
-    let q = queue("q", QueueKind::Activity);
-    m.handle(poll(&q, Poller { rate_per_second: Some(1.0), ..poller(1) }), at(1));
-    assert!(m.reserve(&q, at(2)).is_none());
-    m.handle(poll(&q, poller(2)), at(3));
-    assert!(m.reserve(&q, at(4)).is_some());
+fn a_reservation_takes_a_token_of_the_rate_limit() {
+    let (mut m, q) = with_rate(1.0);
+    let first = m.reserve(&q, at(0)).expect("the bucket is full");
+    assert!(m.reserve(&q, at(0)).is_none(), "the only token is taken");
+    m.fulfil(&first, at(1));
+    assert!(m.reserve(&q, at(999)).is_none());
+    assert_eq!(m.handle(offer(&q, task(30)), at(999)), []);
+    assert_eq!(m.handle(Event::Tick, at(1_000)), [pair(30, 2)]);
+}
+
+#[test]
+fn a_released_reservation_returns_its_token() {
+    let (mut m, q) = with_rate(1.0);
+    let first = m.reserve(&q, at(0)).expect("the bucket is full");
+    assert_eq!(m.handle(offer(&q, task(30)), at(5)), []);
+    assert_eq!(m.release(first, at(10)), [pair(30, 1)]);
+    assert!(m.reserve(&q, at(1_009)).is_none());
+    assert!(m.reserve(&q, at(1_010)).is_some());
+}
+
+#[test]
+fn a_token_that_comes_back_late_lets_no_more_tasks_go_than_the_rate() {
+    let (mut m, q) = with_rate(1.0);
+    let first = m.reserve(&q, at(0)).expect("the bucket is full");
+    assert_eq!(m.handle(offer(&q, task(30)), at(1_000)), [pair(30, 2)]);
+    assert_eq!(m.handle(offer(&q, task(31)), at(1_000)), []);
+    assert_eq!(m.release(first, at(1_100)), []);
+    assert_eq!(m.next_deadline(), Some(at(2_000)));
+}
+
+#[test]
+fn a_paused_queue_and_one_with_limits_of_keys_reserve_nobody() {
+    let (mut m, q) = with_rate(0.0);
+    assert!(m.reserve(&q, at(1)).is_none());
+    let (mut m, q) = with_rate(100.0);
+    m.handle(Event::SetKeyRate { queue: q.clone(), per_second: Some(100.0) }, at(1));
+    assert!(m.reserve(&q, at(1)).is_none());
+}
+
+#[test]
+fn the_default_rate_of_go_workers_is_no_limit() {
+    let (mut m, q) = with_rate(100_000.0);
+    assert!(!m.is_rate_limited(&q));
+    assert!((0..4).all(|_| m.reserve(&q, at(1)).is_some()));
+    m.handle(Event::SetRate { queue: q.clone(), per_second: Some(100_000.0) }, at(1));
+    assert!(m.is_rate_limited(&q), "an operator means it");
+    let (m, q) = with_rate(99_999.0);
+    assert!(m.is_rate_limited(&q));
 }
 
 #[test]

@@ -1,0 +1,78 @@
+"""What an activity costs on a single node whose workers send a rate with their polls, as those of Go's SDK always do."""
+
+import re
+import time
+import urllib.request
+import uuid
+
+import grpc
+import pytest
+from temporalio.api.command.v1 import Command, ScheduleActivityTaskCommandAttributes
+from temporalio.api.common.v1 import ActivityType, WorkflowType
+from temporalio.api.enums.v1 import CommandType, TaskQueueType
+from temporalio.api.taskqueue.v1 import TaskQueue
+from temporalio.api.workflowservice.v1 import request_response_pb2 as api
+from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceStub
+
+from support import Server, free_port
+
+GO_DEFAULT = 100_000.0
+WITHIN_S = 60
+
+
+@pytest.fixture(scope="module")
+def port():
+    return free_port()
+
+
+@pytest.fixture(scope="module")
+def stub(port):
+    with Server("--metrics-port", str(port)) as server, grpc.insecure_channel(server.address) as channel:
+        yield WorkflowServiceStub(channel)
+
+
+def entries(port):
+    with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics", timeout=WITHIN_S) as answer:
+        return int(re.search(r"^mainstay_raft_proposals_total\S* (\d+)", answer.read().decode(), re.M)[1])
+
+
+def workflow_task_and_waiting_poll(stub, rate):
+    queue = TaskQueue(name=str(uuid.uuid4()))
+    start = api.StartWorkflowExecutionRequest(namespace="default", workflow_id=queue.name, request_id=queue.name, task_queue=queue,
+                                              workflow_type=WorkflowType(name="Any"), workflow_task_timeout={"seconds": WITHIN_S})
+    stub.StartWorkflowExecution(start, timeout=WITHIN_S)
+    task = stub.PollWorkflowTaskQueue(api.PollWorkflowTaskQueueRequest(namespace="default", task_queue=queue), timeout=WITHIN_S)
+    asked = api.PollActivityTaskQueueRequest(namespace="default", task_queue=queue, identity="worker",
+                                             task_queue_metadata={"max_tasks_per_second": {"value": rate}})
+    poll = stub.PollActivityTaskQueue.future(asked, timeout=WITHIN_S)
+    describe = api.DescribeTaskQueueRequest(namespace="default", task_queue=queue, task_queue_type=TaskQueueType.TASK_QUEUE_TYPE_ACTIVITY)
+    until = time.monotonic() + WITHIN_S
+    while not stub.DescribeTaskQueue(describe, timeout=WITHIN_S).pollers:
+        assert time.monotonic() < until
+        time.sleep(0.02)
+    return task, poll
+
+
+def schedule(stub, task, eager):
+    activity = ScheduleActivityTaskCommandAttributes(
+        activity_id="a", activity_type=ActivityType(name="Any"), task_queue=TaskQueue(name=task.workflow_execution.workflow_id),
+        start_to_close_timeout={"seconds": 3600}, request_eager_execution=eager)
+    command = Command(command_type=CommandType.COMMAND_TYPE_SCHEDULE_ACTIVITY_TASK, schedule_activity_task_command_attributes=activity)
+    request = api.RespondWorkflowTaskCompletedRequest(namespace="default", task_token=task.task_token, commands=[command])
+    return stub.RespondWorkflowTaskCompleted(request, timeout=WITHIN_S)
+
+
+@pytest.mark.parametrize("rate", [GO_DEFAULT, 1.0])
+def test_one_entry_schedules_and_starts_an_activity(stub, port, rate):
+    task, poll = workflow_task_and_waiting_poll(stub, rate)
+    before = entries(port)
+    schedule(stub, task, eager=False)
+    assert poll.result().activity_id == "a"
+    assert entries(port) - before == 1
+
+
+@pytest.mark.parametrize(("rate", "eager"), [(GO_DEFAULT, 1), (10.0, 0)])
+def test_only_a_real_limit_rules_out_eager_activities(stub, rate, eager):
+    task, poll = workflow_task_and_waiting_poll(stub, rate)
+    assert len(schedule(stub, task, eager=True).activity_tasks) == eager
+    poll.cancel()
