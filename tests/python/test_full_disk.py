@@ -6,9 +6,11 @@ import uuid
 
 import grpc
 import pytest
+from temporalio.api.batch.v1 import BatchOperationSignal
 from temporalio.api.common.v1 import Payload, Payloads, WorkflowExecution, WorkflowType
 from temporalio.api.errordetails.v1 import ResourceExhaustedFailure
 from temporalio.api.enums.v1 import ResourceExhaustedCause
+from temporalio.api.schedule.v1 import Schedule, SchedulePatch
 from temporalio.api.taskqueue.v1 import TaskQueue
 from temporalio.api.workflowservice.v1 import request_response_pb2 as api
 from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceStub
@@ -93,6 +95,30 @@ def test_a_full_disk_refuses_work_and_loses_nothing(tmp_path):
     finally:
         server.kill()
     assert (tmp_path / "log").read_text().count("\n") < 20, "a full disk must not flood the log"
+
+
+def test_a_full_disk_lets_schedules_and_batch_jobs_be_stopped(tmp_path):
+    with Server("--disk-budget", "48MiB", data_dir=tmp_path / "data", log=tmp_path / "log") as server:
+        with grpc.insecure_channel(server.address) as channel:
+            stub = WorkflowServiceStub(channel)
+            action = {"start_workflow": {"workflow_id": "w", "workflow_type": {"name": "Any"}, "task_queue": {"name": "nobody"}}}
+            named = {"namespace": "default", "schedule_id": "s"}
+            stub.CreateSchedule(api.CreateScheduleRequest(**named, request_id="r", schedule=Schedule(spec={}, action=action)), timeout=30)
+            targets = [WorkflowExecution(workflow_id=f"target-{n}", run_id=start(stub, f"target-{n}", b"")) for n in range(3)]
+            job = {"namespace": "default", "job_id": "j", "reason": "test"}
+            stub.StartBatchOperation(api.StartBatchOperationRequest(
+                **job, executions=targets, max_operations_per_second=0.001, signal_operation=BatchOperationSignal(signal="s")), timeout=30)
+
+            def patch(**fields):
+                stub.PatchSchedule(api.PatchScheduleRequest(**named, request_id=str(uuid.uuid4()), patch=SchedulePatch(**fields)), timeout=30)
+
+            assert "disk is full" in fill(stub)[1].details()
+            stub.StopBatchOperation(api.StopBatchOperationRequest(**job), timeout=30)
+            patch(pause="the disk is full")
+            stub.DeleteSchedule(api.DeleteScheduleRequest(**named), timeout=30)
+            with pytest.raises(grpc.RpcError) as gone:
+                stub.DescribeSchedule(api.DescribeScheduleRequest(**named), timeout=30)
+            assert gone.value.code() == grpc.StatusCode.NOT_FOUND
 
 
 def test_a_budget_that_is_none_is_refused():

@@ -18,7 +18,7 @@ pub(crate) struct OpClass {
     pub(crate) is_idempotent: bool,
     /// Clients may send it to a restored cluster that is still held, to stop what must not resume.
     pub(crate) allowed_while_held: bool,
-    /// Clients may send it while the disk is full.
+    /// Clients may send it while the disk is full: it frees space, or stops what would use more by itself.
     pub(crate) frees_space: bool,
 }
 
@@ -47,18 +47,20 @@ fn classify(op: &Op) -> OpClass {
         | Op::StartBatch(_) => OpClass { is_new_work: true, ..PLAIN },
         Op::Reset(_) => OpClass { is_new_work: true, allowed_while_held: true, ..PLAIN },
         Op::PatchSchedule(request) => {
-            OpClass { is_new_work: true, allowed_while_held: request.patch.as_ref().is_some_and(only_pauses), ..PLAIN }
+            let stops = request.patch.as_ref().is_some_and(only_pauses);
+            OpClass { is_new_work: true, allowed_while_held: stops, frees_space: stops, ..PLAIN }
         }
 
-        Op::Terminate(_) | Op::Delete(_) => OpClass { allowed_while_held: true, frees_space: true, ..PLAIN },
+        Op::Terminate(_) | Op::Delete(_) | Op::DeleteSchedule(_) | Op::StopBatch(_) => {
+            OpClass { allowed_while_held: true, frees_space: true, ..PLAIN }
+        }
+        // A held cluster dispatches no task, so there it would change nothing that a worker could notice.
         Op::ResetSticky(_) => OpClass { frees_space: true, ..PLAIN },
         Op::RequestCancel(_)
         | Op::PauseWorkflow(_)
         | Op::UnpauseWorkflow(_)
         | Op::OperateActivities(_)
-        | Op::UpdateOptions(_)
-        | Op::DeleteSchedule(_)
-        | Op::StopBatch(_) => OpClass { allowed_while_held: true, ..PLAIN },
+        | Op::UpdateOptions(_) => OpClass { allowed_while_held: true, ..PLAIN },
 
         // A timer that has fired has no row, a task's start recognises its poll, and an entity recognises its messages.
         Op::FireTimers(_)
@@ -98,8 +100,9 @@ fn classify(op: &Op) -> OpClass {
         | Op::PutAccess(_)
         | Op::ReportBackup(_)
         | Op::PutArchive(_)
-        | Op::ReleaseCluster(_)
-        | Op::ResumeWorkflow(_) => PLAIN,
+        | Op::ReleaseCluster(_) => PLAIN,
+        // It stops nothing, and a held cluster cannot show whether the workflow runs again.
+        Op::ResumeWorkflow(_) => PLAIN,
     }
 }
 
