@@ -7,7 +7,7 @@ import shutil
 import statistics
 import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 from typing import IO
@@ -55,13 +55,17 @@ def await_beginning(printed: IO[str]) -> None:
         raise SystemExit("the load did not begin")
 
 
-def measure(subject: Subject, load: Path, clients: int, seconds: int, warmup_s: int = 3) -> Figures:
+def measure(
+    subject: Subject, load: Path, clients: int, seconds: int, warmup_s: int = 3, observer: AbstractContextManager[None] | None = None
+) -> Figures:
+    """`observer` is entered for the measured time."""
     roots = [process.pid for process in subject.processes]
     command: list[str | Path] = [load, "-addresses", ",".join(subject.addresses), "-clients", str(clients), "-activities", str(ACTIVITIES), "-duration", f"{seconds}s"]
     with started([*command, "-warmup", f"{warmup_s}s", *subject.credentials]) as printed:
         await_beginning(printed)
         before, _ = cpu_and_memory(roots)
-        found = json.loads(printed.readline() or "{}")
+        with observer or nullcontext():
+            found = json.loads(printed.readline() or "{}")
         after, memory = cpu_and_memory(roots)
         # Its workers take their leave.
         printed.read()

@@ -19,6 +19,8 @@ from support import free_port
 STARTS_WITHIN_S = 60.0
 ENDS_WITHIN_S = 15.0
 LOOK_EVERY_S = 0.05
+# How far the port of a node's metrics is above that of its API, as `cluster dev` has it.
+METRICS_OFFSET = 300
 TICK_S = 1 / os.sysconf("SC_CLK_TCK")
 
 
@@ -30,12 +32,13 @@ class Subject:
     processes: list[subprocess.Popen[bytes]]
     credentials: tuple[str | Path, ...] = ()
     """How the load program proves who it is."""
+    metrics_ports: tuple[int, ...] = ()
 
 
-def cpu_and_memory(roots: list[int]) -> tuple[float, float]:
-    """Seconds of processor time, and MiB, of processes and all their descendants."""
+def process_stats(roots: list[int]) -> dict[int, list[str]]:
+    """The fields of /proc/PID/stat after the name, of processes and all their descendants."""
     children: dict[int, list[int]] = {}
-    seconds: dict[int, float] = {}
+    stats: dict[int, list[str]] = {}
     for stat in Path("/proc").glob("[0-9]*/stat"):
         try:
             fields = stat.read_text().rpartition(")")[2].split()
@@ -43,12 +46,19 @@ def cpu_and_memory(roots: list[int]) -> tuple[float, float]:
             continue
         pid = int(stat.parent.name)
         children.setdefault(int(fields[1]), []).append(pid)
-        seconds[pid] = sum(map(int, fields[11:15])) * TICK_S
-    total, memory, left = 0.0, 0.0, list(roots)
+        stats[pid] = fields
+    tree, left = [], list(roots)
     while left:
-        pid = left.pop()
-        left += children.get(pid, [])
-        total += seconds.get(pid, 0.0)
+        tree.append(left.pop())
+        left += children.get(tree[-1], [])
+    return {pid: stats[pid] for pid in tree if pid in stats}
+
+
+def cpu_and_memory(roots: list[int]) -> tuple[float, float]:
+    """Seconds of processor time, and MiB, of processes and all their descendants."""
+    total, memory = 0.0, 0.0
+    for pid, fields in process_stats(roots).items():
+        total += sum(map(int, fields[11:15])) * TICK_S
         try:
             rollup = Path(f"/proc/{pid}/smaps_rollup").read_text()
         except OSError:
@@ -104,15 +114,17 @@ def free_ports(count: int) -> int:
 
 
 @contextmanager
-def mainstay(binary: Path, nodes: int, data: Path) -> Iterator[Subject]:
+def mainstay(binary: Path, nodes: int, data: Path, *, with_metrics: bool = False) -> Iterator[Subject]:
     """The data are in the directory `mainstay` of `data`."""
     log, port = data / "mainstay.log", free_ports(401)
     command: list[str | Path]
     if nodes == 1:
         command = [binary, "server", "start", "--data-dir", data / "mainstay", "--listen", f"127.0.0.1:{port}", "--log-level", "error"]
+        command += ["--metrics-port", str(port + METRICS_OFFSET)] if with_metrics else []
     else:
         command = [binary, "cluster", "dev", "--nodes", str(nodes), "--port", str(port), "--headless", "--data-dir", data / "mainstay"]
     ports = range(port, port + nodes)
+    metrics_ports = tuple(one + METRICS_OFFSET for one in ports if with_metrics)
     with running(command, log) as process:
 
         def serves() -> bool:
@@ -121,7 +133,7 @@ def mainstay(binary: Path, nodes: int, data: Path) -> Iterator[Subject]:
             return listening().issuperset(ports) and (nodes == 1 or "Ctrl-C" in log.read_text())
 
         until("Mainstay", serves, log)
-        yield Subject([f"127.0.0.1:{one}" for one in ports], [process])
+        yield Subject([f"127.0.0.1:{one}" for one in ports], [process], metrics_ports=metrics_ports)
 
 
 def say(binary: Path, *words: str | Path) -> str:

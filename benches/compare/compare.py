@@ -4,6 +4,7 @@
 
 What counts is the processor time that a server takes for a workflow: clients and workers share the machine, so rates depend on both. Each round
 runs every server once, and the table shows medians with the least and the most. The peers are installed once, from the package registries.
+A second table counts what Mainstay does for one workflow, in one further run for each number of clients.
 """
 
 import argparse
@@ -23,6 +24,7 @@ from statistics import median
 HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent))
 
+import counts
 from load import ACTIVITIES, CACHE, Figures, build, machine, measure, spread
 from servers import Subject, listens, mainstay, running, secured, until
 from support import free_port
@@ -122,6 +124,7 @@ def main() -> None:
     peers = [peer for peer in given.against if given.nodes == 1 or peer != "temporal"]
     load = install(peers)
     found: dict[tuple[int, str], list[Figures]] = {}
+    counted: dict[tuple[int, str], counts.Counts] = {}
     with tempfile.TemporaryDirectory(prefix="mainstay-compare-") as scratch:
         for number, clients in itertools.product(range(given.rounds), given.clients):
             starts: dict[str, Callable[[Path], AbstractContextManager[Subject]]] = {"mainstay": lambda data: mainstay(given.server, given.nodes, data)}
@@ -142,8 +145,12 @@ def main() -> None:
                 shutil.rmtree(data, ignore_errors=True)
                 found.setdefault((clients, name), []).append(figures)
                 print(f"round {number + 1}, {clients} clients, {name}: {figures.cpu_ms:.2f} ms, {figures.per_second:.0f} a second", flush=True)
+        binaries = {"mainstay": given.server} | ({"before": given.before} if given.before else {})
+        for clients, (name, binary) in itertools.product(given.clients, binaries.items()):
+            with tempfile.TemporaryDirectory(dir=scratch) as own:
+                counted[clients, name] = counts.count(binary, given.nodes, Path(own), load, clients, given.seconds)
     print(f"\n{given.nodes} node(s), {ACTIVITIES} activities a workflow, Go SDK; {machine()}; medians of {given.rounds}\n")
-    print("\n".join(table(found)))
+    print("\n".join([*table(found), "", *counts.table(counted)]))
 
 
 if __name__ == "__main__":
