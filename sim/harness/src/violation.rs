@@ -46,6 +46,8 @@ pub enum Invariant {
     TimersAreOnTime,
     /// After recovery every group has its full set of voters.
     GroupsHaveAllVoters,
+    /// A drained node stays drained until an operator resumes it.
+    DrainsLast,
     /// A closed workflow is deleted after its retention, and not before.
     RetentionHolds,
     /// A restore has nothing that happened after its time.

@@ -53,9 +53,20 @@ impl Kind {
 
     /// A fault that is aimed at one of these [`TARGETS`].
     pub fn aimed(prng: &mut Prng, targets: std::ops::Range<usize>) -> Self {
+        let (target, blow) = Self::aim(prng, targets);
+        Self::Aimed(target, blow)
+    }
+
+    /// The same as a [`Kind::AimedAtFirst`].
+    pub fn aimed_at_first(prng: &mut Prng, targets: std::ops::Range<usize>) -> Self {
+        let (target, blow) = Self::aim(prng, targets);
+        Self::AimedAtFirst(target, blow)
+    }
+
+    fn aim(prng: &mut Prng, targets: std::ops::Range<usize>) -> (usize, Blow) {
         let crash = Self::crash(prng);
         let blow = [Blow::Crash(crash), Blow::CrashInDisk(crash), Blow::Stall][prng.below(3) as usize];
-        Self::Aimed(targets.start + prng.below(targets.len() as u64) as usize, blow)
+        (targets.start + prng.below(targets.len() as u64) as usize, blow)
     }
 
     /// The first so many kinds are crashes, partitions and other clean failures.

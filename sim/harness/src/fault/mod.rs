@@ -80,6 +80,8 @@ pub enum Kind {
     Graph(u64),
     /// Whichever node next reaches the coverage mark `TARGETS[.0]` is struck there.
     Aimed(usize, Blow),
+    /// The same, but only when another node reaches that mark, too: a leader whose entry has just arrived at a follower.
+    AimedAtFirst(usize, Blow),
     /// A node's directory is copied. In the end the node dies, and starts from the copy.
     OldCopy,
     /// As `OldCopy`, while the next node is behind, and the others, which have all entries, answer but call nobody.
@@ -122,6 +124,7 @@ pub const TARGETS: &[&str] = &[
     "outbox: delivered but not yet acknowledged",
     "barrier: writes are held",
     "election: became leader",
+    "quarantine: leader hands over its group",
 ];
 
 /// All names that [`Kind::name`] gives.
@@ -176,6 +179,10 @@ pub struct Fault {
 impl Kind {
     /// The [`TARGETS`] that are reached when a group gets a new replica.
     pub const AT_NEW_REPLICAS: std::ops::Range<usize> = 4..8;
+    /// That of a change of voters.
+    pub const AT_NEW_VOTERS: std::ops::Range<usize> = 7..8;
+    /// That of a damaged replica.
+    pub const AT_QUARANTINE: std::ops::Range<usize> = 14..15;
     /// Those of a split.
     pub const AT_SPLITS: std::ops::Range<usize> = 9..11;
 
@@ -209,7 +216,7 @@ impl Kind {
             Self::ClosedPort { .. } => "closed-port",
             Self::DistantNode(_) | Self::SlowLink(..) => "slow-link",
             Self::Graph(_) => "graph",
-            Self::Aimed(..) => "aimed",
+            Self::Aimed(..) | Self::AimedAtFirst(..) => "aimed",
             Self::OldCopy | Self::OldCopyBesideLaggard => "old-copy",
             Self::NewAddress => "new-address",
             Self::Drain => "drain",

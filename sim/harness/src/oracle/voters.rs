@@ -1,8 +1,10 @@
-//! After recovery every group has a leader and its full set of voters, all of them on nodes that exist.
+//! After recovery every group has a leader and its full set of voters, all of them on nodes that exist, and no change
+//! of voters is left half done. A drained node stays drained.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mainstay_api::admin::GetClusterStatusResponse;
+use mainstay_api::record::ClusterRecord;
 use mainstay_node::REPLICAS;
 
 /// What is lacking in a cluster whose nodes have these ids, if anything is.
@@ -26,6 +28,55 @@ pub fn check(status: &GetClusterStatusResponse, ids: &BTreeSet<u64>) -> Result<(
                 "group {group} has the voters {voters:?}, {usable} of them usable; the nodes are {ids:?}"
             ));
         }
+        // In a joint configuration the old voters count beside the new ones.
+        if let Some(chosen) = status.replicas.iter().find(|it| it.group == group).map(|it| &it.nodes)
+            && chosen.iter().all(|id| voters.contains(id))
+            && voters.len() > chosen.len()
+        {
+            return Err(format!("group {group} has the voters {voters:?}, and is to have only {chosen:?}"));
+        }
     }
     Ok(())
+}
+
+/// The first epoch in which each member, by its id, was seen drained.
+#[derive(Debug, Default)]
+pub struct Drains(BTreeMap<u64, u64>);
+
+impl Drains {
+    /// Takes any replica's record of the members, however old, while nobody has asked to resume the node of this name.
+    ///
+    /// # Errors
+    /// If that node was drained in an earlier epoch, and is not in this one.
+    pub fn observe(&mut self, record: &ClusterRecord, name: &str) -> Result<(), String> {
+        let epoch = record.epoch;
+        for member in record.members.iter().filter(|member| member.name == name) {
+            if member.drained {
+                self.0.entry(member.node_id).and_modify(|since| *since = epoch.min(*since)).or_insert(epoch);
+            } else if let Some(since) = self.0.get(&member.node_id).filter(|since| **since <= epoch) {
+                return Err(format!("{name} was drained in epoch {since} and is not in {epoch}; nobody resumed it"));
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mainstay_api::record::MemberRecord;
+
+    use super::*;
+
+    #[test]
+    fn a_drain_is_undone_only_by_a_later_record_of_the_same_member() {
+        let mut drains = Drains::default();
+        let mut holds = |epoch, node_id, drained| {
+            let members = vec![MemberRecord { node_id, name: "a".into(), drained, ..MemberRecord::default() }];
+            drains.observe(&ClusterRecord { epoch, members }, "a").is_ok()
+        };
+        assert!(holds(5, 1, true));
+        assert!(holds(4, 1, false), "a replica that is behind");
+        assert!(holds(6, 101, false), "a new member of that name");
+        assert!(!holds(6, 1, false));
+    }
 }

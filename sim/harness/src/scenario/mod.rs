@@ -6,6 +6,7 @@ pub mod backup;
 mod cluster;
 mod engine_bug;
 pub mod lost_majority;
+mod members;
 mod single_node;
 mod swarm;
 pub mod upgrade;

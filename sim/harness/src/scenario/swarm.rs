@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use mainstay_base::{Prng, features};
 
-use super::{access, engine_bug, lost_majority, upgrade, wrong_clock};
+use super::{access, engine_bug, lost_majority, members, upgrade, wrong_clock};
 use crate::fault::{Fault, Kind};
 use crate::shape::Shape;
 use crate::workload::operation::{Action, Mix, Operation};
@@ -53,6 +53,8 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     shape.archives = one_in(prng, 5);
     if nodes > 1 {
         add_cluster_features(&mut shape, prng, span);
+    } else if one_in(prng, 25) {
+        wrong_clock::add_jump_ahead(&mut shape, prng, span);
     }
     // The engine's failures are isolated from level 3 on.
     if shape.level == features::NEWEST && one_in(prng, 10) {
@@ -122,9 +124,16 @@ fn add_cluster_features(shape: &mut Shape, prng: &mut Prng, span: Duration) {
         let shard = 1 + prng.below(shape.shards.into()) as u32;
         shape.faults.push(fault(prng, Kind::Move(shard)));
     }
-    if (joins || replaces) && one_in(prng, 2) {
-        let kind = Kind::aimed(prng, Kind::AT_NEW_REPLICAS);
-        shape.faults.push(fault(prng, kind));
+    members::disturb_changes(shape, prng);
+    if one_in(prng, 6) {
+        members::add_maintenance(shape, prng, span);
+    }
+    if one_in(prng, 15) {
+        members::disturb_founding(shape, prng);
+    }
+    // Probes need a log that holds more.
+    if !shape.probes && one_in(prng, 8) {
+        members::add_slow_follower(shape, prng, span);
     }
     if one_in(prng, 8) {
         upgrade::add(shape, prng, span);

@@ -16,6 +16,12 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     shape
 }
 
+/// The clock of a single node jumps so far ahead that it pauses retention.
+pub(super) fn add_jump_ahead(shape: &mut Shape, prng: &mut Prng, span: Duration) {
+    let minutes = 16 + prng.below(45) as i64;
+    shape.faults.push(Fault { kind: Kind::ClockJump(minutes * 60_000), ..Fault::crash(prng, span) });
+}
+
 /// One founder's clock is wrong at a start, and no other clock jumps.
 pub(super) fn add(shape: &mut Shape, prng: &mut Prng, span: Duration) {
     let nodes = shape.clocks.len() - shape.joiners;

@@ -88,7 +88,7 @@ impl Fault {
             Kind::FullDisk | Kind::Loss(_) | Kind::SlowNetwork => Some(Scope::Cluster),
             Kind::WorkerLink | Kind::WorkersDie | Kind::EngineBug(_) | Kind::Drain | Kind::Move(_) => None,
             // These find their victim, or their moment, later.
-            Kind::Aimed(..) | Kind::OldCopy | Kind::OldCopyBesideLaggard => None,
+            Kind::Aimed(..) | Kind::AimedAtFirst(..) | Kind::OldCopy | Kind::OldCopyBesideLaggard => None,
         }
     }
 
@@ -194,7 +194,9 @@ impl Fault {
                 }
             }
             Kind::EngineBug(workflow) => engine_bug::inject(world, workflow, self.lasts).await,
-            Kind::Aimed(target, blow) => self.aim(world, TARGETS[target % TARGETS.len()], blow).await,
+            Kind::Aimed(target, blow) | Kind::AimedAtFirst(target, blow) => {
+                self.aim(world, TARGETS[target % TARGETS.len()], blow).await;
+            }
             Kind::OldCopy | Kind::OldCopyBesideLaggard => self.go_back(world).await,
             Kind::Drain => membership::drain(world, self.node, self.lasts).await,
             Kind::Move(shard) => membership::move_away(world, self.node, shard).await,
@@ -265,13 +267,18 @@ impl Fault {
         let (tell, told) = oneshot::channel();
         let tell = Rc::new(Cell::new(Some(tell)));
         let own = Rc::clone(&tell);
+        let (awaits_second, mut first) = (matches!(self.kind, Kind::AimedAtFirst(..)), None);
         marks::break_at(mark, move |machine| {
-            let Some(victim) = disks.iter().position(|(id, _)| *id == machine) else { return false };
+            let Some(here) = disks.iter().position(|(id, _)| *id == machine) else { return false };
+            let victim = *first.get_or_insert(here);
+            if awaits_second && victim == here {
+                return false;
+            }
             let Some(tell) = own.take() else { return true };
             match blow {
                 Blow::CrashInDisk(crash) => _ = disks[victim].1.set_trap(Some(1), crash),
                 // No other task of it runs before the blow.
-                Blow::Crash(_) | Blow::Stall => Handle::current().pause(machine),
+                Blow::Crash(_) | Blow::Stall => Handle::current().pause(disks[victim].0),
             }
             tell.send(victim).is_ok()
         });

@@ -7,13 +7,14 @@ use mainstay_api::admin::{
     ChangeMemberRequest, GetClusterStatusRequest, GetClusterStatusResponse, MemberChange, MoveShardRequest,
 };
 use mainstay_runtime::AsyncRuntime;
+use mainstay_shard::{METADATA_GROUP, Shard};
 use mainstay_sim_runtime::{Crash, SimRuntime, draw, trace};
 use tonic::Code;
 
 use super::World;
 use crate::client::{CALL_TIMEOUT, Client, call, insist};
-use crate::oracle::voters;
-use crate::violation::{Invariant, hold};
+use crate::oracle::voters::{self, Drains};
+use crate::violation::{Invariant, hold, violated};
 
 /// Without faults, every group has all its voters again within this time.
 const WHOLE_WITHIN: Duration = Duration::from_secs(60);
@@ -59,6 +60,9 @@ pub(super) async fn await_quiet(world: &World) {
 
 /// Whether the change was accepted. It is refused if too few nodes would serve after it.
 async fn change(world: &World, node: usize, change: MemberChange) -> bool {
+    if change != MemberChange::Drain {
+        world.undrained.borrow_mut().insert(node);
+    }
     let (operator, node) = (operator(world), world.nodes[node].name.clone());
     let request = ChangeMemberRequest { change: change as i32, node, ..ChangeMemberRequest::default() };
     let asking = async move { insist!(operator.admin, CALL_TIMEOUT, change_member, request) };
@@ -70,7 +74,20 @@ async fn change(world: &World, node: usize, change: MemberChange) -> bool {
 pub(super) async fn drain(world: &World, node: usize, lasts: Duration) {
     change(world, node, MemberChange::Drain).await;
     // Also after a refusal: an earlier try may take effect until the server gives it up.
-    SimRuntime::sleep(lasts.max(CALL_TIMEOUT)).await;
+    let (over, mut drains) = (trace::now() + lasts.max(CALL_TIMEOUT), Drains::default());
+    while trace::now() < over {
+        if !world.undrained.borrow().contains(&node) {
+            // A state that is being installed or is damaged may not tell.
+            let records =
+                world.nodes.iter().filter_map(|it| Shard::new(METADATA_GROUP, it.disk.state()).members().ok());
+            for record in records {
+                if let Err(offence) = drains.observe(&record, &world.nodes[node].name) {
+                    violated(Invariant::DrainsLast, offence);
+                }
+            }
+        }
+        SimRuntime::sleep(LOOK_EVERY.min(over - trace::now())).await;
+    }
     change(world, node, MemberChange::Resume).await;
 }
 

@@ -51,6 +51,8 @@ pub struct World {
     maintenance: tokio::sync::Mutex<()>,
     /// Nodes that an operator has removed.
     removed: RefCell<BTreeSet<usize>>,
+    /// Nodes that an operator has asked to resume or remove. A try that seemed lost may take effect at any later time.
+    undrained: RefCell<BTreeSet<usize>>,
     /// Nodes that will join later.
     unborn: RefCell<BTreeSet<usize>>,
 }
@@ -130,6 +132,7 @@ impl World {
             timeline: Timeline::default(),
             maintenance: tokio::sync::Mutex::default(),
             removed: RefCell::default(),
+            undrained: RefCell::default(),
             unborn: RefCell::default(),
         }
     }

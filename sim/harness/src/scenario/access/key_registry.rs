@@ -57,9 +57,15 @@ impl KeyRegistry {
         let keys = self.keys();
         let oldest = if draw(0..4) == 0 { 0 } else { keys.len().saturating_sub(8) };
         let key = keys.get(draw(oldest as u64..keys.len().max(1) as u64) as usize)?;
-        let secret = draw(0..key.secrets.len() as u64) as usize;
-        let (text, _) = key.secrets.get(secret)?;
-        Some(Credential { id: key.id.clone(), secret, text: text.clone(), grant: key.grant })
+        key.credential(draw(0..key.secrets.len() as u64) as usize)
+    }
+
+    /// The newest secret of any key that nobody has begun to revoke.
+    pub(super) fn draw_valid(&self) -> Option<Credential> {
+        let keys = self.keys();
+        let valid: Vec<&Key> = keys.iter().filter(|key| key.is_valid()).collect();
+        let key = valid.get(draw(0..valid.len().max(1) as u64) as usize)?;
+        key.credential(key.secrets.len() - 1)
     }
 
     /// When a secret was valid, as is known now.
@@ -71,6 +77,11 @@ impl KeyRegistry {
 }
 
 impl Key {
+    fn credential(&self, secret: usize) -> Option<Credential> {
+        let (text, _) = self.secrets.get(secret)?;
+        Some(Credential { id: self.id.clone(), secret, text: text.clone(), grant: self.grant })
+    }
+
     fn is_valid(&self) -> bool {
         self.secrets.last().is_some_and(|(_, validity)| validity.ends.is_none())
     }

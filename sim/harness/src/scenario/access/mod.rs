@@ -10,6 +10,7 @@ mod key_registry;
 mod probes;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -25,6 +26,8 @@ use key_registry::KeyRegistry;
 
 /// Concurrent key admins.
 const KEY_ADMINS: usize = 2;
+/// By then the key admins have made their first keys.
+const KEYS_IN_USE: Duration = Duration::from_secs(4);
 
 pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     let (nodes, span) = (if prng.below(4) == 0 { 5 } else { 3 }, Duration::from_secs(45));
@@ -41,16 +44,18 @@ pub(super) fn add(shape: &mut Shape, prng: &mut Prng, span: Duration) {
     let nodes = shape.clocks.len() - shape.joiners;
     // By a clock that is an hour off, an old secret is valid for an hour more or less.
     shape.faults.retain(|fault| !matches!(fault.kind, Kind::ClockJump(_)));
-    for _ in 0..1 + prng.below(2) {
-        isolate(shape, prng, nodes, span);
+    // Long enough for a key to be revoked, and for the time to pass in which the node may still accept it.
+    isolate(shape, prng, nodes, span, 15_000..24_000);
+    if prng.below(2) == 0 {
+        isolate(shape, prng, nodes, span, 2_000..12_000);
     }
     shape.faults.sort_by_key(|fault| fault.at);
 }
 
-/// Clients reach a node, and no other node does, often for longer than it may trust its cached keys.
-fn isolate(shape: &mut Shape, prng: &mut Prng, nodes: usize, span: Duration) {
-    let at = Duration::from_micros(prng.below(span.as_micros() as u64));
-    let lasts = Duration::from_millis(2_000 + prng.below(28_000));
+/// Clients reach a node, and no other node does.
+fn isolate(shape: &mut Shape, prng: &mut Prng, nodes: usize, span: Duration, millis: Range<u64>) {
+    let at = KEYS_IN_USE + Duration::from_micros(prng.below(span.saturating_sub(KEYS_IN_USE).as_micros() as u64));
+    let lasts = Duration::from_millis(millis.start + prng.below(millis.end - millis.start));
     let node = prng.below(nodes as u64) as usize;
     shape.faults.extend((1..shape.clocks.len()).map(|further| Fault {
         at,
@@ -81,7 +86,7 @@ pub async fn probe(world: &World, until: Duration) {
     });
     let probing = addresses.iter().map(|address| {
         let (address, registry, timeline) = (*address, registry.clone(), world.timeline.clone());
-        world.clients.spawn(async move { probes::probe(address, &registry, &timeline, until).await })
+        world.clients.spawn(probes::Visitor { address, registry, timeline, until }.run())
     });
     let working = admins.chain(probing).collect::<Vec<_>>();
     let ended = join_all(working).await;

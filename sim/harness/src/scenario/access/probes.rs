@@ -1,8 +1,10 @@
 //! Authorization probes, one for each node: they use keys for calls that need different roles.
 
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use futures_util::future::join;
 use mainstay_api::admin::{GetClusterStatusRequest, RevokeKeyRequest};
 use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
@@ -12,7 +14,7 @@ use mainstay_sim_runtime::{SimRuntime, draw, trace};
 use tonic::{Code, Request, Status};
 
 use super::bootstrap::make_key;
-use super::key_registry::KeyRegistry;
+use super::key_registry::{Credential, KeyRegistry};
 use crate::client::{Bearer, CALL_TIMEOUT, Client, NAMESPACE, POLL_TIMEOUT, call, insist};
 use crate::coverage;
 use crate::fault::timeline::Timeline;
@@ -21,6 +23,8 @@ use crate::violation::{Invariant, violated};
 
 /// After this time no poll goes on whose key was revoked.
 const POLL_ENDS_WITHIN: Duration = Duration::from_secs(5);
+/// How many keys are in steady use at each node.
+const HELD_KEYS: usize = 4;
 
 /// A call, and the grants that permit it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,26 +112,60 @@ async fn outcome<T>(asked: impl Future<Output = Result<T, Status>>) -> Outcome {
     }
 }
 
-/// Tries keys at one node until a time.
-pub(super) async fn probe(address: SocketAddr, registry: &KeyRegistry, timeline: &Timeline, until: Duration) {
-    let client = Client::of(Bearer::Nobody, &[address], 0, "visitor");
-    while trace::now() < until {
-        if let Some(credential) = registry.draw() {
-            let method = METHODS[draw(0..METHODS.len() as u64) as usize];
-            coverage::met("try-key");
-            let began = trace::now();
-            let answer = method.invoke(&client, &credential.text).await;
-            let probe = Probe { began, ended: trace::now(), may: method.is_permitted_by(credential.grant), answer };
-            let mut validity = registry.validity(&credential);
-            if method == Method::Status && !timeline.was_calm_for(REVOKED_WITHIN) {
-                // A node without a majority shows its health to the keys that it last knew.
-                validity.ended = None;
+/// The probe of one node.
+pub(super) struct Visitor {
+    pub(super) address: SocketAddr,
+    pub(super) registry: KeyRegistry,
+    pub(super) timeline: Timeline,
+    pub(super) until: Duration,
+}
+
+impl Visitor {
+    pub(super) async fn run(self) {
+        join(self.try_any_keys(), self.hold_keys()).await;
+    }
+
+    async fn try_any_keys(&self) {
+        let client = Client::of(Bearer::Nobody, &[self.address], 0, "visitor");
+        while trace::now() < self.until {
+            if let Some(credential) = self.registry.draw() {
+                self.try_key(&client, &credential, METHODS[draw(0..METHODS.len() as u64) as usize]).await;
             }
-            if let Err((invariant, offence)) = judge(&probe, validity) {
-                violated(invariant, format!("{method:?} at {address} with {}: {offence}; {probe:?}", credential.grant));
-            }
+            SimRuntime::sleep(Duration::from_millis(draw(5..400))).await;
         }
-        SimRuntime::sleep(Duration::from_millis(draw(5..400))).await;
+    }
+
+    /// Uses each of a few keys until it is denied, as an application does, so that the node has them in its cache.
+    async fn hold_keys(&self) {
+        let client = Client::of(Bearer::Nobody, &[self.address], 0, "holder");
+        let mut held = VecDeque::new();
+        while trace::now() < self.until {
+            let next = if held.len() < HELD_KEYS { self.registry.draw_valid() } else { held.pop_front() };
+            // A node answers this call by itself, also when it is cut off.
+            if let Some(credential) = next
+                && self.try_key(&client, &credential, Method::Describe).await != Outcome::Denied
+            {
+                held.push_back(credential);
+            }
+            SimRuntime::sleep(Duration::from_millis(draw(200..800))).await;
+        }
+    }
+
+    async fn try_key(&self, client: &Client, credential: &Credential, method: Method) -> Outcome {
+        coverage::met("try-key");
+        let began = trace::now();
+        let answer = method.invoke(client, &credential.text).await;
+        let probe = Probe { began, ended: trace::now(), may: method.is_permitted_by(credential.grant), answer };
+        let mut validity = self.registry.validity(credential);
+        if method == Method::Status && !self.timeline.was_calm_for(REVOKED_WITHIN) {
+            // A node without a majority shows its health to the keys that it last knew.
+            validity.ended = None;
+        }
+        if let Err((invariant, offence)) = judge(&probe, validity) {
+            let (address, grant) = (self.address, credential.grant);
+            violated(invariant, format!("{method:?} at {address} with {grant}: {offence}; {probe:?}"));
+        }
+        answer
     }
 }
 
