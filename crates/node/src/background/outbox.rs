@@ -99,6 +99,7 @@ async fn exchange<R: Runtime>(node: &Node<R>, source: u32, destination: u32, bat
     }
     let operations: Vec<_> = messages.iter().map(|message| message_operation(message.body.as_ref())).collect();
     let (begun, tasks) = (R::Instant::now(), &node.state().meter.tasks);
+    sometimes!(!messages.is_empty(), "outbox: about to deliver");
     let floors = batch.floors.clone();
     let deliver = Op::DeliverMessages(DeliverMessages { floors, messages });
     let reply = propose::propose(node, destination, Command { op: Some(deliver), ..Command::default() }).await;

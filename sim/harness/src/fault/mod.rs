@@ -125,6 +125,7 @@ pub const TARGETS: &[&str] = &[
     "barrier: writes are held",
     "election: became leader",
     "quarantine: leader hands over its group",
+    "outbox: about to deliver",
 ];
 
 /// All names that [`Kind::name`] gives.
@@ -185,6 +186,8 @@ impl Kind {
     pub const AT_QUARANTINE: std::ops::Range<usize> = 14..15;
     /// Those of a split.
     pub const AT_SPLITS: std::ops::Range<usize> = 9..11;
+    /// The one at which a message between workflows is read from the outbox, and not yet sent.
+    pub const AT_DELIVERY: usize = 15;
 
     /// As the coverage table names it.
     #[must_use]

@@ -8,7 +8,7 @@ use std::time::Duration;
 use mainstay_base::{Prng, features};
 
 use super::{access, engine_bug, lost_majority, members, upgrade, wrong_clock};
-use crate::fault::{Fault, Kind};
+use crate::fault::{Blow, Fault, Kind};
 use crate::shape::Shape;
 use crate::workload::operation::{Action, Mix, Operation};
 use crate::workload::tenants::Tenant;
@@ -103,6 +103,14 @@ fn add_cluster_features(shape: &mut Shape, prng: &mut Prng, span: Duration) {
         shape.split(prng, nodes, span);
         let kind = Kind::aimed(prng, Kind::AT_SPLITS);
         shape.faults.extend(one_in(prng, 2).then(|| fault(prng, kind)));
+    }
+    if let Some(begins) = shape.tenants.iter().find(|tenant| tenant.sends_messages()).map(|tenant| tenant.at)
+        && !one_in(prng, 4)
+    {
+        // A leader that stands still for longer than a failover comes back with calls and messages that are out of date.
+        let at = begins + Duration::from_millis(prng.below(3_000));
+        let lasts = Duration::from_millis(3_000 + prng.below(5_000));
+        shape.faults.push(Fault { at, lasts, ..fault(prng, Kind::Aimed(Kind::AT_DELIVERY, Blow::Stall)) });
     }
     let (joins, replaces) = (one_in(prng, 5), one_in(prng, 4));
     if joins {

@@ -198,6 +198,8 @@ async fn fail(client: &Client, task_token: Bytes) -> Result<(), Status> {
     let failure = Failure {
         message: "this attempt fails by plan".into(),
         failure_info: Some(FailureInfo::ApplicationFailureInfo(application)),
+        // Some are larger than what the server keeps of an attempt that is retried.
+        stack_trace: "at a frame\n".repeat(if happens(200) { 500 } else { 0 }),
         cause: super::commands::causes(),
         ..Failure::default()
     };

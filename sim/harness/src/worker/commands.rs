@@ -30,7 +30,7 @@ pub const SHORT: Duration = Duration::from_secs(2);
 /// How long an activity may be silent, if it sends heartbeats.
 const HEARTBEAT: Duration = Duration::from_secs(3);
 
-fn command(kind: CommandType, attributes: Attributes) -> Command {
+pub(crate) fn command(kind: CommandType, attributes: Attributes) -> Command {
     Command { command_type: kind as i32, attributes: Some(attributes), ..Command::default() }
 }
 

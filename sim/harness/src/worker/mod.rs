@@ -200,7 +200,9 @@ impl Worker {
             coverage::met("forget-task");
             return trace::event(format!("{}: forgets its task", self.client.identity));
         }
-        if happens(self.habits.fails) {
+        // A broken query handler fails task after task, for as long as the query comes with them.
+        let has_broken_query = self.habits.fails > 0 && !task.queries.is_empty() && happens(600);
+        if has_broken_query || happens(self.habits.fails) {
             return self.fail(task).await;
         }
         let started = task.started_event_id;

@@ -38,6 +38,8 @@ use operation::{Action, Follow, Manner, Operation};
 
 /// Tries of one operation.
 const TRIES: usize = 40;
+/// The deadline of a long poll for new events: short, so that some end without any.
+const FOLLOW_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A client and where it writes what happened.
 #[derive(Clone)]
@@ -151,6 +153,7 @@ impl Performer {
             Action::Query => self.query(&workflow_id).await,
             Action::Describe => self.describe(label, &workflow_id).await,
             Action::List => self.list().await,
+            Action::Watch if draw(0..2) == 0 => self.follow(&workflow_id).await,
             Action::Watch => self.watch(&workflow_id).await,
             Action::Reset => self.reset(label, &workflow_id).await,
             Action::DescribeTaskQueue => self.describe_task_queue().await,
@@ -425,6 +428,48 @@ impl Performer {
             }
             Err(status) => passing("GetWorkflowExecutionHistory", &status) || status.code() == Code::NotFound,
         }
+    }
+
+    /// Follows a history with long polls for a while. Events come without a gap or a repetition, also after an empty
+    /// page, and the pages end only with the run.
+    async fn follow(&self, workflow_id: &str) -> bool {
+        let mut request = api::GetWorkflowExecutionHistoryRequest {
+            namespace: NAMESPACE.into(),
+            execution: Some(current(workflow_id)),
+            wait_new_event: true,
+            ..Default::default()
+        };
+        let (until, mut next_id) = (trace::now() + 2 * FOLLOW_TIMEOUT, 1);
+        while trace::now() < until {
+            let mut stub = self.client.stub.clone();
+            let asked =
+                call(
+                    FOLLOW_TIMEOUT,
+                    request.clone(),
+                    |it| async move { stub.get_workflow_execution_history(it).await },
+                );
+            let page = match asked.await {
+                Ok(page) => page,
+                Err(status) => {
+                    return passing("GetWorkflowExecutionHistory", &status) || status.code() == Code::NotFound;
+                }
+            };
+            let events = decode(page.history.as_ref());
+            for event in &events {
+                hold(event.event_id == next_id, Invariant::LongPollsGoOn, || {
+                    format!("a long poll of {workflow_id} gave event {} where {next_id} was next", event.event_id)
+                });
+                next_id += 1;
+            }
+            if page.next_page_token.is_empty() {
+                hold(!events.is_empty(), Invariant::LongPollsGoOn, || {
+                    format!("a long poll of {workflow_id} ended without an event and without a token")
+                });
+                break;
+            }
+            request.next_page_token = page.next_page_token;
+        }
+        true
     }
 
     async fn describe_task_queue(&self) -> bool {

@@ -1,64 +1,197 @@
-//! A steady stream of signals without request ids, each sent once. Only the cluster itself can repeat such a command,
-//! when it forwards it again. And since one is always under way, some meet each failover and each step of a split.
+//! A stream of what only the cluster itself can repeat: signals without request ids, each sent once, and signals from
+//! one workflow to another.
+//!
+//! Signals come in bursts, so that a failover meets several, and other entries lie between one and its retry. A run
+//! recognises another workflow's signal by its request id. So a second delivery shows only where the first found no
+//! run, and receivers start a little after their first signals.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
+use mainstay_api::temporal::command::v1::command::Attributes;
+use mainstay_api::temporal::command::v1::{Command, StartChildWorkflowExecutionCommandAttributes};
+use mainstay_api::temporal::common::v1::{WorkflowExecution, WorkflowType};
+use mainstay_api::temporal::enums::v1::{CommandType, WorkflowIdReusePolicy};
+use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::temporal::history::v1::history_event::Attributes as Event;
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::Prng;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, draw, trace};
+use tonic::Code;
 
-use super::namespace::{Namespace, once};
+use super::namespace::{Namespace, named_queue, once};
+use crate::client::WORKFLOW_TYPE;
 use crate::conventions::workflow_id;
 use crate::coverage;
-use crate::violation::{Invariant, hold};
+use crate::violation::{Invariant, hold, violated};
+use crate::worker::commands;
+
+/// Each sender has a round so often, on average.
+const ROUND_EVERY: Duration = Duration::from_millis(700);
+/// Rounds are spread over so many connections, so that the stream goes on while a node does not answer.
+const CONNECTIONS: u64 = 5;
+const POLL_DEADLINE: Duration = Duration::from_secs(4);
+/// Receiver `n` gets signals from second `n` on, and starts so much later: after a failover at that time.
+const RECEIVER_STARTS_AFTER: Duration = Duration::from_millis(2_500);
 
 /// The parameters of this tenant.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct ExactlyOnce {
-    /// Each has a connection and a workflow of its own.
+    /// Workflows that get the signals of clients, and signal others. At least two.
     pub senders: u64,
     /// For how long they send.
     pub lasts: Duration,
 }
 
+/// What the rounds share.
+struct Stream {
+    begun: Duration,
+    connections: Vec<Namespace>,
+    senders: Vec<WorkflowExecution>,
+}
+
 impl ExactlyOnce {
     pub(super) fn draw(prng: &mut Prng) -> Self {
-        Self { senders: 3 + prng.below(4), lasts: Duration::from_secs(4 + prng.below(10)) }
+        Self { senders: 2 + prng.below(2), lasts: Duration::from_secs(6 + prng.below(4)) }
     }
 
     pub(super) async fn work(&self, namespace: &Namespace) {
-        join_all((0..self.senders).map(|number| self.send(namespace.reconnected(), number))).await;
+        let senders = join_all((0..self.senders).map(|number| {
+            let id = format!("sender-{number}");
+            let task_queue = named_queue(&id);
+            namespace.start(api::StartWorkflowExecutionRequest { task_queue, ..namespace.start_request(&id) })
+        }));
+        let senders = senders.await;
+        let connections = (0..CONNECTIONS).map(|_| namespace.reconnected()).collect();
+        let stream = &Stream { begun: trace::now(), connections, senders };
+        let millis = self.lasts.as_millis() as u64;
+        let rounds = (0..self.senders * millis / ROUND_EVERY.as_millis() as u64).map(|round| async move {
+            SimRuntime::sleep(Duration::from_millis(draw(0..millis))).await;
+            stream.round(round).await
+        });
+        let receivers = (0..self.lasts.saturating_sub(RECEIVER_STARTS_AFTER).as_secs()).map(|number| async move {
+            SimRuntime::sleep(Duration::from_secs(number) + RECEIVER_STARTS_AFTER).await;
+            stream.connection().start(namespace.start_request(&workflow_id(number))).await
+        });
+        let (acknowledged, receivers) = join(join_all(rounds), join_all(receivers)).await;
+        let runs = [stream.senders.clone(), receivers].concat();
+        join_all(runs.iter().map(|run| namespace.terminate(run))).await;
+        check(&acknowledged.concat(), &join_all(runs.iter().map(|run| namespace.history(run))).await);
+    }
+}
+
+impl Stream {
+    fn connection(&self) -> &Namespace {
+        &self.connections[draw(0..CONNECTIONS) as usize]
     }
 
-    async fn send(&self, namespace: Namespace, number: u64) {
-        let run = namespace.start(namespace.start_request(&workflow_id(number))).await;
-        let (until, mut acknowledged) = (trace::now() + self.lasts, Vec::new());
-        for name in (0..).map(|signal| format!("signal-{signal}")).take_while(|_| trace::now() < until) {
-            coverage::met("signal-without-request-id");
-            let signal = namespace.signal_request(&run, &name);
-            let request = api::SignalWorkflowExecutionRequest { request_id: String::new(), ..signal };
-            match once!(namespace, stub.signal_workflow_execution, request) {
-                Ok(_) => acknowledged.push(name),
-                Err(status) if namespace.may_retry("signal_workflow_execution", &status) => {}
-                Err(status) => namespace.refused("signal_workflow_execution", &status),
+    /// Completes a workflow task of a sender amid a burst of signals to it. Returns the names of those acknowledged.
+    async fn round(&self, round: u64) -> Vec<String> {
+        let (namespace, sender) = (self.connection(), round as usize % self.senders.len());
+        let run = &self.senders[sender];
+        let poll = namespace.poll_request(&run.workflow_id);
+        let token = match once!(namespace, stub.poll_workflow_task_queue, poll, POLL_DEADLINE) {
+            Ok(task) => Some(task.task_token).filter(|token| !token.is_empty()),
+            Err(status) if namespace.may_retry("poll_workflow_task_queue", &status) => None,
+            Err(status) => namespace.refused("poll_workflow_task_queue", &status),
+        };
+        let completed = async {
+            let Some(task_token) = token else { return };
+            let request = api::RespondWorkflowTaskCompletedRequest {
+                namespace: namespace.name.into(),
+                task_token,
+                commands: self.commands(round, sender),
+                force_create_new_workflow_task: true,
+                ..Default::default()
+            };
+            match once!(namespace, stub.respond_workflow_task_completed, request) {
+                // NOT_FOUND: the task has timed out, or has failed under too many buffered signals.
+                Err(status)
+                    if status.code() != Code::NotFound
+                        && !namespace.may_retry("respond_workflow_task_completed", &status) =>
+                {
+                    namespace.refused("respond_workflow_task_completed", &status)
+                }
+                _ => {}
             }
-            SimRuntime::sleep(Duration::from_millis(draw(0..200))).await;
-        }
-        namespace.terminate(&run).await;
-        let mut counts: BTreeMap<String, usize> = BTreeMap::new();
-        for event in namespace.history(&run).await {
-            if let Some(Event::WorkflowExecutionSignaledEventAttributes(it)) = event.attributes {
-                *counts.entry(it.signal_name).or_default() += 1;
-            }
-        }
-        let lost: Vec<&String> = acknowledged.iter().filter(|name| !counts.contains_key(*name)).collect();
-        let repeated: Vec<_> = counts.iter().filter(|(_, count)| **count > 1).collect();
-        hold(lost.is_empty() && repeated.is_empty(), Invariant::AcknowledgedEffects, || {
-            format!("{run:?} has lost {lost:?}, and has {repeated:?} more than once")
-        });
+        };
+        let burst = (0..draw(1..16)).map(|number| self.signal(run, format!("signal-{round}-{number}")));
+        join(completed, join_all(burst)).await.1.into_iter().flatten().collect()
     }
+
+    /// Signals to the newest receiver and to an earlier one. Now and then a child whose id is another sender's.
+    fn commands(&self, round: u64, sender: usize) -> Vec<Command> {
+        let (newest, own) = ((trace::now() - self.begun).as_secs(), &self.senders[sender].workflow_id);
+        let receivers = BTreeSet::from([newest, newest.saturating_sub(draw(1..4))]);
+        let signal = |receiver| commands::signal_other(own, &format!("{round}.{receiver}"), receiver);
+        let other = &self.senders[(sender + 1) % self.senders.len()];
+        receivers.into_iter().map(signal).chain((draw(0..8) == 0).then(|| duplicate_child(other))).collect()
+    }
+
+    /// Returns the name if the signal is acknowledged.
+    async fn signal(&self, run: &WorkflowExecution, name: String) -> Option<String> {
+        coverage::met("signal-without-request-id");
+        let namespace = self.connection();
+        let signal = namespace.signal_request(run, &name);
+        let request = api::SignalWorkflowExecutionRequest { request_id: String::new(), ..signal };
+        match once!(namespace, stub.signal_workflow_execution, request) {
+            Ok(_) => Some(name),
+            Err(status) if namespace.may_retry("signal_workflow_execution", &status) => None,
+            Err(status) => namespace.refused("signal_workflow_execution", &status),
+        }
+    }
+}
+
+/// A child that cannot start, whether `existing` is open or closed.
+fn duplicate_child(existing: &WorkflowExecution) -> Command {
+    let attributes = StartChildWorkflowExecutionCommandAttributes {
+        workflow_id: existing.workflow_id.clone(),
+        workflow_type: Some(WorkflowType { name: WORKFLOW_TYPE.into() }),
+        workflow_id_reuse_policy: WorkflowIdReusePolicy::RejectDuplicate as i32,
+        ..Default::default()
+    };
+    let attributes = Attributes::StartChildWorkflowExecutionCommandAttributes(attributes);
+    commands::command(CommandType::StartChildWorkflowExecution, attributes)
+}
+
+/// Each signal is there at most once: once if its sender was told so, and never if it was told of a failure.
+fn check(acknowledged: &[String], histories: &[Vec<HistoryEvent>]) {
+    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+    let mut arrived: Vec<&str> = acknowledged.iter().map(String::as_str).collect();
+    let mut failed: Vec<&str> = Vec::new();
+    for history in histories {
+        let mut sent: BTreeMap<i64, &str> = BTreeMap::new();
+        for event in history {
+            match &event.attributes {
+                Some(Event::WorkflowExecutionSignaledEventAttributes(it)) => {
+                    *counts.entry(&it.signal_name).or_default() += 1;
+                }
+                Some(Event::SignalExternalWorkflowExecutionInitiatedEventAttributes(it)) => {
+                    sent.insert(event.event_id, &it.signal_name);
+                }
+                Some(Event::ExternalWorkflowExecutionSignaledEventAttributes(it)) => {
+                    arrived.extend(sent.get(&it.initiated_event_id));
+                }
+                Some(Event::SignalExternalWorkflowExecutionFailedEventAttributes(it)) => {
+                    failed.extend(sent.get(&it.initiated_event_id).copied());
+                }
+                Some(Event::ChildWorkflowExecutionStartedEventAttributes(it)) => {
+                    let detail = format!("{:?} started as a child, and its id was taken", it.workflow_execution);
+                    violated(Invariant::ChildrenFollowParents, detail)
+                }
+                _ => {}
+            }
+        }
+    }
+    arrived.retain(|name| !counts.contains_key(name));
+    let repeated: Vec<_> = counts.iter().filter(|(_, count)| **count > 1).collect();
+    hold(arrived.is_empty() && repeated.is_empty(), Invariant::AcknowledgedEffects, || {
+        format!("of the signals, {arrived:?} are lost, and {repeated:?} are there more than once")
+    });
+    failed.retain(|name| counts.contains_key(name));
+    hold(failed.is_empty(), Invariant::ExternalRequestsArriveOnce, || {
+        format!("{failed:?} are told to have failed, and arrived")
+    });
 }

@@ -6,6 +6,7 @@
 
 mod backlog;
 mod chain_model;
+mod closing;
 mod exactly_once;
 mod invalid_operations;
 mod life_cycle;
@@ -28,6 +29,7 @@ use mainstay_sim_runtime::{SimRuntime, trace};
 
 use crate::violation::{Invariant, hold};
 use chain_model::ChainModel;
+use closing::Closing;
 use exactly_once::ExactlyOnce;
 use invalid_operations::InvalidOperations;
 use life_cycle::LifeCycle;
@@ -74,6 +76,8 @@ pub enum Kind {
     ScheduleChanges(ScheduleChanges),
     /// A stream of commands that no client repeats.
     ExactlyOnce(ExactlyOnce),
+    /// A batch job whose target is about to close.
+    Closing(Closing),
 }
 
 impl Kind {
@@ -100,6 +104,7 @@ impl Kind {
             Self::ChainModel(_) => "chain-model",
             Self::ScheduleChanges(_) => "schedule-changes",
             Self::ExactlyOnce(_) => "exactly-once",
+            Self::Closing(_) => "closing",
         }
     }
 }
@@ -119,6 +124,7 @@ impl Tenant {
             Kind::ChainModel(ChainModel::draw(prng)),
             Kind::ScheduleChanges(ScheduleChanges::draw(prng)),
             Kind::ExactlyOnce(ExactlyOnce::draw(prng)),
+            Kind::Closing(Closing::draw(prng)),
         ];
         let chosen = kinds.into_iter().filter_map(|kind| {
             let at = Duration::from_micros(prng.below(span.as_micros() as u64));
@@ -138,6 +144,12 @@ impl Tenant {
     pub fn own_limits(&self) -> Option<(String, mainstay_base::Limits)> {
         let Kind::Limits(limits) = &self.kind else { return None };
         Some((self.kind.name().into(), mainstay_base::Limits { blob_size: limits.blob_size()?, ..Default::default() }))
+    }
+
+    /// Whether its workflows send messages to each other for several seconds.
+    #[must_use]
+    pub fn sends_messages(&self) -> bool {
+        matches!(self.kind, Kind::ExactlyOnce(_))
     }
 
     /// Whether it checks what a cluster below feature level 3 does not promise.
@@ -170,6 +182,7 @@ impl Tenant {
             Kind::ChainModel(it) => it.work(&namespace).await,
             Kind::ScheduleChanges(it) => it.work(&namespace).await,
             Kind::ExactlyOnce(it) => it.work(&namespace).await,
+            Kind::Closing(it) => it.work(&namespace).await,
         }
         let running = namespace.list("ExecutionStatus = 'Running'", 100).await;
         hold(running.is_empty(), Invariant::AcknowledgedEffects, || {
