@@ -50,6 +50,10 @@ pub enum Invariant {
     DrainsLast,
     /// A closed workflow is deleted after its retention, and not before.
     RetentionHolds,
+    /// A restore point has all that was committed by its time, and an archive offers no other state as one.
+    RestorePointsAreWhole,
+    /// Soon after the last fault an archive has a restore point.
+    ArchiveCanBeRestored,
     /// A restore has nothing that happened after its time.
     RestoreEndsInTime,
     /// What was shown is shown again after a power loss.

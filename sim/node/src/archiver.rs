@@ -1,19 +1,27 @@
-//! The product's archiver as a simulated process runs it: with short intervals, and perhaps with a deliberate bug.
+//! The product's archiver as a simulated process runs it: with short intervals, observed, and perhaps with a deliberate
+//! bug.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use mainstay_api::admin::BackupPoint;
 use mainstay_api::record::{ArchiveRecord, BackupRecord};
 use mainstay_backup::archive::Store;
 use mainstay_backup::archiver::{ArchiveSource, Archiver, Schedule};
 use mainstay_base::Timestamp;
-use mainstay_consensus::LogPart;
+use mainstay_base::sync::lock;
+use mainstay_consensus::{LogPart, rows};
 use mainstay_engine::Error;
 use mainstay_node::service::BackupParts;
 use mainstay_node::{ArchiveNote, Node};
-use mainstay_sim_runtime::{SimRuntime, draw};
+use mainstay_runtime::AsyncRuntime;
+use mainstay_sim_runtime::{SimRuntime, draw, trace};
+
+use crate::cluster::Cluster;
 
 /// A deliberate bug of whoever archives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,12 +32,40 @@ pub enum ArchivistBug {
     PurgesEarly,
 }
 
-/// Archives to this store, whatever address the operator gave, until the future is dropped.
-pub(crate) fn run(node: Node<SimRuntime>, store: Arc<dyn Store>, bug: Option<ArchivistBug>) -> BoxFuture<'static, ()> {
-    let mut node: Arc<dyn ArchiveSource> = Arc::new(node);
-    if let Some(bug) = bug {
-        node = Arc::new(BuggySource { node, bug });
+/// The archivers of all nodes of a cluster: what their nodes told them, and the fault that delays them.
+#[derive(Default)]
+pub struct Archivers {
+    points: Mutex<Vec<BackupPoint>>,
+    /// The group and index of each command that was read.
+    commands: Mutex<BTreeSet<(u32, u64)>>,
+    stalled_until: Mutex<Duration>,
+}
+
+impl Archivers {
+    /// Every restore point that a node has confirmed.
+    #[must_use]
+    pub fn points(&self) -> Vec<BackupPoint> {
+        lock(&self.points).clone()
     }
+
+    /// The first of these entries of a group that is known to be a command.
+    #[must_use]
+    pub fn first_command(&self, group: u32, indexes: RangeInclusive<u64>) -> Option<u64> {
+        let next = lock(&self.commands).range((group, *indexes.start())..).next().copied();
+        next.filter(|(of, index)| *of == group && indexes.contains(index)).map(|(_, index)| index)
+    }
+
+    /// For so long, a task that begins a restore point is not polled again, while its node runs on.
+    pub fn stall(&self, lasts: Duration) {
+        let mut until = lock(&self.stalled_until);
+        *until = (*until).max(trace::now() + lasts);
+    }
+}
+
+/// Archives to this store, whatever address the operator gave, until the future is dropped.
+pub(crate) fn run(node: Node<SimRuntime>, store: Arc<dyn Store>, cluster: &Cluster) -> BoxFuture<'static, ()> {
+    let archivers = Arc::clone(&cluster.archivers);
+    let node = Arc::new(ObservedSource { node: Arc::new(node), archivers, bug: cluster.archivist_bug });
     let open_store = Arc::new(move |_: &str| Ok(Arc::clone(&store)));
     Box::pin(Archiver { node, open_store, schedule: draw_schedule() }.run::<SimRuntime>())
 }
@@ -46,21 +82,28 @@ fn draw_schedule() -> Schedule {
     }
 }
 
-/// A node that misleads its archiver, or is misled by it.
-struct BuggySource {
+/// Stands between a node and its archiver.
+struct ObservedSource {
     node: Arc<dyn ArchiveSource>,
-    bug: ArchivistBug,
+    archivers: Arc<Archivers>,
+    bug: Option<ArchivistBug>,
 }
 
-impl ArchiveSource for BuggySource {
+impl ArchiveSource for ObservedSource {
     fn log_part(&self, group: u32, after: Option<u64>, upto: u64) -> BoxFuture<'_, Result<Option<LogPart>, Error>> {
-        let skips = self.bug == ArchivistBug::SkipsEntries && draw(0..5) == 0;
+        let skips = self.bug == Some(ArchivistBug::SkipsEntries) && draw(0..5) == 0;
         let after = after.map(|after| if skips && after + 1 < upto { after + 1 } else { after });
-        self.node.log_part(group, after, upto)
+        Box::pin(async move {
+            let Some(part) = self.node.log_part(group, after, upto).await? else { return Ok(None) };
+            let commands = rows(part.commands.clone()).expect("a log part can be read");
+            let index = |key: Vec<u8>| u64::from_be_bytes(key.try_into().expect("an index has eight bytes"));
+            lock(&self.archivers.commands).extend(commands.into_iter().map(|(key, _)| (group, index(key))));
+            Ok(Some(part))
+        })
     }
 
     fn note_archived(&self, upto: Option<Vec<u64>>) {
-        let ahead = if self.bug == ArchivistBug::PurgesEarly { 1_000 } else { 0 };
+        let ahead = if self.bug == Some(ArchivistBug::PurgesEarly) { 1_000 } else { 0 };
         self.node.note_archived(upto.map(|upto| upto.into_iter().map(|index| index + ahead).collect()));
     }
 
@@ -93,7 +136,21 @@ impl ArchiveSource for BuggySource {
     }
 
     fn archive_restore_point(&self) -> BoxFuture<'_, Result<BackupPoint, Error>> {
-        self.node.archive_restore_point()
+        Box::pin(async move {
+            let mut taking = self.node.archive_restore_point();
+            let stall = lock(&self.archivers.stalled_until).saturating_sub(trace::now());
+            let point = match (&mut taking).now_or_never() {
+                Some(ended) => ended?,
+                None => {
+                    if !stall.is_zero() {
+                        SimRuntime::sleep(stall).await;
+                    }
+                    taking.await?
+                }
+            };
+            lock(&self.archivers.points).push(point.clone());
+            Ok(point)
+        })
     }
 
     fn log_ends(&self) -> Vec<u64> {

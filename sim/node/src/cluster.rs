@@ -8,7 +8,7 @@ use mainstay_base::features;
 use mainstay_node::Config;
 use mainstay_storage::{LogStore, StateStore};
 
-use crate::archiver::ArchivistBug;
+use crate::archiver::{Archivers, ArchivistBug};
 
 /// Where frontends listen.
 pub(crate) const PORT: u16 = 7233;
@@ -42,6 +42,8 @@ pub struct Cluster {
     pub archive: Option<Arc<dyn Store>>,
     /// What is deliberately wrong with that.
     pub archivist_bug: Option<ArchivistBug>,
+    /// What the archivers of all nodes share.
+    pub archivers: Arc<Archivers>,
 }
 
 impl Cluster {
@@ -49,7 +51,17 @@ impl Cluster {
     #[must_use]
     pub fn new(size: u8, config: Config) -> Self {
         let (machines, level) = (size, features::NEWEST);
-        Self { size, machines, config, level, forgets_locks: false, around: None, archive: None, archivist_bug: None }
+        Self {
+            size,
+            machines,
+            config,
+            level,
+            forgets_locks: false,
+            around: None,
+            archive: None,
+            archivist_bug: None,
+            archivers: Arc::default(),
+        }
     }
 
     /// `--join`: both peer ports of every machine, as a DNS name would follow a node to its new address.

@@ -11,7 +11,7 @@ mod node;
 mod process;
 mod release;
 
-pub use archiver::ArchivistBug;
+pub use archiver::{Archivers, ArchivistBug};
 pub use cluster::{Around, Cluster};
 pub use directory::SavedDirectory;
 /// How a node is set up.

@@ -56,7 +56,7 @@ pub(crate) async fn run(machine: Arc<Machine>, termination: Arc<Termination>) {
     let listener = machine.listen(address(machine.number, PORT)).await;
     trace::event(format!("node{}: serves", machine.number));
     let archiving: BoxFuture<'_, ()> = match &machine.cluster.archive {
-        Some(store) => archiver::run(node.clone(), Arc::clone(store), machine.cluster.archivist_bug),
+        Some(store) => archiver::run(node.clone(), Arc::clone(store), &machine.cluster),
         None => Box::pin(pending()),
     };
     let mut settings = mainstay_frontend::Config {

@@ -94,6 +94,10 @@ pub enum Kind {
     Move(u32),
     /// An operator removes a node for good.
     Remove,
+    /// The object store fails every request.
+    StoreOutage,
+    /// The archiver's task stands still in the middle of a restore point, while its node runs on.
+    StalledArchiver,
 }
 
 /// What happens to a node at a coverage mark.
@@ -162,6 +166,8 @@ pub const NAMES: &[&str] = &[
     "drain",
     "move",
     "remove",
+    "store-outage",
+    "stalled-archiver",
 ];
 
 /// A fault: from a moment on, for some time.
@@ -225,6 +231,8 @@ impl Kind {
             Self::Drain => "drain",
             Self::Move(_) => "move",
             Self::Remove => "remove",
+            Self::StoreOutage => "store-outage",
+            Self::StalledArchiver => "stalled-archiver",
         }
     }
 }

@@ -14,6 +14,7 @@ pub mod lists_follow_histories;
 pub mod never_early;
 mod remembered;
 pub mod replicas_agree;
+pub mod restore_points;
 mod runs;
 pub mod schedules;
 pub mod slots;

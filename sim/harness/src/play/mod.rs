@@ -156,10 +156,10 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
     let copying =
         shape.backups.map(|span| world.clients.spawn(backup::keep_making(keeper, Arc::clone(&ledger), *shards, span)));
     let operator = || Client::new(&addresses, 0, "operator");
-    let acknowledged = archive::Acknowledged::default();
+    let observed = archive::Observed::default();
     if shape.archives {
         drop(world.clients.spawn(archive::begin(operator())));
-        drop(world.clients.spawn(acknowledged.clone().record(Arc::clone(&ledger))));
+        observed.begin(&world, &ledger);
     }
     let upgraded = shape.upgrades.then(|| world.clients.spawn(upgrade::finalize(operator())));
     let promoted = shape.habits.versioned.then(|| {
@@ -246,10 +246,7 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
         let changed = changed.map(|run| (&run.execution, run.events.len()));
         format!("histories changed over a power loss: {} runs, then {}; {changed:?}", before.len(), again.len())
     });
-    let archived = match &world.bucket {
-        Some(bucket) => archive::examine(bucket, &shape).await,
-        None => None,
-    };
+    let archived = archive::examine(&world, &shape, &observed).await;
     // One new cluster takes the place of the old one.
     if let Some(copying) = copying
         && let Some(copy) = copying.await.expect("the keeper lives")
@@ -257,7 +254,7 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
     {
         go_on_in_another(&shape, &world, &ledger, &journal, &Source::Copy(&copy), None).await;
     } else if let Some((archive, point)) = archived {
-        let source = Source::Archive(&archive, &point, acknowledged.by(point.taken_ns, &shape));
+        let source = Source::Archive(&archive, &point, observed.acknowledged.by(point.taken_ns, &shape));
         go_on_in_another(&shape, &world, &ledger, &journal, &source, None).await;
     }
     report.runs = runs.len();

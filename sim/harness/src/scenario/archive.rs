@@ -2,6 +2,7 @@
 //! archive must be intact, each full copy must be what the log makes of the one before, and any restore point must be a
 //! consistent state of the whole cluster. One of them becomes a new cluster.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -13,26 +14,100 @@ use mainstay_base::sync::lock;
 use mainstay_base::{Prng, Timestamp, sometimes};
 use mainstay_node::FirstNode;
 use mainstay_runtime::{AsyncRuntime, Runtime};
-use mainstay_shard::{Placement, Shard};
-use mainstay_sim_runtime::{SimRuntime, draw, trace};
+use mainstay_shard::{METADATA_GROUP, Placement, Shard};
+use mainstay_sim_runtime::{Disk, SimRuntime, draw, marks, trace};
 use mainstay_storage::{MemoryLog, MemoryState, StateStore};
 
 use super::backup;
 use crate::client::{CALL_TIMEOUT, Client, insist};
-use crate::fault::Kind;
+use crate::fault::{Fault, Kind};
 use crate::ledger::Ledger;
 use crate::oracle::never_early::TOLERANCE;
+use crate::oracle::restore_points::{self, Committed};
 use crate::oracle::state_follows_history;
 use crate::shape::Shape;
 use crate::violation::{Invariant, hold, violated};
+use crate::world::World;
 use crate::world::bucket::{ADDRESS, Bucket};
 
 /// Restore points that are checked, beside the one that becomes a new cluster.
 const LOOKED_AT: usize = 3;
+/// Without faults, an archive has its first full copy within this time.
+const COPY_WITHIN: Duration = Duration::from_secs(60);
+/// A node that does not archive keeps the log of so long, by its clock.
+const LOG_KEPT_FOR: Duration = Duration::from_secs(600);
 
 pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     let shape = backup::draw_shape(prng, seed);
     Shape { backups: None, archives: true, ..shape }
+}
+
+/// Adds the faults that only a cluster with an archive can have.
+pub(super) fn add_faults(shape: &mut Shape, prng: &mut Prng, span: Duration) {
+    let millis = |prng: &mut Prng, from: u64, to: u64| Duration::from_millis(from + prng.below(to - from));
+    if prng.below(4) != 0 {
+        // Longer than a write barrier lasts, and while clients work.
+        let lasts = millis(prng, 5_000, 9_000);
+        shape.faults.push(Fault { kind: Kind::StalledArchiver, lasts, ..Fault::crash(prng, span / 2) });
+    }
+    if prng.below(2) == 0 {
+        let outage = Fault { kind: Kind::StoreOutage, lasts: millis(prng, 2_000, 12_000), ..Fault::crash(prng, span) };
+        shape.faults.push(outage);
+        // Meanwhile only the nodes have the log. One of them fails, or needs the room.
+        let failure = Fault::on_the_way(prng, shape.clocks.len() - shape.joiners);
+        let failure = Fault { at: outage.at + millis(prng, 500, 2_000), ..failure };
+        match prng.below(3) {
+            0 => shape.faults.push(failure),
+            1 => shape.faults.push(Fault { kind: Kind::FullDisk, lasts: millis(prng, 3_000, 7_000), ..failure }),
+            _ => {}
+        }
+    }
+}
+
+/// What is noted during a run to judge its archive by.
+#[derive(Default)]
+pub struct Observed {
+    /// What clients were told.
+    pub acknowledged: Acknowledged,
+    committed: Committed,
+    /// Whether a replica has come to lack a part of the log without a full disk.
+    may_lack_log: Arc<AtomicBool>,
+}
+
+impl Observed {
+    /// Observes until the run ends.
+    pub fn begin(&self, world: &World, ledger: &Arc<Ledger>) {
+        let disks: Vec<_> = world.nodes.iter().map(|node| Arc::clone(&node.disk)).collect();
+        drop(world.clients.spawn(self.acknowledged.clone().record(Arc::clone(ledger))));
+        drop(world.clients.spawn(self.committed.clone().record(disks.clone(), world.shards)));
+        // A replica that is sent the state never gets the log before it.
+        let may_lack_log = Arc::clone(&self.may_lack_log);
+        marks::break_at("snapshot: install begins", move |_| {
+            may_lack_log.store(true, Ordering::Relaxed);
+            true
+        });
+        // A node that has not heard of the archive yet keeps no log for it.
+        let may_lack_log = Arc::clone(&self.may_lack_log);
+        let machines: Vec<_> = world.nodes.iter().map(|node| node.handle.id()).collect();
+        marks::break_at("flush: state flushed but log not yet purged", move |machine| {
+            let Some(node) = machines.iter().position(|id| *id == machine) else { return false };
+            let is_behind = !knows_archive(&disks[node]) && disks.iter().any(|disk| knows_archive(disk));
+            may_lack_log.fetch_or(is_behind, Ordering::Relaxed);
+            is_behind
+        });
+    }
+
+    /// Whether the run had a cause for a gap in the archive.
+    fn explains_gap(&self, shape: &Shape) -> bool {
+        // The log gives way on a full disk.
+        shape.faults.iter().any(|fault| fault.kind == Kind::FullDisk)
+            || (shape.clocks.len() > 1 && shape.trusted_jump() >= LOG_KEPT_FOR)
+            || self.may_lack_log.load(Ordering::Relaxed)
+    }
+}
+
+fn knows_archive(disk: &Disk) -> bool {
+    Shard::new(METADATA_GROUP, disk.state()).archive().is_ok_and(|record| record.is_some())
 }
 
 /// An operator has the cluster archive itself.
@@ -51,7 +126,7 @@ type Sample = (Timestamp, Arc<Ledger>);
 
 impl Acknowledged {
     /// Notes the ledger every second, while there is work. Never ends.
-    pub async fn record(self, ledger: Arc<Ledger>) {
+    async fn record(self, ledger: Arc<Ledger>) {
         loop {
             SimRuntime::sleep(Duration::from_secs(1).max(trace::now() / 20)).await;
             lock(&self.0).push((SimRuntime::wall_clock(), Arc::new(ledger.lasting())));
@@ -75,15 +150,36 @@ fn right<T>(found: Result<T, Problem>) -> T {
     found.unwrap_or_else(|problem| violated(Invariant::ReplicasAgree, format!("in the archive: {problem}")))
 }
 
-/// Looks at all of the archive, and draws a restore point of it. None if the cluster never came to a full copy.
-pub async fn examine(bucket: &Arc<Bucket>, shape: &Shape) -> Option<(Archive, RestorePoint)> {
+/// Waits until the archive has a full copy, and so a restore point.
+async fn await_copy(bucket: &Arc<Bucket>) -> Archive {
+    let until = trace::now() + COPY_WITHIN;
+    loop {
+        if let Ok(archive) = Archive::find(Arc::<Bucket>::clone(bucket), None, None).await
+            && !right(archive.copies().await).is_empty()
+        {
+            return archive;
+        }
+        hold(trace::now() < until, Invariant::ArchiveCanBeRestored, || {
+            format!("the archive has no full copy after {COPY_WITHIN:?} without faults")
+        });
+        SimRuntime::sleep(Duration::from_millis(500)).await;
+    }
+}
+
+/// Looks at all of the archive, and draws a restore point of it. None if the cluster does not archive itself.
+pub async fn examine(world: &World, shape: &Shape, observed: &Observed) -> Option<(Archive, RestorePoint)> {
+    let bucket = world.bucket.as_ref()?;
     bucket.stop_failing();
-    let archive = Archive::find(Arc::<Bucket>::clone(bucket), None, None).await.ok()?;
+    let archive = await_copy(bucket).await;
     let whole = right(archive.verify().await);
-    // A node of a cluster may have been sent the state in place of the log, and the log gives way on a full disk.
-    let may_have_gaps = shape.clocks.len() > 1 || shape.faults.iter().any(|fault| matches!(fault.kind, Kind::FullDisk));
+    observed.committed.check(&world.archivers, clocks_apart_ns(shape));
+    let points = world.archivers.points();
+    for part in bucket.log_parts() {
+        let alone = right(Archive::find(Arc::new(part), None, None).await);
+        restore_points::check_part(&right(alone.end().await).expect("it has a part"), &points);
+    }
     let unbroken_since = right(archive.end().await).map_or(1, |end| end.unbroken_since);
-    hold(may_have_gaps || unbroken_since == 1, Invariant::NothingForgotten, || {
+    hold(unbroken_since == 1 || observed.explains_gap(shape), Invariant::NothingForgotten, || {
         format!("the archive has a gap before part {unbroken_since}")
     });
     sometimes!(unbroken_since != 1, "excuse: an archive has a gap");
@@ -94,11 +190,16 @@ pub async fn examine(bucket: &Arc<Bucket>, shape: &Shape) -> Option<(Archive, Re
         "the archive has {} copies and {} parts; Compared {{ copies: {copies}, commands: {commands}, rows: {rows} }}",
         whole.copies, whole.parts
     ));
-    sometimes!(whole.spans.is_empty(), "excuse: an archive has no restore point");
     let mut drawn = None;
-    for _ in 0..=LOOKED_AT {
-        let span = whole.spans.get(draw(0..whole.spans.len().max(1) as u64) as usize)?;
-        let at_ns = span.from_ns + draw(0..(span.to_ns - span.from_ns) as u64 + 1) as i64;
+    for look in 0..=LOOKED_AT {
+        let at_ns = if look == 0 {
+            // Log parts that follow a full copy may be older than it.
+            let copies = right(archive.copies().await);
+            copies[draw(0..copies.len() as u64) as usize].taken_ns
+        } else {
+            let span = whole.spans[draw(0..whole.spans.len() as u64) as usize];
+            span.from_ns + draw(0..(span.to_ns - span.from_ns) as u64 + 1) as i64
+        };
         let point = right(archive.restore_point(Some(at_ns)).await);
         let (log, state): (_, Arc<dyn StateStore>) = (MemoryLog::default(), Arc::<MemoryState>::default());
         let first = FirstNode { node: 1, log: &log, state: Arc::clone(&state) };

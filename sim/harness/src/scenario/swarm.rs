@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use mainstay_base::{Prng, features};
 
-use super::{access, engine_bug, lost_majority, members, upgrade, wrong_clock};
+use super::{access, archive, engine_bug, lost_majority, members, upgrade, wrong_clock};
 use crate::fault::{Blow, Fault, Kind};
 use crate::shape::Shape;
 use crate::workload::operation::{Action, Mix, Operation};
@@ -50,7 +50,8 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     }
     shape.habits.versioned = one_in(prng, 6);
     shape.backups = one_in(prng, 6).then_some(span);
-    shape.archives = one_in(prng, 5);
+    // With production's sizes an archive of a run has one object for each restore point, and no queue fills.
+    shape.archives = one_in(prng, if shape.knobs.1 >= 50 { 4 } else { 8 });
     if nodes > 1 {
         add_cluster_features(&mut shape, prng, span);
     } else if one_in(prng, 25) {
@@ -72,6 +73,9 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     }
     if shape.level < features::JITTER_SURVIVES_CHANGES {
         shape.tenants.retain(|tenant| !tenant.needs_level_3());
+    }
+    if shape.archives {
+        archive::add_faults(&mut shape, prng, span);
     }
     let changes_members = |fault: &Fault| {
         matches!(

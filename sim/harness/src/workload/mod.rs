@@ -45,6 +45,7 @@ const FOLLOW_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Clone)]
 pub struct Performer {
     client: Client,
+    servers: Vec<SocketAddr>,
     journal: Arc<Journal>,
     ledger: Arc<Ledger>,
 }
@@ -94,7 +95,7 @@ impl Performer {
     #[must_use]
     pub fn new(servers: &[SocketAddr], number: usize, journal: &Arc<Journal>, ledger: &Arc<Ledger>) -> Self {
         let client = Client::new(servers, number, &format!("client-{number}"));
-        Self { client, journal: journal.clone(), ledger: ledger.clone() }
+        Self { client, servers: servers.to_vec(), journal: journal.clone(), ledger: ledger.clone() }
     }
 
     /// Performs operations in order, none before its time.

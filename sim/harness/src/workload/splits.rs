@@ -2,21 +2,26 @@
 
 use mainstay_api::admin::SplitShardRequest;
 use mainstay_runtime::AsyncRuntime;
-use mainstay_sim_runtime::{SimRuntime, trace};
+use mainstay_sim_runtime::{SimRuntime, draw, trace};
 use tonic::Code;
 
 use super::Performer;
+use super::tenants::moving_slots::MovingSlots;
 use crate::client::{CALL_TIMEOUT, call, passing};
 
 impl Performer {
     /// Has a shard split. Another split may be under way: then it is asked for again.
     pub(super) async fn split(&self, shard: u32) -> bool {
+        let writers = if draw(0..4) == 0 { None } else { Some(MovingSlots::prepare(self.servers.clone()).await) };
         let mut stub = self.client.admin.clone();
         let request = SplitShardRequest { shard };
         match call(CALL_TIMEOUT, request, |it| async move { stub.split_shard(it).await }).await {
             Ok(answer) => {
                 trace::event(format!("shard {shard} is to be split: {:?}", answer.split));
-                self.ledger.promises().splits.extend(answer.split.map(|split| split.target));
+                self.ledger.promises().splits.extend(answer.split.as_ref().map(|split| split.target));
+                if let Some((writers, split)) = writers.zip(answer.split) {
+                    writers.write_during(&split).await;
+                }
                 true
             }
             Err(status) if passing("SplitShard", &status) => {

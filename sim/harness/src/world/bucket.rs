@@ -1,4 +1,5 @@
-//! A simulated object store that fails requests, loses responses and acknowledges writes that it did not make.
+//! A simulated object store that fails requests, has outages, loses responses, acknowledges writes that it did
+//! not make, and makes writes long after their callers gave up.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,10 +8,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use mainstay_backup::archive::{ListEntry, Store, StoreError};
+use mainstay_backup::archive::{ListEntry, MARK, Store, StoreError};
 use mainstay_base::sync::lock;
 use mainstay_runtime::AsyncRuntime;
-use mainstay_sim_runtime::{SimRuntime, draw};
+use mainstay_sim_runtime::{SimRuntime, draw, trace};
 
 use crate::mutants::Mutant;
 
@@ -20,6 +21,12 @@ pub const ADDRESS: &str = "sim://archive";
 #[derive(Default)]
 pub struct Bucket {
     objects: Mutex<BTreeMap<String, Bytes>>,
+    /// Every part of a log that was ever created, also if it was deleted since.
+    log_parts: Mutex<Vec<(String, Bytes)>>,
+    /// The last write of each name that may still arrive: its caller waits, has died, or was told of a failure.
+    in_flight: Mutex<BTreeMap<String, Bytes>>,
+    /// The end of the last outage.
+    fails_until: Mutex<Duration>,
     /// Whether nothing fails any more.
     is_calm: AtomicBool,
     /// With [`Mutant::CompleteBeforeObjects`]: sizes of parts of copies that are taken to be there, and are not.
@@ -46,6 +53,32 @@ impl Bucket {
         self.is_calm.store(true, Ordering::Relaxed);
     }
 
+    /// An outage: every request fails for so long.
+    pub fn fail_for(&self, lasts: Duration) {
+        let mut until = lock(&self.fails_until);
+        *until = (*until).max(trace::now() + lasts);
+    }
+
+    /// For each part of a log that was ever created, a store without faults in which the log ends with that part.
+    pub fn log_parts(&self) -> Vec<Self> {
+        let alone = |part: &(String, Bytes)| Self {
+            objects: Mutex::new([(MARK.to_owned(), Bytes::new()), part.clone()].into()),
+            is_calm: AtomicBool::new(true),
+            ..Self::default()
+        };
+        lock(&self.log_parts).iter().map(alone).collect()
+    }
+
+    /// Creates an object, unless there is one of that name.
+    fn insert(&self, name: &str, content: Bytes) {
+        self.objects().entry(name.into()).or_insert_with(|| {
+            if name.contains("/log/") {
+                lock(&self.log_parts).push((name.into(), content.clone()));
+            }
+            content
+        });
+    }
+
     fn phantom_sizes(&self) -> Option<MutexGuard<'_, BTreeMap<String, u64>>> {
         self.phantom_sizes.as_ref().map(lock)
     }
@@ -59,6 +92,9 @@ impl Bucket {
             return Outcome::Works;
         }
         SimRuntime::sleep(Duration::from_millis(draw(1..40))).await;
+        if trace::now() < *lock(&self.fails_until) {
+            return Outcome::Fails;
+        }
         match draw(0..30) {
             0 | 1 => Outcome::Fails,
             2 => Outcome::Lies,
@@ -87,14 +123,21 @@ impl Store for Bucket {
 
     fn create<'a>(&'a self, name: &'a str, content: Bytes) -> BoxFuture<'a, Result<(), StoreError>> {
         Box::pin(async move {
+            // A late write matters only if it arrives just before another writer's.
+            let earlier = lock(&self.in_flight).insert(name.into(), content.clone());
+            if let Some(earlier) = earlier.filter(|earlier| *earlier != content && draw(0..4) != 0) {
+                self.insert(name, earlier);
+            }
             let outcome = self.outcome().await;
-            let mut objects = self.objects();
+            if !matches!(outcome, Outcome::Fails) {
+                lock(&self.in_flight).remove(name);
+            }
             if let Some(mut sizes) = self.phantom_sizes().filter(|_| name.contains("/copies/")) {
                 sizes.insert(name.into(), content.len() as u64);
             }
-            let exists = objects.contains_key(name);
-            if !exists && matches!(outcome, Outcome::Works | Outcome::AnswerIsLost) {
-                objects.insert(name.into(), content);
+            let exists = self.objects().contains_key(name);
+            if matches!(outcome, Outcome::Works | Outcome::AnswerIsLost) {
+                self.insert(name, content);
             }
             match outcome {
                 Outcome::Fails | Outcome::AnswerIsLost => Err(away()),

@@ -87,6 +87,9 @@ impl Fault {
             // Leaders refuse commands while any replica's disk is full.
             Kind::FullDisk | Kind::Loss(_) | Kind::SlowNetwork => Some(Scope::Cluster),
             Kind::WorkerLink | Kind::WorkersDie | Kind::EngineBug(_) | Kind::Drain | Kind::Move(_) => None,
+            // The write barrier holds all proposals back until it expires.
+            Kind::StalledArchiver => Some(Scope::Cluster),
+            Kind::StoreOutage => None,
             // These find their victim, or their moment, later.
             Kind::Aimed(..) | Kind::AimedAtFirst(..) | Kind::OldCopy | Kind::OldCopyBesideLaggard => None,
         }
@@ -201,6 +204,14 @@ impl Fault {
             Kind::Drain => membership::drain(world, self.node, self.lasts).await,
             Kind::Move(shard) => membership::move_away(world, self.node, shard).await,
             Kind::Remove => membership::remove(world, self.node).await,
+            Kind::StoreOutage => {
+                world.bucket.iter().for_each(|bucket| bucket.fail_for(self.lasts));
+                lasting().await;
+            }
+            Kind::StalledArchiver => {
+                world.archivers.stall(self.lasts);
+                lasting().await;
+            }
         }
     }
 

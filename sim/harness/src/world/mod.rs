@@ -15,7 +15,7 @@ use mainstay_backup::archive::Store;
 use mainstay_deployments::Settings;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_shard::Placement;
-use mainstay_sim_node::{ArchivistBug, Cluster, Config, SimNode};
+use mainstay_sim_node::{Archivers, ArchivistBug, Cluster, Config, SimNode};
 use mainstay_sim_runtime::{Attach, Crash, Handle, NodeHandle, SimRuntime, trace};
 
 use crate::fault::timeline::Timeline;
@@ -43,6 +43,8 @@ pub struct World {
     pub beyond: bool,
     /// Where the cluster archives itself, if it does.
     pub bucket: Option<Arc<Bucket>>,
+    /// The archivers of its nodes.
+    pub archivers: Arc<Archivers>,
     /// The settings of all nodes, with the failpoint and the log of discards that they share.
     pub config: Config,
     /// Which faults were active when.
@@ -115,7 +117,8 @@ impl World {
         let workers = worker::boot([10, 0, 1, 1].into(), &addresses, shape.habits, ledger);
         let clients = Handle::current().create_node().name("clients").build_at([10, 0, 1, 2].into());
         let unborn = RefCell::new((founders..nodes.len()).collect());
-        Self { beyond: shape.beyond, bucket, unborn, ..Self::of(nodes, [workers, clients], cluster.config) }
+        let archivers = cluster.archivers;
+        Self { beyond: shape.beyond, bucket, archivers, unborn, ..Self::of(nodes, [workers, clients], cluster.config) }
     }
 
     /// A world of these nodes, the workers' machine and the clients' machine.
@@ -128,6 +131,7 @@ impl World {
             shards: config.shards,
             beyond: false,
             bucket: None,
+            archivers: Arc::default(),
             config,
             timeline: Timeline::default(),
             maintenance: tokio::sync::Mutex::default(),

@@ -11,6 +11,7 @@ mod exactly_once;
 mod invalid_operations;
 mod life_cycle;
 mod limits;
+pub(super) mod moving_slots;
 mod namespace;
 mod overload;
 mod priorities;

@@ -1,0 +1,80 @@
+//! Every restore point is a state that the whole cluster had at its time. This compares log positions only, so it can
+//! look at all restore points of a run, of which only a few are replayed.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use mainstay_api::admin::BackupPoint;
+use mainstay_backup::archive::End;
+use mainstay_base::sync::lock;
+use mainstay_consensus::applied_index;
+use mainstay_runtime::{AsyncRuntime, Runtime};
+use mainstay_shard::Shard;
+use mainstay_sim_node::Archivers;
+use mainstay_sim_runtime::{Disk, SimRuntime, trace};
+
+use super::slots;
+use crate::violation::{Invariant, hold};
+
+const SAMPLE_EVERY: Duration = Duration::from_millis(250);
+
+/// How far the groups were committed at some moments of a run. Clones share it.
+#[derive(Clone, Default)]
+pub struct Committed(Arc<Mutex<Vec<Sample>>>);
+
+struct Sample {
+    /// In true time.
+    at_ns: i64,
+    /// By group: the last index that any replica had applied.
+    applied: Vec<u64>,
+}
+
+impl Committed {
+    /// Samples the disks of a cluster with so many first shards, less often as the run gets long. Never ends.
+    pub async fn record(self, disks: Vec<Arc<Disk>>, shards: u32) {
+        loop {
+            SimRuntime::sleep(SAMPLE_EVERY.max(trace::now() / 100)).await;
+            let shards = disks.iter().map(|disk| slots::table(disk, shards).shards()).max().unwrap_or(shards);
+            let furthest = |group| disks.iter().filter_map(|disk| applied(disk, group)).max().unwrap_or_default();
+            let applied = (0..=shards).map(furthest).collect();
+            lock(&self.0).push(Sample { at_ns: SimRuntime::wall_clock().as_nanos(), applied });
+        }
+    }
+
+    /// No restore point lacks a command that was committed by its time, which may be so far ahead of true time.
+    ///
+    /// # Panics
+    /// If one does.
+    pub fn check(&self, archivers: &Archivers, apart_ns: i64) {
+        let samples = lock(&self.0);
+        for point in archivers.points() {
+            let Some(sample) = samples.iter().rfind(|it| it.at_ns < point.taken_ns - apart_ns) else { continue };
+            for (group, applied) in point.groups.iter().zip(&sample.applied) {
+                // Elections and changes of members add entries behind a write barrier, too.
+                let missing = archivers.first_command(group.group, group.applied + 1..=*applied);
+                hold(missing.is_none(), Invariant::RestorePointsAreWhole, || {
+                    format!("{point:?} lacks entry {missing:?} of group {}, applied by {}", group.group, sample.at_ns)
+                });
+            }
+        }
+    }
+}
+
+fn applied(disk: &Disk, group: u32) -> Option<u64> {
+    applied_index(Shard::new(group, disk.state()).applied().ok()??).ok()?
+}
+
+/// A log part that completes a restore point ends where one of these does. A restore stops at such a part if the
+/// archiver dies before its next upload.
+///
+/// # Panics
+/// If it ends elsewhere.
+pub fn check_part(end: &End, points: &[BackupPoint]) {
+    let is_its_end = |point: &BackupPoint| {
+        let positions = point.groups.iter().map(|group| (group.group, group.applied));
+        positions.eq(end.groups.iter().map(|group| (group.group, group.upto)))
+    };
+    hold(!end.is_complete || points.iter().any(is_its_end), Invariant::RestorePointsAreWhole, || {
+        format!("log part {} completes a restore point that nobody took: {:?}", end.number, end.groups)
+    });
+}
