@@ -106,7 +106,8 @@ def test_a_restore_that_gave_up_is_resumed(bucket: Bucket, relay: Relay, source:
     assert "resume" not in refused(mainstay(*restore)) and not new.exists(), "there is nothing to keep"
 
     give_up()
-    assert "did not end" in refused(mainstay("server", "start", "--data-dir", new, "--listen", f"127.0.0.1:{free_port()}"))
+    started = mainstay("server", "start", "--data-dir", new, "--listen", f"127.0.0.1:{free_port()}")
+    assert started.returncode == 1 and "did not end" in started.stderr.splitlines()[-1]
     relay.refusal = lambda request: 403 if is_of_copy(request) else None
     assert "resuming" in done(mainstay(*restore)), "the full copy is not read again"
     with Server(data_dir=new, log=tmp_path / "log") as server:

@@ -161,7 +161,7 @@ async def test_a_history_cut_at_any_event_is_refused_or_runs_to_its_end(bring: I
         assert {result.result() for result in results.values()} == {24}
 
 
-async def test_a_cut_among_the_commands_of_a_task_is_warned_of_and_repaired(bring: Import, client: Client, task_queue: str) -> None:
+async def test_a_cut_among_the_commands_of_a_task_is_repaired(bring: Import, client: Client, task_queue: str) -> None:
     async with a_worker(client, task_queue, [Steps], [double]):
         whole = await client.start_workflow(Steps.run, id=task_queue, task_queue=task_queue)
         assert await whole.result() == 24
@@ -176,7 +176,7 @@ async def test_a_cut_among_the_commands_of_a_task_is_warned_of_and_repaired(brin
     for length in (4, 5):
         name = f"{task_queue}-{length}"
         answer = bring(events[:length], "-w", name)
-        assert done(answer) and "--redo-last-task --terminate-running" in answer.stderr and "reset --event-id 4" in answer.stderr
+        assert done(answer) and not answer.stderr, "a whole history may end the same way"
         answer = bring(events[:length], "-w", name, "--redo-last-task", "--terminate-running")
         assert f"events 4 to {length} are left out" in done(answer) and not answer.stderr
         imported = (await client.get_workflow_handle(name).fetch_history()).events

@@ -59,8 +59,9 @@ pub fn run(flags: &ImportFlags) -> Result<(), Failure> {
     warn_of_unknown(&file.unknown);
     let workflow_id = complete_start(&mut file, flags.workflow_id.as_deref()).map_err(of_file)?;
     let HistoryFile { mut events, namespace, .. } = file;
-    let (unconfirmed, count) = (last_task::unconfirmed(&events), events.len());
-    if let Some(completed) = unconfirmed.filter(|_| flags.redo_last_task) {
+    // Without the flag there is no warning: the whole history of nearly every waiting workflow ends this way.
+    let (redone, count) = (last_task::unconfirmed(&events).filter(|_| flags.redo_last_task), events.len());
+    if let Some(completed) = redone {
         events.truncate(completed - 1);
     }
     // The server checks too, but a history that is too large would not reach it.
@@ -84,17 +85,10 @@ pub fn run(flags: &ImportFlags) -> Result<(), Failure> {
     })?;
     let (workflow_id, namespace) = (printable(&workflow_id), printable(&namespace));
     say(format_args!("workflow {workflow_id} goes on in namespace {namespace}, as run {}", made.run_id));
-    match (unconfirmed, flags.redo_last_task) {
-        (Some(completed), true) => {
-            say(format_args!("events {completed} to {count} are left out: a worker runs the last workflow task again"));
-        }
-        (None, true) => say("no event is left out: the file does not end within the commands of a workflow task"),
-        (Some(completed), false) => tell(format_args!(
-            "warning: the file does not show whether it has all commands of its last workflow task. An unedited export \
-             does. If it was cut short, workers may report nondeterminism: import it again with --redo-last-task \
-             --terminate-running, or run `temporal workflow reset --event-id {completed}` on the workflow"
-        )),
-        (None, false) => {}
+    if let Some(completed) = redone {
+        say(format_args!("events {completed} to {count} are left out: a worker runs the last workflow task again"));
+    } else if flags.redo_last_task {
+        say("no event is left out: the file does not end within the commands of a workflow task");
     }
     Ok(())
 }
