@@ -7,16 +7,17 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{io, mem, thread};
 
 use crate::setup;
 
 /// What cargo looks at, and the folders' own times too.
 const FOLDERS: [&str; 6] = ["benches", "crates", "fuzz", "proto", "sim", "xtask"];
 const SKIPPED: [&str; 2] = ["target", "node_modules"];
+const LOOK_AGAIN: Duration = Duration::from_millis(200);
 
 /// What a file or a folder had in it, since when.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,40 +50,40 @@ fn take(cache: &Path, top: &Path, held: &mut Option<File>) -> io::Result<()> {
     if held.is_none() {
         fs::create_dir_all(cache)?;
         let lock = File::create(cache.join("checkout.lock"))?;
-        loop {
-            lock_or_say(File::try_lock_shared, File::lock_shared, &lock, &record)?;
-            let known = Known::read(&record);
-            if known.checkout == top || known.checkout.as_os_str().is_empty() {
-                break;
-            }
-            lock.unlock()?;
-            lock_or_say(File::try_lock, File::lock, &lock, &record)?;
-            Known::read(&record).hand_over(top, SystemTime::now())?;
-            Known::of(top)?.write(&record)?;
-            lock.unlock()?;
-        }
+        lock_for(top, &lock, &record)?;
         *held = Some(lock);
     }
     // Somebody may have changed them since.
     Known::of(top)?.write(&record)
 }
 
-fn lock_or_say(
-    try_it: fn(&File) -> Result<(), TryLockError>,
-    wait: fn(&File) -> io::Result<()>,
-    lock: &File,
-    record: &Path,
-) -> io::Result<()> {
-    match try_it(lock) {
-        Ok(()) => Ok(()),
-        Err(TryLockError::Error(error)) => Err(error),
-        Err(TryLockError::WouldBlock) => {
-            let other = Known::read(record).checkout;
-            eprintln!(
-                "xtask: waiting for the build cache, which {} uses; CARGO_TARGET_DIR names another one",
-                other.display()
-            );
-            wait(lock)
+/// Takes the shared lock once the cache is this checkout's.
+fn lock_for(top: &Path, lock: &File, record: &Path) -> io::Result<()> {
+    let mut has_said = false;
+    loop {
+        lock.lock_shared()?;
+        let other = Known::read(record).checkout;
+        if other == top || other.as_os_str().is_empty() {
+            return Ok(());
+        }
+        lock.unlock()?;
+        // It does not block: another process of this checkout may take the cache over first, and keep its shared lock.
+        match lock.try_lock() {
+            Ok(()) => {
+                Known::read(record).hand_over(top, SystemTime::now())?;
+                Known::of(top)?.write(record)?;
+                lock.unlock()?;
+            }
+            Err(TryLockError::Error(error)) => return Err(error),
+            Err(TryLockError::WouldBlock) => {
+                if !mem::replace(&mut has_said, true) {
+                    eprintln!(
+                        "xtask: waiting for the build cache, which {} uses; CARGO_TARGET_DIR names another one",
+                        other.display()
+                    );
+                }
+                thread::sleep(LOOK_AGAIN);
+            }
         }
     }
 }
@@ -195,6 +196,28 @@ mod tests {
         }
         let known = Known::read(&cache.join("checkout"));
         assert_eq!(known, Known::of(&second).expect("read"));
+        fs::remove_dir_all(scratch).expect("removed");
+    }
+
+    #[test]
+    fn processes_of_one_checkout_that_wait_for_the_cache_all_get_it() {
+        let scratch = std::env::temp_dir().join(format!("xtask-waiters-{}", std::process::id()));
+        let (cache, first, second) = (scratch.join("cache"), scratch.join("first"), scratch.join("second"));
+        let mut held = None;
+        take(&cache, &first, &mut held).expect("taken");
+        let (tell, told) = std::sync::mpsc::channel();
+        for _ in 0..2 {
+            let (cache, second, tell) = (cache.clone(), second.clone(), tell.clone());
+            thread::spawn(move || {
+                let mut held = None;
+                take(&cache, &second, &mut held).expect("taken");
+                tell.send(held)
+            });
+        }
+        assert!(told.recv_timeout(2 * LOOK_AGAIN).is_err(), "the first checkout has the cache");
+        drop(held);
+        let both = [(); 2].map(|()| told.recv_timeout(Duration::from_secs(60)));
+        assert!(both.iter().all(Result::is_ok));
         fs::remove_dir_all(scratch).expect("removed");
     }
 }
