@@ -8,8 +8,8 @@ use std::time::Instant;
 use clap::{Parser, Subcommand};
 use mainstay_sim::runner::batch::{self, Batch, Code};
 use mainstay_sim::runner::report::{self, Line};
-use mainstay_sim::runner::{Seeds, What, marks, minimize, mutation_test, name, page, shape, stored};
-use mainstay_sim::{Kept, Mutant, Shape, coverage, fault, play, play_with};
+use mainstay_sim::runner::{Seeds, What, marks, minimize, mutation_test, name, output, page, shape, stored};
+use mainstay_sim::{Kept, Mutant, Shape, coverage, fault, play, play_with, say};
 use tracing_subscriber::EnvFilter;
 
 /// A Mainstay cluster in a simulated world, where one seed decides everything.
@@ -147,10 +147,10 @@ fn run(what: What, seeds: Seeds, (coverage, reached): (bool, bool), junit: Optio
     }
     let batch = Batch::play(what, seeds);
     if coverage {
-        println!("{}", coverage::show(&batch.coverage, fault::NAMES));
+        say!("{}", coverage::show(&batch.coverage, fault::NAMES));
     }
     if reached {
-        print!("{}", marks::table(&marks::of(&batch.lines)));
+        output::print(marks::table(&marks::of(&batch.lines)));
     }
     write(&report::junit(&name(&what.scenario), &batch.lines)).unwrap_or_else(|| batch.code())
 }
@@ -193,13 +193,13 @@ fn replay(case: &Case, quiet: bool, (file, logs): (Option<&Path>, Option<&Path>)
     };
     let (what, seed, began) = (case.what, shape.seed, Instant::now());
     if !quiet {
-        println!("{:?}", Shape { operations: Vec::new(), ..shape.clone() });
+        say!("{:?}", Shape { operations: Vec::new(), ..shape.clone() });
     }
     let outcome = play_with(&shape, !quiet, Kept { messages: file.is_some(), logs: logs.is_some() });
     for (knob, value) in outcome.knobs.iter().filter(|_| !quiet) {
-        println!("knob {knob}: {value}");
+        say!("knob {knob}: {value}");
     }
-    println!("trace {:032x}, {} bytes on wires", outcome.trace.hash, outcome.trace.bytes);
+    say!("trace {:032x}, {} bytes on wires", outcome.trace.hash, outcome.trace.bytes);
     let line = Line::of(seed, &outcome, began.elapsed());
     case.show(&line);
     if let Some(file) = file {
@@ -227,21 +227,21 @@ fn smaller(case: &Case, save: Option<&Path>) -> Result<Code, stored::Error> {
     let seed = shape.seed;
     // Said before minutes of work, not after them.
     save.map_or(Ok(()), |file| stored::write(file, &shape))?;
-    let mut told = |shape: &Shape| println!("{} faults, {} operations", shape.faults.len(), shape.operations.len());
+    let mut told = |shape: &Shape| say!("{} faults, {} operations", shape.faults.len(), shape.operations.len());
     told(&shape);
     let Some(least) = minimize::minimize(&shape, &mut told) else {
-        println!("seed {seed} does not fail");
+        say!("seed {seed} does not fail");
         return Ok(Code::Clean);
     };
     save.map_or(Ok(()), |file| stored::write(file, &least))?;
     let began = Instant::now();
     let outcome = play(&least, true);
-    println!("what is left of seed {seed}:");
+    say!("what is left of seed {seed}:");
     for fault in &least.faults {
-        println!("  {fault:?}");
+        say!("  {fault:?}");
     }
     for operation in &least.operations {
-        println!("  {operation:?}");
+        say!("  {operation:?}");
     }
     let line = Line::of(seed, &outcome, began.elapsed());
     case.show(&line);

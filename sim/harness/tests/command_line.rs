@@ -38,6 +38,17 @@ fn a_violation_says_which_and_how_to_see_it_again() {
 }
 
 #[test]
+fn a_reader_that_leaves_early_changes_no_exit_code() {
+    for task in [&["run", "--seeds", "1", "--marks"][..], &["replay", "1"]] {
+        let (reader, writer) = std::io::pipe().expect("a pipe");
+        drop(reader);
+        let mut command = Command::new(env!("CARGO_BIN_EXE_mainstay-sim"));
+        let ran = command.args(task).args(["--scenario", "smallest"]).stdout(writer).output().expect("it runs");
+        assert_eq!(code(&ran), 0, "{}", said(&ran));
+    }
+}
+
+#[test]
 fn wrong_usage_is_a_sentence_and_code_two() {
     for wrong in
         [&["run", "--scenario", "none"][..], &["replay"], &["replay", "seven"], &["dance"], &["mutants", "--only", "x"]]

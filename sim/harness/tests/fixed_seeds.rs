@@ -38,9 +38,10 @@ fn work_with_crashes_passes() {
     (1..=15).for_each(|seed| _ = passes(Scenario::Crashes, seed));
 }
 
+/// The test of traces plays the first five.
 #[test]
 fn work_with_every_fault_passes() {
-    (1..=30).for_each(|seed| _ = passes(Scenario::Faults, seed));
+    (6..=30).for_each(|seed| _ = passes(Scenario::Faults, seed));
 }
 
 #[test]
@@ -154,14 +155,10 @@ fn what_was_mended_stays_mended() {
 }
 
 #[test]
-fn damage_is_not_served() {
-    (1..=15).for_each(|seed| _ = passes(Scenario::Damage, seed));
-}
-
-#[test]
-fn a_node_that_meets_a_damaged_row_stops() {
+fn damage_is_not_served_and_a_node_that_meets_it_stops() {
     let stopped = (1..=15).filter(|seed| {
         let outcome = play(&Shape::draw(Scenario::Damage, *seed), false);
+        assert!(outcome.result.is_ok(), "seed {seed}: {:?}", outcome.result);
         outcome.fatals.iter().any(|fatal| fatal.reason.contains("the stored state is damaged"))
     });
     assert!(stopped.count() >= 1);
@@ -169,9 +166,9 @@ fn a_node_that_meets_a_damaged_row_stops() {
 
 #[test]
 fn a_disk_that_does_not_sync_is_found_out() {
-    let found = (1..=10).filter(|seed| {
+    let mut found = (1..=10).filter(|seed| {
         let shape = Shape { mutant: Some(Mutant::SkipLogSync), ..Shape::draw(Scenario::Crashes, *seed) };
         play(&shape, false).result.is_err()
     });
-    assert!(found.count() >= 3);
+    assert!(found.nth(2).is_some(), "fewer than three of ten seeds find it");
 }

@@ -5,6 +5,7 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
+use std::io::Write;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -112,7 +113,8 @@ pub fn event(what: impl Into<String>) {
         recorder.hasher.update(&event.at.as_nanos().to_le_bytes());
         recorder.hasher.update(event.what.as_bytes());
         if recorder.print {
-            println!("{event}");
+            // Its reader may have left, as `head` does.
+            let _unread = writeln!(std::io::stdout(), "{event}");
         }
         recorder.events.push(event);
     });

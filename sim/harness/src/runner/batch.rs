@@ -1,16 +1,16 @@
 //! Many seeds, some at a time: a line for each failure, and the sum.
 
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use mainstay_base::sync::lock;
 
 use super::report::{self, Line};
-use super::{Seeds, What, marks, name, shape};
-use crate::coverage;
+use super::{Seeds, What, marks, name, output, shape};
 use crate::play::{Report, play};
 use crate::scenario::Scenario;
+use crate::{coverage, say};
 
 /// What the process tells its caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -75,7 +75,7 @@ impl Batch {
         let failed = self.lines.iter().filter(|line| line.failure.is_some()).count();
         let simulated: f64 = self.lines.iter().map(|line| line.simulated.as_secs_f64()).sum();
         let count = |of: fn(&Report) -> usize| self.lines.iter().map(|line| of(&line.report)).sum::<usize>();
-        println!(
+        say!(
             "{}: {} seeds, {failed} failed; {} tries, {} runs, {} events, {} faults, {} stopped by damage",
             name(&what.scenario),
             self.lines.len(),
@@ -85,7 +85,7 @@ impl Batch {
             count(|report| report.faults),
             count(|report| usize::from(report.stopped)),
         );
-        println!(
+        say!(
             "{simulated:.0} s simulated in {real:.1} s, {cpu:.1} s of CPU: {:.0} runs a minute and core, {:.0} times \
              real time",
             self.lines.len() as f64 * 60.0 / cpu.max(0.001),
@@ -93,9 +93,9 @@ impl Batch {
         );
         let reached = marks::of(&self.lines);
         let unreached: Vec<_> = reached.iter().filter(|reach| reach.runs == 0).collect();
-        println!("{} of {} coverage marks reached", reached.len() - unreached.len(), reached.len());
+        say!("{} of {} coverage marks reached", reached.len() - unreached.len(), reached.len());
         if self.has_gaps() {
-            println!("a series this long must reach all:\n{}", marks::table(unreached));
+            say!("a series this long must reach all:\n{}", marks::table(unreached));
         }
     }
 
@@ -143,17 +143,16 @@ impl Progress {
         let minutes = self.began.elapsed().as_secs_f64() / 60.0;
         let text = format!("{}{of} seeds, {} failed, {minutes:.1}{budget} minutes", self.played, self.failed);
         if self.is_terminal {
-            print!("{text}");
-            let _ = std::io::stdout().flush();
+            output::print(text);
         } else if self.shown.elapsed() >= Self::LOGGED_EVERY {
             self.shown = Instant::now();
-            println!("{text}");
+            say!("{text}");
         }
     }
 
     fn clear(&self) {
         if self.is_terminal {
-            print!("\r\x1b[K");
+            output::print("\r\x1b[K");
         }
     }
 }
@@ -175,7 +174,7 @@ pub fn show(what: What, line: &Line) {
     if line.failure.is_some() {
         let mutant = what.mutant.map(|mutant| format!(" --mutant {}", name(&mutant))).unwrap_or_default();
         let level = what.level.map(|level| format!(" --level {level}")).unwrap_or_default();
-        println!("  {}{mutant}{level}", report::replay(&name(&what.scenario), line.seed));
+        say!("  {}{mutant}{level}", report::replay(&name(&what.scenario), line.seed));
     }
 }
 
@@ -185,12 +184,12 @@ pub fn show_result(line: &Line) {
     match &line.failure {
         None => {
             let Report { runs, events, tries, faults, .. } = &line.report;
-            println!(
+            say!(
                 "seed {seed} ok {:016x}: {tries} tries, {runs} runs, {events} events, {faults} faults, {seconds:.1} s",
                 line.hash as u64
             );
         }
-        Some((_, reason)) => println!("seed {seed} FAILED at {seconds:.3} s: {reason}"),
+        Some((_, reason)) => say!("seed {seed} FAILED at {seconds:.3} s: {reason}"),
     }
 }
 

@@ -4,6 +4,7 @@ pub mod batch;
 pub mod marks;
 pub mod minimize;
 pub mod mutation_test;
+pub mod output;
 pub mod page;
 pub mod report;
 pub mod stored;

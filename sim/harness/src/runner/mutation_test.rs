@@ -8,6 +8,7 @@ use super::batch::Code;
 use super::name;
 use crate::mutants::Mutant;
 use crate::play::play;
+use crate::say;
 use crate::scenario::Scenario;
 use crate::shape::Shape;
 use crate::violation::kind;
@@ -33,7 +34,7 @@ fn scenario(mutant: Mutant, seed: u64) -> Scenario {
 /// Plays every bug; fails if one is not found.
 pub fn hunt(seeds: u64, only: Option<Mutant>) -> Code {
     let (mut found, mut all) = (Vec::new(), 0);
-    println!("{:<26}{:>8}{:>10}  violated", "mutant", "seeds", "seconds");
+    say!("{:<26}{:>8}{:>10}  violated", "mutant", "seeds", "seconds");
     for mutant in Mutant::value_variants().iter().filter(|mutant| only.is_none_or(|only| only == **mutant)) {
         all += 1;
         let began = Instant::now();
@@ -48,14 +49,14 @@ pub fn hunt(seeds: u64, only: Option<Mutant>) -> Code {
         let seconds = began.elapsed().as_secs_f64();
         match caught {
             Some((seed, invariant)) => {
-                println!("{:<26}{seed:>8}{seconds:>10.1}  {invariant}", name(mutant));
+                say!("{:<26}{seed:>8}{seconds:>10.1}  {invariant}", name(mutant));
                 found.push(seed);
             }
-            None => println!("{:<26}{:>8}{seconds:>10.1}  NOT FOUND", name(mutant), format!(">{seeds}")),
+            None => say!("{:<26}{:>8}{seconds:>10.1}  NOT FOUND", name(mutant), format!(">{seeds}")),
         }
     }
     found.sort_unstable();
     let median = found.get(found.len() / 2).copied().unwrap_or_default();
-    println!("{} of {all} found; median {median} seeds", found.len());
+    say!("{} of {all} found; median {median} seeds", found.len());
     if found.len() == all { Code::Clean } else { Code::Violation }
 }
