@@ -75,7 +75,8 @@ def system_calls(pids: list[int], totals: Counts) -> Iterator[None]:
 @contextmanager
 def counting(subject: Subject, counts: Counts) -> Iterator[None]:
     """Adds to `counts` what the nodes do in the block, for each workflow that they complete in it."""
-    pids, totals = list(process_stats([process.pid for process in subject.processes])), {}
+    pids = list(process_stats([process.pid for process in subject.processes]))
+    totals: Counts = {}
     before, switched = scrape(subject), switches(pids)
     with system_calls(pids, totals):
         yield

@@ -4,9 +4,11 @@ import re
 import time
 import urllib.request
 import uuid
+from collections.abc import Iterator
 
 import grpc
 import pytest
+from support import Server, free_port
 from temporalio.api.command.v1 import Command, ScheduleActivityTaskCommandAttributes
 from temporalio.api.common.v1 import ActivityType, WorkflowType
 from temporalio.api.enums.v1 import CommandType, TaskQueueType
@@ -14,29 +16,27 @@ from temporalio.api.taskqueue.v1 import TaskQueue
 from temporalio.api.workflowservice.v1 import request_response_pb2 as api
 from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceStub
 
-from support import Server, free_port
-
 GO_DEFAULT = 100_000.0
 WITHIN_S = 60
 
 
 @pytest.fixture(scope="module")
-def port():
+def port() -> int:
     return free_port()
 
 
 @pytest.fixture(scope="module")
-def stub(port):
+def stub(port: int) -> Iterator[WorkflowServiceStub]:
     with Server("--metrics-port", str(port)) as server, grpc.insecure_channel(server.address) as channel:
         yield WorkflowServiceStub(channel)
 
 
-def entries(port):
+def entries(port: int) -> int:
     with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics", timeout=WITHIN_S) as answer:
         return int(re.search(r"^mainstay_raft_proposals_total\S* (\d+)", answer.read().decode(), re.M)[1])
 
 
-def workflow_task_and_waiting_poll(stub, rate):
+def workflow_task_and_waiting_poll(stub: WorkflowServiceStub, rate: float) -> tuple[api.PollWorkflowTaskQueueResponse, grpc.Future]:
     queue = TaskQueue(name=str(uuid.uuid4()))
     start = api.StartWorkflowExecutionRequest(namespace="default", workflow_id=queue.name, request_id=queue.name, task_queue=queue,
                                               workflow_type=WorkflowType(name="Any"), workflow_task_timeout={"seconds": WITHIN_S})
@@ -53,7 +53,7 @@ def workflow_task_and_waiting_poll(stub, rate):
     return task, poll
 
 
-def schedule(stub, task, eager):
+def schedule(stub: WorkflowServiceStub, task: api.PollWorkflowTaskQueueResponse, eager: bool) -> api.RespondWorkflowTaskCompletedResponse:
     activity = ScheduleActivityTaskCommandAttributes(
         activity_id="a", activity_type=ActivityType(name="Any"), task_queue=TaskQueue(name=task.workflow_execution.workflow_id),
         start_to_close_timeout={"seconds": 3600}, request_eager_execution=eager)
@@ -63,7 +63,7 @@ def schedule(stub, task, eager):
 
 
 @pytest.mark.parametrize("rate", [GO_DEFAULT, 1.0])
-def test_one_entry_schedules_and_starts_an_activity(stub, port, rate):
+def test_one_entry_schedules_and_starts_an_activity(stub: WorkflowServiceStub, port: int, rate: float) -> None:
     task, poll = workflow_task_and_waiting_poll(stub, rate)
     before = entries(port)
     schedule(stub, task, eager=False)
@@ -72,7 +72,7 @@ def test_one_entry_schedules_and_starts_an_activity(stub, port, rate):
 
 
 @pytest.mark.parametrize(("rate", "eager"), [(GO_DEFAULT, 1), (10.0, 0)])
-def test_only_a_real_limit_rules_out_eager_activities(stub, rate, eager):
+def test_only_a_real_limit_rules_out_eager_activities(stub: WorkflowServiceStub, rate: float, eager: int) -> None:
     task, poll = workflow_task_and_waiting_poll(stub, rate)
     assert len(schedule(stub, task, eager=True).activity_tasks) == eager
     poll.cancel()
