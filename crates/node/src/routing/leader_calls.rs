@@ -120,6 +120,7 @@ pub(crate) async fn carry_out<R: Runtime, C: LeaderCall>(
     let work: Pin<Box<dyn Future<Output = Result<C::Answer, Error>> + Send + '_>> = if C::READS {
         Box::pin(async move {
             confirm(node, attempt.group).await?;
+            ensure_served(node, call.place(), attempt.group)?;
             call.run(node, attempt).await
         })
     } else {
@@ -281,6 +282,16 @@ pub(crate) async fn led<R: Runtime, T: Send>(
         Select2::First(result) => result,
         Select2::Second(()) => Err(Error::Moved),
     }
+}
+
+/// Makes sure that the group serves the slot of a read. The caller's table of slots may be older or newer than the one
+/// here, and then the read would see the frozen rows of a split's source, or a replica of its target that lags.
+fn ensure_served<R: Runtime>(node: &Node<R>, place: Place, group: u32) -> Result<(), Error> {
+    if matches!(place, Place::Slot(_)) && (node.group_at(place) != group || node.is_on_its_way(place, group)) {
+        sometimes!("routing: read refused for a slot that has moved");
+        return Err(Error::Moved);
+    }
+    Ok(())
 }
 
 /// Makes sure that this node leads the group now, and has applied all that was committed.
