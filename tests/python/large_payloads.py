@@ -12,8 +12,8 @@ from temporalio.exceptions import ApplicationError
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 MIB = 1 << 20
-LARGEST = 16 * MIB - 100
-"""With its metadata a payload of so many bytes is just within the limit."""
+LARGEST = 16 * MIB - 1_024
+"""Just within the limit, also for an update, where the SDK counts the whole message that accepts it."""
 RAISED = ["--dynamic-config-value", "limit.blobSize.error=16MiB", "--dynamic-config-value", "limit.historySize.error=256MiB"]
 QUEUE = "large"
 PATIENT = timedelta(seconds=60)
