@@ -2,6 +2,7 @@
 //!
 //! A node takes up no leadership before the first comparison. From then on it stamps entries with the median clock if its own is far from
 //! that. Of two clocks that disagree the earlier one counts: a late timer can be made up for, and an early one cannot.
+//! That holds only above the time in the logs. A new cluster has none, so it waits for a majority that agrees, or for all voters.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,6 +10,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use mainstay_api::record::MemberRecord;
+use mainstay_base::sometimes;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::METADATA_GROUP;
 
@@ -46,6 +48,7 @@ async fn compare<R: Runtime>(node: &Node<R>) -> Option<(Reading<R>, bool)> {
     others.remove(&node.id());
     let majority = node.group(METADATA_GROUP).ok()?.members().voters.len() / 2 + 1;
     let ask = async |node_id| status::status_of(node, &MemberRecord { node_id, ..MemberRecord::default() }).await;
+    let all = others.len();
     let mut asked: FuturesUnordered<_> = others.into_iter().map(ask).collect();
     let mut readings: Vec<Reading<R>> = Vec::new();
     loop {
@@ -61,9 +64,25 @@ async fn compare<R: Runtime>(node: &Node<R>) -> Option<(Reading<R>, bool)> {
             Some(status) => {
                 readings.extend(status.answers.then(|| Reading { at: R::Instant::now(), ns: status.clock_ns }))
             }
-            None => return found,
+            None if readings.len() == all => return found,
+            None => return found.filter(|_| catch_up_with_logs(node)),
         }
     }
+}
+
+/// Moves the clock to the latest time in the logs here, and returns whether they have one. Without it, entries might be
+/// stamped a day too early: their timers would fire, and their retention end, as soon as the right time is known.
+fn catch_up_with_logs<R: Runtime>(node: &Node<R>) -> bool {
+    let log_ns = node.groups().filter_map(|group| group.machine().shard.now().ok()).max().unwrap_or_default();
+    if node.0.clock.target_ns().is_none() {
+        node.0.clock.at_least(log_ns);
+    }
+    if log_ns == 0 {
+        sometimes!("clock: new cluster waits for a majority that agrees");
+        let sentence = "this new cluster waits because the clocks of its nodes disagree; set them, or start all nodes";
+        node.peers().into_iter().for_each(|peers| peers.note(sentence.into()));
+    }
+    log_ns > 0
 }
 
 /// The lower median, and how many clocks agree with it.
