@@ -171,7 +171,10 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
             return Err(StorageError::Io(format!("a state at {from} does not fit to a log up to {upto}")));
         }
         self.skipped = Some(upto);
-        self.position = install::rebuild::<R>(self.log.id(), self.machine.range(), staged).await?;
+        // An install that has begun must be finished from these very parts, which the next transfer would replace. So
+        // a failure stops the node, and its start installs them again.
+        let installed = install::rebuild::<R>(self.log.id(), self.machine.range(), staged).await;
+        self.position = installed.unwrap_or_else(|error| self.log.health().fatal(&error.to_string()));
         self.machine.replaced()?;
         self.changes.applied(self.position.applied.map_or(0, |applied| applied.leader_id.term));
         let mut next = from + 1;
