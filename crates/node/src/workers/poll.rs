@@ -56,7 +56,7 @@ fn worker_of_poll<'a, R: Runtime>(node: &'a Node<R>, namespace: &Namespace, inst
 
 /// Starts a task at its shard's leader. If that fails the task is offered again. The answer is empty if the task is
 /// gone; then the poll goes on. Callers put it in a box, so that the polls that only wait are small.
-async fn start_row<R: Runtime, C: LeaderCall>(
+async fn start_row<R: Runtime, T, C: LeaderCall<Answer = Maybe<T>>>(
     node: &Node<R>,
     (group, row): (u32, TaskRow),
     op: Op,
@@ -67,8 +67,12 @@ async fn start_row<R: Runtime, C: LeaderCall>(
     let command = Some(Command { namespace_id, workflow_id, op: Some(op), ..Command::default() });
     // The group that serves the workflow now need not be the one that offered the task.
     let started = leader_calls::at_leader(node, call(BeginTask { command }), Duration::ZERO).await;
-    if started.is_ok() {
-        unstarted.given = None;
+    if let Ok(Maybe(task)) = &started
+        && let Some(Given::Row { group, row }) = unstarted.given.take()
+        && task.is_none()
+    {
+        // The leader's notice that it is gone may have been lost, and the queue's owner would offer it again for ever.
+        node.state().dispatch.retract_row(group, &row, node.now());
     }
     started
 }
