@@ -45,6 +45,11 @@ pub async fn during<T>(world: &World, workflows: u64, work: impl Future<Output =
     let judging = pin!(async {
         loop {
             SimRuntime::sleep(LOOK_EVERY).await;
+            let is_formed = world.nodes.len() == 1 || world.nodes.iter().any(|node| node.cluster_id().is_some());
+            if !is_formed && !world.timeline.now().faults.is_empty() {
+                sometimes!("excuse: a cluster does not form without all its founders");
+                continue;
+            }
             let seen: Vec<_> = world.members().into_iter().map(|node| (node, probes[node].observation())).collect();
             availability::check(&world.timeline.now(), &seen);
         }

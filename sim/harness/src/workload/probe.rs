@@ -88,9 +88,11 @@ impl Probe {
             SimRuntime::sleep(Duration::from_secs(1)).await;
             let waits = self.observation().waits.map_or(Duration::ZERO, |(_, since)| trace::now() - since);
             let claims = waits > Duration::from_millis(500) && self.is_ready().await;
+            // Noted at once: a node that is cut off takes seconds to answer the next question.
+            let ready_since = self.observation().ready_since.unwrap_or_else(trace::now);
+            lock(&self.seen).ready_since = claims.then_some(ready_since);
             let is_content = waits > availability::BOUND / 2 && self.problems().await.is_some_and(|all| all.is_empty());
             let mut seen = lock(&self.seen);
-            seen.ready_since = claims.then(|| seen.ready_since.unwrap_or_else(trace::now));
             seen.content_since = is_content.then(|| seen.content_since.unwrap_or_else(trace::now));
         }
     }
