@@ -46,7 +46,8 @@ pub(crate) struct StoreNamespace(pub(crate) NamespaceRecord);
 
 impl LeaderCall for StoreNamespace {
     const NAME: &'static str = "UpdateNamespace";
-    const READS: bool = false;
+    /// It refuses from memory, before it proposes. A deposed leader would deny a namespace that it has not heard of.
+    const READS: bool = true;
     type Answer = NamespaceRecord;
 
     fn place(&self) -> Place {
