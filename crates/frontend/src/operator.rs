@@ -127,6 +127,10 @@ impl<R: Runtime, S: Service> Operator<R, S> {
         let short_id: String = found.id.chars().take(DELETED_ID_LENGTH).collect();
         let deleted_namespace = format!("{}-deleted-{short_id}", found.name);
         let delete = |record: &mut NamespaceRecord| {
+            // A try that seemed to fail may have freed the name for another namespace.
+            if record.id != found.id {
+                return Err(Error::NamespaceNotFound(found.id.clone()).into());
+            }
             record.name.clone_from(&deleted_namespace);
             record.state = NamespaceState::Deleted as i32;
             Ok(())
