@@ -2,7 +2,7 @@
 //!
 //! A node takes up no leadership before the first comparison. From then on it stamps entries with the median clock if its own is far from
 //! that. Of two clocks that disagree the earlier one counts: a late timer can be made up for, and an early one cannot.
-//! That holds only above the time in the logs. A new cluster has none, so it waits for a majority that agrees, or for all voters.
+//! That holds only above the time in the logs. A new cluster has none, so there a disagreement waits for a majority, or for all voters.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -64,7 +64,7 @@ async fn compare<R: Runtime>(node: &Node<R>) -> Option<(Reading<R>, bool)> {
             Some(status) => {
                 readings.extend(status.answers.then(|| Reading { at: R::Instant::now(), ns: status.clock_ns }))
             }
-            None if readings.len() == all => return found,
+            None if readings.len() == all || agreeing > readings.len() => return found,
             None => return found.filter(|_| catch_up_with_logs(node)),
         }
     }
