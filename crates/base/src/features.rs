@@ -112,6 +112,9 @@ pub const QUEUE_OWNER_CALLS: u32 = 3;
 /// Payloads may be larger than 2 MiB, and operators can set the sizes of a transaction and of a history.
 pub const LARGE_PAYLOADS: u32 = 3;
 
+/// An operator's change of a member is a compare-and-set, so that concurrent ones cannot undo each other.
+pub const CONDITIONAL_MEMBER_CHANGES: u32 = 3;
+
 /// Which release was the first to know each level.
 const RELEASES: [(u32, &str); 3] = [(1, "0.1.0"), (2, "0.1.1"), (3, "0.1.2")];
 

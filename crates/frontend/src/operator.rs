@@ -114,6 +114,7 @@ impl<R: Runtime, S: Service> Operator<R, S> {
 
     /// The name is free at once; what the namespace holds is not erased.
     async fn delete(&self, r: DeleteNamespaceRequest) -> Answer<DeleteNamespaceResponse> {
+        self.frontend.service.catch_up_on_namespaces().await?;
         let (found, asked) = match (r.namespace.as_str(), r.namespace_id.as_str()) {
             ("", "") => return Err(invalid("Namespace not set on request.")),
             (name, "") => (self.frontend.namespace_by_name(name), name),
@@ -127,15 +128,11 @@ impl<R: Runtime, S: Service> Operator<R, S> {
         let short_id: String = found.id.chars().take(DELETED_ID_LENGTH).collect();
         let deleted_namespace = format!("{}-deleted-{short_id}", found.name);
         let delete = |record: &mut NamespaceRecord| {
-            // A try that seemed to fail may have freed the name for another namespace.
-            if record.id != found.id {
-                return Err(Error::NamespaceNotFound(found.id.clone()).into());
-            }
             record.name.clone_from(&deleted_namespace);
             record.state = NamespaceState::Deleted as i32;
             Ok(())
         };
-        self.frontend.change_namespace(&found.name, delete).await?;
+        self.frontend.change_read_namespace(&found, delete).await?;
         Ok(DeleteNamespaceResponse { deleted_namespace })
     }
 

@@ -20,9 +20,13 @@ use mainstay_api::admin::admin_service_client::AdminServiceClient;
 use mainstay_api::log::command::Op;
 use mainstay_api::pb::grpc::health::v1::health_client::HealthClient;
 use mainstay_api::pb::grpc::health::v1::{HealthCheckRequest, health_check_response::ServingStatus};
+use mainstay_api::record::NamespaceRecord;
 use mainstay_api::temporal::common::v1::{Payload, Payloads, WorkflowExecution, WorkflowType};
+use mainstay_api::temporal::namespace::v1::UpdateNamespaceInfo;
 use mainstay_api::temporal::operatorservice::v1::operator_service_client::OperatorServiceClient;
-use mainstay_api::temporal::operatorservice::v1::{AddSearchAttributesRequest, ListSearchAttributesRequest};
+use mainstay_api::temporal::operatorservice::v1::{
+    AddSearchAttributesRequest, DeleteNamespaceRequest, ListSearchAttributesRequest,
+};
 use mainstay_api::temporal::query::v1::WorkflowQuery;
 use mainstay_api::temporal::schedule::v1::{Schedule, ScheduleSpec};
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
@@ -30,6 +34,7 @@ use mainstay_api::temporal::workflowservice::v1::workflow_service_client::Workfl
 use mainstay_api::temporal::workflowservice::v1::*;
 use mainstay_base::features;
 use mainstay_frontend::{Config, serve};
+use mainstay_node::Service;
 use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -488,6 +493,32 @@ async fn operators_add_search_attributes() {
     let listed = client.list_search_attributes(request).await.unwrap().into_inner();
     assert_eq!(listed.custom_attributes, [("Mine".to_string(), 2)].into());
     assert_eq!(listed.system_attributes.len(), 33);
+}
+
+#[tokio::test]
+async fn a_lagging_node_writes_an_update_that_equals_its_stale_record() {
+    let server = Server::start().await;
+    let record = || NamespaceRecord::clone(&server.node.namespace("default").unwrap());
+    let mut client = server.client().await;
+    let update_info = Some(UpdateNamespaceInfo { description: "mine".into(), ..Default::default() });
+    let request = UpdateNamespaceRequest { namespace: "default".into(), update_info, ..Default::default() };
+    client.update_namespace(request.clone()).await.unwrap();
+    server.node.lag_behind(NamespaceRecord { description: "theirs".into(), ..record() });
+    client.update_namespace(request).await.unwrap();
+    server.node.catch_up_on_namespaces().await.unwrap();
+    assert_eq!(record().description, "mine");
+}
+
+#[tokio::test]
+async fn a_retried_deletion_spares_a_new_namespace_of_the_same_name() {
+    let server = Server::start().await;
+    let old = server.node.namespace("default").unwrap();
+    let new = NamespaceRecord { id: "id-new".into(), ..NamespaceRecord::clone(&old) };
+    server.node.lose_answer_and_register(new.clone());
+    let request = DeleteNamespaceRequest { namespace: "default".into(), ..Default::default() };
+    let answer = OperatorServiceClient::new(server.connect().await).delete_namespace(request).await.unwrap();
+    assert_eq!(server.node.namespace_by_id(&old.id).unwrap().name, answer.into_inner().deleted_namespace);
+    assert_eq!(*server.node.namespace("default").unwrap(), new);
 }
 
 #[tokio::test]

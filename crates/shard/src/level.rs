@@ -58,6 +58,11 @@ pub fn fit(level: u32, command: &mut Command) -> Result<(), Error> {
     {
         acknowledged.messages.retain(|message| !message.outcome.as_ref().is_some_and(is_deferred));
     }
+    if level < features::CONDITIONAL_MEMBER_CHANGES
+        && let Some(Op::PutMember(put)) = &mut command.op
+    {
+        put.expected_epoch = 0;
+    }
     if level < features::PRINCIPALS {
         command.principal = None;
         command.reserved_polls.iter_mut().for_each(|poll| poll.principal = None);

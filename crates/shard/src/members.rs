@@ -14,7 +14,7 @@ use crate::{Shard, decode_or_default};
 /// What the row is called if it does not decode.
 const WHAT: &str = "the members";
 
-/// Sets a member. None if that changes nothing, or another incarnation of it was expected.
+/// Sets a member. None if that changes nothing, or another incarnation or epoch was expected.
 pub(crate) fn put(overlay: &mut Overlay<'_>, put: &PutMember) -> Result<Option<Effect>, StorageError> {
     let key = overlay.keys.members();
     let mut cluster = decode_or_default(WHAT, overlay.value(&key)?)?;
@@ -40,7 +40,11 @@ fn change(cluster: &mut ClusterRecord, put: &PutMember) -> bool {
         None if put.sets_wishes => return false,
         None => {}
     }
-    if known == Some(&member) || (put.expected_incarnation != 0 && put.expected_incarnation != incarnation) {
+    let is_expected = |expected: u64, actual: u64| expected == 0 || expected == actual;
+    if known == Some(&member)
+        || !is_expected(put.expected_incarnation, incarnation)
+        || !is_expected(put.expected_epoch, cluster.epoch)
+    {
         return false;
     }
     match place {

@@ -141,11 +141,14 @@ fn members_are_set_and_counted() {
     let stale = PutMember { expected_incarnation: 5, ..member(1, false) };
     let (_, effects) = host.apply(2, Bytes::new(), false, Op::PutMember(stale));
     assert!(effects.is_empty());
+    let (_, effects) =
+        host.apply(2, Bytes::new(), false, Op::PutMember(PutMember { expected_epoch: 2, ..member(1, false) }));
+    assert!(effects.is_empty());
     let members = host.shard.members().expect("reads");
     assert_eq!(mainstay_shard::live(&members).map(|member| member.node_id).collect::<Vec<_>>(), [1]);
 
     let drained = MemberRecord { node_id: 1, drained: true, ..MemberRecord::default() };
-    let wish = PutMember { member: Some(drained), sets_wishes: true, ..PutMember::default() };
+    let wish = PutMember { member: Some(drained), sets_wishes: true, expected_epoch: 3, ..PutMember::default() };
     let _applied = host.apply(2, Bytes::new(), false, Op::PutMember(wish));
     let _applied = host.apply(2, Bytes::new(), false, Op::PutMember(member(1, false)));
     let members = host.shard.members().expect("reads");

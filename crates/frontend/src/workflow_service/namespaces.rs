@@ -152,19 +152,35 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(DeprecateNamespaceResponse::default())
     }
 
-    /// Reads, changes and writes a namespace; again, if somebody else changed it between.
+    /// Reads, changes and writes a namespace.
     pub(crate) async fn change_namespace(
         &self,
         name: &str,
         change: impl Fn(&mut NamespaceRecord) -> Answer<()>,
     ) -> Answer<Namespace> {
-        let mut tries = CHANGE_TRIES;
+        // A stale record could look as if the change had been made already.
+        self.service.catch_up_on_namespaces().await?;
+        let read = self.namespace_by_name(name).ok_or_else(|| self.service.no_namespace(name))?;
+        self.change_read_namespace(&read, change).await
+    }
+
+    /// Changes and writes a namespace that was read; again, if somebody else changed it between. It is followed by its
+    /// id, since a deletion frees the name for another namespace.
+    pub(crate) async fn change_read_namespace(
+        &self,
+        read: &NamespaceRecord,
+        change: impl Fn(&mut NamespaceRecord) -> Answer<()>,
+    ) -> Answer<Namespace> {
+        let (mut tries, gone) = (CHANGE_TRIES, || self.service.no_namespace(&read.name));
         loop {
-            let found = self.namespace_by_name(name).ok_or_else(|| self.service.no_namespace(name))?;
+            let found = self.namespace_with_id(&read.id).ok_or_else(gone)?;
             let mut record = (*found).clone();
             change(&mut record)?;
             if record == *found {
                 return Ok(found);
+            }
+            if found.name != read.name {
+                return Err(gone().into());
             }
             // One that an earlier release let grow can still be changed and deleted.
             if record.state() != NamespaceState::Deleted && given_size(&record) > given_size(&found) {

@@ -34,6 +34,10 @@ pub struct Fake(Arc<State>, Option<Principal>);
 #[derive(Default)]
 struct State {
     namespaces: Mutex<BTreeMap<String, NamespaceRecord>>,
+    /// A change that the node learns of when it catches up.
+    unseen: Mutex<Option<NamespaceRecord>>,
+    /// Registered after the next change, whose answer is then lost.
+    successor: Mutex<Option<NamespaceRecord>>,
     commands: Mutex<Vec<Command>>,
     filters: Mutex<Vec<String>>,
     timeouts: Mutex<Vec<Duration>>,
@@ -67,6 +71,14 @@ impl Fake {
         };
         fake.0.namespaces.lock().unwrap().insert(record.name.clone(), record);
         fake
+    }
+
+    pub fn lag_behind(&self, record: NamespaceRecord) {
+        *self.0.unseen.lock().unwrap() = Some(record);
+    }
+
+    pub fn lose_answer_and_register(&self, record: NamespaceRecord) {
+        *self.0.successor.lock().unwrap() = Some(record);
     }
 
     pub fn commands(&self) -> Vec<Command> {
@@ -172,6 +184,8 @@ impl Service for Fake {
     }
 
     async fn catch_up_on_namespaces(&self) -> Result<(), Error> {
+        let unseen = self.0.unseen.lock().unwrap().take();
+        self.0.namespaces.lock().unwrap().extend(unseen.map(|record| (record.name.clone(), record)));
         Ok(())
     }
 
@@ -187,6 +201,10 @@ impl Service for Fake {
         let mut all = self.0.namespaces.lock().unwrap();
         all.retain(|_, known| known.id != record.id);
         all.insert(record.name.clone(), record.clone());
+        if let Some(successor) = self.0.successor.lock().unwrap().take() {
+            all.insert(successor.name.clone(), successor);
+            return Err(Error::Unavailable("the answer is lost".into()));
+        }
         Ok(Namespace::new(record))
     }
 

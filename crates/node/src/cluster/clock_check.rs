@@ -75,7 +75,7 @@ async fn compare<R: Runtime>(node: &Node<R>) -> Option<(Reading<R>, bool)> {
 fn catch_up_with_logs<R: Runtime>(node: &Node<R>) -> bool {
     let log_ns = node.groups().filter_map(|group| group.machine().shard.now().ok()).max().unwrap_or_default();
     if node.0.clock.target_ns().is_none() {
-        node.0.clock.at_least(log_ns);
+        node.has_seen(log_ns);
     }
     if log_ns == 0 {
         sometimes!("clock: new cluster waits for a majority that agrees");

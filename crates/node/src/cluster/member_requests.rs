@@ -4,10 +4,13 @@
 //! the groups carry it out step by step ([`crate::cluster::replica_reconciler`], [`crate::cluster::members`]). So a
 //! request may go to any node and may be repeated, and its sender need not wait.
 
+use std::sync::Arc;
+
 use mainstay_api::admin::{ChangeMemberRequest, ChangeMemberResponse, MemberChange};
 use mainstay_api::log::command::Op;
 use mainstay_api::log::{Command, PutMember};
 use mainstay_api::record::{ClusterRecord, MemberRecord};
+use mainstay_base::sometimes;
 use mainstay_engine::Error;
 use mainstay_runtime::Runtime;
 use mainstay_shard::{METADATA_GROUP, METADATA_VOTERS_MAX};
@@ -17,6 +20,8 @@ use crate::routing::{propose, reads};
 
 /// A cluster of fewer nodes stops when one of them fails.
 const SAFE: usize = 3;
+/// How often a request is decided while the members change under it.
+const TRIES: u32 = 10;
 
 /// The member's new record, and remarks for the operator.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -25,7 +30,8 @@ struct Decision {
     remarks: Vec<String>,
 }
 
-/// Decides about a request and writes the decision into the members' record.
+/// Decides about a request and writes the decision into the members' record, unless that has changed meanwhile: two
+/// removals that each leave three nodes must not leave two.
 pub(crate) async fn decide_member<R: Runtime>(
     node: &Node<R>,
     request: ChangeMemberRequest,
@@ -34,21 +40,37 @@ pub(crate) async fn decide_member<R: Runtime>(
         let reason = "this server is not a cluster; start nodes with `mainstay server start --node-name …`";
         return Err(Error::FailedPrecondition(reason.into()));
     }
-    reads::catch_up(node, METADATA_GROUP).await?;
-    let cluster = node.state().members.now();
     if request.force_quorum_loss && request.cluster != node.config().cluster_id {
         return Err(Error::FailedPrecondition(format!(
             "--force-quorum-loss needs the id of the cluster, as `mainstay cluster status` shows it: --cluster {}",
             node.config().cluster_id
         )));
     }
-    let Decision { wish, remarks } = decide(&cluster, node.replicas(), &request).map_err(Error::FailedPrecondition)?;
-    if let Some(member) = wish {
-        let put = PutMember { member: Some(member), sets_wishes: true, ..PutMember::default() };
-        let command = Command { op: Some(Op::PutMember(put)), ..Command::default() };
-        propose::propose(node, METADATA_GROUP, command).await?;
+    let mut cluster = current_members(node).await?;
+    for _ in 0..TRIES {
+        let Decision { wish, remarks } =
+            decide(&cluster, node.replicas(), &request).map_err(Error::FailedPrecondition)?;
+        let Some(wish) = wish else { return Ok(ChangeMemberResponse { remarks }) };
+        let (member, expected_epoch) = (Some(wish.clone()), cluster.epoch);
+        let put = PutMember { member, sets_wishes: true, expected_epoch, ..PutMember::default() };
+        propose::propose(node, METADATA_GROUP, Command { op: Some(Op::PutMember(put)), ..Command::default() }).await?;
+        cluster = current_members(node).await?;
+        if is_recorded(&cluster, &wish) {
+            return Ok(ChangeMemberResponse { remarks });
+        }
+        sometimes!("membership: request decided again after a concurrent change");
     }
-    Ok(ChangeMemberResponse { remarks })
+    Err(Error::Unavailable("the members of the cluster keep changing; try again".into()))
+}
+
+async fn current_members<R: Runtime>(node: &Node<R>) -> Result<Arc<ClusterRecord>, Error> {
+    reads::catch_up(node, METADATA_GROUP).await?;
+    Ok(node.state().members.now())
+}
+
+fn is_recorded(cluster: &ClusterRecord, wish: &MemberRecord) -> bool {
+    let member = cluster.members.iter().find(|member| member.node_id == wish.node_id);
+    member.is_some_and(|member| (member.drained, member.leaving) == (wish.drained, wish.leaving))
 }
 
 fn decide(cluster: &ClusterRecord, replicas: usize, request: &ChangeMemberRequest) -> Result<Decision, String> {

@@ -193,7 +193,7 @@ pub(crate) async fn watch<R: Runtime>(node: Node<R>) {
             let put = PutMember {
                 member: Some(MemberRecord { alive: false, ..lost.clone() }),
                 expected_incarnation: lost.incarnation,
-                sets_wishes: false,
+                ..PutMember::default()
             };
             let command = Command { op: Some(Op::PutMember(put)), ..Command::default() };
             // If it fails, the next look tries again.
@@ -311,7 +311,7 @@ pub(crate) async fn hand_over<R: Runtime>(node: &Node<R>) {
     sometimes!("shutdown: leaderships handed over");
     let handing = async {
         let gone = MemberRecord { alive: false, ..me.clone() };
-        let put = PutMember { member: Some(gone), expected_incarnation: me.incarnation, sets_wishes: false };
+        let put = PutMember { member: Some(gone), expected_incarnation: me.incarnation, ..PutMember::default() };
         let command = Command { op: Some(Op::PutMember(put)), ..Command::default() };
         let _told = propose::propose(node, METADATA_GROUP, command).await;
         hand_over_to(node, |_| others.clone()).await;

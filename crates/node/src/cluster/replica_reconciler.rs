@@ -215,7 +215,7 @@ async fn forget_replaced<R: Runtime>(node: &Node<R>, cluster: &ClusterRecord) {
             let put = PutMember {
                 member: Some(MemberRecord { removed: true, alive: false, ..member.clone() }),
                 expected_incarnation: member.incarnation,
-                sets_wishes: false,
+                ..PutMember::default()
             };
             let command = Command { op: Some(Op::PutMember(put)), ..Command::default() };
             // If it fails, the next look tries again.

@@ -105,8 +105,7 @@ fn next_level(status: &GetClusterStatusResponse, runs_for: Option<Duration>) -> 
 /// Locks out older releases everywhere, then logs the level.
 async fn raise<R: Runtime>(node: &Node<R>, status: &GetClusterStatusResponse, level: u32) -> Result<(), Error> {
     // A founder gets entries before it has registered as a member, and told which release it runs.
-    let cluster = node.state().members.now();
-    let is_unknown = |id: &u64| cluster.members.iter().all(|member| member.node_id != *id);
+    let is_unknown = |id: &u64| status.nodes.iter().flat_map(|one| &one.member).all(|member| member.node_id != *id);
     if !node.is_single_node() && node.group(METADATA_GROUP)?.members().voters.iter().any(is_unknown) {
         let reason =
             "a founder of the cluster has not registered yet, so it is not known what it runs; start it, and try again";
