@@ -196,6 +196,11 @@ impl<R: Runtime> Link<R> {
         !matches!(&*lock(&self.state), State::Connected) || lock(&self.heard).elapsed() > SILENT_AFTER
     }
 
+    /// Without the long polls that have a limit of their own.
+    pub fn calls_under_way(&self) -> usize {
+        self.under_way[0].load(Ordering::Relaxed)
+    }
+
     pub async fn call(&self, service: u16, body: Bytes, within: Duration) -> Result<Bytes, PeerError> {
         if body.len() > BODY_BYTES_MAX {
             let reason = format!("a call of {} bytes, where at most {BODY_BYTES_MAX} are allowed", body.len());

@@ -389,17 +389,27 @@ impl<R: Runtime> Peers<R> {
     /// # Errors
     /// See [`PeerError`].
     pub async fn call(&self, node: u64, service: u16, body: Bytes, within: Duration) -> Result<Bytes, PeerError> {
-        let link = lock(&self.0.links).get(&node).cloned();
-        let relay = lock(&self.0.relays).get(&node).copied();
-        let relay = relay.filter(|_| link.as_ref().is_some_and(|link| link.is_silent()));
-        if let Some(relay) = relay.and_then(|relay| lock(&self.0.links).get(&relay).cloned()) {
+        match self.route(node) {
             // In a box, or it would be part of the future of every call.
-            return Box::pin(relay::call(&self.0, (&relay, node), service, &body, within)).await;
-        }
-        match link {
-            Some(link) => link.call(service, body, within).await,
+            Some((relay, true)) => Box::pin(relay::call(&self.0, (&relay, node), service, &body, within)).await,
+            Some((link, false)) => link.call(service, body, within).await,
             None => Err(PeerError::Unreachable(format!("the address of node {node} is not known"))),
         }
+    }
+
+    /// Whether a call to a node would take some of the last quarter of its connection's limit. A long poll that cannot
+    /// use [`WAIT_SERVICE`] leaves that to Raft and commands.
+    #[must_use]
+    pub fn is_crowded(&self, node: u64) -> bool {
+        self.route(node).is_some_and(|(link, _)| link.calls_under_way() >= CALLS_MAX.get() / 4 * 3)
+    }
+
+    /// The link that calls to a node take, and whether it is that of a relay.
+    fn route(&self, node: u64) -> Option<(Arc<Link<R>>, bool)> {
+        let link = lock(&self.0.links).get(&node).cloned()?;
+        let relay = lock(&self.0.relays).get(&node).copied().filter(|_| link.is_silent());
+        let relay = relay.and_then(|relay| lock(&self.0.links).get(&relay).cloned());
+        Some(relay.map_or((link, false), |relay| (relay, true)))
     }
 
     /// Calls a service of whatever node of this cluster is at an address, on a connection of its own. For a node that

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use mainstay_consensus::peer::{Answer, Answered, BODY_BYTES_MAX, Hello};
 use mainstay_consensus::{Handler, PeerError, Peers};
 use mainstay_runtime::Runtime;
@@ -76,6 +77,23 @@ async fn calls_are_answered_or_refused() {
     assert!(one.last_heard(2).is_some() && two.last_heard(1).is_some() && one.last_heard(3).is_none());
     one.forget(2);
     assert!(matches!(echo(&one, 2, b"yes").await, Err(PeerError::Unreachable(_))));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_connection_is_crowded_while_it_still_takes_calls() {
+    let (one, _two, _) = pair().await;
+    let mut calls = Vec::new();
+    while !one.is_crowded(2) {
+        assert!(calls.len() < 4096, "the connection is full");
+        let mut call = Box::pin(echo(&one, 2, b"yes"));
+        // It is under way until it is polled again.
+        if (&mut call).now_or_never().is_none() {
+            calls.push(call);
+        }
+    }
+    assert_eq!(calls.len(), 3072);
+    let (last, all) = tokio::join!(echo(&one, 2, b"more"), futures_util::future::join_all(calls));
+    assert!(last.is_ok() && all.iter().all(Result::is_ok) && !one.is_crowded(2));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

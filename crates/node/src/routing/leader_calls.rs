@@ -41,6 +41,10 @@ const CUT_OFF_FOR: Duration = Duration::from_secs(1);
 
 /// Between two attempts.
 const PAUSE: Duration = Duration::from_millis(25);
+/// The same for a long poll that finds no room on a connection: there are thousands of them then.
+const CROWDED_PAUSE: Duration = Duration::from_millis(250);
+/// Redirects that are followed at once. More of them mean that nodes name each other.
+const PROMPT_REDIRECTS: usize = 3;
 
 /// A call that the leader of a group carries out, whichever node it was made at.
 pub(crate) trait LeaderCall: Clone + Send + Sync + 'static {
@@ -225,7 +229,7 @@ async fn seek<R: Runtime, C: LeaderCall>(node: &Node<R>, call: &C, within: Durat
             sometimes!("routing: no leader answered in time");
             return Err(Error::Unavailable(format!("shard {group} has no leader that answers; try again")));
         }
-        if hint.is_none() {
+        if hint.is_none() || tries > PROMPT_REDIRECTS {
             pause(node, group).await;
         }
     }
@@ -346,7 +350,13 @@ fn call_group<R: Runtime, T: Wire>(
     let call: Bytes = Call { group, within_ms, slot_and_one, principal, call: Some(call) }.encode_to_vec().into();
     async move {
         let Some(peers) = node.peers() else { return Err(PeerError::Unreachable("this node has no cluster".into())) };
-        let answer = peers.call(to, service, call, within).await;
+        let answer = if is_long_poll && service == SERVICE && peers.is_crowded(to) {
+            sometimes!("routing: long poll held back below feature level 3");
+            R::sleep(CROWDED_PAUSE.min(may_wait)).await;
+            Err(PeerError::Unreachable("too many long polls wait at it".into()))
+        } else {
+            peers.call(to, service, call, within).await
+        };
         measured.ended(R::Instant::now() - begun, answer.is_err());
         answer.map(read_answer)
     }
