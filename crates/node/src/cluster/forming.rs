@@ -297,7 +297,13 @@ impl<R: Runtime> Forming<R> {
         {
             self.agree(proposal)?;
         }
-        Ok(self.greeting().encode_to_vec().into())
+        let mut answer = self.greeting();
+        // A founder may learn of its cluster here, and needs it as it was agreed. Others need to find this node.
+        let caller = greeting.member.unwrap_or_default().node_id;
+        if let Some(cluster) = answer.cluster.take_if(|it| it.members.iter().all(|founder| founder.node_id != caller)) {
+            answer.cluster = Some(with_address_of(&self.me, cluster));
+        }
+        Ok(answer.encode_to_vec().into())
     }
 }
 
@@ -306,6 +312,14 @@ impl<R: Runtime> Forming<R> {
 fn fits(own: &str, other: &str) -> bool {
     let first_two = |version: &str| version.splitn(3, '.').take(2).map(str::to_owned).collect::<Vec<_>>();
     own.is_empty() || other.is_empty() || first_two(own) == first_two(other)
+}
+
+/// This node is where it listens now, whatever was noted when the cluster was founded.
+pub(super) fn with_address_of(me: &MemberRecord, mut founding: Founding) -> Founding {
+    if let Some(founder) = founding.members.iter_mut().find(|founder| founder.node_id == me.node_id) {
+        founder.peer_address.clone_from(&me.peer_address);
+    }
+    founding
 }
 
 fn foreign(own: &str, other: &str) -> String {

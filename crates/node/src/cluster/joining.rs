@@ -12,7 +12,7 @@ use mainstay_base::sometimes;
 use mainstay_consensus::Peers;
 use mainstay_runtime::{Instant, Runtime};
 
-use crate::cluster::forming::{Forming, Keep};
+use crate::cluster::forming::{Forming, Keep, with_address_of};
 use crate::cluster::watchdog;
 use crate::config::{Clustering, Config, REPLICAS};
 
@@ -70,7 +70,8 @@ impl Joining {
             version,
             ..MemberRecord::default()
         };
-        let agreed = agreed.map(|founding| with_address_of(&member, founding));
+        // Each founder writes the first entry of a group by itself, so several must keep the addresses that they agreed on.
+        let agreed = agreed.map(|own| if own.members.len() == 1 { with_address_of(&member, own) } else { own });
         let peers = Peers::<R>::new(node_id, agreed.as_ref().map(|own| own.cluster_id.clone()).unwrap_or_default());
         let new = Founding { shards: config.shards, replicas: config.replicas, ..Founding::default() };
         let keep: Keep = Box::new(move |agreed| keep(&Founding { replicas: replicas_of(agreed), ..agreed.clone() }));
@@ -86,7 +87,7 @@ impl Joining {
             }
         };
         let founding = founding.inspect_err(|_| peers.stop()).map_err(JoinError)?;
-        introduce(&peers, &founding.members);
+        introduce(&peers, &with_address_of(&member, founding.clone()).members);
         let ids: Vec<u64> = founding.members.iter().map(|founder| founder.node_id).collect();
         sometimes!(!ids.contains(&node_id), "joining: a node that is no founder started");
         drop(R::spawn(keep_greeting(peers.clone(), forming, join, ids)));
@@ -94,14 +95,6 @@ impl Joining {
         let config = Config { cluster_id: founding.cluster_id, shards: founding.shards, replicas, ..config };
         Ok((config, Clustering { peers, member, founders: founding.members }))
     }
-}
-
-/// This node is where it listens now, whatever was noted when the cluster was founded.
-fn with_address_of(me: &MemberRecord, mut founding: Founding) -> Founding {
-    if let Some(founder) = founding.members.iter_mut().find(|founder| founder.node_id == me.node_id) {
-        founder.peer_address.clone_from(&me.peer_address);
-    }
-    founding
 }
 
 /// Replicas of each shard. Clusters that were founded by the first release do not say it; they have the default.
