@@ -28,3 +28,7 @@ pub use world::{FATAL, Fatal, Outcome, Settings, draw, draw_span, fatals, hang_d
 /// Machines: madsim's own handles.
 pub use madsim::runtime::{Handle, NodeHandle};
 pub use madsim::task::{NodeId, yield_now};
+
+/// Here, because the harness is built without optimisation.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
