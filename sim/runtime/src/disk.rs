@@ -187,9 +187,9 @@ impl Disk {
         let (log, state) = (media.log.unsynced(), media.state.unflushed());
         let log_kept = match crash {
             Crash::Process => log,
-            Crash::Power => draw(0..log as u64 + 1) as usize,
+            Crash::Power => draw_kept(log, 0),
         };
-        let state_kept = draw(0..state as u64 + 1) as usize;
+        let state_kept = draw_kept(state, state);
         trace::event(format!("disk: {crash:?} crash keeps {log_kept}/{log} log, {state_kept}/{state} state batches"));
         media.log.crash_keeping(log_kept);
         media.state.crash_keeping(state_kept);
@@ -436,4 +436,11 @@ impl StateStore for Owned<MemoryState> {
         self.fence.check()?;
         Ok(self.fence.usage(self.store.usage()?))
     }
+}
+
+/// How many of so many batches outlast a crash. In a third of the crashes it is the worst case, which a uniform draw
+/// would hardly ever give: the shortest log, the newest state.
+fn draw_kept(batches: usize, worst: usize) -> usize {
+    let drawn = draw(0..3 * (batches as u64 + 1)) as usize;
+    if drawn <= batches { worst } else { drawn % (batches + 1) }
 }

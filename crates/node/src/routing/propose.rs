@@ -66,10 +66,12 @@ pub(crate) struct Execute {
 impl Execute {
     /// As another node asks for it.
     pub(crate) fn of_peer(group: u32, asked: peer::Execute) -> Self {
+        let command = Box::new(asked.command.unwrap_or_default());
+        // Whether it may be a repetition is told by the attempt.
         Self {
             place: Place::Group(group),
-            command: Box::new(asked.command.unwrap_or_default()),
-            proposal: Proposal { command_id: asked.command_id, may_repeat: true },
+            command,
+            proposal: Proposal { command_id: asked.command_id, may_repeat: false },
         }
     }
 }

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mainstay_api::admin::GetClusterStatusResponse;
+use mainstay_api::admin::{GetClusterStatusResponse, GroupStatus};
 use mainstay_api::record::ClusterRecord;
 use mainstay_node::REPLICAS;
 
@@ -14,10 +14,8 @@ pub fn check(status: &GetClusterStatusResponse, ids: &BTreeSet<u64>) -> Result<(
     if answering != *ids || status.nodes.len() != ids.len() {
         return Err(format!("of {} members {answering:?} answer; the nodes are {ids:?}", status.nodes.len()));
     }
-    let replicas = || status.nodes.iter().flat_map(|node| &node.groups);
-    for group in 0..=status.shards.iter().map(|shard| shard.group).max().unwrap_or_default() {
-        let leader = replicas().filter(|replica| replica.group == group && replica.leads).max_by_key(|it| it.term);
-        let voters = &leader.ok_or_else(|| format!("group {group} has no leader"))?.voters;
+    for GroupStatus { group, voters, .. } in leaders(status)? {
+        let group = *group;
         let usable = status.nodes.iter().filter(|node| {
             node.member.as_ref().is_some_and(|member| voters.contains(&member.node_id))
                 && node.groups.iter().any(|own| own.group == group && own.voter && own.fenced.is_empty())
@@ -37,6 +35,16 @@ pub fn check(status: &GetClusterStatusResponse, ids: &BTreeSet<u64>) -> Result<(
         }
     }
     Ok(())
+}
+
+/// The leader of each group, or which group has none.
+pub fn leaders(status: &GetClusterStatusResponse) -> Result<Vec<&GroupStatus>, String> {
+    let leader = |group: u32| {
+        let replicas = status.nodes.iter().flat_map(|node| &node.groups);
+        let leader = replicas.filter(|replica| replica.group == group && replica.leads).max_by_key(|it| it.term);
+        leader.ok_or_else(|| format!("group {group} has no leader"))
+    };
+    (0..=status.shards.iter().map(|shard| shard.group).max().unwrap_or_default()).map(leader).collect()
 }
 
 /// The first epoch in which each member, by its id, was seen drained.

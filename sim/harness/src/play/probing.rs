@@ -74,6 +74,9 @@ pub async fn check_recovery(shape: &Shape, world: &World) {
         trace::event("the next failure");
         let _impairment = world.timeline.begin(Scope::Node(victim));
         world.kill(&world.nodes[victim], Crash::Power);
+        if let Some(survivor) = members.iter().find(|node| **node != victim).filter(|_| draw(0..2) == 0) {
+            membership::await_leaders(world, *survivor).await;
+        }
         during(world, 2, async {}).await;
         world.restart(victim).await;
     }

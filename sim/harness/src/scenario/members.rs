@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use mainstay_base::Prng;
+use mainstay_sim_runtime::Crash;
 
 use crate::fault::{Fault, Kind};
 use crate::shape::{Purges, Shape};
@@ -29,10 +30,15 @@ pub(super) fn add_maintenance(shape: &mut Shape, prng: &mut Prng, span: Duration
     shape.faults.extend([Fault { kind: Kind::Drain, ..crash }, Fault { at, kind, ..crash }]);
 }
 
-/// A node's disk is slower than the writers, while the others purge their logs as soon as they can.
+/// A node's disk is slower than the writers, while the others purge their logs as soon as they can. It may lose power
+/// meanwhile, when it knows of commits that its own log has not synced.
 pub(super) fn add_slow_follower(shape: &mut Shape, prng: &mut Prng, span: Duration) {
     shape.purges = Some(Purges { every: Duration::from_millis(500), keep: 0, hold: prng.below(4) });
-    shape.faults.push(Fault { kind: Kind::StalledDisk, lasts: span / 2, ..crash(shape, prng, span / 2) });
+    let stall = Fault { kind: Kind::StalledDisk, lasts: span / 2, ..crash(shape, prng, span / 2) };
+    let outage = Fault::crash(prng, stall.lasts);
+    let outage = Fault { at: stall.at + outage.at, node: stall.node, kind: Kind::Crash(Crash::Power), ..outage };
+    shape.faults.push(stall);
+    shape.faults.extend((prng.below(2) == 0).then_some(outage));
 }
 
 /// Strikes in the middle of some of the changes of members that the shape has.

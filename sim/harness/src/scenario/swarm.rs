@@ -108,13 +108,14 @@ fn add_cluster_features(shape: &mut Shape, prng: &mut Prng, span: Duration) {
         let kind = Kind::aimed(prng, Kind::AT_SPLITS);
         shape.faults.extend(one_in(prng, 2).then(|| fault(prng, kind)));
     }
-    if let Some(begins) = shape.tenants.iter().find(|tenant| tenant.sends_messages()).map(|tenant| tenant.at)
-        && !one_in(prng, 4)
-    {
-        // A leader that stands still for longer than a failover comes back with calls and messages that are out of date.
-        let at = begins + Duration::from_millis(prng.below(3_000));
-        let lasts = Duration::from_millis(3_000 + prng.below(5_000));
-        shape.faults.push(Fault { at, lasts, ..fault(prng, Kind::Aimed(Kind::AT_DELIVERY, Blow::Stall)) });
+    if let Some(begins) = shape.tenants.iter().find(|tenant| tenant.sends_messages()).map(|tenant| tenant.at) {
+        // A leader that stands still for longer than a failover comes back with calls and messages that are out of
+        // date. Connections that break lose the answers to forwarded commands.
+        for kind in [Kind::Aimed(Kind::AT_DELIVERY, Blow::Stall), Kind::Resets(60)] {
+            let at = begins + Duration::from_millis(prng.below(3_000));
+            let lasts = Duration::from_millis(3_000 + prng.below(5_000));
+            shape.faults.extend((!one_in(prng, 4)).then(|| Fault { at, lasts, ..fault(prng, kind) }));
+        }
     }
     let (joins, replaces) = (one_in(prng, 5), one_in(prng, 4));
     if joins {

@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures_util::future::join;
 use mainstay_api::admin::{
     ChangeMemberRequest, GetClusterStatusRequest, GetClusterStatusResponse, MemberChange, MoveShardRequest,
 };
+use mainstay_base::features;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_shard::{METADATA_GROUP, Shard};
 use mainstay_sim_runtime::{Crash, SimRuntime, draw, trace};
@@ -13,6 +15,7 @@ use tonic::Code;
 
 use super::World;
 use crate::client::{CALL_TIMEOUT, Client, call, insist};
+use crate::oracle::availability;
 use crate::oracle::voters::{self, Drains};
 use crate::violation::{Invariant, hold, violated};
 
@@ -25,7 +28,10 @@ fn operator(world: &World) -> Client {
 }
 
 async fn status(world: &World) -> Option<GetClusterStatusResponse> {
-    let mut admin = operator(world).admin;
+    status_through(world, operator(world)).await
+}
+
+async fn status_through(world: &World, Client { mut admin, .. }: Client) -> Option<GetClusterStatusResponse> {
     let asking = call(CALL_TIMEOUT, GetClusterStatusRequest {}, |it| async move { admin.get_cluster_status(it).await });
     world.clients.spawn(asking).await.ok()?.ok()
 }
@@ -42,6 +48,20 @@ pub async fn await_full_voters(world: &World, own: usize) {
         let calm = trace::now() - world.timeline.now().since.max(began);
         hold(world.timeline.transient() > own || calm < WHOLE_WITHIN, Invariant::GroupsHaveAllVoters, || {
             format!("{WHOLE_WITHIN:?} after the last fault: {lack}")
+        });
+        SimRuntime::sleep(LOOK_EVERY).await;
+    }
+}
+
+/// Waits until every group has a leader, as this node tells. No command wakes an idle group meanwhile.
+pub async fn await_leaders(world: &World, asked: usize) {
+    let began = trace::now();
+    loop {
+        let status = status_through(world, Client::new(&[world.nodes[asked].address], 0, "operator")).await;
+        let status = status.ok_or_else(|| "the node does not tell its status".to_owned());
+        let Err(lack) = status.and_then(|status| voters::leaders(&status).map(drop)) else { return };
+        hold(trace::now() - began < availability::BOUND, Invariant::GroupsHaveAllVoters, || {
+            format!("{:?} after a node of an idle cluster died: {lack}", availability::BOUND)
         });
         SimRuntime::sleep(LOOK_EVERY).await;
     }
@@ -112,7 +132,7 @@ pub(super) async fn remove(world: &World, node: usize) {
             let mut members = status.nodes.iter().filter_map(|node| node.member.as_ref());
             members.any(|member| member.node_id == id && !member.removed)
         };
-        is_accepted = is_accepted || change(world, node, MemberChange::Remove).await;
+        is_accepted = is_accepted || ask_to_remove(world, node).await;
         let status = status(world).await;
         if is_accepted && !status.as_ref().is_none_or(is_member) {
             break;
@@ -126,4 +146,14 @@ pub(super) async fn remove(world: &World, node: usize) {
     world.removed.borrow_mut().insert(node);
     world.kill(&world.nodes[node], Crash::Process);
     await_full_voters(world, 1).await;
+}
+
+/// Now and then another operator resumes the node at the same moment, which must not undo the removal.
+async fn ask_to_remove(world: &World, node: usize) -> bool {
+    let is_conditional = |status: GetClusterStatusResponse| status.level >= features::CONDITIONAL_MEMBER_CHANGES;
+    let removing = change(world, node, MemberChange::Remove);
+    if draw(0..2) == 0 && status(world).await.is_some_and(is_conditional) {
+        return join(removing, change(world, node, MemberChange::Resume)).await.0;
+    }
+    removing.await
 }

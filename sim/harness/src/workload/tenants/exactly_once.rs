@@ -1,11 +1,16 @@
-//! A stream of what only the cluster itself can repeat: signals without request ids, each sent once, and signals from
-//! one workflow to another.
+//! A stream of what only the cluster itself can repeat: signals without request ids and completions of workflow tasks,
+//! each sent once, and signals from one workflow to another. A completion that is applied twice is answered with
+//! NOT_FOUND, though its commands are in the history.
 //!
 //! Signals come in bursts, so that a failover meets several, and other entries lie between one and its retry. A run
 //! recognises another workflow's signal by its request id. So a second delivery shows only where the first found no
 //! run, and receivers start a little after their first signals.
+//!
+//! The senders' histories grow all the time, so they also show a stale read from a deposed leader.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
@@ -17,6 +22,7 @@ use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::temporal::history::v1::history_event::Attributes as Event;
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::Prng;
+use mainstay_base::sync::lock;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, draw, trace};
 use tonic::Code;
@@ -50,6 +56,10 @@ struct Stream {
     begun: Duration,
     connections: Vec<Namespace>,
     senders: Vec<WorkflowExecution>,
+    /// The longest history that each sender was described with.
+    lengths: Vec<AtomicI64>,
+    /// The signals in completions that were answered with NOT_FOUND.
+    refused: Mutex<Vec<String>>,
 }
 
 impl ExactlyOnce {
@@ -65,11 +75,13 @@ impl ExactlyOnce {
         }));
         let senders = senders.await;
         let connections = (0..CONNECTIONS).map(|_| namespace.reconnected()).collect();
-        let stream = &Stream { begun: trace::now(), connections, senders };
+        let lengths = senders.iter().map(|_| AtomicI64::default()).collect();
+        let stream = &Stream { begun: trace::now(), connections, senders, lengths, refused: Mutex::default() };
         let millis = self.lasts.as_millis() as u64;
         let rounds = (0..self.senders * millis / ROUND_EVERY.as_millis() as u64).map(|round| async move {
             SimRuntime::sleep(Duration::from_millis(draw(0..millis))).await;
-            stream.round(round).await
+            let reads = join_all((0..stream.senders.len()).map(|sender| stream.read(sender)));
+            join(stream.round(round), reads).await.0
         });
         let receivers = (0..self.lasts.saturating_sub(RECEIVER_STARTS_AFTER).as_secs()).map(|number| async move {
             SimRuntime::sleep(Duration::from_secs(number) + RECEIVER_STARTS_AFTER).await;
@@ -78,7 +90,8 @@ impl ExactlyOnce {
         let (acknowledged, receivers) = join(join_all(rounds), join_all(receivers)).await;
         let runs = [stream.senders.clone(), receivers].concat();
         join_all(runs.iter().map(|run| namespace.terminate(run))).await;
-        check(&acknowledged.concat(), &join_all(runs.iter().map(|run| namespace.history(run))).await);
+        let histories = join_all(runs.iter().map(|run| namespace.history(run))).await;
+        check(&acknowledged.concat(), &lock(&stream.refused), &histories);
     }
 }
 
@@ -99,19 +112,19 @@ impl Stream {
         };
         let completed = async {
             let Some(task_token) = token else { return };
+            let commands = self.commands(round, sender);
+            let signals: Vec<String> = commands.iter().filter_map(signal_name).collect();
             let request = api::RespondWorkflowTaskCompletedRequest {
                 namespace: namespace.name.into(),
                 task_token,
-                commands: self.commands(round, sender),
+                commands,
                 force_create_new_workflow_task: true,
                 ..Default::default()
             };
             match once!(namespace, stub.respond_workflow_task_completed, request) {
-                // NOT_FOUND: the task has timed out, or has failed under too many buffered signals.
-                Err(status)
-                    if status.code() != Code::NotFound
-                        && !namespace.may_retry("respond_workflow_task_completed", &status) =>
-                {
+                // The task has timed out, or has failed under too many buffered signals.
+                Err(status) if status.code() == Code::NotFound => lock(&self.refused).extend(signals),
+                Err(status) if !namespace.may_retry("respond_workflow_task_completed", &status) => {
                     namespace.refused("respond_workflow_task_completed", &status)
                 }
                 _ => {}
@@ -119,6 +132,23 @@ impl Stream {
         };
         let burst = (0..draw(1..16)).map(|number| self.signal(run, format!("signal-{round}-{number}")));
         join(completed, join_all(burst)).await.1.into_iter().flatten().collect()
+    }
+
+    /// Monotonic reads: none shows less than one that had ended before it began.
+    async fn read(&self, sender: usize) {
+        let (namespace, execution) = (self.connection(), &self.senders[sender]);
+        let request = api::DescribeWorkflowExecutionRequest {
+            namespace: namespace.name.into(),
+            execution: Some(execution.clone()),
+        };
+        let seen = self.lengths[sender].load(Ordering::Relaxed);
+        let length = match once!(namespace, stub.describe_workflow_execution, request) {
+            Ok(described) => described.workflow_execution_info.unwrap_or_default().history_length,
+            Err(status) if namespace.may_retry("describe_workflow_execution", &status) => return,
+            Err(status) => namespace.refused("describe_workflow_execution", &status),
+        };
+        hold(length >= seen, Invariant::Linearizable, || format!("{execution:?} had {seen} events, and then {length}"));
+        self.lengths[sender].fetch_max(length, Ordering::Relaxed);
     }
 
     /// Signals to the newest receiver and to an earlier one. Now and then a child whose id is another sender's.
@@ -144,6 +174,13 @@ impl Stream {
     }
 }
 
+fn signal_name(command: &Command) -> Option<String> {
+    match &command.attributes {
+        Some(Attributes::SignalExternalWorkflowExecutionCommandAttributes(it)) => Some(it.signal_name.clone()),
+        _ => None,
+    }
+}
+
 /// A child that cannot start, whether `existing` is open or closed.
 fn duplicate_child(existing: &WorkflowExecution) -> Command {
     let attributes = StartChildWorkflowExecutionCommandAttributes {
@@ -157,7 +194,7 @@ fn duplicate_child(existing: &WorkflowExecution) -> Command {
 }
 
 /// Each signal is there at most once: once if its sender was told so, and never if it was told of a failure.
-fn check(acknowledged: &[String], histories: &[Vec<HistoryEvent>]) {
+fn check(acknowledged: &[String], refused: &[String], histories: &[Vec<HistoryEvent>]) {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     let mut arrived: Vec<&str> = acknowledged.iter().map(String::as_str).collect();
     let mut failed: Vec<&str> = Vec::new();
@@ -169,6 +206,9 @@ fn check(acknowledged: &[String], histories: &[Vec<HistoryEvent>]) {
                     *counts.entry(&it.signal_name).or_default() += 1;
                 }
                 Some(Event::SignalExternalWorkflowExecutionInitiatedEventAttributes(it)) => {
+                    hold(!refused.contains(&it.signal_name), Invariant::Linearizable, || {
+                        format!("the completion that sent {} was answered with NOT_FOUND", it.signal_name)
+                    });
                     sent.insert(event.event_id, &it.signal_name);
                 }
                 Some(Event::ExternalWorkflowExecutionSignaledEventAttributes(it)) => {
