@@ -3,6 +3,7 @@
 //! `doctor` and the Cluster page.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 
 use mainstay_api::admin::{GetClusterStatusResponse, GroupStatus};
 use mainstay_runtime::{Instant, Runtime};
@@ -10,6 +11,7 @@ use mainstay_shard::{METADATA_GROUP, replicas_of};
 
 use crate::cluster::members::ONE_WAY_AFTER;
 use crate::node::Node;
+use crate::routing::access;
 use crate::routing::leader_calls::reaches;
 use crate::state::health::Findings;
 use crate::{groups, lock};
@@ -27,11 +29,29 @@ impl<R: Runtime> Node<R> {
     /// For every group, whether it can be used from here.
     #[must_use]
     pub fn readiness(&self) -> Vec<GroupReadiness> {
-        let findings = self.state().health.now();
-        (0..self.group_count())
-            .map(|group| GroupReadiness { group, problem: problem(self, group, &findings) })
-            .collect()
+        let mut groups = of_groups(self);
+        if let Some(metadata) = groups.get_mut(METADATA_GROUP as usize).filter(|group| group.problem.is_none()) {
+            metadata.problem = stale_metadata(self).map(str::to_owned);
+        }
+        groups
     }
+}
+
+/// What is wrong with each group itself. A node whose metadata is stale may still lead.
+pub(crate) fn of_groups<R: Runtime>(node: &Node<R>) -> Vec<GroupReadiness> {
+    let findings = node.state().health.now();
+    (0..node.group_count()).map(|group| GroupReadiness { group, problem: problem(node, group, &findings) }).collect()
+}
+
+/// Renewing the lease on API keys is a linearizable read of the metadata group, and so an end-to-end check. It finds what
+/// pings cannot: a voter that answers them and takes no entries.
+fn stale_metadata<R: Runtime>(node: &Node<R>) -> Option<&'static str> {
+    if !node.state().has_met.load(Ordering::Acquire) {
+        return Some("this node has not reached its cluster since it started; check the other nodes and their disks");
+    }
+    access::is_renewal_overdue(node).then_some(
+        "this node has not been able to read the cluster's metadata for seconds; check the other nodes and their disks",
+    )
 }
 
 fn problem<R: Runtime>(node: &Node<R>, group: u32, findings: &Findings) -> Option<String> {
@@ -56,7 +76,10 @@ fn problem<R: Runtime>(node: &Node<R>, group: u32, findings: &Findings) -> Optio
         Some(leader) if leader == node.id() => {
             (!node.state().leads(group)).then(|| "this node is becoming its leader".into())
         }
-        Some(leader) => (!reaches(node, leader)).then(|| format!("its leader, node {leader}, is unreachable")),
+        Some(leader) if !reaches(node, leader) => Some(format!("its leader, node {leader}, is unreachable")),
+        Some(leader) => {
+            findings.leaderless.contains(&group).then(|| format!("its leader, node {leader}, makes no progress"))
+        }
     }
 }
 
@@ -126,7 +149,8 @@ pub(crate) fn notices<R: Runtime>(node: &Node<R>) -> Vec<String> {
         .filter(is_one_way)
         .map(|id| format!("node {} answers, but makes no connection to other nodes; check its firewall", name(id)));
     let own = impairment.map(|impairment| impairment.problem().to_owned());
-    own.into_iter().chain(stall).chain(relays).chain(one_way).collect()
+    let stale = stale_metadata(node).filter(|_| own.is_none()).map(str::to_owned);
+    own.into_iter().chain(stale).chain(stall).chain(relays).chain(one_way).collect()
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ pub(crate) fn own_status<R: Runtime>(node: &Node<R>) -> NodeStatus {
     let single_node =
         || MemberRecord { node_id: node.id(), alive: true, version: node.level().binary(), ..MemberRecord::default() };
     let held = (0..).zip(node.groups()).filter(|(number, _)| node.has_replica(*number));
-    let readiness = node.readiness();
+    let readiness = readiness::of_groups(node);
     let groups = held.map(|(number, group)| {
         // A leader without a majority goes on believing that it leads.
         let is_ready = readiness.get(number as usize).is_some_and(|group| group.problem.is_none());

@@ -140,7 +140,7 @@ struct Watchdog<R: Runtime> {
     one_way_since: Option<R::Instant>,
     /// For each group with entries to apply: what it had applied, and since when.
     waiting: BTreeMap<u32, (Option<u64>, R::Instant)>,
-    /// For each group without a usable replica here: since when no other node says that it leads it.
+    /// Since when each group has been one of [`Findings::leaderless`], or about to become one.
     unled: BTreeMap<u32, R::Instant>,
 }
 
@@ -205,9 +205,15 @@ impl<R: Runtime> Watchdog<R> {
     fn leaderless(&mut self, node: &Node<R>, exchange: &Exchange) -> BTreeSet<u32> {
         let others = lock(&exchange.others);
         // A node of an earlier release may lead anything.
-        let is_led = |group| others.values().any(|it| it.vitals.as_ref().is_none_or(|it| it.leads.contains(&group)));
-        let unled =
-            (0..node.group_count()).filter(|group| !groups::has_usable_replica(node, *group) && !is_led(*group));
+        let may_lead = |other: &Other, group| other.vitals.as_ref().is_none_or(|it| it.leads.contains(&group));
+        let is_led = |group| match groups::has_usable_replica(node, group) {
+            // A leader that does not answer in time may only be busy.
+            true => {
+                groups::known_leader(node, group).and_then(|id| others.get(&id)).is_none_or(|it| may_lead(it, group))
+            }
+            false => others.values().any(|other| may_lead(other, group)),
+        };
+        let unled = (0..node.group_count()).filter(|group| !is_led(*group));
         self.unled =
             unled.map(|group| (group, self.unled.get(&group).copied().unwrap_or_else(R::Instant::now))).collect();
         self.unled.iter().filter(|(_, since)| since.elapsed() > 2 * ASK_EVERY).map(|(group, _)| *group).collect()

@@ -52,6 +52,12 @@ pub(crate) fn is_current<R: Runtime>(node: &Node<R>) -> bool {
     node.is_single_node() || renewed_at.is_some_and(|renewed_at| R::Instant::now() - renewed_at <= LEASE)
 }
 
+/// Whether at least one renewal has timed out since the last that succeeded.
+pub(crate) fn is_renewal_overdue<R: Runtime>(node: &Node<R>) -> bool {
+    let renewed_at = *lock(&node.0.access_lease.renewed_at);
+    !node.is_single_node() && renewed_at.is_none_or(|renewed_at| renewed_at.elapsed() > RENEW_EVERY + 2 * RENEW_WITHIN)
+}
+
 /// Returns when this node knows every change that was acknowledged before this call.
 pub(crate) async fn renew_lease<R: Runtime>(node: &Node<R>) -> Result<(), Error> {
     if node.is_single_node() {

@@ -45,7 +45,7 @@ pub(crate) struct Findings {
     pub(crate) withdrawn: BTreeSet<u64>,
     /// Groups whose replica here has entries that wait to be applied, and has applied none for seconds.
     pub(crate) stalled: BTreeSet<u32>,
-    /// Groups without a replica here, of which no other node says that it leads them.
+    /// Groups whose known leader says that it does not lead them with progress. Without a replica here: no other node says so.
     pub(crate) leaderless: BTreeSet<u32>,
 }
 
