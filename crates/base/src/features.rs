@@ -109,6 +109,9 @@ pub const FAITHFUL_DETAILS: u32 = 3;
 /// Nodes ask a task queue's owner whether it has a rate limit, and tell it of pollers that have shut down.
 pub const QUEUE_OWNER_CALLS: u32 = 3;
 
+/// A leader tells its group's time with a read index, so that ordered lists do not depend on the clock of the asked node.
+pub const SHARD_TIME_IN_READ_INDEX: u32 = 3;
+
 /// Payloads may be larger than 2 MiB, and operators can set the sizes of a transaction and of a history.
 pub const LARGE_PAYLOADS: u32 = 3;
 

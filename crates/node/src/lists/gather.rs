@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 use mainstay_api::peer::{self, RowRead, RowsRead, call, read_rows};
 use mainstay_api::temporal::workflowservice::v1::CountWorkflowExecutionsResponse;
 use mainstay_base::limits::LIST_PAGE_SIZE_MAX;
@@ -54,8 +55,8 @@ pub(crate) async fn gather_rows<R: Runtime>(node: &Node<R>, ask: Ask) -> Result<
 async fn gather_page<R: Runtime>(node: &Node<R>, mut ask: Ask) -> Result<RowsRead, Error> {
     let query = ask.query(false)?;
     let Reach { here, elsewhere } = reach(node).await?;
-    if !elsewhere.is_empty() {
-        ask.as_of_ns = node.now().as_nanos();
+    if !elsewhere.is_empty() && query.order().is_some() && ask.token.is_empty() {
+        ask.as_of_ns = latest_time(node, &here, &elsewhere).await?;
     }
     let mut asked = Vec::new();
     for group in elsewhere {
@@ -76,6 +77,17 @@ async fn gather_page<R: Runtime>(node: &Node<R>, mut ask: Ask) -> Result<RowsRea
             cut_to_size(&query, &ask, node.now().as_nanos(), merge(&query, &ask, pages)?)
         }
     }
+}
+
+/// The time as of which an order sees runs. This node's clock may be behind those of the leaders, and a run that has
+/// just closed would then be sorted as if it were open.
+async fn latest_time<R: Runtime>(node: &Node<R>, here: &Part, elsewhere: &[u32]) -> Result<i64, Error> {
+    let remote = try_join_all(elsewhere.iter().map(|group| reads::time_at_leader(node, *group))).await?;
+    let mut latest_ns = remote.into_iter().map(|ns| ns.unwrap_or_else(|| node.now().as_nanos())).max().unwrap_or(0);
+    for group in &here.groups {
+        latest_ns = latest_ns.max(node.shard(*group)?.now().map_err(crate::unreadable)?);
+    }
+    Ok(latest_ns)
 }
 
 /// Ends a page before the row that takes it past [`LIST_PAGE_SIZE_MAX`].

@@ -80,7 +80,7 @@ async fn ask_others<R: Runtime, T: Wire + Send + 'static>(node: &Node<R>, call: 
 /// Waits a short while until the other live members know what this node knows.
 async fn tell_others<R: Runtime>(node: &Node<R>) {
     let Ok(index) = node.applied(METADATA_GROUP) else { return };
-    let _heard: Vec<()> = ask_others(node, &call::Call::AwaitMetadata(ReadIndex { index })).await;
+    let _heard: Vec<()> = ask_others(node, &call::Call::AwaitMetadata(ReadIndex { index, now_ns: 0 })).await;
 }
 
 /// The builds of a deployment whose workers wait for tasks at this node or have polled it lately.

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use mainstay_api::peer::{Empty, ReadIndex, call};
-use mainstay_base::{Knob, sometimes};
+use mainstay_base::{Knob, features, sometimes};
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::METADATA_GROUP;
@@ -45,6 +45,12 @@ async fn committed_at_leader<R: Runtime>(node: &Node<R>, group: u32) -> Result<u
     Ok(leader_calls::at_leader(node, CommittedIndex { group }, Duration::ZERO).await?.index)
 }
 
+/// Asks the leader of a group for the time of its last entry. None if it has none, or is of an earlier level.
+pub(crate) async fn time_at_leader<R: Runtime>(node: &Node<R>, group: u32) -> Result<Option<i64>, Error> {
+    let ReadIndex { now_ns, .. } = leader_calls::at_leader(node, CommittedIndex { group }, Duration::ZERO).await?;
+    Ok((now_ns > 0).then_some(now_ns))
+}
+
 /// Asks how far the log of a group is committed.
 #[derive(Clone)]
 pub(crate) struct CommittedIndex {
@@ -64,7 +70,9 @@ impl LeaderCall for CommittedIndex {
     }
 
     async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<ReadIndex, Error> {
-        Ok(ReadIndex { index: node.applied(attempt.group)? })
+        let has_time = node.level().now() >= features::SHARD_TIME_IN_READ_INDEX;
+        let now_ns = if has_time { node.shard(attempt.group)?.now().map_err(crate::unreadable)? } else { 0 };
+        Ok(ReadIndex { index: node.applied(attempt.group)?, now_ns })
     }
 }
 
