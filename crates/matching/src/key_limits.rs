@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mainstay_base::Timestamp;
+use mainstay_base::{Duration, Timestamp};
 
 use crate::lanes::LaneNumber;
 use crate::limiter::{Limiter, Ready};
@@ -65,6 +65,10 @@ impl KeyLimits {
             }
         }
         earliest.map(Err)
+    }
+
+    pub fn clock_stepped(&mut self, by: Duration) {
+        self.buckets.values_mut().for_each(|bucket| bucket.clock_stepped(by));
     }
 
     pub fn spend(&mut self, fairness: Fairness, now: Timestamp) {

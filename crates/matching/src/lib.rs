@@ -115,6 +115,11 @@ impl Matching {
         out
     }
 
+    /// The caller's clock was stepped forward, which must not refill the buckets of rate limits.
+    pub fn clock_stepped(&mut self, by: Duration) {
+        self.slots.values_mut().for_each(|slot| slot.queue.clock_stepped(by));
+    }
+
     /// Takes the poller without a version that has waited longest out of its line, for a task without one that is about to be made; none if
     /// no such poller waits, if tasks wait before that one, or if a rate limit might hold that one back.
     pub fn reserve(&mut self, queue: &QueueKey, now: Timestamp) -> Option<Reservation> {

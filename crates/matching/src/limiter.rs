@@ -112,6 +112,11 @@ impl Limiter {
         }
     }
 
+    /// The clock was stepped forward. No time has passed, so the bucket does not refill.
+    pub fn clock_stepped(&mut self, by: Duration) {
+        self.spent_until = self.spent_until + by;
+    }
+
     /// Never owes more than one interval beyond the bucket: a slow rate from before must not delay a fast one.
     fn clip(&mut self, now: Timestamp) {
         if let Rate::Every { interval, ahead } = self.rate {
@@ -138,6 +143,15 @@ mod tests {
             }
         }
         count
+    }
+
+    #[test]
+    fn a_step_of_the_clock_refills_nothing() {
+        let mut limiter = Limiter::new();
+        limiter.set(Some(10.0), at(0));
+        assert_eq!(passed(&mut limiter, 0, 1), 10);
+        limiter.clock_stepped(Duration::from_secs(5));
+        assert_eq!(limiter.ready(at(5_001)), Ready::At(at(5_100)));
     }
 
     #[test]

@@ -188,6 +188,11 @@ impl Queue {
         self.limiter.set(self.own_rate.or(self.asked_rate), now);
     }
 
+    pub fn clock_stepped(&mut self, by: Duration) {
+        self.limiter.clock_stepped(by);
+        self.key_limits.iter_mut().for_each(|limits| limits.clock_stepped(by));
+    }
+
     /// Sets the rate of each fairness key of weight 1, or removes that limit.
     pub fn set_key_rate(&mut self, per_second: Option<f64>) {
         if per_second == self.key_limits.as_ref().map(KeyLimits::per_second) {

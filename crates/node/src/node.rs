@@ -125,7 +125,7 @@ impl<R: Runtime> Node<R> {
 
     /// Moves this node's clock forward to a time found in a group's log, so that it never reports an earlier one.
     pub(crate) fn has_seen(&self, ns: i64) {
-        self.0.clock.at_least(ns);
+        self.state().dispatch.clock_stepped(self.0.clock.at_least(ns));
     }
 
     /// Returns when the node stops.

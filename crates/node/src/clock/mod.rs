@@ -96,16 +96,19 @@ impl<R: Runtime> Clock<R> {
         Timestamp::from_nanos(ns)
     }
 
-    /// Takes the time that the nodes have agreed on. `at_once`: the clock jumps forward to it.
-    pub(crate) fn set_cluster_time(&self, theirs: Reading<R>, at_once: bool) {
+    /// Takes the time that the nodes have agreed on. `at_once`: the clock jumps forward to it. Returns by how many nanoseconds.
+    pub(crate) fn set_cluster_time(&self, theirs: Reading<R>, at_once: bool) -> i64 {
         let mut state = lock(&self.state);
         state.source = Source::Cluster(theirs);
+        let at = R::Instant::now();
+        let steady_ns = state.last.ns_at(at);
         if at_once {
-            let at = R::Instant::now();
             state.last = Reading { at, ns: state.last.ns.max(state.target(at)) };
         }
+        let step_ns = state.last.ns_at(at).saturating_sub(steady_ns).max(0);
         drop(state);
         self.checked.notify_waiters();
+        step_ns
     }
 
     /// Returns when entries may be stamped with this clock.
@@ -141,10 +144,12 @@ impl<R: Runtime> Clock<R> {
         Arc::new(move || clock.now())
     }
 
-    /// Moves the clock forward to a time that was found in a log.
-    pub(crate) fn at_least(&self, ns: i64) {
+    /// Moves the clock forward to a time that was found in a log. Returns by how many nanoseconds.
+    pub(crate) fn at_least(&self, ns: i64) -> i64 {
         let last = &mut lock(&self.state).last;
-        last.ns = last.ns.max(ns);
+        let step_ns = ns.saturating_sub(last.ns).max(0);
+        last.ns += step_ns;
+        step_ns
     }
 }
 

@@ -30,7 +30,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
         let is_due = !is_agreed || node.0.clock.wall_error_ns() > TOLERANCE_NS / 2;
         if is_due && let Some((time, has_majority)) = compare(&node).await {
             // Until a majority has agreed, the clock may have been held back by one that is behind.
-            node.0.clock.set_cluster_time(time, !was_agreed);
+            node.state().dispatch.clock_stepped(node.0.clock.set_cluster_time(time, !was_agreed));
             (was_agreed, is_agreed, retry) = (was_agreed || has_majority, has_majority, None);
         }
         node.rest_until(R::Instant::now() + retry.unwrap_or(LOOK_EVERY)).await;

@@ -517,6 +517,13 @@ impl Dispatch {
         lock(&self.inner).matching.advise(queue, waited, now)
     }
 
+    /// The node's clock was stepped forward.
+    pub(crate) fn clock_stepped(&self, by_ns: i64) {
+        if by_ns > 0 {
+            lock(&self.inner).matching.clock_stepped(mainstay_base::Duration::from_nanos(by_ns));
+        }
+    }
+
     /// Handles deadlines that have passed. Returns the next one.
     pub(crate) fn tick(&self, now: Timestamp) -> Option<Timestamp> {
         let mut inner = lock(&self.inner);
