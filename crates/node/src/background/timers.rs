@@ -26,7 +26,8 @@ use crate::routing::propose;
 
 /// How many runs one entry fires timers for: at least and at most.
 const RUNS: Knob<[usize; 2]> = Knob::new("timers: runs of a batch", [32, 256], &[[1, 4], [2, 2]]);
-const ROWS_MAX: Knob<usize> = Knob::new("timers: rows of a batch", 1_024, &[2, 8]);
+/// A batch takes a round trip. The smallest still fires 300 timers of one instant within two seconds over a slow link.
+const ROWS_MAX: Knob<usize> = Knob::new("timers: rows of a batch", 1_024, &[16, 64]);
 /// Bounds one read of the index when it passes over deletions.
 const DEFERRED_MAX: usize = 4_096;
 const RETRY_AFTER: Duration = Duration::from_millis(50);
@@ -39,18 +40,22 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>, group: u32) {
     let mut cursors = Cursors { low_water_ns: i64::MIN, deferred_ns: i64::MAX };
     let [least, most] = RUNS.get();
     let mut batch_size = BatchSize::from_most(least, most);
+    let mut has_failed = false;
     while !node.is_stopped() {
         let Some(state) = node.state().group(group) else { return };
         let timer = &state.next_timer;
         // Reset before the index is read: from here on applying entries reports every added timer.
         timer.armed_ns.store(i64::MAX, Ordering::Release);
         cursors.low_water_ns = cursors.low_water_ns.min(timer.lowest_ns.swap(i64::MAX, Ordering::AcqRel));
-        let wait = match step(&node, group, &mut cursors, &mut batch_size).await {
+        let stepped = step(&node, group, &mut cursors, &mut batch_size).await;
+        let is_repeated = std::mem::replace(&mut has_failed, stepped.is_err());
+        let wait = match stepped {
             Ok(Step::Fired) => continue,
             Ok(Step::Idle(next_ns)) => {
                 timer.armed_ns.store(next_ns, Ordering::Release);
                 until(&node, next_ns)
             }
+            Err(_) if is_repeated => RETRY_AFTER,
             Err(error) => {
                 tracing::warn!(component = "timers", "shard-id" = group, %error, "timers did not fire, and will be tried again");
                 RETRY_AFTER
