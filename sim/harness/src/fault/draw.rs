@@ -47,8 +47,15 @@ impl Kind {
             20 => Self::Graph(prng.next_u64() & if prng.below(2) == 0 { prng.next_u64() } else { u64::MAX }),
             21 => Self::NewAddress,
             22 => Self::Drain,
+            23 => Self::LostAnswers(5 + prng.below(30)),
             _ => Self::aimed(prng, 0..TARGETS.len()),
         }
+    }
+
+    /// The partition graph in which a node is cut off from the other nodes, while clients reach it.
+    #[must_use]
+    pub fn cutting_off(node: usize) -> Self {
+        Self::Graph(0xff << (8 * node) | 0x0101_0101_0101_0101 << node)
     }
 
     /// A fault that is aimed at one of these [`TARGETS`].
@@ -72,7 +79,7 @@ impl Kind {
     /// The first so many kinds are crashes, partitions and other clean failures.
     const CLEAN: usize = 16;
     /// All kinds that [`Kind::draw`] knows.
-    const ALL: usize = 24;
+    const ALL: usize = 25;
 }
 
 impl Fault {

@@ -46,6 +46,8 @@ pub enum Kind {
     SlowNetwork,
     /// Connections of a node are reset again and again, this share in percent.
     Resets(u64),
+    /// A node applies entries, and its peers' connections are reset before it answers, this share of the times in percent.
+    LostAnswers(u64),
     /// A node's process stands still.
     Pause,
     /// A node's wall clock jumps by this many milliseconds and stays there.
@@ -192,6 +194,8 @@ impl Kind {
     pub const AT_QUARANTINE: std::ops::Range<usize> = 14..15;
     /// Those of a split.
     pub const AT_SPLITS: std::ops::Range<usize> = 9..11;
+    /// The one between a commit and its answer.
+    pub const AT_ANSWER: usize = 3;
     /// The one at which a message between workflows is read from the outbox, and not yet sent.
     pub const AT_DELIVERY: usize = 15;
 
@@ -212,7 +216,7 @@ impl Kind {
             Self::WorkerLink => "worker-link",
             Self::Loss(_) => "loss",
             Self::SlowNetwork => "slow-network",
-            Self::Resets(_) => "resets",
+            Self::Resets(_) | Self::LostAnswers(_) => "resets",
             Self::Pause => "pause",
             Self::ClockJump(_) => "clock-jump",
             Self::WorkersDie => "workers-die",

@@ -110,8 +110,12 @@ fn add_cluster_features(shape: &mut Shape, prng: &mut Prng, span: Duration) {
     }
     if let Some(begins) = shape.tenants.iter().find(|tenant| tenant.sends_messages()).map(|tenant| tenant.at) {
         // A leader that stands still for longer than a failover comes back with calls and messages that are out of
-        // date. Connections that break lose the answers to forwarded commands.
-        for kind in [Kind::Aimed(Kind::AT_DELIVERY, Blow::Stall), Kind::Resets(60)] {
+        // date, and one that is cut off goes on believing that it leads.
+        let deposing = match one_in(prng, 2) {
+            true => Kind::Aimed(Kind::AT_DELIVERY, Blow::Stall),
+            false => Kind::cutting_off(prng.below(nodes as u64) as usize),
+        };
+        for kind in [deposing, Kind::LostAnswers(15)] {
             let at = begins + Duration::from_millis(prng.below(3_000));
             let lasts = Duration::from_millis(3_000 + prng.below(5_000));
             shape.faults.extend((!one_in(prng, 4)).then(|| Fault { at, lasts, ..fault(prng, kind) }));

@@ -78,7 +78,7 @@ impl Fault {
             | Kind::NewAddress
             | Kind::Remove => Some(Scope::Node(self.node)),
             Kind::ClockJump(millis) => (millis.unsigned_abs() > CLOCK_OFF_MILLIS).then_some(Scope::Node(self.node)),
-            Kind::StalledDisk | Kind::SlowDisk | Kind::Resets(_) | Kind::DistantNode(_) => {
+            Kind::StalledDisk | Kind::SlowDisk | Kind::Resets(_) | Kind::LostAnswers(_) | Kind::DistantNode(_) => {
                 Some(Scope::SlowNode(self.node))
             }
             Kind::NodeLink(further) => other(further).map(|other| Scope::Links(vec![(self.node, other)])),
@@ -157,6 +157,17 @@ impl Fault {
                     net::reset_connections(node.handle.id(), percent);
                     SimRuntime::sleep(Duration::from_millis(draw(20..400))).await;
                 }
+            }
+            Kind::LostAnswers(percent) => {
+                let (own, port, over) = (node.handle.id(), node.peer_address().port(), trace::now() + self.lasts);
+                marks::break_at(TARGETS[Kind::AT_ANSWER], move |machine| {
+                    let is_over = trace::now() >= over;
+                    if machine == own && !is_over && draw(0..100) < percent {
+                        net::reset_accepted(own, port);
+                    }
+                    is_over
+                });
+                lasting().await;
             }
             Kind::Pause => {
                 node.pause();

@@ -152,8 +152,20 @@ pub fn remove_rule(rule: RuleId) {
 
 /// Resets a share of the connections that end on a machine, in percent.
 pub fn reset_connections(machine: NodeId, percent: u64) {
+    reset_where(machine, |_| draw(0..100) < percent);
+}
+
+/// Resets the connections that a machine has accepted at a port.
+pub fn reset_accepted(machine: NodeId, port: u16) {
+    reset_where(machine, |socket| socket.address.port() == port);
+}
+
+fn reset_where(machine: NodeId, is_hit: impl Fn(&Socket) -> bool) {
     NETWORK.with_borrow_mut(|network| {
-        for end @ End(id, side) in network.ends_on(machine).into_iter().filter(|_| draw(0..100) < percent) {
+        for end @ End(id, side) in network.ends_on(machine) {
+            if !network.connections.get(&id).is_some_and(|sockets| is_hit(&sockets[side])) {
+                continue;
+            }
             network.send(end, Signal::Reset);
             if let Some(sockets) = network.connections.get_mut(&id) {
                 sockets[side].is_reset = true;
