@@ -2,7 +2,8 @@
 //!
 //! A node takes up no leadership before the first comparison. From then on it stamps entries with the median clock if its own is far from
 //! that. Of two clocks that disagree the earlier one counts: a late timer can be made up for, and an early one cannot.
-//! That holds only above the time in the logs. A new cluster has none, so there a disagreement waits for a majority, or for all voters.
+//! That holds only above the time in the logs. A new cluster has none, so there a disagreement waits for a majority, or for as many
+//! clocks as there are voters. Nodes without a vote are asked then too: the replacement of a lost founder gets one only from a leader.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,6 +12,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use mainstay_api::record::MemberRecord;
 use mainstay_base::sometimes;
+use mainstay_consensus::Peers;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::METADATA_GROUP;
 
@@ -49,6 +51,8 @@ async fn compare<R: Runtime>(node: &Node<R>) -> Option<(Reading<R>, bool)> {
     let majority = node.group(METADATA_GROUP).ok()?.members().voters.len() / 2 + 1;
     let ask = async |node_id| status::status_of(node, &MemberRecord { node_id, ..MemberRecord::default() }).await;
     let all = others.len();
+    let known = node.peers().into_iter().flat_map(Peers::nodes);
+    let mut non_voters: Vec<u64> = known.filter(|id| !others.contains(id)).collect();
     let mut asked: FuturesUnordered<_> = others.into_iter().map(ask).collect();
     let mut readings: Vec<Reading<R>> = Vec::new();
     loop {
@@ -64,8 +68,13 @@ async fn compare<R: Runtime>(node: &Node<R>) -> Option<(Reading<R>, bool)> {
             Some(status) => {
                 readings.extend(status.answers.then(|| Reading { at: R::Instant::now(), ns: status.clock_ns }))
             }
-            None if readings.len() == all || agreeing > readings.len() => return found,
-            None => return found.filter(|_| catch_up_with_logs(node)),
+            None if found.is_none() || readings.len() >= all || agreeing > readings.len() => return found,
+            None if catch_up_with_logs(node) => return found,
+            None if non_voters.is_empty() => {
+                note_disagreement(node);
+                return None;
+            }
+            None => asked.extend(non_voters.drain(..).map(ask)),
         }
     }
 }
@@ -77,12 +86,13 @@ fn catch_up_with_logs<R: Runtime>(node: &Node<R>) -> bool {
     if node.0.clock.target_ns().is_none() {
         node.has_seen(log_ns);
     }
-    if log_ns == 0 {
-        sometimes!("clock: new cluster waits for a majority that agrees");
-        let sentence = "this new cluster waits because the clocks of its nodes disagree; set them, or start all nodes";
-        node.peers().into_iter().for_each(|peers| peers.note(sentence.into()));
-    }
     log_ns > 0
+}
+
+fn note_disagreement<R: Runtime>(node: &Node<R>) {
+    sometimes!("clock: new cluster waits for a majority that agrees");
+    let sentence = "this new cluster waits because the clocks of its nodes disagree; set them, or start all nodes";
+    node.peers().into_iter().for_each(|peers| peers.note(sentence.into()));
 }
 
 /// The lower median, and how many clocks agree with it.
