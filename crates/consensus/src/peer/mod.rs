@@ -397,11 +397,11 @@ impl<R: Runtime> Peers<R> {
         }
     }
 
-    /// Whether a call to a node would take some of the last quarter of its connection's limit. A long poll that cannot
-    /// use [`WAIT_SERVICE`] leaves that to Raft and commands.
+    /// How much of the limit of the connection to a node is in use. Long polls that cannot use [`WAIT_SERVICE`] must
+    /// leave a part of it to Raft and commands.
     #[must_use]
-    pub fn is_crowded(&self, node: u64) -> bool {
-        self.route(node).is_some_and(|(link, _)| link.calls_under_way() >= CALLS_MAX.get() / 4 * 3)
+    pub fn percent_in_use(&self, node: u64) -> usize {
+        self.route(node).map_or(0, |(link, _)| 100 * link.calls_under_way() / CALLS_MAX.get())
     }
 
     /// The link that calls to a node take, and whether it is that of a relay.

@@ -83,7 +83,7 @@ async fn calls_are_answered_or_refused() {
 async fn a_connection_is_crowded_while_it_still_takes_calls() {
     let (one, _two, _) = pair().await;
     let mut calls = Vec::new();
-    while !one.is_crowded(2) {
+    while one.percent_in_use(2) < 75 {
         assert!(calls.len() < 4096, "the connection is full");
         let mut call = Box::pin(echo(&one, 2, b"yes"));
         // It is under way until it is polled again.
@@ -93,7 +93,7 @@ async fn a_connection_is_crowded_while_it_still_takes_calls() {
     }
     assert_eq!(calls.len(), 3072);
     let (last, all) = tokio::join!(echo(&one, 2, b"more"), futures_util::future::join_all(calls));
-    assert!(last.is_ok() && all.iter().all(Result::is_ok) && !one.is_crowded(2));
+    assert!(last.is_ok() && all.iter().all(Result::is_ok) && one.percent_in_use(2) == 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

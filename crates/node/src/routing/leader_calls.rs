@@ -9,7 +9,7 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mainstay_api::peer::{Answer, Call, answer, call};
+use mainstay_api::peer::{self, Answer, Call, answer, call};
 use mainstay_api::temporal::enums::v1::ResourceExhaustedCause;
 use mainstay_base::{features, sometimes};
 use mainstay_consensus::PeerError;
@@ -43,6 +43,12 @@ const CUT_OFF_FOR: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(25);
 /// The same for a long poll that finds no room on a connection: there are thousands of them then.
 const CROWDED_PAUSE: Duration = Duration::from_millis(250);
+/// Below [`features::LONG_POLL_SERVICE`], long polls may take so many percent of a connection's calls.
+const LONG_POLLS_PERCENT: usize = 50;
+/// Workers' polls that find no room then are made as short polls, up to this share: the callers who fill the connection
+/// may be waiting for those very workers.
+const SHORT_POLLS_PERCENT: usize = 75;
+const SHORT_POLL: Duration = Duration::from_millis(5);
 /// Redirects that are followed at once. More of them mean that nodes name each other.
 const PROMPT_REDIRECTS: usize = 3;
 
@@ -316,15 +322,32 @@ pub(crate) fn call_node<R: Runtime, T: Wire>(
     call_group(node, to, NO_GROUP, operation, call, (within, within), false)
 }
 
-/// The same for a call that waits there until its time is up, as a poll does. Its answer is given more time.
-pub(crate) fn wait_at_node<R: Runtime, T: Wire>(
+/// Lets a worker's poll wait at another node until its time is up. Its answer is given more time.
+pub(crate) async fn poll_at_node<R: Runtime>(
     node: &Node<R>,
     to: u64,
-    operation: (&'static str, Role),
-    call: call::Call,
+    poll: peer::Poll,
     may_wait: Duration,
-) -> impl Future<Output = Result<PeerAnswer<T>, PeerError>> + Send {
-    call_group(node, to, NO_GROUP, operation, call, (may_wait, may_wait + SEEK_WITHIN), true)
+) -> Result<PeerAnswer<peer::Given>, PeerError> {
+    let is_short = (LONG_POLLS_PERCENT..SHORT_POLLS_PERCENT).contains(&shared_percent_in_use(node, to));
+    let may_wait = if is_short { may_wait.min(SHORT_POLL) } else { may_wait };
+    let (operation, limits) = (("PollTaskQueue", Role::Matching), (may_wait, may_wait + SEEK_WITHIN));
+    match call_group(node, to, NO_GROUP, operation, call::Call::Poll(poll), limits, !is_short).await? {
+        PeerAnswer::Done(Ok(peer::Given { offer: None })) if is_short => Err(hold_back::<R>(CROWDED_PAUSE).await),
+        answer => Ok(answer),
+    }
+}
+
+/// How much of the connection to a node is in use, if long polls must share it with other calls.
+fn shared_percent_in_use<R: Runtime>(node: &Node<R>, to: u64) -> usize {
+    let peers = node.peers().filter(|_| node.level().now() < features::LONG_POLL_SERVICE);
+    peers.map_or(0, |peers| peers.percent_in_use(to))
+}
+
+async fn hold_back<R: Runtime>(pause: Duration) -> PeerError {
+    sometimes!("routing: long poll held back below feature level 3");
+    R::sleep(pause).await;
+    PeerError::Unreachable("too many long polls wait at it".into())
 }
 
 /// Calls another node as the leader of the group of a place. It `may_wait` for so long, and must answer `within` the other time.
@@ -350,10 +373,8 @@ fn call_group<R: Runtime, T: Wire>(
     let call: Bytes = Call { group, within_ms, slot_and_one, principal, call: Some(call) }.encode_to_vec().into();
     async move {
         let Some(peers) = node.peers() else { return Err(PeerError::Unreachable("this node has no cluster".into())) };
-        let answer = if is_long_poll && service == SERVICE && peers.is_crowded(to) {
-            sometimes!("routing: long poll held back below feature level 3");
-            R::sleep(CROWDED_PAUSE.min(may_wait)).await;
-            Err(PeerError::Unreachable("too many long polls wait at it".into()))
+        let answer = if is_long_poll && shared_percent_in_use(node, to) >= LONG_POLLS_PERCENT {
+            Err(hold_back::<R>(CROWDED_PAUSE.min(may_wait)).await)
         } else {
             peers.call(to, service, call, within).await
         };

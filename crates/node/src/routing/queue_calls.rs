@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use mainstay_api::peer::offer::What;
-use mainstay_api::peer::{self, Flag, Given as GivenAway, call};
+use mainstay_api::peer::{self, Flag, call};
 use mainstay_base::features;
 use mainstay_engine::Error;
 use mainstay_matching::{Poller, QueueKey};
@@ -81,14 +81,7 @@ async fn poll_at<R: Runtime>(
         epoch,
     };
     let left = deadline - R::Instant::now();
-    let asked = leader_calls::wait_at_node::<_, GivenAway>(
-        node,
-        owner,
-        ("PollTaskQueue", Role::Matching),
-        call::Call::Poll(poll),
-        left,
-    )
-    .await;
+    let asked = leader_calls::poll_at_node(node, owner, poll, left).await;
     let offer = asked.map_err(|error| Error::Unavailable(error.to_string()))?.result()?.offer;
     let Some(offer) = offer else { return Ok(None) };
     match offer.what {
