@@ -319,7 +319,11 @@ impl<R: Runtime> Link<R> {
         };
         let talk = select2(write, read);
         let watch = select2(self.closed.closed(), watch_silence::<R>(&self.heard, Some(&self.outbox)));
-        match select2(watch, talk).await {
+        let ended = select2(watch, talk).await;
+        if let (Select2::Second(_), Some(peers)) = (&ended, peers.upgrade()) {
+            peers.was_reset(self.node);
+        }
+        match ended {
             Select2::First(Select2::First(())) => "the connection was closed".into(),
             Select2::First(Select2::Second(())) => format!("nothing was heard for {SILENCE_MAX:?}"),
             Select2::Second(Select2::First(Ok(()))) => "the connection was closed".into(),

@@ -188,6 +188,8 @@ pub(crate) struct Inner<R: Runtime> {
     called: Mutex<BTreeMap<u64, R::Instant>>,
     /// When a part of a large call last arrived from each node.
     large_calls: Mutex<BTreeMap<u64, R::Instant>>,
+    /// For each node: how many connections to or from it have broken.
+    resets: Mutex<BTreeMap<u64, u64>>,
     /// For each node whose link is silent: the node through which it is reached, if there is one.
     relays: Mutex<BTreeMap<u64, u64>>,
     /// See [`Peers::set_withdrawn`].
@@ -246,6 +248,7 @@ impl<R: Runtime> Peers<R> {
             answered: Mutex::default(),
             called: Mutex::default(),
             large_calls: Mutex::default(),
+            resets: Mutex::default(),
             relays: Mutex::default(),
             is_withdrawn: AtomicBool::new(false),
             stopped: Gate::new(),
@@ -343,6 +346,7 @@ impl<R: Runtime> Peers<R> {
         lock(&self.0.answered).remove(&node);
         lock(&self.0.called).remove(&node);
         lock(&self.0.large_calls).remove(&node);
+        lock(&self.0.resets).remove(&node);
     }
 
     /// Forgets a node for good: it is told this sentence whenever it connects, and is not answered.
@@ -439,6 +443,12 @@ impl<R: Runtime> Peers<R> {
     pub fn contact(&self, node: u64) -> Contact<R::Instant> {
         let answered = lock(&self.0.answered).get(&node).copied();
         Contact { answered, called: lock(&self.0.called).get(&node).copied() }
+    }
+
+    /// How many connections to or from a node were reset or closed by the other side so far. Silence does not count.
+    #[must_use]
+    pub fn resets(&self, node: u64) -> u64 {
+        lock(&self.0.resets).get(&node).copied().unwrap_or_default()
     }
 
     /// Whether a part of a large call arrived from a node within this time. Its other calls wait behind that one.
@@ -564,6 +574,10 @@ impl<R: Runtime> Inner<R> {
 
     fn answered(&self, node: u64) {
         lock(&self.answered).insert(node, R::Instant::now());
+    }
+
+    fn was_reset(&self, node: u64) {
+        *lock(&self.resets).entry(node).or_default() += 1;
     }
 
     fn called_by(&self, node: u64) {

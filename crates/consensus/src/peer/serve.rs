@@ -68,11 +68,15 @@ async fn serve<R: Runtime>(peers: Peers<R>, stream: R::Stream, _place: OwnedSema
     }
     let heard = Mutex::new(R::Instant::now());
     let (outbox, mut queue) = Outbox::new();
+    // A greeting has a connection of its own, which the caller closes.
+    let link_of = (caller.hello.to != 0).then_some(caller.hello.from);
     let stopped = inner.stopped.clone();
     let read = answer_calls(&inner, caller, &mut reader, &heard, outbox);
     let talk = select2(read, write_queued(&mut writer, &mut queue, |_| true));
     let watch = select2(stopped.closed(), watch_silence::<R>(&heard, None));
-    let _ended = select2(watch, talk).await;
+    if let (Select2::Second(_), Some(node)) = (select2(watch, talk).await, link_of) {
+        inner.was_reset(node);
+    }
 }
 
 /// The node at the other end.

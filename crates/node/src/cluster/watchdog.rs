@@ -1,6 +1,6 @@
 //! Failure detection for partial failures, and self-fencing.
 //!
-//! Raft replaces a leader that is silent. One whose disk hangs, whose port is closed or that is far away still sends
+//! Raft replaces a leader that is silent. One whose disk hangs, whose port is closed, whose connections flap or that is far away still sends
 //! heartbeats, and would keep its shards. Only that node can tell, so it withdraws: it stops acting as a leader or a
 //! candidate, and the cluster treats it as down. It does so only while the others are better off, so slow disks or long
 //! links everywhere change nothing.
@@ -17,6 +17,7 @@ use mainstay_consensus::{Handler, PeerError, Peers};
 use mainstay_runtime::{Instant, Runtime};
 use prost::Message;
 
+use crate::cluster::members::ONE_WAY_AFTER;
 use crate::node::Node;
 use crate::routing::leader_calls;
 use crate::state::health::{Findings, Impairment};
@@ -41,6 +42,10 @@ const CALLED_WITHIN: Duration = Duration::from_millis(900);
 const DISTANT: (Duration, Duration) = (Duration::from_millis(150), Duration::from_millis(100));
 /// The shortest of so many round trips counts: load lengthens some, and distance all.
 const ROUND_TRIPS: usize = 3;
+/// A node withdraws at so many resets with each other node in [`RESETS_REMEMBERED`], and comes back at none. A restart
+/// of the other causes two.
+const RESETS_MAX: u64 = 5;
+const RESETS_REMEMBERED: Duration = Duration::from_secs(10);
 /// A replica with entries that it has not applied for so long is stalled.
 const STALLED_AFTER: Duration = Duration::from_secs(5);
 
@@ -58,6 +63,9 @@ struct Vitals {
     /// The groups that it leads and that make progress.
     #[prost(uint32, repeated, tag = "4")]
     leads: Vec<u32>,
+    /// How many connections were reset lately with the node with which the fewest were.
+    #[prost(uint64, tag = "5")]
+    fewest_resets: u64,
 }
 
 /// Another node, as far as it has answered the last questions.
@@ -66,6 +74,8 @@ struct Other {
     /// None if its release does not tell them.
     vitals: Option<Vitals>,
     round_trips: VecDeque<Duration>,
+    /// [`Peers::resets`] after the last question.
+    resets: u64,
 }
 
 #[derive(Default)]
@@ -127,6 +137,11 @@ async fn ask<R: Runtime>(peers: &Peers<R>, id: u64, exchange: &Exchange) {
     let (known, mut others) = (peers.nodes(), lock(&exchange.others));
     let has_answered = matches!(answer, Ok(_) | Err(PeerError::Refused(_)));
     let other = others.entry(id).or_default();
+    // Most questions are lost while connections flap, so the last answer holds.
+    let was_reset = std::mem::replace(&mut other.resets, peers.resets(id)) != other.resets;
+    if was_reset && !has_answered && other.vitals.is_some() {
+        return;
+    }
     other.vitals = answer.ok().and_then(|answer| Vitals::decode(answer).ok());
     other.round_trips.push_front(began.elapsed());
     other.round_trips.truncate(ROUND_TRIPS);
@@ -136,6 +151,8 @@ async fn ask<R: Runtime>(peers: &Peers<R>, id: u64, exchange: &Exchange) {
 struct Watchdog<R: Runtime> {
     /// When a sync was seen under way lately, and for how long it had been.
     syncs: VecDeque<(R::Instant, Duration)>,
+    /// [`Peers::resets`] of each node at the recent looks.
+    resets: VecDeque<(R::Instant, BTreeMap<u64, u64>)>,
     /// Since when other nodes answer this one, and none of them calls it.
     one_way_since: Option<R::Instant>,
     /// For each group with entries to apply: what it had applied, and since when.
@@ -146,7 +163,13 @@ struct Watchdog<R: Runtime> {
 
 impl<R: Runtime> Default for Watchdog<R> {
     fn default() -> Self {
-        Self { syncs: VecDeque::new(), one_way_since: None, waiting: BTreeMap::new(), unled: BTreeMap::new() }
+        Self {
+            syncs: VecDeque::new(),
+            resets: VecDeque::new(),
+            one_way_since: None,
+            waiting: BTreeMap::new(),
+            unled: BTreeMap::new(),
+        }
     }
 }
 
@@ -167,7 +190,8 @@ impl<R: Runtime> Watchdog<R> {
                 let nearest = measured.flat_map(|other| other.round_trips.iter().copied()).min();
                 (nearest, others.iter().filter_map(|(id, other)| Some((*id, other.vitals.clone()?))).collect())
             };
-            let symptoms = Symptoms { current_sync, slowest_sync, is_one_way: self.is_one_way(peers), nearest };
+            let (is_one_way, fewest_resets) = (self.is_one_way(peers), self.fewest_resets(peers));
+            let symptoms = Symptoms { current_sync, slowest_sync, is_one_way, nearest, fewest_resets };
             let voters = || {
                 let held = (0..).zip(node.groups()).filter(|(number, _)| node.has_replica(*number));
                 held.map(|(_, group)| group.members().voters).collect()
@@ -178,7 +202,7 @@ impl<R: Runtime> Watchdog<R> {
             let nearest_us = nearest.map_or(0, |nearest| nearest.as_micros().max(1) as u64);
             let is_led = |group: &u32| !is_withdrawn && node.state().leads(*group) && !findings.stalled.contains(group);
             let leads = (0..node.group_count()).filter(is_led).collect();
-            *lock(&exchange.own) = Vitals { is_withdrawn, slowest_sync_us, nearest_us, leads };
+            *lock(&exchange.own) = Vitals { is_withdrawn, slowest_sync_us, nearest_us, leads, fewest_resets };
             findings.leaderless = self.leaderless(node, exchange);
             peers.set_withdrawn(is_withdrawn);
             log_change(before, findings.impairment);
@@ -200,6 +224,18 @@ impl<R: Runtime> Watchdog<R> {
         }
         // After a start, a pause or a partition, one direction works a moment before the other.
         self.one_way_since.get_or_insert_with(R::Instant::now).elapsed() > CALLED_WITHIN
+    }
+
+    /// See [`Vitals::fewest_resets`]. Nodes that are down do not count.
+    fn fewest_resets(&mut self, peers: &Peers<R>) -> u64 {
+        self.resets.retain(|(at, _)| at.elapsed() < RESETS_REMEMBERED);
+        let now: BTreeMap<u64, u64> = peers.nodes().into_iter().map(|id| (id, peers.resets(id))).collect();
+        let before = |id: &u64| self.resets.front().and_then(|(_, before)| before.get(id).copied());
+        let running =
+            now.iter().filter(|(id, _)| peers.last_heard(**id).is_some_and(|at| at.elapsed() < ONE_WAY_AFTER));
+        let fewest = running.map(|(id, now)| now.saturating_sub(before(id).unwrap_or(*now))).min();
+        self.resets.push_back((R::Instant::now(), now));
+        fewest.unwrap_or_default()
     }
 
     fn leaderless(&mut self, node: &Node<R>, exchange: &Exchange) -> BTreeSet<u32> {
@@ -237,7 +273,8 @@ fn log_change(before: Option<Impairment>, now: Option<Impairment>) {
         (None, Some(impairment)) => {
             sometimes!(impairment == Impairment::HungDisk, "watchdog: withdrawn for a hung disk");
             sometimes!(impairment == Impairment::Unreachable, "watchdog: withdrawn for a closed port");
-            sometimes!(!impairment.stops_service(), "watchdog: withdrawn for its distance");
+            sometimes!(impairment == Impairment::Distant, "watchdog: withdrawn for its distance");
+            sometimes!(impairment == Impairment::Flapping, "watchdog: withdrawn for flapping connections");
             tracing::warn!(component = "watchdog", "this node withdraws: {}", impairment.problem());
         }
         (Some(_), None) => tracing::info!(component = "watchdog", "this node may lead again"),
@@ -252,6 +289,7 @@ struct Symptoms {
     slowest_sync: Duration,
     is_one_way: bool,
     nearest: Option<Duration>,
+    fewest_resets: u64,
 }
 
 impl Symptoms {
@@ -277,12 +315,18 @@ impl Symptoms {
         if self.is_one_way {
             return Some(Impairment::Unreachable);
         }
+        let is_spare = |is_better: &dyn Fn(&Vitals) -> bool| {
+            let voters = voters();
+            !voters.is_empty() && voters.iter().all(|voters| has_majority(voters, is_better))
+        };
+        let flaps = self.fewest_resets >= if before == Some(Impairment::Flapping) { 1 } else { RESETS_MAX };
+        if flaps && is_spare(&|other| 2 * other.fewest_resets < self.fewest_resets) {
+            return Some(Impairment::Flapping);
+        }
         let limit = if before == Some(Impairment::Distant) { DISTANT.1 } else { DISTANT.0 };
         let nearest = self.nearest.filter(|nearest| *nearest > limit)?;
         let is_near = |other: &Vitals| other.nearest_us > 0 && 2 * Duration::from_micros(other.nearest_us) < nearest;
-        let voters = voters();
-        let is_spare = !voters.is_empty() && voters.iter().all(|voters| has_majority(voters, &is_near));
-        is_spare.then_some(Impairment::Distant)
+        is_spare(&is_near).then_some(Impairment::Distant)
     }
 }
 
@@ -290,7 +334,8 @@ impl Symptoms {
 mod tests {
     use super::*;
 
-    const FIT: Vitals = Vitals { is_withdrawn: false, slowest_sync_us: 2_000, nearest_us: 500, leads: Vec::new() };
+    const FIT: Vitals =
+        Vitals { is_withdrawn: false, slowest_sync_us: 2_000, nearest_us: 500, leads: Vec::new(), fewest_resets: 0 };
 
     fn decide(symptoms: Symptoms, others: &[Vitals]) -> Option<Impairment> {
         symptoms.impairment(None, &(2..).zip(others.iter().cloned()).collect(), || vec![[1, 2, 3].into()])
@@ -307,6 +352,10 @@ mod tests {
         let distant = Symptoms { nearest: Some(Duration::from_millis(400)), ..Symptoms::default() };
         assert_eq!(decide(distant, &[FIT, FIT]), Some(Impairment::Distant));
         assert_eq!(decide(distant, &[(); 2].map(|()| Vitals { nearest_us: 300_000, ..FIT })), None);
+        let flapping = Symptoms { fewest_resets: RESETS_MAX, ..Symptoms::default() };
+        assert_eq!(decide(flapping, &[FIT, FIT]), Some(Impairment::Flapping));
+        assert_eq!(decide(flapping, &[(); 2].map(|()| Vitals { fewest_resets: 4, ..FIT })), None);
+        assert_eq!(decide(Symptoms { fewest_resets: 2, ..flapping }, &[FIT, FIT]), None, "both others have restarted");
         assert_eq!(decide(Symptoms::default(), &[FIT, FIT]), None);
     }
 }

@@ -16,12 +16,14 @@ pub(crate) enum Impairment {
     Unreachable,
     /// All other nodes are far from it, and near each other.
     Distant,
+    /// Its connections with all other nodes are reset again and again, and those among them are not.
+    Flapping,
 }
 
 impl Impairment {
     /// Whether its replicas are cut off from new entries, so that it cannot serve clients either.
     pub(crate) fn stops_service(self) -> bool {
-        self != Self::Distant
+        matches!(self, Self::HungDisk | Self::Unreachable)
     }
 
     /// For operators.
@@ -32,6 +34,9 @@ impl Impairment {
                 "no other node reaches its peer address, so it leads nothing; check the firewall and --advertise"
             }
             Self::Distant => "its round trip to the other nodes is too long, so it leads nothing; check the network",
+            Self::Flapping => {
+                "its connections with the other nodes are reset again and again, so it leads nothing; check the network and the firewall"
+            }
         }
     }
 }

@@ -8,7 +8,9 @@ import os
 import shutil
 import subprocess
 import sys
+import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
@@ -100,6 +102,27 @@ class Network:
         """The node reaches no peer port. The connections that others open to it work."""
         with self._rule(f"iif to-{number} ipproto tcp dport {PEER_PORT} blackhole"):
             yield
+
+    @contextmanager
+    def flapping(self, number: int, every_s: float) -> Iterator[None]:
+        """The connections that others have opened to the node's peer port are reset again and again."""
+        needs("ss")
+        command = [*inside(self.namespaces[number]), "ss", "--kill", "--tcp", "state", "established", f"sport = :{PEER_PORT}"]
+        is_over = threading.Event()
+
+        def reset() -> None:
+            while not is_over.wait(every_s):
+                subprocess.run(command, capture_output=True, check=True)
+
+        if not subprocess.run([*command, "--no-header"], capture_output=True).stdout:
+            pytest.skip("this kernel cannot close sockets for `ss --kill`")
+        with ThreadPoolExecutor(1) as pool:
+            resetting = pool.submit(reset)
+            try:
+                yield
+            finally:
+                is_over.set()
+                resetting.result()
 
     @contextmanager
     def delayed(self, number: int, each_way_s: float) -> Iterator[None]:

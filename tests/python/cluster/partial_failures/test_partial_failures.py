@@ -99,6 +99,16 @@ async def test_a_distant_node(nodes: NamespacedNodes, tmp_path: Path) -> None:
 
 
 @long
+async def test_flapping_connections(nodes: NamespacedNodes, tmp_path: Path) -> None:
+    async with under_load(nodes, tmp_path) as load:
+        with nodes.network.flapping(BROKEN, every_s=0.1):
+            await load.assert_served("connections reset ten times a second", HEALTHY, FAULT_S)
+            await nodes.await_problem("node node-3: its connections with the other nodes are reset again and again", asked=BROKEN)
+            await until(nodes.replicas, lambda serving: [len(serving), sum(it["leads"] for groups in serving for it in groups)] == [2, GROUPS],
+                        "the flapping node counts as down, and the others lead every group")
+
+
+@long
 async def test_a_hung_disk(tmp_path: Path) -> None:
     nodes = NamespacedNodes(tmp_path)
     with Disk(tmp_path / "disk").mounted() as disk:
