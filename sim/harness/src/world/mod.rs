@@ -55,6 +55,8 @@ pub struct World {
     removed: RefCell<BTreeSet<usize>>,
     /// Nodes that an operator has asked to resume or remove. A try that seemed lost may take effect at any later time.
     undrained: RefCell<BTreeSet<usize>>,
+    /// So many of the nodes, the first ones, found the cluster.
+    founders: usize,
     /// Nodes that will join later.
     unborn: RefCell<BTreeSet<usize>>,
 }
@@ -118,13 +120,21 @@ impl World {
         let clients = Handle::current().create_node().name("clients").build_at([10, 0, 1, 2].into());
         let unborn = RefCell::new((founders..nodes.len()).collect());
         let archivers = cluster.archivers;
-        Self { beyond: shape.beyond, bucket, archivers, unborn, ..Self::of(nodes, [workers, clients], cluster.config) }
+        Self {
+            beyond: shape.beyond,
+            bucket,
+            archivers,
+            founders,
+            unborn,
+            ..Self::of(nodes, [workers, clients], cluster.config)
+        }
     }
 
     /// A world of these nodes, the workers' machine and the clients' machine.
     #[must_use]
     pub fn of(nodes: Vec<SimNode>, [workers, clients]: [NodeHandle; 2], config: Config) -> Self {
         Self {
+            founders: nodes.len(),
             nodes,
             workers,
             clients,
@@ -197,7 +207,9 @@ impl World {
 
     /// Waits until the founders have formed the cluster. A machine that starts before could become one of them.
     pub async fn await_founding(&self) {
-        while self.nodes.len() > 1 && self.members().iter().any(|node| self.nodes[*node].cluster_id().is_none()) {
+        // Not for joiners: one with an old release may be refused until it is upgraded, which waits here.
+        let has_not_agreed = |node: &usize| *node < self.founders && self.nodes[*node].cluster_id().is_none();
+        while self.nodes.len() > 1 && self.members().iter().any(has_not_agreed) {
             SimRuntime::sleep(Duration::from_millis(100)).await;
         }
     }
