@@ -97,6 +97,21 @@ pub const CAPABILITIES: &[&str] = &[
 /// How often each pair of a fault and a capability met.
 pub type Table = BTreeMap<(String, String), u64>;
 
+/// A [`Table`] for serde, as a list: the keys of a JSON object are strings.
+pub(crate) mod as_pairs {
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    use super::Table;
+
+    pub fn serialize<S: Serializer>(table: &Table, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(table)
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Table, D::Error> {
+        Vec::deserialize(deserializer).map(Table::from_iter)
+    }
+}
+
 #[derive(Default)]
 struct Counter {
     lasting: Vec<&'static str>,

@@ -8,7 +8,9 @@ use std::time::Instant;
 use clap::{Parser, Subcommand};
 use mainstay_sim::runner::batch::{self, Batch, Code};
 use mainstay_sim::runner::report::{self, Line};
-use mainstay_sim::runner::{Seeds, What, marks, minimize, mutation_test, name, output, page, shape, stored};
+use mainstay_sim::runner::{
+    Seeds, What, marks, minimize, mutation_test, name, output, page, shape, stored, subprocess,
+};
 use mainstay_sim::{Kept, Mutant, Shape, coverage, fault, play, play_with, say};
 use tracing_subscriber::EnvFilter;
 
@@ -85,6 +87,14 @@ enum Task {
         #[arg(long, value_enum)]
         only: Option<Mutant>,
     },
+    /// The child process of a series.
+    #[command(name = subprocess::COMMAND, hide = true)]
+    Subprocess {
+        #[command(flatten)]
+        what: What,
+        #[arg(long)]
+        twice: bool,
+    },
 }
 
 /// One run.
@@ -132,6 +142,7 @@ fn main() -> ExitCode {
         Task::Minimize { case, save } => smaller(&case, save.as_deref()).unwrap_or_else(refuse),
         Task::Report { what, seeds, to } => written(what, seeds, &to),
         Task::Mutants { seeds, only } => mutation_test::hunt(seeds, only),
+        Task::Subprocess { what, twice } => subprocess::serve(what, twice).map_or_else(refuse, |()| Code::Clean),
     };
     ExitCode::from(code as u8)
 }

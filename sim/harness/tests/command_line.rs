@@ -31,6 +31,30 @@ fn a_clean_batch_says_its_sum() {
 }
 
 #[test]
+fn a_series_outlasts_its_child_processes_and_hides_simulated_crashes() {
+    let ran = sim(&["run", "--seeds", "30", "--scenario", "smallest"]);
+    assert!(said(&ran).contains("smallest: 30 seeds, 0 failed") && ran.stderr.is_empty(), "{}", said(&ran));
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_run_that_aborts_its_process_fails_only_its_seed() {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_mainstay-sim"));
+    command.args(["run", "--seeds", "3", "--scenario", "calm"]).stdout(std::process::Stdio::piped());
+    let series = command.spawn().expect("the simulator runs");
+    let child = || {
+        let threads = std::fs::read_dir(format!("/proc/{}/task", series.id())).expect("it runs").flatten();
+        let children = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("children")).ok());
+        children.map(|ids| ids.trim().to_owned()).find(|id| !id.is_empty())
+    };
+    let id = std::iter::repeat_with(child).take(1_000_000).flatten().next().expect("a child process");
+    assert!(Command::new("sh").args(["-c", &format!("kill -KILL {id}")]).status().expect("a shell").success());
+    let ran = series.wait_with_output().expect("it ends");
+    assert_eq!(code(&ran), 1, "{}", said(&ran));
+    assert!(said(&ran).contains("[aborted]") && said(&ran).contains("3 seeds, 1 failed"), "{}", said(&ran));
+}
+
+#[test]
 fn a_violation_says_which_and_how_to_see_it_again() {
     let ran = sim(&["run", "--seeds", "6", "--scenario", "crashes", "--mutant", "skip-log-sync"]);
     assert_eq!(code(&ran), 1, "{}", said(&ran));

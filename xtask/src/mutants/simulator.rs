@@ -30,7 +30,8 @@ pub enum Ending {
 pub fn play(binary: &Path, mutant: Option<&str>, seed: u64, limit: Duration) -> Result<(Ending, Duration), Failure> {
     let failed = |error| format!("{}: {error}", binary.display());
     let mut command = Command::new(binary);
-    command.args(["run", "--scenario", "swarm", "--seeds", "1", "--seed", &seed.to_string()]);
+    // Not `run`, whose child process would be neither measured nor ended.
+    command.args(["replay", &seed.to_string(), "--scenario", "swarm", "--quiet"]);
     command.env(VARIABLE, mutant.unwrap_or_default()).stdout(Stdio::piped()).stderr(Stdio::null());
     let (began, mut child) = (Instant::now(), command.spawn().map_err(failed)?);
     let mut output = child.stdout.take().ok_or("the simulator has no output")?;

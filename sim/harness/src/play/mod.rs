@@ -47,7 +47,7 @@ const PROBED_CALM: Duration = Duration::from_secs(3);
 const GOES_ON_AFTER: Duration = Duration::from_secs(60);
 
 /// What a run came to.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub struct Report {
     /// Runs of workflows.
     pub runs: usize,
@@ -60,6 +60,7 @@ pub struct Report {
     /// Whether a node refused to go on with what was damaged.
     pub stopped: bool,
     /// Which faults met which capabilities.
+    #[serde(with = "coverage::as_pairs")]
     pub coverage: coverage::Table,
     /// The log of each group, if it was asked for.
     pub logs: Vec<(u32, Vec<u8>)>,

@@ -7,8 +7,9 @@ use std::time::{Duration, Instant};
 use mainstay_base::sync::lock;
 
 use super::report::{self, Line};
-use super::{Seeds, What, marks, name, output, shape};
-use crate::play::{Report, play};
+use super::subprocess::{NOT_DETERMINISTIC, Player};
+use super::{Seeds, What, marks, name, output};
+use crate::play::Report;
 use crate::scenario::Scenario;
 use crate::{coverage, say};
 
@@ -34,8 +35,6 @@ impl Code {
     }
 }
 
-const NOT_DETERMINISTIC: &str = "not-deterministic";
-
 /// What came of many seeds.
 pub struct Batch {
     what: What,
@@ -47,14 +46,16 @@ impl Batch {
     /// Plays all seeds.
     pub fn play(what: What, seeds: Seeds) -> Self {
         let (began, spent) = (Instant::now(), cpu_seconds());
-        let lines = Mutex::new(Vec::new());
+        let (lines, table) = (Mutex::new(Vec::new()), Mutex::new(coverage::Table::new()));
         let (range, progress) = (Mutex::new(seeds.range()), Mutex::new(Progress::new(seeds)));
         let next = || lock(&range).next().filter(|_| seeds.minutes.is_none_or(|budget| began.elapsed() < budget));
         std::thread::scope(|scope| {
             for _ in 0..seeds.jobs.max(1) {
                 scope.spawn(|| {
+                    let mut player = Player::new(what, seeds.twice);
                     while let Some(seed) = next() {
-                        let line = one(what, seed, seeds.twice);
+                        let mut line = player.play(seed);
+                        coverage::add(&mut lock(&table), &std::mem::take(&mut line.report.coverage));
                         lock(&progress).note(what, &line);
                         lock(&lines).push(line);
                     }
@@ -64,9 +65,7 @@ impl Batch {
         lock(&progress).clear();
         let mut lines = lines.into_inner().unwrap_or_else(PoisonError::into_inner);
         lines.sort_by_key(|line| line.seed);
-        let mut table = coverage::Table::new();
-        lines.iter().for_each(|line| coverage::add(&mut table, &line.report.coverage));
-        let batch = Self { what, lines, coverage: table };
+        let batch = Self { what, lines, coverage: table.into_inner().unwrap_or_else(PoisonError::into_inner) };
         batch.sum(what, began.elapsed().as_secs_f64(), cpu_seconds() - spent);
         batch
     }
@@ -157,17 +156,6 @@ impl Progress {
     }
 }
 
-fn one(what: What, seed: u64, twice: bool) -> Line {
-    let began = Instant::now();
-    let shape = shape(what, seed);
-    let outcome = play(&shape, false);
-    let mut line = Line::of(seed, &outcome, began.elapsed());
-    if twice && play(&shape, false).trace.hash != outcome.trace.hash {
-        line.failure = Some((NOT_DETERMINISTIC.into(), "a second run has another trace".into()));
-    }
-    line
-}
-
 /// One line, and how to see more if it failed.
 pub fn show(what: What, line: &Line) {
     show_result(line);
@@ -193,10 +181,10 @@ pub fn show_result(line: &Line) {
     }
 }
 
-/// CPU time that this process has taken.
+/// CPU time that this process and its ended children have taken.
 fn cpu_seconds() -> f64 {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
-    // Behind the name: state is the first field, user and system time the 12th and 13th, in hundredths.
-    fields.skip(11).take(2).filter_map(|ticks| ticks.parse::<f64>().ok()).sum::<f64>() / 100.0
+    // Behind the name: state is the first field, and the 12th to 15th are these times, in hundredths.
+    fields.skip(11).take(4).filter_map(|ticks| ticks.parse::<f64>().ok()).sum::<f64>() / 100.0
 }

@@ -8,9 +8,10 @@ use crate::shape::Shape;
 use crate::violation::kind;
 
 /// Features and conditions that a failure may not need.
-const SIMPLER: [fn(&mut Shape); 8] = [
+const SIMPLER: [fn(&mut Shape); 9] = [
     |shape| shape.knobs = (0, 0),
     |shape| (shape.loss, shape.short_io) = (0, 0),
+    |shape| shape.upgrades = false,
     |shape| shape.access = false,
     |shape| shape.habits.versioned = false,
     |shape| shape.backups = None,

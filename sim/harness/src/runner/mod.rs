@@ -8,6 +8,7 @@ pub mod output;
 pub mod page;
 pub mod report;
 pub mod stored;
+pub mod subprocess;
 
 use std::ops::Range;
 use std::time::Duration;

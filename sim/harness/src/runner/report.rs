@@ -1,10 +1,10 @@
 //! What came of many seeds, for people and for machines: JSON and JUnit XML.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
 use mainstay_sim_runtime::Outcome;
-use mainstay_sim_runtime::marks::Counts;
 
 use super::marks::{self, Reach};
 use crate::coverage::Table;
@@ -12,7 +12,7 @@ use crate::play::Report;
 use crate::violation::kind;
 
 /// What came of one seed.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub struct Line {
     /// The seed.
     pub seed: u64,
@@ -25,7 +25,7 @@ pub struct Line {
     /// Real time.
     pub real: Duration,
     /// How often it reached each coverage mark.
-    pub marks: Counts,
+    pub marks: BTreeMap<String, u64>,
     /// What the run did.
     pub report: Report,
 }
@@ -42,7 +42,7 @@ impl Line {
             hash: outcome.trace.hash,
             simulated: outcome.simulated,
             real,
-            marks: outcome.marks.clone(),
+            marks: outcome.marks.iter().map(|(name, times)| (name.to_string(), *times)).collect(),
             report,
         }
     }
@@ -151,7 +151,7 @@ mod tests {
         let failure = Some(("panic".to_string(), "a \"b\" <c>\n&".to_string()));
         let report = Report::default();
         let (simulated, real) = (Duration::from_secs(1), Duration::from_millis(5));
-        let line = Line { seed: 7, failure, hash: 1, simulated, real, marks: Counts::new(), report };
+        let line = Line { seed: 7, failure, hash: 1, simulated, real, marks: BTreeMap::new(), report };
         assert!(json("calm", std::slice::from_ref(&line), &Table::new()).contains("a \\\"b\\\" <c>\\n&"));
         assert!(junit("calm", &[line]).contains("a &quot;b&quot; &lt;c&gt;\n&amp;"));
     }
