@@ -171,6 +171,8 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
             return Err(StorageError::Io(format!("a state at {from} does not fit to a log up to {upto}")));
         }
         self.skipped = Some(upto);
+        // Skipped entries were not waited for, and after a power loss the state must not be ahead of the log.
+        self.log.durable(from).await;
         // An install that has begun must be finished from these very parts, which the next transfer would replace. So
         // a failure stops the node, and its start installs them again.
         let installed = install::rebuild::<R>(self.log.id(), self.machine.range(), staged).await;
