@@ -176,7 +176,8 @@ async fn replay_log(
 pub(super) struct Verdicts(BTreeMap<u32, BTreeSet<u64>>);
 
 impl Verdicts {
-    /// None if there are none, or the log cannot be read.
+    /// Those up to the first gap or damage in the log, which may lie behind the restore point. None if there are none, or
+    /// the object store fails.
     pub(super) async fn read(archive: &Archive, copy: &Copy, last: u64) -> Option<Self> {
         let mut found = Self::default();
         let read = read_log(archive, copy, last, async |group, commands| {
@@ -185,7 +186,8 @@ impl Verdicts {
             }
             Ok(())
         });
-        (read.await.is_ok() && !found.0.is_empty()).then_some(found)
+        let is_interrupted = read.await.is_err_and(|problem| problem.is_interruption());
+        (!is_interrupted && !found.0.is_empty()).then_some(found)
     }
 
     pub(super) fn of(&self, group: u32) -> BTreeSet<u64> {
