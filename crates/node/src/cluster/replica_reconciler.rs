@@ -142,12 +142,15 @@ fn next_step(
     let missing = wanted.saturating_sub(voters.len());
     voters.extend(able.take(missing));
     // A voter leaves only when another one comes, if that is possible, since fewer voters survive fewer failures. A
-    // chosen member that is dead may come back; otherwise the planner chooses another.
-    let all_came = |decided: &ShardReplicas| decided.nodes.iter().all(|id| voters.contains(id) || gone.contains(id));
+    // chosen member that is dead may come back. For one that is gone, the planner has yet to say whether another comes.
+    let all_came = |decided: &ShardReplicas| decided.nodes.iter().all(|id| voters.contains(id));
     let nobody_comes = live.iter().all(|id| voters.contains(id)) && decided.is_none_or(all_came) && !voters.is_empty();
     let leaving =
         |id: &u64| is_unwanted(id) || cluster.members.iter().any(|member| member.node_id == *id && member.leaving);
-    let only_wanted = members.voters.difference(&voters).all(leaving);
+    // The new shard of a split may begin with a lost member and its successor.
+    let name = |id: &u64| cluster.members.iter().find(|member| member.node_id == *id).map(|member| &member.name);
+    let successor_votes = |id: &u64| voters.iter().any(|other| name(other) == name(id));
+    let only_wanted = members.voters.difference(&voters).all(|id| leaving(id) || successor_votes(id));
     let enough = voters.len() >= members.voters.len() || (nobody_comes && only_wanted);
     sometimes!(
         enough && !members.voters.is_subset(&voters) && !voters.is_subset(&members.voters),
@@ -272,6 +275,8 @@ mod tests {
         assert_eq!(next_step(&lost, None, &group(&[1, 2, 3], &[12]), &set(&[]), 5), None);
         let step = next_step(&lost, None, &group(&[1, 2, 3], &[12]), &set(&[12]), 5);
         assert_eq!(step, Some(Step::Voters(set(&[1, 3, 12]))));
+        let step = next_step(&lost, None, &group(&[1, 2, 3, 12], &[]), &set(&[]), 3);
+        assert_eq!(step, Some(Step::Voters(set(&[1, 3, 12]))), "its successor votes already");
     }
 
     fn leaving(mut cluster: ClusterRecord, id: u64) -> ClusterRecord {
@@ -324,6 +329,14 @@ mod tests {
         let decided = decided(&[1, 3, 4]);
         assert_eq!(next_step(&dead, Some(&decided), &group(&[1, 2, 3], &[]), &set(&[]), 3), None);
         assert_eq!(next_step(&dead, Some(&decided), &group(&[1, 2, 3], &[4]), &set(&[]), 3), None);
+    }
+
+    #[test]
+    fn who_is_to_leave_votes_until_the_planner_has_looked_for_another() {
+        let four = leaving(cluster(&[(1, "a", true), (2, "b", true), (3, "c", true), (4, "d", true)]), 2);
+        let step = |nodes: &[u64]| next_step(&four, Some(&decided(nodes)), &group(&[1, 2, 3], &[]), &set(&[]), 3);
+        assert_eq!(step(&[1, 2, 3]), None);
+        assert_eq!(step(&[1, 3]), Some(Step::Voters(set(&[1, 3]))));
     }
 
     #[test]

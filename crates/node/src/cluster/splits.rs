@@ -122,7 +122,8 @@ pub(crate) async fn decide_split<R: Runtime>(
 fn voters_of<R: Runtime>(node: &Node<R>, group: u32) -> Result<Vec<SplitVoter>, Error> {
     let (assignments, cluster) = (node.state().replica_assignments.now(), node.state().members.now());
     let leader = groups::known_leader(node, group);
-    let mut nodes: Vec<u64> = node.group(group)?.members().voters.into_iter().collect();
+    // In a joint configuration, the old voters may include one that is gone for good.
+    let mut nodes: Vec<u64> = node.group(group)?.members().target.into_iter().collect();
     if let Some(decided) = replicas_of(&assignments, group) {
         // A node without a replica does not know the voters.
         nodes.clone_from(&decided.nodes);
