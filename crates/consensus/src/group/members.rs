@@ -129,6 +129,12 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         members
     }
 
+    /// The sets of voters of which a decision needs a majority: two while voters are being changed.
+    #[must_use]
+    pub fn voter_sets(&self) -> Vec<BTreeSet<u64>> {
+        self.0.raft.server_metrics().borrow_watched().membership_config.membership().get_joint_config().clone()
+    }
+
     /// How far the replicas got.
     ///
     /// # Errors

@@ -19,9 +19,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use super::frame::{self, Frame, FrameReader};
 use super::{
-    Answered, BACKOFF_FIRST, BACKOFF_LAST, BODY_BYTES_MAX, CALLS_MAX, CONNECT_WITHIN, Gate, Inner, PING_EVERY,
-    PeerError, Peers, QUEUE_FRAMES, QUEUE_UNIT, QUEUE_UNITS, SILENCE_MAX, SILENT_AFTER, WAITS_MAX, WRITE_BYTES,
-    is_wait, lock,
+    Answered, BACKOFF_FIRST, BACKOFF_LAST, BODY_BYTES_MAX, CONNECT_WITHIN, Gate, Inner, PING_EVERY, PeerError, Peers,
+    QUEUE_FRAMES, QUEUE_UNIT, QUEUE_UNITS, SILENCE_MAX, SILENT_AFTER, WAITS_MAX, WRITE_BYTES, calls_max, is_wait, lock,
 };
 use crate::metrics::PeerMeter;
 
@@ -213,7 +212,7 @@ impl<R: Runtime> Link<R> {
         let (tell, told) = oneshot::channel();
         let (under_way, most) = match is_wait(service) {
             true => (&self.under_way[1], WAITS_MAX),
-            false => (&self.under_way[0], CALLS_MAX.get()),
+            false => (&self.under_way[0], calls_max(service)),
         };
         let (is_full, call) = (under_way.fetch_add(1, Ordering::Relaxed) >= most, Call(self, id, under_way));
         if is_full {

@@ -83,6 +83,11 @@ fn is_wait(service: u16) -> bool {
     service & !relay::RELAYED == WAIT_SERVICE
 }
 
+/// Raft has the last eighth of a connection to itself: calls that hang at a leader must not prevent the next election.
+fn calls_max(service: u16) -> usize {
+    if service & !relay::RELAYED == RAFT_SERVICE { CALLS_MAX.get() } else { CALLS_MAX.get() / 8 * 7 }
+}
+
 /// When a node was last heard of, in each direction. A firewall may close one and leave the other.
 #[derive(Debug)]
 pub struct Contact<I> {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use mainstay_consensus::peer::{Answer, Answered, BODY_BYTES_MAX, Hello};
+use mainstay_consensus::peer::{Answer, Answered, BODY_BYTES_MAX, Hello, RAFT_SERVICE};
 use mainstay_consensus::{Handler, PeerError, Peers};
 use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime as Rt;
@@ -94,6 +94,22 @@ async fn a_connection_is_crowded_while_it_still_takes_calls() {
     assert_eq!(calls.len(), 3072);
     let (last, all) = tokio::join!(echo(&one, 2, b"more"), futures_util::future::join_all(calls));
     assert!(last.is_ok() && all.iter().all(Result::is_ok) && one.percent_in_use(2) == 0);
+}
+
+#[tokio::test]
+async fn other_calls_leave_room_for_raft() {
+    let (one, _two, _) = pair().await;
+    let mut calls = Vec::new();
+    let refusal = loop {
+        let mut call = Box::pin(echo(&one, 2, b"yes"));
+        match (&mut call).now_or_never() {
+            None => calls.push(call),
+            Some(answer) => break answer,
+        }
+    };
+    assert!(matches!(refusal, Err(PeerError::Unreachable(_))), "{refusal:?}");
+    let answer = one.call(2, RAFT_SERVICE, Bytes::new(), Duration::from_secs(10)).await;
+    assert!(matches!(answer, Err(PeerError::Refused(_))), "it arrives, and is no message of Raft: {answer:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -194,13 +194,15 @@ impl<R: Runtime> Watchdog<R> {
             let symptoms = Symptoms { current_sync, slowest_sync, is_one_way, nearest, fewest_resets };
             let voters = || {
                 let held = (0..).zip(node.groups()).filter(|(number, _)| node.has_replica(*number));
-                held.map(|(_, group)| group.members().voters).collect()
+                held.flat_map(|(_, group)| group.voter_sets()).collect()
             };
             findings.impairment = symptoms.impairment(before, &vitals, voters);
             findings.withdrawn = vitals.iter().filter(|(_, other)| other.is_withdrawn).map(|(id, _)| *id).collect();
             let (is_withdrawn, slowest_sync_us) = (findings.impairment.is_some(), slowest_sync.as_micros() as u64);
             let nearest_us = nearest.map_or(0, |nearest| nearest.as_micros().max(1) as u64);
-            let is_led = |group: &u32| !is_withdrawn && node.state().leads(*group) && !findings.stalled.contains(group);
+            // A leader without a majority refuses commands, so nothing waits to be applied.
+            let is_stuck = |group: &u32| findings.stalled.contains(group) || leader_calls::is_cut_off(node, *group);
+            let is_led = |group: &u32| !is_withdrawn && node.state().leads(*group) && !is_stuck(group);
             let leads = (0..node.group_count()).filter(is_led).collect();
             *lock(&exchange.own) = Vitals { is_withdrawn, slowest_sync_us, nearest_us, leads, fewest_resets };
             findings.leaderless = self.leaderless(node, exchange);
@@ -293,7 +295,8 @@ struct Symptoms {
 }
 
 impl Symptoms {
-    /// Whether the cluster is better off without this node as a leader. `voters`: those of each of its groups.
+    /// Whether the cluster is better off without this node as a leader. `voters`: those of each of its groups, and
+    /// both sets of a joint configuration.
     fn impairment(
         self,
         before: Option<Impairment>,

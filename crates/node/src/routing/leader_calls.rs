@@ -168,7 +168,7 @@ pub(crate) fn reaches<R: Runtime>(node: &Node<R>, id: u64) -> bool {
 }
 
 /// Whether this node and those that it reaches have no majority of a group's voters, or it gets no entries at all.
-fn is_cut_off<R: Runtime>(node: &Node<R>, group: u32) -> bool {
+pub(crate) fn is_cut_off<R: Runtime>(node: &Node<R>, group: u32) -> bool {
     // A node without a replica of the group does not know the voters. Every node has a replica of the metadata group.
     let group = if node.has_replica(group) { group } else { METADATA_GROUP };
     let Ok(voters) = node.group(group).map(|group| group.members().voters) else { return false };
