@@ -1,36 +1,80 @@
 //! Compares this node's wall clock with those of the other nodes, so that one wrong clock cannot fire timers or delete histories.
 //!
 //! A node takes up no leadership before the first comparison. From then on it stamps entries with the median clock if its own is far from
-//! that. Of two clocks that disagree the earlier one counts: a late timer can be made up for, and an early one cannot.
+//! that. While no majority agrees, the time that one agreed on before counts, here or at another node. Without that,
+//! of two clocks that disagree the earlier one counts: a late timer can be made up for, and an early one cannot.
 //! That holds only above the time in the logs. A new cluster has none, so there a disagreement waits for a majority, or for as many
 //! clocks as there are voters. Nodes without a vote are asked then too: the replacement of a lost founder gets one only from a leader.
 
 use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use mainstay_api::record::MemberRecord;
 use mainstay_base::sometimes;
-use mainstay_consensus::Peers;
+use mainstay_consensus::peer::Answer;
+use mainstay_consensus::{Handler, Peers};
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::METADATA_GROUP;
 
 use crate::clock::{AHEAD_MAX_NS, Reading, TOLERANCE_NS};
 use crate::cluster::status;
+use crate::lock;
 use crate::node::Node;
+
+/// The service number at which nodes ask each other for their [`Agreed`] time. Earlier releases refuse it.
+const SERVICE: u16 = 6;
+const ASK_WITHIN: Duration = Duration::from_secs(1);
 
 const RETRY_FIRST: Duration = Duration::from_millis(10);
 /// A shard has no leader for so much longer after a majority is back.
 const RETRY_MAX: Duration = Duration::from_millis(200);
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
+/// The last time that a majority agreed on, if this process has seen one. The monotonic clock carries it on.
+struct Agreed<R: Runtime>(Mutex<Option<Reading<R>>>);
+
+impl<R: Runtime> Agreed<R> {
+    fn now_ns(&self) -> Option<i64> {
+        lock(&self.0).as_ref().map(|reading| reading.ns_at(R::Instant::now()))
+    }
+
+    /// This node's, or else that of one of these.
+    async fn here_or_at(&self, node: &Node<R>, others: &[u64]) -> Option<Reading<R>> {
+        let mut ns = self.now_ns();
+        for id in others {
+            if ns.is_none() {
+                let answer = node.peers()?.call(*id, SERVICE, Bytes::new(), ASK_WITHIN).await;
+                ns = answer.ok().and_then(|answer| answer.as_ref().try_into().ok()).map(i64::from_be_bytes);
+            }
+        }
+        Some(Reading { at: R::Instant::now(), ns: ns? })
+    }
+}
+
+impl<R: Runtime> Handler for Agreed<R> {
+    fn handle(&self, _from: u64, _body: Bytes) -> Answer {
+        let answer = self.now_ns().map(|ns| Bytes::copy_from_slice(&ns.to_be_bytes())).unwrap_or_default();
+        Box::pin(async { Ok(answer) })
+    }
+}
+
 /// Runs until the node stops. While a majority has agreed and the wall clock keeps to that, nobody is asked.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     let (mut was_agreed, mut is_agreed, mut retry) = (false, false, Some(RETRY_FIRST));
+    let agreed = Arc::new(Agreed::<R>(Mutex::default()));
+    if let Some(peers) = node.peers() {
+        peers.register(SERVICE, agreed.clone());
+    }
     while !node.is_stopped() {
         let is_due = !is_agreed || node.0.clock.wall_error_ns() > TOLERANCE_NS / 2;
-        if is_due && let Some((time, has_majority)) = compare(&node).await {
+        if is_due && let Some((time, has_majority)) = compare(&node, &agreed).await {
+            if has_majority {
+                *lock(&agreed.0) = Some(Reading { at: time.at, ns: time.ns });
+            }
             // Until a majority has agreed, the clock may have been held back by one that is behind.
             node.state().dispatch.clock_stepped(node.0.clock.set_cluster_time(time, !was_agreed));
             (was_agreed, is_agreed, retry) = (was_agreed || has_majority, has_majority, None);
@@ -41,7 +85,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
 }
 
 /// The median of the clocks that answer, and whether a majority agrees with it. None if fewer answer than could elect this node.
-async fn compare<R: Runtime>(node: &Node<R>) -> Option<(Reading<R>, bool)> {
+async fn compare<R: Runtime>(node: &Node<R>, agreed: &Agreed<R>) -> Option<(Reading<R>, bool)> {
     let voters: Vec<BTreeSet<u64>> = node.groups().map(|group| group.members().voters).collect();
     let needed = voters.iter().filter(|voters| voters.contains(&node.id())).map(|voters| voters.len() / 2 + 1).min();
     // A node without a vote leads nothing, but needs the time for its task queues.
@@ -49,12 +93,13 @@ async fn compare<R: Runtime>(node: &Node<R>) -> Option<(Reading<R>, bool)> {
     let mut others: BTreeSet<u64> = voters.into_iter().flatten().collect();
     others.remove(&node.id());
     let majority = node.group(METADATA_GROUP).ok()?.members().voters.len() / 2 + 1;
-    let ask = async |node_id| status::status_of(node, &MemberRecord { node_id, ..MemberRecord::default() }).await;
+    let ask =
+        async |node_id| (node_id, status::status_of(node, &MemberRecord { node_id, ..MemberRecord::default() }).await);
     let all = others.len();
     let known = node.peers().into_iter().flat_map(Peers::nodes);
     let mut non_voters: Vec<u64> = known.filter(|id| !others.contains(id)).collect();
     let mut asked: FuturesUnordered<_> = others.into_iter().map(ask).collect();
-    let mut readings: Vec<Reading<R>> = Vec::new();
+    let (mut readings, mut answering): (Vec<Reading<R>>, Vec<u64>) = (Vec::new(), Vec::new());
     loop {
         let at = R::Instant::now();
         let clocks = readings.iter().map(|reading| reading.ns_at(at)).chain([R::wall_clock().as_nanos()]);
@@ -65,16 +110,26 @@ async fn compare<R: Runtime>(node: &Node<R>) -> Option<(Reading<R>, bool)> {
         }
         // An answer counts as of its arrival, so a slow one is never ahead.
         match asked.next().await {
-            Some(status) => {
-                readings.extend(status.answers.then(|| Reading { at: R::Instant::now(), ns: status.clock_ns }))
+            Some((id, status)) if status.answers => {
+                readings.push(Reading { at: R::Instant::now(), ns: status.clock_ns });
+                answering.push(id);
             }
+            Some(_) => {}
             None if found.is_none() || readings.len() >= all || agreeing > readings.len() => return found,
-            None if catch_up_with_logs(node) => return found,
-            None if non_voters.is_empty() => {
-                note_disagreement(node);
-                return None;
+            None => {
+                if let Some(time) = agreed.here_or_at(node, &answering).await {
+                    sometimes!("clock: an earlier agreement decides between two clocks");
+                    return Some((time, false));
+                }
+                if catch_up_with_logs(node) {
+                    return found;
+                }
+                if non_voters.is_empty() {
+                    note_disagreement(node);
+                    return None;
+                }
+                asked.extend(non_voters.drain(..).map(ask));
             }
-            None => asked.extend(non_voters.drain(..).map(ask)),
         }
     }
 }
