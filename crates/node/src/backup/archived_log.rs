@@ -130,6 +130,7 @@ pub(crate) fn problem(note: Option<&ArchiveStatus>) -> Option<String> {
 
 /// Starts or stops continuous archiving. Returns the stored setting.
 pub(crate) async fn decide<R: Runtime>(node: &Node<R>, wanted: ArchiveRecord) -> Result<Option<ArchiveRecord>, Error> {
+    node.state().restored.ensure_known()?;
     restore_point::check_level(node)?;
     let now = node.archive_record();
     if wanted.address.len() > ADDRESS_MAX || wanted.key_file.len() > ADDRESS_MAX {

@@ -96,6 +96,7 @@ pub(crate) async fn release<R: Runtime>(
     node: &Node<R>,
     request: &ReleaseClusterRequest,
 ) -> Result<ReleaseClusterResponse, Error> {
+    node.state().restored.ensure_known()?;
     let restored = || node.state().restored.record().map(|record| (*record).clone());
     let Some(record) = restored() else {
         let message = "this cluster was not restored from a backup: there is nothing to release";

@@ -148,6 +148,7 @@ pub(crate) fn admit_work<R: Runtime>(node: &Node<R>, op: Option<&Op>) -> Result<
     if !node.state().restored.is_held() || OpClass::of(op).allowed_while_held {
         return Ok(());
     }
+    node.state().restored.ensure_known()?;
     Err(Error::Unavailable(
         "this cluster was restored from a backup and is held: it can be read, and begins to work after `mainstay cluster release`".into(),
     ))
@@ -223,7 +224,13 @@ async fn propose_as_leader<R: Runtime>(
     if full_disks::is_exhausted(node) {
         return Err(disk_is_full());
     }
+    let mut _registration = None;
     if group == METADATA_GROUP {
+        match command.op {
+            Some(Op::PutMember(_)) => _registration = Some(node.state().members.registrations.read().await),
+            Some(Op::RaiseLevel(_)) => Box::pin(await_registrations(node)).await?,
+            _ => {}
+        }
         admit_level(node, &command)?;
     } else if !command.workflow_id.is_empty() {
         command.principal = node.principal().cloned();
@@ -251,6 +258,17 @@ async fn propose_as_leader<R: Runtime>(
         pinned.tell(node);
     }
     reply
+}
+
+/// Waits for members that were admitted before older releases were locked out. Their commands may be held by a write
+/// barrier, or be in the log and not applied yet.
+async fn await_registrations<R: Runtime>(node: &Node<R>) -> Result<(), Error> {
+    drop(node.state().members.registrations.write().await);
+    let last = node.group(METADATA_GROUP)?.metrics().last.unwrap_or_default();
+    match reads::await_applied(node, METADATA_GROUP, last).await? {
+        true => Ok(()),
+        false => Err(Error::Unavailable("the metadata group has entries that are not committed; try again".into())),
+    }
 }
 
 /// Refuses a member whose release knows too little, and a level that a member's release does not know. So nobody is ever sent an entry

@@ -4,13 +4,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use mainstay_api::record::{ClusterRecord, MemberRecord, ReplicasRecord};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, RwLock};
 
 use crate::lock;
 
 /// The members as this node knows them.
 #[derive(Default)]
 pub(crate) struct Members {
+    /// Shared by the commands that this node, as the leader, has admitted to change the record and not answered yet.
+    pub(crate) registrations: RwLock<()>,
     pub(crate) known: Mutex<Arc<ClusterRecord>>,
     pub(crate) changed: Notify,
     /// The epoch for which this node last assigned the task queues to their owners.

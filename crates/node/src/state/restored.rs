@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 
 use mainstay_api::record::RestoredRecord;
 use mainstay_base::RunId;
+use mainstay_engine::Error;
 use tokio::sync::Notify;
 
 use crate::lock;
@@ -45,6 +46,12 @@ impl RestoreState {
     /// Whether the metadata group was heard.
     pub(crate) fn is_known(&self) -> bool {
         self.is_known.load(Ordering::Acquire)
+    }
+
+    /// For calls that would otherwise say something wrong about a restore.
+    pub(crate) fn ensure_known(&self) -> Result<(), Error> {
+        let unknown = || Error::Unavailable("this node has not reached its cluster yet; try again".into());
+        self.is_known().then_some(()).ok_or_else(unknown)
     }
 
     /// Whether nothing may be done to the outside world.
@@ -88,6 +95,7 @@ mod tests {
     fn nothing_is_done_before_it_is_known_that_it_may_be() {
         let restored = RestoreState::default();
         assert!(restored.is_held() && !restored.is_known() && restored.record().is_none());
+        assert!(matches!(restored.ensure_known(), Err(Error::Unavailable(_))));
         restored.learn(Some(RestoredRecord { taken_ns: 5, ..RestoredRecord::default() }));
         let released = restored.released();
         assert!(restored.is_held() && restored.is_known());

@@ -114,8 +114,10 @@ fn knows_archive(disk: &Disk) -> bool {
 pub async fn begin(operator: Client) {
     let keep_s = if draw(0..3) == 0 { draw(10..60) } else { 0 };
     let archive = Some(ArchiveRecord { address: ADDRESS.into(), keep_s, ..ArchiveRecord::default() });
+    let begun = insist!(operator.admin, CALL_TIMEOUT, put_archive, PutArchiveRequest { archive: archive.clone() });
     // If the first answer was lost, the next one says that it does so already.
-    let _begun = insist!(operator.admin, CALL_TIMEOUT, put_archive, PutArchiveRequest { archive: archive.clone() });
+    let refusal = begun.err().filter(|status| !status.message().contains("archives itself to"));
+    hold(refusal.is_none(), Invariant::ArchiveCanBeRestored, || format!("the archive was refused: {refusal:?}"));
 }
 
 /// What clients had been told at some moments of a run, each with its true time.
