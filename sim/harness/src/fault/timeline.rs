@@ -48,6 +48,19 @@ impl Period {
             })
     }
 
+    /// Whether a node is down, or cut off from all of so many nodes.
+    #[must_use]
+    pub fn isolates(&self, node: usize, nodes: usize) -> bool {
+        let is_lost = |other: usize| {
+            self.faults.iter().any(|scope| match scope {
+                Scope::Node(own) => *own == node,
+                Scope::Links(links) => links.contains(&(node, other)) || links.contains(&(other, node)),
+                Scope::SlowNode(_) | Scope::SlowLink(..) | Scope::Cluster => false,
+            })
+        };
+        (0..nodes).filter(|other| *other != node).all(is_lost)
+    }
+
     /// Whether a healthy majority of every group is connected, in a cluster of so many nodes.
     #[must_use]
     pub fn has_majority(&self, nodes: usize) -> bool {

@@ -104,13 +104,8 @@ fn needless(shape: &Shape, reason: &str) -> Option<String> {
     }
     let is_damaged = shape.beyond || shape.faults.iter().any(|fault| matches!(fault.kind, Kind::FailingDisk(_)));
     let is_removed = shape.faults.iter().any(|fault| fault.kind == Kind::Remove);
-    if shape.loses_majority && reason.contains("did not start") {
-        // Its logs lack what it had applied: see `lost_majority`. The product keeps such a node from starting.
-        sometimes!("excuse: the survivor of a lost majority does not start");
-    } else if reason.contains(failpoint::PANIC) && reason.contains("may have acknowledged") {
+    if reason.contains(failpoint::PANIC) && reason.contains("may have acknowledged") {
         sometimes!("excuse: a node stops rather than discard what it may have acknowledged");
-    } else if reason.contains("the process that opened this store is dead") {
-        sometimes!("excuse: a task of a dead process stops it again");
     } else if !(failing && reason.contains("the medium does not answer")
         || is_damaged && reason.contains("checksum")
         || is_removed && reason.contains("was removed from the cluster"))
@@ -312,9 +307,8 @@ async fn patiently<T>(shape: &Shape, work: impl Future<Output = T>) -> Option<T>
         return Some(done);
     }
     let last = fatals().pop();
-    // What is damaged may stay out of reach for ever.
+    // What is damaged may stay out of reach for ever. Only in `damage`, whose series counts these runs as stopped.
     if shape.beyond {
-        sometimes!("excuse: a damaged single node does not complete its work");
         return None;
     }
     violated(Invariant::EverythingCompletes, format!("not everything completed; the last stop: {last:?}"))

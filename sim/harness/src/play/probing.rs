@@ -45,13 +45,16 @@ pub async fn during<T>(world: &World, workflows: u64, work: impl Future<Output =
     let judging = pin!(async {
         loop {
             SimRuntime::sleep(LOOK_EVERY).await;
-            let is_formed = world.nodes.len() == 1 || world.nodes.iter().any(|node| node.cluster_id().is_some());
-            if !is_formed && !world.timeline.now().faults.is_empty() {
+            // What only a failed node has agreed to, the others cannot know.
+            let (period, nodes) = (world.timeline.now(), world.nodes.len());
+            let has_agreed = |node: usize| world.nodes[node].cluster_id().is_some() && !period.isolates(node, nodes);
+            let is_formed = nodes == 1 || (0..nodes).any(has_agreed);
+            if !is_formed && !period.faults.is_empty() {
                 sometimes!("excuse: a cluster does not form without all its founders");
                 continue;
             }
             let seen: Vec<_> = world.members().into_iter().map(|node| (node, probes[node].observation())).collect();
-            availability::check(&world.timeline.now(), &seen);
+            availability::check(&period, &seen);
         }
     });
     let (Either::Left((done, _)) | Either::Right((done, _))) = select(working, judging).await;

@@ -23,9 +23,9 @@ use crate::world::World;
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// A server looks no longer for a leader that takes a command.
 const GIVEN_UP_WITHIN: Duration = Duration::from_secs(12);
-/// Looks after which what is still paused goes on: a request that was given up may have come after the one that should
-/// end it.
-const LOOKS: u32 = 200;
+/// After so long, what is still paused goes on: a request that was given up may have come after the one that should end
+/// it. Not a number of looks, which take seconds on a slow network.
+const RESUME_AFTER: Duration = Duration::from_secs(110);
 
 /// All that there is at the end.
 pub struct End {
@@ -43,7 +43,7 @@ pub async fn settle(world: &World, ledger: &Arc<Ledger>) -> End {
     let client = Client::new(&world.addresses(), 0, "reader");
     let ledger = ledger.clone();
     let reading = world.clients.spawn(async move {
-        let (mut looks, mut quiet) = (0, false);
+        let (mut looks, mut quiet, mut resume_at) = (0_u32, false, Some(trace::now() + RESUME_AFTER));
         let jobs = loop {
             let schedules = open_schedules(&client, &ledger).await;
             let jobs = jobs(&client, &ledger).await;
@@ -60,14 +60,14 @@ pub async fn settle(world: &World, ledger: &Arc<Ledger>) -> End {
             }
             quiet = false;
             looks += 1;
-            if looks % 60 == 0 {
+            if looks.is_multiple_of(60) {
                 let open: Vec<_> = open.iter().map(|it| &it.execution).collect();
                 trace::event(format!("still open: {open:?}, {schedules:?}, {busy} batch jobs"));
                 for execution in open.into_iter().flatten() {
                     show(&client, execution).await;
                 }
             }
-            if looks == LOOKS {
+            if resume_at.take_if(|at| trace::now() >= *at).is_some() {
                 resume(&client, open.into_iter().filter_map(|it| it.execution), &schedules).await;
             }
             SimRuntime::sleep(LOOK_EVERY).await;
