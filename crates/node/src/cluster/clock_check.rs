@@ -1,10 +1,12 @@
 //! Compares this node's wall clock with those of the other nodes, so that one wrong clock cannot fire timers or delete histories.
 //!
-//! A node takes up no leadership before the first comparison. From then on it stamps entries with the median clock if its own is far from
-//! that. While no majority agrees, the time that one agreed on before counts, here or at another node. Without that,
-//! of two clocks that disagree the earlier one counts: a late timer can be made up for, and an early one cannot.
-//! That holds only above the time in the logs. A new cluster has none, so there a disagreement waits for a majority, or for as many
-//! clocks as there are voters. Nodes without a vote are asked then too: the replacement of a lost founder gets one only from a leader.
+//! A node takes up no leadership before the first comparison. From then on it stamps entries with the median clock if
+//! its own is far from that. While voters are silent and the others disagree, these decide, in this order:
+//!
+//! 1. the time that a majority agreed on before, here or at another node;
+//! 2. the clocks of nodes without a vote, such as the replacement of a lost founder;
+//! 3. the earlier clock: a late timer can be made up for, and an early one cannot. That holds only above the time in
+//!    the logs, so a new cluster waits.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -121,12 +123,8 @@ async fn compare<R: Runtime>(node: &Node<R>, agreed: &Agreed<R>) -> Option<(Read
                     sometimes!("clock: an earlier agreement decides between two clocks");
                     return Some((time, false));
                 }
-                if catch_up_with_logs(node) {
-                    return found;
-                }
                 if non_voters.is_empty() {
-                    note_disagreement(node);
-                    return None;
+                    return found.filter(|_| catch_up_with_logs(node));
                 }
                 asked.extend(non_voters.drain(..).map(ask));
             }
@@ -141,13 +139,12 @@ fn catch_up_with_logs<R: Runtime>(node: &Node<R>) -> bool {
     if node.0.clock.target_ns().is_none() {
         node.has_seen(log_ns);
     }
+    if log_ns == 0 {
+        sometimes!("clock: new cluster waits for a majority that agrees");
+        let sentence = "this new cluster waits because the clocks of its nodes disagree; set them, or start all nodes";
+        node.peers().into_iter().for_each(|peers| peers.note(sentence.into()));
+    }
     log_ns > 0
-}
-
-fn note_disagreement<R: Runtime>(node: &Node<R>) {
-    sometimes!("clock: new cluster waits for a majority that agrees");
-    let sentence = "this new cluster waits because the clocks of its nodes disagree; set them, or start all nodes";
-    node.peers().into_iter().for_each(|peers| peers.note(sentence.into()));
 }
 
 /// The lower median, and how many clocks agree with it.
