@@ -108,7 +108,10 @@ async fn other_calls_leave_room_for_raft() {
         }
     };
     assert!(matches!(refusal, Err(PeerError::Unreachable(_))), "{refusal:?}");
-    let answer = one.call(2, RAFT_SERVICE, Bytes::new(), Duration::from_secs(10)).await;
+    // Counted at its first poll, before any of the others has ended. They must go on, as its frame waits behind theirs.
+    let mut raft = Box::pin(one.call(2, RAFT_SERVICE, Bytes::new(), WITHIN));
+    assert!((&mut raft).now_or_never().is_none(), "it is not refused here");
+    let (answer, _) = tokio::join!(raft, futures_util::future::join_all(calls));
     assert!(matches!(answer, Err(PeerError::Refused(_))), "it arrives, and is no message of Raft: {answer:?}");
 }
 
