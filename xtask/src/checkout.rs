@@ -133,8 +133,8 @@ impl Known {
             let since = since.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
             text += &format!("{content} {since} {path}\n");
         }
-        // Another process of this checkout may read it.
-        let new = record.with_extension(std::process::id().to_string());
+        // Another process or thread of this checkout may read it, or write it too.
+        let new = record.with_extension(format!("{}-{:?}", std::process::id(), thread::current().id()));
         fs::write(&new, text)?;
         fs::rename(&new, record)
     }
