@@ -11,7 +11,6 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use mainstay_runtime::Runtime;
 use mainstay_storage::{StateBatch, StateStore, StateView, StorageError, StoreFigures, Usage};
-use metrics::{Counter, counter};
 
 /// Quarantines the replica of a group, with a reason. Returns whether that is possible.
 type Quarantine = Box<dyn Fn(u32, &str) -> bool + Send + Sync>;
@@ -42,7 +41,7 @@ impl Guard {
 
     /// The same store, with its errors watched.
     pub(crate) fn watch(&self, store: Arc<dyn StateStore>) -> Arc<dyn StateStore> {
-        Arc::new(Watched { store, guard: self.clone(), row_changes: counter!("mainstay_state_row_changes_total") })
+        Arc::new(Watched { store, guard: self.clone() })
     }
 
     /// Checks the result of reading this key, or the rows from it on.
@@ -69,8 +68,6 @@ impl Guard {
 struct Watched {
     store: Arc<dyn StateStore>,
     guard: Guard,
-    /// Counted here, below all caches.
-    row_changes: Counter,
 }
 
 impl StateView for Watched {
@@ -94,7 +91,6 @@ impl StateView for Watched {
 
 impl StateStore for Watched {
     fn write(&self, batch: StateBatch) -> Result<(), StorageError> {
-        self.row_changes.increment(batch.ops().len() as u64);
         self.guard.checked(self.store.write(batch))
     }
 

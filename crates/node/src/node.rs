@@ -16,6 +16,7 @@ use mainstay_engine::{EntityKey, Error};
 use mainstay_runtime::{Runtime, Select2, select2};
 use mainstay_shard::METADATA_GROUP;
 use mainstay_shard::{Shard, replicas_of};
+use mainstay_storage::{StateStore, WriteBackCache};
 use tokio::sync::Notify;
 
 use crate::clock::retention::RetentionClock;
@@ -49,6 +50,8 @@ pub(crate) struct Inner<R: Runtime> {
     pub(crate) open: AtomicU32,
     pub(crate) opening: Opening<R>,
     pub(crate) stores: Stores,
+    /// A layer of the state in `stores`.
+    pub(crate) write_back: Arc<WriteBackCache>,
     pub(crate) clock: Arc<Clock<R>>,
     pub(crate) retention_clock: RetentionClock<R>,
     pub(crate) namespace_changes: tokio::sync::Mutex<()>,
@@ -96,6 +99,13 @@ impl<R: Runtime> WeakNode<R> {
 impl<R: Runtime> Node<R> {
     pub(crate) fn new(inner: Arc<Inner<R>>) -> Self {
         Self(inner, Caller::default())
+    }
+
+    /// The rows as this node sees them, also those that are not written back yet, over another handle of its state store. For
+    /// simulations, which read past the faults that they inject.
+    #[must_use]
+    pub fn state_over(&self, store: Arc<dyn StateStore>) -> Arc<dyn StateStore> {
+        Arc::new(self.0.write_back.over(store))
     }
 
     /// The same node, on behalf of somebody.

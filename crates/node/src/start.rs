@@ -15,7 +15,7 @@ use mainstay_consensus::peer::WAIT_SERVICE;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::METADATA_GROUP;
 use mainstay_shard::{Placement, SPLITS_MAX, Shard};
-use mainstay_storage::{RowCache, StorageError};
+use mainstay_storage::{RowCache, StateStore, StorageError, WriteBackCache};
 use tokio::sync::Notify;
 
 use crate::background::{
@@ -44,6 +44,8 @@ use crate::workflows::speculative_tasks;
 const MEET_WITHIN: Duration = Duration::from_secs(20);
 /// Rows of a shard that stay in memory, at most twice as many bytes. A running workflow has a few kilobytes of them.
 const RECENT_BYTES: Knob<usize> = Knob::new("row cache: bytes of a generation", 2 << 20, &[512, 16_384]);
+/// Dirty rows of all shards at which apply waits for their write-back. Below it, [`flush`] writes them back.
+const DIRTY_BYTES: Knob<usize> = Knob::new("write-back: dirty bytes", 8 << 20, &[1_024, 32 << 10]);
 
 impl<R: Runtime> Node<R> {
     /// Starts a single node: applies the entries that the log has beyond the state, then serves.
@@ -154,6 +156,14 @@ async fn meet<R: Runtime>(node: &Node<R>) {
     }
 }
 
+/// A state store below its row cache and its write-back cache.
+fn cached(store: Arc<dyn StateStore>) -> WriteBackCache {
+    let rows = RowCache::new(store, mainstay_shard::is_looked_up, RECENT_BYTES.get());
+    let row_changes = metrics::counter!("mainstay_state_row_changes_total");
+    let count = move |changes: usize| row_changes.increment(changes as u64);
+    WriteBackCache::new(Arc::new(rows), DIRTY_BYTES.get(), Box::new(count))
+}
+
 /// Opens the groups and fills the memory that every replica has.
 async fn open<R: Runtime>(
     config: Config,
@@ -161,8 +171,8 @@ async fn open<R: Runtime>(
     clustering: Option<Clustering<R>>,
 ) -> Result<Node<R>, StartError> {
     let guard = Guard::new::<R>();
-    let rows = RowCache::new(guard.watch(stores.state), mainstay_shard::is_looked_up, RECENT_BYTES.get());
-    let stores = Stores { state: Arc::new(rows), ..stores };
+    let write_back = Arc::new(cached(stores.state));
+    let stores = Stores { state: guard.watch(write_back.clone()), ..stores };
     let most = config.shards + 1 + SPLITS_MAX;
     let splits = Shard::new(METADATA_GROUP, Arc::clone(&stores.state)).splits()?;
     let count = Placement::of(config.shards, &splits).shards() + 1;
@@ -220,6 +230,7 @@ async fn open<R: Runtime>(
         open: AtomicU32::new(count),
         opening,
         stores,
+        write_back,
         clock,
         retention_clock,
         namespace_changes: tokio::sync::Mutex::new(()),

@@ -20,6 +20,10 @@ use crate::{OPEN_FILES_OF_EXPORT, failed, figures, options, table, usage};
 const WRITE_BUFFER_BYTES: usize = 16 << 20;
 const CACHE_BYTES: usize = 32 << 20;
 const BLOOM_BITS: f64 = 10.0;
+/// The share of a write buffer that its Bloom filter takes. A write-back asks for many keys that are not there.
+const BUFFER_BLOOM_SHARE: f64 = 0.02;
+/// The rows of a workflow repeat much of each other, and only what is in one block is compressed together.
+const BLOCK_BYTES: usize = 16 << 10;
 
 /// A state in a directory.
 pub struct RocksState {
@@ -43,8 +47,11 @@ impl RocksState {
     pub fn open(directory: &Path) -> Result<Self, StorageError> {
         let mut table = table(CACHE_BYTES);
         table.set_bloom_filter(BLOOM_BITS, false);
+        table.set_block_size(BLOCK_BYTES);
         let mut options = options(WRITE_BUFFER_BYTES)?;
         options.set_atomic_flush(true);
+        options.set_memtable_prefix_bloom_ratio(BUFFER_BLOOM_SHARE);
+        options.set_memtable_whole_key_filtering(true);
         options.set_block_based_table_factory(&table);
         let db = crate::open(&options, directory)?;
         // Exports of an earlier process that was killed.
@@ -135,19 +142,30 @@ impl StateView for RocksState {
 }
 
 /// The state at one moment.
-struct Moment<'a>(rocksdb::Snapshot<'a>);
+struct Moment<'a> {
+    snapshot: rocksdb::Snapshot<'a>,
+    state: &'a RocksState,
+}
 
 impl StateView for Moment<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        Ok(self.0.get(key).map_err(failed)?.map(Bytes::from))
+        Ok(self.state.noting_damage(self.snapshot.get(key).map_err(failed))?.map(Bytes::from))
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        if from >= to { Ok(()) } else { ascend(self.0.raw_iterator_opt(bounded(from, to)), visit) }
+        if from >= to {
+            Ok(())
+        } else {
+            self.state.noting_damage(ascend(self.snapshot.raw_iterator_opt(bounded(from, to)), visit))
+        }
     }
 
     fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        if from >= to { Ok(()) } else { descend(self.0.raw_iterator_opt(bounded(from, to)), visit) }
+        if from >= to {
+            Ok(())
+        } else {
+            self.state.noting_damage(descend(self.snapshot.raw_iterator_opt(bounded(from, to)), visit))
+        }
     }
 }
 
@@ -217,7 +235,7 @@ impl StateStore for RocksState {
     }
 
     fn view(&self) -> Box<dyn StateView + '_> {
-        Box::new(Moment(self.db.snapshot()))
+        Box::new(Moment { snapshot: self.db.snapshot(), state: self })
     }
 
     fn reclaim(&self) -> Result<(), StorageError> {

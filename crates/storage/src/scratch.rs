@@ -2,15 +2,13 @@
 //! node as they will be when it has applied the rest of its log.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use mainstay_base::sync::lock;
 
+use crate::merge::{Scan, Visit};
 use crate::{StateBatch, StateOp, StateStore, StateView, StorageError, Usage};
-
-type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> bool;
 
 /// What was written: later than the state below.
 #[derive(Clone, Debug, Default)]
@@ -63,42 +61,12 @@ struct Moment<'a> {
 }
 
 impl Moment<'_> {
-    /// Visits the rows of both, in the order in which `below` is scanned; `precedes` says whether one key comes before another there.
-    fn merge<'c>(
-        &self,
-        changes: impl Iterator<Item = (&'c Vec<u8>, &'c Option<Bytes>)>,
-        precedes: fn(&[u8], &[u8]) -> bool,
-        scan: &dyn Fn(Visit<'_>) -> Result<(), StorageError>,
-        visit: Visit<'_>,
-    ) -> Result<(), StorageError> {
-        let mut changes = changes.peekable();
-        let mut wants_more = true;
-        scan(&mut |key, value| {
-            while wants_more && let Some((own, change)) = changes.next_if(|(own, _)| precedes(own, key)) {
-                wants_more = change.as_ref().is_none_or(|value| visit(own, value));
-            }
-            if !wants_more {
-                return false;
-            }
-            wants_more = match changes.next_if(|(own, _)| own.as_slice() == key) {
-                Some((_, change)) => change.as_ref().is_none_or(|value| visit(key, value)),
-                None => self.changes.is_removed(key) || visit(key, value),
-            };
-            wants_more
-        })?;
-        for (own, change) in changes {
-            if !wants_more {
-                break;
-            }
-            wants_more = change.as_ref().is_none_or(|value| visit(own, value));
-        }
-        Ok(())
+    fn read(&self, scan: Scan<'_>, visit: Visit<'_>) -> Result<(), StorageError> {
+        let changes = self.changes.rows.range::<[u8], _>(scan.bounds());
+        let below =
+            |visit: Visit<'_>| scan.of(self.below, &mut |key, value| self.changes.is_removed(key) || visit(key, value));
+        scan.merged(changes.map(|(key, value)| (key.as_slice(), value.as_ref())), &below, visit)
     }
-}
-
-/// A range of keys; an empty one where the end is before the beginning.
-fn range<'a>(from: &'a [u8], to: &'a [u8]) -> (Bound<&'a [u8]>, Bound<&'a [u8]>) {
-    (Bound::Included(from), Bound::Excluded(to.max(from)))
 }
 
 impl StateView for Moment<'_> {
@@ -111,13 +79,11 @@ impl StateView for Moment<'_> {
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        let own = self.changes.rows.range::<[u8], _>(range(from, to));
-        self.merge(own, |one, other| one < other, &|visit| self.below.scan(from, to, visit), visit)
+        self.read(Scan { from, to, is_reverse: false }, visit)
     }
 
     fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        let own = self.changes.rows.range::<[u8], _>(range(from, to)).rev();
-        self.merge(own, |one, other| one > other, &|visit| self.below.scan_reverse(from, to, visit), visit)
+        self.read(Scan { from, to, is_reverse: true }, visit)
     }
 }
 

@@ -53,6 +53,7 @@ pub(crate) async fn run(machine: Arc<Machine>, termination: Arc<Termination>) {
             Select2::Second(node) => node,
         }
     };
+    machine.disk.show_state(|stored| node.state_over(stored));
     let listener = machine.listen(address(machine.number, PORT)).await;
     trace::event(format!("node{}: serves", machine.number));
     let archiving: BoxFuture<'_, ()> = match &machine.cluster.archive {

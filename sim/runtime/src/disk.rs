@@ -57,6 +57,7 @@ struct Inner {
     owner: u64,
     /// Whether that process is still alive.
     open: bool,
+    live_state: Option<LiveState>,
     lies: bool,
     /// Writes and syncs until the one at which the process dies.
     trap: Option<(u64, Crash)>,
@@ -81,6 +82,16 @@ impl Media {
 /// The disk of one node.
 #[derive(Debug, Default)]
 pub struct Disk(Mutex<Inner>);
+
+/// The state as a process sees it.
+#[derive(Clone)]
+struct LiveState(Arc<dyn StateStore>);
+
+impl std::fmt::Debug for LiveState {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("LiveState")
+    }
+}
 
 impl Disk {
     /// An empty disk.
@@ -146,6 +157,7 @@ impl Disk {
     /// Everything is gone. The process must be dead.
     pub fn lose(&self) {
         trace::event("disk: lost");
+        self.inner().live_state = None;
         self.inner().media = Media::default();
     }
 
@@ -158,6 +170,7 @@ impl Disk {
     /// It holds an older copy from now on. The process must be dead.
     pub fn restore(&self, image: &DiskImage) {
         trace::event("disk: back at an old copy");
+        self.inner().live_state = None;
         self.inner().media = image.0.copy();
     }
 
@@ -182,6 +195,7 @@ impl Disk {
             let mut inner = self.inner();
             inner.owner += 1;
             inner.open = false;
+            inner.live_state = None;
             inner.media.clone()
         };
         let (log, state) = (media.log.unsynced(), media.state.unflushed());
@@ -209,10 +223,17 @@ impl Disk {
         self.inner().media.log.clone()
     }
 
-    /// The state as the last process left it, for checks that look from outside.
+    /// The state as the running process has it, or as the last one left it, for checks that look from outside.
     #[must_use]
     pub fn state(&self) -> Arc<dyn StateStore> {
-        self.inner().media.state.clone()
+        let inner = self.inner();
+        inner.live_state.clone().map_or_else(|| inner.media.state.clone() as Arc<dyn StateStore>, |live| live.0)
+    }
+
+    /// Until the next crash, [`Disk::state`] answers what `over` makes of the stored rows: a process has newer ones in memory.
+    pub fn show_state(&self, over: impl FnOnce(Arc<dyn StateStore>) -> Arc<dyn StateStore>) {
+        let mut inner = self.inner();
+        inner.live_state = Some(LiveState(over(inner.media.state.clone())));
     }
 }
 

@@ -1,4 +1,4 @@
-//! Flushes the state and purges the log behind it, and watches the size of the stores.
+//! Writes dirty rows back, flushes the state and purges the log behind it, and watches the size of the stores.
 //!
 //! While a store is full it is also compacted, so that deletions free space soon, and not only when the database would
 //! compact by itself.
@@ -17,6 +17,10 @@ use crate::routing::full_disks;
 /// How often the size of the stores is read.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
+/// Most rows of a workflow that takes less than this are overwritten or deleted before they reach the store.
+const WRITE_BACK_EVERY: Knob<Duration> =
+    Knob::new("write-back: time between two", Duration::from_secs(2), &[Duration::ZERO, Duration::from_secs(20)]);
+
 /// While the stores are full, they are compacted at most this often.
 const RECLAIM_EVERY: Duration = Duration::from_secs(3);
 
@@ -25,13 +29,17 @@ const LARGE_LOG_BYTES: Knob<u64> = Knob::new("flush: bytes of a log that is purg
 
 /// Runs until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
-    let mut last_flush = R::Instant::now();
+    let (mut last_flush, mut last_write_back) = (R::Instant::now(), R::Instant::now());
     let (mut is_told_full, mut was_full, mut was_tight, mut is_wanted) = (false, false, false, false);
     while !node.is_stopped() {
         if let Err(error) = look(&node, &mut is_told_full).await {
             // This happens for example when too many files are open for a moment. If the disk is gone for good, the
             // next write fails.
             tracing::warn!(component = "storage", %error, "the size of the stores cannot be read; using the last known size");
+        }
+        if last_write_back.elapsed() >= WRITE_BACK_EVERY.get() && !full_disks::is_exhausted(&node) {
+            last_write_back = R::Instant::now();
+            write_back(&node).await;
         }
         let full = full_disks::is_full(&node);
         let every = if full { RECLAIM_EVERY } else { node.config().flush_every };
@@ -87,6 +95,15 @@ async fn look<R: Runtime>(node: &Node<R>, is_told_full: &mut bool) -> Result<(),
     node.0.used.store(both.used, Ordering::Relaxed);
     node.0.log_bytes.store(log.used, Ordering::Relaxed);
     Ok(())
+}
+
+async fn write_back<R: Runtime>(node: &Node<R>) {
+    let cache = Arc::clone(&node.0.write_back);
+    if cache.is_dirty()
+        && let Err(error) = R::disk(move || cache.write_back()).await
+    {
+        R::fatal(&format!("the state cannot be written: {error}"));
+    }
 }
 
 /// Flushes if anything was applied since the last flush. Returns whether it did.

@@ -1,0 +1,48 @@
+//! Dirty rows and the store below them, both of one moment.
+
+use bytes::Bytes;
+
+use super::part::{self, DirtyRows, Part};
+use crate::merge::{Scan, Visit};
+use crate::{StateView, StorageError};
+
+/// A view of the whole state.
+pub(super) struct Snapshot<'a> {
+    pub parts: Vec<Part>,
+    pub store: Box<dyn StateView + 'a>,
+}
+
+impl Snapshot<'_> {
+    pub fn read(&self, scan: Scan<'_>, visit: Visit<'_>) -> Result<(), StorageError> {
+        let parts = part::of_scan(scan).map_or(&self.parts[..], |at| &self.parts[at..=at]);
+        let has_rows = |layer: &&DirtyRows| layer.range::<[u8], _>(scan.bounds()).next().is_some();
+        let layers: Vec<&DirtyRows> = parts.iter().flat_map(Part::layers).filter(has_rows).collect();
+        read(&layers, &*self.store, scan, visit)
+    }
+}
+
+/// Visits the rows of a store as they are after the changes of these layers, of which the first is the newest.
+pub(super) fn read(
+    layers: &[&DirtyRows],
+    store: &dyn StateView,
+    scan: Scan<'_>,
+    visit: Visit<'_>,
+) -> Result<(), StorageError> {
+    let Some((newest, older)) = layers.split_first() else { return scan.of(store, visit) };
+    let changes = newest.range::<[u8], _>(scan.bounds()).map(|(key, row)| (key.as_slice(), row.value.as_ref()));
+    scan.merged(changes, &|visit| read(older, store, scan, visit), visit)
+}
+
+impl StateView for Snapshot<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
+        self.parts[part::of_key(key)].get(key).map_or_else(|| self.store.get(key), |row| Ok(row.value.clone()))
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
+        self.read(Scan { from, to, is_reverse: false }, visit)
+    }
+
+    fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
+        self.read(Scan { from, to, is_reverse: true }, visit)
+    }
+}
