@@ -40,8 +40,10 @@ pub enum Effect {
     TaskRemoved(TaskRow),
     /// Something is due at this time, in nanoseconds.
     TimerAdded(i64),
-    /// A run has new events, or closed, or is gone.
+    /// A run has new events, or closed.
     RunChanged(EntityKey, RunId),
+    /// A run is gone.
+    RunDeleted(EntityKey, RunId),
     /// A batch job began, or went on.
     BatchChanged,
     /// A namespace is gone.
@@ -477,8 +479,11 @@ fn effect(change: Change) -> Option<Effect> {
         Change::AddTask(row) => Some(Effect::TaskAdded(row)),
         Change::RemoveTask(row) => Some(Effect::TaskRemoved(row)),
         Change::AddTimer(row) => Some(Effect::TimerAdded(row.due_ns)),
-        Change::Put { entity, row, .. } | Change::Delete { entity, row } if row.table == Table::Run => {
+        Change::Put { entity, row, .. } if row.table == Table::Run => {
             row.run.map(|run| Effect::RunChanged(EntityKey::clone(&entity), run))
+        }
+        Change::Delete { entity, row } if row.table == Table::Run => {
+            row.run.map(|run| Effect::RunDeleted(EntityKey::clone(&entity), run))
         }
         Change::Put { entity, row, value } if row.table == Table::TaskQueueConfig => {
             Some(Effect::TaskQueueConfigured(entity.namespace_id.clone(), row.id, value))

@@ -35,10 +35,10 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use mainstay_api::record::split_record::Phase;
-use mainstay_api::record::{RestoredRecord, SetAsideRecord, SplitRecord};
+use mainstay_api::record::{RestoredRecord, SetAsideRecord, SplitRecord, VisibilityRecord};
 use mainstay_api::temporal::enums::v1::TaskQueueType;
 use mainstay_api::temporal::taskqueue::v1::TaskQueueConfig;
-use mainstay_base::Timestamp;
+use mainstay_base::{RunId, Timestamp};
 use mainstay_engine::{EntityKey, MessageId, Table, task_queue_config};
 use mainstay_matching::{QueueKey, QueueKind};
 use mainstay_shard::METADATA_GROUP;
@@ -73,6 +73,8 @@ use crate::state::workers::Workers;
 pub(crate) struct NodeState {
     pub(crate) dispatch: Dispatch,
     pub(crate) watchers: RunWatchers,
+    /// Calls that wait for the result of a run. They are woken only when it closes or is deleted.
+    pub(crate) close_watchers: RunWatchers,
     pub(crate) queries: PendingQueries,
     pub(crate) updates: Updates,
     pub(crate) registry: Arc<Registry>,
@@ -124,6 +126,7 @@ impl NodeState {
             deployments,
             version_polls: VersionPolls::default(),
             watchers: RunWatchers::default(),
+            close_watchers: RunWatchers::default(),
             queries: PendingQueries::default(),
             updates: Updates::default(),
             registry,
@@ -194,6 +197,20 @@ impl NodeState {
             self.watchers.wake(entity, run);
         }
         state.next_timer.read_all_again();
+    }
+
+    fn run_changed(&self, entity: EntityKey, run: RunId) {
+        self.meter.outcomes.transition(&self.registry, &entity.namespace_id);
+        self.updates.touch(&entity, run);
+        self.watchers.wake(entity, run);
+    }
+
+    fn run_closed(&self, row: VisibilityRecord) {
+        if let Ok(run) = row.run_id.parse() {
+            let entity = EntityKey { namespace_id: row.namespace_id.clone(), workflow_id: row.workflow_id.clone() };
+            self.close_watchers.wake(entity, run);
+        }
+        self.meter.outcomes.closed(&self.registry, row);
     }
 
     /// Reads from a group's rows what every replica of the group remembers.
@@ -281,10 +298,10 @@ impl NodeState {
                         state.next_timer.added(due_ns);
                     }
                 }
-                Effect::RunChanged(entity, run) => {
-                    self.meter.outcomes.transition(&self.registry, &entity.namespace_id);
-                    self.updates.touch(&entity, run);
-                    self.watchers.wake(entity, run);
+                Effect::RunChanged(entity, run) => self.run_changed(entity, run),
+                Effect::RunDeleted(entity, run) => {
+                    self.close_watchers.wake(entity.clone(), run);
+                    self.run_changed(entity, run);
                 }
                 Effect::MessageAdded { id, slot } => self.message_added(group, id, slot),
                 Effect::MessageRemoved(id) => {
@@ -293,7 +310,7 @@ impl NodeState {
                     }
                 }
                 Effect::BatchChanged => self.batches.wake(),
-                Effect::RunClosed(row) => self.meter.outcomes.closed(&self.registry, *row),
+                Effect::RunClosed(row) => self.run_closed(*row),
                 Effect::LevelRaised(_) => {}
                 Effect::Noted(note) => self.meter.outcomes.noted(&self.registry, &note),
             }

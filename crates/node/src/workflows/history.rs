@@ -335,7 +335,7 @@ async fn close_event<R: Runtime>(
     query: &HistoryQuery,
     deadline: R::Instant,
 ) -> Result<HistoryPage, Error> {
-    let wait = node.state().watchers.register(entity.clone(), run);
+    let wait = node.state().close_watchers.register(entity.clone(), run);
     loop {
         let changed = wait.changed();
         let record = read_record(node, group, entity, run)?;

@@ -75,7 +75,7 @@ pub(super) fn run(
     remove_work(overlay, entity, Some(&run_id), |timer| timer.run_id == run_id, effects)?;
     let EntityKey { namespace_id, workflow_id } = entity.clone();
     listed::remove(overlay, &VisibilityRecord { namespace_id, workflow_id, run_id, ..VisibilityRecord::default() })?;
-    effects.push(Effect::RunChanged(entity.clone(), id));
+    effects.push(Effect::RunDeleted(entity.clone(), id));
     Ok(found)
 }
 
