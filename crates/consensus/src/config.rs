@@ -39,6 +39,8 @@ pub struct Config {
     pub ignores_disk_reserve: bool,
     /// How long followers may not know that an entry is committed, so that the next entries can tell them.
     pub tell_commits_within: Duration,
+    /// How often a follower of a busy group applies its log. Zero: as soon as it hears of a commit.
+    pub apply_interval: Duration,
     /// Whether a replica that starts asks the other voters what is committed, before it votes.
     pub asks_for_commits: bool,
 }
@@ -58,6 +60,7 @@ impl Default for Config {
             hold_entries: 100_000,
             ignores_disk_reserve: false,
             tell_commits_within: Duration::from_millis(50),
+            apply_interval: Duration::ZERO,
             asks_for_commits: true,
         }
     }
@@ -83,6 +86,9 @@ impl Config {
             // confirmed meanwhile. With this setting the leader compares the logs again. Without it, openraft concludes
             // that the follower lost its log, and panics.
             allow_log_reversion: Some(true),
+            // A follower that is back gets its entries after up to two of these waits, since the next append of the
+            // pipeline begins its own before the first is answered. Its vote may be needed for a commit meanwhile.
+            backoff: "100ms ...400ms".into(),
             snapshot_policy: SnapshotPolicy::Never,
             // The log is purged when the group says so, see `Group::compact`.
             max_in_snapshot_log_to_keep: u64::MAX,

@@ -17,6 +17,7 @@ mod metrics;
 pub mod offline;
 pub mod parsers;
 pub mod peer;
+mod scheduling;
 mod state;
 mod timing;
 mod wire;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mainstay_api::record::MemberRecord;
-use mainstay_base::Failpoint;
+use mainstay_base::{Failpoint, Knob};
 use mainstay_consensus::{Group, Log, Peers, offline};
 use mainstay_runtime::Runtime;
 use mainstay_shard::Shard;
@@ -18,6 +18,13 @@ use crate::config::Stores;
 use crate::discard_log::DiscardLog;
 use crate::state::NodeState;
 use crate::state_machine::ShardMachine;
+
+/// See [`mainstay_consensus::Config::apply_interval`]. A new leader has so much to apply first.
+const APPLY_INTERVAL: Knob<Duration> = Knob::new(
+    "apply: time between batches of a follower",
+    Duration::from_millis(200),
+    &[Duration::from_millis(10), Duration::from_secs(1)],
+);
 
 /// What all groups of a node have in common.
 pub(crate) struct Opening<R: Runtime> {
@@ -70,6 +77,8 @@ impl<R: Runtime> Opening<R> {
         if ignores_disk_reserve {
             // Callers wait until the other nodes act on such entries.
             settings.tell_commits_within = Duration::ZERO;
+        } else {
+            settings.apply_interval = APPLY_INTERVAL.get();
         }
         Ok(Group::start(group, self.id, self.log.clone(), machine, settings, self.peers.clone()))
     }

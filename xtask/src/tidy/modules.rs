@@ -36,7 +36,7 @@ pub const CRATES: &[Crate] = &[
     },
     Crate {
         name: "consensus",
-        order: "group parsers offline → timing → state → peer → log → config → wire → leadership metrics → error",
+        order: "group parsers offline → timing → state → peer → log → config → wire → leadership metrics scheduling → error",
         more: &[],
         circles: &[],
     },

@@ -7,6 +7,7 @@ mod commit_notices;
 pub(crate) mod compare;
 mod divergence;
 mod dormant;
+mod lazy_apply;
 pub(crate) mod members;
 mod network;
 mod peer_calls;

@@ -20,6 +20,7 @@ use crate::Machine;
 use crate::group::Inner;
 use crate::group::commit_floor::CommitFloor;
 use crate::group::divergence::Divergence;
+use crate::group::lazy_apply::ApplyPacer;
 use crate::group::members::is_only_member;
 use crate::group::network::{Acknowledged, Sent};
 use crate::leadership::Changes;
@@ -61,6 +62,7 @@ pub(crate) struct PeerCalls<R: Runtime, M: Machine> {
     /// The last entry that this replica reported as durable to a leader.
     confirmed: Arc<Acknowledged>,
     floor: Arc<CommitFloor>,
+    pacer: Arc<ApplyPacer<R::Instant>>,
     divergence: Arc<Divergence<R>>,
     machine: Arc<M>,
     changes: Arc<Changes>,
@@ -94,6 +96,7 @@ impl<R: Runtime, M: Machine> Clone for PeerCalls<R, M> {
             sent: self.sent.clone(),
             confirmed: self.confirmed.clone(),
             floor: self.floor.clone(),
+            pacer: self.pacer.clone(),
             divergence: self.divergence.clone(),
             machine: machine.clone(),
             changes: changes.clone(),
@@ -263,6 +266,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
             sent: inner.sent.clone(),
             confirmed: Arc::default(),
             floor: inner.floor.clone(),
+            pacer: Arc::new(ApplyPacer::new(inner.config.apply_interval)),
             divergence: Arc::new(Divergence::new()),
             machine: inner.machine.clone(),
             changes: inner.changes.clone(),
@@ -334,7 +338,8 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
             let tail = self.log.tail();
             prev <= tail.last() || tail.committed().is_none_or(|own| self.confirmed.has(vote.leader_id, own))
         };
-        let append = Append { commit: append.commit.min(last).filter(|_| may_match), ..append };
+        let is_passed = may_match && self.pacer.passes(R::Instant::now(), !is_heartbeat, last, append.commit);
+        let append = Append { commit: append.commit.min(last).filter(|_| is_passed), ..append };
         let mut answer = pin!(self.raft.append_entries(append.into()));
         // openraft answers a heartbeat only when everything before it is durable. On a slow disk under load, the leader
         // would give it up before that, and could answer no reads. But a heartbeat only asks whether this replica still

@@ -13,12 +13,10 @@ pub(crate) mod spans;
 mod tail;
 
 use std::collections::BTreeSet;
-use std::future::{Future, poll_fn};
+use std::future::Future;
 use std::marker::PhantomData;
-use std::mem::replace;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::task::Poll;
 use std::time::Duration;
 
 use mainstay_base::{Knob, sometimes};
@@ -27,6 +25,7 @@ use mainstay_storage::{LogOp, LogStore, StorageError};
 use tokio::sync::mpsc;
 
 use crate::metrics::LogMeter;
+use crate::scheduling::let_others_run;
 use crate::wire::vote_limit::VOTE_WITHIN;
 pub use disk_reserve::DiskReserve;
 use group_log::GroupLog;
@@ -260,19 +259,6 @@ impl<R: Runtime> Writer<R> {
             drop(room);
         }
     }
-}
-
-/// Resolves when every task that could run has run. Under load they queue more, and one sync serves them all; a lone operation waits for nobody.
-async fn let_others_run() {
-    let mut has_waited = false;
-    poll_fn(|context| {
-        if replace(&mut has_waited, true) {
-            return Poll::Ready(());
-        }
-        context.waker().wake_by_ref();
-        Poll::Pending
-    })
-    .await;
 }
 
 /// Drops all hints of how far a group is committed but its last one.

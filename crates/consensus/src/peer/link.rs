@@ -23,6 +23,7 @@ use super::{
     QUEUE_FRAMES, QUEUE_UNIT, QUEUE_UNITS, SILENCE_MAX, SILENT_AFTER, WAITS_MAX, WRITE_BYTES, calls_max, is_wait, lock,
 };
 use crate::metrics::PeerMeter;
+use crate::scheduling::let_others_run;
 
 /// A frame that waits to be written, with the room that it takes.
 pub(crate) struct Queued {
@@ -76,6 +77,7 @@ pub(crate) async fn write_queued<W: AsyncWrite + Unpin>(
 ) -> io::Result<()> {
     let (mut buffer, meter) = (BytesMut::new(), PeerMeter::new());
     while let Some(first) = queue.recv().await {
+        let_others_run().await;
         let mut next = Some(first);
         let (mut rooms, mut frames) = (Vec::new(), 0);
         while let Some(Queued { frame, room }) = next {

@@ -1,0 +1,68 @@
+//! A busy follower applies its log in large batches: openraft is told what is committed only now and then.
+//!
+//! Nobody waits for a follower's state, except a read that has asked the leader how far the log is committed. The leader
+//! confirms its leadership for that with a heartbeat, so a commit that comes without entries is never held back. The
+//! last commit before a pause comes that way, too.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use mainstay_base::sync::lock;
+
+use crate::wire::types::LogId;
+
+/// Decides which appends tell openraft their commit. `I` is an instant.
+pub(super) struct ApplyPacer<I> {
+    interval: Duration,
+    state: Mutex<State<I>>,
+}
+
+struct State<I> {
+    /// Commits are held back until then.
+    due: Option<I>,
+    /// A heartbeat has named this commit, and the replica lacked the entry.
+    awaited: Option<LogId>,
+}
+
+impl<I: Copy + Ord + std::ops::Add<Duration, Output = I>> ApplyPacer<I> {
+    pub fn new(interval: Duration) -> Self {
+        Self { interval, state: Mutex::new(State { due: None, awaited: None }) }
+    }
+
+    /// Whether an append that ends with the entry `last` passes its commit on.
+    pub fn passes(&self, now: I, has_entries: bool, last: Option<LogId>, commit: Option<LogId>) -> bool {
+        let mut state = lock(&self.state);
+        // If all of its entries are committed, the leader has nothing more to tell.
+        let passes =
+            !has_entries || commit >= last || state.awaited.is_some() || state.due.is_none_or(|due| now >= due);
+        if passes {
+            state.due = Some(now + self.interval);
+            let awaited = if has_entries { state.awaited } else { state.awaited.max(commit) };
+            state.awaited = awaited.filter(|awaited| Some(*awaited) > last.min(commit));
+        }
+        passes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::vote::RaftLeaderId;
+
+    use super::*;
+    use crate::wire::types::LeaderId;
+
+    #[test]
+    fn commits_are_held_back_only_while_more_will_follow_and_nobody_waits() {
+        let pacer = ApplyPacer::new(Duration::from_millis(100));
+        let id = |index| Some(LogId::new(LeaderId::new(1, 1).to_committed(), index));
+        let passes =
+            |ms, has_entries, last, commit| pacer.passes(Duration::from_millis(ms), has_entries, id(last), id(commit));
+        assert!(passes(0, true, 2, 1));
+        assert!(!passes(99, true, 3, 2));
+        assert!(passes(100, true, 4, 3), "it is due");
+        assert!(passes(101, true, 5, 5), "no notice will follow");
+        assert!(passes(102, false, 5, 7), "a heartbeat");
+        assert!(passes(103, true, 8, 7), "the entry that the heartbeat has named");
+        assert!(!passes(104, true, 9, 8));
+    }
+}

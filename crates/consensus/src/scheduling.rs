@@ -1,0 +1,19 @@
+//! Batching without a timer.
+
+use std::future::poll_fn;
+use std::mem::replace;
+use std::task::Poll;
+
+/// Resolves when every task that could run has run. Under load they queue more, and one system call serves them all; a lone operation waits for
+/// nobody.
+pub(crate) async fn let_others_run() {
+    let mut has_waited = false;
+    poll_fn(|context| {
+        if replace(&mut has_waited, true) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
+}
