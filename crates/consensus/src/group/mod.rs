@@ -182,6 +182,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             peers: peers.clone(),
             machine: machine.clone(),
             transfers: transfers.clone(),
+            quarantine: quarantine.clone(),
             snapshot_bytes_per_second: config.snapshot_bytes_per_second,
             tell_commits_within: config.tell_commits_within,
             cut: cut.clone(),

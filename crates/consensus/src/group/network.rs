@@ -30,6 +30,7 @@ use crate::group::{commit_notices, divergence};
 use crate::log::SYNC_MAX;
 use crate::log::group_log::GroupLog;
 use crate::peer::{LARGE_FRAME_BYTES, PeerError, Peers, RAFT_SERVICE};
+use crate::state::quarantine::Quarantine;
 use crate::state::snapshot::{Outgoing, Transfers};
 use crate::wire::rpc::{self, Append, Appended, Method};
 use crate::wire::types::{Address, Data, LeaderId, LogId, Snapshot, Types, Vote};
@@ -57,6 +58,7 @@ pub(crate) struct Network<R: Runtime, M> {
     pub peers: Option<Peers<R>>,
     pub machine: Arc<M>,
     pub transfers: Arc<Transfers>,
+    pub quarantine: Arc<Quarantine>,
     pub snapshot_bytes_per_second: u64,
     pub tell_commits_within: Duration,
     pub cut: Arc<Cut>,
@@ -162,6 +164,7 @@ pub(crate) struct Peer<R: Runtime, M> {
     peers: Option<Peers<R>>,
     machine: Arc<M>,
     transfers: Arc<Transfers>,
+    quarantine: Arc<Quarantine>,
     snapshot_bytes_per_second: u64,
     tell_commits_within: Duration,
     cut: Arc<Cut>,
@@ -190,6 +193,7 @@ impl<R: Runtime, M: Machine> RaftNetworkFactory<T<R, M>> for Network<R, M> {
             peers: self.peers.clone(),
             machine: self.machine.clone(),
             transfers: self.transfers.clone(),
+            quarantine: self.quarantine.clone(),
             snapshot_bytes_per_second: self.snapshot_bytes_per_second,
             tell_commits_within: self.tell_commits_within,
             cut: self.cut.clone(),
@@ -368,6 +372,7 @@ impl<R: Runtime, M: Machine> RaftNetworkV2<T<R, M>> for Peer<R, M> {
             peers,
             machine: self.machine.clone(),
             transfers: self.transfers.clone(),
+            quarantine: self.quarantine.clone(),
             bytes_per_second: self.snapshot_bytes_per_second,
             transfer: R::random() as u64,
         };

@@ -502,7 +502,12 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         // The parts must be durable before anything relies on them.
         let store = self.machine.range().store;
         R::disk(move || store.flush()).await.map_err(said)?;
-        if self.quarantine.expects(end.transfer) {
+        // Such a state is no snapshot for openraft: the log here may go beyond it, and would count as ending with it.
+        if self.quarantine.has_requested(end.transfer) {
+            if !self.quarantine.is_active() || self.quarantine.is_dormant() {
+                self.write(install::discard(self.group)).await.map_err(said)?;
+                return Err("the state is not needed any more".into());
+            }
             self.rebuild(staged, position).await?;
             return Ok(snapshot::answer(&self.held_vote()));
         }
@@ -539,10 +544,18 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         if self.transfers.has(from) {
             return Err("a state is on its way".into());
         }
-        let (machine, transfers) = (self.machine.clone(), self.transfers.clone());
+        let (machine, transfers, quarantine) = (self.machine.clone(), self.transfers.clone(), self.quarantine.clone());
         let bytes_per_second = self.snapshot_bytes_per_second;
-        let outgoing =
-            Outgoing { group: self.group, node: from, peers, machine, transfers, bytes_per_second, transfer };
+        let outgoing = Outgoing {
+            group: self.group,
+            node: from,
+            peers,
+            machine,
+            transfers,
+            quarantine,
+            bytes_per_second,
+            transfer,
+        };
         outgoing.send(vote).await.map_err(said)?;
         Ok(Bytes::new())
     }

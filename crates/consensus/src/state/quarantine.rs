@@ -5,13 +5,18 @@
 //! of the group any more is in quarantine, too, without a state: it is *dormant*. How a replica gets a new state is
 //! written in `group/rebuild.rs`.
 
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use mainstay_base::sync::lock;
 use tokio::sync::Notify;
 
 /// The reason of a dormant replica.
 pub(crate) const NO_MEMBER: &str = "this node is no member of the group";
+
+/// Requests for a state that are remembered. One is repeated twice a second while the leader is still sending an earlier one.
+const REQUESTS_KEPT: usize = 2_048;
 
 /// The quarantine of one replica.
 #[derive(Debug, Default)]
@@ -20,14 +25,14 @@ pub(crate) struct Quarantine {
     state: Mutex<State>,
     /// Notified when the replica is to be rebuilt.
     begun: Notify,
+    /// The numbers of the transfers that this replica has asked a leader for, also in earlier quarantines.
+    requested: Mutex<VecDeque<u64>>,
 }
 
 #[derive(Debug, Default)]
 struct State {
     reason: Option<String>,
     dormant: bool,
-    /// The number of the transfer that this replica asked the leader for.
-    transfer: Option<u64>,
 }
 
 impl Quarantine {
@@ -71,7 +76,7 @@ impl Quarantine {
     /// The node is no member any more: the replica stays in quarantine, and is not rebuilt.
     pub fn make_dormant(&self) {
         let mut state = self.lock();
-        *state = State { reason: Some(NO_MEMBER.to_owned()), dormant: true, transfer: None };
+        *state = State { reason: Some(NO_MEMBER.to_owned()), dormant: true };
         self.active.store(true, Ordering::Release);
     }
 
@@ -89,11 +94,13 @@ impl Quarantine {
     /// The replica asks the leader for its state, under this number.
     pub fn expect(&self, transfer: u64) {
         debug_assert!(self.is_active(), "only a replica in quarantine asks for a state");
-        self.lock().transfer = Some(transfer);
+        let mut requested = lock(&self.requested);
+        requested.truncate(REQUESTS_KEPT - 1);
+        requested.push_front(transfer);
     }
 
-    /// Whether this is the state that the replica asked for.
-    pub fn expects(&self, transfer: u64) -> bool {
-        self.lock().transfer == Some(transfer)
+    /// Whether the replica has asked for this state. It may have asked for another one since, or need none any more.
+    pub fn has_requested(&self, transfer: u64) -> bool {
+        lock(&self.requested).contains(&transfer)
     }
 }

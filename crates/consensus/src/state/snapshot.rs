@@ -18,6 +18,7 @@ use xxhash_rust::xxh3::Xxh3;
 use crate::Machine;
 use crate::peer::{BODY_BYTES_MAX, PeerError, Peers, RAFT_SERVICE};
 use crate::state::machine::{StateRange, read_position};
+use crate::state::quarantine::Quarantine;
 use crate::wire::codec::{self, AppliedPosition, Input};
 use crate::wire::rpc::{self, Method};
 use crate::wire::types::Vote;
@@ -198,6 +199,7 @@ pub(crate) struct Outgoing<R: Runtime, M> {
     pub peers: Peers<R>,
     pub machine: Arc<M>,
     pub transfers: Arc<Transfers>,
+    pub quarantine: Arc<Quarantine>,
     pub bytes_per_second: u64,
     /// Tells transfers apart.
     pub transfer: u64,
@@ -212,12 +214,15 @@ pub(crate) enum TransferError {
     Peer(#[from] PeerError),
     #[error("there is no state to send, or it is ahead of the leader that sends it")]
     Unfit,
+    #[error("the replica here is in quarantine, and its state may be wrong")]
+    Quarantined,
 }
 
 impl<R: Runtime, M: Machine> Outgoing<R, M> {
     /// Sends the state as it is now. Answers the vote that the receiver holds in the end.
     pub async fn send(self, vote: Vote) -> Result<Vote, TransferError> {
         let range = self.machine.range();
+        self.ensure_sound()?;
         let (view, position) = export::<R>(range.clone()).await?;
         let decoded: AppliedPosition = read_position(Ok(position.clone()))?;
         // The last entry may be of a later leader. The receiver would not accept it from the leader of this vote.
@@ -233,7 +238,13 @@ impl<R: Runtime, M: Machine> Outgoing<R, M> {
         }
         let (parts, digest) = self.send_rows(transfer, view, range).await?;
         debug_assert!(parts > 0, "the applied position is a row of the state, so there is one");
+        self.ensure_sound()?;
         self.call(End { vote, transfer, parts, digest }.encode(self.group), INSTALL_WITHIN).await
+    }
+
+    /// A leader in quarantine only passes its log on. With its state, two replicas would be wrong and outvote the sound one.
+    fn ensure_sound(&self) -> Result<(), TransferError> {
+        if self.quarantine.is_active() { Err(TransferError::Quarantined) } else { Ok(()) }
     }
 
     async fn call(&self, message: Bytes, within: Duration) -> Result<Vote, TransferError> {

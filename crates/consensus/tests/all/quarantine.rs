@@ -96,3 +96,32 @@ async fn a_quarantine_outlives_its_process() {
     assert_eq!(cluster.agree().await[..sound.len()], sound);
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_in_quarantine_sends_nobody_its_state() {
+    let mut cluster = Cluster::of(3, 3, Config { keep_entries: 1, hold_entries: 1, ..Config::default() }).await;
+    cluster.propose("first").await;
+    cluster.agree().await;
+    let wrong = cluster.leader().await;
+    let (other, behind) = (wrong % 3 + 1, (wrong + 1) % 3 + 1);
+    cluster.kill(behind).await;
+    for number in 0..30 {
+        cluster.propose(&format!("without {behind}: {number}")).await;
+    }
+    let sound = cluster.agree().await;
+    cluster.compact().await;
+    cluster.kill(other).await;
+    flip(&cluster.disks[&wrong].state);
+    assert!(cluster.group(wrong).quarantine("a test says so"));
+    // Only a snapshot can help it, and only the replica in quarantine can lead.
+    cluster.start(behind).await;
+    let begun = Instant::now();
+    while begun.elapsed() < WITHIN {
+        let rows = cluster.group(behind).machine().all();
+        assert!(sound.starts_with(&rows), "it has got wrong rows: {rows:?}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    cluster.start(other).await;
+    assert_eq!(cluster.agree().await, sound);
+    cluster.stop().await;
+}

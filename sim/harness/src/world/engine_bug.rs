@@ -6,9 +6,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures_util::future::join;
 use mainstay_api::admin::{GetClusterStatusRequest, ResumeWorkflowRequest};
 use mainstay_base::failpoint;
+use mainstay_consensus::{StateRange, offline};
 use mainstay_runtime::AsyncRuntime;
+use mainstay_shard::Shard;
 use mainstay_sim_node::SimNode;
 use mainstay_sim_runtime::{SimRuntime, fatals, trace};
 
@@ -20,6 +23,9 @@ use crate::violation::{Invariant, hold};
 use crate::world::{SUPERVISOR_WITHIN, World};
 
 const LOOK_EVERY: Duration = Duration::from_secs(2);
+/// After the fix: how long it takes to notice that replicas differ, and for how long that is blamed on the bug.
+const QUARANTINED_WITHIN: Duration = Duration::from_secs(3);
+const REBUILT_WITHIN: Duration = Duration::from_secs(40);
 
 /// A node does not start on a log whose entries fail now and may have been acknowledged. It is down until the fix.
 pub(crate) async fn inject(world: &World, workflow: u64, lasts: Duration) {
@@ -38,9 +44,34 @@ pub(crate) async fn inject(world: &World, workflow: u64, lasts: Duration) {
     }
     world.config.failpoint.set(None);
     resume_in(world);
-    if !down.is_empty() {
-        SimRuntime::sleep(SUPERVISOR_WITHIN).await;
+    let restarts = async move {
+        if !down.is_empty() {
+            SimRuntime::sleep(SUPERVISOR_WITHIN).await;
+        }
+        drop(down);
+    };
+    join(restarts, blame_diverged(world)).await;
+}
+
+/// A replica that failed an entry which another one applied is quarantined. Until it is rebuilt, its node is as good as down.
+async fn blame_diverged(world: &World) {
+    let (begun, mut diverged) = (trace::now(), BTreeMap::new());
+    while trace::now() < begun + if diverged.is_empty() { QUARANTINED_WITHIN } else { REBUILT_WITHIN } {
+        for (number, node) in world.nodes.iter().enumerate() {
+            if node.is_up() && (0..world.groups()).any(|group| has_diverged(node, group)) {
+                diverged.entry(number).or_insert_with(|| world.timeline.begin(Scope::Node(number)));
+            } else {
+                diverged.remove(&number);
+            }
+        }
+        SimRuntime::sleep(LOOK_EVERY / 4).await;
     }
+}
+
+fn has_diverged(node: &SimNode, group: u32) -> bool {
+    let (store, from, to, mark) = Shard::new(group, node.disk.state()).range();
+    let reason = offline::quarantined(group, &StateRange { store, from, to, mark });
+    reason.ok().flatten().is_some_and(|reason| reason.contains("failed here"))
 }
 
 /// Also for a cluster that was restored from a time when the bug was there.
