@@ -22,8 +22,6 @@ const CACHE_BYTES: usize = 32 << 20;
 const BLOOM_BITS: f64 = 10.0;
 /// The share of a write buffer that its Bloom filter takes. A write-back asks for many keys that are not there.
 const BUFFER_BLOOM_SHARE: f64 = 0.02;
-/// The rows of a workflow repeat much of each other, and only what is in one block is compressed together.
-const BLOCK_BYTES: usize = 16 << 10;
 
 /// A state in a directory.
 pub struct RocksState {
@@ -47,7 +45,6 @@ impl RocksState {
     pub fn open(directory: &Path) -> Result<Self, StorageError> {
         let mut table = table(CACHE_BYTES);
         table.set_bloom_filter(BLOOM_BITS, false);
-        table.set_block_size(BLOCK_BYTES);
         let mut options = options(WRITE_BUFFER_BYTES)?;
         options.set_atomic_flush(true);
         options.set_memtable_prefix_bloom_ratio(BUFFER_BLOOM_SHARE);
