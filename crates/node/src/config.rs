@@ -70,6 +70,8 @@ pub struct Config {
     pub deployments: Live<Settings>,
     /// How often the state is flushed while it changes. After that the log behind it is purged.
     pub flush_every: Duration,
+    /// Whether changed rows are gathered before the store gets them. Without that, a slow store makes each command slow.
+    pub writes_back: bool,
     /// How many entries of a group a purge leaves for peers that are a little behind.
     pub keep_entries: u64,
     /// How many more entries it leaves for a peer that needs them. A peer that is further behind gets the whole state.
@@ -104,6 +106,7 @@ impl Default for Config {
             namespace_limits: NamespaceLimits::default(),
             deployments: Live::default(),
             flush_every: Duration::from_secs(30),
+            writes_back: true,
             keep_entries: log.keep_entries,
             hold_entries: log.hold_entries,
             discards: DiscardLog::default(),

@@ -157,11 +157,11 @@ async fn meet<R: Runtime>(node: &Node<R>) {
 }
 
 /// A state store below its row cache and its write-back cache.
-fn cached(store: Arc<dyn StateStore>) -> WriteBackCache {
+fn cached(store: Arc<dyn StateStore>, dirty_bytes: usize) -> WriteBackCache {
     let rows = RowCache::new(store, mainstay_shard::is_looked_up, RECENT_BYTES.get());
     let row_changes = metrics::counter!("mainstay_state_row_changes_total");
     let count = move |changes: usize| row_changes.increment(changes as u64);
-    WriteBackCache::new(Arc::new(rows), DIRTY_BYTES.get(), Box::new(count))
+    WriteBackCache::new(Arc::new(rows), dirty_bytes, Box::new(count))
 }
 
 /// Opens the groups and fills the memory that every replica has.
@@ -171,7 +171,7 @@ async fn open<R: Runtime>(
     clustering: Option<Clustering<R>>,
 ) -> Result<Node<R>, StartError> {
     let guard = Guard::new::<R>();
-    let write_back = Arc::new(cached(stores.state));
+    let write_back = Arc::new(cached(stores.state, if config.writes_back { DIRTY_BYTES.get() } else { 0 }));
     let stores = Stores { state: guard.watch(write_back.clone()), ..stores };
     let most = config.shards + 1 + SPLITS_MAX;
     let splits = Shard::new(METADATA_GROUP, Arc::clone(&stores.state)).splits()?;

@@ -49,7 +49,7 @@ fn all(view: &dyn StateView) -> Rows {
 
 #[test]
 fn it_passes_the_suite() {
-    for limit in [0, 1 << 20] {
+    for limit in [0, 1, 1 << 20] {
         suite::state(&cache(&Arc::default(), limit).0);
     }
 }
@@ -136,7 +136,7 @@ proptest! {
     #[test]
     fn it_equals_a_plain_store_and_its_store_is_one_of_its_past_states(
         steps in prop::collection::vec((0..12_u8, prop::sample::select(&[0_u8, 1, 32][..]), 0..100_u8, 0..100_u8), 0..40),
-        limit in prop::sample::select(&[0_usize, 5_000, 1 << 20][..]),
+        limit in prop::sample::select(&[0_usize, 1, 5_000, 1 << 20][..]),
     ) {
         let (store, plain) = (Arc::<MemoryState>::default(), MemoryState::default());
         let (cache, _) = cache(&store, limit);

@@ -98,7 +98,8 @@ impl Cluster {
         let clustering = Clustering { peers: peers.clone(), member, founders: self.founders.clone() };
         let state = Faulty { disk: host.state.clone(), damage: host.damage.clone(), row_takes: self.row_takes };
         let stores = Stores { log: host.log.clone(), state: Arc::new(state) };
-        let config = Config { cluster_id: "c".into(), replicas: self.replicas, ..Config::default() };
+        let writes_back = self.row_takes.is_zero();
+        let config = Config { cluster_id: "c".into(), replicas: self.replicas, writes_back, ..Config::default() };
         async move {
             peers.serve(listener);
             mainstay_node_tokio::start_in(config, stores, clustering).await.expect("starts")
@@ -109,6 +110,11 @@ impl Cluster {
         self.hosts[at].node.as_ref().expect("runs")
     }
 
+    /// The rows of a running node, also those that its store does not have yet.
+    fn state(&self, at: usize) -> Arc<dyn StateStore> {
+        self.node(at).state_over(self.hosts[at].state.clone())
+    }
+
     /// How many rows of a group are in a node's store.
     pub(crate) fn rows(&self, at: usize, group: u32) -> usize {
         self.rows_ending_with(at, group, b"")
@@ -117,7 +123,7 @@ impl Cluster {
     /// The same for the rows whose keys end so.
     pub(crate) fn rows_ending_with(&self, at: usize, group: u32, end: &[u8]) -> usize {
         let mut count = 0;
-        let scanned = self.hosts[at].state.scan(&group.to_be_bytes(), &(group + 1).to_be_bytes(), &mut |key, _| {
+        let scanned = self.state(at).scan(&group.to_be_bytes(), &(group + 1).to_be_bytes(), &mut |key, _| {
             count += usize::from(key.ends_with(end));
             true
         });
@@ -545,6 +551,19 @@ async fn a_damaged_replica_is_rebuilt_and_nobody_notices() {
     cluster.stop().await;
 }
 
+/// The rows of all entities in the four shards.
+fn all_rows(state: &dyn StateView) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let mut rows = Vec::new();
+    for group in 1..5 {
+        let scanned = state.scan(&[0, 0, 0, group, 1], &[0, 0, 0, group, 2], &mut |key, value| {
+            rows.push((key.to_vec(), value.to_vec()));
+            true
+        });
+        scanned.expect("memory is readable");
+    }
+    rows
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_that_differs_is_found_and_rebuilt() {
     let cluster = Cluster::new(3).await;
@@ -555,7 +574,11 @@ async fn a_replica_that_differs_is_found_and_rebuilt() {
     agree(&cluster).await;
     for at in 0..3 {
         // One byte of a row of each shard changes, on this node only.
-        let state = &cluster.hosts[at].state;
+        let (state, begun) = (&cluster.hosts[at].state, Instant::now());
+        while all_rows(&**state) != all_rows(&*cluster.state(at)) {
+            assert!(begun.elapsed() < WAIT, "the rows are not written back");
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
         for group in 1..5_u32 {
             let (mut changed, from) = (None, [&group.to_be_bytes()[..], &[1]].concat());
             let to = [&group.to_be_bytes()[..], &[2]].concat();

@@ -80,7 +80,7 @@ async fn workers_go_on_while_starts_are_rejected_and_namespaces_share() {
     let state = Faulty { disk: Arc::<MemoryState>::default(), damage: Damage::default(), row_takes: ROW_TAKES };
     let stores = Stores { log: Arc::new(MemoryLog::default()), state: Arc::new(state) };
     let namespaces = vec!["modest".into(), "greedy".into()];
-    let config = Config { cluster_id: "c".into(), namespaces, ..Config::default() };
+    let config = Config { cluster_id: "c".into(), namespaces, writes_back: false, ..Config::default() };
     let node = mainstay_node_tokio::start(config, stores).await.expect("starts");
     let (modest, greedy) = (node.namespace("modest").expect("is there"), node.namespace("greedy").expect("is there"));
     let mut tasks = Vec::new();

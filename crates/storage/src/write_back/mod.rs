@@ -38,8 +38,8 @@ struct Dirty {
 }
 
 impl WriteBackCache {
-    /// A write that finds more than `limit` dirty bytes writes them back first. `on_written` is told how many row
-    /// changes reach the store.
+    /// A write that finds more than `limit` dirty bytes writes them back first; with a limit of 0 the cache is
+    /// write-through. `on_written` is told how many row changes reach the store.
     #[must_use]
     pub fn new(store: Arc<dyn StateStore>, limit: usize, on_written: Box<dyn Fn(usize) + Send + Sync>) -> Self {
         let parts = (0..PARTS).map(|_| Mutex::default()).collect();
@@ -158,7 +158,7 @@ impl StateView for WriteBackCache {
 
 impl StateStore for WriteBackCache {
     fn write(&self, batch: StateBatch) -> Result<(), StorageError> {
-        let Some(at) = part_of(&batch) else {
+        let Some(at) = part_of(&batch).filter(|_| self.dirty.limit > 0) else {
             let writer = lock(&self.dirty.writer);
             self.write_back_as(&writer)?;
             return self.write_through(batch, &writer);

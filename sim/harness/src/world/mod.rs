@@ -82,6 +82,8 @@ impl World {
         }
         config.namespace_limits.set(shape.tenants.iter().filter_map(|tenant| tenant.own_limits()).collect());
         let around = mutants::store::around(shape.mutant);
+        // Deliberate bugs in the store stand for bugs in apply, so they must meet every row, also a short-lived one.
+        config.writes_back = around.is_none();
         let founders = shape.clocks.len() - shape.joiners;
         let level = shape.level;
         let forgets_locks = shape.mutant == Some(Mutant::ForgetLevelLock);
