@@ -109,7 +109,13 @@ async fn a_leader_in_quarantine_sends_nobody_its_state() {
         cluster.propose(&format!("without {behind}: {number}")).await;
     }
     let sound = cluster.agree().await;
-    cluster.compact().await;
+    let begun = Instant::now();
+    // A purge waits for the entries that are being sent.
+    while cluster.group(wrong).metrics().purged < Some(20) {
+        assert!(begun.elapsed() < WITHIN, "the log is not purged");
+        cluster.compact().await;
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
     cluster.kill(other).await;
     flip(&cluster.disks[&wrong].state);
     assert!(cluster.group(wrong).quarantine("a test says so"));
