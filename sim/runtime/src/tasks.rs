@@ -9,6 +9,8 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::task::{Context, Poll};
 
+use crate::world;
+
 /// The future of a task. It can be dropped before the task is.
 pub(crate) struct Held<F>(Mutex<Option<Pin<Box<F>>>>);
 
@@ -42,6 +44,16 @@ impl<F: Send + 'static> Task<F> {
             left.push(weak);
         });
         Self(held)
+    }
+}
+
+impl<F> Drop for Task<F> {
+    /// When madsim restarts a node that is paused, it drops the node's tasks from a timer, where destructors have no clock.
+    /// Those futures are left to [`end_all`].
+    fn drop(&mut self) {
+        if world::is_between_tasks() {
+            std::mem::forget(Arc::clone(&self.0));
+        }
     }
 }
 

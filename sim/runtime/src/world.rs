@@ -152,6 +152,19 @@ pub(crate) fn is_disk_hung() -> bool {
     WORLD.with_borrow(|world| world.hung_disks.get(&node).is_some_and(|faults| *faults > 0))
 }
 
+/// Whether madsim's own code runs, on behalf of no node. It tells that only by a panic.
+pub(crate) fn is_between_tasks() -> bool {
+    if madsim::runtime::Handle::try_current().is_err() {
+        return false;
+    }
+    let has_panicked = WORLD.with_borrow(|world| world.panic.is_some());
+    let is_between = std::panic::catch_unwind(madsim::plugin::node).is_err();
+    if is_between && !has_panicked {
+        WORLD.with_borrow_mut(|world| world.panic = None);
+    }
+    is_between
+}
+
 fn clock() -> Clock {
     let node = madsim::plugin::node();
     WORLD.with_borrow(|world| world.clocks.get(&node).copied()).unwrap_or_default()
