@@ -36,6 +36,10 @@ const SYNC_OVERDUE: Duration = Duration::from_millis(1_500);
 const FASTER: u32 = 3;
 /// How long a slow sync is remembered, so that a disk that hangs again and again does not get its shards back between.
 const SYNC_REMEMBERED: Duration = Duration::from_secs(10);
+/// A disk whose sync takes longer is not slow but stuck. It is worse than any that has recovered, however long that had hung.
+const SYNC_STUCK: Duration = Duration::from_secs(5);
+/// Another node's disk has recovered if its slowest sync has not grown in so many answers.
+const RECOVERED_AFTER: u32 = 3;
 /// Nodes that reach each other give a sign of life within this time. An unreachable node withdraws after twice as long.
 const CALLED_WITHIN: Duration = Duration::from_millis(900);
 /// A node withdraws above the first round trip, and comes back below the second.
@@ -76,6 +80,24 @@ struct Other {
     round_trips: VecDeque<Duration>,
     /// [`Peers::resets`] after the last question.
     resets: u64,
+    /// Answers since [`Vitals::slowest_sync_us`] last grew.
+    steady_answers: u32,
+}
+
+impl Other {
+    fn answered(&mut self, vitals: Option<Vitals>) {
+        let slowest = |vitals: &Option<Vitals>| vitals.as_ref().map(|vitals| vitals.slowest_sync_us);
+        let is_steady = vitals.is_some() && slowest(&vitals) <= slowest(&self.vitals);
+        self.steady_answers = if is_steady { self.steady_answers.saturating_add(1) } else { 0 };
+        self.vitals = vitals;
+    }
+
+    /// Its vitals, for a node whose own sync has taken `current_sync` so far.
+    fn vitals_beside(&self, current_sync: Duration) -> Option<Vitals> {
+        let vitals = self.vitals.clone()?;
+        let is_better = current_sync > SYNC_STUCK && self.steady_answers >= RECOVERED_AFTER;
+        Some(if is_better { Vitals { slowest_sync_us: 0, ..vitals } } else { vitals })
+    }
 }
 
 #[derive(Default)]
@@ -142,7 +164,7 @@ async fn ask<R: Runtime>(peers: &Peers<R>, id: u64, exchange: &Exchange) {
     if was_reset && !has_answered && other.vitals.is_some() {
         return;
     }
-    other.vitals = answer.ok().and_then(|answer| Vitals::decode(answer).ok());
+    other.answered(answer.ok().and_then(|answer| Vitals::decode(answer).ok()));
     other.round_trips.push_front(began.elapsed());
     other.round_trips.truncate(ROUND_TRIPS);
     others.retain(|other, _| known.contains(other) && (*other != id || has_answered));
@@ -188,7 +210,8 @@ impl<R: Runtime> Watchdog<R> {
                 let others = lock(&exchange.others);
                 let measured = others.values().filter(|other| other.round_trips.len() == ROUND_TRIPS);
                 let nearest = measured.flat_map(|other| other.round_trips.iter().copied()).min();
-                (nearest, others.iter().filter_map(|(id, other)| Some((*id, other.vitals.clone()?))).collect())
+                let vitals = others.iter().filter_map(|(id, other)| Some((*id, other.vitals_beside(current_sync)?)));
+                (nearest, vitals.collect())
             };
             let (is_one_way, fewest_resets) = (self.is_one_way(peers), self.fewest_resets(peers));
             let symptoms = Symptoms { current_sync, slowest_sync, is_one_way, nearest, fewest_resets };
@@ -307,7 +330,10 @@ impl Symptoms {
             let fit = voters.iter().filter_map(|id| others.get(id)).filter(|it| !it.is_withdrawn);
             2 * fit.filter(|other| is_better(other)).count() > voters.len()
         };
-        let is_faster = |other: &Vitals| FASTER * Duration::from_micros(other.slowest_sync_us) < self.slowest_sync;
+        let is_faster = |other: &Vitals| {
+            let slowest = Duration::from_micros(other.slowest_sync_us);
+            FASTER * slowest < self.slowest_sync && slowest < SYNC_STUCK
+        };
         let is_spare_in = |voters: &BTreeSet<u64>| has_majority(voters, &is_faster);
         // While the disk hangs, a group that has no majority without this node has none with it either. Afterwards it has.
         let hangs = self.current_sync > SYNC_OVERDUE && voters().iter().any(is_spare_in);
@@ -342,6 +368,27 @@ mod tests {
 
     fn decide(symptoms: Symptoms, others: &[Vitals]) -> Option<Impairment> {
         symptoms.impairment(None, &(2..).zip(others.iter().cloned()).collect(), || vec![[1, 2, 3].into()])
+    }
+
+    #[test]
+    fn of_two_disks_that_hang_in_turn_the_one_that_has_recovered_is_better() {
+        let seconds = Duration::from_secs;
+        let slowest = |seconds: u64| Vitals { slowest_sync_us: seconds * 1_000_000, ..FIT };
+        let beside = |own: u64, answers: [u64; 4]| {
+            let mut other = Other::default();
+            answers.into_iter().for_each(|sync| other.answered(Some(slowest(sync))));
+            let hung = Symptoms { current_sync: seconds(own), slowest_sync: seconds(own), ..Symptoms::default() };
+            decide(hung, &[FIT, other.vitals_beside(hung.current_sync).unwrap()])
+        };
+        assert_eq!(beside(6, [40, 40, 40, 40]), Some(Impairment::HungDisk));
+        assert_eq!(beside(6, [37, 38, 39, 40]), None, "the other hangs too");
+        assert_eq!(beside(2, [2, 2, 2, 2]), None, "both are slow");
+        let recovered = Symptoms { slowest_sync: seconds(40), ..Symptoms::default() };
+        let stays_withdrawn = |other| {
+            let others = [(2, FIT), (3, slowest(other))].into();
+            recovered.impairment(Some(Impairment::HungDisk), &others, || vec![[1, 2, 3].into()]).is_some()
+        };
+        assert_eq!([stays_withdrawn(0), stays_withdrawn(6)], [true, false]);
     }
 
     #[test]
