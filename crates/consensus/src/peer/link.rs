@@ -192,6 +192,11 @@ impl<R: Runtime> Link<R> {
         matches!(&*lock(&self.state), State::Down(_))
     }
 
+    /// Whether it works, or is still connecting and has not taken long.
+    pub fn may_work(&self) -> bool {
+        !self.is_down() && lock(&self.heard).elapsed() <= SILENT_AFTER
+    }
+
     /// Whether a call would probably get no answer.
     pub fn is_silent(&self) -> bool {
         !matches!(&*lock(&self.state), State::Connected) || lock(&self.heard).elapsed() > SILENT_AFTER

@@ -186,6 +186,8 @@ pub(crate) struct Inner<R: Runtime> {
     cluster: Mutex<String>,
     incarnation: AtomicU64,
     links: Mutex<BTreeMap<u64, Arc<Link<R>>>>,
+    /// The address that each node last told in a greeting.
+    greeted: Mutex<BTreeMap<u64, String>>,
     handlers: Mutex<BTreeMap<u16, Arc<dyn Handler>>>,
     admission: Mutex<Option<Admission>>,
     names: Names,
@@ -247,6 +249,7 @@ impl<R: Runtime> Peers<R> {
             cluster: Mutex::new(cluster),
             incarnation: AtomicU64::new(0),
             links: Mutex::default(),
+            greeted: Mutex::default(),
             handlers: Mutex::default(),
             admission: Mutex::default(),
             names: Names::default(),
@@ -313,6 +316,21 @@ impl<R: Runtime> Peers<R> {
         }
     }
 
+    /// Sets the address that a node has just told of itself.
+    pub fn set_greeted_address(&self, node: u64, address: String) {
+        lock(&self.0.greeted).insert(node, address.clone());
+        self.set_address(node, address);
+    }
+
+    /// Sets an address from a record, which may be stale. One from a greeting stays for as long as it may work.
+    pub fn set_recorded_address(&self, node: u64, address: String) {
+        let link = lock(&self.0.links).get(&node).cloned();
+        let is_greeted = |link: &Link<R>| lock(&self.0.greeted).get(&node).is_some_and(|it| it == link.address());
+        if !link.is_some_and(|link| is_greeted(&link) && link.may_work()) {
+            self.set_address(node, address);
+        }
+    }
+
     /// Sets the name and the address that a node's certificate must fit, if it shows one.
     pub fn set_name(&self, node: u64, name: &str, address: &str) {
         self.0.names.set(node, name, address);
@@ -348,6 +366,7 @@ impl<R: Runtime> Peers<R> {
         if let Some(link) = lock(&self.0.links).remove(&node) {
             link.close();
         }
+        lock(&self.0.greeted).remove(&node);
         lock(&self.0.answered).remove(&node);
         lock(&self.0.called).remove(&node);
         lock(&self.0.large_calls).remove(&node);

@@ -63,6 +63,23 @@ async fn echo(peers: &Peers<Rt>, node: u64, body: &'static [u8]) -> Result<Bytes
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_recorded_address_replaces_one_from_a_greeting_only_when_that_is_dead() {
+    let ((one, _), (two, _)) = (node(1, "c"), node(2, "c"));
+    let (greeted, recorded) = (listen(&two, "127.0.0.1:0").await, "127.0.0.1:1".to_owned());
+    one.set_greeted_address(2, greeted.clone());
+    echo(&one, 2, b"yes").await.expect("is answered");
+    one.set_recorded_address(2, recorded.clone());
+    assert_eq!(one.address(2), Some(greeted));
+    two.stop();
+    let began = Instant::now();
+    while one.address(2).as_ref() != Some(&recorded) {
+        assert!(began.elapsed() < 6 * WITHIN, "the dead address stays");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        one.set_recorded_address(2, recorded.clone());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_are_answered_or_refused() {
     let (one, two, _) = pair().await;
     assert_eq!(echo(&one, 2, b"yes").await, Ok(Bytes::from_static(b"yes")));

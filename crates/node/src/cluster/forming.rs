@@ -226,7 +226,7 @@ impl<R: Runtime> Forming<R> {
                 self.peers.address(member.node_id).is_some_and(|known| known != member.peer_address),
                 "forming: a greeting told a new address"
             );
-            self.peers.set_address(member.node_id, member.peer_address.clone());
+            self.peers.set_greeted_address(member.node_id, member.peer_address.clone());
         }
         Ok(())
     }

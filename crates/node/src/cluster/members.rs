@@ -103,7 +103,7 @@ fn act_on<R: Runtime>(node: &Node<R>, before: &ClusterRecord, cluster: &ClusterR
         if member.removed {
             peers.ban(member.node_id, REMOVED);
         } else if member.node_id != node.id() && tells_address(before, member) {
-            peers.set_address(member.node_id, member.peer_address.clone());
+            peers.set_recorded_address(member.node_id, member.peer_address.clone());
         }
     }
     node.state().dispatch.set_owners(Owners::new(node.id(), cluster), node.now());
