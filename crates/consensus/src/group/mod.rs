@@ -90,6 +90,8 @@ pub(crate) struct Inner<R: Runtime, M: Machine> {
     pub barrier: BarrierState<R>,
     /// What comes after this entry is kept for an archive.
     archived: AtomicU64,
+    /// See [`Group::hold_log_after`].
+    held_after: AtomicU64,
     meter: GroupMeter,
     pending: AtomicUsize,
     pending_bytes: AtomicUsize,
@@ -211,6 +213,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             quiescence: Arc::new(Quiescence::new()),
             barrier: BarrierState::new(),
             archived: AtomicU64::new(archive::NOTHING),
+            held_after: AtomicU64::new(u64::MAX),
             meter: GroupMeter::new(),
             pending: AtomicUsize::new(0),
             pending_bytes: AtomicUsize::new(0),
@@ -363,6 +366,12 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         self.compact_keeping(1, self.0.config.keep_entries).await
     }
 
+    /// From now on the log is purged as if a peer had only the entries up to this one, also where this replica does not
+    /// lead. None: no longer.
+    pub fn hold_log_after(&self, index: Option<u64>) {
+        self.0.held_after.store(index.unwrap_or(u64::MAX), Ordering::Relaxed);
+    }
+
     async fn compact_keeping(&self, keep_entries: u64, hold_entries: u64) -> Result<(), Error> {
         let Inner { raft, machine, compacting, .. } = &*self.0;
         let _one = compacting.lock().await;
@@ -386,14 +395,14 @@ impl<R: Runtime, M: Machine> Group<R, M> {
 
     /// The last index that nobody needs any more, if something can be purged.
     fn not_needed(&self, keep_entries: u64, hold_entries: u64) -> Option<u64> {
-        let Inner { raft, transfers, node, .. } = &*self.0;
+        let Inner { raft, transfers, node, held_after, .. } = &*self.0;
         let receiver = raft.metrics();
         let metrics = receiver.borrow_watched();
         let snapshot = metrics.snapshot?.index;
         let kept = snapshot.checked_sub(keep_entries)?;
         let matched = metrics.replication.iter().flatten().filter(|(id, _)| *id != node);
         let matched = matched.map(|(_, matched)| matched.map_or(0, |matched| matched.index));
-        let wanted = matched.chain(transfers.low_water_mark()).min().unwrap_or(u64::MAX);
+        let wanted = matched.chain(transfers.low_water_mark()).fold(held_after.load(Ordering::Relaxed), u64::min);
         let upto = kept.min(wanted.max(kept.saturating_sub(hold_entries))).min(self.archived(snapshot));
         assert!(upto <= snapshot, "the log was to be purged up to {upto}, and the state has {snapshot} durably");
         sometimes!(wanted < kept && upto == wanted, "log: purge held back for a follower");

@@ -59,10 +59,15 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>, group: u32) {
 async fn settle<R: Runtime>(node: &Node<R>, group: u32) -> Result<bool, Error> {
     let own = of_replica(node, group)?.discards.unwrap_or_default();
     let mut indexes: Vec<u64> = own.unconfirmed.iter().map(|entry| entry.index).collect();
+    // A replica that has applied such an entry may be the only sound one. It must catch up from the log then, since a
+    // quarantined replica sends no snapshots.
+    let consensus = node.group(group)?;
+    let is_quarantined = consensus.fault().is_some();
+    consensus.hold_log_after(if is_quarantined { Some(0) } else { indexes.first().copied() });
     if indexes.is_empty() {
-        return Ok(true);
+        return Ok(!is_quarantined);
     }
-    let (leads, voters) = (node.state().leads(group), node.group(group)?.members().voters);
+    let (leads, voters) = (node.state().leads(group), consensus.members().voters);
     // A follower waits for the verdict. It asks only to learn that there will be none.
     let others: Vec<u64> = match leads {
         true => voters.iter().copied().collect(),
