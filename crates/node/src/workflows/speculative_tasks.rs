@@ -28,7 +28,7 @@ use crate::workflows::history;
 /// How long a speculative task waits for a poller.
 const SCHEDULE_TO_START: Duration = Duration::from_secs(5);
 
-/// When a look at a run failed, it is repeated after this time.
+/// When a look at a run or a time-out failed, it is repeated after this time.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 /// Request id of a task that is started with the completion of the one before.
@@ -192,12 +192,13 @@ fn expire<R: Runtime>(node: &Node<R>, entity: &EntityKey, run: RunId, task: &Wor
     drop(R::spawn(async move {
         node.rest_until(R::Instant::now() + wait_limit).await;
         let same = |task: WorkflowTaskRecord| task.speculative_id == id && task.started_ns == started;
-        if node.is_stopped() || !node.state().updates.task(&entity, run).is_some_and(same) {
-            return;
+        while !node.is_stopped() && node.state().updates.task(&entity, run).is_some_and(same) {
+            let op = TimeOutSpeculativeTask { run_id: run.to_string(), speculative_id: id, started: started != 0 };
+            let outcome = propose::run_command(&node, ending(entity.clone(), op)).await;
+            // After any other refusal the run is closed or gone, or its entries fail in apply.
+            let Err(Error::Unavailable(_) | Error::ResourceExhausted { .. }) = outcome else { return };
+            node.rest_until(R::Instant::now() + LOOK_AGAIN_AFTER).await;
         }
-        let op = TimeOutSpeculativeTask { run_id: run.to_string(), speculative_id: id, started: started != 0 };
-        // If the command is refused, the run is closed or gone and needs no time-out.
-        let _refused = propose::run_command(&node, ending(entity, op)).await;
     }));
 }
 
