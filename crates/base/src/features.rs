@@ -118,6 +118,9 @@ pub const LARGE_PAYLOADS: u32 = 3;
 /// An operator's change of a member is a compare-and-set, so that concurrent ones cannot undo each other.
 pub const CONDITIONAL_MEMBER_CHANGES: u32 = 3;
 
+/// A sticky poll starts a workflow task that has no schedule-to-start time-out, even if the run no longer names its queue.
+pub const STALE_STICKY_POLLS: u32 = 3;
+
 /// Which release was the first to know each level.
 const RELEASES: [(u32, &str); 3] = [(1, "0.1.0"), (2, "0.1.1"), (3, "0.1.2")];
 

@@ -294,9 +294,13 @@ pub(crate) fn start_polled(tx: &mut Transaction<'_>, command: &log::StartWorkflo
         let started = describe_started(tx, &run, sticky_poll);
         return Ok(reply_of(reply::Reply::WorkflowTaskStarted(started)));
     }
-    if task.task_sequence != command.task_sequence || (sticky_poll && run.record.sticky_queue != queue.name) {
+    // A refused task is dropped from its queue, and only its timer brings another. So one without a timer is started.
+    let is_stale_poll = sticky_poll && run.record.sticky_queue != queue.name;
+    let needs_poll = task.timer_ns == 0 && tx.has(features::STALE_STICKY_POLLS);
+    if task.task_sequence != command.task_sequence || (is_stale_poll && !needs_poll) {
         return Err(gone().into());
     }
+    let sticky_poll = sticky_poll && !is_stale_poll;
     let version =
         run_version::of_worker(poll.deployment_options.as_ref()).filter(|_| tx.has(features::WORKFLOW_VERSIONS));
     let (behavior, own) = run_version::of(&run.record);
