@@ -186,6 +186,7 @@ pub fn long() -> Result<(), Failure> {
         run(&mut turns, LONG_WITHIN)?;
     }
     run(cargo(&["test", "--workspace", "--test", "round_trip"]).env("PROPTEST_CASES", "20"), LONG_WITHIN)?;
+    run(&mut sim::cargo(&["test", "--test", "scale_out", "--", "--ignored"]), LONG_WITHIN)?;
     libfuzzer::command(&[])
 }
 

@@ -15,6 +15,7 @@ mod mutants;
 mod oracle;
 mod play;
 pub mod runner;
+pub mod scale_out;
 mod scenario;
 mod shape;
 pub mod violation;

@@ -9,7 +9,7 @@ use clap::{Parser, Subcommand};
 use mainstay_sim::runner::batch::{self, Batch, Code};
 use mainstay_sim::runner::report::{self, Line};
 use mainstay_sim::runner::{
-    Seeds, What, marks, minimize, mutation_test, name, output, page, shape, stored, subprocess,
+    Seeds, What, marks, minimize, mutation_test, name, output, page, scale_out, shape, stored, subprocess,
 };
 use mainstay_sim::{Kept, Mutant, Shape, coverage, fault, play, play_with, say};
 use tracing_subscriber::EnvFilter;
@@ -87,6 +87,8 @@ enum Task {
         #[arg(long, value_enum)]
         only: Option<Mutant>,
     },
+    /// Count messages, bytes and entries for each workflow on clusters of several sizes.
+    ScaleOut(scale_out::Sizes),
     /// The child process of a series.
     #[command(name = subprocess::COMMAND, hide = true)]
     Subprocess {
@@ -142,6 +144,7 @@ fn main() -> ExitCode {
         Task::Minimize { case, save } => smaller(&case, save.as_deref()).unwrap_or_else(refuse),
         Task::Report { what, seeds, to } => written(what, seeds, &to),
         Task::Mutants { seeds, only } => mutation_test::hunt(seeds, only),
+        Task::ScaleOut(sizes) => scale_out::run(&sizes),
         Task::Subprocess { what, twice } => subprocess::serve(what, twice).map_or_else(refuse, |()| Code::Clean),
     };
     ExitCode::from(code as u8)

@@ -49,8 +49,8 @@ pub const CRATES: &[Crate] = &[
     },
     Crate {
         name: "sim/harness",
-        order: "runner → play → scenario → world → shape → workload → worker → oracle → client → mutants engine_panic
-            → fault journal ledger → conventions coverage violation",
+        order: "runner → play scale_out → scenario → world → shape → workload → worker → oracle → client
+            → mutants engine_panic → fault journal ledger → conventions coverage violation",
         more: &[],
         circles: &[],
     },

@@ -7,6 +7,7 @@ pub mod mutation_test;
 pub mod output;
 pub mod page;
 pub mod report;
+pub mod scale_out;
 pub mod stored;
 pub mod subprocess;
 

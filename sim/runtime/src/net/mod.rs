@@ -46,12 +46,22 @@ struct Backlog {
     acceptor: Option<Waker>,
 }
 
+/// What one machine has written to its sockets to another.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Traffic {
+    /// Writes that took at least a byte.
+    pub writes: u64,
+    /// Their bytes.
+    pub bytes: u64,
+}
+
 #[derive(Default)]
 struct Network {
     routes: Routes,
     addresses: BTreeMap<NodeId, IpAddr>,
     listeners: BTreeMap<SocketAddr, Backlog>,
     connections: BTreeMap<u64, [Socket; 2]>,
+    traffic: BTreeMap<(NodeId, NodeId), Traffic>,
     last_id: u64,
 }
 
@@ -68,6 +78,11 @@ impl Network {
     fn send(&mut self, End(id, side): End, signal: Signal) {
         let Some(sockets) = self.connections.get_mut(&id) else { return };
         let path = (sockets[side].machine, sockets[1 - side].machine, sockets[1 - side].address.port());
+        if let Signal::Data(data) = &signal {
+            let traffic = self.traffic.entry((path.0, path.1)).or_default();
+            traffic.writes += 1;
+            traffic.bytes += data.len() as u64;
+        }
         sockets[side].sent.push(signal, self.routes.transit(path));
     }
 
@@ -115,6 +130,12 @@ impl madsim::plugin::Simulator for Kernel {
 /// Begins a run's network, or ends it.
 pub(crate) fn reset(conditions: Conditions) {
     drop(NETWORK.replace(Network { routes: Routes::new(conditions), ..Network::default() }));
+}
+
+/// The traffic of the run so far, by sender and receiver.
+#[must_use]
+pub fn traffic() -> BTreeMap<(NodeId, NodeId), Traffic> {
+    NETWORK.with_borrow(|network| network.traffic.clone())
 }
 
 /// Builds a machine that is on the network.
