@@ -62,6 +62,8 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
         engine_bug::add(&mut shape, prng, span);
         // It would strike the same workflow id in their namespaces, where nobody expects a command to be discarded.
         shape.tenants.clear();
+        // It may leave a shard one sound replica, and no cluster survives the loss of that one too.
+        shape.faults.retain(|fault| !matches!(fault.kind, Kind::LostDisk | Kind::FailingDisk(_)));
     }
     if one_in(prng, 6) {
         access::add(&mut shape, prng, span);
