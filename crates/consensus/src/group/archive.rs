@@ -15,7 +15,7 @@ use crate::{Group, Machine};
 /// Entries read at once: each may be large.
 const CHUNK: u64 = 64;
 /// Entries that are kept for an archive at most.
-const KEPT_MAX: u64 = 1_000_000;
+pub(super) const KEPT_MAX: u64 = 1_000_000;
 /// Stands for no index.
 pub(crate) const NOTHING: u64 = u64::MAX;
 

@@ -354,7 +354,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     /// # Errors
     /// [`Error::Stopped`], or if the durable position cannot be read.
     pub async fn compact(&self) -> Result<(), Error> {
-        self.compact_keeping(self.0.config.keep_entries, self.0.config.hold_entries).await
+        self.compact_keeping(self.0.config.keep_entries, self.0.config.hold_entries, archive::KEPT_MAX).await
     }
 
     /// The same for a disk that is full: only the last entry stays, and those that a peer needs which is a little behind.
@@ -363,16 +363,16 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     /// As above.
     pub async fn compact_tightly(&self) -> Result<(), Error> {
         sometimes!("log: purged tightly on a full disk");
-        self.compact_keeping(1, self.0.config.keep_entries).await
+        self.compact_keeping(1, self.0.config.keep_entries, self.0.config.keep_entries).await
     }
 
-    /// From now on the log is purged as if a peer had only the entries up to this one, also where this replica does not
-    /// lead. None: no longer.
+    /// From now on the log keeps what comes after this entry: as much as for an archive, unless the disk is full. None: no
+    /// longer.
     pub fn hold_log_after(&self, index: Option<u64>) {
         self.0.held_after.store(index.unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
-    async fn compact_keeping(&self, keep_entries: u64, hold_entries: u64) -> Result<(), Error> {
+    async fn compact_keeping(&self, keep_entries: u64, hold_entries: u64, held_max: u64) -> Result<(), Error> {
         let Inner { raft, machine, compacting, .. } = &*self.0;
         let _one = compacting.lock().await;
         let before = raft.metrics().borrow_watched().snapshot;
@@ -382,7 +382,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
                 |metrics: &RaftMetrics<Types<R, M::Reply>>| metrics.running_state.is_err() || metrics.snapshot > before;
             raft.wait(None).metrics(made, "a snapshot").await.map_err(|_| Error::Stopped)?;
         }
-        if let Some(upto) = self.not_needed(keep_entries, hold_entries) {
+        if let Some(upto) = self.not_needed(keep_entries, hold_entries, held_max) {
             let purged = raft.metrics().borrow_watched().purged.map_or(0, |purged| purged.index);
             self.0.cut.ask(purged, upto);
             raft.trigger().purge_log(upto).await.map_err(|_| Error::Stopped)?;
@@ -394,7 +394,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     }
 
     /// The last index that nobody needs any more, if something can be purged.
-    fn not_needed(&self, keep_entries: u64, hold_entries: u64) -> Option<u64> {
+    fn not_needed(&self, keep_entries: u64, hold_entries: u64, held_max: u64) -> Option<u64> {
         let Inner { raft, transfers, node, held_after, .. } = &*self.0;
         let receiver = raft.metrics();
         let metrics = receiver.borrow_watched();
@@ -402,8 +402,9 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         let kept = snapshot.checked_sub(keep_entries)?;
         let matched = metrics.replication.iter().flatten().filter(|(id, _)| *id != node);
         let matched = matched.map(|(_, matched)| matched.map_or(0, |matched| matched.index));
-        let wanted = matched.chain(transfers.low_water_mark()).fold(held_after.load(Ordering::Relaxed), u64::min);
-        let upto = kept.min(wanted.max(kept.saturating_sub(hold_entries))).min(self.archived(snapshot));
+        let wanted = matched.chain(transfers.low_water_mark()).min().unwrap_or(u64::MAX);
+        let held = held_after.load(Ordering::Relaxed).max(kept.saturating_sub(held_max));
+        let upto = kept.min(wanted.max(kept.saturating_sub(hold_entries))).min(self.archived(snapshot)).min(held);
         assert!(upto <= snapshot, "the log was to be purged up to {upto}, and the state has {snapshot} durably");
         sometimes!(wanted < kept && upto == wanted, "log: purge held back for a follower");
         (metrics.purged.is_none_or(|purged| purged.index < upto)).then_some(upto)
