@@ -378,7 +378,7 @@ mod tests {
             let mut other = Other::default();
             answers.into_iter().for_each(|sync| other.answered(Some(slowest(sync))));
             let hung = Symptoms { current_sync: seconds(own), slowest_sync: seconds(own), ..Symptoms::default() };
-            decide(hung, &[FIT, other.vitals_beside(hung.current_sync).unwrap()])
+            decide(hung, &[FIT, other.vitals_beside(hung.current_sync).expect("it has answered")])
         };
         assert_eq!(beside(6, [40, 40, 40, 40]), Some(Impairment::HungDisk));
         assert_eq!(beside(6, [37, 38, 39, 40]), None, "the other hangs too");
