@@ -14,8 +14,8 @@ use tonic::body::Body;
 use crate::auth::named_namespace;
 use crate::deadline::Budget;
 use crate::framing::one_message;
+use crate::message::with_first_piece;
 use crate::status::Answer;
-use crate::unpacking::with_first_piece;
 
 /// The kinds of new work that clients send in bulk.
 const METHODS: [&str; 3] = ["StartWorkflowExecution", "SignalWithStartWorkflowExecution", "SignalWorkflowExecution"];

@@ -1,9 +1,12 @@
 //! From a path to a service, and what every call has in common: its deadline, its compression, the texts of errors that arise
 //! before or outside a handler.
 
+use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, ready};
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
 use mainstay_access::methods;
 use mainstay_api::admin::admin_service_server::AdminServiceServer;
@@ -27,13 +30,13 @@ use crate::auth::ConnectionCache;
 use crate::closing::{Closing, either};
 use crate::deadline::Budget;
 use crate::health::Health;
+use crate::message::{self, Received};
 use crate::operator::Operator;
-use crate::pre_decode;
 use crate::reflection::Reflection;
 use crate::status::{response, status_of};
-use crate::unpacking::unpack;
 use crate::validate::message_size;
 use crate::workflow_service::Frontend;
+use crate::{fast_path, pre_decode};
 
 const WORKFLOW_SERVICE: &str = "temporal.api.workflowservice.v1.WorkflowService";
 const OPERATOR_SERVICE: &str = "temporal.api.operatorservice.v1.OperatorService";
@@ -134,46 +137,52 @@ impl<R: Runtime, S: Service> Router<R, S> {
         let gzip = request.headers().get("grpc-encoding").is_some_and(|encoding| encoding == "gzip");
         // As grpc-go: an answer is compressed only for who sends compressed requests.
         let compress = gzip && self.config().compress_responses;
-        let answer = match service {
-            WORKFLOW_SERVICE => {
-                let frontend = match pre_decode::with_deadline(&self.frontend.service, method, budget) {
-                    Some(service) => Arc::new(self.frontend.with_service(service)),
-                    None => self.frontend.clone(),
-                };
-                if let Some(turn) = pre_decode::wait_of(&self.frontend.service, method, &request, budget) {
-                    match Box::pin(pre_decode::wait(turn, request)).await {
-                        Ok(waited) => request = waited,
-                        Err(refusal) => return status_of(&refusal).into_http(),
-                    }
-                }
-                let request = if gzip { unpack(request).await } else { request };
-                let server = WorkflowServiceServer::from_arc(frontend)
+        if service != WORKFLOW_SERVICE {
+            return self.call_other(service, request, compress, size_max).await;
+        }
+        let frontend = match pre_decode::with_deadline(&self.frontend.service, method, budget) {
+            Some(service) => Arc::new(self.frontend.with_service(service)),
+            None => self.frontend.clone(),
+        };
+        if let Some(turn) = pre_decode::wait_of(&self.frontend.service, method, &request, budget) {
+            match Box::pin(pre_decode::wait(turn, request)).await {
+                Ok(waited) => request = waited,
+                Err(refusal) => return status_of(&refusal).into_http(),
+            }
+        }
+        let responding = match (message::receive(request, size_max).await, fast_path::handler(method)) {
+            (Received::Whole(head, framed), Some(handler)) if !compress => handler(&*frontend, head, framed),
+            (received, _) => {
+                let server = WorkflowServiceServer::from_arc(frontend.clone())
                     .accept_compressed(Gzip)
                     .max_decoding_message_size(size_max);
-                if compress { server.send_compressed(Gzip).call(request).await } else { call(server, request).await }
+                call(if compress { server.send_compressed(Gzip) } else { server }, received.into_request())
             }
+        };
+        responding.await
+    }
+
+    /// Begins a call of any service but that of workflows.
+    fn call_other(&self, service: &str, request: Request<Body>, compress: bool, size_max: usize) -> Responding {
+        match service {
             OPERATOR_SERVICE => {
                 let server = OperatorServiceServer::from_arc(self.operator.clone())
                     .accept_compressed(Gzip)
                     .max_decoding_message_size(size_max);
-                if compress { server.send_compressed(Gzip).call(request).await } else { call(server, request).await }
+                call(if compress { server.send_compressed(Gzip) } else { server }, request)
             }
             ADMIN_SERVICE => {
                 let server = AdminServiceServer::new(Admin(self.frontend.clone()));
-                call(server.max_decoding_message_size(size_max), request).await
+                call(server.max_decoding_message_size(size_max), request)
             }
             HEALTH => {
                 let server = HealthServer::from_arc(self.health.clone()).accept_compressed(Gzip);
-                call(server.max_decoding_message_size(size_max), request).await
+                call(server.max_decoding_message_size(size_max), request)
             }
-            REFLECTION => call(ServerReflectionServer::new(self.reflection.clone()), request).await,
-            REFLECTION_ALPHA => {
-                call(reflection_alpha::ServerReflectionServer::new(self.reflection.clone()), request).await
-            }
-            _ => return response(Status::unimplemented(format!("unknown service {service}"))),
-        };
-        let Ok(answer) = answer;
-        answer
+            REFLECTION => call(ServerReflectionServer::new(self.reflection.clone()), request),
+            REFLECTION_ALPHA => call(reflection_alpha::ServerReflectionServer::new(self.reflection.clone()), request),
+            _ => ready(response(Status::unimplemented(format!("unknown service {service}")))).boxed(),
+        }
     }
 
     /// The largest request of a method at a feature level, in bytes.
@@ -188,11 +197,15 @@ impl<R: Runtime, S: Service> Router<R, S> {
     }
 }
 
-async fn call<T>(mut server: T, request: Request<Body>) -> Result<T::Response, T::Error>
+type Responding = BoxFuture<'static, Response<Body>>;
+
+/// Not inlined: a generated server has room for the requests of all its methods on the stack.
+#[inline(never)]
+fn call<T>(mut server: T, request: Request<Body>) -> Responding
 where
-    T: Tower<Request<Body>>,
+    T: Tower<Request<Body>, Response = Response<Body>, Error = Infallible, Future: Send + 'static>,
 {
-    server.call(request).await
+    server.call(request).map(|Ok(response)| response).boxed()
 }
 
 fn is_grpc(headers: &HeaderMap) -> bool {

@@ -18,6 +18,7 @@ use tonic::body::Body;
 
 use crate::Config;
 use crate::closing::{Closing, either};
+use crate::cork::Corked;
 use crate::router::Router;
 use crate::timer::Host;
 use crate::transport::expect_http2;
@@ -111,7 +112,7 @@ async fn converse<R: Runtime, S: Service>(stream: R::Stream, connections: Connec
     let Some(Some(Ok(Some(stream)))) = closing.unless(preface).await else { return };
     let certificate = R::certificate(stream.get_ref());
     let age = age_max::<R>(certificate.as_deref());
-    let host = Host::<R>::new();
+    let (host, stream) = (Host::<R>::new(), Corked::new(stream));
     let connection = http2::Builder::new(host.clone())
         .timer(host)
         .auto_date_header(false)
@@ -122,18 +123,18 @@ async fn converse<R: Runtime, S: Service>(stream: R::Stream, connections: Connec
         .max_header_list_size(HEADER_LIST_SIZE_MAX)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
-        .serve_connection(TokioIo::new(stream), Exchange { router, certificate });
+        .serve_connection(TokioIo::new(stream.clone()), Exchange { router, certificate });
     let mut connection = pin!(connection);
     // Errors of a connection are the client's affair: it went away, or does not speak HTTP/2.
-    match select2(connection.as_mut(), select2(closing.begun(), R::sleep(age))).await {
+    match select2(stream.drive(connection.as_mut()), select2(closing.begun(), R::sleep(age))).await {
         Select2::First(_) => {}
         Select2::Second(Select2::First(())) => {
             connection.as_mut().graceful_shutdown();
-            let _ = connection.await;
+            stream.drive(connection).await;
         }
         Select2::Second(Select2::Second(())) => {
             connection.as_mut().graceful_shutdown();
-            let _ = either(connection, R::sleep(AGE_GRACE)).await;
+            let _ = either(stream.drive(connection), R::sleep(AGE_GRACE)).await;
         }
     }
     drop(open);

@@ -7,6 +7,7 @@
 mod net;
 mod peers;
 
+use std::cell::RefCell;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
@@ -19,6 +20,13 @@ use openraft_rt_tokio::TokioRuntime as Inner;
 
 pub use net::{Listener, Stream};
 pub use peers::{PeerIdentity, set_peer_identity};
+
+/// Random numbers that one system call fetches. A workflow needs about twenty.
+const RANDOM_AT_ONCE: usize = 32;
+
+thread_local! {
+    static UNUSED_RANDOM: RefCell<Vec<[u8; 16]>> = const { RefCell::new(Vec::new()) };
+}
 
 /// A multi-threaded tokio. Also the marker type through which code inside it reaches it.
 #[derive(Debug)]
@@ -126,11 +134,17 @@ impl Runtime for TokioRuntime {
     }
 
     fn random() -> u128 {
-        let mut bytes = [0; 16];
-        if let Err(error) = getrandom::fill(&mut bytes) {
-            Self::fatal(&format!("the system gives no random bytes: {error}"));
-        }
-        u128::from_ne_bytes(bytes)
+        UNUSED_RANDOM.with_borrow_mut(|unused| {
+            loop {
+                if let Some(bytes) = unused.pop() {
+                    return u128::from_ne_bytes(bytes);
+                }
+                unused.resize(RANDOM_AT_ONCE, [0; 16]);
+                if let Err(error) = getrandom::fill(unused.as_flattened_mut()) {
+                    Self::fatal(&format!("the system gives no random bytes: {error}"));
+                }
+            }
+        })
     }
 
     async fn disk<T, F>(operation: F) -> T

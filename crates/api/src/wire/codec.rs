@@ -40,14 +40,16 @@ impl<E, D: Known> Decoder for Codec<E, D> {
     type Error = Status;
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<D>, Status> {
-        decode_request(buffer.copy_to_bytes(buffer.remaining())).map(Some).map_err(status_of)
+        decode_request(buffer.copy_to_bytes(buffer.remaining())).map(Some).map_err(Status::from)
     }
 }
 
-fn status_of(error: RequestError) -> Status {
-    match error {
-        RequestError::Limit(violation) => Status::invalid_argument(violation.to_string()),
-        // As gRPC's specification has it.
-        RequestError::Malformed(error) => Status::internal(error.to_string()),
+impl From<RequestError> for Status {
+    fn from(error: RequestError) -> Self {
+        match error {
+            RequestError::Limit(violation) => Status::invalid_argument(violation.to_string()),
+            // As gRPC's specification has it.
+            RequestError::Malformed(error) => Status::internal(error.to_string()),
+        }
     }
 }

@@ -276,7 +276,8 @@ macro_rules! register {
                     let took = measured.end(&answer);
                     about.log(stringify!($name), took, self.config.slow_call.get(), answer.as_ref().err());
                     self.audit(&POLICY, &origin, &about, answer.as_ref().err());
-                    answer.map(compression::answer).map_err(|refusal| status_of(&refusal))
+                    let respond = if self.config.compress_responses { compression::answer } else { Response::new };
+                    answer.map(respond).map_err(|refusal| status_of(&refusal))
                 }
             )*
         }

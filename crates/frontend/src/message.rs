@@ -1,0 +1,204 @@
+//! Reads the one message of a unary call into a buffer of its size, and decompresses it.
+//!
+//! The gRPC library takes 8 KiB for each message, and makes a decompressor with tens of kilobytes more. Here each thread keeps one, which is made
+//! for whole messages and takes less than half of the time. What is too large or odd is left to the library, which has the words for what is wrong.
+
+use std::cell::RefCell;
+
+use bytes::{Bytes, BytesMut};
+use futures_util::{StreamExt, stream};
+use http::Request;
+use http::request::Parts;
+use http_body_util::{BodyExt, BodyStream, Full, StreamBody};
+use hyper::body::Frame;
+use libdeflater::Decompressor;
+use tonic::Status;
+use tonic::body::Body;
+
+use crate::framing::{HEADER_BYTES, declared_length, one_message};
+
+/// Deflate makes no more bytes than this of one.
+const RATIO_MAX: usize = 1032;
+
+thread_local! {
+    static DECOMPRESSOR: RefCell<Decompressor> = RefCell::new(Decompressor::new());
+}
+
+/// A request after its body was read.
+pub(crate) enum Received {
+    /// One uncompressed message, with its gRPC header.
+    Whole(Parts, Bytes),
+    /// Anything else, as it came.
+    Odd(Request<Body>),
+}
+
+impl Received {
+    pub(crate) fn into_request(self) -> Request<Body> {
+        match self {
+            Self::Whole(head, framed) => Request::from_parts(head, Body::new(Full::new(framed))),
+            Self::Odd(request) => request,
+        }
+    }
+}
+
+/// Reads a body, but no further than one message of at most `size_max` bytes.
+pub(crate) async fn receive(request: Request<Body>, size_max: usize) -> Received {
+    let (head, mut rest) = request.into_parts();
+    let is_gzip = match head.headers.get("grpc-encoding").map(http::HeaderValue::as_bytes) {
+        Some(b"gzip") => true,
+        Some(b"identity") | None => false,
+        Some(_) => return Received::Odd(Request::from_parts(head, rest)),
+    };
+    // A copy even of a single piece, which would keep all of the connection's buffer.
+    let mut read = BytesMut::new();
+    while let Some(frame) = rest.frame().await {
+        let piece = match frame.map(Frame::into_data) {
+            Ok(Ok(piece)) => piece,
+            Ok(Err(trailers)) => return Received::Odd(replayed(head, [data(read), Ok(trailers)], rest)),
+            Err(error) => return Received::Odd(replayed(head, [data(read), Err(error)], rest)),
+        };
+        if read.is_empty() {
+            read.reserve(declared_length(&piece).filter(|length| *length <= size_max).map_or(0, |n| HEADER_BYTES + n));
+        }
+        read.extend_from_slice(&piece);
+        if declared_length(&read).is_some_and(|length| length > size_max || read.len() > HEADER_BYTES + length) {
+            return Received::Odd(replayed(head, [data(read)], rest));
+        }
+    }
+    let plain = match one_message(&read) {
+        Some((0, _)) => return Received::Whole(head, read.freeze()),
+        Some((1, packed)) if is_gzip => decompressed(packed, size_max),
+        _ => None,
+    };
+    match plain {
+        Some(plain) => Received::Whole(head, plain),
+        None => Received::Odd(replayed(head, [data(read)], Body::empty())),
+    }
+}
+
+/// The same request, with the first piece of its body read and changed.
+pub(crate) async fn with_first_piece(request: Request<Body>, change: impl FnOnce(Bytes) -> Bytes) -> Request<Body> {
+    let (head, mut rest) = request.into_parts();
+    let first = rest.frame().await.map(|frame| {
+        frame.map(|frame| match frame.into_data() {
+            Ok(data) => Frame::data(change(data)),
+            Err(trailers) => trailers,
+        })
+    });
+    replayed(head, first, rest)
+}
+
+type Piece = Result<Frame<Bytes>, Status>;
+
+fn data(read: BytesMut) -> Piece {
+    Ok(Frame::data(read.freeze()))
+}
+
+/// A request whose first frames were read before.
+fn replayed(head: Parts, read: impl IntoIterator<Item = Piece, IntoIter: Send + 'static>, rest: Body) -> Request<Body> {
+    Request::from_parts(head, Body::new(StreamBody::new(stream::iter(read).chain(BodyStream::new(rest)))))
+}
+
+/// A message as it would have come without compression. None leaves it to the library.
+fn decompressed(packed: &[u8], size_max: usize) -> Option<Bytes> {
+    // A gzip member ends with the size of what is in it.
+    let size = u32::from_le_bytes(*packed.last_chunk()?);
+    if size as usize > size_max.min(packed.len().saturating_mul(RATIO_MAX)) {
+        return None;
+    }
+    let mut plain = vec![0; HEADER_BYTES + size as usize];
+    let (head, content) = plain.split_at_mut(HEADER_BYTES);
+    head[1..].copy_from_slice(&size.to_be_bytes());
+    let read = DECOMPRESSOR.with_borrow_mut(|decompressor| decompressor.gzip_decompress(packed, content));
+    (read == Ok(size as usize)).then(|| plain.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use flate2::Compression;
+    use flate2::write::GzEncoder;
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    const SIZE_MAX: usize = 40_000;
+
+    fn framed(flag: u8, message: &[u8]) -> Vec<u8> {
+        [&[flag], &(message.len() as u32).to_be_bytes()[..], message].concat()
+    }
+
+    fn packed(message: &[u8]) -> Vec<u8> {
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+        encoder.write_all(message).unwrap();
+        framed(1, &encoder.finish().unwrap())
+    }
+
+    fn request(encoding: &str, pieces: impl futures_util::Stream<Item = Piece> + Send + 'static) -> Request<Body> {
+        Request::builder().header("grpc-encoding", encoding).body(Body::new(StreamBody::new(pieces))).unwrap()
+    }
+
+    fn pieces(body: &[u8], size: usize) -> impl futures_util::Stream<Item = Piece> + use<> {
+        stream::iter(body.chunks(size).map(|piece| data(piece.into())).collect::<Vec<_>>())
+    }
+
+    /// The whole message. If there is none, the library must get the body as it was, however it was cut.
+    fn whole(encoding: &str, body: &[u8]) -> Option<Bytes> {
+        let [first, second] = [3, usize::MAX].map(|size| {
+            match receive(request(encoding, pieces(body, size)), SIZE_MAX).now_or_never().unwrap() {
+                Received::Whole(_, framed) => Some(framed),
+                Received::Odd(left) => {
+                    assert_eq!(left.into_body().collect().now_or_never().unwrap().unwrap().to_bytes(), body);
+                    None
+                }
+            }
+        });
+        assert_eq!(first, second);
+        first
+    }
+
+    #[test]
+    fn one_message_within_the_limit_is_read_and_decompressed() {
+        for length in [0, 1, 300, SIZE_MAX] {
+            let message: Vec<u8> = (0..length).map(|at| (at * at % 251) as u8).collect();
+            assert_eq!(whole("gzip", &packed(&message)).unwrap(), framed(0, &message), "{length}");
+            for encoding in ["gzip", "identity"] {
+                assert_eq!(whole(encoding, &framed(0, &message)).unwrap(), framed(0, &message), "{length}");
+            }
+        }
+    }
+
+    #[test]
+    fn everything_else_is_left_to_the_library() {
+        assert_eq!(whole("gzip", &packed(&[7; SIZE_MAX + 1])), None);
+        assert_eq!(whole("gzip", &framed(0, &[7; SIZE_MAX + 1])), None);
+        let good = packed(b"a request");
+        assert_eq!(whole("identity", &good), None);
+        assert_eq!(whole("snappy", &framed(0, b"a request")), None);
+        assert_eq!(whole("gzip", &[&good[..], &good].concat()), None, "the library counts messages");
+        for end in 0..good.len() {
+            assert_eq!(whole("gzip", &good[..end]), None, "{end}");
+        }
+        // When and where it was packed says nothing of the message.
+        for at in (0..8).chain(15..good.len()) {
+            let mut bad = good.clone();
+            bad[at] ^= 0x55;
+            assert_eq!(whole("gzip", &bad), None, "{at}");
+        }
+    }
+
+    #[test]
+    fn a_message_that_is_too_large_is_not_waited_for() {
+        let header = &framed(0, &[7; SIZE_MAX + 1])[..HEADER_BYTES];
+        let endless = request("gzip", pieces(header, 2).chain(stream::pending()));
+        assert!(matches!(receive(endless, SIZE_MAX).now_or_never(), Some(Received::Odd(_))));
+    }
+
+    #[test]
+    fn a_stream_that_breaks_after_its_message_is_no_request() {
+        let broken = pieces(&framed(0, b"a request"), 99).chain(stream::iter([Err(Status::cancelled("reset"))]));
+        let received = receive(request("gzip", broken), SIZE_MAX).now_or_never().unwrap();
+        assert!(received.into_request().into_body().collect().now_or_never().unwrap().is_err());
+    }
+}
