@@ -4,6 +4,8 @@
 //! While a batch is on its way to the disk, the next one gathers. Operations are written in the order in which they
 //! were queued, so none is ever durable before an earlier one. How far a group's log is committed is only a hint: of
 //! several such hints in a batch the last one is written, and a hint alone causes no sync.
+//!
+//! While the CPUs are saturated, a commit delay makes the batches larger. Commands wait for a CPU far longer then.
 
 mod disk_reserve;
 pub(crate) mod group_log;
@@ -15,7 +17,7 @@ mod tail;
 use std::collections::BTreeSet;
 use std::future::Future;
 use std::marker::PhantomData;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -35,6 +37,9 @@ use queue::{Item, Queue, Queued};
 /// Operations, and bytes of them, in one batch.
 const BATCH_OPERATIONS: Knob<usize> = Knob::new("log: operations of a batch", 1024, &[16, 64]);
 const BATCH_BYTES: u64 = 16 << 20;
+/// The least time from one sync to the next while the CPUs are saturated, and otherwise.
+const COMMIT_DELAY: Duration = Duration::from_millis(4);
+const USUAL_COMMIT_DELAY: Knob<Duration> = Knob::new("log: commit delay", Duration::ZERO, &[COMMIT_DELAY]);
 /// A disk that needs longer than this counts as stopped, not as slow: elections do not wait longer for it.
 pub(crate) const SYNC_MAX: Duration = Duration::from_millis(1500);
 
@@ -46,7 +51,7 @@ const _: () =
 pub struct Log<R: Runtime> {
     store: Arc<dyn LogStore>,
     queue: Queue,
-    counters: Arc<Counters>,
+    shared: Arc<Shared>,
     syncs: Arc<Syncs<R>>,
     disk_reserve: Arc<DiskReserve>,
     runtime: PhantomData<fn() -> R>,
@@ -57,7 +62,7 @@ impl<R: Runtime> Clone for Log<R> {
         Self {
             store: self.store.clone(),
             queue: self.queue.clone(),
-            counters: self.counters.clone(),
+            shared: self.shared.clone(),
             syncs: self.syncs.clone(),
             disk_reserve: self.disk_reserve.clone(),
             runtime: PhantomData,
@@ -65,11 +70,13 @@ impl<R: Runtime> Clone for Log<R> {
     }
 }
 
+/// What the writer and the handles tell each other.
 #[derive(Default)]
-struct Counters {
+struct Shared {
     syncs: AtomicU64,
     operations: AtomicU64,
     bytes: AtomicU64,
+    is_cpu_saturated: AtomicBool,
 }
 
 /// What the writer did so far.
@@ -87,9 +94,9 @@ impl<R: Runtime> Log<R> {
     /// Starts the writer. Nothing else may write to this store.
     pub fn start(store: Arc<dyn LogStore>) -> Self {
         let (queue, receiver) = Queue::new();
-        let (counters, syncs) = (Arc::<Counters>::default(), Arc::new(Syncs::new()));
-        drop(R::spawn(Writer::new(store.clone(), receiver, counters.clone(), syncs.clone()).run()));
-        Self { store, queue, counters, syncs, disk_reserve: Arc::default(), runtime: PhantomData }
+        let (shared, syncs) = (Arc::<Shared>::default(), Arc::new(Syncs::new()));
+        drop(R::spawn(Writer::new(store.clone(), receiver, shared.clone(), syncs.clone()).run()));
+        Self { store, queue, shared, syncs, disk_reserve: Arc::default(), runtime: PhantomData }
     }
 
     /// Returns when everything queued before is durable.
@@ -106,10 +113,15 @@ impl<R: Runtime> Log<R> {
     #[must_use]
     pub fn figures(&self) -> LogFigures {
         LogFigures {
-            syncs: self.counters.syncs.load(Ordering::Relaxed),
-            operations: self.counters.operations.load(Ordering::Relaxed),
-            bytes: self.counters.bytes.load(Ordering::Relaxed),
+            syncs: self.shared.syncs.load(Ordering::Relaxed),
+            operations: self.shared.operations.load(Ordering::Relaxed),
+            bytes: self.shared.bytes.load(Ordering::Relaxed),
         }
+    }
+
+    /// Turns the commit delay on or off.
+    pub fn set_cpu_saturated(&self, is_saturated: bool) {
+        self.shared.is_cpu_saturated.store(is_saturated, Ordering::Relaxed);
     }
 
     /// How much the node may still store of what its leaders send.
@@ -185,7 +197,7 @@ impl<R: Runtime> Syncs<R> {
 struct Writer<R: Runtime> {
     store: Arc<dyn LogStore>,
     receiver: mpsc::Receiver<Queued>,
-    counters: Arc<Counters>,
+    shared: Arc<Shared>,
     syncs: Arc<Syncs<R>>,
     meter: LogMeter,
 }
@@ -194,10 +206,10 @@ impl<R: Runtime> Writer<R> {
     fn new(
         store: Arc<dyn LogStore>,
         receiver: mpsc::Receiver<Queued>,
-        counters: Arc<Counters>,
+        shared: Arc<Shared>,
         syncs: Arc<Syncs<R>>,
     ) -> Self {
-        Self { store, receiver, counters, syncs, meter: LogMeter::new() }
+        Self { store, receiver, shared, syncs, meter: LogMeter::new() }
     }
 
     async fn run(mut self) {
@@ -207,9 +219,24 @@ impl<R: Runtime> Writer<R> {
             let_others_run().await;
             self.gather(&mut batch);
             keep_last_commits(&mut batch);
-            if batch.iter().any(|queued| !queued.item.is_lazy()) {
+            let awaited = batch.iter().filter(|queued| !queued.item.is_lazy()).count();
+            if awaited > 0 {
+                let begun = R::Instant::now();
                 self.write(std::mem::take(&mut batch)).await;
+                // A lone client would wait for nobody, and a full batch cannot grow.
+                if (2..BATCH_OPERATIONS.get()).contains(&awaited) {
+                    self.delay_next_commit(begun).await;
+                }
             }
+        }
+    }
+
+    async fn delay_next_commit(&self, last: R::Instant) {
+        let is_saturated = self.shared.is_cpu_saturated.load(Ordering::Relaxed);
+        let delay = if is_saturated { COMMIT_DELAY } else { USUAL_COMMIT_DELAY.get() };
+        if last.elapsed() < delay {
+            sometimes!("log: commit delayed");
+            R::sleep_until(last + delay).await;
         }
     }
 
@@ -231,9 +258,9 @@ impl<R: Runtime> Writer<R> {
         assert!(!batch.is_empty(), "an empty batch was to be written");
         let ops: Vec<LogOp> = batch.iter_mut().filter_map(|queued| queued.item.op.take()).collect();
         let (count, bytes) = (ops.len() as u64, ops.iter().map(LogOp::size).sum());
-        self.counters.syncs.fetch_add(1, Ordering::Relaxed);
-        self.counters.operations.fetch_add(count, Ordering::Relaxed);
-        self.counters.bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.shared.syncs.fetch_add(1, Ordering::Relaxed);
+        self.shared.operations.fetch_add(count, Ordering::Relaxed);
+        self.shared.bytes.fetch_add(bytes, Ordering::Relaxed);
         let begun = R::Instant::now();
         self.syncs.begin(begun);
         let store = self.store.clone();

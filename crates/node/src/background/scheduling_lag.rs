@@ -1,7 +1,7 @@
 //! Scheduling lag probe: sleeps briefly and measures how late it wakes up, which is how long tasks wait for a CPU.
 //!
-//! Only [admission control](crate::state::admission) needs this, and only while workers are behind. Otherwise the probe
-//! is idle.
+//! [Admission control](crate::state::admission) needs this while workers are behind, and the log's commit delay while it
+//! syncs often. Otherwise the probe is idle.
 
 use std::time::Duration;
 
@@ -10,23 +10,37 @@ use mainstay_runtime::{Instant, Runtime};
 use crate::node::Node;
 use crate::routing::admission::nanos;
 use crate::state::admission::Workers;
+use crate::state::admission::lag::Lag;
 
 const SLEEP: Duration = Duration::from_millis(10);
-/// How often the probe checks whether workers are behind.
+/// How often the probe checks whether it is needed.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
+/// The log is busy with so many syncs between two checks.
+const BUSY_SYNCS: u64 = 20;
 
 /// Runs until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
+    let log = &node.0.opening.log;
+    let (mut lag, mut syncs) = (Lag::default(), 0);
     while !node.is_stopped() {
         let next_check = R::Instant::now() + CHECK_EVERY;
-        if node.state().dispatch.workers(node.now()) != Workers::AreBehind {
+        let before = std::mem::replace(&mut syncs, log.figures().syncs);
+        let is_log_busy = syncs - before >= BUSY_SYNCS;
+        log.set_cpu_saturated(is_log_busy && lag.is_cpu_saturated());
+        let are_workers_behind = node.state().dispatch.workers(node.now()) == Workers::AreBehind;
+        if !are_workers_behind && !is_log_busy {
+            lag = Lag::default();
             node.rest_until(next_check).await;
             continue;
         }
         while R::Instant::now() < next_check && !node.is_stopped() {
             let due = R::Instant::now() + SLEEP;
             node.rest_until(due).await;
-            node.state().command_limiter.record_lag(nanos(R::Instant::now().saturating_duration_since(due)));
+            let late = nanos(R::Instant::now().saturating_duration_since(due));
+            lag.record(late);
+            if are_workers_behind {
+                node.state().command_limiter.record_lag(late);
+            }
         }
     }
 }

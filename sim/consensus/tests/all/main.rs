@@ -1,5 +1,6 @@
 //! Raft groups over seconds and minutes that nobody has to wait for.
 
+mod commit_delay;
 mod old_copy;
 mod quiescence;
 mod slow_disks;

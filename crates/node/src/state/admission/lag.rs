@@ -15,17 +15,17 @@ const LAST_WAKE_UPS: f64 = 32.0;
 
 /// The moving average of the fraction of late wake-ups.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Lag {
+pub(crate) struct Lag {
     late_fraction: f64,
 }
 
 impl Lag {
     /// Records that a task ran this long after it was due.
-    pub(super) fn record(&mut self, after: Duration) {
+    pub(crate) fn record(&mut self, after: Duration) {
         self.late_fraction += (f64::from(after >= LATE_FROM) - self.late_fraction) / LAST_WAKE_UPS;
     }
 
-    pub(super) fn is_cpu_saturated(self) -> bool {
+    pub(crate) fn is_cpu_saturated(self) -> bool {
         self.late_fraction >= SATURATED_FROM
     }
 }

@@ -2,7 +2,7 @@
 //! a permit, and are rejected if that takes too long. Work that has begun bypasses the limiter: responses of workers,
 //! starts of tasks, timers and messages.
 
-mod lag;
+pub(crate) mod lag;
 mod pre_decode;
 mod queue;
 mod window;
