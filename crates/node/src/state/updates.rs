@@ -129,8 +129,8 @@ struct Tracked {
 pub(crate) struct Updates {
     tracked: Mutex<Tracked>,
     /// Held from the read of a run until its updates here are changed, so that an older read never overwrites a newer
-    /// one.
-    settling: Mutex<()>,
+    /// one. Striped by run.
+    settling: [Mutex<()>; 32],
     pub(crate) changed: Notify,
 }
 
@@ -155,8 +155,9 @@ pub(crate) struct Look<'a> {
 
 impl Updates {
     /// Held while a run is read and its updates here are changed.
-    pub(crate) fn settling(&self) -> MutexGuard<'_, ()> {
-        lock(&self.settling)
+    pub(crate) fn settling(&self, run: RunId) -> MutexGuard<'_, ()> {
+        let [.., random] = run.to_bytes();
+        lock(&self.settling[usize::from(random) % self.settling.len()])
     }
 
     /// The undecided update with this id.

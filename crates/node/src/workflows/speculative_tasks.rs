@@ -102,7 +102,7 @@ fn event_time<R: Runtime>(node: &Node<R>, entity: &EntityKey) -> Result<Timestam
 /// Brings a run's updates and its speculative task in line with its rows.
 pub(crate) fn settle<R: Runtime>(node: &Node<R>, entity: &EntityKey, run: RunId) -> Result<(), Error> {
     let updates = &node.state().updates;
-    let settling = updates.settling();
+    let settling = updates.settling(run);
     let shard = node.shard(node.route(entity))?;
     let record = shard.run(entity, run).map_err(unreadable)?;
     let accepted = accepted_of(node, entity, run, &updates.ids(entity, run))?;
@@ -146,7 +146,7 @@ fn accepted_of<R: Runtime>(
 /// that accepted them may be the one that started the task.
 pub(crate) fn forget_accepted<R: Runtime>(node: &Node<R>, entity: &EntityKey, run: RunId) -> Result<(), Error> {
     let updates = &node.state().updates;
-    let _settling = updates.settling();
+    let _settling = updates.settling(run);
     let ids = updates.ids(entity, run);
     if !ids.is_empty() {
         updates.forget(entity, run, &accepted_of(node, entity, run, &ids)?);
@@ -211,7 +211,7 @@ pub(crate) fn start_speculative<R: Runtime>(
     taker: &Taker<'_>,
 ) -> Result<Option<WorkflowTaskStarted>, Error> {
     let updates = &node.state().updates;
-    let _settling = updates.settling();
+    let _settling = updates.settling(run);
     let Some(record) = node.shard(node.route(entity))?.run(entity, run).map_err(unreadable)? else {
         return Ok(None);
     };
@@ -234,7 +234,7 @@ pub(crate) fn start_speculative_inline<R: Runtime>(
     identity: &str,
 ) -> Result<Option<WorkflowTaskStarted>, Error> {
     let scheduled = {
-        let _settling = node.state().updates.settling();
+        let _settling = node.state().updates.settling(run);
         let Some(record) = node.shard(node.route(entity))?.run(entity, run).map_err(unreadable)? else {
             return Ok(None);
         };

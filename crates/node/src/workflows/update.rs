@@ -179,7 +179,7 @@ fn find_or_admit<R: Runtime>(
 ) -> Result<Followed, Error> {
     let updates = &node.state().updates;
     {
-        let _settling = updates.settling();
+        let _settling = updates.settling(run);
         if let Some(known) = follow_update(node, entity.clone(), run, &update.id)? {
             sometimes!("update: repeated request joins the first");
             return Ok(known);

@@ -6,6 +6,7 @@
 //!
 //! Reads and writes go on during a write-back: its rows are frozen, and stay readable until the store has them.
 
+mod key;
 mod part;
 mod snapshot;
 
@@ -86,13 +87,14 @@ impl WriteBackCache {
         // A view, so that these keys do not fill a cache below.
         let (stored, mut batch) = (self.store.view(), StateBatch::new());
         for (key, row) in frozen.iter().flat_map(|rows| rows.iter()) {
+            let key = key.bytes();
             match &row.value {
-                Some(value) => batch.put(key.clone(), value.clone()),
+                Some(value) => batch.put(key, value.clone()),
                 // The store is asked, since a put may also have replaced a row. In doubt the tombstone is written.
                 None if row.may_be_new && stored.get(key) == Ok(None) => {
                     sometimes!("write-back: row deleted before it was stored");
                 }
-                None => batch.delete(key.clone()),
+                None => batch.delete(key),
             }
         }
         drop(stored);

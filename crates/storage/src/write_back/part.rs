@@ -1,18 +1,19 @@
 //! The dirty rows of the keys that share a lock: those of one shard, or of a few.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
+use std::collections::btree_map::{Entry, Range};
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::key::Key;
 use crate::merge::Scan;
 
 /// Keys whose first four bytes are equal are in one part.
 const PREFIX: usize = 4;
 pub(super) const PARTS: usize = 32;
 /// What a row takes beside its key and value.
-const ROW_BYTES: usize = 128;
+const ROW_BYTES: usize = 160;
 /// A scan copies up to so many rows. It shares a larger map, which a writer must then copy as a whole.
 const COPIED_MAX: usize = 64;
 
@@ -34,7 +35,12 @@ pub(super) struct DirtyRow {
     pub may_be_new: bool,
 }
 
-pub(super) type DirtyRows = BTreeMap<Vec<u8>, DirtyRow>;
+pub(super) type DirtyRows = BTreeMap<Key<'static>, DirtyRow>;
+
+/// The dirty rows that a scan covers.
+pub(super) fn within<'a>(rows: &'a BTreeMap<Key<'a>, DirtyRow>, scan: Scan<'a>) -> Range<'a, Key<'a>, DirtyRow> {
+    rows.range(Key::range(scan))
+}
 
 /// Clones are snapshots: the maps are copied on write.
 #[derive(Clone, Default)]
@@ -47,18 +53,19 @@ pub(super) struct Part {
 
 impl Part {
     /// The last change of a key, if it is dirty.
-    pub fn get(&self, key: &[u8]) -> Option<&DirtyRow> {
-        self.active.get(key).or_else(|| self.frozen.get(key))
+    pub fn get<'a>(&'a self, key: &'a [u8]) -> Option<&'a DirtyRow> {
+        let key = Key::new(key);
+        self.layers().into_iter().find_map(|rows: &BTreeMap<Key<'a>, _>| rows.get(&key))
     }
 
     /// Sets or deletes a row. Returns how many bytes that takes, and how many it frees.
     pub fn change(&mut self, key: Vec<u8>, value: Option<Bytes>) -> (usize, usize) {
         let size = |value: &Option<Bytes>| value.as_ref().map_or(0, Bytes::len);
         let taken = size(&value);
-        match Arc::make_mut(&mut self.active).entry(key) {
+        match Arc::make_mut(&mut self.active).entry(Key::new(key)) {
             Entry::Occupied(known) => (taken, size(&std::mem::replace(&mut known.into_mut().value, value))),
             Entry::Vacant(place) => {
-                let key_bytes = place.key().len();
+                let key_bytes = place.key().bytes().len();
                 place.insert(DirtyRow { may_be_new: value.is_some(), value });
                 (ROW_BYTES + key_bytes + taken, 0)
             }
@@ -87,10 +94,13 @@ impl Part {
 
     /// A snapshot that has at least the rows of a scan.
     pub fn snapshot_for(&self, scan: Scan<'_>) -> Self {
-        let rows = self.active.range::<[u8], _>(scan.bounds());
+        let rows = within(&self.active, scan);
         if rows.clone().nth(COPIED_MAX).is_some() {
             return self.clone();
         }
-        Self { active: Arc::new(rows.map(|(key, row)| (key.clone(), row.clone())).collect()), frozen: self.frozen() }
+        Self {
+            active: Arc::new(rows.map(|(key, row)| (Key::new(key.bytes().to_vec()), row.clone())).collect()),
+            frozen: self.frozen(),
+        }
     }
 }

@@ -15,7 +15,7 @@ pub(super) struct Snapshot<'a> {
 impl Snapshot<'_> {
     pub fn read(&self, scan: Scan<'_>, visit: Visit<'_>) -> Result<(), StorageError> {
         let parts = part::of_scan(scan).map_or(&self.parts[..], |at| &self.parts[at..=at]);
-        let has_rows = |layer: &&DirtyRows| layer.range::<[u8], _>(scan.bounds()).next().is_some();
+        let has_rows = |layer: &&DirtyRows| part::within(layer, scan).next().is_some();
         let layers: Vec<&DirtyRows> = parts.iter().flat_map(Part::layers).filter(has_rows).collect();
         read(&layers, &*self.store, scan, visit)
     }
@@ -29,7 +29,7 @@ pub(super) fn read(
     visit: Visit<'_>,
 ) -> Result<(), StorageError> {
     let Some((newest, older)) = layers.split_first() else { return scan.of(store, visit) };
-    let changes = newest.range::<[u8], _>(scan.bounds()).map(|(key, row)| (key.as_slice(), row.value.as_ref()));
+    let changes = part::within(newest, scan).map(|(key, row)| (key.bytes(), row.value.as_ref()));
     scan.merged(changes, &|visit| read(older, store, scan, visit), visit)
 }
 
