@@ -121,6 +121,12 @@ pub const CONDITIONAL_MEMBER_CHANGES: u32 = 3;
 /// A sticky poll starts a workflow task that has no schedule-to-start time-out, even if the run no longer names its queue.
 pub const STALE_STICKY_POLLS: u32 = 3;
 
+/// The end of an activity is forwarded with a poll of its worker, and the leader returns the workflow task that it starts for that poll.
+pub const SPARE_POLLS: u32 = 3;
+
+/// The last level of the state's tables is compressed with Zstandard, which earlier releases cannot read.
+pub const ZSTD_TABLES: u32 = 3;
+
 /// Which release was the first to know each level.
 const RELEASES: [(u32, &str); 3] = [(1, "0.1.0"), (2, "0.1.1"), (3, "0.1.2")];
 

@@ -32,6 +32,7 @@ pub use group::{Group, Metrics};
 pub use leadership::Leadership;
 pub use log::{DiskReserve, Log, LogFigures};
 pub use peer::{Handler, PeerError, Peers};
+pub use scheduling::let_others_run;
 pub use state::given::begin_with_rows;
 pub use state::install::is_being_replaced;
 pub use state::machine::{Entry, Machine, StateRange};

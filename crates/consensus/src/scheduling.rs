@@ -6,7 +6,7 @@ use std::task::Poll;
 
 /// Resolves when every task that could run has run. Under load they queue more, and one system call serves them all; a lone operation waits for
 /// nobody.
-pub(crate) async fn let_others_run() {
+pub async fn let_others_run() {
     let mut has_waited = false;
     poll_fn(|context| {
         if replace(&mut has_waited, true) {

@@ -40,7 +40,7 @@ use crate::service::{
     UpdatedWithStart, WaitLimit, WorkflowTask, WorkflowTaskCompletion,
 };
 use crate::workers::task_queues::{self, key_of};
-use crate::workers::{busy_queues, poll};
+use crate::workers::{busy_queues, poll, sticky_polls};
 
 impl<R: Runtime> Service for Node<R> {
     fn namespace(&self, name: &str) -> Option<Namespace> {
@@ -163,7 +163,7 @@ impl<R: Runtime> Service for Node<R> {
     }
 
     async fn execute(&self, command: Command) -> Result<Reply, Error> {
-        propose::run_command(self, command).await
+        sticky_polls::run_command(self, command).await
     }
 
     async fn complete_task(&self, _: Namespace, started: WorkflowTaskStarted) -> Result<WorkflowTask, Error> {

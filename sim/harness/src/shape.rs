@@ -140,6 +140,7 @@ impl Shape {
             fails: often(prng, 50),
             confuses: often(prng, 100),
             sticky: prng.below(3) != 0,
+            more_sticky_polls: seed % 4,
             versioned: false,
         };
         let count = 20 + prng.below(100);

@@ -44,6 +44,7 @@ use crate::routing::propose::Execute;
 use crate::routing::reads::CommittedIndex;
 use crate::state::slots::Place;
 use crate::workers::poll::{BeginActivityTask, BeginWorkflowTask};
+use crate::workers::sticky_polls::ExecuteForPoll;
 use crate::{groups, peer_messages};
 
 /// An answer under way. Each call has its own box: one future for all calls would be as large as the largest of them.
@@ -55,6 +56,7 @@ pub(crate) fn answer<R: Runtime>(node: Node<R>, attempt: Attempt, call: call::Ca
     let group = attempt.group;
     match call {
         C::Execute(asked) => lead(node, attempt, Execute::of_peer(group, asked)),
+        C::ExecuteForPoll(asked) => lead(node, attempt, ExecuteForPoll(Execute::of_peer(group, asked))),
         C::BeginWorkflowTask(begin) => lead(node, attempt, BeginWorkflowTask(begin)),
         C::BeginActivityTask(begin) => lead(node, attempt, BeginActivityTask(begin)),
         C::PutNamespace(record) => lead(node, attempt, StoreNamespace(record)),
@@ -123,6 +125,8 @@ pub(crate) fn answer<R: Runtime>(node: Node<R>, attempt: Attempt, call: call::Ca
 /// knows.
 fn lead<R: Runtime, C: LeaderCall>(node: Node<R>, attempt: Attempt, call: C) -> Answering {
     Box::pin(async move {
+        // The task that reads the connection polls each call once. These need no order, so their work is left to their own tasks.
+        mainstay_consensus::let_others_run().await;
         // Whatever waits at a node that stops would end with nothing, as if its time were up. The next leader goes on with it.
         let result = match select2(node.stopping(), leader_calls::carry_out(&node, call, attempt)).await {
             Select2::First(()) => Err(Error::Moved),

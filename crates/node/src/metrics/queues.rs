@@ -92,6 +92,12 @@ impl Queue {
         }
     }
 
+    /// One entry created a task and started it for a reserved poll. So the poller waited, and the task did not.
+    pub(crate) fn started_with_its_creation(&self) {
+        self.offered(true, true);
+        self.matched(Duration::ZERO, true);
+    }
+
     /// A poll ended without a task.
     pub(crate) fn timed_out(&self) {
         self.timeouts.increment(1);

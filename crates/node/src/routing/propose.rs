@@ -64,6 +64,16 @@ pub(crate) struct Execute {
 }
 
 impl Execute {
+    /// A new command for the shard of its workflow.
+    pub(crate) fn new<R: Runtime>(node: &Node<R>, command: Box<Command>) -> Self {
+        let proposal = first_proposal(node, command.op.as_ref());
+        Self { place: Place::of(&EntityKey::of(&command)), command, proposal }
+    }
+
+    pub(crate) fn to_peer(&self) -> peer::Execute {
+        peer::Execute { command: Some(Command::clone(&self.command)), command_id: self.proposal.command_id.clone() }
+    }
+
     /// As another node asks for it.
     pub(crate) fn of_peer(group: u32, asked: peer::Execute) -> Self {
         let command = Box::new(asked.command.unwrap_or_default());
@@ -87,8 +97,7 @@ impl LeaderCall for Execute {
     }
 
     fn message(&self) -> call::Call {
-        let (command, command_id) = (Some(Command::clone(&self.command)), self.proposal.command_id.clone());
-        call::Call::Execute(peer::Execute { command, command_id })
+        call::Call::Execute(self.to_peer())
     }
 
     async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Reply, Error> {
@@ -102,11 +111,12 @@ pub(crate) fn run_command<R: Runtime>(
     node: &Node<R>,
     command: Command,
 ) -> impl Future<Output = Result<Reply, Error>> + Send {
-    let command = Box::new(command);
-    async move {
-        admit(node, &command)?;
-        propose_at(node, Place::of(&EntityKey::of(&command)), command).await
-    }
+    run_boxed(node, Box::new(command))
+}
+
+pub(crate) async fn run_boxed<R: Runtime>(node: &Node<R>, command: Box<Command>) -> Result<Reply, Error> {
+    admit(node, &command)?;
+    propose_at(node, Place::of(&EntityKey::of(&command)), command).await
 }
 
 /// A new command's proposal.

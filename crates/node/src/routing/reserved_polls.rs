@@ -4,8 +4,8 @@
 //! The queues are guessed from the command: a start names one, so do scheduled activities, and the token of a completed
 //! activity names the queue of its workflow's next task. A wrong guess costs nothing, the poll simply waits again.
 //!
-//! Only a single node reserves polls. In a cluster another leader may have to repeat the command, and that leader has
-//! other pollers; there each task is started by an entry that names its poll.
+//! This is for a single node. In a cluster another leader may have to repeat the command, and that leader has other
+//! pollers; there the node that forwards a command reserves (`workers::sticky_polls`).
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use mainstay_api::log::command::Op;
 use mainstay_api::log::{Command, Reply, ReservedPoll, TaskToken};
 use mainstay_api::temporal::command::v1::command::Attributes;
 use mainstay_api::temporal::workflowservice::v1::RespondWorkflowTaskCompletedRequest;
-use mainstay_base::{Duration, RunId, features, sometimes};
+use mainstay_base::{RunId, features, sometimes};
 use mainstay_matching::{QueueKey, QueueKind, Reservation};
 use mainstay_runtime::Runtime;
 
@@ -43,10 +43,7 @@ impl<R: Runtime> Reserved<R> {
         for started in started {
             if let (Some(held), Some(task)) = (self.polls.remove(&started.poll_request_id), started.task) {
                 let dispatch = &self.node.state().dispatch;
-                let measured = dispatch.queues.of(&held.queue, held.sticky);
-                // The task was created and started in one entry, so the poller waited and the task did not.
-                measured.offered(true, true);
-                measured.matched(Duration::ZERO, true);
+                dispatch.queues.of(&held.queue, held.sticky).started_with_its_creation();
                 dispatch.fulfil(&held.reservation, task, self.node.now());
             }
         }
@@ -118,10 +115,7 @@ fn wanted(op: &Op) -> Vec<Wanted<'_>> {
             queue.map(|queue| Wanted::workflow(&queue.name, false)).into_iter().collect()
         }
         Op::CompleteWorkflowTask(complete) => complete.request.as_ref().map(scheduled).unwrap_or_default(),
-        Op::CompleteActivity(complete) => after(complete.target.as_ref().and_then(|target| target.target.as_ref())),
-        Op::FailActivity(fail) => after(fail.target.as_ref().and_then(|target| target.target.as_ref())),
-        Op::CancelActivity(cancel) => after(cancel.target.as_ref().and_then(|target| target.target.as_ref())),
-        _ => Vec::new(),
+        _ => after_activity(op).into_iter().collect(),
     }
 }
 
@@ -141,11 +135,22 @@ fn scheduled(request: &RespondWorkflowTaskCompletedRequest) -> Vec<Wanted<'_>> {
 }
 
 /// The task that follows the end of an activity: its workflow's next one.
-fn after(target: Option<&Target>) -> Vec<Wanted<'_>> {
-    match target {
-        Some(Target::Token(TaskToken { workflow_task_queue: queue, workflow_task_sticky: sticky, .. })) => {
-            vec![Wanted::workflow(queue, *sticky)]
+fn after_activity(op: &Op) -> Option<Wanted<'_>> {
+    let target = match op {
+        Op::CompleteActivity(complete) => &complete.target,
+        Op::FailActivity(fail) => &fail.target,
+        Op::CancelActivity(cancel) => &cancel.target,
+        _ => return None,
+    };
+    match target.as_ref()?.target.as_ref()? {
+        Target::Token(TaskToken { workflow_task_queue: queue, workflow_task_sticky: sticky, .. }) => {
+            Some(Wanted::workflow(queue, *sticky))
         }
-        _ => Vec::new(),
+        _ => None,
     }
+}
+
+/// The sticky queue in which the end of an activity will create a task.
+pub(crate) fn sticky_queue_after(op: &Op) -> Option<&str> {
+    after_activity(op).filter(|wanted| wanted.sticky).map(|wanted| wanted.queue)
 }

@@ -25,6 +25,7 @@ pub(crate) mod remote_limits;
 pub(crate) mod restored;
 pub(crate) mod run_watchers;
 pub(crate) mod slots;
+pub(crate) mod spare_polls;
 pub(crate) mod updates;
 pub(crate) mod version_polls;
 pub(crate) mod workers;
@@ -72,6 +73,7 @@ use crate::state::workers::Workers;
 /// The memory of a node.
 pub(crate) struct NodeState {
     pub(crate) dispatch: Dispatch,
+    pub(crate) spare_polls: spare_polls::SparePolls,
     pub(crate) watchers: RunWatchers,
     /// Calls that wait for the result of a run. They are woken only when it closes or is deleted.
     pub(crate) close_watchers: RunWatchers,
@@ -125,6 +127,7 @@ impl NodeState {
             access: AccessCache::default(),
             deployments,
             version_polls: VersionPolls::default(),
+            spare_polls: spare_polls::SparePolls::default(),
             watchers: RunWatchers::default(),
             close_watchers: RunWatchers::default(),
             queries: PendingQueries::default(),

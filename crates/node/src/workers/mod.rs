@@ -5,5 +5,6 @@ mod eager_activities;
 pub(crate) mod poll;
 pub(crate) mod send_offers;
 pub(crate) mod stale_caches;
+pub(crate) mod sticky_polls;
 pub(crate) mod task_queues;
 pub(crate) mod workflow_task;

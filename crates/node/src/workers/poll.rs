@@ -24,6 +24,7 @@ use crate::service::{Namespace, WorkflowTask};
 use crate::state::leaving_workers::PollOf;
 use crate::state::matching::given::Given;
 use crate::state::slots::Place;
+use crate::workers::sticky_polls::{self, Matched};
 use crate::workers::workflow_task;
 
 /// Offers a task again if the poll ends before the task's start was proposed.
@@ -175,36 +176,13 @@ pub(crate) async fn poll_workflow<R: Runtime>(
         R::sleep(pause.min(timeout / 2)).await;
     }
     let mut since = node.now();
-    while let Some(given) = queue_calls::next_given(node, &key, &poller, &worker, deadline).await {
+    while let Some(matched) = sticky_polls::next_task(node, (&key, sticky), &poller, &worker, deadline).await {
         let scaling = scaling(node, &key, &mut since);
-        let task = match given {
-            Given::Query(pending) => workflow_task::query_task(node, &pending, sticky)?,
-            Given::RemoteQuery(query) => workflow_task::take_query(node, query, sticky).await?,
-            Given::Speculative(offer) => {
-                let take = TakeSpeculative {
-                    offer: Some(offer),
-                    identity: request.identity.clone(),
-                    request_id: RunId::from_random(R::random()).to_string(),
-                    sticky,
-                };
-                workflow_task::take_speculative(node, take).await?
-            }
-            Given::Started(task) => match *task {
-                started_task::Task::WorkflowTask(started) => Some(workflow_task::task_of(node, started)?),
-                started_task::Task::ActivityTask(_) => None,
-            },
-            Given::Row { group, mut row } => {
-                let target = row.versioning.as_mut().and_then(|v| v.target.take());
-                let start = StartWorkflowTask {
-                    run_id: row.run_id.clone(),
-                    scheduled_event_id: row.scheduled_event_id,
-                    attempt: row.attempt,
-                    task_sequence: row.sequence,
-                    poll_request_id: RunId::from_random(R::random()).to_string(),
-                    poll: Some(request.clone()),
-                    target,
-                };
-                Box::pin(start_row(node, (group, row), Op::StartWorkflowTask(start), BeginWorkflowTask)).await?.0
+        let task = match matched {
+            Matched::Given(given) => Box::pin(start_workflow_task(node, *given, &request, sticky)).await?,
+            Matched::Started(task) => {
+                node.state().dispatch.queues.of(&key, sticky).started_with_its_creation();
+                Some(*task)
             }
         };
         if let Some(mut task) = task {
@@ -221,6 +199,45 @@ pub(crate) async fn poll_workflow<R: Runtime>(
     }
     node.state().dispatch.queues.of(&key, sticky).timed_out();
     Ok(None)
+}
+
+/// None if the task is gone.
+async fn start_workflow_task<R: Runtime>(
+    node: &Node<R>,
+    given: Given,
+    request: &api::PollWorkflowTaskQueueRequest,
+    sticky: bool,
+) -> Result<Option<WorkflowTask>, Error> {
+    Ok(match given {
+        Given::Query(pending) => workflow_task::query_task(node, &pending, sticky)?,
+        Given::RemoteQuery(query) => workflow_task::take_query(node, query, sticky).await?,
+        Given::Speculative(offer) => {
+            let take = TakeSpeculative {
+                offer: Some(offer),
+                identity: request.identity.clone(),
+                request_id: RunId::from_random(R::random()).to_string(),
+                sticky,
+            };
+            workflow_task::take_speculative(node, take).await?
+        }
+        Given::Started(task) => match *task {
+            started_task::Task::WorkflowTask(started) => Some(workflow_task::task_of(node, started)?),
+            started_task::Task::ActivityTask(_) => None,
+        },
+        Given::Row { group, mut row } => {
+            let target = row.versioning.as_mut().and_then(|v| v.target.take());
+            let start = StartWorkflowTask {
+                run_id: row.run_id.clone(),
+                scheduled_event_id: row.scheduled_event_id,
+                attempt: row.attempt,
+                task_sequence: row.sequence,
+                poll_request_id: RunId::from_random(R::random()).to_string(),
+                poll: Some(request.clone()),
+                target,
+            };
+            start_row(node, (group, row), Op::StartWorkflowTask(start), BeginWorkflowTask).await?.0
+        }
+    })
 }
 
 pub(crate) async fn poll_activity<R: Runtime>(

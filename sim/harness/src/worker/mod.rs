@@ -55,6 +55,9 @@ pub struct Habits {
     pub confuses: u64,
     /// It asks for sticky queues.
     pub sticky: bool,
+    /// Polls of each sticky queue beyond the first. In a cluster, every second one is spare.
+    #[serde(default)]
+    pub more_sticky_polls: u64,
     /// There are so many of each version.
     pub versioned: bool,
 }
@@ -82,7 +85,7 @@ pub fn boot(ip: IpAddr, servers: &[SocketAddr], habits: Habits, ledger: &Arc<Led
                 drop(SimRuntime::spawn(activities::poll(client, habits, build, ledger.clone())));
                 let worker = Arc::new(Worker::new(&servers, (number, build), habits, ledger.clone()));
                 drop(SimRuntime::spawn(worker.clone().poll(task_queue())));
-                if habits.sticky {
+                for _ in (0..=habits.more_sticky_polls).filter(|_| habits.sticky) {
                     drop(SimRuntime::spawn(worker.clone().poll(Some(worker.sticky_queue()))));
                 }
             }

@@ -1,0 +1,143 @@
+//! Spare polls: up to half of a sticky queue's polls at this node are not sent to the queue's owner. They wait here, to be reserved for the
+//! workflow task that follows an activity of their worker.
+//!
+//! There are never more spare polls than polls at the owner. So a task that waits there always finds a poll, and the owner knows of the worker.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Mutex;
+
+use mainstay_api::log::ReservedPoll;
+use mainstay_matching::QueueKey;
+use tokio::sync::oneshot;
+
+use crate::lock;
+use crate::service::WorkflowTask;
+
+/// The polls of sticky queues that came to this node.
+#[derive(Default)]
+pub(crate) struct SparePolls(Mutex<HashMap<QueueKey, Polls>>);
+
+#[derive(Default)]
+struct Polls {
+    at_owner: usize,
+    /// Oldest first.
+    spare: VecDeque<(ReservedPoll, oneshot::Sender<Turn>)>,
+}
+
+/// Why a poll is no longer spare.
+pub(crate) enum Turn {
+    /// A command names it. It gets the task that the command starts, if there is one.
+    Reserved(oneshot::Receiver<WorkflowTask>),
+    /// Too few polls are left at the owner.
+    JoinAgain,
+    /// The owner has ended the queue's polls.
+    End,
+}
+
+/// A poll's place, until this is dropped.
+pub(crate) struct Seat<'a> {
+    polls: &'a SparePolls,
+    queue: &'a QueueKey,
+    /// None for a poll that goes to the owner.
+    pub(crate) turn: Option<oneshot::Receiver<Turn>>,
+}
+
+impl SparePolls {
+    /// Decides where a poll waits. `poll`: how an entry would name it.
+    pub(crate) fn join<'a>(&'a self, queue: &'a QueueKey, poll: impl FnOnce() -> ReservedPoll) -> Seat<'a> {
+        let mut queues = lock(&self.0);
+        let polls = queues.entry(queue.clone()).or_default();
+        let turn = if polls.spare.len() < polls.at_owner {
+            let (tell, turn) = oneshot::channel();
+            polls.spare.push_back((poll(), tell));
+            Some(turn)
+        } else {
+            polls.at_owner += 1;
+            None
+        };
+        Seat { polls: self, queue, turn }
+    }
+
+    /// Takes a spare poll. It joins again if the sender is dropped.
+    pub(crate) fn reserve(&self, queue: &QueueKey) -> Option<(ReservedPoll, oneshot::Sender<WorkflowTask>)> {
+        let mut queues = lock(&self.0);
+        let spare = &mut queues.get_mut(queue)?.spare;
+        loop {
+            let ((poll, tell), (give, task)) = (spare.pop_front()?, oneshot::channel());
+            if tell.send(Turn::Reserved(task)).is_ok() {
+                return Some((poll, give));
+            }
+        }
+    }
+
+    /// Ends the spare polls of a queue.
+    pub(crate) fn end(&self, queue: &QueueKey) {
+        if let Some(polls) = lock(&self.0).get_mut(queue) {
+            polls.spare.drain(..).for_each(|(_, tell)| drop(tell.send(Turn::End)));
+        }
+    }
+}
+
+impl Drop for Seat<'_> {
+    fn drop(&mut self) {
+        let was_spare = self.turn.take().is_some();
+        let mut queues = lock(&self.polls.0);
+        let Some(polls) = queues.get_mut(self.queue) else { return };
+        if was_spare {
+            polls.spare.retain(|(_, tell)| !tell.is_closed());
+            return;
+        }
+        polls.at_owner -= 1;
+        if polls.spare.len() > polls.at_owner
+            && let Some((_, tell)) = polls.spare.pop_front()
+        {
+            let _gone = tell.send(Turn::JoinAgain);
+        }
+        if polls.at_owner == 0 {
+            debug_assert!(polls.spare.is_empty(), "a spare poll would not see the tasks at the owner");
+            queues.remove(self.queue);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mainstay_matching::QueueKind;
+
+    use super::*;
+
+    fn queue() -> QueueKey {
+        QueueKey { namespace_id: "n".into(), name: "sticky".into(), kind: QueueKind::Workflow }
+    }
+
+    fn turn(seat: &mut Seat<'_>) -> Option<Turn> {
+        seat.turn.as_mut().expect("spare").try_recv().ok()
+    }
+
+    #[test]
+    fn every_second_poll_is_spare_and_takes_the_place_of_one_that_leaves_the_owner() {
+        let (polls, queue) = (SparePolls::default(), queue());
+        let [first, mut second, third, mut fourth] = [(); 4].map(|()| polls.join(&queue, ReservedPoll::default));
+        assert!(first.turn.is_none() && third.turn.is_none());
+        drop(first);
+        assert!(matches!(turn(&mut second), Some(Turn::JoinAgain)) && turn(&mut fourth).is_none());
+        drop(third);
+        assert!(matches!(turn(&mut fourth), Some(Turn::JoinAgain)));
+        drop((second, fourth));
+        assert!(lock(&polls.0).is_empty());
+    }
+
+    #[test]
+    fn a_poll_is_reserved_once_and_not_after_it_has_ended() {
+        let (polls, queue) = (SparePolls::default(), queue());
+        let join = |identity: &str| polls.join(&queue, || ReservedPoll { identity: identity.into(), ..<_>::default() });
+        let [_first, gone, _third, mut waits] = ["a", "gone", "c", "waits"].map(join);
+        drop(gone);
+        assert_eq!(polls.reserve(&queue).expect("one waits").0.identity, "waits");
+        assert!(matches!(turn(&mut waits), Some(Turn::Reserved(_))));
+        assert!(polls.reserve(&queue).is_none());
+        let mut last = join("e");
+        polls.end(&queue);
+        assert!(matches!(turn(&mut last), Some(Turn::End)));
+    }
+}
