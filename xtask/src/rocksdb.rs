@@ -26,7 +26,7 @@ const BYTES_FOR_ONE: u64 = 2_500_000_000;
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
 
 /// The flags of the crate's own build for x86-64 Linux, and the processor's instructions for checksums, which that leaves out.
-const FLAGS: [&str; 24] = [
+const FLAGS: [&str; 25] = [
     "-std=c++20",
     "-include",
     "cstdint",
@@ -38,6 +38,7 @@ const FLAGS: [&str; 24] = [
     "-mpclmul",
     "-DNDEBUG=1",
     "-DLZ4=1",
+    "-DZSTD=1",
     "-DHAVE_ALIGNED_NEW",
     "-DHAVE_UINT128_EXTENSION",
     "-DOS_LINUX",
@@ -180,6 +181,7 @@ fn library(workspace: &Path, profile: Profile) -> Result<PathBuf, Failure> {
 struct Sources {
     rocksdb: PathBuf,
     lz4: PathBuf,
+    zstd: PathBuf,
     profile: Profile,
 }
 
@@ -190,7 +192,7 @@ impl Sources {
         let answer = answer.map_err(|error| format!("cargo did not start: {error}"))?;
         let text = String::from_utf8_lossy(&answer.stdout);
         let of = |package: &str| directory_of(&text, package).ok_or(format!("cargo does not know {package}"));
-        Ok(Self { rocksdb: of("librocksdb-sys")?, lz4: of("lz4-sys")?, profile })
+        Ok(Self { rocksdb: of("librocksdb-sys")?, lz4: of("lz4-sys")?, zstd: of("zstd-sys")?, profile })
     }
 
     /// Another version, compiler or flag is another library.
@@ -294,7 +296,8 @@ fn compile(sources: &Sources, compiler: &str, file: &Path) -> Result<(), Failure
     command
         .arg(sources.profile.optimisation())
         .args(FLAGS)
-        .arg(format!("-I{}", sources.lz4.join("liblz4/lib").display()));
+        .arg(format!("-I{}", sources.lz4.join("liblz4/lib").display()))
+        .arg(format!("-I{}", sources.zstd.join("zstd/lib").display()));
     command.arg("-c").arg(file).arg("-o").arg(file.with_extension("o")).current_dir(&sources.rocksdb);
     let output = command.output().map_err(|error| format!("{compiler} did not start: {error}"))?;
     if output.status.success() {
@@ -341,7 +344,8 @@ mod tests {
 
     #[test]
     fn what_does_not_compile_is_named() {
-        let sources = Sources { rocksdb: env::temp_dir(), lz4: env::temp_dir(), profile: Profile::Dev };
+        let sources =
+            Sources { rocksdb: env::temp_dir(), lz4: env::temp_dir(), zstd: env::temp_dir(), profile: Profile::Dev };
         let file = env::temp_dir().join(format!("mainstay-joined-{}.cc", std::process::id()));
         fs::write(&file, "int broken(").expect("a file");
         let sentence = compile(&sources, "c++", &file).expect_err("broken");

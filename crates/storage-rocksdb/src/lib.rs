@@ -67,6 +67,11 @@ fn open_files() -> i32 {
     limit.map_or(OPEN_FILES_MAX, |limit| limit / 8).clamp(32, OPEN_FILES_MAX) as i32
 }
 
+/// Flushes and compactions of a store that run at once: one for four CPUs.
+fn background_jobs() -> i32 {
+    (std::thread::available_parallelism().map_or(0, usize::from) / 4).clamp(2, 8) as i32
+}
+
 /// With this much memory, caches and write buffers have their full sizes.
 const FULL_MEMORY: u64 = 1 << 30;
 static MEMORY: AtomicU64 = AtomicU64::new(FULL_MEMORY);
@@ -97,7 +102,7 @@ fn options(write_buffer_bytes: usize) -> Result<rocksdb::Options, StorageError> 
     options.set_stats_dump_period_sec(0);
     options.set_max_manifest_file_size(MANIFEST_BYTES);
     options.set_max_open_files(open_files());
-    options.set_max_background_jobs(2);
+    options.set_max_background_jobs(background_jobs());
     Ok(options)
 }
 

@@ -23,6 +23,12 @@ const BLOOM_BITS: f64 = 10.0;
 /// The share of a write buffer that its Bloom filter takes. A write-back asks for many keys that are not there.
 const BUFFER_BLOOM_SHARE: f64 = 0.02;
 
+/// The rows of workflows resemble each other, but a block holds only those of one. So each table has a dictionary, of samples of its blocks.
+const ZSTD: [(&str, &str); 2] = [
+    ("bottommost_compression", "kZSTD"),
+    ("bottommost_compression_opts", "{level=1;max_dict_bytes=16384;max_dict_buffer_bytes=4194304;enabled=true}"),
+];
+
 /// A state in a directory.
 pub struct RocksState {
     db: DB,
@@ -56,6 +62,15 @@ impl RocksState {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(StorageError::Io(error.to_string())),
             _ => Ok(Self { db, directory: directory.to_path_buf(), exports: AtomicU64::new(0) }),
         }
+    }
+
+    /// Until it is closed, compaction writes its last level, which has most of a large store, with Zstandard. Releases before feature
+    /// level 3 cannot read such tables.
+    ///
+    /// # Errors
+    /// If RocksDB cannot write its file of options.
+    pub fn allow_zstd(&self) -> Result<(), StorageError> {
+        self.db.set_options(&ZSTD).map_err(failed)
     }
 
     /// Whether a process has met corruption in the state in this directory.

@@ -1,9 +1,11 @@
 //! The two stores in a data directory.
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
-use mainstay_node::Stores;
+use mainstay_base::features;
+use mainstay_node::{FeatureLevel, Stores};
 use mainstay_storage::StorageError;
 use mainstay_storage_rocksdb::{Pair, Place, RocksLog, RocksState};
 
@@ -13,6 +15,8 @@ use crate::Failure;
 /// What helps a node of a cluster. A backup of its directory would be an old copy.
 pub const REJOIN: &str =
     "if the other nodes serve, start this one with an empty directory, and it is rebuilt from them";
+
+const LEVEL_EVERY: Duration = Duration::from_secs(1);
 
 /// The stores of a starting node.
 pub struct Opened {
@@ -55,11 +59,24 @@ pub fn open(data: &DataDirectory) -> Result<Opened, Failure> {
 
 impl Opened {
     /// The node has started, so the stores belong together. From now on a lost end of the log is noticed.
-    pub fn started(&self) {
+    pub fn started(&self, level: Arc<FeatureLevel>) {
+        if let Some(pair) = &self.pair {
+            tokio::spawn(allow_zstd(Arc::downgrade(&pair.state), level));
+        }
         let noted = self.pair.as_ref().map_or(Ok(()), Pair::started);
         if let Err(error) = noted {
             tracing::warn!(%error, "a lost end of the log would not be noticed at the next start");
         }
+    }
+}
+
+/// Waits until no release that lacks Zstandard can open the directory any more.
+async fn allow_zstd(state: Weak<RocksState>, level: Arc<FeatureLevel>) {
+    while level.now() < features::ZSTD_TABLES {
+        tokio::time::sleep(LEVEL_EVERY).await;
+    }
+    if let Ok(Some(Err(error))) = tokio::task::spawn_blocking(move || state.upgrade().map(|it| it.allow_zstd())).await {
+        tracing::warn!(component = "storage", %error, "old rows may take more disk space until the next start");
     }
 }
 

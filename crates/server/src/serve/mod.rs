@@ -76,8 +76,9 @@ pub fn run(settings: Settings) -> Result<(), Failure> {
     outcome.map(DataDirectory::close)
 }
 
+/// One for each CPU. Beyond this many, the parts of a node that are serial would leave them idle.
 fn workers() -> usize {
-    thread::available_parallelism().map_or(2, usize::from).clamp(2, 8)
+    thread::available_parallelism().map_or(2, usize::from).clamp(2, 64)
 }
 
 /// Says on stdout where something is. A server runs on if nobody can read that.
@@ -117,6 +118,7 @@ async fn open_node(
     let opened = stores::open(data)?;
     let stores = opened.stores.clone();
     let config = config(settings, data);
+    let level = Arc::clone(&config.level);
     let named = settings.cluster.as_ref().and_then(|own| Some((own.name.clone(), own.advertise.as_ref()?.0.clone())));
     let (reminders, remarks) = (settings.reminders.clone(), config.remarks.clone());
     CertificateReloader { ports: sockets.ports.clone(), named, reminders, remarks }.start(&settings.reload);
@@ -142,7 +144,7 @@ async fn open_node(
         }
     };
     // From here on the node owns the stores, and closes them.
-    opened.started();
+    opened.started(level);
     Ok(started)
 }
 

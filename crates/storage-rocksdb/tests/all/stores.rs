@@ -202,3 +202,30 @@ fn a_damaged_table_is_refused_when_it_is_read() {
     let state = RocksState::open(directory.path()).expect("opens");
     assert!(matches!(state.get(&0_u32.to_be_bytes()), Err(StorageError::Corrupt(_))));
 }
+
+#[test]
+fn only_a_state_that_allows_zstd_has_tables_that_earlier_releases_cannot_read() {
+    let compacted = |allows: bool| {
+        let directory = directory();
+        let state = RocksState::open(directory.path()).expect("opens");
+        if allows {
+            state.allow_zstd().expect("allowed");
+        }
+        let value = |number: u32| format!("workflow {number} of queue {} has completed", number % 7);
+        for half in 0..2 {
+            let mut batch = StateBatch::new();
+            (half..20_000).step_by(2).for_each(|number: u32| batch.put(number.to_be_bytes(), value(number)));
+            state.write(batch).and_then(|()| state.flush()).expect("written");
+        }
+        state.reclaim().expect("compacted");
+        drop(state);
+        let reopened = RocksState::open(directory.path()).expect("opens");
+        assert_eq!(reopened.get(&777_u32.to_be_bytes()), Ok(Some(value(777).into())));
+        let names = listing(directory.path()).into_keys().filter(|name| name.to_string_lossy().ends_with(".sst"));
+        names.flat_map(|name| fs::read(directory.path().join(name)).expect("reads")).collect::<Vec<u8>>()
+    };
+    let frames = |tables: &[u8]| tables.windows(4).filter(|bytes| *bytes == [0x28, 0xb5, 0x2f, 0xfd]).count();
+    let (before, after) = (compacted(false), compacted(true));
+    assert!(frames(&before) == 0 && frames(&after) > 100, "{} and {}", frames(&before), frames(&after));
+    assert!(after.len() < before.len(), "{} bytes, then {}", before.len(), after.len());
+}
