@@ -87,11 +87,11 @@ def counting(subject: Subject, counts: Counts) -> Iterator[None]:
         counts |= {row: total / completed for row, total in totals.items()}
 
 
-def count(binary: Path, nodes: int, data: Path, load: Path, clients: int, seconds: int) -> Counts:
+def count(binary: Path, nodes: int, data: Path, load: Path, clients: int, seconds: int, kind: str = "steps") -> Counts:
     """Runs the load on a new server. What this binary or this machine cannot count is left out."""
     counts: Counts = {}
     with mainstay(binary, nodes, data, with_metrics=True) as subject:
-        measure(subject, load, clients, seconds, observer=counting(subject, counts))
+        measure(subject, load, clients, seconds, observer=counting(subject, counts), kind=kind)
         completed = scrape(subject)[COMPLETED]
     # A node that stops writes its rows to tables.
     counts[ON_DISK] = sum(table.stat().st_size for table in data.glob("mainstay/**/state/*.sst")) / nodes / completed

@@ -6,6 +6,7 @@ import platform
 import shutil
 import statistics
 import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass
@@ -17,6 +18,13 @@ from servers import Subject, cpu_and_memory
 SOURCE = Path(__file__).resolve().parent / "compare"
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "mainstay" / "compare"
 ACTIVITIES = 3
+# What `--load` chooses, and the load program's flags for it.
+KINDS = {
+    "steps": [],
+    "payloads": ["-workflow", "payloads"],
+    "children": ["-workflow", "children"],
+    "python": ["-workers=false"],
+}
 
 
 @dataclass(frozen=True)
@@ -55,13 +63,27 @@ def await_beginning(printed: IO[str]) -> None:
         raise SystemExit("the load did not begin")
 
 
+@contextmanager
+def python_worker(subject: Subject) -> Iterator[None]:
+    with started([sys.executable, SOURCE / "worker.py", *subject.addresses]) as printed:
+        await_beginning(printed)
+        yield
+
+
 def measure(
-    subject: Subject, load: Path, clients: int, seconds: int, warmup_s: int = 3, observer: AbstractContextManager[None] | None = None
+    subject: Subject,
+    load: Path,
+    clients: int,
+    seconds: int,
+    warmup_s: int = 3,
+    observer: AbstractContextManager[None] | None = None,
+    kind: str = "steps",
 ) -> Figures:
     """`observer` is entered for the measured time."""
     roots = [process.pid for process in subject.processes]
     command: list[str | Path] = [load, "-addresses", ",".join(subject.addresses), "-clients", str(clients), "-activities", str(ACTIVITIES), "-duration", f"{seconds}s"]
-    with started([*command, "-warmup", f"{warmup_s}s", *subject.credentials]) as printed:
+    command += ["-warmup", f"{warmup_s}s", *KINDS[kind], *subject.credentials]
+    with python_worker(subject) if kind == "python" else nullcontext(), started(command) as printed:
         await_beginning(printed)
         before, _ = cpu_and_memory(roots)
         with observer or nullcontext():

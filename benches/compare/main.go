@@ -24,33 +24,12 @@ import (
 	"go.temporal.io/sdk/client"
 	sdklog "go.temporal.io/sdk/log"
 	"go.temporal.io/sdk/worker"
-	"go.temporal.io/sdk/workflow"
 )
 
 const taskQueue = "compare"
 
 // A call runs one workflow with this id to its end.
 type call func(ctx context.Context, id string) error
-
-// Nothing is the activity.
-func Nothing(context.Context) error { return nil }
-
-// ended counts the workflows that this process completed.
-var ended atomic.Int64
-
-// Steps runs activities one after the other.
-func Steps(ctx workflow.Context, activities int) error {
-	ctx = workflow.WithActivityOptions(ctx, workflow.ActivityOptions{StartToCloseTimeout: time.Minute})
-	for range activities {
-		if err := workflow.ExecuteActivity(ctx, Nothing).Get(ctx, nil); err != nil {
-			return err
-		}
-	}
-	if !workflow.IsReplaying(ctx) {
-		ended.Add(1)
-	}
-	return nil
-}
 
 // credentials for servers that ask for them: a file with the authority of their certificates, and an API key.
 type credentials struct{ authority, key string }
@@ -70,7 +49,7 @@ func (given credentials) apply(options *client.Options) error {
 }
 
 // temporal calls servers that speak Temporal's API, each from its own share of the clients, and has a worker at each if it works.
-func temporal(addresses []string, namespace string, activities int, known credentials, works bool) (call, start, func(), error) {
+func temporal(addresses []string, namespace string, started shape, known credentials, works bool) (call, start, func(), error) {
 	logger := sdklog.NewStructuredLogger(slog.New(slog.DiscardHandler))
 	var clients []client.Client
 	var workers []worker.Worker
@@ -101,8 +80,7 @@ func temporal(addresses []string, namespace string, activities int, known creden
 			MaxConcurrentWorkflowTaskPollers: max(4, 16/len(addresses)),
 			MaxConcurrentActivityTaskPollers: max(4, 16/len(addresses)),
 		})
-		own.RegisterWorkflow(Steps)
-		own.RegisterActivity(Nothing)
+		register(own)
 		if err := own.Start(); err != nil {
 			stop()
 			return nil, nil, nil, err
@@ -112,7 +90,7 @@ func temporal(addresses []string, namespace string, activities int, known creden
 	var next atomic.Int64
 	execute := func(ctx context.Context, id string) (client.WorkflowRun, error) {
 		one := clients[int(next.Add(1))%len(clients)]
-		return one.ExecuteWorkflow(ctx, client.StartWorkflowOptions{ID: id, TaskQueue: taskQueue}, Steps, activities)
+		return one.ExecuteWorkflow(ctx, client.StartWorkflowOptions{ID: id, TaskQueue: taskQueue}, started.workflow, started.arguments...)
 	}
 	toItsEnd := func(ctx context.Context, id string) error {
 		run, err := execute(ctx, id)
@@ -239,13 +217,18 @@ func main() {
 	key := flag.String("key", "", "an API key")
 	rate := flag.Float64("flood", 0, "has no workers, and starts so many workflows a second, whatever becomes of them")
 	parts := flag.Int("parts", 1, "of the measured time, which workers without clients tell one by one")
+	kind := flag.String("workflow", "steps", "steps, payloads (50 KB through each activity) or children (instead of activities)")
+	works := flag.Bool("workers", true, "false if they run in another process")
 	flag.Parse()
 	all := strings.Split(*addresses, ",")
 	run, stop := posted(all, *activities), func() {}
 	var begin start
 	if !strings.HasPrefix(all[0], "http") {
-		var err error
-		if run, begin, stop, err = temporal(all, *namespace, *activities, credentials{*authority, *key}, *rate == 0); err != nil {
+		started, err := shapeOf(*kind, *activities)
+		if err == nil {
+			run, begin, stop, err = temporal(all, *namespace, started, credentials{*authority, *key}, *works && *rate == 0)
+		}
+		if err != nil {
 			fmt.Fprintln(os.Stderr, err)
 			os.Exit(1)
 		}
