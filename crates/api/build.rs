@@ -16,13 +16,15 @@ use protox::Compiler;
 use protox::file::{ChainFileResolver, DescriptorSetFileResolver, IncludeFileResolver};
 
 const OWN_PROTOS: &str = "../../proto";
-const OWN_FILES: [&str; 10] = [
+const OWN_FILES: [&str; 12] = [
     "mainstay/log/v1/command.proto",
+    "mainstay/log/v1/nexus.proto",
     "mainstay/record/v1/access.proto",
     "mainstay/record/v1/batch.proto",
     "mainstay/record/v1/deployment.proto",
     "mainstay/record/v1/isolation.proto",
     "mainstay/record/v1/message.proto",
+    "mainstay/record/v1/nexus.proto",
     "mainstay/record/v1/record.proto",
     "mainstay/record/v1/schedule.proto",
     "mainstay/peer/v1/peer.proto",
@@ -36,17 +38,8 @@ const BOXED: [&str; 5] = [
     ".temporal.api.workflowservice.v1.StartWorkflowExecutionResponse.eager_workflow_task",
     ".temporal.api.workflowservice.v1.RespondWorkflowTaskCompletedResponse.workflow_task",
 ];
-const ROOTS: [&str; 15] = [
-    OWN_FILES[0],
-    OWN_FILES[1],
-    OWN_FILES[2],
-    OWN_FILES[3],
-    OWN_FILES[4],
-    OWN_FILES[5],
-    OWN_FILES[6],
-    OWN_FILES[7],
-    OWN_FILES[8],
-    OWN_FILES[9],
+/// Besides our own files.
+const ROOTS: [&str; 5] = [
     "temporal/api/workflowservice/v1/service.proto",
     "temporal/api/operatorservice/v1/service.proto",
     "temporal/api/errordetails/v1/message.proto",
@@ -129,7 +122,7 @@ fn with_own_files(set: FileDescriptorSet) -> Result<FileDescriptorSet, Box<dyn E
 /// Keeps the files that the served services reach, without comments.
 fn closure_of_roots(mut set: FileDescriptorSet) -> Result<FileDescriptorSet, Box<dyn Error>> {
     let mut keep = BTreeSet::new();
-    let mut todo: Vec<String> = ROOTS.iter().map(ToString::to_string).collect();
+    let mut todo: Vec<String> = OWN_FILES.iter().chain(&ROOTS).map(ToString::to_string).collect();
     while let Some(name) = todo.pop() {
         if !keep.insert(name.clone()) {
             continue;

@@ -15,6 +15,7 @@ real server always sets. For whole transcripts use `python -m conformance run` d
 import argparse
 import collections
 import json
+import re
 import subprocess
 import sys
 import tempfile
@@ -43,9 +44,13 @@ DYNAMIC_CONFIG = {
 }
 """What it was told besides, so that versions of workers drain within seconds."""
 
-WORKFLOW_PAUSE = ["--dynamic-config-value", "frontend.WorkflowPauseEnabled=true"]
-"""For a second server, since other scenarios show that pause is off by default."""
-
+SWITCHES = {
+    "frontend.WorkflowPauseEnabled": "true",
+    "callback.allowedAddresses": '[{"Pattern": "127.0.0.1:*", "AllowInsecure": true}]',
+    "nexusoperation.enableStandalone": "true",
+    "history.enableSignalWithStartFromWorkflow": "true",
+}
+"""For a second server, since other scenarios show that these are off by default."""
 
 TIMING = "timing: "
 """Begins the reason of a scenario that differs or not with the speed of the machine; such may pass."""
@@ -81,12 +86,12 @@ def add_search_attributes(address: str) -> None:
         add(request, timeout=20)
 
 
-def dynamic_config() -> list[str]:
-    return [word for pair in DYNAMIC_CONFIG.items() for word in ("--dynamic-config-value", "=".join(pair))]
+def dynamic_config(values: dict[str, str]) -> list[str]:
+    return [word for pair in values.items() for word in ("--dynamic-config-value", "=".join(pair))]
 
 
 @contextmanager
-def cluster(scratch: Path, flags: list[str]):
+def cluster(scratch: Path, flags: list[str], http_flags: list[str]):
     """Three nodes; the areas run against one of them."""
     sys.path.insert(0, str(HERE.parent / "python"))
     from cluster.nodes import Nodes
@@ -94,6 +99,7 @@ def cluster(scratch: Path, flags: list[str]):
     nodes = Nodes(3, scratch)
     for server in nodes.servers:
         server._command += flags
+    nodes.servers[0]._command += http_flags
     try:
         nodes.start()
         add_search_attributes(nodes.servers[0].address)
@@ -102,24 +108,27 @@ def cluster(scratch: Path, flags: list[str]):
         nodes.kill()
 
 
-def start(stack: ExitStack, args: argparse.Namespace, scratch: Path, flags: list[str], log: str | None) -> str:
-    """Starts a server, or a cluster, that ends with the stack; returns its address."""
+def start(stack: ExitStack, args: argparse.Namespace, scratch: Path, switches: dict[str, str], log: str | None) -> tuple[str, str]:
+    """Starts a server, or a cluster, that ends with the stack; returns its address and that of its HTTP API."""
     scratch.mkdir()
-    flags = [*dynamic_config(), *flags]
+    port = str(free_port())
+    http, http_flags = f"127.0.0.1:{port}", ["--http-port", port]
+    template = {"component.nexusoperations.callback.endpoint.template": f"http://{http}/namespaces/{{{{.NamespaceName}}}}/nexus/callback"}
+    flags = dynamic_config(DYNAMIC_CONFIG | template | switches)
     if args.cluster:
-        return stack.enter_context(cluster(scratch, flags)).address
+        return stack.enter_context(cluster(scratch, flags, http_flags)).address, http
     flags += [word for name, kind in SEARCH_ATTRIBUTES.items() for word in ("--search-attribute", f"{name}={kind}")]
-    return stack.enter_context(Server(*flags, data_dir=scratch / "data", log=log)).address
+    return stack.enter_context(Server(*flags, *http_flags, data_dir=scratch / "data", log=log)).address, http
 
 
-def needs_pause(selection: list[str]) -> bool:
+def needs_switches(selection: list[str]) -> bool:
     """Whether any of the selected scenarios needs the second server."""
     listed = subprocess.run([sys.executable, "-m", "conformance", "list", *selection], cwd=HERE, stdout=subprocess.PIPE, text=True, check=True)
-    return any("workflow_pause" in line.partition(" [needs ")[2] for line in listed.stdout.splitlines())
+    return any(re.search(r"\[needs .*\b(workflow_pause|nexus_)", line) for line in listed.stdout.splitlines())
 
 
 def replay(
-    args: argparse.Namespace, selection: list[str], rules: dict, address: str, http: str | None, pause_address: str | None, report: Path,
+    args: argparse.Namespace, selection: list[str], rules: dict, address: str, http: str | None, second: list[str], report: Path,
 ) -> tuple[list[dict], list[str]]:
     """Runs the suite as the child process it is. Its results come back as JSON, and what it prints of fields that are missing."""
     report.unlink(missing_ok=True)
@@ -128,9 +137,7 @@ def replay(
                "--absent", ",".join(rules["absent"]), "--more", ",".join(rules["more"]), "--json", str(report)]
     if http:
         command += ["--http", http]
-    if pause_address:
-        command += ["--pause-address", pause_address]
-    command += selection
+    command += [*second, *selection]
     done = subprocess.run(command, cwd=HERE, stdout=subprocess.PIPE, text=True)
     if args.show or done.returncode not in (0, 1) or not report.exists():
         print(done.stdout)
@@ -174,19 +181,16 @@ def main() -> int:
     rules = tomllib.loads((HERE / "areas.toml").read_text())
     areas = args.areas or (["*"] if args.all else rules["gated"])
     selection = [word for pattern in args.only or [f"{area}/*" for area in areas] for word in ("--only", pattern)]
-    address, http, pause_address = args.address, args.http, args.pause_address
+    address, http, second = args.address, args.http, ["--pause-address", args.pause_address] if args.pause_address else []
     with tempfile.TemporaryDirectory(prefix="mainstay-conformance-") as folder, ExitStack() as stack:
         scratch = Path(folder)
         if not address:
-            flags = []
-            if not args.cluster:
-                http = f"127.0.0.1:{free_port()}"
-                flags = ["--http-port", http.rpartition(":")[2]]
-            address = start(stack, args, scratch / "default", flags, args.log)
-            if needs_pause(selection):
-                pause_address = start(stack, args, scratch / "pause", WORKFLOW_PAUSE, args.log and f"{args.log}.pause")
+            address, http = start(stack, args, scratch / "default", {}, args.log)
+            if needs_switches(selection):
+                switched = start(stack, args, scratch / "pause", SWITCHES, args.log and f"{args.log}.pause")
+                second = ["--pause-address", switched[0], "--nexus", *switched]
         report = Path(args.json).resolve() if args.json else scratch / "report.json"
-        results, unset = replay(args, selection, rules, address, http, pause_address, report)
+        results, unset = replay(args, selection, rules, address, http, second, report)
     return judge(results, unset, rules["gated"], rules.get("differs", {}))
 
 

@@ -204,7 +204,7 @@ pub const ADMIN_SERVICE: Table = &[
     // An imported history could forge principals and results.
     (Needs::Namespace(Rights::ADMIN), &["ImportWorkflow"]),
     (Needs::Namespace(Rights::ADMIN), &["ResumeWorkflow"]),
-    (Needs::Cluster(Rights::READ), &["CheckCluster", "GetClusterStatus"]),
+    (Needs::Cluster(Rights::READ), &["CheckCluster", "GetClusterStatus", "GetNexusCallers"]),
     (
         Needs::Cluster(Rights::ADMIN),
         &[
@@ -216,6 +216,7 @@ pub const ADMIN_SERVICE: Table = &[
             "PutArchive",
             "ReleaseCluster",
             "ReportBackup",
+            "SetNexusCallers",
             "SplitShard",
             "UpgradeCluster",
         ],

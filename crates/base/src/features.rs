@@ -126,6 +126,8 @@ pub const SPARE_POLLS: u32 = 3;
 
 /// The last level of the state's tables is compressed with Zstandard, which earlier releases cannot read.
 pub const ZSTD_TABLES: u32 = 3;
+/// Nexus: endpoints, operations, completion callbacks, and task queues of handlers.
+pub const NEXUS: u32 = 3;
 
 /// Which release was the first to know each level.
 const RELEASES: [(u32, &str); 3] = [(1, "0.1.0"), (2, "0.1.1"), (3, "0.1.2")];

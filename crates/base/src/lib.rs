@@ -14,6 +14,7 @@ pub mod prng;
 pub mod slot;
 pub mod sync;
 pub mod time;
+pub mod wildcard;
 
 pub use certificate::Certificate;
 pub use failpoint::Failpoint;

@@ -206,6 +206,23 @@ pub const UPDATES_SUGGEST: usize = 1_800;
 /// Events that a worker may have seen with a speculative workflow task that is dropped, if it says that it can go back.
 pub const SPECULATIVE_EVENTS_MAX: i64 = 10;
 
+/// Pending Nexus operations of one run, unless an operator sets another number, up to [`PENDING_MAX`].
+pub const NEXUS_OPERATIONS_MAX: u32 = 30;
+/// Nexus endpoints of a cluster. Every node has all of them in memory.
+pub const NEXUS_ENDPOINTS_MAX: usize = 5_000;
+/// Bytes of the keys and values of an operation's or a callback's header.
+pub const NEXUS_HEADER_SIZE_MAX: usize = 8_192;
+/// Longest token that a handler may give its operation, in bytes.
+pub const NEXUS_TOKEN_SIZE_MAX: usize = 4_096;
+/// Completion callbacks of one run.
+pub const CALLBACKS_MAX: usize = 2_000;
+/// Bytes of them together: the first event of the next run repeats all.
+pub const CALLBACK_BYTES_MAX: usize = 2 << 20;
+/// Links of one event.
+pub const LINKS_MAX: usize = 10;
+/// Largest link, in bytes.
+pub const LINK_SIZE_MAX: usize = 4_000;
+
 const _: () = assert!(UPDATES_SUGGEST < UPDATES_MAX);
 const _: () = assert!(BLOB_SIZE_MAX < GRPC_MESSAGE_SIZE_MAX);
 const _: () = assert!(HISTORY_COUNT_SUGGEST < HISTORY_COUNT_MAX);

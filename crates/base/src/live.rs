@@ -6,11 +6,11 @@ use std::sync::{Arc, PoisonError, RwLock};
 #[derive(Debug, Default)]
 pub struct Live<T>(Arc<RwLock<T>>);
 
-impl<T: Copy> Live<T> {
+impl<T: Clone> Live<T> {
     /// The value as it is now.
     #[must_use]
     pub fn get(&self) -> T {
-        *self.0.read().unwrap_or_else(PoisonError::into_inner)
+        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Changes it for everybody.

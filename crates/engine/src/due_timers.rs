@@ -9,6 +9,7 @@ use mainstay_api::log::{self, Reply};
 use mainstay_api::record::{TimerRow, timer_row::Kind};
 use mainstay_base::sometimes;
 
+use crate::nexus::{callbacks, in_workflow, standalone};
 use crate::state::run::Run;
 use crate::state::run_timers::end_backoff;
 use crate::state::store::EntityKey;
@@ -31,6 +32,9 @@ pub(crate) fn fire(tx: &mut Transaction<'_>, command: &log::FireTimers) -> Answe
         match rows.first() {
             Some(row) if row.kind() == Kind::Schedule => drop(schedule::fire(tx, row, command.missed_until_ns)?),
             Some(row) if row.kind() == Kind::Batch => batch::forget(tx, row)?,
+            Some(row) if matches!(row.kind(), Kind::StandaloneOperation | Kind::StandaloneRetention) => {
+                rows.iter().try_for_each(|row| standalone::timer_fired(tx, row))?;
+            }
             _ => fire_run(tx, &run_id, rows)?,
         }
         early_limits::end_oversized(tx)?;
@@ -61,7 +65,9 @@ fn fire_run(tx: &mut Transaction<'_>, run_id: &str, rows: Vec<TimerRow>) -> Answ
             sometimes!(!run.is_open(), "retention: closed run deleted");
             return if run.is_open() { Ok(()) } else { lifecycle::erase(tx, &run) };
         }
-        if run.is_open() {
+        if row.kind() == Kind::Callback {
+            callbacks::timer_fired(tx, &run, &row)?;
+        } else if run.is_open() {
             wake |= fire_row(tx, &mut run, &row)?;
             changed = true;
         }
@@ -91,6 +97,8 @@ fn fire_row(tx: &mut Transaction<'_>, run: &mut Run, row: &TimerRow) -> Answer<b
         Kind::WorkflowTask => workflow_task::time_out(tx, run, row),
         Kind::Activity => activities::timer_fired(tx, run, row),
         Kind::UserTimer => timers::fired(tx, run, row),
-        Kind::Retention | Kind::Batch | Kind::Schedule | Kind::Unspecified => Ok(false),
+        Kind::NexusOperation => in_workflow::timer_fired(tx, run, row),
+        Kind::Retention | Kind::Callback | Kind::Batch | Kind::Schedule | Kind::Unspecified => Ok(false),
+        Kind::StandaloneOperation | Kind::StandaloneRetention => Ok(false),
     }
 }

@@ -5,8 +5,8 @@
 //! not know keys, replication, pollers or queries, and it changes one entity at a time.
 //!
 //! The way of a command: [`apply`] opens a `state::transaction::Transaction`, a handler loads a `state::run::Run`, changes it and adds events,
-//! and saving the run writes its rows. Folders, each of which may use those before it: `state`, `tasks`, `relations`, `workflow`, then `batch`,
-//! `schedule` and `commands`, then `messages`, `repairs` and `due_timers`.
+//! and saving the run writes its rows. Folders, each of which may use those before it: `state`, `tasks`, `relations` and `nexus`, `workflow`, then `batch`,
+//! `outbound`, `schedule` and `commands`, then `messages`, `repairs` and `due_timers`.
 
 pub mod batch;
 mod commands;
@@ -14,7 +14,9 @@ mod due_timers;
 mod error;
 mod error_codec;
 mod messages;
+mod nexus;
 mod note;
+pub mod outbound;
 mod relations;
 mod repairs;
 pub mod rules;
@@ -27,6 +29,7 @@ mod workflow;
 pub use commands::is_bad_sequence;
 pub use error::Error;
 pub use error_codec::{encoded_outcome, outcome_of, result_of};
+pub use nexus::standalone;
 pub use note::{Note, ScheduleNote};
 pub use relations::children::{request_id as request_id_of_child, row as child_row};
 pub use repairs::{Repair, repair};
@@ -196,6 +199,13 @@ fn dispatch(tx: &mut Transaction<'_>, command: &log::Command) -> Answer<Reply> {
         | Op::ReportBackup(_)
         | Op::PutArchive(_)
         | Op::ChangeDeployment(_) => Ok(empty()),
+        Op::ChangeNexusEndpoint(_)
+        | Op::EndNexusAttempt(_)
+        | Op::CompleteNexusOperation(_)
+        | Op::StartNexusOperation(_)
+        | Op::CancelNexusOperation(_)
+        | Op::TerminateNexusOperation(_)
+        | Op::DeleteNexusOperation(_) => dispatch_nexus(tx, op),
         Op::StartBatch(c) => batch::start(tx, c),
         Op::StopBatch(c) => batch::stop(tx, c),
         Op::AdvanceBatch(c) => batch::advance(tx, c),
@@ -219,6 +229,20 @@ fn dispatch(tx: &mut Transaction<'_>, command: &log::Command) -> Answer<Reply> {
         }
         Op::DeliverMessages(c) => messages::deliver(tx, c),
         Op::AcknowledgeMessages(c) => messages::acknowledge(tx, c),
+    }
+}
+
+fn dispatch_nexus(tx: &mut Transaction<'_>, op: &Op) -> Answer<Reply> {
+    match op {
+        _ if !tx.has(features::NEXUS) => Err(newer().into()),
+        Op::EndNexusAttempt(c) => outbound::end_attempt(tx, c),
+        Op::CompleteNexusOperation(c) => outbound::complete(tx, c),
+        Op::StartNexusOperation(c) => standalone::start(tx, c),
+        Op::CancelNexusOperation(c) => standalone::request_cancel(tx, c),
+        Op::TerminateNexusOperation(c) => standalone::terminate(tx, c),
+        Op::DeleteNexusOperation(c) => standalone::delete(tx, &c.run_id),
+        // The shard changes endpoints itself.
+        _ => Ok(empty()),
     }
 }
 

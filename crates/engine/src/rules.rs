@@ -1,10 +1,13 @@
 //! What task queues, priorities and retry policies may be, with Temporal's texts. Clients' requests and workers' commands obey the same
 //! rules: the frontend calls them for the first, the engine for the second.
 
+use std::collections::BTreeMap;
+
 use mainstay_api::temporal::common::v1::{Priority, RetryPolicy};
 use mainstay_api::temporal::enums::v1::{TimeoutType, VersioningBehavior};
 use mainstay_api::temporal::workflow::v1::VersioningOverride;
 use mainstay_api::temporal::workflow::v1::versioning_override::{Override, PinnedOverrideBehavior};
+use mainstay_base::limits::NEXUS_HEADER_SIZE_MAX;
 
 use crate::state::convert::nanos;
 
@@ -12,6 +15,14 @@ use crate::state::convert::nanos;
 pub const RESERVED_QUEUE_PREFIX: &str = "/_sys/";
 /// Longest fairness key, in bytes.
 const FAIRNESS_KEY_MAX: usize = 64;
+const RESERVED_NEXUS_HEADERS: [&str; 6] = [
+    "request-timeout",
+    "caller-name",
+    "caller-type",
+    "call-initiation",
+    "temporal-principal-type",
+    "temporal-principal-name",
+];
 /// Before a kind of time-out, where a retry policy names errors.
 pub(crate) const TIMEOUT_TYPE_PREFIX: &str = "TemporalTimeout:";
 
@@ -140,6 +151,31 @@ pub fn check_retry_bounds(policy: &RetryPolicy) -> Result<(), String> {
         Some(name) => Err(format!("Invalid timeout type value: {name}.")),
         None => Ok(()),
     }
+}
+
+/// What is wrong with the header of a Nexus operation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum HeaderProblem {
+    /// The server sets this key itself, or gives it a meaning.
+    Disallowed(String),
+    TooLarge,
+}
+
+/// The header of a Nexus operation as it is stored: with keys in lower case.
+///
+/// # Errors
+/// What is wrong.
+pub fn nexus_header(given: &BTreeMap<String, String>) -> Result<BTreeMap<String, String>, HeaderProblem> {
+    let mut header = BTreeMap::new();
+    for (key, value) in given {
+        let lower = key.to_ascii_lowercase();
+        if RESERVED_NEXUS_HEADERS.contains(&lower.as_str()) || lower.starts_with("xdc-redirection") {
+            return Err(HeaderProblem::Disallowed(key.clone()));
+        }
+        header.insert(lower, value.clone());
+    }
+    let size: usize = header.iter().map(|(key, value)| key.len() + value.len()).sum();
+    if size > NEXUS_HEADER_SIZE_MAX { Err(HeaderProblem::TooLarge) } else { Ok(header) }
 }
 
 pub(crate) fn timeout_of(name: &str) -> Option<TimeoutType> {

@@ -21,6 +21,8 @@ mod health;
 mod log;
 mod measure;
 mod message;
+mod nexus_endpoints;
+mod nexus_http;
 mod operator;
 mod overrides;
 mod page_token;
@@ -36,6 +38,7 @@ mod transport;
 mod validate;
 mod workflow_service;
 
+pub use nexus_http::LazyBody;
 pub use overrides::{NamespaceOverrides, NamespaceSettings};
 pub use router::Router;
 pub use serve::{serve, serve_router};

@@ -125,6 +125,13 @@ impl<R: Runtime, S: Service> Operator<R, S> {
         if found.name == SYSTEM_NAMESPACE {
             return Err(precondition("unable to delete system namespace"));
         }
+        if let Some(endpoint) = self.frontend.service.nexus_endpoints().from("").find(|it| it.namespace_id == found.id)
+        {
+            return Err(precondition(format!(
+                "cannot delete a namespace that is a target of a Nexus endpoint {}",
+                endpoint.name
+            )));
+        }
         let short_id: String = found.id.chars().take(DELETED_ID_LENGTH).collect();
         let deleted_namespace = format!("{}-deleted-{short_id}", found.name);
         let delete = |record: &mut NamespaceRecord| {
@@ -148,11 +155,6 @@ impl<R: Runtime, S: Service> Operator<R, S> {
             ..ClusterMetadata::default()
         };
         Ok(ListClustersResponse { clusters: vec![cluster], ..ListClustersResponse::default() })
-    }
-
-    /// None: they are not supported, so nobody can have made one. Whoever asks for all of them gets all of them.
-    async fn nexus_endpoints(&self, _: ListNexusEndpointsRequest) -> Answer<ListNexusEndpointsResponse> {
-        Ok(ListNexusEndpointsResponse::default())
     }
 
     async fn remove_cluster(&self, _: RemoveRemoteClusterRequest) -> Answer<RemoveRemoteClusterResponse> {
@@ -256,9 +258,9 @@ pub(crate) fn update_aliases(record: &mut NamespaceRecord, update: &BTreeMap<Str
     Ok(())
 }
 
-/// Registers the calls: RPC, request, response, method of [`Operator`].
+/// Registers the calls: RPC, request, response, path of the method from [`Operator`].
 macro_rules! register {
-    ($($name:ident($request:ty) -> $response:ty: $method:ident,)*) => {
+    ($($name:ident($request:ty) -> $response:ty: $($method:ident).+,)*) => {
         /// Each call by the name of its method.
         #[allow(non_camel_case_types)]
         #[derive(Clone, Copy)]
@@ -277,7 +279,7 @@ macro_rules! register {
                     let measured = self.calls.begin::<R, S>(&frontend.service, Method::$name as usize, &request);
                     let (origin, about) = (CallOrigin::of(request.extensions()), About::of(request.get_ref()));
                     let answer = match frontend.authorize(&POLICY, &origin, request.get_ref()) {
-                        Ok(()) => self.$method(request.into_inner()).await,
+                        Ok(()) => self$(.$method)+(request.into_inner()).await,
                         Err(refusal) => Err(refusal),
                     };
                     let answer = match answer {
@@ -295,12 +297,16 @@ macro_rules! register {
 
 register! {
     add_search_attributes(AddSearchAttributesRequest) -> AddSearchAttributesResponse: add,
+    create_nexus_endpoint(CreateNexusEndpointRequest) -> CreateNexusEndpointResponse: frontend.create_endpoint,
     delete_namespace(DeleteNamespaceRequest) -> DeleteNamespaceResponse: delete,
+    delete_nexus_endpoint(DeleteNexusEndpointRequest) -> DeleteNexusEndpointResponse: frontend.delete_endpoint,
+    get_nexus_endpoint(GetNexusEndpointRequest) -> GetNexusEndpointResponse: frontend.get_endpoint,
     list_clusters(ListClustersRequest) -> ListClustersResponse: clusters,
-    list_nexus_endpoints(ListNexusEndpointsRequest) -> ListNexusEndpointsResponse: nexus_endpoints,
+    list_nexus_endpoints(ListNexusEndpointsRequest) -> ListNexusEndpointsResponse: frontend.list_endpoints,
     list_search_attributes(ListSearchAttributesRequest) -> ListSearchAttributesResponse: list,
     remove_remote_cluster(RemoveRemoteClusterRequest) -> RemoveRemoteClusterResponse: remove_cluster,
     remove_search_attributes(RemoveSearchAttributesRequest) -> RemoveSearchAttributesResponse: remove,
+    update_nexus_endpoint(UpdateNexusEndpointRequest) -> UpdateNexusEndpointResponse: frontend.update_endpoint,
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ use mainstay_api::temporal::operatorservice::v1::operator_service_server::Operat
 use mainstay_api::temporal::workflowservice::v1::workflow_service_server::WorkflowServiceServer;
 use mainstay_base::features;
 use mainstay_base::limits::{ANONYMOUS_MESSAGE_SIZE_MAX, GRPC_MESSAGE_SIZE_MAX, IMPORT_SIZE_MAX};
+use mainstay_nexus::server::Route;
 use mainstay_node::Service;
 use mainstay_runtime::Runtime;
 use tonic::body::Body;
@@ -31,6 +32,7 @@ use crate::closing::{Closing, either};
 use crate::deadline::Budget;
 use crate::health::Health;
 use crate::message::{self, Received};
+use crate::nexus_http::LazyBody;
 use crate::operator::Operator;
 use crate::reflection::Reflection;
 use crate::status::{response, status_of};
@@ -94,6 +96,16 @@ impl<R: Runtime, S: Service> Router<R, S> {
     /// Begun when `serve_router` is told to stop.
     pub(crate) fn closing(&self) -> &Closing {
         &self.closing
+    }
+
+    /// Answers a request on one of the HTTP routes of Nexus. Dropping the future cancels it.
+    pub async fn handle_nexus(
+        &self,
+        route: Route,
+        head: http::request::Parts,
+        body: impl LazyBody,
+    ) -> Response<bytes::Bytes> {
+        self.frontend.handle_nexus(route, head, body).await
     }
 
     /// Answers one call. Dropping the future cancels the call.

@@ -53,6 +53,15 @@ pub enum Refusal {
         /// The states that would do.
         allowed: Vec<NamespaceState>,
     },
+    /// The id of a standalone Nexus operation is in use. SDKs know that by another detail than for a workflow.
+    OperationAlreadyStarted {
+        /// The text.
+        message: String,
+        /// Of the request that started it.
+        start_request_id: String,
+        /// Its run.
+        run_id: String,
+    },
     /// A feature that is switched off.
     PermissionDenied(String),
     /// Authentication failed: the credentials are missing or invalid. The client is not told which.
@@ -103,6 +112,11 @@ fn row_of_refusal(refusal: &Refusal) -> Row {
         }
         Refusal::PermissionDenied(text) => Row::plain(Code::PermissionDenied, text)
             .with("PermissionDeniedFailure", &details::PermissionDeniedFailure { reason: String::new() }),
+        Refusal::OperationAlreadyStarted { message, start_request_id, run_id } => {
+            let (start_request_id, run_id) = (start_request_id.clone(), run_id.clone());
+            let detail = details::NexusOperationExecutionAlreadyStartedFailure { start_request_id, run_id };
+            Row::plain(Code::AlreadyExists, message).with("NexusOperationExecutionAlreadyStartedFailure", &detail)
+        }
         Refusal::Unauthorized => unauthorized(UNAUTHORIZED, ""),
         Refusal::Denied(reason) => unauthorized(&format!("{UNAUTHORIZED} {reason}"), reason),
         Refusal::MultiOperation(operations) => multi_operation(operations),

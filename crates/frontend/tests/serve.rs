@@ -222,11 +222,10 @@ async fn refusals_carry_their_details() {
     let unnamed = StartWorkflowExecutionRequest { workflow_type: None, ..start_request() };
     let status = client.start_workflow_execution(unnamed).await.unwrap_err();
     assert_eq!((status.code(), status.message()), (Code::InvalidArgument, "WorkflowType is not set on request."));
-    let status =
-        client.count_nexus_operation_executions(CountNexusOperationExecutionsRequest::default()).await.unwrap_err();
+    let status = client.count_activity_executions(CountActivityExecutionsRequest::default()).await.unwrap_err();
     assert_eq!(
         (status.code(), status.message()),
-        (Code::Unimplemented, "method CountNexusOperationExecutions is not implemented")
+        (Code::Unimplemented, "method CountActivityExecutions is not implemented")
     );
 }
 

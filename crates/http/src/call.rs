@@ -8,13 +8,17 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderName, TE, USER_AGENT};
+use http::request::Parts;
 use http::{Extensions, HeaderMap, HeaderValue, Request, Response};
 use http_body::Frame;
 use http_body_util::{BodyExt, Full};
 use mainstay_access::Caller;
 use mainstay_base::Certificate;
 use mainstay_base::limits::GRPC_MESSAGE_SIZE_MAX;
+use mainstay_frontend::LazyBody;
 use mainstay_frontend::{Router, SERVER_VERSION};
+use mainstay_nexus::failure::{NOT_FOUND, handler_error};
+use mainstay_nexus::server::{Route, write_refusal};
 use mainstay_node::Service;
 use mainstay_runtime::Runtime;
 use prost::Message;
@@ -52,6 +56,11 @@ pub trait Backend: Clone + Send + Sync + 'static {
     /// Answers one call. Dropping the future cancels the call.
     fn call(&self, request: Request<Body>) -> impl Future<Output = Response<Body>> + Send;
 
+    /// Answers a request on one of the routes of Nexus.
+    fn nexus(&self, _: Route, _: Parts, _: impl LazyBody) -> impl Future<Output = Response<Bytes>> + Send {
+        async { write_refusal(&handler_error(NOT_FOUND, "not found")) }
+    }
+
     /// Most bytes that the body of a request may have.
     fn body_size_max(&self) -> usize {
         BODY_SIZE_MAX
@@ -61,6 +70,10 @@ pub trait Backend: Clone + Send + Sync + 'static {
 impl<R: Runtime, S: Service> Backend for Router<R, S> {
     async fn call(&self, request: Request<Body>) -> Response<Body> {
         self.handle(request).await
+    }
+
+    async fn nexus(&self, route: Route, head: Parts, body: impl LazyBody) -> Response<Bytes> {
+        self.handle_nexus(route, head, body).await
     }
 
     fn body_size_max(&self) -> usize {

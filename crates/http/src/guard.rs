@@ -9,6 +9,7 @@
 
 use http::header::{CONTENT_TYPE, HOST, ORIGIN};
 use http::{HeaderMap, Method, StatusCode, Uri};
+use mainstay_base::wildcard;
 use tonic::Code;
 
 use crate::problem::Problem;
@@ -63,7 +64,7 @@ impl Guard {
     }
 
     fn lists(&self, name: &str) -> bool {
-        self.allowed.iter().any(|pattern| matches_pattern(pattern.as_bytes(), name.as_bytes()))
+        self.allowed.iter().any(|pattern| wildcard::matches(pattern, name))
     }
 
     fn is_own(&self, origin: &str, authority: &str) -> bool {
@@ -94,20 +95,6 @@ fn name_of(authority: &str) -> &str {
         Some(colon) => &authority[..bracket + colon],
         None => authority,
     }
-}
-
-/// Whether a name matches a pattern in which `*` stands for any text.
-fn matches_pattern(pattern: &[u8], name: &[u8]) -> bool {
-    let mut parts = pattern.split(|byte| *byte == b'*');
-    let first = parts.next().unwrap_or_default();
-    let Some(mut rest) = name.strip_prefix(first) else { return false };
-    let mut parts: Vec<&[u8]> = parts.collect();
-    let Some(last) = parts.pop() else { return rest.is_empty() };
-    for part in parts.into_iter().filter(|part| !part.is_empty()) {
-        let Some(at) = rest.windows(part.len()).position(|window| window == part) else { return false };
-        rest = &rest[at + part.len()..];
-    }
-    rest.ends_with(last)
 }
 
 #[cfg(test)]

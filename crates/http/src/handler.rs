@@ -8,6 +8,9 @@ use bytes::Bytes;
 use http::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE, LOCATION, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Either, Full};
+use mainstay_frontend::LazyBody;
+use mainstay_nexus::failure::{UNAUTHORIZED, handler_error};
+use mainstay_nexus::server::{ROUTES, Route, write_refusal};
 use prost_reflect::{DescriptorPool, DynamicMessage};
 use tokio::time::timeout;
 use tonic::Code;
@@ -27,6 +30,7 @@ const BODY_SIZE_DRAINED: usize = 4 * BODY_SIZE_MAX;
 
 /// A client that has not sent its body in this time is refused.
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
+const BODY_IS_LATE: &str = "timed out reading the request body";
 
 /// How long the body of a refused request is read and dropped, for the same clients.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -56,7 +60,7 @@ const DOCUMENTS: [(&str, Document); 7] = [
 pub fn paths() -> Vec<String> {
     let rpcs = routes::bindings().map(|line| line.split(' ').take(2).collect::<Vec<_>>().join(" "));
     let documents = DOCUMENTS.iter().map(|(path, _)| *path).chain([history::PATH]);
-    rpcs.chain(documents.map(|path| format!("GET {path}"))).collect()
+    rpcs.chain(documents.map(|path| format!("GET {path}"))).chain(ROUTES.map(str::to_owned)).collect()
 }
 
 /// An answer: whole, or a stream.
@@ -105,6 +109,9 @@ impl<B: Backend> Handler<B> {
         T: http_body::Body<Data = Bytes> + Send,
         T::Error: std::error::Error + Send + Sync + 'static,
     {
+        if let Some(route) = Route::of(request.uri().path()) {
+            return Box::pin(self.nexus(route, request)).await.map(|body| Either::Left(Full::new(body)));
+        }
         let mut answer = match self.shared.api.get_or_init(Api::new) {
             Ok(api) => {
                 let path_and_query = (request.uri().path(), request.uri().query().unwrap_or_default());
@@ -174,6 +181,26 @@ impl<B: Backend> Handler<B> {
                 None => Err(Problem::not_found()),
             },
         }
+    }
+
+    async fn nexus<T>(&self, route: Route, request: Request<T>) -> Response<Bytes>
+    where
+        T: http_body::Body<Data = Bytes> + Send,
+        T::Error: std::error::Error + Send + Sync + 'static,
+    {
+        let (head, body) = request.into_parts();
+        // A completion proves itself by its token, and its sender would give up for good if a host name were missing from the allowlist.
+        if matches!(route, Route::Handler(..))
+            && let Err(problem) = self.shared.guard.check(&head.method, &head.uri, &head.headers)
+        {
+            return write_refusal(&handler_error(UNAUTHORIZED, problem.message()));
+        }
+        let mut body = Some(body);
+        let response = self.backend.nexus(route, head, Unread(&mut body)).await;
+        if let Some(unread) = body {
+            let _drained = timeout(DRAIN_TIMEOUT, collect(unread, 0)).await;
+        }
+        response
     }
 
     fn openapi(&self, api: &Api, kind: &'static str) -> Answer {
@@ -250,16 +277,32 @@ where
     T::Error: std::error::Error + Send + Sync + 'static,
 {
     let Some(body) = body else { return Ok(Bytes::new()) };
-    let late = || Problem::invalid("timed out reading the request body").with(StatusCode::REQUEST_TIMEOUT);
-    let text = timeout(BODY_TIMEOUT, collect(body, size_max)).await.map_err(|_| late())??;
+    let late = || Problem::invalid(BODY_IS_LATE).with(StatusCode::REQUEST_TIMEOUT);
+    let text = timeout(BODY_TIMEOUT, collect(body, size_max)).await.map_err(|_| late())?.map_err(Problem::invalid)?;
+    let too_large = || Problem::invalid(format!("the request body is larger than {size_max} bytes"));
+    let text = text.ok_or_else(|| too_large().with(StatusCode::PAYLOAD_TOO_LARGE))?;
     if !text.is_empty() {
         expect_json(headers)?;
     }
     Ok(text)
 }
 
+/// A body that is taken when it is read.
+struct Unread<'a, T>(&'a mut Option<T>);
+
+impl<T> LazyBody for Unread<'_, T>
+where
+    T: http_body::Body<Data = Bytes> + Send,
+    T::Error: std::error::Error + Send + Sync + 'static,
+{
+    async fn read(self, size_max: usize) -> Result<Option<Bytes>, String> {
+        let Some(body) = self.0.take() else { return Ok(Some(Bytes::new())) };
+        timeout(BODY_TIMEOUT, collect(body, size_max)).await.map_err(|_| BODY_IS_LATE)?
+    }
+}
+
 /// Reads a body, and keeps it if it has at most `size_max` bytes.
-async fn collect<T>(body: T, size_max: usize) -> Result<Bytes, Problem>
+async fn collect<T>(body: T, size_max: usize) -> Result<Option<Bytes>, String>
 where
     T: http_body::Body<Data = Bytes> + Send,
     T::Error: std::error::Error + Send + Sync + 'static,
@@ -267,7 +310,7 @@ where
     let mut body = pin!(body);
     let (mut text, mut length) = (Vec::new(), 0);
     while let Some(frame) = body.as_mut().frame().await {
-        let frame = frame.map_err(|error| Problem::invalid(format!("the request body: {error}")))?;
+        let frame = frame.map_err(|error| format!("the request body: {error}"))?;
         let Ok(data) = frame.into_data() else { continue };
         length += data.len();
         if length <= size_max {
@@ -276,11 +319,7 @@ where
             break;
         }
     }
-    if length > size_max {
-        let text = format!("the request body is larger than {size_max} bytes");
-        return Err(Problem::invalid(text).with(StatusCode::PAYLOAD_TOO_LARGE));
-    }
-    Ok(text.into())
+    Ok((length <= size_max).then(|| text.into()))
 }
 
 fn json_answer(text: Vec<u8>) -> Answer {

@@ -53,7 +53,6 @@ impl Problem {
         Self { http: Some(http), ..self }
     }
 
-    #[cfg(test)]
     pub(crate) fn message(&self) -> &str {
         &self.status.message
     }

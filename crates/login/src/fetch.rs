@@ -10,12 +10,9 @@ use bytes::Bytes;
 use http::header::{ACCEPT, LOCATION};
 use http::request::Builder;
 use http::{Request, Response, StatusCode, Uri};
-use reqwest::Client;
-use reqwest::redirect::Policy;
-use rustls::{ClientConfig, RootCertStore};
+use mainstay_http_client::{Client, Options};
+use mainstay_runtime::http_client::{HttpClient, HttpError};
 
-/// Web application firewalls reject requests without one.
-const USER_AGENT: &str = concat!("mainstay/", env!("CARGO_PKG_VERSION"));
 /// Timeout of a request, including DNS, handshakes and redirects.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum response size.
@@ -119,12 +116,7 @@ impl std::fmt::Display for Web {
 
 /// Fetches URLs. Clones share the TLS configuration.
 #[derive(Clone)]
-pub struct Fetcher {
-    /// Uses the proxy that the environment names, if any.
-    remote: Client,
-    /// For loopback, which is another machine to a proxy.
-    local: Client,
-}
+pub struct Fetcher(Arc<dyn HttpClient>);
 
 impl Fetcher {
     /// A client that trusts the CAs in `ca_file`, or else the system's trust store.
@@ -132,17 +124,9 @@ impl Fetcher {
     /// # Errors
     /// If the file cannot be used.
     pub fn new(ca_file: Option<&Path>) -> Result<Self, Problem> {
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let tls = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-        let tls = tls.map_err(|error| error.to_string())?;
-        let tls = tls.with_root_certificates(trust_store(ca_file)?).with_no_client_auth();
-        let builder = || {
-            // Requests are minutes apart, and `get` checks each redirect itself.
-            let builder = Client::builder().pool_max_idle_per_host(0).redirect(Policy::none());
-            builder.user_agent(USER_AGENT).tls_backend_preconfigured(tls.clone())
-        };
-        let failed = |error: reqwest::Error| causes(&error);
-        Ok(Self { remote: builder().build().map_err(failed)?, local: builder().no_proxy().build().map_err(failed)? })
+        // Requests are minutes apart.
+        let options = Options { ca_file: ca_file.map(Path::to_owned), keeps_connections: false, ..Options::default() };
+        Ok(Self(Arc::new(Client::new(options)?)))
     }
 
     /// Reads a file or sends a GET request, following redirects.
@@ -178,58 +162,21 @@ impl Fetcher {
     }
 
     async fn exchange(&self, web: &Web, request: Builder, body: Bytes) -> Result<Response<Bytes>, Problem> {
-        let failed = |error: reqwest::Error| {
-            let text = format!("{web} is unreachable: {}", causes(&error.without_url()));
-            let unknown = text.contains("UnknownIssuer");
-            text + if unknown { "; pass the CA that signed its certificate with --jwt-ca" } else { "" }
-        };
         let request = request.uri(web.uri.clone()).header(ACCEPT, "application/json").body(body);
         let request = request.map_err(|error| format!("the request for {web} is invalid: {error}"))?;
-        let request = reqwest::Request::try_from(request).map_err(failed)?;
-        let client = if web.is_loopback() { &self.local } else { &self.remote };
-        let mut response = client.execute(request).await.map_err(failed)?;
-        let invalid = |why: String| format!("{web} sent an invalid response: {why}");
-        let mut content = Vec::new();
-        while let Some(chunk) = response.chunk().await.map_err(|error| invalid(causes(&error.without_url())))? {
-            if content.len() + chunk.len() > SIZE_MAX {
-                return Err(invalid(format!("it is larger than {} MiB", SIZE_MAX >> 20)));
+        self.0.send(request, SIZE_MAX).await.map_err(|error| match error {
+            HttpError::TooLarge => format!("{web} sent an invalid response: it is larger than {} MiB", SIZE_MAX >> 20),
+            HttpError::Transport(why) if why.contains("UnknownIssuer") => {
+                format!("{web} is unreachable: {why}; pass the CA that signed its certificate with --jwt-ca")
             }
-            content.extend_from_slice(&chunk);
-        }
-        let mut whole = Response::new(Bytes::from(content));
-        *whole.status_mut() = response.status();
-        *whole.headers_mut() = std::mem::take(response.headers_mut());
-        Ok(whole)
+            HttpError::Transport(why) => format!("{web} is unreachable: {why}"),
+        })
     }
-}
-
-/// The CAs of a PEM bundle, or else those of the system. A system without any can still use `file:` and `http:` URLs.
-fn trust_store(ca_file: Option<&Path>) -> Result<RootCertStore, Problem> {
-    if let Some(path) = ca_file {
-        return mainstay_tls::trust_store(path);
-    }
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    Ok(roots)
 }
 
 async fn with_timeout<T>(web: &Web, response: impl Future<Output = Result<T, Problem>>) -> Result<T, Problem> {
     let late = |_| Err(format!("{web} did not respond within {} s", TIMEOUT.as_secs()));
     tokio::time::timeout(TIMEOUT, response).await.unwrap_or_else(late)
-}
-
-/// Formats an error with its chain of sources.
-fn causes(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut next = error.source();
-    while let Some(cause) = next {
-        let cause_text = cause.to_string();
-        if !text.contains(&cause_text) {
-            text = format!("{text}: {cause_text}");
-        }
-        next = cause.source();
-    }
-    text
 }
 
 fn read(path: &Path) -> Result<Bytes, Problem> {

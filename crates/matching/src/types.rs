@@ -27,6 +27,8 @@ pub enum QueueKind {
     Workflow,
     /// Activity tasks; only these queues obey the rate that pollers ask for.
     Activity,
+    /// Requests to start or cancel Nexus operations.
+    Nexus,
 }
 
 /// Names one queue.

@@ -13,6 +13,7 @@ use mainstay_consensus::Peers;
 use mainstay_deployments::Settings;
 use mainstay_engine::Error;
 use mainstay_runtime::Runtime;
+use mainstay_runtime::http_client::HttpClient;
 use mainstay_storage::{Budget, LogStore, StateStore, StorageError};
 
 use crate::clock::jumps::{ClockHistory, ClockHistoryStore};
@@ -33,6 +34,17 @@ pub struct Remarks {
 
 /// The status of the archive, on the node that writes it. Empty on other nodes.
 pub type ArchiveNote = Arc<Mutex<Option<ArchiveStatus>>>;
+
+/// What a node needs for Nexus.
+#[derive(Clone, Debug, Default)]
+pub struct NexusConfig {
+    /// What an operator can change.
+    pub settings: Live<Arc<mainstay_nexus::Settings>>,
+    /// Calls external endpoints and callbacks.
+    pub http_client: Option<Arc<dyn HttpClient>>,
+    /// How other servers reach the HTTP port of this node, if they can.
+    pub own_origin: Option<String>,
+}
 
 /// The settings of a node.
 #[derive(Clone, Debug)]
@@ -68,6 +80,8 @@ pub struct Config {
     pub namespace_limits: NamespaceLimits,
     /// What an operator can change about worker deployments.
     pub deployments: Live<Settings>,
+    /// How Nexus calls are made.
+    pub nexus: NexusConfig,
     /// How often the state is flushed while it changes. After that the log behind it is purged.
     pub flush_every: Duration,
     /// Whether changed rows are gathered before the store gets them. Without that, a slow store makes each command slow.
@@ -105,6 +119,7 @@ impl Default for Config {
             limits: Live::default(),
             namespace_limits: NamespaceLimits::default(),
             deployments: Live::default(),
+            nexus: NexusConfig::default(),
             flush_every: Duration::from_secs(30),
             writes_back: true,
             keep_entries: log.keep_entries,

@@ -10,7 +10,7 @@
 //! 2. `service_impl` and `peer_server`: calls of the frontend and of other nodes
 //! 3. `calls`: one file for each call that a shard's leader carries out
 //! 4. `background`, `cluster`, `workers`
-//! 5. `backup`, `lists`, `workflows`
+//! 5. `backup`, `lists`, `nexus`, `workflows`
 //! 6. `routing`: brings calls and commands to leaders
 //! 7. `groups`, `node`: the handle that everybody has
 //! 8. `state`: what is in memory. It can be tested without a runtime.
@@ -29,6 +29,7 @@ mod groups;
 mod lists;
 pub mod metrics;
 mod namespace_registry;
+mod nexus;
 mod node;
 mod peer_messages;
 mod peer_server;
@@ -52,9 +53,10 @@ pub use cluster::members::REMOVED;
 pub use cluster::readiness::lost_majority;
 pub use cluster::upgrade::LEVEL_RISES_AFTER;
 pub use cluster::usable::without_usable_replica;
-pub use config::{ArchiveNote, Clustering, Config, REPLICAS, Remarks, StartError, Stores};
+pub use config::{ArchiveNote, Clustering, Config, NexusConfig, REPLICAS, Remarks, StartError, Stores};
 pub use discard_log::DiscardLog;
 pub use feature_level::{FeatureLevel, ReleaseRecord};
+pub use nexus::completions::refusal_of;
 pub use node::Node;
 pub use service::Service;
 pub use shutdown::DRAIN_WITHIN;

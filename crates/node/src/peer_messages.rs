@@ -192,12 +192,16 @@ pub(crate) fn own_history_query(query: peer::HistoryQuery, timeout: std::time::D
 /// Encodes the key of a task queue for another node.
 pub(crate) fn queue(key: &QueueKey) -> peer::Queue {
     let QueueKey { namespace_id, name, kind } = key.clone();
-    peer::Queue { namespace_id, name, activity: kind == QueueKind::Activity }
+    peer::Queue { namespace_id, name, activity: kind == QueueKind::Activity, nexus: kind == QueueKind::Nexus }
 }
 
 /// Decodes the key of a task queue.
 pub(crate) fn own_queue(queue: peer::Queue) -> QueueKey {
-    let kind = if queue.activity { QueueKind::Activity } else { QueueKind::Workflow };
+    let kind = match queue {
+        peer::Queue { nexus: true, .. } => QueueKind::Nexus,
+        peer::Queue { activity: true, .. } => QueueKind::Activity,
+        _ => QueueKind::Workflow,
+    };
     QueueKey { namespace_id: queue.namespace_id, name: queue.name, kind }
 }
 
@@ -215,7 +219,7 @@ const WORKER_PREFIX: &str = "/_sys/worker/";
 /// that does not exist.
 pub(crate) fn queue_of_worker(key: &WorkerKey) -> peer::Queue {
     let name = format!("{WORKER_PREFIX}{}", key.instance_key);
-    peer::Queue { namespace_id: key.namespace_id.clone(), name, activity: false }
+    peer::Queue { namespace_id: key.namespace_id.clone(), name, ..peer::Queue::default() }
 }
 
 /// The worker that such a queue stands for. None for a real queue.

@@ -32,6 +32,7 @@ use crate::config::{Clustering, Config, StartError, Stores};
 use crate::damage::Guard;
 use crate::group_opener::Opening;
 use crate::groups;
+use crate::nexus::outbound;
 use crate::node::{AccessLease, Inner, NODE_ID, Node};
 use crate::peer_server::PeerServer;
 use crate::routing::{access, leader_calls, namespaces};
@@ -264,6 +265,7 @@ fn begin<R: Runtime>(node: &Node<R>) {
     drop(R::spawn(upgrade::run(node.clone())));
     drop(R::spawn(upgrade::apply_inherited(node.clone())));
     drop(R::spawn(batches::run(node.clone())));
+    drop(R::spawn(outbound::run(node.clone())));
     drop(R::spawn(delete_namespace::run(node.clone())));
     drop(R::spawn(drainage::run(node.clone())));
     drop(R::spawn(clock_history::run(node.clone())));

@@ -4,6 +4,7 @@
 //! extends openraft's `AsyncRuntime` (spawn, sleep, channels, locks). Each implementation has an `Instant` type of its
 //! own, so that simulated clocks can drift.
 
+pub mod http_client;
 mod replayed;
 mod select;
 

@@ -12,6 +12,7 @@ use crate::commands::cluster::flags::ClusterCommand;
 use crate::commands::data::DataCommand;
 use crate::commands::doctor::DoctorFlags;
 use crate::commands::namespace::NamespaceCommand;
+use crate::commands::nexus::NexusCommand;
 use crate::commands::query::QueryFlags;
 use crate::commands::workflow::WorkflowCommand;
 use crate::config::ConfigCommand;
@@ -80,6 +81,11 @@ pub enum Command {
     Namespace {
         #[command(subcommand)]
         command: NamespaceCommand,
+    },
+    /// Restricts who may call a Nexus endpoint.
+    Nexus {
+        #[command(subcommand)]
+        command: NexusCommand,
     },
     /// Checks whether a server is serving. Exits with 1 if it is not.
     Health(ClientFlags),

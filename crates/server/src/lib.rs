@@ -97,6 +97,7 @@ fn run(cli: Cli, sources: Sources, typed: &[OsString]) -> Result<(), Failure> {
         Command::Config { command } => config::run(&Cli::command(), &command, typed),
         Command::Health(flags) => health::run(&flags),
         Command::Namespace { command } => namespace::run(&command),
+        Command::Nexus { command } => commands::nexus::run(&command),
         Command::Workflow { command } => workflow::run(&command),
         Command::Bench(arguments) => bench::run(arguments),
         Command::Completion(flags) => {

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use mainstay_api::log::{Command, Entry, Reply, command::Op};
 use mainstay_api::record::{
     AccessRecord, ClusterRecord, DeploymentRecord, DiscardsRecord, KeyRecord, MessageOutcome, NamespaceRecord,
-    ReplicasRecord, RestoredRecord, SetAsideRecord, SplitsRecord, TaskRow, VisibilityRecord,
+    NexusEndpointRecord, ReplicasRecord, RestoredRecord, SetAsideRecord, SplitsRecord, TaskRow, VisibilityRecord,
 };
 use mainstay_api::wire::decode_stored;
 use mainstay_base::limits::ROW_SIZE_MAX;
@@ -27,8 +27,8 @@ use crate::keys::Keys;
 use crate::overlay::Overlay;
 use crate::serving::{Admitted, Serving, leave_gaps};
 use crate::{
-    access, archive, corrupt, deployments, index, last_backup, level, members, moving, outcomes, replicas, restored,
-    splits,
+    access, archive, corrupt, deployments, index, last_backup, level, members, moving, nexus_endpoints, outcomes,
+    replicas, restored, splits,
 };
 
 /// What a leader does after an entry was applied.
@@ -68,6 +68,12 @@ pub enum Effect {
     DeploymentPut(Box<DeploymentRecord>),
     /// A worker deployment is gone: its namespace's id, and its name.
     DeploymentRemoved(String, String),
+    /// A Nexus endpoint was made or changed.
+    NexusEndpointPut(Box<NexusEndpointRecord>),
+    /// The Nexus endpoint with this id is gone.
+    NexusEndpointRemoved(String),
+    /// The cluster has got the secret that signs completion tokens.
+    NexusKeyPut(Bytes),
     /// The shard serves other slots than before.
     ServingChanged(Box<Serving>),
     /// A task queue was configured: the namespace's id, the row's id, and its value.
@@ -343,14 +349,18 @@ impl Shard {
         if let (Some(Op::PutArchive(record)), Ok(_)) = (&command.op, &outcome.reply) {
             archive::put(overlay, record, now_ns)?;
         }
-        if let (Some(Op::ChangeDeployment(change)), Ok(_)) = (&command.op, &outcome.reply) {
-            match deployments::change(overlay, &command.namespace_id, change, now_ns)? {
-                Ok((reply, changed)) => {
-                    outcome.reply = Ok(reply);
-                    effects.extend(changed);
-                }
-                Err(refusal) => outcome.reply = Err(refusal),
+        let decided = match (&command.op, &outcome.reply) {
+            (Some(Op::ChangeDeployment(change)), Ok(_)) => {
+                Some(deployments::change(overlay, &command.namespace_id, change, now_ns)?)
             }
+            (Some(Op::ChangeNexusEndpoint(change)), Ok(_)) => Some(nexus_endpoints::change(overlay, change, now_ns)?),
+            _ => None,
+        };
+        if let Some(decided) = decided {
+            outcome.reply = decided.map(|(reply, changed)| {
+                effects.extend(changed);
+                reply
+            });
         }
         if let Some(Op::RemoveNamespace(removed)) = &command.op {
             sometimes!("namespace deletion: removed from a shard");
@@ -485,6 +495,9 @@ fn effect(change: Change) -> Option<Effect> {
         Change::Delete { entity, row } if row.table == Table::Run => {
             row.run.map(|run| Effect::RunDeleted(EntityKey::clone(&entity), run))
         }
+        Change::Put { entity, row, .. } | Change::Delete { entity, row } if row.table == Table::StandaloneOperation => {
+            Some(Effect::RunChanged(EntityKey::clone(&entity), RunId::from_bytes(row.id.try_into().ok()?)))
+        }
         Change::Put { entity, row, value } if row.table == Table::TaskQueueConfig => {
             Some(Effect::TaskQueueConfigured(entity.namespace_id.clone(), row.id, value))
         }
@@ -496,7 +509,7 @@ fn effect(change: Change) -> Option<Effect> {
         Change::PutVisibility(row) => match ListSpace::of(&row) {
             ListSpace::Batches => Some(Effect::BatchChanged),
             ListSpace::Closed => Some(Effect::RunClosed(row)),
-            ListSpace::Open | ListSpace::Schedules => None,
+            ListSpace::Open | ListSpace::Schedules | ListSpace::NexusOperations => None,
         },
         Change::RemoveNamespace(id) => Some(Effect::NamespaceRemoved(id)),
         Change::PutNamespace(record) => Some(Effect::NamespacePut(Box::new(record))),

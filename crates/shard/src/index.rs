@@ -25,6 +25,8 @@ pub enum ListSpace {
     Schedules = 2,
     /// Batch jobs, by start, newest first.
     Batches = 3,
+    /// Standalone Nexus operations, by start, newest first.
+    NexusOperations = 4,
 }
 
 /// A place in a list: of the last row that was seen.
@@ -100,6 +102,7 @@ impl ListSpace {
         match row.space() {
             Space::Schedule => Self::Schedules,
             Space::Batch => Self::Batches,
+            Space::NexusOperation => Self::NexusOperations,
             Space::Unspecified if row.close_ns == 0 => Self::Open,
             Space::Unspecified => Self::Closed,
         }
@@ -121,7 +124,7 @@ impl ListSpace {
         match self {
             Self::Open => plan.open,
             Self::Closed => plan.closed,
-            Self::Schedules | Self::Batches => Span::ALL,
+            Self::Schedules | Self::Batches | Self::NexusOperations => Span::ALL,
         }
     }
 }

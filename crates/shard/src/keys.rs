@@ -32,9 +32,11 @@ const COUNTER: u8 = 34;
 pub(crate) const ACCESS_KEY: u8 = 35;
 /// Worker deployments; in the metadata group alone.
 pub(crate) const DEPLOYMENT: u8 = 36;
+/// Nexus endpoints; in the metadata group alone.
+pub(crate) const NEXUS_ENDPOINT: u8 = 37;
 pub(crate) const META: u8 = 0;
 
-const SPACES: [u8; 17] = [
+const SPACES: [u8; 18] = [
     META,
     ENTITY,
     TASK,
@@ -52,6 +54,7 @@ const SPACES: [u8; 17] = [
     COUNTER,
     ACCESS_KEY,
     DEPLOYMENT,
+    NEXUS_ENDPOINT,
 ];
 
 const _: () = {
@@ -280,6 +283,20 @@ impl Keys {
         let mut key = self.deployments_of(namespace_id);
         key.extend_from_slice(deployment.as_bytes());
         key
+    }
+
+    /// All Nexus endpoints.
+    pub(crate) fn nexus_endpoints(self) -> Vec<u8> {
+        self.space(NEXUS_ENDPOINT)
+    }
+
+    pub(crate) fn nexus_endpoint(self, id: &str) -> Vec<u8> {
+        [&self.nexus_endpoints(), id.as_bytes()].concat()
+    }
+
+    /// The secret that signs completion tokens; in the metadata group alone.
+    pub(crate) fn nexus_signing_key(self) -> Vec<u8> {
+        self.meta(b"nexus-key")
     }
 
     /// How the keys of an entity's rows begin.

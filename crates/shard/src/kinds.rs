@@ -19,6 +19,7 @@ pub fn kind_of_row(key: &[u8]) -> &'static str {
         keys::OUTCOME => "the outcome of a command",
         keys::ACCESS_KEY => "an API key",
         keys::DEPLOYMENT => "a worker deployment",
+        keys::NEXUS_ENDPOINT => "a Nexus endpoint",
         keys::META => "a setting",
         _ => "an entry of a list",
     }
@@ -34,6 +35,8 @@ fn kind_of(table: Table) -> &'static str {
         Table::Child => "a child workflow",
         Table::External => "a request to another workflow",
         Table::Update => "an update",
+        Table::NexusOperation | Table::StandaloneOperation | Table::StandaloneOperationRun => "a Nexus operation",
+        Table::Callback => "a callback",
         Table::TaskQueueConfig => "a setting of a task queue",
         Table::Schedule | Table::ScheduleDefinition => "a schedule",
         Table::Batch | Table::BatchRequest => "a batch job",

@@ -42,6 +42,13 @@ fn level_of(op: &Op) -> u32 {
         Op::ChangeDeployment(_) => features::OPERATION_CHANGE_DEPLOYMENT,
         Op::ImportWorkflow(_) => features::OPERATION_IMPORT_WORKFLOW,
         Op::ConfirmDiscards(_) | Op::ResumeWorkflow(_) => features::FAULT_ISOLATION,
+        Op::ChangeNexusEndpoint(_)
+        | Op::EndNexusAttempt(_)
+        | Op::CompleteNexusOperation(_)
+        | Op::StartNexusOperation(_)
+        | Op::CancelNexusOperation(_)
+        | Op::TerminateNexusOperation(_)
+        | Op::DeleteNexusOperation(_) => features::NEXUS,
         _ => features::FIRST,
     }
 }
@@ -62,6 +69,11 @@ pub fn fit(level: u32, command: &mut Command) -> Result<(), Error> {
         && let Some(Op::PutMember(put)) = &mut command.op
     {
         put.expected_epoch = 0;
+    }
+    if level < features::NEXUS
+        && let Some(Op::CompleteWorkflowTask(complete)) = &mut command.op
+    {
+        complete.nexus = None;
     }
     if level < features::PRINCIPALS {
         command.principal = None;
@@ -100,6 +112,17 @@ pub fn fit(level: u32, command: &mut Command) -> Result<(), Error> {
                 "worker deployments need feature level {needed}, and this cluster is at level {level}; `mainstay cluster upgrade` tells \
                  what keeps it from rising"
             )))
+        }
+        Some(Op::ChangeNexusEndpoint(_)) if level < features::NEXUS => {
+            let needed = features::NEXUS;
+            Err(Error::FailedPrecondition(format!(
+                "Nexus needs feature level {needed}, and this cluster is at level {level}; `mainstay cluster upgrade` tells what keeps \
+                 it from rising"
+            )))
+        }
+        // Only a node that is at the level proposes these. Senders of completions give up after a final refusal.
+        Some(Op::CompleteNexusOperation(_) | Op::StartNexusOperation(_)) if level < features::NEXUS => {
+            Err(Error::Unavailable("this node does not know yet that the feature level has risen".into()))
         }
         // Without its question the message would be answered as if there were no such child. It comes again when this node has heard of the level.
         Some(Op::DeliverMessages(delivery)) if level < features::OPERATION_IMPORT_WORKFLOW && asks(delivery) => {

@@ -19,6 +19,7 @@ mod level;
 mod listed;
 mod members;
 mod moving;
+mod nexus_endpoints;
 mod ordered;
 mod ordered_scan;
 mod outcomes;

@@ -25,6 +25,7 @@ pub enum Section {
     TaskQueues,
     Deployments,
     Namespaces,
+    Nexus,
     Cluster,
     None,
 }
@@ -124,6 +125,7 @@ impl Shell<'_> {
                             a href=(links.page(path)) aria-current=[current(section)] { (words) }
                         }
                         a href={ (base) "/namespaces" } aria-current=[current(Section::Namespaces)] { "Namespaces" }
+                        a href={ (base) "/nexus" } aria-current=[current(Section::Nexus)] { "Nexus" }
                         // Most people have roles in namespaces only; they need not hear of what they cannot open.
                         @if context.lacks("GetClusterStatus", "").is_none() {
                             a href={ (base) "/cluster" } aria-current=[current(Section::Cluster)] { "Cluster" }

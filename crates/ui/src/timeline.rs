@@ -1,4 +1,4 @@
-//! A history as a picture: one row for each activity, timer and child, and one for all workflow tasks; time runs to the right.
+//! A history as a picture: one row for each activity, timer, child and Nexus operation, and one for all workflow tasks; time runs to the right.
 //!
 //! It tells apart who is waited for: the queue (nobody has taken the task), the worker, and the pause before a retry. What history
 //! does not say is not drawn: of an activity that was retried it has only the last attempt, so all before that is one span.
@@ -269,7 +269,7 @@ fn mark(row: &mut Row, event: &Event) {
     row.marks.push(Mark { at: event.at, title, bad: event.is_bad() });
 }
 
-/// Events of activities, timers and children, which have rows of their own.
+/// Events of activities, timers, children and Nexus operations, which have rows of their own.
 fn item(rows: &mut BTreeMap<i64, Row>, event: &Event) {
     let begins = |kind, label, phase| {
         let spans = vec![Span { phase, from: event.at, to: None, bad: false }];
@@ -277,8 +277,18 @@ fn item(rows: &mut BTreeMap<i64, Row>, event: &Event) {
     };
     let a = &event.attributes;
     match event.kind {
-        Kind::ActivityTaskScheduled | Kind::NexusOperationScheduled => {
+        Kind::ActivityTaskScheduled => {
             rows.insert(event.id, begins("activity", event.subject(), Phase::Queue));
+        }
+        Kind::NexusOperationScheduled => {
+            let mut row =
+                begins("operation", format!("{}/{}", text(a, &["service"]), text(a, &["operation"])), Phase::Queue);
+            row.note = format!("Nexus: {}", text(a, &["endpoint"]));
+            rows.insert(event.id, row);
+        }
+        // The operation goes on until its handler ends it.
+        Kind::NexusOperationCancelRequestCompleted | Kind::NexusOperationCancelRequestFailed => {
+            rows.entry(event.group()).and_modify(|row| mark(row, event));
         }
         Kind::TimerStarted => {
             let label = format!("Timer {}", text(a, &["timerId"]));
@@ -376,6 +386,20 @@ mod tests {
         assert!(page.contains("&lt;ship&gt;") && page.contains("href=\"#e5\""), "{page}");
         assert!(page.contains("x=\"25.00%\""), "{page}");
         assert!(!page.contains("style="), "no inline styles");
+    }
+
+    #[test]
+    fn an_operation_goes_on_after_its_handler_has_heard_of_a_cancellation() {
+        let scheduled = Attributes::NexusOperationScheduledEventAttributes(Default::default());
+        let heard =
+            h::NexusOperationCancelRequestCompletedEventAttributes { scheduled_event_id: 5, ..Default::default() };
+        let heard = Attributes::NexusOperationCancelRequestCompletedEventAttributes(heard);
+        let events = [
+            event(5, 1, Kind::NexusOperationScheduled, scheduled),
+            event(6, 2, Kind::NexusOperationCancelRequestCompleted, heard),
+        ];
+        let row = &Timeline::of(&events, &[], 5 * SECOND).rows[0];
+        assert_eq!((row.spans[0].to, row.marks.len()), (None, 1));
     }
 
     #[test]

@@ -161,3 +161,30 @@ pub fn resolve(alias: &str, custom: &BTreeMap<String, Kind>) -> Option<Attribute
     }
     None
 }
+
+/// Before the id of a standalone Nexus operation, in its row.
+const OPERATION_PREFIX: &str = "temporal-sys-nexus-operation:";
+/// The attributes of standalone Nexus operations, and the columns in which their rows have them.
+const OPERATION_COLUMNS: [(&str, Column, Kind); 12] = [
+    ("OperationId", Column::WorkflowId, Kind::Keyword),
+    ("RunId", Column::RunId, Kind::Keyword),
+    ("Endpoint", Column::TaskQueue, Kind::Keyword),
+    ("Service", Column::RootWorkflowId, Kind::Keyword),
+    ("Operation", Column::WorkflowType, Kind::Keyword),
+    ("RequestId", Column::RootRunId, Kind::Keyword),
+    ("ExecutionStatus", Column::Status, Kind::Keyword),
+    ("StartTime", Column::StartTime, Kind::Datetime),
+    ("ExecutionTime", Column::ExecutionTime, Kind::Datetime),
+    ("CloseTime", Column::CloseTime, Kind::Datetime),
+    ("ExecutionDuration", Column::ExecutionDuration, Kind::Int),
+    ("StateTransitionCount", Column::StateTransitionCount, Kind::Int),
+];
+
+/// Looks a name up for standalone Nexus operations: their own attributes first, then the namespace's.
+pub fn resolve_for_operations(alias: &str, custom: &BTreeMap<String, Kind>) -> Option<Attribute> {
+    let own = OPERATION_COLUMNS.iter().find(|(known, ..)| *known == alias);
+    let own = own.map(|(_, column, kind)| (Place::Column(*column), *kind));
+    let (place, kind) = own.or_else(|| Some((Place::Attribute(alias.to_string()), *custom.get(alias)?)))?;
+    let value_prefix = if place == Place::Column(Column::WorkflowId) { OPERATION_PREFIX } else { "" };
+    Some(Attribute { alias: alias.to_string(), place, kind, value_prefix })
+}

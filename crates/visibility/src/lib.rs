@@ -99,6 +99,19 @@ impl Query {
         Ok(Self { hides_system: false, ..Self::parse_filter(filter, custom)? })
     }
 
+    /// Reads a filter for standalone Nexus operations, which may group if it `counts`.
+    ///
+    /// # Errors
+    /// Temporal's text for INVALID_ARGUMENT.
+    pub fn parse_operations<T: Copy + Into<i32>>(
+        filter: &str,
+        custom: &BTreeMap<String, T>,
+        counts: bool,
+    ) -> Result<Self, String> {
+        let query = Self::read(filter, Converter::of_operations(&kinds(custom)), false);
+        if counts { query } else { query.and_then(Self::ungrouped) }.map_err(in_words)
+    }
+
     /// Whether a batch job's filter can be read at all, whatever its names mean.
     ///
     /// # Errors

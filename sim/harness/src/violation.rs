@@ -72,6 +72,8 @@ pub enum Invariant {
     ChildrenFollowParents,
     /// A signal or cancel request from one workflow to another arrives once if its sender is told so, and else never.
     ExternalRequestsArriveOnce,
+    /// A Nexus operation ends once, as its own handler says, and that handler works once.
+    OperationsEndOnce,
     /// An acknowledged update is in the history, once, as it was told; a rejected one is not.
     UpdatesAreKept,
     /// A schedule acts at each of its times, once, and not early.

@@ -7,6 +7,7 @@
 mod archiver;
 mod cluster;
 mod directory;
+mod http;
 mod node;
 mod process;
 mod release;
@@ -14,6 +15,7 @@ mod release;
 pub use archiver::{Archivers, ArchivistBug};
 pub use cluster::{Around, Cluster};
 pub use directory::SavedDirectory;
+pub use http::http_origin;
 /// How a node is set up.
 pub use mainstay_node::Config;
 pub use node::{SimNode, USUAL_DISK};

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use mainstay_base::features;
-use mainstay_node::{Clustering, Config, DRAIN_WITHIN, FeatureLevel, JoinError, Joining, Node, StartError, Stores};
+use mainstay_node::{
+    Clustering, Config, DRAIN_WITHIN, FeatureLevel, JoinError, Joining, NexusConfig, Node, StartError, Stores,
+};
 use mainstay_runtime::{AsyncRuntime, Runtime, Select2, select2};
 use mainstay_sim_runtime::{Disk, Listener, SimRuntime, close_sockets, trace};
 use mainstay_storage::Budget;
@@ -17,6 +19,7 @@ use tokio::sync::Notify;
 use crate::archiver;
 use crate::cluster::{Cluster, PEER_PORTS, PORT, address};
 use crate::directory::Directory;
+use crate::http::{self, HTTP_PORT, http_origin};
 
 /// What a node keeps free of its disk.
 pub const RESERVE_BYTES: u64 = 1 << 20;
@@ -55,6 +58,7 @@ pub(crate) async fn run(machine: Arc<Machine>, termination: Arc<Termination>) {
     };
     machine.disk.show_state(|stored| node.state_over(stored));
     let listener = machine.listen(address(machine.number, PORT)).await;
+    let http_listener = machine.listen(address(machine.number, HTTP_PORT)).await;
     trace::event(format!("node{}: serves", machine.number));
     let archiving: BoxFuture<'_, ()> = match &machine.cluster.archive {
         Some(store) => archiver::run(node.clone(), Arc::clone(store), &machine.cluster),
@@ -67,7 +71,9 @@ pub(crate) async fn run(machine: Arc<Machine>, termination: Arc<Termination>) {
     };
     settings.overrides.limits = machine.cluster.config.namespace_limits.clone();
     let stop = termination.asked.notified();
-    select2(mainstay_frontend::serve::<SimRuntime, _>(listener, node.clone(), settings, stop), archiving).await;
+    let router = mainstay_frontend::Router::new(node.clone(), settings);
+    let beside = select2(archiving, Box::pin(http::serve(http_listener, router.clone())));
+    select2(mainstay_frontend::serve_router::<SimRuntime, _>(listener, router, stop), beside).await;
     node.shut_down().await;
     termination.done.notify_one();
 }
@@ -138,8 +144,20 @@ impl Machine {
             level: Arc::new(FeatureLevel::new(("0.1.0", release.newest()), level, release.clone())),
             clock_history: self.directory.clock_history.clone(),
             archive: Arc::default(),
+            nexus: self.nexus(),
             budget: Budget { max_bytes: None, reserve_bytes: RESERVE_BYTES },
             ..self.cluster.config.clone()
+        }
+    }
+
+    fn nexus(&self) -> NexusConfig {
+        let settings =
+            mainstay_nexus::Settings { has_standalone: true, has_system_endpoint: true, ..Default::default() };
+        let machines = if self.cluster.size == 1 { self.number..=self.number } else { 1..=self.cluster.machines };
+        NexusConfig {
+            settings: Arc::new(settings).into(),
+            http_client: Some(Arc::new(http::Client)),
+            own_origin: Some(http_origin(&machines)),
         }
     }
 

@@ -5,8 +5,19 @@ use std::collections::BTreeMap;
 use super::tree::Tree;
 
 /// Functions of their arguments: no runtime, clock, ambient randomness or `async`. `words.rs` checks that.
-pub const PURE: &[&str] =
-    &["base", "api", "access", "calendar", "deployments", "matching", "visibility", "engine", "storage", "shard"];
+pub const PURE: &[&str] = &[
+    "base",
+    "api",
+    "access",
+    "calendar",
+    "deployments",
+    "matching",
+    "nexus",
+    "visibility",
+    "engine",
+    "storage",
+    "shard",
+];
 /// They reach time, network, disk and tasks through the trait of `runtime`, so the simulator can run them.
 const SIMULATED: &[&str] = &["runtime", "consensus", "node", "backup", "frontend"];
 /// They use the operating system, tokio or native libraries directly.
@@ -14,6 +25,7 @@ const HOST: &[&str] = &[
     "toolchain",
     "storage-rocksdb",
     "tls",
+    "http-client",
     "login",
     "runtime-tokio",
     "node-tokio",

@@ -17,14 +17,14 @@ pub const CRATES: &[Crate] = &[
     Crate {
         name: "node",
         order: "shutdown → start → service_impl peer_server → calls → background cluster workers lists
-            → backup workflows → routing → groups → node → group_opener → state_machine → state → metrics
+            → backup nexus workflows → routing → groups → node → group_opener → state_machine → state → metrics
             → namespace_registry peer_messages → service → config → feature_level clock damage discard_log",
         more: &[("background", "lists", "a batch job finds its workflows by a list")],
         circles: &[],
     },
     Crate {
         name: "engine",
-        order: "repairs → due_timers messages → commands batch schedule task_queue_config → workflow → relations → tasks → rules → state
+        order: "repairs → due_timers messages → commands batch outbound schedule task_queue_config → workflow → relations nexus → tasks → rules → state
             → error_codec → error note",
         more: &[],
         circles: &[

@@ -56,7 +56,19 @@ pub enum RequestError {
 /// # Errors
 /// If it exceeds a limit, or is malformed.
 pub fn decode_request<M: Known>(bytes: Bytes) -> Result<M, RequestError> {
-    let shortened = match Schema::of::<M>().filter(|schema| schema.is_request) {
+    decode_within(Schema::of::<M>().filter(|schema| schema.is_request), bytes)
+}
+
+/// The same for any message that comes from outside, as a part of a request would.
+///
+/// # Errors
+/// If it exceeds a limit, or is malformed.
+pub fn decode_limited<M: Known>(bytes: Bytes) -> Result<M, RequestError> {
+    decode_within(Schema::of::<M>(), bytes)
+}
+
+fn decode_within<M: Known>(schema: Option<&'static Schema>, bytes: Bytes) -> Result<M, RequestError> {
+    let shortened = match schema {
         Some(schema) => Scan::of_request().message(schema, &bytes)?,
         None => None,
     };

@@ -11,6 +11,7 @@ mod close;
 mod external;
 pub(crate) mod failed;
 mod marker;
+mod nexus;
 mod properties;
 mod sequence;
 mod timer;
@@ -105,6 +106,10 @@ pub(crate) struct Completion<'c, 'a> {
     pub(crate) quoted_bytes: usize,
     /// Ids of the updates that earlier messages rejected.
     pub(crate) rejected: BTreeSet<String>,
+    /// What the leader knew for commands that schedule Nexus operations.
+    pub(crate) nexus: &'c log::NexusFacts,
+    /// Which of the commands is being applied.
+    pub(crate) position: usize,
 }
 
 impl Completion<'_, '_> {
@@ -306,6 +311,7 @@ fn apply(
     if !wait && !request.force_create_new_workflow_task {
         updates::seen(run);
     }
+    let nexus = given(&command.nexus);
     let mut completion = Completion {
         tx,
         run,
@@ -319,9 +325,12 @@ fn apply(
         sent: &command.sent_updates,
         quoted_bytes: 0,
         rejected: BTreeSet::new(),
+        nexus: &nexus,
+        position: 0,
     };
     for command in &request.commands {
         handle(&mut completion, command)?;
+        completion.position += 1;
     }
     update::take_rest(&mut completion)?;
     let Completion { tx, run, mut wake, eager, quoted_bytes, .. } = completion;
@@ -432,10 +441,18 @@ fn handle(completion: &mut Completion<'_, '_>, command: &Command) -> Checked<()>
             update::take_named(completion, &a.message_id)
         }
         (CommandType::ScheduleNexusOperation, Some(A::ScheduleNexusOperationCommandAttributes(_)))
-        | (CommandType::RequestCancelNexusOperation, Some(A::RequestCancelNexusOperationCommandAttributes(_))) => {
+        | (CommandType::RequestCancelNexusOperation, Some(A::RequestCancelNexusOperationCommandAttributes(_)))
+            if !completion.tx.has(features::NEXUS) =>
+        {
             let name = command.command_type().as_str_name().trim_start_matches("COMMAND_TYPE_");
             let text = format!("the command {name} is not supported by this server");
             Err(Rejection::Refused(Error::Unimplemented(text)))
+        }
+        (CommandType::ScheduleNexusOperation, Some(A::ScheduleNexusOperationCommandAttributes(a))) => {
+            nexus::schedule(completion, command, a)
+        }
+        (CommandType::RequestCancelNexusOperation, Some(A::RequestCancelNexusOperationCommandAttributes(a))) => {
+            nexus::request_cancel(completion, command, a.scheduled_event_id)
         }
         (kind, _) => Err(without_attributes(kind)),
     }

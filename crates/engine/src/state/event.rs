@@ -121,6 +121,8 @@ fn may_be_ignored(kind: EventType) -> bool {
         EventType::WorkflowExecutionOptionsUpdated
             | EventType::WorkflowExecutionPaused
             | EventType::WorkflowExecutionUnpaused
+            | EventType::NexusOperationCancelRequestCompleted
+            | EventType::NexusOperationCancelRequestFailed
     )
 }
 
@@ -191,6 +193,23 @@ fn event_type_of_relative(attributes: &Attributes) -> EventType {
         A::ExternalWorkflowExecutionCancelRequestedEventAttributes(_) => {
             EventType::ExternalWorkflowExecutionCancelRequested
         }
+        other => event_type_of_nexus(other),
+    }
+}
+
+/// The same for events about Nexus operations; unspecified for any other.
+pub(crate) fn event_type_of_nexus(attributes: &Attributes) -> EventType {
+    use Attributes as A;
+    match attributes {
+        A::NexusOperationScheduledEventAttributes(_) => EventType::NexusOperationScheduled,
+        A::NexusOperationStartedEventAttributes(_) => EventType::NexusOperationStarted,
+        A::NexusOperationCompletedEventAttributes(_) => EventType::NexusOperationCompleted,
+        A::NexusOperationFailedEventAttributes(_) => EventType::NexusOperationFailed,
+        A::NexusOperationCanceledEventAttributes(_) => EventType::NexusOperationCanceled,
+        A::NexusOperationTimedOutEventAttributes(_) => EventType::NexusOperationTimedOut,
+        A::NexusOperationCancelRequestedEventAttributes(_) => EventType::NexusOperationCancelRequested,
+        A::NexusOperationCancelRequestCompletedEventAttributes(_) => EventType::NexusOperationCancelRequestCompleted,
+        A::NexusOperationCancelRequestFailedEventAttributes(_) => EventType::NexusOperationCancelRequestFailed,
         _ => EventType::Unspecified,
     }
 }
@@ -238,6 +257,13 @@ pub(crate) fn is_buffered(attributes: &Attributes) -> bool {
             | A::ExternalWorkflowExecutionSignaledEventAttributes(_)
             | A::RequestCancelExternalWorkflowExecutionFailedEventAttributes(_)
             | A::ExternalWorkflowExecutionCancelRequestedEventAttributes(_)
+            | A::NexusOperationStartedEventAttributes(_)
+            | A::NexusOperationCompletedEventAttributes(_)
+            | A::NexusOperationFailedEventAttributes(_)
+            | A::NexusOperationCanceledEventAttributes(_)
+            | A::NexusOperationTimedOutEventAttributes(_)
+            | A::NexusOperationCancelRequestCompletedEventAttributes(_)
+            | A::NexusOperationCancelRequestFailedEventAttributes(_)
     )
 }
 
@@ -255,6 +281,18 @@ pub(crate) fn item_close(attributes: &mut Attributes) -> Option<(i64, &mut i64)>
         A::ChildWorkflowExecutionCanceledEventAttributes(a) => Some((a.initiated_event_id, &mut a.started_event_id)),
         A::ChildWorkflowExecutionTimedOutEventAttributes(a) => Some((a.initiated_event_id, &mut a.started_event_id)),
         A::ChildWorkflowExecutionTerminatedEventAttributes(a) => Some((a.initiated_event_id, &mut a.started_event_id)),
+        _ => None,
+    }
+}
+
+/// The Scheduled event and the request id of the Nexus operation that an event ends. Such events move behind others, too.
+pub(crate) fn nexus_close(attributes: &Attributes) -> Option<(i64, &str)> {
+    use Attributes as A;
+    match attributes {
+        A::NexusOperationCompletedEventAttributes(a) => Some((a.scheduled_event_id, &a.request_id)),
+        A::NexusOperationFailedEventAttributes(a) => Some((a.scheduled_event_id, &a.request_id)),
+        A::NexusOperationCanceledEventAttributes(a) => Some((a.scheduled_event_id, &a.request_id)),
+        A::NexusOperationTimedOutEventAttributes(a) => Some((a.scheduled_event_id, &a.request_id)),
         _ => None,
     }
 }

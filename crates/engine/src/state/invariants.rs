@@ -104,6 +104,8 @@ fn counters_equal_rows(tx: &Transaction<'_>, run: &Run) -> bool {
         (Table::Child, record.child_count),
         (Table::External, external),
         (Table::Update, record.update_count),
+        (Table::NexusOperation, record.nexus_operation_count),
+        (Table::Callback, record.callback_count),
     ];
     counters.into_iter().all(|(table, count)| tx.scan(table, run.id).map_or(true, |rows| rows.len() as i64 == count))
 }

@@ -272,7 +272,10 @@ impl Run {
         for (id, value) in tx.scan(Table::Buffered, self.id)? {
             tx.delete(Row { table: Table::Buffered, run: Some(self.id), id });
             let mut event: HistoryEvent = decode(Table::Buffered, value)?;
-            let closes = event.attributes.as_mut().is_some_and(|a| event::item_close(a).is_some());
+            let closes = event
+                .attributes
+                .as_mut()
+                .is_some_and(|a| event::item_close(a).is_some() || event::nexus_close(a).is_some());
             if closes { last.push(event) } else { first.push(event) }
         }
         sometimes!(!first.is_empty() && !last.is_empty(), "buffered events: closes written after other events");
@@ -336,16 +339,20 @@ impl Run {
 
     /// Whether the close of this activity or child is in the buffer.
     pub(crate) fn has_buffered_close(&self, tx: &Transaction<'_>, scheduled_event_id: i64) -> Result<bool, Fault> {
+        self.has_buffered(tx, |event| event::item_close(event).is_some_and(|(id, _)| id == scheduled_event_id))
+    }
+
+    /// Whether such an event is in the buffer.
+    pub(crate) fn has_buffered(
+        &self,
+        tx: &Transaction<'_>,
+        is_wanted: impl Fn(&mut Attributes) -> bool,
+    ) -> Result<bool, Fault> {
         if self.record.buffered_count == 0 {
             return Ok(false);
         }
-        for mut event in tx.scan_records::<HistoryEvent>(Table::Buffered, self.id)? {
-            let close = event.attributes.as_mut().and_then(event::item_close);
-            if close.is_some_and(|(scheduled, _)| scheduled == scheduled_event_id) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
+        let mut buffered = tx.scan_records::<HistoryEvent>(Table::Buffered, self.id)?;
+        Ok(buffered.iter_mut().filter_map(|event| event.attributes.as_mut()).any(is_wanted))
     }
 
     /// Takes a timer's buffered TimerFired event out of the buffer; answers the id of its Started event.

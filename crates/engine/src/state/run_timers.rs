@@ -7,14 +7,7 @@ use crate::state::transaction::Transaction;
 
 /// A row of the timer index that belongs to the run as a whole.
 pub(crate) fn timer(tx: &Transaction<'_>, run: &Run, kind: timer_row::Kind, due_ns: i64) -> TimerRow {
-    TimerRow {
-        due_ns,
-        namespace_id: tx.entity.namespace_id.clone(),
-        workflow_id: tx.entity.workflow_id.clone(),
-        run_id: run.record.run_id.clone(),
-        kind: kind as i32,
-        id: 0,
-    }
+    tx.timer(&run.record.run_id, kind, 0, due_ns)
 }
 
 pub(crate) fn arm_run_timer(tx: &mut Transaction<'_>, run: &mut Run) {

@@ -25,7 +25,7 @@ pub(crate) const EXTERNAL_BYTES: &str = "TemporalExternalPayloadSizeBytes";
 const CHECKSUMS: &str = "BinaryChecksums";
 const PROBLEMS: &str = "TemporalReportedProblems";
 const PAUSE_INFO: &str = "TemporalPauseInfo";
-const DIVISION: &str = "TemporalNamespaceDivision";
+pub(crate) const DIVISION: &str = "TemporalNamespaceDivision";
 /// What rows of the system show as their task queue.
 pub(crate) const SYSTEM_TASK_QUEUE: &str = "temporal-sys-per-ns-tq";
 

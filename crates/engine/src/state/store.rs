@@ -91,6 +91,14 @@ tables! {
     Batch = 22,
     /// The `StartBatchOperationRequest` of a job; no run, empty id.
     BatchRequest = 23,
+    /// `NexusOperationRecord`; id = scheduled event id, 8 bytes big-endian.
+    NexusOperation = 28,
+    /// `CallbackRecord`; id = its number, 8 bytes big-endian.
+    Callback = 29,
+    /// `StandaloneOperationRecord`; no run, id = its run id (16 bytes).
+    StandaloneOperation = 30,
+    /// Id (16 bytes) of a standalone operation's run; no run, id = the request id that started it, or empty for the current one.
+    StandaloneOperationRun = 31,
 }
 
 impl Table {
@@ -100,7 +108,8 @@ impl Table {
         match self {
             Self::Run | Self::RunDetails | Self::History | Self::Buffered => true,
             Self::Activity | Self::ActivityId | Self::UserTimer | Self::UserTimerEvent => true,
-            Self::Child | Self::External | Self::Update => true,
+            Self::Child | Self::External | Self::Update | Self::NexusOperation | Self::Callback => true,
+            Self::StandaloneOperation | Self::StandaloneOperationRun => false,
             Self::RequestId | Self::SignalRequest => true,
             Self::Execution | Self::Request | Self::TaskQueueConfig => false,
             Self::Schedule | Self::ScheduleDefinition | Self::Batch | Self::BatchRequest => false,

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use mainstay_api::log::{QueueVersion, SpeculativeTask};
 use mainstay_api::record::{
     EntityMessage, ExecutionRecord, MessageOutcome, NamespaceRecord, RunDetails, RunRecord, TaskRow, TimerRow,
-    VisibilityRecord,
+    VisibilityRecord, timer_row,
 };
 use mainstay_api::temporal::common::v1::Principal;
 use mainstay_api::temporal::deployment::v1::WorkerDeploymentVersion;
@@ -275,6 +275,12 @@ impl<'a> Transaction<'a> {
             _ => None,
         });
         last.map_or_else(|| self.store.has_timer(row), Ok)
+    }
+
+    /// A row of the timer index for the entity at hand.
+    pub(crate) fn timer(&self, run_id: &str, kind: timer_row::Kind, id: i64, due_ns: i64) -> TimerRow {
+        let EntityKey { namespace_id, workflow_id } = EntityKey::clone(&self.entity);
+        TimerRow { due_ns, namespace_id, workflow_id, run_id: run_id.into(), kind: kind as i32, id }
     }
 
     pub(crate) fn add_timer(&mut self, row: TimerRow) {

@@ -25,7 +25,8 @@ pub(crate) fn start<'a>(tx: &mut Transaction<'a>, polls: &'a [ReservedPoll]) -> 
     let mut free: Vec<&'a ReservedPoll> = polls.iter().collect();
     let mut started = Vec::new();
     // A reserved poll is of a worker without a version.
-    for row in tx.added_tasks().into_iter().filter(|row| row.versioning.is_none()) {
+    let is_for_workers = |row: &TaskRow| matches!(row.kind(), task_row::Kind::Workflow | task_row::Kind::Activity);
+    for row in tx.added_tasks().into_iter().filter(|row| row.versioning.is_none() && is_for_workers(row)) {
         let activity = row.kind() == task_row::Kind::Activity;
         let fits = |poll: &&ReservedPoll| poll.activity == activity && poll.task_queue == row.task_queue;
         let Some(at) = free.iter().position(fits) else { continue };

@@ -46,12 +46,5 @@ pub(crate) fn remove_rows(tx: &mut Transaction<'_>, run: &Run, timer: &UserTimer
 }
 
 fn row(tx: &Transaction<'_>, run: &Run, timer: &UserTimerRecord) -> TimerRow {
-    TimerRow {
-        due_ns: timer.due_ns,
-        namespace_id: tx.entity.namespace_id.clone(),
-        workflow_id: tx.entity.workflow_id.clone(),
-        run_id: run.record.run_id.clone(),
-        kind: Kind::UserTimer as i32,
-        id: timer.started_event_id,
-    }
+    tx.timer(&run.record.run_id, Kind::UserTimer, timer.started_event_id, timer.due_ns)
 }

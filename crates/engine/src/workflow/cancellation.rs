@@ -3,12 +3,14 @@
 //! (Rules: docs/internals/temporal-semantics.md, "Cancel, terminate and delete".)
 
 use mainstay_api::log::{self, Reply};
-use mainstay_api::record::EntityMessage;
+use mainstay_api::record::{EntityMessage, timer_row};
 use mainstay_api::temporal::common::v1::{Link, WorkflowExecution};
 use mainstay_api::temporal::history::v1::WorkflowExecutionCancelRequestedEventAttributes;
 use mainstay_api::temporal::workflowservice::v1::{
     DeleteWorkflowExecutionRequest, RequestCancelWorkflowExecutionRequest, TerminateWorkflowExecutionRequest,
 };
+use mainstay_base::sometimes;
+use mainstay_base::time::NANOS_PER_SECOND;
 
 use crate::state::convert::given;
 use crate::state::event::HISTORY_SERVICE;
@@ -16,7 +18,7 @@ use crate::state::event::{Attributes, NewEvent};
 use crate::state::outbox::sent_by;
 use crate::state::requests::{self, Kind};
 use crate::state::run::{Run, already_completed};
-use crate::state::run_timers::end_backoff;
+use crate::state::run_timers::{end_backoff, timer};
 use crate::state::store::EntityKey;
 use crate::state::transaction::Transaction;
 use crate::tasks::workflow_task;
@@ -26,6 +28,8 @@ use crate::{Answer, empty};
 
 const TERMINATE_REASON: &str = "terminated by user via frontend";
 const TERMINATE_IDENTITY: &str = "frontend-service";
+/// How long a deleted run stays for its callbacks to be delivered.
+const CALLBACKS_WITHIN: i64 = 600 * NANOS_PER_SECOND;
 
 /// The run that a request means. One that names the first run of a chain means the chain's current run, whatever run it names; that
 /// it is of this chain matters only while it is open.
@@ -134,11 +138,25 @@ fn termination(request: &TerminateWorkflowExecutionRequest) -> Termination {
     }
 }
 
-/// A closed run is erased; an open one is terminated and then erased.
+/// A closed run is erased; an open one is terminated and then erased. Callbacks get some time first, or their callers would wait for ever. A
+/// second call does not wait for them.
 pub(crate) fn delete(tx: &mut Transaction<'_>, request: &DeleteWorkflowExecutionRequest) -> Answer<Reply> {
     let execution = given(&request.workflow_execution);
-    let run = Run::load(tx, &execution.run_id)?;
-    end_and_erase(tx, run)?;
+    let mut run = Run::load(tx, &execution.run_id)?;
+    end(tx, &mut run)?;
+    if run.record.undelivered_callback_count == 0 || run.record.is_deleted {
+        erase(tx, &run)?;
+        return Ok(empty());
+    }
+    sometimes!("nexus: deletion waits for callbacks");
+    let mut run = Run::load(tx, &run.record.run_id)?;
+    if run.record.retention_timer_ns != 0 {
+        tx.remove_timer(timer(tx, &run, timer_row::Kind::Retention, run.record.retention_timer_ns));
+    }
+    run.record.is_deleted = true;
+    run.record.retention_timer_ns = tx.now().saturating_add(CALLBACKS_WITHIN);
+    tx.add_timer(timer(tx, &run, timer_row::Kind::Retention, run.record.retention_timer_ns));
+    run.save_uncounted(tx);
     Ok(empty())
 }
 
@@ -149,19 +167,24 @@ pub(crate) fn erase_runs(tx: &mut Transaction<'_>, command: &log::EraseRuns) -> 
         tx.switch(EntityKey { namespace_id: namespace_id.clone(), workflow_id: execution.workflow_id.clone() });
         let id = execution.run_id.parse().ok();
         if let Some(record) = id.map(|id| tx.run_record(id)).transpose()?.flatten() {
-            let run = Run::load(tx, &record.run_id)?;
-            end_and_erase(tx, run)?;
+            let mut run = Run::load(tx, &record.run_id)?;
+            end(tx, &mut run)?;
+            erase(tx, &run)?;
         }
     }
     Ok(empty())
 }
 
-fn end_and_erase(tx: &mut Transaction<'_>, mut run: Run) -> Answer<()> {
+fn end(tx: &mut Transaction<'_>, run: &mut Run) -> Answer<()> {
     if run.is_open() {
-        lifecycle::terminate(tx, &mut run, Termination::by_history("Delete workflow execution"))?;
+        lifecycle::terminate(tx, run, Termination::by_history("Delete workflow execution"))?;
         run.clone().save(tx);
     }
-    lifecycle::erase(tx, &run)?;
+    Ok(())
+}
+
+fn erase(tx: &mut Transaction<'_>, run: &Run) -> Answer<()> {
+    lifecycle::erase(tx, run)?;
     // A history that became too long by this is gone.
     tx.oversized.clear();
     Ok(())

@@ -24,6 +24,8 @@ use mainstay_api::temporal::workflowservice::v1::DescribeWorkflowExecutionRespon
 use mainstay_base::RunId;
 use prost_types::Timestamp as ProtoTimestamp;
 
+use crate::nexus::describe::{callback_info, operation_info};
+use crate::nexus::{callbacks, in_workflow};
 use crate::state::convert::{deadline, duration, time};
 use crate::state::run::Run;
 use crate::state::store::{EntityKey, Fault, Store, Table};
@@ -79,7 +81,8 @@ fn response(tx: &Transaction<'_>, run_id: &str) -> Answer<DescribeWorkflowExecut
         pending_children: children.into_iter().map(child_info).collect(),
         pending_workflow_task: run.record.workflow_task.as_ref().map(task_info),
         workflow_extended_info: Some(extended(tx, &run)?),
-        ..DescribeWorkflowExecutionResponse::default()
+        pending_nexus_operations: in_workflow::all(tx, &run)?.into_iter().map(operation_info).collect(),
+        callbacks: callbacks::all(tx, &run)?.into_iter().map(callback_info).collect(),
     })
 }
 

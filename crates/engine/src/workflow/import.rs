@@ -31,11 +31,11 @@ pub(crate) fn import(tx: &mut Transaction<'_>, command: &ImportWorkflow) -> Answ
     if let Some(run) = requests::run_of(tx, Kind::Reset, &command.request_id)? {
         return Ok(reset::made(run.id));
     }
-    let past = past::read(&tx.entity.workflow_id, &command.events)?;
+    let past = past::read(&tx.entity.workflow_id, &command.events, tx.context.version)?;
     let id = tx.new_run_id();
     let mut replayed = replayed(tx, id, &past)?;
     check(tx, &replayed)?;
-    supersede_open_run(tx, command, &replayed.run)?;
+    supersede_open_run(tx, command, &mut replayed)?;
     let open = replayed.run.record.workflow_task.take();
     let task = open.unwrap_or_else(|| workflow_task::new_task(&replayed.run.record, tx.now(), 1));
     reset::fail_task(tx, &mut replayed.run, task, past.run_id, &command.reason);
@@ -103,7 +103,7 @@ fn receiver(initiated: &Initiated) -> &str {
 
 /// The run that is open now ends, if that is wanted. If it is what has become of the same workflow, its children live on and its parent hears
 /// nothing, as with a reset.
-fn supersede_open_run(tx: &mut Transaction<'_>, command: &ImportWorkflow, past: &Run) -> Answer<()> {
+fn supersede_open_run(tx: &mut Transaction<'_>, command: &ImportWorkflow, past: &mut Replayed) -> Answer<()> {
     let Some(execution) = tx.execution()? else { return Ok(()) };
     let mut current = Run::load(tx, &execution.current_run_id)?;
     if !current.is_open() {
@@ -114,7 +114,7 @@ fn supersede_open_run(tx: &mut Transaction<'_>, command: &ImportWorkflow, past: 
         let text = format!("workflow \"{workflow_id}\" is running, as run {run_id}; --terminate-running ends it first");
         return Err(Error::FailedPrecondition(text).into());
     }
-    let by_reset = current.details(tx).first_execution_run_id == past.details(tx).first_execution_run_id;
+    let by_reset = current.details(tx).first_execution_run_id == past.run.details(tx).first_execution_run_id;
     let how = Termination {
         reason: command.reason.clone(),
         details: None,
@@ -123,6 +123,9 @@ fn supersede_open_run(tx: &mut Transaction<'_>, command: &ImportWorkflow, past: 
         by_reset,
     };
     lifecycle::terminate(tx, &mut current, how)?;
+    if by_reset {
+        reset::pass_callbacks(tx, &mut current, past)?;
+    }
     current.save(tx);
     Ok(())
 }

@@ -6,7 +6,7 @@
 use mainstay_api::RawHistory;
 use mainstay_api::record::{ActivityRecord, UserTimerRecord};
 use mainstay_api::record::{RunDetails, RunRecord, TaskRow, TimerRow, child_closed, task_row, timer_row};
-use mainstay_api::temporal::common::v1::{Callback, Link};
+use mainstay_api::temporal::common::v1::Link;
 use mainstay_api::temporal::common::v1::{Payloads, WorkflowExecution};
 use mainstay_api::temporal::enums::v1::{
     ContinueAsNewInitiator as Initiator, EventType, RetryState, TimeoutType, VersioningBehavior,
@@ -22,6 +22,7 @@ use mainstay_api::temporal::sdk::v1::UserMetadata;
 use mainstay_base::time::NANOS_PER_SECOND as SECOND;
 use mainstay_base::{RunId, features, sometimes};
 
+use crate::nexus::{callbacks, in_workflow};
 use crate::relations::{children, external};
 use crate::state::convert::{deadline, duration, given, least, nanos, time, time_ns};
 use crate::state::event::HISTORY_SERVICE;
@@ -50,12 +51,11 @@ pub(crate) struct NewRun {
     pub(crate) request_id: String,
     pub(crate) user_metadata: Option<UserMetadata>,
     pub(crate) links: Vec<Link>,
-    pub(crate) callbacks: Vec<Callback>,
 }
 
 /// Creates a run: its record, first event, deadlines. It has no workflow task yet.
 pub(crate) fn create(tx: &mut Transaction<'_>, new: NewRun) -> Run {
-    let NewRun { id, mut attributes, request_id, user_metadata, links, callbacks } = new;
+    let NewRun { id, mut attributes, request_id, user_metadata, links } = new;
     let now = tx.now();
     attributes.workflow_id = tx.entity.workflow_id.clone();
     attributes.original_execution_run_id = id.to_string();
@@ -73,10 +73,13 @@ pub(crate) fn create(tx: &mut Transaction<'_>, new: NewRun) -> Run {
     let mut details = details_of(tx, id, &attributes);
     details.start_request_id = request_id.clone();
     details.user_metadata = user_metadata.clone();
-    details.completion_callbacks = callbacks;
+
     attributes.workflow_execution_expiration_time = time(record.execution_deadline_ns);
     let mut run = Run::new(id, record, details);
     begin_on_version(tx, &mut run, &attributes);
+    if tx.has(features::NEXUS) {
+        callbacks::add(tx, &mut run, callbacks::records(&attributes.completion_callbacks, "", now));
+    }
     let event = NewEvent::from(Attributes::WorkflowExecutionStartedEventAttributes(attributes));
     let first = run.write(tx, event.with_metadata(user_metadata).with_links(links));
     debug_assert_eq!(first, 1, "a history begins with the Started event");
@@ -211,6 +214,7 @@ pub(crate) fn close(tx: &mut Transaction<'_>, run: &mut Run, closing: Closing) -
     }
     if let Some(report) = closing.report {
         report::end(tx, run, report);
+        callbacks::deliver(tx, run)?;
     }
     let retention = tx.namespace()?.retention_ns;
     if retention > 0 {
@@ -246,7 +250,7 @@ fn drop_pending(tx: &mut Transaction<'_>, run: &mut Run) -> Result<(), Fault> {
         }
     }
     run.record.timer_count = 0;
-    Ok(())
+    in_workflow::drop_pending(tx, run)
 }
 
 /// Why and by whom a run is terminated.
@@ -372,7 +376,15 @@ fn expire_reset_points(tx: &Transaction<'_>, run: &mut Run, expire_ns: i64) {
 }
 
 /// Creates the follow-up run, makes it current, and schedules its first task unless that is delayed.
-pub(crate) fn begin_successor(tx: &mut Transaction<'_>, run: &mut Run, successor: Successor) -> Answer<()> {
+pub(crate) fn begin_successor(tx: &mut Transaction<'_>, run: &mut Run, mut successor: Successor) -> Answer<()> {
+    // Each run of a cron schedule has an outcome of its own. Otherwise the last run's counts.
+    if successor.attributes.initiator() == Initiator::CronSchedule && run.record.status() != Status::ContinuedAsNew {
+        successor.attributes.completion_callbacks.clear();
+        callbacks::deliver(tx, run)?;
+    } else {
+        successor.attributes.completion_callbacks =
+            callbacks::all(tx, run)?.into_iter().filter_map(|record| record.callback).collect();
+    }
     let request_id = tx.prng.request_id().to_string();
     let new = NewRun {
         id: successor.run_id,
@@ -380,7 +392,6 @@ pub(crate) fn begin_successor(tx: &mut Transaction<'_>, run: &mut Run, successor
         request_id,
         user_metadata: None,
         links: Vec::new(),
-        callbacks: run.details(tx).completion_callbacks.clone(),
     };
     debug_assert!(successor.run_id != run.id, "the next run would take the place of this one");
     debug_assert!(!run.is_open(), "two runs of the workflow would be open");
@@ -503,6 +514,7 @@ pub(crate) fn erase(tx: &mut Transaction<'_>, run: &Run) -> Answer<()> {
     let details = run.details(tx);
     requests::forget(tx, Kind::Cancel, details.cancel_request_id.as_bytes());
     requests::forget(tx, Kind::Reset, details.reset_request_id.as_bytes());
+    callbacks::drop_pending(tx, run)?;
     for table in Table::ALL.iter().copied().filter(|table| table.is_of_run()) {
         for (id, _) in tx.scan(table, run.id)? {
             match table {

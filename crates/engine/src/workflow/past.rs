@@ -10,7 +10,7 @@ use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::enums::v1::{EventType, WorkflowTaskFailedCause as Cause};
 use mainstay_api::temporal::history::v1::{HistoryEvent, WorkflowExecutionStartedEventAttributes as StartedAttributes};
 use mainstay_api::temporal::sdk::v1::UserMetadata;
-use mainstay_base::limits;
+use mainstay_base::{features, limits};
 use prost::Message;
 
 use crate::Error;
@@ -51,7 +51,7 @@ impl Past {
 /// # Errors
 /// If it is not whole, not of this workflow, too large, or if the workflow had ended or not begun to work.
 pub fn check(workflow_id: &str, events: &[Bytes]) -> Result<Vec<WorkflowExecution>, Error> {
-    let past = read(workflow_id, events)?;
+    let past = read(workflow_id, events, features::NEWEST)?;
     // The activity would run again and be started twice in one history, which no SDK replays. This is not part of `read`: entries that
     // earlier releases logged with such a history must be applied as they were.
     if let Some(&started) = past.started_activities.values().min_by_key(|id| (**id == 0, **id)) {
@@ -67,7 +67,7 @@ pub fn check(workflow_id: &str, events: &[Bytes]) -> Result<Vec<WorkflowExecutio
     Ok(past.children.into_values().collect())
 }
 
-pub(crate) fn read(workflow_id: &str, events: &[Bytes]) -> Result<Past, Error> {
+pub(crate) fn read(workflow_id: &str, events: &[Bytes], level: u32) -> Result<Past, Error> {
     check_size(events)?;
     let mut past = Past::default();
     let (mut next, mut size, mut ends_batch, mut has_worked) = (1, 0, true, false);
@@ -75,7 +75,10 @@ pub(crate) fn read(workflow_id: &str, events: &[Bytes]) -> Result<Past, Error> {
         let event = HistoryEvent::decode(encoded.clone());
         let event = event.map_err(|error| refused(format!("event {next} of the history cannot be read: {error}")))?;
         let (id, kind) = (event.event_id, event.event_type);
-        let Some(mut attributes) = event.attributes.filter(|a| event::event_type(a) as i32 == kind) else {
+        let is_known =
+            |a: &Attributes| level >= features::NEXUS || event::event_type_of_nexus(a) == EventType::Unspecified;
+        let Some(mut attributes) = event.attributes.filter(|a| event::event_type(a) as i32 == kind && is_known(a))
+        else {
             let name = EventType::try_from(kind).map_or("unknown", |kind| kind.as_str_name());
             return Err(refused(format!("this server cannot go on from event {next} of the history, which is {name}")));
         };

@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 
 use mainstay_api::RawHistory;
 use mainstay_api::record::{
-    ActivityRecord, ChildClosed, ChildRecord, UpdateRecord, UserTimerRecord, WorkflowTaskRecord,
+    ActivityRecord, CallbackRecord, ChildClosed, ChildRecord, NexusOperationRecord, UpdateRecord, UserTimerRecord,
+    WorkflowTaskRecord,
 };
 use mainstay_api::temporal::enums::v1::{EventType, TimeoutType, WorkflowTaskFailedCause as Cause};
 use mainstay_api::temporal::history::v1::{
@@ -21,6 +22,7 @@ use mainstay_api::temporal::sdk::v1::UserMetadata;
 use mainstay_base::{RunId, features};
 
 use crate::Answer;
+use crate::nexus::{callbacks, in_workflow};
 use crate::relations::children;
 use crate::state::convert::{nanos, time_ns};
 use crate::state::event::{self, Attributes as A};
@@ -47,6 +49,9 @@ pub(crate) struct Replayed {
     pub(crate) request_ids: Vec<(String, EventType, i64)>,
     /// By update id.
     pub(crate) updates: BTreeMap<String, UpdateRecord>,
+    /// By scheduled event id.
+    pub(crate) nexus_operations: BTreeMap<i64, NexusOperationRecord>,
+    pub(crate) callbacks: Vec<CallbackRecord>,
     batch_event_id: i64,
 }
 
@@ -75,6 +80,8 @@ impl Replayed {
             initiated: BTreeMap::new(),
             request_ids: Vec::new(),
             updates: BTreeMap::new(),
+            nexus_operations: BTreeMap::new(),
+            callbacks: callbacks::records(&started.completion_callbacks, "", time_ns(first.event_time.as_ref())),
             batch_event_id: 1,
         };
         for (first, batch) in batches {
@@ -255,6 +262,7 @@ impl Replayed {
             }
             A::WorkflowExecutionCancelRequestedEventAttributes(_) => record.cancel_requested = true,
             A::WorkflowExecutionOptionsUpdatedEventAttributes(a) => {
+                self.callbacks.extend(callbacks::records(&a.attached_completion_callbacks, &a.attached_request_id, at));
                 crate::workflow::options::take(tx, &mut self.run, &a);
                 self.request_ids.push((a.attached_request_id, EventType::WorkflowExecutionOptionsUpdated, id));
             }
@@ -271,7 +279,10 @@ impl Replayed {
             A::WorkflowExecutionUpdateAdmittedEventAttributes(_)
             | A::WorkflowExecutionUpdateAcceptedEventAttributes(_)
             | A::WorkflowExecutionUpdateCompletedEventAttributes(_) => self.take_update(id, attributes),
-            other => self.take_relative(id, other),
+            other => {
+                in_workflow::replay(&mut self.nexus_operations, id, at, &other);
+                self.take_relative(id, other);
+            }
         }
     }
 

@@ -18,11 +18,12 @@ use mainstay_api::temporal::workflow::v1::post_reset_operation::Variant;
 use mainstay_api::temporal::workflowservice::v1::{ResetWorkflowExecutionRequest, ResetWorkflowExecutionResponse};
 use mainstay_base::{RunId, features, sometimes};
 
+use crate::nexus::{callbacks, in_workflow};
 use crate::relations::{children, external};
 use crate::state::batch_request_ids::run_of_reset;
 use crate::state::convert::given;
 use crate::state::event::HISTORY_SERVICE;
-use crate::state::event::{Attributes, NewEvent};
+use crate::state::event::{Attributes, NewEvent, event_type_of_nexus};
 use crate::state::requests::{self, Kind};
 use crate::state::run::Run;
 use crate::state::run_timers::arm_run_timer;
@@ -71,7 +72,8 @@ pub(crate) fn reset(tx: &mut Transaction<'_>, request: &ResetWorkflowExecutionRe
     let base_id = base.id;
     inherit(tx, &base, &mut replayed.run, finish);
     lifecycle::renew_deadlines(tx, &mut replayed.run.record, tx.now());
-    end_current(tx, &request.reason)?;
+    replayed.callbacks.extend(callbacks::all(tx, &base)?);
+    end_current(tx, &request.reason, &mut replayed)?;
     fail_task(tx, &mut replayed.run, task, base_id.to_string(), &request.reason);
     catch_up(tx, &mut replayed, base_id)?;
     mark_reset(tx, base_id, id)?;
@@ -133,7 +135,7 @@ fn inherit(tx: &Transaction<'_>, base: &Run, run: &mut Run, finish: i64) {
     let (from, details) = (base.details(tx), run.details_mut(tx));
     details.start_request_id.clone_from(&from.start_request_id);
     details.user_metadata.clone_from(&from.user_metadata);
-    details.completion_callbacks.clone_from(&from.completion_callbacks);
+
     // Whoever waits for a child now: after an import or the loss of a majority, another run or event than its history names.
     details.parent_run_id.clone_from(&from.parent_run_id);
     details.parent_initiated_event_id = from.parent_initiated_event_id;
@@ -144,7 +146,7 @@ fn inherit(tx: &Transaction<'_>, base: &Run, run: &mut Run, finish: i64) {
 }
 
 /// The current run is superseded, unless it was deleted.
-fn end_current(tx: &mut Transaction<'_>, reason: &str) -> Answer<()> {
+fn end_current(tx: &mut Transaction<'_>, reason: &str, next: &mut Replayed) -> Answer<()> {
     if tx.has(features::RESETS_START_AFRESH) && tx.execution()?.is_none() {
         return Ok(());
     }
@@ -160,7 +162,18 @@ fn end_current(tx: &mut Transaction<'_>, reason: &str) -> Answer<()> {
         by_reset: true,
     };
     lifecycle::terminate(tx, &mut current, how)?;
+    pass_callbacks(tx, &mut current, next)?;
     current.save(tx);
+    Ok(())
+}
+
+/// Whoever waits for a superseded run waits for the next one, if that is the same workflow. If it is an earlier workflow with the same id, its
+/// outcome is not theirs: they are told of the termination.
+pub(crate) fn pass_callbacks(tx: &mut Transaction<'_>, superseded: &mut Run, next: &mut Replayed) -> Result<(), Fault> {
+    if superseded.details(tx).first_execution_run_id != next.run.details(tx).first_execution_run_id {
+        return callbacks::deliver(tx, superseded);
+    }
+    next.callbacks.extend(callbacks::all(tx, superseded)?);
     Ok(())
 }
 
@@ -204,6 +217,10 @@ pub(crate) fn store(tx: &mut Transaction<'_>, replayed: Replayed) -> Answer<Run>
             Initiated::Signal(a) => external::send_signal(tx, &mut run, event_id, &a),
             Initiated::Cancel(a) => external::send_cancel(tx, &mut run, event_id, &a),
         }
+    }
+    if tx.has(features::NEXUS) {
+        replayed.nexus_operations.into_values().for_each(|operation| in_workflow::add(tx, &mut run, operation));
+        callbacks::add_distinct(tx, &mut run, replayed.callbacks);
     }
     arm_run_timer(tx, &mut run);
     if run.is_paused() && tx.has(features::FAITHFUL_DETAILS) {
@@ -308,7 +325,11 @@ fn reapply(
                 if let Some(Attributes::WorkflowExecutionContinuedAsNewEventAttributes(a)) = &event.attributes {
                     source = a.new_execution_run_id.parse().ok();
                 }
-                reapply_event(tx, run, event, &excludes)?;
+                match event.attributes.as_ref().map(event_type_of_nexus).unwrap_or_default() {
+                    EventType::Unspecified => reapply_event(tx, run, event, &excludes)?,
+                    _ if excludes.contains(&Exclude::Nexus) => {}
+                    _ => in_workflow::reapply(tx, run, event)?,
+                }
             }
         }
         from = 1;

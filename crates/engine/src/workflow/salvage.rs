@@ -3,7 +3,7 @@
 //! Its history stays, and so does what its parent and its children need to be told. The shard removes its tasks and timers, which it
 //! finds in the indexes without the run's help.
 
-use mainstay_api::record::{ActivityRecord, ChildRecord, RunDetails};
+use mainstay_api::record::{ActivityRecord, CallbackRecord, ChildRecord, NexusOperationRecord, RunDetails};
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::wire::Known;
 use mainstay_base::RunId;
@@ -25,6 +25,8 @@ pub(crate) fn strip(tx: &mut Transaction<'_>, run: &mut Run) -> Result<i64, Faul
     (record.activity_count, record.timer_count) = (0, 0);
     (record.external_signal_count, record.external_cancel_count) = (0, 0);
     (record.child_count, _) = keep_readable::<ChildRecord>(tx, Table::Child, run.id)?;
+    (record.nexus_operation_count, _) = keep_readable::<NexusOperationRecord>(tx, Table::NexusOperation, run.id)?;
+    (record.callback_count, _) = keep_readable::<CallbackRecord>(tx, Table::Callback, run.id)?;
     // Buffered events were acknowledged, so they still go into the history.
     (record.buffered_count, record.buffered_bytes) = keep_readable::<HistoryEvent>(tx, Table::Buffered, run.id)?;
     let details = tx.get_bytes(&details_row(run.id))?;

@@ -16,8 +16,9 @@ use mainstay_api::temporal::history::v1::{
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1::{StartWorkflowExecutionRequest, StartWorkflowExecutionResponse};
 
-use mainstay_base::{RunId, sometimes};
+use mainstay_base::{RunId, features, sometimes};
 
+use crate::nexus::callbacks;
 use crate::state::convert::{duration, given, json_payloads, nanos};
 use crate::state::event::{Attributes, NewEvent};
 use crate::state::requests::{self, Kind};
@@ -222,7 +223,6 @@ pub(crate) fn create(
         request_id: request.request_id.clone(),
         user_metadata: request.user_metadata.clone(),
         links: request.links.clone(),
-        callbacks: request.completion_callbacks.clone(),
     };
     lifecycle::create(tx, new)
 }
@@ -275,6 +275,12 @@ fn use_existing(tx: &mut Transaction<'_>, mut run: Run, request: &StartWorkflowE
         },
         ..WorkflowExecutionOptionsUpdatedEventAttributes::default()
     };
+    if tx.has(features::NEXUS) {
+        let attached = &attributes.attached_completion_callbacks;
+        callbacks::check_room(&run, attached)?;
+        sometimes!(!attached.is_empty(), "nexus: callback attached to a running workflow");
+        callbacks::add(tx, &mut run, callbacks::records(attached, &request.request_id, tx.now()));
+    }
     let links = if options.attach_links { request.links.clone() } else { Vec::new() };
     let event = NewEvent::from(Attributes::WorkflowExecutionOptionsUpdatedEventAttributes(attributes));
     let event_id = run.add(tx, event.with_links(links)).id();

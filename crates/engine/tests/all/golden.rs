@@ -53,7 +53,10 @@ fn the_first_level_is_what_the_first_release_does() {
     let early = folder("golden-level-1");
     let is_recording = std::env::var_os("MAINSTAY_RECORD").is_some();
     let mut wrong = Vec::new();
-    for file in scripts(&folder("golden")) {
+    // At that level no endpoint, callback or standalone operation reaches a log.
+    let needs_level_3 =
+        |file: &PathBuf| file.file_name().is_some_and(|name| name.to_string_lossy().starts_with("nexus_"));
+    for file in scripts(&folder("golden")).into_iter().filter(|file| !needs_level_3(file)) {
         let newest = fs::read_to_string(&file).unwrap();
         let fresh = support::script::run(features::FIRST, &newest);
         let file = early.join(file.file_name().expect("a script has a name"));
@@ -91,7 +94,7 @@ fn every_kind_has_a_script() {
     for command in (1..=EVENTS_END).filter_map(|number| CommandType::try_from(number).ok()) {
         let name = command.as_str_name().trim_start_matches("COMMAND_TYPE_");
         let attributes = format!("{}_command_attributes", name.to_lowercase());
-        if !words.contains(attributes.as_str()) && !name.contains("NEXUS") {
+        if !words.contains(attributes.as_str()) {
             missing.push(command.as_str_name());
         }
     }
@@ -106,8 +109,7 @@ fn every_kind_has_a_script() {
 /// Above every number of the enumerations that are looked at.
 const EVENTS_END: i32 = 200;
 /// How the names of events begin that are never written: of what is to come, and of what Temporal itself only reserves.
-const NO_EVENT_YET: [&str; 5] = [
-    "NEXUS_",
+const NO_EVENT_YET: [&str; 4] = [
     "WORKFLOW_EXECUTION_UPDATE_REJECTED",
     "WORKFLOW_PROPERTIES_MODIFIED_EXTERNALLY",
     "ACTIVITY_PROPERTIES_MODIFIED_EXTERNALLY",
@@ -115,7 +117,7 @@ const NO_EVENT_YET: [&str; 5] = [
 ];
 /// Causes that no script can show: that workers choose and the server only copies, that a frontend or a limit of 2,000 brings
 /// about (`limits.rs`), that end the run instead of its task, and of what is to come.
-const NO_CAUSE_HERE: [WorkflowTaskFailedCause; 22] = {
+const NO_CAUSE_HERE: [WorkflowTaskFailedCause; 19] = {
     use WorkflowTaskFailedCause::*;
     [
         BadCompleteWorkflowExecutionAttributes,
@@ -131,9 +133,6 @@ const NO_CAUSE_HERE: [WorkflowTaskFailedCause; 22] = {
         PendingRequestCancelLimitExceeded,
         UnhandledUpdate,
         FeatureDisabled,
-        BadScheduleNexusOperationAttributes,
-        PendingNexusOperationsLimitExceeded,
-        BadRequestCancelNexusOperationAttributes,
         GrpcMessageTooLarge,
         PayloadsTooLarge,
         ExternalStorageFailure,

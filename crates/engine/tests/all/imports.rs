@@ -6,8 +6,8 @@ use mainstay_api::temporal::common::v1::WorkflowType;
 use mainstay_api::temporal::enums::v1::EventType;
 use mainstay_api::temporal::history::v1::history_event::Attributes;
 use mainstay_api::temporal::history::v1::{
-    ActivityTaskCompletedEventAttributes, ActivityTaskStartedEventAttributes, HistoryEvent,
-    NexusOperationScheduledEventAttributes, WorkflowExecutionUpdateCompletedEventAttributes,
+    ActivityPropertiesModifiedExternallyEventAttributes, ActivityTaskCompletedEventAttributes,
+    ActivityTaskStartedEventAttributes, HistoryEvent, WorkflowExecutionUpdateCompletedEventAttributes,
 };
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1 as api;
@@ -44,8 +44,8 @@ fn each_mistake_is_named() {
     let [started, scheduled, signalled] = [0, 1, 2].map(|at| whole[at].clone());
     let early = changed(&signalled, |event| event.event_id = 0);
     let unknown = changed(&scheduled, |event| {
-        let attributes = NexusOperationScheduledEventAttributes::default();
-        event.attributes = Some(Attributes::NexusOperationScheduledEventAttributes(attributes));
+        let attributes = ActivityPropertiesModifiedExternallyEventAttributes::default();
+        event.attributes = Some(Attributes::ActivityPropertiesModifiedExternallyEventAttributes(attributes));
     });
     let nameless = changed(&started, |event| {
         if let Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) = &mut event.attributes {

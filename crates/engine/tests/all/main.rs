@@ -8,6 +8,7 @@ mod support;
 mod golden;
 mod imports;
 mod limits;
+mod orders;
 mod principals;
 mod property;
 mod reserved;

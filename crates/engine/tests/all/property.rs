@@ -1,6 +1,7 @@
 //! Random conversations: after each step, state rebuilt from history equals the stored state, histories obey their grammar, and
 //! every index row has an owner. The same steps give the same bytes.
 
+use crate::orders::{Order, make, order, queue, span};
 use crate::support;
 
 use mainstay_api::log::operate_activities::{self as op, Operation, Which};
@@ -9,20 +10,18 @@ use mainstay_api::log::{
 };
 use mainstay_api::record::{EntityMessage, TaskRow, task_row};
 use mainstay_api::temporal::activity::v1::ActivityOptions;
-use mainstay_api::temporal::command::v1::{self as command, Command, command::Attributes as A};
-use mainstay_api::temporal::common::v1::{
-    ActivityType, Payload, Priority, RetryPolicy, WorkflowExecution, WorkflowType,
-};
-use mainstay_api::temporal::enums::v1::{CommandType, TaskQueueKind, WorkflowTaskFailedCause};
+use mainstay_api::temporal::common::v1::{Callback, Payload, Priority, RetryPolicy, WorkflowType, callback};
+use mainstay_api::temporal::enums::v1::{TaskQueueKind, WorkflowTaskFailedCause};
 use mainstay_api::temporal::failure::v1::{ApplicationFailureInfo, Failure, failure::FailureInfo};
 use mainstay_api::temporal::taskqueue::v1::{StickyExecutionAttributes, TaskQueue};
 use mainstay_api::temporal::workflow::v1::WorkflowExecutionOptions;
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_engine::Error;
 use proptest::prelude::*;
-use prost_types::{Duration, FieldMask};
+use prost_types::FieldMask;
 
 use support::machine::Machine;
+use support::nexus;
 use support::rebuild;
 use support::updates;
 
@@ -35,6 +34,7 @@ enum Step {
         cron: bool,
         run_timeout: i64,
         eager: bool,
+        callbacks: usize,
     },
     Signal {
         request: u8,
@@ -98,53 +98,23 @@ enum Step {
     },
     /// What was delivered last comes once more, late.
     DeliverLate,
-}
-
-#[derive(Clone, Debug)]
-enum Order {
-    Activity { id: u8, start_to_close: i64, schedule_to_close: i64, heartbeat: i64, attempts: i32, eager: bool },
-    CancelActivity { event: i64 },
-    Timer { id: u8, ms: i64 },
-    CancelTimer { id: u8 },
-    Marker,
-    Memo { key: u8, null: bool },
-    Close { how: u8 },
-    Child { id: u8, policy: i32, reuse: i32, retry: bool, run_timeout: i64 },
-    SignalOther { id: u8, child_only: bool },
-    CancelOther { id: u8, child_only: bool },
-}
-
-fn order() -> impl Strategy<Value = Order> {
-    let activity = (0..4_u8, 1..6_i64, 0..12_i64, 0..4_i64, 0..4_i32, any::<bool>()).prop_map(
-        |(id, start_to_close, schedule_to_close, heartbeat, attempts, eager)| Order::Activity {
-            id,
-            start_to_close,
-            schedule_to_close,
-            heartbeat,
-            attempts,
-            eager,
-        },
-    );
-    prop_oneof![
-        5 => activity,
-        2 => (4..20_i64).prop_map(|event| Order::CancelActivity { event }),
-        4 => (0..4_u8, 0..5_000_i64).prop_map(|(id, ms)| Order::Timer { id, ms }),
-        2 => (0..4_u8).prop_map(|id| Order::CancelTimer { id }),
-        1 => Just(Order::Marker),
-        1 => (0..3_u8, any::<bool>()).prop_map(|(key, null)| Order::Memo { key, null }),
-        2 => (0..4_u8).prop_map(|how| Order::Close { how }),
-        5 => (0..4_u8, 0..4_i32, 0..5_i32, any::<bool>(), 0..8_i64)
-            .prop_map(|(id, policy, reuse, retry, run_timeout)| Order::Child { id, policy, reuse, retry, run_timeout }),
-        1 => (0..5_u8, any::<bool>()).prop_map(|(id, child_only)| Order::SignalOther { id, child_only }),
-        1 => (0..5_u8, any::<bool>()).prop_map(|(id, child_only)| Order::CancelOther { id, child_only }),
-    ]
+    /// A call to a Nexus handler or a callback has a result. `late`: the call before it has one more.
+    EndCall {
+        how: u8,
+        late: bool,
+    },
+    /// A handler sends the outcome of an operation, whether or not that is still pending.
+    CompleteOperation {
+        which: usize,
+        how: u8,
+    },
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let start = (0..4_i32, 0..3_i64, any::<bool>(), prop::bool::weighted(0.1), 0..20_i64, any::<bool>());
+    let start = (0..4_i32, 0..3_i64, any::<bool>(), prop::bool::weighted(0.1), 0..20_i64, any::<bool>(), 0..3_usize);
     prop_oneof![
-        2 => start.prop_map(|(conflict, delay, retry, cron, run_timeout, eager)| Step::Start {
-            conflict, delay, retry, cron, run_timeout, eager,
+        2 => start.prop_map(|(conflict, delay, retry, cron, run_timeout, eager, callbacks)| Step::Start {
+            conflict, delay, retry, cron, run_timeout, eager, callbacks,
         }),
         4 => any::<u8>().prop_map(|request| Step::Signal { request }),
         1 => (prop_oneof![Just(0), Just(2), Just(3)], any::<u8>())
@@ -176,20 +146,14 @@ fn step() -> impl Strategy<Value = Step> {
         9 => (0..3_usize, 1..6_usize, any::<bool>(), prop::bool::weighted(0.8))
             .prop_map(|(from, count, floors, acknowledge)| Step::Deliver { from, count, floors, acknowledge }),
         1 => Just(Step::DeliverLate),
+        7 => (0..6_u8, prop::bool::weighted(0.2)).prop_map(|(how, late)| Step::EndCall { how, late }),
+        3 => (0..4_usize, 0..3_u8).prop_map(|(which, how)| Step::CompleteOperation { which, how }),
     ]
 }
 
 /// Updates by number, with what the worker says of each.
 fn answers() -> impl Strategy<Value = Vec<(u8, u8)>> {
     prop::collection::vec((0..3_u8, 0..4_u8), 0..3)
-}
-
-fn span(seconds: i64) -> Option<Duration> {
-    (seconds > 0).then_some(Duration { seconds, nanos: 0 })
-}
-
-fn queue(name: &str) -> Option<TaskQueue> {
-    Some(TaskQueue { name: name.into(), ..TaskQueue::default() })
 }
 
 /// The conversation and what it remembers.
@@ -199,13 +163,10 @@ struct Talk {
     activities: Vec<TaskToken>,
     polls: u32,
     delivered: Vec<EntityMessage>,
+    call: Option<TaskRow>,
+    operations: Vec<log::NexusOperationReference>,
     /// Whether pollers wait for everything that commands make.
     reserves: bool,
-}
-
-/// The workflow that an order of a number means; the parent itself is among them.
-fn other(id: u8) -> String {
-    if id == 4 { "wf".into() } else { format!("kid{id}") }
 }
 
 impl Talk {
@@ -228,6 +189,13 @@ impl Talk {
             Step::DeliverLate => {
                 self.machine.deliver(self.delivered.clone(), false);
             }
+            Step::EndCall { how, late } => self.end_call(*how, *late),
+            Step::CompleteOperation { which, how } => {
+                self.operations.extend(nexus::references(&self.machine.store, &Machine::entity("wf")));
+                if let Some(operation) = self.operations.iter().rev().nth(*which).or(self.operations.first()) {
+                    self.apply(nexus::complete(operation.clone(), result(*how)));
+                }
+            }
             Step::Complete { .. } | Step::FailTask => {
                 let op = self.op(step);
                 let workflow_id = self.task.workflow_id.clone();
@@ -238,6 +206,18 @@ impl Talk {
                 self.apply(op);
             }
         }
+    }
+
+    fn end_call(&mut self, how: u8, late: bool) {
+        if !late {
+            self.call = nexus::calls(&self.machine.store).into_iter().next();
+        }
+        let Some(row) = self.call.clone() else { return };
+        let result = match (row.kind(), how) {
+            (task_row::Kind::NexusStart, _) | (_, 1 | 3) => result(how),
+            _ => log::NexusResult { result: Some(log::nexus_result::Result::Accepted(true)), links: Vec::new() },
+        };
+        self.apply_to(&row.workflow_id, nexus::end_attempt(&row, result));
     }
 
     fn apply(&mut self, op: Op) {
@@ -422,12 +402,18 @@ impl Talk {
             | Step::PollActivity
             | Step::Advance { .. }
             | Step::Deliver { .. }
+            | Step::EndCall { .. }
+            | Step::CompleteOperation { .. }
             | Step::DeliverLate => Op::ResetSticky(log::ResetStickyTaskQueue::default()),
         }
     }
 
     fn start_request(&mut self, step: &Step) -> api::StartWorkflowExecutionRequest {
-        let Step::Start { conflict, delay, retry, cron, run_timeout, eager } = step else { return Default::default() };
+        let Step::Start { conflict, delay, retry, cron, run_timeout, eager, callbacks } = step else {
+            return Default::default();
+        };
+        let target = callback::Nexus { url: "http://caller/done".into(), ..Default::default() };
+        let callback = Callback { variant: Some(callback::Variant::Nexus(target)), links: Vec::new() };
         self.polls += 1;
         api::StartWorkflowExecutionRequest {
             workflow_id: "wf".into(),
@@ -440,6 +426,7 @@ impl Talk {
             cron_schedule: if *cron { "@every 2s".into() } else { String::new() },
             workflow_run_timeout: span(*run_timeout),
             request_eager_execution: *eager,
+            completion_callbacks: vec![callback; *callbacks],
             ..Default::default()
         }
     }
@@ -473,6 +460,7 @@ impl Talk {
             request: Some(request),
             sent_updates: ["u0", "u1"].into_iter().map(updates::request).collect(),
             updates_wait: false,
+            nexus: Some(nexus::facts()),
         })
     }
 
@@ -496,6 +484,19 @@ impl Talk {
             _ => Op::HeartbeatActivity(log::HeartbeatActivity { target, ..Default::default() }),
         }
     }
+}
+
+/// What a Nexus handler says. The first three are outcomes.
+fn result(how: u8) -> log::NexusResult {
+    use log::nexus_result::Result as Said;
+    let result = match how {
+        0 => Said::Completed(Payload::default()),
+        1 => Said::Failed(Failure::default()),
+        2 => Said::Canceled(Failure::default()),
+        3 => Said::Retryable(Failure::default()),
+        _ => Said::Started("token".into()),
+    };
+    log::NexusResult { result: Some(result), links: Vec::new() }
 }
 
 /// An operation on one activity, or on all.
@@ -534,127 +535,6 @@ fn operate(how: u8, id: u8, flags: u8) -> Op {
     })
 }
 
-fn make(order: &Order) -> Command {
-    match order {
-        Order::Activity { id, start_to_close, schedule_to_close, heartbeat, attempts, eager } => {
-            let attributes = command::ScheduleActivityTaskCommandAttributes {
-                activity_id: format!("a{id}"),
-                activity_type: Some(ActivityType { name: "Act".into() }),
-                task_queue: queue("tq"),
-                start_to_close_timeout: span(*start_to_close),
-                schedule_to_close_timeout: span(*schedule_to_close),
-                heartbeat_timeout: span(*heartbeat),
-                retry_policy: Some(RetryPolicy { maximum_attempts: *attempts, ..Default::default() }),
-                request_eager_execution: *eager,
-                ..Default::default()
-            };
-            of(CommandType::ScheduleActivityTask, A::ScheduleActivityTaskCommandAttributes(attributes))
-        }
-        Order::CancelActivity { event } => of(
-            CommandType::RequestCancelActivityTask,
-            A::RequestCancelActivityTaskCommandAttributes(command::RequestCancelActivityTaskCommandAttributes {
-                scheduled_event_id: *event,
-            }),
-        ),
-        Order::Timer { id, ms } => of(
-            CommandType::StartTimer,
-            A::StartTimerCommandAttributes(command::StartTimerCommandAttributes {
-                timer_id: format!("t{id}"),
-                start_to_fire_timeout: Some(Duration { seconds: ms / 1000, nanos: (ms % 1000 * 1_000_000) as i32 }),
-            }),
-        ),
-        Order::CancelTimer { id } => of(
-            CommandType::CancelTimer,
-            A::CancelTimerCommandAttributes(command::CancelTimerCommandAttributes { timer_id: format!("t{id}") }),
-        ),
-        Order::Marker => of(
-            CommandType::RecordMarker,
-            A::RecordMarkerCommandAttributes(command::RecordMarkerCommandAttributes {
-                marker_name: "m".into(),
-                ..Default::default()
-            }),
-        ),
-        Order::Memo { key, null } => {
-            let metadata =
-                if *null { [("encoding".to_string(), "binary/null".into())].into() } else { Default::default() };
-            let value = Payload { metadata, data: "1".into(), ..Payload::default() };
-            let memo = mainstay_api::temporal::common::v1::Memo { fields: [(format!("k{key}"), value)].into() };
-            of(
-                CommandType::ModifyWorkflowProperties,
-                A::ModifyWorkflowPropertiesCommandAttributes(command::ModifyWorkflowPropertiesCommandAttributes {
-                    upserted_memo: Some(memo),
-                }),
-            )
-        }
-        Order::Close { how } => make_close(*how),
-        Order::Child { .. } | Order::SignalOther { .. } | Order::CancelOther { .. } => make_other(order),
-    }
-}
-
-#[allow(deprecated)]
-fn make_other(order: &Order) -> Command {
-    match order {
-        Order::SignalOther { id, child_only } => of(
-            CommandType::SignalExternalWorkflowExecution,
-            A::SignalExternalWorkflowExecutionCommandAttributes(
-                command::SignalExternalWorkflowExecutionCommandAttributes {
-                    execution: Some(WorkflowExecution { workflow_id: other(*id), run_id: String::new() }),
-                    signal_name: "s".into(),
-                    child_workflow_only: *child_only,
-                    ..Default::default()
-                },
-            ),
-        ),
-        Order::CancelOther { id, child_only } => of(
-            CommandType::RequestCancelExternalWorkflowExecution,
-            A::RequestCancelExternalWorkflowExecutionCommandAttributes(
-                command::RequestCancelExternalWorkflowExecutionCommandAttributes {
-                    workflow_id: other(*id),
-                    child_workflow_only: *child_only,
-                    ..Default::default()
-                },
-            ),
-        ),
-        Order::Child { id, policy, reuse, retry, run_timeout } => {
-            let attributes = command::StartChildWorkflowExecutionCommandAttributes {
-                workflow_id: other(*id),
-                workflow_type: Some(WorkflowType { name: "K".into() }),
-                parent_close_policy: *policy,
-                workflow_id_reuse_policy: *reuse,
-                retry_policy: retry.then(|| RetryPolicy { maximum_attempts: 2, ..Default::default() }),
-                workflow_run_timeout: span(*run_timeout),
-                ..Default::default()
-            };
-            of(CommandType::StartChildWorkflowExecution, A::StartChildWorkflowExecutionCommandAttributes(attributes))
-        }
-        _ => Command::default(),
-    }
-}
-
-fn of(kind: CommandType, attributes: A) -> Command {
-    Command { command_type: kind as i32, attributes: Some(attributes), ..Command::default() }
-}
-
-fn make_close(how: u8) -> Command {
-    match how {
-        0 => of(
-            CommandType::CompleteWorkflowExecution,
-            A::CompleteWorkflowExecutionCommandAttributes(Default::default()),
-        ),
-        1 => of(
-            CommandType::FailWorkflowExecution,
-            A::FailWorkflowExecutionCommandAttributes(command::FailWorkflowExecutionCommandAttributes {
-                failure: Some(Failure::default()),
-            }),
-        ),
-        2 => of(CommandType::CancelWorkflowExecution, A::CancelWorkflowExecutionCommandAttributes(Default::default())),
-        _ => of(
-            CommandType::ContinueAsNewWorkflowExecution,
-            A::ContinueAsNewWorkflowExecutionCommandAttributes(Default::default()),
-        ),
-    }
-}
-
 fn talk(steps: &[Step], reserves: bool, check: bool) -> Result<Talk, TestCaseError> {
     let mut talk = Talk {
         machine: Machine::new(),
@@ -662,6 +542,8 @@ fn talk(steps: &[Step], reserves: bool, check: bool) -> Result<Talk, TestCaseErr
         activities: Vec::new(),
         polls: 0,
         delivered: Vec::new(),
+        call: None,
+        operations: Vec::new(),
         reserves,
     };
     for (at, step) in steps.iter().enumerate() {

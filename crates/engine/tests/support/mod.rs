@@ -2,6 +2,8 @@
 #![allow(dead_code, missing_docs, clippy::unwrap_used, clippy::collapsible_match)]
 
 pub mod machine;
+pub mod nexus;
+pub mod nexus_rows;
 pub mod rebuild;
 pub mod rows;
 pub mod script;

@@ -1,13 +1,13 @@
 //! Rows of tasks and timers, and messages, as scripts show them.
 
 use mainstay_api::record::entity_message::Body;
-use mainstay_api::record::{EntityMessage, TaskRow, TaskVersioning, TimerRow, task_row};
+use mainstay_api::record::{EntityMessage, TaskRow, TaskVersioning, TimerRow};
 
 use super::machine::EPOCH_NS;
 use super::text::since_start;
 
 pub fn task_name(row: &TaskRow) -> String {
-    let kind = if row.kind() == task_row::Kind::Workflow { "workflow" } else { "activity" };
+    let kind = row.kind().as_str_name().trim_start_matches("KIND_").to_ascii_lowercase();
     let versioning = row.versioning.as_ref().map(of_version).unwrap_or_default();
     format!("{kind} {} event:{} attempt:{}{versioning}", row.task_queue, row.scheduled_event_id, row.attempt)
 }

@@ -60,6 +60,14 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         Ok(ResumeWorkflowResponse {})
     }
 
+    async fn get_nexus_callers(&self, _: &Caller, request: GetNexusCallersRequest) -> Answer<GetNexusCallersResponse> {
+        self.0.endpoint_callers(request).await
+    }
+
+    async fn set_nexus_callers(&self, _: &Caller, request: SetNexusCallersRequest) -> Answer<SetNexusCallersResponse> {
+        self.0.set_endpoint_callers(request).await.map(|()| SetNexusCallersResponse {})
+    }
+
     async fn change_member(&self, _: &Caller, request: ChangeMemberRequest) -> Answer<ChangeMemberResponse> {
         Ok(self.0.service.change_member(request).await?)
     }
@@ -120,6 +128,7 @@ register! {
     enforce_access(EnforceAccessRequest) -> EnforceAccessResponse,
     explain_query(ExplainQueryRequest) -> ExplainQueryResponse,
     get_cluster_status(GetClusterStatusRequest) -> GetClusterStatusResponse,
+    get_nexus_callers(GetNexusCallersRequest) -> GetNexusCallersResponse,
     import_workflow(ImportWorkflowRequest) -> ImportWorkflowResponse,
     list_keys(ListKeysRequest) -> ListKeysResponse,
     move_shard(MoveShardRequest) -> MoveShardResponse,
@@ -129,6 +138,7 @@ register! {
     resume_workflow(ResumeWorkflowRequest) -> ResumeWorkflowResponse,
     revoke_key(RevokeKeyRequest) -> RevokeKeyResponse,
     rotate_key(RotateKeyRequest) -> RotateKeyResponse,
+    set_nexus_callers(SetNexusCallersRequest) -> SetNexusCallersResponse,
     split_shard(SplitShardRequest) -> SplitShardResponse,
     upgrade_cluster(UpgradeClusterRequest) -> UpgradeClusterResponse,
     who_am_i(WhoAmIRequest) -> WhoAmIResponse,

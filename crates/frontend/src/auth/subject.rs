@@ -4,14 +4,22 @@ use std::any::Any;
 
 use mainstay_api::admin::{
     ChangeMemberRequest, CreateKeyRequest, EndSessionsRequest, EnforceAccessRequest, MemberChange, MoveShardRequest,
-    RevokeKeyRequest, RotateKeyRequest, SplitShardRequest, UpgradeAction, UpgradeClusterRequest,
+    RevokeKeyRequest, RotateKeyRequest, SetNexusCallersRequest, SplitShardRequest, UpgradeAction,
+    UpgradeClusterRequest,
+};
+use mainstay_api::temporal::nexus::v1::endpoint_target::Variant;
+use mainstay_api::temporal::operatorservice::v1::{
+    CreateNexusEndpointRequest, DeleteNexusEndpointRequest, UpdateNexusEndpointRequest,
 };
 use mainstay_api::temporal::workflowservice::v1::set_worker_deployment_manager_request::NewManagerIdentity;
 use mainstay_api::temporal::workflowservice::v1::{
-    DeleteWorkerDeploymentRequest, DeleteWorkerDeploymentVersionRequest, SetWorkerDeploymentCurrentVersionRequest,
-    SetWorkerDeploymentManagerRequest, SetWorkerDeploymentRampingVersionRequest,
-    UpdateWorkerBuildIdCompatibilityRequest, UpdateWorkerVersioningRulesRequest,
+    DeleteNexusOperationExecutionRequest, DeleteWorkerDeploymentRequest, DeleteWorkerDeploymentVersionRequest,
+    RequestCancelNexusOperationExecutionRequest, SetWorkerDeploymentCurrentVersionRequest,
+    SetWorkerDeploymentManagerRequest, SetWorkerDeploymentRampingVersionRequest, StartNexusOperationExecutionRequest,
+    TerminateNexusOperationExecutionRequest, UpdateWorkerBuildIdCompatibilityRequest,
+    UpdateWorkerVersioningRulesRequest,
 };
+use mainstay_nexus::address::Origin;
 
 /// The target of a change, and the change. Both are empty for most requests.
 #[derive(Debug, Default)]
@@ -23,7 +31,11 @@ pub(crate) struct Subject {
 impl Subject {
     /// Generic, so that the compiler resolves the type tests and other requests pay nothing.
     pub(crate) fn of<T: Any>(request: &T) -> Self {
-        of_access(request).or_else(|| of_cluster(request)).or_else(|| of_routing(request)).unwrap_or_default()
+        of_access(request)
+            .or_else(|| of_cluster(request))
+            .or_else(|| of_routing(request))
+            .or_else(|| of_nexus(request))
+            .unwrap_or_default()
     }
 
     fn new(name: impl Into<String>, change: impl Into<String>) -> Self {
@@ -110,6 +122,35 @@ fn of_routing<T: Any>(request: &T) -> Option<Subject> {
     let rules = request.downcast_ref().map(|UpdateWorkerVersioningRulesRequest { task_queue, .. }| task_queue);
     let sets = request.downcast_ref().map(|UpdateWorkerBuildIdCompatibilityRequest { task_queue, .. }| task_queue);
     deleted.or(rules).or(sets).map(|name| Subject::new(name, ""))
+}
+
+fn of_nexus<T: Any>(request: &T) -> Option<Subject> {
+    let request: &dyn Any = request;
+    if let Some(SetNexusCallersRequest { endpoint, all, namespaces }) = request.downcast_ref() {
+        return Some(Subject::new(
+            endpoint,
+            if *all { "all callers".into() } else { format!("callers: {}", namespaces.join(" ")) },
+        ));
+    }
+    let created = request.downcast_ref().map(|CreateNexusEndpointRequest { spec }| spec);
+    if let Some(spec) = created.or(request.downcast_ref().map(|UpdateNexusEndpointRequest { spec, .. }| spec)) {
+        let spec = spec.as_ref()?;
+        let target = match spec.target.as_ref().and_then(|target| target.variant.as_ref()) {
+            Some(Variant::Worker(worker)) => format!("target {}/{}", worker.namespace, worker.task_queue),
+            // The rest of a URL may hold a secret.
+            Some(Variant::External(external)) => {
+                Origin::of(&external.url).map(|origin| format!("target {origin}")).unwrap_or_default()
+            }
+            None => String::new(),
+        };
+        return Some(Subject::new(&spec.name, target));
+    }
+    let name = (request.downcast_ref().map(|DeleteNexusEndpointRequest { id, .. }| id))
+        .or(request.downcast_ref().map(|StartNexusOperationExecutionRequest { endpoint, .. }| endpoint))
+        .or(request.downcast_ref().map(|RequestCancelNexusOperationExecutionRequest { operation_id, .. }| operation_id))
+        .or(request.downcast_ref().map(|TerminateNexusOperationExecutionRequest { operation_id, .. }| operation_id))
+        .or(request.downcast_ref().map(|DeleteNexusOperationExecutionRequest { operation_id, .. }| operation_id));
+    name.map(|name| Subject::new(name, ""))
 }
 
 fn version<'a>(build_id: &'a str, deprecated: &'a str) -> Option<&'a str> {

@@ -16,7 +16,7 @@ use crate::status::Answer;
 use crate::{Config, Router};
 
 /// The methods of WorkflowService whose requests carry a payload.
-const ONE_PAYLOAD: [&str; 18] = [
+const ONE_PAYLOAD: [&str; 21] = [
     "CreateSchedule",
     "ExecuteMultiOperation",
     "QueryWorkflow",
@@ -26,11 +26,14 @@ const ONE_PAYLOAD: [&str; 18] = [
     "RespondActivityTaskCanceledById",
     "RespondActivityTaskCompleted",
     "RespondActivityTaskCompletedById",
+    "RespondNexusTaskCompleted",
+    "RespondNexusTaskFailed",
     "RespondQueryTaskCompleted",
     "RespondWorkflowTaskFailed",
     "SignalWithStartWorkflowExecution",
     "SignalWorkflowExecution",
     "StartBatchOperation",
+    "StartNexusOperationExecution",
     "StartWorkflowExecution",
     "TerminateWorkflowExecution",
     "UpdateSchedule",

@@ -4,8 +4,11 @@
 
 pub(crate) mod activity_options;
 pub(crate) mod batch;
+pub(crate) mod callbacks;
 pub(crate) mod deployment;
+pub(crate) mod endpoint;
 pub(crate) mod message_size;
+pub(crate) mod nexus_operation;
 pub(crate) mod priority;
 pub(crate) mod retry;
 pub(crate) mod schedule;

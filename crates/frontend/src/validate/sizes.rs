@@ -4,7 +4,7 @@ use mainstay_api::temporal::command::v1::Command;
 use mainstay_api::temporal::common::v1::{Link, Memo};
 use mainstay_api::temporal::failure::v1::failure::FailureInfo;
 use mainstay_api::temporal::failure::v1::{Failure, ServerFailureInfo};
-use mainstay_base::limits::{COMMAND_SIZE_MAX, MEMO_SIZE_MAX};
+use mainstay_base::limits::{COMMAND_SIZE_MAX, LINK_SIZE_MAX, LINKS_MAX, MEMO_SIZE_MAX};
 use prost::Message;
 
 use crate::status::{Answer, invalid};
@@ -14,8 +14,6 @@ use crate::validate::message_size;
 pub(crate) const BLOB_TOO_LARGE: &str = "Blob data size exceeds limit.";
 /// Bytes kept of the message of a failure that is too large.
 const KEPT_MESSAGE_MAX: usize = 2 << 10;
-const LINKS_MAX: usize = 10;
-const LINK_SIZE_MAX: usize = 4_000;
 
 /// How large payloads, headers and failures may be, in bytes.
 #[derive(Clone, Copy, Debug)]

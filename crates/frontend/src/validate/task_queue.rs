@@ -23,6 +23,13 @@ pub(crate) fn normalise_target(queue: &mut Option<TaskQueue>) -> Answer<()> {
     not_internal(queue.as_ref().map_or("", |queue| &queue.name))
 }
 
+/// The same for a name alone.
+pub(crate) fn target_name(queue: &str) -> Answer<()> {
+    name(queue)?;
+    unreserved(queue)?;
+    not_internal(queue)
+}
+
 /// Refuses the queues of Temporal's own workers.
 pub(crate) fn not_internal(name: &str) -> Answer<()> {
     if name.starts_with(INTERNAL_PREFIX) || name == INTERNAL_CONTROLLER {

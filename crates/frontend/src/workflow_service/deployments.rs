@@ -24,7 +24,7 @@ use mainstay_runtime::Runtime;
 use super::visibility::page_size;
 use super::{Call, Frontend};
 use crate::status::{Answer, Refusal, invalid, not_found};
-use crate::validate::{self, deployment, task_queue, versioning};
+use crate::validate::{self, deployment, versioning};
 
 /// Where a list goes on: behind this deployment.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -367,21 +367,6 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             }
             _ => Ok(()),
         }
-    }
-
-    /// There are no Nexus tasks here yet. What the worker says of its version is taken all the same.
-    #[allow(deprecated)]
-    pub(super) async fn poll_nexus_task_queue(
-        &self,
-        call: Call<PollNexusTaskQueueRequest>,
-    ) -> Answer<PollNexusTaskQueueResponse> {
-        let mut request = call.request;
-        let namespace = self.namespace(&request.namespace)?;
-        validate::length("Identity", &request.identity)?;
-        task_queue::normalise(&mut request.task_queue)?;
-        let worker = (request.deployment_options.as_ref(), request.worker_version_capabilities.as_ref());
-        self.register_worker(&namespace, worker, request.task_queue.as_ref(), TaskQueueType::Nexus).await?;
-        Err(Error::Unimplemented("this server does not support Nexus tasks yet".into()).into())
     }
 
     fn first_deployments_are_gone<T>(&self, namespace: &str) -> Answer<T> {

@@ -10,6 +10,8 @@ mod deployments;
 mod follow;
 mod history;
 mod namespaces;
+mod nexus_operations;
+mod nexus_tasks;
 mod options;
 mod pause;
 mod queries;
@@ -18,6 +20,7 @@ mod runs;
 mod schedules;
 mod start;
 mod system;
+mod system_endpoint;
 mod task_queues;
 mod updates;
 mod versioning;
@@ -54,11 +57,11 @@ use crate::status::{Answer, Refusal, invalid, status_of};
 use crate::token::Seal;
 use crate::validate::message_size;
 use crate::validate::sizes::Blobs;
-use crate::{compression, trace, validate};
+use crate::{compression, nexus_http, trace, validate};
 
 pub(crate) use namespaces::{CLUSTER, SYSTEM_NAMESPACE};
 
-const SERVICE: &str = "temporal.api.workflowservice.v1.WorkflowService";
+pub(crate) const SERVICE: &str = "temporal.api.workflowservice.v1.WorkflowService";
 /// Clients that want to see only what is written.
 const CLIENTS_FOR_PEOPLE: [&str; 2] = ["temporal-cli", "temporal-ui"];
 
@@ -73,8 +76,10 @@ pub(crate) struct Frontend<R, S> {
 pub(crate) struct Common {
     pub(crate) config: Config,
     pub(crate) calls: Calls,
+    /// Requests on the HTTP routes of Nexus.
+    pub(crate) nexus_calls: Calls,
     pub(crate) auth: AuthState,
-    closing: Closing,
+    pub(crate) closing: Closing,
     traced: trace::Budget,
 }
 
@@ -120,7 +125,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(crate) fn new(service: S, config: Config, closing: Closing) -> Self {
         let traced = trace::Budget::new(config.traced_per_second);
         let auth = AuthState::new(&config, R::random() as u64);
-        let common = Common { config, calls: Calls::new(&NAMES, ""), auth, closing, traced };
+        let nexus_calls = Calls::new(&nexus_http::OPERATIONS, "");
+        let common = Common { config, calls: Calls::new(&NAMES, ""), nexus_calls, auth, closing, traced };
         Self { service, common: Arc::new(common), runtime: PhantomData }
     }
 
@@ -285,12 +291,14 @@ macro_rules! register {
 }
 
 register! {
+    count_nexus_operation_executions(CountNexusOperationExecutionsRequest) -> CountNexusOperationExecutionsResponse,
     count_schedules(CountSchedulesRequest) -> CountSchedulesResponse,
     count_workflow_executions(CountWorkflowExecutionsRequest) -> CountWorkflowExecutionsResponse,
     count_workers(CountWorkersRequest) -> CountWorkersResponse,
     create_schedule(CreateScheduleRequest) -> CreateScheduleResponse,
     create_worker_deployment(CreateWorkerDeploymentRequest) -> CreateWorkerDeploymentResponse,
     create_worker_deployment_version(CreateWorkerDeploymentVersionRequest) -> CreateWorkerDeploymentVersionResponse,
+    delete_nexus_operation_execution(DeleteNexusOperationExecutionRequest) -> DeleteNexusOperationExecutionResponse,
     delete_schedule(DeleteScheduleRequest) -> DeleteScheduleResponse,
     delete_worker_deployment(DeleteWorkerDeploymentRequest) -> DeleteWorkerDeploymentResponse,
     delete_worker_deployment_version(DeleteWorkerDeploymentVersionRequest) -> DeleteWorkerDeploymentVersionResponse,
@@ -299,6 +307,8 @@ register! {
     describe_batch_operation(DescribeBatchOperationRequest) -> DescribeBatchOperationResponse,
     describe_deployment(DescribeDeploymentRequest) -> DescribeDeploymentResponse,
     describe_namespace(DescribeNamespaceRequest) -> DescribeNamespaceResponse,
+    describe_nexus_operation_execution(DescribeNexusOperationExecutionRequest)
+        -> DescribeNexusOperationExecutionResponse,
     describe_schedule(DescribeScheduleRequest) -> DescribeScheduleResponse,
     describe_task_queue(DescribeTaskQueueRequest) -> DescribeTaskQueueResponse,
     describe_worker(DescribeWorkerRequest) -> DescribeWorkerResponse,
@@ -323,6 +333,7 @@ register! {
     list_closed_workflow_executions(ListClosedWorkflowExecutionsRequest) -> ListClosedWorkflowExecutionsResponse,
     list_deployments(ListDeploymentsRequest) -> ListDeploymentsResponse,
     list_namespaces(ListNamespacesRequest) -> ListNamespacesResponse,
+    list_nexus_operation_executions(ListNexusOperationExecutionsRequest) -> ListNexusOperationExecutionsResponse,
     list_open_workflow_executions(ListOpenWorkflowExecutionsRequest) -> ListOpenWorkflowExecutionsResponse,
     list_schedule_matching_times(ListScheduleMatchingTimesRequest) -> ListScheduleMatchingTimesResponse,
     list_schedules(ListSchedulesRequest) -> ListSchedulesResponse,
@@ -335,6 +346,7 @@ register! {
     pause_workflow_execution(PauseWorkflowExecutionRequest) -> PauseWorkflowExecutionResponse,
     patch_schedule(PatchScheduleRequest) -> PatchScheduleResponse,
     poll_activity_task_queue(PollActivityTaskQueueRequest) -> PollActivityTaskQueueResponse,
+    poll_nexus_operation_execution(PollNexusOperationExecutionRequest) -> PollNexusOperationExecutionResponse,
     poll_nexus_task_queue(PollNexusTaskQueueRequest) -> PollNexusTaskQueueResponse,
     poll_workflow_execution_update(PollWorkflowExecutionUpdateRequest) -> PollWorkflowExecutionUpdateResponse,
     poll_workflow_task_queue(PollWorkflowTaskQueueRequest) -> PollWorkflowTaskQueueResponse,
@@ -344,6 +356,8 @@ register! {
         -> RecordActivityTaskHeartbeatByIdResponse,
     record_worker_heartbeat(RecordWorkerHeartbeatRequest) -> RecordWorkerHeartbeatResponse,
     register_namespace(RegisterNamespaceRequest) -> RegisterNamespaceResponse,
+    request_cancel_nexus_operation_execution(RequestCancelNexusOperationExecutionRequest)
+        -> RequestCancelNexusOperationExecutionResponse,
     request_cancel_workflow_execution(RequestCancelWorkflowExecutionRequest) -> RequestCancelWorkflowExecutionResponse,
     reset_activity(ResetActivityRequest) -> ResetActivityResponse,
     reset_activity_execution(ResetActivityExecutionRequest) -> ResetActivityExecutionResponse,
@@ -357,6 +371,8 @@ register! {
         -> RespondActivityTaskCompletedByIdResponse,
     respond_activity_task_failed(RespondActivityTaskFailedRequest) -> RespondActivityTaskFailedResponse,
     respond_activity_task_failed_by_id(RespondActivityTaskFailedByIdRequest) -> RespondActivityTaskFailedByIdResponse,
+    respond_nexus_task_completed(RespondNexusTaskCompletedRequest) -> RespondNexusTaskCompletedResponse,
+    respond_nexus_task_failed(RespondNexusTaskFailedRequest) -> RespondNexusTaskFailedResponse,
     respond_query_task_completed(RespondQueryTaskCompletedRequest) -> RespondQueryTaskCompletedResponse,
     respond_workflow_task_completed(RespondWorkflowTaskCompletedRequest) -> RespondWorkflowTaskCompletedResponse,
     respond_workflow_task_failed(RespondWorkflowTaskFailedRequest) -> RespondWorkflowTaskFailedResponse,
@@ -372,8 +388,11 @@ register! {
         -> SignalWithStartWorkflowExecutionResponse,
     signal_workflow_execution(SignalWorkflowExecutionRequest) -> SignalWorkflowExecutionResponse,
     start_batch_operation(StartBatchOperationRequest) -> StartBatchOperationResponse,
+    start_nexus_operation_execution(StartNexusOperationExecutionRequest) -> StartNexusOperationExecutionResponse,
     start_workflow_execution(StartWorkflowExecutionRequest) -> StartWorkflowExecutionResponse,
     stop_batch_operation(StopBatchOperationRequest) -> StopBatchOperationResponse,
+    terminate_nexus_operation_execution(TerminateNexusOperationExecutionRequest)
+        -> TerminateNexusOperationExecutionResponse,
     terminate_workflow_execution(TerminateWorkflowExecutionRequest) -> TerminateWorkflowExecutionResponse,
     unpause_activity(UnpauseActivityRequest) -> UnpauseActivityResponse,
     unpause_activity_execution(UnpauseActivityExecutionRequest) -> UnpauseActivityExecutionResponse,

@@ -332,6 +332,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                     sync_update: true,
                     async_update: true,
                     workflow_pause: self.config.workflow_pause_of(&namespace.name),
+                    standalone_nexus_operation: self.has_standalone_operations(),
                     ..Capabilities::default()
                 }),
                 limits: Some(Limits {

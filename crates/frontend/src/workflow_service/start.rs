@@ -14,7 +14,7 @@ use super::workflow_tasks::with_token;
 use super::{Call, Frontend, unexpected};
 use crate::status::{Answer, invalid};
 use crate::validate::sizes::{self, Blobs};
-use crate::validate::{self, priority, search_attributes, start, task_queue, unsupported, versioning};
+use crate::validate::{self, callbacks, priority, search_attributes, start, task_queue, unsupported, versioning};
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn start_workflow_execution(
@@ -23,7 +23,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> Answer<StartWorkflowExecutionResponse> {
         let mut request = call.request;
         let namespace = self.namespace_for_start(&request.namespace)?;
-        normalise_start::<R>(&mut request, &namespace, self.blobs(&namespace), self.service.feature_level())?;
+        normalise_start::<R>(&mut request, &namespace, self.blobs(&namespace), &self.service)?;
         let workflow_id = request.workflow_id.clone();
         let op = Op::StartWorkflow(StartWorkflow { request: Some(request) });
         let reply = self.execute(&namespace, &workflow_id, op).await?;
@@ -62,12 +62,12 @@ pub(super) fn normalise_start<R: Runtime>(
     r: &mut StartWorkflowExecutionRequest,
     namespace: &NamespaceRecord,
     blobs: Blobs,
-    level: u32,
+    service: &impl Service,
 ) -> Answer<()> {
     validate::workflow_id(&r.workflow_id)?;
     start::retry_policy(&mut r.retry_policy)?;
     start::delay(&r.cron_schedule, &mut r.workflow_start_delay)?;
-    start::cron(level, &r.cron_schedule)?;
+    start::cron(service.feature_level(), &r.cron_schedule)?;
     start::workflow_type(r.workflow_type.as_ref(), "WorkflowType is not set on request.")?;
     task_queue::normalise_target(&mut r.task_queue)?;
     let (execution, run, task) =
@@ -76,8 +76,7 @@ pub(super) fn normalise_start<R: Runtime>(
     validate::length("Identity", &r.identity)?;
     validate::request_id::<R>(&mut r.request_id)?;
     start::policies(r.workflow_id_reuse_policy(), r.workflow_id_conflict_policy())?;
-    sizes::links(&r.links)?;
-    start::callbacks(&r.completion_callbacks)?;
+    callbacks::normalise(r, service)?;
     blobs.check(r.input.as_ref())?;
     blobs.check(r.header.as_ref())?;
     blobs.check(r.last_completion_result.as_ref())?;
@@ -89,7 +88,7 @@ pub(super) fn normalise_start<R: Runtime>(
     search_attributes::normalise(&mut r.search_attributes, namespace)
 }
 
-fn normalise_signal_with_start<R: Runtime>(
+pub(super) fn normalise_signal_with_start<R: Runtime>(
     r: &mut SignalWithStartWorkflowExecutionRequest,
     namespace: &NamespaceRecord,
     blobs: Blobs,

@@ -42,7 +42,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             eager_workflow_start: true,
             sdk_metadata: true,
             count_group_by_execution_status: true,
-            nexus: false,
+            nexus: true,
             server_scaled_deployments: false,
             ..Capabilities::default()
         };

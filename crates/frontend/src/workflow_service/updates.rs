@@ -66,9 +66,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let namespace = self.namespace_for_start(&call.request.namespace)?;
         let (mut start, mut update) = start_and_update(call.request)?;
         start.namespace.clone_from(&namespace.name);
-        let begins =
-            normalise_start_part::<R>(&mut start, &namespace, self.blobs(&namespace), self.service.feature_level())
-                .map(|()| start.workflow_id.clone());
+        let begins = normalise_start_part::<R>(&mut start, &namespace, self.blobs(&namespace), &self.service)
+            .map(|()| start.workflow_id.clone());
         let updates = normalise_update_part::<R>(&mut update, begins.as_ref().ok());
         let part = |refused: Option<Refusal>| refused.map_or(Part::Aborted, Part::Refused);
         if begins.is_err() || updates.is_err() {
@@ -134,9 +133,9 @@ fn normalise_start_part<R: Runtime>(
     start: &mut StartWorkflowExecutionRequest,
     namespace: &NamespaceRecord,
     blobs: Blobs,
-    level: u32,
+    service: &impl Service,
 ) -> Answer<()> {
-    normalise_start::<R>(start, namespace, blobs, level)?;
+    normalise_start::<R>(start, namespace, blobs, service)?;
     if !start.cron_schedule.is_empty() {
         return Err(invalid("CronSchedule is not allowed."));
     }
@@ -181,7 +180,7 @@ fn normalise_update<R: Runtime>(update: &mut UpdateWorkflowExecutionRequest) -> 
     if input.name.is_empty() {
         return Err(invalid("Update name is not set on request."));
     }
-    validate::start::callbacks(&request.completion_callbacks)?;
+    validate::unsupported::update_callbacks(&request.completion_callbacks)?;
     let policy = update.wait_policy.get_or_insert_with(WaitPolicy::default);
     match policy.lifecycle_stage() {
         Stage::Unspecified => policy.set_lifecycle_stage(Stage::Completed),

@@ -1,12 +1,13 @@
 //! Workers that report about themselves, and who looks at them.
 
+use mainstay_api::temporal::worker::v1::WorkerHeartbeat;
 use mainstay_api::temporal::workflowservice::v1::{
     CountWorkersRequest, CountWorkersResponse, DescribeWorkerRequest, DescribeWorkerResponse, ListWorkersRequest,
     ListWorkersResponse, RecordWorkerHeartbeatRequest, RecordWorkerHeartbeatResponse, ShutdownWorkerRequest,
     ShutdownWorkerResponse,
 };
 use mainstay_base::limits::WORKER_HEARTBEAT_SIZE_MAX;
-use mainstay_node::Service;
+use mainstay_node::service::{Namespace, Service};
 use mainstay_runtime::Runtime;
 use prost::Message;
 
@@ -25,11 +26,19 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         call: Call<RecordWorkerHeartbeatRequest>,
     ) -> Answer<RecordWorkerHeartbeatResponse> {
         let namespace = self.namespace(&call.request.namespace)?;
-        for heartbeat in &call.request.worker_heartbeat {
+        self.record_heartbeats(&namespace, call.request.worker_heartbeat).await?;
+        Ok(RecordWorkerHeartbeatResponse::default())
+    }
+
+    pub(super) async fn record_heartbeats(
+        &self,
+        namespace: &Namespace,
+        heartbeats: Vec<WorkerHeartbeat>,
+    ) -> Answer<()> {
+        for heartbeat in &heartbeats {
             validate::at_most("worker_heartbeat", heartbeat.encoded_len(), "bytes", WORKER_HEARTBEAT_SIZE_MAX)?;
         }
-        self.service.record_workers(namespace, call.request.worker_heartbeat).await?;
-        Ok(RecordWorkerHeartbeatResponse::default())
+        Ok(self.service.record_workers(namespace.clone(), heartbeats).await?)
     }
 
     pub(super) async fn describe_worker(&self, call: Call<DescribeWorkerRequest>) -> Answer<DescribeWorkerResponse> {

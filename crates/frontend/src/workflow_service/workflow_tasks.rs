@@ -46,12 +46,13 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         validate::versioning::completed(&request)?;
         unsupported::completion_pages(&request, &namespace.name)?;
         sizes::commands(&request.commands)?;
+        let invalid_inputs = self.normalise_system_commands(&namespace, &mut request.commands)?;
         request.namespace = namespace.name.clone();
         let blobs = self.blobs(&namespace);
         request.query_results.values_mut().for_each(|result| bound_query_result(result, blobs));
         let kinds: Vec<_> = request.commands.iter().map(|command| command.command_type()).collect();
         let name = request.namespace.clone();
-        let completion = self.service.complete_workflow_task(namespace, token, request).await?;
+        let completion = self.service.complete_workflow_task(namespace, token, request, invalid_inputs).await?;
         self.calls.commands(&self.service, &name, &kinds);
         let seal = self.seal();
         let mut response = completion.response;

@@ -1,5 +1,7 @@
 //! A node that remembers what it is asked and answers what a test told it to.
 
+mod nexus;
+
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -372,6 +374,7 @@ impl Service for Fake {
         _: Namespace,
         token: TaskToken,
         request: api::RespondWorkflowTaskCompletedRequest,
+        _: Vec<mainstay_api::log::InvalidInput>,
     ) -> Result<WorkflowTaskCompletion, Error> {
         assert!(request.task_token.is_empty());
         let response = Default::default();

@@ -1,6 +1,6 @@
 //! Deletes what is in deleted namespaces, a little at a time, and their record at the end.
 //!
-//! Each shard's leader deletes what its lists show: runs, schedules and batch jobs. A workflow may still start if its
+//! Each shard's leader deletes what its lists show: runs, schedules, batch jobs and standalone Nexus operations. A workflow may still start if its
 //! start was on its way when the namespace was deleted. So the record is deleted only after two passes that found
 //! nothing. A pass goes on where the last one ended, because the store would have to skip the deleted rows otherwise.
 
@@ -12,7 +12,8 @@ use mainstay_api::log::{Command, EraseEntity, EraseRuns, RemoveNamespace};
 use mainstay_api::record::VisibilityRecord;
 use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::enums::v1::NamespaceState;
-use mainstay_base::{Knob, sometimes};
+use mainstay_api::temporal::workflowservice::v1::DeleteNexusOperationExecutionRequest;
+use mainstay_base::{Knob, features, sometimes};
 use mainstay_engine::{EntityKey, Error, batch};
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::METADATA_GROUP;
@@ -34,7 +35,8 @@ const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// How many rows of one list are deleted before the next list is looked at: at least and at most.
 const ROWS: Knob<[usize; 2]> = Knob::new("namespace deletion: rows of a batch", [4, 256], &[[1, 1], [2, 4]]);
 const EMPTY_PASSES: u32 = 2;
-const SPACES: [ListSpace; 4] = [ListSpace::Schedules, ListSpace::Batches, ListSpace::Open, ListSpace::Closed];
+const SPACES: [ListSpace; 5] =
+    [ListSpace::NexusOperations, ListSpace::Schedules, ListSpace::Batches, ListSpace::Open, ListSpace::Closed];
 
 /// The result of one pass over a namespace.
 #[derive(Default)]
@@ -118,7 +120,7 @@ async fn reclaim<R: Runtime>(
             let Some(last) = rows.last().filter(|_| leads).map(ListPosition::of) else { continue };
             sometimes!(rows.len() >= batch_size.size(), "namespace deletion: batch is full");
             pass.removed += rows.len();
-            // Schedules and batch jobs are removed one by one.
+            // All but runs are removed one by one.
             let is_whole = rows.len() >= batch_size.size() && matches!(space, ListSpace::Open | ListSpace::Closed);
             for command in removals(namespace_id, space, rows) {
                 let began = R::Instant::now();
@@ -144,7 +146,10 @@ async fn forget_namespace<R: Runtime>(node: &Node<R>, namespace: &Namespace) -> 
         return Ok(());
     }
     // This node may lack replicas of some shards, so it asks all shards.
-    for (lists, filter) in [(Listed::Workflows, ""), (Listed::Schedules, ""), (Listed::Batches, EVERY_JOB)] {
+    let operations = (node.level().now() >= features::NEXUS).then_some((Listed::NexusOperations, ""));
+    for (lists, filter) in
+        [(Listed::Workflows, ""), (Listed::Schedules, ""), (Listed::Batches, EVERY_JOB)].into_iter().chain(operations)
+    {
         let left = gather::gather_rows(node, Ask::new(namespace, lists, filter).page(1, Vec::new())).await?;
         if !left.rows.is_empty() || !left.token.is_empty() {
             return Err(Error::FailedPrecondition("something is left in another shard".into()));
@@ -173,6 +178,14 @@ fn removals(namespace_id: &str, space: ListSpace, rows: Vec<VisibilityRecord>) -
             vec![Command { namespace_id: id, op: Some(Op::EraseRuns(erase)), ..Command::default() }]
         }
         ListSpace::Schedules => rows.into_iter().map(|row| erase(id.clone(), row.workflow_id)).collect(),
+        ListSpace::NexusOperations => {
+            let delete = |row: VisibilityRecord| {
+                let request = DeleteNexusOperationExecutionRequest { run_id: row.run_id, ..Default::default() };
+                let op = Some(Op::DeleteNexusOperation(request));
+                Command { namespace_id: id.clone(), workflow_id: row.workflow_id, op, ..Command::default() }
+            };
+            rows.into_iter().map(delete).collect()
+        }
         ListSpace::Batches => {
             rows.into_iter().map(|row| erase(id.clone(), batch::entity_id(&row.workflow_id))).collect()
         }

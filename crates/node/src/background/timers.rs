@@ -143,7 +143,8 @@ fn read<R: Runtime>(
             due.next_ns = row.due_ns;
             return false;
         }
-        if row.due_ns > retention_ns && matches!(row.kind(), Kind::Retention | Kind::Batch) {
+        if row.due_ns > retention_ns && matches!(row.kind(), Kind::Retention | Kind::Batch | Kind::StandaloneRetention)
+        {
             due.deferred_ns = due.deferred_ns.min(row.due_ns);
             deferred += 1;
             return true;

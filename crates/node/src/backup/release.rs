@@ -64,7 +64,7 @@ fn due_now<R: Runtime>(node: &Node<R>, group: u32) -> Result<(DueWork, Vec<Timer
         }
         if serving.serves(slot_of_timer(&row)) {
             match row.kind() {
-                Kind::Retention | Kind::Batch => due.closed += 1,
+                Kind::Retention | Kind::Batch | Kind::StandaloneRetention => due.closed += 1,
                 Kind::Schedule => {
                     due.schedules += 1;
                     schedules.push(row);

@@ -29,6 +29,6 @@ impl LeaderCall for peer::CompleteWorkflowTask {
     async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Self::Answer, Error> {
         let (token, request) = (self.token.unwrap_or_default(), self.request.unwrap_or_default());
         let proposal = Proposal { command_id: self.command_id, may_repeat: attempt.may_repeat };
-        workflow_task::complete_workflow(node, token, request, proposal).await
+        workflow_task::complete_workflow(node, token, request, self.invalid_inputs, proposal).await
     }
 }

@@ -43,9 +43,9 @@ use crate::routing::namespaces::StoreNamespace;
 use crate::routing::propose::Execute;
 use crate::routing::reads::CommittedIndex;
 use crate::state::slots::Place;
-use crate::workers::poll::{BeginActivityTask, BeginWorkflowTask};
 use crate::workers::sticky_polls::ExecuteForPoll;
-use crate::{groups, peer_messages};
+use crate::workers::task_starts::{BeginActivityTask, BeginWorkflowTask};
+use crate::{groups, nexus, peer_messages};
 
 /// An answer under way. Each call has its own box: one future for all calls would be as large as the largest of them.
 pub(crate) type Answering = Pin<Box<dyn Future<Output = Answer> + Send>>;
@@ -82,6 +82,7 @@ pub(crate) fn answer<R: Runtime>(node: Node<R>, attempt: Attempt, call: call::Ca
         C::DescribeSchedule(named) => lead(node, attempt, DescribeSchedule(named)),
         C::ScheduleTimes(asked) => lead(node, attempt, asked),
         C::DescribeBatch(named) => lead(node, attempt, DescribeBatch(named)),
+        C::ReadNexusOperation(asked) => lead(node, attempt, asked),
 
         C::Poll(poll) => Box::pin(async move { own(node_calls::poll(&node, poll, attempt.time_left).await) }),
         C::ChangeLevel(asked) => Box::pin(async move { own(node_calls::change_level(&node, asked).await) }),
@@ -117,6 +118,8 @@ pub(crate) fn answer<R: Runtime>(node: Node<R>, attempt: Attempt, call: call::Ca
         }
         C::TakeQuery(take) => at_once(node_calls::take_query(&node, &take)),
         C::TakeSpeculative(take) => at_once(node_calls::take_speculative(&node, &take)),
+        C::TakeNexusTask(take) => at_once(Ok(nexus::tasks::take_here(&node, &take.id))),
+        C::AnswerNexusTask(answer) => at_once(nexus::tasks::answer_here(&node, answer)),
         C::Status(peer::Empty {}) => at_once(Ok(node_calls::status(&node))),
     }
 }

@@ -55,7 +55,7 @@ fn regain<R: Runtime>(node: &Node<R>, group: u32) -> Result<(), StorageError> {
     shard.tasks(&mut |row| {
         if !serving.serves(slot_of_task(&row)) {
             sometimes!("split: task of a moved slot retracted");
-            node.state().dispatch.retract_row(group, &row, now);
+            node.state().task_removed(group, &row, now);
         }
         true
     })?;

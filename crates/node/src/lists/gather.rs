@@ -234,6 +234,7 @@ async fn asked_of<R: Runtime>(node: &Node<R>, group: u32, asked: peer::ReadRows)
         read_rows::Lists::Targets => Listed::Targets,
         read_rows::Lists::Schedules => Listed::Schedules,
         read_rows::Lists::Batches => Listed::Batches,
+        read_rows::Lists::NexusOperations => Listed::NexusOperations,
     };
     let splits = asked.splits.clone().unwrap_or_default();
     let placement = Arc::new(Placement::of(splits.shards, &splits));
@@ -275,7 +276,7 @@ fn read_page<R: Runtime>(node: &Node<R>, ask: &Ask, part: &Part) -> Result<RowsR
     let mut read = RowsRead { rows: Vec::with_capacity(rows.len()), token: token.into() };
     for row in rows {
         let shown = match ask.lists {
-            Listed::Workflows | Listed::Targets => Some(Bytes::new()),
+            Listed::Workflows | Listed::Targets | Listed::NexusOperations => Some(Bytes::new()),
             Listed::Schedules => shown::shown_schedule(node, &ask.namespace, &row)?,
             Listed::Batches => shown::shown_batch(node, &ask.namespace, &row),
         };

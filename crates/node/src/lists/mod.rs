@@ -1,4 +1,4 @@
-//! Lists and counts of workflow executions, schedules and batch jobs, over all shards.
+//! Lists and counts of workflow executions, schedules, batch jobs and standalone Nexus operations, over all shards.
 //!
 //! `gather` asks every shard, here or at its leader. `page`, `ordered` and `count` read the shards that have a replica here, through
 //! `merged_rows`.
@@ -6,6 +6,7 @@
 pub(crate) mod count;
 pub(crate) mod gather;
 pub(crate) mod merged_rows;
+pub(crate) mod operations;
 pub(crate) mod ordered;
 pub(crate) mod page;
 pub(crate) mod request;

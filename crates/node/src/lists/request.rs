@@ -20,6 +20,7 @@ pub(crate) enum Listed {
     Targets,
     Schedules,
     Batches,
+    NexusOperations,
 }
 
 impl Listed {
@@ -29,6 +30,7 @@ impl Listed {
             Self::Targets => &[ListSpace::Open, ListSpace::Closed],
             Self::Schedules => &[ListSpace::Schedules],
             Self::Batches => &[ListSpace::Batches],
+            Self::NexusOperations => &[ListSpace::NexusOperations],
         }
     }
 }
@@ -64,6 +66,7 @@ impl Ask {
             Listed::Targets if !self.token.is_empty() => Query::parse_begun(filter, custom),
             Listed::Targets | Listed::Batches => Query::parse_filter(filter, custom),
             Listed::Schedules => Query::parse_schedules(filter, custom),
+            Listed::NexusOperations => Query::parse_operations(filter, custom, counts),
         };
         query.map_err(Error::InvalidArgument)
     }
@@ -74,6 +77,7 @@ impl Ask {
             Listed::Targets => read_rows::Lists::Targets,
             Listed::Schedules => read_rows::Lists::Schedules,
             Listed::Batches => read_rows::Lists::Batches,
+            Listed::NexusOperations => read_rows::Lists::NexusOperations,
         };
         ReadRows {
             namespace_id: self.namespace.id.clone(),
@@ -153,6 +157,7 @@ pub(crate) fn read_token(token: &[u8]) -> Result<Option<(ListSpace, ListPosition
         [TOKEN_VERSION, 1] => ListSpace::Closed,
         [TOKEN_VERSION, 2] => ListSpace::Schedules,
         [TOKEN_VERSION, 3] => ListSpace::Batches,
+        [TOKEN_VERSION, 4] => ListSpace::NexusOperations,
         _ => return Err(invalid()),
     };
     let run_id = String::from_utf8(run_id.to_vec()).map_err(|_| invalid())?;

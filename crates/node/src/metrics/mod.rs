@@ -11,6 +11,7 @@ mod cached;
 mod calls;
 mod commands;
 mod errors;
+mod nexus;
 mod outcomes;
 mod queues;
 mod service;
@@ -39,6 +40,7 @@ pub(crate) struct Meter {
     pub(crate) calls: Calls,
     pub(crate) shards: Shards,
     pub(crate) admission: Admission,
+    pub(crate) nexus: nexus::Nexus,
 }
 
 impl Default for Meter {
@@ -51,6 +53,7 @@ impl Default for Meter {
             calls: Calls::default(),
             shards: Shards::new(),
             admission: Admission::default(),
+            nexus: nexus::Nexus::default(),
         }
     }
 }

@@ -44,6 +44,7 @@ impl Queue {
         let (task_type, add, poll) = match kind {
             QueueKind::Workflow => ("Workflow", "AddWorkflowTask", "PollWorkflowTaskQueue"),
             QueueKind::Activity => ("Activity", "AddActivityTask", "PollActivityTaskQueue"),
+            QueueKind::Nexus => ("Nexus", "DispatchNexusTask", "PollNexusTaskQueue"),
         };
         let labels = |operation: &str, namespace: &str, name: &str| {
             [

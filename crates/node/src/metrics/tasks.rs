@@ -75,6 +75,9 @@ pub(crate) fn timer_operation(kind: Kind) -> &'static str {
         Kind::Retention => "TimerActiveTaskDeleteHistoryEvent",
         Kind::Schedule => "TimerActiveTaskSchedule",
         Kind::Batch => "TimerActiveTaskBatchRetention",
+        Kind::NexusOperation | Kind::StandaloneOperation => "TimerActiveTaskNexusOperation",
+        Kind::Callback => "TimerActiveTaskCallbackBackoff",
+        Kind::StandaloneRetention => "TimerActiveTaskNexusOperationRetention",
         Kind::Unspecified => "TimerActiveTaskUnknown",
     }
 }

@@ -83,6 +83,14 @@ async fn tell_others<R: Runtime>(node: &Node<R>) {
     let _heard: Vec<()> = ask_others(node, &call::Call::AwaitMetadata(ReadIndex { index, now_ns: 0 })).await;
 }
 
+/// Waits a short while until all live members know what the metadata group has committed.
+pub(crate) async fn await_known_everywhere<R: Runtime>(node: &Node<R>) {
+    if !node.is_single_node() {
+        let _known = node.within(R::Instant::now() + HEARD_WITHIN, reads::catch_up(node, METADATA_GROUP)).await;
+        tell_others(node).await;
+    }
+}
+
 /// The builds of a deployment whose workers wait for tasks at this node or have polled it lately.
 pub(crate) fn polled_builds_here<R: Runtime>(node: &Node<R>, namespace_id: &str, deployment: &str) -> Vec<String> {
     let kept = node.config().deployments.get().pollers_kept;

@@ -44,6 +44,7 @@ fn classify(op: &Op) -> OpClass {
         | Op::ImportWorkflow(_)
         | Op::CreateSchedule(_)
         | Op::UpdateSchedule(_)
+        | Op::StartNexusOperation(_)
         | Op::StartBatch(_) => OpClass { is_new_work: true, ..PLAIN },
         Op::Reset(_) => OpClass { is_new_work: true, allowed_while_held: true, ..PLAIN },
         Op::PatchSchedule(request) => {
@@ -51,21 +52,26 @@ fn classify(op: &Op) -> OpClass {
             OpClass { is_new_work: true, allowed_while_held: stops, frees_space: stops, ..PLAIN }
         }
 
-        Op::Terminate(_) | Op::Delete(_) | Op::DeleteSchedule(_) | Op::StopBatch(_) => {
-            OpClass { allowed_while_held: true, frees_space: true, ..PLAIN }
-        }
+        Op::Terminate(_)
+        | Op::Delete(_)
+        | Op::DeleteSchedule(_)
+        | Op::StopBatch(_)
+        | Op::TerminateNexusOperation(_)
+        | Op::DeleteNexusOperation(_) => OpClass { allowed_while_held: true, frees_space: true, ..PLAIN },
         // A held cluster dispatches no task, so there it would change nothing that a worker could notice.
         Op::ResetSticky(_) => OpClass { frees_space: true, ..PLAIN },
         Op::RequestCancel(_)
         | Op::PauseWorkflow(_)
         | Op::UnpauseWorkflow(_)
         | Op::OperateActivities(_)
+        | Op::CancelNexusOperation(_)
         | Op::UpdateOptions(_) => OpClass { allowed_while_held: true, ..PLAIN },
 
-        // A timer that has fired has no row, a task's start recognises its poll, and an entity recognises its messages.
+        // A timer that has fired has no row, a task's start recognises its poll, a result its attempt, and an entity recognises its messages.
         Op::FireTimers(_)
         | Op::StartWorkflowTask(_)
         | Op::StartActivityTask(_)
+        | Op::EndNexusAttempt(_)
         | Op::DeliverMessages(_)
         | Op::AcknowledgeMessages(_)
         | Op::PutNamespace(_)
@@ -84,7 +90,8 @@ fn classify(op: &Op) -> OpClass {
         | Op::CompleteActivity(_)
         | Op::FailActivity(_)
         | Op::CancelActivity(_)
-        | Op::HeartbeatActivity(_) => PLAIN,
+        | Op::HeartbeatActivity(_)
+        | Op::CompleteNexusOperation(_) => PLAIN,
         // Background work of the nodes.
         Op::TimeOutSpeculativeTask(_)
         | Op::ForgetRun(_)
@@ -96,6 +103,7 @@ fn classify(op: &Op) -> OpClass {
         // Administration.
         Op::UpdateTaskQueueConfig(_)
         | Op::ChangeDeployment(_)
+        | Op::ChangeNexusEndpoint(_)
         | Op::RaiseLevel(_)
         | Op::PutAccess(_)
         | Op::ReportBackup(_)

@@ -18,6 +18,7 @@ pub(crate) mod lagging_workers;
 pub(crate) mod leaving_workers;
 pub(crate) mod log_retention;
 pub(crate) mod matching;
+pub(crate) mod nexus;
 pub(crate) mod outbox;
 pub(crate) mod queries;
 pub(crate) mod remote_checkpoints;
@@ -36,12 +37,13 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use mainstay_api::record::split_record::Phase;
-use mainstay_api::record::{RestoredRecord, SetAsideRecord, SplitRecord, VisibilityRecord};
+use mainstay_api::record::{RestoredRecord, SetAsideRecord, SplitRecord, TaskRow, VisibilityRecord};
 use mainstay_api::temporal::enums::v1::TaskQueueType;
 use mainstay_api::temporal::taskqueue::v1::TaskQueueConfig;
 use mainstay_base::{RunId, Timestamp};
-use mainstay_engine::{EntityKey, MessageId, Table, task_queue_config};
+use mainstay_engine::{EntityKey, MessageId, Table, outbound, task_queue_config};
 use mainstay_matching::{QueueKey, QueueKind};
+use mainstay_nexus::token::SigningKey;
 use mainstay_shard::METADATA_GROUP;
 use mainstay_shard::{Effect, Placement, Serving, Shard};
 use mainstay_storage::StorageError;
@@ -78,6 +80,7 @@ pub(crate) struct NodeState {
     /// Calls that wait for the result of a run. They are woken only when it closes or is deleted.
     pub(crate) close_watchers: RunWatchers,
     pub(crate) queries: PendingQueries,
+    pub(crate) nexus: nexus::NexusState,
     pub(crate) updates: Updates,
     pub(crate) registry: Arc<Registry>,
     pub(crate) meter: Meter,
@@ -131,6 +134,7 @@ impl NodeState {
             watchers: RunWatchers::default(),
             close_watchers: RunWatchers::default(),
             queries: PendingQueries::default(),
+            nexus: nexus::NexusState::default(),
             updates: Updates::default(),
             registry,
             meter: Meter::default(),
@@ -189,6 +193,7 @@ impl NodeState {
     pub(crate) fn set_leads(&self, group: u32, leads: bool, now: Timestamp) {
         let Some(state) = self.group(group) else { return };
         state.outbox.clear();
+        self.nexus.calls.remove_group(group);
         match (state.set_leads(leads), leads) {
             (false, true) => self.meter.shards.gained.increment(1),
             (true, false) => self.meter.shards.lost.increment(1),
@@ -231,6 +236,7 @@ impl NodeState {
             self.access.loaded(shard.access_keys()?, shard.access_settings()?);
             let rerouted = self.deployments.loaded(shard.deployments()?);
             self.dispatch.reroute(&rerouted, Timestamp::from_nanos(shard.now()?));
+            self.nexus.loaded(shard.nexus_endpoints()?);
             self.slots.applied(&shard.splits()?);
             // A new group has applied who its members are, and no entry yet.
             if shard.now()? > 0 {
@@ -271,6 +277,9 @@ impl NodeState {
                 Effect::DeploymentRemoved(namespace_id, name) => {
                     self.dispatch.reroute(&self.deployments.removed(&namespace_id, &name), now);
                 }
+                Effect::NexusEndpointPut(record) => self.nexus.change_endpoints(|all| all.put(*record)),
+                Effect::NexusEndpointRemoved(id) => self.nexus.change_endpoints(|all| all.remove(&id)),
+                Effect::NexusKeyPut(key) => self.nexus.change_endpoints(|all| all.key = SigningKey::new(&key)),
                 Effect::SplitsChanged(record) => self.slots.applied(&record),
                 Effect::ServingChanged(serving) => {
                     if let Some(state) = self.group(group) {
@@ -294,8 +303,8 @@ impl NodeState {
                         state.discards.resumed();
                     }
                 }
-                Effect::TaskAdded(row) => self.dispatch.offer_row(group, row, now),
-                Effect::TaskRemoved(row) => self.dispatch.retract_row(group, &row, now),
+                Effect::TaskAdded(row) => self.task_added(group, row, now),
+                Effect::TaskRemoved(row) => self.task_removed(group, &row, now),
                 Effect::TimerAdded(due_ns) => {
                     if let Some(state) = self.group(group) {
                         state.next_timer.added(due_ns);
@@ -317,6 +326,24 @@ impl NodeState {
                 Effect::LevelRaised(_) => {}
                 Effect::Noted(note) => self.meter.outcomes.noted(&self.registry, &note),
             }
+        }
+    }
+
+    /// Queues a task row: for workers, or for this node if it is a call. Does nothing if it is queued already.
+    pub(crate) fn task_added(&self, group: u32, row: TaskRow, now: Timestamp) {
+        if outbound::is_call(&row) {
+            self.nexus.calls.add(group, row)
+        } else {
+            self.dispatch.offer_row(group, row, now)
+        }
+    }
+
+    /// Takes a task row out of its queue.
+    pub(crate) fn task_removed(&self, group: u32, row: &TaskRow, now: Timestamp) {
+        if outbound::is_call(row) {
+            self.nexus.calls.remove(group, row)
+        } else {
+            self.dispatch.retract_row(group, row, now)
         }
     }
 
@@ -390,6 +417,7 @@ impl NodeState {
         match TaskQueueType::try_from(kind) {
             Ok(TaskQueueType::Workflow) => self.dispatch.configure(&queue(QueueKind::Workflow), &config, now),
             Ok(TaskQueueType::Activity) => self.dispatch.configure(&queue(QueueKind::Activity), &config, now),
+            Ok(TaskQueueType::Nexus) => self.dispatch.configure(&queue(QueueKind::Nexus), &config, now),
             _ => {}
         }
         lock(&self.configured.0).insert((namespace_id.to_string(), kind, name), config);

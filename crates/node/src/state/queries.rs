@@ -90,6 +90,7 @@ impl PendingQuery {
             sticky,
             versioning: self.of_run.get().and_then(|asked| asked.versioning.clone()),
             normal_queue: self.of_run.get().map(|asked| asked.task_queue.clone()).unwrap_or_default(),
+            nexus: false,
         }
     }
 

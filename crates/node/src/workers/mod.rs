@@ -7,4 +7,5 @@ pub(crate) mod send_offers;
 pub(crate) mod stale_caches;
 pub(crate) mod sticky_polls;
 pub(crate) mod task_queues;
+pub(crate) mod task_starts;
 pub(crate) mod workflow_task;

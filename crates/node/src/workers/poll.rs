@@ -1,44 +1,128 @@
-//! A worker's poll: it waits in a queue, gets a task, and returns once the task's start is in the shard's log.
+//! A worker's poll of any kind: it waits in a queue, is matched with a task, and returns once that has started.
 
 use std::time::Duration;
 
-use mainstay_api::log::command::Op;
-use mainstay_api::log::{ActivityTaskStarted, Command, StartActivityTask, StartWorkflowTask, reply, started_task};
-use mainstay_api::peer::{BeginTask, TakeSpeculative, call};
-use mainstay_api::record::TaskRow;
+use mainstay_api::log::ActivityTaskStarted;
 use mainstay_api::temporal::common::v1::WorkerVersionCapabilities;
+use mainstay_api::temporal::deployment::v1::WorkerDeploymentOptions;
 use mainstay_api::temporal::enums::v1::TaskQueueKind;
-use mainstay_api::temporal::taskqueue::v1::PollerScalingDecision;
+use mainstay_api::temporal::taskqueue::v1::{PollerScalingDecision, TaskQueue};
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_base::{RunId, Timestamp, sometimes};
-use mainstay_engine::{EntityKey, Error};
+use mainstay_base::{Timestamp, features};
+use mainstay_engine::Error;
 use mainstay_matching::{Poller, QueueKey, QueueKind};
 use mainstay_runtime::{Instant, Runtime};
 
 use crate::node::Node;
-use crate::peer_messages::{self, Maybe, WorkerKey};
-use crate::routing::leader_calls::{self, Attempt, LeaderCall};
-use crate::routing::propose::{self, Proposal};
-use crate::routing::queue_calls;
-use crate::service::{Namespace, WorkflowTask};
-use crate::state::leaving_workers::PollOf;
+use crate::peer_messages::{self, WorkerKey};
+use crate::service::{Namespace, NexusTask, WorkflowTask};
 use crate::state::matching::given::Given;
-use crate::state::slots::Place;
 use crate::workers::sticky_polls::{self, Matched};
-use crate::workers::workflow_task;
+use crate::workers::task_starts::{start_activity_task, start_nexus_task, start_workflow_task};
 
-/// Offers a task again if the poll ends before the task's start was proposed.
-struct Unstarted<'a, R: Runtime> {
-    node: &'a Node<R>,
-    given: Option<Given>,
+/// What all poll requests have.
+pub(crate) struct Polling<'a> {
+    queue: Option<&'a TaskQueue>,
+    identity: &'a str,
+    instance_key: &'a str,
+    capabilities: Option<&'a WorkerVersionCapabilities>,
+    deployment: Option<&'a WorkerDeploymentOptions>,
+    rate_per_second: Option<f64>,
 }
 
-impl<R: Runtime> Drop for Unstarted<'_, R> {
-    fn drop(&mut self) {
-        if let Some(given) = self.given.take() {
-            self.node.state().dispatch.give_back(given, self.node.now());
+/// The three requests have these fields under the same names.
+macro_rules! polling {
+    ($request:expr) => {
+        Polling {
+            queue: $request.task_queue.as_ref(),
+            identity: &$request.identity,
+            instance_key: &$request.worker_instance_key,
+            #[allow(deprecated)]
+            capabilities: $request.worker_version_capabilities.as_ref(),
+            deployment: $request.deployment_options.as_ref(),
+            rate_per_second: None,
+        }
+    };
+}
+
+/// What differs between the kinds of polls.
+pub(crate) trait PollRequest: Send + Sync {
+    const KIND: QueueKind;
+    type Task: Send;
+
+    fn polling(&self) -> Polling<'_>;
+
+    /// None if the task is gone.
+    fn start<R: Runtime>(
+        &self,
+        node: &Node<R>,
+        given: Given,
+    ) -> impl Future<Output = Result<Option<Self::Task>, Error>> + Send;
+
+    /// The task of a spare poll. Only polls for workflow tasks can be spare.
+    fn of_spare_poll(_: WorkflowTask) -> Option<Self::Task> {
+        None
+    }
+
+    /// How long a task has waited in its queue, where that tells whether a worker lags.
+    fn waited(_: &Self::Task) -> Option<mainstay_base::Duration> {
+        None
+    }
+
+    fn scaling(task: &mut Self::Task) -> &mut Option<PollerScalingDecision>;
+}
+
+/// Waits for a task. None after `timeout`.
+pub(crate) async fn poll<R: Runtime, P: PollRequest>(
+    node: &Node<R>,
+    namespace: Namespace,
+    request: P,
+    timeout: Duration,
+) -> Result<Option<P::Task>, Error> {
+    let deadline = R::Instant::now() + timeout;
+    if !works_in_time(node, deadline).await || !is_known_in_time(node, P::KIND, deadline).await {
+        return Ok(None);
+    }
+    let Polling { queue, identity, instance_key, capabilities, deployment, rate_per_second } = request.polling();
+    let is_workflow = P::KIND == QueueKind::Workflow;
+    let sticky = queue.filter(|queue| is_workflow && queue.kind() == TaskQueueKind::Sticky);
+    let name = queue.map(|queue| queue.name.clone()).unwrap_or_default();
+    let key = QueueKey { namespace_id: namespace.id.clone(), name, kind: P::KIND };
+    let deployed = peer_messages::deployed(node.level().now(), deployment);
+    let poller =
+        Poller { id: 0, identity: identity.into(), rate_per_second, build_id: build_of(capabilities), deployed };
+    // So that the poll ends when its worker shuts down.
+    let worker =
+        node.state().leaving.poll(WorkerKey { namespace_id: namespace.id.clone(), instance_key: instance_key.into() });
+    let known_as = [namespace.id.as_str(), sticky.map_or(&key.name, |queue| &queue.normal_name), identity];
+    let sticky = sticky.is_some();
+    if is_workflow
+        && !sticky
+        && let Some(pause) = node.state().lagging.pause(known_as, node.now())
+    {
+        R::sleep(pause.min(timeout / 2)).await;
+    }
+    let mut since = node.now();
+    while let Some(matched) = sticky_polls::next_task(node, (&key, sticky), &poller, &worker, deadline).await {
+        let scaling = scaling(node, &key, &mut since);
+        let task = match matched {
+            // In a box, so that the polls that only wait are small.
+            Matched::Given(given) => Box::pin(request.start(node, *given)).await?,
+            Matched::Started(task) => {
+                node.state().dispatch.queues.of(&key, sticky).started_with_its_creation();
+                P::of_spare_poll(*task)
+            }
+        };
+        if let Some(mut task) = task {
+            if let Some(waited) = P::waited(&task).filter(|_| sticky) {
+                node.state().lagging.took(known_as, waited, node.now());
+            }
+            *P::scaling(&mut task) = scaling;
+            return Ok(Some(task));
         }
     }
+    node.state().dispatch.queues.of(&key, sticky).timed_out();
+    Ok(None)
 }
 
 /// The advice that a worker gets with a task: to use more or fewer pollers. `since`: when the poll began to wait for
@@ -50,246 +134,20 @@ fn scaling<R: Runtime>(node: &Node<R>, queue: &QueueKey, since: &mut Timestamp) 
     (delta != 0).then_some(PollerScalingDecision { poll_request_delta_suggestion: delta })
 }
 
-/// Registers the poll with its worker, so that it ends when the worker shuts down.
-fn worker_of_poll<'a, R: Runtime>(node: &'a Node<R>, namespace: &Namespace, instance_key: &str) -> PollOf<'a> {
-    node.state().leaving.poll(WorkerKey { namespace_id: namespace.id.clone(), instance_key: instance_key.to_owned() })
-}
-
-/// Starts a task at its shard's leader. If that fails the task is offered again. The answer is empty if the task is
-/// gone; then the poll goes on. Callers put it in a box, so that the polls that only wait are small.
-async fn start_row<R: Runtime, T, C: LeaderCall<Answer = Maybe<T>>>(
-    node: &Node<R>,
-    (group, row): (u32, TaskRow),
-    op: Op,
-    call: impl FnOnce(BeginTask) -> C,
-) -> Result<C::Answer, Error> {
-    let (namespace_id, workflow_id) = (row.namespace_id.clone(), row.workflow_id.clone());
-    let mut unstarted = Unstarted { node, given: Some(Given::Row { group, row }) };
-    let command = Some(Command { namespace_id, workflow_id, op: Some(op), ..Command::default() });
-    // The group that serves the workflow now need not be the one that offered the task.
-    let started = leader_calls::at_leader(node, call(BeginTask { command }), Duration::ZERO).await;
-    if let Ok(Maybe(task)) = &started
-        && let Some(Given::Row { group, row }) = unstarted.given.take()
-        && task.is_none()
-    {
-        // The leader's notice that it is gone may have been lost, and the queue's owner would offer it again for ever.
-        node.state().dispatch.retract_row(group, &row, node.now());
-    }
-    started
-}
-
-/// Starts a workflow task. The answer holds the history that its worker needs.
-#[derive(Clone)]
-pub(crate) struct BeginWorkflowTask(pub(crate) BeginTask);
-
-impl LeaderCall for BeginWorkflowTask {
-    const NAME: &'static str = "RecordWorkflowTaskStarted";
-    const READS: bool = false;
-    type Answer = Maybe<WorkflowTask>;
-
-    fn place(&self) -> Place {
-        place_of(&self.0)
-    }
-
-    fn message(&self) -> call::Call {
-        call::Call::BeginWorkflowTask(self.0.clone())
-    }
-
-    async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Maybe<WorkflowTask>, Error> {
-        match begin_here(node, attempt.group, self.0).await? {
-            Some(reply::Reply::WorkflowTaskStarted(started)) => {
-                workflow_task::task_of(node, started).map(|task| Maybe(Some(task)))
-            }
-            _ => Ok(Maybe(None)),
-        }
-    }
-}
-
-/// Starts an activity.
-#[derive(Clone)]
-pub(crate) struct BeginActivityTask(pub(crate) BeginTask);
-
-impl LeaderCall for BeginActivityTask {
-    const NAME: &'static str = "RecordActivityTaskStarted";
-    const READS: bool = false;
-    type Answer = Maybe<ActivityTaskStarted>;
-
-    fn place(&self) -> Place {
-        place_of(&self.0)
-    }
-
-    fn message(&self) -> call::Call {
-        call::Call::BeginActivityTask(self.0.clone())
-    }
-
-    async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Maybe<ActivityTaskStarted>, Error> {
-        match begin_here(node, attempt.group, self.0).await? {
-            Some(reply::Reply::ActivityTaskStarted(started)) => Ok(Maybe(Some(started))),
-            _ => Ok(Maybe(None)),
-        }
-    }
-}
-
-fn place_of(begin: &BeginTask) -> Place {
-    begin.command.as_ref().map_or(Place::of_workflow("", ""), |command| Place::of(&EntityKey::of(command)))
-}
-
-/// Proposes the start of a task to a group that this node leads. None if the task is gone.
-async fn begin_here<R: Runtime>(node: &Node<R>, group: u32, begin: BeginTask) -> Result<Option<reply::Reply>, Error> {
-    let command = begin.command.unwrap_or_default();
-    match propose::propose_here(node, group, command, Proposal::default()).await {
-        Ok(reply) => Ok(reply.reply),
-        Err(Error::NotFound(_) | Error::NamespaceNotFound(_)) => {
-            sometimes!("matching: stale task dropped at its start");
-            Ok(None)
-        }
-        Err(error) => Err(error),
-    }
-}
-
 /// Whether the cluster works before a poll ends: one that was restored from a backup gives out no tasks at first.
 async fn works_in_time<R: Runtime>(node: &Node<R>, deadline: R::Instant) -> bool {
     !node.state().restored.is_held() || node.within(deadline, node.state().restored.released()).await.is_some()
 }
 
-pub(crate) async fn poll_workflow<R: Runtime>(
-    node: &Node<R>,
-    namespace: Namespace,
-    request: api::PollWorkflowTaskQueueRequest,
-    timeout: Duration,
-) -> Result<Option<WorkflowTask>, Error> {
-    let deadline = R::Instant::now() + timeout;
-    if !works_in_time(node, deadline).await {
-        return Ok(None);
-    }
-    let queue = request.task_queue.clone().unwrap_or_default();
-    let sticky = queue.kind() == TaskQueueKind::Sticky;
-    let key = QueueKey { namespace_id: namespace.id.clone(), name: queue.name, kind: QueueKind::Workflow };
-    #[allow(deprecated)]
-    let build_id = build_of(request.worker_version_capabilities.as_ref());
-    let deployed = peer_messages::deployed(node.level().now(), request.deployment_options.as_ref());
-    let poller = Poller { identity: request.identity.clone(), build_id, deployed, ..Poller::default() };
-    let worker = worker_of_poll(node, &namespace, &request.worker_instance_key);
-    let common = if sticky { &queue.normal_name } else { &key.name };
-    let known_as = [&namespace.id, common, &request.identity].map(String::as_str);
-    if !sticky && let Some(pause) = node.state().lagging.pause(known_as, node.now()) {
-        R::sleep(pause.min(timeout / 2)).await;
-    }
-    let mut since = node.now();
-    while let Some(matched) = sticky_polls::next_task(node, (&key, sticky), &poller, &worker, deadline).await {
-        let scaling = scaling(node, &key, &mut since);
-        let task = match matched {
-            Matched::Given(given) => Box::pin(start_workflow_task(node, *given, &request, sticky)).await?,
-            Matched::Started(task) => {
-                node.state().dispatch.queues.of(&key, sticky).started_with_its_creation();
-                Some(*task)
-            }
-        };
-        if let Some(mut task) = task {
-            if let (true, Some(scheduled), Some(started)) =
-                (sticky, task.response.scheduled_time, task.response.started_time)
-            {
-                let [scheduled, started] =
-                    [scheduled, started].map(|time| Timestamp::from_parts(time.seconds, time.nanos));
-                node.state().lagging.took(known_as, started - scheduled, node.now());
-            }
-            task.response.poller_scaling_decision = scaling;
-            return Ok(Some(task));
+/// Whether all nodes know a kind of queue before a poll ends. Older ones would take a Nexus queue for a workflow queue.
+async fn is_known_in_time<R: Runtime>(node: &Node<R>, kind: QueueKind, deadline: R::Instant) -> bool {
+    while kind == QueueKind::Nexus && node.level().now() < features::NEXUS {
+        node.rest_until(deadline.min(R::Instant::now() + Duration::from_secs(1))).await;
+        if node.is_stopped() || R::Instant::now() >= deadline {
+            return false;
         }
     }
-    node.state().dispatch.queues.of(&key, sticky).timed_out();
-    Ok(None)
-}
-
-/// None if the task is gone.
-async fn start_workflow_task<R: Runtime>(
-    node: &Node<R>,
-    given: Given,
-    request: &api::PollWorkflowTaskQueueRequest,
-    sticky: bool,
-) -> Result<Option<WorkflowTask>, Error> {
-    Ok(match given {
-        Given::Query(pending) => workflow_task::query_task(node, &pending, sticky)?,
-        Given::RemoteQuery(query) => workflow_task::take_query(node, query, sticky).await?,
-        Given::Speculative(offer) => {
-            let take = TakeSpeculative {
-                offer: Some(offer),
-                identity: request.identity.clone(),
-                request_id: RunId::from_random(R::random()).to_string(),
-                sticky,
-            };
-            workflow_task::take_speculative(node, take).await?
-        }
-        Given::Started(task) => match *task {
-            started_task::Task::WorkflowTask(started) => Some(workflow_task::task_of(node, started)?),
-            started_task::Task::ActivityTask(_) => None,
-        },
-        Given::Row { group, mut row } => {
-            let target = row.versioning.as_mut().and_then(|v| v.target.take());
-            let start = StartWorkflowTask {
-                run_id: row.run_id.clone(),
-                scheduled_event_id: row.scheduled_event_id,
-                attempt: row.attempt,
-                task_sequence: row.sequence,
-                poll_request_id: RunId::from_random(R::random()).to_string(),
-                poll: Some(request.clone()),
-                target,
-            };
-            start_row(node, (group, row), Op::StartWorkflowTask(start), BeginWorkflowTask).await?.0
-        }
-    })
-}
-
-pub(crate) async fn poll_activity<R: Runtime>(
-    node: &Node<R>,
-    namespace: Namespace,
-    request: api::PollActivityTaskQueueRequest,
-    timeout: Duration,
-) -> Result<Option<ActivityTaskStarted>, Error> {
-    let deadline = R::Instant::now() + timeout;
-    if !works_in_time(node, deadline).await {
-        return Ok(None);
-    }
-    let key = QueueKey {
-        namespace_id: namespace.id.clone(),
-        name: request.task_queue.clone().unwrap_or_default().name,
-        kind: QueueKind::Activity,
-    };
-    let rate_per_second = request.task_queue_metadata.as_ref().and_then(|m| m.max_tasks_per_second);
-    #[allow(deprecated)]
-    let build_id = build_of(request.worker_version_capabilities.as_ref());
-    let deployed = peer_messages::deployed(node.level().now(), request.deployment_options.as_ref());
-    let poller = Poller { id: 0, identity: request.identity.clone(), rate_per_second, build_id, deployed };
-    let worker = worker_of_poll(node, &namespace, &request.worker_instance_key);
-    let mut since = node.now();
-    while let Some(given) = queue_calls::next_given(node, &key, &poller, &worker, deadline).await {
-        let scaling = scaling(node, &key, &mut since);
-        let (group, row) = match given {
-            Given::Row { group, row } => (group, row),
-            Given::Started(task) => {
-                let started_task::Task::ActivityTask(mut task) = *task else { continue };
-                task.response.get_or_insert_default().poller_scaling_decision = scaling;
-                return Ok(Some(task));
-            }
-            Given::Query(_) | Given::RemoteQuery(_) | Given::Speculative(_) => continue,
-        };
-        let start = StartActivityTask {
-            run_id: row.run_id.clone(),
-            scheduled_event_id: row.scheduled_event_id,
-            attempt: row.attempt,
-            task_sequence: row.sequence,
-            poll_request_id: RunId::from_random(R::random()).to_string(),
-            poll: Some(request.clone()),
-            workflow_target: None,
-        };
-        let started = Box::pin(start_row(node, (group, row), Op::StartActivityTask(start), BeginActivityTask)).await?;
-        if let Some(mut task) = started.0 {
-            task.response.get_or_insert_default().poller_scaling_decision = scaling;
-            return Ok(Some(task));
-        }
-    }
-    node.state().dispatch.queues.of(&key, false).timed_out();
-    Ok(None)
+    true
 }
 
 /// The build of the worker's code, if the worker names one in the form that came before deployments. A worker that asks for the versioning of
@@ -297,4 +155,75 @@ pub(crate) async fn poll_activity<R: Runtime>(
 fn build_of(capabilities: Option<&WorkerVersionCapabilities>) -> Option<String> {
     let plain = capabilities.filter(|c| !c.use_versioning && !c.build_id.is_empty());
     plain.map(|c| c.build_id.clone())
+}
+
+impl PollRequest for api::PollWorkflowTaskQueueRequest {
+    const KIND: QueueKind = QueueKind::Workflow;
+    type Task = WorkflowTask;
+
+    fn polling(&self) -> Polling<'_> {
+        polling!(self)
+    }
+
+    fn start<R: Runtime>(
+        &self,
+        node: &Node<R>,
+        given: Given,
+    ) -> impl Future<Output = Result<Option<WorkflowTask>, Error>> + Send {
+        let sticky = self.task_queue.as_ref().is_some_and(|queue| queue.kind() == TaskQueueKind::Sticky);
+        start_workflow_task(node, given, self, sticky)
+    }
+
+    fn of_spare_poll(task: WorkflowTask) -> Option<WorkflowTask> {
+        Some(task)
+    }
+
+    fn waited(task: &WorkflowTask) -> Option<mainstay_base::Duration> {
+        let [scheduled, started] = [task.response.scheduled_time?, task.response.started_time?]
+            .map(|time| Timestamp::from_parts(time.seconds, time.nanos));
+        Some(started - scheduled)
+    }
+
+    fn scaling(task: &mut WorkflowTask) -> &mut Option<PollerScalingDecision> {
+        &mut task.response.poller_scaling_decision
+    }
+}
+
+impl PollRequest for api::PollActivityTaskQueueRequest {
+    const KIND: QueueKind = QueueKind::Activity;
+    type Task = ActivityTaskStarted;
+
+    fn polling(&self) -> Polling<'_> {
+        let rate_per_second = self.task_queue_metadata.as_ref().and_then(|metadata| metadata.max_tasks_per_second);
+        Polling { rate_per_second, ..polling!(self) }
+    }
+
+    fn start<R: Runtime>(
+        &self,
+        node: &Node<R>,
+        given: Given,
+    ) -> impl Future<Output = Result<Option<ActivityTaskStarted>, Error>> + Send {
+        start_activity_task(node, given, self)
+    }
+
+    fn scaling(task: &mut ActivityTaskStarted) -> &mut Option<PollerScalingDecision> {
+        &mut task.response.get_or_insert_default().poller_scaling_decision
+    }
+}
+
+impl PollRequest for api::PollNexusTaskQueueRequest {
+    const KIND: QueueKind = QueueKind::Nexus;
+    type Task = NexusTask;
+
+    fn polling(&self) -> Polling<'_> {
+        polling!(self)
+    }
+
+    async fn start<R: Runtime>(&self, node: &Node<R>, given: Given) -> Result<Option<NexusTask>, Error> {
+        Ok(start_nexus_task(node, given).await)
+    }
+
+    fn scaling(task: &mut NexusTask) -> &mut Option<PollerScalingDecision> {
+        &mut task.response.poller_scaling_decision
+    }
 }

@@ -58,9 +58,6 @@ fn queue_info<R: Runtime>(
     request: &DescribeTaskQueueRequest,
     kind: TaskQueueType,
 ) -> QueueInfo {
-    if kind == TaskQueueType::Nexus {
-        return QueueInfo::default();
-    }
     let name = request.task_queue.as_ref().map(|queue| queue.name.as_str()).unwrap_or_default();
     node.state().dispatch.describe(&key_of(namespace, name, kind), node.now())
 }
@@ -120,7 +117,11 @@ fn versioning_info(routing: &QueueRouting) -> TaskQueueVersioningInfo {
 
 /// A queue as the API names it.
 pub(crate) fn key_of(namespace: &Namespace, name: &str, kind: TaskQueueType) -> QueueKey {
-    let kind = if kind == TaskQueueType::Activity { QueueKind::Activity } else { QueueKind::Workflow };
+    let kind = match kind {
+        TaskQueueType::Activity => QueueKind::Activity,
+        TaskQueueType::Nexus => QueueKind::Nexus,
+        TaskQueueType::Workflow | TaskQueueType::Unspecified => QueueKind::Workflow,
+    };
     QueueKey { namespace_id: namespace.id.clone(), name: name.to_string(), kind }
 }
 
@@ -243,8 +244,6 @@ pub(crate) fn describe_here<R: Runtime>(
 ) -> DescribeTaskQueueResponse {
     let request = asked.request.clone().unwrap_or_default();
     match asked.version.as_ref().and_then(Version::of) {
-        // There are no Nexus tasks.
-        Some(_) if request.task_queue_type() == TaskQueueType::Nexus => DescribeTaskQueueResponse::default(),
         Some(version) => version_backlog(node, namespace, &request, &version),
         None => queue_description(node, namespace, &request),
     }

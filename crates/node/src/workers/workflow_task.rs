@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use mainstay_api::RawHistory;
 use mainstay_api::log::command::Op;
-use mainstay_api::log::{Command, CompleteWorkflowTask, TaskToken, WorkflowTaskStarted, reply, task_token};
+use mainstay_api::log::{
+    Command, CompleteWorkflowTask, InvalidInput, TaskToken, WorkflowTaskStarted, reply, task_token,
+};
 use mainstay_api::peer::{self, TakeSpeculative, call};
 use mainstay_api::temporal::common::v1::{WorkflowExecution, WorkflowType};
 use mainstay_api::temporal::enums::v1::{CommandType, TaskQueueKind};
@@ -18,6 +20,7 @@ use mainstay_runtime::Runtime;
 use prost::Message;
 
 use crate::metrics::{Role, SHARED_NAME};
+use crate::nexus::endpoints;
 use crate::node::Node;
 use crate::peer_messages::Maybe;
 use crate::routing::leader_calls;
@@ -176,6 +179,7 @@ pub(crate) async fn complete_workflow<R: Runtime>(
     node: &Node<R>,
     token: TaskToken,
     mut request: api::RespondWorkflowTaskCompletedRequest,
+    invalid_inputs: Vec<InvalidInput>,
     proposal: Proposal,
 ) -> Result<WorkflowTaskCompletion, Error> {
     let (entity, run) = entity_of(&token)?;
@@ -185,6 +189,7 @@ pub(crate) async fn complete_workflow<R: Runtime>(
         Box::pin(stale_caches::reject_first_response(node, group, &token, &request)).await?;
     }
     super::eager_activities::decline_in_limited_queues(node, &entity.namespace_id, &mut request.commands).await;
+    let nexus = endpoints::facts(node, &entity.namespace_id, &request.commands, invalid_inputs).await?;
     let results = std::mem::take(&mut request.query_results);
     let held = node.state().queries.hold(&entity, run);
     let _updates = speculative_tasks::hold_updates(node, &entity, run);
@@ -200,6 +205,7 @@ pub(crate) async fn complete_workflow<R: Runtime>(
             updates_wait: node.state().updates.wait_since(&entity, run, token.started_ns),
             token: Some(token),
             request: Some(request),
+            nexus,
         })),
         ..Command::default()
     };

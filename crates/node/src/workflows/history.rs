@@ -17,13 +17,14 @@ use mainstay_api::temporal::enums::v1::WorkflowExecutionStatus as Status;
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::limits::{self, GRPC_MESSAGE_SIZE_MAX};
 use mainstay_base::{Knob, RunId, sometimes};
-use mainstay_engine::{EntityKey, Error};
+use mainstay_engine::{EntityKey, Error, outbound};
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::Shard;
 use mainstay_storage::StorageError;
 
 use crate::node::Node;
 use crate::service::{HistoryPage, HistoryPosition, HistoryQuery, Namespace};
+use crate::state::nexus::call_queues::Destination;
 use crate::unreadable;
 
 /// A page ends before the batch that would make it larger than this, unless that is its first.
@@ -387,6 +388,9 @@ pub(crate) fn describe_here<R: Runtime>(
     let tasks = node.state().updates.tasks(entity);
     let described = shard.read(|store| mainstay_engine::describe(store, entity, run_id, &tasks));
     let mut described = described.map_err(unreadable)??;
+    let is_blocked =
+        |name: &str| node.state().nexus.calls.is_blocked(&Destination::new(&entity.namespace_id, name), node.now());
+    outbound::show_blocked(&mut described, is_blocked);
     // A few activities with large heartbeats would make a description that no message can hold.
     let mut bytes = 0;
     for activity in &mut described.pending_activities {

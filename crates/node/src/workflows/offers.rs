@@ -19,7 +19,7 @@ pub(crate) fn offer_rows<R: Runtime>(node: &Node<R>, group: u32) -> Result<(), S
     let (Ok(shard), serving) = (node.shard(group), node.state().serving(group)) else { return Ok(()) };
     shard.tasks(&mut |row| {
         if serving.serves_all() || serving.serves(slot_of_task(&row)) {
-            node.state().dispatch.offer_row(group, row, now);
+            node.state().task_added(group, row, now);
         }
         true
     })

@@ -189,7 +189,7 @@ async fn ask_directly<R: Runtime>(
             Some(QueryEvent::Answered(answer)) => return Ok(answer),
             _ => {}
         }
-        if !node.state().dispatch.retract_query(&task, pending, node.now()) && taken_late(heard) {
+        if !node.state().dispatch.retract_query(&task, &pending.id, node.now()) && taken_late(heard) {
             return hear_answer(node, heard, deadline).await;
         }
         sometimes!("query: sticky worker did not take it");
@@ -210,7 +210,7 @@ async fn ask_directly<R: Runtime>(
             hear_answer(node, heard, deadline).await
         };
         let heard = select2(answered, node.state().members.queues_assigned_after(epoch)).await;
-        node.state().dispatch.retract_query(&task, pending, node.now());
+        node.state().dispatch.retract_query(&task, &pending.id, node.now());
         if let Select2::First(answer) = heard {
             return answer;
         }

@@ -265,7 +265,7 @@ pub(crate) async fn workflow_task(node: &Node<TokioRuntime>) -> WorkflowTask {
 
 pub(crate) async fn complete(node: &Node<TokioRuntime>, task: WorkflowTask, commands: Vec<commands::Command>) {
     let request = api::RespondWorkflowTaskCompletedRequest { commands, ..Default::default() };
-    node.complete_workflow_task(namespace(node), task.token, request).await.expect("completes");
+    node.complete_workflow_task(namespace(node), task.token, request, Vec::new()).await.expect("completes");
 }
 
 async fn do_activity(node: &Node<TokioRuntime>) {

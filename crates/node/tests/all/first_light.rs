@@ -77,7 +77,7 @@ impl Host {
 
     async fn complete(&self, task: WorkflowTask, commands: Vec<commands::Command>) {
         let request = api::RespondWorkflowTaskCompletedRequest { commands, ..Default::default() };
-        let done = self.node.complete_workflow_task(self.namespace.clone(), task.token, request).await;
+        let done = self.node.complete_workflow_task(self.namespace.clone(), task.token, request, Vec::new()).await;
         done.expect("completes");
     }
 

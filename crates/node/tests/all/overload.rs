@@ -101,7 +101,7 @@ async fn workers_go_on_while_starts_are_rejected_and_namespaces_share() {
     let mut refused = 0;
     for (number, task) in tasks.into_iter().enumerate() {
         let request = api::RespondWorkflowTaskCompletedRequest::default();
-        node.complete_workflow_task(modest.clone(), task.token, request)
+        node.complete_workflow_task(modest.clone(), task.token, request, Vec::new())
             .await
             .expect("responses of workers are never rejected");
         while start(&node, &modest, format!("during-{number}")).await.is_err() {

@@ -63,7 +63,7 @@ async fn answer(node: &Node<TokioRuntime>, task: WorkflowTask) {
     let result = |_| WorkflowQueryResult { result_type: answered, answer: number(), ..Default::default() };
     let query_results = task.response.queries.keys().map(|id| (id.clone(), result(id))).collect();
     let request = api::RespondWorkflowTaskCompletedRequest { query_results, ..Default::default() };
-    node.complete_workflow_task(namespace(node), task.token, request).await.expect("completes");
+    node.complete_workflow_task(namespace(node), task.token, request, Vec::new()).await.expect("completes");
 }
 
 /// A worker that does this until it is aborted.

@@ -10,5 +10,6 @@ pub mod data;
 pub mod doctor;
 pub mod health;
 pub mod namespace;
+pub mod nexus;
 pub mod query;
 pub mod workflow;

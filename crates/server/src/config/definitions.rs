@@ -43,7 +43,7 @@ pub const DYNAMIC: &str = "dynamic-config-value";
 /// The table of the file with these values.
 pub const DYNAMIC_TABLE: &str = "dynamic";
 /// Security settings besides the flags of TLS, authentication and single sign-on.
-const MORE_OF_SECURITY: [&str; 3] = ["insecure", "http-allowed-hosts", "ui-allowed-host"];
+const MORE_OF_SECURITY: [&str; 4] = ["insecure", "http-allowed-hosts", "nexus-ca", "ui-allowed-host"];
 /// Why a flag that takes numbers refuses a text.
 pub const NUMBER: &str = "it must be a whole number";
 /// Flags that say where settings are, and so are none.

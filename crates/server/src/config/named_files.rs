@@ -9,6 +9,7 @@ use super::definitions::{DYNAMIC, Definitions, Which};
 use crate::Failure;
 use crate::serve::auth::{self, AuthFlags};
 use crate::serve::dynamic_config::file::DynamicFile;
+use crate::serve::nexus::NexusFlags;
 use crate::serve::reload::Reload;
 use crate::serve::tls::{Ports, TlsFlags};
 
@@ -50,6 +51,7 @@ fn check_security(completed: &Completed) -> Result<(), Failure> {
         return Ok(());
     };
     Ports::open(&tls)?;
+    NexusFlags::from_arg_matches(flags).ok().map(NexusFlags::client).transpose()?;
     check_callers(callers)
 }
 

@@ -6,23 +6,25 @@ mod others;
 mod yaml;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytesize::ByteSize;
 use mainstay_base::limits::{
     BLOB_SIZE_CEILING, HISTORY_COUNT_SUGGEST, HISTORY_SIZE_CEILING, HISTORY_SIZE_MAX, HISTORY_SIZE_SUGGEST,
-    TRANSACTION_SIZE_CEILING,
+    PENDING_MAX, TRANSACTION_SIZE_CEILING,
 };
 use mainstay_base::{Limits, Live};
 use mainstay_deployments::Settings as Deployments;
 use mainstay_frontend::{NamespaceOverrides, NamespaceSettings};
+use mainstay_nexus::Settings as Nexus;
 
 use crate::{Failure, durations};
 
 type Set = fn(&mut DynamicConfig, &str, &str) -> Result<(), Failure>;
 
 /// The keys that are known here, and what each of them sets. Any case will do, as in Temporal.
-pub const KEYS: [(&str, Set); 17] = [
+pub const KEYS: [(&str, Set); 24] = [
     ("frontend.WorkflowPauseEnabled", |config, key, value| {
         config.workflow_pause = truth(key, value)?;
         Ok(())
@@ -105,7 +107,51 @@ pub const KEYS: [(&str, Set); 17] = [
         config.deployments.drainage_interval = duration(key, value)?;
         Ok(())
     }),
+    // Where completion callbacks may go, under the key's new name and its old one.
+    ("callback.allowedAddresses", allowed_addresses),
+    ("component.callbacks.allowedAddresses", allowed_addresses),
+    // Where other servers send the results of this cluster's Nexus operations. "unset" is Temporal's default.
+    ("component.nexusoperations.callback.endpoint.template", |config, key, value| {
+        let template = serde_json::from_str(value).unwrap_or_else(|_| value.trim().to_owned());
+        config.nexus.callback_template = if matches!(template.as_str(), "" | "unset") {
+            String::new()
+        } else {
+            Nexus::check_template(&template).map(|()| template).map_err(|why| format!("{key} is {value}, but {why}"))?
+        };
+        Ok(())
+    }),
+    ("component.nexusoperations.useSystemCallbackURL", |config, key, value| {
+        config.nexus.uses_system_callback = truth(key, value)?;
+        Ok(())
+    }),
+    // Pending Nexus operations of one run.
+    ("component.nexusoperations.limit.operation.concurrency", |config, key, value| {
+        let count = count(key, value)?;
+        config.capped.extend((count as usize > PENDING_MAX).then(|| (key.to_owned(), PENDING_MAX as i64)));
+        config.nexus.operations_max = count.min(PENDING_MAX as u32);
+        Ok(())
+    }),
+    ("nexusoperation.enableStandalone", |config, key, value| {
+        config.nexus.has_standalone = truth(key, value)?;
+        Ok(())
+    }),
+    ("history.enableSignalWithStartFromWorkflow", |config, key, value| {
+        config.nexus.has_system_endpoint = truth(key, value)?;
+        Ok(())
+    }),
 ];
+
+/// Whether the value of a key is a list.
+fn takes_list(key: &str) -> bool {
+    key_of(key).is_some_and(|key| key.ends_with(".allowedAddresses"))
+}
+
+fn allowed_addresses(config: &mut DynamicConfig, key: &str, value: &str) -> Result<(), Failure> {
+    let form = r#"[{"Pattern": "*.example.com:7243", "AllowInsecure": false}]"#;
+    config.nexus.allowed_addresses =
+        serde_json::from_str(value).map_err(|error| format!("{key} is a list such as {form}: {error}"))?;
+    Ok(())
+}
 
 /// For whom a key can have a value of its own.
 #[derive(Clone, Copy)]
@@ -142,6 +188,7 @@ pub struct DynamicConfig {
     pub global_namespace_rps: u32,
     pub limits: Limits,
     pub deployments: Deployments,
+    pub nexus: Nexus,
     /// Those that have values of their own, by name.
     pub namespaces: BTreeMap<String, NamespaceSettings>,
     /// Those of them whose limits differ from the server's.
@@ -159,6 +206,7 @@ pub struct Tuning {
     pub namespace_rps: Live<u32>,
     pub limits: Live<Limits>,
     pub deployments: Live<Deployments>,
+    pub nexus: Live<Arc<Nexus>>,
     pub overrides: NamespaceOverrides,
 }
 
@@ -169,6 +217,7 @@ impl Tuning {
         self.limits.set(config.limits);
         self.overrides.limits.set(config.namespace_limits.clone());
         self.deployments.set(config.deployments);
+        self.nexus.set(Arc::new(config.nexus.clone()));
         self.overrides.set(config.namespaces.clone());
     }
 }

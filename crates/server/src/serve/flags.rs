@@ -8,6 +8,7 @@ use clap::{Args, Subcommand};
 
 use super::auth::AuthFlags;
 use super::http::HttpFlags;
+use super::nexus::NexusFlags;
 use super::ops::OpsFlags;
 use super::tls::TlsFlags;
 use super::web_login::WebLoginFlags;
@@ -50,6 +51,8 @@ pub struct StartDev {
     pub dynamic_config_file: Option<PathBuf>,
     #[command(flatten)]
     pub http: HttpFlags,
+    #[command(flatten)]
+    pub nexus: NexusFlags,
     #[command(flatten)]
     pub disk: Disk,
     #[command(flatten)]
@@ -153,6 +156,8 @@ pub struct Start {
     pub insecure: bool,
     #[command(flatten)]
     pub http: HttpFlags,
+    #[command(flatten)]
+    pub nexus: NexusFlags,
     #[command(flatten)]
     pub disk: Disk,
     #[command(flatten)]

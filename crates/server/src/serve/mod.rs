@@ -14,6 +14,7 @@ pub mod flags;
 mod hangup;
 pub mod http;
 mod join_cluster;
+pub mod nexus;
 mod open_files;
 pub mod ops;
 pub mod reload;
@@ -36,7 +37,7 @@ use std::time::Duration;
 
 use mainstay_base::{Failpoint, features};
 use mainstay_frontend as frontend;
-use mainstay_node::{Config, DRAIN_WITHIN, FeatureLevel, Service, StartError};
+use mainstay_node::{Config, DRAIN_WITHIN, FeatureLevel, NexusConfig, Service, StartError};
 use mainstay_node_tokio::{Node, Router};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
@@ -117,7 +118,7 @@ async fn open_node(
 ) -> Result<(Node, Listener), Failure> {
     let opened = stores::open(data)?;
     let stores = opened.stores.clone();
-    let config = config(settings, data);
+    let config = config(settings, data, sockets);
     let level = Arc::clone(&config.level);
     let named = settings.cluster.as_ref().and_then(|own| Some((own.name.clone(), own.advertise.as_ref()?.0.clone())));
     let (reminders, remarks) = (settings.reminders.clone(), config.remarks.clone());
@@ -286,7 +287,18 @@ fn open_data(settings: &Settings) -> Result<DataDirectory, Failure> {
     }
 }
 
-fn config(settings: &Settings, data: &DataDirectory) -> Config {
+/// How other servers reach the HTTP API. None if there is none, or if it listens on all addresses and none is advertised.
+fn http_origin(settings: &Settings, sockets: &Sockets) -> Option<String> {
+    let listen = sockets.http.as_ref()?.address();
+    let address = match settings.cluster.as_ref().filter(|cluster| cluster.advertise.is_some()) {
+        Some(cluster) => advertised(cluster, listen),
+        None if listen.ip().is_unspecified() => return None,
+        None => listen.to_string(),
+    };
+    Some(format!("{}://{address}", scheme(&sockets.ports.http)))
+}
+
+fn config(settings: &Settings, data: &DataDirectory, sockets: &Sockets) -> Config {
     let identity = data.identity();
     Config {
         cluster_id: identity.cluster_id.clone(),
@@ -303,6 +315,11 @@ fn config(settings: &Settings, data: &DataDirectory) -> Config {
         limits: settings.reload.tuning.limits.clone(),
         namespace_limits: settings.reload.tuning.overrides.limits.clone(),
         deployments: settings.reload.tuning.deployments.clone(),
+        nexus: NexusConfig {
+            settings: settings.reload.tuning.nexus.clone(),
+            http_client: Some(settings.nexus_client.clone()),
+            own_origin: http_origin(settings, sockets),
+        },
         memory_limit: ResourceLimits::of(std::process::id()).memory,
         failpoint: failpoint(),
         ..Config::default()

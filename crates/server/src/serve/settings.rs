@@ -50,6 +50,8 @@ pub struct Settings {
     pub dynamic_file: Option<PathBuf>,
     /// None for no HTTP API.
     pub http: Option<HttpSettings>,
+    /// For calls to external Nexus endpoints and callback URLs.
+    pub nexus_client: std::sync::Arc<mainstay_http_client::Client>,
     pub log: LogSettings,
     /// Where metrics and probes are served; none for nowhere.
     pub ops: Option<SocketAddr>,
@@ -113,6 +115,7 @@ impl Settings {
             listen,
             ui,
             http: Some(HttpSettings::dev(flags.http, listen.ip(), &flags.ui, &flags.ignored)),
+            nexus_client: flags.nexus.client()?,
             ops: flags.ops.dev(listen.ip()),
             data: flags.db_filename,
             shards: DEV_SHARDS,
@@ -162,6 +165,7 @@ impl Settings {
             listen,
             ui,
             http: HttpSettings::start(flags.http, listen.ip(), advertised),
+            nexus_client: flags.nexus.client()?,
             ops: flags.ops.start(listen.ip()),
             data: Some(flags.data_dir),
             shards: flags.new.shards,

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use mainstay_api::record::{
-    ActivityRecord, BatchRecord, ListSpace as Space, RunRecord, ScheduleRecord, TaskRow, TimerRow, VisibilityRecord,
-    task_row, timer_row,
+    ActivityRecord, BatchRecord, CallbackRecord, ListSpace as Space, NexusOperationRecord, RunRecord, ScheduleRecord,
+    TaskRow, TimerRow, VisibilityRecord, task_row, timer_row,
 };
-use mainstay_engine::{EntityKey, Row, Table};
+use mainstay_engine::{EntityKey, Row, Table, outbound, standalone};
 use mainstay_storage::StorageError;
 use mainstay_visibility::index::is_counted;
 
@@ -48,6 +48,10 @@ fn tasks(auditor: &mut Auditor<'_>) {
 
 /// Whether a run waits for this task.
 fn is_awaited(shard: &Shard, row: &TaskRow) -> Result<bool, StorageError> {
+    if outbound::is_call(row) {
+        let call = shard.read(|store| outbound::read(store, row));
+        return call.map(|call| call.is_some()).map_err(|fault| crate::corrupt("an outbound call", fault));
+    }
     let run = (row.namespace_id.as_str(), row.workflow_id.as_str(), row.run_id.as_str());
     if row.kind() == task_row::Kind::Activity {
         let id = row.scheduled_event_id.to_be_bytes();
@@ -82,6 +86,20 @@ fn is_set(shard: &Shard, row: &TimerRow) -> Result<bool, StorageError> {
             return Ok(schedule.is_some_and(|schedule| schedule.timer_ns == row.due_ns));
         }
         Kind::Batch => return Ok(shard.record::<BatchRecord>(&entity, &own(Table::Batch))?.is_some()),
+        Kind::NexusOperation => {
+            let operation: Option<NexusOperationRecord> =
+                shard.row_of_run(run, Table::NexusOperation, &row.id.to_be_bytes())?;
+            return Ok(operation.is_some_and(|operation| operation.timer_ns == row.due_ns));
+        }
+        Kind::Callback => {
+            let callback: Option<CallbackRecord> = shard.row_of_run(run, Table::Callback, &row.id.to_be_bytes())?;
+            return Ok(callback.and_then(|callback| callback.attempts).is_some_and(|it| it.next_ns == row.due_ns));
+        }
+        Kind::StandaloneOperation | Kind::StandaloneRetention => {
+            let read = shard.read(|store| standalone::read(store, &entity, &row.run_id));
+            let Ok(record) = read.map_err(|fault| crate::corrupt("an operation", fault))? else { return Ok(false) };
+            return Ok([record.retention_timer_ns, record.operation.unwrap_or_default().timer_ns].contains(&row.due_ns));
+        }
         Kind::Activity => {
             let activity: Option<ActivityRecord> = shard.row_of_run(run, Table::Activity, &row.id.to_be_bytes())?;
             return Ok(activity.is_some_and(|activity| activity.timer_ns == row.due_ns));

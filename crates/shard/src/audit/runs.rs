@@ -2,12 +2,13 @@
 
 use mainstay_api::RawHistory;
 use mainstay_api::record::{
-    ActivityRecord, RunRecord, ScheduleRecord, TaskRow, TimerRow, UserTimerRecord, task_row, timer_row,
+    ActivityRecord, CallbackRecord, NexusOperationRecord, RunRecord, ScheduleRecord, TaskRow, TimerRow,
+    UserTimerRecord, task_row, timer_row,
 };
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::wire::Known;
 use mainstay_base::RunId;
-use mainstay_engine::{EntityKey, Row, Table, ends_run};
+use mainstay_engine::{EntityKey, Row, Table, ends_run, outbound};
 use mainstay_storage::StorageError;
 
 use super::{About, Auditor};
@@ -128,6 +129,8 @@ impl Run {
                 let (kind, id) = (timer_row::Kind::UserTimer, timer.started_event_id);
                 self.expect_timer(shard, kind, id, timer.due_ns, &format!("timer {}", timer.timer_id))?;
             }
+            Table::NexusOperation if self.is_open() => self.check_operation(shard, &decode("an operation", value)?)?,
+            Table::Callback => self.check_callback(shard, &decode("a callback", value)?)?,
             _ => {}
         }
         Ok(())
@@ -207,6 +210,35 @@ impl Run {
         if activity.timer_ns != 0 {
             let (kind, id) = (timer_row::Kind::Activity, activity.scheduled_event_id);
             self.expect_timer(shard, kind, id, activity.timer_ns, &what)?;
+        }
+        Ok(())
+    }
+
+    fn check_operation(&mut self, shard: &Shard, operation: &NexusOperationRecord) -> Result<(), StorageError> {
+        let id = operation.scheduled_event_id;
+        let what = format!("the Nexus operation of event {id}");
+        let cancel = operation.cancellation.as_ref().and_then(|cancellation| cancellation.attempts.as_ref());
+        for (kind, attempts) in
+            [(task_row::Kind::NexusStart, operation.start.as_ref()), (task_row::Kind::NexusCancel, cancel)]
+        {
+            if let Some(attempts) = attempts.filter(|attempts| attempts.task_sequence != 0) {
+                self.expect_task(shard, kind, &operation.endpoint, attempts.task_sequence, &what)?;
+            }
+        }
+        if operation.timer_ns != 0 {
+            self.expect_timer(shard, timer_row::Kind::NexusOperation, id, operation.timer_ns, &what)?;
+        }
+        Ok(())
+    }
+
+    fn check_callback(&mut self, shard: &Shard, callback: &CallbackRecord) -> Result<(), StorageError> {
+        let (Some(attempts), what) = (&callback.attempts, format!("callback {}", callback.id)) else { return Ok(()) };
+        if attempts.task_sequence != 0 {
+            let destination = outbound::destination(callback.callback.as_ref());
+            self.expect_task(shard, task_row::Kind::Callback, destination, attempts.task_sequence, &what)?;
+        }
+        if attempts.next_ns != 0 {
+            self.expect_timer(shard, timer_row::Kind::Callback, callback.id, attempts.next_ns, &what)?;
         }
         Ok(())
     }

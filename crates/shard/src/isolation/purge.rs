@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use mainstay_api::log::{Command, command::Op};
-use mainstay_api::record::{ExecutionRecord, TaskRow, TimerRow, VisibilityRecord, timer_row};
+use mainstay_api::record::{ExecutionRecord, TaskRow, TimerRow, VisibilityRecord, task_row, timer_row};
 use mainstay_api::wire::Known;
 use mainstay_base::RunId;
 use mainstay_engine::{EntityKey, Table, batch};
@@ -20,7 +20,12 @@ use crate::{decode, listed};
 /// Whether a command ends its entity, so that it is tried again with `force` if it is discarded.
 #[must_use]
 pub fn takes_force(command: &Command) -> bool {
-    matches!(command.op, Some(Op::Terminate(_) | Op::Delete(_) | Op::DeleteSchedule(_) | Op::EraseEntity(_)))
+    matches!(
+        command.op,
+        Some(
+            Op::Terminate(_) | Op::Delete(_) | Op::DeleteSchedule(_) | Op::EraseEntity(_) | Op::DeleteNexusOperation(_)
+        )
+    )
 }
 
 /// Does what a command with `force` needs of the shard. Returns whether there was anything to do it to.
@@ -31,9 +36,12 @@ pub(super) fn by_force(
     effects: &mut Vec<Effect>,
 ) -> Result<bool, StorageError> {
     match &command.op {
-        // Only the open run had tasks, and timers other than those of retention.
+        // Only the open run had tasks and timers, but for those of retention and of callbacks.
         Some(Op::Terminate(_)) => {
-            remove_work(overlay, entity, None, |timer| timer.kind() != timer_row::Kind::Retention, effects)?;
+            let task_goes = |task: &TaskRow| task.kind() != task_row::Kind::Callback;
+            let timer_goes =
+                |timer: &TimerRow| !matches!(timer.kind(), timer_row::Kind::Retention | timer_row::Kind::Callback);
+            remove_work(overlay, entity, task_goes, timer_goes, effects)?;
             Ok(true)
         }
         Some(Op::Delete(request)) => {
@@ -72,25 +80,26 @@ pub(super) fn run(
     if found && current_run(overlay, entity)?.is_none_or(|current| current == run_id) {
         overlay.delete(keys.rows(entity, Table::Execution, None));
     }
-    remove_work(overlay, entity, Some(&run_id), |timer| timer.run_id == run_id, effects)?;
+    remove_work(overlay, entity, |task| task.run_id == run_id, |timer| timer.run_id == run_id, effects)?;
     let EntityKey { namespace_id, workflow_id } = entity.clone();
     listed::remove(overlay, &VisibilityRecord { namespace_id, workflow_id, run_id, ..VisibilityRecord::default() })?;
     effects.push(Effect::RunDeleted(entity.clone(), id));
     Ok(found)
 }
 
-/// Removes a schedule or a batch job. Returns whether it had rows.
+/// Removes a schedule, a batch job, or all runs of a standalone operation. Returns whether it had rows.
 fn whole(overlay: &mut Overlay<'_>, entity: &EntityKey, effects: &mut Vec<Effect>) -> Result<bool, StorageError> {
     let (keys, id) = (overlay.keys, &entity.workflow_id);
     let rows = rows_below(overlay, &keys.entity(entity))?;
     let found = !rows.is_empty();
     rows.into_iter().for_each(|(key, _)| overlay.delete(key));
-    remove_work(overlay, entity, None, |_| true, effects)?;
+    remove_work(overlay, entity, |_| true, |_| true, effects)?;
     let list = |space| keys.list_space(&entity.namespace_id, space);
     let mut shown = find(overlay, &list(ListSpace::Schedules), |row: &VisibilityRecord| row.workflow_id == *id)?;
     shown.extend(find(overlay, &list(ListSpace::Batches), |row: &VisibilityRecord| {
         batch::entity_id(&row.workflow_id) == *id
     })?);
+    shown.extend(find(overlay, &list(ListSpace::NexusOperations), |row: &VisibilityRecord| row.workflow_id == *id)?);
     shown.iter().try_for_each(|row| listed::remove(overlay, row))?;
     Ok(found)
 }
@@ -102,11 +111,11 @@ fn current_run(overlay: &Overlay<'_>, entity: &EntityKey) -> Result<Option<Strin
     Ok(record.map(|record| record.current_run_id))
 }
 
-/// Removes the tasks of one run or of all, and the timers that `goes` picks.
+/// Removes some tasks and timers of an entity.
 fn remove_work(
     overlay: &mut Overlay<'_>,
     entity: &EntityKey,
-    run_id: Option<&str>,
+    task_goes: impl Fn(&TaskRow) -> bool,
     goes: impl Fn(&TimerRow) -> bool,
     effects: &mut Vec<Effect>,
 ) -> Result<(), StorageError> {
@@ -114,8 +123,7 @@ fn remove_work(
     let is_its = |namespace_id: &str, workflow_id: &str| {
         workflow_id == entity.workflow_id && namespace_id == entity.namespace_id
     };
-    let is_its_task =
-        |row: &TaskRow| is_its(&row.namespace_id, &row.workflow_id) && run_id.is_none_or(|id| id == row.run_id);
+    let is_its_task = |row: &TaskRow| is_its(&row.namespace_id, &row.workflow_id) && task_goes(row);
     for row in find(overlay, &keys.tasks(), is_its_task)? {
         overlay.delete(keys.task(&row));
         effects.push(Effect::TaskRemoved(row));

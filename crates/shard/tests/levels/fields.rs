@@ -69,6 +69,7 @@ pub fn message_of(key: &[u8]) -> Option<&'static str> {
         30 => "mainstay.log.v1.Outcome",
         35 => "mainstay.record.v1.KeyRecord",
         36 => "mainstay.record.v1.DeploymentRecord",
+        37 => "mainstay.record.v1.NexusEndpointRecord",
         _ => return None,
     })
 }
@@ -96,7 +97,10 @@ fn message_of_entity(key: &[u8]) -> Option<&'static str> {
         Table::ScheduleDefinition => "mainstay.record.v1.ScheduleDefinition",
         Table::Batch => "mainstay.record.v1.BatchRecord",
         Table::BatchRequest => "temporal.api.workflowservice.v1.StartBatchOperationRequest",
-        Table::ActivityId | Table::UserTimerEvent | Table::Request => return None,
+        Table::NexusOperation => "mainstay.record.v1.NexusOperationRecord",
+        Table::Callback => "mainstay.record.v1.CallbackRecord",
+        Table::StandaloneOperation => "mainstay.record.v1.StandaloneOperationRecord",
+        Table::ActivityId | Table::UserTimerEvent | Table::Request | Table::StandaloneOperationRun => return None,
     })
 }
 

@@ -13,6 +13,7 @@ mod inspect;
 pub mod login;
 mod members;
 mod namespaces;
+mod nexus;
 mod schedule_form;
 mod schedules;
 mod start;
@@ -41,6 +42,7 @@ pub fn routes() -> Vec<Route> {
         ("/cluster", get(cluster::page)),
         ("/cluster/events", get(cluster::events)),
         ("/cluster/member", get(members::confirm).post(members::change)),
+        ("/nexus", get(nexus::endpoints)),
         ("/namespaces", get(namespaces::list)),
         ("/namespaces/{namespace}", get(namespaces::page)),
         ("/namespaces/{namespace}/schedules", get(schedules::list).post(schedule_form::create)),

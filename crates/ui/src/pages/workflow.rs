@@ -180,7 +180,7 @@ fn timeline(history: &Page, described: &DescribeWorkflowExecutionResponse, newes
     Timeline::of(&events, &described.pending_activities, until).markup()
 }
 
-/// The pending activities, which are what people look for when a run is stuck.
+/// The pending activities and Nexus operations, which are what people look for when a run is stuck.
 fn pending(head: &Head<'_>) -> Markup {
     let activities = &head.described.pending_activities;
     html! {
@@ -196,6 +196,7 @@ fn pending(head: &Head<'_>) -> Markup {
                     tbody { @for activity in activities.iter().take(100) { (pending_row(activity, &activities::links(head, activity))) } }
                 }
             }
+            (super::nexus::pending(head.described))
         }
     }
 }

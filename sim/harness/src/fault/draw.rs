@@ -5,7 +5,7 @@ use std::time::Duration;
 use mainstay_base::Prng;
 use mainstay_sim_runtime::Crash;
 
-use super::{Blow, Fault, Kind, TARGETS};
+use super::{Blow, Fault, Kind};
 
 impl Kind {
     fn crash(prng: &mut Prng) -> Crash {
@@ -48,7 +48,7 @@ impl Kind {
             21 => Self::NewAddress,
             22 => Self::Drain,
             23 => Self::LostAnswers(5 + prng.below(30)),
-            _ => Self::aimed(prng, 0..TARGETS.len()),
+            _ => Self::aimed(prng, 0..Self::AT_NEXUS_RESULT),
         }
     }
 
@@ -58,7 +58,7 @@ impl Kind {
         Self::Graph(0xff << (8 * node) | 0x0101_0101_0101_0101 << node)
     }
 
-    /// A fault that is aimed at one of these [`TARGETS`].
+    /// A fault that is aimed at one of these [`super::TARGETS`].
     pub fn aimed(prng: &mut Prng, targets: std::ops::Range<usize>) -> Self {
         let (target, blow) = Self::aim(prng, targets);
         Self::Aimed(target, blow)

@@ -132,6 +132,7 @@ pub const TARGETS: &[&str] = &[
     "election: became leader",
     "quarantine: leader hands over its group",
     "outbox: about to deliver",
+    "nexus: call made but its result not yet proposed",
 ];
 
 /// All names that [`Kind::name`] gives.
@@ -198,6 +199,8 @@ impl Kind {
     pub const AT_ANSWER: usize = 3;
     /// The one at which a message between workflows is read from the outbox, and not yet sent.
     pub const AT_DELIVERY: usize = 15;
+    /// The last one, which only runs with Nexus reach: a handler has responded, and no log has that yet.
+    pub const AT_NEXUS_RESULT: usize = 16;
 
     /// As the coverage table names it.
     #[must_use]

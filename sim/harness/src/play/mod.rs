@@ -31,7 +31,7 @@ use crate::worker::plan::Plan;
 use crate::worker::progress::Progress;
 use crate::workload::Performer;
 use crate::workload::operation::Operation;
-use crate::world::{World, engine_bug};
+use crate::world::{World, engine_bug, partner};
 use settle::{End, go_on, listed, settle};
 
 /// After the last fault, everything completes within this time; later by as much as a clock was ahead, since what was
@@ -163,7 +163,8 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
         [world.clients.spawn(promoting), world.clients.spawn(retirement::come_and_go(operator()))]
     });
     let until = shape.healed_at() + PROBED_AFTER;
-    let breaking = join_all(shape.faults.iter().map(|fault| fault.strike(&world)));
+    let partners = shape.tenants.iter().filter(|tenant| tenant.has_partner()).map(|tenant| partner::run(tenant.at));
+    let breaking = join(join_all(shape.faults.iter().map(|fault| fault.strike(&world))), join_all(partners));
     let breaking = async {
         if shape.access {
             join(breaking, access::probe(&world, until)).await;
@@ -283,6 +284,10 @@ async fn go_on_in_another(
     let world = backup::restore(old, shape, source, &ledger).await;
     engine_bug::resume_in(&world);
     lost_majority::end_orphans(&world, left.iter().flat_map(|left| left.orphans.clone()).collect());
+    // After the loss of a majority, shards are at different points, and a handler may have told a caller that has forgotten it.
+    for tenant in shape.tenants.iter().filter(|_| left.is_none()) {
+        patiently(shape, world.clients.spawn(tenant.clone().go_on(world.addresses()))).await;
+    }
     let Some(End { runs, jobs }) = patiently(shape, settle(&world, &ledger)).await else { return 0 };
     trace::event("the restored cluster is looked at");
     verify_histories(&ledger, journal, &runs);

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use mainstay_base::{Prng, features};
+use mainstay_sim_runtime::Crash;
 
 use super::{access, archive, engine_bug, lost_majority, members, upgrade, wrong_clock};
 use crate::fault::{Blow, Fault, Kind};
@@ -76,6 +77,9 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     if shape.level < features::JITTER_SURVIVES_CHANGES {
         shape.tenants.retain(|tenant| !tenant.needs_level_3());
     }
+    if shape.level > features::FIRST && !shape.faults.iter().any(|fault| matches!(fault.kind, Kind::EngineBug(_))) {
+        add_nexus(&mut shape, &mut Prng::new(u128::from(seed) << 64), span);
+    }
     if shape.archives {
         archive::add_faults(&mut shape, prng, span);
     }
@@ -99,6 +103,19 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     }
     shape.faults.sort_by_key(|fault| fault.at);
     shape
+}
+
+/// With a generator of its own, so that a seed draws the same for everything else with and without it.
+fn add_nexus(shape: &mut Shape, prng: &mut Prng, span: Duration) {
+    if !one_in(prng, 4) {
+        return;
+    }
+    let tenant = Tenant::draw_nexus(prng, span, shape.access);
+    let blow = pick(prng, &[Blow::Crash(Crash::Power), Blow::Crash(Crash::Process), Blow::Stall]);
+    let at = tenant.at + Duration::from_millis(prng.below(4_000));
+    let fault = Fault { at, kind: Kind::Aimed(Kind::AT_NEXUS_RESULT, blow), ..Fault::crash(prng, span) };
+    shape.faults.extend(one_in(prng, 2).then_some(fault));
+    shape.tenants.push(tenant);
 }
 
 fn add_cluster_features(shape: &mut Shape, prng: &mut Prng, span: Duration) {

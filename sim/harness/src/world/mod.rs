@@ -4,6 +4,7 @@ pub mod bucket;
 pub mod engine_bug;
 mod injection;
 pub mod membership;
+pub mod partner;
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;

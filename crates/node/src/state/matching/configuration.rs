@@ -12,7 +12,7 @@ impl Dispatch {
     pub(crate) fn configure(&self, queue: &QueueKey, config: &TaskQueueConfig, now: Timestamp) {
         let mut inner = lock(&self.inner);
         inner.weights.insert(queue.clone(), config.fairness_weight_overrides.clone());
-        if queue.kind != QueueKind::Activity {
+        if queue.kind == QueueKind::Workflow {
             return;
         }
         let rate = |limit: &Option<RateLimitConfig>| Some(f64::from(limit.as_ref()?.rate_limit?.requests_per_second));

@@ -26,7 +26,7 @@ pub(crate) enum Given {
     Row { group: u32, row: TaskRow },
     /// A query whose caller waits at this node.
     Query(Arc<PendingQuery>),
-    /// A query whose caller waits at another node.
+    /// A query whose caller waits at another node, or a Nexus task of any node.
     RemoteQuery(QueryOffer),
     /// A workflow task that exists only in its leader's memory. The leader may be another node.
     Speculative(SpeculativeOffer),

@@ -12,6 +12,7 @@ pub(crate) mod given;
 mod late_tasks;
 pub(crate) mod offers;
 pub(crate) mod owners;
+pub(crate) mod queries;
 pub(crate) mod versions;
 mod waiting_poll;
 
@@ -38,7 +39,7 @@ use crate::state::matching::late_tasks::LateTasks;
 use crate::state::matching::offers::OfferOutbox;
 use crate::state::matching::owners::Owners;
 use crate::state::matching::waiting_poll::WaitingPoll;
-use crate::state::queries::PendingQuery;
+
 use crate::{lock, peer_messages};
 
 /// A task that a poller took must be started within this time. Otherwise it is offered again.
@@ -47,12 +48,6 @@ const START_WITHIN: Knob<Duration> = Knob::new(
     Duration::from_nanos(5_000_000_000),
     &[Duration::from_millis(200), Duration::from_secs(1)],
 );
-
-/// A query that was offered here or to another node.
-pub(crate) struct OfferedQuery {
-    task: TaskId,
-    owner: u64,
-}
 
 /// A task that waits in a queue.
 struct Offered {
@@ -71,7 +66,7 @@ struct Tracked {
     by_speculative: HashMap<SpeculativeKey, TaskId>,
     /// Speculative tasks of this node that wait in queues of other nodes, by id.
     lent: HashMap<u64, SpeculativeOffer>,
-    /// Queries whose callers wait at other nodes, by id.
+    /// Queries whose callers wait at other nodes, and Nexus tasks, by id.
     by_query: HashMap<String, TaskId>,
     pollers: HashMap<PollerId, Waiter>,
     /// Rows that pollers have taken and whose start was not reported yet.
@@ -237,20 +232,6 @@ impl Dispatch {
         self.offer_locked(&mut inner, Given::Row { group, row }, queue, now);
     }
 
-    /// Offers a query in a queue.
-    pub(crate) fn offer_query(
-        &self,
-        pending: Arc<PendingQuery>,
-        queue: QueueKey,
-        sticky: bool,
-        now: Timestamp,
-    ) -> OfferedQuery {
-        let mut inner = lock(&self.inner);
-        let owner = inner.owners.of(&queue);
-        let task = self.hold(&mut inner, Given::Query(pending), queue, sticky, now);
-        OfferedQuery { task, owner }
-    }
-
     /// Offers a speculative task in its own queue. Does nothing if it waits there already.
     pub(crate) fn offer_speculative(&self, offer: SpeculativeOffer, now: Timestamp) {
         let queue = queue_of_speculative(&offer, &offer.task_queue);
@@ -392,17 +373,6 @@ impl Dispatch {
         held
     }
 
-    /// Takes a query back. Returns whether no poller had taken it, as far as this node knows.
-    pub(crate) fn retract_query(&self, asked: &OfferedQuery, pending: &PendingQuery, now: Timestamp) -> bool {
-        let mut inner = lock(&self.inner);
-        if asked.owner != inner.owners.me() {
-            let what = Some(What::QueryGone(pending.id.clone()));
-            self.outbox.push(asked.owner, Offer { group: 0, what, queue: None });
-            return true;
-        }
-        self.retract(&mut inner, asked.task, now)
-    }
-
     /// Begins to poll a queue.
     pub(crate) fn poll(&self, queue: QueueKey, poller: Poller, now: Now) -> WaitingPoll<'_> {
         self.poll_for(None, queue, poller, now)
@@ -437,6 +407,9 @@ impl Dispatch {
                 self.offer_row(group, row, now);
             }
             Given::Speculative(offer) => self.offer_speculative(offer, now),
+            Given::RemoteQuery(offer) if offer.nexus => {
+                self.offer_nexus_task(offer, now);
+            }
             // A started task times out instead, since the worker may have it.
             Given::Query(_) | Given::RemoteQuery(_) | Given::Started(_) => {}
         }

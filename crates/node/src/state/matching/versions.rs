@@ -41,6 +41,7 @@ pub(super) fn type_of(queue: &QueueKey) -> TaskQueueType {
     match queue.kind {
         QueueKind::Workflow => TaskQueueType::Workflow,
         QueueKind::Activity => TaskQueueType::Activity,
+        QueueKind::Nexus => TaskQueueType::Nexus,
     }
 }
 

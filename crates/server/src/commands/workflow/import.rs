@@ -1,5 +1,6 @@
 //! `workflow import FILE`: continues an open workflow from its history in a backup or on Temporal, as a new run.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -8,10 +9,12 @@ use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use mainstay_api::RawHistory;
 use mainstay_api::admin::ImportWorkflowRequest;
+use mainstay_api::temporal::common::v1::{Callback, callback::Variant};
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::temporal::history::v1::history_event::Attributes;
 use mainstay_base::limits::IMPORT_FILE_SIZE_MAX;
 use mainstay_http::{Events, HistoryFile, UnknownNames};
+use mainstay_nexus::address::SYSTEM_CALLBACK;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 use prost::Message;
@@ -66,6 +69,7 @@ pub fn run(flags: &ImportFlags) -> Result<(), Failure> {
     }
     // The server checks too, but a history that is too large would not reach it.
     mainstay_engine::check_past(&workflow_id, &events).map_err(|refusal| of_file(refusal.to_string()))?;
+    warn_of_operations(&events);
     let target = Target::new(&flags.client.connect, choose_namespace(flags, namespace)?.as_deref())?;
     let namespace = target.namespace().to_owned();
     let request = ImportWorkflowRequest {
@@ -108,6 +112,27 @@ fn read(file: &Path) -> io::Result<Vec<u8>> {
     if text.len() as u64 > max { Err(too_large()) } else { Ok(text) }
 }
 
+/// Handlers send results to the cluster that called them, with a token that only it accepts.
+fn warn_of_operations(events: &[prost::bytes::Bytes]) {
+    let mut started = BTreeSet::new();
+    for event in events.iter().filter_map(|event| HistoryEvent::decode(event.clone()).ok()?.attributes) {
+        match event {
+            Attributes::NexusOperationStartedEventAttributes(a) => started.insert(a.scheduled_event_id),
+            Attributes::NexusOperationCompletedEventAttributes(a) => started.remove(&a.scheduled_event_id),
+            Attributes::NexusOperationFailedEventAttributes(a) => started.remove(&a.scheduled_event_id),
+            Attributes::NexusOperationCanceledEventAttributes(a) => started.remove(&a.scheduled_event_id),
+            Attributes::NexusOperationTimedOutEventAttributes(a) => started.remove(&a.scheduled_event_id),
+            _ => false,
+        };
+    }
+    for id in started {
+        tell(format_args!(
+            "warning: the Nexus operation of event {id} has started; its result arrives only if this cluster started it and it has not ended \
+since. Otherwise reset the workflow to before that event"
+        ));
+    }
+}
+
 fn warn_of_unknown(unknown: &UnknownNames) {
     if !unknown.names.is_empty() {
         let names = unknown.names.iter().map(|name| printable(name)).collect::<Vec<_>>().join(", ");
@@ -130,8 +155,12 @@ fn complete_start(file: &mut HistoryFile, given_id: Option<&str>) -> Result<Stri
     }
     // Go's zero time, in the year 1, stood for no deadline.
     started.workflow_execution_expiration_time.take_if(|time| time.seconds < 0);
-    if !started.completion_callbacks.is_empty() {
-        tell("warning: completion callbacks are not supported: whoever started this workflow will not hear of its end");
+    let is_within_cluster =
+        |callback: &Callback| matches!(&callback.variant, Some(Variant::Nexus(to)) if to.url == SYSTEM_CALLBACK);
+    if started.completion_callbacks.iter().any(is_within_cluster) {
+        tell(
+            "warning: a Nexus operation waits for this workflow; it hears of its end only if this cluster started that operation",
+        );
     }
     // A given id that differs from the history's is refused with the rest of the checks.
     let workflow_id = given_id.unwrap_or(&started.workflow_id).to_owned();

@@ -5,7 +5,7 @@ use std::fmt::Write;
 use std::path::Path;
 
 use super::yaml::{self, Content, Node};
-use super::{DynamicConfig, KEYS, Scope, at_most, key_of, others, scope, size};
+use super::{DynamicConfig, KEYS, Scope, at_most, key_of, others, scope, size, takes_list, truth};
 use crate::Failure;
 use crate::serve::settings_file::{self, Mistake};
 
@@ -13,6 +13,8 @@ use crate::serve::settings_file::{self, Mistake};
 const ITEMS_MAX: usize = 50_000;
 /// Characters of a key, constraint or value, for the same reason. No name of a namespace is longer.
 const TEXT_MAX: usize = 1_000;
+/// Items of a value that is a list.
+const RULES_MAX: usize = 1_000;
 /// Edits within which an unknown key is taken for a typo of a known one.
 const TYPO_EDITS: usize = 2;
 const SHAPE: &str =
@@ -224,6 +226,12 @@ impl Reader {
                 return Err(mistake(name, format!("an item of {shown} has {called} twice; begin each item with -")));
             }
             match (called, &*field.content) {
+                ("value", Content::List(rules)) if takes_list(key) => {
+                    self.items += rules.len();
+                    value.text = Some(list_as_json(rules).ok_or_else(|| {
+                        mistake(field, format!("{shown} takes at most {RULES_MAX} items of Pattern and AllowInsecure"))
+                    })?);
+                }
                 ("value", _) => value.text = short_text(field).map(str::to_owned),
                 ("constraints", Content::Null) => {}
                 ("constraints", Content::Map(constraints)) => {
@@ -324,6 +332,23 @@ impl Value {
         }
         printable(&shown)
     }
+}
+
+/// A list of flat maps, as `--dynamic-config-value` takes it.
+fn list_as_json(items: &[Node]) -> Option<String> {
+    let field = |(name, value): &(Node, Node)| {
+        let (name, text) = (short_text(name)?, short_text(value)?);
+        let as_truth = truth(name, text).ok().filter(|_| name.eq_ignore_ascii_case("AllowInsecure"));
+        Some((name.to_owned(), as_truth.map_or_else(|| text.into(), serde_json::Value::from)))
+    };
+    let item = |item: &Node| match &*item.content {
+        Content::Map(fields) if fields.len() <= 2 => {
+            fields.iter().map(field).collect::<Option<serde_json::Map<_, _>>>()
+        }
+        _ => None,
+    };
+    let items: Vec<_> = (items.len() <= RULES_MAX).then(|| items.iter().map(item).collect::<Option<_>>())??;
+    serde_json::to_string(&items).ok()
 }
 
 fn short_text(node: &Node) -> Option<&str> {

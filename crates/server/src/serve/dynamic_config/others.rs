@@ -24,7 +24,7 @@ const NAMESPACE_RATE: &str =
 const RETRY_POLICY: &str = "the default retry policy is fixed; set one in the code that needs another";
 
 /// What is done in another way here.
-const ALTERNATIVES: [(&str, &str); 9] = [
+const ALTERNATIVES: [(&str, &str); 11] = [
     ("history.maximumBufferedEventsSizeInBytes", "this size follows limit.blobSize.error"),
     ("frontend.httpAllowedHosts", "set --http-allowed-hosts instead, which needs a restart"),
     ("rpc.slowRequestLoggingThreshold", "set --log-slow-ms instead"),
@@ -34,6 +34,14 @@ const ALTERNATIVES: [(&str, &str); 9] = [
     ("frontend.globalRPS", NAMESPACE_RATE),
     ("history.defaultActivityRetryPolicy", RETRY_POLICY),
     ("history.defaultWorkflowRetryPolicy", RETRY_POLICY),
+    (
+        "history.outboundQueue.circuitBreakerSettings",
+        "a circuit breaker opens after six failures in a row, for 5 to 60 seconds",
+    ),
+    (
+        "component.nexusoperations.request.timeout",
+        "a call to a Nexus handler has 10 seconds; make longer operations asynchronous",
+    ),
 ];
 
 /// The value of a limit that cannot be changed.

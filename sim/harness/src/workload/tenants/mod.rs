@@ -13,6 +13,7 @@ mod life_cycle;
 mod limits;
 pub(super) mod moving_slots;
 mod namespace;
+mod nexus;
 mod overload;
 mod priorities;
 mod rate_limits;
@@ -36,6 +37,7 @@ use invalid_operations::InvalidOperations;
 use life_cycle::LifeCycle;
 use limits::Limits;
 use namespace::Namespace;
+use nexus::Nexus;
 use overload::Overload;
 use priorities::Priorities;
 use rate_limits::RateLimits;
@@ -79,6 +81,8 @@ pub enum Kind {
     ExactlyOnce(ExactlyOnce),
     /// A batch job whose target is about to close.
     Closing(Closing),
+    /// Nexus operations within the cluster, and with a second one.
+    Nexus(Nexus),
 }
 
 impl Kind {
@@ -106,6 +110,7 @@ impl Kind {
             Self::ScheduleChanges(_) => "schedule-changes",
             Self::ExactlyOnce(_) => "exactly-once",
             Self::Closing(_) => "closing",
+            Self::Nexus(_) => nexus::CALLERS,
         }
     }
 }
@@ -132,6 +137,27 @@ impl Tenant {
             (prng.below(kind.one_in()) == 0).then_some(Self { at, kind })
         });
         chosen.collect()
+    }
+
+    /// The tenant of Nexus. `has_keys`: whether the cluster requires API keys.
+    pub fn draw_nexus(prng: &mut Prng, span: Duration, has_keys: bool) -> Self {
+        Self {
+            at: Duration::from_micros(prng.below(span.as_micros() as u64 / 2)),
+            kind: Kind::Nexus(Nexus::draw(prng, !has_keys)),
+        }
+    }
+
+    /// Whether it needs a second cluster.
+    #[must_use]
+    pub fn has_partner(&self) -> bool {
+        matches!(&self.kind, Kind::Nexus(it) if it.has_partner())
+    }
+
+    /// Finishes its work in a cluster that was restored from a backup, if it can.
+    pub async fn go_on(self, addresses: Vec<SocketAddr>) {
+        if let Kind::Nexus(it) = self.kind {
+            it.go_on(addresses).await;
+        }
     }
 
     /// Whether one of its commands is larger than the reserve that a full disk has in the simulator.
@@ -184,6 +210,7 @@ impl Tenant {
             Kind::ScheduleChanges(it) => it.work(&namespace).await,
             Kind::ExactlyOnce(it) => it.work(&namespace).await,
             Kind::Closing(it) => it.work(&namespace).await,
+            Kind::Nexus(it) => it.work(&namespace).await,
         }
         let running = namespace.list("ExecutionStatus = 'Running'", 100).await;
         hold(running.is_empty(), Invariant::AcknowledgedEffects, || {

@@ -17,7 +17,7 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, draw};
 use tonic::{Code, Status};
 
-use crate::client::{CALL_TIMEOUT, Client, WORKFLOW_TYPE, decode, insist, passing, task_queue};
+use crate::client::{Bearer, CALL_TIMEOUT, Client, WORKFLOW_TYPE, decode, insist, passing, task_queue};
 use crate::coverage;
 use crate::violation::{Invariant, hold, violated};
 
@@ -72,17 +72,37 @@ pub(super) struct Namespace {
     /// The id of a deleted namespace of the same name.
     pub(super) former_id: Option<String>,
     addresses: Vec<SocketAddr>,
+    bearer: Bearer,
 }
 
 impl Namespace {
     pub(super) fn new(name: &'static str, addresses: Vec<SocketAddr>) -> Self {
-        let client = Client::new(&addresses, draw(0..addresses.len() as u64) as usize, name);
-        Self { name, client, former_id: None, addresses }
+        Self::of(Bearer::Operator, name, addresses)
+    }
+
+    /// In a cluster that does not know the API keys of this run.
+    pub(super) fn without_keys(name: &'static str, addresses: Vec<SocketAddr>) -> Self {
+        Self::of(Bearer::Nobody, name, addresses)
+    }
+
+    fn of(bearer: Bearer, name: &'static str, addresses: Vec<SocketAddr>) -> Self {
+        let client = Client::of(bearer, &addresses, draw(0..addresses.len() as u64) as usize, name);
+        Self { name, client, former_id: None, addresses, bearer }
+    }
+
+    /// Another namespace of the same cluster.
+    pub(super) fn sibling(&self, name: &'static str) -> Self {
+        Self::of(self.bearer, name, self.addresses.clone())
+    }
+
+    /// How many machines its cluster has.
+    pub(super) fn machines(&self) -> u8 {
+        self.addresses.len() as u8
     }
 
     /// The same over a new connection, to any node.
     pub(super) fn reconnected(&self) -> Self {
-        Self { former_id: self.former_id.clone(), ..Self::new(self.name, self.addresses.clone()) }
+        Self { former_id: self.former_id.clone(), ..self.sibling(self.name) }
     }
 
     /// Whether a call in this namespace, which is registered, may be repeated after this answer.

@@ -1,6 +1,8 @@
 //! The operations that a node offers to its frontend. The frontend checks requests, resolves namespaces, and encodes
 //! tokens and statuses; the node works with the state.
 
+mod nexus;
+
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
@@ -10,7 +12,7 @@ use std::time::Duration;
 use futures_util::Stream;
 use mainstay_api::admin::{BackupPart, ReleaseClusterRequest, ReleaseClusterResponse};
 use mainstay_api::log::{
-    ActivityTaskStarted, ChangeDeployment, Command, DeploymentChanged, PutAccess, Reply, TaskToken,
+    ActivityTaskStarted, ChangeDeployment, Command, DeploymentChanged, InvalidInput, PutAccess, Reply, TaskToken,
 };
 use mainstay_api::record::{AccessRecord, ArchiveRecord, BackupRecord, DeploymentRecord, KeyRecord, NamespaceRecord};
 use mainstay_api::temporal::common::v1::{Principal, WorkflowExecution};
@@ -21,6 +23,7 @@ use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::{RunId, Timestamp};
 use mainstay_deployments::Version;
 use mainstay_engine::Error;
+pub use nexus::{NexusService, NexusTask};
 
 /// A namespace as the node knows it now.
 pub type Namespace = Arc<NamespaceRecord>;
@@ -183,7 +186,7 @@ pub type BackupParts = Pin<Box<dyn Stream<Item = Result<BackupPart, Error>> + Se
 /// that.
 ///
 /// No method has a default body: a default for access control or admission control would fail open.
-pub trait Service: Clone + Send + Sync + 'static {
+pub trait Service: NexusService + Clone + Send + Sync + 'static {
     /// A namespace by name.
     fn namespace(&self, name: &str) -> Option<Namespace>;
     /// The error for a namespace that this node does not know, given by name or id.
@@ -290,12 +293,14 @@ pub trait Service: Clone + Send + Sync + 'static {
         timeout: Duration,
     ) -> impl Future<Output = Result<Option<ActivityTaskStarted>, Error>> + Send;
 
-    /// Completes a workflow task, and gives the results of its queries to their callers.
+    /// Completes a workflow task, and gives the results of its queries to their callers. `invalid_inputs`: commands to the system endpoint
+    /// that fail the task.
     fn complete_workflow_task(
         &self,
         namespace: Namespace,
         token: TaskToken,
         request: api::RespondWorkflowTaskCompletedRequest,
+        invalid_inputs: Vec<InvalidInput>,
     ) -> impl Future<Output = Result<WorkflowTaskCompletion, Error>> + Send;
 
     /// Takes a worker's answer to a query.

@@ -1,6 +1,8 @@
 //! [`Service`] of a node: says which module carries out each operation, and where: at the leader of the workflow's
 //! shard, at the owner of a task queue, or here.
 
+mod nexus;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -10,7 +12,8 @@ use mainstay_api::admin::{
     ReleaseClusterRequest, ReleaseClusterResponse, SplitShardRequest, SplitShardResponse, UpgradeAction,
 };
 use mainstay_api::log::{
-    ActivityTaskStarted, ChangeDeployment, Command, DeploymentChanged, PutAccess, Reply, TaskToken, WorkflowTaskStarted,
+    ActivityTaskStarted, ChangeDeployment, Command, DeploymentChanged, InvalidInput, PutAccess, Reply, TaskToken,
+    WorkflowTaskStarted,
 };
 use mainstay_api::peer;
 use mainstay_api::record::{ArchiveRecord, BackupRecord, DeploymentRecord, NamespaceRecord};
@@ -18,7 +21,7 @@ use mainstay_api::temporal::common::v1::{Principal, WorkflowExecution};
 use mainstay_api::temporal::enums::v1::TaskQueueType;
 use mainstay_api::temporal::worker::v1::{WorkerHeartbeat, WorkerInfo};
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_base::Timestamp;
+use mainstay_base::{Timestamp, features};
 use mainstay_deployments::Version;
 use mainstay_engine::Error;
 use mainstay_matching::{QueueKey, QueueKind};
@@ -176,7 +179,7 @@ impl<R: Runtime> Service for Node<R> {
         request: api::PollWorkflowTaskQueueRequest,
         timeout: Duration,
     ) -> Result<Option<WorkflowTask>, Error> {
-        poll::poll_workflow(self, namespace, request, timeout).await
+        poll::poll(self, namespace, request, timeout).await
     }
 
     async fn poll_activity_task(
@@ -185,7 +188,7 @@ impl<R: Runtime> Service for Node<R> {
         request: api::PollActivityTaskQueueRequest,
         timeout: Duration,
     ) -> Result<Option<ActivityTaskStarted>, Error> {
-        poll::poll_activity(self, namespace, request, timeout).await
+        poll::poll(self, namespace, request, timeout).await
     }
 
     async fn complete_workflow_task(
@@ -193,9 +196,11 @@ impl<R: Runtime> Service for Node<R> {
         _: Namespace,
         token: TaskToken,
         request: api::RespondWorkflowTaskCompletedRequest,
+        invalid_inputs: Vec<InvalidInput>,
     ) -> Result<WorkflowTaskCompletion, Error> {
         let command_id = propose::first_proposal(self, None).command_id;
-        let call = peer::CompleteWorkflowTask { token: Some(token), request: Some(request), command_id };
+        let call =
+            peer::CompleteWorkflowTask { token: Some(token), request: Some(request), command_id, invalid_inputs };
         leader_calls::at_leader(self, call, Duration::ZERO).await
     }
 
@@ -380,11 +385,11 @@ impl<R: Runtime> Service for Node<R> {
         if !request.worker_instance_key.is_empty() {
             let worker = WorkerKey { namespace_id: namespace.id.clone(), instance_key: request.worker_instance_key };
             queue_calls::end_polls_of(self, worker).await;
-            let kinds =
-                [(TaskQueueType::Workflow, QueueKind::Workflow), (TaskQueueType::Activity, QueueKind::Activity)];
+            let nexus = (self.level().now() >= features::NEXUS).then_some(TaskQueueType::Nexus);
+            let kinds = [TaskQueueType::Workflow, TaskQueueType::Activity].into_iter().chain(nexus);
             let types = &request.task_queue_types;
-            for (_, kind) in kinds.into_iter().filter(|(it, _)| types.is_empty() || types.contains(&(*it as i32))) {
-                let queue = QueueKey { namespace_id: namespace.id.clone(), name: request.task_queue.clone(), kind };
+            for kind in kinds.filter(|kind| types.is_empty() || types.contains(&(*kind as i32))) {
+                let queue = key_of(&namespace, &request.task_queue, kind);
                 queue_calls::forget_poller(self, queue, &request.identity).await;
             }
         }

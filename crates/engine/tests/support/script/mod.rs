@@ -10,6 +10,9 @@
 //! ```
 //! A line indented after `>` belongs to the command above it. Words of commands are in [`Script::run`].
 
+mod command_type;
+mod nexus;
+
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
@@ -19,9 +22,9 @@ use mainstay_api::log::{self, Reply, TaskToken, activity_target::Target, command
 use mainstay_api::record::{
     ActivityRecord, ChildRecord, EntityMessage, MessageOutcome, QueueTarget, TaskRow, UserTimerRecord, task_row,
 };
-use mainstay_api::temporal::command::v1::{Command, command::Attributes};
+use mainstay_api::temporal::command::v1::Command;
 use mainstay_api::temporal::deployment::v1::{WorkerDeploymentOptions, WorkerDeploymentVersion};
-use mainstay_api::temporal::enums::v1::{CommandType, EventType, WorkerVersioningMode, WorkflowExecutionStatus};
+use mainstay_api::temporal::enums::v1::{EventType, WorkerVersioningMode, WorkflowExecutionStatus};
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::temporal::update::v1::Request;
 use mainstay_api::temporal::workflowservice::v1 as api;
@@ -34,6 +37,7 @@ use super::rebuild;
 use super::rows::{message_name, task_name, timer_name};
 use super::text::{Texts, since_start};
 use super::updates;
+use command_type::command_type;
 
 const SERVICE: &str = "temporal.api.workflowservice.v1";
 
@@ -57,6 +61,9 @@ pub struct Script {
     updates: Vec<Request>,
     /// Of the workers that poll and complete.
     worker: Option<WorkerDeploymentOptions>,
+    /// The last call that was made, and the operation that a handler completes.
+    call: Option<TaskRow>,
+    operation: Option<log::NexusOperationReference>,
     out: String,
 }
 
@@ -88,6 +95,8 @@ pub fn run(level: u32, text: &str) -> String {
         requests: 0,
         updates: Vec::new(),
         worker: None,
+        call: None,
+        operation: None,
         out: String::new(),
     };
     let mut lines = text.lines().peekable();
@@ -183,6 +192,11 @@ impl Script {
                     build_id: version.build_id,
                     worker_versioning_mode: WorkerVersioningMode::Versioned as i32,
                 })
+            }
+            "call" | "call-again" => self.call(line),
+            "handler-completes" => self.handler_completes(line),
+            "start-operation" | "cancel-operation" | "terminate-operation" | "delete-operation" => {
+                self.standalone(line)
             }
             "route" => self.route(line),
             "known" => self.known(line),
@@ -402,7 +416,9 @@ impl Script {
         let token = self.workflow_task.clone().unwrap_or_default();
         let workflow_id = token.workflow_id.clone();
         let sent_updates = self.updates.clone();
-        let op = log::CompleteWorkflowTask { token: Some(token), request: Some(request), sent_updates, updates_wait };
+        let nexus = Some(super::nexus::facts());
+        let op =
+            log::CompleteWorkflowTask { token: Some(token), request: Some(request), sent_updates, updates_wait, nexus };
         self.apply_to(&workflow_id, Op::CompleteWorkflowTask(op));
     }
 
@@ -761,30 +777,5 @@ impl Script {
             Change::PutOutcome(..) => {}
             Change::Put { .. } | Change::Delete { .. } | Change::PutNamespace(_) | Change::RemoveNamespace(_) => {}
         }
-    }
-}
-
-fn command_type(attributes: &Attributes) -> CommandType {
-    use Attributes as A;
-    match attributes {
-        A::ScheduleActivityTaskCommandAttributes(_) => CommandType::ScheduleActivityTask,
-        A::StartTimerCommandAttributes(_) => CommandType::StartTimer,
-        A::CompleteWorkflowExecutionCommandAttributes(_) => CommandType::CompleteWorkflowExecution,
-        A::FailWorkflowExecutionCommandAttributes(_) => CommandType::FailWorkflowExecution,
-        A::RequestCancelActivityTaskCommandAttributes(_) => CommandType::RequestCancelActivityTask,
-        A::CancelTimerCommandAttributes(_) => CommandType::CancelTimer,
-        A::CancelWorkflowExecutionCommandAttributes(_) => CommandType::CancelWorkflowExecution,
-        A::RequestCancelExternalWorkflowExecutionCommandAttributes(_) => {
-            CommandType::RequestCancelExternalWorkflowExecution
-        }
-        A::RecordMarkerCommandAttributes(_) => CommandType::RecordMarker,
-        A::ContinueAsNewWorkflowExecutionCommandAttributes(_) => CommandType::ContinueAsNewWorkflowExecution,
-        A::StartChildWorkflowExecutionCommandAttributes(_) => CommandType::StartChildWorkflowExecution,
-        A::SignalExternalWorkflowExecutionCommandAttributes(_) => CommandType::SignalExternalWorkflowExecution,
-        A::UpsertWorkflowSearchAttributesCommandAttributes(_) => CommandType::UpsertWorkflowSearchAttributes,
-        A::ProtocolMessageCommandAttributes(_) => CommandType::ProtocolMessage,
-        A::ModifyWorkflowPropertiesCommandAttributes(_) => CommandType::ModifyWorkflowProperties,
-        A::ScheduleNexusOperationCommandAttributes(_) => CommandType::ScheduleNexusOperation,
-        A::RequestCancelNexusOperationCommandAttributes(_) => CommandType::RequestCancelNexusOperation,
     }
 }

@@ -1,0 +1,122 @@
+//! The attempts at one call: its task row, its count, and the backoff between them.
+
+use mainstay_api::log::EndNexusAttempt;
+use mainstay_api::record::call_attempts::State;
+use mainstay_api::record::{CallAttempts, TaskRow, task_row::Kind};
+use mainstay_api::temporal::failure::v1::Failure;
+use mainstay_base::sometimes;
+use mainstay_base::time::NANOS_PER_SECOND as SECOND;
+use prost::Message;
+
+use crate::Error;
+use crate::state::transaction::Transaction;
+
+/// The first backoff is doubled each time, up to the last.
+const BACKOFF_FIRST: i64 = SECOND;
+const BACKOFF_LAST: i64 = 3_600 * SECOND;
+/// A description shows the last failure of every pending call, and must fit into one message.
+const FAILURE_SIZE_MAX: usize = 4 << 10;
+const MESSAGE_SIZE_KEPT: usize = 1 << 10;
+
+/// Which call of the entity at hand.
+#[derive(Clone, Copy)]
+pub(crate) struct Call<'a> {
+    pub(crate) kind: Kind,
+    pub(crate) run_id: &'a str,
+    pub(crate) id: i64,
+    pub(crate) destination: &'a str,
+}
+
+impl Call<'_> {
+    /// Has the leader make the next attempt.
+    pub(crate) fn schedule(self, tx: &mut Transaction<'_>, attempts: &mut CallAttempts) {
+        debug_assert!(attempts.task_sequence == 0, "nobody would remove the task row that it has");
+        attempts.set_state(State::Scheduled);
+        attempts.next_ns = 0;
+        attempts.task_sequence = tx.next_task_sequence();
+        tx.add_task(self.row(tx, attempts));
+    }
+
+    /// Schedules the next attempt if the backoff is over.
+    pub(crate) fn retry_if_due(self, tx: &mut Transaction<'_>, attempts: &mut CallAttempts) {
+        if attempts.state() == State::BackingOff && attempts.next_ns <= tx.now() {
+            sometimes!("nexus: call retried after its backoff");
+            self.schedule(tx, attempts);
+        }
+    }
+
+    /// Removes the task row, if there is one.
+    pub(crate) fn withdraw(self, tx: &mut Transaction<'_>, attempts: &mut CallAttempts) {
+        if attempts.task_sequence != 0 {
+            tx.remove_task(self.row(tx, attempts));
+            attempts.task_sequence = 0;
+        }
+    }
+
+    /// The attempt has a result, which leads to a state.
+    pub(crate) fn end(
+        self,
+        tx: &mut Transaction<'_>,
+        attempts: &mut CallAttempts,
+        state: State,
+        failure: Option<&Failure>,
+    ) {
+        self.withdraw(tx, attempts);
+        attempts.set_state(state);
+        attempts.ended = attempts.ended.saturating_add(1);
+        attempts.last_ended_ns = tx.now();
+        attempts.last_failure = failure.map(shortened);
+        if state == State::BackingOff {
+            attempts.next_ns = backoff(tx, attempts.ended).saturating_add(tx.now());
+        }
+    }
+
+    fn row(self, tx: &Transaction<'_>, attempts: &CallAttempts) -> TaskRow {
+        TaskRow {
+            kind: self.kind as i32,
+            namespace_id: tx.entity.namespace_id.clone(),
+            task_queue: self.destination.into(),
+            sequence: attempts.task_sequence,
+            workflow_id: tx.entity.workflow_id.clone(),
+            run_id: self.run_id.into(),
+            scheduled_event_id: self.id,
+            attempt: attempts.ended.saturating_add(1),
+            created_ns: tx.now(),
+            ..TaskRow::default()
+        }
+    }
+}
+
+/// Refuses the result of an attempt that has one already, or that nobody waits for any more.
+pub(crate) fn check_awaited(attempts: Option<&CallAttempts>, report: &EndNexusAttempt) -> Result<(), Error> {
+    let is_awaited = attempts.is_some_and(|a| a.task_sequence != 0 && a.ended.saturating_add(1) == report.attempt);
+    sometimes!(!is_awaited, "nexus: result of a stale attempt refused");
+    if is_awaited { Ok(()) } else { Err(not_awaited()) }
+}
+
+pub(crate) fn malformed() -> Error {
+    Error::invalid("the result does not fit its call")
+}
+
+pub(crate) fn not_awaited() -> Error {
+    Error::not_found("this attempt is not awaited")
+}
+
+/// With jitter: 80 to 100 % of the nominal time.
+fn backoff(tx: &mut Transaction<'_>, attempt: i32) -> i64 {
+    let nominal = (BACKOFF_FIRST << (attempt - 1).clamp(0, 12)).min(BACKOFF_LAST);
+    nominal - tx.prng.below(nominal.unsigned_abs() / 5) as i64
+}
+
+/// Of a large failure, its kind and the beginnings of its own message and of its cause's.
+fn shortened(failure: &Failure) -> Failure {
+    if failure.encoded_len() <= FAILURE_SIZE_MAX {
+        return failure.clone();
+    }
+    let own = |failure: &Failure| Failure {
+        message: failure.message[..failure.message.floor_char_boundary(MESSAGE_SIZE_KEPT)].into(),
+        failure_info: failure.failure_info.clone().filter(|info| info.encoded_len() <= MESSAGE_SIZE_KEPT),
+        ..Failure::default()
+    };
+    Failure { cause: failure.cause.as_deref().map(|cause| Box::new(own(cause))), ..own(failure) }
+}

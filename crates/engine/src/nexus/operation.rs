@@ -1,0 +1,236 @@
+//! The state machine of one operation, with or without a workflow: scheduled, perhaps backing off, perhaps started, ended.
+//!
+//! It changes the record and the rows of its calls and its timer, and says what has happened. Its owner stores the record, and makes events
+//! or a status of that.
+
+use mainstay_api::log::nexus_result::Result as Outcome;
+use mainstay_api::log::{EndNexusAttempt, NexusCompletion};
+use mainstay_api::record::call_attempts::State;
+use mainstay_api::record::{CallAttempts, NexusCancellation, NexusOperationRecord, TimerRow, task_row, timer_row};
+use mainstay_api::temporal::common::v1::{Link, Payload};
+use mainstay_api::temporal::enums::v1::TimeoutType;
+use mainstay_api::temporal::failure::v1::{Failure, TimeoutFailureInfo, failure::FailureInfo};
+use mainstay_base::sometimes;
+
+use crate::Answer;
+use crate::nexus::attempts::{self, Call, malformed};
+use crate::state::convert::{deadline, given, least};
+use crate::state::transaction::Transaction;
+
+/// How an operation has ended.
+pub(crate) enum End {
+    Completed(Payload),
+    Failed(Failure),
+    Canceled(Failure),
+    TimedOut(Failure),
+}
+
+/// What has happened to an operation.
+pub(crate) enum Progress {
+    Started(Vec<Link>),
+    /// The handler has accepted the request to cancel, or has refused it for good.
+    CancelAnswered(Option<Failure>),
+    Ended(End, Vec<Link>),
+}
+
+/// An operation, and the run that it belongs to.
+pub(crate) struct Operation<'a> {
+    pub(crate) run_id: &'a str,
+    pub(crate) record: &'a mut NexusOperationRecord,
+}
+
+/// Cuts the time-outs that end at the start, or begin there, to the one of the whole operation.
+pub(crate) fn cap_timeouts(record: &mut NexusOperationRecord) {
+    for timeout in [&mut record.schedule_to_start_ns, &mut record.start_to_close_ns] {
+        if *timeout != 0 {
+            *timeout = least(*timeout, record.schedule_to_close_ns);
+        }
+    }
+}
+
+/// When an operation times out as it is now, and by which time-out.
+#[must_use]
+pub fn next_timeout(record: &NexusOperationRecord) -> Option<(i64, TimeoutType)> {
+    let whole = (deadline(record.scheduled_ns, record.schedule_to_close_ns), TimeoutType::ScheduleToClose);
+    let phase = match record.started_ns {
+        0 => (deadline(record.scheduled_ns, record.schedule_to_start_ns), TimeoutType::ScheduleToStart),
+        started_ns => (deadline(started_ns, record.start_to_close_ns), TimeoutType::StartToClose),
+    };
+    [whole, phase].into_iter().filter(|(due_ns, _)| *due_ns != 0).min_by_key(|(due_ns, _)| *due_ns)
+}
+
+fn timed_out(kind: TimeoutType) -> Failure {
+    let info = TimeoutFailureInfo { timeout_type: kind as i32, last_heartbeat_details: None };
+    let failure_info = Some(FailureInfo::TimeoutFailureInfo(info));
+    Failure { message: "operation timed out".into(), failure_info, ..Failure::default() }
+}
+
+impl Operation<'_> {
+    /// The call that starts it, or the one that cancels it, with its attempts.
+    fn with_call(&mut self, kind: task_row::Kind, change: impl FnOnce(Call<'_>, &mut CallAttempts)) {
+        let NexusOperationRecord { scheduled_event_id, endpoint, start, cancellation, .. } = &mut *self.record;
+        let attempts = if kind == task_row::Kind::NexusStart {
+            Some(start)
+        } else {
+            cancellation.as_mut().map(|c| &mut c.attempts)
+        };
+        if let Some(attempts) = attempts {
+            let call = Call { kind, run_id: self.run_id, id: *scheduled_event_id, destination: endpoint };
+            change(call, attempts.get_or_insert_default());
+        }
+    }
+
+    /// Schedules the call that is due and has no task row: of a new operation, after its start, or after a reset.
+    pub(crate) fn dispatch(&mut self, tx: &mut Transaction<'_>) {
+        let kind = if self.record.started_ns == 0 { task_row::Kind::NexusStart } else { task_row::Kind::NexusCancel };
+        // As recorded: an operation without a service is never called, and times out.
+        if !self.record.service.is_empty() {
+            self.with_call(kind, |call, attempts| {
+                if attempts.state() == State::Standby {
+                    call.schedule(tx, attempts);
+                }
+            });
+        }
+        self.arm(tx);
+    }
+
+    /// The handler is asked once the operation has started.
+    pub(crate) fn request_cancel(&mut self, tx: &mut Transaction<'_>, cancellation: NexusCancellation) {
+        sometimes!(self.record.started_ns == 0, "nexus: cancellation waits for the start");
+        self.record.cancellation = Some(cancellation);
+        self.dispatch(tx);
+    }
+
+    /// The leader has made a call.
+    pub(crate) fn end_attempt(
+        &mut self,
+        tx: &mut Transaction<'_>,
+        report: &EndNexusAttempt,
+    ) -> Answer<Option<Progress>> {
+        let result = given(&report.result).into_owned();
+        let outcome = result.result.ok_or_else(malformed)?;
+        let progress = if report.kind() == task_row::Kind::NexusStart {
+            attempts::check_awaited(self.record.start.as_ref(), report)?;
+            self.end_start(tx, outcome, result.links)?
+        } else {
+            attempts::check_awaited(self.record.cancellation.as_ref().and_then(|c| c.attempts.as_ref()), report)?;
+            self.end_cancel(tx, outcome)?
+        };
+        if matches!(progress, Some(Progress::Ended(..))) {
+            self.stop(tx)
+        } else {
+            self.dispatch(tx)
+        }
+        Ok(progress)
+    }
+
+    fn end_start(&mut self, tx: &mut Transaction<'_>, outcome: Outcome, links: Vec<Link>) -> Answer<Option<Progress>> {
+        let (state, failure) = match &outcome {
+            Outcome::Completed(_) | Outcome::Started(_) => (State::Succeeded, None),
+            Outcome::Failed(failure) | Outcome::Canceled(failure) => (State::Failed, Some(failure.clone())),
+            Outcome::Retryable(failure) => (State::BackingOff, Some(failure.clone())),
+            Outcome::TimedOut(kind) => (State::Failed, Some(timed_out((*kind).try_into().unwrap_or_default()))),
+            Outcome::Accepted(_) => return Err(malformed().into()),
+        };
+        self.with_call(task_row::Kind::NexusStart, |call, attempts| {
+            let before = (attempts.last_ended_ns, attempts.last_failure.take());
+            call.end(tx, attempts, state, failure.as_ref());
+            // As recorded: a standalone operation that answers at once still shows the attempt before.
+            if matches!(outcome, Outcome::Completed(_)) {
+                (attempts.last_ended_ns, attempts.last_failure) = before;
+            }
+        });
+        let end = match outcome {
+            Outcome::Completed(result) => return Ok(Some(Progress::Ended(End::Completed(result), links))),
+            Outcome::Started(token) => {
+                (self.record.token, self.record.started_ns) = (token, tx.now());
+                return Ok(Some(Progress::Started(links)));
+            }
+            Outcome::Failed(failure) => End::Failed(failure),
+            Outcome::Canceled(failure) => End::Canceled(failure),
+            Outcome::TimedOut(_) => End::TimedOut(failure.unwrap_or_default()),
+            Outcome::Retryable(_) | Outcome::Accepted(_) => return Ok(None),
+        };
+        Ok(Some(Progress::Ended(end, Vec::new())))
+    }
+
+    fn end_cancel(&mut self, tx: &mut Transaction<'_>, outcome: Outcome) -> Answer<Option<Progress>> {
+        let (state, failure) = match outcome {
+            Outcome::Accepted(_) => (State::Succeeded, None),
+            Outcome::Failed(failure) => (State::Failed, Some(failure)),
+            Outcome::TimedOut(kind) => (State::Failed, Some(timed_out(kind.try_into().unwrap_or_default()))),
+            Outcome::Retryable(failure) => (State::BackingOff, Some(failure)),
+            Outcome::Completed(_) | Outcome::Started(_) | Outcome::Canceled(_) => return Err(malformed().into()),
+        };
+        self.with_call(task_row::Kind::NexusCancel, |call, attempts| call.end(tx, attempts, state, failure.as_ref()));
+        Ok((state != State::BackingOff).then_some(Progress::CancelAnswered(failure)))
+    }
+
+    /// The handler says how it has ended. If that overtakes the response to the start, the operation starts first.
+    pub(crate) fn complete(&mut self, tx: &mut Transaction<'_>, completion: &NexusCompletion) -> Answer<Vec<Progress>> {
+        let outcome = given(&completion.outcome).into_owned();
+        let end = match outcome.result {
+            Some(Outcome::Completed(result)) => End::Completed(result),
+            Some(Outcome::Failed(failure)) => End::Failed(failure),
+            Some(Outcome::Canceled(failure)) => End::Canceled(failure),
+            _ => return Err(malformed().into()),
+        };
+        let mut progress = Vec::new();
+        if self.record.started_ns == 0 {
+            sometimes!("nexus: completion overtook the start");
+            self.record.token.clone_from(&completion.token);
+            self.record.started_ns = least(completion.started_ns.max(0), tx.now());
+            progress.push(Progress::Started(outcome.links));
+        }
+        self.stop(tx);
+        progress.push(Progress::Ended(end, Vec::new()));
+        Ok(progress)
+    }
+
+    /// Its timer has fired, and the row is gone.
+    pub(crate) fn timer_fired(&mut self, tx: &mut Transaction<'_>) -> Option<Progress> {
+        self.record.timer_ns = 0;
+        if let Some((_, kind)) = next_timeout(self.record).filter(|(due_ns, _)| *due_ns <= tx.now()) {
+            sometimes!("nexus: operation timed out");
+            self.stop(tx);
+            return Some(Progress::Ended(End::TimedOut(timed_out(kind)), Vec::new()));
+        }
+        for kind in [task_row::Kind::NexusStart, task_row::Kind::NexusCancel] {
+            self.with_call(kind, |call, attempts| call.retry_if_due(tx, attempts));
+        }
+        self.arm(tx);
+        None
+    }
+
+    /// Removes what it has in the indexes of tasks and timers.
+    pub(crate) fn stop(&mut self, tx: &mut Transaction<'_>) {
+        for kind in [task_row::Kind::NexusStart, task_row::Kind::NexusCancel] {
+            self.with_call(kind, |call, attempts| call.withdraw(tx, attempts));
+        }
+        self.set_timer(tx, 0);
+    }
+
+    /// Sets its one timer: to the next time-out or the end of a backoff, whichever comes first.
+    fn arm(&mut self, tx: &mut Transaction<'_>) {
+        let cancel = self.record.cancellation.as_ref().and_then(|c| c.attempts.as_ref());
+        let retries = [self.record.start.as_ref(), cancel].into_iter().flatten().map(|attempts| attempts.next_ns);
+        let due_ns = retries.fold(next_timeout(self.record).map_or(0, |(due_ns, _)| due_ns), least);
+        self.set_timer(tx, due_ns);
+    }
+
+    fn set_timer(&mut self, tx: &mut Transaction<'_>, due_ns: i64) {
+        let before_ns = std::mem::replace(&mut self.record.timer_ns, due_ns);
+        if before_ns != due_ns && before_ns != 0 {
+            tx.remove_timer(self.timer(tx, before_ns));
+        }
+        if before_ns != due_ns && due_ns != 0 {
+            tx.add_timer(self.timer(tx, due_ns));
+        }
+    }
+
+    fn timer(&self, tx: &Transaction<'_>, due_ns: i64) -> TimerRow {
+        let id = self.record.scheduled_event_id;
+        let kind = if id == 0 { timer_row::Kind::StandaloneOperation } else { timer_row::Kind::NexusOperation };
+        tx.timer(self.run_id, kind, id, due_ns)
+    }
+}

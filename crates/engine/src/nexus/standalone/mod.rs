@@ -1,0 +1,308 @@
+//! Operations that clients start without a workflow. An operation id is an entity with one row for each of its runs, which is kept for the
+//! namespace's retention after it has ended.
+
+mod shown;
+
+use mainstay_api::log::{self, Reply, reply};
+use mainstay_api::record::{NexusCancellation, NexusOperationRecord, StandaloneOperationRecord, TimerRow, timer_row};
+use mainstay_api::temporal::enums::v1::{
+    NexusOperationExecutionStatus as Status, NexusOperationIdConflictPolicy as Conflict,
+    NexusOperationIdReusePolicy as Reuse,
+};
+use mainstay_api::temporal::failure::v1::{Failure, TerminatedFailureInfo, failure::FailureInfo};
+use mainstay_api::temporal::workflowservice::v1 as api;
+use mainstay_base::limits::LINKS_MAX;
+use mainstay_base::{RunId, sometimes};
+
+pub use shown::{execution_info, list_info};
+
+use crate::nexus::attempts;
+use crate::nexus::operation::{self, End, Operation, Progress};
+use crate::state::convert::{given, nanos};
+use crate::state::store::{EntityKey, Fault, Row, Store, Table};
+use crate::state::transaction::Transaction;
+use crate::{Answer, Context, Error, empty, reply_of};
+
+/// Before an operation's id in the id of its entity, so that an operation and a workflow may have one id.
+const ENTITY_PREFIX: &str = "temporal-sys-nexus-operation:";
+
+/// The entity id of a standalone operation.
+#[must_use]
+pub fn entity_id(operation_id: &str) -> String {
+    format!("{ENTITY_PREFIX}{operation_id}")
+}
+
+/// The operation id of such an entity.
+#[must_use]
+pub fn id_of(entity_id: &str) -> &str {
+    entity_id.strip_prefix(ENTITY_PREFIX).unwrap_or(entity_id)
+}
+
+/// The row of a run.
+#[must_use]
+pub fn row(run: RunId) -> Row {
+    Row { table: Table::StandaloneOperation, run: None, id: run.to_bytes().to_vec() }
+}
+
+/// The row that leads to the run which a request has started; with an empty id, to the current run.
+fn pointer(request_id: &str) -> Row {
+    Row { table: Table::StandaloneOperationRun, run: None, id: request_id.as_bytes().to_vec() }
+}
+
+fn follow(tx: &Transaction<'_>, request_id: &str) -> Result<Option<StandaloneOperationRecord>, Fault> {
+    let Some(id) = tx.get_bytes(&pointer(request_id))? else { return Ok(None) };
+    let id = <[u8; 16]>::try_from(id.as_ref()).map_err(|_| Fault("a stored request leads to no operation".into()))?;
+    tx.get(&row(RunId::from_bytes(id)))
+}
+
+/// A run, or the current one if `run_id` is empty.
+pub(crate) fn find(tx: &Transaction<'_>, run_id: &str) -> Result<Option<StandaloneOperationRecord>, Fault> {
+    if run_id.is_empty() { follow(tx, "") } else { run_id.parse().map_or(Ok(None), |id| tx.get(&row(id))) }
+}
+
+/// Reads a run, or the current one if `run_id` is empty.
+///
+/// # Errors
+/// The outer error if the store fails; the inner one if there is no such run.
+pub fn read(
+    store: &dyn Store,
+    entity: &EntityKey,
+    run_id: &str,
+) -> Result<Result<StandaloneOperationRecord, Error>, Fault> {
+    let tx = Transaction::new(Context::of_reader(), store, entity.clone().into());
+    Ok(find(&tx, run_id)?.ok_or_else(|| missing(&tx)))
+}
+
+fn missing(tx: &Transaction<'_>) -> Error {
+    Error::not_found(format!("operation not found for ID: {}", id_of(&tx.entity.workflow_id)))
+}
+
+fn load(tx: &Transaction<'_>, run_id: &str) -> Answer<StandaloneOperationRecord> {
+    Ok(find(tx, run_id)?.ok_or_else(|| missing(tx))?)
+}
+
+fn of(record: &mut StandaloneOperationRecord) -> Operation<'_> {
+    Operation { run_id: &record.run_id, record: record.operation.get_or_insert_default() }
+}
+
+fn run_of(record: &StandaloneOperationRecord) -> Result<RunId, Fault> {
+    record.run_id.parse().map_err(|_| Fault("a stored operation has no run id".into()))
+}
+
+fn save(tx: &mut Transaction<'_>, mut record: StandaloneOperationRecord) -> Answer<()> {
+    record.transitions += 1;
+    if record.transitions == 1 || record.close_ns != 0 {
+        tx.put_visibility(shown::visibility(&tx.entity, &record));
+    }
+    tx.put(row(run_of(&record)?), &record);
+    Ok(())
+}
+
+pub(crate) fn start(tx: &mut Transaction<'_>, command: &log::StartNexusOperation) -> Answer<Reply> {
+    let request = given(&command.request);
+    let answer = |run_id: String, started| {
+        reply_of(reply::Reply::StartNexusOperation(api::StartNexusOperationExecutionResponse { run_id, started }))
+    };
+    if let Some(known) = follow(tx, &request.request_id)?.filter(|_| !request.request_id.is_empty()) {
+        sometimes!("nexus: duplicate start of a standalone operation answered");
+        return Ok(answer(known.run_id, false));
+    }
+    if let Some(current) = follow(tx, "")? {
+        let may_follow = match (current.status(), request.id_reuse_policy()) {
+            (Status::Running, _) if request.id_conflict_policy() == Conflict::UseExisting => {
+                return Ok(answer(current.run_id, false));
+            }
+            (Status::Running, _) | (_, Reuse::RejectDuplicate) => false,
+            (status, Reuse::AllowDuplicateFailedOnly) => status != Status::Completed,
+            (_, Reuse::AllowDuplicate | Reuse::Unspecified) => true,
+        };
+        if !may_follow {
+            return Err(already_started(current).into());
+        }
+    }
+    let run = tx.new_run_id();
+    let mut record = StandaloneOperationRecord {
+        run_id: run.to_string(),
+        operation: Some(scheduled(tx, &request, &command.endpoint_id)),
+        status: Status::Running as i32,
+        start_request_id: request.request_id.clone(),
+        identity: request.identity.clone(),
+        search_attributes: request.search_attributes.clone(),
+        user_metadata: request.user_metadata.clone(),
+        links: request.links.clone(),
+        ..StandaloneOperationRecord::default()
+    };
+    of(&mut record).dispatch(tx);
+    for request_id in ["", &request.request_id] {
+        tx.put_bytes(pointer(request_id), run.to_bytes().to_vec().into());
+    }
+    save(tx, record)?;
+    Ok(answer(run.to_string(), true))
+}
+
+fn scheduled(
+    tx: &mut Transaction<'_>,
+    request: &api::StartNexusOperationExecutionRequest,
+    endpoint_id: &str,
+) -> NexusOperationRecord {
+    let mut record = NexusOperationRecord {
+        endpoint: request.endpoint.clone(),
+        endpoint_id: endpoint_id.into(),
+        service: request.service.clone(),
+        operation: request.operation.clone(),
+        request_id: tx.prng.request_id().to_string(),
+        input: request.input.clone(),
+        header: request.nexus_header.clone(),
+        scheduled_ns: tx.now(),
+        schedule_to_close_ns: nanos(request.schedule_to_close_timeout.as_ref()),
+        schedule_to_start_ns: nanos(request.schedule_to_start_timeout.as_ref()),
+        start_to_close_ns: nanos(request.start_to_close_timeout.as_ref()),
+        ..NexusOperationRecord::default()
+    };
+    operation::cap_timeouts(&mut record);
+    record
+}
+
+fn already_started(current: StandaloneOperationRecord) -> Error {
+    let StandaloneOperationRecord { start_request_id, run_id, .. } = current;
+    let message = format!("nexus operation execution already started: request_id={start_request_id}, run_id={run_id}");
+    Error::AlreadyStarted { message, start_request_id, run_id, first_execution_run_id: String::new() }
+}
+
+pub(crate) fn request_cancel(
+    tx: &mut Transaction<'_>,
+    request: &api::RequestCancelNexusOperationExecutionRequest,
+) -> Answer<Reply> {
+    let mut record = load(tx, &request.run_id)?;
+    let refusal = match &given(&record.operation).cancellation {
+        Some(earlier) if earlier.request_id == request.request_id => return Ok(empty()),
+        _ if record.close_ns != 0 => Some("operation already completed".to_owned()),
+        Some(earlier) => Some(format!("cancellation already requested with request ID {}", earlier.request_id)),
+        None => None,
+    };
+    if let Some(text) = refusal {
+        return Err(Error::FailedPrecondition(text).into());
+    }
+    let (request_id, reason) = (request.request_id.clone(), request.reason.clone());
+    let cancellation = NexusCancellation { requested_ns: tx.now(), request_id, reason, ..Default::default() };
+    of(&mut record).request_cancel(tx, cancellation);
+    save(tx, record)?;
+    Ok(empty())
+}
+
+pub(crate) fn terminate(
+    tx: &mut Transaction<'_>,
+    request: &api::TerminateNexusOperationExecutionRequest,
+) -> Answer<Reply> {
+    let mut record = load(tx, &request.run_id)?;
+    let refusal = match record.status() {
+        Status::Running | Status::Unspecified => None,
+        Status::Terminated if record.terminate_request_id == request.request_id => return Ok(empty()),
+        Status::Terminated => Some(format!("already terminated with request ID {}", record.terminate_request_id)),
+        Status::Completed => Some("invalid transition from Succeeded".into()),
+        Status::Failed => Some("invalid transition from Failed".into()),
+        Status::Canceled => Some("invalid transition from Canceled".into()),
+        Status::TimedOut => Some("invalid transition from TimedOut".into()),
+    };
+    if let Some(text) = refusal {
+        return Err(Error::FailedPrecondition(text).into());
+    }
+    of(&mut record).stop(tx);
+    let info = FailureInfo::TerminatedFailureInfo(TerminatedFailureInfo { identity: request.identity.clone() });
+    record.failure = Some(Failure { message: request.reason.clone(), failure_info: Some(info), ..Failure::default() });
+    record.terminate_request_id.clone_from(&request.request_id);
+    close(tx, &mut record, Status::Terminated)?;
+    save(tx, record)?;
+    Ok(empty())
+}
+
+/// Removes a run without a trace, also one that has not ended.
+pub(crate) fn delete(tx: &mut Transaction<'_>, run_id: &str) -> Answer<Reply> {
+    let mut record = load(tx, run_id)?;
+    of(&mut record).stop(tx);
+    if record.retention_timer_ns != 0 {
+        tx.remove_timer(retention_timer(tx, &record));
+    }
+    if follow(tx, "")?.is_some_and(|current| current.run_id == record.run_id) {
+        tx.delete(pointer(""));
+    }
+    if !record.start_request_id.is_empty() {
+        tx.delete(pointer(&record.start_request_id));
+    }
+    tx.remove_visibility(shown::visibility(&tx.entity, &record));
+    tx.delete(row(run_of(&record)?));
+    Ok(empty())
+}
+
+/// The leader has made a call for it.
+pub(crate) fn end_attempt(tx: &mut Transaction<'_>, report: &log::EndNexusAttempt) -> Answer<()> {
+    let mut record = find(tx, &report.run_id)?.ok_or_else(attempts::not_awaited)?;
+    let progress = of(&mut record).end_attempt(tx, report)?;
+    record_progress(tx, record, progress)
+}
+
+/// Its handler completes it.
+pub(crate) fn complete(tx: &mut Transaction<'_>, command: &log::CompleteNexusOperation) -> Answer<()> {
+    let mut record = load(tx, &given(&command.operation).run_id)?;
+    if record.close_ns != 0 {
+        // As recorded.
+        return Err(Error::invalid("bad request").into());
+    }
+    let progress = of(&mut record).complete(tx, &given(&command.completion))?;
+    record_progress(tx, record, progress)
+}
+
+/// Its time-out, the end of a backoff, or the end of its retention is due.
+pub(crate) fn timer_fired(tx: &mut Transaction<'_>, row: &TimerRow) -> Answer<()> {
+    if !tx.has_timer(row)? {
+        return Ok(());
+    }
+    tx.remove_timer(row.clone());
+    let Some(mut record) = find(tx, &row.run_id)? else { return Ok(()) };
+    if row.kind() == timer_row::Kind::StandaloneRetention {
+        return delete(tx, &row.run_id).map(drop);
+    }
+    let progress = of(&mut record).timer_fired(tx);
+    record_progress(tx, record, progress)
+}
+
+fn record_progress(
+    tx: &mut Transaction<'_>,
+    mut record: StandaloneOperationRecord,
+    progress: impl IntoIterator<Item = Progress>,
+) -> Answer<()> {
+    for step in progress {
+        let (end, links) = match step {
+            Progress::Started(links) => (None, links),
+            Progress::CancelAnswered(_) => continue,
+            Progress::Ended(end, links) => (Some(end), links),
+        };
+        record.links.extend(links.into_iter().take(LINKS_MAX));
+        let (status, result, failure) = match end {
+            None => continue,
+            Some(End::Completed(result)) => (Status::Completed, Some(result), None),
+            Some(End::Failed(failure)) => (Status::Failed, None, Some(failure)),
+            Some(End::Canceled(failure)) => (Status::Canceled, None, Some(failure)),
+            Some(End::TimedOut(failure)) => (Status::TimedOut, None, Some(failure)),
+        };
+        (record.result, record.failure) = (result, failure);
+        close(tx, &mut record, status)?;
+    }
+    save(tx, record)
+}
+
+fn close(tx: &mut Transaction<'_>, record: &mut StandaloneOperationRecord, status: Status) -> Answer<()> {
+    debug_assert!(record.close_ns == 0, "an operation ends once");
+    record.set_status(status);
+    record.close_ns = tx.now();
+    let retention_ns = tx.namespace()?.retention_ns;
+    if retention_ns > 0 {
+        record.retention_timer_ns = tx.now().saturating_add(retention_ns);
+        tx.add_timer(retention_timer(tx, record));
+    }
+    Ok(())
+}
+
+fn retention_timer(tx: &Transaction<'_>, record: &StandaloneOperationRecord) -> TimerRow {
+    tx.timer(&record.run_id, timer_row::Kind::StandaloneRetention, 0, record.retention_timer_ns)
+}

@@ -1,0 +1,143 @@
+//! The calls that a shard's leader makes for Nexus operations and callbacks: what a task row asks it to send, and where results go.
+
+use mainstay_api::log::nexus_result::Result as Outcome;
+use mainstay_api::log::{CompleteNexusOperation, EndNexusAttempt, NexusCompletion, NexusResult, Reply};
+use mainstay_api::record::{CallAttempts, CallbackRecord, NexusOperationRecord, TaskRow, task_row::Kind};
+use mainstay_api::temporal::common::v1::{Link, callback, link};
+use mainstay_api::temporal::enums::v1::EventType;
+use mainstay_api::temporal::failure::v1::{CanceledFailureInfo, Failure, failure::FailureInfo};
+
+pub use crate::nexus::callbacks::destination;
+pub use crate::nexus::describe::{show_blocked, show_blocked_standalone};
+pub use crate::nexus::operation::next_timeout;
+use crate::nexus::{callbacks, in_workflow, standalone};
+use crate::state::convert::given;
+use crate::state::event::Attributes;
+use crate::state::run::Run;
+use crate::state::store::{EntityKey, Fault, Store};
+use crate::state::transaction::Transaction;
+use crate::workflow::start::{event_link, event_reference, request_reference};
+use crate::workflow::{lifecycle, report};
+use crate::{Answer, Context, Stop, empty};
+
+/// Whether a task row is a call for the leader, and not a task for workers.
+#[must_use]
+pub fn is_call(row: &TaskRow) -> bool {
+    matches!(row.kind(), Kind::NexusStart | Kind::NexusCancel | Kind::Callback)
+}
+
+/// What is to be sent.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Call {
+    /// With the link that leads back to the caller.
+    Start(NexusOperationRecord, Link),
+    Cancel(NexusOperationRecord),
+    /// With the time at which the workflow ended. A result without a payload is an empty one.
+    Callback(callback::Nexus, NexusCompletion, i64),
+}
+
+/// Reads the call of a task row. None if nothing waits for that row any more.
+///
+/// # Errors
+/// If the store fails or holds bytes that do not decode.
+pub fn read(store: &dyn Store, row: &TaskRow) -> Result<Option<Call>, Fault> {
+    let entity = EntityKey { namespace_id: row.namespace_id.clone(), workflow_id: row.workflow_id.clone() };
+    let tx = Transaction::new(Context::of_reader(), store, entity.into());
+    match call_of(&tx, row) {
+        Ok(call) => Ok(call),
+        Err(Stop::Refused(_)) => Ok(None),
+        Err(Stop::Broken(fault)) => Err(fault),
+    }
+}
+
+fn call_of(tx: &Transaction<'_>, row: &TaskRow) -> Answer<Option<Call>> {
+    let has_row = |attempts: &Option<CallAttempts>| given(attempts).task_sequence == row.sequence;
+    let (namespace, id) = (tx.namespace()?, row.scheduled_event_id);
+    if row.kind() == Kind::Callback {
+        let run = Run::load(tx, &row.run_id)?;
+        let found = callbacks::find(tx, &run, id)?.filter(|record| has_row(&record.attempts));
+        return found.map_or(Ok(None), |record| callback_of(tx, &run, record, &namespace.name));
+    }
+    let (record, link) = if id == 0 {
+        let operation_id = standalone::id_of(&row.workflow_id).into();
+        let link = link::NexusOperation { namespace: namespace.name.clone(), operation_id, run_id: row.run_id.clone() };
+        let record = standalone::find(tx, &row.run_id)?.and_then(|record| record.operation);
+        (record, Link { variant: Some(link::Variant::NexusOperation(link)) })
+    } else {
+        let run = Run::load_open(tx, &row.run_id)?;
+        let reference = event_reference(id, EventType::NexusOperationScheduled);
+        (in_workflow::find(tx, run.id, id)?, event_link(tx, &run, &namespace.name, reference))
+    };
+    Ok(record.and_then(|record| match row.kind() {
+        Kind::NexusStart => has_row(&record.start).then_some(Call::Start(record, link)),
+        _ => has_row(&given(&record.cancellation).attempts).then_some(Call::Cancel(record)),
+    }))
+}
+
+fn callback_of(tx: &Transaction<'_>, run: &Run, record: CallbackRecord, namespace: &str) -> Answer<Option<Call>> {
+    let last = report::event(tx, run, run.record.next_event_id - 1)?.and_then(|event| event.attributes);
+    let outcome = last.and_then(outcome_of).ok_or_else(|| Fault(format!("run {} has no end to deliver", run.id)))?;
+    let reference = match record.attached_request_id.as_str() {
+        "" => event_reference(1, EventType::WorkflowExecutionStarted),
+        request_id => request_reference(request_id, EventType::WorkflowExecutionOptionsUpdated),
+    };
+    let outcome = NexusResult { result: Some(outcome), links: vec![event_link(tx, run, namespace, reference)] };
+    let completion = NexusCompletion { outcome: Some(outcome), token: String::new(), started_ns: run.record.start_ns };
+    let target = match record.callback.and_then(|callback| callback.variant) {
+        Some(callback::Variant::Nexus(target)) => target,
+        // An imported history may have other kinds. Their call fails for its URL.
+        _ => callback::Nexus::default(),
+    };
+    Ok(Some(Call::Callback(target, completion, run.record.close_ns)))
+}
+
+/// What the last event of a workflow means for an operation.
+fn outcome_of(event: Attributes) -> Option<Outcome> {
+    let failure =
+        |message: &str, info| Failure { message: message.into(), failure_info: Some(info), ..Failure::default() };
+    Some(match event {
+        Attributes::WorkflowExecutionCompletedEventAttributes(a) => {
+            Outcome::Completed(a.result.and_then(|all| all.payloads.into_iter().next()).unwrap_or_default())
+        }
+        Attributes::WorkflowExecutionFailedEventAttributes(a) => Outcome::Failed(a.failure.unwrap_or_default()),
+        Attributes::WorkflowExecutionCanceledEventAttributes(a) => {
+            let info = CanceledFailureInfo { details: a.details, ..CanceledFailureInfo::default() };
+            Outcome::Canceled(failure("operation canceled", FailureInfo::CanceledFailureInfo(info)))
+        }
+        Attributes::WorkflowExecutionTerminatedEventAttributes(_) => {
+            Outcome::Failed(failure("operation terminated", FailureInfo::TerminatedFailureInfo(Default::default())))
+        }
+        Attributes::WorkflowExecutionTimedOutEventAttributes(_) => {
+            let info = FailureInfo::TimeoutFailureInfo(Default::default());
+            Outcome::Failed(failure("operation exceeded internal timeout", info))
+        }
+        _ => return None,
+    })
+}
+
+/// The leader has made a call.
+pub(crate) fn end_attempt(tx: &mut Transaction<'_>, report: &EndNexusAttempt) -> Answer<Reply> {
+    match (report.kind(), report.id) {
+        (Kind::Callback, _) => {
+            let mut run = Run::load(tx, &report.run_id)?;
+            callbacks::end_attempt(tx, &mut run, report)?;
+            if run.record.is_deleted && run.record.undelivered_callback_count == 0 {
+                lifecycle::erase(tx, &run)?;
+            } else {
+                run.save_uncounted(tx);
+            }
+        }
+        (_, 0) => standalone::end_attempt(tx, report)?,
+        _ => in_workflow::end_attempt(tx, report)?,
+    }
+    Ok(empty())
+}
+
+/// A handler completes an operation.
+pub(crate) fn complete(tx: &mut Transaction<'_>, command: &CompleteNexusOperation) -> Answer<Reply> {
+    match given(&command.operation).scheduled_event_id {
+        0 => standalone::complete(tx, command)?,
+        _ => in_workflow::complete(tx, command)?,
+    }
+    Ok(empty())
+}

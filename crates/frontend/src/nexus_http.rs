@@ -1,0 +1,184 @@
+//! The HTTP routes of Nexus: requests of other servers for this cluster's workers, and completions of this cluster's operations.
+//!
+//! A request for workers is authorized as the start of an operation in their namespace. A completion needs only its token, since its sender
+//! has no other credentials here. In both cases a large body is read only after that.
+
+use bytes::Bytes;
+use http::request::Parts;
+use http::{Request, Response};
+use mainstay_access::methods;
+use mainstay_api::temporal::nexus::v1::request::Variant;
+use mainstay_api::temporal::workflowservice::v1::StartNexusOperationExecutionRequest;
+use mainstay_base::limits::ANONYMOUS_MESSAGE_SIZE_MAX;
+use mainstay_engine::Error;
+use mainstay_nexus::completion;
+use mainstay_nexus::failure::{BAD_REQUEST, NOT_FOUND, REQUEST_TIMEOUT, UNAUTHENTICATED, UNAUTHORIZED, handler_error};
+use mainstay_nexus::server::{self, Route, Target, bad_request};
+use mainstay_node::service::Namespace;
+use mainstay_node::{Service, refusal_of};
+use mainstay_runtime::Runtime;
+use tonic::body::Body;
+
+use crate::auth::{CallOrigin, Policy};
+use crate::closing::stopping;
+use crate::log::About;
+use crate::status::{Answer, Refusal, status_of};
+use crate::validate::task_queue;
+use crate::workflow_service::{Frontend, SERVICE};
+
+/// The names of the two kinds of requests in metrics, and their numbers.
+pub(crate) const OPERATIONS: [&str; 2] = ["dispatch_nexus_task", "complete_nexus_operation"];
+const DISPATCH: usize = 0;
+const COMPLETE: usize = 1;
+
+const POLICY: Policy = Policy::of(methods::WORKFLOW_SERVICE, "start_nexus_operation_execution");
+
+/// The body of a request, which is read only if it is needed.
+pub trait LazyBody: Send {
+    /// None if it has more than `size_max` bytes.
+    ///
+    /// # Errors
+    /// Why it did not arrive.
+    fn read(self, size_max: usize) -> impl Future<Output = Result<Option<Bytes>, String>> + Send;
+}
+
+impl LazyBody for Bytes {
+    async fn read(self, size_max: usize) -> Result<Option<Bytes>, String> {
+        Ok(Some(self).filter(|body| body.len() <= size_max))
+    }
+}
+
+/// A body that breaks off may arrive whole the next time, so its sender is not refused for good.
+async fn read(body: impl LazyBody, size_max: usize) -> Result<Option<Bytes>, server::Refusal> {
+    body.read(size_max).await.map_err(|why| handler_error(REQUEST_TIMEOUT, why).into())
+}
+
+fn handler_error_of(refusal: Refusal) -> server::Refusal {
+    let kind = match refusal {
+        Refusal::Error(Error::NamespaceNotFound(name)) => {
+            return handler_error(NOT_FOUND, format!("namespace not found: {name:?}")).into();
+        }
+        Refusal::Error(error) => return refusal_of(error),
+        Refusal::Unauthorized => UNAUTHENTICATED,
+        Refusal::Denied(_) | Refusal::PermissionDenied(_) => UNAUTHORIZED,
+        _ => BAD_REQUEST,
+    };
+    handler_error(kind, status_of(&refusal).message()).into()
+}
+
+impl<R: Runtime, S: Service> Frontend<R, S> {
+    pub(crate) async fn handle_nexus(&self, route: Route, head: Parts, body: impl LazyBody) -> Response<Bytes> {
+        let response = match route {
+            Route::Handler(target, rest) => self.call_handler(target, &rest, head, body).await,
+            Route::Callback(namespace) => {
+                self.take_completion(namespace, &head, body).await.map(|()| Response::default())
+            }
+        };
+        response.unwrap_or_else(|refusal| server::write_refusal(&refusal))
+    }
+
+    async fn call_handler(
+        &self,
+        target: Target,
+        rest: &[String],
+        head: Parts,
+        body: impl LazyBody,
+    ) -> Result<Response<Bytes>, server::Refusal> {
+        server::check_method(&head)?;
+        let mut request = Request::from_parts(head, Body::empty());
+        self.authenticate(SERVICE, POLICY.method, &mut request, None).await.map_err(handler_error_of)?;
+        let (head, _) = request.into_parts();
+        let (named, task_queue) = self.resolve_target(target).await?;
+        let origin = CallOrigin::of(&head.extensions);
+        let measured = self.nexus_calls.begin::<R, S>(&self.service, DISPATCH, &named);
+        let admitted = self.admit_dispatch(&origin, named.get_ref(), &task_queue).await;
+        self.audit(&POLICY, &origin, &About::of(named.get_ref()), admitted.as_ref().err());
+        let namespace = match admitted {
+            Ok(namespace) => namespace,
+            Err(refusal) => {
+                measured.end::<()>(&Err(refusal.clone()));
+                return Err(handler_error_of(refusal));
+            }
+        };
+        let size_max = self.blobs(&namespace).size_max;
+        let (mut request, timeout) = server::read_request(&head, rest, read(body, size_max).await?)?;
+        request.endpoint = named.into_inner().endpoint;
+        let is_start = matches!(request.variant, Some(Variant::StartOperation(_)));
+        let reply = self.closing.unless(self.service.call_nexus_handler(namespace, task_queue, request, timeout)).await;
+        let reply = reply.unwrap_or_else(|| Err(stopping())).map_err(Refusal::from);
+        measured.end(&reply);
+        Ok(server::write_reply(&head, is_start, reply.map_err(handler_error_of)?))
+    }
+
+    /// The namespace and endpoint as a request that can be authorized, and the task queue.
+    async fn resolve_target(
+        &self,
+        target: Target,
+    ) -> Result<(tonic::Request<StartNexusOperationExecutionRequest>, String), server::Refusal> {
+        let (namespace, endpoint, task_queue) = match target {
+            Target::Queue { namespace, task_queue } => (namespace, String::new(), task_queue),
+            Target::Endpoint(id) => {
+                if self.service.nexus_endpoints().by_id(&id).is_none() {
+                    self.service.catch_up_on_namespaces().await.map_err(refusal_of)?;
+                }
+                let endpoint =
+                    self.service.nexus_endpoints().by_id(&id).cloned().ok_or_else(server::unknown_endpoint)?;
+                let namespace = self.service.namespace_by_id(&endpoint.namespace_id);
+                let namespace = namespace.ok_or_else(|| bad_request("invalid endpoint target"))?;
+                (namespace.name.clone(), endpoint.name.clone(), endpoint.task_queue.clone())
+            }
+        };
+        Ok((
+            tonic::Request::new(StartNexusOperationExecutionRequest { namespace, endpoint, ..Default::default() }),
+            task_queue,
+        ))
+    }
+
+    async fn admit_dispatch(
+        &self,
+        origin: &CallOrigin,
+        named: &StartNexusOperationExecutionRequest,
+        queue: &str,
+    ) -> Answer<Namespace> {
+        self.authorize(&POLICY, origin, named)?;
+        task_queue::target_name(queue)?;
+        match self.namespace(&named.namespace) {
+            Err(Refusal::Error(Error::NamespaceNotFound(name))) => Err(self.confirm_unknown(name).await),
+            found => found,
+        }
+    }
+
+    async fn take_completion(
+        &self,
+        in_path: Option<String>,
+        head: &Parts,
+        body: impl LazyBody,
+    ) -> Result<(), server::Refusal> {
+        server::check_method(head)?;
+        let operation = match self.service.nexus_operation_of(completion::token_of(&head.headers)).await {
+            Ok(operation) => operation,
+            Err(refusal) => {
+                // As recorded, other mistakes are named first.
+                if let Some(body) = read(body, ANONYMOUS_MESSAGE_SIZE_MAX).await? {
+                    completion::read_request(&head.headers, Some(body))?;
+                }
+                return Err(refusal);
+            }
+        };
+        if self.service.namespace_by_id(&operation.namespace_id).is_none() {
+            self.service.catch_up_on_namespaces().await.map_err(refusal_of)?;
+        }
+        let namespace = self.service.namespace_by_id(&operation.namespace_id);
+        let namespace = namespace.ok_or_else(|| handler_error(NOT_FOUND, "the operation's namespace is deleted"))?;
+        let completion = completion::read_request(&head.headers, read(body, self.blobs(&namespace).size_max).await?)?;
+        if in_path.is_some_and(|name| name != namespace.name) {
+            return Err(bad_request("invalid callback token"));
+        }
+        let named = StartNexusOperationExecutionRequest { namespace: namespace.name.clone(), ..Default::default() };
+        let measured = self.nexus_calls.begin::<R, S>(&self.service, COMPLETE, &tonic::Request::new(named));
+        let completed = self.service.complete_nexus_operation(operation, completion).await;
+        let completed = completed.map_err(Refusal::from);
+        measured.end(&completed);
+        completed.map_err(handler_error_of)
+    }
+}

@@ -1,0 +1,78 @@
+//! Requests about standalone Nexus operations.
+
+use mainstay_api::record::NamespaceRecord;
+use mainstay_api::temporal::common::v1::Payload;
+use mainstay_api::temporal::workflowservice::v1::StartNexusOperationExecutionRequest;
+use mainstay_base::limits::ID_LENGTH_MAX;
+use mainstay_engine::Error;
+use mainstay_engine::rules::{self, HeaderProblem};
+use prost::Message;
+
+use crate::status::{Answer, invalid};
+use crate::validate::sizes::Blobs;
+use crate::validate::{self, callbacks, search_attributes, times};
+
+const SUMMARY_SIZE_MAX: usize = 400;
+const DETAILS_SIZE_MAX: usize = 20_000;
+
+/// A field that may be empty.
+pub(crate) fn length(field: &str, value: &str) -> Answer<()> {
+    match value.len() {
+        ..=ID_LENGTH_MAX => Ok(()),
+        length => Err(invalid(format!("{field} exceeds length limit. Length={length} Limit={ID_LENGTH_MAX}"))),
+    }
+}
+
+fn required(field: &str, value: &str) -> Answer<()> {
+    if value.is_empty() { Err(invalid(format!("{field} is required"))) } else { length(field, value) }
+}
+
+fn size(field: &str, payload: Option<&Payload>, limit: usize) -> Answer<()> {
+    match payload.map(Message::encoded_len).filter(|size| *size > limit) {
+        Some(size) => Err(invalid(format!("{field} exceeds size limit. Length={size} Limit={limit}"))),
+        None => Ok(()),
+    }
+}
+
+/// Which run of which operation a request means.
+pub(crate) fn ids(operation_id: &str, run_id: &str) -> Answer<()> {
+    required("operation_id", operation_id)?;
+    validate::run_id(run_id).map_err(|_| invalid("run_id is not a valid UUID"))
+}
+
+pub(crate) fn normalise_start(
+    r: &mut StartNexusOperationExecutionRequest,
+    namespace: &NamespaceRecord,
+    blobs: Blobs,
+) -> Answer<()> {
+    required("operation_id", &r.operation_id)?;
+    length("request_id", &r.request_id)?;
+    length("identity", &r.identity)?;
+    required("endpoint", &r.endpoint)?;
+    required("service", &r.service)?;
+    required("operation", &r.operation)?;
+    for (field, timeout) in [
+        ("schedule_to_close_timeout", &mut r.schedule_to_close_timeout),
+        ("schedule_to_start_timeout", &mut r.schedule_to_start_timeout),
+        ("start_to_close_timeout", &mut r.start_to_close_timeout),
+    ] {
+        times::normalise(timeout).map_err(|why| invalid(format!("{field} is invalid: {why}")))?;
+    }
+    size("input", r.input.as_ref(), blobs.size_max)?;
+    r.nexus_header = rules::nexus_header(&r.nexus_header).map_err(|problem| match problem {
+        HeaderProblem::Disallowed(key) => invalid(format!("nexus_header contains a disallowed key: {key:?}")),
+        HeaderProblem::TooLarge => invalid("nexus_header exceeds size limit"),
+    })?;
+    if let Some(metadata) = &r.user_metadata {
+        size("user_metadata.summary", metadata.summary.as_ref(), SUMMARY_SIZE_MAX)?;
+        size("user_metadata.details", metadata.details.as_ref(), DETAILS_SIZE_MAX)?;
+    }
+    if !r.completion_callbacks.is_empty()
+        || r.on_conflict_options.as_ref().is_some_and(|options| options.encoded_len() > 0)
+    {
+        let text = "completion_callbacks and on_conflict_options of a standalone Nexus operation are not supported";
+        return Err(Error::Unimplemented(text.into()).into());
+    }
+    callbacks::links(&r.links)?;
+    search_attributes::normalise(&mut r.search_attributes, namespace)
+}

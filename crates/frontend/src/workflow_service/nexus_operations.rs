@@ -1,0 +1,218 @@
+//! Standalone Nexus operations: those that a client starts without a workflow.
+
+use std::time::Duration;
+
+use mainstay_api::log::{StartNexusOperation, command::Op, reply};
+use mainstay_api::peer::{NexusOperationRead, ReadNexusOperation};
+use mainstay_api::temporal::enums::v1::NexusOperationWaitStage as Stage;
+use mainstay_api::temporal::workflowservice::v1::describe_nexus_operation_execution_response::Outcome as Described;
+use mainstay_api::temporal::workflowservice::v1::poll_nexus_operation_execution_response::Outcome as Polled;
+use mainstay_api::temporal::workflowservice::v1::*;
+use mainstay_base::features;
+use mainstay_engine::{Error, outbound, standalone};
+use mainstay_nexus::endpoints;
+use mainstay_node::service::{Namespace, Service};
+use mainstay_runtime::Runtime;
+
+use super::visibility::page_size;
+use super::{Call, Frontend, unexpected};
+use crate::deadline::Budget;
+use crate::status::{Answer, Refusal, invalid};
+use crate::validate::{self, nexus_operation};
+
+impl<R: Runtime, S: Service> Frontend<R, S> {
+    pub(super) fn has_standalone_operations(&self) -> bool {
+        self.service.nexus_settings().has_standalone && self.service.feature_level() >= features::NEXUS
+    }
+
+    fn namespace_of_operations(&self, name: &str) -> Answer<Namespace> {
+        let namespace = self.namespace(name)?;
+        if !self.has_standalone_operations() {
+            return Err(Error::Unimplemented("Standalone Nexus operation is disabled".into()).into());
+        }
+        Ok(namespace)
+    }
+
+    pub(super) async fn start_nexus_operation_execution(
+        &self,
+        call: Call<StartNexusOperationExecutionRequest>,
+    ) -> Answer<StartNexusOperationExecutionResponse> {
+        let mut request = call.request;
+        self.namespace_of_operations(&request.namespace)?;
+        let namespace = self.namespace_for_start(&request.namespace)?;
+        nexus_operation::normalise_start(&mut request, &namespace, self.blobs(&namespace))?;
+        validate::request_id::<R>(&mut request.request_id)?;
+        let endpoint = self.endpoint_named(&request.endpoint).await?;
+        if !endpoints::allows(&endpoint, &namespace.id) {
+            return Err(Refusal::PermissionDenied(format!(
+                "caller namespace {:?} unauthorized for {:?}",
+                namespace.name, endpoint.name
+            )));
+        }
+        let entity_id = standalone::entity_id(&request.operation_id);
+        let op =
+            Op::StartNexusOperation(StartNexusOperation { request: Some(request), endpoint_id: endpoint.id.clone() });
+        match self.execute(&namespace, &entity_id, op).await.map(|reply| reply.reply) {
+            Ok(Some(reply::Reply::StartNexusOperation(response))) => Ok(response),
+            Ok(other) => unexpected(other),
+            Err(Refusal::Error(Error::AlreadyStarted { message, start_request_id, run_id, .. })) => {
+                Err(Refusal::OperationAlreadyStarted { message, start_request_id, run_id })
+            }
+            Err(refusal) => Err(refusal),
+        }
+    }
+
+    /// Empty if the operation has not come far enough in time.
+    async fn read_operation(
+        &self,
+        read: ReadNexusOperation,
+        budget: Budget,
+        valid_for: Duration,
+    ) -> Answer<NexusOperationRead> {
+        let waits = read.awaits_close || read.awaits_start || read.after_transitions > 0;
+        if !waits {
+            return Ok(self.service.read_nexus_operation(read, Duration::ZERO).await?);
+        }
+        let timeout = budget.within(self.config.history_timeout.min(valid_for));
+        let read = self.closing.unless(self.service.read_nexus_operation(read, timeout)).await;
+        Ok(read.transpose()?.unwrap_or_default())
+    }
+
+    /// The long poll token is the read that waits for the next change.
+    pub(super) async fn describe_nexus_operation_execution(
+        &self,
+        call: Call<DescribeNexusOperationExecutionRequest>,
+    ) -> Answer<DescribeNexusOperationExecutionResponse> {
+        let request = call.request;
+        let namespace_id = self.namespace_of_operations(&request.namespace)?.id.clone();
+        nexus_operation::ids(&request.operation_id, &request.run_id)?;
+        let mut read = ReadNexusOperation {
+            namespace_id,
+            operation_id: request.operation_id,
+            run_id: request.run_id,
+            ..Default::default()
+        };
+        if !request.long_poll_token.is_empty() {
+            if read.run_id.is_empty() {
+                return Err(invalid("run_id is required when long_poll_token is provided"));
+            }
+            let token = self.seal().open::<ReadNexusOperation>(&request.long_poll_token);
+            let token = token.filter(|token| token.run_id.eq_ignore_ascii_case(&read.run_id));
+            read.after_transitions = token.ok_or_else(|| invalid("invalid long poll token"))?.after_transitions;
+        }
+        let operation_id = read.operation_id.clone();
+        let NexusOperationRead { record: Some(record), is_blocked } =
+            self.read_operation(read, call.budget, call.valid_for).await?
+        else {
+            return Ok(DescribeNexusOperationExecutionResponse::default());
+        };
+        let mut info = standalone::execution_info(&operation_id, &record);
+        if is_blocked {
+            outbound::show_blocked_standalone(&mut info);
+        }
+        let next = ReadNexusOperation {
+            run_id: record.run_id.clone(),
+            after_transitions: record.transitions,
+            ..Default::default()
+        };
+        let outcome = record.result.map(Described::Result).or(record.failure.map(Described::Failure));
+        Ok(DescribeNexusOperationExecutionResponse {
+            run_id: record.run_id,
+            info: Some(info),
+            input: record.operation.and_then(|operation| operation.input).filter(|_| request.include_input),
+            outcome: outcome.filter(|_| request.include_outcome),
+            long_poll_token: self.seal().close(&next).into(),
+            completion_callbacks: Vec::new(),
+        })
+    }
+
+    pub(super) async fn poll_nexus_operation_execution(
+        &self,
+        call: Call<PollNexusOperationExecutionRequest>,
+    ) -> Answer<PollNexusOperationExecutionResponse> {
+        let awaits_start = call.request.wait_stage() == Stage::Started;
+        let PollNexusOperationExecutionRequest { namespace, operation_id, run_id, .. } = call.request;
+        let namespace_id = self.namespace_of_operations(&namespace)?.id.clone();
+        nexus_operation::ids(&operation_id, &run_id)?;
+        let read = ReadNexusOperation {
+            namespace_id,
+            operation_id,
+            run_id,
+            after_transitions: 0,
+            awaits_start,
+            awaits_close: !awaits_start,
+        };
+        let Some(record) = self.read_operation(read, call.budget, call.valid_for).await?.record else {
+            return Ok(PollNexusOperationExecutionResponse::default());
+        };
+        Ok(PollNexusOperationExecutionResponse {
+            run_id: record.run_id,
+            wait_stage: if record.close_ns == 0 { Stage::Started } else { Stage::Closed } as i32,
+            operation_token: record.operation.map(|operation| operation.token).unwrap_or_default(),
+            outcome: record.result.map(Polled::Result).or(record.failure.map(Polled::Failure)),
+        })
+    }
+
+    pub(super) async fn request_cancel_nexus_operation_execution(
+        &self,
+        call: Call<RequestCancelNexusOperationExecutionRequest>,
+    ) -> Answer<RequestCancelNexusOperationExecutionResponse> {
+        let mut r = call.request;
+        let namespace = self.namespace_of_operations(&r.namespace)?;
+        nexus_operation::ids(&r.operation_id, &r.run_id)?;
+        normalise_stop::<R>(&mut r.request_id, &r.identity, &r.reason)?;
+        self.execute(&namespace, &standalone::entity_id(&r.operation_id), Op::CancelNexusOperation(r)).await?;
+        Ok(RequestCancelNexusOperationExecutionResponse::default())
+    }
+
+    pub(super) async fn terminate_nexus_operation_execution(
+        &self,
+        call: Call<TerminateNexusOperationExecutionRequest>,
+    ) -> Answer<TerminateNexusOperationExecutionResponse> {
+        let mut r = call.request;
+        let namespace = self.namespace_of_operations(&r.namespace)?;
+        nexus_operation::ids(&r.operation_id, &r.run_id)?;
+        normalise_stop::<R>(&mut r.request_id, &r.identity, &r.reason)?;
+        self.execute(&namespace, &standalone::entity_id(&r.operation_id), Op::TerminateNexusOperation(r)).await?;
+        Ok(TerminateNexusOperationExecutionResponse::default())
+    }
+
+    pub(super) async fn delete_nexus_operation_execution(
+        &self,
+        call: Call<DeleteNexusOperationExecutionRequest>,
+    ) -> Answer<DeleteNexusOperationExecutionResponse> {
+        let r = call.request;
+        let namespace = self.namespace_of_operations(&r.namespace)?;
+        nexus_operation::ids(&r.operation_id, &r.run_id)?;
+        self.execute(&namespace, &standalone::entity_id(&r.operation_id), Op::DeleteNexusOperation(r)).await?;
+        Ok(DeleteNexusOperationExecutionResponse::default())
+    }
+
+    pub(super) async fn list_nexus_operation_executions(
+        &self,
+        call: Call<ListNexusOperationExecutionsRequest>,
+    ) -> Answer<ListNexusOperationExecutionsResponse> {
+        let r = call.request;
+        let namespace = self.namespace_of_operations(&r.namespace)?;
+        Ok(self
+            .service
+            .list_nexus_operations(namespace, r.query, page_size(r.page_size), r.next_page_token.into())
+            .await?)
+    }
+
+    pub(super) async fn count_nexus_operation_executions(
+        &self,
+        call: Call<CountNexusOperationExecutionsRequest>,
+    ) -> Answer<CountNexusOperationExecutionsResponse> {
+        let namespace = self.namespace_of_operations(&call.request.namespace)?;
+        Ok(self.service.count_nexus_operations(namespace, call.request.query).await?)
+    }
+}
+
+/// What a cancellation and a termination have in common.
+fn normalise_stop<R: Runtime>(request_id: &mut String, identity: &str, reason: &str) -> Answer<()> {
+    for (field, value) in [("request_id", request_id.as_str()), ("identity", identity), ("reason", reason)] {
+        nexus_operation::length(field, value)?;
+    }
+    validate::request_id::<R>(request_id)
+}

@@ -1,0 +1,173 @@
+//! The one HTTP client of a server, for Nexus and for identity providers. Requests follow `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`.
+
+#![cfg_attr(test, allow(clippy::unwrap_used))]
+
+mod tokens;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::AUTHORIZATION;
+use http::{Request, Response};
+use mainstay_nexus::address::Origin;
+use mainstay_runtime::http_client::{HttpClient, HttpError, Sending, WithCredentials};
+use reqwest::redirect::Policy;
+use rustls::{ClientConfig, RootCertStore};
+
+/// Web application firewalls reject requests without one.
+const USER_AGENT: &str = concat!("mainstay/", env!("CARGO_PKG_VERSION"));
+/// Shorter than servers and load balancers usually keep an idle connection, so that a request seldom meets one that is closing.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// What a client trusts, and how it identifies itself.
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    /// A PEM bundle of the CAs to trust instead of the system's.
+    pub ca_file: Option<PathBuf>,
+    /// The file with the bearer token for each origin.
+    pub token_files: BTreeMap<Origin, PathBuf>,
+    /// Whether connections are reused.
+    pub keeps_connections: bool,
+}
+
+/// An [`HttpClient`] on real sockets.
+#[derive(Debug)]
+pub struct Client {
+    options: Options,
+    own_roots: Option<RootCertStore>,
+    /// Made at the first request, since reading the system's CAs would slow down every start.
+    pools: OnceLock<Result<Pools, String>>,
+}
+
+#[derive(Debug)]
+struct Pools {
+    /// Uses the proxy that the environment names, if any.
+    remote: reqwest::Client,
+    /// For loopback, which is another machine to a proxy.
+    local: reqwest::Client,
+}
+
+impl Client {
+    /// # Errors
+    /// If a file cannot be used; the text names it.
+    pub fn new(options: Options) -> Result<Self, String> {
+        options.token_files.values().try_for_each(|path| tokens::read(path).map(drop))?;
+        let own_roots = options.ca_file.as_deref().map(mainstay_tls::trust_store).transpose()?;
+        Ok(Self { options, own_roots, pools: OnceLock::new() })
+    }
+
+    fn pools(&self) -> Result<Pools, String> {
+        // A system without any CA can still use plain HTTP.
+        let roots = self.own_roots.clone().unwrap_or_else(|| {
+            let mut roots = RootCertStore::empty();
+            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+            roots
+        });
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let tls = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+        let tls = tls.map_err(|error| error.to_string())?.with_root_certificates(roots).with_no_client_auth();
+        let idle_max = if self.options.keeps_connections { usize::MAX } else { 0 };
+        let builder = || {
+            let builder = reqwest::Client::builder().pool_max_idle_per_host(idle_max).pool_idle_timeout(IDLE_TIMEOUT);
+            // Some servers compare header names with their case, as Go writes them.
+            builder
+                .http1_title_case_headers()
+                .redirect(Policy::none())
+                .user_agent(USER_AGENT)
+                .tls_backend_preconfigured(tls.clone())
+        };
+        Ok(Pools { remote: builder().build().map_err(causes)?, local: builder().no_proxy().build().map_err(causes)? })
+    }
+
+    async fn exchange(&self, mut request: Request<Bytes>, body_size_max: usize) -> Result<Response<Bytes>, HttpError> {
+        let failed = |error| HttpError::Transport(causes(error));
+        let origin = Origin::of(&request.uri().to_string());
+        let token_file = origin.as_ref().and_then(|origin| self.options.token_files.get(origin));
+        if let Some(path) = token_file.filter(|_| request.extensions().get::<WithCredentials>().is_some()) {
+            request.headers_mut().insert(AUTHORIZATION, tokens::read(path).map_err(HttpError::Transport)?);
+        }
+        let pools =
+            self.pools.get_or_init(|| self.pools()).as_ref().map_err(|why| HttpError::Transport(why.clone()))?;
+        let pool = if origin.is_some_and(|origin| origin.is_loopback()) { &pools.local } else { &pools.remote };
+        let mut response = pool.execute(request.try_into().map_err(failed)?).await.map_err(failed)?;
+        let mut content = Vec::new();
+        while let Some(chunk) = response.chunk().await.map_err(failed)? {
+            if content.len() + chunk.len() > body_size_max {
+                return Err(HttpError::TooLarge);
+            }
+            content.extend_from_slice(&chunk);
+        }
+        let mut whole = Response::new(Bytes::from(content));
+        *whole.status_mut() = response.status();
+        *whole.headers_mut() = std::mem::take(response.headers_mut());
+        Ok(whole)
+    }
+}
+
+impl HttpClient for Client {
+    fn send(&self, request: Request<Bytes>, body_size_max: usize) -> Sending<'_> {
+        Box::pin(self.exchange(request, body_size_max))
+    }
+}
+
+/// An error with its chain of sources, and without its URL, which may hold a secret.
+fn causes(error: reqwest::Error) -> String {
+    let error = error.without_url();
+    let mut text = error.to_string();
+    for cause in std::iter::successors(std::error::Error::source(&error), |cause| cause.source()) {
+        let cause = cause.to_string();
+        if !text.contains(&cause) {
+            text = format!("{text}: {cause}");
+        }
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    /// A server that redirects, with the head of the request as its body.
+    #[allow(clippy::disallowed_methods)]
+    async fn echo() -> String {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}/", listener.local_addr().unwrap());
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                let mut head = Vec::new();
+                while !head.ends_with(b"\r\n\r\n") {
+                    head.push(stream.read_u8().await.unwrap());
+                }
+                let own = format!("HTTP/1.1 307 Elsewhere\r\nlocation: /\r\ncontent-length: {}\r\n\r\n", head.len());
+                stream.write_all(&[own.as_bytes(), &head].concat()).await.unwrap();
+            }
+        });
+        url
+    }
+
+    #[tokio::test]
+    async fn a_token_goes_only_to_its_origin_and_only_with_requests_that_may_carry_it() {
+        let (url, other, file) = (echo().await, echo().await, tempfile::NamedTempFile::new().unwrap());
+        std::fs::write(&file, "first\n").unwrap();
+        let token_files = [(Origin::of(&url).unwrap(), file.path().to_owned())].into();
+        let client = Client::new(Options { token_files, ..Options::default() }).unwrap();
+        let sent = async |request: http::request::Builder| {
+            let response = client.send(request.body(Bytes::new()).unwrap(), 1_000).await.unwrap();
+            assert_eq!(response.status(), 307, "a redirect is not followed");
+            String::from_utf8(response.into_body().into()).unwrap()
+        };
+        assert!(sent(Request::get(&url).extension(WithCredentials)).await.contains("Authorization: Bearer first\r\n"));
+        assert!(!sent(Request::get(&url)).await.contains("first"));
+        assert!(!sent(Request::get(&other).extension(WithCredentials)).await.contains("first"));
+        std::fs::write(&file, "second").unwrap();
+        assert!(sent(Request::get(&url).extension(WithCredentials)).await.contains("Bearer second"));
+        let small = client.send(Request::get(&url).body(Bytes::new()).unwrap(), 10).await;
+        assert_eq!(small.unwrap_err(), HttpError::TooLarge);
+    }
+}

@@ -1,0 +1,163 @@
+//! The allowlist of callback URLs. Users choose them, so without one they could make the server call anything in its network (SSRF).
+
+use std::fmt;
+
+use http::Uri;
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+use serde::Deserialize;
+
+/// The callback URL that means this cluster itself.
+pub const SYSTEM_CALLBACK: &str = "temporal://system";
+/// Longest callback URL, in bytes.
+const URL_SIZE_MAX: usize = 1_000;
+const UNPRINTABLE: &AsciiSet = &CONTROLS.add(b' ');
+
+/// Scheme, host and port of a URL.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Origin {
+    has_tls: bool,
+    /// In lower case.
+    host: String,
+    port: u16,
+}
+
+impl Origin {
+    /// None unless the URL is http or https, and has a plain host. URL parsers differ on user names, backslashes and escapes in a host, and
+    /// the client must connect to the host that was checked here.
+    #[must_use]
+    pub fn of(url: &str) -> Option<Self> {
+        let uri: Uri = url.parse().ok()?;
+        let has_tls = match uri.scheme_str()? {
+            "https" => true,
+            "http" => false,
+            _ => return None,
+        };
+        let authority = uri.authority()?;
+        let is_plain = |c: char| c.is_ascii_alphanumeric() || "-._:[]".contains(c);
+        let host = authority.host().to_ascii_lowercase();
+        if host.is_empty() || !authority.as_str().chars().all(is_plain) {
+            return None;
+        }
+        let port = match &authority.as_str()[host.len()..] {
+            "" => default_port(has_tls),
+            port => port.strip_prefix(':')?.parse().ok()?,
+        };
+        Some(Self { has_tls, host, port })
+    }
+
+    /// Whether it is this machine.
+    #[must_use]
+    pub fn is_loopback(&self) -> bool {
+        let host = self.host.trim_matches(['[', ']']);
+        host == "localhost" || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
+    }
+}
+
+impl fmt::Display for Origin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}://{}:{}", if self.has_tls { "https" } else { "http" }, self.host, self.port)
+    }
+}
+
+fn default_port(has_tls: bool) -> u16 {
+    if has_tls { 443 } else { 80 }
+}
+
+/// One rule of `callback.allowedAddresses`.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "PascalCase", deny_unknown_fields)]
+pub struct AllowedAddress {
+    /// `host:port`, or a host on its default port; `*` stands for any text.
+    #[serde(alias = "pattern")]
+    pub pattern: String,
+    /// Whether plain HTTP is allowed, too.
+    #[serde(default, alias = "allowInsecure")]
+    pub allow_insecure: bool,
+}
+
+impl AllowedAddress {
+    fn matches(&self, origin: &Origin) -> bool {
+        let pattern = self.pattern.to_ascii_lowercase();
+        let matches = |text: &str| mainstay_base::wildcard::matches(&pattern, text);
+        matches(&format!("{}:{}", origin.host, origin.port))
+            || (origin.port == default_port(origin.has_tls) && matches(&origin.host))
+    }
+}
+
+/// Checks where a callback goes. `is_of_endpoint`: whether an external endpoint has this origin.
+///
+/// # Errors
+/// Temporal's text.
+pub fn check_callback(
+    url: &str,
+    allowed: &[AllowedAddress],
+    is_of_endpoint: impl Fn(&Origin) -> bool,
+) -> Result<(), String> {
+    let wrong = |why: String| Err(format!("invalid url: {why}"));
+    if url.len() > URL_SIZE_MAX {
+        return wrong(format!("url length longer than max length allowed of {URL_SIZE_MAX}"));
+    }
+    if url == SYSTEM_CALLBACK {
+        return Ok(());
+    }
+    let Some(origin) = Origin::of(url) else {
+        return wrong(match url.split_once("://") {
+            Some(("http" | "https", rest)) if rest.is_empty() || rest.starts_with('/') => "missing host".into(),
+            // Not quoted: it may hold a password.
+            Some(("http" | "https", _)) => "it is malformed, or contains a user name".into(),
+            _ => format!("unknown scheme: {}", utf8_percent_encode(url, UNPRINTABLE)),
+        });
+    };
+    let rules: Vec<&AllowedAddress> = allowed.iter().filter(|rule| rule.matches(&origin)).collect();
+    if is_of_endpoint(&origin) || rules.iter().any(|rule| origin.has_tls || rule.allow_insecure) {
+        Ok(())
+    } else if rules.is_empty() {
+        wrong(format!("url does not match any configured callback address: {url}"))
+    } else {
+        wrong(format!("callback address does not allow insecure connections: {url}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn allows(pattern: &str, allow_insecure: bool, url: &str) -> bool {
+        check_callback(url, &[AllowedAddress { pattern: pattern.into(), allow_insecure }], |_| false).is_ok()
+    }
+
+    #[test]
+    fn a_rule_names_host_and_port() {
+        assert!(
+            allows("a.example", false, "https://A.example/x") && allows("a.example:443", false, "https://a.example")
+        );
+        assert!(allows("*.example:*", true, "http://a.b.example:81/") && allows("[::1]:*", true, "http://[::1]:81"));
+        assert!(
+            !allows("a.example", false, "https://a.example:444") && !allows("a.example", false, "http://a.example")
+        );
+        assert!(!allows("*.example", true, "http://example") && !allows("a.example", true, "http://a.example.org"));
+    }
+
+    #[test]
+    fn a_host_cannot_be_disguised() {
+        for url in [
+            "http://a.example@b.example/",
+            "http://a.example:80@b.example/",
+            "http://b.example\\.a.example/",
+            "http://b.example#.a.example/",
+            "http://b.example?.a.example/",
+            "http://b.example%2f.a.example/",
+            "http://a.example:99999/",
+        ] {
+            assert!(!allows("*a.example*", true, url), "{url}");
+        }
+    }
+
+    #[test]
+    fn an_endpoint_allows_its_own_origin_only() {
+        let endpoint = Origin::of("http://b.example:7243/nexus/endpoints/1/services").unwrap();
+        let allows = |url| check_callback(url, &[], |origin| *origin == endpoint).is_ok();
+        assert!(allows("http://b.example:7243/nexus/callback") && allows(SYSTEM_CALLBACK));
+        assert!(!allows("http://b.example:7233/") && !allows("https://b.example:7243/"));
+    }
+}

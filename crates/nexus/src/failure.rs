@@ -1,0 +1,344 @@
+//! Failures: their JSON form, how Temporal's failures travel in it, and the types of handler errors.
+
+use std::collections::BTreeMap;
+
+use http::StatusCode;
+use mainstay_api::log::nexus_result::Result as Outcome;
+use mainstay_api::temporal::common::v1::Payloads;
+use mainstay_api::temporal::enums::v1::NexusHandlerErrorRetryBehavior as RetryBehavior;
+use mainstay_api::temporal::failure::v1::failure::FailureInfo;
+use mainstay_api::temporal::failure::v1::{
+    ApplicationFailureInfo, CanceledFailureInfo, Failure, NexusHandlerFailureInfo,
+};
+use mainstay_api::temporal::nexus::v1 as nexus;
+use mainstay_base::limits::FAILURE_DEPTH_MAX;
+use prost::Message;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::{content, protojson};
+
+pub const BAD_REQUEST: &str = "BAD_REQUEST";
+pub const UNAUTHENTICATED: &str = "UNAUTHENTICATED";
+pub const UNAUTHORIZED: &str = "UNAUTHORIZED";
+pub const NOT_FOUND: &str = "NOT_FOUND";
+pub const REQUEST_TIMEOUT: &str = "REQUEST_TIMEOUT";
+pub const RESOURCE_EXHAUSTED: &str = "RESOURCE_EXHAUSTED";
+pub const INTERNAL: &str = "INTERNAL";
+pub const NOT_IMPLEMENTED: &str = "NOT_IMPLEMENTED";
+pub const UNAVAILABLE: &str = "UNAVAILABLE";
+pub const UPSTREAM_TIMEOUT: &str = "UPSTREAM_TIMEOUT";
+
+/// The types of handler errors, each with its status and whether it is retried. Other types count as `INTERNAL`.
+const TYPES: [(&str, u16, bool); 11] = [
+    (BAD_REQUEST, 400, false),
+    (UNAUTHENTICATED, 401, false),
+    (UNAUTHORIZED, 403, false),
+    (NOT_FOUND, 404, false),
+    (REQUEST_TIMEOUT, 408, true),
+    ("CONFLICT", 409, false),
+    (RESOURCE_EXHAUSTED, 429, true),
+    (INTERNAL, 500, true),
+    (NOT_IMPLEMENTED, 501, false),
+    (UNAVAILABLE, 503, true),
+    (UPSTREAM_TIMEOUT, 520, true),
+];
+
+pub(crate) const HANDLER_ERROR: &str = "nexus.HandlerError";
+const OPERATION_ERROR: &str = "nexus.OperationError";
+const TEMPORAL_FAILURE: &str = "temporal.api.failure.v1.Failure";
+/// Marks an operation error that only carries its cause from one Temporal server to another.
+const UNWRAP: &str = "unwrap-error";
+/// Temporal repeats a failure's causes in its details, at every level. Larger failures are sent without that, or they would grow quadratically.
+const REPEATED_SIZE_MAX: usize = 16 << 10;
+/// Elements of the JSON of a failure. Each takes far more memory parsed than written.
+const JSON_ELEMENTS_MAX: usize = mainstay_base::limits::JSON_ELEMENTS_MAX;
+
+/// A failure as the specification has it.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct JsonFailure {
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(crate) message: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    stack_trace: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    metadata: Option<BTreeMap<String, String>>,
+    #[serde(skip_serializing_if = "Value::is_null")]
+    details: Value,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cause: Option<Box<JsonFailure>>,
+}
+
+impl JsonFailure {
+    pub(crate) fn parse(body: &[u8]) -> Option<Self> {
+        has_few_elements(body).then(|| serde_json::from_slice(body).ok()).flatten()
+    }
+
+    pub(crate) fn to_bytes(&self) -> bytes::Bytes {
+        // Texts and values always serialize.
+        serde_json::to_vec(self).unwrap_or_default().into()
+    }
+
+    fn typed(kind: &str, message: &str, details: Value, cause: Option<Self>) -> Self {
+        let metadata = Some([("type".to_owned(), kind.to_owned())].into());
+        Self { message: message.into(), stack_trace: String::new(), metadata, details, cause: cause.map(Box::new) }
+    }
+
+    fn meta(&self, key: &str) -> &str {
+        self.metadata.as_ref().and_then(|all| all.get(key)).map_or("", String::as_str)
+    }
+
+    pub(crate) fn kind(&self) -> &str {
+        self.meta("type")
+    }
+
+    /// The state that an operation error names.
+    pub(crate) fn operation_state(&self) -> Option<&str> {
+        self.details["state"].as_str().filter(|_| self.kind() == OPERATION_ERROR)
+    }
+
+    /// What older SDKs answer.
+    pub(crate) fn of_older(failure: &nexus::Failure) -> Self {
+        let details = has_few_elements(&failure.details).then(|| serde_json::from_slice(&failure.details).ok());
+        Self {
+            message: failure.message.clone(),
+            stack_trace: failure.stack_trace.clone(),
+            metadata: Some(failure.metadata.clone()).filter(|all| !all.is_empty()),
+            details: details.flatten().unwrap_or_default(),
+            cause: failure.cause.as_deref().map(|cause| Box::new(Self::of_older(cause))),
+        }
+    }
+
+    pub(crate) fn of(failure: &Failure) -> Self {
+        let cause = failure.cause.as_deref().map(Self::of);
+        let own = match &failure.failure_info {
+            Some(FailureInfo::NexusHandlerFailureInfo(info)) => {
+                let mut own = Self::handler_error(info, &failure.message, cause);
+                if let Some(encoded) = failure.encoded_attributes.as_ref().and_then(protojson::write) {
+                    own.details["encodedAttributes"] = encoded.to_string().into();
+                }
+                own
+            }
+            _ => {
+                let rest = Failure {
+                    source: failure.source.clone(),
+                    encoded_attributes: failure.encoded_attributes.clone(),
+                    cause: (failure.encoded_len() <= REPEATED_SIZE_MAX).then(|| failure.cause.clone()).flatten(),
+                    failure_info: failure.failure_info.clone(),
+                    ..Failure::default()
+                };
+                Self::typed(TEMPORAL_FAILURE, &failure.message, protojson::write(&rest).unwrap_or(json!({})), cause)
+            }
+        };
+        Self { stack_trace: failure.stack_trace.clone(), ..own }
+    }
+
+    pub(crate) fn handler_error(info: &NexusHandlerFailureInfo, message: &str, cause: Option<Self>) -> Self {
+        let mut details = json!({ "type": info.r#type });
+        if let Some(retryable) = retry_override(info) {
+            details["retryableOverride"] = retryable.into();
+        }
+        Self::typed(HANDLER_ERROR, message, details, cause)
+    }
+
+    /// The wrapper in which an operation's failure goes to another Temporal server.
+    pub(crate) fn wrapping(self, state: &str) -> Self {
+        let mut wrapper = Self::typed(OPERATION_ERROR, "operation error", json!({ "state": state }), Some(self));
+        wrapper.metadata.get_or_insert_default().insert(UNWRAP.into(), "true".into());
+        wrapper
+    }
+
+    /// As an operation's failure: without such a wrapper.
+    pub(crate) fn into_operation_failure(self) -> Failure {
+        match (self.meta(UNWRAP) == "true", &self.cause) {
+            (true, Some(cause)) => cause.to_failure(),
+            _ => self.to_failure(),
+        }
+    }
+
+    pub(crate) fn to_failure(&self) -> Failure {
+        self.to_failure_within(FAILURE_DEPTH_MAX)
+    }
+
+    fn to_failure_within(&self, depth: usize) -> Failure {
+        let mut failure = self.typed_part();
+        (failure.message, failure.stack_trace) = (self.message.clone(), self.stack_trace.clone());
+        // Causes in the details count only at the top, or two chains could add up.
+        if self.cause.is_some() || depth < FAILURE_DEPTH_MAX {
+            let cause = self.cause.as_ref().filter(|_| depth > 1);
+            failure.cause = cause.map(|cause| Box::new(cause.to_failure_within(depth - 1)));
+        }
+        failure
+    }
+
+    /// What its metadata and details say.
+    fn typed_part(&self) -> Failure {
+        let with = |info| Failure { failure_info: Some(info), ..Failure::default() };
+        match self.kind() {
+            TEMPORAL_FAILURE => protojson::read(&self.details).unwrap_or_else(|_| with(self.foreign())),
+            HANDLER_ERROR => {
+                let kind = self.details["type"].as_str().unwrap_or_default();
+                let encoded =
+                    self.details["encodedAttributes"].as_str().filter(|text| has_few_elements(text.as_bytes()));
+                let encoded = encoded.and_then(|text| protojson::read(&serde_json::from_str(text).ok()?).ok());
+                let info = handler_info(kind, self.details["retryableOverride"].as_bool());
+                Failure { encoded_attributes: encoded, ..with(FailureInfo::NexusHandlerFailureInfo(info)) }
+            }
+            OPERATION_ERROR if self.operation_state() == Some("canceled") => {
+                with(FailureInfo::CanceledFailureInfo(CanceledFailureInfo::default()))
+            }
+            OPERATION_ERROR => application("", "OperationError", true),
+            _ if self.metadata.as_ref().is_none_or(BTreeMap::is_empty) && self.details.is_null() => Failure::default(),
+            _ => with(self.foreign()),
+        }
+    }
+
+    /// Keeps the metadata and details of a failure whose type is not known.
+    fn foreign(&self) -> FailureInfo {
+        let kept = Self { metadata: self.metadata.clone(), details: self.details.clone(), ..Self::default() };
+        let details = Some(Payloads { payloads: vec![content::payload("json/plain", "", kept.to_bytes())] });
+        let info = ApplicationFailureInfo { r#type: "NexusFailure".into(), details, ..Default::default() };
+        FailureInfo::ApplicationFailureInfo(info)
+    }
+}
+
+/// Counts the separators outside of strings.
+pub(crate) fn has_few_elements(json: &[u8]) -> bool {
+    let (mut is_text, mut is_escaped, mut count) = (false, false, 0);
+    for byte in json {
+        match byte {
+            _ if is_escaped => is_escaped = false,
+            b'\\' => is_escaped = is_text,
+            b'"' => is_text = !is_text,
+            b',' | b'[' | b'{' if !is_text => count += 1,
+            _ => {}
+        }
+    }
+    count <= JSON_ELEMENTS_MAX
+}
+
+pub(crate) fn handler_info(kind: &str, retry_override: Option<bool>) -> NexusHandlerFailureInfo {
+    let behavior = match retry_override {
+        None => RetryBehavior::Unspecified,
+        Some(true) => RetryBehavior::Retryable,
+        Some(false) => RetryBehavior::NonRetryable,
+    };
+    NexusHandlerFailureInfo { r#type: kind.into(), retry_behavior: behavior as i32 }
+}
+
+pub(crate) fn retry_override(info: &NexusHandlerFailureInfo) -> Option<bool> {
+    match info.retry_behavior() {
+        RetryBehavior::Unspecified => None,
+        behavior => Some(behavior == RetryBehavior::Retryable),
+    }
+}
+
+/// The handler's word counts more than the type.
+pub(crate) fn is_retryable(info: &NexusHandlerFailureInfo) -> bool {
+    let by_type = || TYPES.iter().find(|(kind, ..)| *kind == info.r#type).is_none_or(|(.., is_retried)| *is_retried);
+    retry_override(info).unwrap_or_else(by_type)
+}
+
+pub(crate) fn status_of(kind: &str) -> StatusCode {
+    let known = TYPES.iter().find(|(known, ..)| *known == kind);
+    known.and_then(|(_, status, _)| StatusCode::from_u16(*status).ok()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
+}
+
+pub(crate) fn type_of(status: StatusCode) -> Option<&'static str> {
+    TYPES.iter().find(|(_, known, _)| *known == status.as_u16()).map(|(kind, ..)| *kind)
+}
+
+/// A handler error of one of the types above.
+#[must_use]
+pub fn handler_error(kind: &str, message: impl Into<String>) -> Failure {
+    let info = FailureInfo::NexusHandlerFailureInfo(handler_info(kind, None));
+    Failure { message: message.into(), failure_info: Some(info), ..Failure::default() }
+}
+
+/// What a handler error means for its call.
+#[must_use]
+pub fn outcome_of_handler_error(failure: Failure) -> Outcome {
+    match &failure.failure_info {
+        Some(FailureInfo::NexusHandlerFailureInfo(info)) if !is_retryable(info) => Outcome::Failed(failure),
+        _ => Outcome::Retryable(failure),
+    }
+}
+
+pub(crate) fn application(message: impl Into<String>, kind: &str, non_retryable: bool) -> Failure {
+    let info = ApplicationFailureInfo { r#type: kind.into(), non_retryable, ..ApplicationFailureInfo::default() };
+    let failure_info = Some(FailureInfo::ApplicationFailureInfo(info));
+    Failure { message: message.into(), failure_info, ..Failure::default() }
+}
+
+/// A call has no usable response, and is retried.
+#[must_use]
+pub fn call_error(message: impl Into<String>) -> Outcome {
+    Outcome::Retryable(application(message, "CallError", false))
+}
+
+/// The same, where a retry would not help.
+#[must_use]
+pub fn final_call_error(message: impl Into<String>) -> Outcome {
+    Outcome::Failed(application(message, "CallError", true))
+}
+
+/// The outcome of an operation that ended in a state other than `succeeded`. None if there is no such state.
+pub(crate) fn outcome_of_state(state: &str, mut failure: Failure) -> Option<Outcome> {
+    match state {
+        "failed" => Some(Outcome::Failed(failure)),
+        "canceled" => {
+            // SDKs know a cancellation by this.
+            if !is_canceled(&failure) {
+                failure.failure_info = Some(FailureInfo::CanceledFailureInfo(CanceledFailureInfo::default()));
+            }
+            Some(Outcome::Canceled(failure))
+        }
+        _ => None,
+    }
+}
+
+pub(crate) fn is_canceled(failure: &Failure) -> bool {
+    matches!(failure.failure_info, Some(FailureInfo::CanceledFailureInfo(_)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn chain(depth: usize, message: &str) -> Failure {
+        let link = |cause: Option<Failure>| Failure { cause: cause.map(Box::new), ..application(message, "T", false) };
+        (1..depth).fold(link(None), |cause, _| link(Some(cause)))
+    }
+
+    fn depth(failure: &Failure) -> usize {
+        std::iter::successors(Some(failure), |failure| failure.cause.as_deref()).count()
+    }
+
+    #[test]
+    fn a_failure_arrives_as_it_was_sent() {
+        let encoded_attributes = Some(content::payload("binary/encrypted", "", "secret".into()));
+        let cause = Some(Box::new(chain(3, "why")));
+        for sent in
+            [chain(FAILURE_DEPTH_MAX, "deep"), Failure { cause, encoded_attributes, ..handler_error(INTERNAL, "no") }]
+        {
+            assert_eq!(JsonFailure::parse(&JsonFailure::of(&sent).to_bytes()).unwrap().to_failure(), sent);
+        }
+    }
+
+    #[test]
+    fn a_long_chain_does_not_grow_quadratically() {
+        let sent = chain(FAILURE_DEPTH_MAX, &"x".repeat(10_000));
+        assert!(JsonFailure::of(&sent).to_bytes().len() < 2 * sent.encoded_len());
+    }
+
+    #[test]
+    fn what_another_server_sends_is_bounded() {
+        let nested = format!("{}{{}}{}", "{\"cause\":".repeat(120), "}".repeat(120));
+        assert_eq!(depth(&JsonFailure::parse(nested.as_bytes()).unwrap().to_failure()), FAILURE_DEPTH_MAX);
+        let inner = format!("{{\"metadata\":{{\"type\":\"{TEMPORAL_FAILURE}\"}},\"details\":{nested}}}");
+        assert!(depth(&JsonFailure::parse(inner.as_bytes()).unwrap().to_failure()) <= FAILURE_DEPTH_MAX);
+        assert_eq!(JsonFailure::parse(format!("{{\"details\":[{}0]}}", "0,".repeat(100_000)).as_bytes()), None);
+        assert!(JsonFailure::parse(format!("{{\"message\":\"\\\"{}\"}}", ",".repeat(100_000)).as_bytes()).is_some());
+    }
+}

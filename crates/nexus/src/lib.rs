@@ -1,0 +1,33 @@
+//! The Nexus protocol, as functions of their arguments: how requests, results, failures and links look over HTTP, and the rules for
+//! endpoints, callback addresses and completion tokens.
+//!
+//! A request is a `temporal.api.nexus.v1.Request` wherever it goes. [`client`] turns it into HTTP and reads the response, [`server`] does the
+//! opposite, and [`worker`] reads what a worker says to it. This crate does not know where operations are stored, or who makes a call.
+
+#![cfg_attr(test, allow(clippy::unwrap_used))]
+
+pub mod address;
+pub mod breaker;
+pub mod client;
+pub mod completion;
+pub mod content;
+pub mod endpoints;
+pub mod failure;
+pub mod header;
+pub mod link;
+mod protojson;
+pub mod server;
+mod settings;
+pub mod system;
+pub mod token;
+pub mod worker;
+
+pub use settings::Settings;
+
+use mainstay_api::log::{NexusResult, nexus_result};
+
+/// A result without links.
+#[must_use]
+pub fn result(result: nexus_result::Result) -> NexusResult {
+    NexusResult { result: Some(result), links: Vec::new() }
+}

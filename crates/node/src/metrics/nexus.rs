@@ -1,0 +1,77 @@
+//! Outbound calls of Nexus operations and callbacks.
+
+use std::time::Duration;
+
+use mainstay_api::log::nexus_result::Result as Outcome;
+use mainstay_api::record::{TaskRow, task_row::Kind};
+use metrics::{Counter, Histogram, counter, histogram};
+
+use super::{Cached, OTHER, Room};
+
+/// How many combinations of namespace, destination, method and outcome have labels of their own, and how many have histograms.
+const SERIES: usize = 200;
+const SERIES_TIMED: usize = 20;
+
+type Key = (String, String, Kind, &'static str);
+
+/// By kind of call.
+pub(crate) struct Nexus {
+    operations: Cached<Key, Series>,
+    callbacks: Cached<Key, Series>,
+    timed: Room,
+}
+
+struct Series {
+    requests: Counter,
+    latency: Histogram,
+}
+
+impl Default for Nexus {
+    fn default() -> Self {
+        Self { operations: Cached::new(SERIES), callbacks: Cached::new(SERIES), timed: Room::new(SERIES_TIMED) }
+    }
+}
+
+impl Nexus {
+    /// An attempt has ended.
+    pub(crate) fn called(&self, namespace: &str, row: &TaskRow, outcome: Option<&Outcome>, took: Duration) {
+        let outcome = match outcome {
+            Some(Outcome::Completed(_) | Outcome::Accepted(_)) => "successful",
+            Some(Outcome::Started(_)) => "pending",
+            Some(Outcome::Failed(_)) => "failed",
+            Some(Outcome::Canceled(_)) => "canceled",
+            Some(Outcome::TimedOut(_)) => "operation-timeout",
+            Some(Outcome::Retryable(_)) | None => "retryable-error",
+        };
+        let (all, [requests, latency]) = match row.kind() {
+            Kind::Callback => (&self.callbacks, ["callback_outbound_requests", "callback_outbound_latency"]),
+            _ => (&self.operations, ["nexus_outbound_requests", "nexus_outbound_latency"]),
+        };
+        let series = all.get(&(namespace.to_owned(), row.task_queue.clone(), row.kind(), outcome), |key| {
+            let timed = key.filter(|(_, destination, ..)| self.timed.own(destination) != OTHER);
+            Series { requests: counter!(requests, &labels(key)), latency: histogram!(latency, &labels(timed)) }
+        });
+        series.requests.increment(1);
+        series.latency.record(took.as_secs_f64());
+    }
+}
+
+fn labels(key: Option<&Key>) -> [(&'static str, String); 5] {
+    let [namespace, destination, method, outcome] =
+        key.map_or([OTHER; 4], |(namespace, destination, kind, outcome)| {
+            let method = match kind {
+                Kind::NexusStart => "StartOperation",
+                Kind::NexusCancel => "CancelOperation",
+                _ => "CompleteOperation",
+            };
+            [namespace, destination, method, outcome]
+        });
+    [
+        ("namespace", namespace),
+        ("destination", destination),
+        ("method", method),
+        ("outcome", outcome),
+        ("service_name", "history"),
+    ]
+    .map(|(name, value)| (name, value.to_owned()))
+}

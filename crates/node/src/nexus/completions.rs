@@ -1,0 +1,51 @@
+//! Completions of asynchronous operations, from handlers in this cluster or over HTTP.
+
+use mainstay_api::log::command::Op;
+use mainstay_api::log::{Command, CompleteNexusOperation, NexusCompletion, NexusOperationReference};
+use mainstay_engine::Error;
+use mainstay_nexus::failure::{self, handler_error};
+use mainstay_nexus::server::{Refusal, bad_request};
+use mainstay_runtime::Runtime;
+
+use crate::nexus::{endpoints, result_size_max, size_of};
+use crate::node::Node;
+use crate::routing::propose;
+
+/// The operation of a completion token that this cluster has signed.
+pub(crate) async fn operation_of<R: Runtime>(node: &Node<R>, token: &str) -> Result<NexusOperationReference, Refusal> {
+    // The key never changes. A node that has not applied it yet must not refuse a token for good.
+    if !node.state().nexus.endpoints().key.exists() {
+        endpoints::catch_up(node).await.map_err(refusal_of)?;
+    }
+    node.state().nexus.endpoints().key.verify(token).ok_or_else(|| bad_request("invalid callback token"))
+}
+
+pub(crate) async fn complete<R: Runtime>(
+    node: &Node<R>,
+    operation: NexusOperationReference,
+    completion: NexusCompletion,
+) -> Result<(), Error> {
+    let outcome = completion.outcome.as_ref().and_then(|outcome| outcome.result.as_ref());
+    if size_of(outcome) > result_size_max(node, &operation.namespace_id) {
+        return Err(Error::invalid("invalid result content"));
+    }
+    let (namespace_id, workflow_id) = (operation.namespace_id.clone(), operation.entity_id.clone());
+    let op =
+        Op::CompleteNexusOperation(CompleteNexusOperation { operation: Some(operation), completion: Some(completion) });
+    let command = Command { namespace_id, workflow_id, op: Some(op), ..Command::default() };
+    propose::run_command(node, command).await.map(drop)
+}
+
+/// An error as a handler error. Senders give up after a final one, so only what can never succeed is final.
+#[must_use]
+pub fn refusal_of(error: Error) -> Refusal {
+    let kind = match error {
+        Error::NotFound(_) | Error::NamespaceNotFound(_) => failure::NOT_FOUND,
+        Error::InvalidArgument(_) => failure::BAD_REQUEST,
+        Error::ResourceExhausted { .. } => failure::RESOURCE_EXHAUSTED,
+        Error::DeadlineExceeded(_) => failure::UPSTREAM_TIMEOUT,
+        Error::Internal(_) => failure::INTERNAL,
+        _ => failure::UNAVAILABLE,
+    };
+    handler_error(kind, error.to_string()).into()
+}

@@ -1,0 +1,54 @@
+//! Nexus: the calls that a shard's leader makes for operations and callbacks, and the requests that wait for handlers' workers.
+//! (Design: docs/internals/nexus.md.)
+
+mod callbacks;
+pub(crate) mod completions;
+pub(crate) mod endpoints;
+mod operations;
+pub(crate) mod outbound;
+pub(crate) mod standalone;
+mod system_endpoint;
+pub(crate) mod tasks;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use mainstay_api::log::nexus_result::Result as Outcome;
+use mainstay_runtime::Runtime;
+use mainstay_runtime::http_client::HttpError;
+use prost::Message;
+
+use crate::node::Node;
+use crate::routing::limits;
+
+/// The time for one call.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The largest result or failure that a namespace's operations may get.
+fn result_size_max<R: Runtime>(node: &Node<R>, namespace_id: &str) -> usize {
+    usize::try_from(limits::of_namespace(node, namespace_id, node.level().now()).blob_size).unwrap_or(usize::MAX)
+}
+
+fn size_of(outcome: Option<&Outcome>) -> usize {
+    match outcome {
+        Some(Outcome::Completed(payload)) => payload.encoded_len(),
+        Some(Outcome::Failed(failure) | Outcome::Canceled(failure) | Outcome::Retryable(failure)) => {
+            failure.encoded_len()
+        }
+        Some(Outcome::Started(_) | Outcome::Accepted(_) | Outcome::TimedOut(_)) | None => 0,
+    }
+}
+
+/// Sends a request to another server.
+async fn send<R: Runtime>(
+    node: &Node<R>,
+    request: http::Request<Bytes>,
+    body_size_max: usize,
+    timeout: Duration,
+) -> Result<http::Response<Bytes>, HttpError> {
+    let Some(client) = &node.config().nexus.http_client else {
+        return Err(HttpError::Transport("this node has no HTTP client".into()));
+    };
+    let sent = R::timeout(timeout, client.send(request, body_size_max)).await;
+    sent.unwrap_or_else(|_| Err(HttpError::Transport("request timed out".into())))
+}

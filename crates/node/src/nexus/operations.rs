@@ -1,0 +1,178 @@
+//! One attempt to start or cancel an operation: at a task queue of this cluster, or at another server.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use mainstay_api::log::nexus_result::Result as Outcome;
+use mainstay_api::log::{NexusOperationReference, NexusResult};
+use mainstay_api::record::{NexusOperationRecord, TaskRow};
+use mainstay_api::temporal::common::v1::Link;
+use mainstay_api::temporal::nexus::v1::{Request, StartOperationRequest, request};
+use mainstay_base::sometimes;
+use mainstay_engine::{Error, outbound};
+use mainstay_nexus::address::SYSTEM_CALLBACK;
+use mainstay_nexus::endpoints::{Endpoint, allows};
+use mainstay_nexus::failure::{NOT_FOUND, UNAUTHORIZED, call_error, final_call_error, handler_error};
+use mainstay_nexus::{client, content, header, link, result, server, system, worker};
+use mainstay_runtime::Runtime;
+use mainstay_runtime::http_client::{HttpError, WithCredentials};
+
+use crate::metrics::span;
+use crate::nexus::{CALL_TIMEOUT, endpoints, result_size_max, send, size_of, system_endpoint, tasks};
+use crate::node::Node;
+use crate::service::Namespace;
+
+/// With less time than this left, no call is made and the operation times out.
+const CALL_TIMEOUT_MIN: Duration = Duration::from_millis(1_500);
+
+const NO_CALLBACK_URL: &str = "the handler would not know where to send the result: this node has no HTTP port that others can reach; \
+    set component.nexusoperations.callback.endpoint.template";
+
+/// Where a call goes, and how long it may take.
+struct Target {
+    endpoint: Endpoint,
+    timeout: Duration,
+}
+
+/// The inner error is the result of an attempt in which nobody is called.
+async fn target_of<R: Runtime>(
+    node: &Node<R>,
+    caller: &Namespace,
+    record: &NexusOperationRecord,
+) -> Result<Result<Target, Outcome>, Error> {
+    let is_usable = |endpoint: &Endpoint| allows(endpoint, &caller.id);
+    // A new endpoint of the same name takes over.
+    let find = || {
+        let all = node.state().nexus.endpoints();
+        all.by_id(&record.endpoint_id).or_else(|| all.by_name(&record.endpoint)).cloned()
+    };
+    let found = match find().filter(is_usable) {
+        Some(endpoint) => Some(endpoint),
+        None => endpoints::catch_up(node).await.map(|()| find())?,
+    };
+    let Some(endpoint) = found else {
+        sometimes!("nexus: endpoint deleted before its call");
+        return Ok(Err(Outcome::Failed(handler_error(NOT_FOUND, "endpoint not registered"))));
+    };
+    if !is_usable(&endpoint) {
+        let text = format!("caller namespace {:?} unauthorized for {:?}", caller.name, endpoint.name);
+        return Ok(Err(Outcome::Failed(handler_error(UNAUTHORIZED, text))));
+    }
+    let Some((due_ns, kind)) = outbound::next_timeout(record) else {
+        return Ok(Ok(Target { endpoint, timeout: CALL_TIMEOUT }));
+    };
+    let left = span(due_ns.saturating_sub(node.now().as_nanos())).filter(|left| *left >= CALL_TIMEOUT_MIN);
+    Ok(left.map(|left| Target { endpoint, timeout: left.min(CALL_TIMEOUT) }).ok_or(Outcome::TimedOut(kind as i32)))
+}
+
+/// `back`: the link to the caller.
+pub(super) async fn start<R: Runtime>(
+    node: &Node<R>,
+    caller: &Namespace,
+    row: &TaskRow,
+    mut record: NexusOperationRecord,
+    back: Link,
+) -> Result<NexusResult, Error> {
+    if record.endpoint == system::ENDPOINT {
+        return Ok(Box::pin(system_endpoint::call(node, caller, record, back)).await);
+    }
+    let target = match target_of(node, caller, &record).await? {
+        Ok(target) => target,
+        Err(outcome) => return Ok(result(outcome)),
+    };
+    let Some(callback) = callback_url(node, caller, &target.endpoint) else {
+        return Ok(result(call_error(NO_CALLBACK_URL)));
+    };
+    let reference = NexusOperationReference {
+        namespace_id: row.namespace_id.clone(),
+        entity_id: row.workflow_id.clone(),
+        run_id: row.run_id.clone(),
+        scheduled_event_id: row.scheduled_event_id,
+        request_id: record.request_id.clone(),
+    };
+    let token = node.state().nexus.endpoints().key.sign(&reference);
+    let token = token.ok_or_else(|| Error::Unavailable("the key of completion tokens is not known yet".into()))?;
+    let links: Vec<_> = link::to_url(&back).into_iter().collect();
+    let mut header = std::mem::take(&mut record.header);
+    header.insert(header::REQUEST_ID.into(), record.request_id.clone());
+    header.insert(header::LINK.into(), link::header_value(&links));
+    if let Some(left) = time_for_operation(&record, node.now().as_nanos()) {
+        header.entry(header::OPERATION_TIMEOUT.into()).or_insert_with(|| header::write_timeout(left));
+    }
+    let start = StartOperationRequest {
+        service: record.service,
+        operation: record.operation,
+        request_id: record.request_id,
+        callback,
+        payload: Some(record.input.unwrap_or_else(content::null)),
+        callback_header: [(header::CALLBACK_TOKEN.to_owned(), token)].into(),
+        links,
+    };
+    Ok(call(node, caller, &target, header, request::Variant::StartOperation(start)).await)
+}
+
+fn callback_url<R: Runtime>(node: &Node<R>, caller: &Namespace, endpoint: &Endpoint) -> Option<String> {
+    let config = &node.config().nexus;
+    let settings = config.settings.get();
+    if endpoint.url.is_empty() && settings.uses_system_callback {
+        return Some(SYSTEM_CALLBACK.into());
+    }
+    settings.callback_url(caller, config.own_origin.as_deref())
+}
+
+/// How long the handler has once it has started the operation.
+fn time_for_operation(record: &NexusOperationRecord, now_ns: i64) -> Option<Duration> {
+    let rest = || record.scheduled_ns.saturating_add(record.schedule_to_close_ns).saturating_sub(now_ns);
+    let limits = [(record.schedule_to_close_ns != 0).then(rest), Some(record.start_to_close_ns).filter(|ns| *ns != 0)];
+    limits.into_iter().flatten().min().and_then(span)
+}
+
+pub(super) async fn cancel<R: Runtime>(
+    node: &Node<R>,
+    caller: &Namespace,
+    record: NexusOperationRecord,
+) -> Result<NexusResult, Error> {
+    let variant = server::cancel_request(&record.service, &record.operation, &record.token);
+    Ok(match target_of(node, caller, &record).await? {
+        Ok(target) => call(node, caller, &target, record.header, variant).await,
+        Err(outcome) => result(outcome),
+    })
+}
+
+async fn call<R: Runtime>(
+    node: &Node<R>,
+    caller: &Namespace,
+    Target { endpoint, timeout }: &Target,
+    mut header: BTreeMap<String, String>,
+    variant: request::Variant,
+) -> NexusResult {
+    let (is_start, size_max) =
+        (matches!(variant, request::Variant::StartOperation(_)), result_size_max(node, &caller.id));
+    header.insert(header::USER_AGENT.into(), header::SERVER_AGENT.into());
+    header.insert(header::REQUEST_TIMEOUT.into(), header::write_timeout(*timeout));
+    let mut request = Request { header, variant: Some(variant), ..Request::default() };
+    let outcome = if endpoint.url.is_empty() {
+        // What a worker would see if the request had come over HTTP.
+        request.capabilities = Some(request::Capabilities { temporal_failure_responses: is_start });
+        request.header.extend((!is_start).then(|| ("content-length".into(), "0".into())));
+        request.endpoint.clone_from(&endpoint.name);
+        let queue = tasks::queue(&endpoint.namespace_id, &endpoint.task_queue);
+        worker::result_of(tasks::dispatch(node, queue, request, *timeout).await, is_start)
+    } else {
+        sometimes!("nexus: external endpoint called");
+        let mut sent = match client::write_request(&endpoint.url, &request) {
+            Ok(sent) => sent,
+            Err(why) => return result(final_call_error(why)),
+        };
+        sent.extensions_mut().insert(WithCredentials);
+        match send(node, sent, size_max, *timeout).await {
+            Ok(response) => client::read_response(&response, is_start),
+            Err(HttpError::Transport(why)) => return result(call_error(why)),
+            Err(error @ HttpError::TooLarge) => return result(final_call_error(error.to_string())),
+        }
+    };
+    if size_of(outcome.result.as_ref()) > size_max {
+        return result(final_call_error(HttpError::TooLarge.to_string()));
+    }
+    outcome
+}

@@ -1,0 +1,57 @@
+//! Carries out the operation of the system endpoint. The frontend has validated its input.
+
+use mainstay_api::log::command::Op;
+use mainstay_api::log::nexus_result::Result as Outcome;
+use mainstay_api::log::{Command, NexusResult, reply::Reply};
+use mainstay_api::record::NexusOperationRecord;
+use mainstay_api::temporal::common::v1::Link;
+use mainstay_api::temporal::failure::v1::{Failure, ServerFailureInfo, failure::FailureInfo};
+use mainstay_engine::Error;
+use mainstay_nexus::{result, system};
+use mainstay_runtime::Runtime;
+
+use crate::node::Node;
+use crate::routing::propose;
+use crate::service::Namespace;
+
+/// Every attempt has the operation's request id, so the signal is delivered once.
+pub(super) async fn call<R: Runtime>(
+    node: &Node<R>,
+    caller: &Namespace,
+    record: NexusOperationRecord,
+    back: Link,
+) -> NexusResult {
+    let mut request = match system::read_input(&record.service, &record.operation, record.input.as_ref()) {
+        Ok(request) => request,
+        Err(why) => return result(outcome_of(Error::invalid(why))),
+    };
+    (request.namespace, request.request_id, request.links) = (caller.name.clone(), record.request_id, vec![back]);
+    let (namespace_id, workflow_id) = (caller.id.clone(), request.workflow_id.clone());
+    let command = Command { namespace_id, workflow_id, op: Some(Op::SignalWithStart(request)), ..Command::default() };
+    match propose::run_command(node, command).await.map(|reply| reply.reply) {
+        Ok(Some(Reply::SignalWithStart(mut response))) => {
+            // As recorded.
+            response.first_execution_run_id.clear();
+            let result = Some(Outcome::Completed(system::payload_of(&response)));
+            NexusResult { result, links: response.signal_link.into_iter().collect() }
+        }
+        Ok(_) => result(outcome_of(Error::Internal("unexpected response to a signal with start".into()))),
+        Err(error) => result(outcome_of(error)),
+    }
+}
+
+/// The names of final errors are those of Temporal's error types.
+fn outcome_of(error: Error) -> Outcome {
+    let name = match error {
+        Error::AlreadyStarted { .. } => Some("WorkflowExecutionAlreadyStarted"),
+        Error::InvalidArgument(_) => Some("InvalidArgument"),
+        Error::FailedPrecondition(_) => Some("FailedPrecondition"),
+        Error::NotFound(_) | Error::NamespaceNotFound(_) => Some("NotFound"),
+        Error::Unimplemented(_) => Some("Unimplemented"),
+        _ => None,
+    };
+    let message = name.map_or_else(|| error.to_string(), |name| format!("{name}: {error}"));
+    let failure_info = Some(FailureInfo::ServerFailureInfo(ServerFailureInfo { non_retryable: name.is_some() }));
+    let failure = Failure { message, failure_info, ..Failure::default() };
+    if name.is_some() { Outcome::Failed(failure) } else { Outcome::Retryable(failure) }
+}

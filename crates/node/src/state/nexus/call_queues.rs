@@ -1,0 +1,262 @@
+//! The outbound calls of the shards that this node leads, in one queue for each destination.
+//!
+//! Each destination has its own concurrency limit and circuit breaker, and they share nothing. So one that is slow or dead delays only
+//! the calls to itself.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
+use std::time::Duration;
+
+use mainstay_api::record::{TaskRow, task_row::Kind};
+use mainstay_base::{Knob, Timestamp, sometimes};
+use mainstay_nexus::address::SYSTEM_CALLBACK;
+use mainstay_nexus::breaker::Breaker;
+use mainstay_nexus::system;
+use tokio::sync::Notify;
+
+use crate::lock;
+
+/// Calls to one destination that a node makes at a time.
+const CONCURRENCY: Knob<usize> = Knob::new("nexus: concurrent calls to a destination", 128, &[1, 4]);
+/// A destination that has had no call for this long is forgotten, with its failures.
+const IDLE_FOR: Duration = Duration::from_secs(600);
+
+/// An endpoint or the origin of callbacks, as one namespace calls it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Destination {
+    pub(crate) namespace_id: String,
+    /// Names of endpoints have no scheme, so the two kinds cannot be confused.
+    pub(crate) name: String,
+}
+
+impl Destination {
+    pub(crate) fn new(namespace_id: &str, name: &str) -> Self {
+        Self { namespace_id: namespace_id.into(), name: name.into() }
+    }
+
+    /// Calls within the cluster go to many workflows, so the failure of one says nothing about the next.
+    fn has_breaker(&self) -> bool {
+        self.name != SYSTEM_CALLBACK && self.name != system::ENDPOINT
+    }
+}
+
+/// A call that waits or is under way.
+#[derive(Clone, Debug)]
+pub(crate) struct QueuedCall {
+    pub(crate) group: u32,
+    pub(crate) row: TaskRow,
+    /// Its place in the order of arrival. A row that is added again gets another.
+    ticket: u64,
+}
+
+impl QueuedCall {
+    pub(crate) fn destination(&self) -> Destination {
+        Destination::new(&self.row.namespace_id, &self.row.task_queue)
+    }
+
+    pub(crate) fn is_callback(&self) -> bool {
+        self.row.kind() == Kind::Callback
+    }
+}
+
+#[derive(Default)]
+struct Queue {
+    waiting: BTreeMap<u64, QueuedCall>,
+    running: usize,
+    breaker: Breaker,
+    used: Duration,
+}
+
+#[derive(Default)]
+struct Inner {
+    queues: BTreeMap<Destination, Queue>,
+    /// The tickets of the rows that are wanted, by group and sequence.
+    tickets: BTreeMap<(u32, u64), u64>,
+    last_ticket: u64,
+    /// From when a destination may have a call to start.
+    due: BTreeSet<(Duration, Destination)>,
+    swept: Duration,
+}
+
+/// All destinations.
+#[derive(Default)]
+pub(crate) struct CallQueues {
+    inner: Mutex<Inner>,
+    /// Notified when [`Self::take`] may have something new.
+    pub(crate) changed: Notify,
+}
+
+/// The node's clock never goes back, which is all that a breaker needs.
+fn monotonic(now: Timestamp) -> Duration {
+    Duration::from_nanos(now.as_nanos().max(0).unsigned_abs())
+}
+
+impl CallQueues {
+    /// Queues the call of a row, unless it waits or is under way already.
+    pub(crate) fn add(&self, group: u32, row: TaskRow) {
+        let mut inner = lock(&self.inner);
+        if inner.tickets.contains_key(&(group, row.sequence)) {
+            return;
+        }
+        inner.last_ticket += 1;
+        let call = QueuedCall { group, row, ticket: inner.last_ticket };
+        inner.tickets.insert((group, call.row.sequence), call.ticket);
+        inner.due.insert((Duration::ZERO, call.destination()));
+        inner.queues.entry(call.destination()).or_default().waiting.insert(call.ticket, call);
+        self.changed.notify_one();
+    }
+
+    /// A row is gone. If its call is under way, it goes on without effect.
+    pub(crate) fn remove(&self, group: u32, row: &TaskRow) {
+        let mut inner = lock(&self.inner);
+        if let Some(ticket) = inner.tickets.remove(&(group, row.sequence))
+            && let Some(queue) = inner.queues.get_mut(&Destination::new(&row.namespace_id, &row.task_queue))
+        {
+            queue.waiting.remove(&ticket);
+        }
+    }
+
+    /// The leadership of a group has begun or ended.
+    pub(crate) fn remove_group(&self, group: u32) {
+        let mut inner = lock(&self.inner);
+        inner.tickets.retain(|(of, _), _| *of != group);
+        inner.queues.values_mut().for_each(|queue| queue.waiting.retain(|_, call| call.group != group));
+    }
+
+    /// Whether anything waits for the result of a call.
+    pub(crate) fn is_wanted(&self, call: &QueuedCall) -> bool {
+        lock(&self.inner).tickets.get(&(call.group, call.row.sequence)) == Some(&call.ticket)
+    }
+
+    /// The calls that may start now, and how long it is until a breaker lets another one through. Each must be [`Self::ended`].
+    pub(crate) fn take(&self, now: Timestamp) -> (Vec<QueuedCall>, Duration) {
+        let (mut inner, now, mut started) = (lock(&self.inner), monotonic(now), Vec::new());
+        let Inner { queues, due, swept, .. } = &mut *inner;
+        while due.first().is_some_and(|(from, _)| *from <= now) {
+            let Some(queue) = due.pop_first().and_then(|(_, destination)| queues.get_mut(&destination)) else {
+                continue;
+            };
+            while queue.running < queue.breaker.calls_max(CONCURRENCY.get(), now)
+                && let Some((_, call)) = queue.waiting.pop_first()
+            {
+                queue.running += 1;
+                started.push(call);
+            }
+            sometimes!(!queue.waiting.is_empty(), "nexus: call waits for its destination");
+        }
+        if now >= *swept + IDLE_FOR {
+            *swept = now;
+            queues.retain(|_, queue| !queue.is_idle() || now < queue.used + IDLE_FOR);
+        }
+        (started, due.first().map_or(IDLE_FOR, |(from, _)| *from - now))
+    }
+
+    /// The destination has responded to a call, or has failed to. Returns whether that has opened its breaker.
+    pub(crate) fn responded(&self, destination: &Destination, is_final: bool, now: Timestamp) -> bool {
+        let mut inner = lock(&self.inner);
+        let Some(queue) = inner.queues.get_mut(destination).filter(|_| destination.has_breaker()) else { return false };
+        queue.used = monotonic(now);
+        if is_final {
+            queue.breaker.succeeded();
+            return false;
+        }
+        let has_opened = queue.breaker.failed(queue.used);
+        if let Some(until) = queue.breaker.open_until().filter(|_| has_opened) {
+            sometimes!("nexus: circuit breaker opened");
+            inner.due.insert((until, destination.clone()));
+            self.changed.notify_one();
+        }
+        has_opened
+    }
+
+    /// A call is no longer under way. Returns whether its row is still there, as far as is known.
+    pub(crate) fn ended(&self, call: &QueuedCall) -> bool {
+        let (mut inner, destination) = (lock(&self.inner), call.destination());
+        let key = (call.group, call.row.sequence);
+        let is_wanted = inner.tickets.get(&key) == Some(&call.ticket);
+        if is_wanted {
+            inner.tickets.remove(&key);
+        }
+        let Some(queue) = inner.queues.get_mut(&destination) else { return is_wanted };
+        queue.running -= 1;
+        if !queue.waiting.is_empty() {
+            inner.due.insert((Duration::ZERO, destination));
+            self.changed.notify_one();
+        } else if queue.is_idle() && queue.breaker.is_clear() {
+            inner.queues.remove(&destination);
+        }
+        is_wanted
+    }
+
+    /// Whether the breaker of a destination lets no call through.
+    pub(crate) fn is_blocked(&self, destination: &Destination, now: Timestamp) -> bool {
+        let inner = lock(&self.inner);
+        inner.queues.get(destination).is_some_and(|queue| queue.breaker.calls_max(1, monotonic(now)) == 0)
+    }
+}
+
+impl Queue {
+    fn is_idle(&self) -> bool {
+        self.running == 0 && self.waiting.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn row(destination: &str, sequence: u64) -> TaskRow {
+        TaskRow { task_queue: destination.into(), sequence, ..TaskRow::default() }
+    }
+
+    fn at(seconds: i64) -> Timestamp {
+        Timestamp::from_nanos(seconds * 1_000_000_000)
+    }
+
+    fn sequences(queues: &CallQueues, seconds: i64) -> Vec<u64> {
+        queues.take(at(seconds)).0.iter().map(|call| call.row.sequence).collect()
+    }
+
+    #[test]
+    fn a_slow_destination_delays_only_its_own_calls() {
+        let queues = CallQueues::default();
+        (0..1_000).for_each(|sequence| queues.add(1, row("slow", sequence)));
+        let (running, _) = queues.take(at(1));
+        assert_eq!(running.len(), CONCURRENCY.get());
+        queues.add(1, row("slow", 0));
+        queues.add(1, row("other", 1_000));
+        assert_eq!(sequences(&queues, 1), [1_000]);
+        queues.remove(1, &row("slow", 128));
+        assert!(queues.ended(&running[0]));
+        assert_eq!(sequences(&queues, 1), [129]);
+    }
+
+    #[test]
+    fn an_open_breaker_lets_one_call_through_after_its_time() {
+        let (queues, dead) = (CallQueues::default(), Destination::new("", "dead"));
+        (0..6).for_each(|sequence| queues.add(1, row("dead", sequence)));
+        for call in queues.take(at(1)).0 {
+            queues.responded(&dead, false, at(1));
+            queues.ended(&call);
+        }
+        (6..9).for_each(|sequence| queues.add(1, row("dead", sequence)));
+        let (none, wait) = queues.take(at(2));
+        assert!(none.is_empty() && wait == Duration::from_secs(4) && queues.is_blocked(&dead, at(2)));
+        let (trial, _) = queues.take(at(6));
+        assert_eq!(trial.len(), 1);
+        queues.responded(&dead, true, at(6));
+        queues.ended(&trial[0]);
+        assert_eq!(sequences(&queues, 6), [7, 8]);
+    }
+
+    #[test]
+    fn a_call_of_an_earlier_leadership_does_not_end_the_new_one() {
+        let queues = CallQueues::default();
+        queues.add(1, row("e", 7));
+        let (earlier, _) = queues.take(at(1));
+        queues.remove_group(1);
+        queues.add(1, row("e", 7));
+        let (later, _) = queues.take(at(1));
+        assert!(!queues.ended(&earlier[0]) && queues.is_wanted(&later[0]));
+    }
+}

@@ -1,0 +1,34 @@
+//! The trait through which a server calls other servers over HTTP. `mainstay-http-client` implements it, and so does the simulator.
+
+use std::fmt::Debug;
+use std::future::Future;
+use std::pin::Pin;
+
+use bytes::Bytes;
+use http::{Request, Response};
+
+/// Why a request has no response.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum HttpError {
+    /// No connection, or it broke. The server may have got the request.
+    #[error("{0}")]
+    Transport(String),
+    /// The body is larger than the caller allows.
+    #[error("http: response body too large")]
+    TooLarge,
+}
+
+/// A response under way.
+pub type Sending<'a> = Pin<Box<dyn Future<Output = Result<Response<Bytes>, HttpError>> + Send + 'a>>;
+
+/// An extension of a request: it may carry the credentials that the operator has configured for its origin. Users choose the URLs of other
+/// requests, and must not act with those credentials.
+#[derive(Clone, Copy, Debug)]
+pub struct WithCredentials;
+
+/// An HTTP client.
+pub trait HttpClient: Debug + Send + Sync + 'static {
+    /// Sends a request once, and reads the response whatever its status. Redirects are not followed. There is no timeout: the caller drops
+    /// the future.
+    fn send(&self, request: Request<Bytes>, body_size_max: usize) -> Sending<'_>;
+}

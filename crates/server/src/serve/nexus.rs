@@ -1,0 +1,59 @@
+//! The flags of outbound Nexus calls, and the HTTP client that follows from them.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use clap::Args;
+use mainstay_http_client::{Client, Options};
+use mainstay_nexus::address::Origin;
+
+use crate::Failure;
+
+/// Flags of both start commands.
+#[derive(Debug, Default, Args)]
+pub struct NexusFlags {
+    /// A PEM bundle of the CAs that external Nexus endpoints and callback URLs must have their certificates from. Default: the
+    /// system's trust store.
+    #[arg(long, value_name = "FILE")]
+    pub nexus_ca: Option<PathBuf>,
+    /// Sends the API key or token in FILE with calls to external Nexus endpoints at this origin, such as
+    /// https://billing.example.com:7243=/etc/mainstay/billing.key. Repeatable. The file is read for each call.
+    #[arg(long, value_name = "ORIGIN=FILE", value_parser = credentials)]
+    pub nexus_credentials: Vec<(Origin, PathBuf)>,
+}
+
+fn credentials(text: &str) -> Result<(Origin, PathBuf), &'static str> {
+    const FORM: &str =
+        "it must be an origin and a file, such as https://billing.example.com:7243=/etc/mainstay/billing.key";
+    let (origin, file) = text.split_once('=').filter(|(_, file)| !file.is_empty()).ok_or(FORM)?;
+    // A path would suggest that other endpoints of that server do not get the token.
+    let has_no_path = origin.trim_end_matches('/').matches('/').count() == 2;
+    Ok((Origin::of(origin).filter(|_| has_no_path).ok_or(FORM)?, file.into()))
+}
+
+impl NexusFlags {
+    /// Reads the files once, so that a mistake stops the start.
+    pub fn client(self) -> Result<Arc<Client>, Failure> {
+        let mut options = Options { ca_file: self.nexus_ca, keeps_connections: true, ..Options::default() };
+        for (origin, file) in self.nexus_credentials {
+            if options.token_files.insert(origin.clone(), file).is_some() {
+                return Err(format!("--nexus-credentials names {origin} twice"));
+            }
+        }
+        Client::new(options).map(Arc::new).map_err(|why| format!("--nexus-ca or --nexus-credentials: {why}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn credentials_are_for_an_origin() {
+        let (origin, file) = credentials("https://B.example/=/a=b").expect("is fine");
+        assert_eq!((origin.to_string(), file), ("https://b.example:443".into(), "/a=b".into()));
+        for wrong in ["https://b.example", "https://b.example=", "b.example=/a", "https://b.example/nexus=/a"] {
+            assert!(credentials(wrong).is_err(), "{wrong}");
+        }
+    }
+}

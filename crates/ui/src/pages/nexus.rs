@@ -1,0 +1,194 @@
+//! Nexus: the cluster's endpoints, and the operations and callbacks that a run waits for.
+
+use std::sync::Arc;
+
+use axum::extract::{Query, State};
+use axum::response::Response;
+use mainstay_api::temporal::common::v1::callback::Variant as Callback;
+use mainstay_api::temporal::enums::v1::CallbackState;
+use mainstay_api::temporal::failure::v1::Failure;
+use mainstay_api::temporal::nexus::v1::Endpoint;
+use mainstay_api::temporal::nexus::v1::endpoint_target::Variant as Target;
+use mainstay_api::temporal::operatorservice::v1::ListNexusEndpointsRequest;
+use mainstay_api::temporal::workflow::v1::{CallbackInfo, PendingNexusOperationInfo};
+use mainstay_api::temporal::workflowservice::v1::DescribeWorkflowExecutionResponse;
+use maud::{Markup, html};
+use serde::Deserialize;
+
+use crate::api::ask;
+use crate::context::RequestContext;
+use crate::format::{enum_words, time_of};
+use crate::link::{Links, parameters};
+use crate::problem::Problem;
+use crate::shell::{Section, Shell};
+use crate::{Ui, json, payload};
+
+/// Rows of a table.
+const ROWS: usize = 100;
+
+/// Where a page of endpoints begins.
+#[derive(Debug, Default, Deserialize)]
+pub struct Asked {
+    #[serde(default)]
+    from: String,
+}
+
+/// The list of endpoints.
+pub async fn endpoints(
+    State(ui): State<Arc<Ui>>,
+    Query(asked): Query<Asked>,
+    context: RequestContext,
+) -> Result<Response, Problem> {
+    let request =
+        ListNexusEndpointsRequest { page_size: ROWS as i32, next_page_token: asked.from.into(), name: String::new() };
+    let listed = ask(ui.api.operator().list_nexus_endpoints(request)).await?;
+    let body = html! {
+        h1 { "Nexus endpoints" }
+        @if listed.endpoints.is_empty() {
+            p.muted { "There are none. Through an endpoint, workflows call services in other namespaces or clusters. Create one with:" }
+            p { code { "temporal operator nexus endpoint create --name NAME --target-namespace NAMESPACE --target-task-queue QUEUE" } }
+        } @else {
+            table.list {
+                caption.sr { "Nexus endpoints" }
+                thead { tr { th scope="col" { "Endpoint" } th scope="col" { "Target" } th scope="col" { "Description" } th scope="col" { "Changed" } } }
+                tbody { @for endpoint in &listed.endpoints { (endpoint_row(&ui, endpoint)) } }
+            }
+        }
+        @if !listed.next_page_token.is_empty() {
+            p { a href=(parameters(&[("from", &String::from_utf8_lossy(&listed.next_page_token))])) { "More endpoints" } }
+        }
+    };
+    let shell = Shell { section: Section::Nexus, namespace: None, title: "Nexus endpoints", events: None };
+    Ok(shell.answer(&ui, &context, body).await)
+}
+
+fn endpoint_row(ui: &Ui, endpoint: &Endpoint) -> Markup {
+    let spec = endpoint.spec.clone().unwrap_or_default();
+    html! {
+        tr {
+            td { b { (spec.name) } br; span.muted.mono { (endpoint.id) } }
+            td data-label="Target" {
+                @match spec.target.and_then(|target| target.variant) {
+                    Some(Target::Worker(worker)) => {
+                        @let links = Links { base: &ui.config.public_path, namespace: &worker.namespace };
+                        "task queue " a href=(links.task_queue(&worker.task_queue)) { (worker.task_queue) } " in " (worker.namespace)
+                    }
+                    Some(Target::External(external)) => span.mono { (external.url) },
+                    None => {}
+                }
+            }
+            td { @if let Some(description) = &spec.description { (payload::of(description).line()) } }
+            td data-label="Changed" { (time_of(endpoint.last_modified_time.as_ref().or(endpoint.created_time.as_ref()))) }
+        }
+    }
+}
+
+/// One row of either table.
+struct Call<'a> {
+    what: Markup,
+    state: String,
+    /// Why the state does not change.
+    blocked_reason: &'a str,
+    attempts: i32,
+    next: Option<&'a prost_types::Timestamp>,
+    failure: Option<&'a Failure>,
+}
+
+/// The tables of pending operations and of callbacks, if the run has any.
+pub fn pending(described: &DescribeWorkflowExecutionResponse) -> Markup {
+    let is_open = described.workflow_execution_info.as_ref().is_none_or(|info| info.close_time.is_none());
+    // Nobody waits any more for what a closed run has left behind.
+    let operations = described.pending_nexus_operations.iter().filter(|_| is_open).map(of_operation);
+    html! {
+        (table("Pending Nexus operations", "Operation", &operations.collect::<Vec<_>>()))
+        (table("Callbacks", "Callback", &described.callbacks.iter().map(of_callback).collect::<Vec<_>>()))
+    }
+}
+
+fn of_operation(operation: &PendingNexusOperationInfo) -> Call<'_> {
+    let what =
+        html! { b { (operation.service) "/" (operation.operation) } br; span.muted.mono { (operation.endpoint) } };
+    match &operation.cancellation_info {
+        Some(cancellation) => Call {
+            what,
+            state: format!(
+                "Cancellation: {}",
+                enum_words(cancellation.state().as_str_name(), "NEXUS_OPERATION_CANCELLATION_STATE_").to_lowercase()
+            ),
+            blocked_reason: &cancellation.blocked_reason,
+            attempts: cancellation.attempt,
+            next: cancellation.next_attempt_schedule_time.as_ref(),
+            failure: cancellation.last_attempt_failure.as_ref(),
+        },
+        None => Call {
+            what,
+            state: enum_words(operation.state().as_str_name(), "PENDING_NEXUS_OPERATION_STATE_"),
+            blocked_reason: &operation.blocked_reason,
+            attempts: operation.attempt,
+            next: operation.next_attempt_schedule_time.as_ref(),
+            failure: operation.last_attempt_failure.as_ref(),
+        },
+    }
+}
+
+/// Without its headers, which hold the token.
+fn of_callback(callback: &CallbackInfo) -> Call<'_> {
+    let url = match callback.callback.as_ref().and_then(|callback| callback.variant.as_ref()) {
+        Some(Callback::Nexus(nexus)) => nexus.url.as_str(),
+        _ => "",
+    };
+    Call {
+        what: html! { span.mono { (url) } },
+        state: match callback.state() {
+            CallbackState::Standby => "Waits for the workflow's end".into(),
+            state => enum_words(state.as_str_name(), "CALLBACK_STATE_"),
+        },
+        blocked_reason: &callback.blocked_reason,
+        attempts: callback.attempt,
+        next: callback.next_attempt_schedule_time.as_ref(),
+        failure: callback.last_attempt_failure.as_ref(),
+    }
+}
+
+fn table(title: &str, first_column: &str, calls: &[Call<'_>]) -> Markup {
+    html! {
+        @if !calls.is_empty() {
+            h2 { (title) " " small { (calls.len()) } }
+            table.list.pending {
+                caption.sr { (title) }
+                thead { tr {
+                    th scope="col" { (first_column) } th scope="col" { "State" } th.number scope="col" { "Attempts" }
+                    th scope="col" { "Next attempt" } th scope="col" { "Last failure" }
+                } }
+                tbody { @for call in calls.iter().take(ROWS) { (row(call)) } }
+            }
+        }
+    }
+}
+
+fn row(call: &Call<'_>) -> Markup {
+    html! {
+        tr {
+            td { (call.what) }
+            td { (call.state) @if !call.blocked_reason.is_empty() { br; span.muted { (call.blocked_reason) } } }
+            td.number data-label="Attempts" { (call.attempts) }
+            td data-label="Next attempt" { @if call.next.is_some() { (time_of(call.next)) } }
+            td.failure {
+                @match call.failure {
+                    Some(failure) => details {
+                        summary.bad { (message_of(failure)) }
+                        (json::fields(&json::of("temporal.api.failure.v1.Failure", &prost::Message::encode_to_vec(failure))))
+                    },
+                    None => span.muted { "none" },
+                }
+            }
+        }
+    }
+}
+
+/// A handler error often has its message only in its cause.
+fn message_of(failure: &Failure) -> &str {
+    let mut messages =
+        std::iter::successors(Some(failure), |failure| failure.cause.as_deref()).map(|it| it.message.as_str());
+    messages.find(|message| !message.is_empty()).unwrap_or("handler error")
+}

@@ -1,0 +1,96 @@
+//! HTTP between clusters, over the simulated network: a node's Nexus routes, and the client with which it calls those of others.
+//!
+//! A host name such as `machines-1-3` stands for these machines, as a DNS name with several addresses does.
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Request, Response};
+use http_body_util::{BodyExt, Full};
+use hyper::body::Incoming;
+use hyper_util::rt::TokioIo;
+use mainstay_frontend::Router;
+use mainstay_nexus::server::Route;
+use mainstay_node::Node;
+use mainstay_runtime::http_client::{HttpClient, HttpError, Sending};
+use mainstay_runtime::{AsyncRuntime, Runtime};
+use mainstay_sim_runtime::{HyperExecutor, Listener, SimRuntime, draw};
+
+use crate::cluster::address;
+
+pub(crate) const HTTP_PORT: u16 = 7243;
+/// Then the next address is tried.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How other clusters reach the machines with these numbers.
+#[must_use]
+pub fn http_origin(machines: &RangeInclusive<u8>) -> String {
+    format!("http://machines-{}-{}:{HTTP_PORT}", machines.start(), machines.end())
+}
+
+fn resolve(host: &str) -> Option<Vec<SocketAddr>> {
+    let (first, last) = host.strip_prefix("machines-")?.split_once('-')?;
+    Some((first.parse().ok()?..=last.parse().ok()?).map(|number| address(number, HTTP_PORT)).collect())
+}
+
+fn failed(error: impl ToString) -> HttpError {
+    HttpError::Transport(error.to_string())
+}
+
+/// Opens a connection for each request.
+#[derive(Debug)]
+pub(crate) struct Client;
+
+impl HttpClient for Client {
+    fn send(&self, request: Request<Bytes>, body_size_max: usize) -> Sending<'_> {
+        Box::pin(async move {
+            let mut addresses = request.uri().host().and_then(resolve).ok_or_else(|| failed("no such host"))?;
+            let first = draw(0..addresses.len() as u64) as usize;
+            addresses.rotate_left(first);
+            for address in addresses {
+                if let Ok(Ok(stream)) = SimRuntime::timeout(CONNECT_TIMEOUT, SimRuntime::connect(address)).await {
+                    let handshake = hyper::client::conn::http2::handshake(HyperExecutor, TokioIo::new(stream));
+                    let (mut sender, connection) = handshake.await.map_err(failed)?;
+                    drop(SimRuntime::spawn(connection));
+                    let (head, body) = sender.send_request(request.map(Full::new)).await.map_err(failed)?.into_parts();
+                    let body = body.collect().await.map_err(failed)?.to_bytes();
+                    return if body.len() > body_size_max {
+                        Err(HttpError::TooLarge)
+                    } else {
+                        Ok(Response::from_parts(head, body))
+                    };
+                }
+            }
+            Err(failed("connection refused"))
+        })
+    }
+}
+
+/// A request's body as the frontend reads it.
+struct Body(Incoming);
+
+impl mainstay_frontend::LazyBody for Body {
+    async fn read(self, size_max: usize) -> Result<Option<Bytes>, String> {
+        let body = self.0.collect().await.map_err(|error| error.to_string())?.to_bytes();
+        Ok(Some(body).filter(|body| body.len() <= size_max))
+    }
+}
+
+/// Serves the routes of Nexus for ever.
+pub(crate) async fn serve(mut listener: Listener, router: Router<SimRuntime, Node<SimRuntime>>) {
+    loop {
+        let Ok((stream, _)) = SimRuntime::accept(&mut listener).await else { continue };
+        let router = router.clone();
+        let service = hyper::service::service_fn(move |request: Request<Incoming>| {
+            let (router, (head, body)) = (router.clone(), request.into_parts());
+            let route = Route::of(head.uri.path()).expect("clusters call only the routes of Nexus");
+            async move { Ok::<_, Infallible>(router.handle_nexus(route, head, Body(body)).await.map(Full::new)) }
+        });
+        drop(SimRuntime::spawn(
+            hyper::server::conn::http2::Builder::new(HyperExecutor).serve_connection(TokioIo::new(stream), service),
+        ));
+    }
+}
