@@ -37,6 +37,7 @@ MINIMAL = {
     "ResetWorkflowExecution": {"workflow_execution": EXECUTION, "request_id": "r", "workflow_task_finish_event_id": 4},
     "SignalWithStartWorkflowExecution": {**START, "signal_name": "s"},
     "StartBatchOperation": {"job_id": "refused", "reason": "r", "visibility_query": "WorkflowId = 'absent'"},
+    "StartNexusOperationExecution": {"operation_id": "refused", "endpoint": "e", "service": "s", "operation": "o"},
     "StartWorkflowExecution": START,
     "UpdateActivityExecutionOptions": {**EXECUTION, "activity_id": "a"},
     "UpdateActivityOptions": {"execution": EXECUTION, "id": "a"},

@@ -21,7 +21,7 @@ STANDALONE = "standalone activities are to come"
 DIFFERS = [
     (r"\.indexedFields\.TemporalPauseInfo\.data$", "it names the workflow, whose id differs"),
     (r"\.indexedFields\.BuildIds\.data$|\.worker_version_capabilities\.build_id$", "a worker's build is a hash of its code"),
-    (r"^cluster system: \.out\.capabilities\.(nexus|serverScaledDeployments)$", "to come"),
+    (r"^cluster system: \.out\.capabilities\.serverScaledDeployments$", "to come"),
     (r"\.capabilities\.standaloneActivit", STANDALONE),
     (r"\.capabilities\.workerPollCompleteOnShutdown$", "this server always ends the polls of a worker that goes"),
     (r"^cluster describe: \.out\.versionInfo$", "this server says which version it is"),

@@ -290,10 +290,6 @@ NEWER = {
     "RequestCancelActivityExecution": {"activity_id": "a"}, "TerminateActivityExecution": {"activity_id": "a"},
     "DeleteActivityExecution": {"activity_id": "a"},
     "UpdateWorkerDeploymentVersionComputeConfig": {}, "ValidateWorkerDeploymentVersionComputeConfig": {},
-    "CountNexusOperationExecutions": {}, "ListNexusOperationExecutions": {}, "StartNexusOperationExecution": {},
-    "DescribeNexusOperationExecution": {}, "PollNexusOperationExecution": {}, "TerminateNexusOperationExecution": {},
-    "RequestCancelNexusOperationExecution": {},
-    "CreateNexusEndpoint": {}, "UpdateNexusEndpoint": {}, "DeleteNexusEndpoint": {},
     "AddOrUpdateRemoteCluster": {},
 }
 """Calls of T2 and T3 commands. One that is implemented answers something else, and is struck from here with a test of its own."""

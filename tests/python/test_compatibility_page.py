@@ -28,7 +28,7 @@ DISPOSABLE = {"DeleteNamespace": "to-delete", "DeprecateNamespace": "to-deprecat
 INCONCLUSIVE = {grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED}
 """The handler may not have run, so these do not show that a method is implemented."""
 
-ALL_FEATURES = ["--dynamic-config-value", "frontend.WorkflowPauseEnabled=true"]
+ALL_FEATURES = ["--dynamic-config-value", "frontend.WorkflowPauseEnabled=true", "--dynamic-config-value", "nexusoperation.enableStandalone=true"]
 """Turns on what is off by default."""
 
 ALWAYS_REFUSED = re.compile("is disabled on this namespace|not configured for visibility archival|cannot be found in clusters cache")
@@ -69,9 +69,6 @@ def state_of(channel: grpc.Channel, method: MethodDescriptor) -> str:
     request = message_factory.GetMessageClass(method.input_type)()
     if "namespace" in method.input_type.fields_by_name:
         request.namespace = DISPOSABLE.get(method.name, NAMESPACE)
-    if method.name == "PollNexusTaskQueue":
-        # It validates the request and registers the worker's version before it returns UNIMPLEMENTED.
-        request.task_queue.name = "queue"
     try:
         channel.unary_unary(f"/{method.containing_service.full_name}/{method.name}")(request.SerializeToString(), timeout=20)
     except grpc.RpcError as error:

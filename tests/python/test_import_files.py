@@ -70,7 +70,7 @@ async def test_what_is_unknown_is_left_out_with_a_warning(bring: Import, client:
     start_of(history)["completionCallbacks"] = [{"nexus": {"url": "temporal://system"}}]
     answer = bring(history)
     done(answer)
-    for words in ["Attributes.novelty", "initiator = CONTINUE_AS_NEW_INITIATOR_MOON", "Payload.checksum", "completion callbacks"]:
+    for words in ["Attributes.novelty", "initiator = CONTINUE_AS_NEW_INITIATOR_MOON", "Payload.checksum", "a Nexus operation waits"]:
         assert words in answer.stderr
     first = (await client.get_workflow_handle(workflow_id).fetch_history()).events[0]
     assert first.workflow_execution_started_event_attributes.input.payloads[0].data == b'"Ada"'

@@ -18,6 +18,7 @@ from temporalio.common import RetryPolicy
 from temporalio.exceptions import ApplicationError, WorkflowAlreadyStartedError
 from temporalio.service import RPCError
 
+import billing
 from conftest import a_worker
 from support import Server, free_port
 
@@ -141,6 +142,9 @@ async def load(address: str) -> None:
             assert time.monotonic() < deadline, "the schedule does not act"
             await asyncio.sleep(0.1)
         await schedule.delete()
+    await billing.create_endpoint(client, "billing")
+    async with billing.caller(client), billing.handler(client):
+        await (await billing.purchase(client, "billing", billing.Bill("measured", 1))).result()
 
 
 async def test_what_is_documented_is_there_and_nothing_else(own, port):
@@ -166,6 +170,8 @@ def test_what_was_done_is_counted(own, port):
     for name, least in {"workflow_success": 4, "workflow_failed": 1, "workflow_cancel": 1, "workflow_terminate": 2,
                         "workflow_timeout": 1, "workflow_continued_as_new": 1}.items():
         assert value(text, name, operation="CompletionStats", namespace="default", workflowType="Measured") >= least, name
+    for outcome in ("successful", "pending"):
+        assert value(text, "nexus_outbound_requests", destination="billing", method="StartOperation", outcome=outcome) == 1
     starts = dict(operation="StartWorkflowExecution", service_name="frontend", namespace="default")
     assert value(text, "service_requests", **starts) >= 10
     assert value(text, "service_latency_count", **starts) == value(text, "service_requests", **starts)

@@ -19,6 +19,7 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 
 import answers
+import billing
 import pytest
 import work
 from cluster.faults import say
@@ -126,7 +127,7 @@ async def turn_under_load(nodes: RollingCluster, ledger: Ledger, go: Path | None
             loads["go"] = Clients(client, f"{name}-go", PAUSES_S, random.Random(2), updates=True)
         load = asyncio.gather(*(clients.run(IN_FLIGHT // len(loads)) for clients in loads.values()))
         calls = asyncio.create_task(call_until(turned := asyncio.Event(), client, name))
-        await turn(nodes)
+        await turn(nodes, client)
         turned.set()
         assert not (failed := await calls), f"calls failed: {failed[:20]}"
         for clients in loads.values():
@@ -163,12 +164,21 @@ async def call_until(ended: asyncio.Event, client: Client, name: str) -> list[st
     return failed + ([] if there == list(range(sent)) else [f"{sent} signals were sent, and there are {there}"])
 
 
-async def turn(nodes: RollingCluster) -> None:
+async def turn(nodes: RollingCluster, client: Client) -> None:
     """Ends with today's server on every node, and its feature level in force: no node can go back."""
     for number in range(TURNS):
         await asyncio.sleep(1.0)
         await (nodes.roll_to(Path(OLD), "earlier") if number % 2 else nodes.roll_to(Path(binary()), "new"))
+    with pytest.raises(RPCError, match="feature level"):
+        await billing.create_endpoint(client, "billing")
     await nodes.finalize()
+    await billing.create_endpoint(client, "billing")
+    async with billing.caller(client), billing.handler(client):
+        purchase = await billing.purchase(client, "billing", billing.Bill("upgraded", 1, waits=True))
+        await billing.until_started(purchase)
+        await nodes.roll_to(Path(binary()), "same")
+        await client.get_workflow_handle("charge-upgraded").signal(billing.Charge.approve)
+        assert await asyncio.wait_for(purchase.result(), SETTLE_S) == "charged 3"
 
 
 async def judge_all(address: str, loads: dict[str, Clients], ledger: Ledger, go: Path | None) -> list[str]:

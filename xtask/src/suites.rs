@@ -119,7 +119,7 @@ pub const SUITES: [Suite; 20] = [
     Suite::of_server("kill", |server, counts| pytest(server, &["tests/python/kill"], counts)),
     Suite::of_server("conformance of a cluster", |server, counts| {
         let mut command = in_venv(&["python", "tests/conformance/run.py", "--cluster"]);
-        against(server, command.args(["signal", "query", "close", "update", "reset"]), WITHIN, counts)
+        against(server, command.args(["signal", "query", "close", "update", "reset", "nexus"]), WITHIN, counts)
     }),
     // It types the lines of the examples' README; `-k` chooses languages.
     Suite::of_server("examples", |server, counts| pytest(server, &["tests/examples", "-k", "python or every"], counts)),
@@ -163,6 +163,7 @@ pub fn long() -> Result<(), Failure> {
     let binary = build_server(false)?;
     let mut cluster = Command::new("tests/venv");
     cluster.args(["python", "-m", "pytest", "-q", "-s", "tests/python/cluster/test_cluster.py"]);
+    cluster.arg("tests/python/cluster/test_nexus.py");
     run(cluster.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), LONG_WITHIN)?;
     with_apt_lock(setup::prepare_network_namespaces);
     let mut partial = in_venv(&PYTEST);

@@ -113,6 +113,9 @@ pub fn read_request(head: &Parts, rest: &[String], body: Option<Bytes>) -> Resul
         "" => TIMEOUT_MAX,
         given => header::read_timeout(given).ok_or_else(|| bad_request("invalid request timeout header"))?,
     };
+    if percent_decode_str(head.uri.path()).decode_utf8().is_err() {
+        return Err(bad_request("the path is not UTF-8"));
+    }
     if rest.iter().any(|name| name.len() > ID_LENGTH_MAX) {
         return Err(bad_request(format!("the service or operation name exceeds length limit of {ID_LENGTH_MAX}")));
     }

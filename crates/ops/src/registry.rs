@@ -138,6 +138,7 @@ const TASK: &[&str] = &["operation", "service_name"];
 const QUEUE: &[&str] = &["operation", "service_name", "namespace", "taskqueue", "task_type", "partition"];
 const CLOSED: &[&str] = &["operation", "service_name", "namespace", "workflowType"];
 const NAMESPACE: &[&str] = &["service_name", "namespace"];
+const CALL: &[&str] = &["service_name", "namespace", "destination", "method", "outcome"];
 const NAME: &[&str] = &["service_name"];
 const GROUP: &[&str] = &["group"];
 const ROCKS: &[&str] = &["store"];
@@ -371,6 +372,10 @@ pub const METRICS: &[Metric] = &[
     ),
     metric("approximate_backlog_age_seconds", Kind::Gauge, QUEUE, When::Once, "Age of the oldest task in the backlog."),
     metric("loaded_task_queue_count", Kind::Gauge, NAME, When::Always, "Task queues in memory."),
+    metric("nexus_outbound_requests", Kind::Counter, CALL, When::Once, "Attempts to start or cancel Nexus operations."),
+    metric("nexus_outbound_latency", Kind::Seconds, CALL, When::Once, "Duration of those attempts."),
+    metric("callback_outbound_requests", Kind::Counter, CALL, When::Once, "Attempts to deliver completion callbacks."),
+    metric("callback_outbound_latency", Kind::Seconds, CALL, When::Once, "Duration of those attempts."),
     metric("schedule_action_success", Kind::Counter, NAMESPACE, When::Once, "Workflows started by schedules."),
     metric(
         "schedule_action_errors",
@@ -747,5 +752,9 @@ pub(crate) const ABSENT: &[(&str, &str)] = &[
         "lease_requests, lease_failures, forwarded, local_to_*_matches, remote_to_*_matches",
         "A task queue has one owner and no partitions",
     ),
-    ("replication_*, archiver_*, nexus_*", "Multi-cluster replication, Archival and Nexus are unsupported"),
+    (
+        "nexus_requests, nexus_latency, nexus_completion_*, nexus_operation_*",
+        "See `service_requests` of `DispatchNexusTask` and `CompleteNexusOperation`, and `nexus_outbound_requests`",
+    ),
+    ("replication_*, archiver_*", "Multi-cluster replication and Archival are unsupported"),
 ];

@@ -10,6 +10,9 @@ pub const DEPLOYMENT: &str = "simulated";
 /// Its builds, in the order in which they come.
 pub const BUILDS: [&str; 3] = ["1", "2", "3"];
 
+/// The number of the machine of the second cluster, which Nexus operations call.
+pub const PARTNER: u8 = 90;
+
 /// Text as the one payload of an input or result.
 #[must_use]
 pub fn payloads(text: &str) -> Option<Payloads> {

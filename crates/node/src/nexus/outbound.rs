@@ -94,9 +94,9 @@ fn note_response<R: Runtime>(node: &Node<R>, call: &QueuedCall, namespace: &str,
         let message = failure.map_or("", |failure| &failure.message[..failure.message.floor_char_boundary(200)]);
         tracing::warn!(
             component = "nexus",
-            "wf-namespace" = ?namespace,
-            destination = ?call.row.task_queue,
-            error = ?message,
+            "wf-namespace" = namespace,
+            destination = call.row.task_queue,
+            error = message,
             "{} keeps failing, so calls to it pause (the circuit breaker is open)",
             if call.is_callback() { "a callback's server" } else { "a Nexus endpoint" },
         );

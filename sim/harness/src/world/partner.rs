@@ -1,35 +1,21 @@
 //! A second cluster of one node, which calls the first one over Nexus and is called by it.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_node::{Cluster, Config, SimNode};
 use mainstay_sim_runtime::{Crash, SimRuntime, draw};
 
+use crate::conventions::PARTNER;
 use crate::oracle::{slots, state_follows_history};
 
-/// The number of its machine.
-const NUMBER: u8 = 90;
 const SHARDS: u32 = 2;
-
-/// Where its frontend listens.
-#[must_use]
-pub fn address() -> SocketAddr {
-    SocketAddr::from(([10, 0, 0, NUMBER], 7233))
-}
-
-/// How the first cluster reaches it.
-#[must_use]
-pub fn origin() -> String {
-    mainstay_sim_node::http_origin(&(NUMBER..=NUMBER))
-}
 
 /// Boots it, and kills it up to three times after `from`.
 pub async fn run(from: Duration) -> SimNode {
     let cluster_id = "00000000-0000-4000-8000-000000000003".into();
     let node =
-        SimNode::boot(NUMBER, &Cluster::new(1, Config { cluster_id, shards: SHARDS, ..Config::default() }), (0, 0));
+        SimNode::boot(PARTNER, &Cluster::new(1, Config { cluster_id, shards: SHARDS, ..Config::default() }), (0, 0));
     SimRuntime::sleep(from).await;
     for _ in 0..draw(0..4) {
         SimRuntime::sleep(Duration::from_millis(draw(100..5_000))).await;

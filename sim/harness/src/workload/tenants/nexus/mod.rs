@@ -24,8 +24,8 @@ use tonic::Code;
 
 use super::namespace::{Namespace, back_off, json, retry, succeed};
 use crate::client::{CALL_TIMEOUT, TASK_QUEUE, insist};
+use crate::conventions::PARTNER;
 use crate::coverage;
-use crate::world::partner;
 
 /// The namespace of the callers, and that of the handlers. Both clusters have both.
 pub(super) const CALLERS: &str = "nexus";
@@ -143,11 +143,11 @@ impl Nexus {
 
     pub(super) async fn work(self, callers: &Namespace) {
         let own = Side { callers: callers.clone(), handlers: callers.sibling(HANDLERS) };
-        let of_partner = |name| Namespace::without_keys(name, vec![partner::address()]);
+        let of_partner = |name| Namespace::without_keys(name, vec![SocketAddr::from(([10, 0, 0, PARTNER], 7233))]);
         let other = self.has_partner().then(|| Side { callers: of_partner(CALLERS), handlers: of_partner(HANDLERS) });
         let own_path = own.set_up().await;
         if let Some(other) = &other {
-            let other_url = partner::origin() + &other.set_up().await;
+            let other_url = mainstay_sim_node::http_origin(&(PARTNER..=PARTNER)) + &other.set_up().await;
             own.endpoint(REMOTE, Variant::External(External { url: other_url })).await;
             // It also allows callbacks to the first cluster.
             let url = mainstay_sim_node::http_origin(&(1..=callers.machines())) + &own_path;

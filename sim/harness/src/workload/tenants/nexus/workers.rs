@@ -40,7 +40,10 @@ async fn run_workflows(namespace: Namespace) {
     loop {
         let task = succeed!(namespace, stub.poll_workflow_task_queue, namespace.poll_request(TASK_QUEUE));
         let Some(run) = task.workflow_execution else { continue };
-        let events = decode(task.history.as_ref());
+        let events = match task.next_page_token.is_empty() {
+            true => decode(task.history.as_ref()),
+            false => namespace.history(&run).await,
+        };
         let request = api::RespondWorkflowTaskCompletedRequest {
             namespace: namespace.name.into(),
             task_token: task.task_token,
@@ -120,7 +123,7 @@ fn decide_caller(workflow_id: &str, plan: &[Call], events: &[HistoryEvent]) -> V
         match &event.attributes {
             Some(Event::NexusOperationScheduledEventAttributes(_)) => scheduled.push(event.event_id),
             Some(Event::NexusOperationCancelRequestedEventAttributes(it)) => {
-                drop(canceled.insert(it.scheduled_event_id))
+                canceled.insert(it.scheduled_event_id);
             }
             _ => {}
         }
