@@ -186,3 +186,13 @@ def test_a_destination_that_hangs_holds_up_no_other(w):
         assert w.await_event(run, "NEXUS_OPERATION_COMPLETED")
     finally:
         wakes.set()
+
+
+def test_a_deep_failure_of_another_server_leaves_the_history_readable(w):
+    run, header = started(w)
+    failure = {"message": "innermost"}
+    for _ in range(120):
+        failure = {"message": "outer", "cause": failure}
+    assert w.callback(header, failure, "failed")[0] == 200
+    assert w.await_event(run, "NEXUS_OPERATION_FAILED")
+    w.turn(commands.complete())

@@ -3,6 +3,7 @@
 mod calendar;
 mod frontend;
 mod http;
+mod nexus;
 mod query;
 mod settings;
 mod stored;
@@ -49,6 +50,7 @@ pub fn all() -> Vec<Box<dyn Target>> {
         Box::new(stored::Records),
         Box::new(frontend::Requests::default()),
         Box::new(http::Http::default()),
+        Box::new(nexus::Messages),
         Box::new(settings::Settings),
     ]
 }
