@@ -248,7 +248,7 @@ fn new_attributes(
         parent_workflow_execution: own.parent_workflow_execution,
         parent_initiated_event_id: own.parent_initiated_event_id,
         root_workflow_execution: own.root_workflow_execution,
-
+        completion_callbacks: own.completion_callbacks,
         priority: own.priority,
         ..StartedAttributes::default()
     })

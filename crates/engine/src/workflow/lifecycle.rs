@@ -6,7 +6,7 @@
 use mainstay_api::RawHistory;
 use mainstay_api::record::{ActivityRecord, UserTimerRecord};
 use mainstay_api::record::{RunDetails, RunRecord, TaskRow, TimerRow, child_closed, task_row, timer_row};
-use mainstay_api::temporal::common::v1::Link;
+use mainstay_api::temporal::common::v1::{Callback, Link};
 use mainstay_api::temporal::common::v1::{Payloads, WorkflowExecution};
 use mainstay_api::temporal::enums::v1::{
     ContinueAsNewInitiator as Initiator, EventType, RetryState, TimeoutType, VersioningBehavior,
@@ -51,11 +51,13 @@ pub(crate) struct NewRun {
     pub(crate) request_id: String,
     pub(crate) user_metadata: Option<UserMetadata>,
     pub(crate) links: Vec<Link>,
+    /// Before Nexus they were kept in the details, and never called.
+    pub(crate) unused_callbacks: Vec<Callback>,
 }
 
 /// Creates a run: its record, first event, deadlines. It has no workflow task yet.
 pub(crate) fn create(tx: &mut Transaction<'_>, new: NewRun) -> Run {
-    let NewRun { id, mut attributes, request_id, user_metadata, links } = new;
+    let NewRun { id, mut attributes, request_id, user_metadata, links, unused_callbacks } = new;
     let now = tx.now();
     attributes.workflow_id = tx.entity.workflow_id.clone();
     attributes.original_execution_run_id = id.to_string();
@@ -73,7 +75,9 @@ pub(crate) fn create(tx: &mut Transaction<'_>, new: NewRun) -> Run {
     let mut details = details_of(tx, id, &attributes);
     details.start_request_id = request_id.clone();
     details.user_metadata = user_metadata.clone();
-
+    if !tx.has(features::NEXUS) {
+        details.completion_callbacks = unused_callbacks;
+    }
     attributes.workflow_execution_expiration_time = time(record.execution_deadline_ns);
     let mut run = Run::new(id, record, details);
     begin_on_version(tx, &mut run, &attributes);
@@ -375,15 +379,20 @@ fn expire_reset_points(tx: &Transaction<'_>, run: &mut Run, expire_ns: i64) {
     }
 }
 
+/// Each run of a cron schedule has an outcome of its own. Otherwise the last run's counts.
+fn pass_callbacks(tx: &mut Transaction<'_>, run: &mut Run, next: &mut StartedAttributes) -> Result<(), Fault> {
+    if next.initiator() == Initiator::CronSchedule && run.record.status() != Status::ContinuedAsNew {
+        next.completion_callbacks.clear();
+        return callbacks::deliver(tx, run);
+    }
+    next.completion_callbacks = callbacks::all(tx, run)?.into_iter().filter_map(|record| record.callback).collect();
+    Ok(())
+}
+
 /// Creates the follow-up run, makes it current, and schedules its first task unless that is delayed.
 pub(crate) fn begin_successor(tx: &mut Transaction<'_>, run: &mut Run, mut successor: Successor) -> Answer<()> {
-    // Each run of a cron schedule has an outcome of its own. Otherwise the last run's counts.
-    if successor.attributes.initiator() == Initiator::CronSchedule && run.record.status() != Status::ContinuedAsNew {
-        successor.attributes.completion_callbacks.clear();
-        callbacks::deliver(tx, run)?;
-    } else {
-        successor.attributes.completion_callbacks =
-            callbacks::all(tx, run)?.into_iter().filter_map(|record| record.callback).collect();
+    if tx.has(features::NEXUS) {
+        pass_callbacks(tx, run, &mut successor.attributes)?;
     }
     let request_id = tx.prng.request_id().to_string();
     let new = NewRun {
@@ -392,6 +401,7 @@ pub(crate) fn begin_successor(tx: &mut Transaction<'_>, run: &mut Run, mut succe
         request_id,
         user_metadata: None,
         links: Vec::new(),
+        unused_callbacks: run.details(tx).completion_callbacks.clone(),
     };
     debug_assert!(successor.run_id != run.id, "the next run would take the place of this one");
     debug_assert!(!run.is_open(), "two runs of the workflow would be open");

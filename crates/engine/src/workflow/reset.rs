@@ -135,7 +135,7 @@ fn inherit(tx: &Transaction<'_>, base: &Run, run: &mut Run, finish: i64) {
     let (from, details) = (base.details(tx), run.details_mut(tx));
     details.start_request_id.clone_from(&from.start_request_id);
     details.user_metadata.clone_from(&from.user_metadata);
-
+    details.completion_callbacks.clone_from(&from.completion_callbacks);
     // Whoever waits for a child now: after an import or the loss of a majority, another run or event than its history names.
     details.parent_run_id.clone_from(&from.parent_run_id);
     details.parent_initiated_event_id = from.parent_initiated_event_id;

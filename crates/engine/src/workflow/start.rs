@@ -223,6 +223,7 @@ pub(crate) fn create(
         request_id: request.request_id.clone(),
         user_metadata: request.user_metadata.clone(),
         links: request.links.clone(),
+        unused_callbacks: request.completion_callbacks.clone(),
     };
     lifecycle::create(tx, new)
 }
