@@ -114,7 +114,7 @@ def test_a_bad_start_reaches_no_worker(w):
     ]
     for expected, path, body, headers in bad:
         assert refusal(w, services + path, body, headers) == expected, (path, headers)
-    assert not w.no_nexus_task().task_token
+    assert w.no_nexus_task() is None
 
 
 def test_callbacks_go_only_to_servers_that_an_operator_named(w):

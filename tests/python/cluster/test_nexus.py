@@ -11,7 +11,7 @@ import billing
 import pytest
 from billing import Bill, Charge, create_endpoint, outcomes, purchase, until_started
 from support import Server, free_port
-from support.long import LONG, long
+from support.long_suite import LONG, long
 from temporalio.client import Client
 from temporalio.exceptions import WorkflowAlreadyStartedError
 from temporalio.service import RPCError
