@@ -4,10 +4,12 @@ import asyncio
 from datetime import timedelta
 
 import nexusrpc
+from chromium import Page
 from nexusrpc.handler import service_handler, sync_operation
 from temporalio import workflow
 from temporalio.api.nexus.v1 import EndpointSpec, EndpointTarget
 from temporalio.api.operatorservice.v1 import CreateNexusEndpointRequest
+from temporalio.client import Client
 from temporalio.worker import Worker
 from test_accessibility import nameless
 
@@ -40,21 +42,21 @@ class Payment:
         await bank.execute_operation(Bank.pay, None, schedule_to_close_timeout=timedelta(minutes=5))
 
 
-async def test_operations_and_endpoints_are_shown(ui, page, client):
+async def test_operations_and_endpoints_are_shown(ui: str, page: Page, client: Client) -> None:
     target = EndpointTarget(worker=EndpointTarget.Worker(namespace="default", task_queue="bank"))
     await client.operator_service.create_nexus_endpoint(CreateNexusEndpointRequest(spec=EndpointSpec(name="bank", target=target)))
     async with Worker(client, task_queue="bank", workflows=[Payment], nexus_service_handlers=[ClosedBank()]), asyncio.timeout(60):
         payment = await client.start_workflow(Payment.run, id="nexus-payment", task_queue="bank")
         # By then the backoff is seconds long.
-        while not any(it.attempt >= 3 for it in (await payment.describe()).raw_description.pending_nexus_operations):
+        while not any(it.attempt >= 3 for it in (await payment.describe()).raw_description.pending_nexus_operations):  # noqa: ASYNC110 it polls a server
             await asyncio.sleep(0.05)
 
-        def looks():
+        def looks() -> None:
             page.go(f"{ui}/namespaces/default/workflows/nexus-payment")
             rows = page.js("[...document.querySelectorAll('.timeline th')].map(cell => cell.innerText)")
             assert any("Bank/quote" in row for row in rows) and any("Bank/pay" in row for row in rows), rows
             assert "Bank/pay" in page.text("table.pending") and HOSTILE in page.text("table.pending")
-            page.until("document.querySelector('table.pending [data-label=\"Next attempt\"] time')")
+            page.until("!!document.querySelector('table.pending [data-label=\"Next attempt\"] time')")
             assert not nameless(page)
             page.leaves(lambda: page.click("nav a", "Nexus"))
             assert "task queue bank in default" in page.text("table.list") and not nameless(page)

@@ -109,7 +109,7 @@ async def create_endpoint(client: Client, name: str, *, namespace: str = "defaul
 async def until_started(handle: WorkflowHandle, within_s: float = 60) -> None:
     """Until the handler's workflow runs, and the caller knows it."""
     async with asyncio.timeout(within_s):
-        while not any(it.operation_token for it in (await handle.describe()).raw_description.pending_nexus_operations):
+        while not any(it.operation_token for it in (await handle.describe()).raw_description.pending_nexus_operations):  # noqa: ASYNC110 it polls a server
             await asyncio.sleep(0.05)
 
 

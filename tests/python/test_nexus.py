@@ -3,6 +3,7 @@
 import asyncio
 import shutil
 import subprocess
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
 import billing
@@ -18,13 +19,13 @@ JAVA = Path(__file__).resolve().parents[1] / "java/secured"
 
 
 @pytest.fixture(scope="module")
-def teams(tmp_path_factory):
+def teams(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
     with Server("--namespace", "money", "--namespace", "other", log=tmp_path_factory.mktemp("nexus") / "log") as server:
         yield server
 
 
 @pytest.fixture(scope="module")
-async def clients(teams):
+async def clients(teams: Server) -> AsyncIterator[tuple[Client, Client]]:
     """That of the caller and that of the handler, with their workers."""
     shop, money = [await Client.connect(teams.address, namespace=name) for name in ("default", "money")]
     await create_endpoint(shop, "billing", namespace="money")
@@ -32,7 +33,7 @@ async def clients(teams):
         yield shop, money
 
 
-async def test_operations_of_another_namespace_need_no_setting(clients):
+async def test_operations_of_another_namespace_need_no_setting(clients: tuple[Client, Client]) -> None:
     shop, money = clients
     handle = await purchase(shop, "billing", Bill("plain", 2))
     assert await handle.result() == "charged 6"
@@ -40,14 +41,14 @@ async def test_operations_of_another_namespace_need_no_setting(clients):
     assert await money.get_workflow_handle("charge-plain").result() == "charged 6"
 
 
-async def test_a_failure_reaches_the_caller_with_its_type(clients):
+async def test_a_failure_reaches_the_caller_with_its_type(clients: tuple[Client, Client]) -> None:
     with pytest.raises(WorkflowFailureError) as failed:
         await (await purchase(clients[0], "billing", Bill("refund", -1))).result()
     assert isinstance(failed.value.cause, NexusOperationError)
     assert isinstance(cause := failed.value.cause.__cause__, ApplicationError) and cause.type == "Refund"
 
 
-async def test_a_cancellation_reaches_the_handler(clients):
+async def test_a_cancellation_reaches_the_handler(clients: tuple[Client, Client]) -> None:
     shop, money = clients
     handle = await purchase(shop, "billing", Bill("canceled", 1, waits=True))
     await until_started(handle)
@@ -58,7 +59,7 @@ async def test_a_cancellation_reaches_the_handler(clients):
     assert (await money.get_workflow_handle("charge-canceled").describe()).status == WorkflowExecutionStatus.CANCELED
 
 
-async def test_an_endpoint_can_be_restricted_to_some_callers(teams, clients):
+async def test_an_endpoint_can_be_restricted_to_some_callers(teams: Server, clients: tuple[Client, Client]) -> None:
     shop, money = clients
     await create_endpoint(shop, "private", namespace="money")
     callers = ("nexus", "callers", "private", "--address", teams.address)
@@ -79,7 +80,7 @@ async def test_an_endpoint_can_be_restricted_to_some_callers(teams, clients):
     assert await handle.result() == "charged 3"
 
 
-async def test_a_backup_carries_pending_operations(tmp_path):
+async def test_a_backup_carries_pending_operations(tmp_path: Path) -> None:
     port = free_port()
     old, new = (Server(data_dir=tmp_path / name, port=port, log=tmp_path / f"{name}.log") for name in ("old", "new"))
     address = ("--address", old.address)
@@ -114,7 +115,7 @@ async def test_a_backup_carries_pending_operations(tmp_path):
 
 
 @pytest.mark.skipif(not (shutil.which("java") and shutil.which("mvn")), reason="there is no Java or no Maven here")
-async def test_a_java_handler_serves_a_python_caller(teams, clients, tmp_path):
+async def test_a_java_handler_serves_a_python_caller(teams: Server, clients: tuple[Client, Client], tmp_path: Path) -> None:
     # Not in the folder's own `target`, which the security suite may be writing.
     project, classpath = shutil.copytree(JAVA, tmp_path / "java", ignore=shutil.ignore_patterns("target")), tmp_path / "classpath"
     build = ["mvn", "-q", "-B", "compile", "dependency:build-classpath", f"-Dmdep.outputFile={classpath}"]

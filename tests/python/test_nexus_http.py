@@ -3,15 +3,15 @@
 import base64
 import http.client
 import json
-
 import socket
 import threading
+from collections.abc import Iterator
 from contextlib import closing
-
+from pathlib import Path
 
 import pytest
 from support import Server, free_port
-from wire_calls import WireError, commands, until, wire_to
+from wire_calls import Run, Wire, WireError, commands, until, wire_to
 
 CALLBACK = "/nexus/callback"
 SUCCEEDED = {"Nexus-Operation-State": "succeeded"}
@@ -20,20 +20,20 @@ JSON = {"Content-Type": "application/json"}
 
 
 @pytest.fixture(scope="module")
-def served(tmp_path_factory):
+def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Server, str]]:
     port = free_port()
     with Server("--http-port", str(port), log=tmp_path_factory.mktemp("nexus") / "log") as server:
         yield server, f"127.0.0.1:{port}"
 
 
 @pytest.fixture
-def w(served):
+def w(served: tuple[Server, str]) -> Iterator[Wire]:
     with wire_to(served[0]) as wire:
         wire.http_address = served[1]
         yield wire
 
 
-def refusal(w, path, body, headers, method="POST"):
+def refusal(w: Wire, path: str, body: bytes, headers: dict[str, str], method: str = "POST") -> tuple[int, str]:
     """Status and type of the failure. Not through the wire, whose transcript would choke on the request."""
     with closing(http.client.HTTPConnection(w.http_address, timeout=20)) as connection:
         connection.request(method, path, body, headers)
@@ -41,7 +41,7 @@ def refusal(w, path, body, headers, method="POST"):
         return response.status, json.load(response)["details"]["type"]
 
 
-def started(w, name="wf"):
+def started(w: Wire, name: str = "wf") -> tuple[Run, dict[str, str]]:
     """A run with a started operation, and the header that completes it."""
     run = w.start(name)
     w.turn(w.operation())
@@ -52,7 +52,7 @@ def started(w, name="wf"):
     return run, dict(task.request.start_operation.callback_header)
 
 
-def forgeries(header):
+def forgeries(header: dict[str, str]) -> list[dict[str, str]]:
     [(name, token)] = header.items()
     data = json.loads(token)["d"]
     raw = base64.urlsafe_b64decode(data + "==")
@@ -61,7 +61,7 @@ def forgeries(header):
     return [{name: it} for it in [*tokens, "", "{}", token[:-2], token.replace('"v":1', '"v":2')]]
 
 
-def test_a_bad_completion_changes_nothing(w):
+def test_a_bad_completion_changes_nothing(w: Wire) -> None:
     run, header = started(w)
     before = w.events(run)
     bad = [({**forged, **SUCCEEDED, **JSON}, b"1") for forged in forgeries(header)]
@@ -82,7 +82,7 @@ def test_a_bad_completion_changes_nothing(w):
     assert w.events(run) == before
 
 
-def test_a_token_of_another_cluster_is_refused(w):
+def test_a_token_of_another_cluster_is_refused(w: Wire) -> None:
     run, _ = started(w)
     with Server() as other, wire_to(other) as there:
         _, header = started(there)
@@ -91,7 +91,7 @@ def test_a_token_of_another_cluster_is_refused(w):
     assert w.events(run) == before
 
 
-def test_a_completion_that_breaks_off_is_not_taken(w):
+def test_a_completion_that_breaks_off_is_not_taken(w: Wire) -> None:
     run, header = started(w)
     head = {"Host": w.http_address, **header, **SUCCEEDED, **JSON, "Content-Length": "4"}
     with socket.create_connection(w.http_address.split(":"), timeout=10) as connection:
@@ -102,7 +102,7 @@ def test_a_completion_that_breaks_off_is_not_taken(w):
     assert w.await_event(run, "NEXUS_OPERATION_COMPLETED").nexus_operation_completed_event_attributes.result.data == b"1234"
 
 
-def test_a_bad_start_reaches_no_worker(w):
+def test_a_bad_start_reaches_no_worker(w: Wire) -> None:
     services = f"/nexus/endpoints/{w.endpoints[w.endpoint()]}/services"
     bad = [
         (BAD_REQUEST, "/svc/op", b"x" * (3 << 20), {}),
@@ -117,7 +117,7 @@ def test_a_bad_start_reaches_no_worker(w):
     assert w.no_nexus_task() is None
 
 
-def test_callbacks_go_only_to_servers_that_an_operator_named(w):
+def test_callbacks_go_only_to_servers_that_an_operator_named(w: Wire) -> None:
     outside = w.outside()
     request = {"completion_callbacks": [{"nexus": {"url": f"{outside.url}/done"}}]}
     with pytest.raises(WireError, match="does not match any configured callback address"):
@@ -130,7 +130,7 @@ def test_callbacks_go_only_to_servers_that_an_operator_named(w):
     assert (call.path, call.body) == ("/done", b'"done"')
 
 
-def test_the_allowlist_is_read_from_temporals_dynamic_configuration(tmp_path):
+def test_the_allowlist_is_read_from_temporals_dynamic_configuration(tmp_path: Path) -> None:
     file = tmp_path / "dynamic.yaml"
     file.write_text('component.callbacks.allowedAddresses:\n  - value:\n      - Pattern: "127.0.0.1:1"\n        AllowInsecure: true\n')
     with Server("--dynamic-config-file", str(file)) as server, wire_to(server) as w:
@@ -139,7 +139,7 @@ def test_the_allowlist_is_read_from_temporals_dynamic_configuration(tmp_path):
             w.quiet("StartWorkflowExecution", **w.start_request("other", completion_callbacks=[{"nexus": {"url": "http://127.0.0.1:2/"}}]))
 
 
-def test_a_redirect_is_not_followed(w):
+def test_a_redirect_is_not_followed(w: Wire) -> None:
     named, other = w.outside("named"), w.outside("other")
     run = w.start()
     w.turn(w.operation(endpoint=w.endpoint(url=named.url)))
@@ -154,7 +154,7 @@ def test_a_redirect_is_not_followed(w):
     [(200, JSON, b"1" * (3 << 20)), (201, JSON, b"{"), (201, JSON, b'{"state":"running"}'), (424, JSON, b"[")],
     ids=["oversized", "malformed", "without token", "malformed failure"],
 )
-def test_a_bad_answer_is_shown_and_is_no_result(w, answer):
+def test_a_bad_answer_is_shown_and_is_no_result(w: Wire, answer: tuple[int, dict[str, str], bytes]) -> None:
     outside = w.outside()
     outside.always = lambda _: answer
     run = w.start()
@@ -169,7 +169,7 @@ def test_a_bad_answer_is_shown_and_is_no_result(w, answer):
     assert not any(event.HasField("nexus_operation_completed_event_attributes") for event in w.events(run))
 
 
-def test_a_destination_that_hangs_holds_up_no_other(w):
+def test_a_destination_that_hangs_holds_up_no_other(w: Wire) -> None:
     slow, quick, wakes = w.outside("slow"), w.outside("quick"), threading.Event()
     waiting = []
     slow.always = lambda call: (waiting.append(call), wakes.wait(60), (200, JSON, b"1"))[-1]
@@ -188,7 +188,7 @@ def test_a_destination_that_hangs_holds_up_no_other(w):
         wakes.set()
 
 
-def test_a_deep_failure_of_another_server_leaves_the_history_readable(w):
+def test_a_deep_failure_of_another_server_leaves_the_history_readable(w: Wire) -> None:
     run, header = started(w)
     failure = {"message": "innermost"}
     for _ in range(120):

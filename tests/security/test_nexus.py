@@ -16,7 +16,7 @@ import billing
 from billing import Bill, create_endpoint, purchase
 
 
-def post(url, ca, key=""):
+def post(url: str, ca: str, key: str = "") -> tuple[int, object]:
     headers = {"Content-Type": "application/json", **({"Authorization": f"Bearer {key}"} if key else {})}
     try:
         with urllib.request.urlopen(urllib.request.Request(url, b"2", headers), timeout=20, context=ssl.create_default_context(cafile=ca)) as it:
@@ -26,7 +26,7 @@ def post(url, ca, key=""):
             return error.code, json.load(error)["details"]["type"]
 
 
-async def test_a_caller_needs_a_key_and_a_completion_only_its_token(tmp_path):
+async def test_a_caller_needs_a_key_and_a_completion_only_its_token(tmp_path: Path) -> None:
     cas, key_file = tmp_path / "cas.pem", tmp_path / "billing.key"
     shop, money = Site(tmp_path / "shop", 1, "--nexus-ca", cas), Site(tmp_path / "money", 1, "--nexus-ca", cas)
     cas.write_text("".join(site.first.way.ca.read_text() for site in (shop, money)))
@@ -47,4 +47,4 @@ async def test_a_caller_needs_a_key_and_a_completion_only_its_token(tmp_path):
             key_file.write_text(f"{writer}\n")
             handle = await purchase(of_shop, "billing", Bill("secured", 2))
             assert await asyncio.wait_for(handle.result(), 60) == "charged 6"
-        assert writer not in (await handle.fetch_history()).to_json() + Path(shop.first.log).read_text()
+        assert writer not in (await handle.fetch_history()).to_json() + shop.first.log.read_text()

@@ -5,6 +5,7 @@ import json
 import shutil
 import sys
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from pathlib import Path
 
 import billing
@@ -27,7 +28,7 @@ AT_ONCE = 16
 WITHIN_S = 1200 if LONG else 240
 
 
-def side(kind, directory):
+def side(kind: str, directory: Path) -> tuple[Server, str]:
     """A server, and the origin of its HTTP API. Ours needs no setting."""
     directory.mkdir()
     http = free_port()
@@ -42,32 +43,32 @@ def side(kind, directory):
     return server, f"http://127.0.0.1:{http}"
 
 
-async def buy(client, number):
+async def buy(client: Client, number: int) -> str:
     """Whatever becomes of the server meanwhile."""
     while True:
         try:
-            try:
+            with suppress(WorkflowAlreadyStartedError):
                 await purchase(client, "theirs", Bill(str(number), number))
-            except WorkflowAlreadyStartedError:
-                pass
             return await client.get_workflow_handle(f"purchase-{number}").result()
         except RPCError:
             await asyncio.sleep(0.2)
 
 
-async def buy_all(shop: Client, money: Client, disturb: Callable[[int], Awaitable[None]]):
-    results, places = {}, asyncio.Semaphore(AT_ONCE)
+async def buy_all(shop: Client, money: Client, disturb: Callable[[int], Awaitable[None]]) -> None:
+    results, places, done_one = {}, asyncio.Semaphore(AT_ONCE), asyncio.Event()
 
-    async def one(number):
+    async def one(number: int) -> None:
         async with places:
             results[number] = await buy(shop, number)
+        done_one.set()
 
     async with billing.caller(shop), billing.handler(money), asyncio.timeout(WITHIN_S), asyncio.TaskGroup() as group:
         for number in range(PURCHASES):
             group.create_task(one(number))
         for turn in range(KILLS):
             while len(results) < 1 + turn * (PURCHASES - AT_ONCE) // KILLS:
-                await asyncio.sleep(0.01)
+                done_one.clear()
+                await done_one.wait()
             await disturb(turn)
     assert results == {number: f"charged {3 * number}" for number in range(PURCHASES)}
     for number in range(PURCHASES):
@@ -78,10 +79,10 @@ async def buy_all(shop: Client, money: Client, disturb: Callable[[int], Awaitabl
     ("caller", "handler"),
     [("mainstay", "mainstay"), pytest.param("mainstay", "temporal", marks=long), pytest.param("temporal", "mainstay", marks=long)],
 )
-async def test_two_servers_that_are_killed_in_turns(tmp_path, caller, handler):
+async def test_two_servers_that_are_killed_in_turns(tmp_path: Path, caller: str, handler: str) -> None:
     (shop, shop_origin), (money, money_origin) = side(caller, tmp_path / "shop"), side(handler, tmp_path / "money")
 
-    async def kill(turn):
+    async def kill(turn: int) -> None:
         server = (shop, money)[turn % 2]
         server.kill()
         await asyncio.to_thread(server.start, 120)
@@ -97,10 +98,10 @@ async def test_two_servers_that_are_killed_in_turns(tmp_path, caller, handler):
         money.kill()
 
 
-async def test_three_nodes_that_are_killed_while_shards_are_split(tmp_path):
+async def test_three_nodes_that_are_killed_while_shards_are_split(tmp_path: Path) -> None:
     nodes = Nodes(3, tmp_path)
 
-    async def split_and_kill(turn):
+    async def split_and_kill(turn: int) -> None:
         done(await asyncio.to_thread(nodes.command, "split-shard", str(turn + 1)))
         server = nodes.servers[turn % 3]
         server.kill()

@@ -9,7 +9,6 @@ use mainstay_api::temporal::history::v1::WorkflowExecutionCancelRequestedEventAt
 use mainstay_api::temporal::workflowservice::v1::{
     DeleteWorkflowExecutionRequest, RequestCancelWorkflowExecutionRequest, TerminateWorkflowExecutionRequest,
 };
-use mainstay_base::sometimes;
 use mainstay_base::time::NANOS_PER_SECOND;
 
 use crate::state::convert::given;
@@ -148,7 +147,6 @@ pub(crate) fn delete(tx: &mut Transaction<'_>, request: &DeleteWorkflowExecution
         erase(tx, &run)?;
         return Ok(empty());
     }
-    sometimes!("nexus: deletion waits for callbacks");
     let mut run = Run::load(tx, &run.record.run_id)?;
     if run.record.retention_timer_ns != 0 {
         tx.remove_timer(timer(tx, &run, timer_row::Kind::Retention, run.record.retention_timer_ns));

@@ -51,7 +51,6 @@ async fn target_of<R: Runtime>(
         None => endpoints::catch_up(node).await.map(|()| find())?,
     };
     let Some(endpoint) = found else {
-        sometimes!("nexus: endpoint deleted before its call");
         return Ok(Err(Outcome::Failed(handler_error(NOT_FOUND, "endpoint not registered"))));
     };
     if !is_usable(&endpoint) {

@@ -2,13 +2,14 @@
 from conformance import commands as c
 from conformance import scenario
 from conformance.nexus import state
-from conformance.wire import Run
+from conformance.wire import Run, Wire
+from google.protobuf.message import Message
 
 RETRYABLE = ("INTERNAL", "UNAVAILABLE", "RESOURCE_EXHAUSTED", "REQUEST_TIMEOUT", "UPSTREAM_TIMEOUT", "MADE_UP")
 FINAL = ("BAD_REQUEST", "UNAUTHENTICATED", "UNAUTHORIZED", "NOT_FOUND", "CONFLICT", "NOT_IMPLEMENTED")
 
 
-def started(w, token="op-token", **attrs):
+def started(w: Wire, token: str = "op-token", **attrs: object) -> tuple[Run, Message]:
     """A workflow with one operation (scheduled event 5) that has started. -> (run, the task that started it)"""
     run = w.start()
     w.turn(w.operation(**attrs))
@@ -20,7 +21,7 @@ def started(w, token="op-token", **attrs):
 
 # -- outcomes -----------------------------------------------------------------------------------------
 @scenario
-def sync_success(w):
+def sync_success(w: Wire) -> None:
     """An operation that answers at once: completed without a started event; the task shows what a handler gets."""
     run = w.start()
     w.turn(w.operation({"a": 1}, nexus_header={"My-Header": "Value"}))
@@ -31,7 +32,7 @@ def sync_success(w):
 
 
 @scenario
-def sync_without_payloads(w):
+def sync_without_payloads(w: Wire) -> None:
     """No input and no result."""
     run = w.start()
     w.turn(w.operation(None))
@@ -40,7 +41,7 @@ def sync_without_payloads(w):
 
 
 @scenario
-def async_started(w):
+def async_started(w: Wire) -> None:
     """An operation that starts: its token, what is pending, and a workflow task for it."""
     run, _ = started(w, schedule_to_close_timeout=60)
     w.operations(run)
@@ -48,7 +49,7 @@ def async_started(w):
 
 
 @scenario
-def completed_by_workflow(w):
+def completed_by_workflow(w: Wire) -> None:
     """A handler's workflow with the operation's callback: its result completes the operation, links lead both ways."""
     run = w.start()
     w.turn(w.operation())
@@ -69,7 +70,7 @@ def completed_by_workflow(w):
 
 
 @scenario
-def operation_failed(w):
+def operation_failed(w: Wire) -> None:
     """The operation itself fails: no retry, the failure is the cause."""
     run = w.start()
     w.turn(w.operation())
@@ -78,7 +79,7 @@ def operation_failed(w):
 
 
 @scenario
-def operation_canceled(w):
+def operation_canceled(w: Wire) -> None:
     """A canceled failure makes the operation canceled."""
     run = w.start()
     w.turn(w.operation())
@@ -87,7 +88,7 @@ def operation_canceled(w):
 
 
 @scenario
-def handler_errors_final(w):
+def handler_errors_final(w: Wire) -> None:
     """Handler errors of these types end the operation."""
     run = w.start()
     for i, kind in enumerate(FINAL):
@@ -97,7 +98,7 @@ def handler_errors_final(w):
 
 
 @scenario
-def handler_errors_retried(w):
+def handler_errors_retried(w: Wire) -> None:
     """Handler errors of these types, also of an unknown one, are retried."""
     run = w.start()
     w.turn(*[w.operation(operation=kind, endpoint=w.endpoint(f"ep{i}")) for i, kind in enumerate(RETRYABLE)])
@@ -109,7 +110,7 @@ def handler_errors_retried(w):
     w.note(attempts={o.operation: o.attempt for o in pending})
 
 
-def fail_all(w, count):
+def fail_all(w: Wire, count: int) -> None:
     """Answer so many start requests, in whatever order they come, with the type of error that is the operation's name."""
     for _ in range(count):
         task = w.quiet("PollNexusTaskQueue", task_queue=w.tq)
@@ -119,7 +120,7 @@ def fail_all(w, count):
 
 
 @scenario
-def circuit_breaker(w):
+def circuit_breaker(w: Wire) -> None:
     """After six failures in a row an endpoint is left alone for a minute: what is due, and what is new, is blocked."""
     run = w.start()
     w.turn(*[w.operation(operation="UNAVAILABLE") for _ in range(6)])
@@ -131,7 +132,7 @@ def circuit_breaker(w):
 
 
 @scenario
-def retry_then_success(w):
+def retry_then_success(w: Wire) -> None:
     """The next attempt has the same request id; a completed operation keeps no trace of the failed one."""
     run = w.start()
     w.turn(w.operation())
@@ -145,7 +146,7 @@ def retry_then_success(w):
 
 
 @scenario
-def retry_behavior(w):
+def retry_behavior(w: Wire) -> None:
     """The handler's word on retries counts more than the type of the error."""
     run = w.start()
     w.turn(w.operation(operation="final"))
@@ -157,7 +158,7 @@ def retry_behavior(w):
 
 
 @scenario
-def older_answers(w):
+def older_answers(w: Wire) -> None:
     """What older SDKs answer: operation_error, operation_id, and error instead of failure."""
     run = w.start()
     w.turn(w.operation())
@@ -178,7 +179,7 @@ def older_answers(w):
 
 
 # -- commands -----------------------------------------------------------------------------------------
-def refused(w, *commands, name="wf"):
+def refused(w: Wire, *commands: Message, name: str = "wf") -> Run:
     """A workflow of its own whose first task is completed with a command that is refused."""
     run = w.start(name)
     w.complete(w.poll_workflow(), *commands, may_fail=True)
@@ -186,13 +187,13 @@ def refused(w, *commands, name="wf"):
 
 
 @scenario
-def unknown_endpoint(w):
+def unknown_endpoint(w: Wire) -> None:
     """An endpoint that does not exist fails the workflow task."""
     refused(w, w.operation(endpoint="no-such-endpoint"))
 
 
 @scenario
-def commands_refused(w):
+def commands_refused(w: Wire) -> None:
     """Schedule commands that fail their workflow task."""
     w.endpoint()
     w.try_command(c.message("temporal.api.command.v1.Command", {"command_type": "SCHEDULE_NEXUS_OPERATION"}))
@@ -203,20 +204,20 @@ def commands_refused(w):
 
 
 @scenario
-def large_input(w):
+def large_input(w: Wire) -> None:
     """An input over 2 MiB terminates the workflow."""
     w.await_closed(refused(w, w.operation("x" * (2 << 20))))
 
 
 @scenario
-def pending_limit(w):
+def pending_limit(w: Wire) -> None:
     """The 31st pending operation is refused, and with it all of its task's."""
     refused(w, *[w.operation() for _ in range(31)])
     w.no_nexus_task()
 
 
 @scenario
-def timeouts_capped(w):
+def timeouts_capped(w: Wire) -> None:
     """Time-outs are cut to the run's, and the secondary ones to schedule-to-close."""
     w.start(workflow_run_timeout=100)
     w.turn(w.operation(), w.operation(schedule_to_close_timeout=200, schedule_to_start_timeout=150, start_to_close_timeout=99),
@@ -224,7 +225,7 @@ def timeouts_capped(w):
 
 
 @scenario
-def user_metadata(w):
+def user_metadata(w: Wire) -> None:
     """Summary and details of the schedule and cancel commands are kept on their events."""
     w.start()
     w.turn(w.operation(user_metadata={"summary": "s", "details": "d"}))
@@ -237,7 +238,7 @@ def user_metadata(w):
 
 # -- time-outs ----------------------------------------------------------------------------------------
 @scenario
-def schedule_to_close(w):
+def schedule_to_close(w: Wire) -> None:
     """Nobody answers in time."""
     run = w.start()
     w.turn(w.operation(schedule_to_close_timeout=2))
@@ -245,7 +246,7 @@ def schedule_to_close(w):
 
 
 @scenario
-def schedule_to_start(w):
+def schedule_to_start(w: Wire) -> None:
     """The operation is not started in time; the handler's answer is too late."""
     run = w.start()
     w.turn(w.operation(schedule_to_start_timeout=3, schedule_to_close_timeout=60))
@@ -255,14 +256,14 @@ def schedule_to_start(w):
 
 
 @scenario
-def start_to_close(w):
+def start_to_close(w: Wire) -> None:
     """A started operation does not complete in time."""
     run, _ = started(w, start_to_close_timeout=1)
     w.await_event(run, "NEXUS_OPERATION_TIMED_OUT")
 
 
 @scenario
-def too_short_for_a_request(w):
+def too_short_for_a_request(w: Wire) -> None:
     """With less than 1.5 s left no request is made: timed out at once."""
     run = w.start()
     w.turn(w.operation(schedule_to_close_timeout=1.4))
@@ -271,7 +272,7 @@ def too_short_for_a_request(w):
 
 
 @scenario
-def timeout_headers(w):
+def timeout_headers(w: Wire) -> None:
     """What a handler is told about time: its own deadline, and the operation's unless the caller set it."""
     run = w.start()
     w.turn(w.operation(schedule_to_close_timeout=30, start_to_close_timeout=20))
@@ -283,7 +284,7 @@ def timeout_headers(w):
 
 # -- cancellation -------------------------------------------------------------------------------------
 @scenario
-def cancel_started(w):
+def cancel_started(w: Wire) -> None:
     """The handler is asked to cancel a started operation; that it has taken note is an event."""
     run, _ = started(w, nexus_header={"k": "v"})
     w.turn(w.cancel_operation(5))
@@ -293,7 +294,7 @@ def cancel_started(w):
 
 
 @scenario
-def cancel_before_start(w):
+def cancel_before_start(w: Wire) -> None:
     """A cancel request waits until the operation has started."""
     run = w.start()
     w.turn(w.operation())
@@ -307,7 +308,7 @@ def cancel_before_start(w):
 
 
 @scenario
-def cancel_at_once(w):
+def cancel_at_once(w: Wire) -> None:
     """Schedule and cancel in the same task."""
     run = w.start()
     w.turn(w.operation(), w.cancel_operation(5))
@@ -315,7 +316,7 @@ def cancel_at_once(w):
 
 
 @scenario
-def cancel_refused_by_handler(w):
+def cancel_refused_by_handler(w: Wire) -> None:
     """A final error of the handler is an event; the operation goes on."""
     run, _ = started(w)
     w.turn(w.cancel_operation(5))
@@ -325,7 +326,7 @@ def cancel_refused_by_handler(w):
 
 
 @scenario
-def cancel_retried(w):
+def cancel_retried(w: Wire) -> None:
     """A cancellation is retried as a start is."""
     run, _ = started(w)
     w.turn(w.cancel_operation(5))
@@ -336,7 +337,7 @@ def cancel_retried(w):
 
 
 @scenario
-def cancel_twice(w):
+def cancel_twice(w: Wire) -> None:
     """A second cancel command for the same operation fails the workflow task."""
     run, _ = started(w)
     w.turn(w.cancel_operation(5))
@@ -345,13 +346,13 @@ def cancel_twice(w):
 
 
 @scenario
-def cancel_unknown(w):
+def cancel_unknown(w: Wire) -> None:
     """Cancelling what was never scheduled fails the workflow task."""
     refused(w, w.cancel_operation(77))
 
 
 @scenario
-def cancel_completed(w):
+def cancel_completed(w: Wire) -> None:
     """Cancelling a completed operation fails the workflow task."""
     w.start()
     w.turn(w.operation())
@@ -361,7 +362,7 @@ def cancel_completed(w):
 
 # -- completion by callback ---------------------------------------------------------------------------
 @scenario(needs=["http"], ignore=["body.message"])
-def callback_success(w):
+def callback_success(w: Wire) -> None:
     """The callback completes a started operation; a second one is too late."""
     run, task = started(w)
     w.callback(task, {"r": 1})
@@ -370,7 +371,7 @@ def callback_success(w):
 
 
 @scenario(needs=["http"])
-def callback_failures(w):
+def callback_failures(w: Wire) -> None:
     """Operations that end as failed and as canceled by their callbacks."""
     run, task = started(w)
     w.callback(task, {"message": "it failed", "metadata": {"k": "v"}, "details": {"d": 1}}, "failed")
@@ -384,7 +385,7 @@ def callback_failures(w):
 
 
 @scenario(needs=["http"])
-def callback_before_start(w):
+def callback_before_start(w: Wire) -> None:
     """A completion that overtakes the answer to the start: the started event is made from the callback's headers."""
     run = w.start()
     w.turn(w.operation())
@@ -398,7 +399,7 @@ def callback_before_start(w):
 
 
 @scenario(needs=["http"])
-def buffered_start_and_result(w):
+def buffered_start_and_result(w: Wire) -> None:
     """Start and result arrive during a workflow task: both are written after it, in this order."""
     run = w.start()
     w.turn(w.operation())
@@ -414,7 +415,7 @@ def buffered_start_and_result(w):
 
 # -- the end of a run, and what follows ---------------------------------------------------------------
 @scenario(needs=["http"])
-def workflow_closes(w):
+def workflow_closes(w: Wire) -> None:
     """A workflow that closes forgets its operation: no cancel request, and the callback finds nothing."""
     run, task = started(w)
     w.turn(c.complete())
@@ -424,7 +425,7 @@ def workflow_closes(w):
 
 
 @scenario(needs=["http"], ignore=["body.message"])
-def continue_as_new(w):
+def continue_as_new(w: Wire) -> None:
     """The next run knows nothing of the operation."""
     run, task = started(w)
     w.turn(c.continue_as_new(task_queue=w.tq))
@@ -433,14 +434,14 @@ def continue_as_new(w):
     w.callback(task)
 
 
-def reset(w, run, event_id, **kw):
+def reset(w: Wire, run: Run, event_id: int, **kw: object) -> Run:
     r = w.call("ResetWorkflowExecution", workflow_execution=run, reason="r", workflow_task_finish_event_id=event_id, **kw)
     w.norm.run(r.run_id, run.workflow_id)
     return Run(run.workflow_id, r.run_id)
 
 
 @scenario(needs=["http"])
-def reset_while_started(w):
+def reset_while_started(w: Wire) -> None:
     """After a reset to a later point the operation still runs, and its callback finds the new run."""
     run, task = started(w)
     w.turn()
@@ -451,7 +452,7 @@ def reset_while_started(w):
 
 
 @scenario(needs=["http"])
-def reset_reapplies_result(w):
+def reset_reapplies_result(w: Wire) -> None:
     """Start and result after the point come again, unless excluded."""
     run = w.start()
     w.turn(w.operation())
@@ -468,7 +469,7 @@ def reset_reapplies_result(w):
 
 # -- endpoints that change ----------------------------------------------------------------------------
 @scenario
-def endpoint_deleted(w):
+def endpoint_deleted(w: Wire) -> None:
     """The endpoint goes between two attempts: the operation fails."""
     run = w.start()
     w.turn(w.operation())
@@ -479,7 +480,7 @@ def endpoint_deleted(w):
 
 # -- handler's answers --------------------------------------------------------------------------------
 @scenario
-def long_token(w):
+def long_token(w: Wire) -> None:
     """An operation token of more than 4,096 characters is refused, and the task stays."""
     run = w.start()
     w.turn(w.operation())
@@ -491,7 +492,7 @@ def long_token(w):
 
 
 @scenario
-def large_result(w):
+def large_result(w: Wire) -> None:
     """A result of more than 2 MiB fails the operation."""
     run = w.start()
     w.turn(w.operation())
@@ -500,7 +501,7 @@ def large_result(w):
 
 
 @scenario
-def empty_answer(w):
+def empty_answer(w: Wire) -> None:
     """An answer without a variant counts as an error of the handler."""
     run = w.start()
     w.turn(w.operation())
@@ -509,7 +510,7 @@ def empty_answer(w):
 
 
 @scenario
-def answers_refused(w):
+def answers_refused(w: Wire) -> None:
     """Answers that are refused: a second one, no or strange tokens, no failure, a failure of the wrong kind, details that are no JSON."""
     w.start()
     w.turn(w.operation())
@@ -528,7 +529,7 @@ def answers_refused(w):
 
 
 @scenario
-def polls_refused(w):
+def polls_refused(w: Wire) -> None:
     """Polls that are refused."""
     w.expect_error("PollNexusTaskQueue")
     w.expect_error("PollNexusTaskQueue", task_queue="x" * 1001)
@@ -538,7 +539,7 @@ def polls_refused(w):
 
 
 @scenario(ignore=["requests_per_second"])
-def describe_task_queue(w):
+def describe_task_queue(w: Wire) -> None:
     """Pollers of Nexus tasks are their own kind."""
     w.no_nexus_task()
     w.call("DescribeTaskQueue", task_queue=w.tq, task_queue_type="NEXUS")
@@ -546,7 +547,7 @@ def describe_task_queue(w):
 
 
 @scenario
-def no_service_name(w):
+def no_service_name(w: Wire) -> None:
     """A command without a service name is accepted, but no request is ever made."""
     run = w.start()
     w.turn(w.operation(service="", schedule_to_close_timeout=3))
