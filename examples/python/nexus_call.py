@@ -67,9 +67,9 @@ async def main() -> None:
     await create_endpoint(client)
     async with (
         Worker(client, task_queue="billing", workflows=[Charge], nexus_service_handlers=[BillingHandler()]),
-        Worker(client, task_queue="orders", workflows=[Order]),
+        Worker(client, task_queue="shop", workflows=[Order]),
     ):
-        print(*await client.execute_workflow(Order.run, "a piano", id="order", task_queue="orders"), sep="\n")
+        print(*await client.execute_workflow(Order.run, "a piano", id="order", task_queue="shop"), sep="\n")
 
 
 if __name__ == "__main__":

@@ -70,7 +70,7 @@ func main() {
 
 	service := nexus.NewService("Billing")
 	service.MustRegister(price, charge)
-	handlers, callers := worker.New(c, "billing", worker.Options{}), worker.New(c, "orders", worker.Options{})
+	handlers, callers := worker.New(c, "billing", worker.Options{}), worker.New(c, "shop", worker.Options{})
 	handlers.RegisterNexusService(service)
 	handlers.RegisterWorkflow(Charge)
 	callers.RegisterWorkflow(Order)
@@ -81,7 +81,7 @@ func main() {
 		defer w.Stop()
 	}
 
-	options := client.StartWorkflowOptions{ID: "order", TaskQueue: "orders"}
+	options := client.StartWorkflowOptions{ID: "order", TaskQueue: "shop"}
 	run, err := c.ExecuteWorkflow(context.Background(), options, Order, "a piano")
 	if err != nil {
 		log.Fatalln("the workflow does not start:", err)
