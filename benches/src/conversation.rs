@@ -142,7 +142,7 @@ impl<P: Partner> Talk<P> {
             task_sequence: row.sequence,
             poll_request_id: "poll".into(),
             poll: Some(api::PollActivityTaskQueueRequest::default()),
-            workflow_target: None,
+            ..log::StartActivityTask::default()
         };
         self.apply(&row.workflow_id, Op::StartActivityTask(start));
         let target = Some(ActivityTarget { target: Some(Target::Token(self.activity.clone())) });

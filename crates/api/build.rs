@@ -16,16 +16,20 @@ use protox::Compiler;
 use protox::file::{ChainFileResolver, DescriptorSetFileResolver, IncludeFileResolver};
 
 const OWN_PROTOS: &str = "../../proto";
-const OWN_FILES: [&str; 12] = [
+const OWN_FILES: [&str; 16] = [
+    "mainstay/log/v1/activity.proto",
     "mainstay/log/v1/command.proto",
     "mainstay/log/v1/nexus.proto",
     "mainstay/record/v1/access.proto",
+    "mainstay/record/v1/activity.proto",
     "mainstay/record/v1/batch.proto",
     "mainstay/record/v1/deployment.proto",
     "mainstay/record/v1/isolation.proto",
     "mainstay/record/v1/message.proto",
     "mainstay/record/v1/nexus.proto",
+    "mainstay/record/v1/permit.proto",
     "mainstay/record/v1/record.proto",
+    "mainstay/record/v1/rule.proto",
     "mainstay/record/v1/schedule.proto",
     "mainstay/peer/v1/peer.proto",
     "mainstay/admin/v1/admin.proto",

@@ -49,6 +49,9 @@ SWITCHES = {
     "callback.allowedAddresses": '[{"Pattern": "127.0.0.1:*", "AllowInsecure": true}]',
     "nexusoperation.enableStandalone": "true",
     "history.enableSignalWithStartFromWorkflow": "true",
+    "frontend.workflowRulesAPIsEnabled": "true",
+    "activity.enableCallbacks": "true",
+    "system.enableCancelActivityWorkerCommand": "true",
 }
 """For a second server, since other scenarios show that these are off by default."""
 
@@ -124,7 +127,7 @@ def start(stack: ExitStack, args: argparse.Namespace, scratch: Path, switches: d
 def needs_switches(selection: list[str]) -> bool:
     """Whether any of the selected scenarios needs the second server."""
     listed = subprocess.run([sys.executable, "-m", "conformance", "list", *selection], cwd=HERE, stdout=subprocess.PIPE, text=True, check=True)
-    return any(re.search(r"\[needs .*\b(workflow_pause|nexus_)", line) for line in listed.stdout.splitlines())
+    return any(re.search(r"\[needs .*\b(workflow_pause|nexus_|workflow_rules|worker_commands|activity_callbacks)", line) for line in listed.stdout.splitlines())
 
 
 def replay(

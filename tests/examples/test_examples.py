@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support import Server
+from support import Server, binary
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 README = (EXAMPLES / "README.md").read_text()
@@ -33,8 +33,8 @@ PREPARATIONS = {"typescript": ["npm", "install", "--no-audit", "--no-fund"], "ru
 def test_every_language_has_every_program() -> None:
     folders = {path.name for path in EXAMPLES.iterdir() if path.is_dir()}
     assert folders == set(COMMANDS)
-    assert len(OUTPUTS) == 7
-    assert all(len(lines) == (7 if language in ("python", "go") else 6) for language, lines in COMMANDS.items())
+    assert len(OUTPUTS) == 8
+    assert all(len(lines) == {"python": 8, "go": 7}.get(language, 6) for language, lines in COMMANDS.items())
 
 
 @pytest.fixture(scope="module")
@@ -44,7 +44,7 @@ def environment(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, 
     # What is set for the server's own build is not for others.
     own = {name: value for name, value in os.environ.items() if not name.startswith(("CARGO", "RUST", "TEMPORAL_"))}
     with Server(log=scratch / "server.log") as server:
-        yield {**own, "TEMPORAL_ADDRESS": server.address, "CARGO_TARGET_DIR": str(cache / "mainstay" / "examples")}
+        yield {**own, "MAINSTAY_BIN": binary(), "TEMPORAL_ADDRESS": server.address, "CARGO_TARGET_DIR": str(cache / "mainstay" / "examples")}
 
 
 @pytest.fixture(scope="module")

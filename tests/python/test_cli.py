@@ -17,12 +17,10 @@ from support import Server
 EXPECTED = json.loads(Path(__file__).with_name("cli").joinpath("expected.json").read_text())
 BINARY = os.environ.get("TEMPORAL_CLI") or shutil.which("temporal", path=str(Path(sys.executable).parent)) or shutil.which("temporal")
 
-STANDALONE = "standalone activities are to come"
 DIFFERS = [
     (r"\.indexedFields\.TemporalPauseInfo\.data$", "it names the workflow, whose id differs"),
     (r"\.indexedFields\.BuildIds\.data$|\.worker_version_capabilities\.build_id$", "a worker's build is a hash of its code"),
     (r"^cluster system: \.out\.capabilities\.serverScaledDeployments$", "to come"),
-    (r"\.capabilities\.standaloneActivit", STANDALONE),
     (r"\.capabilities\.workerPollCompleteOnShutdown$", "this server always ends the polls of a worker that goes"),
     (r"^cluster describe: \.out\.versionInfo$", "this server says which version it is"),
     (r"^namespace describe: \.out\.config\.customSearchAttributeAliases$", "the tests' own attribute"),

@@ -11,7 +11,6 @@ from test_cli import BINARY, assert_alike
 TO_COME = "to come"
 BETTER = "this server says what is wrong"
 DIFFERS = [
-    (r"\.capabilities\.standaloneActivit", TO_COME),
     (r"\.capabilities\.workerPollCompleteOnShutdown$", "this server always ends the polls of a worker that goes"),
     (r"^operator namespace (create|update) .*-archival-state enabled", "enabling Archival is refused"),
     (r"^operator cluster list: \.out\[0\]\.(address|httpAddress)$", "where the server is"),

@@ -28,7 +28,8 @@ DISPOSABLE = {"DeleteNamespace": "to-delete", "DeprecateNamespace": "to-deprecat
 INCONCLUSIVE = {grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED}
 """The handler may not have run, so these do not show that a method is implemented."""
 
-ALL_FEATURES = ["--dynamic-config-value", "frontend.WorkflowPauseEnabled=true", "--dynamic-config-value", "nexusoperation.enableStandalone=true"]
+ALL_FEATURES = ["--dynamic-config-value", "frontend.WorkflowPauseEnabled=true", "--dynamic-config-value", "nexusoperation.enableStandalone=true",
+                "--dynamic-config-value", "frontend.workflowRulesAPIsEnabled=true"]
 """Turns on what is off by default."""
 
 ALWAYS_REFUSED = re.compile("is disabled on this namespace|not configured for visibility archival|cannot be found in clusters cache")

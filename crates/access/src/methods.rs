@@ -200,7 +200,8 @@ pub const OPERATOR_SERVICE: Table = &[
 /// Our own AdminService. Key management also checks the roles that the key has or gets.
 pub const ADMIN_SERVICE: Table = &[
     (Needs::Credentials, &["CreateKey", "CreateLoginLink", "ListKeys", "RevokeKey", "RotateKey", "WhoAmI"]),
-    (Needs::Namespace(Rights::READ), &["ExplainQuery"]),
+    (Needs::Namespace(Rights::READ), &["ExplainQuery", "GetTaskQueueLimits", "ListTaskQueueLimits"]),
+    (Needs::Namespace(Rights::WRITE), &["SetTaskQueueLimits"]),
     // An imported history could forge principals and results.
     (Needs::Namespace(Rights::ADMIN), &["ImportWorkflow"]),
     (Needs::Namespace(Rights::ADMIN), &["ResumeWorkflow"]),

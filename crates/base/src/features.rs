@@ -126,8 +126,22 @@ pub const SPARE_POLLS: u32 = 3;
 
 /// The last level of the state's tables is compressed with Zstandard, which earlier releases cannot read.
 pub const ZSTD_TABLES: u32 = 3;
+
 /// Nexus: endpoints, operations, completion callbacks, and task queues of handlers.
 pub const NEXUS: u32 = 3;
+
+/// Activities that clients start without a workflow.
+pub const STANDALONE_ACTIVITIES: u32 = 3;
+
+/// A namespace can limit and pause its task queues, pause activities by rules, and have the attempts of lost workers retried. Workers are
+/// told of cancellations, and lists show how often an activity has failed.
+pub const ACTIVITY_CONTROLS: u32 = 3;
+
+/// Nodes pass the heartbeats of workers on to each other.
+pub const SHARED_WORKER_HEARTBEATS: u32 = 3;
+
+/// The leader of a shard puts the completion of a workflow task together from pages.
+pub const COMPLETION_PAGES: u32 = 3;
 
 /// Which release was the first to know each level.
 const RELEASES: [(u32, &str); 3] = [(1, "0.1.0"), (2, "0.1.1"), (3, "0.1.2")];

@@ -11,6 +11,7 @@ pub mod limits;
 pub mod live;
 pub mod mark;
 pub mod prng;
+pub mod seal;
 pub mod slot;
 pub mod sync;
 pub mod time;

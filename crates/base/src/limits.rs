@@ -218,6 +218,18 @@ pub const NEXUS_TOKEN_SIZE_MAX: usize = 4_096;
 pub const CALLBACKS_MAX: usize = 2_000;
 /// Bytes of them together: the first event of the next run repeats all.
 pub const CALLBACK_BYTES_MAX: usize = 2 << 20;
+/// Completion callbacks of one standalone activity, and starts that attach something to it, each. They are part of its one row.
+pub const ACTIVITY_CALLBACKS_MAX: usize = 100;
+/// Links of one standalone activity.
+pub const ACTIVITY_LINKS_MAX: usize = 200;
+/// Task queues of a namespace that are limited or paused. Every shard has them in its copy of the namespace.
+pub const LIMITED_QUEUES_MAX: usize = 500;
+/// Attempts that run at once in a limited task queue, also if it only limits each key. A shard lists its own in one message.
+pub const PERMITS_MAX: u32 = 50_000;
+/// Workflow rules of a namespace.
+pub const WORKFLOW_RULES_MAX: usize = 10;
+/// Largest workflow rule, in bytes.
+pub const WORKFLOW_RULE_SIZE_MAX: usize = 16 << 10;
 /// Links of one event.
 pub const LINKS_MAX: usize = 10;
 /// Largest link, in bytes.

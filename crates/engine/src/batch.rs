@@ -78,7 +78,7 @@ impl Job {
     pub fn description(&self) -> DescribeBatchOperationResponse {
         let (kind, identity) = self.operation();
         let listed = self.request.executions.iter().map(|execution| Execution {
-            r#type: ExecutionType::Workflow as i32,
+            r#type: target_type(self.request.operation.as_ref()) as i32,
             business_id: execution.workflow_id.clone(),
             run_id: execution.run_id.clone(),
         });
@@ -108,6 +108,18 @@ impl Job {
             close_time: time(self.record.close_ns),
             operation_type: self.operation().0 as i32,
         }
+    }
+}
+
+/// What an operation is done to.
+#[must_use]
+pub fn target_type(operation: Option<&Operation>) -> ExecutionType {
+    use Operation as O;
+    match operation {
+        Some(
+            O::CancelActivitiesOperation(_) | O::TerminateActivitiesOperation(_) | O::DeleteActivitiesOperation(_),
+        ) => ExecutionType::Activity,
+        _ => ExecutionType::Workflow,
     }
 }
 

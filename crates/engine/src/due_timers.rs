@@ -16,7 +16,7 @@ use crate::state::store::EntityKey;
 use crate::state::transaction::Transaction;
 use crate::tasks::{activities, speculative, timers, workflow_task};
 use crate::workflow::{early_limits, lifecycle};
-use crate::{Answer, batch, empty, schedule};
+use crate::{Answer, batch, empty, schedule, standalone_activity};
 
 /// Fires the listed rows that are due.
 pub(crate) fn fire(tx: &mut Transaction<'_>, command: &log::FireTimers) -> Answer<Reply> {
@@ -34,6 +34,9 @@ pub(crate) fn fire(tx: &mut Transaction<'_>, command: &log::FireTimers) -> Answe
             Some(row) if row.kind() == Kind::Batch => batch::forget(tx, row)?,
             Some(row) if matches!(row.kind(), Kind::StandaloneOperation | Kind::StandaloneRetention) => {
                 rows.iter().try_for_each(|row| standalone::timer_fired(tx, row))?;
+            }
+            _ if standalone_activity::has_run(tx, &run_id)? => {
+                rows.iter().try_for_each(|row| standalone_activity::timers::fire(tx, row))?;
             }
             _ => fire_run(tx, &run_id, rows)?,
         }

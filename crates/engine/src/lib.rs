@@ -5,9 +5,11 @@
 //! not know keys, replication, pollers or queries, and it changes one entity at a time.
 //!
 //! The way of a command: [`apply`] opens a `state::transaction::Transaction`, a handler loads a `state::run::Run`, changes it and adds events,
-//! and saving the run writes its rows. Folders, each of which may use those before it: `state`, `tasks`, `relations` and `nexus`, `workflow`, then `batch`,
-//! `outbound`, `schedule` and `commands`, then `messages`, `repairs` and `due_timers`.
+//! and saving the run writes its rows. Folders, each of which may use those before it: `state`, `tasks`, `relations` and `nexus`, `workflow` and
+//! `standalone_activity`, then `activity_commands`, `batch`, `outbound`, `schedule` and `commands`, then `messages`, `repairs`, `reserved_polls`
+//! and `due_timers`.
 
+mod activity_commands;
 pub mod batch;
 mod commands;
 mod due_timers;
@@ -19,8 +21,10 @@ mod note;
 pub mod outbound;
 mod relations;
 mod repairs;
+mod reserved_polls;
 pub mod rules;
 pub mod schedule;
+pub mod standalone_activity;
 mod state;
 pub mod task_queue_config;
 mod tasks;
@@ -40,7 +44,8 @@ pub use state::run_version::{named_in_any_form as version_named_by, of_tasks as 
 pub use state::search_attributes;
 pub use state::store::{Change, EntityKey, Fault, MessageId, Row, Store, Table};
 pub use state::transaction::details_row;
-pub use state::updates::row as update_row;
+pub use state::updates::{closed_before_completion, row as update_row};
+pub use tasks::activities::claims::{is_claim, not_permitted};
 pub use tasks::speculative;
 pub use tasks::workflow_task::{is_gone as is_task_gone, unwritten};
 pub use workflow::close_attempt::{Call, closing, remembers, subject};
@@ -56,7 +61,7 @@ pub use mainstay_base::Limits;
 use std::sync::Arc;
 
 use state::transaction::Transaction;
-use tasks::{activities, activity_operations, reserved_polls, workflow_task};
+use tasks::workflow_task;
 use workflow::{cancellation, close_attempt, early_limits, import, options, pause, reset, signals, start};
 
 /// What apply may know of the world.
@@ -168,12 +173,12 @@ fn dispatch(tx: &mut Transaction<'_>, command: &log::Command) -> Answer<Reply> {
         Op::CompleteWorkflowTask(c) => commands::complete(tx, c),
         Op::FailWorkflowTask(c) => commands::failed::fail_by_worker(tx, c),
         Op::ResetSticky(c) => workflow_task::reset_sticky(tx, c),
-        Op::StartActivityTask(c) => activities::start_polled(tx, c),
-        Op::CompleteActivity(c) => activities::complete(tx, c),
-        Op::FailActivity(c) => activities::fail(tx, c),
-        Op::CancelActivity(c) => activities::cancel(tx, c),
-        Op::HeartbeatActivity(c) => activities::heartbeat(tx, c),
-        Op::OperateActivities(c) => activity_operations::operate(tx, c),
+        Op::StartActivityTask(c) => activity_commands::start_polled(tx, c),
+        Op::CompleteActivity(c) => activity_commands::complete(tx, c),
+        Op::FailActivity(c) => activity_commands::fail(tx, c),
+        Op::CancelActivity(c) => activity_commands::cancel(tx, c),
+        Op::HeartbeatActivity(c) => activity_commands::heartbeat(tx, c),
+        Op::OperateActivities(c) => activity_commands::operate(tx, c),
         Op::UpdateOptions(c) => options::update(tx, c),
         Op::UpdateTaskQueueConfig(c) => task_queue_config::update(tx, c),
         Op::PauseWorkflow(c) => pause::pause(tx, c),
@@ -205,7 +210,16 @@ fn dispatch(tx: &mut Transaction<'_>, command: &log::Command) -> Answer<Reply> {
         | Op::StartNexusOperation(_)
         | Op::CancelNexusOperation(_)
         | Op::TerminateNexusOperation(_)
-        | Op::DeleteNexusOperation(_) => dispatch_nexus(tx, op),
+        | Op::DeleteNexusOperation(_)
+        | Op::AttachUpdateCallbacks(_) => dispatch_nexus(tx, op),
+        Op::StartStandaloneActivity(_)
+        | Op::CancelStandaloneActivity(_)
+        | Op::TerminateStandaloneActivity(_)
+        | Op::DeleteStandaloneActivity(_) => dispatch_standalone(tx, op),
+        Op::AbandonAttempt(_) | Op::FencePermits(_) if !tx.has(features::ACTIVITY_CONTROLS) => Err(newer().into()),
+        Op::AbandonAttempt(c) => activity_commands::abandon(tx, c),
+        // The shard does it itself.
+        Op::FencePermits(_) => Ok(empty()),
         Op::StartBatch(c) => batch::start(tx, c),
         Op::StopBatch(c) => batch::stop(tx, c),
         Op::AdvanceBatch(c) => batch::advance(tx, c),
@@ -241,8 +255,20 @@ fn dispatch_nexus(tx: &mut Transaction<'_>, op: &Op) -> Answer<Reply> {
         Op::CancelNexusOperation(c) => standalone::request_cancel(tx, c),
         Op::TerminateNexusOperation(c) => standalone::terminate(tx, c),
         Op::DeleteNexusOperation(c) => standalone::delete(tx, &c.run_id),
+        Op::AttachUpdateCallbacks(c) => nexus::update_callbacks::attach(tx, c),
         // The shard changes endpoints itself.
         _ => Ok(empty()),
+    }
+}
+
+fn dispatch_standalone(tx: &mut Transaction<'_>, op: &Op) -> Answer<Reply> {
+    match op {
+        _ if !tx.has(features::STANDALONE_ACTIVITIES) => Err(newer().into()),
+        Op::StartStandaloneActivity(c) => standalone_activity::start::start(tx, c),
+        Op::CancelStandaloneActivity(c) => standalone_activity::stops::request_cancel(tx, c),
+        Op::TerminateStandaloneActivity(c) => standalone_activity::stops::terminate(tx, c),
+        Op::DeleteStandaloneActivity(c) => standalone_activity::stops::delete(tx, &c.run_id),
+        _ => Err(newer().into()),
     }
 }
 

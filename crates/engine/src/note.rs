@@ -1,11 +1,12 @@
-//! What happened in a transition and no row shows: for people who count, never for the state.
+//! What happened in a transition and no row shows: for metrics and hints, never for the state.
 //!
 //! An attempt that timed out and is retried leaves no event, and a schedule's missed time only a number in its record; whoever
 //! carries out effects can count such things by the notes that come with an outcome.
 
+use bytes::Bytes;
 use mainstay_api::temporal::enums::v1::TimeoutType;
 
-/// Something worth counting.
+/// Something worth counting or passing on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Note {
     /// An attempt of an activity timed out, whether or not another follows.
@@ -14,6 +15,15 @@ pub enum Note {
         namespace_id: String,
         /// Which of its time-outs.
         kind: TimeoutType,
+    },
+    /// A running attempt was cancelled, or its workflow has closed. If this is lost, the worker learns it from its next heartbeat.
+    AttemptUnwanted {
+        /// Of the workflow.
+        namespace_id: String,
+        /// Where the worker polls for commands.
+        control_queue: String,
+        /// The encoded token that it has.
+        token: Bytes,
     },
     /// A workflow task timed out.
     WorkflowTaskTimedOut {

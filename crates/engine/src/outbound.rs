@@ -6,19 +6,21 @@ use mainstay_api::record::{CallAttempts, CallbackRecord, NexusOperationRecord, T
 use mainstay_api::temporal::common::v1::{Link, callback, link};
 use mainstay_api::temporal::enums::v1::EventType;
 use mainstay_api::temporal::failure::v1::{CanceledFailureInfo, Failure, failure::FailureInfo};
+use mainstay_api::temporal::update::v1::outcome::Value;
 
 pub use crate::nexus::callbacks::destination;
 pub use crate::nexus::describe::{show_blocked, show_blocked_standalone};
 pub use crate::nexus::operation::next_timeout;
 use crate::nexus::{callbacks, in_workflow, standalone};
-use crate::state::convert::given;
+use crate::state::convert::{given, time_ns};
 use crate::state::event::Attributes;
 use crate::state::run::Run;
 use crate::state::store::{EntityKey, Fault, Store};
 use crate::state::transaction::Transaction;
+use crate::state::updates;
 use crate::workflow::start::{event_link, event_reference, request_reference};
 use crate::workflow::{lifecycle, report};
-use crate::{Answer, Context, Stop, empty};
+use crate::{Answer, Context, Stop, empty, standalone_activity};
 
 /// Whether a task row is a call for the leader, and not a task for workers.
 #[must_use]
@@ -53,6 +55,10 @@ pub fn read(store: &dyn Store, row: &TaskRow) -> Result<Option<Call>, Fault> {
 fn call_of(tx: &Transaction<'_>, row: &TaskRow) -> Answer<Option<Call>> {
     let has_row = |attempts: &Option<CallAttempts>| given(attempts).task_sequence == row.sequence;
     let (namespace, id) = (tx.namespace()?, row.scheduled_event_id);
+    if row.kind() == Kind::Callback && standalone_activity::has_run(tx, &row.run_id)? {
+        let found = standalone_activity::callbacks::completion(tx, row)?;
+        return Ok(found.map(|(record, completion, close_ns)| Call::Callback(target_of(record), completion, close_ns)));
+    }
     if row.kind() == Kind::Callback {
         let run = Run::load(tx, &row.run_id)?;
         let found = callbacks::find(tx, &run, id)?.filter(|record| has_row(&record.attempts));
@@ -75,20 +81,48 @@ fn call_of(tx: &Transaction<'_>, row: &TaskRow) -> Answer<Option<Call>> {
 }
 
 fn callback_of(tx: &Transaction<'_>, run: &Run, record: CallbackRecord, namespace: &str) -> Answer<Option<Call>> {
-    let last = report::event(tx, run, run.record.next_event_id - 1)?.and_then(|event| event.attributes);
-    let outcome = last.and_then(outcome_of).ok_or_else(|| Fault(format!("run {} has no end to deliver", run.id)))?;
-    let reference = match record.attached_request_id.as_str() {
-        "" => event_reference(1, EventType::WorkflowExecutionStarted),
-        request_id => request_reference(request_id, EventType::WorkflowExecutionOptionsUpdated),
+    let (outcome, reference, [started_ns, close_ns]) = if record.update_id.is_empty() {
+        let last = report::event(tx, run, run.record.next_event_id - 1)?.and_then(|event| event.attributes);
+        let outcome =
+            last.and_then(outcome_of).ok_or_else(|| Fault(format!("run {} has no end to deliver", run.id)))?;
+        let reference = match record.attached_request_id.as_str() {
+            "" => event_reference(1, EventType::WorkflowExecutionStarted),
+            request_id => request_reference(request_id, EventType::WorkflowExecutionOptionsUpdated),
+        };
+        (outcome, reference, [run.record.start_ns, run.record.close_ns])
+    } else {
+        let update = updates::find(tx, run, &record.update_id)?.unwrap_or_default();
+        let (outcome, close_ns) = outcome_of_update(tx, run, update.completed_event_id)?;
+        let reference = event_reference(update.accepted_event_id, EventType::WorkflowExecutionUpdateAccepted);
+        (outcome, reference, [record.registered_ns.min(close_ns), close_ns])
     };
     let outcome = NexusResult { result: Some(outcome), links: vec![event_link(tx, run, namespace, reference)] };
-    let completion = NexusCompletion { outcome: Some(outcome), token: String::new(), started_ns: run.record.start_ns };
-    let target = match record.callback.and_then(|callback| callback.variant) {
+    let completion = NexusCompletion { outcome: Some(outcome), token: String::new(), started_ns };
+    Ok(Some(Call::Callback(target_of(record), completion, close_ns)))
+}
+
+fn target_of(record: CallbackRecord) -> callback::Nexus {
+    match record.callback.and_then(|callback| callback.variant) {
         Some(callback::Variant::Nexus(target)) => target,
         // An imported history may have other kinds. Their call fails for its URL.
         _ => callback::Nexus::default(),
+    }
+}
+
+/// What the Completed event of an update means for an operation, and its time. Without one the run has closed before.
+fn outcome_of_update(tx: &Transaction<'_>, run: &Run, completed_event_id: i64) -> Answer<(Outcome, i64)> {
+    let Some(event) = report::event(tx, run, completed_event_id)? else {
+        return Ok((Outcome::Failed(updates::closed_before_completion()), run.record.close_ns));
     };
-    Ok(Some(Call::Callback(target, completion, run.record.close_ns)))
+    let Some(Attributes::WorkflowExecutionUpdateCompletedEventAttributes(completed)) = event.attributes else {
+        return Err(Fault(format!("event {completed_event_id} of run {} completes no update", run.id)).into());
+    };
+    let outcome = match completed.outcome.and_then(|outcome| outcome.value) {
+        Some(Value::Failure(failure)) => Outcome::Failed(failure),
+        Some(Value::Success(result)) => Outcome::Completed(result.payloads.into_iter().next().unwrap_or_default()),
+        None => Outcome::Completed(Default::default()),
+    };
+    Ok((outcome, time_ns(event.event_time.as_ref())))
 }
 
 /// What the last event of a workflow means for an operation.
@@ -118,6 +152,9 @@ fn outcome_of(event: Attributes) -> Option<Outcome> {
 /// The leader has made a call.
 pub(crate) fn end_attempt(tx: &mut Transaction<'_>, report: &EndNexusAttempt) -> Answer<Reply> {
     match (report.kind(), report.id) {
+        (Kind::Callback, _) if standalone_activity::has_run(tx, &report.run_id)? => {
+            standalone_activity::callbacks::end_attempt(tx, report)?;
+        }
         (Kind::Callback, _) => {
             let mut run = Run::load(tx, &report.run_id)?;
             callbacks::end_attempt(tx, &mut run, report)?;

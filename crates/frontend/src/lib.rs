@@ -31,10 +31,12 @@ mod reflection;
 mod router;
 mod serve;
 mod status;
+mod switches;
 mod timer;
 mod token;
 mod trace;
 mod transport;
+mod unimplemented;
 mod validate;
 mod workflow_service;
 
@@ -43,6 +45,7 @@ pub use overrides::{NamespaceOverrides, NamespaceSettings};
 pub use router::Router;
 pub use serve::{serve, serve_router};
 pub use status::{Refusal, UNAUTHORIZED, status_of};
+pub use switches::Switches;
 
 use std::time::Duration;
 
@@ -80,6 +83,8 @@ pub struct Config {
     pub limits: Live<Limits>,
     /// Whether workflows can be paused.
     pub workflow_pause: Live<bool>,
+    /// The other features that can be switched.
+    pub switches: Live<Switches>,
     /// Calls traced in a second besides those that their callers trace, if traces are exported.
     pub traced_per_second: u32,
     /// Calls that take longer are logged, but for those that wait for something.
@@ -99,6 +104,10 @@ pub struct Config {
 impl Config {
     fn workflow_pause_of(&self, namespace: &str) -> bool {
         self.overrides.get(namespace).map_or_else(|| self.workflow_pause.get(), |own| own.workflow_pause)
+    }
+
+    fn switches_of(&self, namespace: &str) -> Switches {
+        self.overrides.get(namespace).map_or_else(|| self.switches.get(), |own| own.switches)
     }
 
     fn deployment_reads_of(&self, namespace: &str) -> u32 {
@@ -124,6 +133,7 @@ impl Default for Config {
             ui_address: String::new(),
             limits: Live::default(),
             workflow_pause: Live::default(),
+            switches: Live::default(),
             traced_per_second: 100,
             slow_call: Live::default(),
             shard_count: 1,

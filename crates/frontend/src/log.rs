@@ -10,10 +10,12 @@ use crate::auth::Subject;
 use crate::status::Refusal;
 
 /// Calls that wait for something by themselves are never slow.
-const WAITING: [&str; 10] = [
+const WAITING: [&str; 12] = [
+    "describe_activity_execution",
     "describe_nexus_operation_execution",
     "execute_multi_operation",
     "get_workflow_execution_history",
+    "poll_activity_execution",
     "poll_activity_task_queue",
     "poll_nexus_operation_execution",
     "poll_nexus_task_queue",

@@ -5,6 +5,8 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use mainstay_base::NamespaceLimits;
 
+use crate::Switches;
+
 /// The settings of a namespace that has its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NamespaceSettings {
@@ -14,6 +16,8 @@ pub struct NamespaceSettings {
     pub deployment_reads: u32,
     /// Whether workflows can be paused.
     pub workflow_pause: bool,
+    /// The other features that can be switched.
+    pub switches: Switches,
 }
 
 /// The namespaces that have their own settings, by name. Clones share them.

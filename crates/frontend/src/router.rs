@@ -252,7 +252,7 @@ fn translate(
     };
     match status.code() {
         Code::Unimplemented if text == STUB_MESSAGE => {
-            response(Status::unimplemented(format!("method {method} is not implemented")))
+            response(Status::unimplemented(crate::unimplemented::message(method)))
         }
         Code::Unimplemented if text.is_empty() => {
             response(Status::unimplemented(format!("unknown method {method} for service {service}")))

@@ -13,6 +13,7 @@ use mainstay_api::temporal::enums::v1::{NamespaceState, ResourceExhaustedCause, 
 use mainstay_api::temporal::errordetails::v1 as details;
 use mainstay_api::temporal::failure::v1::Failure;
 use mainstay_engine::Error;
+use mainstay_node::service::COMPLETION_PAGES_LOST;
 use prost::Message;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
@@ -55,6 +56,15 @@ pub enum Refusal {
     },
     /// The id of a standalone Nexus operation is in use. SDKs know that by another detail than for a workflow.
     OperationAlreadyStarted {
+        /// The text.
+        message: String,
+        /// Of the request that started it.
+        start_request_id: String,
+        /// Its run.
+        run_id: String,
+    },
+    /// The same for a standalone activity.
+    ActivityAlreadyStarted {
         /// The text.
         message: String,
         /// Of the request that started it.
@@ -116,6 +126,11 @@ fn row_of_refusal(refusal: &Refusal) -> Row {
             let (start_request_id, run_id) = (start_request_id.clone(), run_id.clone());
             let detail = details::NexusOperationExecutionAlreadyStartedFailure { start_request_id, run_id };
             Row::plain(Code::AlreadyExists, message).with("NexusOperationExecutionAlreadyStartedFailure", &detail)
+        }
+        Refusal::ActivityAlreadyStarted { message, start_request_id, run_id } => {
+            let (start_request_id, run_id) = (start_request_id.clone(), run_id.clone());
+            let detail = details::ActivityExecutionAlreadyStartedFailure { start_request_id, run_id };
+            Row::plain(Code::AlreadyExists, message).with("ActivityExecutionAlreadyStartedFailure", &detail)
         }
         Refusal::Unauthorized => unauthorized(UNAUTHORIZED, ""),
         Refusal::Denied(reason) => unauthorized(&format!("{UNAUTHORIZED} {reason}"), reason),
@@ -239,6 +254,8 @@ fn row_of(error: &Error) -> Row {
             let failure = failure.map(short_failure);
             row(Code::InvalidArgument).with("QueryFailedFailure", &details::QueryFailedFailure { failure })
         }
+        Error::Aborted(text) if text == COMPLETION_PAGES_LOST => row(Code::Aborted)
+            .with("WorkflowTaskCompletionBufferLostFailure", &details::WorkflowTaskCompletionBufferLostFailure {}),
         Error::Aborted(_) => row(Code::Aborted),
         Error::DeadlineExceeded(_) => row(Code::DeadlineExceeded),
         Error::Unavailable(_) | Error::Moved => row(Code::Unavailable),

@@ -1,7 +1,4 @@
-//! Task tokens as workers see them: a version, a checksum keyed by the cluster, and the encoded [`TaskToken`].
-//!
-//! The checksum tells a damaged token, or one of another cluster, from a stale one; it is no secret. Workers keep tokens for
-//! days and over restarts, so this format only ever gains versions.
+//! Task tokens as workers see them: the encoded [`TaskToken`] under the seal of the cluster.
 //!
 //! A token that Temporal's own server gave out is known by its first fields: what it stands for is not here, which is another answer
 //! than that to garbage. Activities that are completed from outside may hold one for days after their team changed servers.
@@ -10,42 +7,29 @@ use bytes::Bytes;
 use mainstay_api::log::TaskToken;
 use mainstay_api::log::task_token::Kind;
 use mainstay_base::RunId;
+use mainstay_base::seal::SealKey;
 use prost::Message;
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::status::{Answer, invalid, not_found};
 
-const VERSION: u8 = 1;
-const HEAD: usize = 1 + 8;
-
 /// Seals and opens what clients hold for us.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Seal(u64);
+pub(crate) struct Seal(SealKey);
 
 impl Seal {
     /// The seal of a cluster.
     pub(crate) fn new(cluster_id: &str) -> Self {
-        Self(xxh3_64(cluster_id.as_bytes()))
+        Self(SealKey::new(cluster_id))
     }
 
     /// Version, checksum, body.
     pub(crate) fn close(self, message: &impl Message) -> Vec<u8> {
-        let mut sealed = Vec::with_capacity(HEAD + message.encoded_len());
-        let body = message.encode_to_vec();
-        sealed.push(VERSION);
-        sealed.extend_from_slice(&xxh3_64_with_seed(&body, self.0).to_be_bytes());
-        sealed.extend_from_slice(&body);
-        sealed
+        self.0.close(&message.encode_to_vec())
     }
 
     /// The message, if the bytes are ours.
     pub(crate) fn open<M: Message + Default>(self, sealed: &[u8]) -> Option<M> {
-        let (head, body) = sealed.split_at_checked(HEAD)?;
-        let sum = <[u8; 8]>::try_from(&head[1..]).ok()?;
-        if head[0] != VERSION || u64::from_be_bytes(sum) != xxh3_64_with_seed(body, self.0) {
-            return None;
-        }
-        M::decode(body).ok()
+        M::decode(self.0.open(sealed)?).ok()
     }
 
     /// A task's token for its worker.

@@ -15,9 +15,16 @@ use crate::query::resolve;
 /// The bindings, and how to make them again.
 pub(crate) const TABLE: &str = include_str!("routes.txt");
 
-/// The lines of the table.
+/// Bindings of calls that Temporal does not have.
+const OWN: [&str; 3] = [
+    "GET /api/v1/namespaces/{namespace}/task-queue-limits AdminService.ListTaskQueueLimits",
+    "GET /api/v1/namespaces/{namespace}/task-queues/{task_queue}/limits AdminService.GetTaskQueueLimits",
+    "POST /api/v1/namespaces/{namespace}/task-queues/{task_queue}/limits AdminService.SetTaskQueueLimits *",
+];
+
+/// The lines of the table, and our own.
 pub(crate) fn bindings() -> impl Iterator<Item = &'static str> {
-    TABLE.lines().filter(|line| !line.is_empty() && !line.starts_with('#'))
+    TABLE.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).chain(OWN)
 }
 
 /// All routes of a server.
@@ -118,7 +125,10 @@ impl Route {
         let mut words = line.split_whitespace();
         let (verb, path, rpc, body) = (words.next()?, words.next()?, words.next()?, words.next());
         let (service, method) = rpc.split_once('.')?;
-        let package = format!("temporal.api.{}.v1.{service}", service.to_ascii_lowercase());
+        let package = match service {
+            "AdminService" => format!("mainstay.admin.v1.{service}"),
+            _ => format!("temporal.api.{}.v1.{service}", service.to_ascii_lowercase()),
+        };
         let service = pool.get_service_by_name(&package)?;
         let rpc = service.methods().find(|candidate| candidate.name() == method)?;
         let request = rpc.input();

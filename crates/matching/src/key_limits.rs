@@ -1,13 +1,9 @@
 //! The rate limit of each fairness key: a token bucket per key, whose rate is the queue's default times the key's weight.
-//!
-//! A key that must wait does not hold up the others. So that its backlog is not stepped over at each match, only the first
-//! task of each key and lane is looked at.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use mainstay_base::{Duration, Timestamp};
 
-use crate::lanes::LaneNumber;
 use crate::limiter::{Limiter, Ready};
 use crate::queue::Order;
 use crate::types::Fairness;
@@ -15,9 +11,6 @@ use crate::types::Fairness;
 /// Of a queue that has such a limit. Tasks without a key share one bucket.
 pub struct KeyLimits {
     per_second: f64,
-    tasks: BTreeMap<(u64, LaneNumber), BTreeSet<Order>>,
-    /// The first of each of those sets, with its key.
-    firsts: BTreeMap<Order, u64>,
     /// A key without one has a full bucket.
     buckets: BTreeMap<u64, Limiter>,
     /// With more buckets than this the full ones are dropped.
@@ -26,41 +19,20 @@ pub struct KeyLimits {
 
 impl KeyLimits {
     pub fn new(per_second: f64) -> Self {
-        Self { per_second, tasks: BTreeMap::new(), firsts: BTreeMap::new(), buckets: BTreeMap::new(), buckets_max: 0 }
+        Self { per_second, buckets: BTreeMap::new(), buckets_max: 0 }
     }
 
     pub fn per_second(&self) -> f64 {
         self.per_second
     }
 
-    pub fn add(&mut self, order: Order, key: u64) {
-        self.change(order.lane, key, |tasks| tasks.insert(order));
-    }
-
-    pub fn remove(&mut self, order: &Order, key: u64) {
-        self.change(order.lane, key, |tasks| tasks.remove(order));
-    }
-
-    fn change(&mut self, lane: LaneNumber, key: u64, change: impl FnOnce(&mut BTreeSet<Order>) -> bool) {
-        let tasks = self.tasks.entry((key, lane)).or_default();
-        if let Some(first) = tasks.first() {
-            self.firsts.remove(first);
-        }
-        let has_changed = change(tasks);
-        debug_assert!(has_changed, "a task is listed under its key once");
-        match tasks.first() {
-            Some(first) => drop(self.firsts.insert(*first, key)),
-            None => drop(self.tasks.remove(&(key, lane))),
-        }
-    }
-
-    /// The first task of a lane with pollers whose key may go now, or else when one may. None if there is no such task.
-    pub fn next(&self, has_pollers: impl Fn(LaneNumber) -> bool, now: Timestamp) -> Option<Result<Order, Ready>> {
+    /// The first of these tasks whose key may go now, or else when one may. None if there is no task.
+    pub fn next(&self, firsts: impl Iterator<Item = (Order, u64)>, now: Timestamp) -> Option<Result<Order, Ready>> {
         let mut earliest = None;
-        for (order, key) in self.firsts.iter().filter(|(order, _)| has_pollers(order.lane)) {
+        for (order, key) in firsts {
             let fresh = if self.per_second == 0.0 { Ready::Never } else { Ready::Now };
-            match self.buckets.get(key).map_or(fresh, |bucket| bucket.ready(now)) {
-                Ready::Now => return Some(Ok(*order)),
+            match self.buckets.get(&key).map_or(fresh, |bucket| bucket.ready(now)) {
+                Ready::Now => return Some(Ok(order)),
                 later => earliest = Some(earliest.map_or(later, |earliest| later.min(earliest))),
             }
         }

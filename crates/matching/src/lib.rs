@@ -1,6 +1,6 @@
 //! Matching: which waiting poller gets which task, of every task queue that one node serves.
 //!
-//! A pure state machine: events and the time go in, matches come out. It knows queues, priorities, rate limits, sticky queues
+//! A pure state machine: events and the time go in, matches come out. It knows queues, priorities, limits, sticky queues
 //! and who polled lately. It does not know what a task is, where its row lives, or how a poller is answered: tasks and pollers
 //! are numbers that the caller chose. Nothing here is durable; after a restart the caller offers its tasks again.
 //!
@@ -12,9 +12,11 @@
 
 mod fairness;
 mod flow;
+mod key_heads;
 mod key_limits;
 mod lanes;
 mod limiter;
+mod permits;
 mod pollers;
 mod queue;
 mod scaling;
@@ -22,8 +24,8 @@ mod types;
 mod window;
 
 pub use types::{
-    Deployed, Event, Fairness, Limits, Output, Poller, PollerId, PollerInfo, QueueInfo, QueueKey, QueueKind, Task,
-    TaskId, VersionKey, version_key,
+    Concurrency, Deployed, Event, Fairness, Limits, Output, Poller, PollerId, PollerInfo, QueueInfo, QueueKey,
+    QueueKind, Task, TaskId, VersionKey, WorkerDetails, version_key,
 };
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -108,6 +110,10 @@ impl Matching {
             Event::Unload { queue } => self.unload(&queue, now, &mut out),
             Event::SetRate { queue, per_second } => self.set_rate(queue, per_second, now, &mut out),
             Event::SetKeyRate { queue, per_second } => self.set_key_rate(queue, per_second, now, &mut out),
+            Event::SetConcurrency { queue, limit, held } => {
+                self.change(queue, now, &mut out, |queue| queue.set_concurrency(limit, held.as_deref(), now));
+            }
+            Event::ReturnPermit { queue, key } => self.change(queue, now, &mut out, |queue| queue.return_permit(key)),
             Event::Tick => {}
         }
         assert_eq!(self.numbers.len(), self.slots.len(), "each queue has one key");
@@ -215,6 +221,11 @@ impl Matching {
         self.find(queue).map_or(Duration::ZERO, |slot| slot.queue.backlog_age(now))
     }
 
+    /// Fairness keys of a queue that are at their concurrency limit.
+    pub fn full_key_count(&self, queue: &QueueKey) -> usize {
+        self.find(queue).map_or(0, |slot| slot.queue.full_key_count())
+    }
+
     /// Tasks held in all queues.
     pub fn task_count(&self) -> usize {
         self.tasks.len()
@@ -320,6 +331,14 @@ impl Matching {
         let Some(number) = number else { return };
         if let Some(slot) = self.slots.get_mut(&number) {
             slot.queue.set_key_rate(per_second);
+        }
+        self.settle(number, now, out);
+    }
+
+    fn change(&mut self, key: QueueKey, now: Timestamp, out: &mut Vec<Output>, change: impl FnOnce(&mut Queue)) {
+        let number = self.open(key, now);
+        if let Some(slot) = self.slots.get_mut(&number) {
+            change(&mut slot.queue);
         }
         self.settle(number, now, out);
     }

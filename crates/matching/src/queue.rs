@@ -1,7 +1,7 @@
 //! One queue: its tasks in order, its pollers in line, and what is remembered of both.
 //!
 //! It does nothing by itself. [`crate::Matching`] knows in which queue each task and poller is, and after every change takes out the pairs that
-//! can be matched. So a queue holds tasks and pollers at the same time only if its rate limit makes the tasks wait, or if they are for workers
+//! can be matched. So a queue holds tasks and pollers at the same time only if a limit makes the tasks wait, or if they are for workers
 //! of other versions (`lanes`).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,12 +10,14 @@ use mainstay_base::{Duration, Timestamp, sometimes};
 
 use crate::fairness::Turns;
 use crate::flow::Flows;
+use crate::key_heads::KeyHeads;
 use crate::key_limits::KeyLimits;
 use crate::lanes::{LaneNumber, Lanes, Place};
 use crate::limiter::{Limiter, Ready, Token};
+use crate::permits::Permits;
 use crate::pollers::PollerHistory;
 use crate::scaling::{Advisor, Pressure};
-use crate::types::{Fairness, Limits, Poller, PollerId, QueueInfo, QueueKind, Task, TaskId, VersionKey};
+use crate::types::{Concurrency, Fairness, Limits, Poller, PollerId, QueueInfo, QueueKind, Task, TaskId, VersionKey};
 
 const PRIORITY_FIRST: i32 = 1;
 const PRIORITY_LAST: i32 = 5;
@@ -70,6 +72,9 @@ pub struct Queue {
     own_rate: Option<f64>,
     asked_rate: Option<f64>,
     key_limits: Option<KeyLimits>,
+    permits: Option<Permits>,
+    /// Only while keys have a limit of either kind.
+    heads: Option<KeyHeads>,
     /// When a rate limit last kept a task from a waiting poller.
     last_limited: Option<Timestamp>,
     advisor: Advisor,
@@ -91,6 +96,8 @@ impl Queue {
             own_rate: None,
             asked_rate: None,
             key_limits: None,
+            permits: None,
+            heads: None,
             last_limited: None,
             advisor: Advisor::new(now),
             flows: Flows::new(now),
@@ -112,7 +119,7 @@ impl Queue {
             self.flows.add(task.version, now);
             self.backlog[level(&order)].insert((order.created, order.id));
         }
-        self.key_limits.iter_mut().for_each(|limits| limits.add(order, task.fairness.key));
+        self.heads.iter_mut().for_each(|heads| heads.add(order, task.fairness.key));
         self.last_used = now;
         order
     }
@@ -133,7 +140,7 @@ impl Queue {
             let was_counted = self.backlog[level(order)].remove(&(order.created, order.id));
             assert!(was_counted, "the backlog counts every task that is not a query");
         }
-        self.key_limits.iter_mut().for_each(|limits| limits.remove(order, held.fairness.key));
+        self.heads.iter_mut().for_each(|heads| heads.remove(order, held.fairness.key));
         Some(held)
     }
 
@@ -148,10 +155,10 @@ impl Queue {
     }
 
     /// Takes the poller without a version that has waited longest, if a task without one that came now would be given to it at once.
-    /// That takes a token of the rate limit. Limits of fairness keys rule it out, since the task's key is not known.
+    /// That takes a token of the rate limit. Limits of fairness keys rule it out, since the task's key is not known, and so does a concurrency limit.
     pub fn take_poller(&mut self, limits: &Limits, now: Timestamp) -> Option<(u64, Poller, Token)> {
         let lane = self.lanes.get_mut(0)?;
-        if !lane.tasks.is_empty() || lane.waiting.is_empty() || self.key_limits.is_some() {
+        if !lane.tasks.is_empty() || lane.waiting.is_empty() || self.key_limits.is_some() || self.permits.is_some() {
             return None;
         }
         let token = self.limiter.take(now)?;
@@ -199,12 +206,49 @@ impl Queue {
             return;
         }
         self.key_limits = per_second.map(KeyLimits::new);
-        if let Some(limits) = &mut self.key_limits {
+        self.index_keys();
+    }
+
+    /// Sets how many tasks may run at once, or removes that limit. `held`: the keys of all permits in use, if they are to be counted anew.
+    pub fn set_concurrency(&mut self, limit: Option<Concurrency>, held: Option<&[u64]>, now: Timestamp) {
+        self.last_used = now;
+        self.permits = limit.map(|limit| {
+            let mut permits = self.permits.take().unwrap_or_default();
+            permits.limit = limit;
+            held.into_iter().for_each(|keys| permits.recount(keys));
+            permits
+        });
+        self.index_keys();
+    }
+
+    pub fn return_permit(&mut self, key: u64) {
+        self.change_permits(key, |permits| permits.give_back(key));
+    }
+
+    fn change_permits(&mut self, key: u64, change: impl FnOnce(&mut Permits)) {
+        if let Some(permits) = &mut self.permits {
+            change(permits);
+            self.heads.iter_mut().for_each(|heads| heads.set_blocked(key, permits.is_full(key)));
+        }
+    }
+
+    /// Fairness keys that have all their permits.
+    pub fn full_key_count(&self) -> usize {
+        self.permits.iter().flat_map(Permits::full_keys).count()
+    }
+
+    fn index_keys(&mut self) {
+        let is_limited =
+            self.key_limits.is_some() || self.permits.as_ref().is_some_and(|it| it.limit.per_key.is_some());
+        self.heads = is_limited.then(|| {
+            let mut heads = KeyHeads::default();
+            self.permits.iter().flat_map(Permits::full_keys).for_each(|key| heads.set_blocked(key, true));
             self.lanes
                 .iter()
                 .flat_map(|lane| &lane.tasks)
-                .for_each(|(order, held)| limits.add(*order, held.fairness.key));
-        }
+                .for_each(|(order, held)| heads.add(*order, held.fairness.key));
+            heads
+        });
     }
 
     pub fn is_rate_limited(&self) -> bool {
@@ -246,12 +290,21 @@ impl Queue {
         self.history.forget(identity);
     }
 
-    /// The task that goes now, or when the rate limits let one go. None if no poller waits for any task.
+    /// The task that goes now, or when the rate limits let one go. None if no poller waits for any task that can have a permit.
     fn next_match(&self, now: Timestamp) -> Option<Result<Order, Ready>> {
         let first = self.lanes.next_match()?;
-        match (self.limiter.ready(now), &self.key_limits) {
+        if self.permits.as_ref().is_some_and(|permits| !permits.has_room()) {
+            return None;
+        }
+        match (self.limiter.ready(now), &self.heads) {
             (Ready::Now, None) => Some(Ok(first)),
-            (Ready::Now, Some(limits)) => limits.next(|lane| self.lanes.has_pollers_in(lane), now),
+            (Ready::Now, Some(heads)) => {
+                let mut firsts = heads.firsts().filter(|(order, _)| self.lanes.has_pollers_in(order.lane));
+                match &self.key_limits {
+                    Some(limits) => limits.next(firsts, now),
+                    None => firsts.next().map(|(order, _)| Ok(order)),
+                }
+            }
             (later, _) => Some(Err(later)),
         }
     }
@@ -279,6 +332,7 @@ impl Queue {
         }
         self.limiter.spend(now);
         self.key_limits.iter_mut().for_each(|limits| limits.spend(held.fairness, now));
+        self.change_permits(held.fairness.key, |permits| permits.take(held.fairness.key));
         self.note(&poller, limits, now);
         Some((order.id, poller.id))
     }
@@ -306,7 +360,7 @@ impl Queue {
     /// the empty queue can be forgotten.
     pub fn deadline(&self, limits: &Limits, now: Timestamp) -> Option<Timestamp> {
         match (self.lanes.has_tasks(), self.lanes.has_pollers()) {
-            (false, false) => Some(self.last_used + limits.queue_idle),
+            (false, false) if self.permits.is_none() => Some(self.last_used + limits.queue_idle),
             (true, false) if !self.sticky.is_empty() => self.last_poller.map(|at| at + limits.sticky_window),
             (true, true) => match self.next_match(now)? {
                 Err(Ready::At(at)) => Some(at),
@@ -317,7 +371,10 @@ impl Queue {
     }
 
     pub fn is_forgettable(&self, limits: &Limits, now: Timestamp) -> bool {
-        !self.lanes.has_tasks() && !self.lanes.has_pollers() && self.last_used + limits.queue_idle <= now
+        self.permits.is_none()
+            && !self.lanes.has_tasks()
+            && !self.lanes.has_pollers()
+            && self.last_used + limits.queue_idle <= now
     }
 
     pub fn backlog_count(&self) -> usize {

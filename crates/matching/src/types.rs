@@ -89,6 +89,32 @@ pub struct Poller {
     pub build_id: Option<String>,
     /// The deployment that the worker is of, if it tells one.
     pub deployed: Option<Deployed>,
+    /// Only kept for the caller, who may start a task for the poll.
+    pub worker: Option<Box<WorkerDetails>>,
+}
+
+/// What else a poll for activities says about its worker.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct WorkerDetails {
+    /// The key of its heartbeats.
+    pub instance_key: String,
+    /// Where it polls for commands.
+    pub control_queue: String,
+    /// The name of its SDK.
+    pub sdk_name: String,
+    /// The version of its SDK.
+    pub sdk_version: String,
+}
+
+/// How many tasks of a queue may run at once.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Concurrency {
+    /// In all. Without it no permits are counted.
+    pub total: Option<u32>,
+    /// For each fairness key.
+    pub per_key: Option<u32>,
+    /// No task is handed out.
+    pub is_stopped: bool,
 }
 
 impl Poller {
@@ -155,6 +181,22 @@ pub enum Event {
         queue: QueueKey,
         /// Tasks per second of a key of weight 1; 0 means pause.
         per_second: Option<f64>,
+    },
+    /// The queue has a concurrency limit, or no longer. From now on each match takes a permit, and the queue is not forgotten.
+    SetConcurrency {
+        /// The queue.
+        queue: QueueKey,
+        /// The limit.
+        limit: Option<Concurrency>,
+        /// The fairness keys of all permits in use, if they replace what was counted.
+        held: Option<Vec<u64>>,
+    },
+    /// A task that was handed out runs no more.
+    ReturnPermit {
+        /// The queue.
+        queue: QueueKey,
+        /// The task's fairness key.
+        key: u64,
     },
     /// Time passed.
     Tick,

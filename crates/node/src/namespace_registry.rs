@@ -86,6 +86,12 @@ impl Registry {
         known.id_by_name.values().filter_map(|id| known.by_id.get(id)).cloned().collect()
     }
 
+    /// Whether a group's log has a later revision of a namespace than this node knows.
+    pub(crate) fn is_ahead(&self, group: u32, id: &str) -> bool {
+        let known = lock(&self.known);
+        known.revisions.get(id).and_then(|groups| groups.get(&group)) > known.by_id.get(id).map(|it| &it.revision)
+    }
+
     /// The namespace, if this group's log lacks its latest revision.
     pub(crate) fn missing(&self, group: u32, id: &str) -> Result<Option<Namespace>, Error> {
         let known = lock(&self.known);

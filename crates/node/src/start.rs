@@ -19,7 +19,8 @@ use mainstay_storage::{RowCache, StateStore, StorageError, WriteBackCache};
 use tokio::sync::Notify;
 
 use crate::background::{
-    batches, clock_history, delete_namespace, discards, drainage, flush, outbox, scheduling_lag, timers,
+    batches, clock_history, delete_namespace, discards, drainage, flush, lost_workers, outbox, permits, scheduling_lag,
+    timers,
 };
 use crate::clock::Clock;
 use crate::clock::retention::RetentionClock;
@@ -38,7 +39,7 @@ use crate::peer_server::PeerServer;
 use crate::routing::{access, leader_calls, namespaces};
 use crate::state::NodeState;
 use crate::state::full_disks::FullDisks;
-use crate::workers::send_offers;
+use crate::workers::{commands, send_offers};
 use crate::workflows::speculative_tasks;
 
 /// How long a starting node waits until it has heard of its cluster. After that it serves anyway.
@@ -268,6 +269,9 @@ fn begin<R: Runtime>(node: &Node<R>) {
     drop(R::spawn(outbound::run(node.clone())));
     drop(R::spawn(delete_namespace::run(node.clone())));
     drop(R::spawn(drainage::run(node.clone())));
+    drop(R::spawn(permits::run(node.clone())));
+    drop(R::spawn(lost_workers::run(node.clone())));
+    drop(R::spawn(commands::run(node.clone())));
     drop(R::spawn(clock_history::run(node.clone())));
     drop(R::spawn(watchdog::run(node.clone())));
 }

@@ -14,6 +14,7 @@ use crate::commands::doctor::DoctorFlags;
 use crate::commands::namespace::NamespaceCommand;
 use crate::commands::nexus::NexusCommand;
 use crate::commands::query::QueryFlags;
+use crate::commands::task_queue::TaskQueueCommand;
 use crate::commands::workflow::WorkflowCommand;
 use crate::config::ConfigCommand;
 use crate::global_flags::Global;
@@ -86,6 +87,11 @@ pub enum Command {
     Nexus {
         #[command(subcommand)]
         command: NexusCommand,
+    },
+    /// Limits how many activities of a task queue run at once, and pauses it.
+    TaskQueue {
+        #[command(subcommand)]
+        command: TaskQueueCommand,
     },
     /// Checks whether a server is serving. Exits with 1 if it is not.
     Health(ClientFlags),

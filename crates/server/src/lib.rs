@@ -98,6 +98,7 @@ fn run(cli: Cli, sources: Sources, typed: &[OsString]) -> Result<(), Failure> {
         Command::Health(flags) => health::run(&flags),
         Command::Namespace { command } => namespace::run(&command),
         Command::Nexus { command } => commands::nexus::run(&command),
+        Command::TaskQueue { command } => commands::task_queue::run(&cli.global, &command),
         Command::Workflow { command } => workflow::run(&command),
         Command::Bench(arguments) => bench::run(arguments),
         Command::Completion(flags) => {

@@ -28,7 +28,7 @@ use crate::overlay::Overlay;
 use crate::serving::{Admitted, Serving, leave_gaps};
 use crate::{
     access, archive, corrupt, deployments, index, last_backup, level, members, moving, nexus_endpoints, outcomes,
-    replicas, restored, splits,
+    permits, replicas, restored, splits,
 };
 
 /// What a leader does after an entry was applied.
@@ -97,7 +97,7 @@ pub enum Effect {
     DiscardsConfirmed(Vec<SetAsideRecord>),
     /// An entity is no longer set aside.
     Resumed,
-    /// Something to count.
+    /// Something to count or to pass on.
     Noted(Note),
 }
 
@@ -323,6 +323,12 @@ impl Shard {
         let Pass { overlay, serving, .. } = pass;
         debug_assert!(concerns(serving, &command), "an entity of another shard's slot would be changed");
         effects.extend(own_effects(overlay, serving, command.op.as_ref())?);
+        if permits::is_void(overlay, &command)?
+            && let Some(Op::StartActivityTask(start)) = &mut command.op
+        {
+            // The engine refuses it, unless it repeats a start that has happened or the limit is gone.
+            start.permit = None;
+        }
         let mut outcome = engine::apply(&context, overlay, &command).map_err(|fault| corrupt("apply", fault))?;
         for change in outcome.changes {
             debug_assert!(is_served(serving, &change), "a row of another shard's slot would be written");
@@ -339,6 +345,9 @@ impl Shard {
                 Ok(changed) => effects.extend(changed),
                 Err(refusal) => outcome.reply = Err(refusal),
             }
+        }
+        if let (Some(Op::FencePermits(fence)), Ok(_)) = (&command.op, &outcome.reply) {
+            outcome.reply = permits::fence(overlay, serving, &command.namespace_id, fence)?;
         }
         if let (Some(Op::ReleaseCluster(_)), Ok(_)) = (&command.op, &outcome.reply) {
             effects.extend(restored::release(overlay, now_ns)?);
@@ -365,6 +374,7 @@ impl Shard {
         if let Some(Op::RemoveNamespace(removed)) = &command.op {
             sometimes!("namespace deletion: removed from a shard");
             effects.extend(deployments::remove_all(overlay, &removed.namespace_id)?);
+            permits::remove_fences(overlay, &removed.namespace_id)?;
         }
         if isolates
             && outcome.reply.is_ok()
@@ -495,7 +505,9 @@ fn effect(change: Change) -> Option<Effect> {
         Change::Delete { entity, row } if row.table == Table::Run => {
             row.run.map(|run| Effect::RunDeleted(EntityKey::clone(&entity), run))
         }
-        Change::Put { entity, row, .. } | Change::Delete { entity, row } if row.table == Table::StandaloneOperation => {
+        Change::Put { entity, row, .. } | Change::Delete { entity, row }
+            if matches!(row.table, Table::StandaloneOperation | Table::StandaloneActivity) =>
+        {
             Some(Effect::RunChanged(EntityKey::clone(&entity), RunId::from_bytes(row.id.try_into().ok()?)))
         }
         Change::Put { entity, row, value } if row.table == Table::TaskQueueConfig => {
@@ -509,7 +521,7 @@ fn effect(change: Change) -> Option<Effect> {
         Change::PutVisibility(row) => match ListSpace::of(&row) {
             ListSpace::Batches => Some(Effect::BatchChanged),
             ListSpace::Closed => Some(Effect::RunClosed(row)),
-            ListSpace::Open | ListSpace::Schedules | ListSpace::NexusOperations => None,
+            ListSpace::Open | ListSpace::Schedules | ListSpace::NexusOperations | ListSpace::Activities => None,
         },
         Change::RemoveNamespace(id) => Some(Effect::NamespaceRemoved(id)),
         Change::PutNamespace(record) => Some(Effect::NamespacePut(Box::new(record))),

@@ -27,6 +27,8 @@ pub enum ListSpace {
     Batches = 3,
     /// Standalone Nexus operations, by start, newest first.
     NexusOperations = 4,
+    /// Standalone activities, by start, newest first.
+    Activities = 5,
 }
 
 /// A place in a list: of the last row that was seen.
@@ -103,6 +105,7 @@ impl ListSpace {
             Space::Schedule => Self::Schedules,
             Space::Batch => Self::Batches,
             Space::NexusOperation => Self::NexusOperations,
+            Space::Activity => Self::Activities,
             Space::Unspecified if row.close_ns == 0 => Self::Open,
             Space::Unspecified => Self::Closed,
         }
@@ -124,7 +127,7 @@ impl ListSpace {
         match self {
             Self::Open => plan.open,
             Self::Closed => plan.closed,
-            Self::Schedules | Self::Batches | Self::NexusOperations => Span::ALL,
+            Self::Schedules | Self::Batches | Self::NexusOperations | Self::Activities => Span::ALL,
         }
     }
 }

@@ -4,7 +4,7 @@
 //! parts and no name can pretend to be two: a zero byte becomes `00 ff`, and a name ends with `00 01`. Numbers are big-endian,
 //! signed ones with their sign bit flipped. Entity keys begin with the slot, so that a split copies ranges.
 
-use mainstay_api::record::{TaskRow, TimerRow, VisibilityRecord};
+use mainstay_api::record::{TaskRow, TimerRow, VisibilityRecord, task_row};
 use mainstay_base::{RunId, Slot};
 use mainstay_engine::{EntityKey, MessageId, Row, Table};
 
@@ -34,9 +34,11 @@ pub(crate) const ACCESS_KEY: u8 = 35;
 pub(crate) const DEPLOYMENT: u8 = 36;
 /// Nexus endpoints; in the metadata group alone.
 pub(crate) const NEXUS_ENDPOINT: u8 = 37;
+/// The lowest valid permit of each limited task queue. Splits leave these rows where they are.
+pub(crate) const PERMIT_FENCE: u8 = 38;
 pub(crate) const META: u8 = 0;
 
-const SPACES: [u8; 18] = [
+const SPACES: [u8; 19] = [
     META,
     ENTITY,
     TASK,
@@ -55,6 +57,7 @@ const SPACES: [u8; 18] = [
     ACCESS_KEY,
     DEPLOYMENT,
     NEXUS_ENDPOINT,
+    PERMIT_FENCE,
 ];
 
 const _: () = {
@@ -382,6 +385,24 @@ impl Keys {
         name(&mut key, row.task_queue.as_bytes());
         key.extend_from_slice(&row.sequence.to_be_bytes());
         key
+    }
+
+    /// How the keys begin of a namespace's tasks of one kind, or of those of one queue.
+    pub(crate) fn tasks_of(self, kind: task_row::Kind, namespace_id: &str, queue: Option<&str>) -> Vec<u8> {
+        let mut key = self.tasks();
+        key.push(kind as u8);
+        [Some(namespace_id), queue].into_iter().flatten().for_each(|part| name(&mut key, part.as_bytes()));
+        key
+    }
+
+    pub(crate) fn permit_fences(self, namespace_id: &str) -> Vec<u8> {
+        let mut key = self.space(PERMIT_FENCE);
+        name(&mut key, namespace_id.as_bytes());
+        key
+    }
+
+    pub(crate) fn permit_fence(self, namespace_id: &str, queue: &str) -> Vec<u8> {
+        [&self.permit_fences(namespace_id), queue.as_bytes()].concat()
     }
 
     pub(crate) fn timers(self) -> Vec<u8> {

@@ -20,6 +20,7 @@ pub fn kind_of_row(key: &[u8]) -> &'static str {
         keys::ACCESS_KEY => "an API key",
         keys::DEPLOYMENT => "a worker deployment",
         keys::NEXUS_ENDPOINT => "a Nexus endpoint",
+        keys::PERMIT_FENCE => "the fence of a task queue",
         keys::META => "a setting",
         _ => "an entry of a list",
     }
@@ -29,7 +30,7 @@ fn kind_of(table: Table) -> &'static str {
     match table {
         Table::Execution | Table::Run | Table::RunDetails => "a run",
         Table::History | Table::Buffered => "a part of a history",
-        Table::Activity | Table::ActivityId => "an activity",
+        Table::Activity | Table::ActivityId | Table::StandaloneActivity | Table::StandaloneActivityRun => "an activity",
         Table::UserTimer | Table::UserTimerEvent => "a workflow's timer",
         Table::RequestId | Table::SignalRequest | Table::Request => "a request that is remembered",
         Table::Child => "a child workflow",

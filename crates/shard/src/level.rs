@@ -4,7 +4,7 @@
 //! of it, and a log that is replayed mean the same on every replica. There is no row at the first level.
 
 use bytes::Bytes;
-use mainstay_api::log::{Command, DeliverMessages, Entry, command::Op};
+use mainstay_api::log::{ActivityTarget, Command, DeliverMessages, Entry, activity_target::Target, command::Op};
 use mainstay_api::record::entity_message::Body;
 use mainstay_base::features;
 use mainstay_engine::Error;
@@ -48,7 +48,13 @@ fn level_of(op: &Op) -> u32 {
         | Op::StartNexusOperation(_)
         | Op::CancelNexusOperation(_)
         | Op::TerminateNexusOperation(_)
-        | Op::DeleteNexusOperation(_) => features::NEXUS,
+        | Op::DeleteNexusOperation(_)
+        | Op::AttachUpdateCallbacks(_) => features::NEXUS,
+        Op::StartStandaloneActivity(_)
+        | Op::CancelStandaloneActivity(_)
+        | Op::TerminateStandaloneActivity(_)
+        | Op::DeleteStandaloneActivity(_) => features::STANDALONE_ACTIVITIES,
+        Op::AbandonAttempt(_) | Op::FencePermits(_) => features::ACTIVITY_CONTROLS,
         _ => features::FIRST,
     }
 }
@@ -74,6 +80,9 @@ pub fn fit(level: u32, command: &mut Command) -> Result<(), Error> {
         && let Some(Op::CompleteWorkflowTask(complete)) = &mut command.op
     {
         complete.nexus = None;
+    }
+    if level < features::ACTIVITY_CONTROLS {
+        command.reserved_polls.iter_mut().for_each(|poll| poll.worker = None);
     }
     if level < features::PRINCIPALS {
         command.principal = None;
@@ -124,6 +133,9 @@ pub fn fit(level: u32, command: &mut Command) -> Result<(), Error> {
         Some(Op::CompleteNexusOperation(_) | Op::StartNexusOperation(_)) if level < features::NEXUS => {
             Err(Error::Unavailable("this node does not know yet that the feature level has risen".into()))
         }
+        Some(op) if level < features::ACTIVITY_CONTROLS && has_newer_activities(op) => {
+            Err(Error::Unavailable("this node does not know yet that the feature level has risen".into()))
+        }
         // Without its question the message would be answered as if there were no such child. It comes again when this node has heard of the level.
         Some(Op::DeliverMessages(delivery)) if level < features::OPERATION_IMPORT_WORKFLOW && asks(delivery) => {
             Err(Error::Unavailable("this node does not know yet that the feature level has risen".into()))
@@ -132,6 +144,26 @@ pub fn fit(level: u32, command: &mut Command) -> Result<(), Error> {
             "some nodes of the cluster have an older release, which does not know this operation".into(),
         )),
         _ => Ok(()),
+    }
+}
+
+/// Whether an operation has something of standalone activities or of the controls of a namespace. It would mean something else without that.
+/// Only a node that is at the level proposes it.
+fn has_newer_activities(op: &Op) -> bool {
+    let by_id = |target: &Option<ActivityTarget>| matches!(target.as_ref().and_then(|it| it.target.as_ref()), Some(Target::ById(by_id)) if by_id.is_standalone);
+    match op {
+        Op::StartActivityTask(c) => c.permit.is_some() || !c.sdk_name.is_empty() || !c.sdk_version.is_empty(),
+        Op::CompleteActivity(c) => by_id(&c.target),
+        Op::FailActivity(c) => by_id(&c.target),
+        Op::CancelActivity(c) => by_id(&c.target),
+        Op::HeartbeatActivity(c) => by_id(&c.target),
+        Op::OperateActivities(c) => c.is_standalone || !c.request_id.is_empty(),
+        Op::PutNamespace(c) => c
+            .namespace
+            .as_ref()
+            .is_some_and(|it| !it.queue_limits.is_empty() || !it.rules.is_empty() || it.lost_worker_timeout_ns != 0),
+        Op::StartStandaloneActivity(_) => true,
+        _ => false,
     }
 }
 

@@ -24,6 +24,7 @@ mod ordered;
 mod ordered_scan;
 mod outcomes;
 mod overlay;
+mod permits;
 mod reader;
 mod reconcile;
 mod reindex;

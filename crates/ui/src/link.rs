@@ -68,6 +68,14 @@ impl Links<'_> {
         if run_id.is_empty() { workflow } else { format!("{workflow}/{}", segment(run_id)) }
     }
 
+    pub fn activities(&self, query: &str) -> String {
+        self.page("activities") + &parameters(&[("query", query)])
+    }
+
+    pub fn activity(&self, id: &str, run_id: &str) -> String {
+        format!("{}/{}/{}", self.page("activities"), segment(id), segment(run_id))
+    }
+
     pub fn schedule(&self, id: &str) -> String {
         format!("{}/{}", self.page("schedules"), segment(id))
     }

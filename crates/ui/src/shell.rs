@@ -20,6 +20,7 @@ const PICKED_MAX: i32 = 100;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Section {
     Workflows,
+    Activities,
     Schedules,
     Batches,
     TaskQueues,
@@ -31,8 +32,9 @@ pub enum Section {
 }
 
 /// The sections of a namespace: name in the address, and in words.
-const IN_NAMESPACE: [(Section, &str, &str); 5] = [
+const IN_NAMESPACE: [(Section, &str, &str); 6] = [
     (Section::Workflows, "workflows", "Workflows"),
+    (Section::Activities, "activities", "Activities"),
     (Section::Schedules, "schedules", "Schedules"),
     (Section::Batches, "batches", "Batches"),
     (Section::TaskQueues, "task-queues", "Task queues"),

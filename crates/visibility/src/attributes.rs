@@ -29,6 +29,8 @@ pub enum Column {
     ParentRunId,
     RootWorkflowId,
     RootRunId,
+    /// The status as a plain keyword: any text may be asked for, and no number.
+    StatusName,
 }
 
 const COLUMNS: [(&str, Column, Kind); 16] = [
@@ -51,7 +53,8 @@ const COLUMNS: [(&str, Column, Kind); 16] = [
 ];
 
 /// Attributes that exist in every namespace but are kept among a row's search attributes.
-const PREDEFINED: [(&str, Kind); 31] = [
+const PREDEFINED: [(&str, Kind); 32] = [
+    ("MainstayActivityFailures", Kind::Int),
     ("TemporalChangeVersion", Kind::KeywordList),
     ("BinaryChecksums", Kind::KeywordList),
     ("BuildIds", Kind::KeywordList),
@@ -187,4 +190,18 @@ pub fn resolve_for_operations(alias: &str, custom: &BTreeMap<String, Kind>) -> O
     let (place, kind) = own.or_else(|| Some((Place::Attribute(alias.to_string()), *custom.get(alias)?)))?;
     let value_prefix = if place == Place::Column(Column::WorkflowId) { OPERATION_PREFIX } else { "" };
     Some(Attribute { alias: alias.to_string(), place, kind, value_prefix })
+}
+
+/// Before the id of a standalone activity, in its row.
+const ACTIVITY_PREFIX: &str = "temporal-sys-activity:";
+
+/// Looks a name up for standalone activities: their own attributes first, then those that workflows have.
+pub fn resolve_for_activities(alias: &str, custom: &BTreeMap<String, Kind>) -> Option<Attribute> {
+    let (column, value_prefix) = match alias {
+        "ActivityId" | "WorkflowId" => (Column::WorkflowId, ACTIVITY_PREFIX),
+        "ActivityType" => (Column::WorkflowType, ""),
+        "ExecutionStatus" => (Column::StatusName, ""),
+        _ => return resolve(alias, custom),
+    };
+    Some(Attribute { alias: alias.to_string(), place: Place::Column(column), kind: Kind::Keyword, value_prefix })
 }

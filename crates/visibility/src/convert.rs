@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use mainstay_api::temporal::enums::v1::{IndexedValueType as Kind, WorkflowExecutionStatus as Status};
 
 use crate::ast::{Ast, Form};
-use crate::attributes::{Attribute, kind_name, resolve, resolve_for_operations};
+use crate::attributes::{Attribute, kind_name, resolve};
 use crate::condition::{Comparison, Condition};
 use crate::letters::words;
 use crate::literal::{self, Literal};
@@ -54,18 +54,21 @@ pub struct Converter<'a> {
     pub names_division: bool,
     /// Whether a value must have the type of its attribute.
     pub checks_types: bool,
-    /// Whether the rows are standalone Nexus operations, whose attributes have other names.
-    is_of_operations: bool,
+    /// How names are looked up if the rows are no workflows.
+    own_names: Option<Resolver>,
 }
+
+/// Looks a name up, given the namespace's own attributes.
+pub type Resolver = fn(&str, &BTreeMap<String, Kind>) -> Option<Attribute>;
 
 impl<'a> Converter<'a> {
     pub fn new(custom: &'a BTreeMap<String, Kind>) -> Self {
-        Self { custom, names_division: false, checks_types: true, is_of_operations: false }
+        Self { custom, names_division: false, checks_types: true, own_names: None }
     }
 
-    /// For standalone Nexus operations. Their list has nothing else, so nothing is hidden.
-    pub fn of_operations(custom: &'a BTreeMap<String, Kind>) -> Self {
-        Self { is_of_operations: true, names_division: true, ..Self::new(custom) }
+    /// For standalone Nexus operations or activities. Their list has nothing else, so nothing is hidden.
+    pub fn of_standalone(custom: &'a BTreeMap<String, Kind>, names: Resolver) -> Self {
+        Self { own_names: Some(names), names_division: true, ..Self::new(custom) }
     }
 
     /// Takes values of any type, which are compared as far as they can be.
@@ -119,8 +122,8 @@ impl<'a> Converter<'a> {
 
     fn named(&mut self, name: &str) -> Converted<Attribute> {
         let name = name.replace('`', "");
-        if self.is_of_operations {
-            return resolve_for_operations(&name, self.custom)
+        if let Some(resolve) = self.own_names {
+            return resolve(&name, self.custom)
                 .ok_or_else(|| Refusal::Query(format!("invalid search attribute: {name}")));
         }
         let Some(attribute) = resolve(&name, self.custom) else {

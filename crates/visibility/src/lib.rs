@@ -24,6 +24,7 @@ pub mod plan;
 mod row;
 mod schedules;
 mod workers;
+pub mod workflow_rules;
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,6 +39,7 @@ use convert::{Converter, Refusal, refuse_clause, refuse_group};
 use row::Cell;
 
 pub use fixed_columns::Openness;
+pub use literal::duration as parse_duration;
 pub use order::{Best, Order, as_of};
 pub use ordered_scan::OrderedScan;
 pub use plan::{Access, Plan};
@@ -108,8 +110,30 @@ impl Query {
         custom: &BTreeMap<String, T>,
         counts: bool,
     ) -> Result<Self, String> {
-        let query = Self::read(filter, Converter::of_operations(&kinds(custom)), false);
+        let query =
+            Self::read(filter, Converter::of_standalone(&kinds(custom), attributes::resolve_for_operations), false);
         if counts { query } else { query.and_then(Self::ungrouped) }.map_err(in_words)
+    }
+
+    /// Reads a filter for standalone activities, which may group by status if it `counts`.
+    ///
+    /// # Errors
+    /// Temporal's text for INVALID_ARGUMENT.
+    pub fn parse_activities<T: Copy + Into<i32>>(
+        filter: &str,
+        custom: &BTreeMap<String, T>,
+        counts: bool,
+    ) -> Result<Self, String> {
+        let query =
+            Self::read(filter, Converter::of_standalone(&kinds(custom), attributes::resolve_for_activities), false);
+        let query = query.and_then(|query| match query.group_by() {
+            Some(name) if counts && name != "ExecutionStatus" => {
+                Err(refuse_group(&format!("is not supported for search attribute {name}")))
+            }
+            _ if counts => Ok(query),
+            _ => query.ungrouped(),
+        });
+        query.map_err(in_words)
     }
 
     /// Whether a batch job's filter can be read at all, whatever its names mean.

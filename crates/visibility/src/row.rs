@@ -8,7 +8,7 @@ use mainstay_api::temporal::enums::v1::IndexedValueType as Kind;
 use serde_json::Value;
 
 use crate::attributes::{Attribute, Column, Place};
-use crate::literal::{micros, time};
+use crate::literal::{micros, status_name, time};
 
 /// What a row holds at one attribute.
 #[derive(Clone, PartialEq, Debug)]
@@ -45,6 +45,7 @@ fn read_column<'a>(row: &'a VisibilityRecord, column: Column) -> Cell<'a> {
         Column::RunId => text(&row.run_id),
         Column::WorkflowType => text(&row.workflow_type),
         Column::Status => Cell::Int(i64::from(row.status)),
+        Column::StatusName => Cell::Text(Cow::Owned(status_name(row.status()))),
         Column::StartTime => Cell::Time(micros(row.start_ns)),
         Column::ExecutionTime => Cell::Time(micros(row.execution_ns)),
         Column::CloseTime => if_closed(Cell::Time(micros(row.close_ns))),

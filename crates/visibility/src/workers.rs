@@ -1,6 +1,6 @@
 //! The filter language for workers: the same grammar, other names, fewer operators, and heartbeats instead of rows.
 //!
-//! Only what cannot be read is an error. What is read and means nothing here (an unknown name, `IN`, `NOT`, `IS NULL`) lets no
+//! Only what cannot be read is an error. What is read and means nothing here (an unknown name, `IN`, `NOT`) lets no
 //! worker through.
 
 use std::cmp::Ordering;
@@ -36,6 +36,9 @@ impl WorkerQuery {
         }
         grammar::check_operators(filter)?;
         let statement = grammar::parse_where(filter).map_err(|error| format!("malformed query: {error}"))?;
+        if statement.has_limit {
+            return Err("operation is not supported: 'limit' clause".into());
+        }
         Ok(Self(statement.filter))
     }
 
@@ -57,9 +60,16 @@ fn test(filter: &Ast, worker: &WorkerHeartbeat) -> Result<bool, Meaningless> {
             Ok(tests?.into_iter().any(|yes| yes))
         }
         Ast::Compare { left, operator, right, .. } => compare(&field(left, worker)?, operator, right),
-        Ast::Range { left, negated, from, to } => {
+        Ast::Range { left, negated: false, from, to } => {
             let Field::Time(at) = field(left, worker)? else { return Err(Meaningless) };
-            Ok((time(from)? <= at && at <= time(to)?) != *negated)
+            Ok(time(from)? <= at && at <= time(to)?)
+        }
+        Ast::Is { subject: Ok(name), suffix: suffix @ ("is null" | "is not null") } => {
+            let is_missing = match field(&Ast::Column(name.clone()), worker)? {
+                Field::Text(text) => text.is_empty(),
+                Field::Time(at) => at == 0,
+            };
+            Ok(is_missing == (*suffix == "is null"))
         }
         _ => Err(Meaningless),
     }
@@ -108,6 +118,7 @@ fn time(value: &Ast) -> Result<i64, Meaningless> {
 fn compare(field: &Field, operator: &str, value: &Ast) -> Result<bool, Meaningless> {
     let Ast::Value(_, text) = value else { return Err(Meaningless) };
     match (field, operator) {
+        (Field::Text(_), _) if text.is_empty() => Err(Meaningless),
         (Field::Text(own), "=") => Ok(own == text),
         (Field::Text(own), "!=") => Ok(own != text),
         (Field::Text(own), "starts_with") => Ok(own.starts_with(text.as_str())),
@@ -149,12 +160,13 @@ mod tests {
         assert!(matches("") && matches("TaskQueue = 'tq' AND (WorkerIdentity = 'you' OR Status = 'ShuttingDown')"));
         assert!(matches("WorkerIdentity STARTS_WITH 'm'") && !matches("WorkerIdentity != 'me'"));
         assert!(matches("StartTime BETWEEN '2000-01-01T00:00:00Z' AND '2020-01-01T00:00:00Z'"));
+        assert!(matches("HostName IS NULL AND HeartbeatTime IS NULL AND StartTime IS NOT NULL"));
         assert!(!matches("StartTime < '2000-01-01T00:00:00Z'"));
     }
 
     #[test]
     fn what_means_nothing_finds_nothing() {
-        for filter in ["NoSuch = 1", "TaskQueue", "TaskQueue > 'a'", "NOT TaskQueue = 'x'", "HostName IS NULL"] {
+        for filter in ["NoSuch = 1", "TaskQueue", "TaskQueue > 'a'", "NOT TaskQueue = 'x'", "SdkName = ''"] {
             assert!(!matches(filter), "{filter}");
         }
         assert!(!matches("TaskQueue IN ('tq')"));

@@ -74,6 +74,12 @@ pub enum Invariant {
     ExternalRequestsArriveOnce,
     /// A Nexus operation ends once, as its own handler says, and that handler works once.
     OperationsEndOnce,
+    /// An attempt goes to one worker, and an activity closes once, as was acknowledged.
+    AttemptsEndOnce,
+    /// No more attempts are live than a task queue's limits allow, and none starts against a workflow rule.
+    ConcurrencyLimitsHold,
+    /// Every permit returns, and no task waits while its permit and a poll are free.
+    PermitsAreUsed,
     /// An acknowledged update is in the history, once, as it was told; a rejected one is not.
     UpdatesAreKept,
     /// A schedule acts at each of its times, once, and not early.

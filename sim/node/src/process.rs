@@ -67,6 +67,7 @@ pub(crate) async fn run(machine: Arc<Machine>, termination: Arc<Termination>) {
     let mut settings = mainstay_frontend::Config {
         shutdown_timeout: DRAIN_WITHIN,
         workflow_pause: true.into(),
+        switches: mainstay_frontend::Switches::ALL.into(),
         ..mainstay_frontend::Config::default()
     };
     settings.overrides.limits = machine.cluster.config.namespace_limits.clone();

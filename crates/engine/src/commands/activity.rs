@@ -6,6 +6,7 @@ use mainstay_api::temporal::enums::v1::WorkflowTaskFailedCause as Cause;
 use mainstay_api::temporal::history::v1::{
     ActivityTaskCancelRequestedEventAttributes, ActivityTaskScheduledEventAttributes,
 };
+use mainstay_api::temporal::workflowservice::v1::RespondWorkflowTaskCompletedRequest;
 use mainstay_base::features;
 
 use super::{Checked, Completion, Rejection, check_pending, size_of};
@@ -14,6 +15,7 @@ use crate::state::event::Attributes;
 use crate::state::run::Run;
 use crate::state::transaction::Transaction;
 use crate::tasks::activities;
+use crate::tasks::activities::claims::{self, Taker};
 use crate::tasks::activity_options::{Described, Timeouts};
 use crate::tasks::retry;
 use crate::tasks::workflow_task::normal_queue;
@@ -65,7 +67,7 @@ pub(super) fn schedule(
     let mut activity = activities::scheduled(c.tx.now(), &attributes);
     activity.scheduled_event_id = c.write(command, Attributes::ActivityTaskScheduledEventAttributes(attributes));
     let is_held = c.run.is_paused() && c.tx.has(features::TASKS_OBEY_OPERATORS);
-    if a.request_eager_execution && !is_held {
+    if a.request_eager_execution && !is_held && !claims::needs_queue(c.tx, &queue)? {
         c.eager.push(activity.scheduled_event_id);
     } else {
         activities::dispatch(c.tx, c.run, &mut activity);
@@ -80,17 +82,17 @@ pub(super) fn start_eager(
     tx: &mut Transaction<'_>,
     run: &Run,
     scheduled: Vec<i64>,
-    identity: &str,
+    request: &RespondWorkflowTaskCompletedRequest,
 ) -> Checked<Vec<ActivityTaskStarted>> {
     let mut all = Vec::with_capacity(scheduled.len());
+    let (instance_key, control_queue) = (&request.worker_instance_key, &request.worker_control_task_queue);
+    let taker = Taker { permit: None, instance_key, control_queue };
     for scheduled_event_id in scheduled {
         let Some(mut activity) = activities::by_event(tx, run, scheduled_event_id)? else { continue };
         let request_id = tx.prng.request_id().to_string();
-        activities::start(tx, run, &mut activity, identity, &request_id);
-        let mut started = activities::describe_started(tx, run, &activity)?;
+        let mut started = activities::start(tx, run, &mut activity, (&request.identity, &request_id), taker)?;
         // What is not dispatched has no use for the workflow's priority. (Recorded.)
         started.response.get_or_insert_default().priority.clone_from(&activity.priority);
-        activities::put(tx, run, &activity);
         all.push(started);
     }
     Ok(all)
@@ -139,6 +141,7 @@ pub(super) fn request_cancel(c: &mut Completion<'_, '_>, command: &Command, sche
     activity.cancel_requested = true;
     activity.cancel_requested_event_id = event_id;
     if activity.started_ns != 0 {
+        claims::push_cancellation(c.tx, &activity);
         activities::put(c.tx, c.run, &activity);
         return Ok(());
     }

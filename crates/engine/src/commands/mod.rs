@@ -348,7 +348,7 @@ fn apply(
     let completed = WorkflowTaskCompleted {
         response: Some(RespondWorkflowTaskCompletedResponse::default()),
         workflow_task,
-        activity_tasks: activity::start_eager(tx, run, eager, &request.identity)?,
+        activity_tasks: activity::start_eager(tx, run, eager, request)?,
     };
     let size = if tx.has(features::LIMITS_SPARE_RECEIVERS) { size } else { run.written_bytes() };
     Ok(Applied { completed, size, nothing_to_say })

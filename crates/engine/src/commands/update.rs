@@ -18,6 +18,7 @@ use mainstay_base::{features, limits};
 use prost::Message as _;
 
 use super::{Checked, Completion, Rejection, size_of};
+use crate::nexus::update_callbacks;
 use crate::state::event::Attributes;
 use crate::state::run::Run;
 use crate::state::store::Fault;
@@ -114,7 +115,10 @@ fn take(c: &mut Completion<'_, '_>, message: &Message) -> Checked<()> {
             c.quoted_bytes += size_of(request.as_ref());
             accept(c, id, acceptance, request, UpdateRecord::default());
         }
-        (Body::Response(response), State::Accepted(record)) => complete(c, id, response, record),
+        (Body::Response(response), State::Accepted(record)) => {
+            complete(c, id, response, record);
+            update_callbacks::completed(c.tx, c.run, id)?;
+        }
         (Body::Rejection(_), State::Sent(_)) => {
             c.rejected.insert(id.to_string());
         }

@@ -1,5 +1,6 @@
 //! Completion callbacks of a workflow: rows of its run that stand by until the workflow has ended, and are then delivered until they are
-//! accepted or refused. What they deliver is read from the run's last event when the call is made.
+//! accepted or refused. What they deliver is read from the run's last event when the call is made. Callbacks of updates are rows of
+//! the same table, and those of standalone activities share the steps of a delivery.
 
 use std::collections::BTreeSet;
 
@@ -10,6 +11,7 @@ use mainstay_api::record::{CallbackRecord, TimerRow, task_row, timer_row};
 use mainstay_api::temporal::common::v1::{Callback, callback::Variant};
 use mainstay_base::limits::{CALLBACK_BYTES_MAX, CALLBACKS_MAX};
 use mainstay_base::sometimes;
+use mainstay_base::time::NANOS_PER_SECOND;
 use prost::Message;
 
 use crate::nexus::attempts::{self, Call};
@@ -18,6 +20,9 @@ use crate::state::run::Run;
 use crate::state::store::{Fault, Table};
 use crate::state::transaction::{Transaction, numbered};
 use crate::{Answer, Error};
+
+/// How long a deleted run stays for its callbacks to be delivered.
+pub(crate) const AFTER_DELETION_NS: i64 = 600 * NANOS_PER_SECOND;
 
 /// The scheme and authority of a callback's URL. Calls to one destination share a queue and a circuit breaker.
 #[must_use]
@@ -65,7 +70,7 @@ pub(crate) fn add(tx: &mut Transaction<'_>, run: &mut Run, records: Vec<Callback
 /// The same for callbacks of other runs, of which several may have the same one.
 pub(crate) fn add_distinct(tx: &mut Transaction<'_>, run: &mut Run, mut records: Vec<CallbackRecord>) {
     let mut seen = BTreeSet::new();
-    records.retain(|record| seen.insert(given(&record.callback).encode_to_vec()));
+    records.retain(|record| seen.insert((record.update_id.clone(), given(&record.callback).encode_to_vec())));
     add(tx, run, records);
 }
 
@@ -81,24 +86,26 @@ fn put(tx: &mut Transaction<'_>, run: &Run, record: &CallbackRecord) {
     tx.put(numbered(Table::Callback, run.id, record.id), record);
 }
 
-fn call<'a>(run: &'a Run, id: i64, callback: Option<&'a Callback>) -> Call<'a> {
-    Call { kind: task_row::Kind::Callback, run_id: &run.record.run_id, id, destination: destination(callback) }
+fn call<'a>(run_id: &'a str, id: i64, callback: Option<&'a Callback>) -> Call<'a> {
+    Call { kind: task_row::Kind::Callback, run_id, id, destination: destination(callback) }
 }
 
-/// The workflow has ended with this run: its callbacks are due.
-pub(crate) fn deliver(tx: &mut Transaction<'_>, run: &mut Run) -> Result<(), Fault> {
-    debug_assert!(!run.is_open() && run.record.undelivered_callback_count == 0, "a workflow ends once");
-    for mut record in all(tx, run)? {
-        call(run, record.id, record.callback.as_ref()).schedule(tx, record.attempts.get_or_insert_default());
-        put(tx, run, &record);
-        run.record.undelivered_callback_count += 1;
-    }
-    Ok(())
+/// Whether a callback is due, and neither accepted nor refused yet.
+pub(crate) fn is_under_way(record: &CallbackRecord) -> bool {
+    matches!(given(&record.attempts).state(), State::Scheduled | State::BackingOff)
 }
 
-/// The leader has called a callback.
-pub(crate) fn end_attempt(tx: &mut Transaction<'_>, run: &mut Run, report: &EndNexusAttempt) -> Answer<()> {
-    let mut record = find(tx, run, report.id)?.ok_or_else(attempts::not_awaited)?;
+/// What a callback waits for has ended.
+pub(crate) fn schedule(tx: &mut Transaction<'_>, run_id: &str, record: &mut CallbackRecord) {
+    call(run_id, record.id, record.callback.as_ref()).schedule(tx, record.attempts.get_or_insert_default());
+}
+
+/// Takes the result of a call.
+pub(crate) fn take_result(
+    tx: &mut Transaction<'_>,
+    record: &mut CallbackRecord,
+    report: &EndNexusAttempt,
+) -> Answer<()> {
     attempts::check_awaited(record.attempts.as_ref(), report)?;
     let (state, failure) = match report.result.as_ref().and_then(|result| result.result.as_ref()) {
         Some(Outcome::Accepted(_)) => (State::Succeeded, None),
@@ -107,13 +114,60 @@ pub(crate) fn end_attempt(tx: &mut Transaction<'_>, run: &mut Run, report: &EndN
         _ => return Err(attempts::malformed().into()),
     };
     let attempts = record.attempts.get_or_insert_default();
-    call(run, record.id, record.callback.as_ref()).end(tx, attempts, state, failure);
+    call(&report.run_id, record.id, record.callback.as_ref()).end(tx, attempts, state, failure);
     if state == State::BackingOff {
         sometimes!("nexus: callback backs off");
-        tx.add_timer(tx.timer(&run.record.run_id, timer_row::Kind::Callback, record.id, attempts.next_ns));
-    } else {
-        run.record.undelivered_callback_count -= 1;
+        tx.add_timer(tx.timer(&report.run_id, timer_row::Kind::Callback, record.id, attempts.next_ns));
     }
+    Ok(())
+}
+
+/// Schedules the next call if the backoff is over.
+pub(crate) fn retry_if_due(tx: &mut Transaction<'_>, run_id: &str, record: &mut CallbackRecord) {
+    call(run_id, record.id, record.callback.as_ref()).retry_if_due(tx, record.attempts.get_or_insert_default());
+}
+
+/// Removes what a callback has in the indexes of tasks and timers.
+pub(crate) fn withdraw(tx: &mut Transaction<'_>, run_id: &str, record: CallbackRecord) {
+    let mut attempts = record.attempts.unwrap_or_default();
+    call(run_id, record.id, record.callback.as_ref()).withdraw(tx, &mut attempts);
+    if attempts.next_ns != 0 {
+        tx.remove_timer(tx.timer(run_id, timer_row::Kind::Callback, record.id, attempts.next_ns));
+    }
+}
+
+/// Those that stand by for the end of the workflow, or have been told of it.
+pub(crate) fn of_workflow(tx: &Transaction<'_>, run: &Run) -> Result<Vec<CallbackRecord>, Fault> {
+    let mut records = all(tx, run)?;
+    records.retain(|record| record.update_id.is_empty());
+    Ok(records)
+}
+
+/// Schedules those of a run's callbacks that stand by and are due now.
+pub(crate) fn deliver_where(
+    tx: &mut Transaction<'_>,
+    run: &mut Run,
+    is_due: impl Fn(&CallbackRecord) -> bool,
+) -> Result<(), Fault> {
+    for mut record in all(tx, run)?.into_iter().filter(|record| record.attempts.is_none() && is_due(record)) {
+        schedule(tx, &run.record.run_id, &mut record);
+        put(tx, run, &record);
+        run.record.undelivered_callback_count += 1;
+    }
+    Ok(())
+}
+
+/// The workflow has ended with this run: its callbacks are due.
+pub(crate) fn deliver(tx: &mut Transaction<'_>, run: &mut Run) -> Result<(), Fault> {
+    debug_assert!(!run.is_open(), "a callback would read an event that is no end");
+    deliver_where(tx, run, |_| true)
+}
+
+/// The leader has called a callback.
+pub(crate) fn end_attempt(tx: &mut Transaction<'_>, run: &mut Run, report: &EndNexusAttempt) -> Answer<()> {
+    let mut record = find(tx, run, report.id)?.ok_or_else(attempts::not_awaited)?;
+    take_result(tx, &mut record, report)?;
+    run.record.undelivered_callback_count -= i64::from(!is_under_way(&record));
     put(tx, run, &record);
     Ok(())
 }
@@ -121,22 +175,15 @@ pub(crate) fn end_attempt(tx: &mut Transaction<'_>, run: &mut Run, report: &EndN
 /// The backoff of a callback is over.
 pub(crate) fn timer_fired(tx: &mut Transaction<'_>, run: &Run, row: &TimerRow) -> Result<(), Fault> {
     let Some(mut record) = find(tx, run, row.id)? else { return Ok(()) };
-    call(run, record.id, record.callback.as_ref()).retry_if_due(tx, record.attempts.get_or_insert_default());
+    retry_if_due(tx, &run.record.run_id, &mut record);
     put(tx, run, &record);
     Ok(())
 }
 
 /// The run is erased: removes what its callbacks have in the indexes of tasks and timers.
 pub(crate) fn drop_pending(tx: &mut Transaction<'_>, run: &Run) -> Result<(), Fault> {
-    if run.record.undelivered_callback_count == 0 {
-        return Ok(());
-    }
-    for record in all(tx, run)? {
-        let mut attempts = record.attempts.unwrap_or_default();
-        call(run, record.id, record.callback.as_ref()).withdraw(tx, &mut attempts);
-        if attempts.next_ns != 0 {
-            tx.remove_timer(tx.timer(&run.record.run_id, timer_row::Kind::Callback, record.id, attempts.next_ns));
-        }
+    if run.record.undelivered_callback_count > 0 {
+        all(tx, run)?.into_iter().for_each(|record| withdraw(tx, &run.record.run_id, record));
     }
     Ok(())
 }

@@ -4,7 +4,9 @@ use mainstay_api::record::call_attempts::State;
 use mainstay_api::record::{CallAttempts, CallbackRecord, NexusOperationRecord};
 use mainstay_api::temporal::enums::v1::{CallbackState, NexusOperationCancellationState, PendingNexusOperationState};
 use mainstay_api::temporal::nexus::v1::NexusOperationExecutionInfo;
-use mainstay_api::temporal::workflow::v1::callback_info::{Trigger, WorkflowClosed, trigger::Variant};
+use mainstay_api::temporal::workflow::v1::callback_info::{
+    Trigger, UpdateWorkflowExecutionCompleted, WorkflowClosed, trigger::Variant,
+};
 use mainstay_api::temporal::workflow::v1::{CallbackInfo, NexusOperationCancellationInfo, PendingNexusOperationInfo};
 use mainstay_api::temporal::workflowservice::v1::DescribeWorkflowExecutionResponse;
 use prost_types::Duration;
@@ -70,18 +72,26 @@ pub(crate) fn operation_info(record: NexusOperationRecord) -> PendingNexusOperat
     }
 }
 
-pub(crate) fn callback_info(record: CallbackRecord) -> CallbackInfo {
-    let attempts = record.attempts.unwrap_or_default();
-    let state = match attempts.state() {
+pub(crate) fn callback_state(attempts: &CallAttempts) -> CallbackState {
+    match attempts.state() {
         State::Standby => CallbackState::Standby,
         State::Scheduled => CallbackState::Scheduled,
         State::BackingOff => CallbackState::BackingOff,
         State::Succeeded => CallbackState::Succeeded,
         State::Failed => CallbackState::Failed,
+    }
+}
+
+pub(crate) fn callback_info(record: CallbackRecord) -> CallbackInfo {
+    let attempts = record.attempts.unwrap_or_default();
+    let state = callback_state(&attempts);
+    let trigger = match record.update_id {
+        update_id if update_id.is_empty() => Variant::WorkflowClosed(WorkflowClosed {}),
+        update_id => Variant::UpdateWorkflowExecutionCompleted(UpdateWorkflowExecutionCompleted { update_id }),
     };
     CallbackInfo {
         callback: record.callback,
-        trigger: Some(Trigger { variant: Some(Variant::WorkflowClosed(WorkflowClosed {})) }),
+        trigger: Some(Trigger { variant: Some(trigger) }),
         registration_time: time(record.registered_ns),
         state: state as i32,
         attempt: attempts.ended,
@@ -92,7 +102,7 @@ pub(crate) fn callback_info(record: CallbackRecord) -> CallbackInfo {
     }
 }
 
-const BLOCKED_REASON: &str = "The circuit breaker is open.";
+pub(crate) const BLOCKED_REASON: &str = "The circuit breaker is open.";
 
 /// Turns a state from `scheduled` to `blocked`.
 fn block(state: &mut i32, reason: &mut String, [scheduled, blocked]: [i32; 2]) {

@@ -11,3 +11,4 @@ pub(crate) mod describe;
 pub(crate) mod in_workflow;
 pub(crate) mod operation;
 pub mod standalone;
+pub(crate) mod update_callbacks;

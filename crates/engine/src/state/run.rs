@@ -518,6 +518,9 @@ pub fn listed_run(entity: &EntityKey, run: RunRecord, mut details: RunDetails) -
         all.insert(search_attributes::EXTERNAL_COUNT.into(), number(run.external_payload_count));
         all.insert(search_attributes::EXTERNAL_BYTES.into(), number(run.external_payload_bytes));
     }
+    if !closed {
+        search_attributes::show_activity_failures(&mut details.search_attributes, run.activity_failures);
+    }
     VisibilityRecord {
         namespace_id: entity.namespace_id.clone(),
         workflow_id: entity.workflow_id.clone(),

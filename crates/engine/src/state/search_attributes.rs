@@ -25,6 +25,8 @@ pub(crate) const EXTERNAL_BYTES: &str = "TemporalExternalPayloadSizeBytes";
 const CHECKSUMS: &str = "BinaryChecksums";
 const PROBLEMS: &str = "TemporalReportedProblems";
 const PAUSE_INFO: &str = "TemporalPauseInfo";
+/// Only rows of lists have it. Workflow code never sees it, so it cannot make a replay differ.
+const ACTIVITY_FAILURES: &str = "MainstayActivityFailures";
 pub(crate) const DIVISION: &str = "TemporalNamespaceDivision";
 /// What rows of the system show as their task queue.
 pub(crate) const SYSTEM_TASK_QUEUE: &str = "temporal-sys-per-ns-tq";
@@ -251,6 +253,15 @@ pub(crate) fn set_problems(tx: &Transaction<'_>, run: &mut Run, problem: Option<
     };
     if changed {
         run.mark_listed();
+    }
+}
+
+/// Adds to a list row how often an activity has failed in a row, if it has.
+pub(crate) fn show_activity_failures(all: &mut Option<SearchAttributes>, failures: i32) {
+    if failures > 0 {
+        all.get_or_insert_default()
+            .indexed_fields
+            .insert(ACTIVITY_FAILURES.into(), typed_json("Int", &failures.to_string()));
     }
 }
 

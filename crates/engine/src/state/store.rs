@@ -99,6 +99,10 @@ tables! {
     StandaloneOperation = 30,
     /// Id (16 bytes) of a standalone operation's run; no run, id = the request id that started it, or empty for the current one.
     StandaloneOperationRun = 31,
+    /// `StandaloneActivityRecord`; no run, id = its run id (16 bytes).
+    StandaloneActivity = 32,
+    /// Id (16 bytes) of a standalone activity's current run; no run, empty id.
+    StandaloneActivityRun = 33,
 }
 
 impl Table {
@@ -110,6 +114,7 @@ impl Table {
             Self::Activity | Self::ActivityId | Self::UserTimer | Self::UserTimerEvent => true,
             Self::Child | Self::External | Self::Update | Self::NexusOperation | Self::Callback => true,
             Self::StandaloneOperation | Self::StandaloneOperationRun => false,
+            Self::StandaloneActivity | Self::StandaloneActivityRun => false,
             Self::RequestId | Self::SignalRequest => true,
             Self::Execution | Self::Request | Self::TaskQueueConfig => false,
             Self::Schedule | Self::ScheduleDefinition | Self::Batch | Self::BatchRequest => false,

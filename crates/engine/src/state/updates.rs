@@ -11,6 +11,7 @@
 use mainstay_api::record::{BroughtBack, UpdateRecord, WorkflowTaskRecord};
 use mainstay_api::temporal::common::v1::Link;
 use mainstay_api::temporal::enums::v1::UpdateAdmittedEventOrigin as Origin;
+use mainstay_api::temporal::failure::v1::{ApplicationFailureInfo, Failure, failure::FailureInfo};
 use mainstay_api::temporal::history::v1::WorkflowExecutionUpdateAdmittedEventAttributes;
 use mainstay_api::temporal::update::v1::Request;
 use mainstay_base::RunId;
@@ -23,6 +24,19 @@ use crate::state::transaction::{Transaction, named};
 /// The id of an update.
 pub(crate) fn id_of(request: Option<&Request>) -> &str {
     request.and_then(|request| request.meta.as_ref()).map_or("", |meta| meta.update_id.as_str())
+}
+
+/// The outcome of an accepted update whose run closed before the update completed.
+#[must_use]
+pub fn closed_before_completion() -> Failure {
+    let r#type = "AcceptedUpdateCompletedWorkflow".into();
+    let info = ApplicationFailureInfo { r#type, non_retryable: true, ..ApplicationFailureInfo::default() };
+    Failure {
+        message: "Workflow Update failed because the Workflow completed before the Update completed.".into(),
+        source: "Server".into(),
+        failure_info: Some(FailureInfo::ApplicationFailureInfo(info)),
+        ..Failure::default()
+    }
 }
 
 /// The row of an update.

@@ -25,7 +25,8 @@ use crate::state::run::Run;
 use crate::state::search_attributes;
 use crate::state::store::Table;
 use crate::state::transaction::Transaction;
-use crate::tasks::activities;
+use crate::tasks::activities::endings::{end_attempt, forget_heartbeat};
+use crate::tasks::activities::{self, failure_count};
 use crate::tasks::activity_options::{Described, Timeouts};
 use crate::tasks::retry;
 use crate::{Answer, Error, empty, reply_of};
@@ -39,7 +40,7 @@ pub(crate) fn operate(tx: &mut Transaction<'_>, command: &OperateActivities) -> 
     let mut reply = empty();
     let mut shows = false;
     for mut activity in chosen(tx, &run, command.which.as_ref())? {
-        let was_paused = activity.pause.is_some();
+        let (was_paused, failures) = (activity.pause.is_some(), failure_count::of(&activity));
         match &command.operation {
             Some(Operation::Pause(how)) => pause(tx, &run, &mut activity, how, &command.identity)?,
             Some(Operation::Unpause(how)) => unpause(tx, &run, &mut activity, how),
@@ -52,6 +53,7 @@ pub(crate) fn operate(tx: &mut Transaction<'_>, command: &OperateActivities) -> 
         }
         shows |= activity.pause.is_some() != was_paused;
         activities::put(tx, &run, &activity);
+        failure_count::changed(tx, &mut run, failures, failure_count::of(&activity));
     }
     if shows {
         // As recorded: a paused activity that ends is listed until another is paused or unpaused.
@@ -106,6 +108,7 @@ fn pause(
         identity: identity.to_string(),
         reason: how.reason.clone(),
         request_id: how.request_id.clone(),
+        rule_id: String::new(),
     });
     if activity.started_ns == 0 {
         activities::withdraw(tx, run, activity);
@@ -131,10 +134,10 @@ fn unpause(tx: &mut Transaction<'_>, run: &Run, activity: &mut ActivityRecord, h
 
 /// A running first attempt goes on. The token of a later one no longer fits, so its worker can report nothing, and it ends here.
 /// One that is to be cancelled gets no new attempt, and times out.
-fn reset_attempts(tx: &Transaction<'_>, activity: &mut ActivityRecord) {
+fn reset_attempts(tx: &mut Transaction<'_>, activity: &mut ActivityRecord) {
     let is_lost = activity.started_ns != 0 && activity.attempt > 1 && !activity.cancel_requested;
     if is_lost && tx.has(features::TASKS_OBEY_OPERATORS) {
-        activities::end_attempt(activity);
+        end_attempt(tx, activity);
     }
     activity.attempt = 1;
 }
@@ -164,11 +167,6 @@ fn reset(tx: &mut Transaction<'_>, run: &Run, activity: &mut ActivityRecord, how
     } else if tx.has(features::TASKS_OBEY_OPERATORS) {
         activities::arm(tx, run, activity);
     }
-}
-
-pub(crate) fn forget_heartbeat(activity: &mut ActivityRecord) {
-    activity.heartbeat_details = None;
-    activity.last_heartbeat_ns = 0;
 }
 
 /// Makes an attempt that nobody took dispatchable, now or at a random moment within `jitter`.
@@ -224,7 +222,7 @@ fn update_options(
 }
 
 /// The options as they are now.
-fn options(activity: &ActivityRecord) -> ActivityOptions {
+pub(crate) fn options(activity: &ActivityRecord) -> ActivityOptions {
     let queue = activity.task_queue.clone();
     ActivityOptions {
         task_queue: Some(TaskQueue { name: queue, kind: TaskQueueKind::Normal as i32, ..TaskQueue::default() }),
@@ -243,7 +241,7 @@ pub(crate) fn without_error_types(policy: RetryPolicy) -> RetryPolicy {
     RetryPolicy { non_retryable_error_types: Vec::new(), ..policy }
 }
 
-fn set_options(activity: &mut ActivityRecord, options: &ActivityOptions) {
+pub(crate) fn set_options(activity: &mut ActivityRecord, options: &ActivityOptions) {
     activity.task_queue.clone_from(&given(&options.task_queue).name);
     activity.schedule_to_close_ns = nanos(options.schedule_to_close_timeout.as_ref());
     activity.schedule_to_start_ns = nanos(options.schedule_to_start_timeout.as_ref());
@@ -256,7 +254,7 @@ fn set_options(activity: &mut ActivityRecord, options: &ActivityOptions) {
 }
 
 /// Takes from `from` the fields that the mask names; other names mean nothing.
-fn merge(into: &mut ActivityOptions, from: &ActivityOptions, mask: &Mask) -> Answer<()> {
+pub(crate) fn merge(into: &mut ActivityOptions, from: &ActivityOptions, mask: &Mask) -> Answer<()> {
     let missing = |what: &str| Error::invalid(format!("{what} is not provided"));
     if mask.has("task_queue.name") || mask.has("task_queue") {
         let queue = from.task_queue.as_ref().ok_or_else(|| missing("TaskQueue"))?;
@@ -318,7 +316,11 @@ pub(crate) fn merge_priority(into: &mut Option<Priority>, from: Option<&Priority
 }
 
 /// Checks merged options as those of a command are checked, and fills and caps them.
-fn adjusted(tx: &Transaction<'_>, activity: &ActivityRecord, mut options: ActivityOptions) -> Answer<ActivityOptions> {
+pub(crate) fn adjusted(
+    tx: &Transaction<'_>,
+    activity: &ActivityRecord,
+    mut options: ActivityOptions,
+) -> Answer<ActivityOptions> {
     let timeouts = Timeouts {
         schedule_to_close: nanos(options.schedule_to_close_timeout.as_ref()),
         schedule_to_start: nanos(options.schedule_to_start_timeout.as_ref()),

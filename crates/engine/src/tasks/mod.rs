@@ -3,7 +3,6 @@
 pub(crate) mod activities;
 pub(crate) mod activity_operations;
 pub(crate) mod activity_options;
-pub(crate) mod reserved_polls;
 pub(crate) mod retry;
 pub mod speculative;
 pub(crate) mod timers;

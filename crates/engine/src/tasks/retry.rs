@@ -74,7 +74,8 @@ pub(crate) fn interval(policy: &RetryPolicy, attempt: i32) -> i64 {
     (value as i64).min(maximum)
 }
 
-fn requested_delay(failure: &Failure) -> Option<i64> {
+/// The wait that a worker has asked for instead of the policy's.
+pub(crate) fn requested_delay(failure: &Failure) -> Option<i64> {
     match &failure.failure_info {
         Some(FailureInfo::ApplicationFailureInfo(info)) => {
             info.next_retry_delay.as_ref().map(|delay| nanos(Some(delay)))

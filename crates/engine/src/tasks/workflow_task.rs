@@ -201,6 +201,7 @@ pub(crate) fn dispatch(tx: &mut Transaction<'_>, run: &mut Run) {
 fn task_row(tx: &Transaction<'_>, run: &Run, task: &WorkflowTaskRecord) -> TaskRow {
     let priority = given(&run.record.priority);
     TaskRow {
+        permit: None,
         kind: task_row::Kind::Workflow as i32,
         namespace_id: tx.entity.namespace_id.clone(),
         task_queue: task.task_queue.clone(),

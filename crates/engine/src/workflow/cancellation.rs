@@ -9,7 +9,6 @@ use mainstay_api::temporal::history::v1::WorkflowExecutionCancelRequestedEventAt
 use mainstay_api::temporal::workflowservice::v1::{
     DeleteWorkflowExecutionRequest, RequestCancelWorkflowExecutionRequest, TerminateWorkflowExecutionRequest,
 };
-use mainstay_base::time::NANOS_PER_SECOND;
 
 use crate::state::convert::given;
 use crate::state::event::HISTORY_SERVICE;
@@ -27,8 +26,6 @@ use crate::{Answer, empty};
 
 const TERMINATE_REASON: &str = "terminated by user via frontend";
 const TERMINATE_IDENTITY: &str = "frontend-service";
-/// How long a deleted run stays for its callbacks to be delivered.
-const CALLBACKS_WITHIN: i64 = 600 * NANOS_PER_SECOND;
 
 /// The run that a request means. One that names the first run of a chain means the chain's current run, whatever run it names; that
 /// it is of this chain matters only while it is open.
@@ -152,7 +149,7 @@ pub(crate) fn delete(tx: &mut Transaction<'_>, request: &DeleteWorkflowExecution
         tx.remove_timer(timer(tx, &run, timer_row::Kind::Retention, run.record.retention_timer_ns));
     }
     run.record.is_deleted = true;
-    run.record.retention_timer_ns = tx.now().saturating_add(CALLBACKS_WITHIN);
+    run.record.retention_timer_ns = tx.now().saturating_add(crate::nexus::callbacks::AFTER_DELETION_NS);
     tx.add_timer(timer(tx, &run, timer_row::Kind::Retention, run.record.retention_timer_ns));
     run.save_uncounted(tx);
     Ok(empty())

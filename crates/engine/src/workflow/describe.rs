@@ -13,7 +13,7 @@ use mainstay_api::temporal::enums::v1::{EventType, PendingActivityState, Pending
 use mainstay_api::temporal::history::v1::WorkflowExecutionStartedEventAttributes as StartedAttributes;
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflow::v1::pending_activity_info::{
-    PauseInfo, pause_info::Manual, pause_info::PausedBy,
+    PauseInfo, pause_info::Manual, pause_info::PausedBy, pause_info::Rule,
 };
 use mainstay_api::temporal::workflow::v1::{
     DeploymentVersionTransition, PendingActivityInfo, PendingChildExecutionInfo, PendingWorkflowTaskInfo,
@@ -233,8 +233,12 @@ fn activity_info(run: &Run, a: &ActivityRecord) -> PendingActivityInfo {
 }
 
 fn pause_info(pause: &ActivityPause) -> PauseInfo {
-    let manual = Manual { identity: pause.identity.clone(), reason: pause.reason.clone() };
-    PauseInfo { pause_time: time(pause.time_ns), paused_by: Some(PausedBy::Manual(manual)) }
+    let (identity, reason) = (pause.identity.clone(), pause.reason.clone());
+    let paused_by = match pause.rule_id.clone() {
+        rule_id if rule_id.is_empty() => PausedBy::Manual(Manual { identity, reason }),
+        rule_id => PausedBy::Rule(Rule { rule_id, identity, reason }),
+    };
+    PauseInfo { pause_time: time(pause.time_ns), paused_by: Some(paused_by) }
 }
 
 fn child_info(child: ChildRecord) -> PendingChildExecutionInfo {

@@ -22,7 +22,7 @@ use mainstay_api::temporal::sdk::v1::UserMetadata;
 use mainstay_base::time::NANOS_PER_SECOND as SECOND;
 use mainstay_base::{RunId, features, sometimes};
 
-use crate::nexus::{callbacks, in_workflow};
+use crate::nexus::{callbacks, in_workflow, update_callbacks};
 use crate::relations::{children, external};
 use crate::state::convert::{deadline, duration, given, least, nanos, time, time_ns};
 use crate::state::event::HISTORY_SERVICE;
@@ -219,6 +219,8 @@ pub(crate) fn close(tx: &mut Transaction<'_>, run: &mut Run, closing: Closing) -
     if let Some(report) = closing.report {
         report::end(tx, run, report);
         callbacks::deliver(tx, run)?;
+    } else if !closing.is_superseded {
+        update_callbacks::abort(tx, run)?;
     }
     let retention = tx.namespace()?.retention_ns;
     if retention > 0 {
@@ -245,6 +247,7 @@ fn drop_pending(tx: &mut Transaction<'_>, run: &mut Run) -> Result<(), Fault> {
     // Most runs leave nothing behind, and a scan costs more than a read.
     if run.record.activity_count > 0 {
         for mut activity in tx.scan_records::<ActivityRecord>(Table::Activity, run.id)? {
+            crate::tasks::activities::claims::push_cancellation(tx, &activity);
             crate::tasks::activities::remove_rows(tx, run, &mut activity);
         }
     }
@@ -385,7 +388,8 @@ fn pass_callbacks(tx: &mut Transaction<'_>, run: &mut Run, next: &mut StartedAtt
         next.completion_callbacks.clear();
         return callbacks::deliver(tx, run);
     }
-    next.completion_callbacks = callbacks::all(tx, run)?.into_iter().filter_map(|record| record.callback).collect();
+    next.completion_callbacks =
+        callbacks::of_workflow(tx, run)?.into_iter().filter_map(|record| record.callback).collect();
     Ok(())
 }
 

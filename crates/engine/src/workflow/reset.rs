@@ -18,7 +18,7 @@ use mainstay_api::temporal::workflow::v1::post_reset_operation::Variant;
 use mainstay_api::temporal::workflowservice::v1::{ResetWorkflowExecutionRequest, ResetWorkflowExecutionResponse};
 use mainstay_base::{RunId, features, sometimes};
 
-use crate::nexus::{callbacks, in_workflow};
+use crate::nexus::{callbacks, in_workflow, update_callbacks};
 use crate::relations::{children, external};
 use crate::state::batch_request_ids::run_of_reset;
 use crate::state::convert::given;
@@ -72,7 +72,7 @@ pub(crate) fn reset(tx: &mut Transaction<'_>, request: &ResetWorkflowExecutionRe
     let base_id = base.id;
     inherit(tx, &base, &mut replayed.run, finish);
     lifecycle::renew_deadlines(tx, &mut replayed.run.record, tx.now());
-    replayed.callbacks.extend(callbacks::all(tx, &base)?);
+    replayed.callbacks.extend(callbacks::of_workflow(tx, &base)?);
     end_current(tx, &request.reason, &mut replayed)?;
     fail_task(tx, &mut replayed.run, task, base_id.to_string(), &request.reason);
     catch_up(tx, &mut replayed, base_id)?;
@@ -173,7 +173,8 @@ pub(crate) fn pass_callbacks(tx: &mut Transaction<'_>, superseded: &mut Run, nex
     if superseded.details(tx).first_execution_run_id != next.run.details(tx).first_execution_run_id {
         return callbacks::deliver(tx, superseded);
     }
-    next.callbacks.extend(callbacks::all(tx, superseded)?);
+    // The callback of an update that has completed is under way already.
+    next.callbacks.extend(callbacks::all(tx, superseded)?.into_iter().filter(|record| record.attempts.is_none()));
     Ok(())
 }
 
@@ -221,6 +222,7 @@ pub(crate) fn store(tx: &mut Transaction<'_>, replayed: Replayed) -> Answer<Run>
     if tx.has(features::NEXUS) {
         replayed.nexus_operations.into_values().for_each(|operation| in_workflow::add(tx, &mut run, operation));
         callbacks::add_distinct(tx, &mut run, replayed.callbacks);
+        update_callbacks::settle(tx, &mut run)?;
     }
     arm_run_timer(tx, &mut run);
     if run.is_paused() && tx.has(features::FAITHFUL_DETAILS) {

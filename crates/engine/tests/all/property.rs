@@ -326,7 +326,7 @@ impl Talk {
                 task_sequence: row.sequence,
                 poll_request_id: format!("poll-{}", self.polls),
                 poll: Some(api::PollActivityTaskQueueRequest::default()),
-                workflow_target: None,
+                ..Default::default()
             }),
         );
     }
@@ -466,7 +466,7 @@ impl Talk {
 
     fn close_activity(&mut self, how: u8, by_id: bool, id: u8, stale: bool) -> Op {
         let target = if by_id {
-            Target::ById(log::ActivityById { run_id: String::new(), activity_id: format!("a{id}") })
+            Target::ById(log::ActivityById { activity_id: format!("a{id}"), ..Default::default() })
         } else {
             let token = if stale { self.activities.first() } else { self.activities.last() };
             Target::Token(token.cloned().unwrap_or_default())

@@ -79,7 +79,7 @@ impl Worker {
                 task_sequence,
                 poll_request_id,
                 poll,
-                workflow_target: None,
+                ..Default::default()
             })
         } else {
             let poll =

@@ -1,6 +1,7 @@
 //! What the engine's tests share. Each test uses a part of it.
 #![allow(dead_code, missing_docs, clippy::unwrap_used, clippy::collapsible_match)]
 
+mod activity_rows;
 pub mod machine;
 pub mod nexus;
 pub mod nexus_rows;

@@ -33,7 +33,7 @@ pub struct Check<'a> {
 
 impl Check<'_> {
     /// The entity's standalone operations, and the operations and callbacks of all its runs.
-    pub fn all(mut self) {
+    pub fn all(&mut self) {
         for run in self.store.runs(self.entity) {
             if let Some(record) = self.store.record::<RunRecord>(self.entity, Table::Run, Some(run), &[]) {
                 self.operations(run, &record);
@@ -151,7 +151,7 @@ impl Check<'_> {
             if attempts.state() == State::BackingOff {
                 self.own_timer(&record.run_id, timer_row::Kind::Callback, callback.id, attempts.next_ns);
             }
-            if record.close_ns == 0 && attempts.state() != State::Standby {
+            if record.close_ns == 0 && callback.update_id.is_empty() && attempts.state() != State::Standby {
                 self.problems.push(format!("run {run} is open, and its callback was called"));
             }
         }
@@ -161,15 +161,19 @@ impl Check<'_> {
         }
     }
 
-    fn own_task(&mut self, kind: task_row::Kind, destination: &str, attempts: &CallAttempts) {
-        let key = (kind as i32, self.entity.namespace_id.clone(), destination.to_owned(), attempts.task_sequence);
+    pub fn own_task(&mut self, kind: task_row::Kind, destination: &str, attempts: &CallAttempts) {
         if attempts.state() == State::Scheduled {
-            self.problems.extend((!self.store.tasks.contains_key(&key)).then(|| format!("no task row {key:?}")));
-            self.tasks.insert(key);
+            self.own_row(kind, destination, attempts.task_sequence);
         }
     }
 
-    fn own_timer(&mut self, run_id: &str, kind: timer_row::Kind, id: i64, due_ns: i64) {
+    pub fn own_row(&mut self, kind: task_row::Kind, queue: &str, sequence: u64) {
+        let key = (kind as i32, self.entity.namespace_id.clone(), queue.to_owned(), sequence);
+        self.problems.extend((!self.store.tasks.contains_key(&key)).then(|| format!("no task row {key:?}")));
+        self.tasks.insert(key);
+    }
+
+    pub fn own_timer(&mut self, run_id: &str, kind: timer_row::Kind, id: i64, due_ns: i64) {
         let EntityKey { namespace_id, workflow_id } = self.entity.clone();
         let row = mainstay_api::record::TimerRow {
             due_ns,

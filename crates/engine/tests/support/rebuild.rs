@@ -87,7 +87,9 @@ fn check_entity(store: &MemStore, entity: &EntityKey, tasks: &mut TaskKeys, time
     }
     problems.extend(check_schedule(store, entity, timers));
     problems.extend(check_batch(store, entity, timers));
-    super::nexus_rows::Check { store, entity, tasks, timers, problems: &mut problems }.all();
+    let mut check = super::nexus_rows::Check { store, entity, tasks, timers, problems: &mut problems };
+    check.all();
+    check.activities();
     for row in store.rows.get(entity).into_iter().flat_map(|rows| rows.keys()) {
         if row.run.is_some_and(|run| !runs.contains(&run)) {
             problems.push(format!("a row of a run that is gone: {row:?}"));

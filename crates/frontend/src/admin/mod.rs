@@ -5,6 +5,7 @@ mod backups;
 mod import;
 mod keys;
 mod login_links;
+mod task_queue_limits;
 
 use std::sync::Arc;
 
@@ -129,6 +130,8 @@ register! {
     explain_query(ExplainQueryRequest) -> ExplainQueryResponse,
     get_cluster_status(GetClusterStatusRequest) -> GetClusterStatusResponse,
     get_nexus_callers(GetNexusCallersRequest) -> GetNexusCallersResponse,
+    get_task_queue_limits(GetTaskQueueLimitsRequest) -> TaskQueueLimits,
+    list_task_queue_limits(ListTaskQueueLimitsRequest) -> ListTaskQueueLimitsResponse,
     import_workflow(ImportWorkflowRequest) -> ImportWorkflowResponse,
     list_keys(ListKeysRequest) -> ListKeysResponse,
     move_shard(MoveShardRequest) -> MoveShardResponse,
@@ -139,6 +142,7 @@ register! {
     revoke_key(RevokeKeyRequest) -> RevokeKeyResponse,
     rotate_key(RotateKeyRequest) -> RotateKeyResponse,
     set_nexus_callers(SetNexusCallersRequest) -> SetNexusCallersResponse,
+    set_task_queue_limits(SetTaskQueueLimitsRequest) -> TaskQueueLimits,
     split_shard(SplitShardRequest) -> SplitShardResponse,
     upgrade_cluster(UpgradeClusterRequest) -> UpgradeClusterResponse,
     who_am_i(WhoAmIRequest) -> WhoAmIResponse,

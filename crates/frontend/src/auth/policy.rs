@@ -6,9 +6,11 @@ use mainstay_access::{Needs, Rights};
 use super::MethodKind;
 
 /// Long-running reads. They end when their caller's rights are revoked.
-const LONG_RUNNING: [&str; 8] = [
+const LONG_RUNNING: [&str; 10] = [
+    "DescribeActivityExecution",
     "DescribeNexusOperationExecution",
     "GetWorkflowExecutionHistory",
+    "PollActivityExecution",
     "PollActivityTaskQueue",
     "PollNexusOperationExecution",
     "PollNexusTaskQueue",

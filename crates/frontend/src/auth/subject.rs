@@ -4,8 +4,8 @@ use std::any::Any;
 
 use mainstay_api::admin::{
     ChangeMemberRequest, CreateKeyRequest, EndSessionsRequest, EnforceAccessRequest, MemberChange, MoveShardRequest,
-    RevokeKeyRequest, RotateKeyRequest, SetNexusCallersRequest, SplitShardRequest, UpgradeAction,
-    UpgradeClusterRequest,
+    RevokeKeyRequest, RotateKeyRequest, SetNexusCallersRequest, SetTaskQueueLimitsRequest, SplitShardRequest,
+    UpgradeAction, UpgradeClusterRequest,
 };
 use mainstay_api::temporal::nexus::v1::endpoint_target::Variant;
 use mainstay_api::temporal::operatorservice::v1::{
@@ -13,11 +13,12 @@ use mainstay_api::temporal::operatorservice::v1::{
 };
 use mainstay_api::temporal::workflowservice::v1::set_worker_deployment_manager_request::NewManagerIdentity;
 use mainstay_api::temporal::workflowservice::v1::{
-    DeleteNexusOperationExecutionRequest, DeleteWorkerDeploymentRequest, DeleteWorkerDeploymentVersionRequest,
+    CreateWorkflowRuleRequest, DeleteActivityExecutionRequest, DeleteNexusOperationExecutionRequest,
+    DeleteWorkerDeploymentRequest, DeleteWorkerDeploymentVersionRequest, DeleteWorkflowRuleRequest,
     RequestCancelNexusOperationExecutionRequest, SetWorkerDeploymentCurrentVersionRequest,
     SetWorkerDeploymentManagerRequest, SetWorkerDeploymentRampingVersionRequest, StartNexusOperationExecutionRequest,
-    TerminateNexusOperationExecutionRequest, UpdateWorkerBuildIdCompatibilityRequest,
-    UpdateWorkerVersioningRulesRequest,
+    TerminateActivityExecutionRequest, TerminateNexusOperationExecutionRequest,
+    UpdateWorkerBuildIdCompatibilityRequest, UpdateWorkerVersioningRulesRequest,
 };
 use mainstay_nexus::address::Origin;
 
@@ -35,6 +36,7 @@ impl Subject {
             .or_else(|| of_cluster(request))
             .or_else(|| of_routing(request))
             .or_else(|| of_nexus(request))
+            .or_else(|| of_activities(request))
             .unwrap_or_default()
     }
 
@@ -122,6 +124,25 @@ fn of_routing<T: Any>(request: &T) -> Option<Subject> {
     let rules = request.downcast_ref().map(|UpdateWorkerVersioningRulesRequest { task_queue, .. }| task_queue);
     let sets = request.downcast_ref().map(|UpdateWorkerBuildIdCompatibilityRequest { task_queue, .. }| task_queue);
     deleted.or(rules).or(sets).map(|name| Subject::new(name, ""))
+}
+
+fn of_activities<T: Any>(request: &T) -> Option<Subject> {
+    let request: &dyn Any = request;
+    if let Some(set) = request.downcast_ref::<SetTaskQueueLimitsRequest>() {
+        let changes = [
+            set.clear.then(|| "clear".into()),
+            set.max_running.map(|most| format!("max_running {most}")),
+            set.max_running_per_key.map(|most| format!("max_running_per_key {most}")),
+            set.paused.map(|paused| format!("paused {paused}")),
+        ];
+        return Some(Subject::new(&set.task_queue, changes.into_iter().flatten().collect::<Vec<String>>().join(", ")));
+    }
+    let created =
+        request.downcast_ref().and_then(|CreateWorkflowRuleRequest { spec, .. }| spec.as_ref().map(|spec| &spec.id));
+    let deleted = request.downcast_ref().map(|DeleteWorkflowRuleRequest { rule_id, .. }| rule_id);
+    let ended = request.downcast_ref().map(|TerminateActivityExecutionRequest { activity_id, .. }| activity_id);
+    let erased = request.downcast_ref().map(|DeleteActivityExecutionRequest { activity_id, .. }| activity_id);
+    created.or(deleted).or(ended).or(erased).map(|name| Subject::new(name, ""))
 }
 
 fn of_nexus<T: Any>(request: &T) -> Option<Subject> {

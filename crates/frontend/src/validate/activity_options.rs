@@ -32,6 +32,7 @@ const PATHS: [&str; 15] = [
 /// Checks what is asked for by an older name.
 pub(crate) fn check(update: &UpdateOptions) -> Answer<()> {
     let Some((options, paths)) = change(update)? else { return Ok(()) };
+    no_start_delay(options, update.mask.as_ref())?;
     if paths.iter().any(|path| path == "task_queue.name" || path == "task_queue") {
         // Where there is none at all, it is the activity's that says so.
         options.task_queue.clone().map_or(Ok(()), |queue| task_queue::normalise_target(&mut Some(queue)))?;
@@ -40,8 +41,11 @@ pub(crate) fn check(update: &UpdateOptions) -> Answer<()> {
 }
 
 /// Checks what is asked for by a newer name.
-pub(crate) fn check_one(update: &UpdateOptions) -> Answer<()> {
+pub(crate) fn check_one(update: &UpdateOptions, is_standalone: bool) -> Answer<()> {
     let Some((options, paths)) = change(update)? else { return Ok(()) };
+    if !is_standalone {
+        no_start_delay(options, update.mask.as_ref())?;
+    }
     if paths.is_empty() {
         return Err(invalid("UpdateMask must specify at least one path"));
     }
@@ -57,6 +61,7 @@ pub(crate) fn check_one(update: &UpdateOptions) -> Answer<()> {
         ("schedule_to_start_timeout", "ScheduleToStartTimeout", options.schedule_to_start_timeout),
         ("start_to_close_timeout", "StartToCloseTimeout", options.start_to_close_timeout),
         ("heartbeat_timeout", "HeartbeatTimeout", options.heartbeat_timeout),
+        ("start_delay", "StartDelay", options.start_delay),
     ] {
         let mut value = value.filter(|_| named(path));
         times::normalise(&mut value).map_err(|wrong| invalid(format!("invalid {name}: {wrong}")))?;
@@ -86,7 +91,6 @@ fn change(update: &UpdateOptions) -> Answer<Option<(&ActivityOptions, Vec<String
     if update.mask.is_none() {
         return Err(invalid("UpdateMask is not provided"));
     }
-    no_start_delay(options, update.mask.as_ref())?;
     Ok(Some((options, paths)))
 }
 
@@ -123,7 +127,7 @@ mod tests {
     fn said(restore_original: bool, options: Option<ActivityOptions>, paths: Option<&[&str]>) -> [String; 2] {
         let mask = paths.map(|paths| FieldMask { paths: paths.iter().map(|path| path.to_string()).collect() });
         let update = UpdateOptions { options, mask, restore_original };
-        [check(&update), check_one(&update)]
+        [check(&update), check_one(&update, false)]
             .map(|answer| answer.err().map(|refusal| status_of(&refusal).message().to_owned()).unwrap_or_default())
     }
 

@@ -12,12 +12,12 @@ use mainstay_api::temporal::workflowservice::v1::{
     StartBatchOperationRequest, start_batch_operation_request::Operation,
 };
 use mainstay_base::limits::ID_LENGTH_MAX;
-use mainstay_engine::Error;
+use mainstay_engine::batch::target_type;
 use mainstay_visibility::Query;
 
 use crate::status::{Answer, invalid};
 use crate::validate::sizes::Blobs;
-use crate::validate::{activity_options, task_queue, workflow_options};
+use crate::validate::{activity_options, standalone_activity, task_queue, workflow_options};
 
 /// Checks a request, but for its namespace.
 #[allow(deprecated)]
@@ -43,20 +43,37 @@ pub(crate) fn start(request: &StartBatchOperationRequest, blobs: Blobs) -> Answe
     Query::check_syntax_of_batch(&request.visibility_query)
         .map_err(|wrong| invalid(format!("invalid visibility query: {wrong}")))?;
     check_operation(operation, blobs)?;
-    check_targets(&request.target_executions)
+    check_targets(&request.target_executions, operation)
 }
 
-/// Every supported operation is on workflows. A target without a type is taken for one.
-fn check_targets(targets: &[Execution]) -> Answer<()> {
-    for (index, target) in targets.iter().enumerate() {
-        let kind = target.r#type();
-        if !matches!(kind, ExecutionType::Unspecified | ExecutionType::Workflow) {
-            let name = camel(kind.as_str_name().trim_start_matches("EXECUTION_TYPE_"));
-            let text = format!("target_executions[{index}] has type {name}, but the operation requires Workflow");
-            return Err(invalid(text));
-        }
+/// A target without a type is taken for a workflow.
+fn check_targets(targets: &[Execution], operation: &Operation) -> Answer<()> {
+    let wanted = target_type(Some(operation));
+    let fits = |kind| kind == wanted || (kind, wanted) == (ExecutionType::Unspecified, ExecutionType::Workflow);
+    let Some((index, target)) = targets.iter().enumerate().find(|(_, target)| !fits(target.r#type())) else {
+        return Ok(());
+    };
+    let [kind, wanted] =
+        [target.r#type(), wanted].map(|kind| camel(kind.as_str_name().trim_start_matches("EXECUTION_TYPE_")));
+    let operation = format!("*workflowservice.StartBatchOperationRequest_{}Operation", name_of(operation));
+    Err(invalid(format!("target_executions[{index}] has type {kind}, but operation {operation} requires {wanted}")))
+}
+
+fn name_of(operation: &Operation) -> &'static str {
+    match operation {
+        Operation::TerminationOperation(_) => "Termination",
+        Operation::SignalOperation(_) => "Signal",
+        Operation::CancellationOperation(_) => "Cancellation",
+        Operation::DeletionOperation(_) => "Deletion",
+        Operation::ResetOperation(_) => "Reset",
+        Operation::UpdateWorkflowOptionsOperation(_) => "UpdateWorkflowOptions",
+        Operation::UnpauseActivitiesOperation(_) => "UnpauseActivities",
+        Operation::ResetActivitiesOperation(_) => "ResetActivities",
+        Operation::UpdateActivityOptionsOperation(_) => "UpdateActivityOptions",
+        Operation::CancelActivitiesOperation(_) => "CancelActivities",
+        Operation::TerminateActivitiesOperation(_) => "TerminateActivities",
+        Operation::DeleteActivitiesOperation(_) => "DeleteActivities",
     }
-    Ok(())
 }
 
 fn check_operation(operation: &Operation, blobs: Blobs) -> Answer<()> {
@@ -110,11 +127,9 @@ fn check_operation(operation: &Operation, blobs: Blobs) -> Answer<()> {
             task_queue::unreserved(queue)?;
             task_queue::not_internal(queue)
         }
-        Operation::CancelActivitiesOperation(_)
-        | Operation::TerminateActivitiesOperation(_)
-        | Operation::DeleteActivitiesOperation(_) => {
-            Err(Error::Unimplemented("batch operations on standalone activities are not implemented".into()).into())
-        }
+        Operation::CancelActivitiesOperation(o) => standalone_activity::change("", &o.identity),
+        Operation::TerminateActivitiesOperation(o) => standalone_activity::change("", &o.identity),
+        Operation::DeleteActivitiesOperation(_) => Ok(()),
     }
 }
 

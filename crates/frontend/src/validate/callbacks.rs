@@ -19,8 +19,17 @@ pub(crate) fn normalise(request: &mut StartWorkflowExecutionRequest, service: &i
     if on_conflict_options.as_ref().is_some_and(|it| it.attach_completion_callbacks && !it.attach_request_id) {
         return Err(invalid("attaching request ID is required for attaching completion callbacks"));
     }
+    normalise_all(callbacks, service)?;
+    let mut all: Vec<Link> = callbacks.iter().flat_map(|callback| callback.links.clone()).collect();
+    own.retain(|link| !all.contains(link));
+    all.extend(own.iter().cloned());
+    links(&all)
+}
+
+/// Checks the callbacks of any request, with their links.
+pub(crate) fn normalise_all(callbacks: &mut [Callback], service: &impl Service) -> Answer<()> {
     if callbacks.is_empty() {
-        return links(own);
+        return Ok(());
     }
     if callbacks.len() > CALLBACKS_MAX {
         return Err(invalid(format!("cannot attach more than {CALLBACKS_MAX} callbacks to an execution")));
@@ -31,11 +40,7 @@ pub(crate) fn normalise(request: &mut StartWorkflowExecutionRequest, service: &i
         let text = "completion callbacks are available once all nodes of the cluster are upgraded";
         return Err(Error::FailedPrecondition(text.into()).into());
     }
-    let mut all: Vec<Link> = callbacks.iter().flat_map(|callback| callback.links.clone()).collect();
-    links(&all)?;
-    own.retain(|link| !all.contains(link));
-    all.extend(own.iter().cloned());
-    links(&all)
+    links(&callbacks.iter().flat_map(|callback| callback.links.clone()).collect::<Vec<_>>())
 }
 
 fn normalise_one(callback: &mut Callback, service: &impl Service) -> Answer<()> {

@@ -16,7 +16,7 @@ use crate::status::Answer;
 use crate::{Config, Router};
 
 /// The methods of WorkflowService whose requests carry a payload.
-const ONE_PAYLOAD: [&str; 21] = [
+const ONE_PAYLOAD: [&str; 22] = [
     "CreateSchedule",
     "ExecuteMultiOperation",
     "QueryWorkflow",
@@ -32,6 +32,7 @@ const ONE_PAYLOAD: [&str; 21] = [
     "RespondWorkflowTaskFailed",
     "SignalWithStartWorkflowExecution",
     "SignalWorkflowExecution",
+    "StartActivityExecution",
     "StartBatchOperation",
     "StartNexusOperationExecution",
     "StartWorkflowExecution",

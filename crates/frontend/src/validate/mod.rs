@@ -14,6 +14,7 @@ pub(crate) mod retry;
 pub(crate) mod schedule;
 pub(crate) mod search_attributes;
 pub(crate) mod sizes;
+pub(crate) mod standalone_activity;
 pub(crate) mod start;
 pub(crate) mod task_queue;
 pub(crate) mod times;

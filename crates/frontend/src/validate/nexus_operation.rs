@@ -2,6 +2,7 @@
 
 use mainstay_api::record::NamespaceRecord;
 use mainstay_api::temporal::common::v1::Payload;
+use mainstay_api::temporal::sdk::v1::UserMetadata;
 use mainstay_api::temporal::workflowservice::v1::StartNexusOperationExecutionRequest;
 use mainstay_base::limits::ID_LENGTH_MAX;
 use mainstay_engine::Error;
@@ -34,6 +35,12 @@ fn size(field: &str, payload: Option<&Payload>, limit: usize) -> Answer<()> {
     }
 }
 
+pub(crate) fn user_metadata(metadata: Option<&UserMetadata>) -> Answer<()> {
+    let Some(metadata) = metadata else { return Ok(()) };
+    size("user_metadata.summary", metadata.summary.as_ref(), SUMMARY_SIZE_MAX)?;
+    size("user_metadata.details", metadata.details.as_ref(), DETAILS_SIZE_MAX)
+}
+
 /// Which run of which operation a request means.
 pub(crate) fn ids(operation_id: &str, run_id: &str) -> Answer<()> {
     required("operation_id", operation_id)?;
@@ -63,10 +70,7 @@ pub(crate) fn normalise_start(
         HeaderProblem::Disallowed(key) => invalid(format!("nexus_header contains a disallowed key: {key:?}")),
         HeaderProblem::TooLarge => invalid("nexus_header exceeds size limit"),
     })?;
-    if let Some(metadata) = &r.user_metadata {
-        size("user_metadata.summary", metadata.summary.as_ref(), SUMMARY_SIZE_MAX)?;
-        size("user_metadata.details", metadata.details.as_ref(), DETAILS_SIZE_MAX)?;
-    }
+    user_metadata(r.user_metadata.as_ref())?;
     if !r.completion_callbacks.is_empty()
         || r.on_conflict_options.as_ref().is_some_and(|options| options.encoded_len() > 0)
     {

@@ -2,7 +2,7 @@
 //!
 //! `tests/python/api_fields.toml` has the decision for every field of the API.
 
-use mainstay_api::temporal::common::v1::{Callback, TimeSkippingConfig};
+use mainstay_api::temporal::common::v1::TimeSkippingConfig;
 use mainstay_api::temporal::enums::v1::ArchivalState;
 use mainstay_api::temporal::workflowservice::v1::RespondWorkflowTaskCompletedRequest;
 use mainstay_engine::Error;
@@ -15,11 +15,6 @@ pub(crate) fn time_skipping(config: Option<&TimeSkippingConfig>) -> Answer<()> {
         return Err(Error::Unimplemented("The Time-Skipping feature is not enabled for namespace.".into()).into());
     }
     Ok(())
-}
-
-/// Their caller would wait for ever.
-pub(crate) fn update_callbacks(callbacks: &[Callback]) -> Answer<()> {
-    if callbacks.is_empty() { Ok(()) } else { Err(invalid("completion_callbacks of an update are not supported")) }
 }
 
 /// One page of a completion has only some of the task's commands, so it must not complete the task.

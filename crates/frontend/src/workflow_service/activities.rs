@@ -13,6 +13,8 @@ use mainstay_api::temporal::common::v1::{Payloads, WorkerVersionStamp};
 use mainstay_api::temporal::enums::v1::TaskQueueType;
 use mainstay_api::temporal::failure::v1::{Failure, failure::FailureInfo};
 use mainstay_api::temporal::workflowservice::v1::*;
+use mainstay_base::features;
+use mainstay_engine::standalone_activity;
 use mainstay_node::service::{Namespace, Service};
 use mainstay_runtime::Runtime;
 
@@ -48,7 +50,13 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         task_queue::normalise(&mut request.task_queue)?;
         let worker = (request.deployment_options.as_ref(), request.worker_version_capabilities.as_ref());
         self.register_worker(&namespace, worker, request.task_queue.as_ref(), TaskQueueType::Activity).await?;
-        let task = self.poll(self.service.poll_activity_task(namespace, request, timeout)).await?;
+        validate::length("WorkerInstanceKey", &request.worker_instance_key)?;
+        if self.switches(&namespace).worker_commands {
+            validate::length("WorkerControlTaskQueue", &request.worker_control_task_queue)?;
+        } else {
+            request.worker_control_task_queue.clear();
+        }
+        let task = self.poll(self.service.poll_activity_task(namespace, request, call.sdk, timeout)).await?;
         Ok(task.map(|task| activity_with_token(self.seal(), task)).unwrap_or_default())
     }
 
@@ -65,15 +73,19 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         if activity_id.is_empty() {
             return Err(invalid("ActivityId is not set on request."));
         }
-        if workflow_id.is_empty() {
-            // An activity without a workflow, of which there are none yet.
+        let is_standalone = workflow_id.is_empty();
+        if is_standalone && self.service.feature_level() < features::STANDALONE_ACTIVITIES {
             return Err(not_found(format!("activity not found for ID: {activity_id}")));
+        }
+        if is_standalone {
+            validate::length("ActivityId", activity_id)?;
         }
         validate::length("Identity", identity)?;
         validate::run_id(run_id)?;
-        let by_id = ActivityById { run_id: run_id.into(), activity_id: activity_id.into() };
+        let by_id = ActivityById { run_id: run_id.into(), activity_id: activity_id.into(), is_standalone };
         let target = Some(ActivityTarget { target: Some(Target::ById(by_id)) });
-        Ok(Meant { namespace, workflow_id: workflow_id.into(), target })
+        let workflow_id = if is_standalone { standalone_activity::entity_id(activity_id) } else { workflow_id.into() };
+        Ok(Meant { namespace, workflow_id, target })
     }
 
     async fn complete_activity(&self, meant: Meant, result: Option<Payloads>, by: Closer) -> Answer<()> {

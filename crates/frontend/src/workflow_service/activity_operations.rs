@@ -13,19 +13,22 @@ use mainstay_api::temporal::workflowservice::v1::{
     UpdateActivityOptionsResponse, pause_activity_request, reset_activity_request, unpause_activity_request,
     update_activity_options_request,
 };
+use mainstay_engine::standalone_activity::entity_id;
 use mainstay_node::Service;
 use mainstay_runtime::Runtime;
 use prost_types::Duration;
 
 use super::{Call, Frontend, unexpected};
-use crate::status::{Answer, invalid, not_found};
-use crate::validate::{self, activity_options, times};
+use crate::status::{Answer, invalid};
+use crate::validate::{self, activity_options, standalone_activity, times};
 
 /// The activities that a request means.
 struct Meant {
     execution: WorkflowExecution,
     which: Which,
     identity: String,
+    /// Only for a standalone activity. Then the execution's id is that of its entity.
+    request_id: Option<String>,
 }
 
 impl Meant {
@@ -36,23 +39,31 @@ impl Meant {
         validate::loaded_run_id(&execution.run_id)?;
         validate::length("Identity", &identity)?;
         let none = || invalid("Either Activity.Id or Activity.Type should be set on request.");
-        Ok(Self { execution, which: which.ok_or_else(none)?, identity })
+        Ok(Self { execution, which: which.ok_or_else(none)?, identity, request_id: None })
     }
 
     /// By the newer names: one activity by its ids.
-    fn one(workflow_id: String, run_id: String, activity_id: String, identity: String) -> Answer<Self> {
+    fn one(
+        workflow_id: String,
+        run_id: String,
+        activity_id: String,
+        identity: String,
+        request_id: String,
+    ) -> Answer<Self> {
+        if workflow_id.is_empty() {
+            standalone_activity::ids(&activity_id, &run_id)?;
+            standalone_activity::change(&request_id, &identity)?;
+            let execution = WorkflowExecution { workflow_id: entity_id(&activity_id), run_id };
+            return Ok(Self { execution, which: Which::Id(activity_id), identity, request_id: Some(request_id) });
+        }
         if activity_id.is_empty() {
             return Err(invalid("activity ID is required"));
         }
         validate::length("ActivityId", &activity_id)?;
-        if workflow_id.is_empty() {
-            // An activity without a workflow, of which there are none yet.
-            return Err(not_found(format!("activity not found for ID: {activity_id}")));
-        }
         validate::run_id(&run_id).map_err(|_| invalid("invalid run id: must be a valid UUID"))?;
         let execution = WorkflowExecution { workflow_id, run_id };
         validate::length("Identity", &identity)?;
-        Ok(Self { execution, which: Which::Id(activity_id), identity })
+        Ok(Self { execution, which: Which::Id(activity_id), identity, request_id: None })
     }
 }
 
@@ -67,9 +78,18 @@ fn jitter(value: Option<Duration>) -> Answer<i64> {
 impl<R: Runtime, S: Service> Frontend<R, S> {
     async fn operate(&self, namespace: &str, meant: Answer<Meant>, operation: Operation) -> Answer<Reply> {
         let namespace = self.namespace(namespace)?;
-        let Meant { execution, which, identity } = meant?;
-        let op =
-            OperateActivities { run_id: execution.run_id, identity, which: Some(which), operation: Some(operation) };
+        let Meant { execution, which, identity, request_id } = meant?;
+        if request_id.is_some() {
+            self.require_standalone_activities(&namespace)?;
+        }
+        let op = OperateActivities {
+            run_id: execution.run_id,
+            identity,
+            which: Some(which),
+            operation: Some(operation),
+            is_standalone: request_id.is_some(),
+            request_id: request_id.unwrap_or_default(),
+        };
         self.execute(&namespace, &execution.workflow_id, Op::OperateActivities(op)).await
     }
 
@@ -97,7 +117,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         call: Call<PauseActivityExecutionRequest>,
     ) -> Answer<PauseActivityExecutionResponse> {
         let r = call.request;
-        let meant = Meant::one(r.workflow_id, r.run_id, r.activity_id, r.identity);
+        let meant = Meant::one(r.workflow_id, r.run_id, r.activity_id, r.identity, r.request_id.clone());
         let pause = Pause { reason: r.reason, request_id: r.request_id };
         self.operate(&r.namespace, meant, Operation::Pause(pause)).await?;
         Ok(PauseActivityExecutionResponse::default())
@@ -125,7 +145,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         call: Call<UnpauseActivityExecutionRequest>,
     ) -> Answer<UnpauseActivityExecutionResponse> {
         let r = call.request;
-        let meant = Meant::one(r.workflow_id, r.run_id, r.activity_id, r.identity);
+        let meant = Meant::one(r.workflow_id, r.run_id, r.activity_id, r.identity, r.request_id);
         let unpause = Unpause { jitter_ns: jitter(r.jitter)?, ..Unpause::default() };
         self.operate(&r.namespace, meant, Operation::Unpause(unpause)).await?;
         Ok(UnpauseActivityExecutionResponse::default())
@@ -154,7 +174,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         call: Call<ResetActivityExecutionRequest>,
     ) -> Answer<ResetActivityExecutionResponse> {
         let r = call.request;
-        let meant = Meant::one(r.workflow_id, r.run_id, r.activity_id, r.identity);
+        let meant = Meant::one(r.workflow_id, r.run_id, r.activity_id, r.identity, r.request_id);
         let reset = Reset {
             reset_heartbeat: r.reset_heartbeat,
             keep_paused: r.keep_paused,
@@ -188,10 +208,11 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         call: Call<UpdateActivityExecutionOptionsRequest>,
     ) -> Answer<UpdateActivityExecutionOptionsResponse> {
         let r = call.request;
-        let meant = Meant::one(r.workflow_id, r.run_id, r.activity_id, r.identity);
+        let meant = Meant::one(r.workflow_id, r.run_id, r.activity_id, r.identity, r.request_id);
         let update =
             UpdateOptions { options: r.activity_options, mask: r.update_mask, restore_original: r.restore_original };
-        let meant = meant.and_then(|meant| activity_options::check_one(&update).map(|()| meant));
+        let meant =
+            meant.and_then(|meant| activity_options::check_one(&update, meant.request_id.is_some()).map(|()| meant));
         let options = self.update(&r.namespace, meant, update).await?;
         Ok(UpdateActivityExecutionOptionsResponse { activity_options: Some(options) })
     }

@@ -1,8 +1,9 @@
 //! Batch jobs: start, stop, describe, list.
 
 use mainstay_api::log::command::Op;
+use mainstay_api::temporal::enums::v1::ExecutionType;
 use mainstay_api::temporal::workflowservice::v1::*;
-use mainstay_engine::batch::entity_id;
+use mainstay_engine::batch::{entity_id, target_type};
 use mainstay_node::Service;
 use mainstay_runtime::Runtime;
 
@@ -18,6 +19,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> Answer<StartBatchOperationResponse> {
         let namespace = self.namespace(&call.request.namespace)?;
         batch::start(&call.request, self.blobs(&namespace))?;
+        if target_type(call.request.operation.as_ref()) == ExecutionType::Activity {
+            self.require_standalone_activities(&namespace)?;
+        }
         self.service.start_batch(namespace, call.request).await?;
         Ok(StartBatchOperationResponse::default())
     }

@@ -18,6 +18,7 @@ mod queries;
 mod releases;
 mod runs;
 mod schedules;
+mod standalone_activities;
 mod start;
 mod system;
 mod system_endpoint;
@@ -26,8 +27,10 @@ mod updates;
 mod versioning;
 mod visibility;
 mod workers;
+mod workflow_rules;
 mod workflow_tasks;
 
+use std::any::TypeId;
 use std::marker::PhantomData;
 use std::ops::Deref;
 use std::pin::Pin;
@@ -41,13 +44,13 @@ use mainstay_api::record::NamespaceRecord;
 use mainstay_api::temporal::enums::v1::NamespaceState;
 use mainstay_api::temporal::workflowservice::v1::workflow_service_server::WorkflowService;
 use mainstay_api::temporal::workflowservice::v1::*;
+use mainstay_base::features;
 use mainstay_engine::Error;
-use mainstay_node::service::{Namespace, Service};
+use mainstay_node::service::{Namespace, Sdk, Service};
 use mainstay_runtime::Runtime;
 use tonic::{Request, Response, Status};
 use tracing::Instrument;
 
-use crate::Config;
 use crate::auth::{AuthState, CallOrigin, Policy, valid_for};
 use crate::closing::{Closing, either};
 use crate::deadline::Budget;
@@ -57,6 +60,7 @@ use crate::status::{Answer, Refusal, invalid, status_of};
 use crate::token::Seal;
 use crate::validate::message_size;
 use crate::validate::sizes::Blobs;
+use crate::{Config, Switches};
 use crate::{compression, nexus_http, trace, validate};
 
 pub(crate) use namespaces::{CLUSTER, SYSTEM_NAMESPACE};
@@ -101,13 +105,15 @@ pub(crate) struct Call<T> {
     pub(crate) follows_next_run: bool,
     /// Whether the caller may leave the polls of a worker that goes to the server.
     pub(crate) may_leave_polls: bool,
+    /// The caller's SDK. Only read for polls for activities.
+    pub(crate) sdk: Sdk,
     /// Who calls. Nobody may do everything.
     pub(crate) caller: Option<Arc<Caller>>,
     /// How long the call may wait before its credentials expire.
     pub(crate) valid_for: Duration,
 }
 
-impl<T> From<Request<T>> for Call<T> {
+impl<T: 'static> From<Request<T>> for Call<T> {
     fn from(request: Request<T>) -> Self {
         let client = request.metadata().get("client-name").and_then(|value| value.to_str().ok()).unwrap_or_default();
         let skip_unwritten = CLIENTS_FOR_PEOPLE.contains(&client);
@@ -116,8 +122,10 @@ impl<T> From<Request<T>> for Call<T> {
         let budget = Budget::of(request.metadata().as_ref());
         let caller = request.extensions().get().cloned();
         let valid_for = valid_for(request.extensions());
+        let is_activity_poll = TypeId::of::<T>() == TypeId::of::<PollActivityTaskQueueRequest>();
+        let sdk = if is_activity_poll { releases::sdk(request.metadata()) } else { Sdk::default() };
         let request = request.into_inner();
-        Self { request, budget, skip_unwritten, follows_next_run, may_leave_polls, caller, valid_for }
+        Self { request, budget, skip_unwritten, follows_next_run, may_leave_polls, sdk, caller, valid_for }
     }
 }
 
@@ -140,6 +148,23 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let set = self.config.limits_of(&namespace.name);
         let in_force = set.at_level(self.service.feature_level());
         Blobs { size_max: in_force.blob_size as usize, needs_level: in_force.blob_size < set.blob_size }
+    }
+
+    /// The features that are on in a namespace, and that all nodes know.
+    pub(crate) fn switches(&self, namespace: &NamespaceRecord) -> Switches {
+        let needed = features::STANDALONE_ACTIVITIES.max(features::ACTIVITY_CONTROLS).max(features::COMPLETION_PAGES);
+        if self.service.feature_level() < needed { Switches::NONE } else { self.config.switches_of(&namespace.name) }
+    }
+
+    /// Refuses a setting that an earlier release would not obey.
+    pub(crate) fn require_activity_controls(&self, what: &str) -> Answer<()> {
+        if self.service.feature_level() < features::ACTIVITY_CONTROLS {
+            return Err(Error::FailedPrecondition(format!(
+                "{what} is available once all nodes of the cluster are upgraded"
+            ))
+            .into());
+        }
+        Ok(())
     }
 
     pub(crate) fn seal(&self) -> Seal {
@@ -291,6 +316,7 @@ macro_rules! register {
 }
 
 register! {
+    count_activity_executions(CountActivityExecutionsRequest) -> CountActivityExecutionsResponse,
     count_nexus_operation_executions(CountNexusOperationExecutionsRequest) -> CountNexusOperationExecutionsResponse,
     count_schedules(CountSchedulesRequest) -> CountSchedulesResponse,
     count_workflow_executions(CountWorkflowExecutionsRequest) -> CountWorkflowExecutionsResponse,
@@ -298,12 +324,16 @@ register! {
     create_schedule(CreateScheduleRequest) -> CreateScheduleResponse,
     create_worker_deployment(CreateWorkerDeploymentRequest) -> CreateWorkerDeploymentResponse,
     create_worker_deployment_version(CreateWorkerDeploymentVersionRequest) -> CreateWorkerDeploymentVersionResponse,
+    create_workflow_rule(CreateWorkflowRuleRequest) -> CreateWorkflowRuleResponse,
+    delete_activity_execution(DeleteActivityExecutionRequest) -> DeleteActivityExecutionResponse,
     delete_nexus_operation_execution(DeleteNexusOperationExecutionRequest) -> DeleteNexusOperationExecutionResponse,
     delete_schedule(DeleteScheduleRequest) -> DeleteScheduleResponse,
     delete_worker_deployment(DeleteWorkerDeploymentRequest) -> DeleteWorkerDeploymentResponse,
     delete_worker_deployment_version(DeleteWorkerDeploymentVersionRequest) -> DeleteWorkerDeploymentVersionResponse,
     delete_workflow_execution(DeleteWorkflowExecutionRequest) -> DeleteWorkflowExecutionResponse,
+    delete_workflow_rule(DeleteWorkflowRuleRequest) -> DeleteWorkflowRuleResponse,
     deprecate_namespace(DeprecateNamespaceRequest) -> DeprecateNamespaceResponse,
+    describe_activity_execution(DescribeActivityExecutionRequest) -> DescribeActivityExecutionResponse,
     describe_batch_operation(DescribeBatchOperationRequest) -> DescribeBatchOperationResponse,
     describe_deployment(DescribeDeploymentRequest) -> DescribeDeploymentResponse,
     describe_namespace(DescribeNamespaceRequest) -> DescribeNamespaceResponse,
@@ -316,6 +346,7 @@ register! {
     describe_worker_deployment_version(DescribeWorkerDeploymentVersionRequest)
         -> DescribeWorkerDeploymentVersionResponse,
     describe_workflow_execution(DescribeWorkflowExecutionRequest) -> DescribeWorkflowExecutionResponse,
+    describe_workflow_rule(DescribeWorkflowRuleRequest) -> DescribeWorkflowRuleResponse,
     execute_multi_operation(ExecuteMultiOperationRequest) -> ExecuteMultiOperationResponse,
     get_cluster_info(GetClusterInfoRequest) -> GetClusterInfoResponse,
     get_current_deployment(GetCurrentDeploymentRequest) -> GetCurrentDeploymentResponse,
@@ -328,6 +359,7 @@ register! {
     get_workflow_execution_history(GetWorkflowExecutionHistoryRequest) -> GetWorkflowExecutionHistoryResponse,
     get_workflow_execution_history_reverse(GetWorkflowExecutionHistoryReverseRequest)
         -> GetWorkflowExecutionHistoryReverseResponse,
+    list_activity_executions(ListActivityExecutionsRequest) -> ListActivityExecutionsResponse,
     list_archived_workflow_executions(ListArchivedWorkflowExecutionsRequest) -> ListArchivedWorkflowExecutionsResponse,
     list_batch_operations(ListBatchOperationsRequest) -> ListBatchOperationsResponse,
     list_closed_workflow_executions(ListClosedWorkflowExecutionsRequest) -> ListClosedWorkflowExecutionsResponse,
@@ -341,10 +373,12 @@ register! {
     list_worker_deployments(ListWorkerDeploymentsRequest) -> ListWorkerDeploymentsResponse,
     list_workers(ListWorkersRequest) -> ListWorkersResponse,
     list_workflow_executions(ListWorkflowExecutionsRequest) -> ListWorkflowExecutionsResponse,
+    list_workflow_rules(ListWorkflowRulesRequest) -> ListWorkflowRulesResponse,
     pause_activity(PauseActivityRequest) -> PauseActivityResponse,
     pause_activity_execution(PauseActivityExecutionRequest) -> PauseActivityExecutionResponse,
     pause_workflow_execution(PauseWorkflowExecutionRequest) -> PauseWorkflowExecutionResponse,
     patch_schedule(PatchScheduleRequest) -> PatchScheduleResponse,
+    poll_activity_execution(PollActivityExecutionRequest) -> PollActivityExecutionResponse,
     poll_activity_task_queue(PollActivityTaskQueueRequest) -> PollActivityTaskQueueResponse,
     poll_nexus_operation_execution(PollNexusOperationExecutionRequest) -> PollNexusOperationExecutionResponse,
     poll_nexus_task_queue(PollNexusTaskQueueRequest) -> PollNexusTaskQueueResponse,
@@ -356,6 +390,7 @@ register! {
         -> RecordActivityTaskHeartbeatByIdResponse,
     record_worker_heartbeat(RecordWorkerHeartbeatRequest) -> RecordWorkerHeartbeatResponse,
     register_namespace(RegisterNamespaceRequest) -> RegisterNamespaceResponse,
+    request_cancel_activity_execution(RequestCancelActivityExecutionRequest) -> RequestCancelActivityExecutionResponse,
     request_cancel_nexus_operation_execution(RequestCancelNexusOperationExecutionRequest)
         -> RequestCancelNexusOperationExecutionResponse,
     request_cancel_workflow_execution(RequestCancelWorkflowExecutionRequest) -> RequestCancelWorkflowExecutionResponse,
@@ -387,10 +422,12 @@ register! {
     signal_with_start_workflow_execution(SignalWithStartWorkflowExecutionRequest)
         -> SignalWithStartWorkflowExecutionResponse,
     signal_workflow_execution(SignalWorkflowExecutionRequest) -> SignalWorkflowExecutionResponse,
+    start_activity_execution(StartActivityExecutionRequest) -> StartActivityExecutionResponse,
     start_batch_operation(StartBatchOperationRequest) -> StartBatchOperationResponse,
     start_nexus_operation_execution(StartNexusOperationExecutionRequest) -> StartNexusOperationExecutionResponse,
     start_workflow_execution(StartWorkflowExecutionRequest) -> StartWorkflowExecutionResponse,
     stop_batch_operation(StopBatchOperationRequest) -> StopBatchOperationResponse,
+    terminate_activity_execution(TerminateActivityExecutionRequest) -> TerminateActivityExecutionResponse,
     terminate_nexus_operation_execution(TerminateNexusOperationExecutionRequest)
         -> TerminateNexusOperationExecutionResponse,
     terminate_workflow_execution(TerminateWorkflowExecutionRequest) -> TerminateWorkflowExecutionResponse,

@@ -1,5 +1,7 @@
 //! Namespaces: register, describe, list, update, deprecate.
 
+use std::collections::BTreeMap;
+
 use mainstay_api::record::NamespaceRecord;
 use mainstay_api::temporal::enums::v1::{ArchivalState, NamespaceState, ReplicationState};
 use mainstay_api::temporal::namespace::v1::{
@@ -18,6 +20,7 @@ use mainstay_base::{Knob, RunId, Timestamp};
 use mainstay_engine::Error;
 use mainstay_node::service::{Namespace, Service};
 use mainstay_runtime::Runtime;
+use mainstay_visibility::parse_duration;
 use prost::Message;
 use prost_types::Duration;
 
@@ -34,13 +37,16 @@ const SYSTEM_NAMESPACE_ID: &str = "32049b68-7872-4094-8e63-d0dd59896a83";
 const RETENTION_MIN: Knob<i64> = Knob::new("namespace: shortest retention", 3600 * SECOND, &[SECOND]);
 /// Longer ones are cut to a hundred years.
 const RETENTION_MAX: i64 = 876_000 * 3600 * SECOND;
+/// The key of a namespace's data that has the attempts of silent workers retried. A node remembers a worker for five minutes.
+const LOST_WORKER_TIMEOUT: &str = "mainstay.lostWorkerTimeout";
+const LOST_WORKER_TIMEOUT_MAX: i64 = 240 * SECOND;
 const PAGE_SIZE_MAX: usize = 1_000;
 /// What a description has beyond its namespace's record, in bytes.
 const DESCRIPTION_OVERHEAD: usize = 256;
 /// How often a change is tried when others change the same namespace, and how long it rests between.
 const CHANGE_TRIES: u32 = 20;
 const CHANGE_PAUSE: std::time::Duration = std::time::Duration::from_millis(20);
-/// A completion may come in several pages in newer SDKs; this is what all together may weigh.
+/// What Temporal says all pages of a completion may weigh, where there are no pages.
 const COMPLETION_SIZE_MAX: i64 = 40 << 20;
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
@@ -61,6 +67,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             return Err(Error::NamespaceAlreadyExists(format!("Namespace \"{}\" already exists", r.namespace)).into());
         }
         let record = NamespaceRecord {
+            lost_worker_timeout_ns: self.lost_worker_timeout(&r.data)?.unwrap_or_default(),
             id: RunId::from_random(R::random()).to_string(),
             name: r.namespace,
             state: NamespaceState::Registered as i32,
@@ -112,7 +119,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let size = size.unwrap_or(PAGE_SIZE_MAX);
         let mut bytes = 0;
         let fits = |namespace: &&Namespace| {
-            bytes += namespace.encoded_len() + DESCRIPTION_OVERHEAD;
+            bytes += given_size(namespace) + DESCRIPTION_OVERHEAD;
             bytes <= LIST_PAGE_SIZE_MAX
         };
         let size = listed.iter().take(size).take_while(fits).count().max(1);
@@ -126,7 +133,12 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn update_namespace(&self, call: Call<UpdateNamespaceRequest>) -> Answer<UpdateNamespaceResponse> {
         let r = call.request;
         name_is_set(&r.namespace)?;
-        let stored = self.change_namespace(&r.namespace, |record| update(record, &r, R::wall_clock())).await?;
+        let timeout_ns = r.update_info.as_ref().map_or(Ok(None), |info| self.lost_worker_timeout(&info.data))?;
+        let change = |record: &mut NamespaceRecord| {
+            record.lost_worker_timeout_ns = timeout_ns.unwrap_or(record.lost_worker_timeout_ns);
+            update(record, &r, R::wall_clock())
+        };
+        let stored = self.change_namespace(&r.namespace, change).await?;
         let DescribeNamespaceResponse { namespace_info, config, replication_config, failover_version, .. } =
             self.describe(&stored);
         Ok(UpdateNamespaceResponse {
@@ -150,6 +162,19 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         };
         self.change_namespace(&name, deprecate).await?;
         Ok(DeprecateNamespaceResponse::default())
+    }
+
+    /// The timeout in a namespace's data, if it is there; 0 for off.
+    fn lost_worker_timeout(&self, data: &BTreeMap<String, String>) -> Answer<Option<i64>> {
+        let nanos = match data.get(LOST_WORKER_TIMEOUT).map(|text| text.trim()) {
+            None => return Ok(None),
+            Some("" | "0" | "off") => return Ok(Some(0)),
+            Some(text) => parse_duration(text).ok().filter(|nanos| (SECOND..=LOST_WORKER_TIMEOUT_MAX).contains(nanos)),
+        };
+        self.require_activity_controls(LOST_WORKER_TIMEOUT)?;
+        nanos
+            .map(Some)
+            .ok_or_else(|| invalid(format!("{LOST_WORKER_TIMEOUT} is a time from 1s to 4m, such as 30s, or off")))
     }
 
     /// Reads, changes and writes a namespace.
@@ -219,9 +244,10 @@ fn system_namespace() -> Namespace {
     })
 }
 
-/// The encoded size of what users put into a namespace.
+/// The encoded size of what users put into a namespace. Limits of task queues and rules have bounds of their own.
 fn given_size(record: &NamespaceRecord) -> usize {
-    NamespaceRecord { retention_ns: 0, revision: 0, ..record.clone() }.encoded_len()
+    NamespaceRecord { retention_ns: 0, revision: 0, queue_limits: BTreeMap::new(), rules: Vec::new(), ..record.clone() }
+        .encoded_len()
 }
 
 fn check_size(record: &NamespaceRecord) -> Answer<()> {
@@ -312,7 +338,8 @@ fn update_info(record: &mut NamespaceRecord, info: &UpdateNamespaceInfo) -> Answ
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
     fn describe(&self, namespace: &NamespaceRecord) -> DescribeNamespaceResponse {
-        let nanos = namespace.retention_ns;
+        let (nanos, switches) = (namespace.retention_ns, self.switches(namespace));
+        let limits = self.config.limits_of(&namespace.name);
         let retention = Duration { seconds: nanos / SECOND, nanos: (nanos % SECOND) as i32 };
         let clusters = vec![ClusterReplicationConfig { cluster_name: CLUSTER.into(), ..Default::default() }];
         DescribeNamespaceResponse {
@@ -333,12 +360,23 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                     async_update: true,
                     workflow_pause: self.config.workflow_pause_of(&namespace.name),
                     standalone_nexus_operation: self.has_standalone_operations(),
+                    standalone_activities: switches.standalone_activities,
+                    standalone_activity_start_delay: switches.standalone_activities,
+                    standalone_activity_batch_operations: switches.standalone_activities,
+                    standalone_activity_operator_commands: switches.standalone_activities,
+                    worker_commands: switches.worker_commands,
+                    workflow_update_callbacks: switches.update_callbacks,
+                    workflow_task_completion_pagination: switches.completion_pages,
                     ..Capabilities::default()
                 }),
                 limits: Some(Limits {
                     blob_size_limit_error: self.blobs(namespace).size_max as i64,
                     memo_size_limit_error: MEMO_SIZE_MAX as i64,
-                    workflow_task_completion_size_limit_error: COMPLETION_SIZE_MAX,
+                    workflow_task_completion_size_limit_error: if switches.completion_pages {
+                        limits.worker_response_size_max() as i64
+                    } else {
+                        COMPLETION_SIZE_MAX
+                    },
                 }),
                 supports_schedules: true,
             }),

@@ -1,6 +1,9 @@
 //! Releases of SDKs that have to be answered otherwise than others.
 
+use mainstay_node::service::Sdk;
 use tonic::metadata::MetadataMap;
+
+const SDK_TEXT_MAX: usize = 100;
 
 /// When these are told that the server ends the polls of a worker that goes, they wait for that before they say that the worker goes. So
 /// it would stop only when its polls' time is up, a minute later. Their successors say it first.
@@ -15,6 +18,20 @@ pub(super) fn may_leave_polls(headers: &MetadataMap) -> bool {
     let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let (client, version) = (header("client-name"), header("client-version"));
     !WAIT_FOR_THEIR_POLLS.iter().any(|(name, versions)| *name == client && versions.contains(&version))
+}
+
+/// The SDK that the headers of a call name. Long names are cut, since an activity stores them.
+pub(super) fn sdk(metadata: &MetadataMap) -> Sdk {
+    let text = |name| {
+        metadata
+            .get(name)
+            .and_then(|value| value.to_str().ok())
+            .unwrap_or_default()
+            .chars()
+            .take(SDK_TEXT_MAX)
+            .collect()
+    };
+    Sdk { name: text("client-name"), version: text("client-version") }
 }
 
 #[cfg(test)]

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use mainstay_api::log::{AttachUpdateCallbacks, command::Op};
 use mainstay_api::record::NamespaceRecord;
+use mainstay_api::temporal::common::v1::Callback;
 use mainstay_api::temporal::enums::v1::UpdateWorkflowExecutionLifecycleStage as Stage;
 use mainstay_api::temporal::update::v1::UpdateRef;
 use mainstay_api::temporal::update::v1::WaitPolicy;
@@ -14,8 +16,9 @@ use mainstay_api::temporal::workflowservice::v1::{
     UpdateWorkflowExecutionResponse,
 };
 use mainstay_base::RunId;
+use mainstay_engine::Error;
 use mainstay_node::Service;
-use mainstay_node::service::{MultiError, WaitLimit};
+use mainstay_node::service::{MultiError, Namespace, WaitLimit};
 use mainstay_runtime::Runtime;
 
 use super::start::normalise_start;
@@ -26,6 +29,13 @@ use crate::status::{Answer, Operation as Part, Refusal, invalid};
 use crate::validate::sizes::Blobs;
 use crate::validate::{self, times};
 
+/// The completion callbacks of an update, until it is accepted.
+struct Attachment {
+    callbacks: Vec<Callback>,
+    request_id: String,
+    awaits_outcome: bool,
+}
+
 impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn update_workflow_execution(
         &self,
@@ -34,13 +44,16 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let mut request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         normalise_update::<R>(&mut request)?;
+        let attachment = self.callbacks_of(&namespace, &mut request)?;
         let patience = self.patience(call.budget, call.valid_for);
         let meta = request.request.as_ref().and_then(|update| update.meta.as_ref());
         let update_id = meta.map(|meta| meta.update_id.clone()).unwrap_or_default();
         let update_ref = Some(UpdateRef { workflow_execution: request.workflow_execution.clone(), update_id });
         // Without a stage, which tells the caller to send the update again.
         let empty = || UpdateWorkflowExecutionResponse { update_ref, ..Default::default() };
-        Ok(self.closing.long_poll(self.service.update(namespace, request, patience), empty).await?)
+        let response = self.closing.long_poll(self.service.update(namespace.clone(), request, patience), empty).await?;
+        self.attach(&namespace, attachment, &response).await?;
+        Ok(response)
     }
 
     pub(super) async fn poll_workflow_execution_update(
@@ -69,6 +82,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let begins = normalise_start_part::<R>(&mut start, &namespace, self.blobs(&namespace), &self.service)
             .map(|()| start.workflow_id.clone());
         let updates = normalise_update_part::<R>(&mut update, begins.as_ref().ok());
+        let updates = updates.and_then(|()| self.callbacks_of(&namespace, &mut update));
         let part = |refused: Option<Refusal>| refused.map_or(Part::Aborted, Part::Refused);
         if begins.is_err() || updates.is_err() {
             return Err(Refusal::MultiOperation(vec![part(begins.err()), part(updates.err())]));
@@ -89,9 +103,63 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             Err(MultiError::UpdateOfStarted(error)) => return Err(parts(Part::Done, Part::Refused(error.into()))),
             Err(MultiError::Whole(error)) => return Err(error.into()),
         };
+        self.attach(&namespace, updates?, &updated).await?;
         let responses = [response::Response::StartWorkflow(started), response::Response::UpdateWorkflow(updated)];
         let responses = responses.into_iter().map(|one| Response { response: Some(one) }).collect();
         Ok(ExecuteMultiOperationResponse { responses })
+    }
+
+    /// Takes the completion callbacks out of an update, since no worker is to see them.
+    fn callbacks_of(
+        &self,
+        namespace: &NamespaceRecord,
+        update: &mut UpdateWorkflowExecutionRequest,
+    ) -> Answer<Option<Attachment>> {
+        let awaits_outcome = update.wait_policy.is_some_and(|policy| policy.lifecycle_stage() == Stage::Completed);
+        let Some(request) = update.request.as_mut().filter(|request| !request.completion_callbacks.is_empty()) else {
+            return Ok(None);
+        };
+        if !self.switches(namespace).update_callbacks {
+            // Temporal ignores them then, and their caller waits for ever.
+            return Err(invalid(
+                "completion_callbacks of an update are not enabled: set history.enableUpdateCallbacks=true",
+            ));
+        }
+        let mut callbacks = std::mem::take(&mut request.completion_callbacks);
+        validate::length("RequestId", &request.request_id)?;
+        validate::callbacks::normalise_all(&mut callbacks, &self.service)?;
+        Ok(Some(Attachment { callbacks, request_id: request.request_id.clone(), awaits_outcome }))
+    }
+
+    /// Attaches callbacks to an update that was accepted. If this fails, the caller sends the update again, which attaches them once.
+    async fn attach(
+        &self,
+        namespace: &Namespace,
+        attachment: Option<Attachment>,
+        response: &UpdateWorkflowExecutionResponse,
+    ) -> Answer<()> {
+        let (Some(Attachment { callbacks, request_id, awaits_outcome }), Some(reference)) =
+            (attachment, &response.update_ref)
+        else {
+            return Ok(());
+        };
+        // A Nexus handler that gets the outcome with the acceptance answers with it, and expects no callback.
+        let is_wanted = response.stage() == Stage::Accepted || (response.stage() == Stage::Completed && awaits_outcome);
+        if !is_wanted {
+            return Ok(());
+        }
+        let execution = reference.workflow_execution.clone().unwrap_or_default();
+        let attach = AttachUpdateCallbacks {
+            run_id: execution.run_id,
+            update_id: reference.update_id.clone(),
+            request_id,
+            callbacks,
+        };
+        match Box::pin(self.execute(namespace, &execution.workflow_id, Op::AttachUpdateCallbacks(attach))).await {
+            // It was rejected.
+            Err(Refusal::Error(Error::NotFound(_))) if response.stage() == Stage::Completed => Ok(()),
+            attached => attached.map(drop),
+        }
     }
 
     /// An update is waited for as long as the server lets calls wait, or shorter if the caller has less time.
@@ -180,7 +248,6 @@ fn normalise_update<R: Runtime>(update: &mut UpdateWorkflowExecutionRequest) -> 
     if input.name.is_empty() {
         return Err(invalid("Update name is not set on request."));
     }
-    validate::unsupported::update_callbacks(&request.completion_callbacks)?;
     let policy = update.wait_policy.get_or_insert_with(WaitPolicy::default);
     match policy.lifecycle_stage() {
         Stage::Unspecified => policy.set_lifecycle_stage(Stage::Completed),

@@ -18,6 +18,9 @@ use crate::validate;
 impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn shutdown_worker(&self, call: Call<ShutdownWorkerRequest>) -> Answer<ShutdownWorkerResponse> {
         let namespace = self.namespace(&call.request.namespace)?;
+        if let Some(heartbeat) = &call.request.worker_heartbeat {
+            validate::at_most("worker_heartbeat", heartbeat.encoded_len(), "bytes", WORKER_HEARTBEAT_SIZE_MAX)?;
+        }
         Ok(self.service.shutdown_worker(namespace, call.request).await?)
     }
 
@@ -54,7 +57,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
 
     pub(super) async fn count_workers(&self, call: Call<CountWorkersRequest>) -> Answer<CountWorkersResponse> {
         let namespace = self.namespace(&call.request.namespace)?;
-        let count = self.service.count_workers(namespace, call.request.query).await?;
+        let count = self.service.count_workers(namespace, call.request).await?;
         Ok(CountWorkersResponse { count })
     }
 }

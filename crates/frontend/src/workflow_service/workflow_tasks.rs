@@ -44,8 +44,18 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let (namespace, token) = self.namespace_of_token(&request.namespace, &sealed, Kind::WorkflowTask)?;
         validate::length("Identity", &request.identity)?;
         validate::versioning::completed(&request)?;
-        unsupported::completion_pages(&request, &namespace.name)?;
+        if !self.switches(&namespace).completion_pages {
+            unsupported::completion_pages(&request, &namespace.name)?;
+        } else if request.page_number < 0 {
+            return Err(crate::status::invalid("page_number must not be negative"));
+        }
         sizes::commands(&request.commands)?;
+        if self.switches(&namespace).worker_commands {
+            validate::length("WorkerControlTaskQueue", &request.worker_control_task_queue)?;
+        } else {
+            request.worker_control_task_queue.clear();
+        }
+        validate::length("WorkerInstanceKey", &request.worker_instance_key)?;
         let invalid_inputs = self.normalise_system_commands(&namespace, &mut request.commands)?;
         request.namespace = namespace.name.clone();
         let blobs = self.blobs(&namespace);

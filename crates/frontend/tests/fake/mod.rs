@@ -1,5 +1,6 @@
 //! A node that remembers what it is asked and answers what a test told it to.
 
+mod activities;
 mod nexus;
 
 use std::collections::BTreeMap;
@@ -363,6 +364,7 @@ impl Service for Fake {
         &self,
         _: Namespace,
         _: api::PollActivityTaskQueueRequest,
+        _: mainstay_node::service::Sdk,
         _: Duration,
     ) -> Result<Option<ActivityTaskStarted>, Error> {
         let token = Some(Self::token(Kind::ActivityTask));
@@ -537,7 +539,7 @@ impl Service for Fake {
         Ok(Default::default())
     }
 
-    async fn count_workers(&self, _: Namespace, _: String) -> Result<i64, Error> {
+    async fn count_workers(&self, _: Namespace, _: api::CountWorkersRequest) -> Result<i64, Error> {
         Ok(0)
     }
 

@@ -82,7 +82,8 @@ fn event(step: &Step) -> Event {
             let identity = format!("w{}", id % 7);
             let deployed = Deployed { deployment: "d".into(), build: version.to_string(), is_versioned: version > 0 };
             let deployed = Some(deployed).filter(|_| id % 2 == 0 || version > 0);
-            let poller = Poller { id: id as u64, identity, rate_per_second: rate, build_id: None, deployed };
+            let poller =
+                Poller { id: id as u64, identity, rate_per_second: rate, build_id: None, deployed, worker: None };
             Event::Poll { queue: key(queue), poller }
         }
         Step::EndPoll(id) => Event::EndPoll { poller: id as u64 },
@@ -142,6 +143,9 @@ impl Naive {
             Event::Unload { queue } => {
                 self.pollers.retain(|(at, ..)| *at != queue);
                 self.seen.remove(&queue);
+            }
+            Event::SetConcurrency { .. } | Event::ReturnPermit { .. } => {
+                unreachable!("`concurrency` has a model of these")
             }
             Event::SetRate { queue, per_second } => {
                 self.paused_by_people.insert(queue, per_second == Some(0.0));

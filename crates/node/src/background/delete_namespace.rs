@@ -12,7 +12,9 @@ use mainstay_api::log::{Command, EraseEntity, EraseRuns, RemoveNamespace};
 use mainstay_api::record::VisibilityRecord;
 use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::enums::v1::NamespaceState;
-use mainstay_api::temporal::workflowservice::v1::DeleteNexusOperationExecutionRequest;
+use mainstay_api::temporal::workflowservice::v1::{
+    DeleteActivityExecutionRequest, DeleteNexusOperationExecutionRequest,
+};
 use mainstay_base::{Knob, features, sometimes};
 use mainstay_engine::{EntityKey, Error, batch};
 use mainstay_runtime::{Instant, Runtime};
@@ -35,8 +37,14 @@ const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// How many rows of one list are deleted before the next list is looked at: at least and at most.
 const ROWS: Knob<[usize; 2]> = Knob::new("namespace deletion: rows of a batch", [4, 256], &[[1, 1], [2, 4]]);
 const EMPTY_PASSES: u32 = 2;
-const SPACES: [ListSpace; 5] =
-    [ListSpace::NexusOperations, ListSpace::Schedules, ListSpace::Batches, ListSpace::Open, ListSpace::Closed];
+const SPACES: [ListSpace; 6] = [
+    ListSpace::Activities,
+    ListSpace::NexusOperations,
+    ListSpace::Schedules,
+    ListSpace::Batches,
+    ListSpace::Open,
+    ListSpace::Closed,
+];
 
 /// The result of one pass over a namespace.
 #[derive(Default)]
@@ -147,8 +155,11 @@ async fn forget_namespace<R: Runtime>(node: &Node<R>, namespace: &Namespace) -> 
     }
     // This node may lack replicas of some shards, so it asks all shards.
     let operations = (node.level().now() >= features::NEXUS).then_some((Listed::NexusOperations, ""));
-    for (lists, filter) in
-        [(Listed::Workflows, ""), (Listed::Schedules, ""), (Listed::Batches, EVERY_JOB)].into_iter().chain(operations)
+    let activities = (node.level().now() >= features::STANDALONE_ACTIVITIES).then_some((Listed::Activities, ""));
+    for (lists, filter) in [(Listed::Workflows, ""), (Listed::Schedules, ""), (Listed::Batches, EVERY_JOB)]
+        .into_iter()
+        .chain(operations)
+        .chain(activities)
     {
         let left = gather::gather_rows(node, Ask::new(namespace, lists, filter).page(1, Vec::new())).await?;
         if !left.rows.is_empty() || !left.token.is_empty() {
@@ -182,6 +193,14 @@ fn removals(namespace_id: &str, space: ListSpace, rows: Vec<VisibilityRecord>) -
             let delete = |row: VisibilityRecord| {
                 let request = DeleteNexusOperationExecutionRequest { run_id: row.run_id, ..Default::default() };
                 let op = Some(Op::DeleteNexusOperation(request));
+                Command { namespace_id: id.clone(), workflow_id: row.workflow_id, op, ..Command::default() }
+            };
+            rows.into_iter().map(delete).collect()
+        }
+        ListSpace::Activities => {
+            let delete = |row: VisibilityRecord| {
+                let request = DeleteActivityExecutionRequest { run_id: row.run_id, ..Default::default() };
+                let op = Some(Op::DeleteStandaloneActivity(request));
                 Command { namespace_id: id.clone(), workflow_id: row.workflow_id, op, ..Command::default() }
             };
             rows.into_iter().map(delete).collect()

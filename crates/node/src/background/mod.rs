@@ -7,6 +7,8 @@ pub(crate) mod delete_namespace;
 pub(crate) mod discards;
 pub(crate) mod drainage;
 pub(crate) mod flush;
+pub(crate) mod lost_workers;
 pub(crate) mod outbox;
+pub(crate) mod permits;
 pub(crate) mod scheduling_lag;
 pub(crate) mod timers;

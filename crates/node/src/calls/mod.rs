@@ -13,6 +13,7 @@ pub(crate) mod history;
 pub(crate) mod node_calls;
 pub(crate) mod poll_update;
 pub(crate) mod query;
+mod read_activity;
 pub(crate) mod schedule_times;
 pub(crate) mod update;
 pub(crate) mod update_with_start;
@@ -43,6 +44,7 @@ use crate::routing::namespaces::StoreNamespace;
 use crate::routing::propose::Execute;
 use crate::routing::reads::CommittedIndex;
 use crate::state::slots::Place;
+use crate::workers::heartbeats;
 use crate::workers::sticky_polls::ExecuteForPoll;
 use crate::workers::task_starts::{BeginActivityTask, BeginWorkflowTask};
 use crate::{groups, nexus, peer_messages};
@@ -83,6 +85,7 @@ pub(crate) fn answer<R: Runtime>(node: Node<R>, attempt: Attempt, call: call::Ca
         C::ScheduleTimes(asked) => lead(node, attempt, asked),
         C::DescribeBatch(named) => lead(node, attempt, DescribeBatch(named)),
         C::ReadNexusOperation(asked) => lead(node, attempt, asked),
+        C::ReadActivity(asked) => lead(node, attempt, asked),
 
         C::Poll(poll) => Box::pin(async move { own(node_calls::poll(&node, poll, attempt.time_left).await) }),
         C::ChangeLevel(asked) => Box::pin(async move { own(node_calls::change_level(&node, asked).await) }),
@@ -120,6 +123,12 @@ pub(crate) fn answer<R: Runtime>(node: Node<R>, attempt: Attempt, call: call::Ca
         C::TakeSpeculative(take) => at_once(node_calls::take_speculative(&node, &take)),
         C::TakeNexusTask(take) => at_once(Ok(nexus::tasks::take_here(&node, &take.id))),
         C::AnswerNexusTask(answer) => at_once(nexus::tasks::answer_here(&node, answer)),
+        C::DescribePermits(queue) => at_once(Ok(node.state().dispatch.permit_usage(&peer_messages::own_queue(queue)))),
+        C::WorkerHeartbeats(all) => {
+            heartbeats::record_here(&node, all);
+            at_once(Ok(()))
+        }
+        C::WorkerSilence(worker) => at_once(Ok(node_calls::worker_silence(&node, &worker))),
         C::Status(peer::Empty {}) => at_once(Ok(node_calls::status(&node))),
     }
 }

@@ -29,7 +29,7 @@ pub(super) async fn poll<R: Runtime>(node: &Node<R>, poll: peer::Poll, within: D
     }
     let deployed = peer_messages::deployed(node.level().now(), poll.deployment_options.as_ref());
     let peer::Poll { identity, rate_per_second, build_id, .. } = poll;
-    let poller = Poller { id: 0, identity, rate_per_second, build_id, deployed };
+    let poller = Poller { id: 0, identity, rate_per_second, build_id, deployed, worker: None };
     let mut waiting = node.state().dispatch.poll(queue.clone(), poller, node.time());
     match node.within(R::Instant::now() + within, waiting.given()).await {
         Some(Ok(Some(given))) => Ok(Given { offer: Some(given.offer(&queue, false, node.id())) }),
@@ -92,6 +92,11 @@ pub(super) fn has_poller<R: Runtime>(node: &Node<R>, queue: Queue) -> Flag {
 
 pub(super) fn is_rate_limited<R: Runtime>(node: &Node<R>, queue: Queue) -> Flag {
     Flag { yes: node.state().dispatch.is_rate_limited(&peer_messages::own_queue(queue)) }
+}
+
+pub(super) fn worker_silence<R: Runtime>(node: &Node<R>, worker: &peer::Named) -> peer::WorkerSilence {
+    let last = node.state().workers.last_heartbeat(&worker.namespace_id, &worker.id);
+    peer::WorkerSilence { nanos: last.map(|last| (node.now() - last.at).as_nanos()) }
 }
 
 pub(super) fn forget_poller<R: Runtime>(node: &Node<R>, forget: peer::ForgetPoller) {

@@ -73,6 +73,11 @@ fn set_queues<R: Runtime>(node: &Node<R>) {
         queue.backlog.set(count as f64);
         queue.backlog_age.set(age.as_nanos() as f64 / 1e9);
     }
+    let limited = dispatch.own_limits().into_iter().filter_map(|(key, limit)| {
+        let (namespace, usage) = (node.state().registry.by_id(&key.namespace_id)?, dispatch.permit_usage(&key));
+        Some(((namespace.name.clone(), key.name), limit, usage))
+    });
+    node.state().meter.queue_limits.report(&limited.collect::<Vec<_>>());
     let (queues, tasks, pollers) = dispatch.held();
     gauge!("loaded_task_queue_count", "service_name" => "matching").set(queues as f64);
     gauge!("mainstay_matching_tasks").set(tasks as f64);

@@ -235,6 +235,7 @@ async fn asked_of<R: Runtime>(node: &Node<R>, group: u32, asked: peer::ReadRows)
         read_rows::Lists::Schedules => Listed::Schedules,
         read_rows::Lists::Batches => Listed::Batches,
         read_rows::Lists::NexusOperations => Listed::NexusOperations,
+        read_rows::Lists::Activities => Listed::Activities,
     };
     let splits = asked.splits.clone().unwrap_or_default();
     let placement = Arc::new(Placement::of(splits.shards, &splits));
@@ -276,7 +277,7 @@ fn read_page<R: Runtime>(node: &Node<R>, ask: &Ask, part: &Part) -> Result<RowsR
     let mut read = RowsRead { rows: Vec::with_capacity(rows.len()), token: token.into() };
     for row in rows {
         let shown = match ask.lists {
-            Listed::Workflows | Listed::Targets | Listed::NexusOperations => Some(Bytes::new()),
+            Listed::Workflows | Listed::Targets | Listed::NexusOperations | Listed::Activities => Some(Bytes::new()),
             Listed::Schedules => shown::shown_schedule(node, &ask.namespace, &row)?,
             Listed::Batches => shown::shown_batch(node, &ask.namespace, &row),
         };

@@ -21,6 +21,7 @@ pub(crate) enum Listed {
     Schedules,
     Batches,
     NexusOperations,
+    Activities,
 }
 
 impl Listed {
@@ -31,6 +32,7 @@ impl Listed {
             Self::Schedules => &[ListSpace::Schedules],
             Self::Batches => &[ListSpace::Batches],
             Self::NexusOperations => &[ListSpace::NexusOperations],
+            Self::Activities => &[ListSpace::Activities],
         }
     }
 }
@@ -67,6 +69,7 @@ impl Ask {
             Listed::Targets | Listed::Batches => Query::parse_filter(filter, custom),
             Listed::Schedules => Query::parse_schedules(filter, custom),
             Listed::NexusOperations => Query::parse_operations(filter, custom, counts),
+            Listed::Activities => Query::parse_activities(filter, custom, counts),
         };
         query.map_err(Error::InvalidArgument)
     }
@@ -78,6 +81,7 @@ impl Ask {
             Listed::Schedules => read_rows::Lists::Schedules,
             Listed::Batches => read_rows::Lists::Batches,
             Listed::NexusOperations => read_rows::Lists::NexusOperations,
+            Listed::Activities => read_rows::Lists::Activities,
         };
         ReadRows {
             namespace_id: self.namespace.id.clone(),
@@ -158,6 +162,7 @@ pub(crate) fn read_token(token: &[u8]) -> Result<Option<(ListSpace, ListPosition
         [TOKEN_VERSION, 2] => ListSpace::Schedules,
         [TOKEN_VERSION, 3] => ListSpace::Batches,
         [TOKEN_VERSION, 4] => ListSpace::NexusOperations,
+        [TOKEN_VERSION, 5] => ListSpace::Activities,
         _ => return Err(invalid()),
     };
     let run_id = String::from_utf8(run_id.to_vec()).map_err(|_| invalid())?;

@@ -13,6 +13,7 @@ mod commands;
 mod errors;
 mod nexus;
 mod outcomes;
+mod queue_limits;
 mod queues;
 mod service;
 mod tasks;
@@ -33,6 +34,7 @@ use metrics::{Counter, counter};
 
 /// The metrics of a node.
 pub(crate) struct Meter {
+    pub(crate) queue_limits: queue_limits::QueueLimits,
     pub(crate) commands: Commands,
     pub(crate) reads: Reads,
     pub(crate) outcomes: Outcomes,
@@ -47,6 +49,7 @@ impl Default for Meter {
     fn default() -> Self {
         Self {
             commands: Commands::default(),
+            queue_limits: queue_limits::QueueLimits::default(),
             reads: Reads::new(),
             outcomes: Outcomes::default(),
             tasks: Tasks::default(),

@@ -205,6 +205,7 @@ impl Outcomes {
                     ScheduleNote::BufferOverrun => namespace.overruns.increment(1),
                 }
             }
+            Note::AttemptUnwanted { .. } => {}
         }
     }
 

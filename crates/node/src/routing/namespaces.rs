@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use mainstay_api::peer::call;
 use mainstay_api::record::NamespaceRecord;
 use mainstay_base::RunId;
@@ -129,6 +130,13 @@ async fn tell_others<R: Runtime>(node: &Node<R>, record: &NamespaceRecord) {
     for one in asked {
         let _ended = one.await;
     }
+}
+
+/// Does not leave it to a shard's next command to bring this revision.
+pub(crate) async fn put_into_shards<R: Runtime>(node: &Node<R>, record: &NamespaceRecord) -> Result<(), Error> {
+    let groups = node.state().slots.placement().serving();
+    let stored = join_all(groups.into_iter().map(|group| propose::propose(node, group, put(record)))).await;
+    stored.into_iter().try_for_each(|stored| stored.map(drop))
 }
 
 /// Returns when this node knows this revision of a namespace.

@@ -45,6 +45,7 @@ fn classify(op: &Op) -> OpClass {
         | Op::CreateSchedule(_)
         | Op::UpdateSchedule(_)
         | Op::StartNexusOperation(_)
+        | Op::StartStandaloneActivity(_)
         | Op::StartBatch(_) => OpClass { is_new_work: true, ..PLAIN },
         Op::Reset(_) => OpClass { is_new_work: true, allowed_while_held: true, ..PLAIN },
         Op::PatchSchedule(request) => {
@@ -57,6 +58,8 @@ fn classify(op: &Op) -> OpClass {
         | Op::DeleteSchedule(_)
         | Op::StopBatch(_)
         | Op::TerminateNexusOperation(_)
+        | Op::TerminateStandaloneActivity(_)
+        | Op::DeleteStandaloneActivity(_)
         | Op::DeleteNexusOperation(_) => OpClass { allowed_while_held: true, frees_space: true, ..PLAIN },
         // A held cluster dispatches no task, so there it would change nothing that a worker could notice.
         Op::ResetSticky(_) => OpClass { frees_space: true, ..PLAIN },
@@ -65,6 +68,7 @@ fn classify(op: &Op) -> OpClass {
         | Op::UnpauseWorkflow(_)
         | Op::OperateActivities(_)
         | Op::CancelNexusOperation(_)
+        | Op::CancelStandaloneActivity(_)
         | Op::UpdateOptions(_) => OpClass { allowed_while_held: true, ..PLAIN },
 
         // A timer that has fired has no row, a task's start recognises its poll, a result its attempt, and an entity recognises its messages.
@@ -72,6 +76,8 @@ fn classify(op: &Op) -> OpClass {
         | Op::StartWorkflowTask(_)
         | Op::StartActivityTask(_)
         | Op::EndNexusAttempt(_)
+        | Op::AbandonAttempt(_)
+        | Op::FencePermits(_)
         | Op::DeliverMessages(_)
         | Op::AcknowledgeMessages(_)
         | Op::PutNamespace(_)
@@ -91,6 +97,7 @@ fn classify(op: &Op) -> OpClass {
         | Op::FailActivity(_)
         | Op::CancelActivity(_)
         | Op::HeartbeatActivity(_)
+        | Op::AttachUpdateCallbacks(_)
         | Op::CompleteNexusOperation(_) => PLAIN,
         // Background work of the nodes.
         Op::TimeOutSpeculativeTask(_)

@@ -408,6 +408,10 @@ async fn ensure_namespace<R: Runtime>(node: &Node<R>, group: u32, namespace_id: 
         sometimes!("namespaces: leader had not heard of a namespace");
         reads::named_namespace(node, namespace_id).await?;
         missing = node.state().registry.missing(group, namespace_id);
+    } else if matches!(missing, Ok(Some(_))) && node.state().registry.is_ahead(group, namespace_id) {
+        // An older revision would take back a limit that is in force.
+        Box::pin(reads::catch_up(node, METADATA_GROUP)).await?;
+        missing = node.state().registry.missing(group, namespace_id);
     }
     match missing? {
         None => Ok(()),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use mainstay_api::peer::offer::What;
-use mainstay_api::peer::{self, Flag, call};
+use mainstay_api::peer::{self, Flag, PermitUsage, call};
 use mainstay_base::features;
 use mainstay_engine::Error;
 use mainstay_matching::{Poller, QueueKey};
@@ -124,6 +124,18 @@ pub(crate) async fn is_rate_limited<R: Runtime>(node: &Node<R>, queue: QueueKey)
     let is_limited = !asked.is_ok_and(|asked| asked.result().is_ok_and(|flag| !flag.yes));
     cache.put(queue, is_limited);
     is_limited
+}
+
+pub(crate) async fn permit_usage<R: Runtime>(node: &Node<R>, queue: &QueueKey) -> Result<PermitUsage, Error> {
+    let owner = node.state().dispatch.owners().of(queue);
+    if owner == node.id() {
+        return Ok(node.state().dispatch.permit_usage(queue));
+    }
+    let call = call::Call::DescribePermits(peer_messages::queue(queue));
+    let asked = leader_calls::call_node(node, owner, (SHARED_NAME, Role::Matching), call, ASK_WITHIN).await;
+    asked
+        .map_err(|error| Error::Unavailable(format!("the node that owns the task queue does not respond: {error}")))?
+        .result()
 }
 
 /// Removes a worker that has shut down from a queue's description.

@@ -11,11 +11,11 @@ use std::collections::BTreeMap;
 
 use mainstay_api::log::activity_target::Target;
 use mainstay_api::log::command::Op;
-use mainstay_api::log::{Command, Reply, ReservedPoll, TaskToken};
+use mainstay_api::log::{Command, PollingWorker, Reply, ReservedPoll, TaskToken};
 use mainstay_api::temporal::command::v1::command::Attributes;
 use mainstay_api::temporal::workflowservice::v1::RespondWorkflowTaskCompletedRequest;
 use mainstay_base::{RunId, features, sometimes};
-use mainstay_matching::{QueueKey, QueueKind, Reservation};
+use mainstay_matching::{QueueKey, QueueKind, Reservation, WorkerDetails};
 use mainstay_runtime::Runtime;
 
 use crate::node::Node;
@@ -82,11 +82,22 @@ pub(crate) fn reserve<R: Runtime>(node: &Node<R>, command: &mut Command) -> Opti
             request_id: request_id.clone(),
             build_id: reservation.poller().build_id.clone().unwrap_or_default(),
             principal: principal.filter(|_| node.level().now() >= features::PRINCIPALS),
+            worker: reservation.poller().worker.as_deref().and_then(|worker| needed_of(node, command, worker)),
         };
         command.reserved_polls.push(poll);
         polls.insert(request_id, HeldPoll { reservation, queue, sticky: wanted.sticky });
     }
     (!polls.is_empty()).then(|| Reserved { node: node.clone(), polls })
+}
+
+/// What the start of an attempt needs to know of its worker. Mostly nothing, and then the entry is smaller.
+fn needed_of<R: Runtime>(node: &Node<R>, command: &Command, worker: &WorkerDetails) -> Option<PollingWorker> {
+    let is_watched =
+        || node.state().registry.by_id(&command.namespace_id).is_some_and(|it| it.lost_worker_timeout_ns > 0);
+    let is_needed =
+        matches!(command.op, Some(Op::StartStandaloneActivity(_))) || !worker.control_queue.is_empty() || is_watched();
+    let WorkerDetails { instance_key, control_queue, sdk_name, sdk_version } = is_needed.then(|| worker.clone())?;
+    Some(PollingWorker { instance_key, control_queue, sdk_name, sdk_version })
 }
 
 /// A queue in which a command may create a task.
@@ -113,6 +124,15 @@ fn wanted(op: &Op) -> Vec<Wanted<'_>> {
         Op::SignalWithStart(request) => {
             let queue = request.task_queue.as_ref();
             queue.map(|queue| Wanted::workflow(&queue.name, false)).into_iter().collect()
+        }
+        Op::StartStandaloneActivity(start) => {
+            let at_once =
+                start.request.as_ref().filter(|request| request.start_delay.is_none_or(|it| it == Default::default()));
+            let queue = at_once.and_then(|request| request.task_queue.as_ref());
+            queue
+                .map(|queue| Wanted { queue: &queue.name, kind: QueueKind::Activity, sticky: false })
+                .into_iter()
+                .collect()
         }
         Op::CompleteWorkflowTask(complete) => complete.request.as_ref().map(scheduled).unwrap_or_default(),
         _ => after_activity(op).into_iter().collect(),
@@ -143,7 +163,9 @@ fn after_activity(op: &Op) -> Option<Wanted<'_>> {
         _ => return None,
     };
     match target.as_ref()?.target.as_ref()? {
-        Target::Token(TaskToken { workflow_task_queue: queue, workflow_task_sticky: sticky, .. }) => {
+        Target::Token(TaskToken { workflow_task_queue: queue, workflow_task_sticky: sticky, .. })
+            if !queue.is_empty() =>
+        {
             Some(Wanted::workflow(queue, *sticky))
         }
         _ => None,

@@ -1,6 +1,7 @@
 //! The operations that a node offers to its frontend. The frontend checks requests, resolves namespaces, and encodes
 //! tokens and statuses; the node works with the state.
 
+mod activities;
 mod nexus;
 
 use std::collections::BTreeMap;
@@ -9,6 +10,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use activities::{ActivityService, Sdk};
 use futures_util::Stream;
 use mainstay_api::admin::{BackupPart, ReleaseClusterRequest, ReleaseClusterResponse};
 use mainstay_api::log::{
@@ -24,6 +26,9 @@ use mainstay_base::{RunId, Timestamp};
 use mainstay_deployments::Version;
 use mainstay_engine::Error;
 pub use nexus::{NexusService, NexusTask};
+
+/// The text of the [`Error::Aborted`] after which a worker sends all pages of a completion again.
+pub const COMPLETION_PAGES_LOST: &str = "the earlier pages of the workflow task completion were lost; send them again";
 
 /// A namespace as the node knows it now.
 pub type Namespace = Arc<NamespaceRecord>;
@@ -186,7 +191,7 @@ pub type BackupParts = Pin<Box<dyn Stream<Item = Result<BackupPart, Error>> + Se
 /// that.
 ///
 /// No method has a default body: a default for access control or admission control would fail open.
-pub trait Service: NexusService + Clone + Send + Sync + 'static {
+pub trait Service: ActivityService + NexusService + Clone + Send + Sync + 'static {
     /// A namespace by name.
     fn namespace(&self, name: &str) -> Option<Namespace>;
     /// The error for a namespace that this node does not know, given by name or id.
@@ -290,6 +295,7 @@ pub trait Service: NexusService + Clone + Send + Sync + 'static {
         &self,
         namespace: Namespace,
         request: api::PollActivityTaskQueueRequest,
+        sdk: Sdk,
         timeout: Duration,
     ) -> impl Future<Output = Result<Option<ActivityTaskStarted>, Error>> + Send;
 
@@ -483,7 +489,11 @@ pub trait Service: NexusService + Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Result<api::ListWorkersResponse, Error>> + Send;
 
     /// Counts those workers.
-    fn count_workers(&self, namespace: Namespace, filter: String) -> impl Future<Output = Result<i64, Error>> + Send;
+    fn count_workers(
+        &self,
+        namespace: Namespace,
+        request: api::CountWorkersRequest,
+    ) -> impl Future<Output = Result<i64, Error>> + Send;
 
     /// Changes a member of the cluster: adds, promotes, removes, replaces, drains or resumes it.
     fn change_member(

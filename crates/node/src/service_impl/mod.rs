@@ -1,6 +1,7 @@
 //! [`Service`] of a node: says which module carries out each operation, and where: at the leader of the workflow's
 //! shard, at the owner of a task queue, or here.
 
+mod activities;
 mod nexus;
 
 use std::sync::Arc;
@@ -39,11 +40,11 @@ use crate::node::Node;
 use crate::peer_messages::{self, WorkerKey};
 use crate::routing::{access, admission, deployments, leader_calls, namespaces, propose, queue_calls, reads};
 use crate::service::{
-    Access, BackupParts, HistoryPage, HistoryQuery, ListPage, MultiError, Namespace, PreDecodeWait, Service,
+    Access, BackupParts, HistoryPage, HistoryQuery, ListPage, MultiError, Namespace, PreDecodeWait, Sdk, Service,
     UpdatedWithStart, WaitLimit, WorkflowTask, WorkflowTaskCompletion,
 };
 use crate::workers::task_queues::{self, key_of};
-use crate::workers::{busy_queues, poll, sticky_polls};
+use crate::workers::{busy_queues, heartbeats, poll, sticky_polls};
 
 impl<R: Runtime> Service for Node<R> {
     fn namespace(&self, name: &str) -> Option<Namespace> {
@@ -186,9 +187,10 @@ impl<R: Runtime> Service for Node<R> {
         &self,
         namespace: Namespace,
         request: api::PollActivityTaskQueueRequest,
+        sdk: Sdk,
         timeout: Duration,
     ) -> Result<Option<ActivityTaskStarted>, Error> {
-        poll::poll(self, namespace, request, timeout).await
+        poll::poll(self, namespace, (request, sdk), timeout).await
     }
 
     async fn complete_workflow_task(
@@ -379,9 +381,7 @@ impl<R: Runtime> Service for Node<R> {
         namespace: Namespace,
         request: api::ShutdownWorkerRequest,
     ) -> Result<api::ShutdownWorkerResponse, Error> {
-        if let Some(heartbeat) = request.worker_heartbeat {
-            self.state().workers.record(&namespace.id, heartbeat, self.now());
-        }
+        heartbeats::record(self, &namespace.id, request.worker_heartbeat.into_iter().collect()).await;
         if !request.worker_instance_key.is_empty() {
             let worker = WorkerKey { namespace_id: namespace.id.clone(), instance_key: request.worker_instance_key };
             queue_calls::end_polls_of(self, worker).await;
@@ -408,9 +408,7 @@ impl<R: Runtime> Service for Node<R> {
     }
 
     async fn record_workers(&self, namespace: Namespace, heartbeats: Vec<WorkerHeartbeat>) -> Result<(), Error> {
-        for heartbeat in heartbeats {
-            self.state().workers.record(&namespace.id, heartbeat, self.now());
-        }
+        heartbeats::record(self, &namespace.id, heartbeats).await;
         Ok(())
     }
 
@@ -423,12 +421,11 @@ impl<R: Runtime> Service for Node<R> {
         namespace: Namespace,
         request: api::ListWorkersRequest,
     ) -> Result<api::ListWorkersResponse, Error> {
-        let (filter, token) = (&request.query, &request.next_page_token);
-        self.state().workers.list(&namespace.id, filter, request.page_size, token, self.now())
+        self.state().workers.list(&namespace.id, &request, self.now())
     }
 
-    async fn count_workers(&self, namespace: Namespace, filter: String) -> Result<i64, Error> {
-        self.state().workers.count(&namespace.id, &filter, self.now())
+    async fn count_workers(&self, namespace: Namespace, request: api::CountWorkersRequest) -> Result<i64, Error> {
+        self.state().workers.count(&namespace.id, &request, self.now())
     }
 
     async fn change_member(&self, request: ChangeMemberRequest) -> Result<ChangeMemberResponse, Error> {

@@ -9,6 +9,7 @@
 pub(crate) mod access;
 pub(crate) mod admission;
 pub(crate) mod cluster;
+pub(crate) mod completion_pages;
 pub(crate) mod deployments;
 pub(crate) mod discards;
 pub(crate) mod full_disks;
@@ -27,6 +28,7 @@ pub(crate) mod restored;
 pub(crate) mod run_watchers;
 pub(crate) mod slots;
 pub(crate) mod spare_polls;
+pub(crate) mod unwanted_attempts;
 pub(crate) mod updates;
 pub(crate) mod version_polls;
 pub(crate) mod workers;
@@ -37,11 +39,12 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use mainstay_api::record::split_record::Phase;
+use mainstay_api::record::task_row::Kind;
 use mainstay_api::record::{RestoredRecord, SetAsideRecord, SplitRecord, TaskRow, VisibilityRecord};
 use mainstay_api::temporal::enums::v1::TaskQueueType;
 use mainstay_api::temporal::taskqueue::v1::TaskQueueConfig;
 use mainstay_base::{RunId, Timestamp};
-use mainstay_engine::{EntityKey, MessageId, Table, outbound, task_queue_config};
+use mainstay_engine::{EntityKey, MessageId, Note, Table, is_claim, outbound, task_queue_config};
 use mainstay_matching::{QueueKey, QueueKind};
 use mainstay_nexus::token::SigningKey;
 use mainstay_shard::METADATA_GROUP;
@@ -87,6 +90,8 @@ pub(crate) struct NodeState {
     pub(crate) configured: Configured,
     pub(crate) remote_limits: remote_limits::RemoteLimits,
     pub(crate) workers: Workers,
+    pub(crate) unwanted_attempts: unwanted_attempts::UnwantedAttempts,
+    pub(crate) completion_pages: completion_pages::CompletionPages,
     pub(crate) lagging: Lagging,
     pub(crate) leaving: Leaving,
     pub(crate) members: Members,
@@ -141,6 +146,8 @@ impl NodeState {
             configured: Configured::default(),
             remote_limits: remote_limits::RemoteLimits::default(),
             workers: Workers::default(),
+            unwanted_attempts: unwanted_attempts::UnwantedAttempts::default(),
+            completion_pages: completion_pages::CompletionPages::default(),
             lagging: Lagging::default(),
             leaving: Leaving::default(),
             batches: Jobs::default(),
@@ -213,6 +220,15 @@ impl NodeState {
         self.watchers.wake(entity, run);
     }
 
+    fn noted(&self, note: Note) {
+        match note {
+            Note::AttemptUnwanted { namespace_id, control_queue, token } => {
+                self.unwanted_attempts.add(namespace_id, control_queue, token)
+            }
+            counted => self.meter.outcomes.noted(&self.registry, &counted),
+        }
+    }
+
     fn run_closed(&self, row: VisibilityRecord) {
         if let Ok(run) = row.run_id.parse() {
             let entity = EntityKey { namespace_id: row.namespace_id.clone(), workflow_id: row.workflow_id.clone() };
@@ -228,8 +244,12 @@ impl NodeState {
             namespaces.push(record);
             true
         })?;
+        let earlier = self.registry.all();
         self.registry.loaded(group, namespaces);
         if group == METADATA_GROUP {
+            for deleted in earlier.iter().filter(|namespace| self.registry.by_id(&namespace.id).is_none()) {
+                self.dispatch.set_limits(&deleted.id, &BTreeMap::new(), Timestamp::from_nanos(shard.now()?));
+            }
             self.load_queue_configurations(shard)?;
             self.members.applied(shard.members()?);
             self.replica_assignments.applied(shard.replicas()?);
@@ -256,7 +276,12 @@ impl NodeState {
         let mut leads = self.leads(group);
         for effect in effects {
             match effect {
-                Effect::NamespacePut(record) => self.registry.applied(group, *record),
+                Effect::NamespacePut(record) => {
+                    if group == METADATA_GROUP {
+                        self.dispatch.set_limits(&record.id, &record.queue_limits, now);
+                    }
+                    self.registry.applied(group, *record);
+                }
                 Effect::TaskQueueConfigured(namespace_id, row_id, value) => {
                     self.configure_queue(&namespace_id, &row_id, value, now);
                 }
@@ -289,7 +314,12 @@ impl NodeState {
                         self.take_up_again(group, now);
                     }
                 }
-                Effect::NamespaceRemoved(id) => self.registry.removed(group, &id),
+                Effect::NamespaceRemoved(id) => {
+                    if group == METADATA_GROUP {
+                        self.dispatch.set_limits(&id, &BTreeMap::new(), now);
+                    }
+                    self.registry.removed(group, &id);
+                }
                 Effect::Discarded(discard) => {
                     if let Some(state) = self.group(group) {
                         state.discards.discarded(*discard, leads.then(|| state.leadership_epoch()));
@@ -302,6 +332,10 @@ impl NodeState {
                         state.next_timer.read_all_again();
                         state.discards.resumed();
                     }
+                }
+                Effect::TaskAdded(row) if row.kind() == Kind::Permit => self.dispatch.permit_taken(group, &row, now),
+                Effect::TaskRemoved(row) if row.kind() == Kind::Permit => {
+                    self.dispatch.permit_returned(group, &row, now)
                 }
                 Effect::TaskAdded(row) => self.task_added(group, row, now),
                 Effect::TaskRemoved(row) => self.task_removed(group, &row, now),
@@ -324,7 +358,7 @@ impl NodeState {
                 Effect::BatchChanged => self.batches.wake(),
                 Effect::RunClosed(row) => self.run_closed(*row),
                 Effect::LevelRaised(_) => {}
-                Effect::Noted(note) => self.meter.outcomes.noted(&self.registry, &note),
+                Effect::Noted(note) => self.noted(note),
             }
         }
     }
@@ -332,18 +366,18 @@ impl NodeState {
     /// Queues a task row: for workers, or for this node if it is a call. Does nothing if it is queued already.
     pub(crate) fn task_added(&self, group: u32, row: TaskRow, now: Timestamp) {
         if outbound::is_call(&row) {
-            self.nexus.calls.add(group, row)
-        } else {
-            self.dispatch.offer_row(group, row, now)
+            self.nexus.calls.add(group, row);
+        } else if !is_claim(&row) {
+            self.dispatch.offer_row(group, row, now);
         }
     }
 
     /// Takes a task row out of its queue.
     pub(crate) fn task_removed(&self, group: u32, row: &TaskRow, now: Timestamp) {
         if outbound::is_call(row) {
-            self.nexus.calls.remove(group, row)
-        } else {
-            self.dispatch.retract_row(group, row, now)
+            self.nexus.calls.remove(group, row);
+        } else if !is_claim(row) {
+            self.dispatch.retract_row(group, row, now);
         }
     }
 
@@ -401,6 +435,7 @@ impl NodeState {
     fn load_queue_configurations(&self, metadata: &Shard) -> Result<(), StorageError> {
         let now = Timestamp::from_nanos(metadata.now()?);
         for namespace in self.registry.all() {
+            self.dispatch.set_limits(&namespace.id, &namespace.queue_limits, now);
             let entity = EntityKey { namespace_id: namespace.id.clone(), workflow_id: String::new() };
             for (row_id, config) in metadata.records_of::<TaskQueueConfig>(&entity, Table::TaskQueueConfig, None)? {
                 self.configure_queue(&namespace.id, &row_id, config.encode_to_vec().into(), now);

@@ -6,7 +6,7 @@ use std::sync::Mutex;
 
 use mainstay_api::temporal::enums::v1::WorkerStatus;
 use mainstay_api::temporal::worker::v1::{WorkerHeartbeat, WorkerInfo, WorkerListInfo};
-use mainstay_api::temporal::workflowservice::v1::ListWorkersResponse;
+use mainstay_api::temporal::workflowservice::v1::{CountWorkersRequest, ListWorkersRequest, ListWorkersResponse};
 use mainstay_base::limits::LIST_PAGE_SIZE_MAX;
 use mainstay_base::{Duration, Timestamp};
 use mainstay_engine::Error;
@@ -22,21 +22,26 @@ const KEPT: Duration = Duration::from_secs(300);
 const WORKERS_MAX: usize = 100_000;
 /// The same for the encoded size of their heartbeats.
 const BYTES_MAX: usize = 64 << 20;
-const PAGE_DEFAULT: usize = 100;
+/// Task queues of Temporal's own workers begin so.
+const SYSTEM_QUEUES: &str = "temporal-sys-";
+/// Before the key in a page token.
+const TOKEN_VERSION: u8 = 1;
 
 /// Namespace id and worker instance key.
 type Key = (String, String);
 
 #[derive(Default)]
 struct Known {
-    workers: BTreeMap<Key, (Timestamp, WorkerHeartbeat)>,
+    /// With the time and the number of the heartbeat.
+    workers: BTreeMap<Key, (Timestamp, u64, WorkerHeartbeat)>,
+    heartbeats: u64,
     by_age: BTreeMap<(Timestamp, Key), ()>,
     bytes: usize,
 }
 
 impl Known {
     fn forget(&mut self, key: &Key) {
-        if let Some((at, heartbeat)) = self.workers.remove(key) {
+        if let Some((at, _, heartbeat)) = self.workers.remove(key) {
             self.bytes -= heartbeat.encoded_len();
             self.by_age.remove(&(at, key.clone()));
         }
@@ -53,6 +58,16 @@ impl Known {
     }
 }
 
+/// When a worker was last heard.
+#[derive(Clone, Copy)]
+pub(crate) struct LastHeartbeat {
+    pub(crate) at: Timestamp,
+    /// Tells it from the worker's other heartbeats, whatever the clock does.
+    pub(crate) number: u64,
+    /// Since the one before, by the worker's own account.
+    pub(crate) interval: Option<std::time::Duration>,
+}
+
 /// The workers that reported lately.
 #[derive(Default)]
 pub(crate) struct Workers(Mutex<Known>);
@@ -60,16 +75,15 @@ pub(crate) struct Workers(Mutex<Known>);
 impl Workers {
     /// Takes a heartbeat. A worker that reports its shutdown is forgotten.
     pub(crate) fn record(&self, namespace_id: &str, heartbeat: WorkerHeartbeat, now: Timestamp) {
-        if heartbeat.worker_instance_key.is_empty() {
-            return;
-        }
         let key = (namespace_id.to_string(), heartbeat.worker_instance_key.clone());
         let mut known = lock(&self.0);
         known.forget(&key);
         if heartbeat.status() != WorkerStatus::Shutdown {
             known.by_age.insert((now, key.clone()), ());
             known.bytes += heartbeat.encoded_len();
-            known.workers.insert(key, (now, heartbeat));
+            known.heartbeats += 1;
+            let number = known.heartbeats;
+            known.workers.insert(key, (now, number, heartbeat));
         }
         known.forget_old(now);
     }
@@ -80,35 +94,52 @@ impl Workers {
         known.forget_old(now);
         let found = known.workers.get(&(namespace_id.to_string(), key.to_string()));
         let missing = || Error::not_found(format!("Worker {key} not found"));
-        let heartbeat = found.map(|(_, heartbeat)| heartbeat.clone()).ok_or_else(missing)?;
+        let heartbeat = found.map(|(.., heartbeat)| heartbeat.clone()).ok_or_else(missing)?;
         Ok(WorkerInfo { worker_heartbeat: Some(heartbeat) })
     }
 
+    pub(crate) fn last_heartbeat(&self, namespace_id: &str, key: &str) -> Option<LastHeartbeat> {
+        let known = lock(&self.0);
+        let (at, number, heartbeat) = known.workers.get(&(namespace_id.to_string(), key.to_string()))?;
+        let interval = heartbeat.elapsed_since_last_heartbeat.and_then(|it| it.try_into().ok());
+        Some(LastHeartbeat {
+            at: *at,
+            number: *number,
+            interval: interval.filter(|it: &std::time::Duration| !it.is_zero()),
+        })
+    }
+
     /// How many workers match a filter.
-    pub(crate) fn count(&self, namespace_id: &str, filter: &str, now: Timestamp) -> Result<i64, Error> {
+    pub(crate) fn count(
+        &self,
+        namespace_id: &str,
+        request: &CountWorkersRequest,
+        now: Timestamp,
+    ) -> Result<i64, Error> {
         let mut count = 0;
-        self.visit(namespace_id, filter, "", now, |_| {
+        self.visit(namespace_id, (&request.query, request.include_system_workers), None, now, |_| {
             count += 1;
             true
         })?;
         Ok(count)
     }
 
-    /// A page of the workers that match a filter, in the order of their keys. The token is the last key of the page
-    /// before.
+    /// A page of the workers that match a filter, in the order of their keys. The token has the last key of the page before.
     #[allow(deprecated)]
     pub(crate) fn list(
         &self,
         namespace_id: &str,
-        filter: &str,
-        page_size: i32,
-        token: &[u8],
+        request: &ListWorkersRequest,
         now: Timestamp,
     ) -> Result<ListWorkersResponse, Error> {
-        let size = usize::try_from(page_size).ok().filter(|size| *size > 0).unwrap_or(PAGE_DEFAULT);
-        let after = std::str::from_utf8(token).map_err(|_| Error::invalid("invalid next_page_token"))?;
+        let size = usize::try_from(request.page_size).ok().filter(|size| *size > 0).unwrap_or(usize::MAX);
+        let after = match &*request.next_page_token {
+            [] => None,
+            [TOKEN_VERSION, key @ ..] if str::from_utf8(key).is_ok() => str::from_utf8(key).ok(),
+            _ => return Err(Error::invalid("invalid next_page_token")),
+        };
         let (mut page, mut bytes, mut more) = (Vec::new(), 0, false);
-        self.visit(namespace_id, filter, after, now, |heartbeat| {
+        self.visit(namespace_id, (&request.query, request.include_system_workers), after, now, |heartbeat| {
             // The response has each worker in two forms.
             bytes += 2 * heartbeat.encoded_len();
             more = page.len() >= size || (bytes > LIST_PAGE_SIZE_MAX && !page.is_empty());
@@ -119,7 +150,7 @@ impl Workers {
         Ok(ListWorkersResponse {
             workers: page.iter().map(list_info).collect(),
             workers_info: page.into_iter().map(|h| WorkerInfo { worker_heartbeat: Some(h) }).collect(),
-            next_page_token: last.map(String::into_bytes).unwrap_or_default().into(),
+            next_page_token: last.map(|key| [&[TOKEN_VERSION], key.as_bytes()].concat()).unwrap_or_default().into(),
         })
     }
 
@@ -127,18 +158,21 @@ impl Workers {
     fn visit(
         &self,
         namespace_id: &str,
-        filter: &str,
-        after: &str,
+        (filter, with_system): (&str, bool),
+        after: Option<&str>,
         now: Timestamp,
         visit: impl FnMut(&WorkerHeartbeat) -> bool,
     ) -> Result<(), Error> {
         let query = WorkerQuery::parse(filter).map_err(Error::InvalidArgument)?;
         let mut known = lock(&self.0);
         known.forget_old(now);
-        let from = (namespace_id.to_string(), after.to_string());
+        let from = (namespace_id.to_string(), after.unwrap_or_default().to_string());
         let own = known.workers.range(from..).take_while(|((namespace, _), _)| namespace == namespace_id);
-        let rest = own.filter(|((_, key), _)| after.is_empty() || key != after);
-        let mut found = rest.map(|(_, (_, heartbeat))| heartbeat).filter(|heartbeat| query.matches(heartbeat));
+        let rest = own.filter(|((_, key), _)| Some(key.as_str()) != after);
+        let is_shown = |heartbeat: &&WorkerHeartbeat| {
+            (with_system || !heartbeat.task_queue.starts_with(SYSTEM_QUEUES)) && query.matches(heartbeat)
+        };
+        let mut found = rest.map(|(_, (.., heartbeat))| heartbeat).filter(is_shown);
         found.all(visit);
         Ok(())
     }
@@ -182,7 +216,7 @@ mod tests {
         workers.record("n", beat("a", WorkerStatus::Running), at(0));
         workers.record("n", beat("b", WorkerStatus::Running), at(200));
         assert!(workers.describe("n", "a", at(300)).is_ok() && workers.describe("m", "a", at(300)).is_err());
-        assert_eq!(workers.count("n", "", at(301)).expect("counts"), 1);
+        assert_eq!(workers.count("n", &CountWorkersRequest::default(), at(301)).expect("counts"), 1);
         workers.record("n", beat("b", WorkerStatus::Shutdown), at(302));
         assert_eq!(workers.describe("n", "b", at(303)), Err(Error::not_found("Worker b not found")));
         assert!(lock(&workers.0).by_age.is_empty());
@@ -194,9 +228,12 @@ mod tests {
         for key in ["c", "a", "b"] {
             workers.record("n", beat(key, WorkerStatus::Running), at(0));
         }
-        let first = workers.list("n", "", 2, b"", at(1)).expect("lists");
-        assert_eq!(first.next_page_token, "b");
-        let second = workers.list("n", "", 2, &first.next_page_token, at(1)).expect("lists");
+        let request = ListWorkersRequest { page_size: 2, ..ListWorkersRequest::default() };
+        let first = workers.list("n", &request, at(1)).expect("lists");
+        assert_eq!(first.workers.len(), 2);
+        let second = workers
+            .list("n", &ListWorkersRequest { next_page_token: first.next_page_token, ..request }, at(1))
+            .expect("lists");
         assert_eq!((second.workers.len(), second.next_page_token.len()), (1, 0));
     }
 }

@@ -1,7 +1,10 @@
 //! Serves workers: polls, workflow tasks, and what there is to know about task queues.
 
 pub(crate) mod busy_queues;
+pub(crate) mod commands;
+mod completion_pages;
 mod eager_activities;
+pub(crate) mod heartbeats;
 pub(crate) mod poll;
 pub(crate) mod send_offers;
 pub(crate) mod stale_caches;

@@ -10,12 +10,12 @@ use mainstay_api::temporal::taskqueue::v1::{PollerScalingDecision, TaskQueue};
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::{Timestamp, features};
 use mainstay_engine::Error;
-use mainstay_matching::{Poller, QueueKey, QueueKind};
+use mainstay_matching::{Poller, QueueKey, QueueKind, WorkerDetails};
 use mainstay_runtime::{Instant, Runtime};
 
 use crate::node::Node;
 use crate::peer_messages::{self, WorkerKey};
-use crate::service::{Namespace, NexusTask, WorkflowTask};
+use crate::service::{Namespace, NexusTask, Sdk, WorkflowTask};
 use crate::state::matching::given::Given;
 use crate::workers::sticky_polls::{self, Matched};
 use crate::workers::task_starts::{start_activity_task, start_nexus_task, start_workflow_task};
@@ -28,6 +28,7 @@ pub(crate) struct Polling<'a> {
     capabilities: Option<&'a WorkerVersionCapabilities>,
     deployment: Option<&'a WorkerDeploymentOptions>,
     rate_per_second: Option<f64>,
+    worker: Option<Box<WorkerDetails>>,
 }
 
 /// The three requests have these fields under the same names.
@@ -41,6 +42,7 @@ macro_rules! polling {
             capabilities: $request.worker_version_capabilities.as_ref(),
             deployment: $request.deployment_options.as_ref(),
             rate_per_second: None,
+            worker: None,
         }
     };
 }
@@ -83,14 +85,21 @@ pub(crate) async fn poll<R: Runtime, P: PollRequest>(
     if !works_in_time(node, deadline).await || !is_known_in_time(node, P::KIND, deadline).await {
         return Ok(None);
     }
-    let Polling { queue, identity, instance_key, capabilities, deployment, rate_per_second } = request.polling();
+    let Polling { queue, identity, instance_key, capabilities, deployment, rate_per_second, worker } =
+        request.polling();
     let is_workflow = P::KIND == QueueKind::Workflow;
     let sticky = queue.filter(|queue| is_workflow && queue.kind() == TaskQueueKind::Sticky);
     let name = queue.map(|queue| queue.name.clone()).unwrap_or_default();
     let key = QueueKey { namespace_id: namespace.id.clone(), name, kind: P::KIND };
     let deployed = peer_messages::deployed(node.level().now(), deployment);
-    let poller =
-        Poller { id: 0, identity: identity.into(), rate_per_second, build_id: build_of(capabilities), deployed };
+    let poller = Poller {
+        id: 0,
+        identity: identity.into(),
+        rate_per_second,
+        build_id: build_of(capabilities),
+        deployed,
+        worker,
+    };
     // So that the poll ends when its worker shuts down.
     let worker =
         node.state().leaving.poll(WorkerKey { namespace_id: namespace.id.clone(), instance_key: instance_key.into() });
@@ -189,13 +198,20 @@ impl PollRequest for api::PollWorkflowTaskQueueRequest {
     }
 }
 
-impl PollRequest for api::PollActivityTaskQueueRequest {
+impl PollRequest for (api::PollActivityTaskQueueRequest, Sdk) {
     const KIND: QueueKind = QueueKind::Activity;
     type Task = ActivityTaskStarted;
 
     fn polling(&self) -> Polling<'_> {
-        let rate_per_second = self.task_queue_metadata.as_ref().and_then(|metadata| metadata.max_tasks_per_second);
-        Polling { rate_per_second, ..polling!(self) }
+        let (request, sdk) = self;
+        let rate_per_second = request.task_queue_metadata.as_ref().and_then(|metadata| metadata.max_tasks_per_second);
+        let worker = WorkerDetails {
+            instance_key: request.worker_instance_key.clone(),
+            control_queue: request.worker_control_task_queue.clone(),
+            sdk_name: sdk.name.clone(),
+            sdk_version: sdk.version.clone(),
+        };
+        Polling { rate_per_second, worker: Some(Box::new(worker)), ..polling!(request) }
     }
 
     fn start<R: Runtime>(
@@ -203,7 +219,7 @@ impl PollRequest for api::PollActivityTaskQueueRequest {
         node: &Node<R>,
         given: Given,
     ) -> impl Future<Output = Result<Option<ActivityTaskStarted>, Error>> + Send {
-        start_activity_task(node, given, self)
+        start_activity_task(node, given, (&self.0, &self.1))
     }
 
     fn scaling(task: &mut ActivityTaskStarted) -> &mut Option<PollerScalingDecision> {

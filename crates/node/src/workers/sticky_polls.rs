@@ -96,6 +96,7 @@ fn named<R: Runtime>(node: &Node<R>, queue: &QueueKey, poller: &Poller) -> Reser
         request_id: String::new(),
         build_id: poller.build_id.clone().unwrap_or_default(),
         principal: node.principal().cloned(),
+        worker: None,
     }
 }
 

@@ -8,7 +8,7 @@ use mainstay_api::peer::{BeginTask, TakeSpeculative, call};
 use mainstay_api::record::TaskRow;
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::{RunId, sometimes};
-use mainstay_engine::{EntityKey, Error};
+use mainstay_engine::{EntityKey, Error, not_permitted};
 use mainstay_runtime::Runtime;
 
 use crate::nexus;
@@ -16,10 +16,13 @@ use crate::node::Node;
 use crate::peer_messages::Maybe;
 use crate::routing::leader_calls::{self, Attempt, LeaderCall};
 use crate::routing::propose::{self, Proposal};
-use crate::service::{NexusTask, WorkflowTask};
+use crate::service::{NexusTask, Sdk, WorkflowTask};
 use crate::state::matching::given::Given;
 use crate::state::slots::Place;
 use crate::workers::workflow_task;
+
+/// Before a poll goes on whose task was not permitted to start.
+const REFUSED_PAUSE: Duration = Duration::from_millis(50);
 
 /// Offers a task again if the poll ends before the task's start was proposed.
 struct Unstarted<'a, R: Runtime> {
@@ -54,6 +57,7 @@ async fn start_row<R: Runtime, T, C: LeaderCall<Answer = Maybe<T>>>(
     {
         // The leader's notice that it is gone may have been lost, and the queue's owner would offer it again for ever.
         node.state().dispatch.retract_row(group, &row, node.now());
+        node.state().dispatch.permit_returned(group, &row, node.now());
     }
     started
 }
@@ -170,10 +174,13 @@ pub(super) async fn start_workflow_task<R: Runtime>(
 pub(super) async fn start_activity_task<R: Runtime>(
     node: &Node<R>,
     given: Given,
-    request: &api::PollActivityTaskQueueRequest,
+    (request, sdk): (&api::PollActivityTaskQueueRequest, &Sdk),
 ) -> Result<Option<ActivityTaskStarted>, Error> {
     Ok(match given {
         Given::Row { group, row } => {
+            // Only a standalone activity, which has no events, shows the SDK.
+            let Sdk { name: sdk_name, version: sdk_version } =
+                if row.scheduled_event_id == 0 { sdk.clone() } else { Sdk::default() };
             let start = StartActivityTask {
                 run_id: row.run_id.clone(),
                 scheduled_event_id: row.scheduled_event_id,
@@ -182,8 +189,18 @@ pub(super) async fn start_activity_task<R: Runtime>(
                 poll_request_id: RunId::from_random(R::random()).to_string(),
                 poll: Some(request.clone()),
                 workflow_target: None,
+                permit: row.permit,
+                sdk_name,
+                sdk_version,
             };
-            start_row(node, (group, row), Op::StartActivityTask(start), BeginActivityTask).await?.0
+            match start_row(node, (group, row), Op::StartActivityTask(start), BeginActivityTask).await {
+                // The task was given back. The queue's owner is about to learn what the shard knows, or the shard what the owner knows.
+                Err(error) if error == not_permitted() => {
+                    R::sleep(REFUSED_PAUSE).await;
+                    None
+                }
+                started => started?.0,
+            }
         }
         Given::Started(task) => match *task {
             started_task::Task::ActivityTask(started) => Some(started),

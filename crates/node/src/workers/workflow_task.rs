@@ -28,6 +28,7 @@ use crate::routing::limits::admit_completion;
 use crate::routing::propose::{self, Proposal};
 use crate::routing::queue_calls::ASK_WITHIN;
 use crate::service::{WorkflowTask, WorkflowTaskCompletion};
+use crate::state::completion_pages::Page;
 use crate::state::queries::PendingQuery;
 use crate::workers::stale_caches;
 use crate::workflows::history::{self, Range};
@@ -179,10 +180,16 @@ pub(crate) async fn complete_workflow<R: Runtime>(
     node: &Node<R>,
     token: TaskToken,
     mut request: api::RespondWorkflowTaskCompletedRequest,
-    invalid_inputs: Vec<InvalidInput>,
+    mut invalid_inputs: Vec<InvalidInput>,
     proposal: Proposal,
 ) -> Result<WorkflowTaskCompletion, Error> {
     let (entity, run) = entity_of(&token)?;
+    if request.intermediate_page || request.page_number != 0 {
+        let received =
+            Box::pin(super::completion_pages::receive(node, &token, Page { request, invalid_inputs })).await?;
+        let Some(whole) = received else { return Ok(WorkflowTaskCompletion::default()) };
+        Page { request, invalid_inputs } = whole;
+    }
     let group = node.route(&entity);
     admit_completion(node, &entity.namespace_id, &request)?;
     if node.state().restored.record().is_some() {

@@ -17,6 +17,7 @@ pub(crate) fn offer_again<R: Runtime>(node: &Node<R>, group: u32) -> Result<(), 
 pub(crate) fn offer_rows<R: Runtime>(node: &Node<R>, group: u32) -> Result<(), StorageError> {
     let now = node.now();
     let (Ok(shard), serving) = (node.shard(group), node.state().serving(group)) else { return Ok(()) };
+    node.state().dispatch.doubt_permits(group, now);
     shard.tasks(&mut |row| {
         if serving.serves_all() || serving.serves(slot_of_task(&row)) {
             node.state().task_added(group, row, now);

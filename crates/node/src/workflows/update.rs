@@ -258,7 +258,11 @@ fn update_progress<R: Runtime>(node: &Node<R>, followed: &Followed) -> Result<Pr
     let closed = record.as_ref().is_none_or(|record| record.close_ns != 0);
     if known.accepted_event_id != 0 {
         sometimes!(closed, "update: run closed after it was accepted");
-        return Ok(if closed { Progress::failed(closed_before_completion()) } else { Progress::at(Stage::Accepted) });
+        return Ok(if closed {
+            Progress::failed(mainstay_engine::closed_before_completion())
+        } else {
+            Progress::at(Stage::Accepted)
+        });
     }
     match followed.update.as_ref().and_then(|update| update.fate()) {
         Some(Fate::Rejected(failure)) => Ok(Progress::failed(failure)),
@@ -459,12 +463,6 @@ fn server_failure(message: &str, kind: &str) -> Failure {
         failure_info: Some(FailureInfo::ApplicationFailureInfo(info)),
         ..Failure::default()
     }
-}
-
-/// For an accepted update whose run closed before the update completed.
-fn closed_before_completion() -> Failure {
-    let text = "Workflow Update failed because the Workflow completed before the Update completed.";
-    server_failure(text, "AcceptedUpdateCompletedWorkflow")
 }
 
 /// For an update that a worker got and did not answer.

@@ -270,7 +270,7 @@ pub(crate) async fn complete(node: &Node<TokioRuntime>, task: WorkflowTask, comm
 
 async fn do_activity(node: &Node<TokioRuntime>) {
     let request = api::PollActivityTaskQueueRequest { task_queue: queue(), ..Default::default() };
-    let task = node.poll_activity_task(namespace(node), request, WAIT).await;
+    let task = node.poll_activity_task(namespace(node), request, Default::default(), WAIT).await;
     let token = task.expect("polls").expect("a task within the time").token.expect("a token");
     let workflow_id = token.workflow_id.clone();
     let target = ActivityTarget { target: Some(activity_target::Target::Token(token)) };

@@ -83,7 +83,7 @@ impl Host {
 
     async fn do_activity(&self) {
         let request = api::PollActivityTaskQueueRequest { task_queue: queue(), ..Default::default() };
-        let task = self.node.poll_activity_task(self.namespace.clone(), request, WAIT).await;
+        let task = self.node.poll_activity_task(self.namespace.clone(), request, Default::default(), WAIT).await;
         let task = task.expect("polls").expect("a task within the time");
         let target = ActivityTarget { target: task.token.map(activity_target::Target::Token) };
         self.execute(Op::CompleteActivity(CompleteActivity { target: Some(target), ..Default::default() })).await;

@@ -25,7 +25,7 @@ fn poll(node: &Node<TokioRuntime>, worker: &str) -> JoinHandle<usize> {
         };
         let (workflow, activity) = tokio::join!(
             node.poll_workflow_task(namespace(&node), workflow, WAIT),
-            node.poll_activity_task(namespace(&node), activity, WAIT),
+            node.poll_activity_task(namespace(&node), activity, Default::default(), WAIT),
         );
         usize::from(workflow.expect("polls").is_some()) + usize::from(activity.expect("polls").is_some())
     })

@@ -44,7 +44,7 @@ async fn workflow_task(node: &Node<TokioRuntime>, client: usize, commands: Vec<c
 
 async fn activity(node: &Node<TokioRuntime>, client: usize) {
     let request = api::PollActivityTaskQueueRequest { task_queue: queue(client), ..Default::default() };
-    let task = node.poll_activity_task(namespace(node), request, WAIT).await;
+    let task = node.poll_activity_task(namespace(node), request, Default::default(), WAIT).await;
     let token = task.expect("polls").expect("a task within the time").token.expect("a token");
     let workflow_id = token.workflow_id.clone();
     let target = log::ActivityTarget { target: Some(log::activity_target::Target::Token(token)) };

@@ -12,4 +12,5 @@ pub mod health;
 pub mod namespace;
 pub mod nexus;
 pub mod query;
+pub mod task_queue;
 pub mod workflow;

@@ -16,7 +16,7 @@ use mainstay_base::limits::{
 };
 use mainstay_base::{Limits, Live};
 use mainstay_deployments::Settings as Deployments;
-use mainstay_frontend::{NamespaceOverrides, NamespaceSettings};
+use mainstay_frontend::{NamespaceOverrides, NamespaceSettings, Switches};
 use mainstay_nexus::Settings as Nexus;
 
 use crate::{Failure, durations};
@@ -24,7 +24,7 @@ use crate::{Failure, durations};
 type Set = fn(&mut DynamicConfig, &str, &str) -> Result<(), Failure>;
 
 /// The keys that are known here, and what each of them sets. Any case will do, as in Temporal.
-pub const KEYS: [(&str, Set); 24] = [
+pub const KEYS: [(&str, Set); 31] = [
     ("frontend.WorkflowPauseEnabled", |config, key, value| {
         config.workflow_pause = truth(key, value)?;
         Ok(())
@@ -139,6 +139,33 @@ pub const KEYS: [(&str, Set); 24] = [
         config.nexus.has_system_endpoint = truth(key, value)?;
         Ok(())
     }),
+    ("activity.enableStandalone", |config, key, value| {
+        truth(key, value).map(|on| config.switches.standalone_activities = on)
+    }),
+    ("activity.enableCallbacks", |config, key, value| {
+        truth(key, value).map(|on| config.switches.activity_callbacks = on)
+    }),
+    ("history.enableUpdateCallbacks", |config, key, value| {
+        truth(key, value).map(|on| config.switches.update_callbacks = on)
+    }),
+    ("frontend.workflowRulesAPIsEnabled", |config, key, value| {
+        truth(key, value).map(|on| config.switches.workflow_rules = on)
+    }),
+    // Temporal needs both of these. Here either does it.
+    ("system.enableCancelActivityWorkerCommand", |config, key, value| {
+        truth(key, value).map(|on| config.switches.worker_commands = on)
+    }),
+    ("frontend.WorkerCommandsEnabled", |config, key, value| {
+        truth(key, value).map(|on| config.switches.worker_commands = on)
+    }),
+    // Pages are for completions that no message holds, so the limit on their size rises unless it is set.
+    ("history.enableWorkflowTaskCompletionPagination", |config, key, value| {
+        config.switches.completion_pages = truth(key, value)?;
+        if config.switches.completion_pages && config.limits.transaction_size == 0 {
+            config.limits.transaction_size = TRANSACTION_SIZE_CEILING as u64;
+        }
+        Ok(())
+    }),
 ];
 
 /// Whether the value of a key is a list.
@@ -165,6 +192,13 @@ fn scope(key: &str) -> Scope {
         "frontend.namespaceRPS"
         | "frontend.globalNamespaceRPS"
         | "frontend.WorkflowPauseEnabled"
+        | "activity.enableStandalone"
+        | "activity.enableCallbacks"
+        | "history.enableUpdateCallbacks"
+        | "frontend.workflowRulesAPIsEnabled"
+        | "system.enableCancelActivityWorkerCommand"
+        | "frontend.WorkerCommandsEnabled"
+        | "history.enableWorkflowTaskCompletionPagination"
         | "frontend.globalNamespaceWorkerDeploymentReadRPS"
         | "limit.blobSize.error"
         | "limit.historySize.error"
@@ -184,6 +218,7 @@ fn key_of(written: &str) -> Option<&'static str> {
 #[derive(Debug, Default, PartialEq)]
 pub struct DynamicConfig {
     pub workflow_pause: bool,
+    pub switches: Switches,
     pub namespace_rps: u32,
     pub global_namespace_rps: u32,
     pub limits: Limits,
@@ -203,6 +238,7 @@ pub struct DynamicConfig {
 #[derive(Clone, Debug, Default)]
 pub struct Tuning {
     pub workflow_pause: Live<bool>,
+    pub switches: Live<Switches>,
     pub namespace_rps: Live<u32>,
     pub limits: Live<Limits>,
     pub deployments: Live<Deployments>,
@@ -213,6 +249,7 @@ pub struct Tuning {
 impl Tuning {
     pub fn set(&self, config: &DynamicConfig) {
         self.workflow_pause.set(config.workflow_pause);
+        self.switches.set(config.switches);
         self.namespace_rps.set(config.of_namespace().rps);
         self.limits.set(config.limits);
         self.overrides.limits.set(config.namespace_limits.clone());
@@ -243,6 +280,7 @@ impl DynamicConfig {
             rps: if self.global_namespace_rps > 0 { self.global_namespace_rps } else { self.namespace_rps },
             deployment_reads: self.deployments.reads_per_second,
             workflow_pause: self.workflow_pause,
+            switches: self.switches,
         }
     }
 

@@ -230,6 +230,7 @@ fn frontend_config(settings: &Settings, sockets: &Sockets) -> frontend::Config {
         http_address: sockets.http.as_ref().map(|http| http.address().to_string()).unwrap_or_default(),
         limits: tuning.limits,
         workflow_pause: tuning.workflow_pause,
+        switches: tuning.switches,
         namespace_rps: tuning.namespace_rps,
         deployments: tuning.deployments,
         overrides: tuning.overrides,

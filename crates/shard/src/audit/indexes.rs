@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use mainstay_api::record::{
     ActivityRecord, BatchRecord, CallbackRecord, ListSpace as Space, NexusOperationRecord, RunRecord, ScheduleRecord,
-    TaskRow, TimerRow, VisibilityRecord, task_row, timer_row,
+    StandaloneActivityRecord, TaskRow, TimerRow, VisibilityRecord, task_row, timer_row,
 };
-use mainstay_engine::{EntityKey, Row, Table, outbound, standalone};
+use mainstay_engine::{EntityKey, Row, Table, is_claim, outbound, standalone, standalone_activity};
 use mainstay_storage::StorageError;
 use mainstay_visibility::index::is_counted;
 
@@ -53,14 +53,30 @@ fn is_awaited(shard: &Shard, row: &TaskRow) -> Result<bool, StorageError> {
         return call.map(|call| call.is_some()).map_err(|fault| crate::corrupt("an outbound call", fault));
     }
     let run = (row.namespace_id.as_str(), row.workflow_id.as_str(), row.run_id.as_str());
-    if row.kind() == task_row::Kind::Activity {
-        let id = row.scheduled_event_id.to_be_bytes();
-        let activity: Option<ActivityRecord> = shard.row_of_run(run, Table::Activity, &id)?;
-        return Ok(activity.is_some_and(|activity| activity.task_sequence == row.sequence));
+    if row.kind() == task_row::Kind::Activity || is_claim(row) {
+        let activity: Option<ActivityRecord> = match row.scheduled_event_id {
+            0 => standalone_run(shard, run)?.and_then(|record| record.activity),
+            id => shard.row_of_run(run, Table::Activity, &id.to_be_bytes())?,
+        };
+        let sequences =
+            |it: ActivityRecord| [it.task_sequence, it.worker_sequence, it.permit.map_or(0, |it| it.sequence)];
+        return Ok(activity.is_some_and(|activity| sequences(activity).contains(&row.sequence)));
     }
     let record: Option<RunRecord> = shard.row_of_run(run, Table::Run, &[])?;
     let task = record.and_then(|record| record.workflow_task);
     Ok(task.is_some_and(|task| task.task_sequence == row.sequence))
+}
+
+/// The standalone activity that a namespace id, an entity id and a run id name, if they name one.
+fn standalone_run(
+    shard: &Shard,
+    (namespace_id, entity_id, run_id): (&str, &str, &str),
+) -> Result<Option<StandaloneActivityRecord>, StorageError> {
+    let Some(run) = run_id.parse().ok().filter(|_| standalone_activity::id_of(entity_id) != entity_id) else {
+        return Ok(None);
+    };
+    let entity = EntityKey { namespace_id: namespace_id.into(), workflow_id: entity_id.into() };
+    shard.record(&entity, &standalone_activity::row(run))
 }
 
 fn timers(auditor: &mut Auditor<'_>) {
@@ -80,6 +96,11 @@ fn is_set(shard: &Shard, row: &TimerRow) -> Result<bool, StorageError> {
     let run = (row.namespace_id.as_str(), row.workflow_id.as_str(), row.run_id.as_str());
     let entity = EntityKey { namespace_id: row.namespace_id.clone(), workflow_id: row.workflow_id.clone() };
     let own = |table| Row { table, run: None, id: Vec::new() };
+    if let Some(record) = standalone_run(shard, run)? {
+        let mut backoffs = record.callbacks.iter().filter_map(|callback| callback.attempts.as_ref());
+        let is_own = [record.retention_timer_ns, record.activity.unwrap_or_default().timer_ns].contains(&row.due_ns);
+        return Ok(is_own || backoffs.any(|attempts| attempts.next_ns == row.due_ns));
+    }
     match row.kind() {
         Kind::Schedule => {
             let schedule: Option<ScheduleRecord> = shard.record(&entity, &own(Table::Schedule))?;

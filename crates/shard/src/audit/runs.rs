@@ -207,6 +207,9 @@ impl Run {
             let kind = task_row::Kind::Activity;
             self.expect_task(shard, kind, &activity.task_queue, activity.task_sequence, &what)?;
         }
+        if let Some(claim) = &activity.permit {
+            self.expect_task(shard, task_row::Kind::Permit, &claim.task_queue, claim.sequence, &what)?;
+        }
         if activity.timer_ns != 0 {
             let (kind, id) = (timer_row::Kind::Activity, activity.scheduled_event_id);
             self.expect_timer(shard, kind, id, activity.timer_ns, &what)?;

@@ -45,7 +45,9 @@ pub(super) fn is_background(command: &Command) -> bool {
     matches!(
         command.op,
         Some(Op::FireTimers(_) | Op::DeliverMessages(_) | Op::AcknowledgeMessages(_) | Op::EraseRuns(_))
-            | Some(Op::StartWorkflowTask(_) | Op::StartActivityTask(_) | Op::EndNexusAttempt(_))
+            | Some(
+                Op::StartWorkflowTask(_) | Op::StartActivityTask(_) | Op::EndNexusAttempt(_) | Op::AbandonAttempt(_)
+            )
     )
 }
 

@@ -15,3 +15,4 @@ pub use purge::takes_force;
 
 pub(crate) use discard::{confirm, discards, guard};
 pub(crate) use holds::{DEFERRED, admit, finish};
+pub(crate) use purge::rows_below;

@@ -23,7 +23,12 @@ pub fn takes_force(command: &Command) -> bool {
     matches!(
         command.op,
         Some(
-            Op::Terminate(_) | Op::Delete(_) | Op::DeleteSchedule(_) | Op::EraseEntity(_) | Op::DeleteNexusOperation(_)
+            Op::Terminate(_)
+                | Op::Delete(_)
+                | Op::DeleteSchedule(_)
+                | Op::EraseEntity(_)
+                | Op::DeleteNexusOperation(_)
+                | Op::DeleteStandaloneActivity(_)
         )
     )
 }
@@ -87,7 +92,7 @@ pub(super) fn run(
     Ok(found)
 }
 
-/// Removes a schedule, a batch job, or all runs of a standalone operation. Returns whether it had rows.
+/// Removes a schedule, a batch job, or all runs of a standalone operation or activity. Returns whether it had rows.
 fn whole(overlay: &mut Overlay<'_>, entity: &EntityKey, effects: &mut Vec<Effect>) -> Result<bool, StorageError> {
     let (keys, id) = (overlay.keys, &entity.workflow_id);
     let rows = rows_below(overlay, &keys.entity(entity))?;
@@ -99,7 +104,9 @@ fn whole(overlay: &mut Overlay<'_>, entity: &EntityKey, effects: &mut Vec<Effect
     shown.extend(find(overlay, &list(ListSpace::Batches), |row: &VisibilityRecord| {
         batch::entity_id(&row.workflow_id) == *id
     })?);
-    shown.extend(find(overlay, &list(ListSpace::NexusOperations), |row: &VisibilityRecord| row.workflow_id == *id)?);
+    for space in [ListSpace::NexusOperations, ListSpace::Activities] {
+        shown.extend(find(overlay, &list(space), |row: &VisibilityRecord| row.workflow_id == *id)?);
+    }
     shown.iter().try_for_each(|row| listed::remove(overlay, row))?;
     Ok(found)
 }
@@ -145,7 +152,7 @@ fn find<M: Known>(overlay: &Overlay<'_>, prefix: &[u8], wanted: impl Fn(&M) -> b
     Ok(found)
 }
 
-pub(super) fn rows_below(overlay: &Overlay<'_>, prefix: &[u8]) -> Result<Vec<(Vec<u8>, Bytes)>, StorageError> {
+pub(crate) fn rows_below(overlay: &Overlay<'_>, prefix: &[u8]) -> Result<Vec<(Vec<u8>, Bytes)>, StorageError> {
     let mut rows = Vec::new();
     overlay.visit(prefix, &after(prefix), &mut |key, value| {
         rows.push((key.to_vec(), value));

@@ -70,6 +70,7 @@ pub fn message_of(key: &[u8]) -> Option<&'static str> {
         35 => "mainstay.record.v1.KeyRecord",
         36 => "mainstay.record.v1.DeploymentRecord",
         37 => "mainstay.record.v1.NexusEndpointRecord",
+        38 => "mainstay.record.v1.Permit",
         _ => return None,
     })
 }
@@ -100,7 +101,12 @@ fn message_of_entity(key: &[u8]) -> Option<&'static str> {
         Table::NexusOperation => "mainstay.record.v1.NexusOperationRecord",
         Table::Callback => "mainstay.record.v1.CallbackRecord",
         Table::StandaloneOperation => "mainstay.record.v1.StandaloneOperationRecord",
-        Table::ActivityId | Table::UserTimerEvent | Table::Request | Table::StandaloneOperationRun => return None,
+        Table::StandaloneActivity => "mainstay.record.v1.StandaloneActivityRecord",
+        Table::ActivityId
+        | Table::UserTimerEvent
+        | Table::Request
+        | Table::StandaloneOperationRun
+        | Table::StandaloneActivityRun => return None,
     })
 }
 

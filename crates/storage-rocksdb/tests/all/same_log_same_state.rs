@@ -179,7 +179,7 @@ impl Recorder {
                 task_sequence: row.sequence,
                 poll_request_id: self.log.len().to_string(),
                 poll: Some(api::PollActivityTaskQueueRequest::default()),
-                workflow_target: None,
+                ..Default::default()
             }),
         };
         self.play(&row.workflow_id, op);

@@ -6,7 +6,7 @@ use axum::Form;
 use axum::extract::{Path, Query, State};
 use axum::response::{IntoResponse, Redirect, Response};
 use mainstay_api::temporal::batch::v1::{BatchOperationCancellation, BatchOperationTermination};
-use mainstay_api::temporal::enums::v1::BatchOperationState;
+use mainstay_api::temporal::enums::v1::{BatchOperationState, BatchOperationType as Type};
 use mainstay_api::temporal::workflowservice::v1::start_batch_operation_request::Operation;
 use mainstay_api::temporal::workflowservice::v1::{
     CountWorkflowExecutionsRequest, DescribeBatchOperationRequest, DescribeBatchOperationResponse,
@@ -184,6 +184,9 @@ pub async fn page(
     let done = job.complete_operation_count + job.failure_operation_count;
     let fact = |name: &str, value: Markup| html! { div { dt { (name) } dd { (value) } } };
     let lack = context.lacks("StopBatchOperation", &namespace);
+    let is_of_activities =
+        matches!(job.operation_type(), Type::CancelActivity | Type::TerminateActivity | Type::DeleteActivity);
+    let matches = if is_of_activities { links.activities(&job.query) } else { links.workflows(&job.query) };
     let body = html! {
         div #job data-region {
             div.title {
@@ -198,7 +201,7 @@ pub async fn page(
                     (fact("Done", html! { (count(done)) " of " (count(job.total_operation_count)) }))
                     (fact("Failed", html! { span.bad[job.failure_operation_count > 0] { (count(job.failure_operation_count)) } }))
                     (fact("Reason", html! { (job.reason) }))
-                    (fact("Filter", html! { a.mono href=(links.workflows(&job.query)) { (job.query) } }))
+                    (fact("Filter", html! { a.mono href=(matches) { (job.query) } }))
                     (fact("By", html! { (job.identity) }))
                     (fact("Started", time_of(job.start_time.as_ref())))
                     @if job.close_time.is_some() { (fact("Closed", time_of(job.close_time.as_ref()))) }

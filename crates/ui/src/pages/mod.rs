@@ -14,8 +14,10 @@ pub mod login;
 mod members;
 mod namespaces;
 mod nexus;
+mod queue_limits;
 mod schedule_form;
 mod schedules;
+mod standalone_activities;
 mod start;
 mod task_queues;
 mod workflow;
@@ -65,6 +67,11 @@ pub fn routes() -> Vec<Route> {
         ("/namespaces/{namespace}/task-queues", get(task_queues::list)),
         ("/namespaces/{namespace}/task-queues/{queue}", get(task_queues::page)),
         ("/namespaces/{namespace}/task-queues/{queue}/events", get(task_queues::events)),
+        ("/namespaces/{namespace}/task-queues/{queue}/limits", post(queue_limits::change)),
+        ("/namespaces/{namespace}/activities", get(standalone_activities::list)),
+        ("/namespaces/{namespace}/activities/{activity}/{run}", get(standalone_activities::page)),
+        ("/namespaces/{namespace}/activities/{activity}/{run}/events", get(standalone_activities::events)),
+        ("/namespaces/{namespace}/activities/{activity}/{run}/stop", post(standalone_activities::stop)),
         ("/namespaces/{namespace}/workflows", get(workflows::page)),
         ("/namespaces/{namespace}/new-workflow", get(start::form).post(start::start)),
         ("/namespaces/{namespace}/columns", get(columns::choose)),
@@ -96,6 +103,9 @@ pub fn routes() -> Vec<Route> {
 
 /// The identity that histories show for actions of the web interface.
 pub const IDENTITY: &str = "mainstay-ui";
+
+/// The filter for open workflows and standalone activities that do not get on.
+const STUCK: &str = "MainstayActivityFailures >= 5";
 
 /// The statuses of a run: number, name in the query language, words, and class.
 pub const STATUSES: [(Status, &str, &str, &str); 8] = [

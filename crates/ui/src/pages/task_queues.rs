@@ -1,10 +1,11 @@
-//! Task queues and workers. The server has no list of queues, so they are found by what names them: recent workflows and workers.
+//! Task queues and workers. The server has no list of queues, so they are found by what names them: recent workflows, workers and limits.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::extract::{Path, Query, State};
 use axum::response::{IntoResponse, Redirect, Response};
+use mainstay_api::admin::{ListTaskQueueLimitsRequest, TaskQueueLimits};
 use mainstay_api::temporal::enums::v1::TaskQueueType;
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::worker::v1::WorkerListInfo;
@@ -14,6 +15,7 @@ use mainstay_api::temporal::workflowservice::v1::{
 use maud::{Markup, html};
 use serde::Deserialize;
 
+use super::queue_limits;
 use crate::api::ask;
 use crate::context::RequestContext;
 use crate::format::{count, enum_words, span_of, time_of};
@@ -80,6 +82,9 @@ pub async fn list(
     let workers = workers(&ui, &namespace, String::new()).await;
     let mut names: BTreeSet<String> = recent.executions.into_iter().map(|row| row.task_queue).collect();
     names.extend(workers.iter().map(|worker| worker.task_queue.clone()));
+    let request = ListTaskQueueLimitsRequest { namespace: namespace.clone() };
+    let limited = ask(ui.api.admin().list_task_queue_limits(request)).await.unwrap_or_default().task_queues;
+    names.extend(limited.iter().map(|limits| limits.task_queue.clone()));
     names.remove("");
     let mut rows = Vec::new();
     for name in names.iter().take(QUEUES_MAX) {
@@ -96,7 +101,7 @@ pub async fn list(
             input #name type="search" name="name" required placeholder="Name of a task queue"; button.primary { "Open" }
         }
         div #rows data-region {
-            @if rows.is_empty() { div.nothing { p { "No workflow or worker names a task queue." } } } @else { (queues(&links, &rows)) }
+            @if rows.is_empty() { div.nothing { p { "No workflow or worker names a task queue." } } } @else { (queues(&links, &rows, &limited)) }
             @if !workers.is_empty() { h2 { "Workers " small { (workers.len()) } } (workers_table(&links, &workers)) }
         }
     };
@@ -106,7 +111,7 @@ pub async fn list(
 
 type Row<'a> = (&'a String, DescribeTaskQueueResponse, DescribeTaskQueueResponse);
 
-fn queues(links: &Links<'_>, rows: &[Row<'_>]) -> Markup {
+fn queues(links: &Links<'_>, rows: &[Row<'_>], limited: &[TaskQueueLimits]) -> Markup {
     let cells = |side: &DescribeTaskQueueResponse| {
         let stats = side.stats.unwrap_or_default();
         let waits = stats.approximate_backlog_count > 0 && side.pollers.is_empty();
@@ -125,7 +130,14 @@ fn queues(links: &Links<'_>, rows: &[Row<'_>]) -> Markup {
             }
             tbody {
                 @for (name, tasks, activities) in rows {
-                    tr { td { a.mono href=(links.task_queue(name)) { (name) } } (cells(tasks)) (cells(activities)) }
+                    @let limits = limited.iter().find(|limits| limits.task_queue == **name);
+                    tr {
+                        td {
+                            a.mono href=(links.task_queue(name)) { (name) }
+                            @if let Some(limits) = limits { " " span.muted { (queue_limits::summary(limits)) } }
+                        }
+                        (cells(tasks)) (cells(activities))
+                    }
                 }
             }
         }
@@ -175,18 +187,24 @@ pub async fn page(
         (activities_words, describe(&ui, &namespace, &name, activities).await?),
     ];
     let workers = workers(&ui, &namespace, equals("TaskQueue", &name)).await;
+    let limits = queue_limits::read(&ui, &namespace, &name).await;
     let body = html! {
         div.title {
             nav.crumbs aria-label="Breadcrumb" { a href=(links.page("task-queues")) { "Task queues" } }
             h1.mono { (name) }
         }
-        p { a href=(links.workflows(&equals("TaskQueue", &name))) { "Workflows of this queue" } }
+        p {
+            a href=(links.workflows(&equals("TaskQueue", &name))) { "Workflows of this queue" } " · "
+            a href=(links.activities(&equals("TaskQueue", &name))) { "Its standalone activities" }
+        }
         div #queue data-region {
             div.columns { @for (words, side) in &sides { (self::side(words, side)) } }
             @if !workers.is_empty() { h2 { "Workers" } (workers_table(&links, &workers)) }
+            @if let Some(limits) = &limits { (queue_limits::usage(limits)) }
         }
+        @if let Some(limits) = &limits { (queue_limits::form(&links, &context, limits)) }
     };
-    let seen = print(&sides[0].1, &sides[1].1);
+    let seen = print(&sides[0].1, &sides[1].1, &limits.unwrap_or_default());
     let events = Some(live::address(&format!("{}/events", links.task_queue(&name)), seen));
     let shell = Shell { section: Section::TaskQueues, namespace: Some(&namespace), title: &name, events };
     Ok(shell.answer(&ui, &context, body).await)
@@ -233,11 +251,15 @@ pub async fn events(
         async move {
             let tasks = describe(&ui, &namespace, &name, TaskQueueType::Workflow).await.ok()?;
             let activities = describe(&ui, &namespace, &name, TaskQueueType::Activity).await.ok()?;
-            print(&tasks, &activities)
+            print(&tasks, &activities, &queue_limits::read(&ui, &namespace, &name).await.unwrap_or_default())
         }
     })
 }
 
-fn print(tasks: &DescribeTaskQueueResponse, activities: &DescribeTaskQueueResponse) -> live::Print {
-    Some(live::print(tasks)?.rotate_left(1) ^ live::print(activities)?)
+fn print(
+    tasks: &DescribeTaskQueueResponse,
+    activities: &DescribeTaskQueueResponse,
+    limits: &TaskQueueLimits,
+) -> live::Print {
+    Some(live::print(limits)?.rotate_left(2) ^ live::print(tasks)?.rotate_left(1) ^ live::print(activities)?)
 }

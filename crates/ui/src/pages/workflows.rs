@@ -37,9 +37,10 @@ const COUNTS_WITHIN: Duration = Duration::from_millis(80);
 const STATUS_FIELD: &str = "ExecutionStatus";
 
 /// Views that everybody has: name, and filter.
-const VIEWS: [(&str, &str); 5] = [
+const VIEWS: [(&str, &str); 6] = [
     ("All", ""),
     ("Running", "ExecutionStatus = 'Running'"),
+    ("Stuck on an activity", super::STUCK),
     ("Failed or timed out", "ExecutionStatus IN ('Failed', 'TimedOut', 'Terminated')"),
     ("Without a parent", "ParentWorkflowId IS NULL"),
     ("Started by schedules", "TemporalScheduledById IS NOT NULL"),

@@ -10,8 +10,14 @@ use crate::ledger::Ledger;
 use crate::oracle::replicas_agree::holders;
 use crate::violation::{Invariant, hold};
 
-const LISTS: [ListSpace; 5] =
-    [ListSpace::NexusOperations, ListSpace::Open, ListSpace::Closed, ListSpace::Schedules, ListSpace::Batches];
+const LISTS: [ListSpace; 6] = [
+    ListSpace::Activities,
+    ListSpace::NexusOperations,
+    ListSpace::Open,
+    ListSpace::Closed,
+    ListSpace::Schedules,
+    ListSpace::Batches,
+];
 
 /// The table of a cluster with so many first shards, as a node's disk has it.
 ///

@@ -19,6 +19,8 @@ use self::store::{MemStore, message_id, task_key, timer_key};
 use crate::client::NAMESPACE;
 use crate::violation::{Invariant, hold};
 
+#[path = "../../../../crates/engine/tests/support/activity_rows.rs"]
+mod activity_rows;
 #[path = "../../../../crates/engine/tests/support/nexus_rows.rs"]
 mod nexus_rows;
 #[allow(dead_code, missing_docs, clippy::unwrap_used, clippy::collapsible_match)]

@@ -79,6 +79,8 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     }
     if shape.level > features::FIRST && !shape.faults.iter().any(|fault| matches!(fault.kind, Kind::EngineBug(_))) {
         add_nexus(&mut shape, &mut Prng::new(u128::from(seed) << 64), span);
+        let own = &mut Prng::new(u128::from(seed) << 64 | 1);
+        shape.tenants.extend(one_in(own, 3).then(|| Tenant::draw_activities(own, span)));
     }
     if shape.archives {
         archive::add_faults(&mut shape, prng, span);

@@ -448,6 +448,7 @@ impl Script {
             poll_request_id: format!("poll-{}", self.polls),
             poll: Some(poll),
             workflow_target: self.machine.target.clone(),
+            ..Default::default()
         };
         self.apply_to(&row.workflow_id, Op::StartActivityTask(start));
     }
@@ -457,7 +458,7 @@ impl Script {
         let (target, fields) = match line.rest.strip_prefix("by ") {
             Some(rest) => {
                 let (id, fields) = rest.split_once(' ').unwrap_or((rest, ""));
-                let by = log::ActivityById { run_id: String::new(), activity_id: id.to_string() };
+                let by = log::ActivityById { activity_id: id.to_string(), ..Default::default() };
                 (Target::ById(by), fields.to_string())
             }
             None => (Target::Token(self.activity_task.clone().unwrap_or_default()), line.rest.clone()),

@@ -9,17 +9,18 @@ use mainstay_api::peer::{self, FoundResetPoint, call};
 use mainstay_api::temporal::batch::v1::BatchOperationReset;
 use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::common::v1::reset_options::Target;
-use mainstay_api::temporal::enums::v1::{EventType, ResetType};
+use mainstay_api::temporal::enums::v1::{EventType, ExecutionType, ResetType};
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::temporal::workflow::v1::ResetPoints;
 use mainstay_api::temporal::workflowservice::v1::start_batch_operation_request::Operation;
 use mainstay_api::temporal::workflowservice::v1::{
-    DeleteWorkflowExecutionRequest, RequestCancelWorkflowExecutionRequest, ResetWorkflowExecutionRequest,
-    SignalWorkflowExecutionRequest, TerminateWorkflowExecutionRequest, UpdateWorkflowExecutionOptionsRequest,
+    DeleteActivityExecutionRequest, DeleteWorkflowExecutionRequest, RequestCancelActivityExecutionRequest,
+    RequestCancelWorkflowExecutionRequest, ResetWorkflowExecutionRequest, SignalWorkflowExecutionRequest,
+    TerminateActivityExecutionRequest, TerminateWorkflowExecutionRequest, UpdateWorkflowExecutionOptionsRequest,
 };
 use mainstay_base::{RunId, Timestamp};
-use mainstay_engine::batch::{Job, request_id};
-use mainstay_engine::{EntityKey, Error};
+use mainstay_engine::batch::{Job, request_id, target_type};
+use mainstay_engine::{EntityKey, Error, standalone_activity};
 use mainstay_runtime::Runtime;
 use prost::Message;
 
@@ -86,6 +87,7 @@ fn activities_command(operation: &Operation, execution: &WorkflowExecution) -> R
         identity: identity.clone(),
         which: which.or(Some(Which::All(true))),
         operation: Some(what),
+        ..OperateActivities::default()
     }))
 }
 
@@ -109,12 +111,11 @@ pub(super) async fn operate<R: Runtime>(
         Some(Operation::ResetOperation(reset)) => reset_command(node, namespace, job, reset, execution).await?,
         _ => command_for(namespace, job, execution)?,
     };
-    let command = Command {
-        namespace_id: namespace.id.clone(),
-        workflow_id: execution.workflow_id.clone(),
-        op: Some(op),
-        ..Command::default()
+    let workflow_id = match target_type(job.request.operation.as_ref()) {
+        ExecutionType::Activity => standalone_activity::entity_id(&execution.workflow_id),
+        _ => execution.workflow_id.clone(),
     };
+    let command = Command { namespace_id: namespace.id.clone(), workflow_id, op: Some(op), ..Command::default() };
     match propose::run_command(node, command).await {
         Ok(_) | Err(Error::NotFound(_)) => Ok(()),
         Err(error) => Err(error),
@@ -252,7 +253,7 @@ fn point_of_build(
 
 /// The command for one target, except for a reset.
 fn command_for(namespace: &Namespace, job: &Job, execution: &WorkflowExecution) -> Result<Op, Error> {
-    let (name, target) = (namespace.name.clone(), Some(execution.clone()));
+    let (name, target, run_id) = (namespace.name.clone(), Some(execution.clone()), execution.run_id.clone());
     let request_id = request_id(&job.record, &execution.workflow_id, &execution.run_id);
     Ok(match job.request.operation.as_ref() {
         Some(Operation::TerminationOperation(o)) => Op::Terminate(TerminateWorkflowExecutionRequest {
@@ -291,6 +292,27 @@ fn command_for(namespace: &Namespace, job: &Job, execution: &WorkflowExecution) 
                 update_mask: o.update_mask.clone(),
                 identity: o.identity.clone(),
             })
+        }
+        Some(Operation::CancelActivitiesOperation(o)) => {
+            Op::CancelStandaloneActivity(RequestCancelActivityExecutionRequest {
+                run_id,
+                request_id,
+                identity: o.identity.clone(),
+                reason: o.reason.clone(),
+                ..Default::default()
+            })
+        }
+        Some(Operation::TerminateActivitiesOperation(o)) => {
+            Op::TerminateStandaloneActivity(TerminateActivityExecutionRequest {
+                run_id,
+                request_id,
+                identity: o.identity.clone(),
+                reason: o.reason.clone(),
+                ..Default::default()
+            })
+        }
+        Some(Operation::DeleteActivitiesOperation(_)) => {
+            Op::DeleteStandaloneActivity(DeleteActivityExecutionRequest { run_id, ..Default::default() })
         }
         Some(other) => return activities_command(other, execution),
         None => return Err(Error::Unimplemented("this batch operation is not implemented".into())),

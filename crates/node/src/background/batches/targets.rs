@@ -4,9 +4,10 @@
 //! not shift the rest.
 
 use mainstay_api::temporal::common::v1::WorkflowExecution;
+use mainstay_api::temporal::enums::v1::ExecutionType;
 use mainstay_api::temporal::workflowservice::v1::start_batch_operation_request::Operation;
-use mainstay_engine::Error;
-use mainstay_engine::batch::Job;
+use mainstay_engine::batch::{Job, target_type};
+use mainstay_engine::{Error, standalone_activity};
 use mainstay_runtime::Runtime;
 
 use crate::lists::gather;
@@ -38,7 +39,10 @@ pub(super) async fn targets<R: Runtime>(
     if job.request.visibility_query.is_empty() {
         return Ok(named(job, size, begins));
     }
-    let ask = Ask::new(namespace, Listed::Targets, filter(job));
+    let are_activities = target_type(job.request.operation.as_ref()) == ExecutionType::Activity;
+    let ask = Ask::new(namespace, if are_activities { Listed::Activities } else { Listed::Targets }, filter(job));
+    let id_of =
+        |entity_id: String| if are_activities { standalone_activity::id_of(&entity_id).into() } else { entity_id };
     let total = if begins { gather::gather_counts(node, ask.clone()).await?.count } else { 0 };
     let since = changed_since(job);
     let mut ask = ask.page(size, job.record.position.to_vec());
@@ -49,7 +53,7 @@ pub(super) async fn targets<R: Runtime>(
         let targets: Vec<Target> = rows
             .map(|row| Target {
                 position: write_token(&row),
-                execution: WorkflowExecution { workflow_id: row.workflow_id, run_id: row.run_id },
+                execution: WorkflowExecution { workflow_id: id_of(row.workflow_id), run_id: row.run_id },
             })
             .collect();
         if !targets.is_empty() || ask.token.is_empty() {
@@ -87,7 +91,10 @@ fn changed_since(job: &Job) -> i64 {
 fn filter(job: &Job) -> String {
     let query = &job.request.visibility_query;
     match &job.request.operation {
-        Some(Operation::DeletionOperation(_) | Operation::ResetOperation(_)) | None => query.clone(),
+        Some(
+            Operation::DeletionOperation(_) | Operation::DeleteActivitiesOperation(_) | Operation::ResetOperation(_),
+        )
+        | None => query.clone(),
         Some(_) => format!("({query}) AND (ExecutionStatus = 'Running' OR ExecutionStatus = 'Paused')"),
     }
 }

@@ -102,12 +102,20 @@ pub(super) fn fairness(row: &TaskRow, weights: Option<&Weights>) -> Fairness {
     if row.fairness_key.is_empty() {
         return Fairness::default();
     }
-    let mut hasher = DefaultHasher::new();
-    row.fairness_key.hash(&mut hasher);
     let own = if row.fairness_weight > 0.0 { row.fairness_weight } else { 1.0 };
     let weight = weights.and_then(|weights| weights.get(&row.fairness_key)).copied().unwrap_or(own);
     let weight_thousandths = (weight.clamp(WEIGHT_MIN, WEIGHT_MAX) * 1_000.0) as u32;
-    Fairness { key: hasher.finish().max(1), weight_thousandths }
+    Fairness { key: fairness_key(&row.fairness_key), weight_thousandths }
+}
+
+/// A fairness key as the matching engine knows it. No key is 0.
+pub(super) fn fairness_key(text: &str) -> u64 {
+    if text.is_empty() {
+        return 0;
+    }
+    let mut hasher = DefaultHasher::new();
+    text.hash(&mut hasher);
+    hasher.finish().max(1)
 }
 
 pub(super) fn queue_of(row: &TaskRow, name: &str) -> QueueKey {

@@ -7,16 +7,18 @@
 //! queues go to the outbox (`offers`). An owner offers a task again if a poller took it and the task's leader does not
 //! report its start in time.
 
+pub(crate) mod concurrency;
 mod configuration;
 pub(crate) mod given;
 mod late_tasks;
+pub(crate) mod ledger;
 pub(crate) mod offers;
 pub(crate) mod owners;
 pub(crate) mod queries;
 pub(crate) mod versions;
 mod waiting_poll;
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::{Arc, Mutex};
 
 use mainstay_api::log::started_task;
@@ -36,6 +38,7 @@ use crate::state::admission::Workers;
 use crate::state::deployments::KnownDeployments;
 use crate::state::matching::given::{Given, Weights, is_sticky, queue_of, queue_of_speculative};
 use crate::state::matching::late_tasks::LateTasks;
+use crate::state::matching::ledger::Ledger;
 use crate::state::matching::offers::OfferOutbox;
 use crate::state::matching::owners::Owners;
 use crate::state::matching::waiting_poll::WaitingPoll;
@@ -104,6 +107,8 @@ struct Inner {
     /// The task that is being offered. If it is matched now, a poller waited for it.
     offering: Option<TaskId>,
     late: LateTasks,
+    /// Of all queues that are limited or paused. Only those of this node are counted.
+    ledgers: BTreeMap<QueueKey, Ledger>,
 }
 
 /// The task queues of this node, and the tasks that it offers to other nodes.
@@ -115,6 +120,8 @@ pub(crate) struct Dispatch {
     deployments: Arc<KnownDeployments>,
     /// Notified when the next deadline is earlier than the last tick returned.
     pub(crate) deadline_moved: Notify,
+    /// Notified when this node may have another limited queue.
+    pub(crate) limits_changed: Notify,
 }
 
 impl Dispatch {
@@ -130,6 +137,7 @@ impl Dispatch {
             clustered,
             offering: None,
             late: LateTasks::default(),
+            ledgers: BTreeMap::new(),
         };
         Self {
             inner: Mutex::new(inner),
@@ -137,6 +145,7 @@ impl Dispatch {
             queues,
             deployments,
             deadline_moved: Notify::new(),
+            limits_changed: Notify::new(),
         }
     }
 
@@ -155,6 +164,7 @@ impl Dispatch {
         if owners.epoch < inner.heard_epoch {
             self.outbox.clear(owners.epoch);
             inner.owners = owners;
+            self.reassign_ledgers(&mut inner, now);
             return;
         }
         let Inner { matching, held, .. } = &mut *inner;
@@ -177,6 +187,7 @@ impl Dispatch {
         self.outbox.clear(owners.epoch);
         inner.owners = owners;
         self.carry_out(&mut inner, outputs, now);
+        self.reassign_ledgers(&mut inner, now);
     }
 
     /// Takes offers of another node's leaders for queues that this node owns.
@@ -219,6 +230,12 @@ impl Dispatch {
                         self.hold_here(&mut inner, Given::Speculative(offer), queue, sticky, now);
                     }
                 }
+                (
+                    Some(what @ (What::PermitTaken(_) | What::PermitReturned(_) | What::PermitsInDoubt(_))),
+                    Some(queue),
+                ) => {
+                    self.note_permit(&mut inner, offer.group, &queue, &what, now);
+                }
                 (Some(What::StickyUnavailable(_)) | None, _) | (_, None) => {}
             }
         }
@@ -226,9 +243,13 @@ impl Dispatch {
 
     /// Offers a task row in its own queue. Does nothing if the row waits there already.
     pub(crate) fn offer_row(&self, group: u32, row: TaskRow, now: Timestamp) {
+        let row = TaskRow { permit: None, ..row };
         let queue = queue_of(&row, &row.task_queue);
         let mut inner = lock(&self.inner);
-        inner.late.came(group, row.sequence, now);
+        // A task that waits for a permit says nothing about whether workers keep up.
+        if !inner.ledgers.contains_key(&queue) {
+            inner.late.came(group, row.sequence, now);
+        }
         self.offer_locked(&mut inner, Given::Row { group, row }, queue, now);
     }
 
@@ -552,11 +573,15 @@ impl Dispatch {
                 Output::Match { task, poller } => {
                     let Some(offered) = inner.held.forget(task) else { continue };
                     let waiter = inner.held.pollers.remove(&poller);
-                    let lost = match waiter {
-                        Some(waiter) => waiter.sender.send(Some(offered.given.clone())).is_err(),
-                        None => true,
+                    let given = Some(inner.permitted(&offered.queue, offered.given.clone()));
+                    let sent = match waiter {
+                        Some(waiter) => waiter.sender.send(given),
+                        None => Err(given),
                     };
-                    if lost {
+                    if let Err(lost) = sent {
+                        if let Some(Given::Row { group, row }) = &lost {
+                            self.tell_of_row(inner, *group, row, What::PermitReturned, now);
+                        }
                         self.offer_locked(inner, offered.given, offered.queue, now);
                     } else {
                         let at_once = inner.offering == Some(task);
@@ -633,132 +658,4 @@ impl Tracked {
 }
 
 #[cfg(test)]
-mod tests {
-    use futures_util::FutureExt;
-    use mainstay_api::record::{ClusterRecord, MemberRecord, task_row};
-    use mainstay_matching::QueueKind;
-
-    use super::*;
-
-    fn owners(epoch: u64, live: &[u64]) -> Owners {
-        let members = live.iter().map(|id| MemberRecord { node_id: *id, alive: true, ..MemberRecord::default() });
-        Owners::new(4, &ClusterRecord { epoch, members: members.collect() })
-    }
-
-    #[test]
-    fn what_is_offered_as_of_a_later_epoch_stays_until_that_is_known() {
-        let dispatch = Dispatch::new(4, true, Queues::new(Arc::default()), Arc::default());
-        let now = Timestamp::from_nanos(1);
-        let all = owners(3, &[1, 4]);
-        let key = |number| QueueKey { namespace_id: "n".into(), name: format!("q{number}"), kind: QueueKind::Activity };
-        let queue = (0..).map(key).find(|queue| all.is_mine(queue)).expect("one of all queues");
-        let row = TaskRow {
-            kind: task_row::Kind::Activity as i32,
-            namespace_id: queue.namespace_id.clone(),
-            task_queue: queue.name.clone(),
-            sequence: 7,
-            ..TaskRow::default()
-        };
-        let offer = Given::Row { group: 1, row }.offer(&queue, false, 1);
-        // The node was down for an epoch. It learns that only after a leader has offered it a task for the next epoch.
-        dispatch.set_owners(owners(1, &[1, 4]), now);
-        dispatch.receive(Offers { epoch: 3, offers: vec![offer] }, now);
-        dispatch.set_owners(owners(2, &[1]), now);
-        dispatch.set_owners(all, now);
-        assert_eq!(dispatch.held().1, 1);
-        dispatch.set_owners(owners(4, &[1]), now);
-        assert_eq!(dispatch.held().1, 0);
-    }
-
-    #[tokio::test]
-    async fn a_poll_that_ends_still_gets_what_is_being_started_for_it() {
-        let dispatch = Dispatch::new(1, false, Queues::new(Arc::default()), Arc::default());
-        let now = Timestamp::from_nanos(1);
-        let queue = QueueKey { namespace_id: "n".into(), name: "q".into(), kind: QueueKind::Workflow };
-        for is_started in [true, false] {
-            let mut poll = dispatch.poll(queue.clone(), Poller::default(), Arc::new(move || now));
-            let (reservation, _) = dispatch.reserve(&queue, now).expect("a poll waits");
-            dispatch.unload(queue.clone(), now);
-            let mut ended = Box::pin(poll.ended());
-            assert!(ended.as_mut().now_or_never().is_none(), "it is not known yet");
-            if is_started {
-                dispatch.fulfil(&reservation, started_task::Task::WorkflowTask(Default::default()), now);
-            } else {
-                dispatch.release(reservation, now);
-            }
-            assert_eq!(ended.await.expect("the owner stays").is_some(), is_started);
-        }
-        assert!(dispatch.reserve(&queue, now).is_none(), "nobody waits any more");
-    }
-
-    fn row(queue: &QueueKey, sequence: u64) -> TaskRow {
-        TaskRow {
-            kind: task_row::Kind::Activity as i32,
-            namespace_id: queue.namespace_id.clone(),
-            task_queue: queue.name.clone(),
-            sequence,
-            ..TaskRow::default()
-        }
-    }
-
-    #[test]
-    fn a_task_whose_poll_ended_goes_to_one_other_poll() {
-        let dispatch = Dispatch::new(1, false, Queues::new(Arc::default()), Arc::default());
-        let now = Timestamp::from_nanos(1);
-        let queue = QueueKey { namespace_id: "n".into(), name: "q".into(), kind: QueueKind::Activity };
-        let poll = || dispatch.poll(queue.clone(), Poller::default(), Arc::new(move || now));
-        let ended = poll();
-        dispatch.offer_row(1, row(&queue, 7), now);
-        dispatch.offer_row(1, row(&queue, 8), now);
-        dispatch.offer_row(1, row(&queue, 8), now);
-        assert_eq!(dispatch.held().1, 1, "one has a poll, and the other waits once");
-        drop(ended);
-        let (mut first, mut second, mut third) = (poll(), poll(), poll());
-        let given = |poll: &mut WaitingPoll<'_>| match poll.given().now_or_never() {
-            Some(Ok(Some(Given::Row { row, .. }))) => row.sequence,
-            _ => 0,
-        };
-        let mut sequences = [given(&mut first), given(&mut second), given(&mut third)];
-        sequences.sort_unstable();
-        assert_eq!(sequences, [0, 7, 8]);
-    }
-
-    #[test]
-    fn a_leader_notices_a_backlog_in_the_queue_of_another_node() {
-        let dispatch = Dispatch::new(4, true, Queues::new(Arc::default()), Arc::default());
-        let at = |ms: i64| Timestamp::from_nanos(ms * 1_000_000);
-        let all = owners(1, &[1, 4]);
-        let key = |number| QueueKey { namespace_id: "n".into(), name: format!("q{number}"), kind: QueueKind::Activity };
-        let queue = (0..).map(key).find(|queue| !all.is_mine(queue)).expect("one of all queues");
-        dispatch.set_owners(all, at(0));
-        for sequence in 7..20 {
-            dispatch.offer_row(1, row(&queue, sequence), at(0));
-        }
-        // As the engine does, which makes the row anew to remove it.
-        let start = |sequence, ms| {
-            dispatch.retract_row(1, &TaskRow { created_ns: at(ms).as_nanos(), ..row(&queue, sequence) }, at(ms));
-        };
-        start(7, 600);
-        assert_eq!(dispatch.workers(at(600)), Workers::Wait, "one task says nothing");
-        (8..20).for_each(|sequence| start(sequence, 1_200));
-        assert_eq!(dispatch.workers(at(1_300)), Workers::AreBehind);
-        assert_eq!(dispatch.workers(at(3_000)), Workers::Wait, "no other has waited since");
-    }
-
-    #[test]
-    fn an_owner_offers_a_task_again_unless_its_start_is_reported() {
-        let dispatch = Dispatch::new(4, true, Queues::new(Arc::default()), Arc::default());
-        let at = |seconds: i64| Timestamp::from_nanos(seconds * 1_000_000_000);
-        let queue = QueueKey { namespace_id: "n".into(), name: "q".into(), kind: QueueKind::Activity };
-        for sequence in [7, 8] {
-            let mut poll = dispatch.poll(queue.clone(), Poller::default(), Arc::new(move || at(1)));
-            dispatch.offer_row(1, row(&queue, sequence), at(1));
-            assert!(matches!(poll.given().now_or_never(), Some(Ok(Some(Given::Row { .. })))));
-        }
-        dispatch.retract_row(1, &row(&queue, 7), at(2));
-        dispatch.tick(at(5));
-        assert_eq!(dispatch.held().1, 0, "the second may still be started");
-        dispatch.tick(at(7));
-        assert_eq!(dispatch.held().1, 1, "its poller is gone");
-    }
-}
+mod tests;

@@ -47,6 +47,9 @@ impl Drop for WaitingPoll<'_> {
         drop(inner);
         self.receiver.close();
         if let Ok(Some(given)) = self.receiver.try_recv() {
+            if let Given::Row { group, row } = &given {
+                self.dispatch.permit_returned(*group, row, now);
+            }
             self.dispatch.give_back(given, now);
         }
     }

@@ -4,6 +4,7 @@
 //! are idempotent, and their workflows have no time-out that a wrong clock could bring forward. A tenant ends by itself
 //! and leaves no workflow running.
 
+mod activities;
 mod backlog;
 mod chain_model;
 mod closing;
@@ -30,6 +31,7 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, trace};
 
 use crate::violation::{Invariant, hold};
+use activities::Activities;
 use chain_model::ChainModel;
 use closing::Closing;
 use exactly_once::ExactlyOnce;
@@ -83,6 +85,8 @@ pub enum Kind {
     Closing(Closing),
     /// Nexus operations within the cluster, and with a second one.
     Nexus(Nexus),
+    /// Standalone activities and those of workflows in a queue with concurrency limits.
+    Activities(Activities),
 }
 
 impl Kind {
@@ -111,6 +115,7 @@ impl Kind {
             Self::ExactlyOnce(_) => "exactly-once",
             Self::Closing(_) => "closing",
             Self::Nexus(_) => nexus::CALLERS,
+            Self::Activities(_) => activities::NAMESPACE,
         }
     }
 }
@@ -144,6 +149,14 @@ impl Tenant {
         Self {
             at: Duration::from_micros(prng.below(span.as_micros() as u64 / 2)),
             kind: Kind::Nexus(Nexus::draw(prng, !has_keys)),
+        }
+    }
+
+    /// The tenant of concurrency limits.
+    pub fn draw_activities(prng: &mut Prng, span: Duration) -> Self {
+        Self {
+            at: Duration::from_micros(prng.below(span.as_micros() as u64 / 2)),
+            kind: Kind::Activities(Activities::draw(prng)),
         }
     }
 
@@ -211,6 +224,7 @@ impl Tenant {
             Kind::ExactlyOnce(it) => it.work(&namespace).await,
             Kind::Closing(it) => it.work(&namespace).await,
             Kind::Nexus(it) => it.work(&namespace).await,
+            Kind::Activities(it) => it.work(&namespace).await,
         }
         let running = namespace.list("ExecutionStatus = 'Running'", 100).await;
         hold(running.is_empty(), Invariant::AcknowledgedEffects, || {

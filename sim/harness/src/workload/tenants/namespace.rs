@@ -123,6 +123,17 @@ impl Namespace {
             coverage::met("stale-search-attributes");
             return true;
         }
+        // A node that lags does not know yet of the endpoint that allows a callback.
+        if said.contains("configured callback address") && self.name == super::nexus::HANDLERS {
+            coverage::met("stale-nexus-endpoints");
+            return true;
+        }
+        // These tenants begin before an upgrade is finalized, and a node that lags learns of that later still.
+        let is_too_new =
+            ["are upgraded", "are not enabled", "pagination is disabled"].iter().any(|text| said.contains(text));
+        if is_too_new && [super::activities::NAMESPACE, super::nexus::HANDLERS].contains(&self.name) {
+            return true;
+        }
         passing(method, status)
     }
 

@@ -3,6 +3,7 @@
 //!
 //! Workers decide by histories alone and the oracle reads nothing else, so both also work on a cluster that was restored from a backup.
 
+mod operation_kinds;
 mod oracle;
 mod workers;
 
@@ -29,7 +30,7 @@ use crate::coverage;
 
 /// The namespace of the callers, and that of the handlers. Both clusters have both.
 pub(super) const CALLERS: &str = "nexus";
-const HANDLERS: &str = "nexus-handlers";
+pub(super) const HANDLERS: &str = "nexus-handlers";
 /// The endpoints of the handlers in the caller's cluster, and in the other one.
 const LOCAL: &str = "local";
 const REMOTE: &str = "remote";
@@ -51,10 +52,14 @@ enum Behaviour {
     Vanishes,
     /// The system endpoint signals a workflow.
     Signals,
+    /// With an update of a workflow.
+    Updates,
+    /// With a standalone activity.
+    RunsActivity,
 }
 
 impl Behaviour {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 11] = [
         Self::Answers,
         Self::Fails,
         Self::Completes,
@@ -64,6 +69,8 @@ impl Behaviour {
         Self::Shares,
         Self::Vanishes,
         Self::Signals,
+        Self::Updates,
+        Self::RunsActivity,
     ];
 
     fn name(self) -> String {

@@ -37,7 +37,11 @@ pub(super) fn text(payload: Option<&Payload>) -> String {
 
 /// What a handler answers to an input.
 pub(super) fn result_of(behaviour: Behaviour, label: &str) -> String {
-    if behaviour == Behaviour::Shares { label.split('/').next().unwrap_or_default() } else { label }.into()
+    match behaviour {
+        Behaviour::Shares => label.split('/').next().unwrap_or_default().into(),
+        Behaviour::Updates => format!("{:?}", crate::conventions::update_result(label)),
+        _ => label.into(),
+    }
 }
 
 /// The Scheduled event of the operation that an event ends, and how.

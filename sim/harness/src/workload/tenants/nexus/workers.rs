@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::{join_all, join3};
 use mainstay_api::temporal::command::v1::{self as command, Command, command::Attributes as Order};
 use mainstay_api::temporal::common::v1::{Callback, Payload, Payloads, WorkflowExecution, WorkflowType, callback};
 use mainstay_api::temporal::enums::v1::{CommandType, EventType, WorkflowIdConflictPolicy, WorkflowIdReusePolicy};
@@ -23,6 +23,8 @@ use super::oracle::{ended, result_of, text};
 use super::{Behaviour, Call, Side};
 use crate::client::{TASK_QUEUE, decode, task_queue};
 use crate::coverage;
+use crate::worker::progress::Progress;
+use crate::worker::updates::Answers;
 
 /// The type of callers. That of any other workflow is the [`Behaviour`] of its operation.
 pub(super) const CALLER: &str = "caller";
@@ -33,7 +35,9 @@ const POLLERS: usize = 2;
 pub(super) async fn run(side: &Side) {
     let workflows =
         [&side.callers, &side.handlers].repeat(POLLERS).into_iter().map(|it| run_workflows(it.reconnected()));
-    join(join_all(workflows), join_all((0..POLLERS).map(|_| run_handlers(side.handlers.reconnected())))).await;
+    let handlers = (0..POLLERS).map(|_| run_handlers(side.handlers.reconnected()));
+    join3(join_all(workflows), join_all(handlers), super::operation_kinds::run_activities(side.handlers.reconnected()))
+        .await;
 }
 
 async fn run_workflows(namespace: Namespace) {
@@ -44,10 +48,21 @@ async fn run_workflows(namespace: Namespace) {
             true => decode(task.history.as_ref()),
             false => namespace.history(&run).await,
         };
+        let kind = task.workflow_type.unwrap_or_default().name;
+        let mut answers = Answers::default();
+        if kind == Behaviour::Updates.name() {
+            answers = Answers::of(&Progress::of(&events), &task.messages);
+            if answers.messages.iter().any(|message| message.id.ends_with("/complete")) {
+                answers.commands.extend(complete(String::new()));
+            }
+        } else {
+            answers.commands = decide(&run.workflow_id, &kind, &events);
+        }
         let request = api::RespondWorkflowTaskCompletedRequest {
             namespace: namespace.name.into(),
             task_token: task.task_token,
-            commands: decide(&run.workflow_id, &task.workflow_type.unwrap_or_default().name, &events),
+            commands: answers.commands,
+            messages: answers.messages,
             ..Default::default()
         };
         match retry!(namespace, stub.respond_workflow_task_completed, request) {
@@ -245,11 +260,24 @@ async fn handle_start(namespace: &Namespace, start: StartOperationRequest) -> St
     }
     let mut target = callback::Nexus { url: start.callback, header: start.callback_header };
     target.header.insert(header::OPERATION_TOKEN.into(), workflow_id.clone());
+    let completion_callbacks = vec![Callback { variant: Some(callback::Variant::Nexus(target)), links: Vec::new() }];
+    match behaviour {
+        Behaviour::Updates => {
+            return super::operation_kinds::update(namespace, &workflow_id, label, completion_callbacks)
+                .await
+                .map_or(started, |_| answer());
+        }
+        Behaviour::RunsActivity => {
+            super::operation_kinds::start_activity(namespace, workflow_id, result, completion_callbacks).await;
+            return started;
+        }
+        _ => {}
+    }
     let request = api::StartWorkflowExecutionRequest {
         workflow_type: Some(WorkflowType { name: start.operation }),
         input: one(json(result.clone())),
         request_id: start.request_id,
-        completion_callbacks: vec![Callback { variant: Some(callback::Variant::Nexus(target)), links: Vec::new() }],
+        completion_callbacks,
         workflow_id_conflict_policy: WorkflowIdConflictPolicy::UseExisting as i32,
         workflow_id_reuse_policy: WorkflowIdReusePolicy::AllowDuplicate as i32,
         on_conflict_options: Some(OnConflictOptions {
@@ -259,20 +287,6 @@ async fn handle_start(namespace: &Namespace, start: StartOperationRequest) -> St
         }),
         ..namespace.start_request(&workflow_id)
     };
-    let mut failures = 0;
-    loop {
-        match retry!(namespace, stub.start_workflow_execution, request.clone()) {
-            Ok(_) => return started,
-            // A node that lags does not know yet of the upgrade, or of the endpoint that allows the callback.
-            Err(status)
-                if ["configured callback address", "are upgraded"]
-                    .iter()
-                    .any(|said| status.message().contains(said)) =>
-            {
-                coverage::met("stale-nexus-endpoints");
-                super::back_off(&mut failures).await;
-            }
-            Err(status) => namespace.refused("start_workflow_execution", &status),
-        }
-    }
+    succeed!(namespace, stub.start_workflow_execution, request);
+    started
 }

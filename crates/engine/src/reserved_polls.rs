@@ -14,8 +14,8 @@ use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::features;
 
 use crate::state::transaction::Transaction;
-use crate::tasks::{activities, workflow_task};
-use crate::{Answer, Stop};
+use crate::tasks::workflow_task;
+use crate::{Answer, Stop, activity_commands};
 
 /// Starts what the entry at hand made for reserved polls, in the order in which it was made.
 pub(crate) fn start<'a>(tx: &mut Transaction<'a>, polls: &'a [ReservedPoll]) -> Answer<Vec<StartedTask>> {
@@ -50,6 +50,8 @@ fn start_for(tx: &mut Transaction<'_>, row: &TaskRow, poll: &ReservedPoll) -> An
     let queue = TaskQueue { name: poll.task_queue.clone(), kind: kind as i32, normal_name: String::new() };
     let (identity, task_queue) = (poll.identity.clone(), Some(queue));
     let reply = if poll.activity {
+        let log::PollingWorker { instance_key, control_queue, sdk_name, sdk_version } =
+            poll.worker.clone().unwrap_or_default();
         let command = log::StartActivityTask {
             run_id: row.run_id.clone(),
             scheduled_event_id: row.scheduled_event_id,
@@ -57,13 +59,18 @@ fn start_for(tx: &mut Transaction<'_>, row: &TaskRow, poll: &ReservedPoll) -> An
             task_sequence: row.sequence,
             poll_request_id: poll.request_id.clone(),
             workflow_target: None,
+            permit: None,
+            sdk_name,
+            sdk_version,
             poll: Some(api::PollActivityTaskQueueRequest {
+                worker_instance_key: instance_key,
+                worker_control_task_queue: control_queue,
                 identity,
                 task_queue,
                 ..api::PollActivityTaskQueueRequest::default()
             }),
         };
-        activities::start_polled(tx, &command)?
+        activity_commands::start_polled(tx, &command)?
     } else {
         let command = log::StartWorkflowTask {
             run_id: row.run_id.clone(),

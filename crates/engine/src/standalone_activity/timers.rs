@@ -1,0 +1,35 @@
+//! The timers of a standalone activity: its deadlines and backoffs, those of its callbacks, and the end of its retention.
+
+use mainstay_api::record::{TimerRow, timer_row::Kind};
+
+use crate::Answer;
+use crate::nexus::callbacks;
+use crate::standalone_activity::run::ActivityRun;
+use crate::standalone_activity::worker;
+use crate::state::transaction::Transaction;
+use crate::tasks::activities::attempts;
+use crate::tasks::activities::endings::Lapse;
+
+pub(crate) fn fire(tx: &mut Transaction<'_>, row: &TimerRow) -> Answer<()> {
+    if !tx.has_timer(row)? {
+        return Ok(());
+    }
+    tx.remove_timer(row.clone());
+    let Some(mut run) = ActivityRun::find(tx, &row.run_id)? else { return Ok(()) };
+    match row.kind() {
+        Kind::Retention if !run.is_open() => return Ok(run.erase(tx)?),
+        Kind::Activity if run.activity.timer_ns == row.due_ns => {
+            if let Some(kind) = attempts::timer_fired(tx, &run.record, &mut run.activity) {
+                worker::time_out(tx, &mut run, Lapse::Deadline(kind))?;
+            }
+        }
+        Kind::Callback => {
+            for callback in run.record.callbacks.iter_mut().filter(|callback| callback.id == row.id) {
+                callbacks::retry_if_due(tx, &row.run_id, callback);
+            }
+        }
+        _ => return Ok(()),
+    }
+    run.save(tx);
+    Ok(())
+}

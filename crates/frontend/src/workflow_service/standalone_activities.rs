@@ -1,0 +1,192 @@
+//! Standalone activities: those that a client starts without a workflow. Workers and operators use the calls of all activities.
+
+use std::time::Duration;
+
+use mainstay_api::log::{StartStandaloneActivity, command::Op, reply};
+use mainstay_api::peer::{ActivityRead, ReadActivity};
+use mainstay_api::temporal::workflowservice::v1::*;
+use mainstay_engine::Error;
+use mainstay_engine::standalone_activity::{Shown, description, entity_id};
+use mainstay_node::service::{Namespace, Service};
+use mainstay_runtime::Runtime;
+
+use super::visibility::page_size;
+use super::{Call, Frontend, unexpected};
+use crate::deadline::Budget;
+use crate::status::{Answer, Refusal, invalid};
+use crate::validate::{self, standalone_activity};
+
+impl<R: Runtime, S: Service> Frontend<R, S> {
+    pub(super) fn require_standalone_activities(&self, namespace: &Namespace) -> Answer<()> {
+        let why = match (
+            self.switches(namespace).standalone_activities,
+            self.config.switches_of(&namespace.name).standalone_activities,
+        ) {
+            (true, _) => return Ok(()),
+            (false, true) => "Standalone activities are available once all nodes of the cluster are upgraded",
+            (false, false) => "Standalone activity is disabled",
+        };
+        Err(Error::Unimplemented(why.into()).into())
+    }
+
+    fn namespace_of_activities(&self, name: &str) -> Answer<Namespace> {
+        let namespace = self.namespace(name)?;
+        self.require_standalone_activities(&namespace).map(|()| namespace)
+    }
+
+    pub(super) async fn start_activity_execution(
+        &self,
+        call: Call<StartActivityExecutionRequest>,
+    ) -> Answer<StartActivityExecutionResponse> {
+        let mut request = call.request;
+        let namespace = self.namespace_for_start(&request.namespace)?;
+        self.require_standalone_activities(&namespace)?;
+        let listed_attributes = standalone_activity::normalise_start(&mut request, &namespace, self.blobs(&namespace))?;
+        standalone_activity::normalise_attachments(
+            &mut request,
+            self.switches(&namespace).activity_callbacks,
+            &self.service,
+        )?;
+        validate::request_id::<R>(&mut request.request_id)?;
+        let entity_id = entity_id(&request.activity_id);
+        let op = Op::StartStandaloneActivity(StartStandaloneActivity { request: Some(request), listed_attributes });
+        match self.execute(&namespace, &entity_id, op).await.map(|reply| reply.reply) {
+            Ok(Some(reply::Reply::StartStandaloneActivity(response))) => Ok(response),
+            Ok(other) => unexpected(other),
+            Err(Refusal::Error(Error::AlreadyStarted { message, start_request_id, run_id, .. })) => {
+                Err(Refusal::ActivityAlreadyStarted { message, start_request_id, run_id })
+            }
+            Err(refusal) => Err(refusal),
+        }
+    }
+
+    /// Empty if the activity has not come far enough in time.
+    async fn read_activity(&self, read: ReadActivity, budget: Budget, valid_for: Duration) -> Answer<ActivityRead> {
+        if !read.awaits_close && read.after_transitions == 0 {
+            return Ok(self.service.read_activity(read, Duration::ZERO).await?);
+        }
+        let timeout = budget.within(self.config.history_timeout.min(valid_for));
+        let read = self.closing.unless(self.service.read_activity(read, timeout)).await;
+        Ok(read.transpose()?.unwrap_or_default())
+    }
+
+    /// The long poll token is the read that waits for the next change.
+    pub(super) async fn describe_activity_execution(
+        &self,
+        call: Call<DescribeActivityExecutionRequest>,
+    ) -> Answer<DescribeActivityExecutionResponse> {
+        let r = call.request;
+        let namespace_id = self.namespace_of_activities(&r.namespace)?.id.clone();
+        standalone_activity::ids(&r.activity_id, &r.run_id)?;
+        let mut read = ReadActivity {
+            namespace_id,
+            activity_id: r.activity_id,
+            run_id: r.run_id,
+            with_input: r.include_input,
+            ..Default::default()
+        };
+        if !r.long_poll_token.is_empty() {
+            if read.run_id.is_empty() {
+                return Err(invalid("run id is required when long poll token is provided"));
+            }
+            let token = self
+                .seal()
+                .open::<ReadActivity>(&r.long_poll_token)
+                .ok_or_else(|| invalid("invalid long poll token"))?;
+            if !token.run_id.eq_ignore_ascii_case(&read.run_id) {
+                return Err(invalid("long poll token does not match execution"));
+            }
+            read.after_transitions = token.after_transitions;
+        }
+        let ActivityRead { record: Some(record), blocked_callbacks } =
+            self.read_activity(read, call.budget, call.valid_for).await?
+        else {
+            return Ok(DescribeActivityExecutionResponse::default());
+        };
+        let next =
+            ReadActivity { run_id: record.run_id.clone(), after_transitions: record.transitions, ..Default::default() };
+        let shown = Shown {
+            outcome: r.include_outcome,
+            heartbeat_details: r.include_heartbeat_details,
+            last_failure: r.include_last_failure,
+            blocked_callbacks: &blocked_callbacks,
+        };
+        let described = description(record, shown).map_err(unreadable)?;
+        Ok(DescribeActivityExecutionResponse { long_poll_token: self.seal().close(&next).into(), ..described })
+    }
+
+    pub(super) async fn poll_activity_execution(
+        &self,
+        call: Call<PollActivityExecutionRequest>,
+    ) -> Answer<PollActivityExecutionResponse> {
+        let PollActivityExecutionRequest { namespace, activity_id, run_id } = call.request;
+        let namespace_id = self.namespace_of_activities(&namespace)?.id.clone();
+        standalone_activity::ids(&activity_id, &run_id)?;
+        let read = ReadActivity { namespace_id, activity_id, run_id, awaits_close: true, ..Default::default() };
+        let Some(record) = self.read_activity(read, call.budget, call.valid_for).await?.record else {
+            return Ok(PollActivityExecutionResponse::default());
+        };
+        let shown = Shown { outcome: true, heartbeat_details: false, last_failure: false, blocked_callbacks: &[] };
+        let DescribeActivityExecutionResponse { run_id, outcome, .. } =
+            description(record, shown).map_err(unreadable)?;
+        Ok(PollActivityExecutionResponse { run_id, outcome })
+    }
+
+    pub(super) async fn request_cancel_activity_execution(
+        &self,
+        call: Call<RequestCancelActivityExecutionRequest>,
+    ) -> Answer<RequestCancelActivityExecutionResponse> {
+        let mut r = call.request;
+        let namespace = self.namespace_of_activities(&r.namespace)?;
+        standalone_activity::ids(&r.activity_id, &r.run_id)?;
+        standalone_activity::change(&r.request_id, &r.identity)?;
+        validate::request_id::<R>(&mut r.request_id)?;
+        self.execute(&namespace, &entity_id(&r.activity_id), Op::CancelStandaloneActivity(r)).await?;
+        Ok(RequestCancelActivityExecutionResponse::default())
+    }
+
+    pub(super) async fn terminate_activity_execution(
+        &self,
+        call: Call<TerminateActivityExecutionRequest>,
+    ) -> Answer<TerminateActivityExecutionResponse> {
+        let mut r = call.request;
+        let namespace = self.namespace_of_activities(&r.namespace)?;
+        standalone_activity::ids(&r.activity_id, &r.run_id)?;
+        standalone_activity::change(&r.request_id, &r.identity)?;
+        validate::request_id::<R>(&mut r.request_id)?;
+        self.execute(&namespace, &entity_id(&r.activity_id), Op::TerminateStandaloneActivity(r)).await?;
+        Ok(TerminateActivityExecutionResponse::default())
+    }
+
+    pub(super) async fn delete_activity_execution(
+        &self,
+        call: Call<DeleteActivityExecutionRequest>,
+    ) -> Answer<DeleteActivityExecutionResponse> {
+        let r = call.request;
+        let namespace = self.namespace_of_activities(&r.namespace)?;
+        standalone_activity::ids(&r.activity_id, &r.run_id)?;
+        self.execute(&namespace, &entity_id(&r.activity_id), Op::DeleteStandaloneActivity(r)).await?;
+        Ok(DeleteActivityExecutionResponse::default())
+    }
+
+    pub(super) async fn list_activity_executions(
+        &self,
+        call: Call<ListActivityExecutionsRequest>,
+    ) -> Answer<ListActivityExecutionsResponse> {
+        let r = call.request;
+        let namespace = self.namespace_of_activities(&r.namespace)?;
+        Ok(self.service.list_activities(namespace, r.query, page_size(r.page_size), r.next_page_token.into()).await?)
+    }
+
+    pub(super) async fn count_activity_executions(
+        &self,
+        call: Call<CountActivityExecutionsRequest>,
+    ) -> Answer<CountActivityExecutionsResponse> {
+        let namespace = self.namespace_of_activities(&call.request.namespace)?;
+        Ok(self.service.count_activities(namespace, call.request.query).await?)
+    }
+}
+
+fn unreadable(fault: mainstay_engine::Fault) -> Error {
+    Error::Internal(format!("the activity cannot be read: {fault}"))
+}

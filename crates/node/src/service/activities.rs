@@ -1,0 +1,54 @@
+//! The operations of a node that concern standalone activities and concurrency limits. What changes an activity is an ordinary command.
+
+use std::time::Duration;
+
+use mainstay_api::peer::{ActivityRead, PermitUsage, ReadActivity};
+use mainstay_api::temporal::workflowservice::v1 as api;
+use mainstay_engine::Error;
+
+use super::Namespace;
+
+/// The SDK of a worker, as the headers of its poll name it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Sdk {
+    /// Such as `temporal-go`.
+    pub name: String,
+    /// Such as `1.38.0`.
+    pub version: String,
+}
+
+/// A part of [`super::Service`].
+pub trait ActivityService {
+    /// Reads a standalone activity. The answer is empty if it has not come far enough after `timeout`.
+    fn read_activity(
+        &self,
+        read: ReadActivity,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<ActivityRead, Error>> + Send;
+
+    /// Lists standalone activities that match a filter, newest first.
+    fn list_activities(
+        &self,
+        namespace: Namespace,
+        filter: String,
+        page_size: usize,
+        page_token: Vec<u8>,
+    ) -> impl Future<Output = Result<api::ListActivityExecutionsResponse, Error>> + Send;
+
+    /// Counts them, by group if the filter asks for that.
+    fn count_activities(
+        &self,
+        namespace: Namespace,
+        filter: String,
+    ) -> impl Future<Output = Result<api::CountActivityExecutionsResponse, Error>> + Send;
+
+    /// The permits of a task queue, as its owner knows them.
+    fn permit_usage(
+        &self,
+        namespace: Namespace,
+        task_queue: String,
+    ) -> impl Future<Output = Result<PermitUsage, Error>> + Send;
+
+    /// Returns when every shard has this revision of a namespace, and so obeys its limits and rules.
+    fn put_namespace_into_shards(&self, namespace: Namespace) -> impl Future<Output = Result<(), Error>> + Send;
+}

@@ -1,0 +1,37 @@
+//! Running attempts that are to stop, until their workers are told. Only in memory: a worker also learns it with its next heartbeat.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+
+use bytes::Bytes;
+use tokio::sync::Notify;
+
+use crate::lock;
+
+/// Further ones are dropped.
+const ATTEMPTS_MAX: usize = 10_000;
+
+#[derive(Default)]
+pub(crate) struct UnwantedAttempts {
+    waiting: Mutex<Vec<(String, String, Bytes)>>,
+    pub(crate) added: Notify,
+}
+
+impl UnwantedAttempts {
+    pub(crate) fn add(&self, namespace_id: String, control_queue: String, token: Bytes) {
+        let mut waiting = lock(&self.waiting);
+        if waiting.len() < ATTEMPTS_MAX {
+            waiting.push((namespace_id, control_queue, token));
+        }
+        self.added.notify_one();
+    }
+
+    /// The unsealed task tokens, by namespace id and control queue.
+    pub(crate) fn take(&self) -> BTreeMap<(String, String), Vec<Bytes>> {
+        let mut tokens: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (namespace_id, control_queue, token) in std::mem::take(&mut *lock(&self.waiting)) {
+            tokens.entry((namespace_id, control_queue)).or_default().push(token);
+        }
+        tokens
+    }
+}

@@ -1,0 +1,83 @@
+//! Commands to workers: Nexus tasks on a worker's control queue. The only one tells it to cancel an activity.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use mainstay_api::temporal::common::v1::Payload;
+use mainstay_api::temporal::nexus::v1::{Request, StartOperationRequest, request::Variant};
+use mainstay_api::temporal::worker::v1::{CancelActivityCommand, WorkerCommand, worker_command};
+use mainstay_base::RunId;
+use mainstay_base::seal::SealKey;
+use mainstay_runtime::{Instant, Runtime};
+use prost::Message;
+
+use crate::nexus::tasks;
+use crate::node::Node;
+
+const SERVICE: &str = "temporal.api.nexusservices.workerservice.v1.WorkerService";
+const OPERATION: &str = "ExecuteCommands";
+const REQUEST_TYPE: &str = "temporal.api.nexusservices.workerservice.v1.ExecuteCommandsRequest";
+
+const TRIES: usize = 3;
+const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+/// The commands that one entry causes are sent together.
+const GATHER_FOR: Duration = Duration::from_millis(5);
+/// A token holds several ids, and a task must fit into a message.
+const COMMANDS_MAX: usize = 200;
+
+#[derive(Clone, PartialEq, Message)]
+struct ExecuteCommandsRequest {
+    #[prost(message, repeated, tag = "1")]
+    commands: Vec<WorkerCommand>,
+}
+
+/// Runs until the node stops.
+pub(crate) async fn run<R: Runtime>(node: Node<R>) {
+    let (unwanted, key) = (&node.state().unwanted_attempts, SealKey::new(&node.config().cluster_id));
+    while !node.is_stopped() {
+        let _woken = node.within(R::Instant::now() + Duration::from_secs(60), unwanted.added.notified()).await;
+        R::sleep(GATHER_FOR).await;
+        for (queue, tokens) in unwanted.take() {
+            for some in tokens.chunks(COMMANDS_MAX) {
+                drop(R::spawn(send(node.clone(), queue.clone(), cancellation::<R>(key, some))));
+            }
+        }
+    }
+}
+
+fn cancellation<R: Runtime>(key: SealKey, tokens: &[Bytes]) -> Request {
+    let cancel = |token: &Bytes| WorkerCommand {
+        r#type: Some(worker_command::Type::CancelActivity(CancelActivityCommand {
+            task_token: key.close(token).into(),
+        })),
+    };
+    let metadata = [("encoding", "binary/protobuf"), ("messageType", REQUEST_TYPE)];
+    let payload = Payload {
+        metadata: metadata.into_iter().map(|(name, value)| (name.into(), value.into())).collect(),
+        data: ExecuteCommandsRequest { commands: tokens.iter().map(cancel).collect() }.encode_to_vec().into(),
+        ..Payload::default()
+    };
+    let start = StartOperationRequest {
+        service: SERVICE.into(),
+        operation: OPERATION.into(),
+        request_id: RunId::from_random(R::random()).to_string(),
+        payload: Some(payload),
+        ..StartOperationRequest::default()
+    };
+    Request {
+        variant: Some(Variant::StartOperation(start)),
+        capabilities: Some(Default::default()),
+        ..Request::default()
+    }
+}
+
+/// Any reply ends it: a worker that refuses a command would do so again.
+async fn send<R: Runtime>(node: Node<R>, (namespace_id, queue): (String, String), request: Request) {
+    let Some(namespace) = node.state().registry.by_id(&namespace_id) else { return };
+    for _ in 0..TRIES {
+        let sent = tasks::dispatch_inbound(&node, (&namespace, &queue), request.clone(), ANSWER_WITHIN).await;
+        if !matches!(sent, Ok(None)) || node.is_stopped() {
+            return;
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! The concurrency limits of a task queue: shown and changed on the queue's page.
+
+use std::sync::Arc;
+
+use axum::Form;
+use axum::extract::{Path, State};
+use axum::response::{IntoResponse, Redirect, Response};
+use mainstay_api::admin::{GetTaskQueueLimitsRequest, SetTaskQueueLimitsRequest, TaskQueueLimits};
+use maud::{Markup, html};
+use serde::Deserialize;
+
+use super::{IDENTITY, csrf_field};
+use crate::Ui;
+use crate::api::ask;
+use crate::context::RequestContext;
+use crate::format::{count, time_of};
+use crate::link::{Links, unsegment};
+use crate::problem::Problem;
+use crate::rights::note;
+
+/// None for a queue that can have no limits, such as one with a reserved name.
+pub async fn read(ui: &Ui, namespace: &str, name: &str) -> Option<TaskQueueLimits> {
+    let request = GetTaskQueueLimitsRequest { namespace: namespace.into(), task_queue: name.into() };
+    ask(ui.api.admin().get_task_queue_limits(request)).await.ok()
+}
+
+/// A few words for a list. Empty without a limit.
+pub fn summary(limits: &TaskQueueLimits) -> String {
+    let parts = [
+        limits.paused.then(|| "paused".into()),
+        limits.max_running.map(|most| format!("{most} at once")),
+        limits.max_running_per_key.map(|most| format!("{most} per key")),
+    ];
+    parts.into_iter().flatten().collect::<Vec<String>>().join(", ")
+}
+
+/// What is in force, and how much of it is used.
+pub fn usage(limits: &TaskQueueLimits) -> Markup {
+    let fact = |name: &str, value: Markup| html! { div { dt { (name) } dd { (value) } } };
+    html! {
+        h2 { "Concurrency limits" }
+        @if limits.update_time.is_none() { p.muted { "The activities of this queue are not limited." } } @else {
+            dl.facts {
+                (fact("In force", html! { span.bad[limits.paused] { (summary(limits)) } }))
+                @if let Some(running) = limits.running { (fact("Running", html! { (count(running.into())) })) }
+                @if limits.max_running_per_key.is_some() { (fact("Keys at their limit", html! { (count(limits.full_keys.into())) })) }
+                (fact("Changed", html! { (time_of(limits.update_time.as_ref())) " by " (limits.identity) }))
+                @if !limits.reason.is_empty() { (fact("Reason", html! { (limits.reason) })) }
+            }
+        }
+    }
+}
+
+/// Outside of the region that is updated live, so that what is typed stays.
+pub fn form(links: &Links<'_>, context: &RequestContext, limits: &TaskQueueLimits) -> Markup {
+    let lack = context.lacks("SetTaskQueueLimits", links.namespace);
+    let (action, words) = if limits.paused { ("resume", "Resume activities") } else { ("pause", "Pause activities") };
+    html! {
+        section.panel.narrow #limits {
+            form method="post" action={ (links.task_queue(&limits.task_queue)) "/limits" } {
+                (csrf_field(context))
+                div.pair {
+                    label { "Activities at once" input type="number" min="1" name="max_running" value=[limits.max_running] placeholder="no limit"; }
+                    label { "At once per fairness key" input type="number" min="1" name="max_running_per_key" value=[limits.max_running_per_key] placeholder="no limit"; }
+                }
+                label { "Reason" input name="reason" autocomplete="off"; }
+                div.buttons {
+                    button.primary name="action" value="limit" disabled[lack.is_some()] { "Set limits" }
+                    button name="action" value=(action) disabled[lack.is_some()] { (words) }
+                }
+                (note(&[lack]))
+            }
+        }
+    }
+}
+
+/// The fields of the form.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Fields {
+    action: String,
+    max_running: String,
+    max_running_per_key: String,
+    reason: String,
+}
+
+fn limit(text: &str) -> Result<Option<i32>, Problem> {
+    let given = Some(text.trim()).filter(|text| !text.is_empty());
+    given.map(str::parse).transpose().map_err(|_| Problem::invalid("A limit is a whole number, or empty for none."))
+}
+
+/// Sets the limits, or pauses or resumes the queue.
+pub async fn change(
+    State(ui): State<Arc<Ui>>,
+    Path((namespace, name)): Path<(String, String)>,
+    Form(fields): Form<Fields>,
+) -> Result<Response, Problem> {
+    let (namespace, task_queue) = (unsegment(namespace), unsegment(name));
+    let address = Links { base: &ui.config.public_path, namespace: &namespace }.task_queue(&task_queue);
+    // The page has shown whether the queue has workers.
+    let mut request = SetTaskQueueLimitsRequest {
+        namespace,
+        task_queue,
+        reason: fields.reason,
+        identity: IDENTITY.into(),
+        allow_unknown: true,
+        ..Default::default()
+    };
+    match fields.action.as_str() {
+        "limit" => {
+            (request.clear, request.max_running, request.max_running_per_key) =
+                (true, limit(&fields.max_running)?, limit(&fields.max_running_per_key)?)
+        }
+        "pause" | "resume" => request.paused = Some(fields.action == "pause"),
+        _ => return Err(Problem::invalid("A task queue can be limited, paused and resumed here.")),
+    }
+    ask(ui.api.admin().set_task_queue_limits(request)).await?;
+    Ok(Redirect::to(&address).into_response())
+}

@@ -1,0 +1,268 @@
+//! Standalone activities: the list, one with its input and outcome, and how to stop it.
+
+use std::sync::Arc;
+
+use axum::Form;
+use axum::extract::{Path, Query, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Redirect, Response};
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use mainstay_api::temporal::activity::v1::activity_execution_outcome::Value;
+use mainstay_api::temporal::activity::v1::{ActivityExecutionInfo, ActivityExecutionListInfo};
+use mainstay_api::temporal::enums::v1::ActivityExecutionStatus as Status;
+use mainstay_api::temporal::failure::v1::Failure;
+use mainstay_api::temporal::workflowservice::v1::{
+    DescribeActivityExecutionRequest, DescribeActivityExecutionResponse, ListActivityExecutionsRequest,
+    RequestCancelActivityExecutionRequest, TerminateActivityExecutionRequest,
+};
+use maud::{Markup, html};
+use serde::Deserialize;
+
+use super::{IDENTITY, csrf_field, request_id};
+use crate::api::ask;
+use crate::context::RequestContext;
+use crate::format::{enum_words, time_of};
+use crate::link::{Links, parameters, unsegment};
+use crate::problem::Problem;
+use crate::rights::note;
+use crate::shell::{Section, Shell};
+use crate::{Ui, json, live, payload};
+
+const PAGE: i32 = 50;
+const VIEWS: [(&str, &str); 4] = [
+    ("All", ""),
+    ("Running", "ExecutionStatus = 'Running'"),
+    ("Stuck", super::STUCK),
+    ("Failed or timed out", "ExecutionStatus IN ('Failed', 'TimedOut', 'Terminated')"),
+];
+
+/// The query parameters of the list's address.
+#[derive(Debug, Default, Deserialize)]
+pub struct Asked {
+    #[serde(default)]
+    query: String,
+    #[serde(default)]
+    token: String,
+}
+
+fn status(status: Status) -> Markup {
+    let words = enum_words(status.as_str_name(), "ACTIVITY_EXECUTION_STATUS_");
+    html! { span class={ "st " (words.to_lowercase().replace(' ', "")) } { i.dot {} (words) } }
+}
+
+/// The list.
+pub async fn list(
+    State(ui): State<Arc<Ui>>,
+    Path(namespace): Path<String>,
+    Query(asked): Query<Asked>,
+    context: RequestContext,
+) -> Result<Response, Problem> {
+    let namespace = unsegment(namespace);
+    let links = Links { base: &ui.config.public_path, namespace: &namespace };
+    let token =
+        URL_SAFE_NO_PAD.decode(&asked.token).map_err(|_| Problem::invalid("The address of this page is damaged."))?;
+    let request = ListActivityExecutionsRequest {
+        namespace: namespace.clone(),
+        page_size: PAGE,
+        next_page_token: token.into(),
+        query: asked.query.clone(),
+    };
+    let (listed, error) = match ask(ui.api.workflows().list_activity_executions(request)).await {
+        Ok(listed) => (listed, None),
+        // A filter that does not parse is corrected where it was typed.
+        Err(problem) if problem.status == StatusCode::BAD_REQUEST => (Default::default(), Some(problem.message)),
+        Err(problem) => return Err(problem),
+    };
+    let body = html! {
+        h1 { "Standalone activities" }
+        form.filter method="get" action=(links.activities("")) role="search" {
+            label.sr for="filter-of-activities" { "Filter" }
+            input.mono #filter-of-activities type="search" name="query" value=(asked.query) spellcheck="false" autocomplete="off"
+                placeholder="ActivityType = 'SendMail' AND TaskQueue = 'mail'" aria-invalid=[error.as_ref().map(|_| "true")];
+            button.primary { "Filter" }
+        }
+        div.actions { @for (name, filter) in VIEWS { a.button href=(links.activities(filter)) { (name) } } }
+        @if let Some(error) = &error {
+            p.bad role="alert" { (error) }
+        } @else if listed.executions.is_empty() && listed.next_page_token.is_empty() {
+            div.nothing {
+                p { "No standalone activity matches." }
+                p.muted { "A standalone activity is a job without a workflow. Start one with " code { "temporal activity start" } "." }
+            }
+        } @else {
+            (table(&links, &listed.executions))
+        }
+        @if !listed.next_page_token.is_empty() {
+            p { a href=(parameters(&[("query", &asked.query), ("token", &URL_SAFE_NO_PAD.encode(&listed.next_page_token))])) { "Older activities" } }
+        }
+    };
+    let shell = Shell { section: Section::Activities, namespace: Some(&namespace), title: "Activities", events: None };
+    Ok(shell.answer(&ui, &context, body).await)
+}
+
+fn table(links: &Links<'_>, rows: &[ActivityExecutionListInfo]) -> Markup {
+    html! {
+        table.list {
+            caption.sr { "Standalone activities" }
+            thead { tr { @for name in ["Activity", "Status", "Type", "Task queue", "Started", "Closed"] { th scope="col" { (name) } } } }
+            tbody {
+                @for row in rows {
+                    tr {
+                        td { a.mono href=(links.activity(&row.activity_id, &row.run_id)) { (row.activity_id) } }
+                        td { (status(row.status())) }
+                        td { (row.activity_type.as_ref().map_or("", |kind| &kind.name)) }
+                        td { a href=(links.task_queue(&row.task_queue)) { (row.task_queue) } }
+                        td data-label="Started" { (time_of(row.schedule_time.as_ref())) }
+                        td data-label="Closed" { (time_of(row.close_time.as_ref())) }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// A namespace, an activity id and a run id.
+type Ids = (String, String, String);
+
+fn plain((namespace, activity_id, run_id): Ids) -> Ids {
+    (unsegment(namespace), unsegment(activity_id), run_id)
+}
+
+async fn describe(
+    ui: &Ui,
+    (namespace, activity_id, run_id): Ids,
+    is_whole: bool,
+) -> Result<DescribeActivityExecutionResponse, Problem> {
+    let request = DescribeActivityExecutionRequest {
+        namespace,
+        activity_id,
+        run_id,
+        include_input: is_whole,
+        include_outcome: is_whole,
+        include_heartbeat_details: is_whole,
+        include_last_failure: is_whole,
+        ..Default::default()
+    };
+    ask(ui.api.workflows().describe_activity_execution(request)).await
+}
+
+/// The token differs after each change.
+fn print(described: &DescribeActivityExecutionResponse) -> live::Print {
+    live::print(&described.long_poll_token)
+}
+
+/// One run.
+pub async fn page(
+    State(ui): State<Arc<Ui>>,
+    Path(ids): Path<Ids>,
+    context: RequestContext,
+) -> Result<Response, Problem> {
+    let (namespace, id, run_id) = plain(ids);
+    let links = Links { base: &ui.config.public_path, namespace: &namespace };
+    let described = describe(&ui, (namespace.clone(), id.clone(), run_id.clone()), true).await?;
+    let (info, address) = (described.info.clone().unwrap_or_default(), links.activity(&id, &run_id));
+    let lack = context.lacks("TerminateActivityExecution", &namespace);
+    let body = html! {
+        div #activity data-region {
+            div.title {
+                nav.crumbs aria-label="Breadcrumb" { a href=(links.activities("")) { "Activities" } }
+                h1.mono { (id) }
+                (status(info.status()))
+            }
+            section.summary { (facts(&links, &info)) }
+            h2 { "Input" }
+            (payload::all(described.input.as_ref()))
+            @match described.outcome.as_ref().and_then(|outcome| outcome.value.as_ref()) {
+                Some(Value::Result(result)) => { h2 { "Result" } (payload::all(Some(result))) }
+                Some(Value::Failure(found)) => (failure("Failure", found)),
+                None => @if let Some(found) = &info.last_failure { (failure("Last failure", found)) },
+            }
+            @if info.heartbeat_details.is_some() { h2 { "Last heartbeat" } (payload::all(info.heartbeat_details.as_ref())) }
+        }
+        @if info.close_time.is_none() {
+            form.actions method="post" action={ (address) "/stop" } {
+                (csrf_field(&context))
+                label { "Reason to stop" input name="reason" required; }
+                button name="operation" value="cancel" disabled[lack.is_some()] { "Request cancellation" }
+                button.danger name="operation" value="terminate" disabled[lack.is_some()] { "Terminate" }
+            }
+            (note(&[lack]))
+        }
+    };
+    let events = info.close_time.is_none().then(|| live::address(&format!("{address}/events"), print(&described)));
+    let shell = Shell { section: Section::Activities, namespace: Some(&namespace), title: &id, events };
+    Ok(shell.answer(&ui, &context, body).await)
+}
+
+fn facts(links: &Links<'_>, info: &ActivityExecutionInfo) -> Markup {
+    let fact = |name: &str, value: Markup| html! { div { dt { (name) } dd { (value) } } };
+    let times = [
+        ("Started", &info.schedule_time),
+        ("Last heartbeat", &info.last_heartbeat_time),
+        ("Next attempt", &info.next_attempt_schedule_time),
+        ("Closed", &info.close_time),
+    ];
+    html! {
+        dl.facts {
+            (fact("Type", html! { (info.activity_type.as_ref().map_or("", |kind| &kind.name)) }))
+            (fact("Task queue", html! { a href=(links.task_queue(&info.task_queue)) { (info.task_queue) } }))
+            (fact("Run", html! { span.mono { (info.run_id) } }))
+            @if info.close_time.is_none() { (fact("State", html! { (enum_words(info.run_state().as_str_name(), "PENDING_ACTIVITY_STATE_")) })) }
+            (fact("Attempt", html! { (info.attempt) }))
+            @if !info.last_worker_identity.is_empty() { (fact("Worker", html! { span.mono { (info.last_worker_identity) } })) }
+            @for (name, time) in times { @if time.is_some() { (fact(name, time_of(time.as_ref()))) } }
+        }
+    }
+}
+
+fn failure(title: &str, failure: &Failure) -> Markup {
+    html! {
+        h2 { (title) }
+        details {
+            summary.bad { (failure.message) }
+            (json::fields(&json::of("temporal.api.failure.v1.Failure", &prost::Message::encode_to_vec(failure))))
+        }
+    }
+}
+
+/// The event stream that tells the browser when the activity changes.
+pub async fn events(State(ui): State<Arc<Ui>>, Path(ids): Path<Ids>, Query(seen): Query<live::Seen>) -> Response {
+    let ids = plain(ids);
+    live::changes(&seen, move || {
+        let (ui, ids) = (ui.clone(), ids.clone());
+        async move { print(&describe(&ui, ids, false).await.ok()?) }
+    })
+}
+
+/// The fields of the form that stops an activity.
+#[derive(Debug, Deserialize)]
+pub struct Stop {
+    operation: String,
+    reason: String,
+}
+
+/// Cancels or terminates it.
+pub async fn stop(
+    State(ui): State<Arc<Ui>>,
+    Path(ids): Path<Ids>,
+    Form(Stop { operation, reason }): Form<Stop>,
+) -> Result<Response, Problem> {
+    let (namespace, activity_id, run_id) = plain(ids);
+    let address = Links { base: &ui.config.public_path, namespace: &namespace }.activity(&activity_id, &run_id);
+    let (mut api, identity, request_id) = (ui.api.workflows(), IDENTITY.to_owned(), request_id());
+    match operation.as_str() {
+        "cancel" => {
+            let request =
+                RequestCancelActivityExecutionRequest { namespace, activity_id, run_id, identity, request_id, reason };
+            ask(api.request_cancel_activity_execution(request)).await?;
+        }
+        "terminate" => {
+            let request =
+                TerminateActivityExecutionRequest { namespace, activity_id, run_id, identity, request_id, reason };
+            ask(api.terminate_activity_execution(request)).await?;
+        }
+        _ => return Err(Problem::invalid("An activity can be canceled or terminated here.")),
+    }
+    Ok(Redirect::to(&address).into_response())
+}

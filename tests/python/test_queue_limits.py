@@ -1,0 +1,189 @@
+"""Concurrency limits and pauses of task queues, with an unmodified SDK, the command line and the HTTP API."""
+
+import asyncio
+import json
+import urllib.error
+import urllib.request
+import uuid
+from collections import Counter
+from collections.abc import Iterator
+from datetime import timedelta
+from subprocess import CompletedProcess
+
+import pytest
+from support import Server, free_port
+from temporalio import activity, workflow
+from temporalio.client import ActivityHandle, Client
+from temporalio.common import Priority
+from temporalio.worker import Worker
+from test_backups import done, mainstay, refused
+from test_workflows import eventually
+
+HTTP, METRICS = free_port(), free_port()
+MINUTE = timedelta(minutes=1)
+
+
+class Gate:
+    """Activities run until it opens."""
+
+    def __init__(self) -> None:
+        self.running: Counter[str] = Counter()
+        self.most = 0
+        self.opened = asyncio.Event()
+
+    @activity.defn(name="pass")
+    async def wait(self, key: str) -> None:
+        self.running[key] += 1
+        self.most = max(self.most, self.running.total())
+        try:
+            await self.opened.wait()
+            await asyncio.sleep(0.02)
+        finally:
+            self.running[key] -= 1
+
+    async def until(self, **expected: int) -> None:
+        async def is_reached() -> bool:
+            return +self.running == expected
+
+        await eventually(is_reached)
+
+
+@workflow.defn(sandboxed=False)
+class Fan:
+    @workflow.run
+    async def run(self, count: int) -> None:
+        await asyncio.gather(*(workflow.execute_activity("pass", "a", start_to_close_timeout=MINUTE) for _ in range(count)))
+
+
+@pytest.fixture(scope="module")
+def limited(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    folder = tmp_path_factory.mktemp("limits")
+    with Server("--http-port", str(HTTP), "--metrics-port", str(METRICS), data_dir=folder / "data", log=folder / "log") as server:
+        yield server
+
+
+class Queue:
+    def __init__(self, server: Server, client: Client) -> None:
+        self.server, self.client, self.name = server, client, f"queue-{uuid.uuid4().hex[:8]}"
+
+    def command(self, *words: object) -> CompletedProcess:
+        return mainstay("task-queue", *words, "--task-queue", self.name, "--address", self.server.address)
+
+    def limit(self, *words: object) -> str:
+        return done(self.command("limit", "--allow-unknown", *words))
+
+    async def until(self, **expected: object) -> None:
+        async def is_shown() -> bool:
+            shown = json.loads(done(await asyncio.to_thread(self.command, "describe", "-o", "json")))
+            return expected.items() <= shown.items()
+
+        await eventually(is_shown)
+
+    async def start(self, keys: str) -> list[ActivityHandle]:
+        return [
+            await self.client.start_activity(
+                "pass", key, id=str(uuid.uuid4()), task_queue=self.name, start_to_close_timeout=MINUTE, priority=Priority(fairness_key=key)
+            )
+            for key in keys
+        ]
+
+    def worker(self, gate: Gate) -> Worker:
+        return Worker(self.client, task_queue=self.name, activities=[gate.wait], workflows=[Fan])
+
+
+@pytest.fixture
+async def queue(limited: Server) -> Queue:
+    return Queue(limited, await Client.connect(limited.address))
+
+
+async def test_a_full_key_does_not_block_others(queue: Queue) -> None:
+    gate = Gate()
+    assert "max running per key  2" in queue.limit("--max-running", 5, "--max-running-per-key", 2)
+    async with queue.worker(gate), queue.worker(gate):
+        handles = await queue.start("aaaaaabbb")
+        await gate.until(a=2, b=2)
+        handles += await queue.start("cc")
+        await gate.until(a=2, b=2, c=1)
+        await queue.until(running=5, fullKeys=2, waiting=6)
+        with await asyncio.to_thread(urllib.request.urlopen, f"http://127.0.0.1:{METRICS}/metrics") as page:
+            lines = [line for line in page.read().decode().splitlines() if queue.name in line]
+        assert [line[-2:] for line in lines if line.startswith("mainstay_task_queue_running{")] == [" 5"]
+        gate.opened.set()
+        await asyncio.gather(*(handle.result() for handle in handles))
+    assert gate.most == 5
+    await queue.until(running=0, waiting=0)
+
+
+async def test_eager_activities_obey_and_a_raised_limit_counts_at_once(queue: Queue) -> None:
+    gate = Gate()
+    queue.limit("--max-running", 1)
+    async with queue.worker(gate):
+        handle = await queue.client.start_workflow(Fan.run, 6, id=queue.name, task_queue=queue.name)
+        await queue.until(running=1, waiting=5)
+        queue.limit("--max-running", 3)
+        await gate.until(a=3)
+        assert gate.most == 3
+        queue.limit("--clear")
+        await gate.until(a=6)
+        gate.opened.set()
+        await handle.result()
+
+
+async def test_permits_outlive_a_crash_and_return_with_a_termination(queue: Queue) -> None:
+    gate = Gate()
+    queue.limit("--max-running", 2)
+    async with queue.worker(gate):
+        first, _ = await queue.start("ab")
+        await gate.until(a=1, b=1)
+        await queue.start("c")
+        queue.server.kill()
+        await asyncio.to_thread(queue.server.start)
+        await queue.until(running=2, waiting=1)
+        await first.terminate()
+        await gate.until(a=1, b=1, c=1)
+        gate.opened.set()
+
+
+async def test_a_paused_queue_hands_out_nothing(queue: Queue) -> None:
+    gate = Gate()
+    async with queue.worker(gate):
+        await queue.start("a")
+        await gate.until(a=1)
+        assert "\x1b" not in done(queue.command("pause", "--reason", "the bank \x1b[31mis closed"))
+        (waiting,) = await queue.start("b")
+        await queue.until(paused=True, waiting=1, running=None)
+        assert queue.name in done(mainstay("task-queue", "describe", "--address", queue.server.address))
+        assert gate.most == 1
+        assert "active" in done(queue.command("resume"))
+        gate.opened.set()
+        await waiting.result()
+
+
+@pytest.mark.parametrize(
+    ("words", "said"),
+    [
+        (["limit", "--max-running", "-1"], "max_running is -1, and must be 1 to 50000"),
+        (["limit", "--max-running-per-key", "0"], "max_running_per_key is 0"),
+        (["limit", "--max-running", "50001"], "must be 1 to 50000"),
+        (["limit", "--max-running", "1"], "it has no worker and no task. Check the name, or pass --allow-unknown"),
+        (["pause"], "is not known in namespace default"),
+        (["pause", "--namespace", "missing"], "missing"),
+    ],
+)
+def test_bad_input_is_refused(queue: Queue, words: list[str], said: str) -> None:
+    assert said in refused(queue.command(*words))
+
+
+def test_the_http_api_sets_and_shows_limits(queue: Queue) -> None:
+    def call(path: str, body: dict | None = None) -> dict:
+        url, data = f"http://127.0.0.1:{HTTP}/api/v1/namespaces/default/{path}", json.dumps(body).encode() if body is not None else None
+        with urllib.request.urlopen(urllib.request.Request(url, data, {"content-type": "application/json"})) as answer:
+            return json.load(answer)
+
+    own = f"task-queues/{queue.name}/limits"
+    assert call(own, {"maxRunning": 7, "allowUnknown": True})["maxRunning"] == 7
+    assert call(own, {"paused": True}).items() >= {"maxRunning": 7, "paused": True}.items()
+    assert call(own)["paused"]
+    assert queue.name in [limits["taskQueue"] for limits in call("task-queue-limits")["taskQueues"]]
+    with pytest.raises(urllib.error.HTTPError, match="400"):
+        call(own, {})
