@@ -145,6 +145,8 @@ def fields_set(message: Message) -> Iterator[str]:
 
 def test_every_field_has_one_decision(api: Api) -> None:
     fields, decisions = Counter(reachable(api)), Counter(obeyed() + decided("refused") + decided("without_effect"))
+    # Workflows and standalone activities each have this message, with the same fields.
+    fields -= Counter(name for name in fields if name.startswith("OnConflictOptions."))
     assert max(fields.values()) == 1, "two packages have a message of the same name"
     assert not sorted(fields - decisions), "these fields need a decision in api_fields.toml"
     assert not sorted(decisions - fields), "these decisions are repeated, or name no field that a request can reach"

@@ -99,7 +99,8 @@ async def queue(limited: Server) -> Queue:
 async def test_a_full_key_does_not_block_others(queue: Queue) -> None:
     gate = Gate()
     assert "max running per key  2" in queue.limit("--max-running", 5, "--max-running-per-key", 2)
-    async with queue.worker(gate), queue.worker(gate):
+    second = Worker(await Client.connect(queue.server.address), task_queue=queue.name, activities=[gate.wait])
+    async with queue.worker(gate), second:
         handles = await queue.start("aaaaaabbb")
         await gate.until(a=2, b=2)
         handles += await queue.start("cc")
