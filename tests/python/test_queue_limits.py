@@ -8,11 +8,13 @@ import uuid
 from collections import Counter
 from collections.abc import Iterator
 from datetime import timedelta
+from pathlib import Path
 from subprocess import CompletedProcess
 
 import pytest
 from support import Server, free_port
 from temporalio import activity, workflow
+from temporalio.api.workflowservice.v1 import PollActivityTaskQueueRequest
 from temporalio.client import ActivityHandle, Client
 from temporalio.common import Priority
 from temporalio.worker import Worker
@@ -143,6 +145,26 @@ async def test_permits_outlive_a_crash_and_return_with_a_termination(queue: Queu
         await first.terminate()
         await gate.until(a=1, b=1, c=1)
         gate.opened.set()
+
+
+async def test_a_restored_server_has_the_activities_and_their_permits(tmp_path: Path) -> None:
+    gate = Gate()
+    with Server(data_dir=tmp_path / "data") as server:
+        queue = Queue(server, await Client.connect(server.address))
+        queue.limit("--max-running", 1)
+        first, second = await queue.start("aa")
+        await queue.client.workflow_service.poll_activity_task_queue(PollActivityTaskQueueRequest(namespace="default", task_queue={"name": queue.name}))
+        done(mainstay("backup", "create", tmp_path / "backup", "--address", server.address))
+    done(mainstay("data", "check", tmp_path / "data"))
+    done(mainstay("backup", "restore", tmp_path / "backup", "--data-dir", tmp_path / "restored"))
+    with Server(data_dir=tmp_path / "restored") as queue.server:
+        done(mainstay("cluster", "release", "--address", queue.server.address))
+        queue.client = await Client.connect(queue.server.address)
+        async with queue.worker(gate):
+            await queue.until(running=1, waiting=1)
+            await queue.client.get_activity_handle(first.id).terminate()
+            gate.opened.set()
+            await queue.client.get_activity_handle(second.id).result()
 
 
 async def test_a_paused_queue_hands_out_nothing(queue: Queue) -> None:

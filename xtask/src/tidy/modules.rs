@@ -24,8 +24,8 @@ pub const CRATES: &[Crate] = &[
     },
     Crate {
         name: "engine",
-        order: "repairs → due_timers messages → commands batch outbound schedule task_queue_config → workflow → relations nexus → tasks → rules → state
-            → error_codec → error note",
+        order: "repairs → due_timers messages reserved_polls → activity_commands commands batch outbound schedule task_queue_config
+            → workflow standalone_activity → relations nexus → tasks → rules → state → error_codec → error note",
         more: &[],
         circles: &[
             (

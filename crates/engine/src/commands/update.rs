@@ -19,7 +19,7 @@ use prost::Message as _;
 
 use super::{Checked, Completion, Rejection, size_of};
 use crate::nexus::update_callbacks;
-use crate::state::event::Attributes;
+use crate::state::event::{Attributes, NewEvent};
 use crate::state::run::Run;
 use crate::state::store::Fault;
 use crate::state::transaction::Transaction;
@@ -186,14 +186,18 @@ fn accept(
     mut record: UpdateRecord,
 ) {
     debug_assert!(record.accepted_event_id == 0, "the worker would run the update twice when it replays");
+    // They lead back to the Nexus operation that has sent the update.
+    let links = accepted_request.iter().filter(|_| c.tx.has(features::NEXUS)).flat_map(|request| &request.links);
+    let links =
+        links.filter(|link| link.encoded_len() <= limits::LINK_SIZE_MAX).take(limits::LINKS_MAX).cloned().collect();
     let attributes = WorkflowExecutionUpdateAcceptedEventAttributes {
         protocol_instance_id: id.to_string(),
         accepted_request_message_id: acceptance.accepted_request_message_id,
         accepted_request_sequencing_event_id: acceptance.accepted_request_sequencing_event_id,
         accepted_request,
     };
-    record.accepted_event_id =
-        c.run.write(c.tx, Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(attributes));
+    let event = NewEvent::from(Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(attributes));
+    record.accepted_event_id = c.run.write(c.tx, event.with_links(links));
     if record.admitted_event_id == 0 {
         c.run.record.update_count += 1;
     }

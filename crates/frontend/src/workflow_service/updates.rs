@@ -32,6 +32,7 @@ use crate::validate::{self, times};
 /// The completion callbacks of an update, until it is accepted.
 struct Attachment {
     callbacks: Vec<Callback>,
+    update_id: String,
     request_id: String,
     awaits_outcome: bool,
 }
@@ -45,14 +46,16 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let namespace = self.namespace(&request.namespace)?;
         normalise_update::<R>(&mut request)?;
         let attachment = self.callbacks_of(&namespace, &mut request)?;
+        let attachment = self.unless_complete(&namespace, attachment, &request).await;
         let patience = self.patience(call.budget, call.valid_for);
         let meta = request.request.as_ref().and_then(|update| update.meta.as_ref());
         let update_id = meta.map(|meta| meta.update_id.clone()).unwrap_or_default();
         let update_ref = Some(UpdateRef { workflow_execution: request.workflow_execution.clone(), update_id });
         // Without a stage, which tells the caller to send the update again.
         let empty = || UpdateWorkflowExecutionResponse { update_ref, ..Default::default() };
-        let response = self.closing.long_poll(self.service.update(namespace.clone(), request, patience), empty).await?;
-        self.attach(&namespace, attachment, &response).await?;
+        let mut response =
+            self.closing.long_poll(self.service.update(namespace.clone(), request, patience), empty).await?;
+        self.attach(&namespace, attachment, &mut response).await?;
         Ok(response)
     }
 
@@ -88,6 +91,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             return Err(Refusal::MultiOperation(vec![part(begins.err()), part(updates.err())]));
         }
         let patience = self.patience(call.budget, call.valid_for);
+        let attachment = self.unless_complete(&namespace, updates?, &update).await;
         let ask = |limit| self.service.update_with_start(namespace.clone(), start.clone(), update.clone(), limit);
         let is_late = self.closing.has_begun();
         let done = match self.closing.unless(ask(patience)).await {
@@ -96,14 +100,14 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             // The response must name the run, so it cannot be empty like that of other long polls. The ids make this a retry.
             None => Box::pin(ask(WaitLimit::of_server(Duration::ZERO))).await,
         };
-        let (started, updated) = match done {
+        let (started, mut updated) = match done {
             Ok(both) => both,
             Err(MultiError::Start(error)) => return Err(parts(Part::Refused(error.into()), Part::Aborted)),
             Err(MultiError::Update(error)) => return Err(parts(Part::Aborted, Part::Refused(error.into()))),
             Err(MultiError::UpdateOfStarted(error)) => return Err(parts(Part::Done, Part::Refused(error.into()))),
             Err(MultiError::Whole(error)) => return Err(error.into()),
         };
-        self.attach(&namespace, updates?, &updated).await?;
+        self.attach(&namespace, attachment, &mut updated).await?;
         let responses = [response::Response::StartWorkflow(started), response::Response::UpdateWorkflow(updated)];
         let responses = responses.into_iter().map(|one| Response { response: Some(one) }).collect();
         Ok(ExecuteMultiOperationResponse { responses })
@@ -128,7 +132,26 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let mut callbacks = std::mem::take(&mut request.completion_callbacks);
         validate::length("RequestId", &request.request_id)?;
         validate::callbacks::normalise_all(&mut callbacks, &self.service)?;
-        Ok(Some(Attachment { callbacks, request_id: request.request_id.clone(), awaits_outcome }))
+        let update_id = request.meta.as_ref().map(|meta| meta.update_id.clone()).unwrap_or_default();
+        Ok(Some(Attachment { callbacks, update_id, request_id: request.request_id.clone(), awaits_outcome }))
+    }
+
+    /// Who asks for the acceptance of an update that is complete already gets the outcome with the response, and no callback.
+    async fn unless_complete(
+        &self,
+        namespace: &Namespace,
+        attachment: Option<Attachment>,
+        update: &UpdateWorkflowExecutionRequest,
+    ) -> Option<Attachment> {
+        let attachment = attachment?;
+        let update_ref = Some(UpdateRef {
+            workflow_execution: update.workflow_execution.clone(),
+            update_id: attachment.update_id.clone(),
+        });
+        let poll = PollWorkflowExecutionUpdateRequest { update_ref, ..Default::default() };
+        let known =
+            Box::pin(self.service.poll_update(namespace.clone(), poll, WaitLimit::of_server(Duration::ZERO))).await;
+        (attachment.awaits_outcome || !known.is_ok_and(|known| known.outcome.is_some())).then_some(attachment)
     }
 
     /// Attaches callbacks to an update that was accepted. If this fails, the caller sends the update again, which attaches them once.
@@ -136,30 +159,24 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         namespace: &Namespace,
         attachment: Option<Attachment>,
-        response: &UpdateWorkflowExecutionResponse,
+        response: &mut UpdateWorkflowExecutionResponse,
     ) -> Answer<()> {
-        let (Some(Attachment { callbacks, request_id, awaits_outcome }), Some(reference)) =
-            (attachment, &response.update_ref)
+        let Some(Attachment { callbacks, update_id, request_id, awaits_outcome }) =
+            attachment.filter(|_| response.stage() >= Stage::Accepted)
         else {
             return Ok(());
         };
-        // A Nexus handler that gets the outcome with the acceptance answers with it, and expects no callback.
-        let is_wanted = response.stage() == Stage::Accepted || (response.stage() == Stage::Completed && awaits_outcome);
-        if !is_wanted {
-            return Ok(());
-        }
-        let execution = reference.workflow_execution.clone().unwrap_or_default();
-        let attach = AttachUpdateCallbacks {
-            run_id: execution.run_id,
-            update_id: reference.update_id.clone(),
-            request_id,
-            callbacks,
-        };
+        let execution = response.update_ref.clone().and_then(|it| it.workflow_execution).unwrap_or_default();
+        let attach = AttachUpdateCallbacks { run_id: execution.run_id, update_id, request_id, callbacks };
         match Box::pin(self.execute(namespace, &execution.workflow_id, Op::AttachUpdateCallbacks(attach))).await {
             // It was rejected.
-            Err(Refusal::Error(Error::NotFound(_))) if response.stage() == Stage::Completed => Ok(()),
-            attached => attached.map(drop),
+            Err(Refusal::Error(Error::NotFound(_))) if response.stage() == Stage::Completed => {}
+            Err(refusal) => return Err(refusal),
+            // The callback brings the outcome, also that of an update which one task has accepted and completed.
+            Ok(_) if !awaits_outcome => (response.stage, response.outcome) = (Stage::Accepted as i32, None),
+            Ok(_) => {}
         }
+        Ok(())
     }
 
     /// An update is waited for as long as the server lets calls wait, or shorter if the caller has less time.

@@ -40,8 +40,8 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use mainstay_api::record::split_record::Phase;
 use mainstay_api::record::task_row::Kind;
-use mainstay_api::record::{RestoredRecord, SetAsideRecord, SplitRecord, TaskRow, VisibilityRecord};
-use mainstay_api::temporal::enums::v1::TaskQueueType;
+use mainstay_api::record::{NamespaceRecord, RestoredRecord, SetAsideRecord, SplitRecord, TaskRow, VisibilityRecord};
+use mainstay_api::temporal::enums::v1::{NamespaceState, TaskQueueType};
 use mainstay_api::temporal::taskqueue::v1::TaskQueueConfig;
 use mainstay_base::{RunId, Timestamp};
 use mainstay_engine::{EntityKey, MessageId, Note, Table, is_claim, outbound, task_queue_config};
@@ -278,7 +278,7 @@ impl NodeState {
             match effect {
                 Effect::NamespacePut(record) => {
                     if group == METADATA_GROUP {
-                        self.dispatch.set_limits(&record.id, &record.queue_limits, now);
+                        self.limit_queues(&record, now);
                     }
                     self.registry.applied(group, *record);
                 }
@@ -435,13 +435,20 @@ impl NodeState {
     fn load_queue_configurations(&self, metadata: &Shard) -> Result<(), StorageError> {
         let now = Timestamp::from_nanos(metadata.now()?);
         for namespace in self.registry.all() {
-            self.dispatch.set_limits(&namespace.id, &namespace.queue_limits, now);
+            self.limit_queues(&namespace, now);
             let entity = EntityKey { namespace_id: namespace.id.clone(), workflow_id: String::new() };
             for (row_id, config) in metadata.records_of::<TaskQueueConfig>(&entity, Table::TaskQueueConfig, None)? {
                 self.configure_queue(&namespace.id, &row_id, config.encode_to_vec().into(), now);
             }
         }
         Ok(())
+    }
+
+    /// Nobody counts the permits of a deleted namespace: that would put it back into shards that have removed it.
+    fn limit_queues(&self, namespace: &NamespaceRecord, now: Timestamp) {
+        let none = BTreeMap::new();
+        let limits = if namespace.state() == NamespaceState::Deleted { &none } else { &namespace.queue_limits };
+        self.dispatch.set_limits(&namespace.id, limits, now);
     }
 
     /// Takes the configuration of a task queue that the metadata group's log changed, or that its rows have.
@@ -478,7 +485,7 @@ mod tests {
     use bytes::Bytes;
     use mainstay_api::log::command::Op;
     use mainstay_api::log::{BeginArrival, Command, EndArrival, Entry};
-    use mainstay_api::record::{NamespaceRecord, SplitsRecord};
+    use mainstay_api::record::SplitsRecord;
     use mainstay_shard::Shard;
     use mainstay_storage::MemoryState;
     use prost::Message;

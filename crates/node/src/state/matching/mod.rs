@@ -388,10 +388,10 @@ impl Dispatch {
 
     /// Removes a task from its queue. Returns whether it still waited there.
     fn retract(&self, inner: &mut Inner, task: TaskId, now: Timestamp) -> bool {
-        let held = inner.held.offered.remove(&task).is_some();
+        // A rate limit that ends just now may still match the task. Its poll and its permit are then dealt with as those of any other.
         let outputs = inner.matching.handle(Event::Retract { task }, now);
         self.carry_out(inner, outputs, now);
-        held
+        inner.held.offered.remove(&task).is_some()
     }
 
     /// Begins to poll a queue.
