@@ -222,10 +222,12 @@ async fn refusals_carry_their_details() {
     let unnamed = StartWorkflowExecutionRequest { workflow_type: None, ..start_request() };
     let status = client.start_workflow_execution(unnamed).await.unwrap_err();
     assert_eq!((status.code(), status.message()), (Code::InvalidArgument, "WorkflowType is not set on request."));
-    let status = client.count_activity_executions(CountActivityExecutionsRequest::default()).await.unwrap_err();
-    assert_eq!(
-        (status.code(), status.message()),
-        (Code::Unimplemented, "method CountActivityExecutions is not implemented")
+    let status = client.fetch_worker_config(FetchWorkerConfigRequest::default()).await.unwrap_err();
+    assert_eq!(status.code(), Code::Unimplemented);
+    assert!(
+        status
+            .message()
+            .starts_with("method FetchWorkerConfig is not implemented: nor does Temporal serve it. Configure")
     );
 }
 

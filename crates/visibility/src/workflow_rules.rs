@@ -2,7 +2,7 @@
 //! evaluates.
 
 use mainstay_api::record::rule_comparison::{Field, Operator};
-use mainstay_api::record::{RuleComparison, RuleCondition};
+use mainstay_api::record::{RuleComparison, RuleCondition, RuleStep};
 use mainstay_api::temporal::rules::v1::{WorkflowRuleSpec, workflow_rule_spec::Trigger};
 
 use crate::ast::{Ast, Form};
@@ -49,10 +49,15 @@ pub fn condition_of(spec: &WorkflowRuleSpec) -> Result<RuleCondition, String> {
     if !spec.visibility_query.trim().is_empty() {
         parts.push(parse(&spec.visibility_query, OF_WORKFLOW).map_err(|why| format!("visibility_query: {why}"))?);
     }
-    Ok(RuleCondition { parts, ..RuleCondition::default() })
+    Ok(RuleCondition { steps: combined(parts, false) })
 }
 
-fn parse(query: &str, names: &Names) -> Result<RuleCondition, String> {
+fn combined(parts: Vec<Vec<RuleStep>>, is_any: bool) -> Vec<RuleStep> {
+    let last = RuleStep { comparison: None, operands: parts.len() as u32, is_any };
+    parts.into_iter().flatten().chain([last]).collect()
+}
+
+fn parse(query: &str, names: &Names) -> Result<Vec<RuleStep>, String> {
     grammar::check_operators(query)?;
     let statement = grammar::parse(query)?;
     if statement.has_limit || !statement.order_by.is_empty() || !statement.group_by.is_empty() {
@@ -61,10 +66,8 @@ fn parse(query: &str, names: &Names) -> Result<RuleCondition, String> {
     condition(&statement.filter.ok_or("it is empty")?, names, 0)
 }
 
-fn condition(ast: &Ast, names: &Names, depth: usize) -> Result<RuleCondition, String> {
-    let group = |parts: Result<Vec<RuleCondition>, String>, is_any| {
-        Ok(RuleCondition { comparison: None, parts: parts?, is_any })
-    };
+fn condition(ast: &Ast, names: &Names, depth: usize) -> Result<Vec<RuleStep>, String> {
+    let group = |parts: Result<Vec<_>, String>, is_any| Ok(combined(parts?, is_any));
     match ast {
         _ if depth > DEPTH_MAX => Err(format!("it is nested more than {DEPTH_MAX} levels deep")),
         Ast::Paren(inner) => condition(inner, names, depth),
@@ -86,7 +89,7 @@ fn condition(ast: &Ast, names: &Names, depth: usize) -> Result<RuleCondition, St
     }
 }
 
-fn comparison(left: &Ast, sign: &str, right: &Ast, names: &Names) -> Result<RuleCondition, String> {
+fn comparison(left: &Ast, sign: &str, right: &Ast, names: &Names) -> Result<Vec<RuleStep>, String> {
     let name = left.show();
     let known = names.iter().find(|(known, ..)| matches!(left, Ast::Column(_)) && *known == name);
     let all = || names.iter().map(|(name, ..)| *name).collect::<Vec<_>>().join(", ");
@@ -106,5 +109,5 @@ fn comparison(left: &Ast, sign: &str, right: &Ast, names: &Names) -> Result<Rule
     };
     let (text, number) = value.ok_or_else(|| format!("{} is no value of {name}", right.show()))?;
     let comparison = RuleComparison { field: *field as i32, operator: operator as i32, is_negated, text, number };
-    Ok(RuleCondition { comparison: Some(comparison), ..RuleCondition::default() })
+    Ok(vec![RuleStep { comparison: Some(comparison), ..RuleStep::default() }])
 }

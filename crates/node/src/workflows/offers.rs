@@ -1,7 +1,7 @@
 //! Offers the tasks in a group's rows to their queues.
 
 use mainstay_runtime::Runtime;
-use mainstay_shard::slot_of_task;
+use mainstay_shard::{METADATA_GROUP, slot_of_task};
 use mainstay_storage::StorageError;
 
 use crate::node::Node;
@@ -17,7 +17,9 @@ pub(crate) fn offer_again<R: Runtime>(node: &Node<R>, group: u32) -> Result<(), 
 pub(crate) fn offer_rows<R: Runtime>(node: &Node<R>, group: u32) -> Result<(), StorageError> {
     let now = node.now();
     let (Ok(shard), serving) = (node.shard(group), node.state().serving(group)) else { return Ok(()) };
-    node.state().dispatch.doubt_permits(group, now);
+    if group != METADATA_GROUP {
+        node.state().dispatch.doubt_permits(group, now);
+    }
     shard.tasks(&mut |row| {
         if serving.serves_all() || serving.serves(slot_of_task(&row)) {
             node.state().task_added(group, row, now);

@@ -33,11 +33,16 @@ pub(super) fn pause_of(tx: &Transaction<'_>, run: &Run, activity: &ActivityRecor
 }
 
 fn holds(condition: &RuleCondition, compare: &dyn Fn(&RuleComparison) -> bool) -> bool {
-    match &condition.comparison {
-        Some(comparison) => compare(comparison),
-        None if condition.is_any => condition.parts.iter().any(|part| holds(part, compare)),
-        None => condition.parts.iter().all(|part| holds(part, compare)),
+    let mut results = Vec::new();
+    for step in &condition.steps {
+        let operands = results.split_off(results.len().saturating_sub(step.operands as usize));
+        results.push(match &step.comparison {
+            Some(comparison) => compare(comparison),
+            None if step.is_any => operands.contains(&true),
+            None => !operands.contains(&false),
+        });
     }
+    results == [true]
 }
 
 fn compare(tx: &Transaction<'_>, run: &Run, activity: &ActivityRecord, comparison: &RuleComparison) -> bool {

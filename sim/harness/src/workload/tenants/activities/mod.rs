@@ -301,7 +301,10 @@ async fn status(namespace: &Namespace, activity_id: &str) -> Status {
 
 async fn run_standalone(namespace: &Namespace, ledger: &Ledger, job: &Job) {
     SimRuntime::sleep(job.after).await;
-    start(namespace, job, QUEUE, START_TO_CLOSE).await;
+    // As if the first answer were lost.
+    for _ in 0..draw(1..3) {
+        start(namespace, job, QUEUE, START_TO_CLOSE).await;
+    }
     SimRuntime::sleep(Duration::from_millis(draw(0..1_500))).await;
     // Each is refused if the activity has closed first.
     macro_rules! send {

@@ -33,8 +33,12 @@ async fn run_activities(namespace: Namespace, ledger: &Ledger) {
         ..Default::default()
     };
     loop {
-        let task = succeed!(namespace, stub.poll_activity_task_queue, poll.clone());
-        if !task.task_token.is_empty() {
+        // A poll that is given up may have been matched just then, and its permit is on its way.
+        let patience = Duration::from_millis(if draw(0..2) == 0 { draw(1..300) } else { 3_600_000 });
+        let polled =
+            SimRuntime::timeout(patience, async { succeed!(namespace, stub.poll_activity_task_queue, poll.clone()) })
+                .await;
+        if let Some(task) = polled.ok().filter(|task| !task.task_token.is_empty()) {
             attempt(&namespace, ledger, task).await;
         }
     }
