@@ -284,11 +284,20 @@ async def test_activity(cli, client, start, workflow_id):
     assert await closed_status(cli, workflow_id) == "COMPLETED"
 
 
+async def test_standalone_activities(cli, workflow_id):
+    which, query = {"activity_id": workflow_id}, f"ActivityId = '{workflow_id}'"
+    await cli("StartActivityExecution", **which, activity_type={"name": "a"}, task_queue={"name": "nobody"},
+              start_to_close_timeout=Duration(seconds=30))  # activity start
+    assert (await cli("DescribeActivityExecution", **which)).info.attempt == 1  # activity describe
+    assert len((await cli("ListActivityExecutions", query=query)).executions) == 1  # activity list
+    await cli("RequestCancelActivityExecution", **which)  # activity cancel
+    assert (await cli("PollActivityExecution", **which)).outcome.failure.HasField("canceled_failure_info")  # activity result
+    assert (await cli.refused("TerminateActivityExecution", **which)).status == RPCStatusCode.FAILED_PRECONDITION  # activity terminate
+    await cli("DeleteActivityExecution", **which)  # activity delete
+    assert (await cli("CountActivityExecutions", query=query)).count == 0  # activity count
+
+
 NEWER = {
-    "CountActivityExecutions": {}, "ListActivityExecutions": {}, "DescribeActivityExecution": {"activity_id": "a"},
-    "StartActivityExecution": {"activity_id": "a"}, "PollActivityExecution": {"activity_id": "a"},
-    "RequestCancelActivityExecution": {"activity_id": "a"}, "TerminateActivityExecution": {"activity_id": "a"},
-    "DeleteActivityExecution": {"activity_id": "a"},
     "UpdateWorkerDeploymentVersionComputeConfig": {}, "ValidateWorkerDeploymentVersionComputeConfig": {},
     "AddOrUpdateRemoteCluster": {},
 }

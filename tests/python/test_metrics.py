@@ -21,6 +21,7 @@ from temporalio.service import RPCError
 import billing
 from conftest import a_worker
 from support import Server, free_port
+from test_backups import done, mainstay
 
 DOCUMENT = Path(__file__).parents[2] / "docs" / "using" / "metrics.md"
 
@@ -107,6 +108,7 @@ async def load(address: str) -> None:
     queue = f"q-{uuid.uuid4()}"
     new = lambda: f"w-{uuid.uuid4()}"  # noqa: E731
     run = lambda end, **more: client.start_workflow(Measured.run, end, id=new(), task_queue=queue, **more)  # noqa: E731
+    done(mainstay("task-queue", "limit", "-t", "limited", "--max-running", 1, "--allow-unknown", "--address", address))
     # Nobody polls yet: tasks wait.
     waits = await run("")
     doomed = await run("wait", execution_timeout=timedelta(seconds=1))

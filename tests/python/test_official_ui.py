@@ -202,9 +202,9 @@ def test_pages_of_what_there_is_not(shop):
     """Lists of what this server does not have are empty, so that their pages open; the rest is refused by name."""
     api, *_ = shop
     assert good(api.get("/api/v1/nexus/endpoints")) == {}
-    for path, words in {f"{PLAIN}/activities": "is not implemented", f"{PLAIN}/nexus-operations": "is disabled"}.items():
-        answer = api.get(path)
-        assert answer.status == 501 and words in answer.json["message"]
+    assert good(api.get(f"{PLAIN}/activities")) == {}
+    operations = api.get(f"{PLAIN}/nexus-operations")
+    assert operations.status == 501 and "is disabled" in operations.json["message"]
     rules = api.get(f"{PLAIN}/task-queues/q/worker-versioning-rules")
     assert rules.status == 403 and "disabled" in rules.json["message"]
     archived = api.get(f"{PLAIN}/archived-workflows")
