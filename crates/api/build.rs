@@ -35,7 +35,8 @@ const OWN_FILES: [&str; 16] = [
     "mainstay/admin/v1/admin.proto",
 ];
 /// Fields that are seldom set and would make every reply large to move.
-const BOXED: [&str; 5] = [
+const BOXED: [&str; 6] = [
+    ".mainstay.record.v1.RunRecord.clock",
     ".mainstay.log.v1.Reply.eager_workflow_task",
     ".mainstay.log.v1.WorkflowTaskStarted.response",
     ".mainstay.log.v1.ActivityTaskStarted.response",
@@ -43,9 +44,10 @@ const BOXED: [&str; 5] = [
     ".temporal.api.workflowservice.v1.RespondWorkflowTaskCompletedResponse.workflow_task",
 ];
 /// Besides our own files.
-const ROOTS: [&str; 5] = [
+const ROOTS: [&str; 6] = [
     "temporal/api/workflowservice/v1/service.proto",
     "temporal/api/operatorservice/v1/service.proto",
+    "temporal/api/testservice/v1/request_response.proto",
     "temporal/api/errordetails/v1/message.proto",
     "google/rpc/status.proto",
     "health/v1/health.proto",

@@ -143,6 +143,15 @@ pub const SHARED_WORKER_HEARTBEATS: u32 = 3;
 /// The leader of a shard puts the completion of a workflow task together from pages.
 pub const COMPLETION_PAGES: u32 = 3;
 
+/// A leader offers only the first tasks of a long backlog, and tells the queue's owner how many more there are.
+pub const TASK_WINDOWS: u32 = 3;
+
+/// A run can have a clock of its own, which skips the time in which nobody works on the run.
+pub const TIME_SKIPPING: u32 = 3;
+
+/// An import can be a fork: paused, with its timers as they were at the cut, and without the original's children.
+pub const FORKS: u32 = 3;
+
 /// Which release was the first to know each level.
 const RELEASES: [(u32, &str); 3] = [(1, "0.1.0"), (2, "0.1.1"), (3, "0.1.2")];
 

@@ -7,6 +7,8 @@ use std::ops::{Add, Sub};
 pub const NANOS_PER_SECOND: i64 = 1_000_000_000;
 /// Nanoseconds in a day of Unix time, which has no leap seconds.
 pub const NANOS_PER_DAY: i64 = 86_400 * NANOS_PER_SECOND;
+/// The year 2200. No clock skips beyond it, so that times and the timeouts added to them still fit into nanoseconds.
+pub const SKIPS_UNTIL_NS: i64 = 7_258_118_400 * NANOS_PER_SECOND;
 
 /// A point of wall-clock time: nanoseconds since the Unix epoch. Arithmetic saturates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -6,17 +6,18 @@
 use std::collections::BTreeMap;
 
 use mainstay_api::log::{self, Reply};
-use mainstay_api::record::{TimerRow, timer_row::Kind};
+use mainstay_api::record::{ActivityRecord, TimerRow, timer_row::Kind};
 use mainstay_base::sometimes;
 
 use crate::nexus::{callbacks, in_workflow, standalone};
 use crate::state::run::Run;
+use crate::state::run_clock;
 use crate::state::run_timers::end_backoff;
-use crate::state::store::EntityKey;
-use crate::state::transaction::Transaction;
+use crate::state::store::{EntityKey, Fault, Store, Table};
+use crate::state::transaction::{Transaction, numbered};
 use crate::tasks::{activities, speculative, timers, workflow_task};
-use crate::workflow::{early_limits, lifecycle};
-use crate::{Answer, batch, empty, schedule, standalone_activity};
+use crate::workflow::{early_limits, lifecycle, time_skipping};
+use crate::{Answer, Context, batch, empty, schedule, standalone_activity};
 
 /// Fires the listed rows that are due.
 pub(crate) fn fire(tx: &mut Transaction<'_>, command: &log::FireTimers) -> Answer<Reply> {
@@ -41,6 +42,7 @@ pub(crate) fn fire(tx: &mut Transaction<'_>, command: &log::FireTimers) -> Answe
             _ => fire_run(tx, &run_id, rows)?,
         }
         early_limits::end_oversized(tx)?;
+        time_skipping::skip_idle(tx)?;
     }
     Ok(empty())
 }
@@ -58,7 +60,8 @@ fn fire_run(tx: &mut Transaction<'_>, run_id: &str, rows: Vec<TimerRow>) -> Answ
     };
     let mut run = Run::load(tx, &record.run_id)?;
     let (mut changed, mut wake) = (false, false);
-    for row in rows {
+    for mut row in rows {
+        row.due_ns = row.due_ns.saturating_add(run_clock::skipped_ns(&run.record));
         if !tx.has_timer(&row)? {
             sometimes!("timers: stale row skipped");
             continue;
@@ -101,7 +104,28 @@ fn fire_row(tx: &mut Transaction<'_>, run: &mut Run, row: &TimerRow) -> Answer<b
         Kind::Activity => activities::timer_fired(tx, run, row),
         Kind::UserTimer => timers::fired(tx, run, row),
         Kind::NexusOperation => in_workflow::timer_fired(tx, run, row),
+        Kind::FastForward => {
+            time_skipping::target_reached(tx, run, row);
+            Ok(false)
+        }
         Kind::Retention | Kind::Callback | Kind::Batch | Kind::Schedule | Kind::Unspecified => Ok(false),
         Kind::StandaloneOperation | Kind::StandaloneRetention => Ok(false),
     }
+}
+
+/// Whether a row is the time-out of a task that a worker has, or is about to take.
+///
+/// # Errors
+/// If the store fails.
+pub fn is_timer_of_running_task(store: &dyn Store, row: &TimerRow) -> Result<bool, Fault> {
+    let (Kind::Activity, Ok(run)) = (row.kind(), row.run_id.parse()) else {
+        return Ok(row.kind() == Kind::WorkflowTask);
+    };
+    let entity = EntityKey { namespace_id: row.namespace_id.clone(), workflow_id: row.workflow_id.clone() };
+    let activity = if row.id == 0 {
+        standalone_activity::read(store, &entity, &row.run_id)?.ok().and_then(|record| record.activity)
+    } else {
+        Transaction::new(Context::of_reader(), store, entity.into()).get(&numbered(Table::Activity, run, row.id))?
+    };
+    Ok(activity.is_some_and(|activity: ActivityRecord| activity.started_ns != 0))
 }

@@ -31,6 +31,7 @@ mod tasks;
 mod workflow;
 
 pub use commands::is_bad_sequence;
+pub use due_timers::is_timer_of_running_task;
 pub use error::Error;
 pub use error_codec::{encoded_outcome, outcome_of, result_of};
 pub use nexus::standalone;
@@ -40,6 +41,7 @@ pub use repairs::{Repair, repair};
 pub use state::event::ends_run;
 pub use state::requests::row_of_start;
 pub use state::run::listed_run;
+pub use state::run_clock::skipped_ns;
 pub use state::run_version::{named_in_any_form as version_named_by, of_tasks as versioning_of_tasks};
 pub use state::search_attributes;
 pub use state::store::{Change, EntityKey, Fault, MessageId, Row, Store, Table};
@@ -52,6 +54,7 @@ pub use workflow::close_attempt::{Call, closing, remembers, subject};
 pub use workflow::describe::describe;
 pub use workflow::past::check as check_past;
 pub use workflow::reset::RESETTER;
+pub use workflow::time_skipping::fast_forward;
 
 use mainstay_api::log::{self, Reply, command::Op, reply};
 use mainstay_base::{Timestamp, features};
@@ -62,7 +65,9 @@ use std::sync::Arc;
 
 use state::transaction::Transaction;
 use tasks::workflow_task;
-use workflow::{cancellation, close_attempt, early_limits, import, options, pause, reset, signals, start};
+use workflow::{
+    cancellation, close_attempt, early_limits, import, options, pause, reset, signals, start, time_skipping,
+};
 
 /// What apply may know of the world.
 #[derive(Clone, Copy, Debug, Default)]
@@ -132,6 +137,7 @@ pub fn apply<'a>(context: &Context, store: &'a dyn Store, command: &'a log::Comm
     tx.principal = command.principal.as_ref().filter(|_| tx.has(features::PRINCIPALS));
     let answer = dispatch(&mut tx, command).and_then(|mut reply| {
         early_limits::end_oversized(&mut tx)?;
+        time_skipping::skip_idle(&mut tx)?;
         reply.started_tasks = reserved_polls::start(&mut tx, &command.reserved_polls)?;
         Ok(reply)
     });

@@ -18,6 +18,7 @@ mod deadline;
 mod fast_path;
 mod framing;
 mod health;
+pub mod interceptor;
 mod log;
 mod measure;
 mod message;
@@ -47,6 +48,7 @@ pub use serve::{serve, serve_router};
 pub use status::{Refusal, UNAUTHORIZED, status_of};
 pub use switches::Switches;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use mainstay_base::{Limits, Live};
@@ -99,6 +101,8 @@ pub struct Config {
     pub overrides: NamespaceOverrides,
     /// Authentication and the audit log.
     pub auth: auth::AuthConfig,
+    /// What sees the calls of Temporal's services first, in this order.
+    pub interceptors: Vec<Arc<dyn interceptor::Interceptor>>,
 }
 
 impl Config {
@@ -141,6 +145,7 @@ impl Default for Config {
             deployments: Live::default(),
             overrides: NamespaceOverrides::default(),
             auth: auth::AuthConfig::default(),
+            interceptors: Vec::new(),
         }
     }
 }

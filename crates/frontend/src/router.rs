@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, ready};
+use futures_util::future::{BoxFuture, Either, ready};
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
 use mainstay_access::methods;
 use mainstay_api::admin::admin_service_server::AdminServiceServer;
@@ -38,7 +38,7 @@ use crate::reflection::Reflection;
 use crate::status::{response, status_of};
 use crate::validate::message_size;
 use crate::workflow_service::Frontend;
-use crate::{fast_path, pre_decode};
+use crate::{fast_path, interceptor, pre_decode};
 
 const WORKFLOW_SERVICE: &str = "temporal.api.workflowservice.v1.WorkflowService";
 const OPERATOR_SERVICE: &str = "temporal.api.operatorservice.v1.OperatorService";
@@ -109,7 +109,30 @@ impl<R: Runtime, S: Service> Router<R, S> {
     }
 
     /// Answers one call. Dropping the future cancels the call.
-    pub async fn handle(&self, request: Request<Body>) -> Response<Body> {
+    pub fn handle(&self, request: Request<Body>) -> impl Future<Output = Response<Body>> + Send {
+        match self.intercepted_method(&request) {
+            Some(name) => Either::Left(self.intercept(name, request)),
+            None => Either::Right(self.serve(request)),
+        }
+    }
+
+    fn intercepted_method(&self, request: &Request<Body>) -> Option<(String, String)> {
+        self.config().interceptors.first()?;
+        let (service, method) = request.uri().path().strip_prefix('/')?.split_once('/')?;
+        (service.starts_with("temporal.api.") && is_grpc(request.headers())).then(|| (service.into(), method.into()))
+    }
+
+    fn intercept(&self, name: (String, String), request: Request<Body>) -> Responding {
+        let size_max = self.size_max(&name.0, &name.1, self.frontend.service.feature_level());
+        let router = self.clone();
+        let server = Arc::new(move |request| {
+            let router = router.clone();
+            async move { router.serve(request).await }.boxed()
+        });
+        interceptor::intercept(self.config().interceptors.clone(), server, name, request, size_max).boxed()
+    }
+
+    async fn serve(&self, request: Request<Body>) -> Response<Body> {
         if !is_grpc(request.headers()) {
             return not_grpc();
         }

@@ -15,6 +15,8 @@ pub struct Switches {
     pub worker_commands: bool,
     /// The completion of a workflow task may come in pages.
     pub completion_pages: bool,
+    /// A workflow may skip time.
+    pub time_skipping: bool,
 }
 
 impl Switches {
@@ -26,6 +28,7 @@ impl Switches {
         workflow_rules: true,
         worker_commands: true,
         completion_pages: true,
+        time_skipping: true,
     };
 
     /// Everything is off, as it is until all nodes of a cluster know these features.
@@ -36,6 +39,7 @@ impl Switches {
         workflow_rules: false,
         worker_commands: false,
         completion_pages: false,
+        time_skipping: false,
     };
 }
 

@@ -12,6 +12,9 @@ use prost::Message;
 
 use crate::status::{Answer, invalid, not_found};
 
+/// Reserved in `TaskToken`.
+const FENCE_FIELD: u32 = 15;
+
 /// Seals and opens what clients hold for us.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Seal(SealKey);
@@ -35,6 +38,14 @@ impl Seal {
     /// A task's token for its worker.
     pub(crate) fn task(self, token: &TaskToken) -> Bytes {
         self.close(token).into()
+    }
+
+    /// An activity's token. Its last 16 bytes are the fencing token: two big-endian times. They are a field that nobody here reads.
+    pub(crate) fn activity(self, token: &TaskToken, released_ns: i64, started_ns: i64) -> Bytes {
+        let mut body = token.encode_to_vec();
+        let fence = [released_ns.max(0).to_be_bytes(), started_ns.max(0).to_be_bytes()].concat();
+        prost::encoding::bytes::encode(FENCE_FIELD, &fence, &mut body);
+        self.0.close(&body).into()
     }
 
     /// The id of the namespace that a task's token names, if the token is ours. The seal keeps no secret, so this proves nothing.
@@ -110,6 +121,15 @@ mod tests {
             Seal::new("a").open_task(&other, Kind::ActivityTask).unwrap_err(),
             invalid("Error deserializing task token.")
         );
+    }
+
+    #[test]
+    fn an_activity_s_token_ends_with_its_fencing_token() {
+        let seal = Seal::new("a");
+        let token = TaskToken { kind: Kind::ActivityTask as i32, workflow_task_sticky: true, ..token() };
+        let sealed = seal.activity(&token, 1, 2);
+        assert_eq!(sealed.last_chunk().map(|fence| u128::from_be_bytes(*fence)), Some((1 << 64) + 2));
+        assert_eq!(seal.open_task(&sealed, Kind::ActivityTask).unwrap(), token);
     }
 
     #[test]

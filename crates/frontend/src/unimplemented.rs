@@ -12,9 +12,6 @@ pub(crate) fn message(method: &str) -> String {
         "UpdateWorkerDeploymentVersionComputeConfig" | "ValidateWorkerDeploymentVersionComputeConfig" => {
             "this server starts no workers. Run them yourself, and scale them by the backlog in DescribeTaskQueue"
         }
-        "PollWorkflowExecutionTimeSkipping" => {
-            "time cannot be skipped for one workflow. Use the test environment of your SDK"
-        }
         "AddOrUpdateRemoteCluster" => {
             "there is no replication between clusters. Use one cluster over several zones, and `mainstay backup` for a copy elsewhere"
         }

@@ -89,7 +89,10 @@ pub(crate) async fn download<B: Backend>(
 }
 
 /// The text of a file as UTF-8. Editors on Windows put a byte order mark first, and PowerShell's `>` writes UTF-16.
-fn utf8(file: &[u8]) -> Result<Cow<'_, [u8]>, String> {
+///
+/// # Errors
+/// If its UTF-16 is invalid.
+pub fn utf8(file: &[u8]) -> Result<Cow<'_, [u8]>, String> {
     let (text, unit): (_, fn([u8; 2]) -> u16) = match file {
         [0xff, 0xfe, text @ ..] => (text, u16::from_le_bytes),
         [0xfe, 0xff, text @ ..] => (text, u16::from_be_bytes),

@@ -43,6 +43,7 @@ mod state_machine;
 mod workers;
 mod workflows;
 
+pub use background::test_clock::TestClock;
 pub use backup::first_node::FirstNode;
 pub use backup::surviving_replicas::{RecoveryError, Replica, SurvivingReplicas, Survivor, follow_log, range_of};
 pub use clock::jumps::{ClockHistory, ClockHistoryStore, ClockJump, RETENTION_GRACE};

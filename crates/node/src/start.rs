@@ -20,7 +20,7 @@ use tokio::sync::Notify;
 
 use crate::background::{
     batches, clock_history, delete_namespace, discards, drainage, flush, lost_workers, outbox, permits, scheduling_lag,
-    timers,
+    task_windows, timers,
 };
 use crate::clock::Clock;
 use crate::clock::retention::RetentionClock;
@@ -270,6 +270,7 @@ fn begin<R: Runtime>(node: &Node<R>) {
     drop(R::spawn(delete_namespace::run(node.clone())));
     drop(R::spawn(drainage::run(node.clone())));
     drop(R::spawn(permits::run(node.clone())));
+    drop(R::spawn(task_windows::run(node.clone())));
     drop(R::spawn(lost_workers::run(node.clone())));
     drop(R::spawn(commands::run(node.clone())));
     drop(R::spawn(clock_history::run(node.clone())));

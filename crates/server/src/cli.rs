@@ -14,7 +14,9 @@ use crate::commands::doctor::DoctorFlags;
 use crate::commands::namespace::NamespaceCommand;
 use crate::commands::nexus::NexusCommand;
 use crate::commands::query::QueryFlags;
+use crate::commands::replay::ReplayFlags;
 use crate::commands::task_queue::TaskQueueCommand;
+use crate::commands::test::TestFlags;
 use crate::commands::workflow::WorkflowCommand;
 use crate::config::ConfigCommand;
 use crate::global_flags::Global;
@@ -73,7 +75,7 @@ pub enum Command {
         #[command(subcommand)]
         command: DataCommand,
     },
-    /// Imports a lost workflow from a backup, or resumes one that was set aside.
+    /// Forks a workflow, imports a lost one from a backup, or resumes one that was set aside.
     Workflow {
         #[command(subcommand)]
         command: WorkflowCommand,
@@ -98,6 +100,12 @@ pub enum Command {
     /// Lists, counts, groups or exports the workflows of a running server that match a filter. Exits with 2 for an
     /// invalid filter, 3 if no server responds, 4 if not authorized, 5 for an unknown namespace, and 124 on a timeout.
     Query(QueryFlags),
+    /// Runs your tests under the faults that production may cause, and shrinks a failure to the fewest faults. Exits
+    /// with 1 if it finds one, 2 for wrong use, 4 if the tests hang without faults, and 130 if it is interrupted.
+    Test(TestFlags),
+    /// Checks a worker's code against the histories of a server or of files, before it is deployed. Exits with 1 if one
+    /// does not replay, 2 if nothing could be checked, 4 if the worker hangs, and 130 if it is interrupted.
+    Replay(ReplayFlags),
     /// Generates load on a running server and reports throughput, latency and CPU cost.
     Bench(BenchArguments),
     /// Diagnoses this machine and its server, and says what to do. Exits with 1 if there is something to do.

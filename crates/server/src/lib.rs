@@ -4,6 +4,7 @@
 
 #![deny(clippy::print_stdout, clippy::print_stderr, reason = "they panic if nobody reads; see `output`")]
 
+mod child;
 mod cli;
 #[cfg(test)]
 mod cli_reference;
@@ -33,6 +34,7 @@ use commands::{auth, backup, bench, certs, cluster, data, doctor, health, namesp
 use config::{Refused, Sources};
 use output::tell;
 use processes::Variables;
+use serve::flags::ServerCommand;
 use serve::settings::Settings;
 use telemetry::{LogFlags, LogLevel};
 
@@ -46,7 +48,11 @@ const USAGE: u8 = 2;
 
 /// Does what the command line says.
 pub fn main() -> ExitCode {
-    let typed: Vec<OsString> = std::env::args_os().collect();
+    let mut typed: Vec<OsString> = std::env::args_os().collect();
+    // How the SDKs start their time-skipping server.
+    if typed.get(1).and_then(|word| word.to_str()).is_some_and(|word| word.parse::<u16>().is_ok()) {
+        typed.splice(1..1, ["server", "start-test", "--port"].map(OsString::from));
+    }
     if typed.len() < 2 {
         output::tell(first_words::FIRST_WORDS.trim_end());
         return ExitCode::from(USAGE);
@@ -57,6 +63,12 @@ pub fn main() -> ExitCode {
     };
     if let Command::Query(flags) = &cli.command {
         return query::run(&cli.global, flags);
+    }
+    if let Command::Test(flags) = &cli.command {
+        return commands::test::run(flags);
+    }
+    if let Command::Replay(flags) = &cli.command {
+        return commands::replay::run(flags);
     }
     if let Command::Doctor(flags) = &cli.command {
         return doctor::run(&Cli::command(), &cli.global, flags);
@@ -84,6 +96,7 @@ fn parse(typed: Vec<OsString>, variables: Variables) -> Result<(Cli, Sources), R
 
 fn run(cli: Cli, sources: Sources, typed: &[OsString]) -> Result<(), Failure> {
     match cli.command {
+        Command::Server { command: ServerCommand::StartTest(flags) } => serve::test_server::run(&cli.global, &flags),
         Command::Server { command } => {
             let settings = Settings::of(&cli.global, command).map_err(|wrong| sources.located(wrong))?;
             settings.reload.settings_from(sources);
@@ -107,7 +120,7 @@ fn run(cli: Cli, sources: Sources, typed: &[OsString]) -> Result<(), Failure> {
         }
         Command::Man(flags) => shell::man(Cli::command(), &flags),
         // They say themselves how they end, see `main`.
-        Command::Query(_) | Command::Doctor(_) | Command::Data { .. } => Ok(()),
+        Command::Query(_) | Command::Test(_) | Command::Replay(_) | Command::Doctor(_) | Command::Data { .. } => Ok(()),
     }
 }
 
@@ -120,6 +133,7 @@ pub fn check<T: Into<OsString> + Clone>(arguments: impl IntoIterator<Item = T>) 
     let typed = arguments.into_iter().map(Into::into).collect();
     let (cli, sources) = parse(typed, Variables::new()).map_err(Refused::into_sentence)?;
     match cli.command {
+        Command::Server { command: ServerCommand::StartTest(_) } => Ok(()),
         Command::Server { command } => {
             Settings::of(&cli.global, command).map(drop).map_err(|wrong| sources.located(wrong))
         }

@@ -142,6 +142,14 @@ impl Shard {
         self.records("a task row", &from, &after(&from), visit)
     }
 
+    /// The task row with the kind, namespace, queue and sequence of this one.
+    ///
+    /// # Errors
+    /// If the store fails or holds bytes that do not decode.
+    pub fn task(&self, key: &TaskRow) -> Result<Option<TaskRow>, StorageError> {
+        self.store().get(&self.keys().task(key))?.map(|bytes| decode("a task row", &bytes)).transpose()
+    }
+
     /// Visits the timer rows due at `from_ns` or later, earliest first, until `visit` answers false.
     ///
     /// # Errors

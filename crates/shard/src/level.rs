@@ -136,6 +136,16 @@ pub fn fit(level: u32, command: &mut Command) -> Result<(), Error> {
         Some(op) if level < features::ACTIVITY_CONTROLS && has_newer_activities(op) => {
             Err(Error::Unavailable("this node does not know yet that the feature level has risen".into()))
         }
+        Some(Op::ImportWorkflow(import)) if level < features::FORKS && import.fork.is_some() => {
+            Err(Error::FailedPrecondition(format!(
+                "a fork needs feature level {}, and this cluster is at level {level}; `mainstay cluster upgrade` tells what keeps it \
+                 from rising",
+                features::FORKS
+            )))
+        }
+        Some(Op::DeliverMessages(delivery)) if level < features::TIME_SKIPPING && passes_clock_on(delivery) => {
+            Err(Error::Unavailable("this node does not know yet that the feature level has risen".into()))
+        }
         // Without its question the message would be answered as if there were no such child. It comes again when this node has heard of the level.
         Some(Op::DeliverMessages(delivery)) if level < features::OPERATION_IMPORT_WORKFLOW && asks(delivery) => {
             Err(Error::Unavailable("this node does not know yet that the feature level has risen".into()))
@@ -165,6 +175,14 @@ fn has_newer_activities(op: &Op) -> bool {
         Op::StartStandaloneActivity(_) => true,
         _ => false,
     }
+}
+
+/// Whether a child is to begin with its parent's clock.
+fn passes_clock_on(delivery: &DeliverMessages) -> bool {
+    delivery
+        .messages
+        .iter()
+        .any(|message| matches!(&message.body, Some(Body::StartChild(start)) if start.clock.is_some()))
 }
 
 /// Whether a workflow that goes on from a backup asks for a child.

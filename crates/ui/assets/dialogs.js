@@ -1,7 +1,9 @@
-// Pointing at an event fills in the reset dialog.
+// Pointing at an event fills in the dialog that resets or forks.
 document.addEventListener("click", event => {
-  const button = event.target.closest("[data-reset]");
-  if (button) document.querySelector("#reset input[name=event]").value = button.dataset.reset;
+  for (const dialog of ["reset", "fork"]) {
+    const button = event.target.closest(`[data-${dialog}]`);
+    if (button) document.querySelector(`#${dialog} input[name=event]`).value = button.dataset[dialog];
+  }
 });
 
 // A form that is on its way is not sent twice.

@@ -78,6 +78,10 @@ impl Api {
         WorkflowServiceClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX)
     }
 
+    pub fn histories(&self) -> mainstay_histories::Channel {
+        mainstay_histories::Channel::new(self.channel.clone())
+    }
+
     pub fn operator(&self) -> OperatorServiceClient<Channel> {
         OperatorServiceClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX)
     }

@@ -58,6 +58,8 @@ pub const CAPABILITIES: &[&str] = &[
     "workflow-rule",
     "lost-worker",
     "update-callback",
+    "skip-time",
+    "fork-workflow",
     "activity-callback",
     "delete-namespace",
     "eager-activity",

@@ -24,6 +24,11 @@ pub struct Promises {
     pub starts: BTreeSet<(String, String, i32)>,
     /// By run and activity: the last attempt that a worker was given.
     pub attempts: BTreeMap<(String, String), Attempt>,
+    /// By workflow: the fencing tokens that workers were given, and when, in true time.
+    pub fencing_tokens: BTreeMap<String, Vec<(Duration, Bytes)>>,
+    /// Whether the servers give up attempts by themselves, as under `mainstay test`.
+    pub has_chaos: bool,
+
     /// Run and activity whose completion was acknowledged.
     pub activities: BTreeSet<(String, String)>,
     /// Run and started event of workflow tasks whose completion was acknowledged.
@@ -231,6 +236,10 @@ impl Ledger {
             own.doomed.entry(run.clone()).or_insert(false);
         }
         own.updated.clone_from(&old.updated);
+
+        // Also those given out after the restore point: their workers may still run.
+        own.fencing_tokens.clone_from(&old.fencing_tokens);
+        own.has_chaos = old.has_chaos;
     }
 
     /// A worker was given this history.
@@ -258,6 +267,21 @@ impl Ledger {
     pub fn activity_started(&self, execution: &WorkflowExecution, activity: &str, attempt: i32) {
         let new = self.promises().starts.insert((execution.run_id.clone(), activity.into(), attempt));
         hold(new, Invariant::SingleStart, || format!("activity {activity} of {execution:?}: attempt {attempt} again"));
+    }
+
+    /// A worker was given this task token by a poll that it sent at `polled`.
+    ///
+    /// # Panics
+    /// If its fencing token is not above all that workers had for the workflow by then.
+    pub fn fenced(&self, execution: &WorkflowExecution, task_token: &Bytes, polled: Duration) {
+        let token = task_token.slice(task_token.len() - 16..);
+        let mut promises = self.promises();
+        let given = promises.fencing_tokens.entry(execution.workflow_id.clone()).or_default();
+        let higher = given.iter().find(|(received, earlier)| *received <= polled && *earlier >= token);
+        hold(higher.is_none(), Invariant::FencingTokensRise, || {
+            format!("an activity of {execution:?} has the token {token:x} after {higher:x?}")
+        });
+        given.push((trace::now(), token));
     }
 
     /// Changes what is known of the attempt that this task is, unless a later one has begun.

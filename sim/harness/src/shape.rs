@@ -73,6 +73,9 @@ pub struct Shape {
     pub backups: Option<Duration>,
     /// Whether the cluster archives itself.
     pub archives: bool,
+
+    /// Whether the nodes inject the faults of `mainstay test` into workflows.
+    pub has_chaos: bool,
     /// Whether the majority is lost in the end.
     pub loses_majority: bool,
     /// Whether callers must authenticate.
@@ -109,6 +112,8 @@ impl Default for Shape {
             upgrades: false,
             backups: None,
             archives: false,
+
+            has_chaos: false,
             loses_majority: false,
             access: false,
             purges: None,

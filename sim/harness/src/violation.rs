@@ -16,6 +16,13 @@ pub enum Invariant {
     HistoryIsStable,
     /// An attempt of an activity is handed out once.
     SingleStart,
+
+    /// The fencing token of a workflow's activities rises.
+    FencingTokensRise,
+    /// A workflow that skips time lands on what is due next, and its clock never goes back.
+    SkipsAreExact,
+    /// A fork keeps the events of its original, waits while it is paused, ends alike, and leaves the original alone.
+    ForksFollowOriginals,
     /// Nothing fires before its time.
     NeverEarly,
     /// A token of the past is refused.

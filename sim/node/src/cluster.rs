@@ -36,6 +36,9 @@ pub struct Cluster {
     pub level: u32,
     /// A deliberate bug: nodes do not lock out older releases.
     pub forgets_locks: bool,
+
+    /// The seed of the faults that the nodes inject into workflows, as under `mainstay test`.
+    pub chaos: Option<u64>,
     /// What stands between them and their stores, if anything does.
     pub around: Option<Arc<dyn Around>>,
     /// Where the cluster can archive itself.
@@ -57,6 +60,8 @@ impl Cluster {
             config,
             level,
             forgets_locks: false,
+
+            chaos: None,
             around: None,
             archive: None,
             archivist_bug: None,

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use mainstay_base::features;
+use mainstay_chaos::{Chaos, Kind, Plan};
+
 use mainstay_node::{
     Clustering, Config, DRAIN_WITHIN, FeatureLevel, JoinError, Joining, NexusConfig, Node, StartError, Stores,
 };
@@ -71,6 +73,13 @@ pub(crate) async fn run(machine: Arc<Machine>, termination: Arc<Termination>) {
         ..mainstay_frontend::Config::default()
     };
     settings.overrides.limits = machine.cluster.config.namespace_limits.clone();
+
+    if let Some(seed) = machine.cluster.chaos {
+        let mut plan = Plan::of_seed(seed);
+        // Only one process knows where it has suggested continue-as-new.
+        plan.kinds.remove(&Kind::Suggest);
+        settings.interceptors.push(Arc::new(Chaos::<SimRuntime>::new(plan, None)));
+    }
     let stop = termination.asked.notified();
     let router = mainstay_frontend::Router::new(node.clone(), settings);
     let beside = select2(archiving, Box::pin(http::serve(http_listener, router.clone())));

@@ -4,7 +4,7 @@
   <groupId>mainstay</groupId>
   <artifactId>secured</artifactId>
   <version>1</version>
-  <description>Workers that the Python suites run: one with TLS and an API key, and a Nexus handler</description>
+  <description>Workers that the Python suites run: one with TLS and an API key, a Nexus handler, and workflows with planted bugs</description>
   <properties>
     <maven.compiler.release>17</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>

@@ -19,7 +19,7 @@ pub const PURE: &[&str] = &[
     "shard",
 ];
 /// They reach time, network, disk and tasks through the trait of `runtime`, so the simulator can run them.
-const SIMULATED: &[&str] = &["runtime", "consensus", "node", "backup", "frontend"];
+const SIMULATED: &[&str] = &["runtime", "consensus", "node", "backup", "frontend", "chaos"];
 /// They use the operating system, tokio or native libraries directly.
 const HOST: &[&str] = &[
     "toolchain",
@@ -31,6 +31,8 @@ const HOST: &[&str] = &[
     "node-tokio",
     "backup-store",
     "http",
+    "histories",
+    "testing",
     "ui",
     "ops",
     "bench",

@@ -43,7 +43,7 @@ pub const CRATES: &[Crate] = &[
     Crate {
         name: "server",
         order: "surface cli_reference → cli → commands → config shell → serve
-            → client data_dir first_words output processes times → durations → global_flags → telemetry",
+            → child client data_dir first_words output processes times → durations → global_flags → telemetry",
         more: &[],
         circles: &[],
     },

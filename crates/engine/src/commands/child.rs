@@ -13,6 +13,7 @@ use crate::relations::children;
 use crate::rules;
 use crate::state::convert::{duration, least, nanos};
 use crate::state::event::Attributes;
+use crate::state::run_clock;
 use crate::state::transaction::Transaction;
 use crate::state::{search_attributes, versioning};
 use crate::tasks::workflow_task::normal_queue;
@@ -63,7 +64,10 @@ fn initiated(c: &Completion<'_, '_>, a: &ChildAttributes, namespace: String) -> 
         Reuse::Unspecified => Reuse::AllowDuplicate,
         given => given,
     };
+    let (time_skipping_config, time_skipping_state_propagation) = run_clock::of_child(&c.run.record);
     Ok(InitiatedAttributes {
+        time_skipping_config,
+        time_skipping_state_propagation,
         namespace,
         namespace_id: c.tx.entity.namespace_id.clone(),
         workflow_id: a.workflow_id.clone(),
@@ -89,7 +93,6 @@ fn initiated(c: &Completion<'_, '_>, a: &ChildAttributes, namespace: String) -> 
         } else {
             a.versioning_override.clone()
         },
-        ..InitiatedAttributes::default()
     })
 }
 

@@ -77,6 +77,7 @@ fn started(tx: &mut Transaction<'_>, message: &EntityMessage, start: &StartChild
     });
     attributes.parent_initiated_event_id = message.initiated_event_id;
     attributes.root_workflow_execution = start.root.clone();
+    attributes.time_skipping_state_propagation = start.clock.filter(|_| tx.has(features::TIME_SKIPPING));
     attributes.inherited_pinned_version.clone_from(&start.pinned_version);
     attributes.inherited_auto_upgrade_info.clone_from(&start.upgrading_from);
     let mut run = start::create(tx, &request, id, attributes);

@@ -32,7 +32,7 @@ use crate::relations::{self, children};
 use crate::state::outbox::done;
 use crate::state::store::{EntityKey, MessageId};
 use crate::state::transaction::Transaction;
-use crate::workflow::early_limits;
+use crate::workflow::{early_limits, time_skipping};
 use crate::{Answer, Error, Stop, empty, reply_of, schedule};
 
 fn id(source_slot: u32, sequence: u64) -> Answer<MessageId> {
@@ -65,6 +65,7 @@ pub(crate) fn deliver(tx: &mut Transaction<'_>, command: &log::DeliverMessages) 
             outcomes[at] = outcome;
         }
         early_limits::end_oversized(tx)?;
+        time_skipping::skip_idle(tx)?;
     }
     debug_assert_eq!(outcomes.len(), command.messages.len(), "an outcome is found by the place of its message");
     Ok(reply_of(reply::Reply::MessageOutcomes(log::MessageOutcomes { outcomes })))
@@ -124,6 +125,7 @@ pub(crate) fn acknowledge(tx: &mut Transaction<'_>, command: &log::AcknowledgeMe
             settle(tx, &message, &outcome)?;
         }
         early_limits::end_oversized(tx)?;
+        time_skipping::skip_idle(tx)?;
     }
     Ok(empty())
 }

@@ -81,7 +81,7 @@ impl Call<'_> {
             run_id: self.run_id.into(),
             scheduled_event_id: self.id,
             attempt: attempts.ended.saturating_add(1),
-            created_ns: tx.now(),
+            created_ns: tx.context.now.as_nanos(),
             ..TaskRow::default()
         }
     }

@@ -135,6 +135,7 @@ pub(crate) fn start_of(
         user_metadata,
         versioning_override: version.versioning_override,
         priority: merged_priority(run.record.priority.as_ref(), a.priority.as_ref()),
+        time_skipping_config: a.time_skipping_config.clone().filter(|_| run.record.clock.is_some()),
         ..StartWorkflowExecutionRequest::default()
     };
     StartChild {
@@ -148,6 +149,7 @@ pub(crate) fn start_of(
         pinned_version: version.pinned_version,
         upgrading_from: version.upgrading_from,
         is_version_absent: version.is_version_absent,
+        clock: a.time_skipping_state_propagation.filter(|_| run.record.clock.is_some()),
         run_id: String::new(),
     }
 }

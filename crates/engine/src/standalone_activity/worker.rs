@@ -47,7 +47,7 @@ fn describe_started(tx: &Transaction<'_>, run: &ActivityRun) -> Answer<Reply> {
     token.started_event_id = run.activity.started_event_id;
     response.scheduled_time = time(run.record.created_ns);
     response.activity_run_id.clone_from(&run.record.run_id);
-    let started = ActivityTaskStarted { token: Some(token), response: Some(Box::new(response)) };
+    let started = ActivityTaskStarted { token: Some(token), response: Some(Box::new(response)), skipped_ns: 0 };
     Ok(reply_of(reply::Reply::ActivityTaskStarted(started)))
 }
 

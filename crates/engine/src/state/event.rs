@@ -121,6 +121,7 @@ fn may_be_ignored(kind: EventType) -> bool {
         EventType::WorkflowExecutionOptionsUpdated
             | EventType::WorkflowExecutionPaused
             | EventType::WorkflowExecutionUnpaused
+            | EventType::WorkflowExecutionTimeSkippingTransitioned
             | EventType::NexusOperationCancelRequestCompleted
             | EventType::NexusOperationCancelRequestFailed
     )
@@ -193,6 +194,9 @@ fn event_type_of_relative(attributes: &Attributes) -> EventType {
         A::ExternalWorkflowExecutionCancelRequestedEventAttributes(_) => {
             EventType::ExternalWorkflowExecutionCancelRequested
         }
+        A::WorkflowExecutionTimeSkippingTransitionedEventAttributes(_) => {
+            EventType::WorkflowExecutionTimeSkippingTransitioned
+        }
         other => event_type_of_nexus(other),
     }
 }
@@ -240,6 +244,7 @@ pub(crate) fn is_buffered(attributes: &Attributes) -> bool {
             | A::WorkflowExecutionOptionsUpdatedEventAttributes(_)
             | A::WorkflowExecutionPausedEventAttributes(_)
             | A::WorkflowExecutionUnpausedEventAttributes(_)
+            | A::WorkflowExecutionTimeSkippingTransitionedEventAttributes(_)
             | A::ActivityTaskStartedEventAttributes(_)
             | A::ActivityTaskCompletedEventAttributes(_)
             | A::ActivityTaskFailedEventAttributes(_)

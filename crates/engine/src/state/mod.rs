@@ -13,6 +13,7 @@ pub(crate) mod invariants;
 pub(crate) mod outbox;
 pub(crate) mod requests;
 pub(crate) mod run;
+pub(crate) mod run_clock;
 pub(crate) mod run_timers;
 pub mod run_version;
 pub(crate) mod search_attribute_value;

@@ -20,6 +20,7 @@ use prost::Message;
 use crate::state::early_limits;
 use crate::state::event::{self, Attributes, NewEvent};
 use crate::state::invariants;
+use crate::state::run_clock;
 use crate::state::search_attributes;
 use crate::state::store::{EntityKey, Fault, Row, Table};
 use crate::state::transaction::{Transaction, decode, details_row, named, numbered, run_row};
@@ -114,7 +115,13 @@ impl Run {
             listed_changed: false,
         };
         speculative::adopt(tx, &mut run.record);
+        run.use_clock(tx);
         Ok(Some(run))
+    }
+
+    /// Continues with this run's clock, after another run was loaded.
+    pub(crate) fn use_clock(&self, tx: &Transaction<'_>) {
+        tx.use_clock(&self.record.run_id, run_clock::skipped_ns(&self.record));
     }
 
     /// Loads a run that must be open.
@@ -451,6 +458,9 @@ impl Run {
         }
         tx.put(run_row(self.id), &self.record);
         early_limits::check(tx, &self);
+        if self.record.clock.is_some() && self.is_open() && !tx.clocked.contains(&self.id) {
+            tx.clocked.push(self.id);
+        }
         if self.listed_changed {
             let listed = self.into_visibility(tx);
             tx.put_visibility(listed);

@@ -38,6 +38,12 @@ pub(crate) struct Transaction<'a> {
     pub(crate) prng: Prng,
     /// Open runs that were saved above their limits; see [`crate::state::early_limits`].
     pub(crate) oversized: Vec<RunId>,
+    /// Open runs that were saved with a clock of their own, and may skip time.
+    pub(crate) clocked: Vec<RunId>,
+    /// How far the run at hand is ahead of the shard.
+    skipped_ns: Cell<i64>,
+    /// The same for each run that was at hand, unless it is 0.
+    skipped_by_run: RefCell<BTreeMap<String, i64>>,
     pub(crate) notes: Vec<Note>,
     /// The speculative tasks that the command carries.
     pub(crate) speculative: &'a [SpeculativeTask],
@@ -67,6 +73,9 @@ impl<'a> Transaction<'a> {
             changes: Vec::with_capacity(CHANGES),
             prng,
             oversized: Vec::new(),
+            clocked: Vec::new(),
+            skipped_ns: Cell::new(0),
+            skipped_by_run: RefCell::default(),
             notes: Vec::new(),
             speculative: &[],
             queue_versions: &[],
@@ -119,9 +128,30 @@ impl<'a> Transaction<'a> {
         self.prng.run_id(self.context.now)
     }
 
-    /// The entry's time in nanoseconds.
+    /// The entry's time in nanoseconds, by the clock of the run that was loaded or created last.
     pub(crate) fn now(&self) -> i64 {
-        self.context.now.as_nanos()
+        self.context.now.as_nanos().saturating_add(self.skipped_ns.get())
+    }
+
+    /// Continues with the clock of a run. Handlers see its times alone: its timer rows are translated here.
+    pub(crate) fn use_clock(&self, run_id: &str, skipped_ns: i64) {
+        self.skipped_ns.set(skipped_ns);
+        if skipped_ns != 0 {
+            self.skipped_by_run.borrow_mut().insert(run_id.to_owned(), skipped_ns);
+        }
+    }
+
+    /// Continues with the shard's clock.
+    pub(crate) fn use_shard_clock(&self) {
+        self.skipped_ns.set(0);
+    }
+
+    fn skipped_by(&self, run_id: &str) -> i64 {
+        self.skipped_by_run.borrow().get(run_id).copied().unwrap_or(0)
+    }
+
+    fn in_shard_time(&self, row: TimerRow) -> TimerRow {
+        TimerRow { due_ns: row.due_ns.saturating_sub(self.skipped_by(&row.run_id)), ..row }
     }
 
     /// Forgets all that was written, so that the entry can be applied in another way.
@@ -148,6 +178,7 @@ impl<'a> Transaction<'a> {
             self.flush_rows();
             self.entity = Arc::new(entity);
         }
+        self.use_shard_clock();
         self.hit_failpoint();
     }
 
@@ -269,6 +300,8 @@ impl<'a> Transaction<'a> {
     }
 
     pub(crate) fn has_timer(&self, row: &TimerRow) -> Result<bool, Fault> {
+        let translated = (self.skipped_by(&row.run_id) != 0).then(|| self.in_shard_time(row.clone()));
+        let row = translated.as_ref().unwrap_or(row);
         let last = self.changes.iter().rev().find_map(|change| match change {
             Change::AddTimer(other) if other == row => Some(true),
             Change::RemoveTimer(other) if other == row => Some(false),
@@ -285,12 +318,12 @@ impl<'a> Transaction<'a> {
 
     pub(crate) fn add_timer(&mut self, row: TimerRow) {
         debug_assert!(self.is_at_hand(&row.namespace_id, &row.workflow_id), "a timer would fire for another entity");
-        self.changes.push(Change::AddTimer(row));
+        self.changes.push(Change::AddTimer(self.in_shard_time(row)));
     }
 
     pub(crate) fn remove_timer(&mut self, row: TimerRow) {
         debug_assert!(self.is_at_hand(&row.namespace_id, &row.workflow_id), "another entity would miss its time");
-        self.changes.push(Change::RemoveTimer(row));
+        self.changes.push(Change::RemoveTimer(self.in_shard_time(row)));
     }
 
     pub(crate) fn next_task_sequence(&mut self) -> u64 {

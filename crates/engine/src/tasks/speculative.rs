@@ -13,6 +13,7 @@ use mainstay_api::temporal::enums::v1::{TimeoutType, WorkflowExecutionStatus as 
 use mainstay_base::{Limits, Timestamp, sometimes};
 
 use crate::state::run::Run;
+use crate::state::run_clock;
 use crate::state::run_timers::end_backoff;
 use crate::state::run_version;
 use crate::state::store::EntityKey;
@@ -26,8 +27,12 @@ use crate::{Answer, Note, empty};
 pub fn schedule(record: &RunRecord, id: u64, now: Timestamp) -> Option<WorkflowTaskRecord> {
     debug_assert!(id != 0, "0 stands for a task that is written");
     let ready = record.status() == Status::Running && record.workflow_task.is_none();
-    let task = || workflow_task::new_task(record, now.as_nanos(), 1);
+    let task = || workflow_task::new_task(record, time_of(record, now), 1);
     ready.then(|| WorkflowTaskRecord { speculative_id: id, scheduled_event_id: record.next_event_id, ..task() })
+}
+
+fn time_of(record: &RunRecord, now: Timestamp) -> i64 {
+    now.as_nanos().saturating_add(run_clock::skipped_ns(record))
 }
 
 /// Who takes a speculative task.
@@ -57,7 +62,7 @@ pub fn start(
     task.started_event_id = task.scheduled_event_id + 1;
     let Taker { identity, request_id, sticky, target } = *taker;
     let starter = Starter { identity, request_id, sticky, worker: None, target };
-    workflow_task::note_start(record, task, &starter, now.as_nanos(), limits);
+    workflow_task::note_start(record, task, &starter, time_of(record, now), limits);
     if let Some(mut v) = record.versioning.clone() {
         run_version::notice(&mut v, target);
         task.target_changed = run_version::is_target_changed(&v);

@@ -210,7 +210,7 @@ fn task_row(tx: &Transaction<'_>, run: &Run, task: &WorkflowTaskRecord) -> TaskR
         run_id: run.record.run_id.clone(),
         scheduled_event_id: task.scheduled_event_id,
         attempt: task.attempt,
-        created_ns: tx.now(),
+        created_ns: tx.context.now.as_nanos(),
         sticky: task.sticky,
         normal_queue: if task.sticky { run.record.task_queue.clone() } else { String::new() },
         priority: priority.priority_key,

@@ -21,7 +21,7 @@ use mainstay_api::temporal::workflow::v1::{
     WorkflowExecutionPauseInfo, WorkflowExecutionVersioningInfo,
 };
 use mainstay_api::temporal::workflowservice::v1::DescribeWorkflowExecutionResponse;
-use mainstay_base::RunId;
+use mainstay_base::{RunId, Timestamp};
 use prost_types::Timestamp as ProtoTimestamp;
 
 use crate::nexus::describe::{callback_info, operation_info};
@@ -34,7 +34,7 @@ use crate::state::versioning;
 use crate::tasks::activities::is_backing_off;
 use crate::tasks::activity_operations::without_error_types;
 use crate::tasks::workflow_task::normal_queue;
-use crate::workflow::lifecycle;
+use crate::workflow::{lifecycle, time_skipping};
 use crate::{Answer, Context, Error, Stop};
 
 /// The year 1: what Temporal shows for a run that never expires.
@@ -49,8 +49,9 @@ pub fn describe(
     entity: &EntityKey,
     run_id: &str,
     speculative: &[SpeculativeTask],
+    now: Timestamp,
 ) -> Result<Result<DescribeWorkflowExecutionResponse, Error>, Fault> {
-    let context = Context::of_reader();
+    let context = Context { now, ..Context::of_reader() };
     let mut tx = Transaction::new(context, store, Arc::new(entity.clone()));
     tx.speculative = speculative;
     let described = response(&tx, run_id);
@@ -266,7 +267,7 @@ fn extended(tx: &Transaction<'_>, run: &Run) -> Result<WorkflowExecutionExtended
             paused_time: time(pause.time_ns),
             reason: pause.reason.clone(),
         }),
-        ..WorkflowExecutionExtendedInfo::default()
+        time_skipping_info: time_skipping::info(tx, run),
     })
 }
 

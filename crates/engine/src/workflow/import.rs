@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use mainstay_api::log::{ImportWorkflow, Reply};
 use mainstay_api::record::ChildRecord;
 use mainstay_api::temporal::history::v1::HistoryEvent;
-use mainstay_base::RunId;
+use mainstay_base::{RunId, features};
 
 use crate::relations::children;
 use crate::state::requests::{self, Kind};
@@ -24,7 +24,7 @@ use crate::tasks::workflow_task;
 use crate::workflow::lifecycle::{self, Termination};
 use crate::workflow::past::{self, Past};
 use crate::workflow::replay::{Initiated, Replayed};
-use crate::workflow::reset;
+use crate::workflow::{fork, reset};
 use crate::{Answer, Error};
 
 pub(crate) fn import(tx: &mut Transaction<'_>, command: &ImportWorkflow) -> Answer<Reply> {
@@ -34,11 +34,17 @@ pub(crate) fn import(tx: &mut Transaction<'_>, command: &ImportWorkflow) -> Answ
     let past = past::read(&tx.entity.workflow_id, &command.events, tx.context.version)?;
     let id = tx.new_run_id();
     let mut replayed = replayed(tx, id, &past)?;
+    let fork = command.fork.as_ref().filter(|_| tx.has(features::FORKS));
+    fork.into_iter().for_each(|fork| fork::shift_deadlines(tx, fork, &mut replayed));
     check(tx, &replayed)?;
     supersede_open_run(tx, command, &mut replayed)?;
+    replayed.run.use_clock(tx);
     let open = replayed.run.record.workflow_task.take();
     let task = open.unwrap_or_else(|| workflow_task::new_task(&replayed.run.record, tx.now(), 1));
     reset::fail_task(tx, &mut replayed.run, task, past.run_id, &command.reason);
+    if let Some(fork) = fork {
+        fork::detach(tx, fork, command, &mut replayed)?;
+    }
     for (first, batch) in &past.batches {
         tx.put(numbered(Table::History, id, *first), batch);
     }

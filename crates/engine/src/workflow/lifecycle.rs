@@ -34,11 +34,11 @@ use crate::state::run::Run;
 use crate::state::run_timers::{arm_run_timer, end_backoff, timer};
 use crate::state::store::{Fault, Row, Table};
 use crate::state::transaction::{Transaction, decode, numbered};
-use crate::state::{run_version, search_attributes, version_attributes};
+use crate::state::{run_clock, run_version, search_attributes, version_attributes};
 use crate::tasks::retry::{self, Decision};
 use crate::tasks::speculative;
 use crate::tasks::workflow_task::{self, TaskFailure};
-use crate::workflow::report;
+use crate::workflow::{report, time_skipping};
 use crate::{Answer, Error};
 
 /// Runs of one chain start at least this far apart.
@@ -58,9 +58,10 @@ pub(crate) struct NewRun {
 /// Creates a run: its record, first event, deadlines. It has no workflow task yet.
 pub(crate) fn create(tx: &mut Transaction<'_>, new: NewRun) -> Run {
     let NewRun { id, mut attributes, request_id, user_metadata, links, unused_callbacks } = new;
-    let now = tx.now();
     attributes.workflow_id = tx.entity.workflow_id.clone();
     attributes.original_execution_run_id = id.to_string();
+    tx.use_clock(&attributes.original_execution_run_id, run_clock::inherited_ns(&attributes));
+    let now = tx.now();
     if attributes.first_execution_run_id.is_empty() {
         attributes.first_execution_run_id.clone_from(&attributes.original_execution_run_id);
     }
@@ -71,7 +72,7 @@ pub(crate) fn create(tx: &mut Transaction<'_>, new: NewRun) -> Run {
     // A run that continues another shows only a wait that there is. (Recorded.)
     let shown = backoff > 0 || attributes.initiator != Initiator::Workflow as i32;
     attributes.first_workflow_task_backoff = if shown { duration(backoff) } else { None };
-    let record = record_of(id, &attributes, now, backoff);
+    let record = RunRecord { clock: run_clock::begun(&attributes, now), ..record_of(id, &attributes, now, backoff) };
     let mut details = details_of(tx, id, &attributes);
     details.start_request_id = request_id.clone();
     details.user_metadata = user_metadata.clone();
@@ -208,6 +209,10 @@ pub(crate) fn close(tx: &mut Transaction<'_>, run: &mut Run, closing: Closing) -
         let due = run.record.run_timer_ns;
         tx.remove_timer(timer(tx, run, timer_row::Kind::RunTimeout, due));
         run.record.run_timer_ns = 0;
+    }
+    if let Some(mut clock) = run.record.clock.take() {
+        time_skipping::arm_target(tx, run, &mut clock, 0);
+        run.record.clock = Some(clock);
     }
     drop_pending(tx, run)?;
     external::drop_pending(tx, run, closing.is_superseded)?;
@@ -370,6 +375,7 @@ pub(crate) fn successor(
         attributes.identity.clear();
     }
     attributes.eager_execution_accepted = false;
+    run_clock::pass_on(&run.record, &mut attributes);
     Ok(Successor { run_id, attributes })
 }
 

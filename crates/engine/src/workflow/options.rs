@@ -1,4 +1,4 @@
-//! UpdateWorkflowExecutionOptions: priority and versioning override of an open run, by field mask.
+//! UpdateWorkflowExecutionOptions: priority, versioning override and time skipping of an open run, by field mask.
 //!
 //! What an update leaves is compared with what was there; a difference is one event, which carries all options. An event without a
 //! priority leaves the run's priority as it was: a priority can be replaced, but not taken away. (Recorded.)
@@ -20,7 +20,7 @@ use crate::state::event::Attributes;
 use crate::state::field_mask::Mask;
 use crate::state::run::Run;
 use crate::state::transaction::Transaction;
-use crate::state::{run_version, search_attributes, version_attributes, versioning};
+use crate::state::{run_clock, run_version, search_attributes, version_attributes, versioning};
 use crate::tasks::activity_operations::merge_priority;
 use crate::tasks::{activities, workflow_task};
 use crate::{Answer, Error, reply_of};
@@ -57,6 +57,13 @@ pub(crate) fn apply(
         return Err(Error::invalid("versioning_override fields must be updated together").into());
     }
     merge_priority(&mut merged.priority, wanted.priority.as_ref(), &mask);
+    if tx.has(features::TIME_SKIPPING) && mask.has_under("time_skipping_config") {
+        if !mask.has("time_skipping_config") {
+            let text = "error applying update_options: time_skipping_config doesn't support partial update";
+            return Err(Error::invalid(text).into());
+        }
+        merged.time_skipping_config = run_clock::with_defaults(wanted.time_skipping_config.as_ref());
+    }
     // Temporal compares the request as it came with what it stored without the deprecated fields, which the CLI sends too.
     let is_restated = mask.has("versioning_override")
         && wanted.versioning_override.as_ref().is_some_and(|given| *given != versioning::newest(given));
@@ -71,9 +78,11 @@ pub(crate) fn apply(
         unset_versioning_override: merged.versioning_override.is_none(),
         identity: identity.to_string(),
         priority: merged.priority.clone(),
+        time_skipping_config: merged.time_skipping_config.clone(),
+        time_skipping_config_updated: merged.time_skipping_config != current.time_skipping_config,
         ..WorkflowExecutionOptionsUpdatedEventAttributes::default()
     };
-    let goes_elsewhere = take(tx, run, &event);
+    let goes_elsewhere = take(tx, run, &event, tx.now());
     debug_assert!(
         run.details(tx).versioning_override == merged.versioning_override,
         "the caller would be told of an override that the run does not have"
@@ -93,7 +102,7 @@ fn current(tx: &Transaction<'_>, run: &Run) -> WorkflowExecutionOptions {
     WorkflowExecutionOptions {
         versioning_override: run.details(tx).versioning_override.clone(),
         priority: run.record.priority.clone(),
-        ..WorkflowExecutionOptions::default()
+        time_skipping_config: run_clock::config(&run.record),
     }
 }
 
@@ -102,7 +111,11 @@ pub(crate) fn take(
     tx: &Transaction<'_>,
     run: &mut Run,
     event: &WorkflowExecutionOptionsUpdatedEventAttributes,
+    at_ns: i64,
 ) -> bool {
+    if tx.has(features::TIME_SKIPPING) {
+        run_clock::take_options(&mut run.record, event, at_ns);
+    }
     if let Some(priority) = &event.priority {
         run.record.priority = Some(priority.clone());
     }

@@ -75,8 +75,10 @@ pub(crate) fn read(workflow_id: &str, events: &[Bytes], level: u32) -> Result<Pa
         let event = HistoryEvent::decode(encoded.clone());
         let event = event.map_err(|error| refused(format!("event {next} of the history cannot be read: {error}")))?;
         let (id, kind) = (event.event_id, event.event_type);
-        let is_known =
-            |a: &Attributes| level >= features::NEXUS || event::event_type_of_nexus(a) == EventType::Unspecified;
+        let is_known = |a: &Attributes| match a {
+            Attributes::WorkflowExecutionTimeSkippingTransitionedEventAttributes(_) => level >= features::TIME_SKIPPING,
+            _ => level >= features::NEXUS || event::event_type_of_nexus(a) == EventType::Unspecified,
+        };
         let Some(mut attributes) = event.attributes.filter(|a| event::event_type(a) as i32 == kind && is_known(a))
         else {
             let name = EventType::try_from(kind).map_or("unknown", |kind| kind.as_str_name());

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 
 use mainstay_api::RawHistory;
 use mainstay_api::record::{
-    ActivityRecord, CallbackRecord, ChildClosed, ChildRecord, NexusOperationRecord, UpdateRecord, UserTimerRecord,
-    WorkflowTaskRecord,
+    ActivityRecord, CallbackRecord, ChildClosed, ChildRecord, NexusOperationRecord, RunRecord, UpdateRecord,
+    UserTimerRecord, WorkflowTaskRecord,
 };
 use mainstay_api::temporal::enums::v1::{EventType, TimeoutType, WorkflowTaskFailedCause as Cause};
 use mainstay_api::temporal::history::v1::{
@@ -30,7 +30,7 @@ use crate::state::run::{Run, count_event};
 use crate::state::run_version::Completed;
 use crate::state::store::{Fault, Table};
 use crate::state::transaction::{Transaction, decode};
-use crate::state::{search_attributes, updates};
+use crate::state::{run_clock, search_attributes, updates};
 use crate::tasks::activities;
 use crate::tasks::worker_build::{self, Worker};
 use crate::workflow::{lifecycle, pause};
@@ -73,7 +73,7 @@ impl Replayed {
             return Err(Fault("a history does not begin with a Started event".into()));
         };
         let mut made = Self {
-            run: begun(tx, id, &started),
+            run: begun(tx, id, &started, time_ns(first.event_time.as_ref())),
             activities: BTreeMap::new(),
             timers: BTreeMap::new(),
             children: BTreeMap::new(),
@@ -263,8 +263,12 @@ impl Replayed {
             A::WorkflowExecutionCancelRequestedEventAttributes(_) => record.cancel_requested = true,
             A::WorkflowExecutionOptionsUpdatedEventAttributes(a) => {
                 self.callbacks.extend(callbacks::records(&a.attached_completion_callbacks, &a.attached_request_id, at));
-                crate::workflow::options::take(tx, &mut self.run, &a);
+                crate::workflow::options::take(tx, &mut self.run, &a, at);
                 self.request_ids.push((a.attached_request_id, EventType::WorkflowExecutionOptionsUpdated, id));
+            }
+            A::WorkflowExecutionTimeSkippingTransitionedEventAttributes(a) => {
+                run_clock::take_transition(record.clock.get_or_insert_default(), &a, at);
+                self.run.use_clock(tx);
             }
             A::WorkflowExecutionPausedEventAttributes(a) => pause::take_paused(&mut self.run, at, &a),
             A::WorkflowExecutionUnpausedEventAttributes(_) => pause::take_unpaused(&mut self.run),
@@ -312,8 +316,10 @@ impl Replayed {
 }
 
 /// The run as its first event describes it, begun now: its time-out counts anew, that of the chain does not.
-fn begun(tx: &Transaction<'_>, id: RunId, started: &StartedAttributes) -> Run {
-    let record = lifecycle::record_of(id, started, tx.now(), 0);
+fn begun(tx: &Transaction<'_>, id: RunId, started: &StartedAttributes, at_ns: i64) -> Run {
+    let clock = run_clock::begun(started, at_ns).filter(|_| tx.has(features::TIME_SKIPPING));
+    tx.use_clock(&id.to_string(), clock.as_ref().map_or(0, |clock| clock.skipped_ns));
+    let record = RunRecord { clock, ..lifecycle::record_of(id, started, tx.now(), 0) };
     let mut details = lifecycle::details_of(tx, id, started);
     details.original_execution_run_id.clone_from(&started.original_execution_run_id);
     let mut run = Run::new(id, record, details);

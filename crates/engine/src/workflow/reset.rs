@@ -74,6 +74,7 @@ pub(crate) fn reset(tx: &mut Transaction<'_>, request: &ResetWorkflowExecutionRe
     lifecycle::renew_deadlines(tx, &mut replayed.run.record, tx.now());
     replayed.callbacks.extend(callbacks::of_workflow(tx, &base)?);
     end_current(tx, &request.reason, &mut replayed)?;
+    replayed.run.use_clock(tx);
     fail_task(tx, &mut replayed.run, task, base_id.to_string(), &request.reason);
     catch_up(tx, &mut replayed, base_id)?;
     mark_reset(tx, base_id, id)?;
@@ -188,6 +189,7 @@ fn mark_reset(tx: &mut Transaction<'_>, base: RunId, id: RunId) -> Answer<()> {
 /// Stores what was pending: activities are handed out anew, timers keep their time, unanswered messages are sent again.
 pub(crate) fn store(tx: &mut Transaction<'_>, replayed: Replayed) -> Answer<Run> {
     let Replayed { mut run, activities, timers, children, initiated, request_ids, .. } = replayed;
+    run.use_clock(tx);
     for (id, update) in replayed.updates {
         if update.admitted_event_id != 0 && update.accepted_event_id == 0 {
             run.record.set_brought_back(BroughtBack::Waiting);
@@ -366,7 +368,7 @@ fn reapply_event(
             (if is_known { a.request_id.clone() } else { String::new() }, EventType::WorkflowExecutionSignaled)
         }
         Attributes::WorkflowExecutionOptionsUpdatedEventAttributes(a) => {
-            if options::take(tx, run, a) {
+            if options::take(tx, run, a, tx.now()) {
                 activities::hand_out_again(tx, run)?;
             }
             (a.attached_request_id.clone(), EventType::WorkflowExecutionOptionsUpdated)

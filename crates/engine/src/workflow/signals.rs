@@ -240,6 +240,7 @@ fn begin(tx: &mut Transaction<'_>, request: &SignalWithStartWorkflowExecutionReq
         links: request.links.clone(),
         versioning_override: request.versioning_override.clone(),
         priority: request.priority.clone(),
+        time_skipping_config: request.time_skipping_config.clone(),
         ..StartWorkflowExecutionRequest::default()
     };
     let run = start::new_run(tx, &start, id, false);

@@ -24,7 +24,7 @@ use crate::state::event::{Attributes, NewEvent};
 use crate::state::requests::{self, Kind};
 use crate::state::run::Run;
 use crate::state::transaction::Transaction;
-use crate::state::versioning;
+use crate::state::{run_clock, versioning};
 use crate::tasks::retry;
 use crate::tasks::workflow_task::{self, Starter};
 use crate::workflow::lifecycle::{self, NewRun, Termination};
@@ -180,7 +180,9 @@ pub(crate) fn attributes(
     request: &StartWorkflowExecutionRequest,
     eager: bool,
 ) -> StartedAttributes {
+    tx.use_shard_clock();
     let backoff = backoff_of(tx, request);
+    let skipping = request.time_skipping_config.as_ref().filter(|_| tx.has(features::TIME_SKIPPING));
     let execution = nanos(request.workflow_execution_timeout.as_ref());
     let run_timeout = crate::state::convert::least(nanos(request.workflow_run_timeout.as_ref()), execution);
     let queue = request.task_queue.clone().unwrap_or_default();
@@ -205,6 +207,7 @@ pub(crate) fn attributes(
         versioning_override: request.versioning_override.as_ref().map(versioning::newest),
         priority: request.priority.clone(),
         eager_execution_accepted: eager,
+        time_skipping_config: run_clock::with_defaults(skipping),
         ..StartedAttributes::default()
     }
 }

@@ -245,7 +245,7 @@ impl Owned<'_> {
 
     fn timer(&self, kind: timer_row::Kind, id: i64, due_ns: i64) -> TimerKey {
         super::store::timer_key(&TimerRow {
-            due_ns,
+            due_ns: due_ns - mainstay_engine::skipped_ns(self.record),
             namespace_id: self.entity.namespace_id.clone(),
             workflow_id: self.entity.workflow_id.clone(),
             run_id: self.record.run_id.clone(),
@@ -508,6 +508,7 @@ impl Owned<'_> {
             (Kind::RunTimeout, r.run_timer_ns),
             (Kind::FirstTaskBackoff, r.backoff_timer_ns),
             (Kind::Retention, r.retention_timer_ns),
+            (Kind::FastForward, r.clock.as_ref().map_or(0, |clock| clock.timer_ns)),
         ] {
             if due != 0 {
                 self.own_timer(self.timer(kind, 0, due), kind.as_str_name(), timers, problems);

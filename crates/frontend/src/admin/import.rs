@@ -23,7 +23,8 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         caller: &Caller,
         request: ImportWorkflowRequest,
     ) -> Answer<ImportWorkflowResponse> {
-        let ImportWorkflowRequest { workflow_id, reason, identity, mut request_id, terminate_running, .. } = request;
+        let ImportWorkflowRequest { workflow_id, reason, identity, mut request_id, terminate_running, fork, .. } =
+            request;
         let namespace = self.0.namespace_for_start(&request.namespace)?;
         validate::workflow_id(&workflow_id)?;
         validate::length("Reason", &reason)?;
@@ -34,12 +35,12 @@ impl<R: Runtime, S: Service> Admin<R, S> {
             move_parent(first, &namespace);
         }
         let children = mainstay_engine::check_past(&workflow_id, &events)?;
-        if !request.accept_lost_children {
+        if !request.accept_lost_children && fork.is_none() {
             for child in children {
                 self.look_for_child(&namespace, child).await?;
             }
         }
-        let op = Op::ImportWorkflow(ImportWorkflow { events, reason, identity, request_id, terminate_running });
+        let op = Op::ImportWorkflow(ImportWorkflow { events, reason, identity, request_id, terminate_running, fork });
         let signed = self.0.on_behalf_of(caller);
         match signed.as_ref().unwrap_or(&self.0).execute(&namespace, &workflow_id, op).await?.reply {
             Some(reply::Reply::Reset(made)) => Ok(ImportWorkflowResponse { run_id: made.run_id }),

@@ -2,20 +2,10 @@
 //!
 //! `tests/python/api_fields.toml` has the decision for every field of the API.
 
-use mainstay_api::temporal::common::v1::TimeSkippingConfig;
 use mainstay_api::temporal::enums::v1::ArchivalState;
 use mainstay_api::temporal::workflowservice::v1::RespondWorkflowTaskCompletedRequest;
-use mainstay_engine::Error;
 
 use crate::status::{Answer, invalid, precondition};
-
-/// Any configuration is refused, also an empty one, as by Temporal with the feature off.
-pub(crate) fn time_skipping(config: Option<&TimeSkippingConfig>) -> Answer<()> {
-    if config.is_some() {
-        return Err(Error::Unimplemented("The Time-Skipping feature is not enabled for namespace.".into()).into());
-    }
-    Ok(())
-}
 
 /// One page of a completion has only some of the task's commands, so it must not complete the task.
 pub(crate) fn completion_pages(request: &RespondWorkflowTaskCompletedRequest, namespace: &str) -> Answer<()> {

@@ -5,7 +5,7 @@ use mainstay_api::temporal::workflow::v1::{PostResetOperation, WorkflowExecution
 use prost_types::FieldMask;
 
 use crate::status::{Answer, invalid};
-use crate::validate::{priority, unsupported, versioning};
+use crate::validate::{priority, versioning};
 
 /// The fields of the options; what is under one of them is checked where it is used.
 const FIELDS: [&str; 3] = ["versioning_override", "priority", "time_skipping_config"];
@@ -21,8 +21,7 @@ pub(crate) fn check(options: Option<&WorkflowExecutionOptions>, mask: Option<&Fi
         )));
     }
     versioning::of_running(options.versioning_override.as_ref())?;
-    priority::check(options.priority.as_ref())?;
-    unsupported::time_skipping(options.time_skipping_config.as_ref())
+    priority::check(options.priority.as_ref())
 }
 
 /// Checks what is to be done to the new run of a reset. Only its options can be changed.

@@ -50,14 +50,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         task_queue::normalise(&mut request.task_queue)?;
         let worker = (request.deployment_options.as_ref(), request.worker_version_capabilities.as_ref());
         self.register_worker(&namespace, worker, request.task_queue.as_ref(), TaskQueueType::Activity).await?;
-        validate::length("WorkerInstanceKey", &request.worker_instance_key)?;
-        if self.switches(&namespace).worker_commands {
-            validate::length("WorkerControlTaskQueue", &request.worker_control_task_queue)?;
-        } else {
-            request.worker_control_task_queue.clear();
-        }
+        self.normalise_worker(&namespace, &mut request.worker_instance_key, &mut request.worker_control_task_queue)?;
         let task = self.poll(self.service.poll_activity_task(namespace, request, call.sdk, timeout)).await?;
-        Ok(task.map(|task| activity_with_token(self.seal(), task)).unwrap_or_default())
+        Ok(task.map(|task| activity_with_token(self.seal(), self.service.released_ns(), task)).unwrap_or_default())
     }
 
     fn by_token(&self, namespace: &str, sealed: &[u8], identity: &str) -> Answer<Meant> {

@@ -2,6 +2,7 @@
 
 use mainstay_api::log::command::Op;
 use mainstay_api::temporal::enums::v1::ExecutionType;
+use mainstay_api::temporal::workflowservice::v1::start_batch_operation_request::Operation;
 use mainstay_api::temporal::workflowservice::v1::*;
 use mainstay_engine::batch::{entity_id, target_type};
 use mainstay_node::Service;
@@ -19,6 +20,15 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> Answer<StartBatchOperationResponse> {
         let namespace = self.namespace(&call.request.namespace)?;
         batch::start(&call.request, self.blobs(&namespace))?;
+        match &call.request.operation {
+            Some(Operation::UpdateWorkflowOptionsOperation(it)) => {
+                self.check_skipping_in(&namespace, it.workflow_execution_options.as_ref())?
+            }
+            Some(Operation::ResetOperation(it)) => {
+                self.check_skipping_after_reset(&namespace, &it.post_reset_operations)?
+            }
+            _ => {}
+        }
         if target_type(call.request.operation.as_ref()) == ExecutionType::Activity {
             self.require_standalone_activities(&namespace)?;
         }

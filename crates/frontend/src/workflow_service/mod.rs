@@ -23,6 +23,7 @@ mod start;
 mod system;
 mod system_endpoint;
 mod task_queues;
+mod time_skipping;
 mod updates;
 mod versioning;
 mod visibility;
@@ -152,7 +153,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
 
     /// The features that are on in a namespace, and that all nodes know.
     pub(crate) fn switches(&self, namespace: &NamespaceRecord) -> Switches {
-        let needed = features::STANDALONE_ACTIVITIES.max(features::ACTIVITY_CONTROLS).max(features::COMPLETION_PAGES);
+        let needed = features::STANDALONE_ACTIVITIES
+            .max(features::ACTIVITY_CONTROLS)
+            .max(features::COMPLETION_PAGES)
+            .max(features::TIME_SKIPPING);
         if self.service.feature_level() < needed { Switches::NONE } else { self.config.switches_of(&namespace.name) }
     }
 
@@ -382,6 +386,8 @@ register! {
     poll_activity_task_queue(PollActivityTaskQueueRequest) -> PollActivityTaskQueueResponse,
     poll_nexus_operation_execution(PollNexusOperationExecutionRequest) -> PollNexusOperationExecutionResponse,
     poll_nexus_task_queue(PollNexusTaskQueueRequest) -> PollNexusTaskQueueResponse,
+    poll_workflow_execution_time_skipping(PollWorkflowExecutionTimeSkippingRequest)
+        -> PollWorkflowExecutionTimeSkippingResponse,
     poll_workflow_execution_update(PollWorkflowExecutionUpdateRequest) -> PollWorkflowExecutionUpdateResponse,
     poll_workflow_task_queue(PollWorkflowTaskQueueRequest) -> PollWorkflowTaskQueueResponse,
     query_workflow(QueryWorkflowRequest) -> QueryWorkflowResponse,

@@ -81,6 +81,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             return Err(invalid("RequestId is not set on request."));
         }
         workflow_options::after_reset(&request.post_reset_operations)?;
+        self.check_skipping_after_reset(&namespace, &request.post_reset_operations)?;
         validate::length("RequestId", &request.request_id)?;
         match self.execute(&namespace, &execution.workflow_id, Op::Reset(request)).await?.reply {
             Some(reply::Reply::Reset(response)) => Ok(response),

@@ -14,7 +14,7 @@ use super::workflow_tasks::with_token;
 use super::{Call, Frontend, unexpected};
 use crate::status::{Answer, invalid};
 use crate::validate::sizes::{self, Blobs};
-use crate::validate::{self, callbacks, priority, search_attributes, start, task_queue, unsupported, versioning};
+use crate::validate::{self, callbacks, priority, search_attributes, start, task_queue, versioning};
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn start_workflow_execution(
@@ -24,6 +24,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let mut request = call.request;
         let namespace = self.namespace_for_start(&request.namespace)?;
         normalise_start::<R>(&mut request, &namespace, self.blobs(&namespace), &self.service)?;
+        self.check_skipping(&namespace, request.time_skipping_config.as_ref())?;
         let workflow_id = request.workflow_id.clone();
         let op = Op::StartWorkflow(StartWorkflow { request: Some(request) });
         let reply = self.execute(&namespace, &workflow_id, op).await?;
@@ -50,6 +51,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             self.blobs(&namespace),
             self.service.feature_level(),
         )?;
+        self.check_skipping(&namespace, request.time_skipping_config.as_ref())?;
         let workflow_id = request.workflow_id.clone();
         match self.execute(&namespace, &workflow_id, Op::SignalWithStart(request)).await?.reply {
             Some(reply::Reply::SignalWithStart(response)) => Ok(response),
@@ -84,7 +86,6 @@ pub(super) fn normalise_start<R: Runtime>(
     sizes::memo(r.memo.as_ref())?;
     priority::check(r.priority.as_ref())?;
     versioning::at_start(r.versioning_override.as_ref())?;
-    unsupported::time_skipping(r.time_skipping_config.as_ref())?;
     search_attributes::normalise(&mut r.search_attributes, namespace)
 }
 
@@ -122,6 +123,5 @@ pub(super) fn normalise_signal_with_start<R: Runtime>(
     sizes::memo(r.memo.as_ref())?;
     priority::check(r.priority.as_ref())?;
     versioning::at_start(r.versioning_override.as_ref())?;
-    unsupported::time_skipping(r.time_skipping_config.as_ref())?;
     search_attributes::normalise(&mut r.search_attributes, namespace)
 }

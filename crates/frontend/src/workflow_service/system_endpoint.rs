@@ -58,6 +58,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             }
         }
         normalise_signal_with_start::<R>(&mut request, namespace, self.blobs(namespace), self.service.feature_level())
+            .and_then(|()| self.check_skipping(namespace, request.time_skipping_config.as_ref()))
             .map_err(|refusal| status_of(&refusal).message().to_owned())?;
         // It will be the operation's.
         request.request_id.clear();

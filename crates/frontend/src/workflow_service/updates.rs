@@ -83,6 +83,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let (mut start, mut update) = start_and_update(call.request)?;
         start.namespace.clone_from(&namespace.name);
         let begins = normalise_start_part::<R>(&mut start, &namespace, self.blobs(&namespace), &self.service)
+            .and_then(|()| self.check_skipping(&namespace, start.time_skipping_config.as_ref()))
             .map(|()| start.workflow_id.clone());
         let updates = normalise_update_part::<R>(&mut update, begins.as_ref().ok());
         let updates = updates.and_then(|()| self.callbacks_of(&namespace, &mut update));

@@ -6,7 +6,7 @@ use mainstay_api::temporal::workflowservice::v1::{
     ListWorkersResponse, RecordWorkerHeartbeatRequest, RecordWorkerHeartbeatResponse, ShutdownWorkerRequest,
     ShutdownWorkerResponse,
 };
-use mainstay_base::limits::WORKER_HEARTBEAT_SIZE_MAX;
+use mainstay_base::limits::{ID_LENGTH_MAX, WORKER_HEARTBEAT_SIZE_MAX};
 use mainstay_node::service::{Namespace, Service};
 use mainstay_runtime::Runtime;
 use prost::Message;
@@ -17,11 +17,34 @@ use crate::validate;
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn shutdown_worker(&self, call: Call<ShutdownWorkerRequest>) -> Answer<ShutdownWorkerResponse> {
-        let namespace = self.namespace(&call.request.namespace)?;
-        if let Some(heartbeat) = &call.request.worker_heartbeat {
-            validate::at_most("worker_heartbeat", heartbeat.encoded_len(), "bytes", WORKER_HEARTBEAT_SIZE_MAX)?;
+        let mut request = call.request;
+        let namespace = self.namespace(&request.namespace)?;
+        // A refusal would leave the worker's polls waiting. Of its last heartbeat only this much is needed.
+        if let Some(heartbeat) =
+            request.worker_heartbeat.as_mut().filter(|it| it.encoded_len() > WORKER_HEARTBEAT_SIZE_MAX)
+        {
+            let worker_instance_key = std::mem::take(&mut heartbeat.worker_instance_key);
+            *heartbeat =
+                WorkerHeartbeat { worker_instance_key, status: heartbeat.status, ..WorkerHeartbeat::default() };
         }
-        Ok(self.service.shutdown_worker(namespace, call.request).await?)
+        Ok(self.service.shutdown_worker(namespace, request).await?)
+    }
+
+    /// Checks the names of a worker that are stored with its attempts. Earlier releases take any instance key, so one that is too long to
+    /// store counts as none.
+    pub(super) fn normalise_worker(
+        &self,
+        namespace: &Namespace,
+        instance_key: &mut String,
+        control_queue: &mut String,
+    ) -> Answer<()> {
+        if instance_key.len() > ID_LENGTH_MAX {
+            instance_key.clear();
+        }
+        if !self.switches(namespace).worker_commands {
+            control_queue.clear();
+        }
+        validate::length("WorkerControlTaskQueue", control_queue)
     }
 
     pub(super) async fn record_worker_heartbeat(

@@ -1,6 +1,6 @@
 //! A worker's side of workflow tasks: poll, complete, fail.
 
-use mainstay_api::log::{ActivityTaskStarted, FailWorkflowTask, command::Op, task_token::Kind};
+use mainstay_api::log::{ActivityTaskStarted, FailWorkflowTask, TaskToken, command::Op, task_token::Kind};
 use mainstay_api::temporal::enums::v1::{QueryResultType, TaskQueueType};
 use mainstay_api::temporal::query::v1::WorkflowQueryResult;
 use mainstay_api::temporal::workflowservice::v1::{
@@ -50,12 +50,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             return Err(crate::status::invalid("page_number must not be negative"));
         }
         sizes::commands(&request.commands)?;
-        if self.switches(&namespace).worker_commands {
-            validate::length("WorkerControlTaskQueue", &request.worker_control_task_queue)?;
-        } else {
-            request.worker_control_task_queue.clear();
-        }
-        validate::length("WorkerInstanceKey", &request.worker_instance_key)?;
+        self.normalise_worker(&namespace, &mut request.worker_instance_key, &mut request.worker_control_task_queue)?;
         let invalid_inputs = self.normalise_system_commands(&namespace, &mut request.commands)?;
         request.namespace = namespace.name.clone();
         let blobs = self.blobs(&namespace);
@@ -67,8 +62,11 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let seal = self.seal();
         let mut response = completion.response;
         response.workflow_task = completion.workflow_task.map(|task| Box::new(with_token(seal, task)));
-        response.activity_tasks =
-            completion.activity_tasks.into_iter().map(|task| activity_with_token(seal, task)).collect();
+        response.activity_tasks = completion
+            .activity_tasks
+            .into_iter()
+            .map(|task| activity_with_token(seal, self.service.released_ns(), task))
+            .collect();
         Ok(response)
     }
 
@@ -111,8 +109,14 @@ pub(super) fn with_token(seal: Seal, task: WorkflowTask) -> PollWorkflowTaskQueu
 }
 
 /// The same for an activity.
-pub(super) fn activity_with_token(seal: Seal, task: ActivityTaskStarted) -> PollActivityTaskQueueResponse {
+pub(super) fn activity_with_token(
+    seal: Seal,
+    released_ns: i64,
+    task: ActivityTaskStarted,
+) -> PollActivityTaskQueueResponse {
     let mut response = *task.response.unwrap_or_default();
-    response.task_token = task.token.map(|token| seal.task(&token)).unwrap_or_default();
+    let sealed =
+        |token: TaskToken| seal.activity(&token, released_ns, token.started_ns.saturating_sub(task.skipped_ns));
+    response.task_token = task.token.map(sealed).unwrap_or_default();
     response
 }

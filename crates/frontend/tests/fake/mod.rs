@@ -584,6 +584,18 @@ impl Service for Fake {
         Err(Error::Unimplemented("not faked".into()))
     }
 
+    fn released_ns(&self) -> i64 {
+        0
+    }
+
+    async fn await_fast_forward(
+        &self,
+        _: mainstay_api::peer::AwaitFastForward,
+        _: Duration,
+    ) -> Result<mainstay_api::temporal::workflowservice::v1::PollWorkflowExecutionTimeSkippingResponse, Error> {
+        Ok(Default::default())
+    }
+
     fn restored_from(&self) -> Option<String> {
         None
     }

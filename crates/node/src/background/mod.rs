@@ -11,4 +11,6 @@ pub(crate) mod lost_workers;
 pub(crate) mod outbox;
 pub(crate) mod permits;
 pub(crate) mod scheduling_lag;
+pub(crate) mod task_windows;
+pub(crate) mod test_clock;
 pub(crate) mod timers;

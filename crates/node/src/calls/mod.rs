@@ -4,6 +4,7 @@
 //! A new call is a message in `peer.proto`, a file here with its [`LeaderCall`], and its line in [`answer`].
 
 pub(crate) mod answer_query;
+mod await_fast_forward;
 pub(crate) mod complete_task;
 pub(crate) mod complete_workflow_task;
 pub(crate) mod describe;
@@ -86,6 +87,7 @@ pub(crate) fn answer<R: Runtime>(node: Node<R>, attempt: Attempt, call: call::Ca
         C::DescribeBatch(named) => lead(node, attempt, DescribeBatch(named)),
         C::ReadNexusOperation(asked) => lead(node, attempt, asked),
         C::ReadActivity(asked) => lead(node, attempt, asked),
+        C::AwaitFastForward(asked) => lead(node, attempt, asked),
 
         C::Poll(poll) => Box::pin(async move { own(node_calls::poll(&node, poll, attempt.time_left).await) }),
         C::ChangeLevel(asked) => Box::pin(async move { own(node_calls::change_level(&node, asked).await) }),

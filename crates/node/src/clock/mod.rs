@@ -41,6 +41,8 @@ struct State<R: Runtime> {
     /// The last returned time.
     last: Reading<R>,
     source: Source<R>,
+    /// What a test server has skipped. Retention goes by the wall clock without it.
+    skipped_ns: i64,
 }
 
 /// What the target is.
@@ -68,7 +70,7 @@ impl<R: Runtime> State<R> {
     fn target(&self, at: R::Instant) -> i64 {
         let wall_ns = R::wall_clock().as_nanos();
         match &self.source {
-            Source::WallClock => wall_ns,
+            Source::WallClock => wall_ns.saturating_add(self.skipped_ns),
             Source::Unchecked => self.last.ns_at(at),
             Source::Cluster(theirs) if theirs.ns_at(at).abs_diff(wall_ns) > TOLERANCE_NS => theirs.ns_at(at),
             Source::Cluster(_) => wall_ns,
@@ -82,7 +84,7 @@ impl<R: Runtime> Clock<R> {
         let (ns, source) =
             if is_member { (0, Source::Unchecked) } else { (R::wall_clock().as_nanos(), Source::WallClock) };
         Self {
-            state: Mutex::new(State { last: Reading { at: R::Instant::now(), ns }, source }),
+            state: Mutex::new(State { last: Reading { at: R::Instant::now(), ns }, source, skipped_ns: 0 }),
             checked: Notify::new(),
         }
     }
@@ -130,7 +132,7 @@ impl<R: Runtime> Clock<R> {
     /// The wall clock, or the cluster's time if that differs. None until a member has asked the others.
     pub(crate) fn target_ns(&self) -> Option<i64> {
         let state = lock(&self.state);
-        (!matches!(state.source, Source::Unchecked)).then(|| state.target(R::Instant::now()))
+        (!matches!(state.source, Source::Unchecked)).then(|| state.target(R::Instant::now()) - state.skipped_ns)
     }
 
     /// How far the time is ahead of its target, in nanoseconds.
@@ -142,6 +144,15 @@ impl<R: Runtime> Clock<R> {
     pub(crate) fn reader(self: &Arc<Self>) -> Now {
         let clock = Arc::clone(self);
         Arc::new(move || clock.now())
+    }
+
+    /// Moves the clock of a single node forward, and its target too. Returns by how many nanoseconds.
+    pub(crate) fn skip_to(&self, ns: i64) -> i64 {
+        let step_ns = ns.saturating_sub(self.now().as_nanos()).max(0);
+        let mut state = lock(&self.state);
+        state.last.ns = state.last.ns.saturating_add(step_ns);
+        state.skipped_ns += step_ns;
+        step_ns
     }
 
     /// Moves the clock forward to a time that was found in a log. Returns by how many nanoseconds.

@@ -74,6 +74,7 @@ pub(crate) fn timer_operation(kind: Kind) -> &'static str {
         Kind::UserTimer => "TimerActiveTaskUserTimer",
         Kind::Retention => "TimerActiveTaskDeleteHistoryEvent",
         Kind::Schedule => "TimerActiveTaskSchedule",
+        Kind::FastForward => "TimerActiveTaskTimeSkipping",
         Kind::Batch => "TimerActiveTaskBatchRetention",
         Kind::NexusOperation | Kind::StandaloneOperation => "TimerActiveTaskNexusOperation",
         Kind::Callback => "TimerActiveTaskCallbackBackoff",

@@ -366,6 +366,13 @@ pub trait Service: ActivityService + NexusService + Clone + Send + Sync + 'stati
         execution: WorkflowExecution,
     ) -> impl Future<Output = Result<api::DescribeWorkflowExecutionResponse, Error>> + Send;
 
+    /// Waits up to `timeout` until a workflow's fast-forward is complete, or cannot be.
+    fn await_fast_forward(
+        &self,
+        asked: mainstay_api::peer::AwaitFastForward,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<api::PollWorkflowExecutionTimeSkippingResponse, Error>> + Send;
+
     /// Lists workflows that match a filter: running ones first, then by close time and start time.
     fn list(
         &self,
@@ -536,6 +543,9 @@ pub trait Service: ActivityService + NexusService + Clone + Send + Sync + 'stati
 
     /// The id of the cluster whose backup this one was made of, if it was. Its tokens still count.
     fn restored_from(&self) -> Option<String>;
+
+    /// When this cluster began to work after a restore, in nanoseconds; 0 if it was never restored.
+    fn released_ns(&self) -> i64;
 
     /// The problems of the cluster, one sentence each.
     fn check_cluster(&self) -> impl Future<Output = Vec<String>> + Send;

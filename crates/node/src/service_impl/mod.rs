@@ -271,6 +271,14 @@ impl<R: Runtime> Service for Node<R> {
         leader_calls::at_leader(self, call, query.timeout).await
     }
 
+    async fn await_fast_forward(
+        &self,
+        asked: mainstay_api::peer::AwaitFastForward,
+        timeout: Duration,
+    ) -> Result<api::PollWorkflowExecutionTimeSkippingResponse, Error> {
+        leader_calls::at_leader(self, asked, timeout).await
+    }
+
     async fn describe(
         &self,
         namespace: Namespace,
@@ -458,6 +466,10 @@ impl<R: Runtime> Service for Node<R> {
 
     async fn release_cluster(&self, request: ReleaseClusterRequest) -> Result<ReleaseClusterResponse, Error> {
         release::release(self, &request).await
+    }
+
+    fn released_ns(&self) -> i64 {
+        self.state().restored.record().map_or(0, |record| record.released_ns)
     }
 
     fn restored_from(&self) -> Option<String> {

@@ -80,7 +80,7 @@ impl NextTimer {
     }
 
     /// Has the timer task read the whole index again.
-    pub(super) fn read_all_again(&self) {
+    pub(crate) fn read_all_again(&self) {
         self.lowest_ns.store(i64::MIN, Ordering::Release);
         self.earlier.notify_one();
     }

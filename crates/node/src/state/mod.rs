@@ -28,6 +28,7 @@ pub(crate) mod restored;
 pub(crate) mod run_watchers;
 pub(crate) mod slots;
 pub(crate) mod spare_polls;
+pub(crate) mod task_windows;
 pub(crate) mod unwanted_attempts;
 pub(crate) mod updates;
 pub(crate) mod version_polls;
@@ -43,7 +44,7 @@ use mainstay_api::record::task_row::Kind;
 use mainstay_api::record::{NamespaceRecord, RestoredRecord, SetAsideRecord, SplitRecord, TaskRow, VisibilityRecord};
 use mainstay_api::temporal::enums::v1::{NamespaceState, TaskQueueType};
 use mainstay_api::temporal::taskqueue::v1::TaskQueueConfig;
-use mainstay_base::{RunId, Timestamp};
+use mainstay_base::{RunId, Timestamp, features};
 use mainstay_engine::{EntityKey, MessageId, Note, Table, is_claim, outbound, task_queue_config};
 use mainstay_matching::{QueueKey, QueueKind};
 use mainstay_nexus::token::SigningKey;
@@ -78,6 +79,7 @@ use crate::state::workers::Workers;
 /// The memory of a node.
 pub(crate) struct NodeState {
     pub(crate) dispatch: Dispatch,
+    pub(crate) task_windows: task_windows::TaskWindows,
     pub(crate) spare_polls: spare_polls::SparePolls,
     pub(crate) watchers: RunWatchers,
     /// Calls that wait for the result of a run. They are woken only when it closes or is deleted.
@@ -149,6 +151,7 @@ impl NodeState {
             unwanted_attempts: unwanted_attempts::UnwantedAttempts::default(),
             completion_pages: completion_pages::CompletionPages::default(),
             lagging: Lagging::default(),
+            task_windows: task_windows::TaskWindows::default(),
             leaving: Leaving::default(),
             batches: Jobs::default(),
             slots: Slots::new(shards),
@@ -201,6 +204,7 @@ impl NodeState {
         let Some(state) = self.group(group) else { return };
         state.outbox.clear();
         self.nexus.calls.remove_group(group);
+        self.task_windows.remove_group(group);
         match (state.set_leads(leads), leads) {
             (false, true) => self.meter.shards.gained.increment(1),
             (true, false) => self.meter.shards.lost.increment(1),
@@ -367,9 +371,15 @@ impl NodeState {
     pub(crate) fn task_added(&self, group: u32, row: TaskRow, now: Timestamp) {
         if outbound::is_call(&row) {
             self.nexus.calls.add(group, row);
-        } else if !is_claim(&row) {
+        } else if !is_claim(&row) && (row.sticky || self.task_windows.admit(group, &row, |queue| self.may_spill(queue)))
+        {
             self.dispatch.offer_row(group, row, now);
         }
+    }
+
+    /// Whether tasks of a queue may wait in their rows alone.
+    pub(crate) fn may_spill(&self, queue: &QueueKey) -> bool {
+        self.level.now() >= features::TASK_WINDOWS && !self.dispatch.is_ramping(queue)
     }
 
     /// Takes a task row out of its queue.
@@ -377,6 +387,9 @@ impl NodeState {
         if outbound::is_call(row) {
             self.nexus.calls.remove(group, row);
         } else if !is_claim(row) {
+            if !row.sticky {
+                self.task_windows.remove(group, row);
+            }
             self.dispatch.retract_row(group, row, now);
         }
     }

@@ -160,6 +160,10 @@ impl PendingQueries {
         Registered { queries: self, pending }
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        lock(&self.known).by_id.is_empty()
+    }
+
     /// The query with this id, if its caller still waits.
     pub(crate) fn find(&self, id: &str) -> Option<Arc<PendingQuery>> {
         lock(&self.known).by_id.get(id).cloned()

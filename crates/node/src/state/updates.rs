@@ -219,6 +219,11 @@ impl Updates {
         tracked.starting.len() < before
     }
 
+    /// Whether no update waits for a worker's answer.
+    pub(crate) fn is_empty(&self) -> bool {
+        !lock(&self.tracked).runs.values().any(|run| run.task.is_some() || run.needs_task())
+    }
+
     /// Whether an update waits for the start of its run.
     pub(crate) fn expects_starts(&self) -> bool {
         !lock(&self.tracked).starting.is_empty()

@@ -386,7 +386,7 @@ pub(crate) fn describe_here<R: Runtime>(
 ) -> Result<api::DescribeWorkflowExecutionResponse, Error> {
     let shard = node.shard(node.route(entity))?;
     let tasks = node.state().updates.tasks(entity);
-    let described = shard.read(|store| mainstay_engine::describe(store, entity, run_id, &tasks));
+    let described = shard.read(|store| mainstay_engine::describe(store, entity, run_id, &tasks, node.now()));
     let mut described = described.map_err(unreadable)??;
     let is_blocked =
         |name: &str| node.state().nexus.calls.is_blocked(&Destination::new(&entity.namespace_id, name), node.now());

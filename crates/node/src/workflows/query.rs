@@ -342,7 +342,7 @@ fn way_of(record: &RunRecord) -> Result<Way, Error> {
         _ if !open => Way::Direct,
         Some(_) => Way::NextTask,
         None if ever_completed => Way::Direct,
-        None => Way::FirstTask { due: Timestamp::from_nanos(record.backoff_timer_ns) },
+        None => Way::FirstTask { due: shard_time(record, record.backoff_timer_ns) },
     })
 }
 
@@ -367,8 +367,12 @@ impl Failures {
             return Some(Timestamp::default());
         }
         let task = record.workflow_task.as_ref().filter(|task| task.started_ns != 0 && failed > 0)?;
-        Some(Timestamp::from_nanos(task.started_ns) + SILENT_FAILURE)
+        Some(shard_time(record, task.started_ns) + SILENT_FAILURE)
     }
+}
+
+fn shard_time(record: &RunRecord, ns: i64) -> Timestamp {
+    Timestamp::from_nanos(ns.saturating_sub(mainstay_engine::skipped_ns(record)))
 }
 
 fn link_to(namespace: &Namespace, entity: &EntityKey, run: RunId, reason: &str) -> Option<Link> {

@@ -67,6 +67,23 @@ impl Target {
         Ok(Self::over(Way::Network(Address::parse(address)?, None), LOCAL_NAMESPACE.to_owned()))
     }
 
+    /// The server of a profile alone, whatever flags and variables say of another; and the namespace that the profile names.
+    ///
+    /// # Errors
+    /// A sentence about what cannot be used.
+    pub fn of_profile(flags: &ConnectFlags, name: &str) -> Result<(Self, Option<String>), String> {
+        let flags = ConnectFlags {
+            profile: Some(name.into()),
+            config_file: flags.config_file.clone(),
+            ..ConnectFlags::default()
+        };
+        let kept = ["HOME", "XDG_CONFIG_HOME", "TEMPORAL_CONFIG_FILE"];
+        let environment =
+            kept.into_iter().filter_map(|name| Some((name.to_owned(), std::env::var(name).ok()?))).collect();
+        let namespace = Some(Profile::load(&flags, &environment)?.namespace).filter(|namespace| !namespace.is_empty());
+        Ok((Self::of(&flags, None, &environment)?, namespace))
+    }
+
     fn over(way: Way, namespace: String) -> Self {
         Self { way, namespace, headers: Headers::default(), authorization: None, authority: String::new() }
     }

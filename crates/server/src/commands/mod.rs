@@ -12,5 +12,8 @@ pub mod health;
 pub mod namespace;
 pub mod nexus;
 pub mod query;
+pub mod replay;
+mod supervised;
 pub mod task_queue;
+pub mod test;
 pub mod workflow;

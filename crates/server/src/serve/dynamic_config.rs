@@ -23,8 +23,10 @@ use crate::{Failure, durations};
 
 type Set = fn(&mut DynamicConfig, &str, &str) -> Result<(), Failure>;
 
+const TIME_SKIPPING: &str = "frontend.WorkflowTimeSkippingEnabled";
+
 /// The keys that are known here, and what each of them sets. Any case will do, as in Temporal.
-pub const KEYS: [(&str, Set); 31] = [
+pub const KEYS: [(&str, Set); 32] = [
     ("frontend.WorkflowPauseEnabled", |config, key, value| {
         config.workflow_pause = truth(key, value)?;
         Ok(())
@@ -151,6 +153,7 @@ pub const KEYS: [(&str, Set); 31] = [
     ("frontend.workflowRulesAPIsEnabled", |config, key, value| {
         truth(key, value).map(|on| config.switches.workflow_rules = on)
     }),
+    (TIME_SKIPPING, |config, key, value| truth(key, value).map(|on| config.switches.time_skipping = on)),
     // Temporal needs both of these. Here either does it.
     ("system.enableCancelActivityWorkerCommand", |config, key, value| {
         truth(key, value).map(|on| config.switches.worker_commands = on)
@@ -167,6 +170,12 @@ pub const KEYS: [(&str, Set); 31] = [
         Ok(())
     }),
 ];
+
+/// Servers for development and tests let workflows skip time, unless one of these pairs says otherwise.
+pub fn with_time_skipping(mut pairs: Vec<String>) -> Vec<String> {
+    pairs.insert(0, format!("{TIME_SKIPPING}=true"));
+    pairs
+}
 
 /// Whether the value of a key is a list.
 fn takes_list(key: &str) -> bool {
@@ -192,6 +201,7 @@ fn scope(key: &str) -> Scope {
         "frontend.namespaceRPS"
         | "frontend.globalNamespaceRPS"
         | "frontend.WorkflowPauseEnabled"
+        | TIME_SKIPPING
         | "activity.enableStandalone"
         | "activity.enableCallbacks"
         | "history.enableUpdateCallbacks"
@@ -256,6 +266,20 @@ impl Tuning {
         self.deployments.set(config.deployments);
         self.nexus.set(Arc::new(config.nexus.clone()));
         self.overrides.set(config.namespaces.clone());
+    }
+
+    /// The configuration of a frontend that obeys it.
+    pub fn frontend(&self) -> mainstay_frontend::Config {
+        let Self { workflow_pause, switches, namespace_rps, limits, deployments, overrides, .. } = self.clone();
+        mainstay_frontend::Config {
+            workflow_pause,
+            switches,
+            namespace_rps,
+            limits,
+            deployments,
+            overrides,
+            ..Default::default()
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! The two start commands and their flags. `server start-dev` takes every flag of `temporal server start-dev`, since
+//! The start commands and their flags. `server start-dev` takes every flag of `temporal server start-dev`, since
 //! SDKs and scripts pass them; those that have no meaning here are accepted and ignored.
 
 use std::path::PathBuf;
@@ -10,6 +10,7 @@ use super::auth::AuthFlags;
 use super::http::HttpFlags;
 use super::nexus::NexusFlags;
 use super::ops::OpsFlags;
+use super::test_server::StartTest;
 use super::tls::TlsFlags;
 use super::web_login::WebLoginFlags;
 
@@ -20,6 +21,9 @@ pub enum ServerCommand {
     StartDev(Box<StartDev>),
     /// Starts a production server, alone or as a node of a cluster, with its data in a directory.
     Start(Box<Start>),
+    /// Starts a server for tests: in memory, with any namespace, and with time skipping for the SDKs' test environments.
+    /// `mainstay PORT` does the same, which is how they call it.
+    StartTest(StartTest),
 }
 
 /// Flags of `server start-dev`.
@@ -71,6 +75,13 @@ pub struct StartDev {
     /// Logs all settings at startup.
     #[arg(long)]
     pub log_config: bool,
+    /// Injects the faults of this seed into workflows, as `mainstay test` does: forced replays, repeated activities,
+    /// late answers.
+    #[arg(long, value_name = "SEED")]
+    pub chaos: Option<u64>,
+    /// Set by `mainstay test` for the servers that its tests start.
+    #[arg(long, hide = true)]
+    pub test_run: Option<PathBuf>,
     #[command(flatten)]
     pub ignored: IgnoredDev,
 }
@@ -150,6 +161,9 @@ pub struct Start {
     /// Stops when stdin ends, as with whoever started it.
     #[arg(long, hide = true)]
     pub stop_with_stdin: bool,
+    /// Only here to be refused with a reason.
+    #[arg(long, hide = true)]
+    pub chaos: Option<u64>,
     /// Allows listening on addresses other than loopback without TLS and without authentication. Only for trusted
     /// networks.
     #[arg(long)]

@@ -20,9 +20,10 @@ pub mod ops;
 pub mod reload;
 pub mod settings;
 pub mod settings_file;
-mod signals;
+pub mod signals;
 mod sockets;
 mod supervisor;
+pub mod test_server;
 pub mod tls;
 mod ui;
 pub mod web_login;
@@ -78,7 +79,7 @@ pub fn run(settings: Settings) -> Result<(), Failure> {
 }
 
 /// One for each CPU. Beyond this many, the parts of a node that are serial would leave them idle.
-fn workers() -> usize {
+pub fn workers() -> usize {
     thread::available_parallelism().map_or(2, usize::from).clamp(2, 64)
 }
 
@@ -190,7 +191,10 @@ impl Services {
     ) -> Result<Self, Failure> {
         let open_store = |address: &str| mainstay_backup_store::open(address, &|name| std::env::var(name).ok());
         let archiving = tokio::spawn(mainstay_node_tokio::archive(node.clone(), Arc::new(open_store)));
-        let router = Router::new(node.clone(), frontend_config(settings, &sockets));
+        let chaos = test_server::chaos(settings.chaos, settings.test_run.as_deref(), settings.data.is_some())?;
+        let config =
+            frontend::Config { interceptors: chaos.into_iter().collect(), ..frontend_config(settings, &sockets) };
+        let router = Router::new(node.clone(), config);
         let Sockets { callers, limits, http, ui, ops, .. } = sockets;
         let admin_socket = AdminSocket::serve(data.path(), router.clone(), stop.clone());
         ops.iter().for_each(|ops| ops.authorize_with(router.clone()));
@@ -222,22 +226,16 @@ impl Services {
 }
 
 fn frontend_config(settings: &Settings, sockets: &Sockets) -> frontend::Config {
-    let (tuning, address, callers) = (settings.reload.tuning.clone(), sockets.address, &sockets.callers);
+    let (address, callers) = (sockets.address, &sockets.callers);
     frontend::Config {
         shutdown_timeout: DRAIN_WITHIN,
         address: settings.cluster.as_ref().map_or_else(|| address.to_string(), |own| advertised(own, address)),
         ui_address: sockets.ui.as_ref().map(|socket| socket.address()).unwrap_or_default(),
         http_address: sockets.http.as_ref().map(|http| http.address().to_string()).unwrap_or_default(),
-        limits: tuning.limits,
-        workflow_pause: tuning.workflow_pause,
-        switches: tuning.switches,
-        namespace_rps: tuning.namespace_rps,
-        deployments: tuning.deployments,
-        overrides: tuning.overrides,
         slow_call: settings.reload.slow_call.clone(),
         traced_per_second: settings.log.traced_per_second,
         auth: callers.clone(),
-        ..frontend::Config::default()
+        ..settings.reload.tuning.frontend()
     }
 }
 

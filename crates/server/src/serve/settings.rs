@@ -13,7 +13,7 @@ use mainstay_storage::Budget;
 use super::addresses;
 pub use super::addresses::resolve;
 use super::auth::AuthFlags;
-use super::dynamic_config::DynamicConfig;
+use super::dynamic_config::{DynamicConfig, with_time_skipping};
 use super::flags::{Disk, ServerCommand, Start, StartDev};
 use super::http::HttpSettings;
 use super::reload::Reload;
@@ -58,6 +58,10 @@ pub struct Settings {
     /// None for a single-node server.
     pub cluster: Option<ClusterSettings>,
     pub stop_with_stdin: bool,
+    /// The seed of the faults that workflows get.
+    pub chaos: Option<u64>,
+    /// The directory of the run of `mainstay test` whose tests have started this server.
+    pub test_run: Option<PathBuf>,
     /// None for a server without a web interface.
     pub ui: Option<UiSettings>,
     pub tls: TlsFlags,
@@ -93,6 +97,7 @@ impl Settings {
         let (settings, api) = match command {
             ServerCommand::StartDev(flags) => (Self::dev(global, *flags)?, "--port"),
             ServerCommand::Start(flags) => (Self::start(global, *flags)?, "--listen"),
+            ServerCommand::StartTest(_) => return Err("`server start-test` has no settings but its flags".into()),
         };
         addresses::check_distinct(&[
             (api, Some(settings.listen)),
@@ -125,7 +130,9 @@ impl Settings {
             search_attributes: search_attributes(&flags.search_attribute)?,
             cluster: None,
             stop_with_stdin: false,
-            dynamic_values: flags.dynamic_config_value,
+            chaos: flags.chaos,
+            test_run: flags.test_run,
+            dynamic_values: with_time_skipping(flags.dynamic_config_value),
             dynamic_file: flags.dynamic_config_file,
             log: global.log.settings(LogLevel::Warn)?,
             requires_auth: flags.tls.tls_outside,
@@ -141,6 +148,12 @@ impl Settings {
 
     /// From the flags of `server start`.
     fn start(global: &Global, flags: Start) -> Result<Self, Failure> {
+        if flags.chaos.is_some() {
+            return Err(
+                "--chaos repeats activities on purpose, so a production server refuses it; use `server start-dev`"
+                    .into(),
+            );
+        }
         let dynamic = DynamicConfig::parse(&flags.dynamic_config_value)?;
         let listen = addresses::listen("--listen", &flags.listen)?;
         let policy = ExposurePolicy::new(&flags.tls, flags.insecure)?;
@@ -175,6 +188,8 @@ impl Settings {
             search_attributes: BTreeMap::new(),
             cluster,
             stop_with_stdin: flags.stop_with_stdin,
+            chaos: None,
+            test_run: None,
             log: global.log.settings(LogLevel::Info)?,
             requires_auth,
             tls: flags.tls,
@@ -246,7 +261,7 @@ const TYPES: [(&str, IndexedValueType); 7] = [
     ("keywordlist", IndexedValueType::KeywordList),
 ];
 
-fn search_attributes(pairs: &[String]) -> Result<BTreeMap<String, IndexedValueType>, Failure> {
+pub fn search_attributes(pairs: &[String]) -> Result<BTreeMap<String, IndexedValueType>, Failure> {
     let parse = |pair: &String| {
         let (name, kind) = pair.split_once('=').filter(|(name, _)| !name.is_empty())?;
         let kind = kind.to_ascii_lowercase();

@@ -101,6 +101,9 @@ fn is_set(shard: &Shard, row: &TimerRow) -> Result<bool, StorageError> {
         let is_own = [record.retention_timer_ns, record.activity.unwrap_or_default().timer_ns].contains(&row.due_ns);
         return Ok(is_own || backoffs.any(|attempts| attempts.next_ns == row.due_ns));
     }
+    let record = shard.row_of_run::<RunRecord>(run, Table::Run, &[])?;
+    let skipped_ns = record.as_ref().map_or(0, mainstay_engine::skipped_ns);
+    let row = &TimerRow { due_ns: row.due_ns.saturating_add(skipped_ns), ..row.clone() };
     match row.kind() {
         Kind::Schedule => {
             let schedule: Option<ScheduleRecord> = shard.record(&entity, &own(Table::Schedule))?;
@@ -127,8 +130,9 @@ fn is_set(shard: &Shard, row: &TimerRow) -> Result<bool, StorageError> {
         }
         _ => {}
     }
-    let Some(record) = shard.row_of_run::<RunRecord>(run, Table::Run, &[])? else { return Ok(false) };
+    let Some(record) = record else { return Ok(false) };
     let due_ns = match row.kind() {
+        Kind::FastForward => record.clock.map_or(0, |clock| clock.timer_ns),
         Kind::RunTimeout => record.run_timer_ns,
         Kind::FirstTaskBackoff => record.backoff_timer_ns,
         Kind::Retention => record.retention_timer_ns,

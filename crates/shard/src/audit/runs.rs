@@ -184,6 +184,7 @@ impl Run {
             (Kind::RunTimeout, record.run_timer_ns, "its time-out"),
             (Kind::FirstTaskBackoff, record.backoff_timer_ns, "its delayed start"),
             (Kind::Retention, record.retention_timer_ns, "the end of its retention"),
+            (Kind::FastForward, record.clock.as_ref().map_or(0, |clock| clock.timer_ns), "its fast-forward"),
         ] {
             if due_ns != 0 {
                 self.expect_timer(shard, kind, 0, due_ns, what)?;
@@ -276,7 +277,7 @@ impl Run {
         what: &str,
     ) -> Result<(), StorageError> {
         let row = TimerRow {
-            due_ns,
+            due_ns: due_ns.saturating_sub(self.record.as_ref().map_or(0, mainstay_engine::skipped_ns)),
             namespace_id: self.entity.namespace_id.clone(),
             workflow_id: self.entity.workflow_id.clone(),
             run_id: self.id.to_string(),

@@ -8,9 +8,11 @@ use axum::response::{IntoResponse, Redirect, Response};
 use mainstay_api::temporal::enums::v1::{ResetReapplyExcludeType, UpdateWorkflowExecutionLifecycleStage as Stage};
 use mainstay_api::temporal::update::v1::{Input, Meta, Request, WaitPolicy, outcome};
 use mainstay_api::temporal::workflowservice::v1::*;
+use mainstay_histories::fork;
 use maud::html;
 use prost::Message;
 use serde::Deserialize;
+use tonic::Status;
 
 use super::workflow::{Head, Run, Shown};
 use super::{IDENTITY, execution, request_id};
@@ -23,12 +25,14 @@ use crate::shell::{Section, Shell};
 use crate::{Ui, json, payload};
 
 /// What was done, by the name in the address.
-const DONE: [(&str, &str); 15] = [
+const DONE: [(&str, &str); 17] = [
     ("start", "The workflow was started."),
     ("signal", "The signal was sent."),
     ("cancel", "Cancellation was requested."),
     ("terminate", "The run was terminated."),
     ("reset", "The run was reset; this is the new run."),
+    ("fork", "This is the fork. It waits until you unpause it; its open children were forked too."),
+    ("unpause", "The run is no longer paused."),
     ("delete", "The run was deleted."),
     ("schedule", "Done."),
     ("schedule-new", "The schedule was created."),
@@ -61,6 +65,8 @@ pub struct Fields {
     event: i64,
     #[serde(default)]
     reapply: String,
+    #[serde(default)]
+    namespace: String,
 }
 
 impl Fields {
@@ -148,6 +154,51 @@ pub async fn reset(
     };
     shown.run_id = ask(ui.api.workflows().reset_workflow_execution(request)).await?.run_id;
     Ok(back(&ui, &shown, "reset"))
+}
+
+/// Only into another namespace, whose workers are not those of the original.
+pub async fn fork(
+    State(ui): State<Arc<Ui>>,
+    Path(run): Path<Run>,
+    Form(fields): Form<Fields>,
+) -> Result<Response, Problem> {
+    let (shown, namespace) = (Shown::from(run), fields.namespace.trim().to_owned());
+    if namespace == shown.namespace {
+        return Err(Status::invalid_argument(
+            "choose another namespace: here the same workers would run its activities once more",
+        )
+        .into());
+    }
+    let request = fork::Request {
+        execution: execution(&shown.workflow_id, &shown.run_id),
+        event: usize::try_from(fields.event).unwrap_or(0),
+        workflow_id: shown.workflow_id.clone(),
+        is_paused: true,
+        reapplies_signals: !fields.reapply.is_empty(),
+        forks_children: true,
+        identity: IDENTITY.into(),
+    };
+    let place = |namespace: &str| fork::Place { server: ui.api.histories(), namespace: namespace.into() };
+    let forked = match fork::fork(&place(&shown.namespace), &place(&namespace), &request).await {
+        Ok(forked) => forked,
+        Err(fork::Error::Source(status) | fork::Error::Target { status, .. }) => return Err(status.into()),
+    };
+    let run_id = forked.into_iter().next().map(|first| first.execution.run_id).unwrap_or_default();
+    Ok(back(&ui, &Shown { namespace, run_id, ..shown }, "fork"))
+}
+
+pub async fn unpause(State(ui): State<Arc<Ui>>, Path(run): Path<Run>) -> Result<Response, Problem> {
+    let shown = Shown::from(run);
+    let request = UnpauseWorkflowExecutionRequest {
+        namespace: shown.namespace.clone(),
+        workflow_id: shown.workflow_id.clone(),
+        run_id: shown.run_id.clone(),
+        identity: IDENTITY.into(),
+        request_id: request_id(),
+        ..Default::default()
+    };
+    ask(ui.api.workflows().unpause_workflow_execution(request)).await?;
+    Ok(back(&ui, &shown, "unpause"))
 }
 
 pub async fn delete(State(ui): State<Arc<Ui>>, Path(run): Path<Run>) -> Result<Response, Problem> {

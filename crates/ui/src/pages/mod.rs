@@ -91,6 +91,8 @@ pub fn routes() -> Vec<Route> {
         ("/namespaces/{namespace}/workflows/{workflow}/{run}/cancel", post(actions::cancel)),
         ("/namespaces/{namespace}/workflows/{workflow}/{run}/terminate", post(actions::terminate)),
         ("/namespaces/{namespace}/workflows/{workflow}/{run}/reset", post(actions::reset)),
+        ("/namespaces/{namespace}/workflows/{workflow}/{run}/fork", post(actions::fork)),
+        ("/namespaces/{namespace}/workflows/{workflow}/{run}/unpause", post(actions::unpause)),
         ("/namespaces/{namespace}/workflows/{workflow}/{run}/delete", post(actions::delete)),
         ("/login", get(login::page).post(login::by_key)),
         ("/login/link", get(login::confirm).post(login::by_link)),

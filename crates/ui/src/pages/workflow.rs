@@ -346,6 +346,7 @@ impl EventList<'_> {
         html! {
             @if event.is_reset_point() && event.kind != EventType::WorkflowTaskStarted {
                 button.small type="button" popovertarget="reset" data-reset=(event.id) disabled[self.reset.is_some()] title=[&self.reset] { "Reset to here" }
+                " " button.small type="button" popovertarget="fork" data-fork=(event.id) { "Fork here" }
             }
         }
     }

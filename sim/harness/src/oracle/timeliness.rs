@@ -48,6 +48,9 @@ pub fn attempt_begins(ledger: &Ledger, execution: &WorkflowExecution, task: &Pol
     // The servers' time may run a tenth slower while it goes back to a corrected clock.
     let silent = before.heartbeat_timeout.map(|timeout| before.heartbeat_after * 9 / 10 + timeout);
     let due = before.started + silent.map_or(before.start_to_close, |silent| silent.min(before.start_to_close));
+    if started + TOLERANCE < due && ledger.promises().has_chaos {
+        return sometimes!("excuse: chaos has given up an attempt");
+    }
     hold(started + TOLERANCE >= due, Invariant::TimeoutsAreDue, || {
         format!("activity {} of {execution:?} was retried {:?} too early: {before:?}", task.activity_id, due - started)
     });

@@ -130,6 +130,8 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
     access::forget();
     let ledger = Arc::new(Ledger::default());
     ledger.promises().tolerance = oracle::never_early::TOLERANCE + shape.trusted_jump();
+    ledger.promises().has_chaos = shape.has_chaos;
+
     let journal = Arc::new(Journal::default());
     let world = World::boot(&shape, &ledger);
     if shape.access {

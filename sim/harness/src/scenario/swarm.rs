@@ -82,6 +82,8 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
         let own = &mut Prng::new(u128::from(seed) << 64 | 1);
         shape.tenants.extend(one_in(own, 3).then(|| Tenant::draw_activities(own, span)));
     }
+    add_workflow_testing(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 2), span);
+
     if shape.archives {
         archive::add_faults(&mut shape, prng, span);
     }
@@ -118,6 +120,18 @@ fn add_nexus(shape: &mut Shape, prng: &mut Prng, span: Duration) {
     let fault = Fault { at, kind: Kind::Aimed(Kind::AT_NEXUS_RESULT, blow), ..Fault::crash(prng, span) };
     shape.faults.extend(one_in(prng, 2).then_some(fault));
     shape.tenants.push(tenant);
+}
+
+/// What users test their own workflows with: chaos, time skipping and forks.
+fn add_workflow_testing(shape: &mut Shape, prng: &mut Prng, span: Duration) {
+    let has_bug = shape.faults.iter().any(|fault| matches!(fault.kind, Kind::EngineBug(_)));
+    shape.has_chaos = one_in(prng, 10);
+    if shape.has_chaos {
+        // They count attempts and answers, to which chaos adds its own.
+        shape.tenants.clear();
+    } else if shape.level == features::NEWEST && !has_bug && one_in(prng, 5) {
+        shape.tenants.push(Tenant::draw_time_skipping(prng, span));
+    }
 }
 
 fn add_cluster_features(shape: &mut Shape, prng: &mut Prng, span: Duration) {

@@ -36,10 +36,13 @@ pub(crate) async fn poll(client: Client, habits: Habits, build: &str, ledger: Ar
             deployment_options: versions::options(build),
             ..Default::default()
         };
-        let mut stub = client.stub.clone();
+        let (mut stub, polled) = (client.stub.clone(), trace::now());
         match call(POLL_TIMEOUT, request, |request| async move { stub.poll_activity_task_queue(request).await }).await {
             Ok(task) if task.task_token.is_empty() => {}
-            Ok(task) => handle(&client, habits, &ledger, task).await,
+            Ok(task) => {
+                ledger.fenced(&task.workflow_execution.clone().unwrap_or_default(), &task.task_token, polled);
+                handle(&client, habits, &ledger, task).await;
+            }
             Err(status) => refused("PollActivityTaskQueue", &status).await,
         }
     }

@@ -99,6 +99,8 @@ impl World {
             machines: shape.clocks.len() as u8,
             level,
             forgets_locks,
+
+            chaos: shape.has_chaos.then_some(shape.seed),
             around,
             archive,
             archivist_bug,

@@ -279,7 +279,7 @@ pub(super) fn task(tx: &Transaction<'_>, home: &dyn Home, activity: &ActivityRec
         run_id: home.run_id().to_owned(),
         scheduled_event_id: activity.scheduled_event_id,
         attempt: activity.attempt,
-        created_ns: tx.now(),
+        created_ns: tx.context.now.as_nanos(),
         sticky: false,
         normal_queue: String::new(),
         priority: priority.priority_key,

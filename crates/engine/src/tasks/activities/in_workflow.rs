@@ -21,9 +21,9 @@ use crate::state::early_limits;
 use crate::state::event::Attributes;
 use crate::state::invariants::row_stays;
 use crate::state::run::Run;
-use crate::state::run_version;
 use crate::state::store::{Fault, Table};
 use crate::state::transaction::{Transaction, named, numbered};
+use crate::state::{run_clock, run_version};
 use crate::tasks::activities::attempts::{self, Found, Home, arm, dispatch, remove_rows, withdraw};
 use crate::tasks::activities::claims::{self, Taker};
 use crate::tasks::activities::endings::{self, Ending, Lapse};
@@ -233,7 +233,8 @@ fn describe_started(tx: &Transaction<'_>, run: &Run, activity: &ActivityRecord) 
         response.start_to_close_timeout = original.start_to_close_timeout;
         response.heartbeat_timeout = original.heartbeat_timeout;
     }
-    Ok(ActivityTaskStarted { token: Some(token), response: Some(Box::new(response)) })
+    let skipped_ns = run_clock::skipped_ns(&run.record);
+    Ok(ActivityTaskStarted { token: Some(token), response: Some(Box::new(response)), skipped_ns })
 }
 
 /// Finds the attempt that a worker or client means.

@@ -17,7 +17,7 @@ pub(super) fn pause_of(tx: &Transaction<'_>, run: &Run, activity: &ActivityRecor
     for record in &tx.namespace()?.rules {
         let rule = given(&record.rule);
         let spec = given(&rule.spec);
-        let is_over = spec.expiration_time.as_ref().is_some_and(|end| time_ns(Some(end)) <= tx.now());
+        let is_over = spec.expiration_time.as_ref().is_some_and(|end| time_ns(Some(end)) <= tx.context.now.as_nanos());
         let compare = |comparison: &RuleComparison| compare(tx, run, activity, comparison);
         if !is_over && record.condition.as_ref().is_some_and(|condition| holds(condition, &compare)) {
             return Ok(Some(ActivityPause {

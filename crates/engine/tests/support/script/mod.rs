@@ -536,6 +536,7 @@ impl Script {
             &Machine::entity(&self.workflow),
             &run_id,
             self.machine.speculative.as_slice(),
+            mainstay_base::Timestamp::from_nanos(self.machine.now_ns),
         );
         match answer.expect("memory does not fail") {
             Ok(response) => {

@@ -109,7 +109,7 @@ pub(super) fn fairness(row: &TaskRow, weights: Option<&Weights>) -> Fairness {
 }
 
 /// A fairness key as the matching engine knows it. No key is 0.
-pub(super) fn fairness_key(text: &str) -> u64 {
+pub(crate) fn fairness_key(text: &str) -> u64 {
     if text.is_empty() {
         return 0;
     }
@@ -118,7 +118,7 @@ pub(super) fn fairness_key(text: &str) -> u64 {
     hasher.finish().max(1)
 }
 
-pub(super) fn queue_of(row: &TaskRow, name: &str) -> QueueKey {
+pub(crate) fn queue_of(row: &TaskRow, name: &str) -> QueueKey {
     let kind = if row.kind() == task_row::Kind::Activity { QueueKind::Activity } else { QueueKind::Workflow };
     QueueKey { namespace_id: row.namespace_id.clone(), name: name.to_string(), kind }
 }

@@ -15,6 +15,7 @@ pub(crate) mod ledger;
 pub(crate) mod offers;
 pub(crate) mod owners;
 pub(crate) mod queries;
+mod spilled;
 pub(crate) mod versions;
 mod waiting_poll;
 
@@ -109,6 +110,7 @@ struct Inner {
     late: LateTasks,
     /// Of all queues that are limited or paused. Only those of this node are counted.
     ledgers: BTreeMap<QueueKey, Ledger>,
+    spilled: spilled::SpilledTasks,
 }
 
 /// The task queues of this node, and the tasks that it offers to other nodes.
@@ -138,6 +140,7 @@ impl Dispatch {
             offering: None,
             late: LateTasks::default(),
             ledgers: BTreeMap::new(),
+            spilled: spilled::SpilledTasks::default(),
         };
         Self {
             inner: Mutex::new(inner),
@@ -236,6 +239,7 @@ impl Dispatch {
                 ) => {
                     self.note_permit(&mut inner, offer.group, &queue, &what, now);
                 }
+                (Some(What::Spilled(spilled)), Some(queue)) => inner.spilled.reported(queue, offer.group, spilled, now),
                 (Some(What::StickyUnavailable(_)) | None, _) | (_, None) => {}
             }
         }
@@ -530,6 +534,7 @@ impl Dispatch {
                 self.offer_locked(&mut inner, Given::Row { group: key.0, row }, queue, now);
             }
         }
+        inner.spilled.expire(now);
         let Tracked { by_row, by_speculative, by_query, offered, .. } = &inner.held;
         let indexed = by_row.len() + by_speculative.len() + by_query.len();
         debug_assert!(indexed <= offered.len(), "a task that leaves its queue leaves the indexes");
@@ -540,7 +545,7 @@ impl Dispatch {
     /// How many tasks wait in a queue, and since when the oldest does.
     pub(crate) fn backlog(&self, queue: &QueueKey, now: Timestamp) -> (usize, Duration) {
         let inner = lock(&self.inner);
-        (inner.matching.backlog_count(queue), inner.matching.backlog_age(queue, now))
+        (inner.matching.backlog_count(queue) + inner.spilled.count(queue, now), inner.matching.backlog_age(queue, now))
     }
 
     /// Whether workers have enough to do without new work.
@@ -560,7 +565,8 @@ impl Dispatch {
     }
 
     pub(crate) fn describe(&self, queue: &QueueKey, now: Timestamp) -> QueueInfo {
-        lock(&self.inner).matching.describe(queue, now)
+        let inner = lock(&self.inner);
+        inner.spilled.add_to(inner.matching.describe(queue, now), queue, None, now)
     }
 
     pub(crate) fn has_recent_poller(&self, queue: &QueueKey, now: Timestamp) -> bool {

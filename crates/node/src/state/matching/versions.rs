@@ -93,7 +93,8 @@ impl Dispatch {
     /// The backlog that waits for workers of one version.
     pub(crate) fn describe_version(&self, queue: &QueueKey, version: &Version, now: Timestamp) -> QueueInfo {
         let version = version_key(&version.deployment, &version.build);
-        lock(&self.inner).matching.describe_version(queue, version, now)
+        let inner = lock(&self.inner);
+        inner.spilled.add_to(inner.matching.describe_version(queue, version, now), queue, Some(version), now)
     }
 
     /// The builds of a deployment whose workers wait for tasks in this node's queues.

@@ -110,6 +110,7 @@ impl Destination {
             request_id: request_id(),
             terminate_running: false,
             accept_lost_children,
+            fork: None,
         };
         Admin::new(self.connection.clone()).import_workflow(request).await.map(drop)
     }

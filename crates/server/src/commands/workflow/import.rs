@@ -81,6 +81,7 @@ pub fn run(flags: &ImportFlags) -> Result<(), Failure> {
         request_id: String::new(),
         terminate_running: flags.terminate_running,
         accept_lost_children: flags.accept_lost_children,
+        fork: None,
     };
     let mut runtime = TokioRuntime::new(1);
     let made = runtime.block_on(async {
@@ -97,7 +98,7 @@ pub fn run(flags: &ImportFlags) -> Result<(), Failure> {
     Ok(())
 }
 
-fn read(file: &Path) -> io::Result<Vec<u8>> {
+pub fn read(file: &Path) -> io::Result<Vec<u8>> {
     let (max, mut text) = (IMPORT_FILE_SIZE_MAX as u64, Vec::new());
     let too_large =
         || io::Error::other(format!("it has more than {max} bytes, which is the limit for a history as JSON"));

@@ -1,7 +1,8 @@
 //! `mainstay workflow …`: what operators do to single workflows of a running server that `temporal workflow` has no
 //! word for.
 
-mod import;
+mod fork;
+pub(super) mod import;
 mod last_task;
 mod resume;
 
@@ -11,6 +12,9 @@ use crate::Failure;
 
 #[derive(Debug, Subcommand)]
 pub enum WorkflowCommand {
+    /// Copies a workflow as it was at an earlier event into another namespace or server, where it waits paused. The
+    /// source is only read, and may be Temporal.
+    Fork(Box<fork::ForkFlags>),
     /// Continues an open workflow from its history, as `mainstay data history` or `temporal workflow show -o json`
     /// prints it.
     Import(import::ImportFlags),
@@ -21,6 +25,7 @@ pub enum WorkflowCommand {
 /// Does what one of the commands says.
 pub fn run(command: &WorkflowCommand) -> Result<(), Failure> {
     match command {
+        WorkflowCommand::Fork(flags) => fork::run(flags),
         WorkflowCommand::Import(flags) => import::run(flags),
         WorkflowCommand::Resume(flags) => resume::run(flags),
     }

@@ -16,11 +16,12 @@ use crate::rights::{Lack, note};
 use crate::{Ui, payload};
 
 /// What each dialog calls in the end.
-const METHODS: [(&str, &str); 6] = [
+const METHODS: [(&str, &str); 7] = [
     ("signal", "SignalWorkflowExecution"),
     ("update", "UpdateWorkflowExecution"),
     ("cancel", "RequestCancelWorkflowExecution"),
     ("terminate", "TerminateWorkflowExecution"),
+    ("unpause", "UnpauseWorkflowExecution"),
     ("reset", "ResetWorkflowExecution"),
     ("delete", "DeleteWorkflowExecution"),
 ];
@@ -69,6 +70,11 @@ impl Head<'_> {
         }
     }
 
+    fn is_paused(&self) -> bool {
+        self.described.workflow_extended_info.as_ref().is_some_and(|more| more.pause_info.is_some())
+            && self.is_running()
+    }
+
     /// What is missing for a dialog's action.
     fn lack(&self, action: &str) -> Lack {
         let method = METHODS.iter().find(|(known, _)| *known == action).map(|(_, method)| *method)?;
@@ -89,7 +95,8 @@ impl Head<'_> {
                     (button("signal", "Signal", "")) (button("update", "Update", ""))
                     (button("cancel", "Cancel", "")) (button("terminate", "Terminate", "danger"))
                 }
-                (button("reset", "Reset", ""))
+                @if self.is_paused() { (button("unpause", "Unpause", "")) }
+                (button("reset", "Reset", "")) (button("fork", "Fork", ""))
                 (button("delete", "Delete", "danger"))
             }
             (note(&lacks))
@@ -204,6 +211,13 @@ impl Head<'_> {
                 label.check { input type="checkbox" name="reapply" value="1" checked; "Reapply later signals and updates" }
                 label { "Reason" input name="reason" required autocomplete="off"; }
             }, "Reset"))
+            (self.dialog("fork", "Fork at an event?",
+                "A paused copy with the history up to the chosen event appears in another namespace, where you need the role admin. This run does not change.", html! {
+                label { "Event" input type="number" name="event" required min="1" value=[points.first().map(|event| event.id)]; }
+                label { "Namespace" input name="namespace" required autocomplete="off"; }
+                label.check { input type="checkbox" name="reapply" value="1"; "Deliver later signals" }
+            }, "Fork"))
+            @if self.is_paused() { (self.dialog("unpause", "Unpause?", "Workers get its tasks and activities again.", html! {}, "Unpause")) }
             (self.dialog("delete", "Delete this run?", "The run, its history and its visibility record are deleted permanently.", html! {}, "Delete"))
         }
     }

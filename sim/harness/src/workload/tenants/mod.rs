@@ -20,6 +20,8 @@ mod priorities;
 mod rate_limits;
 mod schedule_changes;
 mod search_attributes;
+
+mod time_skipping;
 mod topology;
 mod waiters;
 
@@ -45,6 +47,8 @@ use priorities::Priorities;
 use rate_limits::RateLimits;
 use schedule_changes::ScheduleChanges;
 use search_attributes::SearchAttributes;
+
+use time_skipping::TimeSkipping;
 use waiters::Waiters;
 
 /// One such workload.
@@ -87,6 +91,9 @@ pub enum Kind {
     Nexus(Nexus),
     /// Standalone activities and those of workflows in a queue with concurrency limits.
     Activities(Activities),
+
+    /// A workflow that skips days, and a fork of it.
+    TimeSkipping(TimeSkipping),
 }
 
 impl Kind {
@@ -116,6 +123,8 @@ impl Kind {
             Self::Closing(_) => "closing",
             Self::Nexus(_) => nexus::CALLERS,
             Self::Activities(_) => activities::NAMESPACE,
+
+            Self::TimeSkipping(_) => "time-skipping",
         }
     }
 }
@@ -160,6 +169,14 @@ impl Tenant {
         }
     }
 
+    /// The tenant of time skipping and forks.
+    pub fn draw_time_skipping(prng: &mut Prng, span: Duration) -> Self {
+        Self {
+            at: Duration::from_micros(prng.below(span.as_micros() as u64 / 2)),
+            kind: Kind::TimeSkipping(TimeSkipping::draw(prng)),
+        }
+    }
+
     /// Whether it needs a second cluster.
     #[must_use]
     pub fn has_partner(&self) -> bool {
@@ -197,7 +214,7 @@ impl Tenant {
     pub fn needs_level_3(&self) -> bool {
         match &self.kind {
             Kind::RateLimits(limits) => limits.has_eager_activity,
-            Kind::ScheduleChanges(_) => true,
+            Kind::ScheduleChanges(_) | Kind::TimeSkipping(_) => true,
             Kind::Limits(limits) => limits.blob_size().is_some(),
             _ => false,
         }
@@ -225,6 +242,8 @@ impl Tenant {
             Kind::Closing(it) => it.work(&namespace).await,
             Kind::Nexus(it) => it.work(&namespace).await,
             Kind::Activities(it) => it.work(&namespace).await,
+
+            Kind::TimeSkipping(it) => it.work(&namespace).await,
         }
         let running = namespace.list("ExecutionStatus = 'Running'", 100).await;
         hold(running.is_empty(), Invariant::AcknowledgedEffects, || {

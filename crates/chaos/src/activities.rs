@@ -1,0 +1,137 @@
+//! Faults of activities. None adds an attempt that the retry policy would not allow.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use mainstay_api::temporal::failure::v1::{ApplicationFailureInfo, Failure, failure::FailureInfo};
+use mainstay_api::temporal::workflowservice::v1::*;
+use mainstay_base::Timestamp;
+use mainstay_frontend::interceptor::Next;
+use mainstay_runtime::Runtime;
+use tonic::Status;
+
+use crate::fault::Kind;
+use crate::server::Chaos;
+use crate::workflow_tasks::IDENTITY;
+
+/// Tasks with a shorter time-out are not held: the delay might make them miss it.
+pub(crate) const HELD_FROM: Duration = Duration::from_secs(3);
+/// Answers to tasks with a longer time-out are not dropped: it passes in real time.
+pub(crate) const DROPPED_UP_TO: Duration = Duration::from_secs(10);
+
+/// An attempt that a worker has.
+pub(crate) struct Attempt {
+    run_id: String,
+    place: String,
+    is_last: bool,
+    started: Timestamp,
+    /// Until the nearest of its time-outs, and until that of the whole activity.
+    timeout: Duration,
+    time_left: Duration,
+}
+
+/// None and zero mean no limit.
+fn limit(timeout: Option<prost_types::Duration>) -> Duration {
+    timeout.and_then(|it| it.try_into().ok()).filter(|it: &Duration| !it.is_zero()).unwrap_or(Duration::MAX)
+}
+
+impl Attempt {
+    fn of(task: &PollActivityTaskQueueResponse, run_id: String, place: String, started: Timestamp) -> Self {
+        let most = task.retry_policy.as_ref().map_or(0, |policy| policy.maximum_attempts);
+        let seconds = |time: Option<prost_types::Timestamp>| time.unwrap_or_default().seconds;
+        let used = Duration::from_secs(seconds(task.started_time).abs_diff(seconds(task.scheduled_time)));
+        let time_left = limit(task.schedule_to_close_timeout).saturating_sub(used);
+        let timeout = limit(task.start_to_close_timeout).min(limit(task.heartbeat_timeout)).min(time_left);
+        Self { run_id, place, is_last: most > 0 && task.attempt >= most, started, timeout, time_left }
+    }
+
+    fn elapsed(&self, now: Timestamp) -> Duration {
+        Duration::from_nanos((now - self.started).as_nanos().max(0).unsigned_abs())
+    }
+}
+
+impl<R: Runtime> Chaos<R> {
+    pub(crate) async fn poll_activity(
+        &self,
+        request: PollActivityTaskQueueRequest,
+        next: &Next,
+    ) -> Result<PollActivityTaskQueueResponse, Status> {
+        let task: PollActivityTaskQueueResponse = next.call("PollActivityTaskQueue", &request).await?;
+        let Some(attempt) = self.attempt_of(&task) else { return Ok(task) };
+        if self.may_retry(&attempt, Duration::ZERO)
+            && let Some(delay) = self.strike(Kind::Overlap, &attempt.run_id, &attempt.place)
+        {
+            // The worker gets the attempt in any case. If it is not given up, it is an ordinary one.
+            let _refused = give_up(&request.namespace, task.task_token.clone(), next).await;
+            R::sleep(delay).await;
+        } else {
+            self.state().attempts.insert(task.task_token.clone(), attempt);
+        }
+        Ok(task)
+    }
+
+    fn attempt_of(&self, task: &PollActivityTaskQueueResponse) -> Option<Attempt> {
+        task.activity_type.as_ref().filter(|kind| !self.plan.spared.contains(&kind.name))?;
+        let run_id = task.workflow_execution.as_ref()?.run_id.clone();
+        let place = self.state().workflows.get(&run_id)?.1.activities.get(&task.activity_id)?.clone();
+        Some(Attempt::of(task, run_id, place, R::wall_clock()))
+    }
+
+    /// Whether another attempt would follow after a wait, and have the time that this one took.
+    fn may_retry(&self, attempt: &Attempt, wait: Duration) -> bool {
+        let is_cancelled = self.state().workflows.get(&attempt.run_id).is_none_or(|(_, run)| run.cancels_activities);
+        let needed = 2 * attempt.elapsed(R::wall_clock()) + HELD_FROM + wait;
+        !attempt.is_last && !is_cancelled && attempt.time_left > needed
+    }
+
+    pub(crate) async fn complete_activity(
+        &self,
+        request: RespondActivityTaskCompletedRequest,
+        next: &Next,
+    ) -> Result<(), Status> {
+        let attempt = self.state().attempts.remove(&request.task_token);
+        if let Some(attempt) = attempt {
+            let strike = |kind| self.strike(kind, &attempt.run_id, &attempt.place);
+            if self.may_retry(&attempt, Duration::ZERO) && strike(Kind::Again).is_some() {
+                return give_up(&request.namespace, request.task_token, next).await.and(Err(gone()));
+            }
+            if attempt.timeout <= DROPPED_UP_TO
+                && self.may_retry(&attempt, 2 * DROPPED_UP_TO)
+                && strike(Kind::Timeout).is_some()
+            {
+                return Err(gone());
+            }
+            if attempt.timeout.saturating_sub(attempt.elapsed(R::wall_clock())) >= HELD_FROM
+                && let Some(delay) = strike(Kind::Late)
+            {
+                R::sleep(delay).await;
+            }
+        }
+        next.call("RespondActivityTaskCompleted", &request).await
+    }
+}
+
+/// A completion that is not applied is never acknowledged.
+fn gone() -> Status {
+    Status::not_found("the attempt has timed out (a fault injected by the server)")
+}
+
+/// Fails an attempt so that the next one follows at once.
+async fn give_up(namespace: &str, task_token: Bytes, next: &Next) -> Result<(), Status> {
+    let next_retry_delay = Some(prost_types::Duration { seconds: 0, nanos: 1_000_000 });
+    let info = ApplicationFailureInfo { r#type: "InjectedFault".into(), next_retry_delay, ..Default::default() };
+    let failure = Failure {
+        message: "the attempt was lost (a fault injected by the server)".into(),
+        failure_info: Some(FailureInfo::ApplicationFailureInfo(info)),
+        ..Failure::default()
+    };
+    let (namespace, identity) = (namespace.into(), IDENTITY.into());
+    let request = RespondActivityTaskFailedRequest {
+        task_token,
+        failure: Some(failure),
+        namespace,
+        identity,
+        ..Default::default()
+    };
+    next.call("RespondActivityTaskFailed", &request).await
+}

@@ -1,0 +1,49 @@
+//! What a server tells the test runner.
+
+use std::fmt::Debug;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::fault::Fault;
+
+/// Something that happened.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Note {
+    /// A run was seen for the first time.
+    Run {
+        /// The name of its chain.
+        workflow: String,
+        /// Its type.
+        workflow_type: String,
+        /// Its workflow id.
+        workflow_id: String,
+        /// Its run id.
+        run_id: String,
+    },
+    /// A fault struck.
+    Fault(Fault),
+    /// A worker failed a workflow task by itself.
+    TaskFailed {
+        /// The name of its chain.
+        workflow: String,
+        /// The SDK's message.
+        message: String,
+        /// Whether the code did not fit the history.
+        is_nondeterminism: bool,
+    },
+}
+
+/// Keeps notes at once: SDKs end their test servers with SIGKILL.
+pub trait Journal: Debug + Send + Sync {
+    /// Adds a note.
+    fn note(&self, note: &Note);
+    /// Adds the next encoded events of a run.
+    fn events(&self, run_id: &str, events: Vec<Bytes>);
+}
+
+/// Whether a message has the code that all SDKs give to non-determinism.
+#[must_use]
+pub fn is_nondeterminism(message: &str) -> bool {
+    message.contains("TMPRL1100")
+}

@@ -1,0 +1,106 @@
+//! The interceptor: which calls get faults, and what all of those share.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::marker::PhantomData;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use mainstay_base::sync::lock;
+use mainstay_frontend::interceptor::{Answering, Interceptor, Next, RawCall};
+use mainstay_runtime::Runtime;
+use prost::Message;
+use tonic::Status;
+
+use crate::activities::Attempt;
+use crate::fault::{Fault, Kind};
+use crate::journal::{Journal, Note};
+use crate::plan::Plan;
+use crate::workflow_tasks::Task;
+use crate::workflows::Workflows;
+
+/// Injects the faults of a plan. It remembers every workflow that it has seen.
+pub struct Chaos<R> {
+    pub(crate) plan: Plan,
+    pub(crate) journal: Option<Arc<dyn Journal>>,
+    state: Mutex<State>,
+    runtime: PhantomData<fn() -> R>,
+}
+
+#[derive(Default)]
+pub(crate) struct State {
+    pub(crate) workflows: Workflows,
+    /// What workers have, by token.
+    pub(crate) tasks: BTreeMap<Bytes, Task>,
+    pub(crate) attempts: BTreeMap<Bytes, Attempt>,
+    /// Id and time of the Started events that suggest continue-as-new.
+    pub(crate) suggested: BTreeSet<(i64, i64, i32)>,
+    struck: BTreeSet<Fault>,
+}
+
+impl<R: Runtime> Chaos<R> {
+    /// With a journal, a workflow that cannot go on is also terminated, so that its test fails and does not hang.
+    #[must_use]
+    pub fn new(plan: Plan, journal: Option<Arc<dyn Journal>>) -> Self {
+        Self { plan, journal, state: Mutex::default(), runtime: PhantomData }
+    }
+
+    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
+        lock(&self.state)
+    }
+
+    /// Whether a fault strikes a run now, and for how long it holds the call. Each strikes once.
+    pub(crate) fn strike(&self, kind: Kind, run_id: &str, place: &str) -> Option<Duration> {
+        let mut state = self.state();
+        let (chain, _) =
+            state.workflows.get(run_id).filter(|(chain, _)| !self.plan.spared.contains(&chain.workflow_type))?;
+        let fault = self.plan.fault(kind, &chain.name, place)?;
+        if !state.struck.insert(fault.clone()) {
+            return None;
+        }
+        drop(state);
+        tracing::info!(component = "chaos", workflow = ?fault.workflow, "wf-run-id" = run_id, fault = ?fault.explanation(), "injected");
+        let delay = Duration::from_millis(fault.delay_ms);
+        self.note(&Note::Fault(fault));
+        Some(delay)
+    }
+
+    pub(crate) fn note(&self, note: &Note) {
+        self.journal.iter().for_each(|journal| journal.note(note));
+    }
+
+    async fn answer(self: Arc<Self>, call: RawCall, next: Next) -> Result<Bytes, Status> {
+        match call.workflow_method().unwrap_or_default() {
+            "PollWorkflowTaskQueue" => self.poll_workflow_task(call.request()?, &next).await.map(encoded),
+            "RespondWorkflowTaskCompleted" => self.complete_task(call.request()?, &next).await.map(encoded),
+            "RespondWorkflowTaskFailed" => self.fail_task(call.request()?, &next).await.map(encoded),
+            "GetWorkflowExecutionHistory" => self.read_history(call.request()?, &next).await.map(encoded),
+            "PollActivityTaskQueue" => self.poll_activity(call.request()?, &next).await.map(encoded),
+            "RespondActivityTaskCompleted" => self.complete_activity(call.request()?, &next).await.map(encoded),
+            "StartWorkflowExecution" => self.start(call.request()?, &next).await.map(encoded),
+            "SignalWithStartWorkflowExecution" => self.signal_with_start(call.request()?, &next).await.map(encoded),
+            "SignalWorkflowExecution" => self.signal(call.request()?, &next).await.map(encoded),
+            "UpdateWorkflowExecution" => self.update(call.request()?, &next).await.map(encoded),
+            "RequestCancelWorkflowExecution" => self.cancel(call.request()?, &next).await.map(encoded),
+            _ => next.forward(call).await,
+        }
+    }
+}
+
+fn encoded(message: impl Message) -> Bytes {
+    message.encode_to_vec().into()
+}
+
+impl<R: Runtime> Interceptor for Chaos<R> {
+    fn intercept(self: Arc<Self>, call: RawCall, next: Next) -> Answering {
+        self.answer(call, next).boxed()
+    }
+}
+
+impl<R> fmt::Debug for Chaos<R> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Chaos").field("plan", &self.plan).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,259 @@
+//! Faults of workflow tasks, and what happens when a worker fails one by itself.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use mainstay_api::RawHistory;
+use mainstay_api::temporal::command::v1::command::Attributes as Commanded;
+use mainstay_api::temporal::common::v1::WorkflowExecution;
+use mainstay_api::temporal::enums::v1::{CommandType, SuggestContinueAsNewReason, WorkflowTaskFailedCause as Cause};
+use mainstay_api::temporal::history::v1::{HistoryEvent, history_event::Attributes};
+use mainstay_api::temporal::workflowservice::v1::*;
+use mainstay_frontend::interceptor::Next;
+use mainstay_runtime::Runtime;
+use prost::Message;
+use tonic::Status;
+
+use crate::activities::{DROPPED_UP_TO, HELD_FROM};
+use crate::fault::Kind;
+use crate::journal::{Note, is_nondeterminism};
+use crate::server::Chaos;
+use crate::workflows::Start;
+
+/// A workflow that continues as new before it does anything else would never end otherwise.
+const SUGGESTIONS_MAX: u32 = 3;
+/// Who the events of faults name.
+pub(crate) const IDENTITY: &str = "mainstay chaos";
+
+/// A workflow task that a worker has.
+#[derive(Clone)]
+pub(crate) struct Task {
+    execution: WorkflowExecution,
+    /// Without its number, which it gets when it completes.
+    label: String,
+    place: String,
+    timeout: Duration,
+}
+
+/// What makes SDKs drop a run from their cache.
+fn gone() -> Status {
+    Status::not_found("Workflow task not found.")
+}
+
+fn key_of(event: &HistoryEvent) -> (i64, i64, i32) {
+    let time = event.event_time.unwrap_or_default();
+    (event.event_id, time.seconds, time.nanos)
+}
+
+impl<R: Runtime> Chaos<R> {
+    pub(crate) async fn poll_workflow_task(
+        self: &Arc<Self>,
+        request: PollWorkflowTaskQueueRequest,
+        next: &Next,
+    ) -> Result<PollWorkflowTaskQueueResponse, Status> {
+        let mut task = next.call("PollWorkflowTaskQueue", &request).await?;
+        self.hand_out(&request.namespace, &mut task, next);
+        Ok(task)
+    }
+
+    fn hand_out(self: &Arc<Self>, namespace: &str, task: &mut PollWorkflowTaskQueueResponse, next: &Next) {
+        let Some(execution) = task.workflow_execution.clone() else { return };
+        let encoded = task.history.iter().flat_map(|history| &history.events);
+        let events: Vec<_> = encoded.filter_map(|event| HistoryEvent::decode(event.clone()).ok()).collect();
+        if let Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) =
+            events.first().and_then(|it| it.attributes.as_ref())
+        {
+            let workflow_type = task.workflow_type.as_ref().map_or("", |kind| &kind.name);
+            let (workflow_id, run_id) = (&execution.workflow_id, &execution.run_id);
+            let start =
+                Start { workflow_type, workflow_id, run_id, input: started.input.as_ref(), event: Some(started) };
+            self.begin_run(namespace, &start, next);
+        }
+        if task.query.is_none()
+            && let Some(place) = self.note_task(task, execution.clone(), &events)
+        {
+            // SDKs report only the failure of a first attempt, and `redo` may have used that up.
+            task.attempt = 1;
+            let started = events
+                .last()
+                .filter(|last| last.event_id == task.started_event_id && task.previous_started_event_id > 0);
+            started.into_iter().for_each(|started| self.suggest(&execution.run_id, &place, started));
+        }
+        self.show_suggestions(task.history.as_mut());
+    }
+
+    /// Answers the task's place, if its run is known.
+    fn note_task(
+        &self,
+        task: &PollWorkflowTaskQueueResponse,
+        execution: WorkflowExecution,
+        events: &[HistoryEvent],
+    ) -> Option<String> {
+        let mut state = self.state();
+        let (chain, run) = state.workflows.get(&execution.run_id)?;
+        let cause =
+            run.cause(&events[events.partition_point(|event| event.event_id <= task.previous_started_event_id)..]);
+        let cause = cause.unwrap_or_else(|| if task.messages.is_empty() { "event" } else { "update" }.into());
+        let label = format!("task after {cause}");
+        let (place, timeout) = (chain.counts.peek(&label), run.task_timeout);
+        state.tasks.insert(task.task_token.clone(), Task { execution, label, place: place.clone(), timeout });
+        Some(place)
+    }
+
+    /// Once suggested, it stays so for the rest of the run, as when a history has grown.
+    fn suggest(&self, run_id: &str, place: &str, started: &HistoryEvent) {
+        let known = self.state().workflows.get(run_id).map(|(chain, run)| (run.is_suggested, chain.suggestions));
+        let Some((was_suggested, count)) = known else { return };
+        if !was_suggested && (count >= SUGGESTIONS_MAX || self.strike(Kind::Suggest, run_id, place).is_none()) {
+            return;
+        }
+        let mut state = self.state();
+        state.suggested.insert(key_of(started));
+        if let Some((chain, run)) = state.workflows.get(run_id) {
+            (run.is_suggested, chain.suggestions) = (true, count + u32::from(!was_suggested));
+        }
+    }
+
+    /// The stored events have no suggestion, so every history that leaves the server gets the same ones.
+    pub(crate) fn show_suggestions(&self, history: Option<&mut RawHistory>) {
+        let state = self.state();
+        for encoded in
+            history.filter(|_| !state.suggested.is_empty()).into_iter().flat_map(|history| &mut history.events)
+        {
+            let Ok(mut event) = HistoryEvent::decode(encoded.clone()) else { continue };
+            if state.suggested.contains(&key_of(&event))
+                && let Some(Attributes::WorkflowTaskStartedEventAttributes(started)) = &mut event.attributes
+            {
+                started.suggest_continue_as_new = true;
+                started.suggest_continue_as_new_reasons = vec![SuggestContinueAsNewReason::TooManyHistoryEvents as i32];
+                *encoded = event.encode_to_vec().into();
+            }
+        }
+    }
+
+    pub(crate) async fn complete_task(
+        self: &Arc<Self>,
+        mut request: RespondWorkflowTaskCompletedRequest,
+        next: &Next,
+    ) -> Result<RespondWorkflowTaskCompletedResponse, Status> {
+        for command in &mut request.commands {
+            // An activity gets its faults at its poll.
+            if let Some(Commanded::ScheduleActivityTaskCommandAttributes(a)) = &mut command.attributes {
+                a.request_eager_execution = false;
+            }
+        }
+        let is_page = request.intermediate_page || request.page_number > 0;
+        let task = self.state().tasks.remove(&request.task_token).filter(|_| !is_page);
+        let mut response = match task {
+            Some(task) => self.complete_with_faults(&task, &mut request, next).await?,
+            None => next.call("RespondWorkflowTaskCompleted", &request).await?,
+        };
+        response.workflow_task.iter_mut().for_each(|task| self.hand_out(&request.namespace, task, next));
+        Ok(response)
+    }
+
+    async fn complete_with_faults(
+        &self,
+        task: &Task,
+        request: &mut RespondWorkflowTaskCompletedRequest,
+        next: &Next,
+    ) -> Result<RespondWorkflowTaskCompletedResponse, Status> {
+        let strike = |kind| self.strike(kind, &task.execution.run_id, &task.place);
+        let ends_run = request.commands.iter().any(|command| {
+            use CommandType as C;
+            let ends = [
+                C::CompleteWorkflowExecution,
+                C::FailWorkflowExecution,
+                C::CancelWorkflowExecution,
+                C::ContinueAsNewWorkflowExecution,
+            ];
+            ends.contains(&command.command_type())
+        });
+        // A local activity that outlasts a task would begin anew at each of them.
+        let may_evict = !request.force_create_new_workflow_task;
+        if may_evict && strike(Kind::Redo).is_some() {
+            let failure = RespondWorkflowTaskFailedRequest {
+                task_token: request.task_token.clone(),
+                namespace: request.namespace.clone(),
+                cause: Cause::ResetStickyTaskQueue as i32,
+                identity: IDENTITY.into(),
+                ..Default::default()
+            };
+            next.call::<()>("RespondWorkflowTaskFailed", &failure).await?;
+            return Err(gone());
+        }
+        if may_evict && task.timeout <= DROPPED_UP_TO && strike(Kind::Timeout).is_some() {
+            return Err(gone());
+        }
+        if task.timeout >= HELD_FROM
+            && let Some(delay) = strike(if ends_run { Kind::Race } else { Kind::Late })
+        {
+            R::sleep(delay).await;
+        }
+        if may_evict && !ends_run && strike(Kind::Forget).is_some() {
+            (request.sticky_attributes, request.return_new_workflow_task) = (None, false);
+            return self.complete(task, request, next).await.and(Err(gone()));
+        }
+        self.complete(task, request, next).await
+    }
+
+    /// Places are counted before the call, since the next task may be given out before it returns. A refusal takes that back.
+    async fn complete(
+        &self,
+        task: &Task,
+        request: &RespondWorkflowTaskCompletedRequest,
+        next: &Next,
+    ) -> Result<RespondWorkflowTaskCompletedResponse, Status> {
+        let before = self.state().workflows.get(&task.execution.run_id).map(|(chain, run)| {
+            let before = chain.counts.clone();
+            chain.counts.count(&task.label);
+            run.name_items(chain, &request.commands);
+            run.failures = 0;
+            before
+        });
+        let answer = next.call("RespondWorkflowTaskCompleted", request).await;
+        if let (Err(_), Some(before), Some((chain, _))) =
+            (&answer, before, self.state().workflows.get(&task.execution.run_id))
+        {
+            chain.counts = before;
+        }
+        answer
+    }
+
+    pub(crate) async fn fail_task(&self, request: RespondWorkflowTaskFailedRequest, next: &Next) -> Result<(), Status> {
+        let task = self.state().tasks.remove(&request.task_token);
+        // Workers ask for the whole history this way.
+        let task = task.filter(|_| request.cause() != Cause::ResetStickyTaskQueue);
+        let reason = task.as_ref().and_then(|task| self.note_failure(task, &request));
+        next.call::<()>("RespondWorkflowTaskFailed", &request).await?;
+        if let (Some(task), Some(reason)) = (task, reason) {
+            let (namespace, workflow_execution) = (request.namespace, Some(task.execution));
+            let end = TerminateWorkflowExecutionRequest {
+                namespace,
+                workflow_execution,
+                reason,
+                identity: IDENTITY.into(),
+                ..Default::default()
+            };
+            let _may_have_closed = next.call::<()>("TerminateWorkflowExecution", &end).await;
+        }
+        Ok(())
+    }
+
+    /// Answers why the run is to be terminated, if it is.
+    fn note_failure(&self, task: &Task, request: &RespondWorkflowTaskFailedRequest) -> Option<String> {
+        let mut state = self.state();
+        let (chain, run) = state.workflows.get(&task.execution.run_id)?;
+        if self.plan.may_fail.contains(&chain.workflow_type) {
+            return None;
+        }
+        let causes = std::iter::successors(request.failure.as_ref(), |failure| failure.cause.as_deref());
+        let message = causes.map(|failure| failure.message.as_str()).collect::<Vec<_>>().join(": ");
+        let is_nondeterminism = request.cause() == Cause::NonDeterministicError || is_nondeterminism(&message);
+        run.failures += 1;
+        let is_stuck = self.journal.is_some() && (is_nondeterminism || run.failures > 1);
+        tracing::warn!(component = "chaos", "wf-id" = ?task.execution.workflow_id, error = ?message, "a worker failed a workflow task");
+        self.note(&Note::TaskFailed { workflow: chain.name.clone(), message: message.clone(), is_nondeterminism });
+        is_stuck.then_some(message)
+    }
+}

@@ -1,0 +1,167 @@
+//! What is known of the workflows that have passed by, and the names of their places. Event ids will not do as places, since faults shift
+//! them: an activity is its type and number in the chain, and a workflow task is named by its first new event.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mainstay_api::temporal::command::v1::{Command, command::Attributes as Commanded};
+use mainstay_api::temporal::common::v1::Payloads;
+use mainstay_api::temporal::history::v1::{
+    HistoryEvent, WorkflowExecutionStartedEventAttributes as Started, history_event::Attributes as A,
+};
+
+use crate::names::{self, CHILD, part};
+
+/// How often each text was counted.
+#[derive(Clone, Default)]
+pub(crate) struct Counts(BTreeMap<String, u32>);
+
+impl Counts {
+    /// The text with the number that it would get next.
+    pub(crate) fn peek(&self, text: &str) -> String {
+        format!("{text} #{}", self.0.get(text).map_or(1, |count| count + 1))
+    }
+
+    pub(crate) fn count(&mut self, text: &str) -> String {
+        let numbered = self.peek(text);
+        *self.0.entry(text.into()).or_default() += 1;
+        numbered
+    }
+}
+
+/// A run with those that follow it.
+#[derive(Default)]
+pub(crate) struct Chain {
+    pub(crate) name: String,
+    pub(crate) workflow_type: String,
+    pub(crate) counts: Counts,
+    /// The places of clients' calls, by the ids that their retries share.
+    pub(crate) calls: BTreeMap<String, String>,
+    pub(crate) suggestions: u32,
+}
+
+#[derive(Default)]
+pub(crate) struct Run {
+    /// The first run of its chain.
+    pub(crate) chain: String,
+    pub(crate) task_timeout: std::time::Duration,
+    /// Places by activity id, and names of children by workflow id.
+    pub(crate) activities: BTreeMap<String, String>,
+    children: BTreeMap<String, String>,
+    /// Activity ids by Scheduled event.
+    scheduled: BTreeMap<i64, String>,
+    /// An activity that is to be cancelled gets no further attempt.
+    pub(crate) cancels_activities: bool,
+    pub(crate) is_suggested: bool,
+    /// Tasks that its workers have failed since one completed.
+    pub(crate) failures: u32,
+}
+
+/// The start of a run, by a request or by its first event.
+pub(crate) struct Start<'a> {
+    pub(crate) workflow_type: &'a str,
+    pub(crate) workflow_id: &'a str,
+    pub(crate) run_id: &'a str,
+    pub(crate) input: Option<&'a Payloads>,
+    pub(crate) event: Option<&'a Started>,
+}
+
+#[derive(Default)]
+pub(crate) struct Workflows {
+    pub(crate) chains: BTreeMap<String, Chain>,
+    pub(crate) runs: BTreeMap<String, Run>,
+    /// The last run of each namespace and workflow id.
+    pub(crate) latest: BTreeMap<(String, String), String>,
+    /// The runs whose histories are still being recorded.
+    pub(crate) recording: BTreeSet<String>,
+    names: Counts,
+}
+
+impl Workflows {
+    /// Notes a run. Answers the name of its chain if the run is new.
+    pub(crate) fn begin(&mut self, namespace: &str, start: &Start<'_>) -> Option<String> {
+        if self.runs.contains_key(start.run_id) {
+            return None;
+        }
+        let first = start.event.map(|event| event.first_execution_run_id.as_str()).filter(|id| !id.is_empty());
+        let chain = first.unwrap_or(start.run_id).to_owned();
+        if !self.chains.contains_key(&chain) {
+            let parent = start.event.and_then(|event| self.runs.get(&event.parent_workflow_execution.as_ref()?.run_id));
+            let of_child = parent.and_then(|parent| parent.children.get(start.workflow_id)).cloned();
+            let name = of_child.unwrap_or_else(|| {
+                self.names.count(&names::of_start(start.workflow_type, start.workflow_id, start.input))
+            });
+            self.chains
+                .insert(chain.clone(), Chain { name, workflow_type: start.workflow_type.into(), ..Chain::default() });
+        }
+        let name = self.chains.get(&chain).map(|chain| chain.name.clone());
+        self.latest.insert((namespace.into(), start.workflow_id.into()), start.run_id.into());
+        self.runs.insert(start.run_id.into(), Run { chain, ..Run::default() });
+        name
+    }
+
+    pub(crate) fn get(&mut self, run_id: &str) -> Option<(&mut Chain, &mut Run)> {
+        let run = self.runs.get_mut(run_id)?;
+        Some((self.chains.get_mut(&run.chain)?, run))
+    }
+
+    /// The run that a call names, or the last one of its workflow.
+    pub(crate) fn meant(&self, namespace: &str, workflow_id: &str, run_id: &str) -> Option<String> {
+        if run_id.is_empty() {
+            self.latest.get(&(namespace.into(), workflow_id.into())).cloned()
+        } else {
+            Some(run_id.into())
+        }
+    }
+}
+
+impl Run {
+    /// Names the activities and children that commands are about to start.
+    pub(crate) fn name_items(&mut self, chain: &mut Chain, commands: &[Command]) {
+        for command in commands {
+            match &command.attributes {
+                Some(Commanded::ScheduleActivityTaskCommandAttributes(a)) => {
+                    let kind = a.activity_type.as_ref().map_or("", |kind| &kind.name);
+                    self.activities
+                        .insert(a.activity_id.clone(), chain.counts.count(&format!("activity {}", part(kind))));
+                }
+                Some(Commanded::StartChildWorkflowExecutionCommandAttributes(a)) => {
+                    let kind = a.workflow_type.as_ref().map_or("", |kind| &kind.name);
+                    let name = chain.counts.count(&format!("{}{CHILD}{}", chain.name, part(kind)));
+                    self.children.insert(a.workflow_id.clone(), name);
+                }
+                Some(Commanded::RequestCancelActivityTaskCommandAttributes(_)) => self.cancels_activities = true,
+                _ => {}
+            }
+        }
+    }
+
+    /// What a task with these new events follows, if any of them says so.
+    pub(crate) fn cause(&mut self, events: &[HistoryEvent]) -> Option<String> {
+        for event in events {
+            match &event.attributes {
+                Some(A::ActivityTaskScheduledEventAttributes(a)) => {
+                    drop(self.scheduled.insert(event.event_id, a.activity_id.clone()))
+                }
+                Some(A::WorkflowExecutionStartedEventAttributes(a)) => {
+                    self.task_timeout = a.workflow_task_timeout.and_then(|it| it.try_into().ok()).unwrap_or_default();
+                }
+                _ => {}
+            }
+        }
+        let activity = |scheduled: i64| Some(self.activities.get(self.scheduled.get(&scheduled)?)?.clone());
+        events.iter().find_map(|event| match event.attributes.as_ref()? {
+            A::WorkflowExecutionStartedEventAttributes(_) => Some("start".into()),
+            A::ActivityTaskCompletedEventAttributes(a) => activity(a.scheduled_event_id),
+            A::ActivityTaskFailedEventAttributes(a) => activity(a.scheduled_event_id),
+            A::ActivityTaskTimedOutEventAttributes(a) => activity(a.scheduled_event_id),
+            A::ActivityTaskCanceledEventAttributes(a) => activity(a.scheduled_event_id),
+            A::TimerFiredEventAttributes(_) => Some("timer".into()),
+            A::WorkflowExecutionSignaledEventAttributes(a) => Some(format!("signal {}", part(&a.signal_name))),
+            A::WorkflowExecutionCancelRequestedEventAttributes(_) => Some("cancellation".into()),
+            A::ChildWorkflowExecutionStartedEventAttributes(_) => Some("child start".into()),
+            A::ChildWorkflowExecutionCompletedEventAttributes(_)
+            | A::ChildWorkflowExecutionFailedEventAttributes(_) => Some("child".into()),
+            _ => None,
+        })
+    }
+}

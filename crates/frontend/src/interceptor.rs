@@ -1,0 +1,161 @@
+//! Interceptors: code between clients and the frontend, which sees each call as an encoded message and may change it, answer it, or make
+//! other calls instead. Only servers for tests have any.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, stream};
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue, Request, Response};
+use http_body_util::{BodyExt, Full, StreamBody};
+use hyper::body::Frame;
+use prost::Message;
+use tonic::body::Body;
+use tonic::{Code, Status};
+
+use crate::deadline::Budget;
+use crate::framing::HEADER_BYTES;
+use crate::message::{self, Received};
+use crate::status::response;
+use crate::workflow_service::SERVICE;
+
+/// An encoded answer, or a refusal, that is yet to come.
+pub type Answering = BoxFuture<'static, Result<Bytes, Status>>;
+
+/// Sees the calls of Temporal's services before callers are authenticated.
+pub trait Interceptor: Debug + Send + Sync {
+    /// Answers a call.
+    fn intercept(self: Arc<Self>, call: RawCall, next: Next) -> Answering;
+}
+
+/// A unary call.
+#[derive(Clone, Debug)]
+pub struct RawCall {
+    /// With its package.
+    pub service: String,
+    /// Such as `StartWorkflowExecution`.
+    pub method: String,
+    /// The encoded request.
+    pub message: Bytes,
+}
+
+impl RawCall {
+    /// The method, if it is one of WorkflowService.
+    #[must_use]
+    pub fn workflow_method(&self) -> Option<&str> {
+        (self.service == SERVICE).then_some(&self.method)
+    }
+
+    /// The request.
+    ///
+    /// # Errors
+    /// If it is none of this type.
+    pub fn request<Q: Message + Default>(&self) -> Result<Q, Status> {
+        decoded(self.message.clone())
+    }
+}
+
+fn decoded<M: Message + Default>(message: Bytes) -> Result<M, Status> {
+    M::decode(message).map_err(|error| Status::internal(format!("grpc: error unmarshalling request: {error}")))
+}
+
+pub(crate) type Server = Arc<dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
+
+/// The further interceptors and the frontend. Calls through it have the headers and credentials of the intercepted one.
+#[derive(Clone)]
+pub struct Next {
+    interceptors: Vec<Arc<dyn Interceptor>>,
+    head: Arc<Parts>,
+    server: Server,
+}
+
+impl Next {
+    /// Passes a call on.
+    #[must_use]
+    pub fn forward(&self, call: RawCall) -> Answering {
+        let mut next = self.clone();
+        if next.interceptors.is_empty() {
+            return next.serve(call).boxed();
+        }
+        next.interceptors.remove(0).intercept(call, next)
+    }
+
+    /// Calls a method of WorkflowService.
+    ///
+    /// # Errors
+    /// Its refusal.
+    pub async fn call<A: Message + Default>(&self, method: &str, request: &impl Message) -> Result<A, Status> {
+        let call = RawCall { service: SERVICE.into(), method: method.into(), message: request.encode_to_vec().into() };
+        decoded(self.forward(call).await?)
+    }
+
+    /// The same with another deadline for each call.
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        let mut head = Parts::clone(&self.head);
+        head.headers.extend(format!("{}m", timeout.as_millis()).parse::<HeaderValue>().map(|value| (TIMEOUT, value)));
+        Self { head: Arc::new(head), ..self.clone() }
+    }
+
+    /// For how long a long poll may be held, if not for `longest`.
+    #[must_use]
+    pub fn poll_timeout(&self, longest: Duration) -> Duration {
+        Budget::of(&self.head.headers).within(longest)
+    }
+
+    async fn serve(self, RawCall { service, method, message }: RawCall) -> Result<Bytes, Status> {
+        let mut head = Parts::clone(&self.head);
+        head.uri =
+            format!("/{service}/{method}").parse().map_err(|_| Status::unimplemented("malformed method name"))?;
+        let (head, body) =
+            (self.server)(Request::from_parts(head, Body::new(Full::new(framed(&message))))).await.into_parts();
+        let body = body.collect().await?;
+        match Status::from_header_map(body.trailers().unwrap_or(&head.headers)) {
+            Some(status) if status.code() != Code::Ok => {
+                Err(Status::with_details(status.code(), status.message(), Bytes::copy_from_slice(status.details())))
+            }
+            _ => {
+                let framed = body.to_bytes();
+                Ok(framed.slice(HEADER_BYTES.min(framed.len())..))
+            }
+        }
+    }
+}
+
+const TIMEOUT: http::HeaderName = http::HeaderName::from_static("grpc-timeout");
+
+fn framed(message: &[u8]) -> Bytes {
+    let mut framed = BytesMut::with_capacity(HEADER_BYTES + message.len());
+    framed.put_u8(0);
+    framed.put_u32(message.len() as u32);
+    framed.put_slice(message);
+    framed.freeze()
+}
+
+/// Sends a request through the interceptors. One that is not a whole message goes to the server, which has the words for it.
+pub(crate) async fn intercept(
+    interceptors: Vec<Arc<dyn Interceptor>>,
+    server: Server,
+    (service, method): (String, String),
+    request: Request<Body>,
+    size_max: usize,
+) -> Response<Body> {
+    let (mut head, message) = match message::receive(request, size_max).await {
+        Received::Whole(head, framed) => (head, framed.slice(HEADER_BYTES..)),
+        Received::Odd(request) => return server(request).await,
+    };
+    head.headers.remove("grpc-encoding");
+    let next = Next { interceptors, head: Arc::new(head), server };
+    let message = match next.forward(RawCall { service, method, message }).await {
+        Ok(message) => message,
+        Err(status) => return response(status),
+    };
+    let trailers = HeaderMap::from_iter([(Status::GRPC_STATUS, HeaderValue::from_static("0"))]);
+    let frames = [Frame::data(framed(&message)), Frame::trailers(trailers)].map(Ok::<_, Status>);
+    let mut answer = Response::new(Body::new(StreamBody::new(stream::iter(frames))));
+    answer.headers_mut().insert(http::header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    answer
+}

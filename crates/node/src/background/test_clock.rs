@@ -1,0 +1,197 @@
+//! The clock of a test server: while it is unlocked and nothing is at work, it jumps to whatever is due next.
+//!
+//! (Rules: docs/internals/testing-workflows.md, "One clock for the server".)
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use mainstay_api::record::{TimerRow, timer_row::Kind};
+use mainstay_base::Timestamp;
+use mainstay_base::time::SKIPS_UNTIL_NS;
+use mainstay_engine::{Error, is_claim, is_timer_of_running_task};
+use mainstay_runtime::{Instant, Runtime};
+use mainstay_shard::Shard;
+use mainstay_storage::StorageError;
+use tokio::sync::{Notify, oneshot};
+
+use crate::clock::Now;
+use crate::metrics::span;
+use crate::node::Node;
+use crate::{lock, unreadable};
+
+/// How often an unlocked clock looks whether the work is done. Rows are read only if they have changed.
+const LOOK_EVERY: Duration = Duration::from_millis(1);
+const SLEEP_MAX: Duration = Duration::from_secs(10);
+
+/// Controls the time of a single node.
+pub struct TestClock {
+    now: Now,
+    state: Mutex<State>,
+    changed: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    locks: u32,
+    /// By when they end.
+    sleepers: BTreeMap<i64, Vec<Sleeper>>,
+}
+
+struct Sleeper {
+    locks_again: bool,
+    done: oneshot::Sender<()>,
+}
+
+impl TestClock {
+    /// Takes over the clock of a node without a cluster, locked so many times.
+    pub fn start<R: Runtime>(node: &Node<R>, locks: u32) -> Arc<Self> {
+        assert!(node.is_single_node(), "the other nodes would take the skipped time for a wrong clock");
+        let state = Mutex::new(State { locks, ..State::default() });
+        let clock = Arc::new(Self { now: node.time(), state, changed: Notify::new() });
+        drop(R::spawn(run(node.clone(), Arc::clone(&clock))));
+        clock
+    }
+
+    /// The time that events get.
+    #[must_use]
+    pub fn now(&self) -> Timestamp {
+        (self.now)()
+    }
+
+    /// Time runs with the wall clock until there were as many unlocks.
+    pub fn lock(&self) {
+        let mut state = lock(&self.state);
+        state.locks = state.locks.saturating_add(1);
+    }
+
+    /// Takes one lock away.
+    ///
+    /// # Errors
+    /// If there is none.
+    pub fn unlock(&self) -> Result<(), Error> {
+        lock(&self.state).unlock()?;
+        self.changed.notify_one();
+        Ok(())
+    }
+
+    /// The answer resolves at this time. `unlocked`: one lock is taken away until then, also if nobody waits for the answer.
+    ///
+    /// # Errors
+    /// If the time is too far away, or there is no lock to take.
+    pub fn sleep_until(&self, end: Timestamp, unlocked: bool) -> Result<oneshot::Receiver<()>, Error> {
+        if end.as_nanos() >= SKIPS_UNTIL_NS {
+            return Err(Error::invalid("a sleep must end before the year 2200"));
+        }
+        let (done, ended) = oneshot::channel();
+        let mut state = lock(&self.state);
+        if unlocked {
+            state.unlock()?;
+        }
+        state.sleepers.entry(end.as_nanos()).or_default().push(Sleeper { locks_again: unlocked, done });
+        self.changed.notify_one();
+        Ok(ended)
+    }
+}
+
+impl State {
+    fn unlock(&mut self) -> Result<(), Error> {
+        let unbalanced =
+            || Error::FailedPrecondition("time skipping was unlocked more often than it was locked".into());
+        self.locks = self.locks.checked_sub(1).ok_or_else(unbalanced)?;
+        Ok(())
+    }
+
+    /// Ends the sleeps up to a time. Answers when the next one ends.
+    fn wake(&mut self, until_ns: i64) -> Option<i64> {
+        while let Some(due) = self.sleepers.first_entry().filter(|due| *due.key() <= until_ns) {
+            for sleeper in due.remove() {
+                self.locks += u32::from(sleeper.locks_again);
+                let _gone = sleeper.done.send(());
+            }
+        }
+        self.sleepers.keys().next().copied()
+    }
+}
+
+/// What the rows of all shards say.
+#[derive(Default)]
+struct Rows {
+    /// Their log positions.
+    applied: Vec<Option<Bytes>>,
+    has_work: bool,
+    next_timer_ns: Option<i64>,
+}
+
+async fn run<R: Runtime>(node: Node<R>, clock: Arc<TestClock>) {
+    let mut rows = Rows::default();
+    while !node.is_stopped() {
+        let wait = step(&node, &clock, &mut rows).unwrap_or(SLEEP_MAX);
+        if !wait.is_zero() {
+            let _woken = node.within(R::Instant::now() + wait, clock.changed.notified()).await;
+        }
+    }
+}
+
+/// Answers how long to wait for the next step.
+fn step<R: Runtime>(node: &Node<R>, clock: &TestClock, rows: &mut Rows) -> Result<Duration, Error> {
+    if rows.applied != applied(node)? {
+        *rows = read(node)?;
+    }
+    let state = node.state();
+    let is_quiet = !rows.has_work
+        && state.in_flight.load(Ordering::Acquire) == 0
+        && state.queries.is_empty()
+        && state.updates.is_empty()
+        && rows.applied == applied(node)?;
+    let now_ns = node.now().as_nanos();
+    let mut control = lock(&clock.state);
+    // What fires within a sleep has fired when it ends.
+    let next_sleep_ns = control.wake(rows.next_timer_ns.map_or(now_ns, |due_ns| now_ns.min(due_ns - 1)));
+    if control.locks > 0 {
+        let left = next_sleep_ns.map_or(SLEEP_MAX, |end_ns| span(end_ns.saturating_sub(now_ns)).unwrap_or_default());
+        return Ok(left.clamp(LOOK_EVERY, SLEEP_MAX));
+    }
+    let next_ns = next_sleep_ns.into_iter().chain(rows.next_timer_ns).min();
+    let Some(next_ns) = next_ns.filter(|ns| is_quiet && *ns > now_ns && *ns < SKIPS_UNTIL_NS) else {
+        return Ok(LOOK_EVERY);
+    };
+    state.dispatch.clock_stepped(node.0.clock.skip_to(next_ns));
+    (1..node.group_count()).filter_map(|group| state.group(group)).for_each(|it| it.next_timer.read_all_again());
+    Ok(Duration::ZERO)
+}
+
+fn applied<R: Runtime>(node: &Node<R>) -> Result<Vec<Option<Bytes>>, Error> {
+    (1..node.group_count()).map(|group| node.shard(group)?.applied().map_err(unreadable)).collect()
+}
+
+fn read<R: Runtime>(node: &Node<R>) -> Result<Rows, Error> {
+    let mut rows = Rows { applied: applied(node)?, ..Rows::default() };
+    for group in 1..node.group_count() {
+        read_shard(node.shard(group)?, &mut rows).map_err(unreadable)?;
+    }
+    Ok(rows)
+}
+
+fn read_shard(shard: &Shard, rows: &mut Rows) -> Result<(), StorageError> {
+    shard.tasks(&mut |row| {
+        rows.has_work |= !is_claim(&row);
+        !rows.has_work
+    })?;
+    shard.messages(&mut |_| {
+        rows.has_work = true;
+        false
+    })?;
+    let holds = shard.holds()?;
+    shard.timers_from(i64::MIN, &mut |row: TimerRow| {
+        let deletes = matches!(row.kind(), Kind::Retention | Kind::Batch | Kind::StandaloneRetention);
+        if deletes || holds.has(&row.namespace_id, &row.workflow_id) == Ok(true) {
+            return true;
+        }
+        rows.next_timer_ns = Some(rows.next_timer_ns.map_or(row.due_ns, |ns| ns.min(row.due_ns)));
+        rows.has_work |= shard.read(|store| is_timer_of_running_task(store, &row)).unwrap_or(true);
+        !rows.has_work
+    })
+}

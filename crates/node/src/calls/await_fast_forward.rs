@@ -1,0 +1,49 @@
+//! PollWorkflowExecutionTimeSkipping.
+
+use mainstay_api::peer::{AwaitFastForward, call::Call};
+use mainstay_api::temporal::enums::v1::FastForwardPollingResult as Polled;
+use mainstay_api::temporal::workflowservice::v1::PollWorkflowExecutionTimeSkippingResponse;
+use mainstay_engine::{EntityKey, Error};
+use mainstay_runtime::{Instant, Runtime};
+
+use crate::calls::place_of;
+use crate::node::Node;
+use crate::routing::leader_calls::{Attempt, LeaderCall};
+use crate::state::slots::Place;
+use crate::unreadable;
+
+impl LeaderCall for AwaitFastForward {
+    const NAME: &'static str = "PollWorkflowExecutionTimeSkipping";
+    type Answer = PollWorkflowExecutionTimeSkippingResponse;
+
+    fn place(&self) -> Place {
+        place_of(&self.namespace_id, self.execution.as_ref())
+    }
+
+    fn message(&self) -> Call {
+        Call::AwaitFastForward(self.clone())
+    }
+
+    async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Self::Answer, Error> {
+        let deadline = R::Instant::now() + attempt.time_left;
+        let execution = self.execution.unwrap_or_default();
+        let entity = EntityKey { namespace_id: self.namespace_id, workflow_id: execution.workflow_id };
+        let read = |run_id: &str| {
+            let shard = node.shard(attempt.group)?;
+            shard
+                .read(|store| mainstay_engine::fast_forward(store, &entity, run_id, &self.fast_forward_id))
+                .map_err(unreadable)?
+        };
+        let (mut run, _) = read(&execution.run_id)?;
+        loop {
+            let wait = node.state().watchers.register(entity.clone(), run);
+            let changed = wait.changed();
+            let (latest, progress) = read(&run.to_string())?;
+            let goes_on = progress.fast_forward_polling_result() == Polled::PollTimeout;
+            if !goes_on || (latest == run && node.within(deadline, changed).await.is_none()) {
+                return Ok(progress);
+            }
+            run = latest;
+        }
+    }
+}

@@ -1,0 +1,312 @@
+//! Bounds the memory of a backlog: a leader offers only the first tasks of each queue, and keeps just the sequences of the others.
+//!
+//! Tasks that are interchangeable for the queue's owner form a class: same priority, fairness key and version. Each class has a window of its
+//! own, so the owner still sees the first tasks of all of them, and orders and blocks them as it would with the whole backlog.
+//!
+//! (Rules: docs/internals/task-queues.md, "Long backlogs".)
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Arc, Mutex};
+
+use mainstay_api::record::{TaskRow, TaskVersioning};
+use mainstay_base::{Knob, sometimes};
+use mainstay_matching::{QueueKey, version_key};
+use tokio::sync::Notify;
+
+use crate::lock;
+use crate::state::matching::given::{fairness_key, queue_of};
+
+/// So many tasks of a shard's queue are offered whatever their classes. Beyond that the classes share this number.
+const WINDOW: Knob<usize> = Knob::new("matching: tasks of a window", 512, &[1, 4]);
+/// With one more than its first task, a class has none to wait for while that is started.
+const SHARE_MIN: usize = 2;
+/// With more classes than this, the keys of further ones are hashed into [`SHARED_CLASSES`].
+const CLASSES_MAX: usize = 1_024;
+const SHARED_CLASSES: u64 = 64;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct ClassId {
+    priority: i32,
+    key: u64,
+    version: u64,
+}
+
+impl ClassId {
+    fn of(row: &TaskRow) -> Self {
+        let pinned = row.versioning.as_ref().filter(|it| it.pinned).and_then(|it| it.version.as_ref());
+        let version = pinned.map_or(0, |version| version_key(&version.deployment_name, &version.build_id));
+        Self { priority: row.priority.clamp(0, 5), key: fairness_key(&row.fairness_key), version }
+    }
+
+    fn shared(self) -> Self {
+        Self { key: 1 + self.key % SHARED_CLASSES, ..self }
+    }
+}
+
+#[derive(Default)]
+struct Class {
+    offered: usize,
+    /// In ascending order.
+    spilled: VecDeque<u64>,
+    /// Of a task that was spilled.
+    versioning: Option<TaskVersioning>,
+}
+
+#[derive(Default)]
+struct Window {
+    classes: BTreeMap<ClassId, Class>,
+    offered: usize,
+    spilled: usize,
+}
+
+impl Window {
+    fn share(&self) -> usize {
+        (WINDOW.get() / self.classes.len().max(1)).max(SHARE_MIN)
+    }
+
+    /// Where a spilled task is. A removed row need not say its class, so all are looked at if it is not in the likely ones.
+    fn find(&self, row: &TaskRow, everywhere: bool) -> Option<(ClassId, usize)> {
+        let likely = [ClassId::of(row), ClassId::of(row).shared()];
+        let mut ids = likely.iter().chain(self.classes.keys().take_while(|_| everywhere));
+        ids.find_map(|id| Some((*id, self.classes.get(id)?.spilled.binary_search(&row.sequence).ok()?)))
+    }
+}
+
+#[derive(Default)]
+struct OfGroup {
+    windows: BTreeMap<Arc<QueueKey>, Window>,
+    offered: BTreeMap<u64, (Arc<QueueKey>, ClassId)>,
+    /// Queues that have spilled tasks, or had at their last report.
+    spilling: BTreeSet<Arc<QueueKey>>,
+    /// Classes with spilled tasks and room for them.
+    hungry: BTreeSet<(Arc<QueueKey>, ClassId)>,
+}
+
+impl OfGroup {
+    /// Notes what a class needs after it has lost a task.
+    fn settle(&mut self, queue: Arc<QueueKey>, id: ClassId) -> bool {
+        let Some(window) = self.windows.get_mut(&queue) else { return false };
+        let share = window.share();
+        let Some(class) = window.classes.get(&id) else { return false };
+        if !class.spilled.is_empty() {
+            return class.offered <= share - share.div_ceil(4) && self.hungry.insert((queue, id));
+        }
+        if class.offered == 0 {
+            window.classes.remove(&id);
+        }
+        if window.classes.is_empty() {
+            self.windows.remove(&queue);
+        }
+        false
+    }
+
+    /// Counts up to `most` spilled tasks of a class as offered, and answers them.
+    fn take(&mut self, queue: &Arc<QueueKey>, id: ClassId, most: usize) -> Vec<u64> {
+        let Some(window) = self.windows.get_mut(queue) else { return Vec::new() };
+        let Some(class) = window.classes.get_mut(&id) else { return Vec::new() };
+        let taken: Vec<u64> = class.spilled.drain(..most.min(class.spilled.len())).collect();
+        class.spilled.shrink_to(2 * class.spilled.len());
+        class.offered += taken.len();
+        (window.offered, window.spilled) = (window.offered + taken.len(), window.spilled - taken.len());
+        self.offered.extend(taken.iter().map(|sequence| (*sequence, (Arc::clone(queue), id))));
+        taken
+    }
+}
+
+/// Tasks whose rows are to be read.
+pub(crate) struct Sequences {
+    pub(crate) group: u32,
+    pub(crate) queue: Arc<QueueKey>,
+    pub(crate) sequences: Vec<u64>,
+}
+
+/// The spilled tasks of a shard's queue: priority, versioning and number of each class.
+pub(crate) struct SpillReport {
+    pub(crate) group: u32,
+    pub(crate) queue: Arc<QueueKey>,
+    pub(crate) classes: Vec<(i32, Option<TaskVersioning>, usize)>,
+}
+
+/// The windows of the groups that this node leads.
+#[derive(Default)]
+pub(crate) struct TaskWindows {
+    groups: Mutex<BTreeMap<u32, OfGroup>>,
+    /// A class has room for spilled tasks, or a queue has begun to spill.
+    pub(crate) changed: Notify,
+}
+
+impl TaskWindows {
+    /// Whether a task is to be offered now. If not, it comes with [`Self::refills`]. Both may be asked again about a task.
+    pub(crate) fn admit(&self, group: u32, row: &TaskRow, may_spill: impl FnOnce(&QueueKey) -> bool) -> bool {
+        let mut groups = lock(&self.groups);
+        let own = groups.entry(group).or_default();
+        if own.offered.contains_key(&row.sequence) {
+            return true;
+        }
+        let queue = queue_of(row, &row.task_queue);
+        let queue =
+            own.windows.get_key_value(&queue).map_or_else(|| Arc::new(queue.clone()), |(key, _)| Arc::clone(key));
+        let window = own.windows.entry(Arc::clone(&queue)).or_default();
+        if window.spilled > 0 && window.find(row, false).is_some() {
+            return false;
+        }
+        let id = ClassId::of(row);
+        let id = if window.classes.len() < CLASSES_MAX || window.classes.contains_key(&id) { id } else { id.shared() };
+        let share = window.share();
+        let class = window.classes.entry(id).or_default();
+        let has_room = class.spilled.is_empty() && (window.offered < WINDOW.get() || class.offered < share);
+        if has_room || !may_spill(&queue) {
+            (class.offered, window.offered) = (class.offered + 1, window.offered + 1);
+            own.offered.insert(row.sequence, (queue, id));
+            return true;
+        }
+        sometimes!("matching: task left in its row behind a full window");
+        class.spilled.insert(class.spilled.partition_point(|known| *known < row.sequence), row.sequence);
+        class.versioning.clone_from(&row.versioning);
+        window.spilled += 1;
+        if own.spilling.insert(queue) {
+            self.changed.notify_one();
+        }
+        false
+    }
+
+    /// A task's row is gone.
+    pub(crate) fn remove(&self, group: u32, row: &TaskRow) {
+        let mut groups = lock(&self.groups);
+        let Some(own) = groups.get_mut(&group) else { return };
+        let (queue, id) = if let Some((queue, id)) = own.offered.remove(&row.sequence) {
+            let Some(window) = own.windows.get_mut(&queue) else { return };
+            window.offered -= 1;
+            window.classes.entry(id).and_modify(|class| class.offered -= 1);
+            (queue, id)
+        } else {
+            let queue = Arc::new(queue_of(row, &row.task_queue));
+            let Some(window) = own.windows.get_mut(&queue) else { return };
+            let Some((id, at)) = window.find(row, true) else { return };
+            window.spilled -= 1;
+            window.classes.entry(id).and_modify(|class| _ = class.spilled.remove(at));
+            (queue, id)
+        };
+        if own.settle(queue, id) {
+            self.changed.notify_one();
+        }
+    }
+
+    /// The spilled tasks for which there is room now. They count as offered.
+    pub(crate) fn refills(&self) -> Vec<Sequences> {
+        let mut all = Vec::new();
+        for (group, own) in lock(&self.groups).iter_mut() {
+            for (queue, id) in std::mem::take(&mut own.hungry) {
+                let room = own
+                    .windows
+                    .get(&queue)
+                    .and_then(|it| Some(it.share().saturating_sub(it.classes.get(&id)?.offered)));
+                let sequences = own.take(&queue, id, room.unwrap_or(0));
+                all.push(Sequences { group: *group, queue, sequences });
+            }
+        }
+        all
+    }
+
+    /// Up to `most` spilled tasks of each class of a queue, whether there is room or not. They count as offered.
+    pub(crate) fn release(&self, group: u32, queue: &Arc<QueueKey>, most: usize) -> Sequences {
+        let mut sequences = Vec::new();
+        if let Some(own) = lock(&self.groups).get_mut(&group) {
+            let ids: Vec<ClassId> =
+                own.windows.get(queue).into_iter().flat_map(|it| it.classes.keys().copied()).collect();
+            sequences.extend(ids.into_iter().flat_map(|id| own.take(queue, id, most)));
+        }
+        Sequences { group, queue: Arc::clone(queue), sequences }
+    }
+
+    /// One for each queue that spills, and a last one when it has stopped to.
+    pub(crate) fn reports(&self) -> Vec<SpillReport> {
+        let mut all = Vec::new();
+        for (group, own) in lock(&self.groups).iter_mut() {
+            for queue in std::mem::take(&mut own.spilling) {
+                let classes = own.windows.get(&queue).into_iter().flat_map(|window| &window.classes);
+                let classes = classes.filter(|(_, class)| !class.spilled.is_empty());
+                let classes: Vec<_> =
+                    classes.map(|(id, it)| (id.priority, it.versioning.clone(), it.spilled.len())).collect();
+                own.spilling.extend((!classes.is_empty()).then(|| Arc::clone(&queue)));
+                all.push(SpillReport { group: *group, queue, classes });
+            }
+        }
+        all
+    }
+
+    /// Up to `most` offered tasks of a group from a sequence on, each with its queue.
+    pub(crate) fn offered_from(&self, group: u32, from: u64, most: usize) -> Vec<(u64, Arc<QueueKey>)> {
+        let groups = lock(&self.groups);
+        let offered = groups.get(&group).into_iter().flat_map(|own| own.offered.range(from..));
+        offered.take(most).map(|(sequence, (queue, _))| (*sequence, Arc::clone(queue))).collect()
+    }
+
+    pub(crate) fn remove_group(&self, group: u32) {
+        lock(&self.groups).remove(&group);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn row(sequence: u64, key: &str, priority: i32) -> TaskRow {
+        TaskRow { task_queue: "q".into(), sequence, fairness_key: key.into(), priority, ..TaskRow::default() }
+    }
+
+    fn admitted(windows: &TaskWindows, rows: impl Iterator<Item = TaskRow>) -> Vec<u64> {
+        rows.filter(|row| windows.admit(1, row, |_| true)).map(|row| row.sequence).collect()
+    }
+
+    /// Starts every offered task, and answers all of them in the order of their offers.
+    fn drained(windows: &TaskWindows, mut offered: Vec<u64>) -> Vec<u64> {
+        let mut next = 0;
+        while let Some(sequence) = offered.get(next) {
+            windows.remove(1, &row(*sequence, "", 0));
+            offered.extend(windows.refills().into_iter().flat_map(|refill| refill.sequences));
+            next += 1;
+        }
+        offered
+    }
+
+    fn spilled(windows: &TaskWindows) -> usize {
+        windows.reports().iter().flat_map(|report| &report.classes).map(|(.., count)| count).sum()
+    }
+
+    #[test]
+    fn a_long_backlog_is_offered_once_and_in_order() {
+        let windows = TaskWindows::default();
+        let rows = || (0..10_000).map(|sequence| row(sequence, "", 0));
+        let first = admitted(&windows, rows());
+        assert_eq!((first.len(), spilled(&windows)), (512, 9_488));
+        assert_eq!((admitted(&windows, rows()), spilled(&windows)), (first.clone(), 9_488), "the owner has changed");
+        assert_eq!(drained(&windows, first), (0..10_000).collect::<Vec<_>>());
+        assert_eq!((windows.reports().len(), windows.reports().len()), (1, 0));
+        assert!(lock(&windows.groups)[&1].windows.is_empty());
+    }
+
+    #[test]
+    fn another_key_or_priority_does_not_wait_behind_a_backlog() {
+        let windows = TaskWindows::default();
+        admitted(&windows, (0..10_000).map(|sequence| row(sequence, "busy", 0)));
+        let late = [row(10_000, "busy", 0), row(10_001, "quiet", 0), row(10_002, "busy", 1)];
+        assert_eq!(admitted(&windows, late.into_iter()), [10_001, 10_002]);
+    }
+
+    #[test]
+    fn distinct_keys_have_a_bounded_window() {
+        let windows = TaskWindows::default();
+        let first = admitted(&windows, (0..50_000).map(|sequence| row(sequence, &sequence.to_string(), 0)));
+        assert!(first.len() <= CLASSES_MAX + SHARE_MIN * SHARED_CLASSES as usize, "{}", first.len());
+        assert_eq!(drained(&windows, first).into_iter().collect::<BTreeSet<_>>().len(), 50_000);
+    }
+
+    #[test]
+    fn a_spilled_task_that_is_removed_is_never_offered() {
+        let windows = TaskWindows::default();
+        let first = admitted(&windows, (0..600).map(|sequence| row(sequence, "a", 0)));
+        (550..600).for_each(|sequence| windows.remove(1, &row(sequence, "renamed", 2)));
+        assert_eq!((spilled(&windows), drained(&windows, first).len()), (38, 550));
+    }
+}

@@ -1,0 +1,138 @@
+//! Counts the verdicts of a replay check, and reports them.
+
+use std::collections::BTreeMap;
+use std::io::{IsTerminal, Write};
+use std::time::{Duration, Instant};
+
+use mainstay_chaos::masked;
+use mainstay_testing::junit::Case;
+use mainstay_testing::replay::{Run, Verdict};
+
+use crate::commands::supervised::{counted, first_line};
+use crate::output::{Progress, printable, say};
+
+const REDRAW_EVERY: Duration = Duration::from_millis(100);
+
+/// Runs of one type that fail alike.
+struct Group {
+    count: usize,
+    message: String,
+    first: String,
+}
+
+pub struct Tally {
+    replayed: usize,
+    /// By type, and by message without its numbers.
+    failed: BTreeMap<(String, String), Group>,
+    other_results: Vec<String>,
+    /// How many runs were not checked for each reason.
+    left_out: BTreeMap<String, usize>,
+    began: Instant,
+    drawn: Option<Instant>,
+    progress: Progress,
+}
+
+impl Tally {
+    pub fn new() -> Self {
+        let (failed, left_out) = (BTreeMap::new(), BTreeMap::new());
+        Self {
+            replayed: 0,
+            failed,
+            other_results: Vec::new(),
+            left_out,
+            began: Instant::now(),
+            drawn: None,
+            progress: Progress::new(),
+        }
+    }
+
+    pub fn failures(&self) -> usize {
+        self.failed.values().map(|group| group.count).sum()
+    }
+
+    pub fn checked(&self) -> usize {
+        self.replayed + self.failures()
+    }
+
+    pub fn leave_out(&mut self, reason: String) {
+        *self.left_out.entry(reason).or_default() += 1;
+    }
+
+    pub fn add(&mut self, name: String, run: &Run, verdict: Verdict) {
+        match verdict {
+            Verdict::Replays => self.replayed += 1,
+            Verdict::OtherResult => {
+                self.replayed += 1;
+                self.other_results.push(name);
+            }
+            Verdict::Fails(message) => {
+                let message = first_line(&message);
+                let key = (
+                    run.history.workflow_type().to_owned(),
+                    masked(&message).replace(|c: char| c.is_ascii_digit(), ""),
+                );
+                self.failed.entry(key).or_insert(Group { count: 0, message, first: name }).count += 1;
+            }
+            Verdict::NotBegun => self.leave_out("no workflow task has completed yet".into()),
+            Verdict::Pinned => self.leave_out("pinned to another version than the worker's".into()),
+        }
+        self.show_progress();
+    }
+
+    fn per_second(&self) -> f64 {
+        self.checked() as f64 / self.began.elapsed().as_secs_f64()
+    }
+
+    fn show_progress(&mut self) {
+        let line =
+            format!("{} checked, {} do not replay, {:.0} a second", self.checked(), self.failures(), self.per_second());
+        if !std::io::stderr().is_terminal() {
+            self.progress.tell(|| line);
+        } else if self.drawn.is_none_or(|at| at.elapsed() >= REDRAW_EVERY) {
+            self.drawn = Some(Instant::now());
+            let _unread = write!(std::io::stderr(), "\r{line}\x1b[K");
+        }
+    }
+
+    /// Takes the progress line off a terminal.
+    pub fn clear_progress(&mut self) {
+        if self.drawn.take().is_some() {
+            let _unread = write!(std::io::stderr(), "\r\x1b[K");
+        }
+    }
+
+    fn lines(&self) -> impl Iterator<Item = (&str, String)> {
+        let line = |kind: &str, it: &Group| printable(&format!("{} × {kind}: {}", it.count, it.message)).into_owned();
+        self.failed.iter().map(move |((kind, _), it)| {
+            (kind.as_str(), format!("{}\n    first: {}", line(kind, it), printable(&it.first)))
+        })
+    }
+
+    pub fn print(&self) {
+        let (runs, rate) = (counted(self.checked(), "run"), self.per_second());
+        say(format_args!("{runs}: {} replay, {} do not ({rate:.0} a second)", self.replayed, self.failures()));
+        self.lines().for_each(|(_, line)| say(format_args!("  {line}")));
+        if let Some(first) = self.other_results.first() {
+            let runs = counted(self.other_results.len(), "closed run");
+            say(format_args!("note: the code gives another result for {runs}; first: {}", printable(first)));
+        }
+        for (reason, count) in &self.left_out {
+            say(format_args!("not checked, {}: {}", counted(*count, "run"), printable(reason)));
+        }
+    }
+
+    /// One for the runs that replay, and one for each group of the others.
+    pub fn cases(&self) -> Vec<Case> {
+        let passed = Case {
+            name: format!("{} replay", counted(self.replayed, "run")),
+            time: self.began.elapsed(),
+            failure: None,
+        };
+        let failed = self.lines().map(|(kind, text)| Case {
+            name: kind.into(),
+            time: Duration::ZERO,
+            failure: Some((first_line(&text), text)),
+        });
+        [passed].into_iter().chain(failed).collect()
+    }
+}

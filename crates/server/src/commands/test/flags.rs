@@ -1,0 +1,135 @@
+//! The flags of `mainstay test`.
+
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use clap::{Args, value_parser};
+use mainstay_chaos::{Fault, Faults, Kind, Plan};
+
+use crate::serve::test_server::TestServerFlags;
+use crate::{Failure, child, durations};
+
+/// Far more than a shrunk or a whole run has.
+const FAULTS_FILE_MAX: u64 = 16 << 20;
+
+/// Flags of `test`.
+#[derive(Debug, Args)]
+pub struct TestFlags {
+    /// How many seeds to run.
+    #[arg(long, value_name = "N", default_value_t = 20, value_parser = value_parser!(u32).range(1..))]
+    pub seeds: u32,
+    /// The first seed. Seed 1 forces a replay at every workflow task.
+    #[arg(long, value_name = "SEED", default_value_t = 1)]
+    pub first_seed: u32,
+    /// Injects the faults of this file instead of those of seeds. A report writes one.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["seeds", "first_seed", "only", "except", "rough"])]
+    pub faults: Option<PathBuf>,
+    /// Injects only these faults: forget, redo, again, overlap, leader, late, race, suggest, timeout.
+    #[arg(long, value_name = "FAULT", value_delimiter = ',', conflicts_with_all = ["except", "rough"])]
+    pub only: Vec<Kind>,
+    /// Injects all faults but these.
+    #[arg(long, value_name = "FAULT", value_delimiter = ',')]
+    pub except: Vec<Kind>,
+    /// Also drops workers' answers, so that tasks time out. Each such fault takes up to 10 seconds.
+    #[arg(long)]
+    pub rough: bool,
+    /// A type of workflow or activity that gets no faults. Repeatable.
+    #[arg(long, value_name = "TYPE")]
+    pub spare: Vec<String>,
+    /// A type of workflow whose tasks fail on purpose. Repeatable.
+    #[arg(long, value_name = "TYPE")]
+    pub may_fail: Vec<String>,
+    /// A type of workflow whose result may depend on timing. Repeatable.
+    #[arg(long, value_name = "TYPE")]
+    pub may_differ: Vec<String>,
+    /// Goes on after a seed has failed, and reports each type of workflow that fails.
+    #[arg(long)]
+    pub keep_going: bool,
+    /// How many seeds run at once, each with its own server. The command must allow that.
+    #[arg(long, short = 'j', value_name = "N", default_value_t = 1, value_parser = value_parser!(u16).range(1..=64))]
+    pub jobs: u16,
+    /// The port of the server, for tests that do not read TEMPORAL_ADDRESS. Default: a free one.
+    #[arg(long, conflicts_with = "jobs")]
+    pub port: Option<u16>,
+    /// How long one run of the command may take. Default: 30m without faults; with faults, ten times what that took plus
+    /// 30s.
+    #[arg(long, value_name = "DURATION", value_parser = durations::some_seconds)]
+    pub timeout: Option<u64>,
+    /// How long the search for fewer faults may take, for each failure.
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = durations::seconds)]
+    pub shrink_for: u64,
+    /// How often the faults of a report are tried, to say how reliably they fail.
+    #[arg(long, value_name = "N", default_value_t = 5)]
+    pub repeats: u16,
+    /// Writes the results as JUnit XML.
+    #[arg(long, value_name = "FILE")]
+    pub junit: Option<PathBuf>,
+    /// Where the histories, faults and output of failures go.
+    #[arg(long, value_name = "DIRECTORY", default_value = ".mainstay")]
+    pub report_dir: PathBuf,
+    #[command(flatten)]
+    pub server: TestServerFlags,
+    /// The command that runs your tests. It gets the server's address in TEMPORAL_ADDRESS.
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    pub command: Vec<OsString>,
+}
+
+impl TestFlags {
+    pub fn kinds(&self) -> BTreeSet<Kind> {
+        let all = Kind::GENTLE.into_iter().chain(self.rough.then_some(Kind::Timeout));
+        if self.only.is_empty() {
+            all.filter(|kind| !self.except.contains(kind)).collect()
+        } else {
+            self.only.iter().copied().collect()
+        }
+    }
+
+    pub fn plan(&self, faults: Faults) -> Plan {
+        Plan {
+            faults,
+            kinds: self.kinds(),
+            spared: self.spare.iter().cloned().collect(),
+            may_fail: self.may_fail.iter().cloned().collect(),
+        }
+    }
+
+    /// The command line that runs the same tests with the faults of a file.
+    pub fn repeat_line(&self, faults: &Path) -> String {
+        let mut words: Vec<OsString> = vec!["mainstay".into(), "test".into(), "--faults".into(), faults.into()];
+        let port = self.port.iter().map(ToString::to_string).collect();
+        let timeout = self.timeout.iter().map(|seconds| format!("{seconds}s")).collect();
+        let kept = [
+            ("--port", &port),
+            ("--timeout", &timeout),
+            ("--may-fail", &self.may_fail),
+            ("--may-differ", &self.may_differ),
+            ("--search-attribute", &self.server.search_attribute),
+            ("--dynamic-config-value", &self.server.dynamic_config_value),
+        ];
+        words.extend(
+            kept.iter().flat_map(|(flag, values)| values.iter().flat_map(move |value| [flag.into(), value.into()])),
+        );
+        child::quoted(&[words, vec!["--".into()], self.command.clone()].concat())
+    }
+}
+
+/// One fault a line. Empty lines and those that begin with `#` are left out.
+pub fn read_faults(file: &Path) -> Result<BTreeSet<Fault>, Failure> {
+    let named = |wrong: String| format!("--faults {}: {wrong}", file.display());
+    if !fs::metadata(file)
+        .map(|it| it.is_file() && it.len() <= FAULTS_FILE_MAX)
+        .map_err(|error| named(error.to_string()))?
+    {
+        return Err(named(format!("it is not a file of at most {FAULTS_FILE_MAX} bytes")));
+    }
+    let bytes = fs::read(file).map_err(|error| named(error.to_string()))?;
+    let text = mainstay_http::utf8(&bytes).map_err(named)?;
+    let text = str::from_utf8(&text).map_err(|_| named("it is not UTF-8".into()))?.replace("\r\n", "\n");
+    let lines =
+        text.split(['\n', '\r']).map(str::trim).zip(1..).filter(|(line, _)| !line.is_empty() && !line.starts_with('#'));
+    let faults = lines.map(|(line, number)| line.parse().map_err(|wrong| named(format!("line {number}: {wrong}"))));
+    let faults: BTreeSet<Fault> = faults.collect::<Result<_, _>>()?;
+    if faults.is_empty() { Err(named("it has no fault".into())) } else { Ok(faults) }
+}

@@ -1,0 +1,153 @@
+//! A server for tests: one shard in memory, any namespace, and a clock that clients can unlock. It leaves nothing behind, also after SIGKILL.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Args;
+use mainstay_chaos::{Chaos, Faults, Plan};
+use mainstay_frontend::interceptor::Interceptor;
+use mainstay_node::{Config, NexusConfig, Stores, TestClock};
+use mainstay_node_tokio::{Node, Router};
+use mainstay_runtime::{AsyncRuntime, Runtime};
+use mainstay_runtime_tokio::TokioRuntime;
+use mainstay_storage::{MemoryLog, MemoryState};
+use mainstay_testing::journal::FileJournal;
+use mainstay_testing::{AnyNamespace, TestService};
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+
+use super::dynamic_config::{DynamicConfig, Tuning, with_time_skipping};
+use super::settings::search_attributes;
+use super::signals::{stop_requested, stop_signal};
+use super::{announce, not_bound, workers};
+use crate::data_dir::new_cluster_id;
+use crate::global_flags::Global;
+use crate::telemetry::LogLevel;
+use crate::{Failure, telemetry};
+
+/// Names the directory of a run of `mainstay test` to the servers that its tests start.
+pub const RUN_VARIABLE: &str = "MAINSTAY_TEST_RUN";
+const CHAOS_VARIABLE: &str = "MAINSTAY_CHAOS";
+
+/// Flags of `server start-test`.
+#[derive(Debug, Args)]
+pub struct StartTest {
+    /// Port of the gRPC API on 127.0.0.1.
+    #[arg(long, short = 'p', default_value_t = 7233)]
+    pub port: u16,
+    /// Starts with time unlocked. Without it a client must unlock it, as the SDKs' test environments do.
+    #[arg(long)]
+    pub enable_time_skipping: bool,
+    /// Injects the faults of this seed into workflows. Also MAINSTAY_CHAOS.
+    #[arg(long, value_name = "SEED")]
+    pub chaos: Option<u64>,
+    #[command(flatten)]
+    pub server: TestServerFlags,
+}
+
+/// What tests may need of their server.
+#[derive(Clone, Debug, Default, Args)]
+pub struct TestServerFlags {
+    /// A search attribute of the default namespace, as Name=Type. Repeatable.
+    #[arg(long, value_name = "NAME=TYPE")]
+    pub search_attribute: Vec<String>,
+    /// A value of Temporal's dynamic configuration, as KEY=JSON. Repeatable.
+    #[arg(long, value_name = "KEY=JSON")]
+    pub dynamic_config_value: Vec<String>,
+}
+
+/// The interceptor for a seed, or for the run of `mainstay test` in a directory, which comes first. `is_stored`: histories outlive the
+/// process, which would forget where it has suggested continue-as-new.
+pub fn chaos(seed: Option<u64>, run: Option<&Path>, is_stored: bool) -> Result<Option<Arc<dyn Interceptor>>, Failure> {
+    let (mut plan, journal) = match (run, seed) {
+        (Some(run), _) => {
+            let (plan, journal) =
+                FileJournal::open(run).map_err(|error| format!("{RUN_VARIABLE}: {}: {error}", run.display()))?;
+            (plan, Some(Arc::new(journal) as _))
+        }
+        (None, Some(seed)) => (Plan::of_seed(seed), None),
+        (None, None) => return Ok(None),
+    };
+    plan.kinds.retain(|kind| !is_stored || *kind != mainstay_chaos::Kind::Suggest);
+    if let (Faults::Seed(seed), None) = (&plan.faults, run) {
+        announce("Chaos:           ", format_args!("faults of seed {seed}; --log-level info shows each"));
+    }
+    Ok(Some(Arc::new(Chaos::<TokioRuntime>::new(plan, journal))))
+}
+
+/// A running test server.
+pub struct TestServer {
+    pub address: SocketAddr,
+    node: Node,
+    stop: oneshot::Sender<()>,
+    serving: JoinHandle<()>,
+}
+
+impl TestServer {
+    /// Port 0 takes a free one. `locks`: how often time is locked at first.
+    pub async fn start(
+        port: u16,
+        flags: &TestServerFlags,
+        locks: u32,
+        own: Option<Arc<dyn Interceptor>>,
+    ) -> Result<Self, Failure> {
+        let tuning = Tuning::default();
+        tuning.set(&DynamicConfig::parse(&with_time_skipping(flags.dynamic_config_value.clone()))?);
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        let listener = TokioRuntime::bind(address).await.map_err(|error| not_bound(address, &error))?;
+        let address = TokioRuntime::local_address(&listener).map_err(|error| error.to_string())?;
+        let config = Config {
+            cluster_id: new_cluster_id(),
+            shards: 1,
+            search_attributes: search_attributes(&flags.search_attribute)?,
+            limits: tuning.limits.clone(),
+            namespace_limits: tuning.overrides.limits.clone(),
+            deployments: tuning.deployments.clone(),
+            nexus: NexusConfig { settings: tuning.nexus.clone(), ..NexusConfig::default() },
+            ..Config::default()
+        };
+        let stores = Stores { log: Arc::new(MemoryLog::default()), state: Arc::new(MemoryState::default()) };
+        let node = mainstay_node_tokio::start(config, stores)
+            .await
+            .map_err(|error| format!("the server does not start: {error}"))?;
+        let services: [Arc<dyn Interceptor>; 2] =
+            [Arc::new(TestService(TestClock::start(&node, locks))), Arc::new(AnyNamespace)];
+        let frontend = mainstay_frontend::Config {
+            shutdown_timeout: Duration::from_millis(20),
+            address: address.to_string(),
+            interceptors: own.into_iter().chain(services).collect(),
+            ..tuning.frontend()
+        };
+        let (stop, stopped) = oneshot::channel();
+        let stopped = Box::pin(async { drop(stopped.await) });
+        let serving = tokio::spawn(mainstay_node_tokio::serve(listener, Router::new(node.clone(), frontend), stopped));
+        Ok(Self { address, node, stop, serving })
+    }
+
+    pub async fn stop(self) {
+        drop(self.stop);
+        let _panicked = self.serving.await;
+        self.node.halt().await;
+    }
+}
+
+/// `server start-test`: until SIGINT or SIGTERM.
+pub fn run(global: &Global, flags: &StartTest) -> Result<(), Failure> {
+    telemetry::start(&global.log.settings(LogLevel::Warn)?, None);
+    let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
+    let of_variable = variable(CHAOS_VARIABLE).map(|seed| seed.to_str().and_then(|seed| seed.parse().ok()));
+    let of_variable =
+        of_variable.map(|seed| seed.ok_or(format!("{CHAOS_VARIABLE} must be a whole number"))).transpose()?;
+    let chaos = chaos(flags.chaos.or(of_variable), variable(RUN_VARIABLE).map(PathBuf::from).as_deref(), false)?;
+    TokioRuntime::new(workers()).block_on(async {
+        let stop = stop_signal(false).map_err(|error| format!("signals cannot be handled: {error}"))?;
+        let server =
+            TestServer::start(flags.port, &flags.server, u32::from(!flags.enable_time_skipping), chaos).await?;
+        announce("Temporal Server: ", server.address);
+        stop_requested(stop).await;
+        server.stop().await;
+        Ok(())
+    })
+}

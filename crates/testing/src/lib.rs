@@ -1,0 +1,16 @@
+//! Testing users' workflows: the services of a test server, what `mainstay test` makes of a run, and the replay check.
+//!
+//! It starts no processes and prints nothing. (Rules: docs/internals/testing-workflows.md.)
+
+mod any_namespace;
+pub mod journal;
+pub mod junit;
+mod payloads;
+pub mod replay;
+pub mod shrink;
+mod test_service;
+pub mod verdict;
+
+pub use any_namespace::AnyNamespace;
+pub use payloads::shown;
+pub use test_service::TestService;

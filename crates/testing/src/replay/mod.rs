@@ -1,0 +1,206 @@
+//! The replay check: an unmodified worker gets recorded histories as tasks, and its answers show whether its code fits them.
+//!
+//! `probes` makes the tasks, `stand_in` gives them to the worker instead of a server, and this module judges the answers.
+//!
+//! (Rules: docs/internals/testing-workflows.md, "Replay check".)
+
+mod probes;
+mod stand_in;
+
+use mainstay_api::temporal::command::v1::{Command, command::Attributes as Commanded};
+use mainstay_api::temporal::common::v1::{Payloads, WorkflowExecution};
+use mainstay_api::temporal::enums::v1::{CommandType, EventType, VersioningBehavior};
+use mainstay_api::temporal::history::v1::history_event::Attributes;
+use mainstay_api::temporal::query::v1::WorkflowQuery;
+use mainstay_chaos::is_nondeterminism;
+use mainstay_histories::{CompletedTask, History};
+
+use crate::payloads::{is_plain, shown};
+use stand_in::Answer;
+pub use stand_in::{NoAnswer, StandIn};
+
+/// Every SDK answers this query, or says that it is switched off, after it has replayed the history.
+const STACK_TRACE: &str = "__stack_trace";
+
+/// A recorded run.
+#[derive(Debug)]
+pub struct Run {
+    /// Its ids, from which code may make others.
+    pub execution: WorkflowExecution,
+    /// Its events.
+    pub history: History,
+}
+
+/// What came of the check of a run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// The code fits.
+    Replays,
+    /// It fits, and would have completed the run with another result.
+    OtherResult,
+    /// It does not, and why.
+    Fails(String),
+    /// No worker has completed a task of the run, so any code fits.
+    NotBegun,
+    /// The run is pinned to another version than the worker's, which will never get it.
+    Pinned,
+}
+
+impl Run {
+    /// The task queue whose workers get it.
+    #[must_use]
+    pub fn task_queue(&self) -> &str {
+        self.history.started().task_queue.as_ref().map_or("", |queue| &queue.name)
+    }
+
+    /// What runs have in common that took the same way through the code: their type and commands.
+    #[must_use]
+    pub fn shape(&self) -> String {
+        let commands = self.history.events().iter().filter(|event| History::is_of_command(event.event_type()));
+        let words = commands.map(|event| match &event.attributes {
+            Some(Attributes::ActivityTaskScheduledEventAttributes(a)) => {
+                a.activity_type.clone().unwrap_or_default().name
+            }
+            _ => event.event_type.to_string(),
+        });
+        [self.history.workflow_type().to_owned()].into_iter().chain(words).collect::<Vec<_>>().join(" ")
+    }
+
+    /// The deployment and build that the run is pinned to.
+    fn pinned(&self) -> Option<(&str, &str)> {
+        let last = self.history.events().iter().rev().find_map(|event| match &event.attributes {
+            Some(Attributes::WorkflowTaskCompletedEventAttributes(a)) => Some(a),
+            _ => None,
+        });
+        let version = last
+            .filter(|last| last.versioning_behavior() == VersioningBehavior::Pinned)?
+            .deployment_version
+            .as_ref()?;
+        Some((&version.deployment_name, &version.build_id))
+    }
+}
+
+impl StandIn {
+    /// Sends the probes one after the other, until one fails. `queries_only`: just the first, with which no code can have effects.
+    ///
+    /// # Errors
+    /// If the worker does not answer.
+    pub async fn check(&self, run: &Run, queries_only: bool) -> Result<Verdict, NoAnswer> {
+        let tasks = run.history.completed_tasks();
+        let Some(last) = tasks.last() else { return Ok(Verdict::NotBegun) };
+        if let (Some(pinned), Some(own)) = (run.pinned(), self.version_of(run.task_queue()))
+            && pinned != (&own.0, &own.1)
+        {
+            return Ok(Verdict::Pinned);
+        }
+        let query = WorkflowQuery { query_type: STACK_TRACE.into(), ..WorkflowQuery::default() };
+        if let Answer::Failed(message) = self.ask(run, probes::query(run, *last, query)).await?
+            && (is_nondeterminism(&message) || !message.to_lowercase().replace('_', " ").contains("stack trace"))
+        {
+            return Ok(Verdict::Fails(message));
+        }
+        if queries_only {
+            return Ok(Verdict::Replays);
+        }
+        if let Some(task) = probes::last_waiting(&run.history, &tasks) {
+            match self.ask(run, probes::idle_task(run, task)).await? {
+                Answer::Failed(message) => return Ok(Verdict::Fails(message)),
+                Answer::Commands(commands) if !commands.is_empty() => {
+                    return Ok(Verdict::Fails(format!(
+                        "the code goes on with {} where the history has nothing more",
+                        named(&commands)
+                    )));
+                }
+                _ => {}
+            }
+        }
+        let Some(probe) = probes::closing_task(run, &tasks) else { return Ok(Verdict::Replays) };
+        Ok(match self.ask(run, probe).await? {
+            Answer::Failed(message) => Verdict::Fails(message),
+            Answer::Commands(commands) => compare(&run.history, *last, &commands),
+            Answer::Result(_) => Verdict::Replays,
+        })
+    }
+
+    /// Asks a query of the run as it was behind a task. The inner error is the worker's.
+    ///
+    /// # Errors
+    /// If the worker does not answer.
+    pub async fn query(
+        &self,
+        run: &Run,
+        task: CompletedTask,
+        query: WorkflowQuery,
+    ) -> Result<Result<Option<Payloads>, String>, NoAnswer> {
+        Ok(match self.ask(run, probes::query(run, task, query)).await? {
+            Answer::Result(result) => Ok(result),
+            Answer::Failed(message) => Err(message),
+            Answer::Commands(_) => Err("the worker answered a query with commands".into()),
+        })
+    }
+}
+
+/// The event that a command writes. None for those that workers add by themselves.
+fn event_of(command: &Command) -> Option<EventType> {
+    use {CommandType as C, EventType as E};
+    Some(match command.command_type() {
+        C::ScheduleActivityTask => E::ActivityTaskScheduled,
+        C::RequestCancelActivityTask => E::ActivityTaskCancelRequested,
+        C::StartTimer => E::TimerStarted,
+        C::CancelTimer => E::TimerCanceled,
+        C::CompleteWorkflowExecution => E::WorkflowExecutionCompleted,
+        C::FailWorkflowExecution => E::WorkflowExecutionFailed,
+        C::CancelWorkflowExecution => E::WorkflowExecutionCanceled,
+        C::ContinueAsNewWorkflowExecution => E::WorkflowExecutionContinuedAsNew,
+        C::RequestCancelExternalWorkflowExecution => E::RequestCancelExternalWorkflowExecutionInitiated,
+        C::SignalExternalWorkflowExecution => E::SignalExternalWorkflowExecutionInitiated,
+        C::StartChildWorkflowExecution => E::StartChildWorkflowExecutionInitiated,
+        C::UpsertWorkflowSearchAttributes => E::UpsertWorkflowSearchAttributes,
+        C::ModifyWorkflowProperties => E::WorkflowPropertiesModified,
+        C::ScheduleNexusOperation => E::NexusOperationScheduled,
+        C::RequestCancelNexusOperation => E::NexusOperationCancelRequested,
+        C::RecordMarker | C::ProtocolMessage | C::Unspecified => return None,
+    })
+}
+
+fn name_of(kind: EventType) -> String {
+    mainstay_api::camel(kind.as_str_name().trim_start_matches("EVENT_TYPE_"))
+}
+
+fn named(commands: &[Command]) -> String {
+    let name = |command: &Command| match &command.attributes {
+        Some(Commanded::ScheduleActivityTaskCommandAttributes(a)) => {
+            format!("activity {}", a.activity_type.clone().unwrap_or_default().name)
+        }
+        _ => mainstay_api::camel(command.command_type().as_str_name().trim_start_matches("COMMAND_TYPE_")),
+    };
+    if commands.is_empty() { "no command".into() } else { commands.iter().map(name).collect::<Vec<_>>().join(", ") }
+}
+
+/// Compares the commands of a run's last task with the events that it had written.
+fn compare(history: &History, task: CompletedTask, commands: &[Command]) -> Verdict {
+    // The task is not replayed, so code behind a new patch takes its new branch. A replay would take the old one.
+    if commands.iter().any(|command| command.command_type() == CommandType::RecordMarker) {
+        return Verdict::Replays;
+    }
+    let recorded = (task.completed + 1..=task.last).map(|id| history.kind(id));
+    let recorded: Vec<EventType> =
+        recorded.filter(|kind| *kind != EventType::WorkflowExecutionUpdateCompleted).collect();
+    if !commands.iter().filter_map(event_of).eq(recorded.iter().copied()) {
+        let recorded = recorded.into_iter().map(name_of).collect::<Vec<_>>().join(", ");
+        return Verdict::Fails(format!(
+            "the code's last task has {} where the history has {recorded}",
+            named(commands)
+        ));
+    }
+    let then = history.events().get(task.last - 1).and_then(|event| event.attributes.as_ref());
+    match (then, commands.last().and_then(|command| command.attributes.as_ref())) {
+        (
+            Some(Attributes::WorkflowExecutionCompletedEventAttributes(then)),
+            Some(Commanded::CompleteWorkflowExecutionCommandAttributes(now)),
+        ) if is_plain(then.result.as_ref()) && shown(then.result.as_ref()) != shown(now.result.as_ref()) => {
+            Verdict::OtherResult
+        }
+        _ => Verdict::Replays,
+    }
+}

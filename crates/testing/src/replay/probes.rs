@@ -1,0 +1,108 @@
+//! The tasks that a worker gets for one recorded run. A query alone would miss a command that new code adds at the end of an open run.
+
+use mainstay_api::RawHistory;
+use mainstay_api::temporal::common::v1::WorkflowExecution;
+use mainstay_api::temporal::enums::v1::{ContinueAsNewInitiator, EventType as E};
+use mainstay_api::temporal::history::v1::{
+    HistoryEvent, WorkflowTaskScheduledEventAttributes, WorkflowTaskStartedEventAttributes,
+    history_event::Attributes as A,
+};
+use mainstay_api::temporal::query::v1::WorkflowQuery;
+use mainstay_api::temporal::workflowservice::v1::PollWorkflowTaskQueueResponse as Task;
+use mainstay_histories::{CompletedTask, History};
+use prost::Message;
+
+use super::Run;
+
+/// The request id of a task that a worker got with the answer to the one before.
+const INLINE: &str = "request-from-RespondWorkflowTaskCompleted";
+
+/// A task with the first events of a run. `replayed`: the Started event of the last task that is replayed.
+fn task(run: &Run, events: usize, replayed: usize) -> Task {
+    let time = run.history.events().get(events - 1).and_then(|event| event.event_time);
+    Task {
+        workflow_execution: Some(WorkflowExecution::clone(&run.execution)),
+        workflow_type: run.history.started().workflow_type.clone(),
+        workflow_execution_task_queue: run.history.started().task_queue.clone(),
+        previous_started_event_id: replayed as i64,
+        attempt: 1,
+        history: Some(RawHistory { events: run.history.encoded()[..events].to_vec() }),
+        scheduled_time: time,
+        started_time: time,
+        ..Task::default()
+    }
+}
+
+/// A query with the history up to the commands of a task. Later events would make the worker run code that is no replay.
+pub(super) fn query(run: &Run, after: CompletedTask, query: WorkflowQuery) -> Task {
+    Task { query: Some(query), ..task(run, after.last, after.started) }
+}
+
+/// Whether a local activity may still have been running when a task completed. Unchanged code would run it in the next one.
+fn may_have_local_activity(history: &History, task: CompletedTask) -> bool {
+    let later = &history.events()[task.last..];
+    let next_started = later.iter().find_map(|event| match &event.attributes {
+        Some(A::WorkflowTaskStartedEventAttributes(a)) => Some(a),
+        _ => None,
+    });
+    let is_forced = history.kind(task.last + 1) == E::WorkflowTaskScheduled
+        || next_started.is_some_and(|it| it.request_id == INLINE);
+    let has_ended_without =
+        later.iter().all(|event| event.event_type() != E::MarkerRecorded) && has_closed_itself(history);
+    is_forced && !has_ended_without
+}
+
+fn has_closed_itself(history: &History) -> bool {
+    let last = history.events().len();
+    history.ends_run(last) && History::is_of_command(history.kind(last))
+}
+
+/// The last task behind which the code had nothing to do but wait.
+pub(super) fn last_waiting(history: &History, tasks: &[CompletedTask]) -> Option<CompletedTask> {
+    tasks.iter().rev().copied().find(|task| !history.ends_run(task.last) && !may_have_local_activity(history, *task))
+}
+
+/// One more task behind this one, in which nothing has happened and no time has passed. Code that fits answers it with no command.
+pub(super) fn idle_task(run: &Run, after: CompletedTask) -> Task {
+    let mut idle = task(run, after.last, after.started);
+    let (scheduled_event_id, started) = (after.last as i64 + 1, run.history.started());
+    let event_time = run.history.events().get(after.started.max(1) - 1).and_then(|event| event.event_time);
+    let scheduled = WorkflowTaskScheduledEventAttributes {
+        task_queue: started.task_queue.clone(),
+        start_to_close_timeout: started.workflow_task_timeout,
+        attempt: 1,
+    };
+    let started = WorkflowTaskStartedEventAttributes { scheduled_event_id, ..Default::default() };
+    let added = [
+        (E::WorkflowTaskScheduled, A::WorkflowTaskScheduledEventAttributes(scheduled)),
+        (E::WorkflowTaskStarted, A::WorkflowTaskStartedEventAttributes(started)),
+    ];
+    for ((kind, attributes), event_id) in added.into_iter().zip(scheduled_event_id..) {
+        let event = HistoryEvent {
+            event_id,
+            event_time,
+            event_type: kind as i32,
+            attributes: Some(attributes),
+            ..Default::default()
+        };
+        idle.history.get_or_insert_default().events.push(event.encode_to_vec().into());
+    }
+    Task { started_event_id: scheduled_event_id + 1, ..idle }
+}
+
+/// The task that closed the run, once more: Go's SDK compares nothing in it when it replays. None if that would run a local activity, or
+/// need more than the history has.
+pub(super) fn closing_task(run: &Run, tasks: &[CompletedTask]) -> Option<Task> {
+    let (history, (last, earlier)) = (&run.history, tasks.split_last()?);
+    let is_repeatable = history.events()[last.completed..last.last].iter().all(|event| match &event.attributes {
+        Some(A::MarkerRecordedEventAttributes(_) | A::WorkflowExecutionUpdateAcceptedEventAttributes(_)) => false,
+        // Older servers wrote this for a retry and for cron.
+        Some(A::WorkflowExecutionContinuedAsNewEventAttributes(a)) => {
+            matches!(a.initiator(), ContinueAsNewInitiator::Workflow | ContinueAsNewInitiator::Unspecified)
+        }
+        _ => true,
+    });
+    let replayed = earlier.last().map_or(0, |task| task.started);
+    let is_wanted = history.ends_run(last.last) && is_repeatable && last.started > replayed;
+    is_wanted.then(|| Task { started_event_id: last.started as i64, ..task(run, last.started, replayed) })
+}

@@ -1,0 +1,191 @@
+//! Stands in for a server towards a worker: its polls for workflow tasks get probes, and no other poll gets anything.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use mainstay_api::RawHistory;
+use mainstay_api::temporal::command::v1::Command;
+use mainstay_api::temporal::common::v1::Payloads;
+use mainstay_api::temporal::enums::v1::{QueryResultType, TaskQueueKind, WorkerVersioningMode};
+use mainstay_api::temporal::failure::v1::Failure;
+use mainstay_api::temporal::workflowservice::v1::*;
+use mainstay_base::sync::lock;
+use mainstay_frontend::interceptor::{Answering, Interceptor, Next, RawCall};
+use prost::Message;
+use tokio::sync::{Semaphore, oneshot};
+use tokio::time::{sleep, timeout};
+use tonic::Status;
+
+use super::Run;
+
+const POLL_MAX: Duration = Duration::from_secs(60);
+
+/// What a worker said to a probe.
+#[derive(Debug)]
+pub(super) enum Answer {
+    Result(Option<Payloads>),
+    Commands(Vec<Command>),
+    Failed(String),
+}
+
+/// The worker did not take a probe, or did not answer it, in time.
+#[derive(Debug)]
+pub struct NoAnswer;
+
+/// The interceptor of a replay check.
+#[derive(Debug)]
+pub struct StandIn {
+    answer_within: Duration,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    queues: BTreeMap<String, Queue>,
+    /// By token.
+    probes: BTreeMap<Bytes, Probe>,
+    last_token: u64,
+}
+
+#[derive(Debug)]
+struct Queue {
+    /// The tokens of the probes that wait, and a permit for each.
+    waiting: Vec<Bytes>,
+    permits: Arc<Semaphore>,
+    is_polled: bool,
+    version: Option<(String, String)>,
+}
+
+#[derive(Debug)]
+struct Probe {
+    task: PollWorkflowTaskQueueResponse,
+    answer: oneshot::Sender<Answer>,
+}
+
+impl State {
+    fn queue(&mut self, name: &str) -> &mut Queue {
+        let new =
+            || Queue { waiting: Vec::new(), permits: Arc::new(Semaphore::new(0)), is_polled: false, version: None };
+        self.queues.entry(name.into()).or_insert_with(new)
+    }
+}
+
+impl StandIn {
+    /// A probe is given up after this time.
+    #[must_use]
+    pub fn new(answer_within: Duration) -> Self {
+        Self { answer_within, state: Mutex::default() }
+    }
+
+    /// The task queues that a worker has polled for workflow tasks.
+    #[must_use]
+    pub fn polled_queues(&self) -> Vec<String> {
+        lock(&self.state).queues.iter().filter(|(_, queue)| queue.is_polled).map(|(name, _)| name.clone()).collect()
+    }
+
+    /// The deployment and build of a queue's worker, if it is versioned.
+    pub(super) fn version_of(&self, queue: &str) -> Option<(String, String)> {
+        lock(&self.state).queue(queue).version.clone()
+    }
+
+    pub(super) async fn ask(&self, run: &Run, mut task: PollWorkflowTaskQueueResponse) -> Result<Answer, NoAnswer> {
+        let (answer, answered) = oneshot::channel();
+        {
+            let mut state = lock(&self.state);
+            state.last_token += 1;
+            task.task_token = format!("replay check {}", state.last_token).into();
+            let queue = state.queue(run.task_queue());
+            queue.waiting.insert(0, task.task_token.clone());
+            queue.permits.add_permits(1);
+            state.probes.insert(task.task_token.clone(), Probe { task, answer });
+        }
+        timeout(self.answer_within, answered).await.map_err(|_| NoAnswer)?.map_err(|_| NoAnswer)
+    }
+
+    async fn answer(self: Arc<Self>, call: RawCall, next: Next) -> Result<Bytes, Status> {
+        let (token, answer) = match call.workflow_method().unwrap_or_default() {
+            "PollWorkflowTaskQueue" => return Ok(self.poll(call.request()?, &next).await.encode_to_vec().into()),
+            "PollActivityTaskQueue" | "PollNexusTaskQueue" => {
+                sleep(next.poll_timeout(POLL_MAX)).await;
+                return Ok(Bytes::new());
+            }
+            "GetWorkflowExecutionHistory" => match self.history(&call.request()?) {
+                Some(history) => {
+                    return Ok(GetWorkflowExecutionHistoryResponse { history: Some(history), ..Default::default() }
+                        .encode_to_vec()
+                        .into());
+                }
+                None => return next.forward(call).await,
+            },
+            "RespondQueryTaskCompleted" => {
+                let request: RespondQueryTaskCompletedRequest = call.request()?;
+                let is_answered = request.completed_type() == QueryResultType::Answered;
+                (
+                    request.task_token,
+                    if is_answered {
+                        Answer::Result(request.query_result)
+                    } else {
+                        Answer::Failed(request.error_message)
+                    },
+                )
+            }
+            "RespondWorkflowTaskCompleted" => {
+                let request: RespondWorkflowTaskCompletedRequest = call.request()?;
+                (request.task_token, Answer::Commands(request.commands))
+            }
+            "RespondWorkflowTaskFailed" => {
+                let request: RespondWorkflowTaskFailedRequest = call.request()?;
+                let causes =
+                    std::iter::successors(request.failure.as_ref(), |failure: &&Failure| failure.cause.as_deref());
+                (
+                    request.task_token.clone(),
+                    Answer::Failed(causes.map(|it| it.message.as_str()).collect::<Vec<_>>().join(": ")),
+                )
+            }
+            _ => return next.forward(call).await,
+        };
+        if let Some(probe) = lock(&self.state).probes.remove(&token) {
+            let _given_up = probe.answer.send(answer);
+        }
+        // This makes SDKs drop the run from their cache, so that they replay it for the next probe.
+        Err(Status::not_found("Workflow task not found."))
+    }
+
+    async fn poll(&self, request: PollWorkflowTaskQueueRequest, next: &Next) -> PollWorkflowTaskQueueResponse {
+        let (queue, wait) = (request.task_queue.unwrap_or_default(), next.poll_timeout(POLL_MAX));
+        if queue.kind() == TaskQueueKind::Sticky {
+            sleep(wait).await;
+            return PollWorkflowTaskQueueResponse::default();
+        }
+        let permits = {
+            let mut state = lock(&self.state);
+            let own = state.queue(&queue.name);
+            let options =
+                request.deployment_options.filter(|it| it.worker_versioning_mode() == WorkerVersioningMode::Versioned);
+            (own.is_polled, own.version) = (true, options.map(|it| (it.deployment_name, it.build_id)));
+            Arc::clone(&own.permits)
+        };
+        let Ok(Ok(permit)) = timeout(wait, permits.acquire()).await else {
+            return PollWorkflowTaskQueueResponse::default();
+        };
+        permit.forget();
+        let mut state = lock(&self.state);
+        let token = state.queue(&queue.name).waiting.pop().unwrap_or_default();
+        state.probes.get(&token).map(|probe| probe.task.clone()).unwrap_or_default()
+    }
+
+    /// A worker may ask for the history of a task that it has.
+    fn history(&self, request: &GetWorkflowExecutionHistoryRequest) -> Option<RawHistory> {
+        let state = lock(&self.state);
+        state.probes.values().find(|probe| probe.task.workflow_execution == request.execution)?.task.history.clone()
+    }
+}
+
+impl Interceptor for StandIn {
+    fn intercept(self: Arc<Self>, call: RawCall, next: Next) -> Answering {
+        self.answer(call, next).boxed()
+    }
+}

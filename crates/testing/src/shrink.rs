@@ -1,0 +1,101 @@
+//! Shrinks the faults of a failed run to few that still make it fail (delta debugging).
+
+use mainstay_chaos::{Fault, family};
+
+/// Runs the tests with some faults.
+pub trait Trial {
+    /// Whether the symptom shows with these. None ends the search.
+    fn shows(&mut self, faults: &[Fault]) -> impl Future<Output = Option<bool>>;
+    /// A smaller set was found.
+    fn shrunk(&mut self, count: usize);
+}
+
+/// `workflow`: the name of the one with the symptom, if there is one. The faults are in their order, so halves keep workflows together.
+pub async fn shrink(mut faults: Vec<Fault>, workflow: Option<&str>, trial: &mut impl Trial) -> Vec<Fault> {
+    let _ended_early = search(&mut faults, workflow, trial).await;
+    faults
+}
+
+async fn search(faults: &mut Vec<Fault>, workflow: Option<&str>, trial: &mut impl Trial) -> Option<()> {
+    if let Some(workflow) = workflow {
+        let own = faults.iter().filter(|fault| family(&fault.workflow) == family(workflow)).cloned().collect();
+        adopt(faults, own, trial).await?;
+    }
+    let mut parts = 2;
+    'smaller: while faults.len() > 1 {
+        let size = faults.len().div_ceil(parts);
+        let chunks: Vec<Vec<Fault>> = faults.chunks(size).map(<[Fault]>::to_vec).collect();
+        for chunk in &chunks {
+            if adopt(faults, chunk.clone(), trial).await? {
+                parts = 2;
+                continue 'smaller;
+            }
+        }
+        for chunk in chunks.iter().filter(|_| chunks.len() > 2) {
+            let rest = faults.iter().filter(|fault| !chunk.contains(fault)).cloned().collect();
+            if adopt(faults, rest, trial).await? {
+                parts = (parts - 1).max(2);
+                continue 'smaller;
+            }
+        }
+        if size == 1 {
+            break;
+        }
+        parts *= 2;
+    }
+    Some(())
+}
+
+/// Workers' threads do not repeat. A set counts if it fails twice within three runs, so that what is reported fails again for its reader.
+async fn adopt(faults: &mut Vec<Fault>, fewer: Vec<Fault>, trial: &mut impl Trial) -> Option<bool> {
+    let is_smaller = !fewer.is_empty() && fewer.len() < faults.len();
+    let fails = is_smaller && trial.shows(&fewer).await? && (trial.shows(&fewer).await? || trial.shows(&fewer).await?);
+    if fails {
+        trial.shrunk(fewer.len());
+        *faults = fewer;
+    }
+    Some(fails)
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use mainstay_chaos::Kind;
+
+    use super::*;
+
+    struct Needs(Vec<Fault>, usize);
+
+    impl Trial for Needs {
+        async fn shows(&mut self, faults: &[Fault]) -> Option<bool> {
+            self.1 = self.1.checked_sub(1)?;
+            Some(self.0.iter().all(|fault| faults.contains(fault)))
+        }
+
+        fn shrunk(&mut self, _: usize) {}
+    }
+
+    fn fault(number: usize) -> Fault {
+        Fault { workflow: format!("w{}", number / 10), kind: Kind::Late, place: number.to_string(), delay_ms: 0 }
+    }
+
+    fn shrunk(needed: &[usize], workflow: Option<&str>, runs: usize) -> Option<Vec<Fault>> {
+        let mut trial = Needs(needed.iter().copied().map(fault).collect(), runs);
+        shrink((0..200).map(fault).collect(), workflow, &mut trial).now_or_never()
+    }
+
+    #[test]
+    fn the_faults_that_matter_are_left() {
+        assert_eq!(shrunk(&[77], Some("w7"), 14), Some(vec![fault(77)]));
+        assert_eq!(
+            shrunk(&[3, 177], Some("w0"), 200),
+            Some(vec![fault(3), fault(177)]),
+            "another family's fault is needed"
+        );
+    }
+
+    #[test]
+    fn a_search_that_is_ended_keeps_what_it_has() {
+        assert_eq!(shrunk(&[77], None, 2).map(|faults| faults.len()), Some(100));
+    }
+}

@@ -1,0 +1,70 @@
+//! Temporal's TestService, through which the SDKs' time-skipping environments control a server's clock.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use mainstay_api::temporal::testservice::v1::{GetCurrentTimeResponse, SleepRequest, SleepUntilRequest};
+use mainstay_base::Timestamp;
+use mainstay_frontend::interceptor::{Answering, Interceptor, Next, RawCall};
+use mainstay_frontend::{Refusal, status_of};
+use mainstay_node::TestClock;
+use prost::Message;
+use tonic::Status;
+
+const SERVICE: &str = "temporal.api.testservice.v1.TestService";
+
+/// Answers the calls of that service.
+pub struct TestService(pub Arc<TestClock>);
+
+impl std::fmt::Debug for TestService {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("TestService")
+    }
+}
+
+impl Interceptor for TestService {
+    fn intercept(self: Arc<Self>, call: RawCall, next: Next) -> Answering {
+        if call.service == SERVICE { self.answer(call).boxed() } else { next.forward(call) }
+    }
+}
+
+impl TestService {
+    async fn answer(self: Arc<Self>, call: RawCall) -> Result<Bytes, Status> {
+        match call.method.as_str() {
+            "LockTimeSkipping" => self.0.lock(),
+            "UnlockTimeSkipping" => self.0.unlock().map_err(refused)?,
+            "Sleep" => self.sleep_until(self.end_of(call.request()?)?, false).await?,
+            "UnlockTimeSkippingWithSleep" => self.sleep_until(self.end_of(call.request()?)?, true).await?,
+            "SleepUntil" => {
+                let end = call.request::<SleepUntilRequest>()?.timestamp.unwrap_or_default();
+                self.sleep_until(Timestamp::from_parts(end.seconds, end.nanos), false).await?;
+            }
+            "GetCurrentTime" => {
+                let (seconds, nanos) = self.0.now().to_parts();
+                return Ok(GetCurrentTimeResponse { time: Some(prost_types::Timestamp { seconds, nanos }) }
+                    .encode_to_vec()
+                    .into());
+            }
+            other => return Err(Status::unimplemented(format!("unknown method {other} for service {SERVICE}"))),
+        }
+        Ok(Bytes::new())
+    }
+
+    fn end_of(&self, request: SleepRequest) -> Result<Timestamp, Status> {
+        let duration = request.duration.unwrap_or_default();
+        let ns = Timestamp::from_parts(duration.seconds, duration.nanos).as_nanos();
+        if ns < 0 {
+            return Err(Status::invalid_argument("duration must not be negative"));
+        }
+        Ok(Timestamp::from_nanos(self.0.now().as_nanos().saturating_add(ns)))
+    }
+
+    async fn sleep_until(&self, end: Timestamp, unlocked: bool) -> Result<(), Status> {
+        self.0.sleep_until(end, unlocked).map_err(refused)?.await.map_err(|_| Status::unavailable("the server stops"))
+    }
+}
+
+fn refused(error: impl Into<Refusal>) -> Status {
+    status_of(&error.into())
+}

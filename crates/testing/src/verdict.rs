@@ -1,0 +1,140 @@
+//! What is wrong in a run with faults, compared with two runs without.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mainstay_api::temporal::history::v1::history_event::Attributes as A;
+use mainstay_chaos::{family, masked};
+
+use crate::journal::{Observation, Workflow};
+use crate::payloads::{is_plain, shown};
+
+/// The kinds of findings. Within a family of workflows the first one explains the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Symptom {
+    /// The code does not fit its own history.
+    Nondeterminism,
+    /// A worker failed a workflow task for another reason.
+    FailedTask,
+    /// The workflow ended in another way.
+    Status,
+    /// It ended with another result.
+    Result,
+    /// It waits, and did not without faults.
+    LeftOpen,
+}
+
+/// Something that is wrong with a workflow.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Finding {
+    /// Its kind.
+    pub symptom: Symptom,
+    /// The key of the workflow in the [`Observation`].
+    pub workflow: (String, usize),
+    /// The symptom with its details.
+    pub text: String,
+}
+
+/// How a workflow has ended, and what it was told from outside.
+#[derive(Debug, PartialEq, Eq)]
+struct Outcome {
+    /// None while it is open.
+    status: Option<&'static str>,
+    result: String,
+    /// A fault may let a signal reach another run, or change the order of two. Then another end is no mistake.
+    inputs: Vec<String>,
+}
+
+impl Outcome {
+    fn of(workflow: &Workflow) -> Self {
+        let events = workflow.runs.iter().flat_map(|run| run.events()).filter_map(|event| event.attributes.as_ref());
+        let (status, result) = match events.clone().next_back() {
+            Some(A::WorkflowExecutionCompletedEventAttributes(a)) => (Some("completed"), shown(a.result.as_ref())),
+            Some(A::WorkflowExecutionFailedEventAttributes(a)) => {
+                (Some("failed"), a.failure.clone().unwrap_or_default().message)
+            }
+            Some(A::WorkflowExecutionCanceledEventAttributes(_)) => (Some("cancelled"), String::new()),
+            Some(A::WorkflowExecutionTimedOutEventAttributes(_)) => (Some("timed out"), String::new()),
+            Some(A::WorkflowExecutionTerminatedEventAttributes(_)) => (Some("terminated"), String::new()),
+            _ => (None, String::new()),
+        };
+        let call = |name: &str, input| {
+            format!("{name} {}", if is_plain(input) { masked(&shown(input)) } else { String::new() })
+        };
+        let inputs = events.filter_map(|event| match event {
+            A::WorkflowExecutionSignaledEventAttributes(a) => Some(call(&a.signal_name, a.input.as_ref())),
+            A::WorkflowExecutionUpdateAcceptedEventAttributes(a) => {
+                a.accepted_request.as_ref()?.input.as_ref().map(|input| call(&input.name, input.args.as_ref()))
+            }
+            A::WorkflowExecutionCancelRequestedEventAttributes(_) => Some("cancellation".into()),
+            A::WorkflowExecutionTerminatedEventAttributes(_) => Some("termination".into()),
+            _ => None,
+        });
+        Self { status, result, inputs: inputs.collect() }
+    }
+}
+
+/// What workflows do without faults, as far as two runs agree on it.
+#[derive(Debug, Default)]
+pub struct Baseline(BTreeMap<(String, usize), (Outcome, bool)>);
+
+impl Baseline {
+    /// `may_differ`: the types whose outcomes are not compared.
+    #[must_use]
+    pub fn of(first: &Observation, second: &Observation, may_differ: &BTreeSet<String>) -> Self {
+        let agreed = first.workflows.iter().filter(|(_, it)| !may_differ.contains(&it.workflow_type)).filter_map(
+            |(key, workflow)| {
+                let (one, other) = (Outcome::of(workflow), Outcome::of(second.workflows.get(key)?));
+                let has_one_result = one.result == other.result;
+                (one.status.is_some() && (one.status, &one.inputs) == (other.status, &other.inputs))
+                    .then(|| (key.clone(), (one, has_one_result)))
+            },
+        );
+        Self(agreed.collect())
+    }
+
+    /// How many workflows have a result to compare with.
+    #[must_use]
+    pub fn compared(&self) -> usize {
+        self.0.values().filter(|(_, has_one_result)| *has_one_result).count()
+    }
+
+    /// At most one for each family of workflows, the gravest first.
+    #[must_use]
+    pub fn findings(&self, run: &Observation) -> Vec<Finding> {
+        let found = run.workflows.iter().filter_map(|(key, workflow)| {
+            self.symptom(key, workflow).map(|(symptom, text)| Finding { symptom, workflow: key.clone(), text })
+        });
+        let mut found: Vec<Finding> = found.collect();
+        // A child has the longer name, and its result explains its parent's.
+        found.sort_by_key(|finding| (finding.symptom, std::cmp::Reverse(finding.workflow.0.len())));
+        let mut families = BTreeSet::new();
+        found.retain(|finding| families.insert(family(&finding.workflow.0).to_owned()));
+        found
+    }
+
+    fn symptom(&self, key: &(String, usize), workflow: &Workflow) -> Option<(Symptom, String)> {
+        match &workflow.failure {
+            Some((message, true)) => return Some((Symptom::Nondeterminism, format!("non-determinism: {message}"))),
+            Some((message, false)) => return Some((Symptom::FailedTask, format!("failed workflow task: {message}"))),
+            None => {}
+        }
+        let now = Outcome::of(workflow);
+        let (calm, has_one_result) = self.0.get(key).filter(|(calm, _)| calm.inputs == now.inputs)?;
+        let (result, calm_status) = (&now.result, calm.status?);
+        match now.status {
+            None => workflow
+                .runs
+                .last()?
+                .is_idle()
+                .then(|| (Symptom::LeftOpen, format!("left open; without faults it {calm_status}"))),
+            Some(status) if status != calm_status => {
+                let how = if result.is_empty() { String::new() } else { format!(" ({result})") };
+                Some((Symptom::Status, format!("differing status: {status}{how}, without faults {calm_status}")))
+            }
+            Some(_) if *has_one_result && *result != calm.result => {
+                Some((Symptom::Result, format!("differing result: {result}, without faults {}", calm.result)))
+            }
+            Some(_) => None,
+        }
+    }
+}

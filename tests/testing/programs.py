@@ -1,0 +1,70 @@
+"""Runs `mainstay`, and builds the programs that it is given to test."""
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from support import binary
+
+TESTS = Path(__file__).resolve().parents[1]
+BUILD_WITHIN_S = 600
+
+
+def environment(**more: str) -> dict[str, str]:
+    return {name: value for name, value in os.environ.items() if not name.startswith("TEMPORAL_")} | {"MAINSTAY_BIN": binary()} | more
+
+
+def mainstay(*words: object, cwd: Path | None = None, within_s: float = 300, **variables: str) -> subprocess.CompletedProcess[str]:
+    command = [binary(), *map(str, words)]
+    with subprocess.Popen(command, cwd=cwd, env=environment(**variables), stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
+        try:
+            out, err = process.communicate(timeout=within_s)
+        finally:
+            # Unlike SIGKILL, this lets it end what it has started.
+            process.terminate()
+    return subprocess.CompletedProcess(command, process.returncode, out, err)
+
+
+def python(name: str) -> list[str]:
+    return [sys.executable, str(TESTS / "testing" / f"{name}.py")]
+
+
+def build(*words: object, inside: Path) -> None:
+    if not shutil.which(str(words[0])):
+        pytest.skip(f"there is no {words[0]} here")
+    subprocess.run(list(map(str, words)), cwd=inside, check=True, timeout=BUILD_WITHIN_S)
+
+
+class Programs:
+    """Each is built once, when a test asks for it."""
+
+    def __init__(self, scratch: Path) -> None:
+        self.scratch = scratch
+        self.built: dict[tuple[str, str], list[str]] = {}
+
+    def command(self, language: str, name: str) -> list[str]:
+        if (language, name) not in self.built:
+            builders = {"python": python, "go": self.go, "typescript": self.typescript, "java": self.java}
+            self.built[language, name] = builders[language](name)
+        return self.built[language, name]
+
+    def go(self, name: str, module: Path = TESTS / "go") -> list[str]:
+        build("go", "build", "-o", self.scratch / name, f"./{name}", inside=module)
+        return [str(self.scratch / name)]
+
+    def typescript(self, name: str) -> list[str]:
+        folder = TESTS / "typescript"
+        build(folder / "node_modules/.bin/tsc", inside=folder)
+        # Bundling the workflows takes several times as long as a run.
+        command = ["node", str(folder / f"build/{name}.js"), str(self.scratch / f"{name}.bundle.js")]
+        build(*command, "bundle", inside=folder)
+        return command
+
+    def java(self, name: str) -> list[str]:
+        folder, classpath = TESTS / "java/secured", self.scratch / "classpath"
+        build("mvn", "-q", "-B", "compile", "dependency:build-classpath", f"-Dmdep.outputFile={classpath}", inside=folder)
+        classes = f"{folder / 'target/classes'}:{classpath.read_text().strip()}"
+        return ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", classes, f"mainstay.{name.title()}"]

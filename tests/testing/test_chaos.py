@@ -1,0 +1,78 @@
+"""`mainstay test` finds planted bugs, and raises no alarm about correct code."""
+
+import os
+import re
+import shlex
+from pathlib import Path
+from xml.etree import ElementTree
+
+import pytest
+from programs import TESTS, Programs, mainstay, python
+from support.long_suite import LONG, long
+
+EXAMPLES = TESTS.parent / "examples"
+SEEDS = 200 if LONG else 6
+
+# Those that need a delay to show also fail without faults on a machine that is busy with other suites.
+BUGS = [
+    ("python", "activity_not_idempotent", "Order", "again|overlap"),
+    ("python", "state_not_carried_over", "Squares", "suggest"),
+    ("go", "map_order", "Prices", "forget|redo"),
+    pytest.param("python", "signal_lost_at_continue_as_new", "Mailbox", "race|late", marks=long),
+    pytest.param("go", "wall_clock", "Reminder", "forget|redo", marks=long),
+    pytest.param("go", "signal_lost_at_close", "Poll", "race|late", marks=long),
+    pytest.param("typescript", "local_activity_not_idempotent", "booking", "redo", marks=long),
+    pytest.param("typescript", "unfinished_update_handler", "shop", "late", marks=long),
+    pytest.param("typescript", "assumed_order", "quotes", "late", marks=long),
+    pytest.param("java", "random_branch", "Campaign", "forget|redo", marks=long),
+    pytest.param("java", "global_variable", "Visit", "forget|redo", marks=long),
+    pytest.param("java", "attempts_overwrite", "Document", "overlap", marks=long),
+]
+
+
+@pytest.mark.parametrize(("language", "bug", "workflow", "kinds"), BUGS)
+def test_a_planted_bug_is_found_shrunk_and_repeated(programs: Programs, tmp_path: Path, language: str, bug: str, workflow: str, kinds: str) -> None:
+    repeats = 10 if LONG else 2
+    ran = mainstay("test", "--repeats", repeats, "--junit", "report.xml", "--", *programs.command(language, "planted"), bug, cwd=tmp_path, within_s=900)
+    print(ran.stdout)
+    assert ran.returncode == 1 and ran.stdout.startswith("without faults: passed"), ran.stdout + ran.stderr
+    assert re.search(rf"^  {workflow} \S+: ", ran.stdout, re.M)
+    faults = re.findall(r"^  fault +(\w+):", ran.stdout, re.M)
+    assert 1 <= len(faults) <= 2 and any(re.fullmatch(kinds, kind) for kind in faults)
+    repeat, failed = re.search(r"^  repeat +mainstay (.*?) +# failed (\d+) of", ran.stdout, re.M).groups()
+    assert int(failed) >= repeats - 1
+    failures = [case for case in ElementTree.parse(tmp_path / "report.xml").iter("testcase") if case.find("failure") is not None]
+    assert workflow in failures[-1].get("name") and repeat in failures[-1].find("failure").text
+    if bug == "activity_not_idempotent":
+        assert 'differing result: {"charged":40}, without faults {"charged":20}' in ran.stdout
+        again = mainstay(*shlex.split(repeat), cwd=tmp_path)
+        assert again.returncode == 1 and "differing result" in again.stdout, again.stdout
+
+
+def passes(command: list[str], directory: Path, *flags: object, seeds: int = SEEDS) -> None:
+    ran = mainstay("test", "--seeds", seeds, "--jobs", min(os.cpu_count(), 4) + 1, *flags, "--", *command, cwd=directory, within_s=3000)
+    assert ran.returncode == 0 and re.search(rf"^{seeds} seeds passed, with [1-9]", ran.stdout, re.M), ran.stdout[-3000:] + ran.stderr
+    print(ran.stdout.splitlines()[-1])
+    assert not list(directory.iterdir())
+
+
+@pytest.mark.parametrize("language", ["python", "go", pytest.param("typescript", marks=long), pytest.param("java", marks=long)])
+def test_the_fixed_twins_pass(programs: Programs, tmp_path: Path, language: str) -> None:
+    passes([*programs.command(language, "planted"), "fixed"], tmp_path)
+
+
+@long
+def test_the_fixed_twins_pass_with_lost_answers(tmp_path: Path) -> None:
+    passes([*python("planted"), "fixed"], tmp_path, "--rough", seeds=20)
+
+
+@long
+@pytest.mark.parametrize("example", sorted(path.parent.name for path in EXAMPLES.glob("go/*/main.go")))
+def test_the_examples_pass(programs: Programs, tmp_path: Path, example: str) -> None:
+    passes(programs.go(example, EXAMPLES / "go"), tmp_path)
+
+
+def test_a_spared_activity_gets_no_faults(tmp_path: Path) -> None:
+    command = [*python("planted"), "activity_not_idempotent"]
+    assert mainstay("test", "--seeds", 4, "--only", "again", "--repeats", 0, "--", *command, cwd=tmp_path).returncode == 1
+    assert mainstay("test", "--seeds", 4, "--only", "again", "--spare", "charge", "--", *command, cwd=tmp_path).returncode == 0

@@ -1,0 +1,95 @@
+"""`mainstay workflow fork`."""
+
+import asyncio
+import re
+import subprocess
+from collections.abc import AsyncIterator
+
+import changed
+import pytest
+from programs import mainstay
+from support import Server
+from temporalio.api.enums.v1 import EventType
+from temporalio.api.workflowservice.v1 import UnpauseWorkflowExecutionRequest
+from temporalio.client import Client, WorkflowHandle, WorkflowHistory
+
+ORIGINAL = "nothing-closed"
+
+
+@pytest.fixture(scope="module")
+async def history(source: Server) -> WorkflowHistory:
+    client = await Client.connect(source.address)
+    async with changed.worker(client):
+        await changed.order(client, "nothing", "closed")
+    return await client.get_workflow_handle(ORIGINAL).fetch_history()
+
+
+@pytest.fixture(scope="module")
+async def target(source: Server) -> AsyncIterator[Client]:
+    client = await Client.connect(source.address, namespace="forks")
+    async with changed.worker(client):
+        yield client
+
+
+async def fork(source: Server, *flags: object) -> subprocess.CompletedProcess[str]:
+    return await asyncio.to_thread(mainstay, "workflow", "fork", ORIGINAL, "--address", source.address, *flags)
+
+
+def activities(history: WorkflowHistory) -> list[str]:
+    scheduled = (event.activity_task_scheduled_event_attributes for event in history.events)
+    return [attributes.activity_type.name for attributes in scheduled if attributes.activity_id]
+
+
+def first(history: WorkflowHistory, kind: EventType.ValueType) -> int:
+    return next(event.event_id for event in history.events if event.event_type == kind)
+
+
+async def finish(run: WorkflowHandle, history: WorkflowHistory, event: int) -> str:
+    """Signals are applied again, and an update is its caller's to repeat."""
+    if event < first(history, EventType.EVENT_TYPE_WORKFLOW_EXECUTION_UPDATE_ACCEPTED):
+        await run.execute_update("rate")
+    return await asyncio.wait_for(run.result(), 60)
+
+
+async def test_a_fork_at_every_event_ends_as_the_original_did(source: Server, history: WorkflowHistory, target: Client) -> None:
+    for event in history.events:
+        ran = await fork(source, "--at", event.event_id, "--to-namespace", "forks", "--run", "--reapply")
+        assert ran.returncode == 0, f"{event.event_id}: {ran.stderr}"
+        kept = int(re.search(rf"^{ORIGINAL} goes on .* from event (\d+)", ran.stdout, re.M).group(1))
+        assert kept == event.event_id or f"not from event {event.event_id}: " in ran.stdout
+        run = target.get_workflow_handle(ORIGINAL)
+        assert await finish(run, history, kept) == "rated", ran.stdout
+        assert activities(await run.fetch_history()) == activities(history), ran.stdout
+    assert await (await Client.connect(source.address)).get_workflow_handle(ORIGINAL).fetch_history() == history
+
+
+async def test_a_fork_on_another_server_waits_until_it_is_unpaused(source: Server, history: WorkflowHistory) -> None:
+    at = first(history, EventType.EVENT_TYPE_ACTIVITY_TASK_SCHEDULED)
+    with Server() as other:
+        client = await Client.connect(other.address)
+        async with changed.worker(client):
+            ran = await fork(source, "--at", at, "--to", other.address, "--reapply")
+            assert ran.returncode == 0 and "activities that run again: reserve" in ran.stdout, ran.stdout + ran.stderr
+            assert f"temporal workflow unpause -w {ORIGINAL} -n default --address {other.address}" in ran.stdout
+            run = client.get_workflow_handle(ORIGINAL)
+            await asyncio.sleep(0.5)
+            assert first(await run.fetch_history(), EventType.EVENT_TYPE_WORKFLOW_EXECUTION_PAUSED) > at
+            assert activities(await run.fetch_history()) == ["reserve"]
+            again = await fork(source, "--at", at, "--to", other.address)
+            assert again.returncode == 1 and ORIGINAL in again.stderr, "an open workflow is never replaced"
+            await client.workflow_service.unpause_workflow_execution(UnpauseWorkflowExecutionRequest(namespace="default", workflow_id=ORIGINAL))
+            assert await finish(run, history, at) == "rated"
+
+
+@pytest.mark.parametrize(
+    ("flags", "message"),
+    [
+        (["--at", 4], "--repeat-effects"),
+        (["--at", 4, "--as", "copy"], "--repeat-effects"),
+        (["--at", 999, "--to-namespace", "forks"], "there is no event 999"),
+        (["--at", 4, "--to-namespace", "missing"], "missing"),
+    ],
+)
+async def test_a_refusal_says_why(source: Server, history: WorkflowHistory, flags: list[object], message: str) -> None:
+    ran = await fork(source, *flags)
+    assert ran.returncode == 1 and message in ran.stderr, ran.stderr

@@ -1,0 +1,118 @@
+"""`mainstay replay`, against the SDKs' own replayers."""
+
+import asyncio
+import json
+import os
+import pty
+import re
+import subprocess
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from xml.etree import ElementTree
+
+import pytest
+from programs import Programs, environment, mainstay
+from support import Server, binary
+from temporalio.client import Client, WorkflowHistory
+
+ALL = ("--query", "WorkflowType != 'Shipment'")
+RUNS = 52
+
+
+@dataclass
+class Recorded:
+    address: str
+    worker: list[str]
+
+    def replay(self, *flags: object, **variables: str) -> subprocess.CompletedProcess[str]:
+        return mainstay("replay", "--address", self.address, *flags, "--", *self.worker, **variables)
+
+    def ask(self, task: str, **variables: str) -> str:
+        env = environment(TEMPORAL_ADDRESS=self.address, **variables)
+        return subprocess.run([*self.worker, task], env=env, stdout=subprocess.PIPE, text=True, check=True, timeout=200).stdout
+
+    def histories(self) -> dict[str, WorkflowHistory]:
+        async def read():
+            client = await Client.connect(self.address)
+            return {history.workflow_id: history async for history in client.list_workflows().map_histories()}
+
+        return asyncio.run(read())
+
+
+@pytest.fixture(scope="module", params=["python", "go"])
+def recorded(request: pytest.FixtureRequest, programs: Programs) -> Iterator[Recorded]:
+    with Server() as server:
+        recorded = Recorded(server.address, programs.command(request.param, "changed"))
+        recorded.ask("record")
+        yield recorded
+
+
+only_python = pytest.mark.parametrize("recorded", ["python"], indirect=True)
+
+
+def test_unchanged_code_replays_and_nothing_is_run_or_written(recorded: Recorded, tmp_path: Path) -> None:
+    before = recorded.histories()
+    ran = recorded.replay(*ALL, ACTIVITY_WITNESS=str(tmp_path / "witness"))
+    assert ran.returncode == 0 and ran.stdout.startswith(f"{RUNS} runs: {RUNS} replay, 0 do not"), ran.stdout + ran.stderr
+    assert not (tmp_path / "witness").exists()
+    assert recorded.histories() == before
+
+
+def test_every_change_is_found_that_the_sdk_finds(recorded: Recorded, tmp_path: Path) -> None:
+    of_sdk = +Counter(json.loads(recorded.ask("replayer", CHANGED="1").splitlines()[-1]))
+    assert len(of_sdk) >= 20 and "nothing" not in of_sdk
+    ran = recorded.replay(*ALL, "--junit", tmp_path / "report.xml", CHANGED="1")
+    assert ran.returncode == 1, ran.stdout + ran.stderr
+    found = Counter()
+    for count, change in re.findall(r"^  (\d+) \S (\w+): ", ran.stdout, re.M):
+        found[change] += int(count)
+    print(f"the SDK finds {len(of_sdk)} changes in {of_sdk.total()} runs, the check {len(found)} in {found.total()}")
+    assert not of_sdk - found and "nothing" not in found, ran.stdout
+    assert found["activity_added_before_wait"] == 2, "in the open run it is behind the last event"
+    cases = ElementTree.parse(tmp_path / "report.xml").iter("testcase")
+    assert {case.get("name") for case in cases if case.find("failure") is not None} == set(found)
+
+
+@only_python
+def test_running_workflows_are_the_default_and_a_limit_is_kept(recorded: Recorded) -> None:
+    assert recorded.replay().stdout.startswith(f"{RUNS // 2} runs: ")
+    assert recorded.replay("--limit", 3).stdout.startswith("3 runs: ")
+
+
+@only_python
+def test_files_are_checked_without_a_source(recorded: Recorded, tmp_path: Path) -> None:
+    histories = recorded.histories()
+    for name in ["nothing-open", "nothing-closed", "timer_added-open"]:
+        (tmp_path / f"{name}.json").write_text(histories[name].to_json())
+    ran = mainstay("replay", "--files", tmp_path, "--", *recorded.worker, CHANGED="1")
+    assert ran.returncode == 1 and "3 runs: 2 replay, 1 do not" in ran.stdout and "timer_added-open.json" in ran.stdout, ran.stdout + ran.stderr
+    (tmp_path / "broken.json").write_text('{"events": [')
+    ran = mainstay("replay", "--files", tmp_path, "--", *recorded.worker)
+    assert ran.returncode == 2 and "broken.json" in ran.stderr, ran.stderr
+
+
+@only_python
+def test_a_query_is_answered_as_of_an_earlier_event(recorded: Recorded) -> None:
+    events = recorded.histories()["nothing-closed"].events
+    at = {event.activity_task_scheduled_event_attributes.activity_type.name: event.event_id for event in events}
+    for activity, stage in [("reserve", "new"), ("pack", "reserved"), ("report", "packed"), ("archive", "rated")]:
+        ran = recorded.replay("-w", "nothing-closed", "--at", at[activity], "--ask", "status")
+        assert (ran.returncode, ran.stdout) == (0, f'"{stage}"\n'), ran.stderr
+    ran = recorded.replay("-w", "nothing-closed", "--at", 999, "--ask", "status")
+    assert ran.returncode == 2 and f"events 1 to {len(events)}" in ran.stderr
+    ran = recorded.replay("-w", "nothing-closed", "--ask", "missing")
+    assert ran.returncode == 1 and "the query failed" in ran.stderr
+
+
+@only_python
+def test_a_terminal_shows_progress(recorded: Recorded) -> None:
+    screen, terminal = pty.openpty()
+    try:
+        command = [binary(), "replay", "--address", recorded.address, "--", *recorded.worker]
+        subprocess.run(command, env=environment(), stdout=subprocess.DEVNULL, stderr=terminal, check=True, timeout=120)
+        assert re.search(rb"\r\d+ checked, 0 do not replay, \d+ a second", os.read(screen, 4096))
+    finally:
+        os.close(screen)
+        os.close(terminal)
