@@ -4,6 +4,7 @@ import asyncio
 import uuid
 
 import pytest
+from temporalio.api.workflowservice.v1 import RegisterNamespaceRequest
 
 from shop import QUEUE, Order, Stocktaking
 
@@ -105,6 +106,30 @@ async def test_pending_activity_and_cancel(ui, page, client, worker, name):
     await off(acts)
     with pytest.raises(Exception):
         await order.result()
+
+
+async def test_fork_and_unpause(ui, page, client, worker, name):
+    await (await client.start_workflow(Order.run, args=[name], id=name, task_queue=QUEUE)).result()
+    await client.workflow_service.register_namespace(
+        RegisterNamespaceRequest(namespace="forks", workflow_execution_retention_period={"seconds": 86_400}))
+
+    def fork_into(namespace: str):
+        page.go(f"{ui}/namespaces/default/workflows/{name}")
+        page.click("#history .quiet summary")
+        page.click("#history [data-fork]")
+        assert page.js("document.querySelector('#fork input[name=event]').value") == "4"
+        page.type("#fork input[name=namespace]", namespace)
+        page.leaves(lambda: page.click("#fork .primary"))
+
+    def forks():
+        fork_into("forks")
+        assert "This is the fork" in page.text(".done") and "Paused" in page.text("#summary-title")
+        assert page.js("location.pathname").startswith(f"/namespaces/forks/workflows/{name}/")
+        page.click(".actions button", "Unpause")
+        page.leaves(lambda: page.click("#unpause .primary"))
+        assert "Running" in page.text("#summary-title")
+
+    await off(forks)
 
 
 async def test_terminate_reset_and_delete(ui, page, client, worker, name):

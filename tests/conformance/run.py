@@ -28,7 +28,7 @@ import grpc
 HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent))
 
-from support import Server, free_port  # noqa: E402 (the line above makes it importable)
+from support import Server, TimeSkippingServer, free_port  # noqa: E402 (the line above makes it importable)
 
 SEARCH_ATTRIBUTES = {
     "CustomKeywordField": "Keyword", "CustomTextField": "Text", "CustomIntField": "Int",
@@ -38,11 +38,12 @@ SEARCH_ATTRIBUTES = {
 """What Temporal had when it was recorded."""
 
 DYNAMIC_CONFIG = {
+    "frontend.WorkflowTimeSkippingEnabled": "false",
     "matching.maxDeployments": "10000",
     "matching.wv.VersionDrainageStatusVisibilityGracePeriod": '"15s"',
     "matching.wv.VersionDrainageStatusRefreshInterval": '"1s"',
 }
-"""What it was told besides, so that versions of workers drain within seconds."""
+"""Its default where `start-dev` has another, and what it was told besides, so that versions of workers drain within seconds."""
 
 SWITCHES = {
     "frontend.WorkflowPauseEnabled": "true",
@@ -52,6 +53,7 @@ SWITCHES = {
     "frontend.workflowRulesAPIsEnabled": "true",
     "activity.enableCallbacks": "true",
     "system.enableCancelActivityWorkerCommand": "true",
+    "frontend.WorkflowTimeSkippingEnabled": "true",
 }
 """For a second server, since other scenarios show that these are off by default."""
 
@@ -127,7 +129,7 @@ def start(stack: ExitStack, args: argparse.Namespace, scratch: Path, switches: d
 def needs_switches(selection: list[str]) -> bool:
     """Whether any of the selected scenarios needs the second server."""
     listed = subprocess.run([sys.executable, "-m", "conformance", "list", *selection], cwd=HERE, stdout=subprocess.PIPE, text=True, check=True)
-    return any(re.search(r"\[needs .*\b(workflow_pause|nexus_|workflow_rules|worker_commands|activity_callbacks)", line) for line in listed.stdout.splitlines())
+    return any(re.search(r"\[needs .*\b(workflow_pause|nexus_|workflow_rules|workflow_clock|worker_commands|activity_callbacks)", line) for line in listed.stdout.splitlines())
 
 
 def replay(
@@ -192,6 +194,8 @@ def main() -> int:
             if needs_switches(selection):
                 switched = start(stack, args, scratch / "pause", SWITCHES, args.log and f"{args.log}.pause")
                 second = ["--pause-address", switched[0], "--nexus", *switched]
+            if not args.cluster:
+                second += ["--test-server", stack.enter_context(TimeSkippingServer()).address]
         report = Path(args.json).resolve() if args.json else scratch / "report.json"
         results, unset = replay(args, selection, rules, address, http, second, report)
     return judge(results, unset, rules["gated"], rules.get("differs", {}))

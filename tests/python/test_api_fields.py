@@ -16,7 +16,7 @@ from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.message import Message
 from raw_calls import take_task
 from support import Server
-from test_compatibility_page import ALL_FEATURES, NAMESPACE, OFF, PAGE, SUPPORTED, assert_current, methods, states
+from test_compatibility_page import ALL_FEATURES, AS_IN_PRODUCTION, NAMESPACE, OFF, PAGE, SUPPORTED, assert_current, methods, states
 
 DECISIONS = tomllib.loads(Path(__file__).with_name("api_fields.toml").read_text())
 FIELDS_PAGE = PAGE.with_name("api-fields.md")
@@ -94,7 +94,7 @@ class Api:
 @pytest.fixture(scope="module")
 def api(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Api]:
     log = tmp_path_factory.mktemp("fields") / "log"
-    with Server(*ALL_FEATURES, "--namespace", "other", log=log) as server, grpc.insecure_channel(server.address) as channel:
+    with Server(*ALL_FEATURES, *AS_IN_PRODUCTION, "--namespace", "other", log=log) as server, grpc.insecure_channel(server.address) as channel:
         yield Api(channel)
 
 

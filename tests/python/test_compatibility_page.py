@@ -32,6 +32,9 @@ ALL_FEATURES = ["--dynamic-config-value", "frontend.WorkflowPauseEnabled=true", 
                 "--dynamic-config-value", "frontend.workflowRulesAPIsEnabled=true"]
 """Turns on what is off by default."""
 
+AS_IN_PRODUCTION = ["--dynamic-config-value", "frontend.WorkflowTimeSkippingEnabled=false"]
+"""Turns off what only `start-dev` has by default."""
+
 ALWAYS_REFUSED = re.compile("is disabled on this namespace|not configured for visibility archival|cannot be found in clusters cache")
 """Temporal's texts for a feature that it has not been configured for. Here they are the answer to every request."""
 
@@ -94,7 +97,7 @@ def probe(*settings: str) -> dict[str, str]:
 @cache
 def states() -> dict[str, str]:
     """The state of each method, by what a server does with the default settings and with all features."""
-    default, enabled = probe(), probe(*ALL_FEATURES)
+    default, enabled = probe(*AS_IN_PRODUCTION), probe(*ALL_FEATURES)
     assert len(default) > 100
     return {name: state if state == enabled[name] else OFF for name, state in default.items()}
 

@@ -1,6 +1,6 @@
 """What the Python suites share: finding the server's binary, running it, ending it."""
 
 from .ports import dev_cluster_port, free_port
-from .server import Server, binary
+from .server import Server, TimeSkippingServer, binary
 
-__all__ = ["Server", "binary", "dev_cluster_port", "free_port"]
+__all__ = ["Server", "TimeSkippingServer", "binary", "dev_cluster_port", "free_port"]

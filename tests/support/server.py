@@ -127,3 +127,11 @@ class Server:
             return ""
         lines = Path(self.log).read_text(errors="replace").splitlines()[-20:]
         return "; its last lines:\n  " + "\n  ".join(lines)
+
+
+class TimeSkippingServer(Server):
+    """A `mainstay server start-test` process."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._command = [binary(), "server", "start-test", "--port", str(self.port)]

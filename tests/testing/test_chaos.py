@@ -72,6 +72,12 @@ def test_the_examples_pass(programs: Programs, tmp_path: Path, example: str) -> 
     passes(programs.go(example, EXAMPLES / "go"), tmp_path)
 
 
+def test_a_failure_that_does_not_repeat_is_not_shrunk(programs: Programs, tmp_path: Path) -> None:
+    third_run_fails = 'echo >> runs; "$@" && test $(wc -l < runs) != 3'
+    ran = mainstay("test", "--", "sh", "-c", third_run_fails, "sh", *programs.command("go", "planted"), "fixed", cwd=tmp_path)
+    assert ran.returncode == 1 and "flaky" in ran.stdout and "failed 0 of 3 times" in ran.stdout and "shrinking" not in ran.stdout, ran.stdout
+
+
 def test_a_spared_activity_gets_no_faults(tmp_path: Path) -> None:
     command = [*python("planted"), "activity_not_idempotent"]
     assert mainstay("test", "--seeds", 4, "--only", "again", "--repeats", 0, "--", *command, cwd=tmp_path).returncode == 1

@@ -65,6 +65,19 @@ async def test_back_offs_are_skipped_and_attempts_are_not(env: WorkflowEnvironme
     assert await env.client.execute_workflow(Retries.run, id="retries", task_queue=QUEUE) == 3
 
 
+async def test_an_activity_sleeps_in_skipped_time() -> None:
+    async with await WorkflowEnvironment.start_time_skipping(test_server_existing_path=binary()) as env:
+
+        @activity.defn(name="third_attempt")
+        async def sleeps() -> None:
+            await env.sleep(30)
+
+        began = await env.get_current_time()
+        async with Worker(env.client, task_queue=QUEUE, workflows=[Retries], activities=[sleeps], workflow_runner=UnsandboxedWorkflowRunner()):
+            assert await env.client.execute_workflow(Retries.run, id="sleeps", task_queue=QUEUE) == 0
+        assert await env.get_current_time() - began >= timedelta(seconds=30)
+
+
 async def test_lists_and_search_attributes_follow_the_clock(env: WorkflowEnvironment) -> None:
     attributes = {"Plan": IndexedValueType.INDEXED_VALUE_TYPE_KEYWORD}
     await env.client.operator_service.add_search_attributes(AddSearchAttributesRequest(namespace="default", search_attributes=attributes))

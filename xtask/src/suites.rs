@@ -87,7 +87,7 @@ impl Suite {
 ///
 /// Those of the workspace follow each other. Cargo does one thing at a time in a build directory, and a compiler of low
 /// priority that held its lock would make a suite wait in the place of one that could run.
-pub const SUITES: [Suite; 20] = [
+pub const SUITES: [Suite; 21] = [
     Suite { priority: Priority::Low, needs: Needs::Nothing, ..Suite::of_workspace("simulator", simulator) },
     Suite::of_workspace("compile rust", compile_rust).prepares(&["rust"]),
     Suite::of_workspace("compile tools", compile_tools).prepares(&["fuzz", "bench"]).after(&["compile rust"]),
@@ -115,6 +115,7 @@ pub const SUITES: [Suite; 20] = [
     })
     .after(&["typescript"]),
     Suite::of_server("released", with_releases).after(&["compile released"]),
+    Suite::of_server("testing", |server, counts| pytest(server, &["tests/testing"], counts)),
     Suite::of_server("go", go),
     Suite::of_server("kill", |server, counts| pytest(server, &["tests/python/kill"], counts)),
     Suite::of_server("conformance of a cluster", |server, counts| {
@@ -173,6 +174,9 @@ pub fn long() -> Result<(), Failure> {
     deployed.args(["tests/packages/test_kubernetes.py", "tests/packages/test_manual.py::test_cluster"]);
     deployed.args(["tests/python/test_archive_stores.py", "tests/python/cluster/test_large_payloads.py"]);
     run(deployed.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), LONG_WITHIN)?;
+    let mut planted = in_venv(&PYTEST);
+    planted.args(["-s", "tests/testing/test_chaos.py"]);
+    run(planted.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), LONG_WITHIN)?;
     let mut conformance = Command::new("tests/venv");
     conformance.args(["python", "tests/conformance/run.py", "--cluster"]);
     run(conformance.env("MAINSTAY_BIN", &binary), LONG_WITHIN)?;

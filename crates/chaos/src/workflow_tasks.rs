@@ -96,6 +96,8 @@ impl<R: Runtime> Chaos<R> {
         let cause = cause.unwrap_or_else(|| if task.messages.is_empty() { "event" } else { "update" }.into());
         let label = format!("task after {cause}");
         let (place, timeout) = (chain.counts.peek(&label), run.task_timeout);
+        // A cause that has a number mostly comes once.
+        let place = if label.contains('#') && place.ends_with(" #1") { label.clone() } else { place };
         state.tasks.insert(task.task_token.clone(), Task { execution, label, place: place.clone(), timeout });
         Some(place)
     }

@@ -12,6 +12,8 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Request, Response};
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::Frame;
+use mainstay_api::wire::{Known, decode_request};
+
 use prost::Message;
 use tonic::body::Body;
 use tonic::{Code, Status};
@@ -52,14 +54,10 @@ impl RawCall {
     /// The request.
     ///
     /// # Errors
-    /// If it is none of this type.
-    pub fn request<Q: Message + Default>(&self) -> Result<Q, Status> {
-        decoded(self.message.clone())
+    /// If it is none of this type, or exceeds a limit.
+    pub fn request<Q: Known>(&self) -> Result<Q, Status> {
+        Ok(decode_request(self.message.clone())?)
     }
-}
-
-fn decoded<M: Message + Default>(message: Bytes) -> Result<M, Status> {
-    M::decode(message).map_err(|error| Status::internal(format!("grpc: error unmarshalling request: {error}")))
 }
 
 pub(crate) type Server = Arc<dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
@@ -89,7 +87,8 @@ impl Next {
     /// Its refusal.
     pub async fn call<A: Message + Default>(&self, method: &str, request: &impl Message) -> Result<A, Status> {
         let call = RawCall { service: SERVICE.into(), method: method.into(), message: request.encode_to_vec().into() };
-        decoded(self.forward(call).await?)
+        A::decode(self.forward(call).await?)
+            .map_err(|error| Status::internal(format!("the answer to {method}: {error}")))
     }
 
     /// The same with another deadline for each call.

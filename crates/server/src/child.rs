@@ -83,12 +83,20 @@ impl Child {
         let length = self.output.metadata().map_or(0, |it| it.len());
         let mut bytes = vec![0; length.min(TAIL_BYTES) as usize];
         let _unreadable = self.output.read_exact_at(&mut bytes, length.saturating_sub(TAIL_BYTES));
-        let text = String::from_utf8_lossy(&bytes);
+        let text = without_colors(&String::from_utf8_lossy(&bytes));
         let lines: Vec<&str> = text.lines().collect();
         let last: String =
             lines[lines.len().saturating_sub(TAIL_LINES)..].iter().map(|line| format!("\n    {line}")).collect();
         if last.is_empty() { "; it printed nothing".into() } else { format!("; its last output:{last}") }
     }
+}
+
+/// Some SDKs color their log also in a file.
+fn without_colors(text: &str) -> String {
+    let mut parts = text.split("\x1b[");
+    let first = parts.next().unwrap_or_default();
+    let rest = parts.map(|part| part.split_once(|c: char| c.is_ascii_alphabetic()).map_or(part, |(_, text)| text));
+    std::iter::once(first).chain(rest).collect()
 }
 
 fn not_started(command: &Command, error: &io::Error) -> Failure {

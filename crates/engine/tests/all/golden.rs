@@ -53,9 +53,11 @@ fn the_first_level_is_what_the_first_release_does() {
     let early = folder("golden-level-1");
     let is_recording = std::env::var_os("MAINSTAY_RECORD").is_some();
     let mut wrong = Vec::new();
-    // At that level no endpoint, callback or standalone operation reaches a log.
-    let needs_level_3 =
-        |file: &PathBuf| file.file_name().is_some_and(|name| name.to_string_lossy().starts_with("nexus_"));
+    // At that level no endpoint, callback, standalone operation, clock or fork reaches a log.
+    let needs_level_3 = |file: &PathBuf| {
+        file.file_name()
+            .is_some_and(|name| ["nexus_", "clock_", "fork"].iter().any(|it| name.to_string_lossy().starts_with(it)))
+    };
     for file in scripts(&folder("golden")).into_iter().filter(|file| !needs_level_3(file)) {
         let newest = fs::read_to_string(&file).unwrap();
         let fresh = support::script::run(features::FIRST, &newest);
@@ -109,11 +111,10 @@ fn every_kind_has_a_script() {
 /// Above every number of the enumerations that are looked at.
 const EVENTS_END: i32 = 200;
 /// How the names of events begin that are never written: of what is to come, and of what Temporal itself only reserves.
-const NO_EVENT_YET: [&str; 4] = [
+const NO_EVENT_YET: [&str; 3] = [
     "WORKFLOW_EXECUTION_UPDATE_REJECTED",
     "WORKFLOW_PROPERTIES_MODIFIED_EXTERNALLY",
     "ACTIVITY_PROPERTIES_MODIFIED_EXTERNALLY",
-    "WORKFLOW_EXECUTION_TIME_SKIPPING_TRANSITIONED",
 ];
 /// Causes that no script can show: that workers choose and the server only copies, that a frontend or a limit of 2,000 brings
 /// about (`limits.rs`), that end the run instead of its task, and of what is to come.

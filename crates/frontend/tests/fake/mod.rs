@@ -368,7 +368,7 @@ impl Service for Fake {
         _: Duration,
     ) -> Result<Option<ActivityTaskStarted>, Error> {
         let token = Some(Self::token(Kind::ActivityTask));
-        Ok(Some(ActivityTaskStarted { token, response: Some(Default::default()) }))
+        Ok(Some(ActivityTaskStarted { skipped_ns: 0, token, response: Some(Default::default()) }))
     }
 
     async fn complete_workflow_task(

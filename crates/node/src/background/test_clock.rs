@@ -35,13 +35,16 @@ pub struct TestClock {
 
 #[derive(Default)]
 struct State {
+    /// Those of clients.
     locks: u32,
+    /// Sleeps that cancel one lock each. As in Temporal's test server a running activity counts as a lock, so it can sleep in skipped time.
+    unlocking_sleeps: u32,
     /// By when they end.
     sleepers: BTreeMap<i64, Vec<Sleeper>>,
 }
 
 struct Sleeper {
-    locks_again: bool,
+    unlocked: bool,
     done: oneshot::Sender<()>,
 }
 
@@ -72,7 +75,10 @@ impl TestClock {
     /// # Errors
     /// If there is none.
     pub fn unlock(&self) -> Result<(), Error> {
-        lock(&self.state).unlock()?;
+        let mut state = lock(&self.state);
+        let unbalanced =
+            || Error::FailedPrecondition("time skipping was unlocked more often than it was locked".into());
+        state.locks = state.locks.checked_sub(1).ok_or_else(unbalanced)?;
         self.changed.notify_one();
         Ok(())
     }
@@ -80,35 +86,26 @@ impl TestClock {
     /// The answer resolves at this time. `unlocked`: one lock is taken away until then, also if nobody waits for the answer.
     ///
     /// # Errors
-    /// If the time is too far away, or there is no lock to take.
+    /// If the time is too far away.
     pub fn sleep_until(&self, end: Timestamp, unlocked: bool) -> Result<oneshot::Receiver<()>, Error> {
         if end.as_nanos() >= SKIPS_UNTIL_NS {
             return Err(Error::invalid("a sleep must end before the year 2200"));
         }
         let (done, ended) = oneshot::channel();
         let mut state = lock(&self.state);
-        if unlocked {
-            state.unlock()?;
-        }
-        state.sleepers.entry(end.as_nanos()).or_default().push(Sleeper { locks_again: unlocked, done });
+        state.unlocking_sleeps += u32::from(unlocked);
+        state.sleepers.entry(end.as_nanos()).or_default().push(Sleeper { unlocked, done });
         self.changed.notify_one();
         Ok(ended)
     }
 }
 
 impl State {
-    fn unlock(&mut self) -> Result<(), Error> {
-        let unbalanced =
-            || Error::FailedPrecondition("time skipping was unlocked more often than it was locked".into());
-        self.locks = self.locks.checked_sub(1).ok_or_else(unbalanced)?;
-        Ok(())
-    }
-
     /// Ends the sleeps up to a time. Answers when the next one ends.
     fn wake(&mut self, until_ns: i64) -> Option<i64> {
         while let Some(due) = self.sleepers.first_entry().filter(|due| *due.key() <= until_ns) {
             for sleeper in due.remove() {
-                self.locks += u32::from(sleeper.locks_again);
+                self.unlocking_sleeps -= u32::from(sleeper.unlocked);
                 let _gone = sleeper.done.send(());
             }
         }
@@ -121,7 +118,9 @@ impl State {
 struct Rows {
     /// Their log positions.
     applied: Vec<Option<Bytes>>,
+    /// Other than activities that run.
     has_work: bool,
+    running_activities: u32,
     next_timer_ns: Option<i64>,
 }
 
@@ -150,10 +149,11 @@ fn step<R: Runtime>(node: &Node<R>, clock: &TestClock, rows: &mut Rows) -> Resul
     let mut control = lock(&clock.state);
     // What fires within a sleep has fired when it ends.
     let next_sleep_ns = control.wake(rows.next_timer_ns.map_or(now_ns, |due_ns| now_ns.min(due_ns - 1)));
-    if control.locks > 0 {
+    if control.locks > control.unlocking_sleeps {
         let left = next_sleep_ns.map_or(SLEEP_MAX, |end_ns| span(end_ns.saturating_sub(now_ns)).unwrap_or_default());
         return Ok(left.clamp(LOOK_EVERY, SLEEP_MAX));
     }
+    let is_quiet = is_quiet && rows.running_activities <= control.unlocking_sleeps - control.locks;
     let next_ns = next_sleep_ns.into_iter().chain(rows.next_timer_ns).min();
     let Some(next_ns) = next_ns.filter(|ns| is_quiet && *ns > now_ns && *ns < SKIPS_UNTIL_NS) else {
         return Ok(LOOK_EVERY);
@@ -191,7 +191,12 @@ fn read_shard(shard: &Shard, rows: &mut Rows) -> Result<(), StorageError> {
             return true;
         }
         rows.next_timer_ns = Some(rows.next_timer_ns.map_or(row.due_ns, |ns| ns.min(row.due_ns)));
-        rows.has_work |= shard.read(|store| is_timer_of_running_task(store, &row)).unwrap_or(true);
+        let is_running = shard.read(|store| is_timer_of_running_task(store, &row)).unwrap_or(true);
+        if row.kind() == Kind::Activity {
+            rows.running_activities += u32::from(is_running);
+        } else {
+            rows.has_work |= is_running;
+        }
         !rows.has_work
     })
 }

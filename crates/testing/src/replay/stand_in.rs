@@ -23,6 +23,9 @@ use super::Run;
 
 const POLL_MAX: Duration = Duration::from_secs(60);
 
+/// The SDKs on Temporal's core may drop a task that arrives while they evict its run, and count on a server to send it again. The wait doubles.
+const REDELIVER_AFTER: Duration = Duration::from_secs(1);
+
 /// What a worker said to a probe.
 #[derive(Debug)]
 pub(super) enum Answer {
@@ -65,6 +68,15 @@ struct Probe {
     answer: oneshot::Sender<Answer>,
 }
 
+impl Queue {
+    fn offer(&mut self, token: &Bytes) {
+        if !self.waiting.contains(token) {
+            self.waiting.insert(0, token.clone());
+            self.permits.add_permits(1);
+        }
+    }
+}
+
 impl State {
     fn queue(&mut self, name: &str) -> &mut Queue {
         let new =
@@ -92,17 +104,26 @@ impl StandIn {
     }
 
     pub(super) async fn ask(&self, run: &Run, mut task: PollWorkflowTaskQueueResponse) -> Result<Answer, NoAnswer> {
-        let (answer, answered) = oneshot::channel();
-        {
+        let (answer, mut answered) = oneshot::channel();
+        let token = {
             let mut state = lock(&self.state);
             state.last_token += 1;
-            task.task_token = format!("replay check {}", state.last_token).into();
-            let queue = state.queue(run.task_queue());
-            queue.waiting.insert(0, task.task_token.clone());
-            queue.permits.add_permits(1);
-            state.probes.insert(task.task_token.clone(), Probe { task, answer });
-        }
-        timeout(self.answer_within, answered).await.map_err(|_| NoAnswer)?.map_err(|_| NoAnswer)
+            let token = Bytes::from(format!("replay check {}", state.last_token));
+            task.task_token = token.clone();
+            state.probes.insert(token.clone(), Probe { task, answer });
+            token
+        };
+        let delivering = async {
+            let mut wait = REDELIVER_AFTER;
+            loop {
+                lock(&self.state).queue(run.task_queue()).offer(&token);
+                if let Ok(answer) = timeout(wait, &mut answered).await {
+                    return answer;
+                }
+                wait *= 2;
+            }
+        };
+        timeout(self.answer_within, delivering).await.map_err(|_| NoAnswer)?.map_err(|_| NoAnswer)
     }
 
     async fn answer(self: Arc<Self>, call: RawCall, next: Next) -> Result<Bytes, Status> {

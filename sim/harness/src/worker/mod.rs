@@ -23,7 +23,7 @@ use mainstay_api::temporal::command::v1::Command;
 use mainstay_api::temporal::command::v1::command::Attributes;
 use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::enums::v1::{QueryResultType, TaskQueueKind, WorkflowTaskFailedCause};
-use mainstay_api::temporal::history::v1::HistoryEvent;
+use mainstay_api::temporal::history::v1::{HistoryEvent, history_event::Attributes as Event};
 use mainstay_api::temporal::query::v1::WorkflowQueryResult;
 use mainstay_api::temporal::taskqueue::v1::{StickyExecutionAttributes, TaskQueue};
 use mainstay_api::temporal::workflowservice::v1 as api;
@@ -183,7 +183,12 @@ impl Worker {
         }
         coverage::met("workflow-task");
         // The task's own events are sure only when it completes, if it is a repeated one or one for updates alone.
-        let own = if task.attempt > 1 || !task.messages.is_empty() { 2 } else { 0 };
+        // Its event says so also where chaos shows every task as a first attempt.
+        let attempt = events.iter().rev().find_map(|event| match &event.attributes {
+            Some(Event::WorkflowTaskScheduledEventAttributes(it)) => Some(it.attempt),
+            _ => None,
+        });
+        let own = if attempt > Some(1) || !task.messages.is_empty() { 2 } else { 0 };
         self.ledger.saw(&execution, &raw[..raw.len().saturating_sub(own)]);
         oracle::never_early::timers(&self.ledger, &execution, &events);
         trace::event(format!(

@@ -28,6 +28,9 @@ const SLACK: Duration = Duration::from_secs(30);
 /// Each dropped answer costs a time-out.
 const ROUGH_SLACK: Duration = Duration::from_mins(10);
 
+/// A failure that does not show again in so many runs cannot be shrunk.
+const TRIES_BEFORE_SHRINKING: u16 = 3;
+
 const NO_WORKFLOW: &str = "the command passed, but no workflow reached a server of this run. Its tests must connect to \
     TEMPORAL_ADDRESS, or start their server from this binary; the in-process test environments of Go and Java never do";
 
@@ -191,13 +194,14 @@ impl Runner<'_> {
         let wanted = finding.map(|finding| (finding.symptom, finding.workflow.clone()));
         let mut search = Search { runner: self, wanted, began, runs: 0, last: None, error: None };
         let (mut faults, mut repeated): (Vec<Fault>, _) = (run.seen.faults.iter().cloned().collect(), (0, 0));
-        if self.flags.faults.is_none() && !faults.is_empty() {
-            print(format_args!("shrinking: {}", faults.len()));
-            faults = shrink(faults, finding.map(|finding| finding.workflow.0.as_str()), &mut search).await;
-            say(format_args!(" ({})", counted(search.runs, "run")));
-            for _ in 0..self.flags.repeats {
-                repeated = (repeated.0 + u16::from(search.try_once(&faults).await?), repeated.1 + 1);
-            }
+        let may_shrink = self.flags.faults.is_none() && !faults.is_empty();
+        if may_shrink && !search.shows_again(&faults).await? {
+            say(
+                "the same faults passed when they were tried again: it depends on timing, or the tests are flaky by themselves",
+            );
+            repeated = (0, TRIES_BEFORE_SHRINKING);
+        } else if may_shrink {
+            (faults, repeated) = search.most_reliable(faults, finding.map(|it| it.workflow.0.as_str())).await?;
         }
         search.error.map_or(Ok(()), Err)?;
         let (run, finding) = search.last.as_ref().map_or((run, finding), |(run, finding)| (run, finding.as_ref()));
@@ -227,6 +231,42 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
+    /// Answers few faults, and in how many of how many runs they failed again. Some places exist only in some runs, so if those miss one, the
+    /// other faults are shrunk too.
+    async fn most_reliable(
+        &mut self,
+        mut rest: Vec<Fault>,
+        workflow: Option<&str>,
+    ) -> Result<(Vec<Fault>, (u16, u16)), Failure> {
+        let (repeats, mut best) = (self.runner.flags.repeats, (Vec::new(), 0, None));
+        loop {
+            print(format_args!("shrinking: {}", rest.len()));
+            let fewest = shrink(rest.clone(), workflow, self).await;
+            say(format_args!(" ({})", counted(self.runs, "run")));
+            let mut failed = 0;
+            for _ in 0..repeats {
+                failed += u16::from(self.try_once(&fewest).await?);
+            }
+            rest.retain(|fault| !fewest.contains(fault));
+            if best.0.is_empty() || failed > best.1 {
+                best = (fewest, failed, self.last.take());
+            }
+            if failed == repeats || rest.is_empty() || self.shows(&rest).await != Some(true) {
+                self.last = best.2;
+                return Ok((best.0, (best.1, repeats)));
+            }
+        }
+    }
+
+    async fn shows_again(&mut self, faults: &[Fault]) -> Result<bool, Failure> {
+        for _ in 0..TRIES_BEFORE_SHRINKING {
+            if self.try_once(faults).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     async fn try_once(&mut self, faults: &[Fault]) -> Result<bool, Failure> {
         let Runner { flags, baseline, timeout, .. } = self.runner;
         let run = Run::of(flags, Faults::List(faults.iter().cloned().collect()), *timeout).await?;

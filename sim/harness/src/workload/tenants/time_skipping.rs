@@ -13,7 +13,7 @@ use mainstay_api::temporal::command::v1::{
 };
 use mainstay_api::temporal::common::v1::{RetryPolicy, TimeSkippingConfig, WorkflowExecution};
 use mainstay_api::temporal::enums::v1::{CommandType, EventType};
-use mainstay_api::temporal::failure::v1::Failure;
+use mainstay_api::temporal::failure::v1::{ApplicationFailureInfo, Failure, failure::FailureInfo};
 use mainstay_api::temporal::history::v1::{HistoryEvent, history_event::Attributes as Event};
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::Prng;
@@ -224,7 +224,8 @@ async fn run_activities(namespace: &Namespace) {
         let task = succeed!(namespace, stub.poll_activity_task_queue, poll);
         let task_token = task.task_token;
         if task.attempt == 1 {
-            let failure = Some(Failure::default());
+            let failure_info = Some(FailureInfo::ApplicationFailureInfo(ApplicationFailureInfo::default()));
+            let failure = Some(Failure { failure_info, ..Failure::default() });
             let request =
                 api::RespondActivityTaskFailedRequest { namespace: name(), task_token, failure, ..Default::default() };
             accept_late(namespace, retry!(namespace, stub.respond_activity_task_failed, request));
@@ -246,6 +247,10 @@ fn accept_late<T>(namespace: &Namespace, answer: Result<T, Status>) {
 /// Answers the paused fork, and how many events it has kept.
 async fn fork(namespace: &Namespace, events: &[HistoryEvent]) -> (WorkflowExecution, usize) {
     coverage::met("fork-workflow");
+    let mut events = events.to_vec();
+    if let Some(Event::WorkflowExecutionStartedEventAttributes(started)) = &mut events[0].attributes {
+        started.workflow_id = FORK.into();
+    }
     let history = History::new(events.iter().map(|event| event.encode_to_vec().into()).collect()).expect("a history");
     let kept = history.cut(draw(2..events.len() as u64 + 1) as usize).expect("it had a task").event;
     let request = ImportWorkflowRequest {

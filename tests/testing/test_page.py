@@ -1,0 +1,84 @@
+"""Follows docs/using/testing.md as a new user would."""
+
+import asyncio
+import os
+import re
+import shlex
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from programs import TESTS, environment, mainstay
+from support import Server, binary
+from temporalio.client import Client
+
+PAGE = (TESTS.parent / "docs/using/testing.md").read_text()
+
+
+@pytest.fixture
+def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    for code, name in re.findall(r"```python\n(# (\w+\.py)\n.*?)```", PAGE, re.S):
+        (tmp_path / name).write_text(code)
+    (tmp_path / "bin").mkdir()
+    (tmp_path / "bin/mainstay").symlink_to(binary())
+    monkeypatch.setenv("PATH", os.pathsep.join([str(tmp_path / "bin"), str(Path(sys.executable).parent), os.environ["PATH"]]))
+    return tmp_path
+
+
+def follow(beginning: str, project: Path, addresses: dict[str, str]) -> int:
+    """Types a command of the page, and looks for the lines that stand below it."""
+    command, shown = re.search(rf"^\$ mainstay ({re.escape(beginning)}.*)\n((?:[^`].*\n)*)", PAGE, re.M).groups()
+    for written, real in addresses.items():
+        command, shown = command.replace(written, real), shown.replace(written, real)
+    ran = mainstay(*shlex.split(command), cwd=project)
+
+    def stable(text: str):
+        return re.sub(r"[0-9a-f-]{36}|\d+ a second| run \S{36}", "", text)
+
+    for line in shown.splitlines():
+        assert line == "…" or stable(line) in stable(ran.stdout), ran.stdout + ran.stderr
+    return ran.returncode
+
+
+def edit(project: Path, old: str, new: str) -> None:
+    code = (project / "order.py").read_text()
+    assert old in code
+    (project / "order.py").write_text(code.replace(old, new))
+
+
+def test_the_bug_is_found_and_fixed(project: Path) -> None:
+    assert follow("test --", project, {}) == 1
+    edit(project, "charges = []", "charges = {}")
+    edit(project, "charges.append(amount)", "charges[activity.info().workflow_run_id, activity.info().activity_id] = amount")
+    edit(project, "sum(charges)", "sum(charges.values())")
+    assert mainstay("test", "--seeds", 2, "--", "pytest", "test_order.py", cwd=project).returncode == 0
+
+
+def test_a_server_that_the_tests_start_gets_the_faults(project: Path) -> None:
+    ran = mainstay("test", "--only", "again", "--repeats", 0, "--", "pytest", "test_trial.py", cwd=project)
+    assert ran.returncode == 1 and 'Order order-2: differing result: {"charged":40}' in ran.stdout, ran.stdout + ran.stderr
+
+
+@pytest.fixture
+def production(project: Path) -> Iterator[dict[str, str]]:
+    async def order(address: str):
+        run = await (await Client.connect(address)).start_workflow("Order", 30, id="order-17", task_queue="orders")
+        while await run.query("status") != "on trial":
+            await asyncio.sleep(0.05)
+
+    with Server() as server:
+        with subprocess.Popen([sys.executable, "order.py"], cwd=project, env=environment(TEMPORAL_ADDRESS=server.address)) as worker:
+            try:
+                asyncio.run(order(server.address))
+            finally:
+                worker.kill()
+        yield {"prod:7233": server.address}
+
+
+def test_a_running_order_is_asked_forked_and_replayed(project: Path, production: dict[str, str], source: Server) -> None:
+    assert follow("replay --address prod:7233 -w", project, production) == 0
+    assert follow("workflow fork", project, production | {"127.0.0.1:7233": source.address}) == 0
+    edit(project, "        charged =", '        await workflow.execute_activity("reserve", start_to_close_timeout=timedelta(seconds=10))\n        charged =')
+    assert follow("replay --address prod:7233 --", project, production) == 1
