@@ -1,9 +1,9 @@
 """What standalone activities cost a server.
 
-    MAINSTAY_BIN=release/mainstay PYTHONPATH=tests tests/venv python tests/python/activity_cost.py [COUNT]
+    MAINSTAY_BIN=release/mainstay PYTHONPATH=tests tests/venv python tests/python/activity_cost.py [COUNT [waiting]]
 
 Without a count: CPU of a standalone activity and of a workflow with one activity, side by side on one server. With a count: memory while so
-many are started, run and listed, each with a fairness key of its own in a queue with limits.
+many are started, run and listed, each with a fairness key of its own in a queue with limits. With `waiting` no worker takes them.
 """
 
 import asyncio
@@ -73,7 +73,7 @@ def resident_mib(server: Server) -> int:
     return int(status.split("VmRSS:")[1].split()[0]) >> 10
 
 
-def memory(server: Server, count: int) -> None:
+def memory(server: Server, count: int, has_worker: bool) -> None:
     """Over raw gRPC, since the SDK would take several times as long."""
     limit(server, "jobs")
     stub, ids = WorkflowServiceStub(grpc.insecure_channel(server.address)), {"namespace": "default", "task_queue": {"name": "jobs"}}
@@ -87,12 +87,14 @@ def memory(server: Server, count: int) -> None:
         numbers = range(first, min(count, first + step))
         for started in [stub.StartActivityExecution.future(start(number), timeout=60) for number in numbers]:
             started.result()
-        tasks = [task.result() for task in [stub.PollActivityTaskQueue.future(poll, timeout=60) for _ in numbers]]
+        tasks = [task.result() for task in [stub.PollActivityTaskQueue.future(poll, timeout=60) for _ in numbers if has_worker]]
         requests = (api.RespondActivityTaskCompletedRequest(task_token=task.task_token) for task in tasks)
         for completed in [stub.RespondActivityTaskCompleted.future(request, timeout=60) for request in requests]:
             completed.result()
         if numbers.stop * 10 // count > first * 10 // count:
-            print(f"{numbers.stop:9} run: {resident_mib(server)} MiB", flush=True)
+            print(f"{numbers.stop:9} {'run' if has_worker else 'wait'}: {resident_mib(server)} MiB", flush=True)
+    if not has_worker:
+        return
     request, listed = api.ListActivityExecutionsRequest(namespace="default", page_size=1000, query="ExecutionStatus = 'Completed'"), 0
     while listed == 0 or request.next_page_token:
         page = stub.ListActivityExecutions(request, timeout=60)
@@ -104,6 +106,6 @@ def memory(server: Server, count: int) -> None:
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as folder, Server(data_dir=Path(folder) / "data") as started_server:
         if sys.argv[1:]:
-            memory(started_server, int(sys.argv[1]))
+            memory(started_server, int(sys.argv[1]), sys.argv[2:] != ["waiting"])
         else:
             asyncio.run(cpu(started_server))

@@ -7,7 +7,7 @@ from datetime import timedelta
 from conftest import a_worker
 from temporalio import activity, workflow
 from temporalio.api.enums.v1 import EventType
-from temporalio.api.workflowservice.v1 import DescribeNamespaceRequest
+from temporalio.api.workflowservice.v1 import DescribeNamespaceRequest, PollActivityTaskQueueRequest, ShutdownWorkerRequest
 from temporalio.client import Client
 
 LOST = (EventType.EVENT_TYPE_WORKFLOW_TASK_TIMED_OUT, EventType.EVENT_TYPE_WORKFLOW_TASK_FAILED, EventType.EVENT_TYPE_ACTIVITY_TASK_TIMED_OUT)
@@ -47,3 +47,11 @@ async def test_an_idle_worker_stops_at_once(client: Client, task_queue: str) -> 
         await asyncio.sleep(1)
         begun = time.monotonic()
     assert time.monotonic() - begun < 5
+
+
+async def test_a_long_instance_key_and_a_large_last_heartbeat_are_taken_as_by_earlier_releases(client: Client, task_queue: str) -> None:
+    await client.start_activity("nothing", id=task_queue, task_queue=task_queue, start_to_close_timeout=timedelta(seconds=5))
+    poll = PollActivityTaskQueueRequest(namespace="default", task_queue={"name": task_queue}, worker_instance_key="k" * 5_000)
+    assert (await client.workflow_service.poll_activity_task_queue(poll)).activity_id == task_queue
+    heartbeat = {"worker_instance_key": task_queue, "worker_identity": "w" * 500_000}
+    await client.workflow_service.shutdown_worker(ShutdownWorkerRequest(namespace="default", worker_heartbeat=heartbeat))
