@@ -3,13 +3,14 @@
 from pathlib import Path
 
 import grpc
+import pytest
 from support import Server
 from temporalio.api.enums.v1 import TaskQueueType
 from temporalio.api.workflowservice import v1 as api
 from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceStub
 from wire_calls import until
 
-COUNT, AT_ONCE = 2_000, 200
+COUNT, AT_ONCE = 5_000, 200
 QUEUE = {"namespace": "default", "task_queue": {"name": "jobs"}}
 
 
@@ -28,14 +29,15 @@ def take(stub: WorkflowServiceStub, count: int) -> set[str]:
     return {poll.result().activity_id for poll in polls}
 
 
-def test_a_long_backlog_through_a_restart(tmp_path: Path) -> None:
-    server = Server("--shards", "1", data_dir=tmp_path / "data")
+@pytest.mark.parametrize("key", ["", "bulk"])
+def test_a_long_backlog_through_a_restart(tmp_path: Path, key: str) -> None:
+    server = Server(data_dir=tmp_path / "data")
     with server, grpc.insecure_channel(server.address) as channel:
         stub = WorkflowServiceStub(channel)
         for first in range(0, COUNT, AT_ONCE):
-            for started in [stub.StartActivityExecution.future(start(str(n)), timeout=30) for n in range(first, first + AT_ONCE)]:
+            for started in [stub.StartActivityExecution.future(start(str(n), fairness_key=key), timeout=30) for n in range(first, first + AT_ONCE)]:
                 started.result()
-        stub.StartActivityExecution(start("other key", fairness_key="other"), timeout=30)
+        stub.StartActivityExecution(start("other key", fairness_key=key and "other"), timeout=30)
         stub.StartActivityExecution(start("urgent", priority_key=1), timeout=30)
         await_backlog(stub, COUNT + 2)
     with server, grpc.insecure_channel(server.address) as channel:
@@ -43,8 +45,10 @@ def test_a_long_backlog_through_a_restart(tmp_path: Path) -> None:
         await_backlog(stub, COUNT + 2)
         assert take(stub, 1) == {"urgent"}
         taken = take(stub, 2)
-        assert "other key" in taken
+        assert "other key" in taken or not key
         for first in range(0, COUNT, AT_ONCE):
             taken |= take(stub, AT_ONCE - (first == 0))
-            assert taken == {"other key", *map(str, range(first + AT_ONCE))}
+            # Tasks with a key take their turns in the order in which the shards offer them.
+            assert key or taken >= set(map(str, range(first + AT_ONCE)))
+        assert taken == {"other key", *map(str, range(COUNT))}
         await_backlog(stub, 0)

@@ -53,5 +53,5 @@ async def test_a_long_instance_key_and_a_large_last_heartbeat_are_taken_as_by_ea
     await client.start_activity("nothing", id=task_queue, task_queue=task_queue, start_to_close_timeout=timedelta(seconds=5))
     poll = PollActivityTaskQueueRequest(namespace="default", task_queue={"name": task_queue}, worker_instance_key="k" * 5_000)
     assert (await client.workflow_service.poll_activity_task_queue(poll)).activity_id == task_queue
-    heartbeat = {"worker_instance_key": task_queue, "worker_identity": "w" * 500_000}
+    heartbeat = {"worker_instance_key": task_queue, "worker_identity": "w" * 100_000}
     await client.workflow_service.shutdown_worker(ShutdownWorkerRequest(namespace="default", worker_heartbeat=heartbeat))

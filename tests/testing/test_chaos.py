@@ -1,6 +1,5 @@
 """`mainstay test` finds planted bugs, and raises no alarm about correct code."""
 
-import os
 import re
 import shlex
 from pathlib import Path
@@ -49,8 +48,8 @@ def test_a_planted_bug_is_found_shrunk_and_repeated(programs: Programs, tmp_path
         assert again.returncode == 1 and "differing result" in again.stdout, again.stdout
 
 
-def passes(command: list[str], directory: Path, *flags: object, seeds: int = SEEDS) -> None:
-    ran = mainstay("test", "--seeds", seeds, "--jobs", min(os.cpu_count(), 4) + 1, *flags, "--", *command, cwd=directory, within_s=3000)
+def passes(command: list[str], directory: Path, *flags: object, seeds: int = SEEDS, jobs: int = 3) -> None:
+    ran = mainstay("test", "--seeds", seeds, "--jobs", jobs, *flags, "--", *command, cwd=directory, within_s=3000)
     assert ran.returncode == 0 and re.search(rf"^{seeds} seeds passed, with [1-9]", ran.stdout, re.M), ran.stdout[-3000:] + ran.stderr
     print(ran.stdout.splitlines()[-1])
     assert not list(directory.iterdir())
@@ -69,7 +68,8 @@ def test_the_fixed_twins_pass_with_lost_answers(tmp_path: Path) -> None:
 @long
 @pytest.mark.parametrize("example", sorted(path.parent.name for path in EXAMPLES.glob("go/*/main.go")))
 def test_the_examples_pass(programs: Programs, tmp_path: Path, example: str) -> None:
-    passes(programs.go(example, EXAMPLES / "go"), tmp_path)
+    # They mostly wait.
+    passes(programs.go(example, EXAMPLES / "go"), tmp_path, jobs=25)
 
 
 def test_a_failure_that_does_not_repeat_is_not_shrunk(programs: Programs, tmp_path: Path) -> None:

@@ -65,8 +65,9 @@ def test_a_server_that_the_tests_start_gets_the_faults(project: Path) -> None:
 def production(project: Path) -> Iterator[dict[str, str]]:
     async def order(address: str):
         run = await (await Client.connect(address)).start_workflow("Order", 30, id="order-17", task_queue="orders")
-        while await run.query("status") != "on trial":
-            await asyncio.sleep(0.05)
+        async for event in run.fetch_history_events(wait_new_event=True):
+            if event.HasField("timer_started_event_attributes"):
+                break
 
     with Server() as server:
         with subprocess.Popen([sys.executable, "order.py"], cwd=project, env=environment(TEMPORAL_ADDRESS=server.address)) as worker:

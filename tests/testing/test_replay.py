@@ -94,6 +94,17 @@ def test_files_are_checked_without_a_source(recorded: Recorded, tmp_path: Path) 
 
 
 @only_python
+@pytest.mark.parametrize("flags", [[], ["--queries-only"]])
+def test_many_files_of_one_run_do_not_meet_in_the_cache(recorded: Recorded, tmp_path: Path, flags: list[str]) -> None:
+    whole = recorded.histories()["nothing-closed"]
+    ends = [event.event_id for event in whole.events if event.HasField("activity_task_scheduled_event_attributes")]
+    for number, end in enumerate([len(whole.events), *reversed(ends)] * 5):
+        (tmp_path / f"{number:03}.json").write_text(WorkflowHistory(whole.workflow_id, whole.events[:end]).to_json())
+    ran = mainstay("replay", "--files", tmp_path, *flags, "--", *recorded.worker)
+    assert ran.returncode == 0 and f"{number + 1} replay, 0 do not" in ran.stdout, ran.stdout + ran.stderr
+
+
+@only_python
 def test_a_query_is_answered_as_of_an_earlier_event(recorded: Recorded) -> None:
     events = recorded.histories()["nothing-closed"].events
     at = {event.activity_task_scheduled_event_attributes.activity_type.name: event.event_id for event in events}

@@ -86,8 +86,8 @@ pub struct Workflow {
 pub struct Observation {
     /// By name, and by how many servers had a workflow of that name before.
     pub workflows: BTreeMap<(String, usize), Workflow>,
-    /// Those that struck.
-    pub faults: BTreeSet<Fault>,
+    /// Those that struck, by workflow and then by time. Shrinking prefers the first, whose places depend least on timing.
+    pub faults: Vec<Fault>,
 }
 
 impl Observation {
@@ -104,7 +104,7 @@ impl Observation {
                 fs::read(file)?.split(|byte| *byte == b'\n').filter_map(|line| serde_json::from_slice(line).ok())
             {
                 match note {
-                    Note::Fault(fault) => drop(all.faults.insert(fault)),
+                    Note::Fault(fault) => all.faults.push(fault),
                     Note::Run { workflow, workflow_type, workflow_id, run_id } => {
                         let known = workflows.entry(workflow).or_insert(Workflow {
                             workflow_type,
@@ -129,6 +129,9 @@ impl Observation {
                 all.workflows.insert((name, earlier), workflow);
             }
         }
+        let mut known = BTreeSet::new();
+        all.faults.retain(|fault| known.insert(fault.clone()));
+        all.faults.sort_by(|one, other| one.workflow.cmp(&other.workflow));
         Ok(all)
     }
 }

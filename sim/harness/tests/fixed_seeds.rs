@@ -144,6 +144,7 @@ const ONCE_FAILED: &[(Scenario, u64, &str)] = &[
     (Scenario::EngineBug, 290, "a replica that had refused an entry for its own hold was believed to have applied it"),
     (Scenario::EngineBug, 529, "a follower that had discarded what its leader applied answered a list"),
     (Scenario::LostMajority, 1461, "leaders on other nodes filled a full disk until its node stopped"),
+    (Scenario::Swarm, 700_223, "a snapshot was installed behind the end of a log that had overtaken it"),
 ];
 
 #[test]

@@ -13,7 +13,7 @@ use mainstay_runtime::{Instant, Runtime, Select2, select2};
 use mainstay_storage::{StateBatch, StorageError};
 use openraft::Raft;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::raft::{AppendEntriesResponse, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteResponse};
 use tokio::sync::Mutex;
 
 use crate::Machine;
@@ -511,6 +511,16 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
             self.rebuild(staged, position).await?;
             return Ok(snapshot::answer(&self.held_vote()));
         }
+        // Appends may have overtaken the transfer, and an install would take openraft's record of what is written backwards. If the log
+        // matches, this commits it, and the state is not needed. If not, it cuts what conflicts.
+        let last = self.log.tail().last();
+        if last > position.applied {
+            sometimes!("snapshot: log has passed the state that arrives");
+            let (prev_log_id, leader_commit) = (position.applied, position.applied);
+            let commit = AppendEntriesRequest { vote: end.vote, prev_log_id, entries: Vec::new(), leader_commit };
+            self.raft.append_entries(commit).await.map_err(said)?;
+        }
+
         let meta = SnapshotMeta { last_log_id: position.applied, last_membership: position.membership };
         let accepted = Snapshot { meta, snapshot: Data::Staged(staged) };
         let answer = self.raft.install_full_snapshot(end.vote, accepted).await.map_err(said)?;

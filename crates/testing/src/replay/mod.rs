@@ -81,7 +81,7 @@ impl Run {
 }
 
 impl StandIn {
-    /// Sends the probes one after the other, until one fails. `queries_only`: just the first, with which no code can have effects.
+    /// Sends the probes one after the other, until one fails. `queries_only`: just a query, with which no code can have effects.
     ///
     /// # Errors
     /// If the worker does not answer.
@@ -93,33 +93,49 @@ impl StandIn {
         {
             return Ok(Verdict::Pinned);
         }
-        let query = WorkflowQuery { query_type: STACK_TRACE.into(), ..WorkflowQuery::default() };
-        if let Answer::Failed(message) = self.ask(run, probes::query(run, *last, query)).await?
-            && (is_nondeterminism(&message) || !message.to_lowercase().replace('_', " ").contains("stack trace"))
-        {
-            return Ok(Verdict::Fails(message));
-        }
-        if queries_only {
-            return Ok(Verdict::Replays);
-        }
-        if let Some(task) = probes::last_waiting(&run.history, &tasks) {
+        // A query leaves the run in the worker's cache, so the only task that may follow it is one that goes on from there.
+        let waiting = probes::last_waiting(&run.history, &tasks).filter(|_| !queries_only);
+        if let Some(task) = waiting {
+            if let Some(message) = self.replay_by_query(run, task).await? {
+                return Ok(Verdict::Fails(message));
+            }
             match self.ask(run, probes::idle_task(run, task)).await? {
                 Answer::Failed(message) => return Ok(Verdict::Fails(message)),
                 Answer::Commands(commands) if !commands.is_empty() => {
                     return Ok(Verdict::Fails(format!(
-                        "the code goes on with {} where the history has nothing more",
+                        "the code goes on with {} where the history does not",
                         named(&commands)
                     )));
                 }
                 _ => {}
             }
         }
-        let Some(probe) = probes::closing_task(run, &tasks) else { return Ok(Verdict::Replays) };
-        Ok(match self.ask(run, probe).await? {
-            Answer::Failed(message) => Verdict::Fails(message),
-            Answer::Commands(commands) => compare(&run.history, *last, &commands),
-            Answer::Result(_) => Verdict::Replays,
-        })
+        let mut verdict = Verdict::Replays;
+        if let Some(probe) = probes::closing_task(run, &tasks).filter(|_| !queries_only) {
+            verdict = match self.ask(run, probe).await? {
+                Answer::Failed(message) => Verdict::Fails(message),
+                Answer::Commands(commands) => compare(&run.history, *last, &commands),
+                Answer::Result(_) => Verdict::Replays,
+            };
+        }
+        if matches!(verdict, Verdict::Fails(_)) || waiting.is_some_and(|task| task.last == last.last) {
+            return Ok(verdict);
+        }
+        Ok(self.replay_by_query(run, *last).await?.map_or(verdict, Verdict::Fails))
+    }
+
+    /// Answers why the history up to a task does not replay, if it does not.
+    async fn replay_by_query(&self, run: &Run, task: CompletedTask) -> Result<Option<String>, NoAnswer> {
+        let ask =
+            || self.query(run, task, WorkflowQuery { query_type: STACK_TRACE.into(), ..WorkflowQuery::default() });
+        let mut failure = ask().await?.err();
+        // The worker still had a longer history of this run from another file, and has dropped it now.
+        if failure.as_ref().is_some_and(|message| message.contains("Query expired")) {
+            failure = ask().await?.err();
+        }
+        Ok(failure.filter(|message| {
+            is_nondeterminism(message) || !message.to_lowercase().replace('_', " ").contains("stack trace")
+        }))
     }
 
     /// Asks a query of the run as it was behind a task. The inner error is the worker's.

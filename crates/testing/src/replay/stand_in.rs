@@ -23,7 +23,7 @@ use super::Run;
 
 const POLL_MAX: Duration = Duration::from_secs(60);
 
-/// The SDKs on Temporal's core may drop a task that arrives while they evict its run, and count on a server to send it again. The wait doubles.
+/// A worker may give up a poll just as it is answered, and counts on a server to send the task again. The wait doubles.
 const REDELIVER_AFTER: Duration = Duration::from_secs(1);
 
 /// What a worker said to a probe.

@@ -193,7 +193,7 @@ impl Runner<'_> {
         let began = Instant::now();
         let wanted = finding.map(|finding| (finding.symptom, finding.workflow.clone()));
         let mut search = Search { runner: self, wanted, began, runs: 0, last: None, error: None };
-        let (mut faults, mut repeated): (Vec<Fault>, _) = (run.seen.faults.iter().cloned().collect(), (0, 0));
+        let (mut faults, mut repeated) = (run.seen.faults.clone(), (0, 0));
         let may_shrink = self.flags.faults.is_none() && !faults.is_empty();
         if may_shrink && !search.shows_again(&faults).await? {
             say(
