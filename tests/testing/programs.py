@@ -4,6 +4,7 @@ import os
 import shutil
 import subprocess
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -25,6 +26,10 @@ def mainstay(*words: object, cwd: Path | None = None, within_s: float = 300, **v
         finally:
             # Unlike SIGKILL, this lets it end what it has started.
             process.terminate()
+            with suppress(subprocess.TimeoutExpired):
+                process.wait(30)
+            process.kill()
+
     return subprocess.CompletedProcess(command, process.returncode, out, err)
 
 

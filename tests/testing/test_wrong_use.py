@@ -3,6 +3,7 @@
 import asyncio
 import signal
 import subprocess
+import sys
 import time
 from pathlib import Path
 
@@ -63,6 +64,20 @@ def test_a_command_that_ends_without_a_workflow(command: list[str], tmp_path: Pa
     ran = mainstay(*command, "--", "sh", "-c", "sleep 600 & echo $! > pids", cwd=tmp_path)
     assert ran.returncode == 2 and ("no workflow reached" if command == ["test"] else "the worker ended") in ran.stderr, ran.stderr
     assert_nothing_is_left(tmp_path)
+
+
+LEAVES_WORKFLOWS_OPEN = """
+import os, grpc
+from temporalio.api.workflowservice.v1 import StartWorkflowExecutionRequest as Start, WorkflowServiceStub
+stub = WorkflowServiceStub(grpc.insecure_channel(os.environ["TEMPORAL_ADDRESS"]))
+for n in range(64):
+    stub.StartWorkflowExecution(Start(namespace="default", workflow_id=f"w{n}", workflow_type={"name": "T"}, task_queue={"name": "q"}))
+"""
+
+
+def test_workflows_that_stay_open_do_not_keep_their_server_busy(tmp_path: Path) -> None:
+    ran = mainstay("test", "--seeds", 1, "--", sys.executable, "-c", LEAVES_WORKFLOWS_OPEN, cwd=tmp_path, within_s=60)
+    assert ran.returncode == 0 and "64 workflows" in ran.stdout, ran.stdout + ran.stderr
 
 
 def test_tests_that_fail_without_faults(tmp_path: Path) -> None:

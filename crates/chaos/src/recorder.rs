@@ -10,7 +10,7 @@ use mainstay_api::temporal::workflowservice::v1::{
     GetWorkflowExecutionHistoryRequest, GetWorkflowExecutionHistoryResponse,
 };
 use mainstay_frontend::interceptor::Next;
-use mainstay_runtime::Runtime;
+use mainstay_runtime::{Instant, Runtime};
 use prost::Message;
 use tonic::Status;
 
@@ -20,6 +20,9 @@ use crate::workflows::Start;
 
 const METHOD: &str = "GetWorkflowExecutionHistory";
 const POLL_WITHIN: Duration = Duration::from_secs(60);
+
+/// Only a server that stops ends a long poll sooner without an event.
+const HELD_AT_LEAST: Duration = Duration::from_secs(1);
 /// A client hears of a run's end when the journal has it, or after so many milliseconds.
 const RECORDED_WITHIN_MS: usize = 500;
 
@@ -49,13 +52,17 @@ impl<R: Runtime> Chaos<R> {
             wait_new_event: true,
             ..Default::default()
         };
-        // An error means that the run was deleted, or that the server stops.
+        let mut asked = R::Instant::now();
+        // An error means that the run was deleted.
         while let Ok(mut page) = next.call::<GetWorkflowExecutionHistoryResponse>(METHOD, &request).await {
             self.show_suggestions(page.history.as_mut());
-            journal.events(&run_id, page.history.unwrap_or_default().events);
-            if page.next_page_token.is_empty() {
+            let events = page.history.unwrap_or_default().events;
+            let has_stopped = events.is_empty() && asked.elapsed() < HELD_AT_LEAST;
+            journal.events(&run_id, events);
+            if page.next_page_token.is_empty() || has_stopped {
                 break;
             }
+            asked = R::Instant::now();
             request.next_page_token = page.next_page_token;
         }
         self.state().workflows.recording.remove(&run_id);

@@ -17,7 +17,12 @@ import (
 func Basket(ctx workflow.Context) (int, error) {
 	var prices []int
 	isPaid := false
+	// An update that arrives together with signals runs before they are received, so it takes them itself.
+	added := workflow.GetSignalChannel(ctx, "add")
 	pay := func(workflow.Context) (int, error) {
+		for price := 0; added.ReceiveAsync(&price); {
+			prices = append(prices, price)
+		}
 		isPaid = true
 		sum := 0
 		for _, price := range prices {
@@ -26,7 +31,7 @@ func Basket(ctx workflow.Context) (int, error) {
 		return sum, nil
 	}
 	isPayable := func(workflow.Context) error {
-		if len(prices) == 0 {
+		if len(prices)+added.Len() == 0 {
 			return errors.New("the basket is empty")
 		}
 		return nil
@@ -37,7 +42,7 @@ func Basket(ctx workflow.Context) (int, error) {
 	workflow.Go(ctx, func(ctx workflow.Context) {
 		for {
 			var price int
-			workflow.GetSignalChannel(ctx, "add").Receive(ctx, &price)
+			added.Receive(ctx, &price)
 			prices = append(prices, price)
 		}
 	})
