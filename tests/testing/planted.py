@@ -1,6 +1,6 @@
 """Workflows with a bug that a server without faults does not show, and their tests.
 
-`planted.py BUG` tests the workflow with that bug, and `planted.py fixed` all workflows without theirs.
+`planted.py BUG` tests the workflow with that bug, and `planted.py fixed` all workflows without theirs. `planted.py work` is only the worker.
 """
 
 import asyncio
@@ -100,6 +100,8 @@ async def main(bug: str) -> None:
     tests = [activity_not_idempotent, signal_lost_at_continue_as_new, state_not_carried_over]
     runner = UnsandboxedWorkflowRunner()
     async with Worker(client, task_queue=QUEUE, workflows=[Order, Mailbox, Squares], activities=[charge, square], workflow_runner=runner):
+        if bug == "work":
+            await asyncio.Event().wait()
         await asyncio.gather(*(test(client, bug == "fixed") for test in tests if bug in ("fixed", test.__name__)))
 
 

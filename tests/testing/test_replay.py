@@ -97,7 +97,7 @@ def test_files_are_checked_without_a_source(recorded: Recorded, tmp_path: Path) 
 @pytest.mark.parametrize("flags", [[], ["--queries-only"]])
 def test_many_files_of_one_run_do_not_meet_in_the_cache(recorded: Recorded, tmp_path: Path, flags: list[str]) -> None:
     whole = recorded.histories()["nothing-closed"]
-    ends = [event.event_id for event in whole.events if event.HasField("activity_task_scheduled_event_attributes")]
+    ends = [event.event_id - 1 for event in whole.events if event.HasField("activity_task_started_event_attributes")]
     for number, end in enumerate([len(whole.events), *reversed(ends)] * 5):
         (tmp_path / f"{number:03}.json").write_text(WorkflowHistory(whole.workflow_id, whole.events[:end]).to_json())
     ran = mainstay("replay", "--files", tmp_path, *flags, "--", *recorded.worker)

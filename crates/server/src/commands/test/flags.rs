@@ -53,8 +53,8 @@ pub struct TestFlags {
     /// The port of the server, for tests that do not read TEMPORAL_ADDRESS. Default: a free one.
     #[arg(long, conflicts_with = "jobs")]
     pub port: Option<u16>,
-    /// How long one run of the command may take. Default: 30m without faults; with faults, ten times what that took plus
-    /// 30s.
+    /// How long one run of the command may take. Default: 30m without faults; with faults, ten times what that took (more
+    /// with --jobs), plus 30s and 2s for each workflow.
     #[arg(long, value_name = "DURATION", value_parser = durations::some_seconds)]
     pub timeout: Option<u64>,
     /// How long the search for fewer faults may take, for each failure.

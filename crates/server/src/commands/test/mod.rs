@@ -25,6 +25,9 @@ const CALM_TIMEOUT: Duration = Duration::from_mins(30);
 /// With faults a run may take so many times as long, and this much more.
 const SLOWER_MAX: u32 = 10;
 const SLACK: Duration = Duration::from_secs(30);
+
+/// Faults hold calls, and SDKs back off after them, however fast the tests are without.
+const HELD_PER_WORKFLOW: Duration = Duration::from_secs(2);
 /// Each dropped answer costs a time-out.
 const ROUGH_SLACK: Duration = Duration::from_mins(10);
 
@@ -144,7 +147,8 @@ impl Runner<'_> {
         }
         let took = runs.iter().map(|run| run.took).max().unwrap_or_default();
         self.baseline = Baseline::of(&runs[0].seen, &runs[1].seen, &self.flags.may_differ.iter().cloned().collect());
-        self.timeout = given.unwrap_or(took * SLOWER_MAX + slack);
+        let held = HELD_PER_WORKFLOW * u32::try_from(runs[0].seen.workflows.len()).unwrap_or(u32::MAX);
+        self.timeout = given.unwrap_or(took * (SLOWER_MAX + u32::from(self.flags.jobs) - 1) + held + slack);
         let workflows = counted(runs[0].seen.workflows.len(), "workflow");
         say(format_args!("{name}: passed, {workflows}, {} with the same result twice", self.baseline.compared()));
         self.cases.push(Case { name: name.into(), time: took, failure: None });
