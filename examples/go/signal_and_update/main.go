@@ -17,7 +17,7 @@ import (
 func Basket(ctx workflow.Context) (int, error) {
 	var prices []int
 	isPaid := false
-	// An update that arrives together with signals runs before they are received, so it takes them itself.
+	// Signals wait in their channel. A coroutine that took them might run after an update that arrives with them.
 	added := workflow.GetSignalChannel(ctx, "add")
 	pay := func(workflow.Context) (int, error) {
 		for price := 0; added.ReceiveAsync(&price); {
@@ -39,13 +39,6 @@ func Basket(ctx workflow.Context) (int, error) {
 	if err := workflow.SetUpdateHandlerWithOptions(ctx, "pay", pay, workflow.UpdateHandlerOptions{Validator: isPayable}); err != nil {
 		return 0, err
 	}
-	workflow.Go(ctx, func(ctx workflow.Context) {
-		for {
-			var price int
-			added.Receive(ctx, &price)
-			prices = append(prices, price)
-		}
-	})
 	err := workflow.Await(ctx, func() bool { return isPaid })
 	return len(prices), err
 }
