@@ -24,6 +24,8 @@ pub enum Note {
         control_queue: String,
         /// The encoded token that it has.
         token: Bytes,
+        /// When it started, in the shard's time.
+        started_ns: i64,
     },
     /// A workflow task timed out.
     WorkflowTaskTimedOut {

@@ -12,9 +12,6 @@ use prost::Message;
 
 use crate::status::{Answer, invalid, not_found};
 
-/// Reserved in `TaskToken`.
-const FENCE_FIELD: u32 = 15;
-
 /// Seals and opens what clients hold for us.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Seal(SealKey);
@@ -40,12 +37,9 @@ impl Seal {
         self.close(token).into()
     }
 
-    /// An activity's token. Its last 16 bytes are the fencing token: two big-endian times. They are a field that nobody here reads.
+    /// An activity's token. Its last 16 bytes are the fencing token.
     pub(crate) fn activity(self, token: &TaskToken, released_ns: i64, started_ns: i64) -> Bytes {
-        let mut body = token.encode_to_vec();
-        let fence = [released_ns.max(0).to_be_bytes(), started_ns.max(0).to_be_bytes()].concat();
-        prost::encoding::bytes::encode(FENCE_FIELD, &fence, &mut body);
-        self.0.close(&body).into()
+        self.0.close(&mainstay_node::fenced(token.encode_to_vec(), released_ns, started_ns)).into()
     }
 
     /// The id of the namespace that a task's token names, if the token is ours. The seal keeps no secret, so this proves nothing.

@@ -61,6 +61,7 @@ pub use nexus::completions::refusal_of;
 pub use node::Node;
 pub use service::Service;
 pub use shutdown::DRAIN_WITHIN;
+pub use workers::fencing::fenced;
 
 use mainstay_base::sync::lock;
 

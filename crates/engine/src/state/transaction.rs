@@ -141,6 +141,11 @@ impl<'a> Transaction<'a> {
         }
     }
 
+    /// A time of the run at hand since its last skip, as the shard's clock showed it.
+    pub(crate) fn shard_time(&self, run_ns: i64) -> i64 {
+        run_ns.saturating_sub(self.skipped_ns.get())
+    }
+
     /// Continues with the shard's clock.
     pub(crate) fn use_shard_clock(&self) {
         self.skipped_ns.set(0);

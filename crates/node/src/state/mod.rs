@@ -226,8 +226,8 @@ impl NodeState {
 
     fn noted(&self, note: Note) {
         match note {
-            Note::AttemptUnwanted { namespace_id, control_queue, token } => {
-                self.unwanted_attempts.add(namespace_id, control_queue, token)
+            Note::AttemptUnwanted { namespace_id, control_queue, token, started_ns } => {
+                self.unwanted_attempts.add(namespace_id, control_queue, (token, started_ns))
             }
             counted => self.meter.outcomes.noted(&self.registry, &counted),
         }

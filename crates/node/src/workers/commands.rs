@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use mainstay_api::temporal::common::v1::Payload;
 use mainstay_api::temporal::nexus::v1::{Request, StartOperationRequest, request::Variant};
 use mainstay_api::temporal::worker::v1::{CancelActivityCommand, WorkerCommand, worker_command};
@@ -13,6 +12,8 @@ use prost::Message;
 
 use crate::nexus::tasks;
 use crate::node::Node;
+use crate::state::unwanted_attempts::Attempt;
+use crate::workers::fencing::fenced;
 
 const SERVICE: &str = "temporal.api.nexusservices.workerservice.v1.WorkerService";
 const OPERATION: &str = "ExecuteCommands";
@@ -37,18 +38,20 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     while !node.is_stopped() {
         let _woken = node.within(R::Instant::now() + Duration::from_secs(60), unwanted.added.notified()).await;
         R::sleep(GATHER_FOR).await;
+        let released_ns = node.state().restored.record().map_or(0, |record| record.released_ns);
         for (queue, tokens) in unwanted.take() {
             for some in tokens.chunks(COMMANDS_MAX) {
-                drop(R::spawn(send(node.clone(), queue.clone(), cancellation::<R>(key, some))));
+                drop(R::spawn(send(node.clone(), queue.clone(), cancellation::<R>(key, released_ns, some))));
             }
         }
     }
 }
 
-fn cancellation<R: Runtime>(key: SealKey, tokens: &[Bytes]) -> Request {
-    let cancel = |token: &Bytes| WorkerCommand {
+/// A worker finds an activity by the very bytes of its token.
+fn cancellation<R: Runtime>(key: SealKey, released_ns: i64, tokens: &[Attempt]) -> Request {
+    let cancel = |(token, started_ns): &Attempt| WorkerCommand {
         r#type: Some(worker_command::Type::CancelActivity(CancelActivityCommand {
-            task_token: key.close(token).into(),
+            task_token: key.close(&fenced(token.to_vec(), released_ns, *started_ns)).into(),
         })),
     };
     let metadata = [("encoding", "binary/protobuf"), ("messageType", REQUEST_TYPE)];

@@ -4,6 +4,7 @@ pub(crate) mod busy_queues;
 pub(crate) mod commands;
 mod completion_pages;
 mod eager_activities;
+pub(crate) mod fencing;
 pub(crate) mod heartbeats;
 pub(crate) mod poll;
 pub(crate) mod send_offers;

@@ -108,6 +108,8 @@ pub(crate) fn push_cancellation(tx: &mut Transaction<'_>, activity: &ActivityRec
             namespace_id: tx.entity.namespace_id.clone(),
             control_queue: activity.control_queue.clone(),
             token: activity.token.clone(),
+
+            started_ns: tx.shard_time(activity.started_ns),
         });
     }
 }
