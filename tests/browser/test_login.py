@@ -71,6 +71,8 @@ async def test_who_may_only_look_sees_every_page_and_grey_buttons(site: Guarded,
     def looks():
         log_in(tab, site, key, run)
         buttons = tab.js("[...document.querySelectorAll('.actions button')].map(it => [it.innerText, it.disabled, it.title])")
+        # A fork only reads this namespace.
+        buttons.remove(["Fork", False, ""])
         assert len(buttons) == 6 and all(off and why == "needs the role write in default" for _, off, why in buttons), buttons
         assert tab.text(".lack") == "Disabled: needs the role write in default."
         assert tab.count("#terminate") == 0, "there is no form behind a grey button"
@@ -79,8 +81,14 @@ async def test_who_may_only_look_sees_every_page_and_grey_buttons(site: Guarded,
                      f"{below}/task-queues", f"{below}/task-queues/{QUEUE}", "/namespaces", below]:
             tab.go(site.ui + path)
             assert tab.count(".problem") == 0, (path, tab.text("main"))
-            assert tab.js("[...document.querySelectorAll('form[method=post]:not(.who) button:not([type=button])')].every(it => it.disabled)"), path
+            assert tab.js("[...document.querySelectorAll('form[method=post]:not(.who) button:not([type=button])')].every(it => it.disabled || it.closest('#fork'))"), path
         assert "Cluster" not in tab.text("nav")
+        tab.go(site.ui + run)
+        tab.click(".actions button", "Fork")
+        tab.js("document.querySelector('#fork input[name=event]').value = 2")
+        tab.type("#fork input[name=namespace]", "other")
+        tab.leaves(lambda: tab.click("#fork .primary"))
+        assert "admin" in tab.text(".problem")
 
     await asyncio.to_thread(looks)
 
