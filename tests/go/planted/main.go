@@ -25,7 +25,8 @@ func Price(item string) (int, error) { return cart[item], nil }
 
 func Prices(ctx workflow.Context, isFixed bool) (map[string]int, error) {
 	ctx = workflow.WithStartToCloseTimeout(ctx, 10*time.Second)
-	items := slices.Collect(maps.Keys(cart))
+	// A new map each time, as one that is decoded from an input.
+	items := slices.Collect(maps.Keys(maps.Collect(maps.All(cart))))
 	if isFixed {
 		slices.Sort(items)
 	}
