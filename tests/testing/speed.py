@@ -7,7 +7,7 @@ import asyncio
 import statistics
 import time
 
-from planted import QUEUE, Order, charge
+from planted import QUEUE, Mailbox, Order, charge
 from programs import mainstay, python
 from support import Server, binary
 from temporalio.client import Client
@@ -37,14 +37,21 @@ async def skipping() -> None:
 
 
 async def record(address: str) -> None:
-    client = await Client.connect(address)
-    async with Worker(client, task_queue=QUEUE, workflows=[Order], activities=[charge], workflow_runner=UnsandboxedWorkflowRunner()):
+    """Closed runs of Order, and open ones of Mailbox."""
+    client, runner = await Client.connect(address), UnsandboxedWorkflowRunner()
+
+    async def one(number: int) -> None:
+        mailbox = await client.start_workflow(Mailbox.run, args=[[], True], id=f"mailbox-{number}", task_queue=QUEUE)
+        await client.execute_workflow(Order.run, True, id=f"order-{number}", task_queue=QUEUE)
+        await mailbox.query(Mailbox.unread)
+
+    async with Worker(client, task_queue=QUEUE, workflows=[Order, Mailbox], activities=[charge], workflow_runner=runner):
         for first in range(0, HISTORIES, 50):
-            await asyncio.gather(*(client.execute_workflow(Order.run, True, id=str(n), task_queue=QUEUE) for n in range(first, first + 50)))
+            await asyncio.gather(*map(one, range(first, first + 50)))
 
 
-def replay_rate(address: str) -> float:
-    ran = mainstay("replay", "--address", address, "--query", "WorkflowType = 'Order'", "--", *python("planted"), "work")
+def replay_rate(address: str, workflow: str) -> float:
+    ran = mainstay("replay", "--address", address, "--query", f"WorkflowType = '{workflow}'", "--", *python("planted"), "work")
     assert ran.stdout.startswith(f"{HISTORIES} runs: {HISTORIES} replay"), ran.stdout + ran.stderr
     return float(ran.stdout.split("(")[1].split()[0])
 
@@ -53,4 +60,5 @@ if __name__ == "__main__":
     asyncio.run(skipping())
     with Server() as server:
         asyncio.run(record(server.address))
-        show("closed histories replayed a second", [replay_rate(server.address) for _ in range(ROUNDS)])
+        for state, workflow in [("open", "Mailbox"), ("closed", "Order")]:
+            show(f"{state} histories replayed a second", [replay_rate(server.address, workflow) for _ in range(ROUNDS)])

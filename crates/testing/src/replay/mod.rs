@@ -110,15 +110,21 @@ impl StandIn {
                 _ => {}
             }
         }
-        let mut verdict = Verdict::Replays;
+        let (mut verdict, mut is_covered) = (Verdict::Replays, waiting.is_some_and(|task| task.last == last.last));
         if let Some(probe) = probes::closing_task(run, &tasks).filter(|_| !queries_only) {
             verdict = match self.ask(run, probe).await? {
                 Answer::Failed(message) => Verdict::Fails(message),
-                Answer::Commands(commands) => compare(&run.history, *last, &commands),
+                Answer::Commands(commands) => {
+                    // In a task that only closes the run, a replay has nothing more to compare.
+                    let follows_waiting =
+                        tasks.iter().rev().nth(1).map(|task| task.last) == waiting.map(|task| task.last);
+                    is_covered = follows_waiting && last.last == last.completed + 1 && commands.len() == 1;
+                    compare(&run.history, *last, &commands)
+                }
                 Answer::Result(_) => Verdict::Replays,
             };
         }
-        if matches!(verdict, Verdict::Fails(_)) || waiting.is_some_and(|task| task.last == last.last) {
+        if is_covered || matches!(verdict, Verdict::Fails(_)) {
             return Ok(verdict);
         }
         Ok(self.replay_by_query(run, *last).await?.map_or(verdict, Verdict::Fails))
