@@ -8,6 +8,7 @@ import asyncio
 import json
 import os
 import sys
+import time
 from collections.abc import Sequence
 from datetime import timedelta
 from pathlib import Path
@@ -46,9 +47,11 @@ async def local(name: str) -> None:
 @workflow.defn
 class Shipment:
     is_due = False
+    first_task_s = 0.0
 
     @workflow.run
     async def run(self) -> None:
+        time.sleep(self.first_task_s)  # noqa: ASYNC251
         await workflow.wait_condition(lambda: self.is_due)
 
     @workflow.signal

@@ -4,6 +4,7 @@ import asyncio
 import re
 import subprocess
 from collections.abc import AsyncIterator
+from unittest import mock
 
 import changed
 import pytest
@@ -20,7 +21,9 @@ ORIGINAL = "nothing-closed"
 async def history(source: Server) -> WorkflowHistory:
     client = await Client.connect(source.address)
     async with changed.worker(client):
-        await changed.order(client, "nothing", "closed")
+        # The parent's signal then waits behind that task, so it stands later in the child's history than its time says.
+        with mock.patch.object(changed.Shipment, "first_task_s", 0.5):
+            await changed.order(client, "nothing", "closed")
     return await client.get_workflow_handle(ORIGINAL).fetch_history()
 
 

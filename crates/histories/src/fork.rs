@@ -7,7 +7,6 @@ use mainstay_api::RawHistory;
 use mainstay_api::admin::ImportWorkflowRequest;
 use mainstay_api::log::Fork;
 use mainstay_api::temporal::common::v1::WorkflowExecution;
-use mainstay_api::temporal::enums::v1::EventType;
 use mainstay_api::temporal::history::v1::{HistoryEvent, history_event::Attributes as A};
 use prost::Message;
 use tonic::{Code, Status};
@@ -143,9 +142,12 @@ async fn plan(source: &Place, request: &Request) -> Result<Vec<Part>, Status> {
             }
         }
         let mut events = detached(&history, cut.event, &workflow_id, parent_id.as_deref());
-        if request.reapplies_signals {
-            events.extend(later_signals(&history, cut.event, parent_id.is_some()));
-        }
+        events.extend(later_signals(
+            &history,
+            cut.event,
+            parent_id.is_some().then_some(event_ns),
+            request.reapplies_signals,
+        ));
         let execution = WorkflowExecution { workflow_id, run_id: String::new() };
         let activities = open.activities.into_values().collect();
         parts.push(Part {
@@ -211,11 +213,19 @@ fn detached(history: &History, last: usize, workflow_id: &str, parent_id: Option
     history.events().iter().zip(history.encoded()).take(last).map(detach).collect()
 }
 
-/// As events without an id, which an import writes behind its own. A forked child gets those of workflows from their forks.
-fn later_signals(history: &History, last: usize, is_child: bool) -> impl Iterator<Item = Bytes> {
-    let is_of_workflow = |event: &HistoryEvent| matches!(&event.attributes, Some(A::WorkflowExecutionSignaledEventAttributes(a)) if a.external_workflow_execution.is_some());
-    let signals =
-        history.events()[last..].iter().filter(|event| event.event_type() == EventType::WorkflowExecutionSignaled);
-    let signals = signals.filter(move |event| !(is_child && is_of_workflow(event)));
-    signals.map(|event| HistoryEvent { event_id: 0, ..event.clone() }.encode_to_vec().into())
+/// As events without an id, which an import writes behind its own. `child_ns`: when a child is forked. It keeps the signals that had arrived
+/// by then and waited behind a workflow task, since their senders were told so. Later ones of workflows come from their forks.
+fn later_signals(
+    history: &History,
+    last: usize,
+    child_ns: Option<i64>,
+    reapplies: bool,
+) -> impl Iterator<Item = Bytes> {
+    history.events().iter().zip(1..).skip(last).filter_map(move |(event, id)| {
+        let Some(A::WorkflowExecutionSignaledEventAttributes(signal)) = &event.attributes else { return None };
+        let has_arrived = child_ns.is_some_and(|ns| history.time_ns(id) <= ns);
+        let is_sent_again = child_ns.is_some() && signal.external_workflow_execution.is_some();
+        (has_arrived || reapplies && !is_sent_again)
+            .then(|| HistoryEvent { event_id: 0, ..event.clone() }.encode_to_vec().into())
+    })
 }
