@@ -5,7 +5,9 @@ import uuid
 from collections.abc import AsyncIterator
 from datetime import timedelta
 
+import nexusrpc
 import pytest
+from nexusrpc.handler import StartOperationContext, service_handler, sync_operation
 from support import binary
 from temporalio import activity, workflow
 from temporalio.api.enums.v1 import IndexedValueType
@@ -100,3 +102,33 @@ async def test_each_workflow_has_a_clock_of_its_own() -> None:
     async with await WorkflowEnvironment.start_time_skipping_v2(dev_server_existing_path=binary()) as env, worker(env.client):
         runs = [env.client.execute_workflow(Days.run, days, id=str(uuid.uuid4()), task_queue=QUEUE) for days in (2, 40)]
         assert await asyncio.gather(*runs, env.client.execute_workflow(Retries.run, id="retries", task_queue=QUEUE)) == [2, 40, 3]
+
+
+@nexusrpc.service
+class Deadlines:
+    told: nexusrpc.Operation[None, str]
+
+
+@service_handler(service=Deadlines)
+class DeadlinesHandler:
+    @sync_operation
+    async def told(self, context: StartOperationContext, _: None) -> str:
+        return context.headers["operation-timeout"]
+
+
+@workflow.defn
+class LateCall:
+    @workflow.run
+    async def run(self) -> str:
+        await workflow.sleep(30 * DAY)
+        deadlines = workflow.create_nexus_client(service=Deadlines, endpoint="deadlines")
+        return await deadlines.execute_operation(Deadlines.told, None, schedule_to_close_timeout=timedelta(minutes=1))
+
+
+async def test_a_nexus_handler_is_not_given_the_time_that_its_caller_skipped() -> None:
+    async with await WorkflowEnvironment.start_time_skipping_v2(dev_server_existing_path=binary()) as env:
+        await env.create_nexus_endpoint("deadlines", QUEUE)
+        runner, handlers = UnsandboxedWorkflowRunner(), [DeadlinesHandler()]
+        async with Worker(env.client, task_queue=QUEUE, workflows=[LateCall], nexus_service_handlers=handlers, workflow_runner=runner):
+            told = await env.client.execute_workflow(LateCall.run, id="late-call", task_queue=QUEUE)
+        assert 0 < float(told.removesuffix("ms")) <= 60_000

@@ -17,7 +17,7 @@ use crate::state::event::Attributes;
 use crate::state::run::Run;
 use crate::state::store::{EntityKey, Fault, Store};
 use crate::state::transaction::Transaction;
-use crate::state::updates;
+use crate::state::{run_clock, updates};
 use crate::workflow::start::{event_link, event_reference, request_reference};
 use crate::workflow::{lifecycle, report};
 use crate::{Answer, Context, Stop, empty, standalone_activity};
@@ -72,12 +72,21 @@ fn call_of(tx: &Transaction<'_>, row: &TaskRow) -> Answer<Option<Call>> {
     } else {
         let run = Run::load_open(tx, &row.run_id)?;
         let reference = event_reference(id, EventType::NexusOperationScheduled);
-        (in_workflow::find(tx, run.id, id)?, event_link(tx, &run, &namespace.name, reference))
+        let record = in_workflow::find(tx, run.id, id)?.map(|record| in_shard_time(&run, record));
+        (record, event_link(tx, &run, &namespace.name, reference))
     };
     Ok(record.and_then(|record| match row.kind() {
         Kind::NexusStart => has_row(&record.start).then_some(Call::Start(record, link)),
         _ => has_row(&given(&record.cancellation).attempts).then_some(Call::Cancel(record)),
     }))
+}
+
+/// The leader compares the operation's deadlines with its own clock.
+fn in_shard_time(run: &Run, mut operation: NexusOperationRecord) -> NexusOperationRecord {
+    for ns in [&mut operation.scheduled_ns, &mut operation.started_ns].into_iter().filter(|ns| **ns != 0) {
+        *ns = run_clock::shard_ns(&run.record, *ns);
+    }
+    operation
 }
 
 fn callback_of(tx: &Transaction<'_>, run: &Run, record: CallbackRecord, namespace: &str) -> Answer<Option<Call>> {
