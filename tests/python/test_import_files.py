@@ -183,3 +183,15 @@ async def test_a_cut_among_the_commands_of_a_task_is_repaired(bring: Import, cli
         assert imported[3].event_type == EventType.EVENT_TYPE_WORKFLOW_TASK_FAILED
     async with a_worker(client, task_queue, [Steps], [double]):
         assert [await client.get_workflow_handle(f"{task_queue}-{length}").result() for length in (4, 5)] == [24, 24]
+
+
+def test_a_cut_behind_a_nexus_command_is_repaired(bring: Import, workflow_id: str) -> None:
+    history = old_history()
+    for kind, attributes in [
+        ("WorkflowTaskStarted", {"scheduledEventId": 2}),
+        ("WorkflowTaskCompleted", {"scheduledEventId": 2, "startedEventId": 3}),
+        ("NexusOperationScheduled", {"endpoint": "billing", "service": "Billing", "operation": "charge", "workflowTaskCompletedEventId": 4}),
+    ]:
+        event = {"eventId": len(history["events"]) + 1, "eventTime": history["events"][0]["eventTime"], "eventType": kind}
+        history["events"].append({**event, f"{kind[0].lower()}{kind[1:]}EventAttributes": attributes})
+    assert "events 4 to 5 are left out" in done(bring(history, "-w", workflow_id, "--redo-last-task"))

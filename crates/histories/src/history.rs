@@ -172,7 +172,9 @@ impl History {
     }
 }
 
-fn is_closing_command(kind: E) -> bool {
+/// Whether this event is that of a command which closes the run.
+#[must_use]
+pub fn is_closing_command(kind: E) -> bool {
     matches!(
         kind,
         E::WorkflowExecutionCompleted

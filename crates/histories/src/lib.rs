@@ -8,4 +8,4 @@ mod history;
 
 pub use channel::Channel;
 pub use cut::Cut;
-pub use history::{CompletedTask, History};
+pub use history::{CompletedTask, History, is_closing_command};

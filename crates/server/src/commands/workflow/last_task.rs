@@ -3,30 +3,18 @@
 
 use mainstay_api::temporal::enums::v1::EventType;
 use mainstay_api::temporal::history::v1::HistoryEvent;
+use mainstay_histories::{History, is_closing_command};
 use prost::Message;
-
-/// The events that a workflow task's commands and messages write, right after its WorkflowTaskCompleted event.
-const OF_COMMANDS: [EventType; 13] = [
-    EventType::ActivityTaskScheduled,
-    EventType::ActivityTaskCancelRequested,
-    EventType::TimerStarted,
-    EventType::TimerCanceled,
-    EventType::MarkerRecorded,
-    EventType::StartChildWorkflowExecutionInitiated,
-    EventType::SignalExternalWorkflowExecutionInitiated,
-    EventType::RequestCancelExternalWorkflowExecutionInitiated,
-    EventType::UpsertWorkflowSearchAttributes,
-    EventType::WorkflowPropertiesModified,
-    EventType::WorkflowExecutionUpdateAccepted,
-    EventType::WorkflowExecutionUpdateRejected,
-    EventType::WorkflowExecutionUpdateCompleted,
-];
 
 /// The id of the last WorkflowTaskCompleted event, if only events of its commands follow it. Any other event after them
 /// shows that they are complete.
 pub fn unconfirmed(events: &[impl AsRef<[u8]>]) -> Option<usize> {
+    let last = HistoryEvent::decode(events.last()?.as_ref()).ok()?;
+    if is_closing_command(last.event_type()) {
+        return None;
+    }
     let decoded = events.iter().rev().map_while(|event| HistoryEvent::decode(event.as_ref()).ok());
-    let (after, event) = decoded.enumerate().find(|(_, event)| !OF_COMMANDS.contains(&event.event_type()))?;
+    let (after, event) = decoded.enumerate().find(|(_, event)| !History::is_of_command(event.event_type()))?;
     // The checks of the import refuse a history whose ids are not its positions.
     (event.event_type() == EventType::WorkflowTaskCompleted).then(|| events.len() - after)
 }
