@@ -41,7 +41,7 @@ pub use repairs::{Repair, repair};
 pub use state::event::ends_run;
 pub use state::requests::row_of_start;
 pub use state::run::listed_run;
-pub use state::run_clock::skipped_ns;
+pub use state::run_clock::{shard_ns, skipped_ns};
 pub use state::run_version::{named_in_any_form as version_named_by, of_tasks as versioning_of_tasks};
 pub use state::search_attributes;
 pub use state::store::{Change, EntityKey, Fault, MessageId, Row, Store, Table};

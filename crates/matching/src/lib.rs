@@ -23,6 +23,7 @@ mod scaling;
 mod types;
 mod window;
 
+pub use queue::effective_priority;
 pub use types::{
     Concurrency, Deployed, Event, Fairness, Limits, Output, Poller, PollerId, PollerInfo, QueueInfo, QueueKey,
     QueueKind, Task, TaskId, VersionKey, WorkerDetails, version_key,

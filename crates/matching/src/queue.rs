@@ -28,6 +28,12 @@ const LIMITING_SHOWN: Duration = Duration::from_secs(30);
 /// The rate that workers of Go's SDK ask for if their user has set none.
 const UNLIMITED_RATE: f64 = 100_000.0;
 
+/// The priority of a task that asks for this one; 0 asks for none.
+#[must_use]
+pub fn effective_priority(asked: i32) -> i32 {
+    if asked == 0 { PRIORITY_DEFAULT } else { asked.clamp(PRIORITY_FIRST, PRIORITY_LAST) }
+}
+
 /// A task's place in its queue: priority, then turn, then age, then id. Its lane decides nothing, since ids are unique.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Order {
@@ -40,8 +46,7 @@ pub struct Order {
 
 impl Order {
     fn of(task: &Task, lane: LaneNumber, turns: &mut [Turns; PRIORITIES]) -> Self {
-        let asked = if task.priority == 0 { PRIORITY_DEFAULT } else { task.priority };
-        let priority = asked.clamp(PRIORITY_FIRST, PRIORITY_LAST) as u8;
+        let priority = effective_priority(task.priority) as u8;
         let turns = turns.get_mut(usize::from(priority) - 1);
         let pass = turns.map_or(0, |turns| turns.next(task.fairness));
         Self { priority, pass, created: task.created, id: task.id, lane }

@@ -21,6 +21,12 @@ pub fn skipped_ns(record: &RunRecord) -> i64 {
     record.clock.as_ref().map_or(0, |clock| clock.skipped_ns)
 }
 
+/// What the shard's clock shows at this time of a run.
+#[must_use]
+pub fn shard_ns(record: &RunRecord, run_ns: i64) -> i64 {
+    run_ns.saturating_sub(skipped_ns(record))
+}
+
 /// The configuration in force.
 pub(crate) fn config(record: &RunRecord) -> Option<TimeSkippingConfig> {
     record.clock.as_ref()?.config.clone()

@@ -159,7 +159,7 @@ fn step<R: Runtime>(node: &Node<R>, clock: &TestClock, rows: &mut Rows) -> Resul
         return Ok(LOOK_EVERY);
     };
     state.dispatch.clock_stepped(node.0.clock.skip_to(next_ns));
-    (1..node.group_count()).filter_map(|group| state.group(group)).for_each(|it| it.next_timer.read_all_again());
+    (1..node.group_count()).filter_map(|group| state.group(group)).for_each(|it| it.next_timer.earlier.notify_one());
     Ok(Duration::ZERO)
 }
 

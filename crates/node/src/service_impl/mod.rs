@@ -469,7 +469,7 @@ impl<R: Runtime> Service for Node<R> {
     }
 
     fn released_ns(&self) -> i64 {
-        self.state().restored.record().map_or(0, |record| record.released_ns)
+        self.state().restored.released_ns()
     }
 
     fn restored_from(&self) -> Option<String> {

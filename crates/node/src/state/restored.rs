@@ -64,6 +64,11 @@ impl RestoreState {
         if self.was_restored.load(Ordering::Acquire) { lock(&self.record).clone() } else { None }
     }
 
+    /// When the cluster was released after its restore; 0 if it is held or was never restored.
+    pub(crate) fn released_ns(&self) -> i64 {
+        self.record().map_or(0, |record| record.released_ns)
+    }
+
     /// Returns when the cluster is not held.
     pub(crate) async fn released(&self) {
         loop {

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 
 use mainstay_api::record::{TaskRow, TaskVersioning};
 use mainstay_base::{Knob, sometimes};
-use mainstay_matching::{QueueKey, version_key};
+use mainstay_matching::{QueueKey, effective_priority, version_key};
 use tokio::sync::Notify;
 
 use crate::lock;
@@ -35,7 +35,7 @@ impl ClassId {
     fn of(row: &TaskRow) -> Self {
         let pinned = row.versioning.as_ref().filter(|it| it.pinned).and_then(|it| it.version.as_ref());
         let version = pinned.map_or(0, |version| version_key(&version.deployment_name, &version.build_id));
-        Self { priority: row.priority.clamp(0, 5), key: fairness_key(&row.fairness_key), version }
+        Self { priority: effective_priority(row.priority), key: fairness_key(&row.fairness_key), version }
     }
 
     fn shared(self) -> Self {

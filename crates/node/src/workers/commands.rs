@@ -38,7 +38,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     while !node.is_stopped() {
         let _woken = node.within(R::Instant::now() + Duration::from_secs(60), unwanted.added.notified()).await;
         R::sleep(GATHER_FOR).await;
-        let released_ns = node.state().restored.record().map_or(0, |record| record.released_ns);
+        let released_ns = node.state().restored.released_ns();
         for (queue, tokens) in unwanted.take() {
             for some in tokens.chunks(COMMANDS_MAX) {
                 drop(R::spawn(send(node.clone(), queue.clone(), cancellation::<R>(key, released_ns, some))));

@@ -372,7 +372,7 @@ impl Failures {
 }
 
 fn shard_time(record: &RunRecord, ns: i64) -> Timestamp {
-    Timestamp::from_nanos(ns.saturating_sub(mainstay_engine::skipped_ns(record)))
+    Timestamp::from_nanos(mainstay_engine::shard_ns(record, ns))
 }
 
 fn link_to(namespace: &Namespace, entity: &EntityKey, run: RunId, reason: &str) -> Option<Link> {

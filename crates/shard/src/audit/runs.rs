@@ -277,7 +277,7 @@ impl Run {
         what: &str,
     ) -> Result<(), StorageError> {
         let row = TimerRow {
-            due_ns: due_ns.saturating_sub(self.record.as_ref().map_or(0, mainstay_engine::skipped_ns)),
+            due_ns: self.record.as_ref().map_or(due_ns, |record| mainstay_engine::shard_ns(record, due_ns)),
             namespace_id: self.entity.namespace_id.clone(),
             workflow_id: self.entity.workflow_id.clone(),
             run_id: self.id.to_string(),

@@ -6,7 +6,7 @@ use mainstay_api::peer::offer::What;
 use mainstay_api::peer::{Offer, Spilled, spilled::Count};
 use mainstay_api::record::TaskRow;
 use mainstay_base::{Duration, Timestamp};
-use mainstay_matching::{QueueInfo, QueueKey, VersionKey};
+use mainstay_matching::{QueueInfo, QueueKey, VersionKey, effective_priority};
 
 use crate::state::matching::given::Given;
 use crate::state::matching::{Dispatch, versions};
@@ -17,7 +17,6 @@ use crate::{lock, peer_messages};
 const VALID_FOR: Duration = Duration::from_secs(5);
 /// As long as the window of the rates that the growth is added to.
 const GROWTH_WINDOW_S: f64 = 30.0;
-const PRIORITY_DEFAULT: i32 = 3;
 
 struct Report {
     counts: Vec<Count>,
@@ -68,7 +67,7 @@ impl SpilledTasks {
         for report in self.of(queue, now) {
             for count in report.counts.iter().filter(|count| version.is_none_or(|version| version == count.version)) {
                 let tasks = i64::try_from(count.tasks).unwrap_or(0);
-                let priority = if count.priority == 0 { PRIORITY_DEFAULT } else { count.priority };
+                let priority = effective_priority(count.priority);
                 info.backlog_count += tasks;
                 info.add_rate += report.growth * count.tasks as f64 / total(&report.counts).max(1) as f64;
                 match info.backlog_by_priority.iter_mut().find(|(known, ..)| *known == priority) {
