@@ -1,4 +1,5 @@
-"""One workflow under many type names. With CHANGED=1 each name makes the change to the code that it says.
+"""One workflow under many type names. With CHANGED=1 each name makes the change to the code that it says. SHIPMENT=patched or
+SHIPMENT=unpatched adds an activity to a task that had no commands.
 
 `changed.py` is the worker. `changed.py record` makes an open and a closed run of each type, and `changed.py replayer` prints for each type how
 many of them the SDK's own replayer refuses.
@@ -52,6 +53,8 @@ class Shipment:
     @workflow.run
     async def run(self) -> None:
         time.sleep(self.first_task_s)  # noqa: ASYNC251
+        if (added := os.environ.get("SHIPMENT")) and (added == "unpatched" or workflow.patched("weigh")):
+            await remote("weigh")
         await workflow.wait_condition(lambda: self.is_due)
 
     @workflow.signal
@@ -132,7 +135,8 @@ class Order:
 
 
 def worker(client: Client) -> Worker:
-    return Worker(client, task_queue=QUEUE, workflows=[Order, Shipment], activities=[step], workflow_runner=UnsandboxedWorkflowRunner())
+    runner, cached = UnsandboxedWorkflowRunner(), int(os.environ.get("CACHED_WORKFLOWS", "1000"))
+    return Worker(client, task_queue=QUEUE, workflows=[Order, Shipment], activities=[step], workflow_runner=runner, max_cached_workflows=cached)
 
 
 async def order(client: Client, change: str, state: str) -> None:

@@ -15,6 +15,7 @@ from xml.etree import ElementTree
 import pytest
 from programs import Programs, environment, mainstay
 from support import Server, binary
+from support.long_suite import long
 from temporalio.client import Client, WorkflowHistory
 
 ALL = ("--query", "WorkflowType != 'Shipment'")
@@ -41,10 +42,16 @@ class Recorded:
         return asyncio.run(read())
 
 
-@pytest.fixture(scope="module", params=["python", "go"])
+async def start_shipment(address: str) -> None:
+    """Nobody signals it, so its history ends with a task without commands."""
+    await (await Client.connect(address)).start_workflow("Shipment", id="waiting", task_queue="changed")
+
+
+@pytest.fixture(scope="module", params=["python", "go", pytest.param("typescript", marks=long), pytest.param("java", marks=long)])
 def recorded(request: pytest.FixtureRequest, programs: Programs) -> Iterator[Recorded]:
     with Server() as server:
         recorded = Recorded(server.address, programs.command(request.param, "changed"))
+        asyncio.run(start_shipment(server.address))
         recorded.ask("record")
         yield recorded
 
@@ -75,9 +82,34 @@ def test_every_change_is_found_that_the_sdk_finds(recorded: Recorded, tmp_path: 
     assert {case.get("name") for case in cases if case.find("failure") is not None} == set(found)
 
 
+def test_a_task_without_commands_takes_a_new_one_only_behind_a_patch(recorded: Recorded) -> None:
+    ran = recorded.replay("-w", "waiting", SHIPMENT="patched")
+    assert ran.returncode == 0, ran.stdout + ran.stderr
+    ran = recorded.replay("-w", "waiting", SHIPMENT="unpatched")
+    assert ran.returncode == 1, ran.stdout + ran.stderr
+
+
+@pytest.mark.parametrize("recorded", ["go"], indirect=True)
+def test_a_run_that_an_older_sdk_closed_replays(recorded: Recorded, tmp_path: Path) -> None:
+    events = recorded.histories()["waiting"].to_json_dict()["events"]
+    events[0]["workflowExecutionStartedEventAttributes"]["workflowType"]["name"] = "Leftover"
+    del events[3]["workflowTaskCompletedEventAttributes"]["sdkMetadata"]
+    closed = {"eventId": 5, "eventType": "WorkflowExecutionCompleted", "workflowExecutionCompletedEventAttributes": {"workflowTaskCompletedEventId": 4}}
+    (tmp_path / "old.json").write_text(json.dumps({"events": [*events, closed]}))
+    ran = mainstay("replay", "--files", tmp_path, "--", *recorded.worker)
+    assert ran.returncode == 0, ran.stdout + ran.stderr
+
+
+@only_python
+def test_a_worker_without_a_cache_gets_the_same_verdicts(recorded: Recorded) -> None:
+    for variables in [{"SHIPMENT": "patched"}, {"SHIPMENT": "unpatched"}, {"CHANGED": "1"}]:
+        with_cache, without = (recorded.replay(CACHED_WORKFLOWS=size, **variables) for size in ("1000", "0"))
+        assert without.stdout.split(" (")[0] == with_cache.stdout.split(" (")[0] != "", without.stdout + without.stderr
+
+
 @only_python
 def test_running_workflows_are_the_default_and_a_limit_is_kept(recorded: Recorded) -> None:
-    assert recorded.replay().stdout.startswith(f"{RUNS // 2} runs: ")
+    assert recorded.replay().stdout.startswith(f"{RUNS // 2 + 1} runs: ")
     assert recorded.replay("--limit", 3).stdout.startswith("3 runs: ")
 
 

@@ -37,7 +37,23 @@ func Step() error {
 }
 
 func Shipment(ctx workflow.Context) error {
+	if added := os.Getenv("SHIPMENT"); added == "unpatched" || added == "patched" && workflow.GetVersion(ctx, "weigh", workflow.DefaultVersion, 1) == 1 {
+		steps{ctx}.run("weigh", false)
+	}
 	workflow.GetSignalChannel(ctx, "go").Receive(ctx, nil)
+	return nil
+}
+
+// Leftover runs an activity only under a flag of the SDK. Without it, a value is lost that is sent while a default branch waits.
+func Leftover(ctx workflow.Context) error {
+	values, isSent := workflow.NewBufferedChannel(ctx, 1), false
+	workflow.Go(ctx, func(workflow.Context) { isSent = values.SendAsync(1) })
+	selector := workflow.NewSelector(ctx).AddReceive(values, func(workflow.ReceiveChannel, bool) {})
+	selector.AddDefault(func() { check(workflow.Await(ctx, func() bool { return isSent })) })
+	selector.Select(ctx)
+	if selector.HasPending() {
+		steps{ctx}.run("report", false)
+	}
 	return nil
 }
 
@@ -185,6 +201,7 @@ func main() {
 	c := must(client.Dial(client.Options{HostPort: os.Getenv("TEMPORAL_ADDRESS"), Logger: quiet}))
 	w, replayer := worker.New(c, queue, worker.Options{}), worker.NewWorkflowReplayer()
 	w.RegisterWorkflow(Shipment)
+	w.RegisterWorkflow(Leftover)
 	for _, change := range changes {
 		w.RegisterWorkflowWithOptions(Order, workflow.RegisterOptions{Name: change})
 		replayer.RegisterWorkflowWithOptions(Order, workflow.RegisterOptions{Name: change})

@@ -12,6 +12,7 @@ use mainstay_api::temporal::common::v1::{Payloads, WorkflowExecution};
 use mainstay_api::temporal::enums::v1::{CommandType, EventType, VersioningBehavior};
 use mainstay_api::temporal::history::v1::history_event::Attributes;
 use mainstay_api::temporal::query::v1::WorkflowQuery;
+use mainstay_api::temporal::sdk::v1::WorkflowTaskCompletedMetadata;
 use mainstay_chaos::is_nondeterminism;
 use mainstay_histories::{CompletedTask, History};
 
@@ -101,7 +102,7 @@ impl StandIn {
             }
             match self.ask(run, probes::idle_task(run, task)).await? {
                 Answer::Failed(message) => return Ok(Verdict::Fails(message)),
-                Answer::Commands(commands) if !commands.is_empty() => {
+                Answer::Commands(commands, _) if !commands.is_empty() => {
                     return Ok(Verdict::Fails(format!(
                         "the code goes on with {} where the history does not",
                         named(&commands)
@@ -114,7 +115,10 @@ impl StandIn {
         if let Some(probe) = probes::closing_task(run, &tasks).filter(|_| !queries_only) {
             verdict = match self.ask(run, probe).await? {
                 Answer::Failed(message) => Verdict::Fails(message),
-                Answer::Commands(commands) => {
+                Answer::Commands(commands, flags) if took_new_branch(&run.history, &commands, &flags) => {
+                    Verdict::Replays
+                }
+                Answer::Commands(commands, _) => {
                     // In a task that only closes the run, a replay has nothing more to compare.
                     let follows_waiting =
                         tasks.iter().rev().nth(1).map(|task| task.last) == waiting.map(|task| task.last);
@@ -157,7 +161,7 @@ impl StandIn {
         Ok(match self.ask(run, probes::query(run, task, query)).await? {
             Answer::Result(result) => Ok(result),
             Answer::Failed(message) => Err(message),
-            Answer::Commands(_) => Err("the worker answered a query with commands".into()),
+            Answer::Commands(..) => Err("the worker answered a query with commands".into()),
         })
     }
 }
@@ -199,12 +203,19 @@ fn named(commands: &[Command]) -> String {
     if commands.is_empty() { "no command".into() } else { commands.iter().map(name).collect::<Vec<_>>().join(", ") }
 }
 
+/// A task that is not replayed takes the new branch of a patch, and of a flag that is new in the SDK. A replay would take the old one.
+fn took_new_branch(history: &History, commands: &[Command], flags: &WorkflowTaskCompletedMetadata) -> bool {
+    let recorded = history.events().iter().filter_map(|event| match &event.attributes {
+        Some(Attributes::WorkflowTaskCompletedEventAttributes(a)) => a.sdk_metadata.as_ref(),
+        _ => None,
+    });
+    commands.iter().any(|command| command.command_type() == CommandType::RecordMarker)
+        || flags.lang_used_flags.iter().any(|flag| recorded.clone().all(|it| !it.lang_used_flags.contains(flag)))
+        || flags.core_used_flags.iter().any(|flag| recorded.clone().all(|it| !it.core_used_flags.contains(flag)))
+}
+
 /// Compares the commands of a run's last task with the events that it had written.
 fn compare(history: &History, task: CompletedTask, commands: &[Command]) -> Verdict {
-    // The task is not replayed, so code behind a new patch takes its new branch. A replay would take the old one.
-    if commands.iter().any(|command| command.command_type() == CommandType::RecordMarker) {
-        return Verdict::Replays;
-    }
     let recorded = (task.completed + 1..=task.last).map(|id| history.kind(id));
     let recorded: Vec<EventType> =
         recorded.filter(|kind| *kind != EventType::WorkflowExecutionUpdateCompleted).collect();

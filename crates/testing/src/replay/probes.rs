@@ -65,7 +65,13 @@ pub(super) fn last_waiting(history: &History, tasks: &[CompletedTask]) -> Option
 /// One more task behind this one, in which nothing has happened and no time has passed. Code that fits answers it with no command.
 pub(super) fn idle_task(run: &Run, after: CompletedTask) -> Task {
     let mut idle = task(run, after.last, after.started);
-    let (scheduled_event_id, started) = (after.last as i64 + 1, run.history.started());
+    // The SDKs that are built on Temporal's Rust core merge a task without commands with one that follows at once, as after a heartbeat of
+    // a local activity. They would not replay it, and take the new branch of a patch. An event that they ignore keeps the two apart.
+    let separator = (after.last == after.completed).then(|| {
+        (E::WorkflowExecutionOptionsUpdated, A::WorkflowExecutionOptionsUpdatedEventAttributes(Default::default()))
+    });
+    let first_id = after.last as i64 + 1;
+    let (scheduled_event_id, started) = (first_id + i64::from(separator.is_some()), run.history.started());
     let event_time = run.history.events().get(after.started.max(1) - 1).and_then(|event| event.event_time);
     let scheduled = WorkflowTaskScheduledEventAttributes {
         task_queue: started.task_queue.clone(),
@@ -77,12 +83,13 @@ pub(super) fn idle_task(run: &Run, after: CompletedTask) -> Task {
         (E::WorkflowTaskScheduled, A::WorkflowTaskScheduledEventAttributes(scheduled)),
         (E::WorkflowTaskStarted, A::WorkflowTaskStartedEventAttributes(started)),
     ];
-    for ((kind, attributes), event_id) in added.into_iter().zip(scheduled_event_id..) {
+    for ((kind, attributes), event_id) in separator.into_iter().chain(added).zip(first_id..) {
         let event = HistoryEvent {
             event_id,
             event_time,
             event_type: kind as i32,
             attributes: Some(attributes),
+            worker_may_ignore: kind == E::WorkflowExecutionOptionsUpdated,
             ..Default::default()
         };
         idle.history.get_or_insert_default().events.push(event.encode_to_vec().into());

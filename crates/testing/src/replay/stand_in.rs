@@ -11,6 +11,7 @@ use mainstay_api::temporal::command::v1::Command;
 use mainstay_api::temporal::common::v1::Payloads;
 use mainstay_api::temporal::enums::v1::{QueryResultType, TaskQueueKind, WorkerVersioningMode};
 use mainstay_api::temporal::failure::v1::Failure;
+use mainstay_api::temporal::sdk::v1::WorkflowTaskCompletedMetadata;
 use mainstay_api::temporal::workflowservice::v1::*;
 use mainstay_base::sync::lock;
 use mainstay_frontend::interceptor::{Answering, Interceptor, Next, RawCall};
@@ -30,7 +31,8 @@ const REDELIVER_AFTER: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) enum Answer {
     Result(Option<Payloads>),
-    Commands(Vec<Command>),
+    /// With the SDK's flags that it has used for the first time in the run.
+    Commands(Vec<Command>, WorkflowTaskCompletedMetadata),
     Failed(String),
 }
 
@@ -155,7 +157,7 @@ impl StandIn {
             }
             "RespondWorkflowTaskCompleted" => {
                 let request: RespondWorkflowTaskCompletedRequest = call.request()?;
-                (request.task_token, Answer::Commands(request.commands))
+                (request.task_token, Answer::Commands(request.commands, request.sdk_metadata.unwrap_or_default()))
             }
             "RespondWorkflowTaskFailed" => {
                 let request: RespondWorkflowTaskFailedRequest = call.request()?;
