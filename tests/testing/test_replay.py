@@ -57,6 +57,7 @@ def recorded(request: pytest.FixtureRequest, programs: Programs) -> Iterator[Rec
 
 
 only_python = pytest.mark.parametrize("recorded", ["python"], indirect=True)
+only_go = pytest.mark.parametrize("recorded", ["go"], indirect=True)
 
 
 def test_unchanged_code_replays_and_nothing_is_run_or_written(recorded: Recorded, tmp_path: Path) -> None:
@@ -89,15 +90,39 @@ def test_a_task_without_commands_takes_a_new_one_only_behind_a_patch(recorded: R
     assert ran.returncode == 1, ran.stdout + ran.stderr
 
 
-@pytest.mark.parametrize("recorded", ["go"], indirect=True)
+def replay_closed(recorded: Recorded, directory: Path, events: list[dict], end: str, **attributes: object) -> subprocess.CompletedProcess[str]:
+    """Checks the first four events of a run as if its first task had closed it."""
+    closed = {"eventId": 5, "eventType": f"WorkflowExecution{end}", f"workflowExecution{end}EventAttributes": attributes}
+    (directory / "closed.json").write_text(json.dumps({"events": [*events, closed]}))
+    return mainstay("replay", "--files", directory, "--", *recorded.worker)
+
+
+@only_go
 def test_a_run_that_an_older_sdk_closed_replays(recorded: Recorded, tmp_path: Path) -> None:
     events = recorded.histories()["waiting"].to_json_dict()["events"]
     events[0]["workflowExecutionStartedEventAttributes"]["workflowType"]["name"] = "Leftover"
     del events[3]["workflowTaskCompletedEventAttributes"]["sdkMetadata"]
-    closed = {"eventId": 5, "eventType": "WorkflowExecutionCompleted", "workflowExecutionCompletedEventAttributes": {"workflowTaskCompletedEventId": 4}}
-    (tmp_path / "old.json").write_text(json.dumps({"events": [*events, closed]}))
+    ran = replay_closed(recorded, tmp_path, events, "Completed")
+    assert ran.returncode == 0, ran.stdout + ran.stderr
+
+
+@only_go
+def test_a_run_that_a_panic_failed_replays(recorded: Recorded, tmp_path: Path) -> None:
+    events = recorded.histories()["waiting"].to_json_dict()["events"]
+    for message, code in [("Workflow failed on panic due to FailWorkflow workflow panic policy", 0), ("out of stock", 1)]:
+        ran = replay_closed(recorded, tmp_path, events, "Failed", failure={"message": message})
+        assert ran.returncode == code, ran.stdout + ran.stderr
+
+
+@only_go
+def test_signals_replay_in_another_namespace(recorded: Recorded, tmp_path: Path) -> None:
+    history = recorded.histories()["nothing-closed"].to_json()
+    assert '"namespace": "default"' in history
+    (tmp_path / "exported.json").write_text(history.replace('"namespace": "default"', '"namespace": "production"'))
     ran = mainstay("replay", "--files", tmp_path, "--", *recorded.worker)
     assert ran.returncode == 0, ran.stdout + ran.stderr
+    ran = mainstay("replay", "--files", tmp_path, "--namespace", "shop", "--", *recorded.worker)
+    assert ran.returncode == 1, "the history has signalled another namespace, and the code does not"
 
 
 @only_python

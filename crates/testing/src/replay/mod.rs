@@ -7,6 +7,8 @@
 mod probes;
 mod stand_in;
 
+use std::collections::BTreeSet;
+
 use mainstay_api::temporal::command::v1::{Command, command::Attributes as Commanded};
 use mainstay_api::temporal::common::v1::{Payloads, WorkflowExecution};
 use mainstay_api::temporal::enums::v1::{CommandType, EventType, VersioningBehavior};
@@ -28,6 +30,8 @@ const STACK_TRACE: &str = "__stack_trace";
 pub struct Run {
     /// Its ids, from which code may make others.
     pub execution: WorkflowExecution,
+    /// Files need not say it.
+    pub namespace: Option<String>,
     /// Its events.
     pub history: History,
 }
@@ -115,7 +119,7 @@ impl StandIn {
         if let Some(probe) = probes::closing_task(run, &tasks).filter(|_| !queries_only) {
             verdict = match self.ask(run, probe).await? {
                 Answer::Failed(message) => Verdict::Fails(message),
-                Answer::Commands(commands, flags) if took_new_branch(&run.history, &commands, &flags) => {
+                Answer::Commands(commands, flags) if took_other_branch(&run.history, *last, &commands, &flags) => {
                     Verdict::Replays
                 }
                 Answer::Commands(commands, _) => {
@@ -203,15 +207,21 @@ fn named(commands: &[Command]) -> String {
     if commands.is_empty() { "no command".into() } else { commands.iter().map(name).collect::<Vec<_>>().join(", ") }
 }
 
-/// A task that is not replayed takes the new branch of a patch, and of a flag that is new in the SDK. A replay would take the old one.
-fn took_new_branch(history: &History, commands: &[Command], flags: &WorkflowTaskCompletedMetadata) -> bool {
-    let recorded = history.events().iter().filter_map(|event| match &event.attributes {
-        Some(Attributes::WorkflowTaskCompletedEventAttributes(a)) => a.sdk_metadata.as_ref(),
-        _ => None,
-    });
+/// A task that is not replayed takes the new branch of a patch, and follows the flags of today's SDK. A replay would follow the history.
+fn took_other_branch(
+    history: &History,
+    task: CompletedTask,
+    commands: &[Command],
+    flags: &WorkflowTaskCompletedMetadata,
+) -> bool {
+    let recorded = match history.events().get(task.completed - 1).and_then(|event| event.attributes.as_ref()) {
+        Some(Attributes::WorkflowTaskCompletedEventAttributes(a)) => a.sdk_metadata.clone().unwrap_or_default(),
+        _ => WorkflowTaskCompletedMetadata::default(),
+    };
+    let differ = |now: &[u32], then: &[u32]| BTreeSet::from_iter(now) != BTreeSet::from_iter(then);
     commands.iter().any(|command| command.command_type() == CommandType::RecordMarker)
-        || flags.lang_used_flags.iter().any(|flag| recorded.clone().all(|it| !it.lang_used_flags.contains(flag)))
-        || flags.core_used_flags.iter().any(|flag| recorded.clone().all(|it| !it.core_used_flags.contains(flag)))
+        || differ(&flags.lang_used_flags, &recorded.lang_used_flags)
+        || differ(&flags.core_used_flags, &recorded.core_used_flags)
 }
 
 /// Compares the commands of a run's last task with the events that it had written.

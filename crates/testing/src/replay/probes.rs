@@ -17,6 +17,9 @@ use super::Run;
 /// The request id of a task that a worker got with the answer to the one before.
 const INLINE: &str = "request-from-RespondWorkflowTaskCompleted";
 
+/// How Go's SDK fails a workflow under its policy `FailWorkflow`.
+const FAILED_BY_PANIC: &str = "Workflow failed on panic";
+
 /// A task with the first events of a run. `replayed`: the Started event of the last task that is replayed.
 fn task(run: &Run, events: usize, replayed: usize) -> Task {
     let time = run.history.events().get(events - 1).and_then(|event| event.event_time);
@@ -103,6 +106,10 @@ pub(super) fn closing_task(run: &Run, tasks: &[CompletedTask]) -> Option<Task> {
     let (history, (last, earlier)) = (&run.history, tasks.split_last()?);
     let is_repeatable = history.events()[last.completed..last.last].iter().all(|event| match &event.attributes {
         Some(A::MarkerRecordedEventAttributes(_) | A::WorkflowExecutionUpdateAcceptedEventAttributes(_)) => false,
+        // The panic may have been about something that left no event, such as an update's validator.
+        Some(A::WorkflowExecutionFailedEventAttributes(a)) => {
+            !a.failure.as_ref().is_some_and(|failure| failure.message.starts_with(FAILED_BY_PANIC))
+        }
         // Older servers wrote this for a retry and for cron.
         Some(A::WorkflowExecutionContinuedAsNewEventAttributes(a)) => {
             matches!(a.initiator(), ContinueAsNewInitiator::Workflow | ContinueAsNewInitiator::Unspecified)
@@ -112,4 +119,24 @@ pub(super) fn closing_task(run: &Run, tasks: &[CompletedTask]) -> Option<Task> {
     let replayed = earlier.last().map_or(0, |task| task.started);
     let is_wanted = history.ends_run(last.last) && is_repeatable && last.started > replayed;
     is_wanted.then(|| Task { started_event_id: last.started as i64, ..task(run, last.started, replayed) })
+}
+
+/// Lets a task's signals and cancel requests to the run's own namespace name the worker's instead: Go's SDK compares the two. If the run's
+/// is not known, it is taken to be the first that they name.
+pub(super) fn move_to_namespace(task: &mut Task, run: &Run, namespace: &str) {
+    let mut own = run.namespace.clone();
+    let kinds = [E::SignalExternalWorkflowExecutionInitiated, E::RequestCancelExternalWorkflowExecutionInitiated];
+    let encoded = task.history.iter_mut().flat_map(|history| &mut history.events);
+    for (encoded, _) in encoded.zip(run.history.events()).filter(|(_, event)| kinds.contains(&event.event_type())) {
+        let Ok(mut event) = HistoryEvent::decode(encoded.clone()) else { continue };
+        let named = match &mut event.attributes {
+            Some(A::SignalExternalWorkflowExecutionInitiatedEventAttributes(a)) => &mut a.namespace,
+            Some(A::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(a)) => &mut a.namespace,
+            _ => continue,
+        };
+        if named == own.get_or_insert_with(|| named.clone()) && named != namespace {
+            namespace.clone_into(named);
+            *encoded = event.encode_to_vec().into();
+        }
+    }
 }

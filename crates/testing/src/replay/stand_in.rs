@@ -20,7 +20,7 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
-use super::Run;
+use super::{Run, probes};
 
 const POLL_MAX: Duration = Duration::from_secs(60);
 
@@ -60,7 +60,8 @@ struct Queue {
     /// The tokens of the probes that wait, and a permit for each.
     waiting: Vec<Bytes>,
     permits: Arc<Semaphore>,
-    is_polled: bool,
+    /// Of its worker, once that has polled.
+    namespace: Option<String>,
     version: Option<(String, String)>,
 }
 
@@ -82,7 +83,7 @@ impl Queue {
 impl State {
     fn queue(&mut self, name: &str) -> &mut Queue {
         let new =
-            || Queue { waiting: Vec::new(), permits: Arc::new(Semaphore::new(0)), is_polled: false, version: None };
+            || Queue { waiting: Vec::new(), permits: Arc::new(Semaphore::new(0)), namespace: None, version: None };
         self.queues.entry(name.into()).or_insert_with(new)
     }
 }
@@ -97,7 +98,12 @@ impl StandIn {
     /// The task queues that a worker has polled for workflow tasks.
     #[must_use]
     pub fn polled_queues(&self) -> Vec<String> {
-        lock(&self.state).queues.iter().filter(|(_, queue)| queue.is_polled).map(|(name, _)| name.clone()).collect()
+        lock(&self.state)
+            .queues
+            .iter()
+            .filter(|(_, queue)| queue.namespace.is_some())
+            .map(|(name, _)| name.clone())
+            .collect()
     }
 
     /// The deployment and build of a queue's worker, if it is versioned.
@@ -106,6 +112,10 @@ impl StandIn {
     }
 
     pub(super) async fn ask(&self, run: &Run, mut task: PollWorkflowTaskQueueResponse) -> Result<Answer, NoAnswer> {
+        let namespace = lock(&self.state).queue(run.task_queue()).namespace.clone();
+        if let Some(namespace) = namespace {
+            probes::move_to_namespace(&mut task, run, &namespace);
+        }
         let (answer, mut answered) = oneshot::channel();
         let token = {
             let mut state = lock(&self.state);
@@ -188,7 +198,8 @@ impl StandIn {
             let own = state.queue(&queue.name);
             let options =
                 request.deployment_options.filter(|it| it.worker_versioning_mode() == WorkerVersioningMode::Versioned);
-            (own.is_polled, own.version) = (true, options.map(|it| (it.deployment_name, it.build_id)));
+            (own.namespace, own.version) =
+                (Some(request.namespace), options.map(|it| (it.deployment_name, it.build_id)));
             Arc::clone(&own.permits)
         };
         let Ok(Ok(permit)) = timeout(wait, permits.acquire()).await else {

@@ -98,7 +98,7 @@ pub fn run(flags: &ReplayFlags) -> ExitCode {
         let server =
             TestServer::start(flags.port.unwrap_or(0), &TestServerFlags::default(), 1, Some(stand_in.clone())).await?;
         let mut command = child::command(&flags.command, server.address);
-        command.envs(source.namespace().or(flags.namespace.as_deref()).map(|name| ("TEMPORAL_NAMESPACE", name)));
+        command.envs(source.namespace().map(|name| ("TEMPORAL_NAMESPACE", name)));
         let mut worker = Child::spawn(&mut command, unnamed_file()?)?;
         let check = Check {
             flags,

@@ -32,13 +32,14 @@ pub enum Listed {
 
 pub enum Source {
     Server(Box<Target>, Channel),
-    Files(Events),
+    /// With the namespace of those that name none, if the user has.
+    Files(Events, Option<String>),
 }
 
 impl Source {
     pub async fn open(flags: &ReplayFlags) -> Result<Self, Failure> {
         if !flags.files.is_empty() {
-            return Ok(Self::Files(Events::new()?));
+            return Ok(Self::Files(Events::new()?, flags.namespace.clone()));
         }
         let target = Target::new(&flags.client.connect, flags.namespace.as_deref())?;
         let channel = Channel::new(target.connect(Some(READ_WITHIN)).await?);
@@ -46,7 +47,10 @@ impl Source {
     }
 
     pub fn namespace(&self) -> Option<&str> {
-        if let Self::Server(target, _) = self { Some(target.namespace()) } else { None }
+        match self {
+            Self::Server(target, _) => Some(target.namespace()),
+            Self::Files(_, namespace) => namespace.as_deref(),
+        }
     }
 
     pub fn list<'a>(&'a self, flags: &'a ReplayFlags) -> LocalBoxStream<'a, Result<Listed, Failure>> {
@@ -86,11 +90,14 @@ impl Source {
                 };
                 let run_id = if execution.run_id.is_empty() { history.run_id() } else { &execution.run_id }.to_owned();
                 let name = format!("{} (run {run_id})", execution.workflow_id);
-                Ok(Some((name, Run { execution: WorkflowExecution { run_id, ..execution.clone() }, history })))
+                let execution = WorkflowExecution { run_id, ..execution.clone() };
+                Ok(Some((name, Run { execution, namespace: Some(target.namespace().into()), history })))
             }
-            (Self::Files(events), Listed::File(path)) => {
+            (Self::Files(events, namespace), Listed::File(path)) => {
                 let name = path.display().to_string();
-                read_file(events, path).map(|run| Some((name.clone(), run))).map_err(|wrong| format!("{name}: {wrong}"))
+                read_file(events, path, namespace.clone())
+                    .map(|run| Some((name.clone(), run)))
+                    .map_err(|wrong| format!("{name}: {wrong}"))
             }
             _ => Ok(None),
         }
@@ -110,12 +117,12 @@ fn files_of(path: &Path) -> Result<Vec<PathBuf>, Failure> {
     Ok(all)
 }
 
-fn read_file(events: &Events, path: &Path) -> Result<Run, String> {
+fn read_file(events: &Events, path: &Path, namespace: Option<String>) -> Result<Run, String> {
     let file = events.read_history(&import::read(path).map_err(|error| error.to_string())?)?;
     let history = History::new(file.events).map_err(|status| status.message().to_owned())?;
     let or = |own: &str, other: String| if own.is_empty() { other } else { own.to_owned() };
     let workflow_id =
         or(&history.started().workflow_id, path.file_stem().unwrap_or_default().to_string_lossy().into_owned());
     let run_id = or(history.run_id(), RunId::from_random(TokioRuntime::random()).to_string());
-    Ok(Run { execution: WorkflowExecution { workflow_id, run_id }, history })
+    Ok(Run { execution: WorkflowExecution { workflow_id, run_id }, namespace: file.namespace.or(namespace), history })
 }
