@@ -10,9 +10,12 @@ import changed
 import pytest
 from programs import mainstay
 from support import Server
+from temporalio import workflow
 from temporalio.api.enums.v1 import EventType
 from temporalio.api.workflowservice.v1 import UnpauseWorkflowExecutionRequest
 from temporalio.client import Client, WorkflowHandle, WorkflowHistory
+from temporalio.exceptions import ChildWorkflowError
+from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 ORIGINAL = "nothing-closed"
 
@@ -64,6 +67,35 @@ async def test_a_fork_at_every_event_ends_as_the_original_did(source: Server, hi
         assert await finish(run, history, kept) == "rated", ran.stdout
         assert activities(await run.fetch_history()) == activities(history), ran.stdout
     assert await (await Client.connect(source.address)).get_workflow_handle(ORIGINAL).fetch_history() == history
+
+
+@workflow.defn
+class Recall:
+    @workflow.run
+    async def run(self) -> str:
+        child = await workflow.start_child_workflow(changed.Shipment.run, id="recalled")
+        await workflow.sleep(0.1)
+        await workflow.get_external_workflow_handle(child.id).cancel()
+        try:
+            return await child
+        except ChildWorkflowError as error:
+            return type(error.cause).__name__
+
+
+async def test_a_child_keeps_a_cancel_request_that_waited_behind_its_task(source: Server) -> None:
+    def worker(client: Client) -> Worker:
+        return Worker(client, task_queue="recalls", workflows=[Recall, changed.Shipment], workflow_runner=UnsandboxedWorkflowRunner())
+
+    client, target = [await Client.connect(source.address, namespace=namespace) for namespace in ("default", "forks")]
+    with mock.patch.object(changed.Shipment, "first_task_s", 1):
+        async with worker(client):
+            original = await client.start_workflow(Recall.run, id="recall", task_queue="recalls")
+            assert await original.result() == "CancelledError"
+    at = first(await original.fetch_history(), EventType.EVENT_TYPE_EXTERNAL_WORKFLOW_EXECUTION_CANCEL_REQUESTED)
+    ran = await asyncio.to_thread(mainstay, "workflow", "fork", "recall", "--address", source.address, "--at", at, "--to-namespace", "forks", "--run")
+    assert ran.returncode == 0, ran.stderr
+    async with worker(target):
+        assert await asyncio.wait_for(target.get_workflow_handle("recall").result(), 20) == "CancelledError"
 
 
 async def test_a_fork_on_another_server_waits_until_it_is_unpaused(source: Server, history: WorkflowHistory) -> None:

@@ -142,7 +142,7 @@ async fn plan(source: &Place, request: &Request) -> Result<Vec<Part>, Status> {
             }
         }
         let mut events = detached(&history, cut.event, &workflow_id, parent_id.as_deref());
-        events.extend(later_signals(
+        events.extend(later_messages(
             &history,
             cut.event,
             parent_id.is_some().then_some(event_ns),
@@ -213,19 +213,24 @@ fn detached(history: &History, last: usize, workflow_id: &str, parent_id: Option
     history.events().iter().zip(history.encoded()).take(last).map(detach).collect()
 }
 
-/// As events without an id, which an import writes behind its own. `child_ns`: when a child is forked. It keeps the signals that had arrived
-/// by then and waited behind a workflow task, since their senders were told so. Later ones of workflows come from their forks.
-fn later_signals(
+/// As events without an id, which an import writes behind its own. `child_ns`: when a child is forked. It keeps the signals and the cancel
+/// request that had arrived by then and waited behind a workflow task, since their senders were told so. Later ones of workflows come from
+/// their forks.
+fn later_messages(
     history: &History,
     last: usize,
     child_ns: Option<i64>,
     reapplies: bool,
 ) -> impl Iterator<Item = Bytes> {
     history.events().iter().zip(1..).skip(last).filter_map(move |(event, id)| {
-        let Some(A::WorkflowExecutionSignaledEventAttributes(signal)) = &event.attributes else { return None };
+        let is_reapplied = match event.attributes.as_ref()? {
+            A::WorkflowExecutionSignaledEventAttributes(signal) => {
+                reapplies && (child_ns.is_none() || signal.external_workflow_execution.is_none())
+            }
+            A::WorkflowExecutionCancelRequestedEventAttributes(_) => false,
+            _ => return None,
+        };
         let has_arrived = child_ns.is_some_and(|ns| history.time_ns(id) <= ns);
-        let is_sent_again = child_ns.is_some() && signal.external_workflow_execution.is_some();
-        (has_arrived || reapplies && !is_sent_again)
-            .then(|| HistoryEvent { event_id: 0, ..event.clone() }.encode_to_vec().into())
+        (has_arrived || is_reapplied).then(|| HistoryEvent { event_id: 0, ..event.clone() }.encode_to_vec().into())
     })
 }
