@@ -12,6 +12,8 @@ from support import binary
 
 TESTS = Path(__file__).resolve().parents[1]
 BUILD_WITHIN_S = 600
+JAVA = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
+"""Tuned for short runs."""
 
 
 def environment(**more: str) -> dict[str, str]:
@@ -37,10 +39,16 @@ def python(name: str) -> list[str]:
     return [sys.executable, str(TESTS / "testing" / f"{name}.py")]
 
 
-def build(*words: object, inside: Path) -> None:
+def build(*words: object, inside: Path, within_s: float = BUILD_WITHIN_S) -> None:
     if not shutil.which(str(words[0])):
         pytest.skip(f"there is no {words[0]} here")
-    subprocess.run(list(map(str, words)), cwd=inside, check=True, timeout=BUILD_WITHIN_S)
+    subprocess.run(list(map(str, words)), cwd=inside, check=True, timeout=within_s)
+
+
+def java_libraries(project: Path, scratch: Path) -> str:
+    """Compiles a Maven project, and answers the class path of its dependencies."""
+    build("mvn", "-q", "-B", "compile", "dependency:build-classpath", f"-Dmdep.outputFile={scratch / 'classpath'}", inside=project)
+    return (scratch / "classpath").read_text().strip()
 
 
 class Programs:
@@ -56,8 +64,8 @@ class Programs:
             self.built[language, name] = builders[language](name)
         return self.built[language, name]
 
-    def go(self, name: str, module: Path = TESTS / "go") -> list[str]:
-        build("go", "build", "-o", self.scratch / name, f"./{name}", inside=module)
+    def go(self, name: str) -> list[str]:
+        build("go", "build", "-o", self.scratch / name, f"./{name}", inside=TESTS / "go")
         return [str(self.scratch / name)]
 
     def typescript(self, name: str) -> list[str]:
@@ -69,7 +77,5 @@ class Programs:
         return command
 
     def java(self, name: str) -> list[str]:
-        folder, classpath = TESTS / "java/secured", self.scratch / "classpath"
-        build("mvn", "-q", "-B", "compile", "dependency:build-classpath", f"-Dmdep.outputFile={classpath}", inside=folder)
-        classes = f"{folder / 'target/classes'}:{classpath.read_text().strip()}"
-        return ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", classes, f"mainstay.{name.title()}"]
+        folder = TESTS / "java/secured"
+        return [*JAVA, "-cp", f"{folder / 'target/classes'}:{java_libraries(folder, self.scratch)}", f"mainstay.{name.title()}"]

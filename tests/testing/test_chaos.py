@@ -6,10 +6,9 @@ from pathlib import Path
 from xml.etree import ElementTree
 
 import pytest
-from programs import TESTS, Programs, mainstay, python
+from programs import Programs, mainstay, python
 from support.long_suite import LONG, long
 
-EXAMPLES = TESTS.parent / "examples"
 SEEDS = 200 if LONG else 6
 
 # Those that need a delay to show also fail without faults on a machine that is busy with other suites.
@@ -62,14 +61,7 @@ def test_the_fixed_twins_pass(programs: Programs, tmp_path: Path, language: str)
 
 @long
 def test_the_fixed_twins_pass_with_lost_answers(tmp_path: Path) -> None:
-    passes([*python("planted"), "fixed"], tmp_path, "--rough", seeds=20)
-
-
-@long
-@pytest.mark.parametrize("example", sorted(path.parent.name for path in EXAMPLES.glob("go/*/main.go")))
-def test_the_examples_pass(programs: Programs, tmp_path: Path, example: str) -> None:
-    # They mostly wait.
-    passes(programs.go(example, EXAMPLES / "go"), tmp_path, jobs=25)
+    passes([*python("planted"), "fixed"], tmp_path, "--rough", seeds=20, jobs=20)
 
 
 def test_a_failure_that_does_not_repeat_is_not_shrunk(programs: Programs, tmp_path: Path) -> None:

@@ -174,9 +174,12 @@ pub fn long() -> Result<(), Failure> {
     deployed.args(["tests/packages/test_kubernetes.py", "tests/packages/test_manual.py::test_cluster"]);
     deployed.args(["tests/python/test_archive_stores.py", "tests/python/cluster/test_large_payloads.py"]);
     run(deployed.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), LONG_WITHIN)?;
-    let mut planted = in_venv(&PYTEST);
-    planted.args(["-s", "tests/testing/test_chaos.py"]);
-    run(planted.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), LONG_WITHIN)?;
+    for part in ["planted_bug", "twins", "test_replay", "example and (python or go)", "example and not (python or go)"]
+    {
+        let mut testing = in_venv(&PYTEST);
+        testing.args(["-s", "tests/testing", "-k", part]);
+        run(testing.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), LONG_WITHIN)?;
+    }
     let mut conformance = Command::new("tests/venv");
     conformance.args(["python", "tests/conformance/run.py", "--cluster"]);
     run(conformance.env("MAINSTAY_BIN", &binary), LONG_WITHIN)?;
