@@ -74,3 +74,9 @@ def test_a_spared_activity_gets_no_faults(tmp_path: Path) -> None:
     command = [*python("planted"), "activity_not_idempotent"]
     assert mainstay("test", "--seeds", 4, "--only", "again", "--repeats", 0, "--", *command, cwd=tmp_path).returncode == 1
     assert mainstay("test", "--seeds", 4, "--only", "again", "--spare", "charge", "--", *command, cwd=tmp_path).returncode == 0
+
+
+@pytest.mark.parametrize(("stalls", "code"), [(1, 0), (2, 1)])
+def test_the_deadlock_detector_counts_from_its_second_alarm(tmp_path: Path, stalls: int, code: int) -> None:
+    ran = mainstay("test", "--seeds", 1, "--", *python("stalled"), stalls, cwd=tmp_path)
+    assert ran.returncode == code and ("deadlock" in ran.stdout) == bool(code), ran.stdout + ran.stderr

@@ -20,6 +20,9 @@ use crate::journal::{Note, is_nondeterminism};
 use crate::server::Chaos;
 use crate::workflows::Start;
 
+/// The code of a task that an SDK has failed because its code did not yield within a second or two.
+const DEADLOCK_DETECTED: &str = "TMPRL1101";
+
 /// A workflow that continues as new before it does anything else would never end otherwise.
 const SUGGESTIONS_MAX: u32 = 3;
 /// Who the events of faults name.
@@ -255,6 +258,10 @@ impl<R: Runtime> Chaos<R> {
         run.failures += 1;
         let is_stuck = self.journal.is_some() && (is_nondeterminism || run.failures > 1);
         tracing::warn!(component = "chaos", "wf-id" = ?task.execution.workflow_id, error = ?message, "a worker failed a workflow task");
+        // A busy machine sets the detector off too. A real deadlock fails the next attempt as well.
+        if run.failures == 1 && message.contains(DEADLOCK_DETECTED) {
+            return None;
+        }
         self.note(&Note::TaskFailed { workflow: chain.name.clone(), message: message.clone(), is_nondeterminism });
         is_stuck.then_some(message)
     }
