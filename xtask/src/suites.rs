@@ -174,8 +174,8 @@ pub fn long() -> Result<(), Failure> {
     deployed.args(["tests/packages/test_kubernetes.py", "tests/packages/test_manual.py::test_cluster"]);
     deployed.args(["tests/python/test_archive_stores.py", "tests/python/cluster/test_large_payloads.py"]);
     run(deployed.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), LONG_WITHIN)?;
-    for part in ["planted_bug", "twins", "test_replay", "example and (python or go)", "example and not (python or go)"]
-    {
+    let examples = ["python", "go", "typescript", "java", "rust"].map(|language| format!("an_example and {language}"));
+    for part in ["planted_bug", "twins", "test_replay"].into_iter().chain(examples.iter().map(String::as_str)) {
         let mut testing = in_venv(&PYTEST);
         testing.args(["-s", "tests/testing", "-k", part]);
         run(testing.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), LONG_WITHIN)?;
