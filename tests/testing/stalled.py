@@ -9,7 +9,7 @@ from temporalio import workflow
 from temporalio.client import Client
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
-stalls_s = [2.5] * int(sys.argv[1])
+stalls_s = [5] * int(sys.argv[1])
 
 
 @workflow.defn
