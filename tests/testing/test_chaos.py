@@ -35,9 +35,11 @@ def test_a_planted_bug_is_found_shrunk_and_repeated(programs: Programs, tmp_path
     print(ran.stdout)
     assert ran.returncode == 1 and ran.stdout.startswith("without faults: passed"), ran.stdout + ran.stderr
     assert re.search(rf"^  {workflow} \S+: ", ran.stdout, re.M)
-    faults = re.findall(r"^  fault +(\w+):", ran.stdout, re.M)
+    # An earlier seed may have shown it by a race that did not repeat.
+    report = ran.stdout[ran.stdout.index("shrinking") :]
+    faults = re.findall(r"^  fault +(\w+):", report, re.M)
     assert 1 <= len(faults) <= 2 and any(re.fullmatch(kinds, kind) for kind in faults)
-    repeat, failed = re.search(r"^  repeat +mainstay (.*?) +# failed (\d+) of", ran.stdout, re.M).groups()
+    repeat, failed = re.search(r"^  repeat +mainstay (.*?) +# failed (\d+) of", report, re.M).groups()
     assert int(failed) >= repeats - 1
     failures = [case for case in ElementTree.parse(tmp_path / "report.xml").iter("testcase") if case.find("failure") is not None]
     assert workflow in failures[-1].get("name") and repeat in failures[-1].find("failure").text
@@ -66,8 +68,9 @@ def test_the_fixed_twins_pass_with_lost_answers(tmp_path: Path) -> None:
 
 def test_a_failure_that_does_not_repeat_is_not_shrunk(programs: Programs, tmp_path: Path) -> None:
     third_run_fails = 'echo >> runs; "$@" && test $(wc -l < runs) != 3'
-    ran = mainstay("test", "--", "sh", "-c", third_run_fails, "sh", *programs.command("go", "planted"), "fixed", cwd=tmp_path)
+    ran = mainstay("test", "--seeds", 2, "--", "sh", "-c", third_run_fails, "sh", *programs.command("go", "planted"), "fixed", cwd=tmp_path)
     assert ran.returncode == 1 and "flaky" in ran.stdout and "failed 0 of 3 times" in ran.stdout and "shrinking" not in ran.stdout, ran.stdout
+    assert "1 of 2 seeds failed" in ran.stdout, "the search goes on for a failure that repeats"
 
 
 def test_a_spared_activity_gets_no_faults(tmp_path: Path) -> None:

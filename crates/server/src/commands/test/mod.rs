@@ -100,7 +100,7 @@ impl Runner<'_> {
             for (seed, run) in batch.iter().zip(futures_util::future::try_join_all(runs).await?) {
                 struck += run.seen.faults.len();
                 failed += usize::from(!self.judge(&format!("seed {seed}"), run).await?);
-                if failed > 0 && !flags.keep_going {
+                if !self.reported.is_empty() && !flags.keep_going {
                     return Ok(false);
                 }
             }
@@ -186,20 +186,24 @@ impl Runner<'_> {
         let most = if self.flags.keep_going { usize::MAX } else { 1 };
         for finding in findings.iter().map(Some).chain(findings.is_empty().then_some(None)).take(most) {
             let workflow = finding.and_then(|finding| run.seen.workflows.get(&finding.workflow));
-            if self.reported.insert(workflow.map(|it| it.workflow_type.clone()).unwrap_or_default()) {
-                self.report(name, &run, finding).await?;
+            let workflow_type = workflow.map(|it| it.workflow_type.clone()).unwrap_or_default();
+            // Another seed may show the same bug with faults that repeat.
+            if self.reported.insert(workflow_type.clone()) && !self.report(name, &run, finding).await? {
+                self.reported.remove(&workflow_type);
             }
         }
         Ok(false)
     }
 
-    async fn report(&mut self, name: &str, run: &Run, finding: Option<&Finding>) -> Result<(), Stop> {
+    /// Answers false if the same faults passed when they were tried again.
+    async fn report(&mut self, name: &str, run: &Run, finding: Option<&Finding>) -> Result<bool, Stop> {
         let began = Instant::now();
         let wanted = finding.map(|finding| (finding.symptom, finding.workflow.clone()));
         let mut search = Search { runner: self, wanted, began, runs: 0, last: None, error: None };
         let (mut faults, mut repeated) = (run.seen.faults.clone(), (0, 0));
         let may_shrink = self.flags.faults.is_none() && !faults.is_empty();
-        if may_shrink && !search.shows_again(&faults).await? {
+        let is_flaky = may_shrink && !search.shows_again(&faults).await?;
+        if is_flaky {
             say(
                 "the same faults passed when they were tried again: it depends on timing, or the tests are flaky by themselves",
             );
@@ -209,7 +213,8 @@ impl Runner<'_> {
         }
         search.error.map_or(Ok(()), Err)?;
         let (run, finding) = search.last.as_ref().map_or((run, finding), |(run, finding)| (run, finding.as_ref()));
-        Ok(self.add_report(name, &Report { run, finding, faults: &faults, repeated }, began.elapsed())?)
+        self.add_report(name, &Report { run, finding, faults: &faults, repeated }, began.elapsed())?;
+        Ok(!is_flaky)
     }
 
     fn add_report(&mut self, name: &str, report: &Report<'_>, time: Duration) -> Result<(), Failure> {
