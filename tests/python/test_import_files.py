@@ -185,13 +185,23 @@ async def test_a_cut_among_the_commands_of_a_task_is_repaired(bring: Import, cli
         assert [await client.get_workflow_handle(f"{task_queue}-{length}").result() for length in (4, 5)] == [24, 24]
 
 
-def test_a_cut_behind_a_nexus_command_is_repaired(bring: Import, workflow_id: str) -> None:
+def with_first_task(command: str, **fields: str) -> dict:
     history = old_history()
     for kind, attributes in [
         ("WorkflowTaskStarted", {"scheduledEventId": 2}),
         ("WorkflowTaskCompleted", {"scheduledEventId": 2, "startedEventId": 3}),
-        ("NexusOperationScheduled", {"endpoint": "billing", "service": "Billing", "operation": "charge", "workflowTaskCompletedEventId": 4}),
+        (command, {**fields, "workflowTaskCompletedEventId": 4}),
     ]:
         event = {"eventId": len(history["events"]) + 1, "eventTime": history["events"][0]["eventTime"], "eventType": kind}
         history["events"].append({**event, f"{kind[0].lower()}{kind[1:]}EventAttributes": attributes})
+    return history
+
+
+def test_a_cut_behind_a_nexus_command_is_repaired(bring: Import, workflow_id: str) -> None:
+    history = with_first_task("NexusOperationScheduled", endpoint="billing", service="Billing", operation="charge")
     assert "events 4 to 5 are left out" in done(bring(history, "-w", workflow_id, "--redo-last-task"))
+
+
+def test_redoing_the_last_task_does_not_reopen_a_closed_history(bring: Import, workflow_id: str) -> None:
+    history = with_first_task("WorkflowExecutionCompleted")
+    assert "had ended by then" in refused(bring(history, "-w", workflow_id, "--redo-last-task"))

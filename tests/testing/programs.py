@@ -64,8 +64,8 @@ class Programs:
             self.built[language, name] = builders[language](name)
         return self.built[language, name]
 
-    def go(self, name: str) -> list[str]:
-        build("go", "build", "-o", self.scratch / name, f"./{name}", inside=TESTS / "go")
+    def go(self, name: str, module: Path = TESTS / "go") -> list[str]:
+        build("go", "build", "-o", self.scratch / name, f"./{name}", inside=module)
         return [str(self.scratch / name)]
 
     def typescript(self, name: str) -> list[str]:

@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from programs import JAVA, TESTS, build, environment, java_libraries
+from programs import JAVA, TESTS, Programs, build, environment, java_libraries
 from support import Server
 from support.long_suite import long
 from test_chaos import passes
@@ -26,7 +26,7 @@ CASES = [
     # Neither has a workflow.
     if path.name not in {"Server.java", "job_queue.py"}
 ]
-# They mostly wait.
+# Compiled programs mostly wait; the others need the CPU to start.
 JOBS = {"python": 8, "go": 25, "typescript": 6, "java": 6, "rust": 25}
 RUST_BUILDS_WITHIN_S = 3_000
 
@@ -38,8 +38,7 @@ def python(name: str, _: Path) -> list[str]:
 
 
 def go(name: str, scratch: Path) -> list[str]:
-    build("go", "build", "-o", scratch / name, f"./{name}", inside=EXAMPLES / "go")
-    return [str(scratch / name)]
+    return Programs(scratch).go(name, EXAMPLES / "go")
 
 
 def typescript(name: str, scratch: Path) -> list[str]:

@@ -38,7 +38,7 @@ const USAGE: &str = "usage: cargo xtask demo | test | lint | ci | fix | tidy | b
   demo   build a server, run one workflow on it, show its history
   test   install what is missing, then run every suite, or those named behind it, side by side; XTASK_JOBS says how many at once.
          --binary FILE runs only those that test a built server, against that one; --sdk runs instead the programs of all SDKs:
-         Python, Go, TypeScript, Java, and the examples; --long what takes an hour: a cluster under every fault, 100 failovers
+         Python, Go, TypeScript, Java, and the examples; --long what takes hours: a cluster under every fault, 100 failovers
   lint   format and linters: Rust as a whole, other languages' new files
   ci     the read-only gate: lint, documentation, tests, 300 fresh seeds of swarm; --long fuzzes a minute for each target
   fix    format the code and apply clippy's suggestions

@@ -9,12 +9,10 @@ use prost::Message;
 /// The id of the last WorkflowTaskCompleted event, if only events of its commands follow it. Any other event after them
 /// shows that they are complete.
 pub fn unconfirmed(events: &[impl AsRef<[u8]>]) -> Option<usize> {
-    let last = HistoryEvent::decode(events.last()?.as_ref()).ok()?;
-    if is_closing_command(last.event_type()) {
-        return None;
-    }
+    let may_have_more = |kind| History::is_of_command(kind) && !is_closing_command(kind);
+
     let decoded = events.iter().rev().map_while(|event| HistoryEvent::decode(event.as_ref()).ok());
-    let (after, event) = decoded.enumerate().find(|(_, event)| !History::is_of_command(event.event_type()))?;
+    let (after, event) = decoded.enumerate().find(|(_, event)| !may_have_more(event.event_type()))?;
     // The checks of the import refuse a history whose ids are not its positions.
     (event.event_type() == EventType::WorkflowTaskCompleted).then(|| events.len() - after)
 }
