@@ -36,7 +36,7 @@ pub use scheduling::let_others_run;
 pub use state::given::begin_with_rows;
 pub use state::install::is_being_replaced;
 pub use state::machine::{Entry, Machine, StateRange};
-pub use state::salvage::salvage;
+pub use state::salvage::Salvage;
 pub use state::snapshot::{read_part, rows};
 
 use bytes::Bytes;

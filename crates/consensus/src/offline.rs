@@ -198,14 +198,13 @@ pub fn go_on_from_state(
     node: u64,
     position: Option<Bytes>,
 ) -> Result<bool, StorageError> {
-    let Some(applied) = position.map(codec::read_position).transpose()?.and_then(|position| position.applied) else {
-        return Ok(false);
-    };
+    let Some(position) = position else { return Ok(false) };
+    let Some(applied) = codec::read_position(position.clone())?.applied else { return Ok(false) };
     if log.bounds(group)?.last.is_some_and(|last| last >= applied.index) {
         return Ok(false);
     }
     let vote = log.vote(group)?.map(codec::read_vote).transpose()?;
-    let mut ops = vec![LogOp::Purge { group, upto: applied.index, mark: codec::log_id(&applied) }];
+    let mut ops = vec![LogOp::Purge { group, upto: applied.index, mark: codec::log_id(&applied), position }];
     // No log has entries of a term that its node has not heard of.
     if vote.is_none_or(|vote| vote.leader_id.term < applied.leader_id.term) {
         let leader_id = LeaderId { term: applied.leader_id.term, node_id: node };

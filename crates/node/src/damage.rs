@@ -3,8 +3,8 @@
 //! The store recognises damage by checksums. The first read of a damaged row quarantines the replica of the row's
 //! group, and the group's leader rebuilds it. Other groups go on. The process ends if there is no other replica, if the
 //! row belongs to no group, or if the store cannot be written. If damage is found while the node starts, it does not
-//! start. So such a node stays away until its disk is replaced and it joins as a new node, or until it is restored from
-//! a backup.
+//! start. A member then copies what is whole into a new store at its next start (`salvage`); a single node must be repaired
+//! or restored from a backup.
 
 use std::sync::{Arc, OnceLock};
 

@@ -6,7 +6,7 @@
 //!
 //! Each folder uses only those below it:
 //!
-//! 1. `start`, `shutdown`
+//! 1. `start`, `shutdown`, `salvage`
 //! 2. `service_impl` and `peer_server`: calls of the frontend and of other nodes
 //! 3. `calls`: one file for each call that a shard's leader carries out
 //! 4. `background`, `cluster`, `workers`
@@ -34,6 +34,7 @@ mod node;
 mod peer_messages;
 mod peer_server;
 mod routing;
+mod salvage;
 pub mod service;
 mod service_impl;
 mod shutdown;
@@ -59,6 +60,7 @@ pub use discard_log::DiscardLog;
 pub use feature_level::{FeatureLevel, ReleaseRecord};
 pub use nexus::completions::refusal_of;
 pub use node::Node;
+pub use salvage::salvage_state;
 pub use service::Service;
 pub use shutdown::DRAIN_WITHIN;
 pub use workers::fencing::fenced;

@@ -21,6 +21,8 @@ const ENTRY: u8 = 1;
 const PURGED: u8 = 2;
 const VOTE: u8 = 3;
 const COMMITTED: u8 = 4;
+/// Not a part of the value of [`PURGED`], which earlier releases must be able to read.
+const PURGE_POSITION: u8 = 5;
 
 /// Also how much of the write-ahead log is read at opening.
 const WRITE_BUFFER_BYTES: usize = 16 << 20;
@@ -176,7 +178,8 @@ impl RocksLog {
         entries.seek_to_last();
         let last = entries.key().map(index_of).transpose()?;
         entries.status().map_err(failed)?;
-        Ok(LogBounds { purged, purge_mark, first, last: last.or(purged) })
+        let purge_position = self.value(group, PURGE_POSITION)?;
+        Ok(LogBounds { purged, purge_mark, purge_position, first, last: last.or(purged) })
     }
 }
 
@@ -191,12 +194,13 @@ fn add(batch: &mut WriteBatch, op: &LogOp, before: &LogBounds) {
         }
         LogOp::Truncate { .. } => {}
         LogOp::Purge { upto, .. } if before.purged.is_some_and(|purged| *upto <= purged) => {}
-        LogOp::Purge { group, upto, mark } => {
+        LogOp::Purge { group, upto, mark, position } => {
             if let Some(first) = before.first.filter(|first| first <= upto) {
                 let end = upto.checked_add(1).map_or_else(|| end_of_entries(*group), |end| key(*group, ENTRY, end));
                 batch.delete_range(key(*group, ENTRY, first), end);
             }
             batch.put(key(*group, PURGED, 0), [&upto.to_be_bytes(), mark.as_ref()].concat());
+            batch.put(key(*group, PURGE_POSITION, 0), position);
         }
         LogOp::Vote { group, value } => batch.put(key(*group, VOTE, 0), value),
         LogOp::Committed { group, value } => batch.put(key(*group, COMMITTED, 0), value),

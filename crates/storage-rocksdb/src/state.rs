@@ -243,7 +243,7 @@ impl StateStore for RocksState {
     fn get_persisted(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         let mut read = ReadOptions::default();
         read.set_read_tier(ReadTier::Persisted);
-        Ok(self.db.get_opt(key, &read).map_err(failed)?.map(Bytes::from))
+        Ok(self.noting_damage(self.db.get_opt(key, &read).map_err(failed))?.map(Bytes::from))
     }
 
     fn view(&self) -> Box<dyn StateView + '_> {

@@ -21,8 +21,8 @@ pub enum LogOp {
     /// Removes the entries from this index on. Purged ones cannot be truncated.
     Truncate { group: u32, from: u64 },
     /// Removes the entries up to and with this index, which may be beyond the last; `mark` describes the entry at
-    /// `upto`. Changes nothing if as much was purged before.
-    Purge { group: u32, upto: u64, mark: Bytes },
+    /// `upto`, and `position` how far the state has applied the log. Changes nothing if as much was purged before.
+    Purge { group: u32, upto: u64, mark: Bytes, position: Bytes },
     /// Sets the group's vote.
     Vote { group: u32, value: Bytes },
     /// Sets how far the group knows its log to be committed.
@@ -48,9 +48,8 @@ impl LogOp {
         match self {
             Self::Append { entries, .. } => entries.iter().map(|entry| entry.len() as u64).sum(),
             Self::Truncate { .. } => 0,
-            Self::Purge { mark: value, .. } | Self::Vote { value, .. } | Self::Committed { value, .. } => {
-                value.len() as u64
-            }
+            Self::Purge { mark, position, .. } => (mark.len() + position.len()) as u64,
+            Self::Vote { value, .. } | Self::Committed { value, .. } => value.len() as u64,
         }
     }
 }
@@ -62,6 +61,8 @@ pub struct LogBounds {
     pub purged: Option<u64>,
     /// The `mark` of the purge.
     pub purge_mark: Option<Bytes>,
+    /// The `position` of the purge. Earlier releases store none, so after a purge of theirs it is missing or out of date.
+    pub purge_position: Option<Bytes>,
     /// The first index held; none if no entry is held.
     pub first: Option<u64>,
     /// The last index known: of the last entry held, else the last purged one.
@@ -99,9 +100,10 @@ impl LogBounds {
                 }
             }
             LogOp::Purge { upto, .. } if self.purged.is_some_and(|purged| *upto <= purged) => {}
-            LogOp::Purge { upto, mark, .. } => {
+            LogOp::Purge { upto, mark, position, .. } => {
                 next.purged = Some(*upto);
                 next.purge_mark = Some(mark.clone());
+                next.purge_position = Some(position.clone());
                 if self.last.is_none_or(|last| last <= *upto) {
                     next.first = None;
                     next.last = Some(*upto);
@@ -214,7 +216,7 @@ mod tests {
     }
 
     fn purge(upto: u64) -> LogOp {
-        LogOp::Purge { group: 1, upto, mark: Bytes::from_static(b"m") }
+        LogOp::Purge { group: 1, upto, mark: Bytes::from_static(b"m"), position: Bytes::new() }
     }
 
     /// The purged, first and last index.

@@ -205,7 +205,7 @@ mod tests {
         let refused = log.write(&[entry(2, 3)]);
         assert_eq!(refused, Err(StorageError::Full { used: 6, wanted: 3, room: 2 }));
         assert_eq!(log.bounds(1).expect("reads").last, Some(1));
-        log.write(&[LogOp::Purge { group: 1, upto: 1, mark: Bytes::new() }]).expect("writes");
+        log.write(&[LogOp::Purge { group: 1, upto: 1, mark: Bytes::new(), position: Bytes::new() }]).expect("writes");
         log.write(&[entry(2, 8)]).expect("fits");
     }
 }

@@ -9,13 +9,15 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use mainstay_base::features;
 use mainstay_chaos::{Chaos, Kind, Plan};
+use mainstay_consensus::Salvage;
 
 use mainstay_node::{
     Clustering, Config, DRAIN_WITHIN, FeatureLevel, JoinError, Joining, NexusConfig, Node, StartError, Stores,
+    salvage_state,
 };
 use mainstay_runtime::{AsyncRuntime, Runtime, Select2, select2};
 use mainstay_sim_runtime::{Disk, Listener, SimRuntime, close_sockets, trace};
-use mainstay_storage::Budget;
+use mainstay_storage::{Budget, MemoryState, StateStore, StorageError};
 use tokio::sync::Notify;
 
 use crate::archiver;
@@ -106,6 +108,9 @@ impl Machine {
             // The founders decide the level of a new directory.
             match self.join(self.open_directory(features::FIRST).await).await {
                 Ok((config, clustering)) => {
+                    if self.disk.has_damaged_block() {
+                        self.salvage(config.shards);
+                    }
                     let stores = self.open_stores(&config);
                     return self.started(Node::start_in(config, stores, clustering).await);
                 }
@@ -169,6 +174,17 @@ impl Machine {
             http_client: Some(Arc::new(http::Client)),
             own_origin: Some(http_origin(&machines)),
         }
+    }
+
+    fn salvage(&self, shards: u32) {
+        let ((log, old), new) = (self.disk.open(), Arc::<MemoryState>::default());
+        let from = Salvage { node: self.directory.identity().node_id, log: &*log, old: &*old };
+        match salvage_state(&from, &(new.clone() as Arc<dyn StateStore>), shards) {
+            Ok(quarantined) => trace::event(format!("node{}: salvages its state but for {quarantined:?}", self.number)),
+            Err(StorageError::Io(error)) => SimRuntime::fatal(&error),
+            Err(error) => panic!("node{} cannot salvage its state: {error}", self.number),
+        }
+        self.disk.replace_state(new);
     }
 
     fn open_stores(&self, config: &Config) -> Stores {

@@ -22,6 +22,9 @@ use mainstay_storage::{
 
 use crate::{FATAL, draw, trace};
 
+/// Behind every key of a state.
+const END_OF_KEYS: [u8; 8] = [0xff; 8];
+
 thread_local! {
     static HAS_FAILED: Cell<bool> = const { Cell::new(false) };
 }
@@ -48,6 +51,8 @@ struct Media {
     state: Arc<MemoryState>,
     damaged_entries: BTreeSet<(u32, u64)>,
     damaged_rows: BTreeSet<Vec<u8>>,
+    /// The keys of a damaged block of a table, whether they have rows or not.
+    damaged_block: Option<Range<Vec<u8>>>,
 }
 
 #[derive(Debug, Default)]
@@ -139,12 +144,7 @@ impl Disk {
 
     /// A bit of a drawn row of the state turns. False if there is none.
     pub fn damage_state(&self) -> bool {
-        let media = self.inner().media.clone();
-        let mut keys = Vec::new();
-        let _ = media.state.scan(&[], &[0xff; 8], &mut |key, _| {
-            keys.push(key.to_vec());
-            true
-        });
+        let mut keys = self.keys();
         if keys.is_empty() {
             return false;
         }
@@ -152,6 +152,39 @@ impl Disk {
         trace::event(format!("disk: row {key:02x?} is damaged"));
         HAS_FAILED.set(true);
         self.inner().media.damaged_rows.insert(key)
+    }
+
+    /// A block of a table is damaged: some rows from this key on, or from a drawn one, and the keys between them. It stays so
+    /// until the state is replaced.
+    pub fn damage_block(&self, from: Option<Vec<u8>>) {
+        let keys = self.keys();
+        let from = from.or_else(|| keys.get(draw(0..keys.len() as u64 + 1) as usize).cloned()).unwrap_or_default();
+        let to =
+            keys.into_iter().filter(|key| *key > from).nth(draw(0..20) as usize).unwrap_or_else(|| END_OF_KEYS.into());
+        trace::event(format!("disk: the block from {from:02x?} to {to:02x?} is damaged"));
+        HAS_FAILED.set(true);
+        self.inner().media.damaged_block = Some(from..to);
+    }
+
+    /// Whether the state has a damaged block.
+    #[must_use]
+    pub fn has_damaged_block(&self) -> bool {
+        self.inner().media.damaged_block.is_some()
+    }
+
+    /// A new state takes the place of the damaged one, for the stores that are opened from now on.
+    pub fn replace_state(&self, state: Arc<MemoryState>) {
+        let mut inner = self.inner();
+        inner.media = Media { state, damaged_rows: BTreeSet::new(), damaged_block: None, ..inner.media.clone() };
+    }
+
+    fn keys(&self) -> Vec<Vec<u8>> {
+        let (state, mut keys) = (self.inner().media.state.clone(), Vec::new());
+        let _ = state.scan(&[], &END_OF_KEYS, &mut |key, _| {
+            keys.push(key.to_vec());
+            true
+        });
+        keys
     }
 
     /// Everything is gone. The process must be dead.
@@ -304,7 +337,10 @@ impl Fence {
     /// The keys that a scan visits must be whole.
     fn whole(&self, from: &[u8], to: &[u8]) -> Result<(), StorageError> {
         let inner = self.disk.inner();
-        if inner.media.damaged_rows.iter().any(|key| from <= key.as_slice() && key.as_slice() < to) {
+        let block = inner.media.damaged_block.as_ref();
+        if block.is_some_and(|block| from < block.end.as_slice() && block.start.as_slice() < to)
+            || inner.media.damaged_rows.iter().any(|key| from <= key.as_slice() && key.as_slice() < to)
+        {
             return Err(StorageError::Corrupt("checksum of a block of the state".into()));
         }
         Ok(())
@@ -312,7 +348,10 @@ impl Fence {
 
     fn damaged(&self, key: &[u8]) -> Result<(), StorageError> {
         let inner = self.disk.inner();
-        if !inner.media.damaged_rows.is_empty() && inner.media.damaged_rows.contains(key) {
+        let block = inner.media.damaged_block.as_ref();
+        if block.is_some_and(|block| block.start.as_slice() <= key && key < block.end.as_slice())
+            || !inner.media.damaged_rows.is_empty() && inner.media.damaged_rows.contains(key)
+        {
             return Err(StorageError::Corrupt("checksum of a block of the state".into()));
         }
         Ok(())

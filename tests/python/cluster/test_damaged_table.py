@@ -5,9 +5,9 @@ import time
 from pathlib import Path
 
 import grpc
+import pytest
 from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceStub
 from test_backups import done, mainstay
-from test_data_directory import flip
 from test_full_disk import check_kept, start
 
 from .nodes import Nodes
@@ -18,7 +18,16 @@ RESTARTS_MAX = 10
 """Each stop flushes a table, and RocksDB compacts four of them."""
 
 
-def test_a_damaged_table_is_replaced_and_its_shard_rebuilt(tmp_path: Path) -> None:
+def flip_within(directory: Path, text: bytes) -> None:
+    """Damages the last block with this text in the newest table that has it. LZ4 leaves a text's first occurrence as it is."""
+    table = max(table for table in directory.glob("state/*.sst") if text in table.read_bytes())
+    content = bytearray(table.read_bytes())
+    content[content.rindex(text)] ^= 0x10
+    table.write_bytes(content)
+
+
+@pytest.mark.parametrize("damaged", ["payload", "applied position"])
+def test_a_damaged_table_is_replaced_and_its_shard_rebuilt(tmp_path: Path, damaged: str) -> None:
     nodes, accepted = Nodes(3, tmp_path), {}
     victim, directory = nodes.servers[2], nodes.directory("node-3")
 
@@ -34,7 +43,8 @@ def test_a_damaged_table_is_replaced_and_its_shard_rebuilt(tmp_path: Path) -> No
             stub = WorkflowServiceStub(channel)
             write(stub, 100)
             victim.stop()
-            flip(max(directory.glob("state/*.sst"), key=lambda table: table.stat().st_size))
+            # In the rows of a shard, only the members of its applied position have addresses.
+            flip_within(directory, accepted["w50"] if damaged == "payload" else b"127.0.0.1:")
             assert "--rebuild-shard" in mainstay("data", "check", directory).stdout
             for _ in range(RESTARTS_MAX):
                 victim.spawn()

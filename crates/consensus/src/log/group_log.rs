@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use futures_util::{Stream, stream};
+use mainstay_base::sync::lock;
 use mainstay_base::{Knob, sometimes};
 use mainstay_runtime::Runtime;
 use mainstay_storage::{LogOp, LogStore, StorageError};
@@ -25,7 +26,7 @@ use crate::log::health::Health;
 use crate::log::queue::{Done, Item, Queue};
 use crate::log::spans;
 use crate::log::tail::Tail;
-use crate::wire::codec;
+use crate::wire::codec::{self, AppliedPosition};
 use crate::wire::types::{Address, LeaderId, LogEntry, LogId, Membership, Payload, Types, Vote, size};
 
 /// Entries read at once for apply.
@@ -40,6 +41,8 @@ pub(crate) struct GroupLog {
     queue: Queue,
     health: Arc<Health>,
     tail: Mutex<Tail>,
+    /// Stored with each purge. Once the entries that name the members are purged, only an applied position has them.
+    position: Mutex<AppliedPosition>,
     /// Notified whenever more of the log is durable.
     progress: Notify,
 }
@@ -67,7 +70,7 @@ impl GroupLog {
         let vote = store.vote(id)?.map(codec::read_vote).transpose()?;
         let committed = store.committed(id)?.map(codec::read_log_id).transpose()?;
         let tail = Mutex::new(Tail::new(purged, last, vote, committed));
-        Ok(Arc::new(Self { id, store, queue, health, tail, progress: Notify::new() }))
+        Ok(Arc::new(Self { id, store, queue, health, tail, position: Mutex::default(), progress: Notify::new() }))
     }
 
     pub fn id(&self) -> u32 {
@@ -203,8 +206,18 @@ impl GroupLog {
         self.submit(0, Done::Nobody, |tail| (tail.truncate_after(last), op)).await
     }
 
+    /// The log may be purged up to this position from now on.
+    pub fn note_position(&self, position: &AppliedPosition) {
+        let mut known = lock(&self.position);
+        // A rebuilt state may be behind the one that it replaced.
+        if position.applied > known.applied {
+            known.clone_from(position);
+        }
+    }
+
     pub async fn purge(self: Arc<Self>, upto: LogId) -> Result<(), StorageError> {
-        let op = LogOp::Purge { group: self.id, upto: upto.index, mark: codec::log_id(&upto) };
+        let position = codec::position(&lock(&self.position));
+        let op = LogOp::Purge { group: self.id, upto: upto.index, mark: codec::log_id(&upto), position };
         self.submit(0, Done::Nobody, |tail| (tail.purge(upto), op)).await
     }
 }

@@ -317,7 +317,8 @@ mod tests {
             let upto = upto.log_id;
             self.model = self.model.split_off(&(upto.index + 1));
             self.purged = Some(upto);
-            let op = LogOp::Purge { group: 1, upto: upto.index, mark: codec::log_id(&upto) };
+            let op =
+                LogOp::Purge { group: 1, upto: upto.index, mark: codec::log_id(&upto), position: bytes::Bytes::new() };
             self.queue.push_back((self.tail.purge(upto), op));
         }
 

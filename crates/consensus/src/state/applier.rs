@@ -141,6 +141,7 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
     /// The durable applied position, if anything is durable.
     fn durable(&self) -> Result<Option<SnapshotMeta>, io::Error> {
         let position = read_position(self.machine.durable()).map_err(|error| self.log.health().failed(error))?;
+        self.log.note_position(&position);
         let meta = |applied| SnapshotMeta { last_log_id: Some(applied), last_membership: position.membership };
         Ok(position.applied.map(meta))
     }

@@ -25,7 +25,8 @@ pub fn begin_with_rows(log: &dyn LogStore, group: u32, index: u64, node: u64) ->
     let applied = LogId::new(LeaderId::new(0, node).to_committed(), index);
     let members = Membership::new(vec![BTreeSet::from([node])], BTreeMap::from([(node, Address::default())]))
         .map_err(|error| StorageError::Corrupt(format!("the first member of group {group}: {error}")))?;
-    log.write(&[LogOp::Purge { group, upto: index, mark: codec::log_id(&applied) }])?;
     let membership = StoredMembership::new(Some(applied), members);
-    Ok(codec::position(&AppliedPosition { applied: Some(applied), membership }))
+    let position = codec::position(&AppliedPosition { applied: Some(applied), membership });
+    log.write(&[LogOp::Purge { group, upto: index, mark: codec::log_id(&applied), position: position.clone() }])?;
+    Ok(position)
 }

@@ -207,6 +207,7 @@ pub(crate) async fn run<R: Runtime>(
     .await?;
     let position = position(&range)?;
     let applied = position.applied.ok_or_else(|| corrupt("nothing was applied to it"))?;
+    log.note_position(&position);
     if log.tail().purged() < Some(applied) {
         log.clone().purge(applied).await?;
         node_log.barrier().await?;

@@ -1,32 +1,106 @@
-//! Copies a replica out of a damaged store into a new one. A replica that cannot be read whole keeps only its applied
+//! Copies a replica out of a damaged store into a new one. A replica that cannot be read whole keeps only an applied
 //! position and is quarantined, so that its leader rebuilds it. Its log and its vote are not touched.
+//!
+//! The damage may include the applied position. Any earlier one will do from which the log goes on, since the rows are
+//! replaced anyway: the copy that the last purge stored in the log, or none if nothing was purged.
 
 use std::ops::Range;
 
 use bytes::Bytes;
-use mainstay_storage::{StateBatch, StateStore, StateView, StorageError};
+use mainstay_base::sometimes;
+use mainstay_storage::{LogStore, StateBatch, StateStore, StateView, StorageError};
 
+use crate::offline;
 use crate::state::install;
 use crate::state::machine::StateRange;
+use crate::wire::codec;
 
 const BATCH_BYTES: usize = 4 << 20;
 
-/// Copies a group from `old` into the store of `new`. Returns whether its rows were whole.
-///
-/// # Errors
-/// If its applied position or its flags are damaged, or the new store cannot be written.
-pub fn salvage(group: u32, old: &dyn StateView, new: &StateRange) -> Result<bool, StorageError> {
-    copy(old, new.store.as_ref(), &install::keys_of(group))?;
-    let position = old.get(&new.mark)?;
-    match copy(old, new.store.as_ref(), &(new.from.clone()..new.to.clone())) {
-        Err(StorageError::Corrupt(what)) => {
-            let mut batch = StateBatch::new();
-            batch.delete_range(new.from.clone(), new.to.clone());
-            position.into_iter().for_each(|position| batch.put(new.mark.clone(), position));
-            new.store.write(batch)?;
-            install::store_quarantine(group, new, &format!("its rows were damaged: {what}")).map(|()| false)
+/// What a node with a damaged state has left.
+pub struct Salvage<'a> {
+    /// Its id.
+    pub node: u64,
+    /// Its log, which is only read.
+    pub log: &'a dyn LogStore,
+    /// The damaged state.
+    pub old: &'a dyn StateView,
+}
+
+impl Salvage<'_> {
+    /// Copies a group into the store of `new`. Returns whether the replica had to be quarantined.
+    ///
+    /// # Errors
+    /// If it is damaged and cannot be rebuilt, or the new store cannot be written.
+    pub fn copy_group(&self, group: u32, new: &StateRange) -> Result<bool, StorageError> {
+        let mut damage = None;
+        // Without its flags nobody knows whether the rows are those of a quarantine or of half an install.
+        for keys in [install::keys_of(group), new.from.clone()..new.to.clone()] {
+            if damage.is_none() {
+                damage = damage_of(copy(self.old, new.store.as_ref(), &keys))?;
+            }
+            if damage.is_some() {
+                let mut batch = StateBatch::new();
+                batch.delete_range(keys.start, keys.end);
+                new.store.write(batch)?;
+            }
         }
-        copied => copied.map(|()| true),
+        // A group without a log has no rows, as one that no split has made yet. Its scan met the block of a neighbour.
+        let has_log = self.log.bounds(group)?.last.is_some();
+        let Some(damage) = damage.filter(|_| has_log) else { return Ok(false) };
+        let refusal =
+            |why: &str| StorageError::Corrupt(format!("group {group} cannot be rebuilt, since {why}: {damage}"));
+        let position = self.position(group, new)?.ok_or_else(|| refusal("its applied position is lost"))?;
+        if self.is_only_voter(group, &position)? && !install::is_dormant(group, new)? {
+            return Err(refusal("no other node is a voter of it"));
+        }
+        let mut batch = StateBatch::new();
+        batch.put(new.mark.clone(), position);
+        new.store.write(batch)?;
+        install::store_quarantine(group, new, &format!("its rows were damaged: {damage}")).map(|()| true)
+    }
+
+    /// The newest applied position that can be read, and from which the log goes on.
+    fn position(&self, group: u32, range: &StateRange) -> Result<Option<Bytes>, StorageError> {
+        let stored = match self.old.get(&range.mark) {
+            Err(StorageError::Corrupt(_)) => None,
+            read => read?,
+        };
+        if let Some(stored) = stored
+            && self.log_goes_on_from(group, &stored)?
+        {
+            return Ok(Some(stored));
+        }
+        let bounds = self.log.bounds(group)?;
+        sometimes!(bounds.purged.is_some(), "salvage: applied position taken from the log");
+        let earlier = bounds.purge_position.unwrap_or_else(|| codec::position(&codec::AppliedPosition::default()));
+        Ok(self.log_goes_on_from(group, &earlier)?.then_some(earlier))
+    }
+
+    fn log_goes_on_from(&self, group: u32, position: &Bytes) -> Result<bool, StorageError> {
+        let applied = codec::read_position(position.clone())?.applied;
+        let purged = self.log.bounds(group)?.purge_mark.map(codec::read_log_id).transpose()?;
+        let Some(later) = applied.filter(|_| applied > purged) else { return Ok(applied == purged) };
+        let entry = self.log.entries(group, later.index..later.index + 1)?.pop();
+        Ok(entry.map(|(_, entry)| codec::read_entry(entry)).transpose()?.is_some_and(|entry| entry.log_id == later))
+    }
+
+    /// As of the end of the log.
+    fn is_only_voter(&self, group: u32, position: &Bytes) -> Result<bool, StorageError> {
+        let mut last = position.clone();
+        offline::replay(self.log, group, Some(position.clone()), &mut |_, position| {
+            last = position;
+            Ok(())
+        })?;
+        Ok(matches!(offline::applied(Some(last))?.voters[..], [(only, _)] if only == self.node))
+    }
+}
+
+/// What is damaged, if that is why a copy failed.
+fn damage_of(copied: Result<(), StorageError>) -> Result<Option<String>, StorageError> {
+    match copied {
+        Err(StorageError::Corrupt(what)) => Ok(Some(what)),
+        other => other.map(|()| None),
     }
 }
 

@@ -14,4 +14,5 @@ mod group;
 mod peers;
 mod proven_peers;
 mod quarantine;
+mod salvage;
 mod write_barrier;

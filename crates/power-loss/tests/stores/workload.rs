@@ -51,7 +51,10 @@ impl Workload {
                 1 => LogOp::Committed { group, value: self.small_value() },
                 2 => LogOp::Truncate { group, from: end.saturating_sub(self.random.below(4)).max(begin) },
                 // Beyond the end, as after a snapshot.
-                3 => LogOp::Purge { group, upto: begin + self.random.below(end - begin + 2), mark: self.small_value() },
+                3 => {
+                    let (upto, mark) = (begin + self.random.below(end - begin + 2), self.small_value());
+                    LogOp::Purge { group, upto, position: mark.iter().rev().copied().collect(), mark }
+                }
                 _ => {
                     let entries = (0..=self.random.below(3)).map(|_| self.value()).collect();
                     LogOp::Append { group, first: end, entries }

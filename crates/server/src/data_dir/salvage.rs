@@ -6,18 +6,22 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use mainstay_node::range_of;
-use mainstay_shard::{SPLITS_MAX, Shard};
+use mainstay_consensus::Salvage;
+use mainstay_node::salvage_state;
 use mainstay_storage::{StateStore, StorageError};
-use mainstay_storage_rocksdb::{Place, RocksState, open_for_reading};
+use mainstay_storage_rocksdb::{Place, RocksLog, RocksState, open_for_reading};
+
+use super::Identity;
 
 /// Does nothing unless damage was found. A crash at any point leaves what the next call completes.
-pub fn replace_damaged_state(place: &Place, shards: u32) -> Result<(), StorageError> {
+pub fn replace_damaged_state(place: &Place, identity: &Identity) -> Result<(), StorageError> {
     let (new, damaged) = (place.state.with_extension("salvaged"), place.state.with_extension("damaged"));
     let io_error = |error: io::Error| StorageError::Io(format!("{}: {error}", place.state.display()));
     if RocksState::was_found_damaged(&place.state) {
+        // The file that tells of a lost end of the log is removed below.
+        place.check()?;
         absent(fs::remove_dir_all(&new)).map_err(io_error)?;
-        let quarantined = copy(&place.state, &new, shards).inspect_err(|_| drop(fs::remove_dir_all(&new)))?;
+        let quarantined = copy(place, &new, identity).inspect_err(|_| drop(fs::remove_dir_all(&new)))?;
         tracing::warn!(
             component = "storage",
             "the state was damaged and is written anew; groups {quarantined:?} are rebuilt from the other nodes. Delete {} when \
@@ -34,17 +38,11 @@ pub fn replace_damaged_state(place: &Place, shards: u32) -> Result<(), StorageEr
     Ok(())
 }
 
-/// Returns the groups that were not whole.
-fn copy(from: &Path, to: &Path, shards: u32) -> Result<Vec<u32>, StorageError> {
-    let old = open_for_reading(from)?;
+/// Returns the groups that were quarantined.
+fn copy(from: &Place, to: &Path, identity: &Identity) -> Result<Vec<u32>, StorageError> {
+    let (log, old) = (RocksLog::open_for_reading(&from.log)?, open_for_reading(&from.state)?);
     let new: Arc<dyn StateStore> = Arc::new(RocksState::open(to)?);
-    let mut quarantined = Vec::new();
-    for group in 0..=shards + SPLITS_MAX {
-        if !mainstay_consensus::salvage(group, old.as_ref(), &range_of(&Shard::new(group, Arc::clone(&new))))? {
-            quarantined.push(group);
-        }
-    }
-    new.flush().map(|()| quarantined)
+    salvage_state(&Salvage { node: identity.node_id, log: &log, old: old.as_ref() }, &new, identity.shards)
 }
 
 fn rename(from: &Path, to: &Path) -> io::Result<()> {

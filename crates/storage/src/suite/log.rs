@@ -64,12 +64,13 @@ fn refuses(log: &dyn LogStore) {
 }
 
 fn purges(log: &dyn LogStore) {
-    log.write(&[LogOp::Purge { group: 7, upto: 1, mark: bytes("m") }]).unwrap();
+    log.write(&[LogOp::Purge { group: 7, upto: 1, mark: bytes("m"), position: bytes("p") }]).unwrap();
     let bounds = log.bounds(7).unwrap();
     assert_eq!((bounds.purged, bounds.purge_mark), (Some(1), Some(bytes("m"))));
+    assert_eq!(bounds.purge_position, Some(bytes("p")));
     assert_eq!((bounds.first, bounds.last), (Some(2), Some(3)));
     assert_eq!(log.entries(7, 0..9).unwrap(), vec![(2, bytes("B")), (3, bytes("C"))]);
-    log.write(&[LogOp::Purge { group: 7, upto: 9, mark: bytes("m9") }]).unwrap();
+    log.write(&[LogOp::Purge { group: 7, upto: 9, mark: bytes("m9"), position: bytes("p9") }]).unwrap();
     assert_eq!(log.bounds(7).unwrap().last, Some(9));
     assert_eq!(log.entries(7, 0..20).unwrap(), vec![]);
     assert_eq!(log.entries(8, 0..9).unwrap(), vec![(5, bytes("z"))]);
@@ -98,6 +99,7 @@ struct Group {
     entries: BTreeMap<u64, Bytes>,
     purged: Option<u64>,
     mark: Option<Bytes>,
+    position: Option<Bytes>,
     vote: Option<Bytes>,
     committed: Option<Bytes>,
 }
@@ -152,11 +154,12 @@ fn operations(model: &mut Model, (what, a, b): Step, number: usize) -> Vec<LogOp
         }
         4 => {
             let upto = group.purged.unwrap_or(0) + u64::from(b % 8);
+            let position = value.slice(1..);
             if group.purged.is_none_or(|purged| upto > purged) {
                 group.entries.retain(|index, _| *index > upto);
-                (group.purged, group.mark) = (Some(upto), Some(value.clone()));
+                (group.purged, group.mark, group.position) = (Some(upto), Some(value.clone()), Some(position.clone()));
             }
-            ops.push(LogOp::Purge { group: id, upto, mark: value });
+            ops.push(LogOp::Purge { group: id, upto, mark: value, position });
         }
         5 | 6 => {
             let from = last.unwrap_or(0).saturating_sub(u64::from(b % 4)).max(group.purged.map_or(0, |p| p + 1));
@@ -191,7 +194,8 @@ fn read(log: &dyn LogStore) -> Model {
         assert_eq!(bounds.first, entries.keys().next().copied());
         assert_eq!(bounds.last, entries.keys().next_back().copied().or(bounds.purged));
         let (vote, committed) = (log.vote(id).unwrap(), log.committed(id).unwrap());
-        model.insert(id, Group { entries, purged: bounds.purged, mark: bounds.purge_mark, vote, committed });
+        let LogBounds { purged, purge_mark: mark, purge_position: position, .. } = bounds;
+        model.insert(id, Group { entries, purged, mark, position, vote, committed });
     }
     model
 }

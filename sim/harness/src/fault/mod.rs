@@ -59,6 +59,8 @@ pub enum Kind {
     LostDisk,
     /// So many rows of a member's state are damaged, and stay so when they are written again. Later it is a `LostDisk`.
     FailingDisk(u64),
+    /// A block of a member's state is damaged. The node is restarted if it has not stopped by itself, and salvages the rest.
+    DamagedBlock,
     /// A node that was not there before joins its cluster.
     Join,
     /// A node is stopped in order, as for an upgrade, and starts again afterwards.
@@ -213,7 +215,7 @@ impl Kind {
             Self::SlowDisk => "slow-disk",
             Self::DiskError(_) => "disk-error",
             Self::FullDisk => "full-disk",
-            Self::DamagedLog | Self::DamagedState | Self::FailingDisk(_) => "damage",
+            Self::DamagedLog | Self::DamagedState | Self::FailingDisk(_) | Self::DamagedBlock => "damage",
             Self::Partition { .. } => "partition",
             Self::NodeLink(_) => "node-link",
             Self::WorkerLink => "worker-link",

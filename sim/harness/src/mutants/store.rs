@@ -139,8 +139,8 @@ impl LogStore for Log {
     fn write(&self, ops: &[LogOp]) -> Result<(), StorageError> {
         if self.mutant == Mutant::PurgeTooFar {
             let further = |op: &LogOp| match op {
-                LogOp::Purge { group, upto, mark } => {
-                    LogOp::Purge { group: *group, upto: upto + 2, mark: mark.clone() }
+                LogOp::Purge { group, upto, mark, position } => {
+                    LogOp::Purge { group: *group, upto: upto + 2, mark: mark.clone(), position: position.clone() }
                 }
                 other => other.clone(),
             };

@@ -102,7 +102,8 @@ fn needless(shape: &Shape, reason: &str) -> Option<String> {
     if reason.contains("the store is full") {
         return Some(format!("[{}] {reason}", Invariant::FullDiskRefuses));
     }
-    let is_damaged = shape.beyond || shape.faults.iter().any(|fault| matches!(fault.kind, Kind::FailingDisk(_)));
+    let is_damaged = shape.beyond
+        || shape.faults.iter().any(|fault| matches!(fault.kind, Kind::FailingDisk(_) | Kind::DamagedBlock));
     let is_removed = shape.faults.iter().any(|fault| fault.kind == Kind::Remove);
     if reason.contains(failpoint::PANIC) && reason.contains("may have acknowledged") {
         sometimes!("excuse: a node stops rather than discard what it may have acknowledged");

@@ -101,6 +101,7 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     if is_plain && !has_operators && one_in(prng, 6) {
         lost_majority::add(&mut shape, prng);
     }
+    add_damaged_block(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 3), span);
     if shape.faults.iter().any(|fault| fault.kind == Kind::FullDisk) {
         // The simulated reserve is a megabyte, where a real one holds a second of the largest commands.
         shape.tenants.retain(|tenant| !tenant.writes_megabytes());
@@ -120,6 +121,16 @@ fn add_nexus(shape: &mut Shape, prng: &mut Prng, span: Duration) {
     let fault = Fault { at, kind: Kind::Aimed(Kind::AT_NEXUS_RESULT, blow), ..Fault::crash(prng, span) };
     shape.faults.extend(one_in(prng, 2).then_some(fault));
     shape.tenants.push(tenant);
+}
+
+fn add_damaged_block(shape: &mut Shape, prng: &mut Prng, span: Duration) {
+    // A quarantined replica is of no use to whoever needs the last sound one.
+    let has_bug = shape.faults.iter().any(|fault| matches!(fault.kind, Kind::EngineBug(_)));
+    let founders = shape.clocks.len() - shape.joiners;
+    if founders > 1 && !has_bug && !shape.loses_majority && one_in(prng, 8) {
+        let node = prng.below(founders as u64) as usize;
+        shape.faults.push(Fault { kind: Kind::DamagedBlock, node, ..Fault::crash(prng, span) });
+    }
 }
 
 /// What users test their own workflows with: chaos, time skipping and forks.

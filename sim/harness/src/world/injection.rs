@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::future::join;
 use mainstay_base::features;
 use mainstay_runtime::AsyncRuntime;
+use mainstay_shard::Shard;
 use mainstay_sim_node::{RESERVE_BYTES, SimNode, USUAL_DISK};
 use mainstay_sim_runtime::net::{self, Effect, Rule};
 use mainstay_sim_runtime::{Crash, Handle, NodeId, SimRuntime, draw, fatals, hang_disk, marks, trace};
@@ -33,13 +34,20 @@ impl Fault {
         SimRuntime::sleep(self.at.saturating_sub(trace::now())).await;
         if matches!(
             self.kind,
-            Kind::Join | Kind::Release(_) | Kind::Remove | Kind::OldCopy | Kind::OldCopyBesideLaggard
+            Kind::Join
+                | Kind::Release(_)
+                | Kind::Remove
+                | Kind::DamagedBlock
+                | Kind::OldCopy
+                | Kind::OldCopyBesideLaggard
         ) {
             world.await_founding().await;
         }
         // An operator changes one member at a time, and waits until the cluster has all its replicas again.
         let _turn = match self.kind {
-            Kind::LostDisk | Kind::FailingDisk(_) | Kind::Remove => Some(world.maintenance.lock().await),
+            Kind::LostDisk | Kind::FailingDisk(_) | Kind::DamagedBlock | Kind::Remove => {
+                Some(world.maintenance.lock().await)
+            }
             _ => None,
         };
         if world.is_removed(self.node) {
@@ -70,6 +78,7 @@ impl Fault {
             | Kind::Pause
             | Kind::LostDisk
             | Kind::FailingDisk(_)
+            | Kind::DamagedBlock
             | Kind::Join
             | Kind::PlannedStop
             | Kind::Release(_)
@@ -187,6 +196,15 @@ impl Fault {
                 }
                 node.lose_disk();
                 self.stay_down(world, self.node, Crash::Power).await;
+                membership::await_full_voters(world, 1).await;
+            }
+            Kind::DamagedBlock => {
+                // Half of the time at an applied position, without which a group cannot start.
+                let (.., position) = Shard::new(draw(0..world.groups().into()) as u32, node.disk.state()).range();
+                node.disk.damage_block((draw(0..2) == 0).then_some(position));
+                lasting().await;
+                world.kill(node, Crash::Process);
+                self.stay_down(world, self.node, Crash::Process).await;
                 membership::await_full_voters(world, 1).await;
             }
             Kind::Join => world.restart(self.node).await,

@@ -1,0 +1,23 @@
+//! Copies the damaged state of a member into a new store, before the node starts.
+
+use std::sync::Arc;
+
+use mainstay_consensus::Salvage;
+use mainstay_shard::{SPLITS_MAX, Shard};
+use mainstay_storage::{StateStore, StorageError};
+
+use crate::backup::surviving_replicas::range_of;
+
+/// Copies every group that a cluster founded with so many shards can have. Returns those that were quarantined.
+///
+/// # Errors
+/// As [`Salvage::copy_group`].
+pub fn salvage_state(from: &Salvage<'_>, to: &Arc<dyn StateStore>, shards: u32) -> Result<Vec<u32>, StorageError> {
+    let mut quarantined = Vec::new();
+    for group in 0..=shards + SPLITS_MAX {
+        if from.copy_group(group, &range_of(&Shard::new(group, Arc::clone(to))))? {
+            quarantined.push(group);
+        }
+    }
+    to.flush().map(|()| quarantined)
+}
