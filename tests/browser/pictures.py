@@ -105,7 +105,7 @@ def cluster(scratch: Path):
 def draw_cluster(browser: Chromium, into: Path) -> None:
     with tempfile.TemporaryDirectory() as scratch, cluster(Path(scratch)) as ui:
         for colours in ("light", "dark"):
-            page = browser.page(width=1280, height=480, dark=colours == "dark")
+            page = browser.page(width=1280, height=505, dark=colours == "dark")
             page.go(f"{ui}/cluster").until("document.querySelectorAll('.map .leads').length >= 17")
             page.screenshot(into / f"cluster-desk-{colours}.png")
 

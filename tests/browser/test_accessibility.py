@@ -146,3 +146,15 @@ async def test_nothing_is_wider_than_a_phone(browser, pages):
             assert page.js("document.documentElement.scrollWidth") <= 360, address
 
     await asyncio.to_thread(looks)
+
+
+@pytest.mark.parametrize("width", [800, 1024, 1280, 1440, 1920])
+async def test_no_link_of_the_navigation_is_cut_off_on_a_desktop(browser, pages, width):
+    """A mouse cannot scroll it sideways."""
+    covered = """[...document.querySelectorAll('header nav a')].filter(link => { const box = link.getBoundingClientRect();
+      return document.elementFromPoint(box.right - 2, box.top + box.height / 2) !== link; }).map(link => link.innerText)"""
+
+    def looks():
+        assert browser.page(width=width, height=800).go(pages[0]).js(covered) == []
+
+    await asyncio.to_thread(looks)
