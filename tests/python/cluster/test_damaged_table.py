@@ -1,6 +1,7 @@
 """A bit flips in a table of a node's state. The node repairs itself from the others, with no help but a supervisor's."""
 
 import os
+import statistics
 import time
 from pathlib import Path
 
@@ -18,11 +19,12 @@ RESTARTS_MAX = 10
 """Each stop flushes a table, and RocksDB compacts four of them."""
 
 
-def flip_within(directory: Path, text: bytes) -> None:
-    """Damages the last block with this text in the newest table that has it. LZ4 leaves a text's first occurrence as it is."""
-    table = max(table for table in directory.glob("state/*.sst") if text in table.read_bytes())
+def flip_within(directory: Path, texts: list[bytes]) -> None:
+    """Damages the largest table at the middle one of the texts that it has, each at its last occurrence. Blocks with random payloads
+    are not compressed. A fixed offset would hit other rows in each run."""
+    table = max(directory.glob("state/*.sst"), key=lambda table: table.stat().st_size)
     content = bytearray(table.read_bytes())
-    content[content.rindex(text)] ^= 0x10
+    content[statistics.median_low(content.rindex(text) for text in texts if text in content)] ^= 0x10
     table.write_bytes(content)
 
 
@@ -44,7 +46,7 @@ def test_a_damaged_table_is_replaced_and_its_shard_rebuilt(tmp_path: Path, damag
             write(stub, 100)
             victim.stop()
             # In the rows of a shard, only the members of its applied position have addresses.
-            flip_within(directory, accepted["w50"] if damaged == "payload" else b"127.0.0.1:")
+            flip_within(directory, list(accepted.values()) if damaged == "payload" else [b"127.0.0.1:"])
             assert "--rebuild-shard" in mainstay("data", "check", directory).stdout
             for _ in range(RESTARTS_MAX):
                 victim.spawn()
