@@ -16,7 +16,7 @@ pub struct Crate {
 pub const CRATES: &[Crate] = &[
     Crate {
         name: "node",
-        order: "shutdown → start → service_impl peer_server → calls → background cluster workers lists
+        order: "shutdown salvage → start → service_impl peer_server → calls → background cluster workers lists
             → backup nexus workflows → routing → groups → node → group_opener → state_machine → state → metrics
             → namespace_registry peer_messages → service → config → feature_level clock damage discard_log",
         more: &[("background", "lists", "a batch job finds its workflows by a list")],
@@ -36,7 +36,7 @@ pub const CRATES: &[Crate] = &[
     },
     Crate {
         name: "consensus",
-        order: "group parsers offline → timing → state → peer → log → config → wire → leadership metrics scheduling → error",
+        order: "salvage → group parsers offline → timing → state → peer → log → config → wire → leadership metrics scheduling → error",
         more: &[],
         circles: &[],
     },

@@ -8,5 +8,4 @@ pub(crate) mod given;
 pub(crate) mod install;
 pub(crate) mod machine;
 pub(crate) mod quarantine;
-pub(crate) mod salvage;
 pub(crate) mod snapshot;

@@ -51,7 +51,7 @@ pub fn open(data: &DataDirectory) -> Result<Opened, Failure> {
         tracing::warn!(path = %place.pair.display(), "the file is damaged, so nobody knows whether the log has lost its end; it is written anew");
     }
     if is_member {
-        salvage::replace_damaged_state(&place, &data.identity()).map_err(failed)?;
+        salvage::replace_damaged_state(&place, data.identity()).map_err(failed)?;
     }
     let pair = Pair::open(place).map_err(failed)?;
     Ok(Opened { stores: Stores { log: pair.log.clone(), state: pair.state.clone() }, pair: Some(pair) })
