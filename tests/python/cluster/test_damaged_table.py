@@ -9,6 +9,7 @@ import grpc
 import pytest
 from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceStub
 from test_backups import done, mainstay
+from test_data_directory import halve
 from test_full_disk import check_kept, start
 
 from .nodes import Nodes
@@ -65,6 +66,22 @@ def test_a_damaged_table_is_replaced_and_its_shard_rebuilt(tmp_path: Path, damag
             check_kept(WorkflowServiceStub(channel), accepted)
         victim.stop()
         done(mainstay("data", "check", directory))
+    finally:
+        nodes.kill()
+
+
+def test_a_salvage_does_not_hide_a_lost_end_of_the_log(tmp_path: Path) -> None:
+    nodes = Nodes(3, tmp_path)
+    victim, directory = nodes.servers[2], nodes.directory("node-3")
+    try:
+        nodes.start()
+        victim.kill()
+        (directory / "state" / "DAMAGED").touch()
+        halve(max(directory.glob("log/*.log")))
+        victim.spawn()
+        assert victim.process.wait(30) == 1
+        assert "changes that were acknowledged are lost" in (tmp_path / "node-3.log").read_text()
+        assert not (directory / "state.damaged").exists()
     finally:
         nodes.kill()
 
