@@ -33,18 +33,11 @@ impl Salvage<'_> {
     /// # Errors
     /// If it is damaged and cannot be rebuilt, or the new store cannot be written.
     pub fn copy_group(&self, group: u32, new: &StateRange) -> Result<bool, StorageError> {
-        let mut damage = None;
         // Without its flags nobody knows whether the rows are those of a quarantine or of half an install.
-        for keys in [install::keys_of(group), new.from.clone()..new.to.clone()] {
-            if damage.is_none() {
-                damage = damage_of(copy(self.old, new.store.as_ref(), &keys))?;
-            }
-            if damage.is_some() {
-                let mut batch = StateBatch::new();
-                batch.delete_range(keys.start, keys.end);
-                new.store.write(batch)?;
-            }
-        }
+        let damage = match self.copy_whole(new.store.as_ref(), install::keys_of(group))? {
+            None => self.copy_whole(new.store.as_ref(), new.from.clone()..new.to.clone())?,
+            of_flags => of_flags,
+        };
         // A group without a log has no rows, as one that no split has made yet. Its scan met the block of a neighbour.
         let has_log = self.log.bounds(group)?.last.is_some();
         let Some(damage) = damage.filter(|_| has_log) else { return Ok(false) };
@@ -58,6 +51,18 @@ impl Salvage<'_> {
         batch.put(new.mark.clone(), position);
         new.store.write(batch)?;
         install::store_quarantine(group, new, &format!("its rows were damaged: {damage}")).map(|()| true)
+    }
+
+    /// Copies all of these keys or none. Returns what is damaged, if anything is.
+    fn copy_whole(&self, new: &dyn StateStore, keys: Range<Vec<u8>>) -> Result<Option<String>, StorageError> {
+        match copy(self.old, new, &keys) {
+            Err(StorageError::Corrupt(what)) => {
+                let mut batch = StateBatch::new();
+                batch.delete_range(keys.start, keys.end);
+                new.write(batch).map(|()| Some(what))
+            }
+            copied => copied.map(|()| None),
+        }
     }
 
     /// The newest applied position that can be read, and from which the log goes on.
@@ -93,14 +98,6 @@ impl Salvage<'_> {
             Ok(())
         })?;
         Ok(matches!(offline::applied(Some(last))?.voters[..], [(only, _)] if only == self.node))
-    }
-}
-
-/// What is damaged, if that is why a copy failed.
-fn damage_of(copied: Result<(), StorageError>) -> Result<Option<String>, StorageError> {
-    match copied {
-        Err(StorageError::Corrupt(what)) => Ok(Some(what)),
-        other => other.map(|()| None),
     }
 }
 

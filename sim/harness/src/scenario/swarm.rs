@@ -22,6 +22,10 @@ fn pick<T: Copy>(prng: &mut Prng, values: &[T]) -> T {
     values[prng.below(values.len() as u64) as usize]
 }
 
+fn has_engine_bug(shape: &Shape) -> bool {
+    shape.faults.iter().any(|fault| matches!(fault.kind, Kind::EngineBug(_)))
+}
+
 pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     let (nodes, span) = (pick(prng, &[1, 3, 3, 3, 3, 5]), Duration::from_secs(pick(prng, &[8, 15, 15, 30])));
     let mut shape = Shape::of(prng, seed, span).on(prng, nodes);
@@ -77,7 +81,7 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     if shape.level < features::JITTER_SURVIVES_CHANGES {
         shape.tenants.retain(|tenant| !tenant.needs_level_3());
     }
-    if shape.level > features::FIRST && !shape.faults.iter().any(|fault| matches!(fault.kind, Kind::EngineBug(_))) {
+    if shape.level > features::FIRST && !has_engine_bug(&shape) {
         add_nexus(&mut shape, &mut Prng::new(u128::from(seed) << 64), span);
         let own = &mut Prng::new(u128::from(seed) << 64 | 1);
         shape.tenants.extend(one_in(own, 3).then(|| Tenant::draw_activities(own, span)));
@@ -124,10 +128,9 @@ fn add_nexus(shape: &mut Shape, prng: &mut Prng, span: Duration) {
 }
 
 fn add_damaged_block(shape: &mut Shape, prng: &mut Prng, span: Duration) {
-    // A quarantined replica is of no use to whoever needs the last sound one.
-    let has_bug = shape.faults.iter().any(|fault| matches!(fault.kind, Kind::EngineBug(_)));
     let founders = shape.clocks.len() - shape.joiners;
-    if founders > 1 && !has_bug && !shape.loses_majority && one_in(prng, 8) {
+    // An engine bug or quorum loss may leave a shard one sound replica, and the block may be of that one.
+    if founders > 1 && !has_engine_bug(shape) && !shape.loses_majority && one_in(prng, 8) {
         let node = prng.below(founders as u64) as usize;
         shape.faults.push(Fault { kind: Kind::DamagedBlock, node, ..Fault::crash(prng, span) });
     }
@@ -135,12 +138,11 @@ fn add_damaged_block(shape: &mut Shape, prng: &mut Prng, span: Duration) {
 
 /// What users test their own workflows with: chaos, time skipping and forks.
 fn add_workflow_testing(shape: &mut Shape, prng: &mut Prng, span: Duration) {
-    let has_bug = shape.faults.iter().any(|fault| matches!(fault.kind, Kind::EngineBug(_)));
     shape.has_chaos = one_in(prng, 10);
     if shape.has_chaos {
         // They count attempts and answers, to which chaos adds its own.
         shape.tenants.clear();
-    } else if shape.level == features::NEWEST && !has_bug && one_in(prng, 5) {
+    } else if shape.level == features::NEWEST && !has_engine_bug(shape) && one_in(prng, 5) {
         shape.tenants.push(Tenant::draw_time_skipping(prng, span));
     }
 }
