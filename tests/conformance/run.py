@@ -3,6 +3,9 @@
 
     tests/venv python tests/conformance/run.py                      the gated areas of areas.toml
     tests/venv python tests/conformance/run.py timer signal         these areas
+    tests/venv python tests/conformance/run.py timer/cancel         this scenario, with its differences
+    tests/venv python tests/conformance/run.py --sample             quick scenarios of every area: those in sample.txt
+    tests/venv python tests/conformance/run.py --rest               all the others
     tests/venv python tests/conformance/run.py --all
     tests/venv python tests/conformance/run.py --only activity/max_attempts --show
     tests/venv python tests/conformance/run.py --cluster timer signal             against one of three nodes
@@ -14,20 +17,25 @@ real server always sets. For whole transcripts use `python -m conformance run` d
 
 import argparse
 import collections
+import fnmatch
 import json
-import re
 import subprocess
 import sys
 import tempfile
-import tomllib
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import grpc
 
+if sys.version_info >= (3, 11):
+    import tomllib
+else:
+    import tomli as tomllib
+
 HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent))
 
+from conformance import registry  # noqa: E402
 from support import Server, TimeSkippingServer, free_port  # noqa: E402 (the line above makes it importable)
 
 SEARCH_ATTRIBUTES = {
@@ -63,7 +71,10 @@ TIMING = "timing: "
 
 def arguments() -> argparse.Namespace:
     p = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    p.add_argument("areas", nargs="*", help="areas to run; default: the gated ones")
+    p.add_argument("areas", nargs="*", help="areas to run, or single scenarios as area/name; default: the gated areas")
+    part = p.add_mutually_exclusive_group()
+    part.add_argument("--sample", action="store_true", help="only the scenarios in sample.txt")
+    part.add_argument("--rest", action="store_true", help="only the scenarios that are not in sample.txt")
     p.add_argument("--all", action="store_true", help="every area, walks included")
     p.add_argument("--only", action="append", default=[], metavar="GLOB", help="area/name pattern instead of areas")
     p.add_argument("--address", help="use the server at this address and start none")
@@ -75,7 +86,33 @@ def arguments() -> argparse.Namespace:
     p.add_argument("--show", action="store_true", help="print the differences of every failed scenario")
     p.add_argument("--json", metavar="FILE", help="keep results and transcripts of failures here")
     p.add_argument("--log", metavar="FILE", help="the server's output, and in FILE.pause that of the second server; default: stderr")
-    return p.parse_args()
+    args = p.parse_args()
+    args.show |= any("/" in name for name in args.areas)
+    return args
+
+
+def sample(known: dict[str, registry.Scenario]) -> set[str]:
+    names = {line for line in (HERE / "sample.txt").read_text().splitlines() if line and not line.startswith("#")}
+    if unknown := names - known.keys():
+        raise SystemExit(f"sample.txt names scenarios that do not exist: {', '.join(sorted(unknown))}")
+    if left_out := {s.area for s in known.values()} - {known[name].area for name in names}:
+        raise SystemExit(f"sample.txt needs a scenario of each of these areas: {', '.join(sorted(left_out))}")
+    return names
+
+
+def select(args: argparse.Namespace, gated: list[str]) -> list[registry.Scenario]:
+    registry.load(HERE / "conformance" / "scenarios", HERE / "golden")
+    known, names = registry.SCENARIOS, set()
+    areas = args.areas or (["*"] if args.all else gated)
+    for pattern in list(map(registry.glob, args.only)) or [name if "/" in name else f"{name}/*" for name in areas]:
+        if not (found := fnmatch.filter(known, pattern)):
+            raise SystemExit(f"no scenario matches {pattern}")
+        names.update(found)
+    if args.sample or args.rest:
+        names = names & sample(known) if args.sample else names - sample(known)
+    if not names:
+        raise SystemExit(f"none of these scenarios is in the {'sample' if args.sample else 'rest'}")
+    return [known[name] for name in sorted(names)]
 
 
 def add_search_attributes(address: str) -> None:
@@ -126,10 +163,9 @@ def start(stack: ExitStack, args: argparse.Namespace, scratch: Path, switches: d
     return stack.enter_context(Server(*flags, *http_flags, data_dir=scratch / "data", log=log)).address, http
 
 
-def needs_switches(selection: list[str]) -> bool:
+def needs_switches(scenarios: list[registry.Scenario]) -> bool:
     """Whether any of the selected scenarios needs the second server."""
-    listed = subprocess.run([sys.executable, "-m", "conformance", "list", *selection], cwd=HERE, stdout=subprocess.PIPE, text=True, check=True)
-    return any(re.search(r"\[needs .*\b(workflow_pause|nexus_|workflow_rules|workflow_clock|worker_commands|activity_callbacks)", line) for line in listed.stdout.splitlines())
+    return any({"workflow_pause", *registry.SWITCHES} & set(s.needs) for s in scenarios)
 
 
 def replay(
@@ -160,13 +196,12 @@ def judge(results: list[dict], unset: list[str], gated: list[str], differs: dict
         excused = r["scenario"] in differs
         table[area]["passed" if r["passed"] else "excused" if excused else "failed"] += 1
         if r["passed"] and excused and not differs[r["scenario"]].startswith(TIMING):
-            wrong.append(f"{r['scenario']}: passes now; strike it from areas.toml")
+            wrong.append((r["scenario"], "passes now; strike it from areas.toml"))
         elif not r["passed"] and not excused and area in gated:
-            wrong.append(f"{r['scenario']}: {r['stopped'] or 'differs'}")
+            wrong.append((r["scenario"], r["stopped"] or "differs"))
     for line in unset:
         areas = line[line.rindex("(") + 1:line.rindex(")")].split(", ")
-        if set(areas) & set(gated):
-            wrong.append(line)
+        wrong += [(area, line) for area in areas if area in gated][:1]
     print(f"{'area':18}{'passed':>8}{'failed':>8}{'excused':>9}")
     for area, row in sorted(table.items()):
         print(f"{area:18}{row['passed']:8}{row['failed']:8}{row['excused']:9}{'' if area in gated else '  (not gated)'}")
@@ -175,8 +210,8 @@ def judge(results: list[dict], unset: list[str], gated: list[str], differs: dict
     print(f"{'':18}{total['passed']:8}{total['failed']:8}{total['excused']:9}")
     if alone:
         print("passed alone, not among the others: " + ", ".join(alone))
-    for line in wrong:
-        print("FAIL " + line)
+    for name, reason in wrong:
+        print(f"FAILED {name}\n    {reason}")
     print(f"{total['passed']} passed, {total['failed']} failed, {total['excused']} excused")
     return 1 if wrong else 0
 
@@ -184,14 +219,14 @@ def judge(results: list[dict], unset: list[str], gated: list[str], differs: dict
 def main() -> int:
     args = arguments()
     rules = tomllib.loads((HERE / "areas.toml").read_text())
-    areas = args.areas or (["*"] if args.all else rules["gated"])
-    selection = [word for pattern in args.only or [f"{area}/*" for area in areas] for word in ("--only", pattern)]
+    scenarios = select(args, rules["gated"])
+    selection = ["--exactly", *(s.key for s in scenarios)]
     address, http, second = args.address, args.http, ["--pause-address", args.pause_address] if args.pause_address else []
     with tempfile.TemporaryDirectory(prefix="mainstay-conformance-") as folder, ExitStack() as stack:
         scratch = Path(folder)
         if not address:
             address, http = start(stack, args, scratch / "default", {}, args.log)
-            if needs_switches(selection):
+            if needs_switches(scenarios):
                 switched = start(stack, args, scratch / "pause", SWITCHES, args.log and f"{args.log}.pause")
                 second = ["--pause-address", switched[0], "--nexus", *switched]
             if not args.cluster:
