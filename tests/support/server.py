@@ -15,6 +15,7 @@ from pathlib import Path
 import grpc
 
 from .ports import free_port
+from .waiting import WaitTimeoutError, until
 
 READY_WITHIN_S = 30.0
 """Generous, since other suites share the machine. The SDKs' own limit of five seconds is tested through them, in `test_dev_server.py`."""
@@ -76,17 +77,23 @@ class Server:
     def await_ready(self, within_s: float = READY_WITHIN_S) -> float:
         """Waits until the server answers; returns the seconds it took. Fails at once if the process ended."""
         began = time.monotonic()
-        while time.monotonic() - began < within_s:
+
+        def answers() -> bool:
             if self.process.poll() is not None:
-                raise RuntimeError(f"the server ended with {self.process.returncode} at its start{self._tail()}")
-            with grpc.insecure_channel(self.address, [("grpc.use_local_subchannel_pool", 1)]) as channel:
-                try:
-                    grpc.channel_ready_future(channel).result(timeout=0.2)
-                    return time.monotonic() - began
-                except grpc.FutureTimeoutError:
-                    pass
-        self.kill()
-        raise RuntimeError(f"the server was not ready within {within_s} s{self._tail()}")
+                raise RuntimeError(f"the server at {self.address} ended with {self.process.returncode} at its start{self._tail()}")
+            self._connect()
+            return True
+
+        try:
+            until(answers, within_s=within_s, ignoring=grpc.FutureTimeoutError, pause_max_s=0)
+        except WaitTimeoutError:
+            self.kill()
+            raise RuntimeError(f"the server at {self.address} was not ready within {within_s} s{self._tail()}") from None
+        return time.monotonic() - began
+
+    def _connect(self) -> None:
+        with grpc.insecure_channel(self.address, [("grpc.use_local_subchannel_pool", 1)]) as channel:
+            grpc.channel_ready_future(channel).result(timeout=0.2)
 
     def cpu_s(self) -> float:
         """The CPU time of the process so far. Unlike wall time, it does not depend on what else the machine does."""
