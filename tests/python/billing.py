@@ -1,12 +1,15 @@
-"""A Nexus service, workflows that call it, and what an operator does for them."""
+"""A Nexus service, workflows that call it, and what an operator does for them.
 
-import asyncio
+Recordings in `tests/released` have open runs of these workflows, so a change must still replay them.
+"""
+
 from collections import Counter
 from dataclasses import dataclass
 from datetime import timedelta
 
 import nexusrpc
 from nexusrpc.handler import StartOperationContext, service_handler, sync_operation
+from support import eventually
 from temporalio import nexus, workflow
 from temporalio.api.nexus.v1 import EndpointSpec, EndpointTarget
 from temporalio.api.operatorservice.v1 import CreateNexusEndpointRequest
@@ -108,9 +111,9 @@ async def create_endpoint(client: Client, name: str, *, namespace: str = "defaul
 
 async def until_started(handle: WorkflowHandle, within_s: float = 60) -> None:
     """Until the handler's workflow runs, and the caller knows it."""
-    async with asyncio.timeout(within_s):
-        while not any(it.operation_token for it in (await handle.describe()).raw_description.pending_nexus_operations):  # noqa: ASYNC110 it polls a server
-            await asyncio.sleep(0.05)
+    await eventually(
+        handle.describe, lambda seen: any(it.operation_token for it in seen.raw_description.pending_nexus_operations), within_s=within_s
+    )
 
 
 async def outcomes(handle: WorkflowHandle) -> list[int]:

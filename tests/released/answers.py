@@ -31,7 +31,7 @@ LISTS = [
 ]
 OF_OPEN_RUNS = ("execution", "type", "startTime", "memo", "searchAttributes", "parentExecution", "rootExecution", "firstRunId", "taskQueue")
 """What is said of an open run that time does not change."""
-CHANGES = ("futureActionTimes", "conflictToken")
+CHANGES = ("futureActionTimes", "conflictToken", "currentTime")
 
 
 async def read(client: Client) -> Answers:
@@ -86,6 +86,12 @@ def losses(kind: str, old: object, new: object) -> list[str]:
     if kind == "histories" and isinstance(old, list) and isinstance(new, list):
         new = new[: len(old)]
     return list(differences(old, new))
+
+
+def all_losses(old: Answers, new: Answers) -> list[str]:
+    """Those of every answer, and what has appeared."""
+    lost = [f"{kind} {name}{loss}" for kind in old for name in old[kind] for loss in losses(kind, old[kind][name], new[kind].get(name))]
+    return lost + [f"{kind} {name} was not there" for kind in old for name in new[kind].keys() - old[kind].keys()]
 
 
 def differences(old: object, new: object, path: str = "") -> Iterator[str]:

@@ -1,6 +1,6 @@
 """Records what servers of a feature level store. Once for each level, with a server that has it:
 
-    MAINSTAY_BIN=/path/to/released/mainstay tests/venv python tests/released/record.py level-3
+    MAINSTAY_BIN=/path/to/released/mainstay tests/venv python tests/released/record.py level-4
 
 The server is stopped once in between, so that there are both tables and logs, and killed at the end.
 """
@@ -18,8 +18,9 @@ if __name__ == "__main__":
 
 import answers
 import keys
+import level_3
 import work
-from recording import ALL, Recording, kill, servers, start
+from recording import ALL, Recording, kill, start
 from temporalio.api.failure.v1 import Failure
 from temporalio.client import Client
 from temporalio.converter import DataConverter, DefaultFailureConverter, PayloadConverter
@@ -36,19 +37,22 @@ class WithoutTraces(DefaultFailureConverter):
 async def record(recording: Recording) -> None:
     with tempfile.TemporaryDirectory(prefix="mainstay-recording-") as scratch:
         data = Path(scratch)
-        nodes = servers(data, recording.is_cluster)
+        nodes = recording.servers(data)
         try:
             await asyncio.to_thread(start, nodes)
             converter = dataclasses.replace(DataConverter.default, failure_converter_class=WithoutTraces)
             client = await Client.connect(nodes[0].address, identity="recorder", data_converter=converter)
             await work.prepare(client)
             await work.leave_closed(client)
+            await level_3.leave_closed(client)
             for node in nodes:
                 await asyncio.to_thread(node.stop)
             await asyncio.to_thread(start, nodes)
             texts = await keys.leave(nodes[0].address)
+            await level_3.leave_open(client)
             await work.leave_open(client)
             told = await answers.read(client) | {"keys": keys.listed(nodes[0].address), "key_texts": texts}
+            told["level_3"] = await level_3.read(client)
         finally:
             kill(nodes)
         recording.write(data, told)

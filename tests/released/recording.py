@@ -6,16 +6,20 @@
 
 import json
 import lzma
+import re
+import subprocess
 import tarfile
 from dataclasses import dataclass
 from pathlib import Path
 
+import level_3
 from answers import Answers
 from cluster.nodes import Nodes
 from support import Server, binary
 
 ALL = Path(__file__).parent / "recordings"
-RELEASES = {"b00438e": "0.1.0", "level-2": "0.1.1", "level-3": "0.1.2"}
+RELEASES = {1: (0, 1, 0), 2: (0, 1, 1), 3: (0, 1, 2)}
+"""The first release of each recorded feature level."""
 
 
 @dataclass(frozen=True)
@@ -27,12 +31,20 @@ class Recording:
         return f"{self.path.parent.name}-{self.path.name}"
 
     @property
-    def release(self) -> str:
-        return RELEASES[self.path.parent.name]
+    def level(self) -> int:
+        folder = self.path.parent.name
+        return 1 if folder == "b00438e" else int(folder.removeprefix("level-"))
 
     @property
     def is_cluster(self) -> bool:
         return self.path.name != "one-node"
+
+    def servers(self, data: Path, *flags: str, program: str = "") -> list[Server]:
+        """Its nodes, with the settings that they had."""
+        found = servers(data, self.is_cluster, *flags, program=program)
+        for node in found:
+            node._command += level_3.FLAGS if self.level >= 3 else []
+        return found
 
     def answers(self) -> Answers:
         with lzma.open(self.path / "answers.json.xz", "rt", encoding="utf-8") as file:
@@ -54,6 +66,25 @@ class Recording:
 
 def recordings() -> list[Recording]:
     return [Recording(file.parent) for file in sorted(ALL.glob("*/*/data.tar.xz"))]
+
+
+def first_and_latest(is_cluster: bool) -> list[Recording]:
+    found = sorted((one for one in recordings() if one.is_cluster == is_cluster), key=lambda one: one.level)
+    return [found[0], found[-1]]
+
+
+def version_of(program: str) -> str:
+    return re.search(r"\d+\.\d+\.\d+", subprocess.check_output([program, "--version"], text=True))[0]
+
+
+def level_of(version: str) -> int:
+    """The highest feature level that a released server knows."""
+    return max(level for level, first in RELEASES.items() if first <= tuple(map(int, version.split("."))))
+
+
+def first_release_with(level: int) -> str:
+    """A level that is not recorded yet comes with today's server."""
+    return ".".join(map(str, RELEASES[level])) if level in RELEASES else version_of(binary())
 
 
 def without_notes(member: tarfile.TarInfo) -> tarfile.TarInfo | None:

@@ -13,8 +13,8 @@ from pathlib import Path
 
 from cluster.faults import say
 from cluster.nodes import Nodes
-from support import Server, free_port
-from work import until
+from recording import RELEASES
+from support import Server, eventually, free_port
 
 READY_WITHIN_S = 60.0
 
@@ -49,11 +49,22 @@ class RollingCluster(Nodes):
         assert refused.returncode == 1 and f"node-{len(self.servers)} does not answer" in refused.stderr, refused
         last.spawn()
         await self._await_ready(last)
-        await self._ask("upgrade", "--finalize")
-        told = await asyncio.to_thread(lambda: self.command("upgrade", "-o", "json"))
-        assert json.loads(told.stdout)["level"] == 3, told
+        level, newest = await self.levels()
+        if level < newest:
+            await self._ask("upgrade", "--finalize")
+        else:
+            refused = await asyncio.to_thread(lambda: self.command("upgrade", "--finalize"))
+            assert refused.returncode == 1 and "there is nothing to do" in refused.stderr, refused
+        assert await self.levels() == (newest, newest) and newest >= max(RELEASES)
         versions = [node["version"] for node in self.status()["nodes"]]
         assert all(re.fullmatch(r"\d+\.\d+\.\d+", version) for version in versions), f"programs read three numbers: {versions}"
+
+    async def levels(self) -> tuple[int, int]:
+        """The feature level in force, and the newest that a node knows, once every node answers."""
+        told = await eventually(
+            lambda: json.loads(self.command("upgrade", "-o", "json").stdout), lambda told: all(node["answers"] for node in told["nodes"])
+        )
+        return told["level"], max(node["knows"] for node in told["nodes"])
 
     def refusal(self, binary: Path) -> str:
         """What a binary says that may no longer run the first node, which must be down."""
@@ -73,11 +84,15 @@ class RollingCluster(Nodes):
         if self._joining and self._joining.poll() is None:
             self._joining.kill()
 
-    async def let_join(self) -> None:
-        """The same node tries again, on the same directory, with today's server."""
+    async def let_join(self, binary: Path) -> None:
+        """The new node becomes a member, on the directory of any earlier try."""
+        members = self.members()
+        assert "newcomer" not in members
+        self._newcomer._command[0] = str(binary)
         self.servers.append(self._newcomer)
         self._newcomer.spawn()
         await asyncio.to_thread(self._newcomer.await_ready, READY_WITHIN_S)
+        await eventually(self.members, lambda now: now == members | {"newcomer"})
 
     def members(self) -> set[str]:
         return {node["name"] for node in self.status()["nodes"]}
@@ -88,7 +103,7 @@ class RollingCluster(Nodes):
         others = [f"node-{other + 1}" for other in range(len(self.servers)) if other != number]
         for name in others:
             await self._ask("drain", name)
-        await until(lambda: asyncio.to_thread(self._leads_alone, number), 20.0)
+        await eventually(lambda: self._leads_alone(number))
         yield self.servers[number].address
         for name in others:
             await self._ask("resume", name)
@@ -104,7 +119,7 @@ class RollingCluster(Nodes):
 
     async def _await_ready(self, server: Server) -> None:
         await asyncio.to_thread(server.await_ready, READY_WITHIN_S)
-        await until(lambda: asyncio.to_thread(answers_well, f"{self._health[server]}/readyz"), READY_WITHIN_S)
+        await eventually(lambda: answers_well(f"{self._health[server]}/readyz"), within_s=READY_WITHIN_S)
 
 
 def answers_well(url: str) -> bool:

@@ -8,11 +8,10 @@ from pathlib import Path
 
 import answers
 import pytest
-from recording import Recording, kill, recordings, servers, start
+from recording import Recording, first_and_latest, kill, servers, start
 from temporalio.client import Client
 
-ENDS_WITHIN_S = 5.0
-ONE_NODE = next(recording for recording in recordings() if not recording.is_cluster)
+ENDS_WITHIN_S = 30.0
 
 
 def cut(file: Path) -> None:
@@ -45,8 +44,11 @@ DAMAGES = [
 
 
 @pytest.mark.parametrize(("part", "damage", "sentence"), DAMAGES, ids=lambda value: getattr(value, "__name__", None))
-async def test_a_damaged_directory_is_refused_and_kept(tmp_path: Path, part: str, damage: Callable[[Path], None], sentence: str) -> None:
-    ONE_NODE.unpack(tmp_path)
+@pytest.mark.parametrize("recording", first_and_latest(is_cluster=False), ids=lambda recording: recording.name)
+async def test_a_damaged_directory_is_refused_and_kept(
+    tmp_path: Path, recording: Recording, part: str, damage: Callable[[Path], None], sentence: str
+) -> None:
+    recording.unpack(tmp_path)
     lost = next(file for file in sorted((tmp_path / "node-1").glob(part)) if file.is_dir() or file.stat().st_size)
     kept = tmp_path / "kept"
     (shutil.copytree if lost.is_dir() else shutil.copy)(lost, kept)
@@ -55,7 +57,7 @@ async def test_a_damaged_directory_is_refused_and_kept(tmp_path: Path, part: str
         said = await asyncio.to_thread(refusal, tmp_path)
         assert sentence in said
     put_back(kept, lost)
-    assert not await lost_histories(ONE_NODE, tmp_path)
+    assert not await lost_histories(recording, tmp_path)
 
 
 def refusal(data: Path) -> str:

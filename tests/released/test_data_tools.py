@@ -3,14 +3,12 @@
 import asyncio
 import json
 import subprocess
-import time
-from collections.abc import Callable
 from pathlib import Path
 
 import answers
 import pytest
-from recording import Recording, kill, recordings, servers, start
-from support import binary
+from recording import Recording, first_and_latest, kill, recordings, servers, start
+from support import binary, eventually
 from temporalio.client import Client
 
 ENDS_WITHIN_S = 120.0
@@ -49,8 +47,8 @@ def test_lists_that_are_made_again_are_the_same(tmp_path: Path, recording: Recor
     assert now["namespaces"] == before["namespaces"] and now["largest"] == before["largest"]
 
 
-async def test_a_node_of_a_cluster_gets_a_shard_from_the_others(tmp_path: Path) -> None:
-    recording = next(one for one in recordings() if one.is_cluster)
+@pytest.mark.parametrize("recording", first_and_latest(is_cluster=True), ids=lambda recording: recording.name)
+async def test_a_node_of_a_cluster_gets_a_shard_from_the_others(tmp_path: Path, recording: Recording) -> None:
     recording.unpack(tmp_path)
     data = tmp_path / "node-2"
     for repair in ["--accept-loss", "--rebuild-lists"]:
@@ -62,7 +60,7 @@ async def test_a_node_of_a_cluster_gets_a_shard_from_the_others(tmp_path: Path) 
     nodes = servers(tmp_path, is_cluster=True)
     try:
         await asyncio.to_thread(start, nodes)
-        await until(lambda: is_rebuilt(nodes[1].address))
+        await eventually(lambda: is_rebuilt(nodes[1].address), within_s=ENDS_WITHIN_S)
         now = await answers.read(await Client.connect(nodes[1].address))
     finally:
         kill(nodes)
@@ -76,15 +74,8 @@ def is_rebuilt(address: str) -> bool:
     return "operator" not in checked.stdout + checked.stderr and checked.returncode == 0
 
 
-async def until(holds: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + ENDS_WITHIN_S
-    while not await asyncio.to_thread(holds):
-        assert time.monotonic() < deadline
-        await asyncio.sleep(0.5)
-
-
-def test_a_node_of_a_cluster_that_has_forgotten_something_stays_out(tmp_path: Path) -> None:
-    recording = next(one for one in recordings() if one.is_cluster)
+@pytest.mark.parametrize("recording", first_and_latest(is_cluster=True), ids=lambda recording: recording.name)
+def test_a_node_of_a_cluster_that_has_forgotten_something_stays_out(tmp_path: Path, recording: Recording) -> None:
     recording.unpack(tmp_path)
     nodes = servers(tmp_path, is_cluster=True)
     start(nodes)  # from here on the end of the log is known

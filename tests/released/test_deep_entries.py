@@ -1,4 +1,7 @@
-"""Releases up to 0.1.1 logged failures that were too deep to be read back. What they left opens whole, with no manual step."""
+"""Releases up to 0.1.1 logged failures that were too deep to be read back. What they left opens whole, with no manual step.
+
+Later releases shorten such a failure before they log it. With one of those, this shows only that the result is the same.
+"""
 
 import asyncio
 import contextlib
@@ -9,10 +12,10 @@ from pathlib import Path
 import grpc
 import pytest
 import raw_calls
-from recording import kill, servers, start
-from support import Server
+from recording import kill, level_of, servers, start, version_of
+from support import Server, until
 from temporalio.client import Client, WorkflowExecutionStatus
-from test_archive import archived_now, until
+from test_archive import archived_now
 from test_backups import done, mainstay
 
 OLD = os.environ.get("MAINSTAY_RELEASED_BIN", "")
@@ -64,7 +67,11 @@ async def test_what_a_deep_failure_had_stopped_goes_on(tmp_path: Path, is_cluste
         with grpc.insecure_channel(nodes[0].address, raw_calls.OPTIONS) as channel:
             raw_calls.fail_workflow(channel, raw_calls.take_task(channel, "deep"), BARELY_READABLE)
             token = raw_calls.take_task(channel, "deeper")
-        until(lambda: fail_unreadably(nodes, token))
+            if level_of(version_of(OLD)) < 3:
+                until(lambda: fail_unreadably(nodes, token))
+            else:
+                raw_calls.fail_workflow(channel, token, UNREADABLE)
+                assert not is_stopped(nodes)
         kill(nodes)
 
         nodes = servers(tmp_path, is_cluster)

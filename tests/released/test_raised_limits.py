@@ -1,17 +1,18 @@
-"""Payloads over 2 MiB wait for feature level 3, since the release before could not go on with them."""
+"""Payloads over 2 MiB and Nexus wait for feature level 3, since the release before could not go on with them."""
 
 import asyncio
 import subprocess
 from pathlib import Path
 
+import billing
 import pytest
 from large_payloads import MIB, RAISED
 from recording import ALL, Recording, kill, servers, start
-from support import binary
+from rolling import RollingCluster
+from support import binary, eventually
 from temporalio.api.workflowservice.v1 import DescribeNamespaceRequest
 from temporalio.client import Client
 from temporalio.service import RPCError
-from work import until
 
 
 async def blob_size(client: Client) -> int:
@@ -35,7 +36,25 @@ async def test_a_raised_limit_takes_effect_when_the_level_rises(tmp_path: Path) 
                 await client.start_workflow("Any", bytes(size), id="large", task_queue="nobody")
         finalize = [binary(), "cluster", "upgrade", "--finalize", "--address", nodes[0].address]
         await asyncio.to_thread(subprocess.run, finalize, check=True, timeout=120)
-        await until(is_raised)
+        await eventually(is_raised)
         await client.start_workflow("Any", bytes(5 * MIB), id="large", task_queue="nobody")
     finally:
         kill(nodes)
+
+
+async def test_a_cluster_gets_nexus_when_its_level_rises(tmp_path: Path) -> None:
+    """`test_there_and_back.py` raises no level while the latest release knows the newest one."""
+    Recording(ALL / "level-2" / "three-nodes").unpack(tmp_path)
+    nodes = RollingCluster(tmp_path, Path(binary()))
+    try:
+        await asyncio.to_thread(start, nodes.servers)
+        client = await Client.connect(nodes.servers[0].address)
+        with pytest.raises(RPCError, match="feature level"):
+            await billing.create_endpoint(client, "billing")
+        await nodes.finalize()
+        await billing.create_endpoint(client, "billing")
+        async with billing.caller(client), billing.handler(client):
+            purchase = await billing.purchase(client, "billing", billing.Bill("upgraded", 1))
+            assert await asyncio.wait_for(purchase.result(), 60) == "charged 3"
+    finally:
+        nodes.kill()

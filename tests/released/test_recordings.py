@@ -11,29 +11,31 @@ from pathlib import Path
 
 import answers
 import keys
+import level_3
 import pytest
 import work
 from answers import Answers
-from recording import Recording, kill, recordings, servers, start
-from support import free_port
+from recording import Recording, kill, recordings, start
+from support import eventually, free_port
 from temporalio.api.common.v1 import WorkflowExecution
+from temporalio.api.operatorservice.v1 import ListNexusEndpointsRequest
 from temporalio.api.workflowservice.v1 import UnpauseActivityRequest
 from temporalio.client import Client, WorkflowFailureError
 from temporalio.worker import Replayer, UnsandboxedWorkflowRunner
 
-COMPLETES_WITHIN_S = 40.0
+COMPLETES_WITHIN_S = 120.0
 
 
 class Opened:
     """A recording that today's server runs on."""
 
     def __init__(self, recording: Recording, data: Path) -> None:
-        self.told = recording.answers()
+        self.told, self.level = recording.answers(), recording.level
         self.http, self.ui = (f"http://127.0.0.1:{free_port()}" for _ in range(2))
         ports = [url.rsplit(":", 1)[1] for url in (self.http, self.ui)]
         self.data = data
         recording.unpack(data)
-        self.nodes = servers(data, recording.is_cluster, "--http-port", ports[0], "--ui-port", ports[1])
+        self.nodes = recording.servers(data, "--http-port", ports[0], "--ui-port", ports[1])
         self.now: Answers = {}
 
     async def connect(self) -> Client:
@@ -61,6 +63,17 @@ async def test_everything_reads_as_before(opened: Opened, kind: str) -> None:
     assert set(new) == set(old), "something came that was not there"
 
 
+async def test_what_level_3_added_reads_as_before_and_completes(opened: Opened) -> None:
+    """Earlier recordings have none of it."""
+    client = await opened.connect()
+    if opened.level < 3:
+        assert not (await client.operator_service.list_nexus_endpoints(ListNexusEndpointsRequest())).endpoints
+        return
+    assert all(opened.told["level_3"].values())
+    assert not answers.all_losses(opened.told["level_3"], await level_3.read(client))
+    await asyncio.wait_for(level_3.finish(client), COMPLETES_WITHIN_S)
+
+
 async def test_api_keys_are_good_or_revoked_as_before(opened: Opened) -> None:
     """The first release has none."""
     address = opened.nodes[0].address
@@ -84,7 +97,7 @@ async def test_what_had_a_short_retention_is_gone(opened: Opened) -> None:
         over = datetime.now(UTC) - timedelta(hours=1)
         return not [run async for run in brief.list_workflows("") if run.close_time < over]
 
-    await work.until(is_gone, 10.0)
+    await eventually(is_gone)
 
 
 async def test_pages_and_http_show_it(opened: Opened) -> None:

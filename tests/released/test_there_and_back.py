@@ -11,7 +11,6 @@ import asyncio
 import json
 import os
 import random
-import re
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -20,6 +19,7 @@ from pathlib import Path
 
 import answers
 import billing
+import level_3
 import pytest
 import work
 from cluster.faults import say
@@ -28,16 +28,17 @@ from cluster.nodes import Balancer
 from kill import judge
 from kill.ledger import Ledger
 from kill.load import Activities, Clients, Steps
-from recording import Recording, kill, recordings, servers, start
+from recording import Recording, first_release_with, kill, level_of, recordings, start, version_of
 from rolling import RollingCluster
-from support import binary
+from support import binary, eventually
 from temporalio.client import Client
 from temporalio.service import RPCError
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 OLD = os.environ.get("MAINSTAY_RELEASED_BIN", "")
 TURNS = int(os.environ.get("MAINSTAY_RELEASED_TURNS", "3"))
-OLD_VERSION = re.search(r"\d+\.\d+\.\d+", subprocess.check_output([OLD, "--version"], text=True))[0] if OLD else ""
+OLD_VERSION = version_of(OLD) if OLD else ""
+OLD_LEVEL = level_of(OLD_VERSION) if OLD else 0
 IN_FLIGHT = 16
 PAUSES_S = (0.1, 1.0)
 SETTLE_S = 60.0
@@ -47,14 +48,15 @@ needs_old = pytest.mark.skipif(not OLD, reason="MAINSTAY_RELEASED_BIN names no r
 
 @needs_old
 @pytest.mark.parametrize(
-    "recording", [recording for recording in recordings() if recording.release <= OLD_VERSION], ids=lambda recording: recording.name
+    "recording", [recording for recording in recordings() if recording.level <= OLD_LEVEL], ids=lambda recording: recording.name
 )
 async def test_an_earlier_release_opens_what_this_one_left(tmp_path: Path, recording: Recording) -> None:
     """Each server works on the directories for a while and is killed; the next one finds what the last one told."""
     recording.unpack(tmp_path)
     told = recording.answers()
+    added = told.get("level_3")
     for turn, program in enumerate(["", OLD, ""]):
-        nodes = servers(tmp_path, recording.is_cluster, program=program)
+        nodes = recording.servers(tmp_path, program=program)
         try:
             await asyncio.to_thread(start, nodes)
             client = await Client.connect(nodes[0].address)
@@ -65,6 +67,11 @@ async def test_an_earlier_release_opens_what_this_one_left(tmp_path: Path, recor
                 for number in range(4 * turn, 4 * turn + 4):
                     if number not in (5, 6):  # one is asked to cancel, the other has a paused activity
                         assert work.expected(number) <= set(await asyncio.wait_for(work.finish(client, number), 30))
+            if recording.level >= 3:
+                assert not answers.all_losses(added, await level_3.read(client)), program or "today"
+                if turn == 0:
+                    await asyncio.wait_for(level_3.finish(client), 2 * SETTLE_S)
+                added = await level_3.read(client)
             told = await answers.read(client)
         finally:
             kill(nodes)
@@ -77,14 +84,16 @@ async def test_a_cluster_goes_there_and_back(tmp_path: Path) -> None:
     try:
         await asyncio.to_thread(nodes.start)
         loads = await turn_under_load(nodes, ledger, go)
-        old_node = nodes.begin_to_join(Path(OLD))
+        level, _ = await nodes.levels()
+        old_node = nodes.begin_to_join(Path(OLD)) if level > OLD_LEVEL else None
         breaches = []
         for number in range(len(nodes.servers)):
             async with nodes.led_by(number) as address:
                 breaches += await judge_all(address, loads, ledger, go)
-        await check_newcomer(nodes, old_node)
-        nodes.kill()
-        assert ("written by a newer version" if OLD_VERSION == "0.1.0" else "start release 0.1.2") in nodes.refusal(Path(OLD))
+        if old_node:
+            await check_locked_out(nodes, old_node, first_release_with(level))
+        else:
+            await nodes.let_join(Path(OLD))
     finally:
         nodes.kill()
         ledger.close()
@@ -95,14 +104,13 @@ async def test_a_cluster_goes_there_and_back(tmp_path: Path) -> None:
     assert not breaches, f"{len(breaches)} breaches:\n" + "\n".join(breaches[:50])
 
 
-async def check_newcomer(nodes: RollingCluster, old_node: subprocess.Popen) -> None:
-    """A new node with the earlier release was told what it needs, and nothing else has happened: with that, it joins."""
+async def check_locked_out(nodes: RollingCluster, old_node: subprocess.Popen, needed: str) -> None:
+    """A new node with the earlier release was told what it needs, and with that it joins. That release refuses a member's directory."""
     _, said = await asyncio.to_thread(old_node.communicate, timeout=SETTLE_S)
-    assert old_node.returncode == 1 and f"node newcomer runs release {OLD_VERSION}" in said and "start it with release 0.1.2 or a newer one" in said, said
-    members = nodes.members()
-    assert "newcomer" not in members
-    await nodes.let_join()
-    await work.until(lambda: asyncio.to_thread(lambda: nodes.members() == members | {"newcomer"}), SETTLE_S)
+    assert old_node.returncode == 1 and f"node newcomer runs release {OLD_VERSION}" in said and f"start it with release {needed} or a newer one" in said, said
+    await nodes.let_join(Path(binary()))
+    nodes.kill()
+    assert ("written by a newer version" if OLD_LEVEL == 1 else f"start release {needed}") in nodes.refusal(Path(OLD))
 
 
 async def turn_under_load(nodes: RollingCluster, ledger: Ledger, go: Path | None) -> dict[str, Clients]:
@@ -165,20 +173,30 @@ async def call_until(ended: asyncio.Event, client: Client, name: str) -> list[st
 
 
 async def turn(nodes: RollingCluster, client: Client) -> None:
-    """Ends with today's server on every node, and its feature level in force: no node can go back."""
+    """Ends with today's server on every node, and its feature level in force. A Nexus operation is open from the first level that has it."""
+    has_nexus = OLD_LEVEL >= 3
+    if has_nexus:
+        await eventually(nodes.levels, lambda levels: levels[0] == OLD_LEVEL)
+        await begin_purchase(client)
     for number in range(TURNS):
         await asyncio.sleep(1.0)
         await (nodes.roll_to(Path(OLD), "earlier") if number % 2 else nodes.roll_to(Path(binary()), "new"))
-    with pytest.raises(RPCError, match="feature level"):
-        await billing.create_endpoint(client, "billing")
+    if not has_nexus:
+        with pytest.raises(RPCError, match="feature level"):
+            await billing.create_endpoint(client, "billing")
     await nodes.finalize()
-    await billing.create_endpoint(client, "billing")
+    if not has_nexus:
+        await begin_purchase(client)
     async with billing.caller(client), billing.handler(client):
-        purchase = await billing.purchase(client, "billing", billing.Bill("upgraded", 1, waits=True))
-        await billing.until_started(purchase)
         await nodes.roll_to(Path(binary()), "same")
         await client.get_workflow_handle("charge-upgraded").signal(billing.Charge.approve)
-        assert await asyncio.wait_for(purchase.result(), SETTLE_S) == "charged 3"
+        assert await asyncio.wait_for(client.get_workflow_handle("purchase-upgraded").result(), SETTLE_S) == "charged 3"
+
+
+async def begin_purchase(client: Client) -> None:
+    await billing.create_endpoint(client, "billing")
+    async with billing.caller(client), billing.handler(client):
+        await billing.until_started(await billing.purchase(client, "billing", billing.Bill("upgraded", 1, waits=True)))
 
 
 async def judge_all(address: str, loads: dict[str, Clients], ledger: Ledger, go: Path | None) -> list[str]:

@@ -4,11 +4,11 @@ Workers on a later server finish it. So workflows here never change: their recor
 """
 
 import asyncio
-import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import timedelta
 
+from support import eventually
 from temporalio import activity, workflow
 from temporalio.api.batch.v1 import BatchOperationSignal
 from temporalio.api.common.v1 import Payload, Payloads, WorkflowExecution
@@ -199,7 +199,7 @@ async def leave_open(client: Client) -> None:
             await order.execute_update(Order.put, "pear")
         await orders[7].start_update(Order.receipt, id="receipt", wait_for_stage=WorkflowUpdateStage.ACCEPTED)
         for order in orders:
-            await until(lambda order=order: has_retried(client, order))
+            await eventually(lambda order=order: has_retried(client, order))
         await client.start_workflow(Counting.run, "counting", id="counting", task_queue=QUEUE)
         await start_heartbeat(client)
         await leave_schedule_and_job(client)
@@ -219,10 +219,10 @@ async def leave_open(client: Client) -> None:
 
 async def start_heartbeat(client: Client) -> None:
     """An activity begins, reports, and is never heard of again."""
-    poll = PollActivityTaskQueueRequest(namespace="default", task_queue=TaskQueue(name=SLOW_QUEUE), identity="recorder")
+    poll = PollActivityTaskQueueRequest(namespace=client.namespace, task_queue=TaskQueue(name=SLOW_QUEUE), identity="recorder")
     task = await client.workflow_service.poll_activity_task_queue(poll)
     details = Payloads(payloads=[json_payload(str(COUNTED))])
-    beat = RecordActivityTaskHeartbeatRequest(namespace="default", task_token=task.task_token, details=details)
+    beat = RecordActivityTaskHeartbeatRequest(namespace=client.namespace, task_token=task.task_token, details=details)
     await client.workflow_service.record_activity_task_heartbeat(beat)
 
 
@@ -241,7 +241,7 @@ async def leave_schedule_and_job(client: Client) -> None:
         described = await client.workflow_service.describe_batch_operation(DescribeBatchOperationRequest(namespace="default", job_id="job"))
         return described.state == BatchOperationState.BATCH_OPERATION_STATE_COMPLETED
 
-    await until(is_done)
+    await eventually(is_done)
 
 
 async def finish(client: Client, number: int) -> list[str]:
@@ -270,15 +270,6 @@ async def has_retried(client: Client, order: WorkflowHandle) -> bool:
     request = DescribeWorkflowExecutionRequest(namespace="default", execution=WorkflowExecution(workflow_id=order.id))
     described = await client.workflow_service.describe_workflow_execution(request)
     return any(pending.attempt >= 2 for pending in described.pending_activities)
-
-
-async def until(holds: Callable[[], Awaitable[bool]], within_s: float = 60.0) -> None:
-    end = time.monotonic() + within_s
-    while time.monotonic() < end:
-        if await holds():
-            return
-        await asyncio.sleep(0.1)
-    raise TimeoutError(f"not within {within_s} s")
 
 
 def json_payload(text: str) -> Payload:
