@@ -13,8 +13,9 @@ import signal
 import subprocess
 import tempfile
 import threading
-import time
 from pathlib import Path
+
+from support import until
 
 COMMAND_WITHIN_S = 40.0
 WAIT_WITHIN_S = 30.0
@@ -155,19 +156,12 @@ class Page:
 
     def until(self, expression: str, within_s: float = WAIT_WITHIN_S):
         """Waits until an expression is true; returns its value."""
-        began = time.monotonic()
-        while True:
-            try:
-                value = self.js(expression)
-            except RuntimeError:
-                # The page is between two documents.
-                value = None
-            if value:
-                return value
-            if time.monotonic() - began > within_s:
-                text = self.js("document.body.innerText")
-                raise AssertionError(f"never true: {expression}\nat {self.js('location.href')}\n{text[:3000]}")
-            time.sleep(0.05)
+        try:
+            # A page that is between two documents raises RuntimeError.
+            return until(lambda: self.js(expression), what=expression, within_s=within_s, ignoring=RuntimeError, pause_max_s=0.05)
+        except AssertionError as error:
+            text = self.js("document.body.innerText")
+            raise AssertionError(f"{error}\nat {self.js('location.href')}\n{text[:3000]}") from None
 
     def go(self, address: str) -> "Page":
         """Opens an address and waits until it is there."""

@@ -2,13 +2,12 @@
 
 import os
 import subprocess
-import time
 import urllib.request
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from support import Server, binary, free_port
+from support import Server, binary, free_port, succeeds, until
 from temporalio.client import Client
 
 HERE = Path(__file__).parent / "login_system"
@@ -27,14 +26,13 @@ def login_system(back: str) -> Iterator[str]:
         subprocess.run(["npm", "ci", "--no-audit", "--no-fund"], cwd=HERE, check=True, stdout=subprocess.DEVNULL, timeout=300)
     port = free_port()
     process = subprocess.Popen(["node", "provider.mjs", str(port), back], cwd=HERE, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+
+    def discover() -> None:
+        assert process.poll() is None, "the login system ended"
+        urllib.request.urlopen(f"http://127.0.0.1:{port}/.well-known/openid-configuration", timeout=2).close()
+
     try:
-        for _ in range(300):
-            try:
-                urllib.request.urlopen(f"http://127.0.0.1:{port}/.well-known/openid-configuration", timeout=2).close()
-                break
-            except OSError:
-                assert process.poll() is None, "the login system ended"
-                time.sleep(0.1)
+        until(discover, succeeds, ignoring=OSError)
         yield f"http://127.0.0.1:{port}"
     finally:
         process.kill()

@@ -7,6 +7,7 @@ import pytest
 from temporalio.api.workflowservice.v1 import SetWorkerDeploymentRampingVersionRequest
 
 from shop import QUEUE, Order, Stocktaking
+from support import eventually
 
 NAMED = {"button", "link", "textbox", "searchbox", "combobox", "checkbox", "radio", "spinbutton", "img", "image", "progressbar", "dialog", "table"}
 """Roles that are of no use without a name."""
@@ -19,10 +20,7 @@ async def pages(ui, client, worker):
     run = await client.start_workflow(Order.run, args=[name, 1000], id=name, task_queue=QUEUE)
     waits = await client.start_workflow(Stocktaking.run, id=f"{name}-waits", task_queue=QUEUE)
     unpolled = await client.start_workflow(Stocktaking.run, id=f"{name}-unpolled", task_queue="nobody-polls")
-    for _ in range(200):
-        if (await run.describe()).raw_description.pending_activities:
-            break
-        await asyncio.sleep(0.05)
+    await eventually(run.describe, lambda described: described.raw_description.pending_activities)
     await client.workflow_service.set_worker_deployment_ramping_version(SetWorkerDeploymentRampingVersionRequest(
         namespace="default", deployment_name=name, build_id="1.0", percentage=5, identity="ada", allow_no_pollers=True))
     below, own = "/namespaces/default", f"/namespaces/default/workflows/{name}/{run.first_execution_run_id}"

@@ -4,6 +4,7 @@ import asyncio
 from datetime import timedelta
 
 from chromium import Page
+from support import eventually
 from temporalio import activity
 from temporalio.client import ActivityExecutionStatus, Client
 from temporalio.common import RetryPolicy
@@ -27,8 +28,7 @@ async def test_a_stuck_activity_is_found_and_terminated(ui: str, page: Page, cli
     async with Worker(client, task_queue="refusals", activities=[refuse]), asyncio.timeout(60):
         handle = await client.start_activity(
             refuse, HOSTILE, id=HOSTILE, task_queue="refusals", start_to_close_timeout=timedelta(minutes=1), retry_policy=SOON)
-        while (await handle.describe()).attempt <= 5:  # noqa: ASYNC110
-            await asyncio.sleep(0.1)
+        await eventually(handle.describe, lambda described: described.attempt > 5)
     page.go(f"{ui}/namespaces/default/activities")
     follow(page, "main .actions a:nth-child(3)")
     assert page.text("table.list tbody a") == HOSTILE

@@ -6,6 +6,7 @@ from datetime import timedelta
 import nexusrpc
 from chromium import Page
 from nexusrpc.handler import service_handler, sync_operation
+from support import eventually
 from temporalio import workflow
 from temporalio.api.nexus.v1 import EndpointSpec, EndpointTarget
 from temporalio.api.operatorservice.v1 import CreateNexusEndpointRequest
@@ -48,8 +49,7 @@ async def test_operations_and_endpoints_are_shown(ui: str, page: Page, client: C
     async with Worker(client, task_queue="bank", workflows=[Payment], nexus_service_handlers=[ClosedBank()]), asyncio.timeout(60):
         payment = await client.start_workflow(Payment.run, id="nexus-payment", task_queue="bank")
         # By then the backoff is seconds long.
-        while not any(it.attempt >= 3 for it in (await payment.describe()).raw_description.pending_nexus_operations):  # noqa: ASYNC110 it polls a server
-            await asyncio.sleep(0.05)
+        await eventually(payment.describe, lambda seen: any(it.attempt >= 3 for it in seen.raw_description.pending_nexus_operations))
 
         def looks() -> None:
             page.go(f"{ui}/namespaces/default/workflows/nexus-payment")

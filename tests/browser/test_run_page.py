@@ -7,6 +7,7 @@ import pytest
 from temporalio.api.workflowservice.v1 import RegisterNamespaceRequest
 
 from shop import QUEUE, Order, Stocktaking
+from support import eventually
 
 
 async def off(act):
@@ -47,8 +48,7 @@ async def test_a_completed_order_is_drawn(ui, page, client, worker, name):
 async def test_signal_query_update_and_stack(ui, page, client, worker, name):
     order = await client.start_workflow(Order.run, args=[name, 0, True], id=name, task_queue=QUEUE)
     # The queries below need a workflow that waits.
-    while await order.query(Order.status) != "waits for approval":
-        await asyncio.sleep(0.1)
+    await eventually(lambda: order.query(Order.status), lambda status: status == "waits for approval")
 
     def acts():
         page.go(f"{ui}/namespaces/default/workflows/{name}")

@@ -11,8 +11,8 @@ from pathlib import Path
 from chart import Object
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
-from machine import WITHIN_S, until
-from support import free_port, server
+from machine import WITHIN_S
+from support import free_port, server, until
 from tools import tool
 
 CONTROLLERS = "statefulset,disruption,serviceaccount,persistentvolume-binder"
@@ -55,7 +55,8 @@ class ControlPlane:
                   "--endpoint-reconciler-type=none", "--cert-dir=pki", "--token-auth-file=tokens", "--service-cluster-ip-range=10.0.0.0/24",
                   "--service-account-key-file=accounts.key", "--service-account-signing-key-file=accounts.key", "--service-account-issuer=test",
                   "--disable-admission-plugins=TaintNodesByCondition", "--enable-admission-plugins=PodNodeSelector")
-            until("the API server is ready", lambda: self.run("kubectl", "get", "--raw=/readyz", check=False).returncode == 0, 300)
+            until(lambda: self.run("kubectl", "get", "--raw=/readyz", check=False), lambda ended: ended.returncode == 0,
+                  what="the API server is ready", within_s=300)
             common = ("--kubeconfig=kubeconfig", "--secure-port=0", "--leader-elect=false")
             start("kube-controller-manager", *common, f"--controllers={CONTROLLERS}")
             start("kube-scheduler", *common)
@@ -107,4 +108,5 @@ class Namespace:
     def end(self, pod: str) -> None:
         """Lets a terminating pod go, and waits until its successor has a machine."""
         self.kubectl("delete", "pod", pod, "--force", "--grace-period=0", "--wait=false")
-        until(f"a new {pod}", lambda: "nodeName" in self.all("pods").get(pod, {}).get("spec", {}))
+        until(lambda: self.all("pods").get(pod, {}).get("spec", {}), lambda seen: "nodeName" in seen, what=f"a new {pod}",
+              within_s=WITHIN_S)

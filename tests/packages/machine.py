@@ -4,22 +4,15 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from pathlib import Path
 from types import TracebackType
+
+from support import until
 
 RELEASE = "bookworm"
 INCLUDED = "systemd,systemd-sysv,dbus,adduser,libstdc++6,ca-certificates"
 WITHIN_S = 120.0
 WORK = Path(__file__).with_name("work.py")
-
-
-def until(what: str, holds: object, within_s: float = WITHIN_S) -> None:
-    """Waits until a function answers with something true."""
-    ends = time.monotonic() + within_s
-    while not holds():
-        assert time.monotonic() < ends, f"not within {within_s:.0f} s: {what}"
-        time.sleep(0.1)
 
 
 def debian() -> Path:
@@ -78,8 +71,9 @@ class Machine:
         flags = ["--quiet", "--boot", "--register=no", "--keep-unit", "--console=pipe", "--link-journal=no", f"--machine={self.name}"]
         self._process = subprocess.Popen(["systemd-nspawn", *flags, self._network, f"--directory={self.root.path}"],
                                          stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-        until("a first process", self._look_for_first)
-        until("a started system", lambda: self.run("systemctl", "is-system-running", check=False).strip() in {"running", "degraded"})
+        until(self._look_for_first, what="a first process", within_s=WITHIN_S)
+        until(lambda: self.run("systemctl", "is-system-running", check=False).strip(), lambda seen: seen in {"running", "degraded"},
+              what="a started system", within_s=WITHIN_S)
 
     def _look_for_first(self) -> bool:
         assert self._process and self._process.poll() is None, "systemd-nspawn ended"

@@ -7,8 +7,8 @@ import shutil
 import sys
 from pathlib import Path
 
-from machine import Machine, until
-from support import server
+from machine import WITHIN_S, Machine
+from support import server, until
 
 PAGES = Path(__file__).resolve().parents[2] / "docs" / "using"
 # The test machines have no sudo, and commands run as root.
@@ -63,14 +63,16 @@ class Terminal:
 
     def repeat(self, command: str) -> None:
         """For a command that succeeds only after a while."""
-        until(command, lambda: self.type(f"{{ {command}\n}} >/dev/null 2>&1 && echo done || sleep 1").strip() == "done")
+        until(lambda: self.type(f"{{ {command}\n}} >/dev/null 2>&1 && echo done || sleep 1").strip(), lambda seen: seen == "done",
+              what=command, within_s=WITHIN_S)
 
     def start(self, unit: str, command: str) -> None:
         """For a command that keeps running."""
         self.machine.start(f"--unit={unit}", "--working-directory=/root", "--setenv=HOME=/root", "/usr/bin/env", *shlex.split(command, comments=True))
 
     def await_output(self, unit: str, text: str) -> None:
-        until(f"{unit} prints {text}", lambda: text in self.machine.run("journalctl", "--no-pager", f"--unit={unit}"))
+        until(lambda: self.machine.run("journalctl", "--no-pager", f"--unit={unit}"), lambda seen: text in seen,
+              what=f"{unit} prints {text}", within_s=WITHIN_S)
 
     def send(self, folder: str, to: "Terminal", path: str) -> None:
         """Copies a folder of the home directory to another machine."""

@@ -4,7 +4,8 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from machine import Machine, Root, until
+from machine import WITHIN_S, Machine, Root
+from support import until
 from support.disks import small_disk
 from test_service import ADDRESS, DATA, show
 from work import RESULT
@@ -34,17 +35,18 @@ def test_work_is_refused_and_goes_on_when_there_is_room(machine: Machine, the: C
     process = show(machine, "MainPID")
 
     fill(machine, DISK_MIB - 100)
-    until("work is refused", lambda: "disk is full" in machine.work(ADDRESS, "begin", "refused", check=False))
+    until(lambda: machine.work(ADDRESS, "begin", "refused", check=False), lambda seen: "disk is full" in seen, what="work is refused",
+          within_s=WITHIN_S)
     machine.run("rm", FILLER)
-    until("work is taken again", lambda: "disk is full" not in machine.work(ADDRESS, "begin", "late", check=False))
+    until(lambda: "disk is full" not in machine.work(ADDRESS, "begin", "late", check=False), what="work is taken again", within_s=WITHIN_S)
     assert machine.work(ADDRESS, "end", "waits") == RESULT
     assert show(machine, "MainPID") == process, "all of that was one process"
 
     # Not even what the server keeps free is left, and it begins anew.
     fill(machine, DISK_MIB)
     machine.run("systemctl", "kill", "--signal=KILL", "mainstay")
-    until("systemd tries again", lambda: int(show(machine, "NRestarts")) > 1)
+    until(lambda: int(show(machine, "NRestarts")), lambda seen: seen > 1, what="systemd tries again", within_s=WITHIN_S)
     machine.run("rm", FILLER)
-    until("the service is back", lambda: show(machine, "ActiveState") == "active")
+    until(lambda: show(machine, "ActiveState"), lambda seen: seen == "active", what="the service is back", within_s=WITHIN_S)
     for order in ("crash", "late"):
         assert machine.work(ADDRESS, "end", order) == RESULT

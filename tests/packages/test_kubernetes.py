@@ -9,7 +9,8 @@ from pathlib import Path
 import pytest
 from chart import CHART, EVERYTHING, TOP
 from control_plane import ControlPlane, Namespace
-from machine import WITHIN_S, until
+from machine import WITHIN_S
+from support import until
 from support.long_suite import long
 
 pytestmark = long
@@ -32,7 +33,7 @@ def with_machines(plane: ControlPlane, name: str, machines: int = 3) -> Namespac
 
 
 def start_pods(namespace: Namespace) -> None:
-    until("three pods have a machine", lambda: len(namespace.machines()) == 3)
+    until(lambda: len(namespace.machines()), lambda seen: seen == 3, what="three pods have a machine", within_s=WITHIN_S)
     for pod in PODS:
         namespace.set_ready(pod)
 
@@ -43,7 +44,7 @@ def roll_out(namespace: Namespace, order: list[str]) -> None:
     with subprocess.Popen(command, env=namespace.plane.variables, stdin=subprocess.DEVNULL) as script:
         try:
             for pod in order:
-                until(f"{pod} is evicted", lambda: namespace.terminating() or script.poll() is not None)
+                until(lambda: namespace.terminating() or script.poll() is not None, what=f"{pod} is evicted", within_s=WITHIN_S)
                 assert namespace.terminating() == [pod]
                 namespace.end(pod)
                 time.sleep(4)
@@ -60,10 +61,12 @@ def test_each_pod_has_a_machine_of_its_own(plane: ControlPlane) -> None:
     namespace.kubectl("apply", "--kustomize", PLAIN)
     namespace.kubectl("apply", "--kustomize", PLAIN / "backup")
     assert "mainstay-2.peer.key" in namespace.all("secrets")["mainstay-certificates"]["data"]
-    until("a pod is refused a machine", lambda: "anti-affinity" in json.dumps([pod["status"] for pod in namespace.all("pods").values()]))
+    until(lambda: json.dumps([pod["status"] for pod in namespace.all("pods").values()]), lambda seen: "anti-affinity" in seen,
+          what="a pod is refused a machine", within_s=WITHIN_S)
     assert namespace.machines() == ["apart-0", "apart-1"]
     plane.add_machine("apart-2")
-    until("the third pod has the new machine", lambda: namespace.machines() == ["apart-0", "apart-1", "apart-2"])
+    until(namespace.machines, lambda seen: seen == ["apart-0", "apart-1", "apart-2"], what="the third pod has the new machine",
+          within_s=WITHIN_S)
 
 
 def test_the_released_manifests_are_upgraded_with_their_volumes(plane: ControlPlane, tmp_path: Path) -> None:
@@ -88,7 +91,8 @@ def test_the_released_manifests_are_upgraded_with_their_volumes(plane: ControlPl
     before = data()
     namespace.set_ready("mainstay-0", False)
     namespace.kubectl("apply", "--kustomize", PLAIN)
-    until("the controller has seen the change", lambda: namespace.all("statefulsets")["mainstay"]["status"]["observedGeneration"] == 2)
+    until(lambda: namespace.all("statefulsets")["mainstay"]["status"]["observedGeneration"], lambda seen: seen == 2,
+          what="the controller has seen the change", within_s=WITHIN_S)
     assert namespace.terminating() == []
     roll_out(namespace, ["mainstay-0", "mainstay-2", "mainstay-1"])
     assert data() == before
@@ -123,7 +127,8 @@ def test_a_rollout_stops_rather_than_take_a_second_node_down(plane: ControlPlane
     # With two nodes down, Kubernetes refuses even to evict those.
     plane.run("helm", "upgrade", *release, "--set=image.tag=repaired")
     namespace.set_ready("mainstay-0", False)
-    until("the budget knows", lambda: namespace.all("poddisruptionbudgets")["mainstay"]["status"]["currentHealthy"] == 1)
+    until(lambda: namespace.all("poddisruptionbudgets")["mainstay"]["status"]["currentHealthy"], lambda seen: seen == 1,
+          what="the budget knows", within_s=WITHIN_S)
     assert "disruption budget" in gives_up()
     assert namespace.terminating() == []
 

@@ -10,9 +10,10 @@ from datetime import datetime, timezone
 from pathlib import Path
 
 import pytest
-from machine import Machine, Root, until
+from machine import WITHIN_S, Machine, Root
 from manual import Page, Terminal
 from network import Network
+from support import until
 from support.long_suite import long
 
 NODES = ("a", "b", "c")
@@ -67,7 +68,8 @@ def test_install(site: dict[str, Terminal], the: Callable[[str], Path]) -> None:
     desk.type(f"export TEMPORAL_ADDRESS=a.example:7233 TEMPORAL_TLS_SERVER_CA_CERT_PATH=certs/ca.crt TEMPORAL_API_KEY={key[0]}", START_ORDER)
 
     node.type(*page.block("Back up the service"))
-    until("a restore point", lambda: "mainstay-archive" in node.type("ls -R /var/backups/mainstay"))
+    until(lambda: node.type("ls -R /var/backups/mainstay"), lambda seen: "mainstay-archive" in seen, what="a restore point",
+          within_s=WITHIN_S)
     node.repeat("mainstay backup restore /var/backups/mainstay/archive --data-dir /root/restored")
     assert "orders" in node.type("mainstay data history /root/restored order-17")
     assert page.left == {}

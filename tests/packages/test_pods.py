@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 import yaml
 from chart import TOP, render
-from machine import until
+from machine import WITHIN_S
 from pods import Pod, Secrets, issued
-from support import free_port, server
+from support import free_port, server, until
 from tools import tool
 
 SERVICE_NAMES = ["mainstay", "mainstay.prod", "mainstay.prod.svc", "mainstay.prod.svc.cluster.local", "flows.example"]
@@ -61,7 +61,8 @@ def test_the_pods_form_a_cluster_that_is_browsed_scraped_and_backed_up(cert_mana
             process = stack.enter_context(subprocess.Popen([server.binary(), *pod.words, *addresses], env=pod.variables, stdin=subprocess.DEVNULL))
             stack.callback(process.kill)
         for pod in pods:
-            until("a node serves", lambda pod=pod: pod.run(server.binary(), "health").returncode == 0)
+            until(lambda pod=pod: pod.run(server.binary(), "health"), lambda ended: ended.returncode == 0, what="a node serves",
+                  within_s=WITHIN_S)
         key = pods[0].run(server.binary(), "auth", "key", "create", "ops", "--grant", "cluster:admin", "--ttl", "1d").stdout.strip()
         assert key
 
@@ -74,7 +75,8 @@ def test_the_pods_form_a_cluster_that_is_browsed_scraped_and_backed_up(cert_mana
         job = Pod(objects["CronJob/mainstay-backup"]["spec"]["jobTemplate"]["spec"]["template"]["spec"], "backup", sources, tmp_path / "job")
         job.variables = {**job.variables, "TEMPORAL_API_KEY": key, "TEMPORAL_TLS_SERVER_NAME": "mainstay"}
         words = [word.replace("mainstay:7233", f"127.0.0.1:{api}") for word in job.words]
-        until("the last node knows the key", lambda: job.run(server.binary(), "auth", "whoami", *words[2:4]).returncode == 0)
+        until(lambda: job.run(server.binary(), "auth", "whoami", *words[2:4]), lambda ended: ended.returncode == 0,
+              what="the last node knows the key", within_s=WITHIN_S)
         done = job.run(server.binary(), *words)
         assert done.returncode == 0, done.stderr
         assert len(list((tmp_path / "job/backups").glob("*/manifest.toml"))) == 1

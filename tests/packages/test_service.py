@@ -4,7 +4,8 @@ import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
-from machine import Machine, until
+from machine import WITHIN_S, Machine
+from support import until
 from work import RESULT
 
 TOP = Path(__file__).resolve().parents[2]
@@ -37,7 +38,7 @@ def test_from_install_to_purge(machine: Machine, the: Callable[[str], Path], tmp
 
     before = show(machine, "MainPID")
     machine.run("systemctl", "kill", "--signal=KILL", "mainstay")
-    until("a new process", lambda: show(machine, "ActiveState") == "active" and show(machine, "MainPID") != before)
+    until(lambda: show(machine, "ActiveState") == "active" and show(machine, "MainPID") != before, what="a new process", within_s=WITHIN_S)
     assert machine.work(ADDRESS, "end", "crash") == RESULT
 
     before = show(machine, "MainPID")
@@ -72,8 +73,8 @@ def test_backups_logs_and_settings_as_the_manual_has_them(machine: Machine, the:
     assert "AWS_REGION=eu-central-1" in machine.run("cat", f"/proc/{show(machine, 'MainPID')}/environ").split("\0")
 
     machine.run("mainstay", "backup", "start", "/var/backups/mainstay/archive", "--data-dir", data)
-    until("an archive", lambda: any((machine.root.path / "var/backups/mainstay/archive").iterdir()))
-    until("a line in the audit log", (machine.root.path / "var/log/mainstay/audit.log").read_text)
+    until(lambda: any((machine.root.path / "var/backups/mainstay/archive").iterdir()), what="an archive", within_s=WITHIN_S)
+    until((machine.root.path / "var/log/mainstay/audit.log").read_text, what="a line in the audit log", within_s=WITHIN_S)
 
     machine.run("cp", machine.copy_in(TOP / "deploy/systemd/mainstay-backup.service"), "/etc/systemd/system/")
     machine.run("systemctl", "start", "mainstay-backup")
@@ -81,9 +82,10 @@ def test_backups_logs_and_settings_as_the_manual_has_them(machine: Machine, the:
 
     settings.write_text(f'{good}shards = "many"\n')
     machine.run("systemctl", "restart", "mainstay", check=False)
-    until("the service gives up", lambda: show(machine, "ActiveState") == "failed", 20)
+    until(lambda: show(machine, "ActiveState"), lambda seen: seen == "failed", what="the service gives up", within_s=20)
     assert show(machine, "NRestarts") == "0"
-    until("the reason in the journal", lambda: 'shards cannot be "many"' in machine.run("journalctl", "--identifier=mainstay", "--no-pager"))
+    until(lambda: machine.run("journalctl", "--identifier=mainstay", "--no-pager"), lambda seen: 'shards cannot be "many"' in seen,
+          what="the reason in the journal", within_s=WITHIN_S)
 
 
 def test_only_failures_that_may_pass_are_retried(machine: Machine, the: Callable[[str], Path]) -> None:
@@ -97,13 +99,14 @@ def test_only_failures_that_may_pass_are_retried(machine: Machine, the: Callable
     ]:
         settings.write_text(text)
         machine.run("systemctl", "restart", "mainstay", check=False)
-        until("the service gives up", lambda: show(machine, "ActiveState") == "failed", 20)
+        until(lambda: show(machine, "ActiveState"), lambda seen: seen == "failed", what="the service gives up", within_s=20)
         assert (show(machine, "NRestarts"), show(machine, "ExecMainStatus")) == ("0", "2")
-        until("the reason in the journal", lambda words=words: words in machine.run("journalctl", "--identifier=mainstay", "--no-pager"))
+        until(lambda words=words: words in machine.run("journalctl", "--identifier=mainstay", "--no-pager"),
+              what="the reason in the journal", within_s=WITHIN_S)
 
     settings.write_text(good)
     machine.run("systemd-run", "--unit=other", "--service-type=notify", "mainstay", "server", "start-dev", "--headless")
     machine.run("systemctl", "restart", "mainstay", check=False)
-    until("a retry while the port is in use", lambda: show(machine, "NRestarts") != "0")
+    until(lambda: show(machine, "NRestarts"), lambda seen: seen != "0", what="a retry while the port is in use", within_s=WITHIN_S)
     machine.run("systemctl", "stop", "other")
-    until("the service runs", lambda: show(machine, "ActiveState") == "active")
+    until(lambda: show(machine, "ActiveState"), lambda seen: seen == "active", what="the service runs", within_s=WITHIN_S)

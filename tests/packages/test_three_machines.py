@@ -5,9 +5,9 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 
-from machine import Machine, Root, until
+from machine import WITHIN_S, Machine, Root
 from network import Network
-from support import server
+from support import server, until
 from work import RESULT
 
 DATA = "/var/lib/mainstay/cluster"
@@ -50,7 +50,8 @@ def test_a_cluster_by_the_service_files_alone(clean: Path, tmp_path: Path, the: 
             machines[name] = stack.enter_context(Machine(root, name, network.space(name)))
             set_up(machines[name], name, the("*.deb"), tmp_path / f"{name}-certs")
         for name, machine in machines.items():
-            until(f"{name} serves", lambda machine=machine: "serves" in machine.run("mainstay", "health", "--data-dir", DATA, check=False))
+            until(lambda machine=machine: machine.run("mainstay", "health", "--data-dir", DATA, check=False), lambda seen: "serves" in seen,
+                  what=f"{name} serves", within_s=WITHIN_S)
         key = machines["a"].run("sh", "-c", f"mainstay auth key create test --grant cluster:admin --ttl 1d --data-dir {DATA} 2>/dev/null")
         way = {"TEMPORAL_API_KEY": key.strip(), "TEMPORAL_TLS_SERVER_CA_CERT_PATH": str(tmp_path / "certs" / "ca.crt")}
         # The SDK runs beside node a, and asks another one.
@@ -60,4 +61,5 @@ def test_a_cluster_by_the_service_files_alone(clean: Path, tmp_path: Path, the: 
         machines["c"].shut_down()
         assert machines["a"].work(address, "end", "order", **way) == RESULT
         machines["c"].boot()
-        until("c serves again", lambda: "serves" in machines["c"].run("mainstay", "health", "--data-dir", DATA, check=False))
+        until(lambda: machines["c"].run("mainstay", "health", "--data-dir", DATA, check=False), lambda seen: "serves" in seen,
+              what="c serves again", within_s=WITHIN_S)

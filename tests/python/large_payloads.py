@@ -1,10 +1,10 @@
 """Workflows that carry payloads near the highest limit on every way that a payload can take."""
 
-import asyncio
 import hashlib
 import random
 from datetime import timedelta
 
+from support import eventually
 from temporalio import activity, workflow
 from temporalio.client import Client, Schedule, ScheduleActionStartWorkflow, ScheduleSpec, WorkflowHandle
 from temporalio.common import RetryPolicy
@@ -119,12 +119,10 @@ async def run_schedule(client: Client) -> None:
     schedule = await client.create_schedule("large", Schedule(action, ScheduleSpec()))
     for count in (1, 2):
         await schedule.trigger()
-        is_done = False
-        while not is_done:
-            await asyncio.sleep(1)
-            info = (await schedule.describe()).info
-            is_done = len(info.recent_actions) == count and not info.running_actions
-    last = client.get_workflow_handle(info.recent_actions[-1].action.workflow_id)
+        described = await eventually(
+            schedule.describe, lambda seen, count=count: len(seen.info.recent_actions) == count and not seen.info.running_actions, within_s=600
+        )
+    last = client.get_workflow_handle(described.info.recent_actions[-1].action.workflow_id)
     started = (await last.fetch_history()).events[0].workflow_execution_started_event_attributes
     found = [started.input.payloads[0].data, started.last_completion_result.payloads[0].data, await last.result()]
     assert [digest(data) for data in found] == [digest(blob(4))] * 3

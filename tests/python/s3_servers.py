@@ -2,7 +2,6 @@
 
 import json
 import subprocess
-import time
 import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -14,7 +13,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 from moto.server import ThreadedMotoServer
 from packages.tools import CONDA_FORGE, tool
 from s3 import S3
-from support import free_port
+from support import free_port, succeeds, until
 
 CONDA_FORGE.update(minio="minio-server=2025.01.20.14.49.07", weed="seaweedfs=4.18")
 READY_WITHIN_S = 120
@@ -63,15 +62,13 @@ def moto(_: Path) -> Iterator[int]:
 def running(command: list[str], variables: dict[str, str], port: int, scratch: Path) -> Iterator[int]:
     with (scratch / "log").open("wb") as log:
         process = subprocess.Popen(command, env={"HOME": str(scratch), **variables}, cwd=scratch, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+
+    def write() -> None:
+        assert process.poll() is None, (scratch / "log").read_text()[-2000:]
+        Bucket(port).put("ready", b"?" * 10_000)
+
     try:
-        end = time.monotonic() + READY_WITHIN_S
-        while True:
-            try:
-                Bucket(port).put("ready", b"?" * 10_000)
-                break
-            except (BotoCoreError, ClientError):
-                assert process.poll() is None and time.monotonic() < end, (scratch / "log").read_text()[-2000:]
-                time.sleep(0.5)
+        until(write, succeeds, within_s=READY_WITHIN_S, ignoring=(BotoCoreError, ClientError))
         yield port
     finally:
         process.kill()

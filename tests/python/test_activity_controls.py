@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from datetime import timedelta
 
 import pytest
-from support import Server
+from support import Server, eventually
 from temporalio import activity, workflow
 from temporalio.api.command.v1 import Command, RecordMarkerCommandAttributes
 from temporalio.api.common.v1 import Payload, Payloads
@@ -26,7 +26,6 @@ from temporalio.common import RetryPolicy
 from temporalio.runtime import Runtime, TelemetryConfig
 from temporalio.service import RPCError, RPCStatusCode
 from temporalio.worker import Worker
-from test_workflows import eventually
 
 HOUR = timedelta(hours=1)
 SOON = RetryPolicy(initial_interval=timedelta(milliseconds=20), backoff_coefficient=1)
@@ -86,7 +85,7 @@ async def test_a_filter_finds_what_keeps_failing_until_it_succeeds(switched: Ser
     async with Worker(client, task_queue="stuck", workflows=[Once], activities=[step]):
         run = await client.start_workflow(Once.run, id="stuck", task_queue="stuck")
         alone = await client.start_activity(step, id="alone", task_queue="stuck", start_to_close_timeout=HOUR, retry_policy=SOON)
-        await eventually(are_both_found, 30)
+        await eventually(are_both_found, within_s=30)
         is_broken = False
         await asyncio.gather(run.result(), alone.result())
     assert await stuck() == []

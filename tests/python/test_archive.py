@@ -4,45 +4,30 @@ import asyncio
 import json
 import shutil
 import subprocess
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import datetime, timezone
 from pathlib import Path
-from typing import TypeVar
 
 import pytest
 from conftest import a_worker
-from support import Server, free_port
+from support import Server, eventually, free_port, until
 from temporalio.client import Client
 from temporalio.service import RPCError, RPCStatusCode
 from test_backups import Order, done, mainstay, refused, seen, start, with_byte_changed
 from workflows import greet
-
-T = TypeVar("T")
 
 
 def status(address: str) -> dict:
     return json.loads(done(mainstay("backup", "status", "-o", "json", "--address", address)))
 
 
-def until(what: Callable[[], T | None], within: float = 60) -> T:
-    """Moments are ten seconds apart."""
-    end = time.monotonic() + within
-    while not (found := what()):
-        assert time.monotonic() < end, "it takes too long"
-        time.sleep(0.2)
-    return found
-
-
 def archived_now(address: str) -> str:
     """A time up to which everything is in the archive, and so what happened until now."""
     now = datetime.now(timezone.utc)
 
-    def complete() -> str | None:
-        told = status(address)
-        return told["complete_until"] if told["spans"] and datetime.fromisoformat(told["complete_until"]) > now else None
-    return until(complete)
+    told = until(lambda: status(address), lambda told: told["spans"] and datetime.fromisoformat(told["complete_until"]) > now)
+    return told["complete_until"]
 
 
 def exists(address: str, workflow_id: str) -> bool:
@@ -79,7 +64,7 @@ async def test_a_killed_server_goes_on_archiving_and_any_moment_can_be_restored(
             between = await asyncio.to_thread(archived_now, old.address)
             with unmounted(archive):
                 start(old.address, "second")
-                await asyncio.to_thread(until, lambda: "there is no archive at" in status(old.address)["problem"])
+                await eventually(lambda: status(old.address)["problem"], lambda seen: "there is no archive at" in seen)
             await order.signal(Order.note, "late")
             await seen(order, "late")
             # Some of it is not archived yet.
@@ -188,7 +173,7 @@ def test_two_histories_and_two_clusters_do_not_mix(tmp_path: Path) -> None:
         shutil.rmtree(data)
         image.rename(data)
         server.start()
-        until(lambda: "put back to an earlier time" in status(server.address)["problem"])
+        until(lambda: status(server.address)["problem"], lambda seen: "put back to an earlier time" in seen)
         server.stop()
         done(mainstay("backup", "verify", archive))
         done(mainstay("backup", "restore", archive, "--at", last, "--data-dir", tmp_path / "new"))

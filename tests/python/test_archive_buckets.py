@@ -15,8 +15,8 @@ from buckets import Bucket
 from gcs import Gcs
 from moto.server import ThreadedMotoServer
 from s3 import S3, S3WithRole
-from support import Server, free_port
-from test_archive import archived_now, exists, status, until
+from support import Server, free_port, until
+from test_archive import archived_now, exists, status
 from test_backups import done, mainstay, refused, start
 
 MOMENTS_S = 10
@@ -62,9 +62,9 @@ def goes_on_though_it_fails(bucket: Bucket, scratch: Path) -> None:
         assert not bucket.objects
         bucket.is_full_for = "/copies/"
         done(mainstay("backup", "start", place, *address))
-        until(lambda: parts_of_log(bucket) == 1)
+        until(lambda: parts_of_log(bucket), lambda seen: seen == 1)
         start(server.address, "first")
-        until(lambda: parts_of_log(bucket) == 2)
+        until(lambda: parts_of_log(bucket), lambda seen: seen == 2)
         assert status(server.address)["complete_until"] is None, "nothing can be restored without a full copy"
         bucket.is_full_for = "nothing"
         archived_now(server.address)
@@ -83,7 +83,7 @@ def goes_on_though_it_fails(bucket: Bucket, scratch: Path) -> None:
         bucket.loses = 1
         last = archived_now(server.address)
         assert not status(server.address)["problem"] and bucket.loses == 0
-        until(lambda: abs(archived_until(metrics) - time.time()) < 30)
+        until(lambda: abs(archived_until(metrics) - time.time()), lambda seen: seen < 30)
     assert bucket.secret not in (scratch / "log").read_text()
 
     assert "is intact" in done(mainstay("backup", "verify", place))

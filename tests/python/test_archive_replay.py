@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 from children import Child, Parent, Signaller
 from conftest import a_worker
-from support import Server, binary
+from support import Server, binary, eventually, until
 from temporalio.client import Client, Schedule, ScheduleActionStartWorkflow, ScheduleIntervalSpec, ScheduleSpec
-from test_archive import status, until
+from test_archive import status
 from test_backups import Order, done, mainstay, refused, seen, start
 from workflows import Countdown, Greeting, Retries, Timers, flaky, greet
 
@@ -64,7 +64,7 @@ async def test_the_log_of_a_server_at_work_leads_from_each_full_copy_to_the_next
                     copy.rename(hidden / copy.name)
                 working = asyncio.create_task(work(number))
                 await asyncio.to_thread(lambda: done(mainstay(*begin)))
-                await asyncio.to_thread(until, lambda: has_copy(server.address))
+                await eventually(lambda: has_copy(server.address))
                 await working
                 if number == 0:
                     told = done(mainstay("backup", "verify", archive, "--replay", "--key-file", key))
@@ -77,7 +77,7 @@ async def test_the_log_of_a_server_at_work_leads_from_each_full_copy_to_the_next
             # Whoever begins looks for a moment at once, and so the log reaches the last copy.
             before = datetime.now(timezone.utc)
             done(mainstay(*begin))
-            await asyncio.to_thread(until, lambda: datetime.fromisoformat(status(server.address)["complete_until"]) > before)
+            await eventually(lambda: datetime.fromisoformat(status(server.address)["complete_until"]), lambda seen: seen > before)
 
     verify = ("backup", "verify", archive, "--replay")
     told = done(mainstay(*verify, "--key-file", key))

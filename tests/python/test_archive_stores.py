@@ -15,9 +15,9 @@ from cluster.nodes import Nodes
 from cluster.test_archive import archived, leader
 from s3 import S3WithRole
 from s3_servers import Bucket, environment, minio, moto, seaweedfs
-from support import Server, free_port
+from support import Server, free_port, until
 from support.long_suite import long
-from test_archive import archived_now, exists, status, until
+from test_archive import archived_now, exists, status
 from test_archive_buckets import without_credentials  # noqa: F401
 from test_backups import done, mainstay, refused, start
 
@@ -55,10 +55,11 @@ def source(relay: Relay, tmp_path: Path) -> Iterator[Server]:
 
 
 def archive(server: Server, place: str) -> None:
-    """Archives until there is a full copy."""
+    """Archives until there is a full copy, and stops the server: its archiver still sends requests for a moment after `backup stop`."""
     done(mainstay("backup", "start", place, "--address", server.address))
     until(lambda: status(server.address)["spans"])
     done(mainstay("backup", "stop", "--address", server.address))
+    server.stop()
 
 
 def test_a_restore_outlasts_throttling_and_broken_connections(bucket: Bucket, relay: Relay, source: Server, tmp_path: Path) -> None:
@@ -192,7 +193,7 @@ def test_a_folder_marker_a_lost_marker_and_any_prefix(bucket: Bucket, source: Se
     verified = mainstay("backup", "verify", place)
     assert "is intact" in done(verified) and "lifecycle rule" in verified.stderr
     done(mainstay("backup", "restore", place, "--data-dir", tmp_path / "new"))
-    archive(source, place)
+    archive(source.start(), place)
     assert bucket.names(marker)
 
     assert "there is no archive at" in refused(mainstay("backup", "verify", f"s3://{bucket.name}/other"))
@@ -207,7 +208,7 @@ def test_an_archive_under_an_encoded_prefix_stays_there(bucket: Bucket, source: 
             bucket.put(key.replace("prod/", "%7Eb%C3%BCcher/"), bucket.get(key))
     place = f"s3://{bucket.name}/~bücher"
     assert "is intact: full copies: 1" in done(mainstay("backup", "verify", place))
-    archive(source, place)
+    archive(source.start(), place)
     assert not bucket.names("~")
 
 
@@ -273,18 +274,18 @@ def test_another_node_archives_when_one_is_denied_but_not_when_all_are(bucket: B
             # The one with the least id leads if it can.
             known = nodes.status()["nodes"]
             first = min(range(3), key=lambda place: known[place]["id"])
-            until(lambda: leader(nodes) == first)
+            until(lambda: leader(nodes), lambda seen: seen == first)
 
             deny(*relays)
-            until(lambda: leader(nodes) not in (first, None) or denied() == 3, 240)
+            until(lambda: leader(nodes) not in (first, None) or denied() == 3, within_s=240)
             assert leader(nodes) == first, "only this one retains the log"
             deny()
-            until(lambda: leader(nodes) not in (first, None) or not denied(), 240)
+            until(lambda: leader(nodes) not in (first, None) or not denied(), within_s=240)
             assert leader(nodes) == first
 
             deny(known[first]["name"])
             start(nodes.servers[0].address, "meanwhile")
-            until(lambda: leader(nodes) not in (first, None), 240)
+            until(lambda: leader(nodes), lambda seen: seen not in (first, None), within_s=240)
             assert f"node {known[first]['name']} cannot write the archive" in nodes.command("check").stdout
             assert len(archived(nodes)["spans"]) == 1
         finally:

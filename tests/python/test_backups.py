@@ -1,6 +1,5 @@
 """A backup of a running server becomes a new cluster, while the workers of the old one keep running."""
 
-import asyncio
 import os
 import re
 import subprocess
@@ -14,7 +13,7 @@ from pathlib import Path
 import grpc
 import pytest
 from conftest import a_worker
-from support import Server, binary, free_port
+from support import Server, binary, eventually, free_port, until
 from temporalio import activity, workflow
 from temporalio.api.common.v1 import Payload, Payloads, WorkflowType
 from temporalio.api.taskqueue.v1 import TaskQueue
@@ -30,7 +29,6 @@ from temporalio.client import (
     WorkflowHandle,
 )
 from temporalio.service import RPCError, RPCStatusCode
-from test_workflows import eventually
 from workflows import ONE_ATTEMPT, TEN_SECONDS, Greeting, Notes, greet
 
 PAID = threading.Event()
@@ -124,7 +122,7 @@ async def test_a_restored_cluster_goes_on_where_the_backup_was_made(tmp_path: Pa
             await seen(order, "Hello, Ada!")
             await order.signal(Order.note, "early")
             await seen(order, "Hello, Ada!", "early")
-            await eventually(lambda: asyncio.sleep(0, PAYMENTS))
+            await eventually(lambda: PAYMENTS)
 
             assert "new work waited" in done(mainstay("backup", "create", copy, *address))
             backed_up = datetime.now(timezone.utc)
@@ -271,8 +269,7 @@ def test_a_backup_that_is_interrupted_leaves_nothing(tmp_path: Path) -> None:
         copy = tmp_path / "copy"
         process = subprocess.Popen([binary(), "backup", "create", str(copy), "--address", server.address],
                                    stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
-        while not copy.exists() and process.poll() is None:
-            time.sleep(0.001)
+        until(lambda: copy.exists() or process.poll() is not None, pause_max_s=0.001)
         process.terminate()
         _, sentence = process.communicate(timeout=60)
         assert process.returncode == 1 and "was interrupted" in sentence and not copy.exists(), sentence

@@ -7,12 +7,12 @@ from pathlib import Path
 import grpc
 import pytest
 from s3 import S3
-from support import Server
+from support import Server, until
 from support.disks import small_disk
 from temporalio.api.common.v1 import WorkflowExecution
 from temporalio.api.workflowservice.v1 import DeleteWorkflowExecutionRequest
 from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceStub
-from test_archive import archived_now, exists, status, until
+from test_archive import archived_now, exists, status
 from test_archive_buckets import find, without_credentials  # noqa: F401
 from test_backups import done, mainstay, refused, start
 from test_full_disk import BUDGET_MIB, EXHAUSTED, INPUT_BYTES, await_space
@@ -37,7 +37,7 @@ def test_a_disk_without_room_for_a_backup_or_a_restore_is_named_and_left_empty(t
             assert not list(small.iterdir())
             done(mainstay("backup", "create", tmp_path / "copy", *address))
 
-            until(lambda: "the disk is full" in status(server.address)["problem"])
+            until(lambda: status(server.address)["problem"], lambda seen: "the disk is full" in seen)
             start(server.address, "meanwhile")
             filler.unlink()
             archived_now(server.address)
@@ -59,11 +59,11 @@ def test_a_full_server_gives_a_backup_up(tmp_path: Path) -> None:
         start(server.address, "first")
         with (small / "filler").open("wb") as filler:
             os.posix_fallocate(filler.fileno(), 0, shutil.disk_usage(small).free - (100 << 20))
-        until(lambda: "the disk is full" in (tmp_path / "log").read_text())
+        until((tmp_path / "log").read_text, lambda seen: "the disk is full" in seen)
         assert "the server's disk is full, so the backup was aborted" in refused(mainstay(*create))
         assert not (tmp_path / "copy").exists()
         (small / "filler").unlink()
-        until(lambda: mainstay(*create).returncode == 0)
+        until(lambda: mainstay(*create), lambda ended: ended.returncode == 0)
 
 
 def pass_through(address: str, mib: int) -> None:
@@ -91,7 +91,7 @@ def test_a_store_that_stays_away_costs_a_gap_and_not_the_disk(tmp_path: Path, mo
             bucket.is_away = True
             pass_through(server.address, 2 * BUDGET_MIB)
             bucket.is_away = False
-            until(lambda: len(status(server.address)["spans"]) == 2)
+            until(lambda: len(status(server.address)["spans"]), lambda seen: seen == 2)
             assert "and then there is a gap" in done(mainstay("backup", "status", "--address", server.address))
             start(server.address, "last")
             archived_now(server.address)

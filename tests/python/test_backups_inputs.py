@@ -7,8 +7,8 @@ from datetime import datetime, timedelta, timezone
 from pathlib import Path
 
 import pytest
-from support import Server
-from test_archive import status, until
+from support import Server, until
+from test_archive import status
 from test_backups import done, mainstay, refused, start
 
 KEY = "00112233445566778899aabbccddeeff" * 2
@@ -48,8 +48,13 @@ def test_what_file_systems_create_does_not_count(source: Server, tmp_path: Path)
     (next(share.glob("*/copies")) / ".DS_Store").write_text("of a file manager")
     for place in single, share:
         assert "is intact" in done(mainstay("backup", "verify", place))
-    (share / "mainstay-archive").unlink()
-    done(mainstay("backup", "restore", share, "--data-dir", tmp_path / "new"))
+    # For a moment after `backup stop`, the archiver would write the marker again.
+    source.stop()
+    try:
+        (share / "mainstay-archive").unlink()
+        done(mainstay("backup", "restore", share, "--data-dir", tmp_path / "new"))
+    finally:
+        source.start()
 
 
 def test_a_time_in_the_future_is_refused(source: Server, tmp_path: Path) -> None:

@@ -9,6 +9,7 @@ from temporalio.workflow import ParentClosePolicy
 
 from children import ALL, Canceller, Child, Leaver, Parent, Signaller, Stranger, Twins, Wide
 from conftest import a_worker
+from support import eventually
 
 
 @pytest.fixture
@@ -23,12 +24,8 @@ async def run(client: Client, task_queue, workflow_id):
 
 async def ended(client: Client, workflow_id: str) -> WorkflowExecutionStatus:
     """The status of a workflow that ends by itself."""
-    for _ in range(200):
-        status = (await client.get_workflow_handle(workflow_id).describe()).status
-        if status != WorkflowExecutionStatus.RUNNING:
-            break
-        await asyncio.sleep(0.05)
-    return status
+    described = await eventually(client.get_workflow_handle(workflow_id).describe, lambda seen: seen.status != WorkflowExecutionStatus.RUNNING)
+    return described.status
 
 
 @pytest.mark.parametrize("what, answer", [
@@ -56,11 +53,7 @@ async def test_an_id_in_use_is_told(run):
 async def test_terminated_children_are_told(run, client: Client, task_queue, workflow_id):
     parent = await client.start_workflow(Parent.run, "wait", id=workflow_id, task_queue=task_queue)
     child = client.get_workflow_handle(f"{workflow_id}/child")
-    for _ in range(200):
-        children = (await parent.describe()).raw_description.pending_children
-        if children and children[0].run_id:
-            break
-        await asyncio.sleep(0.05)
+    await eventually(parent.describe, lambda described: any(it.run_id for it in described.raw_description.pending_children))
     await child.terminate("enough")
     assert (await asyncio.wait_for(parent.result(), 30)).startswith("TerminatedError")
 

@@ -16,8 +16,8 @@ from temporalio.client import Client
 from temporalio.service import RPCError, RPCStatusCode
 
 from conftest import a_worker
+from support import eventually
 from test_updates import Counter
-from test_workflows import eventually
 
 OPERATOR = {name.removesuffix("Request") for name in dir(operatorservice.v1) if name.endswith("Request")}
 

@@ -17,7 +17,7 @@ from pathlib import Path
 import grpc
 import pytest
 from conftest import a_worker
-from support import Server, free_port
+from support import Server, free_port, succeeds, until
 from temporalio import workflow
 from temporalio.api.enums.v1 import TaskQueueKind
 from temporalio.api.taskqueue.v1 import TaskQueue
@@ -92,9 +92,12 @@ def test_connections_beyond_the_limit_are_refused_and_harm_nobody(tmp_path: Path
         finally:
             for connection in connections:
                 connection.close()
-        time.sleep(0.5)
-        with grpc.insecure_channel(server.address, [("grpc.use_local_subchannel_pool", 1)]) as other:
-            WorkflowServiceStub(other).GetSystemInfo(api.GetSystemInfoRequest(), timeout=5)
+
+        def call_on_a_new_connection() -> None:
+            with grpc.insecure_channel(server.address, [("grpc.use_local_subchannel_pool", 1)]) as other:
+                WorkflowServiceStub(other).GetSystemInfo(api.GetSystemInfoRequest(), timeout=5)
+
+        until(call_on_a_new_connection, succeeds, within_s=5, ignoring=grpc.RpcError)
     assert "a connection is refused" in log.read_text()
 
 
@@ -120,12 +123,15 @@ def test_silent_connections_keep_nobody_out_of(port_of: str, tmp_path: Path) -> 
 def test_ten_thousand_cancelled_calls_after_a_stall_cost_no_other_call(tmp_path: Path) -> None:
     with Server(log=tmp_path / "log") as server:
         connection = socket.create_connection(("127.0.0.1", server.port), timeout=20)
-        poll = api.PollWorkflowTaskQueueRequest(namespace="default", task_queue=TaskQueue(name="idle", kind=TaskQueueKind.TASK_QUEUE_KIND_NORMAL))
+        queue = TaskQueue(name="idle", kind=TaskQueueKind.TASK_QUEUE_KIND_NORMAL)
+        poll = api.PollWorkflowTaskQueueRequest(namespace="default", task_queue=queue, identity="worker")
         body = poll.SerializeToString()
         other = frame(HEADERS, END_HEADERS, 1, head(b"PollWorkflowTaskQueue", b"5S"))
         other += frame(DATA, END_STREAM, 1, b"\0" + struct.pack(">I", len(body)) + body)
         connection.sendall(PREFACE + other)
-        time.sleep(0.3)
+        with grpc.insecure_channel(server.address) as channel:
+            describe = api.DescribeTaskQueueRequest(namespace="default", task_queue=queue, task_queue_type="TASK_QUEUE_TYPE_WORKFLOW")
+            until(lambda: WorkflowServiceStub(channel).DescribeTaskQueue(describe, timeout=20).pollers)
         begun = head(b"GetSystemInfo", b"9S")
         cancel = struct.pack(">I", 8)
         burst = b"".join(frame(HEADERS, END_HEADERS, stream, begun) + frame(RST_STREAM, 0, stream, cancel)

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from conftest import a_worker
 from google.protobuf.json_format import ParseDict
-from support import Server
+from support import Server, eventually, succeeds
 from temporalio import workflow
 from temporalio.api.workflowservice.v1 import (
     CreateScheduleRequest,
@@ -94,15 +94,6 @@ async def until_known(command: Command, name: str, build: str) -> None:
     raise AssertionError("the version is not known")
 
 
-async def until(look: Callable[[], Awaitable[bool]], what: str) -> None:
-    """Waits until something is so."""
-    for _ in range(100):
-        if await look():
-            return
-        await asyncio.sleep(0.2)
-    raise AssertionError(what)
-
-
 async def test_a_version_is_rolled_out_and_back(client: Client, task_queue: str, workflow_id: str, command: Command) -> None:
     name = f"shop-{workflow_id[-8:]}"
     which = ("--deployment-name", name)
@@ -161,7 +152,7 @@ async def test_a_schedule_is_pinned_to_a_version_that_its_queue_has(
 
         async def has_begun() -> bool:
             return bool((await handle.describe()).info.recent_actions)
-        await until(has_begun, "the schedule does not act")
+        await eventually(has_begun, what="the schedule acts")
         begun = client.get_workflow_handle((await handle.describe()).info.recent_actions[0].action.workflow_id)
         await begun.signal(Waits.end)
         assert await begun.result() == "1.0", "no version is current"
@@ -174,6 +165,7 @@ async def test_a_version_ends(tmp_path: Path, task_queue: str, workflow_id: str)
         "frontend.WorkflowPauseEnabled": "true", "matching.PollerHistoryTTL": '"2s"',
         "matching.wv.VersionDrainageStatusVisibilityGracePeriod": '"1s"', "matching.wv.VersionDrainageStatusRefreshInterval": '"1s"',
     }
+    once_pollers_expire = {"ignoring": AssertionError, "within_s": 10}
     flags = [word for pair in settings.items() for word in ("--dynamic-config-value", "=".join(pair))]
     with Server(*flags, data_dir=tmp_path / "data", log=tmp_path / "log") as server:
         client, command = await Client.connect(server.address), commands(server)
@@ -206,15 +198,13 @@ async def test_a_version_ends(tmp_path: Path, task_queue: str, workflow_id: str)
                 await stays.query("__temporal_workflow_metadata")
                 await stays.signal(Waits.end)
                 assert await stays.result() == "1"
-                await until(is_drained, "the version does not drain")
+                await eventually(is_drained, what="the version is drained")
                 await command("delete-version", *of_one, refused="it has active pollers")
-            await asyncio.sleep(2.5)
-            await command("delete-version", *of_one)
+            await eventually(lambda: command("delete-version", *of_one), succeeds, **once_pollers_expire)
             await command("describe-version", *of_one, refused="Worker Deployment Version not found")
             await command("delete", "--name", "shop", refused="deployment has versions")
         await command("set-current-version", "--deployment-name", "shop", "--unversioned", "--yes")
-        await asyncio.sleep(2.5)
-        await command("delete-version", *of_two, "--skip-drainage")
+        await eventually(lambda: command("delete-version", *of_two, "--skip-drainage"), succeeds, **once_pollers_expire)
         await command("delete", "--name", "shop")
         await command("describe", "--name", "shop", refused="no Worker Deployment found")
 

@@ -1,13 +1,13 @@
 """A worker with incompatible code is reported in history and does no harm: the right code goes on where it was."""
 
 import asyncio
-import time
 from datetime import timedelta
 
 from temporalio.api.enums.v1 import EventType, WorkflowTaskFailedCause
 from temporalio.client import Client
 
 from conftest import a_worker
+from support import eventually
 from workflows import ChangingBefore, ChangingBroken
 
 
@@ -20,16 +20,12 @@ async def test_a_non_deterministic_worker_is_reported_and_a_fix_recovers(client:
     async with a_worker(client, task_queue, workflows=[ChangingBefore]):
         handle = await client.start_workflow(ChangingBefore.run, id=workflow_id, task_queue=task_queue,
                                              task_timeout=timedelta(seconds=2))
-        while not any(e.event_type == EventType.EVENT_TYPE_ACTIVITY_TASK_COMPLETED
-                      for e in (await handle.fetch_history()).events):
-            await asyncio.sleep(0.1)
+        await eventually(handle.fetch_history,
+                         lambda history: any(e.event_type == EventType.EVENT_TYPE_ACTIVITY_TASK_COMPLETED for e in history.events))
 
     async with a_worker(client, task_queue, workflows=[ChangingBroken]):
         await handle.signal(ChangingBefore.proceed)
-        deadline = time.monotonic() + 20
-        while not (failures := await failed_tasks(handle)):
-            assert time.monotonic() < deadline, "the worker's failure did not reach history"
-            await asyncio.sleep(0.1)
+        failures = await eventually(lambda: failed_tasks(handle), what="the worker's failure is in the history")
     assert failures[0].cause == WorkflowTaskFailedCause.WORKFLOW_TASK_FAILED_CAUSE_NON_DETERMINISTIC_ERROR
 
     async with a_worker(client, task_queue, workflows=[ChangingBefore]):

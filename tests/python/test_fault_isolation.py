@@ -4,7 +4,7 @@ import asyncio
 import json
 import re
 import urllib.request
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from datetime import timedelta
 from pathlib import Path
 
@@ -13,7 +13,7 @@ import pytest
 import raw_calls
 from cluster.nodes import Nodes
 from conftest import a_worker
-from support import Server, binary, free_port
+from support import Server, binary, eventually, free_port
 from temporalio import activity, workflow
 from temporalio.api.common.v1 import WorkflowExecution
 from temporalio.api.workflowservice.v1 import DeleteWorkflowExecutionRequest
@@ -131,14 +131,6 @@ def get(port: int, path: str) -> str:
         return page.read().decode()
 
 
-async def until(check: Callable[[], Awaitable[bool]]) -> None:
-    for _ in range(300):
-        if await check():
-            return
-        await asyncio.sleep(0.2)
-    pytest.fail("it takes too long")
-
-
 @pytest.fixture(params=[1, 3], ids=["one-node", "three-nodes"])
 def servers(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Servers]:
     servers = Servers(request.param, tmp_path)
@@ -182,13 +174,13 @@ async def with_a_bug(servers: Servers, task_queue: str, monkeypatch: pytest.Monk
     async with a_worker(client, task_queue, [Ticking], [], max_cached_workflows=0):
         for name in ("struck", "spared"):
             handle = await client.start_workflow(Ticking.run, id=name, task_queue=task_queue, task_timeout=timedelta(seconds=2))
-        await until(lambda: has_ticked(handle))
+        await eventually(lambda: has_ticked(handle))
     # Stopped in order, so that only new entries meet the bug.
     await asyncio.gather(*(asyncio.to_thread(node.stop) for node in servers.nodes))
     monkeypatch.setenv(FAILPOINT, "struck")
     client = await servers.restart()
     async with a_worker(client, task_queue, [Ticking], [], max_cached_workflows=0):
-        await until(servers.is_set_aside)
+        await eventually(servers.is_set_aside)
     return client
 
 
@@ -220,7 +212,7 @@ async def test_a_bug_in_the_engine_costs_one_workflow_until_it_is_resumed(
 
     monkeypatch.delenv(FAILPOINT)
     client = await servers.restart()
-    await until(servers.is_set_aside)
+    await eventually(servers.is_set_aside)
     assert '"struck" in namespace "default" is resumed' in done(mainstay("workflow", "resume", "--all", *servers.address))
     async with a_worker(client, task_queue, [Ticking, Ender], []):
         assert await client.get_workflow_handle("struck").result() == "ended", "the signal has waited"
@@ -268,7 +260,7 @@ async def test_health_is_not_reported_while_a_shard_has_no_usable_replica(tmp_pa
             return all("shard 1: it has no usable replica" in unready(port) for port in servers.metrics)
 
         await servers.restart()
-        await until(all_know)
+        await eventually(all_know)
         status = done(mainstay("cluster", "status", *servers.address))
         assert "serves" not in status and "shard 1 has no usable replica" in status, status
         checked = mainstay("cluster", "check", *servers.address)

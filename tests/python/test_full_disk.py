@@ -1,7 +1,6 @@
 """A full disk: new work is refused, what was acknowledged is there, and when space is back so is the server."""
 
 import os
-import time
 import uuid
 
 import grpc
@@ -16,7 +15,7 @@ from temporalio.api.workflowservice.v1 import request_response_pb2 as api
 from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceStub
 from google.rpc.status_pb2 import Status
 
-from support import Server
+from support import Server, until
 
 BUDGET_MIB = 96
 INPUT_BYTES = 1 << 20
@@ -62,14 +61,15 @@ def check_kept(stub, accepted: dict[str, bytes]) -> None:
 
 
 def await_space(stub) -> None:
-    until = time.monotonic() + SPACE_WITHIN_S
-    while True:
+    def refusal() -> grpc.RpcError | None:
         try:
             start(stub, str(uuid.uuid4()), b"small")
-            return
         except grpc.RpcError as error:
-            assert error.code() == EXHAUSTED and time.monotonic() < until, error
-        time.sleep(0.5)
+            assert error.code() == EXHAUSTED, error
+            return error
+        return None
+
+    until(refusal, lambda error: error is None, what="a start is accepted", within_s=SPACE_WITHIN_S)
 
 
 def test_a_full_disk_refuses_work_and_loses_nothing(tmp_path):

@@ -14,7 +14,7 @@ import pytest
 from temporalio.client import Client
 
 from conftest import a_worker
-from support import Server, free_port
+from support import Server, free_port, until
 
 LOG_LINES_MAX = 20
 BODY_SIZE_MAX = 4 << 20
@@ -96,17 +96,6 @@ async def worker(served, task_queue):
         yield client
 
 
-def eventually(ask, good, tries=100):
-    """The first answer that is good; visibility and closes take a moment."""
-    import time
-    for _ in range(tries):
-        answer = ask()
-        if good(answer):
-            return answer
-        time.sleep(0.05)
-    raise AssertionError(answer.text)
-
-
 def encoded(value) -> str:
     return base64.b64encode(value if isinstance(value, bytes) else json.dumps(value).encode()).decode()
 
@@ -155,8 +144,8 @@ def lifecycle(api: Api, id: str) -> None:
     assert events[-1]["eventType"] == "EVENT_TYPE_WORKFLOW_EXECUTION_COMPLETED"
     assert events[0]["workflowExecutionStartedEventAttributes"]["input"]["payloads"] == [payload("web")]
 
-    listed = eventually(lambda: api.get(f"{PLAIN}/workflows", query=f"WorkflowId = '{id}' AND ExecutionStatus = 'Completed'"),
-                        lambda a: a.json.get("executions"))
+    listed = until(lambda: api.get(f"{PLAIN}/workflows", query=f"WorkflowId = '{id}' AND ExecutionStatus = 'Completed'"),
+                   lambda a: a.json.get("executions"))
     assert listed.json["executions"][0]["execution"] == {"workflowId": id, "runId": run}
     counted = api.get(f"{SHORT}/workflow-count", query=f"WorkflowId = '{id}' GROUP BY ExecutionStatus").json
     assert counted["count"] == "1"
@@ -207,7 +196,7 @@ def test_namespaces(api):
     name = f"ns-{uuid.uuid4()}"
     made = api.post("/api/v1/namespaces", {"namespace": name, "workflowExecutionRetentionPeriod": "259200s", "data": {"a": "b"}})
     assert made.json == {}
-    described = eventually(lambda: api.get(f"/cluster/namespaces/{name}"), lambda a: a.status == 200).json
+    described = until(lambda: api.get(f"/cluster/namespaces/{name}"), lambda a: a.status == 200).json
     assert described["config"]["workflowExecutionRetentionTtl"] == "259200s"
     assert described["namespaceInfo"]["data"] == {"a": "b"}
     names = [n["namespaceInfo"]["name"] for n in api.get("/api/v1/namespaces", pageSize=100).json["namespaces"]]
@@ -244,7 +233,7 @@ def test_schedules(api):
     assert api.get(f"{PLAIN}/schedules/{id}").json["schedule"]["state"] == {"notes": "later", "paused": True}
     times = api.get(f"{PLAIN}/schedules/{id}/matching-times", startTime="2030-01-01T00:30:00Z", endTime="2030-01-01T02:30:00Z")
     assert times.json == {"startTime": ["2030-01-01T01:00:00Z", "2030-01-01T02:00:00Z"]}
-    eventually(lambda: api.get(f"{PLAIN}/schedules"), lambda a: id in a.text)
+    until(lambda: api.get(f"{PLAIN}/schedules"), lambda a: id in a.text)
     assert api.send("DELETE", f"{PLAIN}/schedules/{id}", identity="me").json == {}
     assert api.get(f"{PLAIN}/schedules/{id}").status == 404
 
@@ -255,8 +244,7 @@ def test_a_batch(api):
     made = api.post(f"{PLAIN}/batch-operations/{job}", {
         "reason": "all of them", "terminationOperation": {"identity": "me"}, "executions": [{"workflowId": id} for id in ids]})
     assert made.json == {}
-    done = eventually(lambda: api.get(f"{PLAIN}/batch-operations/{job}"),
-                      lambda a: a.json["state"] == "BATCH_OPERATION_STATE_COMPLETED")
+    done = until(lambda: api.get(f"{PLAIN}/batch-operations/{job}"), lambda a: a.json["state"] == "BATCH_OPERATION_STATE_COMPLETED")
     assert done.json["completeOperationCount"] == "3"
     assert job in api.get(f"{SHORT}/batch-operations").text
     for id in ids:

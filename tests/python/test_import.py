@@ -6,14 +6,13 @@ from datetime import timedelta
 from pathlib import Path
 
 from conftest import a_worker
-from support import Server
+from support import Server, eventually
 from temporalio import activity, workflow
 from temporalio.api.common.v1 import WorkflowExecution
 from temporalio.api.taskqueue.v1 import TaskQueue
 from temporalio.api.workflowservice.v1 import DeleteWorkflowExecutionRequest, PollWorkflowTaskQueueRequest
 from temporalio.client import Client, WorkflowExecutionStatus, WorkflowHistory
 from test_backups import done, mainstay, refused, start
-from test_workflows import eventually
 from workflows import TEN_SECONDS, Notes
 
 CHARGED: list[str] = []

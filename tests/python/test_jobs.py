@@ -13,8 +13,7 @@ from temporalio.api.workflowservice.v1 import (DescribeBatchOperationRequest, De
 from temporalio.client import Client, Schedule, ScheduleActionStartWorkflow, ScheduleIntervalSpec, ScheduleSpec
 from temporalio.service import RPCError, RPCStatusCode
 
-from support import Server
-from test_workflows import eventually
+from support import Server, eventually
 
 
 @pytest.fixture
@@ -51,7 +50,7 @@ async def test_a_batch_and_a_schedule_go_on_after_a_kill(own_server):
     async def finished():
         found = await described()
         return found if found.state != BatchOperationState.BATCH_OPERATION_STATE_RUNNING else None
-    done = await eventually(finished, within_s=30)
+    done = await eventually(finished)
     assert done.state == BatchOperationState.BATCH_OPERATION_STATE_COMPLETED
     assert (done.complete_operation_count, done.failure_operation_count) == (60, 0)
     for i in ids:
@@ -85,4 +84,4 @@ async def test_a_deleted_namespace_is_reclaimed(own_server):
             return False
         except RPCError as error:
             return error.status == RPCStatusCode.NOT_FOUND
-    await eventually(gone, within_s=40)
+    await eventually(gone)

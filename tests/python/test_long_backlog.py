@@ -4,11 +4,10 @@ from pathlib import Path
 
 import grpc
 import pytest
-from support import Server
+from support import Server, until
 from temporalio.api.enums.v1 import TaskQueueType
 from temporalio.api.workflowservice import v1 as api
 from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceStub
-from wire_calls import until
 
 COUNT, AT_ONCE = 5_000, 200
 QUEUE = {"namespace": "default", "task_queue": {"name": "jobs"}}
@@ -21,7 +20,8 @@ def start(name: str, **priority: object) -> api.StartActivityExecutionRequest:
 
 def await_backlog(stub: WorkflowServiceStub, count: int) -> None:
     request = api.DescribeTaskQueueRequest(**QUEUE, task_queue_type=TaskQueueType.TASK_QUEUE_TYPE_ACTIVITY, report_stats=True)
-    until(lambda: stub.DescribeTaskQueue(request, timeout=20).stats.approximate_backlog_count == count, f"a backlog of {count}")
+    until(lambda: stub.DescribeTaskQueue(request, timeout=20).stats.approximate_backlog_count, lambda seen: seen == count,
+          what=f"a backlog of {count}")
 
 
 def take(stub: WorkflowServiceStub, count: int) -> set[str]:

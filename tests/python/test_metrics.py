@@ -3,7 +3,6 @@
 import asyncio
 import json
 import re
-import time
 import urllib.error
 import urllib.request
 import uuid
@@ -20,7 +19,7 @@ from temporalio.service import RPCError
 
 import billing
 from conftest import a_worker
-from support import Server, free_port
+from support import Server, eventually, free_port
 from test_backups import done, mainstay
 
 DOCUMENT = Path(__file__).parents[2] / "docs" / "using" / "metrics.md"
@@ -139,10 +138,7 @@ async def load(address: str) -> None:
         action = ScheduleActionStartWorkflow(Measured.run, "", id=new(), task_queue=queue)
         spec = ScheduleSpec(intervals=[ScheduleIntervalSpec(every=timedelta(seconds=1))])
         schedule = await client.create_schedule(new(), Schedule(action=action, spec=spec))
-        deadline = time.monotonic() + 10
-        while (await schedule.describe()).info.num_actions < 1:
-            assert time.monotonic() < deadline, "the schedule does not act"
-            await asyncio.sleep(0.1)
+        await eventually(schedule.describe, lambda described: described.info.num_actions >= 1)
         await schedule.delete()
     await billing.create_endpoint(client, "billing")
     async with billing.caller(client), billing.handler(client):
@@ -211,10 +207,10 @@ def test_a_namespace_that_does_not_exist_makes_no_series(own, port):
 def test_a_scrape_is_quick(own, port):
     times = []
     for _ in range(20):
-        began = time.monotonic()
+        began = own.cpu_s()
         get(port, "/metrics")
-        times.append(time.monotonic() - began)
-    assert sorted(times)[10] < 0.05 * 4, times  # the machine may be busy; alone it is below 50 ms
+        times.append(own.cpu_s() - began)
+    assert sorted(times)[10] < 0.05 * 4, times  # in CPU time, as the machine may be busy; an optimised build is below 50 ms
 
 
 def test_probes(own, port):

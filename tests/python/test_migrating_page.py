@@ -11,14 +11,13 @@ from pathlib import Path
 
 import pytest
 from conftest import a_worker
-from support import Server, binary, free_port
+from support import Server, binary, eventually, free_port
 from temporalio import activity, workflow
 from temporalio.api.operatorservice.v1 import ListSearchAttributesRequest
 from temporalio.api.workflowservice.v1 import DescribeNamespaceRequest
 from temporalio.client import Client, Schedule, ScheduleActionStartWorkflow, ScheduleIntervalSpec, ScheduleSpec, ScheduleState
 from temporalio.common import SearchAttributeKey, SearchAttributePair, TypedSearchAttributes
 from temporalio.service import RPCError
-from test_workflows import eventually
 from workflows import TEN_SECONDS, Notes
 
 PAGE = Path(__file__).parents[2] / "docs/using/migrating.md"
@@ -66,13 +65,13 @@ def old_address() -> Iterator[str]:
 
 async def connect(address: str) -> Client:
     """Waits until the server has its namespace and search attributes."""
-    while True:
-        try:
-            client = await Client.connect(address, namespace="shop")
-            await client.count_workflows("Customer = 'Ada' AND Tags = 'new'")
-            return client
-        except (RuntimeError, RPCError):
-            await asyncio.sleep(0.2)
+
+    async def attempt() -> Client:
+        client = await Client.connect(address, namespace="shop")
+        await client.count_workflows("Customer = 'Ada' AND Tags = 'new'")
+        return client
+
+    return await eventually(attempt, within_s=WITHIN_S, ignoring=(RuntimeError, RPCError))
 
 
 async def fill(old: Client) -> None:
@@ -89,12 +88,12 @@ async def fill(old: Client) -> None:
 
         async def has_charged() -> bool:
             return bool(CHARGED and await old.get_workflow_handle(CHILD).query(Purchase.seen))
-        await eventually(has_charged, WITHIN_S)
+        await eventually(has_charged, within_s=WITHIN_S)
     await old.get_workflow_handle(CHILD).signal(Purchase.note, "no worker has seen this")
 
     async def is_listed() -> bool:
         return await running(old) == {"basket", CHILD, "delayed"} and len([entry async for entry in await old.list_schedules()]) == 2
-    await eventually(is_listed, WITHIN_S)
+    await eventually(is_listed, within_s=WITHIN_S)
 
 
 async def running(client: Client) -> set[str]:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from conftest import a_worker
 from google.protobuf.duration_pb2 import Duration
-from support import Server
+from support import Server, eventually
 from temporalio import workflow
 from temporalio.api.common.v1 import WorkflowExecution
 from temporalio.api.enums.v1 import IndexedValueType
@@ -18,7 +18,6 @@ from temporalio.api.workflowservice.v1 import DescribeNamespaceRequest, Register
 from temporalio.client import Client, Schedule, ScheduleActionStartWorkflow, ScheduleIntervalSpec, ScheduleSpec
 from temporalio.common import SearchAttributeKey, SearchAttributePair, TypedSearchAttributes
 from test_backups import done, mainstay, refused
-from test_workflows import eventually
 from workflows import Notes
 
 RETENTION_S = 5 * 86_400

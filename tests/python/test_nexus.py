@@ -9,11 +9,10 @@ from pathlib import Path
 import billing
 import pytest
 from billing import Bill, Charge, create_endpoint, outcomes, purchase, until_started
-from support import Server, free_port
+from support import Server, eventually, free_port
 from temporalio.client import Client, WorkflowExecutionStatus, WorkflowFailureError
 from temporalio.exceptions import ApplicationError, CancelledError, NexusOperationError
 from test_backups import done, mainstay, refused
-from test_workflows import eventually
 
 JAVA = Path(__file__).resolve().parents[1] / "java/secured"
 

@@ -10,8 +10,8 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from support import Server, free_port
-from wire_calls import Run, Wire, WireError, commands, until, wire_to
+from support import Server, free_port, until
+from wire_calls import Run, Wire, WireError, commands, wire_to
 
 CALLBACK = "/nexus/callback"
 SUCCEEDED = {"Nexus-Operation-State": "succeeded"}
@@ -165,7 +165,7 @@ def test_a_bad_answer_is_shown_and_is_no_result(w: Wire, answer: tuple[int, dict
         failed = [event.nexus_operation_failed_event_attributes.failure.cause for event in w.events(run)]
         return [failure for failure in [it.last_attempt_failure for it in pending] + failed if failure.message]
 
-    until(failures, "a failure is shown")
+    until(failures, what="a failure is shown")
     assert not any(event.HasField("nexus_operation_completed_event_attributes") for event in w.events(run))
 
 
@@ -180,7 +180,7 @@ def test_a_destination_that_hangs_holds_up_no_other(w: Wire) -> None:
         for number in range(6):
             w.start(f"slow{number}")
             w.turn(*[to_slow] * 30)
-        until(lambda: len(waiting) >= 128, "the slow destination is called")
+        until(lambda: len(waiting), lambda seen: seen >= 128, what="the slow destination is called")
         run = w.start()
         w.turn(w.operation(endpoint=w.endpoint("quick", url=quick.url)))
         assert w.await_event(run, "NEXUS_OPERATION_COMPLETED")

@@ -17,8 +17,8 @@ from temporalio.client import Client, Schedule, ScheduleActionStartWorkflow, Sch
 from temporalio.service import RPCError
 
 from conftest import a_worker
-from support import Server, free_port
-from test_http_api import PLAIN, Api, eventually, payload
+from support import Server, eventually, free_port, until
+from test_http_api import PLAIN, Api, payload
 
 OPEN, RETRIES = "Basket", "Retries"
 
@@ -42,6 +42,9 @@ async def shop(served, task_queue):
         for name, kind, arguments in ((basket, OPEN, []), (waits, RETRIES, [10**9])):
             started = await client.start_workflow(kind, args=arguments, id=name, task_queue=task_queue)
             runs[name] = started.first_execution_run_id
+            # Otherwise a test's first call may come before the first poll, and share the first workflow task.
+            await eventually(started.fetch_history,
+                             lambda history: any(e.HasField("workflow_task_completed_event_attributes") for e in history.events))
         action = ScheduleActionStartWorkflow(OPEN, id="by-schedule", task_queue=task_queue)
         await client.create_schedule(f"s-{basket}", Schedule(action=action, spec=ScheduleSpec(intervals=[ScheduleIntervalSpec(every=timedelta(hours=1))])))
         yield api, basket, waits, runs
@@ -84,7 +87,7 @@ def test_every_page_begins_with_these(shop):
 def test_the_list_of_workflows(shop):
     api, basket, *_ = shop
     mine = f'`WorkflowId`="{basket}"'
-    rows = eventually(lambda: api.get(f"{PLAIN}/workflows", query=mine), lambda answer: "executions" in answer.text).json
+    rows = until(lambda: api.get(f"{PLAIN}/workflows", query=mine), lambda answer: "executions" in answer.text).json
     assert rows["executions"][0]["status"] == "WORKFLOW_EXECUTION_STATUS_RUNNING"
     groups = good(api.get(f"{PLAIN}/workflow-count", query="GROUP BY ExecutionStatus"))["groups"]
     assert all("encoding" in value["metadata"] for group in groups for value in group["groupValues"])
@@ -107,7 +110,7 @@ def test_the_pages_of_a_run(shop):
     for kind in (1, 2, 3):
         good(api.get(f"{PLAIN}/task-queues/{quote(api.queue)}", taskQueueType=kind))
     good(api.get(f"{PLAIN}/worker-count", query=f'TaskQueue="{api.queue}"'))
-    pending = eventually(lambda: api.get(f"{PLAIN}/workflows/{waits}"), lambda answer: "pendingActivities" in answer.text).json
+    pending = until(lambda: api.get(f"{PLAIN}/workflows/{waits}"), lambda answer: "pendingActivities" in answer.text).json
     assert pending["pendingActivities"][0]["activityType"]["name"] == "flaky"
 
 
@@ -128,7 +131,7 @@ def test_what_a_run_can_be_told(shop):
     good(api.post(f"{own}/pause", {**paused, "requestId": "1"}))
     good(api.post(f"{own}/unpause", {**paused, "requestId": "2"}))
     good(api.post(f"{own}/signal/add", {**run, "signalName": "add", "input": {"payloads": [payload("pear")]}}))
-    events = eventually(lambda: api.get(f"{own}/history"), lambda answer: answer.text.count("WORKFLOW_TASK_COMPLETED") >= 2).json
+    events = until(lambda: api.get(f"{own}/history"), lambda answer: answer.text.count("WORKFLOW_TASK_COMPLETED") >= 2).json
     point = [e["eventId"] for e in events["history"]["events"] if e["eventType"] == "EVENT_TYPE_WORKFLOW_TASK_COMPLETED"][0]
     reset = {**run, "workflowTaskFinishEventId": point, "requestId": "r", "reason": "again",
              "resetReapplyExcludeTypes": ["RESET_REAPPLY_EXCLUDE_TYPE_SIGNAL"]}
@@ -143,7 +146,7 @@ def test_what_a_run_can_be_told(shop):
 @beside
 def test_what_an_activity_can_be_told(shop):
     api, _, waits, runs = shop
-    eventually(lambda: api.get(f"{PLAIN}/workflows/{waits}"), lambda answer: "pendingActivities" in answer.text)
+    until(lambda: api.get(f"{PLAIN}/workflows/{waits}"), lambda answer: "pendingActivities" in answer.text)
     told = {"namespace": "default", "execution": {"workflowId": waits, "runId": runs[waits]}, "identity": "ui", "id": "1"}
     below = f"{PLAIN}/activities-deprecated"
     good(api.post(f"{below}/pause", {**told, "reason": "r"}))
@@ -178,9 +181,9 @@ def test_batches_workers_and_task_queues(shop):
            "signalOperation": {"signal": "add", "input": {"payloads": [payload("plum")]}, "identity": "ui"}}
     good(api.post(f"{PLAIN}/batch-operations/job-{basket}", job))
     assert any(found["jobId"] == f"job-{basket}" for found in good(api.get(f"{PLAIN}/batch-operations"))["operationInfo"])
-    done = eventually(lambda: api.get(f"{PLAIN}/batch-operations/job-{basket}"), lambda answer: "STATE_COMPLETED" in answer.text).json
+    done = until(lambda: api.get(f"{PLAIN}/batch-operations/job-{basket}"), lambda answer: "STATE_COMPLETED" in answer.text).json
     assert done["completeOperationCount"] == "1"
-    workers = eventually(lambda: api.get(f"{PLAIN}/workers", pageSize=100), lambda answer: "workersInfo" in answer.text).json["workersInfo"]
+    workers = until(lambda: api.get(f"{PLAIN}/workers", pageSize=100), lambda answer: "workersInfo" in answer.text).json["workersInfo"]
     key = workers[0]["workerHeartbeat"]["workerInstanceKey"]
     assert good(api.get(f"{PLAIN}/workers/describe/{key}"))["workerInfo"]["workerHeartbeat"]["workerInstanceKey"] == key
 

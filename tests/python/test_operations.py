@@ -2,7 +2,6 @@
 and task queues looked at. And eager starts, which need a worker in the same process."""
 
 import asyncio
-import time
 from datetime import timedelta
 
 import pytest
@@ -25,7 +24,7 @@ from temporalio.runtime import Runtime, TelemetryConfig
 from temporalio.service import RPCError, RPCStatusCode
 
 from conftest import a_worker
-from support import Server
+from support import Server, eventually
 from workflows import ACTIVITIES, Greeting
 
 STATE = PendingActivityState
@@ -82,21 +81,17 @@ async def polled(client: Client, task_queue: str) -> None:
     """Waits until a worker polls: from then on it takes at once what it is given."""
     request = DescribeTaskQueueRequest(namespace="default", task_queue=TaskQueue(name=task_queue),
                                        task_queue_type=TaskQueueType.TASK_QUEUE_TYPE_WORKFLOW)
-    deadline = time.monotonic() + 10
-    while not (await client.workflow_service.describe_task_queue(request)).pollers:
-        assert time.monotonic() < deadline, "no worker polls"
-        await asyncio.sleep(0.02)
+    await eventually(lambda: client.workflow_service.describe_task_queue(request), lambda described: described.pollers)
 
 
 async def pending(handle, state: int, attempt: int):
     """Waits for the workflow's activity to be in this state at this attempt."""
-    deadline = time.monotonic() + 10
-    while True:
-        found = (await handle.describe()).raw_description.pending_activities
-        if found and (found[0].state, found[0].attempt) == (state, attempt):
-            return found[0]
-        assert time.monotonic() < deadline, f"the activity is {found}"
-        await asyncio.sleep(0.05)
+    async def activities():
+        return (await handle.describe()).raw_description.pending_activities
+
+    found = await eventually(activities, lambda found: found and (found[0].state, found[0].attempt) == (state, attempt),
+                             what=f"attempt {attempt} in {STATE.Name(state)}", within_s=10, pause_max_s=0.05)
+    return found[0]
 
 
 def execution(handle) -> dict:
@@ -130,9 +125,8 @@ async def test_a_reset_activity_begins_anew_at_once(client: Client, worker, task
     waiting = await pending(handle, STATE.PENDING_ACTIVITY_STATE_SCHEDULED, 2)
     first = waiting.last_attempt_complete_time.ToDatetime()
     await client.workflow_service.reset_activity(ResetActivityRequest(id=waiting.activity_id, **execution(handle)))
-    deadline = time.monotonic() + 10
-    while (again := await pending(handle, STATE.PENDING_ACTIVITY_STATE_SCHEDULED, 2)).last_attempt_complete_time.ToDatetime() == first:
-        assert time.monotonic() < deadline
+    again = await eventually(lambda: pending(handle, STATE.PENDING_ACTIVITY_STATE_SCHEDULED, 2),
+                             lambda found: found.last_attempt_complete_time.ToDatetime() != first, within_s=10)
     assert again.attempt == 2
     await handle.terminate()
 
@@ -181,11 +175,8 @@ async def test_workers_report_about_themselves(client: Client, task_queue):
     often = Runtime(telemetry=TelemetryConfig(), worker_heartbeat_interval=timedelta(seconds=1))
     reporting = await Client.connect(client.service_client.config.target_host, runtime=often)
     async with a_worker(reporting, task_queue):
-        deadline = time.monotonic() + 20
         query = ListWorkersRequest(namespace="default", query=f"TaskQueue = '{task_queue}'")
-        while not (found := await client.workflow_service.list_workers(query)).workers:
-            assert time.monotonic() < deadline, "no worker reports"
-            await asyncio.sleep(0.1)
+        found = await eventually(lambda: client.workflow_service.list_workers(query), lambda listed: listed.workers, within_s=20)
         assert [worker.task_queue for worker in found.workers] == [task_queue]
         polls = await client.workflow_service.describe_task_queue(DescribeTaskQueueRequest(
             namespace="default", task_queue=TaskQueue(name=task_queue), task_queue_type=TaskQueueType.TASK_QUEUE_TYPE_WORKFLOW))

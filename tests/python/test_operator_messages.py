@@ -7,7 +7,7 @@ from pathlib import Path
 
 import grpc
 import test_archive
-from support import Server, free_port
+from support import Server, free_port, until
 from temporalio.api.common.v1 import WorkflowType
 from temporalio.api.taskqueue.v1 import TaskQueue
 from temporalio.api.workflowservice.v1 import StartWorkflowExecutionRequest
@@ -62,7 +62,7 @@ def test_a_restored_cluster_says_what_is_left_to_do(tmp_path: Path) -> None:
     archive.mkdir()
     with Server(log=tmp_path / "log") as old:
         done(mainstay("backup", "start", archive, "--keep", "14d", "--address", old.address))
-        test_archive.until(lambda: test_archive.status(old.address)["spans"])
+        until(lambda: test_archive.status(old.address)["spans"])
     done(mainstay("backup", "restore", archive, "--data-dir", data))
     peer = f"127.0.0.1:{free_port()}"
     as_node = ("--listen", f"127.0.0.1:{free_port()}", "--node-name", "a", "--peer-listen", peer, "--join", peer, "--bootstrap-expect", 1)

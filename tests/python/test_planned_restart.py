@@ -4,11 +4,10 @@ import asyncio
 from pathlib import Path
 
 from conftest import a_worker
-from support import Server
+from support import Server, eventually
 from temporalio import workflow
 from temporalio.client import Client, WithStartWorkflowOperation, WorkflowHandle, WorkflowUpdateStage
 from temporalio.common import WorkflowIDConflictPolicy
-from test_workflows import eventually
 
 
 @workflow.defn(sandboxed=False)
@@ -54,6 +53,6 @@ async def test_results_are_waited_for_across_a_restart(tmp_path: Path, task_queu
             assert await asyncio.wait_for(results, 60) == ["ended", "ended", "entered", "entered"]
         async with a_worker(client, f"{task_queue}-late", [Gate], []):
             late = await asyncio.wait_for(start.workflow_handle(), 60)
-            await eventually(lambda: has_accepted_an_update(late))
+            await eventually(lambda: has_accepted_an_update(late), within_s=10)
             await late.signal(Gate.open)
             assert await asyncio.wait_for(with_start, 60) == "entered"

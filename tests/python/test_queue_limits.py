@@ -12,14 +12,13 @@ from pathlib import Path
 from subprocess import CompletedProcess
 
 import pytest
-from support import Server, free_port
+from support import Server, eventually, free_port
 from temporalio import activity, workflow
 from temporalio.api.workflowservice.v1 import PollActivityTaskQueueRequest
 from temporalio.client import ActivityHandle, Client
 from temporalio.common import Priority
 from temporalio.worker import Worker
 from test_backups import done, mainstay, refused
-from test_workflows import eventually
 
 HTTP, METRICS = free_port(), free_port()
 MINUTE = timedelta(minutes=1)
@@ -44,10 +43,11 @@ class Gate:
             self.running[key] -= 1
 
     async def until(self, **expected: int) -> None:
-        async def is_reached() -> bool:
-            return +self.running == expected
+        async def running() -> Counter:
+            return +self.running
 
-        await eventually(is_reached)
+        # Well before a poll or an attempt times out, which would hide a lost permit.
+        await eventually(running, lambda seen: seen == expected, what=f"running: {expected}", within_s=10)
 
 
 @workflow.defn(sandboxed=False)
@@ -75,11 +75,12 @@ class Queue:
         return done(self.command("limit", "--allow-unknown", *words))
 
     async def until(self, **expected: object) -> None:
-        async def is_shown() -> bool:
-            shown = json.loads(done(await asyncio.to_thread(self.command, "describe", "-o", "json")))
-            return expected.items() <= shown.items()
-
-        await eventually(is_shown)
+        await eventually(
+            lambda: json.loads(done(self.command("describe", "-o", "json"))),
+            lambda shown: expected.items() <= shown.items(),
+            what=f"the queue shows {expected}",
+            within_s=10,
+        )
 
     async def start(self, keys: str) -> list[ActivityHandle]:
         return [

@@ -8,6 +8,7 @@ from datetime import timedelta
 
 import pytest
 from conftest import a_worker
+from support import eventually
 from temporalio import activity, workflow
 from temporalio.api.batch.v1 import BatchOperationSignal
 from temporalio.api.common.v1 import Header, Payload, WorkflowExecution, WorkflowType
@@ -26,7 +27,6 @@ from temporalio.api.workflowservice.v1 import (
 )
 from temporalio.client import Client, WorkflowExecutionStatus
 from temporalio.workflow import ParentClosePolicy
-from test_workflows import eventually
 
 MEGABYTE = 1_000_000
 

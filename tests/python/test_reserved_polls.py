@@ -1,14 +1,13 @@
 """What an activity costs on a single node whose workers send a rate with their polls, as those of Go's SDK always do."""
 
 import re
-import time
 import urllib.request
 import uuid
 from collections.abc import Iterator
 
 import grpc
 import pytest
-from support import Server, free_port
+from support import Server, free_port, until
 from temporalio.api.command.v1 import Command, ScheduleActivityTaskCommandAttributes
 from temporalio.api.common.v1 import ActivityType, WorkflowType
 from temporalio.api.enums.v1 import CommandType, TaskQueueType
@@ -46,10 +45,7 @@ def workflow_task_and_waiting_poll(stub: WorkflowServiceStub, rate: float) -> tu
                                              task_queue_metadata={"max_tasks_per_second": {"value": rate}})
     poll = stub.PollActivityTaskQueue.future(asked, timeout=WITHIN_S)
     describe = api.DescribeTaskQueueRequest(namespace="default", task_queue=queue, task_queue_type=TaskQueueType.TASK_QUEUE_TYPE_ACTIVITY)
-    until = time.monotonic() + WITHIN_S
-    while not stub.DescribeTaskQueue(describe, timeout=WITHIN_S).pollers:
-        assert time.monotonic() < until
-        time.sleep(0.02)
+    until(lambda: stub.DescribeTaskQueue(describe, timeout=WITHIN_S).pollers)
     return task, poll
 
 

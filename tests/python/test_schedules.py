@@ -15,7 +15,7 @@ from temporalio.client import (Client, Schedule, ScheduleActionStartWorkflow, Sc
 from temporalio.common import SearchAttributeKey, SearchAttributePair, TypedSearchAttributes
 from temporalio.service import RPCError, RPCStatusCode
 
-from test_workflows import eventually
+from support import eventually
 from workflows import Basket, Greeting
 
 pytestmark = pytest.mark.usefixtures("worker")

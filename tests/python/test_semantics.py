@@ -7,8 +7,8 @@ from itertools import pairwise
 from pathlib import Path
 
 import pytest
-from support import Server
-from wire_calls import WITHIN_S, Deployment, Run, Wire, WireError, states, until, wire_to
+from support import Server, until
+from wire_calls import WITHIN_S, Deployment, Run, Wire, WireError, states, wire_to
 from wire_calls import commands as c
 
 WORKFLOW = ("WORKFLOW",)
@@ -108,7 +108,7 @@ def test_update_with_start_with_the_request_id_of_a_closed_run_gets_a_final_answ
                   {"update_workflow": w.update_request(Run(w.id("wf")), namespace=w.namespace)}]
     closed = w.current()
     call = w.begin("ExecuteMultiOperation", operations=operations, timeout=WITHIN_S)
-    until(lambda: call.done() or w.current() != closed, "an answer or a new run")
+    until(lambda: call.done() or w.current() != closed, what="an answer or a new run")
     if not call.done():
         task = w.poll_workflow()
         w.complete(task, c.complete(), messages=[c.reject(task.messages[0])])
@@ -156,12 +156,12 @@ def test_a_query_for_a_drained_version_without_workers_says_so(tmp_path: Path) -
         def refusal():
             answer = w.expect_error("QueryWorkflow", timeout=3, **w.query_request(run))
             return answer.code == "FAILED_PRECONDITION" and "drained" in answer.message and answer.message
-        message = until(refusal, "a refusal that names the drained version", within_s=15)
+        message = until(refusal, what="a refusal that names the drained version", within_s=15)
         assert "PINNED" in message and "no pollers" in message and "AUTO_UPGRADE" in message
 
         # The first remedy that the message names.
         poll = w.begin_poll_workflow(timeout=WITHIN_S, **d["1"].fields)
-        until(lambda: w.quiet("DescribeTaskQueue", task_queue=w.tq, task_queue_type="WORKFLOW").pollers, "the worker polls")
+        until(lambda: w.quiet("DescribeTaskQueue", task_queue=w.tq, task_queue_type="WORKFLOW").pollers, what="the worker polls")
         query = w.begin("QueryWorkflow", timeout=WITHIN_S, **w.query_request(run))
         w.answer_query(poll.result(), "answer")
         assert query.result().query_result.payloads[0].data == b'"answer"'

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 from google.protobuf.message import Message
-from support import Server
+from support import Server, until
 from test_backups import done, mainstay
-from wire_calls import Wire, until, wire_to
+from wire_calls import Wire, wire_to
 
 HOUR_S = 3600
 JITTER_S, WINDOW_AT_LEAST_S = 6, 4
@@ -48,7 +48,7 @@ class JitteredSchedule:
 
     def assert_acts_once(self, others: int = 0) -> None:
         self.await_due()
-        until(lambda: self.describe().action_count > others, "the action", within_s=10)
+        until(lambda: self.describe().action_count, lambda seen: seen > others, what="the action", within_s=10)
         info = self.describe()
         assert (info.action_count, info.missed_catchup_window) == (others + 1, 0)
         assert max(seconds(action.actual_time) for action in info.recent_actions) >= self.due_s

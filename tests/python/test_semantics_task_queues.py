@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterator
 
 import pytest
 from google.protobuf.message import Message
-from support import Server
-from wire_calls import WITHIN_S, Wire, until, wire_to
+from support import Server, until
+from wire_calls import WITHIN_S, Wire, wire_to
 
 RATE, COUNT = 4.0, 12
 AT_LEAST_S = 1.5
@@ -103,14 +103,14 @@ def test_a_queue_that_holds_tasks_back_reports_rate_limiting(w: Wire, limit: Cal
     schedule(w, [{"fairness_key": "tenant"}] * 5)
     for _ in range(4):
         w.begin("PollActivityTaskQueue", task_queue=w.tq, timeout=WITHIN_S)
-    until(lambda: describe(w).stats.rate_limiting_active, "rate_limiting_active", within_s=15)
+    until(lambda: describe(w).stats.rate_limiting_active, what="rate_limiting_active", within_s=15)
     assert [stats.rate_limiting_active for stats in describe(w).stats_by_priority_key.values()] == [True]
 
 
 def test_a_backlog_without_workers_is_not_reported_as_rate_limiting(w: Wire) -> None:
     limit_queue(w, RATE)
     schedule(w, [None] * 5)
-    until(lambda: describe(w).stats.approximate_backlog_count == 5, "the backlog")
+    until(lambda: describe(w).stats.approximate_backlog_count, lambda seen: seen == 5, what="the backlog")
     assert not describe(w).stats.rate_limiting_active
 
 
@@ -125,7 +125,7 @@ def test_the_backlog_age_is_that_of_the_oldest_task(w: Wire, newcomer: dict) -> 
         waited_s = time.monotonic() - scheduled
         answer = describe(w)
         return answer.stats.approximate_backlog_count == 6 and (answer, waited_s)
-    answer, waited_s = until(with_all_tasks, "the backlog")
+    answer, waited_s = until(with_all_tasks, what="the backlog")
     for stats in (answer.stats, answer.stats_by_priority_key[3]):
         assert stats.approximate_backlog_age.ToMilliseconds() / 1000 >= waited_s - 0.5
 
@@ -137,7 +137,7 @@ def test_a_worker_that_shut_down_is_no_longer_listed_as_a_poller(w: Wire, kind: 
 
     polls = {name: w.begin(f"Poll{kind.title()}TaskQueue", task_queue=w.tq, identity=name, worker_instance_key=w.id(name), timeout=WITHIN_S)
              for name in ("leaving", "staying")}
-    until(lambda: pollers() == ["leaving", "staying"], "both workers poll")
+    until(pollers, lambda seen: seen == ["leaving", "staying"], what="both workers poll")
     w.call("ShutdownWorker", identity="leaving", worker_instance_key=w.id("leaving"), task_queue=w.tq, sticky_task_queue=w.id("sticky"))
     assert not polls["leaving"].result().task_token
-    until(lambda: pollers() == ["staying"], "only the other worker is listed", within_s=10)
+    until(pollers, lambda seen: seen == ["staying"], what="only the other worker is listed", within_s=10)

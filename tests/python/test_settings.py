@@ -3,11 +3,10 @@
 import os
 import signal
 import subprocess
-import time
 from pathlib import Path
 
 import pytest
-from support import Server, binary
+from support import Server, binary, until
 from temporalio.api.workflowservice.v1 import CountWorkflowExecutionsRequest, DescribeNamespaceRequest
 from temporalio.client import Client
 from temporalio.service import RPCError, RPCStatusCode
@@ -41,10 +40,7 @@ def check(directory: Path, text: str, name: str = "mainstay.toml", **variables: 
 
 
 def await_logged(log: Path, words: str) -> None:
-    deadline = time.monotonic() + LOGGED_WITHIN_S
-    while words not in log.read_text():
-        assert time.monotonic() < deadline, f"{words!r} is not in:\n{log.read_text()}"
-        time.sleep(0.05)
+    until(log.read_text, lambda text: words in text, what=f"{words!r} in the log", within_s=LOGGED_WITHIN_S)
 
 
 def replace(path: Path, text: str) -> None:

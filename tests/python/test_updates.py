@@ -6,13 +6,14 @@ from datetime import timedelta
 import pytest
 from temporalio import workflow
 from temporalio.api.enums.v1 import EventType
+from temporalio.api.workflowservice.v1 import PollWorkflowExecutionUpdateRequest
 from temporalio.client import (Client, WithStartWorkflowOperation, WorkflowUpdateFailedError, WorkflowUpdateStage)
 from temporalio.common import WorkflowIDConflictPolicy
 from temporalio.exceptions import ApplicationError, WorkflowAlreadyStartedError
 from temporalio.service import RPCError, RPCStatusCode
 
 from conftest import a_worker
-from support import Server
+from support import Server, eventually, succeeds
 
 
 @workflow.defn(sandboxed=False)
@@ -158,8 +159,10 @@ async def test_update_with_start(client: Client, counting, task_queue, workflow_
 
 async def test_an_update_waits_for_a_worker(client: Client, task_queue, workflow_id):
     handle = await client.start_workflow(Counter.run, id=workflow_id, task_queue=task_queue)
-    waiting = asyncio.create_task(handle.execute_update(Counter.add, 7, rpc_timeout=timedelta(seconds=15)))
-    await asyncio.sleep(0.5)
+    waiting = asyncio.create_task(handle.execute_update(Counter.add, 7, id="early", rpc_timeout=timedelta(seconds=15)))
+    admitted = PollWorkflowExecutionUpdateRequest(
+        namespace=client.namespace, update_ref={"workflow_execution": {"workflow_id": workflow_id}, "update_id": "early"})
+    await eventually(lambda: client.workflow_service.poll_workflow_execution_update(admitted), succeeds, ignoring=RPCError)
     async with a_worker(client, task_queue, workflows=[Counter]):
         assert await waiting == 7
 

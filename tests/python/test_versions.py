@@ -7,6 +7,7 @@ from datetime import timedelta
 
 import pytest
 from conftest import a_worker
+from support import eventually
 from temporalio import activity, workflow
 from temporalio.api.deployment.v1 import WorkerDeploymentVersion as WorkerDeploymentVersionMessage
 from temporalio.api.enums.v1 import VersioningBehavior as Behavior
@@ -99,13 +100,13 @@ async def route(client: Client, task_queue: str) -> AsyncIterator[Route]:
         named = {"namespace": client.namespace, "deployment_name": deployment, "build_id": build}
         version = WorkerDeploymentVersionMessage(deployment_name=deployment, build_id=build)
         describe = DescribeWorkerDeploymentVersionRequest(namespace=client.namespace, deployment_version=version)
-        for _ in range(100):
+
+        async def is_routed() -> bool:
             try:
                 # The first poll makes the version, and may be one for activities.
                 described = await client.workflow_service.describe_worker_deployment_version(describe)
                 if len(described.version_task_queues) < 2:
-                    await asyncio.sleep(0.1)
-                    continue
+                    return False
                 if percentage is None:
                     await client.workflow_service.set_worker_deployment_current_version(SetWorkerDeploymentCurrentVersionRequest(**named))
                 else:
@@ -115,10 +116,10 @@ async def route(client: Client, task_queue: str) -> AsyncIterator[Route]:
                 # Its workers have yet to poll.
                 if error.status not in {RPCStatusCode.NOT_FOUND, RPCStatusCode.FAILED_PRECONDITION}:
                     raise
-                await asyncio.sleep(0.1)
-            else:
-                return
-        pytest.fail("no worker of the version polls")
+                return False
+            return True
+
+        await eventually(is_routed, what=f"workers of version {build} poll")
 
     async with AsyncExitStack() as workers:
         for number in ("1", "2"):
@@ -181,6 +182,6 @@ async def test_an_override_counts_more_than_the_routing(client: Client, route: R
 async def test_a_pinned_workflow_learns_of_a_newer_version(client: Client, route: Route, task_queue: str, workflow_id: str) -> None:
     await route("1")
     handle = await client.start_workflow(Renews.run, [], id=workflow_id, task_queue=task_queue)
-    await asyncio.sleep(0.5)
+    await eventually(handle.fetch_history, lambda history: any(e.HasField("timer_fired_event_attributes") for e in history.events))
     await route("2")
     assert await asyncio.wait_for(handle.result(), 20) == ["1", "2"]

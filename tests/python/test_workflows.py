@@ -1,7 +1,5 @@
 """What every user of an SDK relies on: activities, timers, signals, queries, cancellation, failure."""
 
-import asyncio
-import time
 from datetime import timedelta
 
 import pytest
@@ -13,6 +11,7 @@ from temporalio.exceptions import (ActivityError, ApplicationError, CancelledErr
                                    WorkflowAlreadyStartedError)
 from temporalio.service import RPCError, RPCStatusCode
 
+from support import eventually
 from workflows import (AsyncCompletion, Basket, CancelledActivity, Countdown, Greeting, Heartbeats, LocalSteps, Refused,
                        Retries, Saga, TimedOut, Timers, TimeoutSpec)
 
@@ -24,15 +23,6 @@ async def event_types(handle) -> list[int]:
     events = (await handle.fetch_history()).events
     assert [e.event_id for e in events] == list(range(1, len(events) + 1))
     return [e.event_type for e in events]
-
-
-async def eventually(check, within_s: float = 10.0):
-    """Repeats an awaitable check until it gives something true."""
-    deadline = time.monotonic() + within_s
-    while not (found := await check()):
-        assert time.monotonic() < deadline, "did not happen in time"
-        await asyncio.sleep(0.1)
-    return found
 
 
 async def test_a_history_tells_when_a_worker_took_an_activity(client: Client, task_queue, workflow_id):
@@ -180,7 +170,6 @@ async def test_an_activity_can_be_completed_by_its_id(client: Client, task_queue
         return pending and pending[0].HasField("last_started_time")
 
     await eventually(activity_runs)
-    await asyncio.sleep(0.2)
     elsewhere = client.get_async_activity_handle(workflow_id=workflow_id, run_id=None, activity_id="elsewhere")
     await elsewhere.heartbeat("still there")
     await elsewhere.complete("done by somebody else")

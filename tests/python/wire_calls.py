@@ -1,11 +1,9 @@
 """The raw gRPC client of the conformance suite, for tests that assert where no transcript fits."""
 
 import sys
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TypeVar
 
 import grpc
 from support import Server
@@ -16,10 +14,9 @@ from conformance import commands, states
 from conformance.deployments import Deployment
 from conformance.wire import Run, Wire, WireError
 
-__all__ = ["WITHIN_S", "Deployment", "Run", "Wire", "WireError", "commands", "states", "until", "wire_to"]
+__all__ = ["WITHIN_S", "Deployment", "Run", "Wire", "WireError", "commands", "states", "wire_to"]
 
 WITHIN_S = 30
-Found = TypeVar("Found")
 
 
 @contextmanager
@@ -31,12 +28,3 @@ def wire_to(server: Server) -> Iterator[Wire]:
             yield wire
         finally:
             wire.finish()
-
-
-def until(look: Callable[[], Found], what: str, within_s: float = WITHIN_S) -> Found:
-    """Repeats `look` until it returns something true, and returns that."""
-    end = time.monotonic() + within_s
-    while not (found := look()):
-        assert time.monotonic() < end, f"not within {within_s} s: {what}"
-        time.sleep(0.1)
-    return found

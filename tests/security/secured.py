@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import grpc
-from support import Server, binary, free_port
+from support import Server, binary, free_port, until
 from temporalio.client import Client
 from temporalio.service import TLSConfig
 
@@ -111,18 +111,11 @@ class Node(Server):
         self._command = [binary(), *map(str, words)]
 
     def await_ready(self, within_s: float = READY_WITHIN_S) -> float:
-        began = time.monotonic()
-        while time.monotonic() - began < within_s:
-            if self.process.poll() is not None:
-                raise RuntimeError(f"{self.name} ended with {self.process.returncode} at its start{self._tail()}")
-            with self.way.channel() as channel:
-                try:
-                    grpc.channel_ready_future(channel).result(timeout=0.5)
-                    return time.monotonic() - began
-                except grpc.FutureTimeoutError:
-                    pass
-        self.kill()
-        raise RuntimeError(f"{self.name} was not ready within {within_s} s{self._tail()}")
+        return super().await_ready(within_s)
+
+    def _connect(self) -> None:
+        with self.way.channel() as channel:
+            grpc.channel_ready_future(channel).result(timeout=0.5)
 
     def refusal(self) -> str:
         """What it says when it must not start."""
@@ -188,13 +181,10 @@ class Site:
 
     def _await_keys(self) -> None:
         """A new cluster can have keys when it has found out what all its nodes know."""
-        deadline = time.monotonic() + READY_WITHIN_S
-        while time.monotonic() < deadline:
-            asked = mainstay("cluster", "upgrade", "-o", "json", "--data-dir", self.first.data)
-            if asked.returncode == 0 and json.loads(asked.stdout)["level"] > 1:
-                return
-            time.sleep(0.1)
-        raise RuntimeError(f"the cluster can have no keys: {asked}")
+        until(
+            lambda: mainstay("cluster", "upgrade", "-o", "json", "--data-dir", self.first.data),
+            lambda asked: asked.returncode == 0 and json.loads(asked.stdout)["level"] > 1,
+        )
 
     def __exit__(self, *_: object) -> None:
         self.kill()

@@ -2,9 +2,8 @@
 
 import asyncio
 import threading
-import time
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
@@ -13,7 +12,7 @@ from pathlib import Path
 import grpc
 import work
 from secured import Site, Way
-from support import free_port
+from support import eventually, free_port
 from temporalio.api.workflowservice.v1 import DescribeNamespaceRequest
 from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceStub
 from temporalio.client import Client
@@ -48,13 +47,6 @@ def code_of_call(way: Way) -> grpc.StatusCode:
         return service.DescribeNamespace.future(DescribeNamespaceRequest(namespace="default"), timeout=20, metadata=way.metadata).code()
 
 
-def await_that(holds: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + NOTICED_WITHIN_S
-    while not holds():
-        assert time.monotonic() < deadline
-        time.sleep(0.1)
-
-
 async def greet(client: Client, queue: str) -> str:
     return await client.execute_workflow(work.Greeting.run, "Ada", id=f"wf-{uuid.uuid4()}", task_queue=queue)
 
@@ -74,9 +66,12 @@ async def test_a_login_system_that_is_down_stops_no_work(tmp_path: Path, issuer:
             client = await way.connect()
             assert await greet(client, queue) == "Hello, Ada!"
             await asyncio.to_thread(login.close)
-            while "the cached keys stay in use" not in node.log.read_text():
+
+            async def log_after_a_workflow() -> str:
                 assert await greet(client, queue) == "Hello, Ada!"
-                await asyncio.sleep(0.5)
+                return node.log.read_text()
+
+            await eventually(log_after_a_workflow, lambda text: "the cached keys stay in use" in text, within_s=120)
             # One that nobody has seen yet is good, too.
             assert code_of_call(replace(way, key=issuer.token("Bea", "default:read"))) == grpc.StatusCode.OK
 
@@ -85,5 +80,5 @@ async def test_a_login_system_that_is_down_stops_no_work(tmp_path: Path, issuer:
             await asyncio.to_thread(node.await_ready)
             assert await asyncio.to_thread(code_of_call, way) == grpc.StatusCode.UNAVAILABLE
             with published(keys, port):
-                await asyncio.to_thread(await_that, lambda: code_of_call(way) == grpc.StatusCode.OK)
+                await eventually(lambda: code_of_call(way), lambda seen: seen == grpc.StatusCode.OK, within_s=NOTICED_WITHIN_S)
                 assert await greet(client, queue) == "Hello, Ada!"

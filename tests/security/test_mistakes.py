@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from secured import Site, Way, mainstay, refused, shown
-from support import Server, binary
+from support import Server, binary, until
 
 
 @pytest.fixture
@@ -39,10 +39,7 @@ def test_a_certificate_without_the_advertised_name(tmp_path: Path) -> None:
     site = Site(tmp_path, 1, "--advertise", "elsewhere.example")
     site.first.spawn()
     try:
-        deadline = time.monotonic() + 20
-        while time.monotonic() < deadline and "elsewhere.example" not in site.first.log.read_text():
-            time.sleep(0.2)
-        assert "--host elsewhere.example" in site.first.log.read_text()
+        until(site.first.log.read_text, lambda text: "--host elsewhere.example" in text)
     finally:
         site.first.kill()
 
@@ -102,10 +99,7 @@ def test_rules_that_are_broken_while_they_are_in_use(site: Site) -> None:
     rules.write_text(before.replace("default:write", "default:wirte"))
     try:
         site.reload()
-        deadline = time.monotonic() + 20
-        while "wirte" not in (told := site.first.log.read_text()[said:]):
-            assert time.monotonic() < deadline, told
-            time.sleep(0.1)
+        told = until(lambda: site.first.log.read_text()[said:], lambda text: "wirte" in text, within_s=20)
         assert "rules.toml, line" in told and "stay as they are" in told
         assert "default:write" in mainstay("auth", "whoami", environment=way.environment()).stdout
     finally:
@@ -136,8 +130,7 @@ def test_tls_against_a_plain_port_and_the_reverse(site: Site, tmp_path: Path) ->
         # A key turns TLS on.
         key = {"TEMPORAL_ADDRESS": server.address, "TEMPORAL_API_KEY": site.key("to-a-plain-port", "default:read")}
         assert "TLS" in refused("auth", "whoami", environment=key)
-        time.sleep(0.5)
-        assert "speaks TLS, this port does not" in (tmp_path / "plain.log").read_text()
+        until((tmp_path / "plain.log").read_text, lambda text: "speaks TLS, this port does not" in text)
 
 
 @pytest.mark.parametrize("words", ["certs show", "auth key list", "cluster nodes", "cluster check", "config example"])

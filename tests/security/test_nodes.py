@@ -3,13 +3,12 @@
 import shutil
 import socket
 import ssl
-import time
-from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
 import pytest
 from secured import Node, Site, mainstay, shown
+from support import until
 
 
 def answer(site: Site, certificate: Path | None) -> bytes:
@@ -43,11 +42,7 @@ def test_a_node_is_only_who_its_certificate_says(tmp_path: Path) -> None:
         for name in ("peer.crt", "peer.key"):
             shutil.copy(site.nodes[1].certs / name, third.certs / name)
         third.spawn()
-        deadline = time.monotonic() + 20
-        while time.monotonic() < deadline and "certificate" not in third.log.read_text():
-            time.sleep(0.2)
-        said = third.log.read_text()
-        assert "node-2" in said and "node-3" in said, said
+        until(third.log.read_text, lambda said: all(word in said for word in ("certificate", "node-2", "node-3")))
 
 
 def test_a_removed_node_does_not_come_back(tmp_path: Path) -> None:
@@ -56,7 +51,7 @@ def test_a_removed_node_does_not_come_back(tmp_path: Path) -> None:
         *others, last = site.nodes
         own = bytes.fromhex(shown(last.certs / "peer.crt")["certificates"][0]["public_key_sha256"])
         # Replicas move to a new node, so one of the others may have none of the metadata.
-        await_that(lambda: sum(is_stored(own, node) for node in others) >= 2, "its key is written down nowhere")
+        until(lambda: sum(is_stored(own, node) for node in others), lambda seen: seen >= 2, what="two other nodes have stored its key")
         last.kill()
         for node in others:
             node.kill()
@@ -65,11 +60,11 @@ def test_a_removed_node_does_not_come_back(tmp_path: Path) -> None:
         for node in others:
             node.await_ready()
         remove = ("cluster", "remove", "node-4", "--data-dir", site.first.data)
-        await_that(lambda: mainstay(*remove).returncode == 0, "it cannot be removed")
+        until(lambda: mainstay(*remove), lambda ended: ended.returncode == 0, what="it is removed")
         shutil.rmtree(last.data)
         last.spawn()
         refusal = "that of a node that was removed from the cluster"
-        await_that(lambda: any(refusal in node.log.read_text() for node in site.nodes), "nobody says that it is refused")
+        until(lambda: any(refusal in node.log.read_text() for node in site.nodes), what="a node logs the refusal")
         assert "node-4" not in site.first.command("cluster", "nodes")
 
 
@@ -80,13 +75,6 @@ def is_stored(what: bytes, node: Node) -> bool:
             if file.is_file() and what in file.read_bytes():
                 return True
     return False
-
-
-def await_that(holds: Callable[[], bool], otherwise: str) -> None:
-    deadline = time.monotonic() + 60
-    while not holds():
-        assert time.monotonic() < deadline, otherwise
-        time.sleep(0.2)
 
 
 def test_the_port_for_nodes_shows_whose_it_is(site: Site) -> None:

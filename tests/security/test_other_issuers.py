@@ -7,7 +7,6 @@ import shutil
 import socket
 import ssl
 import subprocess
-import time
 from collections.abc import Callable
 from contextlib import closing
 from dataclasses import replace
@@ -18,7 +17,7 @@ from pathlib import Path
 import pytest
 from openssl import CA, DAY, HOUR, LOCAL, NEW_KEY, Issued, for_hosts, openssl, root, self_signed
 from secured import Node, Site, done, mainstay, refused, shown
-from support import binary
+from support import binary, until
 
 NODE = for_hosts(f"{LOCAL},URI:mainstay:node:node-1")
 ENCODINGS: dict[str, Callable[[str], bytes]] = {
@@ -41,13 +40,6 @@ def ca(tmp_path: Path) -> Issued:
 def install(node: Node, ca: Issued, leaf: Issued, name: str = "node") -> None:
     leaf.install(node.certs, name)
     shutil.copy(ca.certificate, node.certs / ("ca.crt" if name == "node" else "peer-ca.crt"))
-
-
-def await_that(holds: Callable[[], object], otherwise: object) -> None:
-    deadline = time.monotonic() + 60
-    while not holds():
-        assert time.monotonic() < deadline, otherwise
-        time.sleep(0.1)
 
 
 def checked(node: Node) -> str:
@@ -94,7 +86,7 @@ def test_an_intermediate_that_ends_first_is_reported_everywhere(stopped: Site, c
 
         install(node, ca, ca.sign("Gone", CA, -99 * DAY, -DAY).sign("orphan", NODE))
         stopped.reload()
-        await_that(lambda: '"Gone"' in checked(node), "the new chain is not loaded")
+        until(lambda: checked(node), lambda seen: '"Gone"' in seen, what="the new chain is loaded")
         assert 'the intermediate CA "Gone"' in refused("auth", "whoami", environment=node.way.environment())
 
 
@@ -118,7 +110,7 @@ def test_a_certificate_for_a_day_is_fine_until_its_renewal_is_late(stopped: Site
             look = shown(node.certs / "node.crt")["certificates"][0]
             assert len(look[kind]) == 1 == len(look["remarks"] + look["problems"]), look
             stopped.reload()
-            await_that(lambda words=words: words in checked(node) and words in node.log.read_text(), words)
+            until(lambda words=words: words in checked(node) and words in node.log.read_text(), what=words)
 
 
 def with_wildcard(scratch: Path, ca: Issued, count: int) -> Site:
@@ -183,7 +175,7 @@ def test_version_1_is_explained_on_both_sides_and_the_cure_works(stopped: Site, 
         context.load_cert_chain(old.certificate, old.key)
         with socket.create_connection(("127.0.0.1", node.port), timeout=20) as plain, pytest.raises((ssl.SSLError, ConnectionError)):
             context.wrap_socket(plain, server_hostname="localhost", suppress_ragged_eofs=False).recv(1)
-        await_that(lambda: "its certificate is an X.509 version 1" in node.log.read_text(), "the log does not say why")
+        until(node.log.read_text, lambda seen: "its certificate is an X.509 version 1" in seen, what="the log says why")
         old.install(node.certs, "node")
         (tmp_path / "extensions").write_text("subjectAltName=DNS:old.example\n")
         openssl(*sign, "-set_serial", 8, "-extfile", tmp_path / "extensions", "-out", old.certificate)
@@ -204,7 +196,8 @@ def test_a_self_signed_ca_as_the_server_certificate_is_explained_and_the_cure_wo
         cured = self_signed(tmp_path / "cured.crt", *names, "-addext", cure)
         install(node, cured, cured)
         stopped.reload()
-        await_that(lambda: mainstay("health", environment=node.way.environment()).returncode == 0, "the cure does not work")
+        until(lambda: mainstay("health", environment=node.way.environment()), lambda ended: ended.returncode == 0,
+              what="the node is healthy again")
 
 
 @pytest.mark.parametrize("form", [[], ["-traditional"]])
@@ -270,7 +263,8 @@ def test_removing_a_node_does_not_revoke_the_renewed_wildcard_of_the_others(tmp_
         site.nodes.append(last)
         last.spawn()
         last.await_ready()
-        await_that(lambda: mainstay("cluster", "remove", last.name, "--data-dir", site.first.data).returncode == 0, "it is not removed")
+        until(lambda: mainstay("cluster", "remove", last.name, "--data-dir", site.first.data), lambda ended: ended.returncode == 0,
+              what="it is removed")
         site.nodes[1].kill()
         site.nodes[1].spawn()
         site.nodes[1].await_ready()

@@ -4,12 +4,12 @@ import asyncio
 import shutil
 import time
 import uuid
-from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
 import work
 from secured import TAKES_WITHIN_S, Node, Site, Way, refused, shown
+from support import eventually, until
 from temporalio.service import RPCError
 
 PUBLIC = ["ca.crt", "client-ca.crt", "peer-ca.crt"]
@@ -33,9 +33,12 @@ def await_taken(site: Site) -> None:
     for node in site.nodes:
         for port, name in [(node.port, "node.crt"), (node.ui, "node.crt"), (node.metrics, "node.crt"), (node.peer_port, "peer.crt")]:
             wanted = fingerprint(node.certs / name, node)
-            while fingerprint(f"127.0.0.1:{port}", node) != wanted:
-                assert time.monotonic() < deadline, f"port {port} of {node.name} does not show its new {name}"
-                time.sleep(0.2)
+            until(
+                lambda port=port, node=node: fingerprint(f"127.0.0.1:{port}", node),
+                lambda shown, wanted=wanted: shown == wanted,
+                what=f"port {port} of {node.name} shows its new {name}",
+                within_s=deadline - time.monotonic(),
+            )
 
 
 def fingerprint(what: object, node: Node) -> str:
@@ -62,18 +65,11 @@ class Caller:
             self.count += 1
 
 
-def await_that(holds: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + WITHIN_S
-    while not holds():
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
-
-
 async def connect_again(callers: list[Caller]) -> None:
     """Returns when nobody uses an older connection any more."""
     for caller in callers:
         caller.is_to_connect = True
-    await asyncio.to_thread(await_that, lambda: not any(caller.is_to_connect for caller in callers))
+    await eventually(lambda: not any(caller.is_to_connect for caller in callers), within_s=WITHIN_S)
 
 
 async def test_everything_is_replaced_while_workflows_run(tmp_path: Path, queue: str) -> None:
@@ -103,7 +99,7 @@ async def test_everything_is_replaced_while_workflows_run(tmp_path: Path, queue:
             site.certify("create-ca", "--retire-old")
             spread(site)
             await connect_again(callers)
-            await asyncio.to_thread(await_that, lambda: sum(caller.count for caller in callers) >= WORKFLOWS)
+            await eventually(lambda: sum(caller.count for caller in callers), lambda seen: seen >= WORKFLOWS, within_s=WITHIN_S)
             ended.set()
         assert not [failure for caller in callers for failure in caller.failed]
         told = refused("auth", "whoami", environment=Way(site.first.address, old_ca).environment())

@@ -3,7 +3,6 @@
 import json
 import shutil
 import subprocess
-import time
 import urllib.error
 import urllib.request
 import uuid
@@ -12,7 +11,7 @@ from collections.abc import Iterator
 import pytest
 import work
 from secured import Site, Way
-from support import free_port
+from support import free_port, until
 
 READY_WITHIN_S = 30.0
 # What every page asks for, and then the pages of workflows.
@@ -57,14 +56,7 @@ def port(site: Site, tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
 
 
 def await_ready(port: int) -> None:
-    deadline = time.monotonic() + READY_WITHIN_S
-    while time.monotonic() < deadline:
-        try:
-            if ask(port, "healthz", "")[0] == 200:
-                return
-        except urllib.error.URLError:
-            time.sleep(0.1)
-    raise RuntimeError("the web server is not ready")
+    until(lambda: ask(port, "healthz", ""), lambda answer: answer[0] == 200, within_s=READY_WITHIN_S, ignoring=urllib.error.URLError)
 
 
 @pytest.mark.parametrize("credentials", ["key", "token"])

@@ -4,12 +4,11 @@ import asyncio
 import signal
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import pytest
 from programs import environment, mainstay, python
-from support import Server, binary
+from support import Server, binary, until
 from temporalio.client import Client
 
 # A shell that ignores SIGTERM, with a child of its own.
@@ -24,10 +23,8 @@ def is_running(pid: str) -> bool:
 
 
 def assert_nothing_is_left(directory: Path) -> None:
-    pids, deadline = (directory / "pids").read_text().split(), time.monotonic() + 10
-    while any(map(is_running, pids)):
-        assert time.monotonic() < deadline, pids
-        time.sleep(0.02)
+    pids = (directory / "pids").read_text().split()
+    until(lambda: list(filter(is_running, pids)), lambda running: not running, within_s=10)
     assert [path.name for path in directory.iterdir()] == ["pids"]
 
 
@@ -53,8 +50,7 @@ def test_a_command_that_hangs_and_never_connects(command: list[str], tmp_path: P
 @pytest.mark.parametrize("interrupt", [signal.SIGINT, signal.SIGTERM])
 def test_an_interrupt(command: list[str], tmp_path: Path, interrupt: signal.Signals) -> None:
     with subprocess.Popen([binary(), *command, "--timeout", "60s", "--", *HANGS], cwd=tmp_path, env=environment(), stderr=subprocess.PIPE, text=True) as process:
-        while not (tmp_path / "pids").exists() and process.poll() is None:
-            time.sleep(0.02)
+        until(lambda: (tmp_path / "pids").exists() or process.poll() is not None)
         process.send_signal(interrupt)
         assert "interrupted" in process.communicate(timeout=30)[1] and process.returncode == 130
     assert_nothing_is_left(tmp_path)

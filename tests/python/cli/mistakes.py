@@ -16,7 +16,7 @@ from temporalio.worker import Worker
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from support import free_port
+from support import eventually, free_port
 
 from cli.script import Run, Shop, ask, ship, shop
 
@@ -320,10 +320,7 @@ def main() -> None:
 
 
 async def ready(binary: str, address: str) -> dict:
-    for _ in range(100):
-        if (await Run(binary, address).once(("operator", "cluster", "health")))["exit"] == 0:
-            break
-        await asyncio.sleep(0.3)
+    await eventually(lambda: Run(binary, address).once(("operator", "cluster", "health")), lambda answer: answer["exit"] == 0)
     return await run(binary, address)
 
 

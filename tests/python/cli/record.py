@@ -8,7 +8,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from support import free_port  # noqa: E402
+from support import eventually, free_port  # noqa: E402
 
 from cli.script import run  # noqa: E402
 
@@ -29,12 +29,8 @@ def main() -> None:
 
 
 async def ready(binary: str, address: str) -> dict:
-    for _ in range(100):
-        process = await asyncio.create_subprocess_exec(
-            binary, "operator", "cluster", "health", "--address", address, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-        if await process.wait() == 0:
-            break
-        await asyncio.sleep(0.3)
+    health = [binary, "operator", "cluster", "health", "--address", address]
+    await eventually(lambda: subprocess.run(health, capture_output=True), lambda ended: ended.returncode == 0)
     return await run(binary, address)
 
 

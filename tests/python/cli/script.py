@@ -17,6 +17,9 @@ from temporalio.common import RetryPolicy
 from temporalio.exceptions import ApplicationError
 from temporalio.worker import Worker
 
+with workflow.unsafe.imports_passed_through():
+    from support import eventually
+
 WITHIN = 60
 """Seconds for one command."""
 
@@ -94,13 +97,7 @@ class Run:
 
     async def __call__(self, name: str, *words: str, save: dict[str, str] | None = None, until=None) -> dict:
         """Runs a command; `save` keeps values of its answer by dotted path, `until` repeats it until that says that it is enough."""
-        for attempt in range(50):
-            answer = await self.once(words)
-            if until is None or answer["exit"] == 0 and until(answer["out"]):
-                break
-            await asyncio.sleep(0.2)
-        else:
-            raise AssertionError(f"{name}: {answer}")
+        answer = await eventually(lambda: self.once(words), lambda got: until is None or got["exit"] == 0 and until(got["out"]), what=name)
         for key, path in (save or {}).items():
             value = answer["out"]
             for part in path.split("."):

@@ -29,6 +29,8 @@ from temporalio.service import RPCError
 
 from cluster.nodes import Nodes
 
+from support import until
+
 PROBES = 64
 """Workflows that are signalled. With 16 shards one of them has none about once in four runs."""
 QUEUES = 8
@@ -100,22 +102,17 @@ async def a_queue(client: Client, other: Client, number: int) -> None:
 
 def leads(nodes: Nodes) -> list[int]:
     """How many groups each node leads, once all serve and nothing is behind."""
-    for _ in range(300):
-        try:
-            status = nodes.status()["nodes"]
-        except Exception:
-            time.sleep(0.1)
-            continue
+    def is_settled(status: list[dict]) -> bool:
         last = {}
         for node in status:
             for group in node["groups"]:
                 last[group["group"]] = max(last.get(group["group"], 0), group["applied"])
         behind = any(group["applied"] < last[group["group"]] for node in status for group in node["groups"])
         led = sum(group["leads"] for node in status for group in node["groups"])
-        if all(node["state"] == "serves" for node in status) and not behind and led == len(last):
-            return [sum(group["leads"] for group in node["groups"]) for node in status]
-        time.sleep(0.1)
-    raise RuntimeError(f"the cluster does not settle: {nodes.status()}")
+        return all(node["state"] == "serves" for node in status) and not behind and led == len(last)
+
+    status = until(lambda: nodes.status()["nodes"], is_settled, what="the cluster settles", ignoring=Exception)
+    return [sum(group["leads"] for group in node["groups"]) for node in status]
 
 
 async def kill_one(nodes: Nodes, clients: list[Client], figures: Figures, quiesced: bool) -> str:

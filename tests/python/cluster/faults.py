@@ -5,6 +5,8 @@ import random
 import signal
 import time
 
+from support import eventually
+
 from .cutting import Proxies
 from .nodes import Nodes
 
@@ -91,19 +93,15 @@ class Faults:
 
     async def settled(self, within_s: float = 90.0) -> None:
         """Returns when all members serve, every group has its leader, and no voter is missing."""
-        began, status = time.monotonic(), None
-        while time.monotonic() - began < within_s:
-            await asyncio.sleep(0.3)
-            try:
-                status = await asyncio.to_thread(self._nodes.status, self.members[0])
-            except Exception:  # the asked node may be the one that is down
-                continue
+        def is_settled(status: dict) -> bool:
             nodes = [node for node in status["nodes"] if node["state"] == "serves"]
             votes = [sum(group["voter"] for group in node["groups"]) for node in nodes]
             led = sum(group["leads"] for node in nodes for group in node["groups"])
-            if len(nodes) == len(self.members) and len(set(votes)) == 1 and votes[0] == led > 0:
-                return
-        raise RuntimeError(f"the cluster does not settle: {status}")
+            return len(nodes) == len(self.members) and len(set(votes)) == 1 and votes[0] == led > 0
+
+        # The asked node may be the one that is down.
+        await eventually(lambda: self._nodes.status(self.members[0]), is_settled, what="the cluster settles", within_s=within_s,
+                         ignoring=Exception)
 
     def _say(self, text: str) -> None:
         self.done.append(text)

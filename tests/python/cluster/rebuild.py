@@ -18,7 +18,7 @@ if __name__ == "__main__":
     sys.path[:0] = [str(Path(__file__).parents[1]), str(Path(__file__).parents[2])]
 
 from cluster.nodes import Nodes
-from support import binary
+from support import binary, until
 
 PAYLOAD = 32 * 1024
 """Bytes that each activity gets and returns: histories are what fills the disk."""
@@ -70,10 +70,7 @@ def measure(mebibytes: float, scratch: Path) -> None:
         lost = time.monotonic()
         nodes.servers[2].spawn()
         load = bench(first, "--clients", "4", "--duration", "20", "--warmup", "0")
-        while not is_whole(nodes):
-            if time.monotonic() - lost > WITHIN_S:
-                raise RuntimeError(f"not rebuilt after {WITHIN_S} s: {nodes.status()}")
-            time.sleep(0.2)
+        until(lambda: is_whole(nodes), what="the node is rebuilt", within_s=WITHIN_S, pause_max_s=0.2)
         took = time.monotonic() - lost
         print(f"rebuilt in  {took:.1f} s: the node holds {held(nodes, 2):.0f} MiB, "
               f"{held(nodes, 2) / took:.0f} MiB/s")

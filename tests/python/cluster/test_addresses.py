@@ -3,8 +3,9 @@
 import time
 from pathlib import Path
 
+from support import until
+
 from .nodes import Nodes
-from .test_members import until
 
 ROUNDS = 4
 # A node that comes later greets those that run, and then reads their old addresses from its disk.
@@ -20,6 +21,7 @@ def test_nodes_find_each_other_at_new_addresses(tmp_path: Path) -> None:
                 time.sleep(ONE_AFTER_THE_OTHER_S)
             for asked, server in enumerate(nodes.servers):
                 server.await_ready(15)
-                until(lambda nodes=nodes, asked=asked: nodes.command("check", asked=asked).returncode == 0, 15)
+                until(lambda nodes=nodes, asked=asked: nodes.command("check", asked=asked), lambda ended: ended.returncode == 0,
+                      within_s=15)
         finally:
             nodes.kill()

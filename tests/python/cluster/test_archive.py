@@ -5,12 +5,12 @@ import time
 from pathlib import Path
 
 import pytest
-from support import Server
+from support import Server, until
 from temporalio.client import Client
 
 from .nodes import Nodes
 from .test_backups import WITHIN_S, backup, mainstay
-from .test_members import all_there, done, start, until
+from .test_members import all_there, done, start
 
 
 def leader(nodes: Nodes, asked: int = 0) -> int | None:
@@ -28,7 +28,7 @@ def status(nodes: Nodes, asked: int = 0) -> dict:
 def archived(nodes: Nodes, asked: int = 0) -> dict:
     """Waits until the archive has what was acknowledged before the call."""
     begun = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time.time() + 1))
-    until(lambda: (status(nodes, asked)["complete_until"] or "") > begun, WITHIN_S)
+    until(lambda: (status(nodes, asked)["complete_until"] or "") > begun, within_s=WITHIN_S)
     return status(nodes, asked)
 
 
@@ -44,7 +44,7 @@ async def test_the_next_leader_goes_on_without_a_gap_also_after_a_split(tmp_path
         backup("start", archive, "--address", nodes.servers[1].address)
         written = until(lambda: leader(nodes) is not None and [leader(nodes)])[0]
         asked = (written + 1) % 3
-        until(lambda: status(nodes, asked)["spans"], WITHIN_S)
+        until(lambda: status(nodes, asked)["spans"], within_s=WITHIN_S)
         client = await Client.connect(nodes.servers[asked].address)
         for number in range(20, 30):
             await start(client, f"w-{number}")
@@ -94,21 +94,22 @@ async def test_a_node_without_the_key_is_named_and_leaves_the_archive_to_another
         # The one with the least id leads if it can. Ids do not follow names.
         known = nodes.status()["nodes"]
         first = min(range(3), key=lambda place: known[place]["id"])
-        until(lambda: leader(nodes) == first, WITHIN_S)
+        until(lambda: leader(nodes), lambda seen: seen == first, within_s=WITHIN_S)
         name = known[first]["name"]
         place = int(name.removeprefix("node-")) - 1
         nodes.servers[place].kill()
         keys[place].unlink()
         spawn(place)
         nodes.servers[place].await_ready(WITHIN_S)
-        until(lambda: f"node {name} cannot write the archive: /proc/self/cwd/key" in nodes.command("check").stdout, WITHIN_S)
+        until(lambda: nodes.command("check").stdout, lambda seen: f"node {name} cannot write the archive: /proc/self/cwd/key" in seen,
+              within_s=WITHIN_S)
         client = await Client.connect(nodes.servers[0].address)
         for number in range(2):
             await start(client, f"w-{number}")
             assert len(archived(nodes)["spans"]) == 1
         assert leader(nodes) != first
         keys[place].write_text("k" * 32)
-        until(lambda: leader(nodes) == first, WITHIN_S)
+        until(lambda: leader(nodes), lambda seen: seen == first, within_s=WITHIN_S)
         assert "cannot write" not in nodes.command("check").stdout
     finally:
         nodes.kill()

@@ -6,12 +6,12 @@ import signal
 import subprocess
 from pathlib import Path
 
-from support import Server, binary, dev_cluster_port
+from support import Server, binary, dev_cluster_port, until
 from temporalio.client import Client
 from temporalio.service import TLSConfig
 
 from .nodes import Nodes
-from .test_members import all_there, done, start, until
+from .test_members import all_there, done, start
 
 WITHIN_S = 120.0
 """For what takes seconds on a machine that does nothing else."""
@@ -53,7 +53,7 @@ def is_whole(nodes: Nodes) -> dict | None:
 
 async def release(nodes: Nodes) -> None:
     """Asks another node than that which was restored."""
-    until(lambda: is_whole(nodes), WITHIN_S)
+    until(lambda: is_whole(nodes), within_s=WITHIN_S)
     assert "works now" in done(nodes.command("release", asked=1))
     await start(await Client.connect(nodes.servers[-1].address), "another")
 
@@ -94,7 +94,7 @@ async def test_no_node_has_replicas_of_all_shards(tmp_path: Path) -> None:
     four, one = Nodes(4, tmp_path), Server(data_dir=tmp_path / "one", log=tmp_path / "one.log")
     try:
         four.start()
-        until(lambda: all(len(node["groups"]) < len(four.status()["shards"]) for node in four.status()["nodes"]), WITHIN_S)
+        until(lambda: all(len(node["groups"]) < len(four.status()["shards"]) for node in four.status()["nodes"]), within_s=WITHIN_S)
         client = await Client.connect(four.servers[0].address)
         for number in range(60):
             await start(client, f"w-{number}")
@@ -130,7 +130,7 @@ async def test_one_node_becomes_three_and_three_become_one(tmp_path: Path) -> No
         await all_there(client, 20)
         await start(client, "w-20")
         three.servers[0].start(WITHIN_S)
-        until(lambda: is_whole(three), WITHIN_S)
+        until(lambda: is_whole(three), within_s=WITHIN_S)
         backup("create", tmp_path / "of-three", "--address", three.servers[0].address)
         three.kill()
 
@@ -168,7 +168,7 @@ async def test_a_secured_cluster_is_backed_up_with_its_key_and_has_it_afterwards
                          "--certs-dir", str(tmp_path / "old/certs/node-1")]
     try:
         restored.spawn()
-        until(lambda: "is held" in mainstay("cluster", "check", known=known).stdout, WITHIN_S)
+        until(lambda: mainstay("cluster", "check", known=known).stdout, lambda seen: "is held" in seen, within_s=WITHIN_S)
         refused = mainstay("cluster", "check", known=stranger)
         assert refused.returncode == 1 and "requires authentication" in refused.stderr
         await all_there(await Client.connect(restored.address, tls=tls, api_key=known["TEMPORAL_API_KEY"]), 5)

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import grpc
 import pytest
+from support import until
 from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceStub
 from test_backups import done, mainstay
 from test_data_directory import halve
@@ -14,7 +15,6 @@ from test_full_disk import check_kept, start
 
 from .nodes import Nodes
 from .test_full_disk import groups_of
-from .test_members import until
 
 RESTARTS_MAX = 10
 """Each stop flushes a table, and RocksDB compacts four of them."""
@@ -58,10 +58,10 @@ def test_a_damaged_table_is_replaced_and_its_shard_rebuilt(tmp_path: Path, damag
                 victim.stop()
             assert "the state was damaged and is written anew" in (tmp_path / "node-3.log").read_text()
             victim.await_ready(60)
-            until(lambda: (groups := groups_of(nodes, "node-3")) and not any(group["fenced"] for group in groups), 60)
+            until(lambda: (groups := groups_of(nodes, "node-3")) and not any(group["fenced"] for group in groups))
         for name in ("node-1", "node-2"):
             done(nodes.command("drain", name))
-        until(lambda: all(group["leads"] for group in groups_of(nodes, "node-3")), 60)
+        until(lambda: all(group["leads"] for group in groups_of(nodes, "node-3")))
         with grpc.insecure_channel(victim.address) as channel:
             check_kept(WorkflowServiceStub(channel), accepted)
         victim.stop()
@@ -99,7 +99,7 @@ def test_a_member_that_cannot_start_is_told_to_rejoin_and_does_at_its_address(tm
         assert "start this one with an empty directory" in said and "backup" not in said.splitlines()[-1]
         nodes.lose_disk(2)
         victim.start(60)
-        until(lambda: nodes.command("check").returncode == 0, 45)
+        until(lambda: nodes.command("check"), lambda ended: ended.returncode == 0, within_s=45)
         assert "is that of the node at" not in (tmp_path / "node-3.log").read_text()
     finally:
         nodes.kill()

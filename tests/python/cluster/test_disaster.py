@@ -15,6 +15,7 @@ import pytest
 from kill import judge
 from kill.ledger import Attempt, Ledger
 from kill.load import Book, insist
+from support import eventually
 from temporalio.client import Client
 
 from .go_worker import build, is_possible
@@ -23,7 +24,7 @@ from .loads import Loads, workers
 from .nodes import Balancer, Nodes
 from .test_archive import archived, status
 from .test_backups import WITHIN_S, backup
-from .test_members import done, start, until
+from .test_members import done, start
 
 IN_FLIGHT = 20
 WORKS_S = 4.0
@@ -38,7 +39,7 @@ async def work_and_destroy(nodes: Nodes, loads: Loads, archive: Path) -> Books:
     """Answers what clients were told before the last archived moment."""
     load = asyncio.gather(*(clients.run(IN_FLIGHT // len(loads)) for clients in loads.values()))
     await asyncio.to_thread(backup, "start", archive, "--address", nodes.servers[1].address)
-    await asyncio.to_thread(until, lambda: status(nodes)["spans"], WITHIN_S)
+    await eventually(lambda: status(nodes)["spans"], within_s=WITHIN_S)
     await asyncio.sleep(WORKS_S)
     told = {sdk: copy.deepcopy(clients.book) for sdk, clients in loads.items()}
     await asyncio.to_thread(archived, nodes)

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from test_archive import until
+from support import until
 from test_backups import done, mainstay, refused, start
 
 from .nodes import Nodes
@@ -13,9 +13,9 @@ def test_a_directory_is_written_as_a_backup_beside_its_running_cluster(tmp_path:
     kept = nodes.directory("node-3")
     try:
         nodes.start()
-        until(lambda: nodes.command("check").returncode == 0)
+        until(lambda: nodes.command("check"), lambda ended: ended.returncode == 0)
         start(nodes.servers[2].address, "saved")
-        until(lambda: "saved" in mainstay("query", "--address", nodes.servers[2].address).stdout)
+        until(lambda: mainstay("query", "--address", nodes.servers[2].address).stdout, lambda seen: "saved" in seen)
         nodes.servers[2].stop()
         assert "use --diverged BACKUP" in refused(mainstay("cluster", "recover", "--data-dir", kept, "--accept-loss", backup))
         told = done(mainstay("cluster", "recover", "--data-dir", kept, "--diverged", backup))

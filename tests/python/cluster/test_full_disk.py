@@ -9,6 +9,7 @@ from pathlib import Path
 
 import grpc
 import pytest
+from support import until
 from support.disks import small_disk
 from support.long_suite import long
 from temporalio.api.common.v1 import WorkflowExecution
@@ -17,7 +18,6 @@ from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceSt
 from test_full_disk import EXHAUSTED, INPUT_BYTES, await_space, check_kept, start
 
 from .nodes import Nodes
-from .test_members import until
 
 DISK_MIB = 1536
 LEFT_MIB = 180
@@ -80,7 +80,7 @@ def test_the_others_go_on_beside_a_full_disk(cluster: tuple[Nodes, list[Workflow
         counted = stubs[2].CountWorkflowExecutions(CountWorkflowExecutionsRequest(namespace="default"), timeout=5)
         assert counted.count == WRITTEN_MIB, "and answers with what the others know"
         assert "disk is full" in nodes.command("check").stdout
-    until(lambda: applied(nodes, "node-3") == applied(nodes, "node-1") and leads(nodes, "node-3"), 90)
+    until(lambda: applied(nodes, "node-3") == applied(nodes, "node-1") and leads(nodes, "node-3"), within_s=90)
     nodes.servers[0].kill()
     check_kept(stubs[2], accepted)
     assert (tmp_path / "node-3.log").read_text().count("\n") < 200, "a full disk must not flood the log"
@@ -114,5 +114,5 @@ def test_a_node_outlives_a_disk_that_is_filled_to_the_last_byte(cluster: tuple[N
             start(stubs[number % 3], f"during-{number}", accepted[f"during-{number}"])
             time.sleep(0.25)
         assert all(nodes.pids()), "the full node lives"
-    until(lambda: applied(nodes, "node-3") == applied(nodes, "node-1") and leads(nodes, "node-3"), 90)
+    until(lambda: applied(nodes, "node-3") == applied(nodes, "node-1") and leads(nodes, "node-3"), within_s=90)
     check_kept(stubs[2], accepted)

@@ -18,6 +18,7 @@ from temporalio.client import (Client, Schedule, ScheduleActionStartWorkflow, Sc
 from temporalio.service import RPCError
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
+from support import eventually, succeeds
 from workflows import Basket, Greeting, greet
 
 from .nodes import Balancer, Nodes
@@ -29,13 +30,7 @@ WITHIN_S = 90.0
 
 async def again(call):
     """The SDK tries what it takes for passing; a node that dies may cut other calls off."""
-    for _ in range(60):
-        try:
-            return await call()
-        except RPCError as error:
-            last = error
-            await asyncio.sleep(0.5)
-    raise last
+    return await eventually(call, succeeds, within_s=WITHIN_S, ignoring=RPCError)
 
 
 async def kill_each(nodes: Nodes, meanwhile_s: float) -> None:
@@ -50,12 +45,9 @@ async def kill_each(nodes: Nodes, meanwhile_s: float) -> None:
 
 async def finished(client: Client, job: str):
     request = DescribeBatchOperationRequest(namespace=client.namespace, job_id=job)
-    for _ in range(int(WITHIN_S * 2)):
-        described = await again(lambda: client.workflow_service.describe_batch_operation(request))
-        if described.state != BatchOperationState.BATCH_OPERATION_STATE_RUNNING:
-            return described
-        await asyncio.sleep(0.5)
-    raise AssertionError(f"the job still runs: {described}")
+    return await eventually(lambda: client.workflow_service.describe_batch_operation(request),
+                            lambda described: described.state != BatchOperationState.BATCH_OPERATION_STATE_RUNNING,
+                            within_s=2 * WITHIN_S, ignoring=RPCError)
 
 
 async def begin(client: Client, prefix: str, **operation) -> str:
@@ -109,10 +101,12 @@ async def acts_once_at_each_time(client: Client, nodes: Nodes, queue: str) -> No
     await kill_each(nodes, 4.0)
     for handle in handles:
         await again(lambda: handle.pause())
-    await asyncio.sleep(3.0)
+    await asyncio.sleep(3.0)  # No second start of an action may follow.
     for handle in handles:
-        info = (await again(handle.describe)).info
-        runs = [run async for run in client.list_workflows(f"TemporalScheduledById = '{handle.id}'")]
+        async def actions():
+            return (await handle.describe()).info, [run async for run in client.list_workflows(f"TemporalScheduledById = '{handle.id}'")]
+
+        info, runs = await eventually(actions, lambda seen: seen[0].num_actions == len(seen[1]), ignoring=RPCError)
         times = sorted(run.id.removeprefix(f"{handle.id}-") for run in runs)
         assert len(set(times)) == len(times), f"{handle.id} acted twice at a time: {times}"
         # Nothing was left out between the first and the last.

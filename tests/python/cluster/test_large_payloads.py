@@ -18,14 +18,14 @@ from large_payloads import (
     run_schedule,
     worker,
 )
-from support import Server
+from support import Server, eventually, until
 from support.long_suite import long
 from temporalio.client import Client
 
 from .cutting import Proxies
 from .nodes import Nodes
 from .test_backups import WITHIN_S, backup, is_whole, mainstay
-from .test_members import done, until
+from .test_members import done
 
 pytestmark = long
 ENDS_WITHIN_S = 600.0
@@ -61,7 +61,7 @@ async def test_they_survive_a_failover_a_split_a_backup_and_a_node_with_another_
     try:
         async with asyncio.timeout(ENDS_WITHIN_S):
             nodes.start()
-            until(lambda: is_whole(nodes), WITHIN_S)
+            until(lambda: is_whole(nodes), within_s=WITHIN_S)
             first, _ = until(lambda: leader(nodes))
             follower = nodes.servers[(first + 1) % 3]
             client = await Client.connect(follower.address)
@@ -77,7 +77,7 @@ async def test_they_survive_a_failover_a_split_a_backup_and_a_node_with_another_
             returning = nodes.servers[first]
             returning._command = [word for word in returning._command if word not in RAISED]
             returning.start(WITHIN_S)
-            until(lambda: is_whole(nodes), WITHIN_S)
+            until(lambda: is_whole(nodes), within_s=WITHIN_S)
             done(mainstay("cluster", "split-shard", "1", "--address", follower.address))
             follower.kill()
             client = await Client.connect(returning.address)
@@ -102,7 +102,7 @@ async def test_a_snapshot_carries_them(tmp_path: Path) -> None:
     try:
         backup("restore", tmp_path / "copy", "--data-dir", nodes.directory("node-1"), "--node-name", "node-1")
         nodes.start(WITHIN_S)
-        until(lambda: is_whole(nodes), WITHIN_S)
+        until(lambda: is_whole(nodes), within_s=WITHIN_S)
         nodes.servers[0].kill()
         events = (await (await Client.connect(nodes.servers[1].address)).get_workflow_handle("w").fetch_history()).events
         assert digest(events[0].workflow_execution_started_event_attributes.input.payloads[0].data) == digest(blob(0))
@@ -130,14 +130,14 @@ async def test_a_large_entry_on_a_slow_network_causes_no_election(tmp_path: Path
     try:
         async with asyncio.timeout(ENDS_WITHIN_S), SlowProxies(nodes.peer_ports, nodes.pids):
             await asyncio.to_thread(nodes.start)
-            await asyncio.to_thread(until, lambda: is_whole(nodes), WITHIN_S)
+            await eventually(lambda: is_whole(nodes), within_s=WITHIN_S)
             # Until the nodes have balanced their leaders.
-            before, now = None, await asyncio.to_thread(until, lambda: leader(nodes))
+            before, now = None, await eventually(lambda: leader(nodes))
             while before != now:
                 await asyncio.sleep(8)
-                before, now = now, await asyncio.to_thread(until, lambda: leader(nodes))
+                before, now = now, await eventually(lambda: leader(nodes))
             client = await Client.connect(nodes.servers[now[0]].address)
             await client.start_workflow(Echo.run, blob(0), id="w", task_queue=QUEUE, rpc_timeout=PATIENT)
-            assert await asyncio.to_thread(until, lambda: leader(nodes)) == before
+            assert await eventually(lambda: leader(nodes)) == before
     finally:
         nodes.kill()

@@ -9,19 +9,13 @@ from temporalio.api.taskqueue.v1 import TaskQueue
 from temporalio.api.workflowservice.v1 import DescribeWorkflowExecutionRequest, StartWorkflowExecutionRequest
 from temporalio.client import Client
 
+from support import until
+
 from .nodes import Nodes
 
 WORKFLOWS = 40
 # So long after a change of members, leaders are spread over the nodes again: a drained one must then get nothing back.
 LEADERS_SETTLE_S = 3
-
-
-def until(what, within_s: float = 30.0):
-    began = time.monotonic()
-    while not (result := what()):
-        assert time.monotonic() - began < within_s, "it does not happen"
-        time.sleep(0.2)
-    return result
 
 
 def done(answer) -> str:

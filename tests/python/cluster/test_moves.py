@@ -1,16 +1,17 @@
 """A fourth node gets its share of the shards while unmodified SDK workers go on; every node answers for all shards; `move-shard` moves one."""
 
 import asyncio
-import time
 import uuid
 
 from temporalio.client import Client
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
+from support import until
+
 from .nodes import Nodes
 from .test_backups import mainstay
 from .test_members import done, refused
-from .test_split import AT_ONCE, Child, Patient, double, keep_on
+from .test_split import AT_ONCE, Child, Patient, double, keep_on, under_way
 
 SETTLES_WITHIN_S = 120
 
@@ -26,14 +27,11 @@ def shares(status: dict) -> dict[str, int]:
 
 
 def settled(nodes: Nodes) -> dict:
-    began = time.monotonic()
-    while True:
-        status = nodes.status()
+    def is_settled(status: dict) -> bool:
         shards = len(status["shards"])
-        if len(status["replicas"]) == shards and all(one["placed"] for one in status["replicas"]) and not status["next_move"]:
-            return status
-        assert time.monotonic() - began < SETTLES_WITHIN_S, status
-        time.sleep(0.3)
+        return len(status["replicas"]) == shards and all(one["placed"] for one in status["replicas"]) and not status["next_move"]
+
+    return until(nodes.status, is_settled, within_s=SETTLES_WITHIN_S)
 
 
 async def test_a_fourth_node_gets_its_share(tmp_path):
@@ -47,7 +45,7 @@ async def test_a_fourth_node_gets_its_share(tmp_path):
                           workflow_runner=UnsandboxedWorkflowRunner()):
             load = [asyncio.create_task(keep_on(clients[n % 3], queue, n * 100_000, ends, slowest))
                     for n in range(AT_ONCE)]
-            await asyncio.sleep(2)
+            await under_way(clients[0], queue)
             new = await asyncio.to_thread(nodes.add, "node-4")
             await asyncio.to_thread(new.await_ready, 60.0)
             told = done(await asyncio.to_thread(nodes.command, "add", "node-4", within_s=SETTLES_WITHIN_S))

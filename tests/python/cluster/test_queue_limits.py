@@ -8,6 +8,7 @@ from contextlib import AsyncExitStack
 from datetime import timedelta
 from pathlib import Path
 
+from support import eventually
 from support.long_suite import LONG
 from temporalio import activity
 from temporalio.api.workflowservice.v1 import ListWorkersRequest
@@ -17,7 +18,6 @@ from temporalio.runtime import Runtime, TelemetryConfig
 from temporalio.service import RPCError
 from temporalio.worker import Worker
 from test_backups import mainstay
-from test_workflows import eventually
 
 from .nodes import Balancer, Nodes
 from .test_members import done
@@ -94,7 +94,7 @@ async def test_a_limit_holds_under_kills_and_splits(tmp_path: Path) -> None:
                 server.kill()
                 await asyncio.to_thread(server.start, 120)
                 # A leaked permit would keep it from filling up.
-                await eventually(is_full, 60)
+                await eventually(is_full)
                 shares.append(await ledger.use_during(5))
             print("permits in use after each failover:", [f"{share:.0%}" for share in shares])
             for server in nodes.servers:
@@ -108,12 +108,12 @@ async def test_a_limit_holds_under_kills_and_splits(tmp_path: Path) -> None:
                 except RPCError:
                     return False
 
-            await eventually(is_done, 600)
+            await eventually(is_done, within_s=600)
             assert (ledger.most, ledger.most_of_key <= LIMIT_OF_KEY) == (LIMIT, True)
 
             async def is_idle() -> bool:
                 return (await asyncio.to_thread(queue, "describe"))["running"] == 0
 
-            await eventually(is_idle, 60)
+            await eventually(is_idle)
     finally:
         nodes.kill()

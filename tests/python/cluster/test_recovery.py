@@ -8,13 +8,15 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from pathlib import Path
 
+from support import eventually, until
 from temporalio import activity, workflow
 from temporalio.client import Client, WorkflowExecutionStatus
+from temporalio.service import RPCError
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 from .nodes import Nodes
 from .test_backups import WITHIN_S, backup, mainstay
-from .test_members import done, refused, until
+from .test_members import done, refused
 
 FAMILIES = int(os.environ.get("MAINSTAY_CLUSTER_FAMILIES", 8))
 CHILDREN = 12
@@ -66,7 +68,8 @@ async def lose_two(nodes: Nodes) -> list[str]:
         async with a_worker(client, threads):
             for number in range(FAMILIES):
                 await client.start_workflow(Family.run, id=f"family-{number}", task_queue=QUEUE)
-            await asyncio.sleep(2)
+            for number in range(FAMILIES):
+                await eventually(client.get_workflow_handle(f"family-{number}/2").describe, what="a third child", ignoring=RPCError)
             for server in nodes.servers[1:]:
                 server.kill()
             for number in (1, 2):
@@ -87,7 +90,7 @@ def refuses_what_may_still_be_well(nodes: Nodes, left: Path) -> None:
     assert "name each node once" in refused(recover("--data-dir", left, "--data-dir", left))
     # Somebody is where a lost node was.
     nodes.servers[1].spawn()
-    until(lambda: "is not lost: something is listening at" in recover("--data-dir", left).stderr, WITHIN_S)
+    until(lambda: recover("--data-dir", left).stderr, lambda seen: "is not lost: something is listening at" in seen, within_s=WITHIN_S)
     nodes.servers[1].kill()
 
 
@@ -108,7 +111,7 @@ async def test_what_is_left_of_three_nodes_goes_on_in_a_new_cluster(tmp_path: Pa
     try:
         old.start(WITHIN_S)
         families = await lose_two(old)
-        until(lambda: recover("--data-dir", left).returncode == 0, WITHIN_S)
+        until(lambda: recover("--data-dir", left), lambda ended: ended.returncode == 0, within_s=WITHIN_S)
         told = done(recover("--data-dir", left))
         assert "lost are node-2, node-3" in told and "nothing was changed" in told
         decides_nothing_without_a_promise(left, copy)

@@ -15,6 +15,8 @@ from temporalio.api.workflowservice.v1 import SignalWithStartWorkflowExecutionRe
 from temporalio.client import Client
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
+from support import eventually
+
 from .nodes import Nodes
 from .test_members import done, refused
 
@@ -78,10 +80,8 @@ async def keep_on(client: Client, queue: str, first: int, ends: asyncio.Event, s
 
 async def under_way(client: Client, queue: str) -> None:
     """Waits until as many workflows have completed as run at once: then there is work in every state."""
-    deadline = asyncio.get_running_loop().time() + 30
-    while (await client.count_workflows(f"TaskQueue = '{queue}' AND ExecutionStatus = 'Completed'")).count < AT_ONCE:
-        assert asyncio.get_running_loop().time() < deadline, "the load does not begin"
-        await asyncio.sleep(0.05)
+    completed = f"TaskQueue = '{queue}' AND ExecutionStatus = 'Completed'"
+    await eventually(lambda: client.count_workflows(completed), lambda counted: counted.count >= AT_ONCE)
 
 
 async def test_shards_are_split_under_load(tmp_path):

@@ -6,7 +6,7 @@ from datetime import datetime, timedelta, timezone
 from pathlib import Path
 
 import pytest
-from support import Server
+from support import Server, eventually
 from temporalio.client import Client, WorkflowExecutionStatus, WorkflowFailureError
 from test_archive import archived_now
 from test_backups import done, mainstay
@@ -46,12 +46,7 @@ async def test_one_clock_that_is_ahead_is_outvoted(tmp_path: Path, shifted: dict
             await handle.terminate()
         nodes.servers[0].kill()
         await asyncio.to_thread(spawn_with, nodes.servers[0], shifted)
-        for _ in range(120):
-            if await asyncio.to_thread(shards_led, nodes, "node-1") >= 3:
-                break
-            await asyncio.sleep(0.5)
-        else:
-            pytest.fail("the node leads too little to show anything")
+        await eventually(lambda: shards_led(nodes, "node-1"), lambda led: led >= 3, what="node-1 leads three shards", within_s=120)
         await asyncio.sleep(1)
 
         for handle in handles[::2]:

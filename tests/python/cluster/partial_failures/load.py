@@ -16,12 +16,13 @@ from pathlib import Path
 from kill import judge
 from kill.ledger import Ledger
 from kill.load import WORKFLOW_TASK_TIMEOUT, Activities, Clients, Steps, insist
+from support import eventually
 from temporalio import workflow
 from temporalio.client import Client
 from temporalio.common import WorkflowIDConflictPolicy
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
-from .nodes import ALL, NamespacedNodes, until
+from .nodes import ALL, NamespacedNodes
 
 INTERRUPTION_S = 15.0
 """The bound on a probe. Generous, since other suites share the machine."""
@@ -48,8 +49,8 @@ class Load:
         """Starts no more of the ledger's workflows, and waits for the results of those in flight."""
         for steps in self.steps:
             steps.stop()
-        await until(lambda: [steps.book.started.keys() - steps.book.results.keys() for steps in self.steps], lambda waiting: not any(waiting),
-                    "the ledger's workflows end", SETTLE_S)
+        await eventually(lambda: [steps.book.started.keys() - steps.book.results.keys() for steps in self.steps],
+                         lambda waiting: not any(waiting), what="the ledger's workflows end", within_s=SETTLE_S)
 
     async def assert_served(self, fault: str, numbers: Iterable[int], for_s: float) -> None:
         """Starts probes at these nodes for so long, and waits for all. Call it while the fault lasts: its end then helps none."""

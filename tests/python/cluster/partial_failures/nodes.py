@@ -1,17 +1,15 @@
 """Three nodes in network namespaces, and what they tell an operator."""
 
-import asyncio
 import os
 import re
 import subprocess
-import time
 import urllib.error
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from support import Server, binary, free_port
+from support import Server, binary, eventually, free_port
 from temporalio.client import Client
 
 from ..nodes import Nodes
@@ -26,14 +24,6 @@ GROUPS = SHARDS + 1
 REPORTED_WITHIN_S = 20.0
 RECOVERS_WITHIN_S = 120.0
 """Some notices stay in `cluster check` for a minute."""
-
-
-async def until(ask: Callable[[], object], holds: Callable[..., object], what: str, within_s: float = REPORTED_WITHIN_S) -> None:
-    """Asks in a thread, so that the load goes on."""
-    began = time.monotonic()
-    while not holds(answer := await asyncio.to_thread(ask)):
-        assert time.monotonic() - began < within_s, f"not within {within_s:.0f} s: {what}; last answer: {answer}"
-        await asyncio.sleep(0.5)
 
 
 class NamespacedNodes(Nodes):
@@ -122,11 +112,12 @@ class NamespacedNodes(Nodes):
             return []
 
     async def await_readyz(self, number: int, status: int) -> None:
-        await until(lambda: self.get(number, "/readyz"), lambda answer: answer[0] == status, f"/readyz of node-{number + 1} is {status}")
+        await eventually(lambda: self.get(number, "/readyz"), lambda answer: answer[0] == status,
+                         what=f"/readyz of node-{number + 1} is {status}", within_s=REPORTED_WITHIN_S)
 
     async def await_problem(self, pattern: str, asked: int) -> None:
-        await until(lambda: self.check(asked), lambda answer: answer[0] == 1 and re.search(pattern, answer[1]),
-                    f"`cluster check` at node-{asked + 1} says {pattern!r}")
+        await eventually(lambda: self.check(asked), lambda answer: answer[0] == 1 and re.search(pattern, answer[1]),
+                         what=f"`cluster check` at node-{asked + 1} says {pattern!r}", within_s=REPORTED_WITHIN_S)
 
     async def await_whole(self) -> None:
         """Every node is ready, votes in every group and leads a shard, so that the next fault hits a leader."""
@@ -135,12 +126,12 @@ class NamespacedNodes(Nodes):
             votes = [sum(group["voter"] for group in groups) for groups in nodes]
             return votes == [GROUPS] * len(ALL) and all(any(group["leads"] and group["group"] for group in groups) for groups in nodes)
 
-        await until(self.replicas, is_whole, "every node votes and leads", RECOVERS_WITHIN_S)
+        await eventually(self.replicas, is_whole, what="every node votes and leads", within_s=RECOVERS_WITHIN_S)
         for number in ALL:
             await self.await_readyz(number, 200)
 
     async def await_recovery(self) -> None:
         await self.await_whole()
         for number in ALL:
-            await until(lambda number=number: self.check(number), lambda answer: answer[0] == 0,
-                        f"`cluster check` at node-{number + 1} finds nothing", RECOVERS_WITHIN_S)
+            await eventually(lambda number=number: self.check(number), lambda answer: answer[0] == 0,
+                             what=f"`cluster check` at node-{number + 1} finds nothing", within_s=RECOVERS_WITHIN_S)

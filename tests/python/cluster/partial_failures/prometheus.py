@@ -10,9 +10,9 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from support import free_port
+from support import eventually, free_port
 
-from .nodes import until
+from .nodes import REPORTED_WITHIN_S
 
 RULES = Path(__file__).resolve().parents[4] / "deploy/prometheus/alerts.yml"
 FIRES_WITHIN_S = 90.0
@@ -63,12 +63,14 @@ class Prometheus:
             return [str(error)]
 
     async def await_scrapes(self) -> None:
-        await until(self._scraped, lambda health: set(health) == {"up"}, "Prometheus scrapes every node", FIRES_WITHIN_S)
+        await eventually(self._scraped, lambda health: set(health) == {"up"}, what="Prometheus scrapes every node", within_s=FIRES_WITHIN_S)
 
     async def await_firing(self, name: str, fault: str, severity: str = "critical") -> None:
         began = time.monotonic()
-        await until(lambda: self.alerts(severity), lambda alerts: (name, "firing") in alerts, f"{fault}: {name} fires", FIRES_WITHIN_S)
+        await eventually(lambda: self.alerts(severity), lambda alerts: (name, "firing") in alerts, what=f"{fault}: {name} fires",
+                         within_s=FIRES_WITHIN_S)
         print(f"\n{fault}: {name} fired after {time.monotonic() - began:.0f} s", flush=True)
 
     async def await_resolved(self, *names: str) -> None:
-        await until(self.alerts, lambda alerts: not any(name in names for name, _ in alerts), f"none of {names} is active")
+        await eventually(self.alerts, lambda alerts: not any(name in names for name, _ in alerts), what=f"none of {names} is active",
+                         within_s=REPORTED_WITHIN_S)

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from conftest import a_worker
 from kill.load import insist
+from support import eventually
 from support.long_suite import long
 from temporalio.client import Client
 from temporalio.common import WorkflowIDConflictPolicy
@@ -17,7 +18,7 @@ from test_planned_restart import Gate
 
 from ..test_members import done, refused
 from .load import under_load
-from .nodes import NamespacedNodes, until
+from .nodes import NamespacedNodes
 from .prometheus import Prometheus
 
 pytestmark = long
@@ -104,7 +105,7 @@ async def lose_writes(nodes: NamespacedNodes, scratch: Path, restarts: int = 0) 
         lost = await missing(client, acknowledged)
         assert len(lost) > WORKFLOWS / 2
     began = time.monotonic()
-    await until(lambda: last_words(nodes), lambda words: C in words, "node-3 exits", EXITS_WITHIN_S)
+    await eventually(lambda: last_words(nodes), lambda words: C in words, what="node-3 exits", within_s=EXITS_WITHIN_S)
     print(f"\nlost writes: node-3 exited {time.monotonic() - began:.1f} s after it was reconnected", flush=True)
     assert nodes.servers[C].process.returncode != 0
     assert LOSS in nodes.servers[C].log.read_text()

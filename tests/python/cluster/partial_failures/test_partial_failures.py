@@ -13,6 +13,7 @@ from datetime import datetime, timedelta, timezone
 from pathlib import Path
 
 from conftest import a_worker
+from support import eventually
 from support.long_suite import long
 from temporalio import workflow
 from temporalio.api.enums.v1 import EventType
@@ -25,7 +26,7 @@ from .disk import Disk
 from .length import FAULT_S
 from .load import under_load
 from .network import address
-from .nodes import ALL, GROUPS, NamespacedNodes, until
+from .nodes import ALL, GROUPS, REPORTED_WITHIN_S, NamespacedNodes
 from .waiters import waiting
 
 HEALTHY, BROKEN = (0, 1), 2
@@ -94,8 +95,9 @@ async def test_a_distant_node(nodes: NamespacedNodes, tmp_path: Path) -> None:
             for number in ALL:
                 await nodes.await_readyz(number, 200)
             await nodes.await_problem("node node-3: its round trip to the other nodes is too long", asked=0)
-            await until(nodes.replicas, lambda serving: [len(serving), sum(it["leads"] for groups in serving for it in groups)] == [2, GROUPS],
-                        "the distant node counts as down, and the others lead every group")
+            await eventually(nodes.replicas,
+                             lambda serving: [len(serving), sum(it["leads"] for groups in serving for it in groups)] == [2, GROUPS],
+                             what="the distant node counts as down, and the others lead every group", within_s=REPORTED_WITHIN_S)
 
 
 @long
@@ -104,8 +106,9 @@ async def test_flapping_connections(nodes: NamespacedNodes, tmp_path: Path) -> N
         with nodes.network.flapping(BROKEN, every_s=0.1):
             await load.assert_served("connections reset ten times a second", HEALTHY, FAULT_S)
             await nodes.await_problem("node node-3: its connections with the other nodes are reset again and again", asked=BROKEN)
-            await until(nodes.replicas, lambda serving: [len(serving), sum(it["leads"] for groups in serving for it in groups)] == [2, GROUPS],
-                        "the flapping node counts as down, and the others lead every group")
+            await eventually(nodes.replicas,
+                             lambda serving: [len(serving), sum(it["leads"] for groups in serving for it in groups)] == [2, GROUPS],
+                             what="the flapping node counts as down, and the others lead every group", within_s=REPORTED_WITHIN_S)
 
 
 @long
@@ -243,14 +246,17 @@ async def test_thousands_wait_for_a_result_through_one_node(nodes: NamespacedNod
 @long
 async def test_the_survivor_of_three_reports_no_leader(nodes: NamespacedNodes) -> None:
     await nodes.await_whole()
-    await until(lambda: nodes.has_leader(0), lambda gauges: gauges == [1] * GROUPS, "every group has a leader")
+    await eventually(lambda: nodes.has_leader(0), lambda gauges: gauges == [1] * GROUPS, what="every group has a leader",
+                     within_s=REPORTED_WITHIN_S)
     for server in nodes.servers[1:]:
         server.kill()
-    await until(lambda: nodes.has_leader(0), lambda gauges: gauges == [0] * GROUPS, "no group has a leader")
-    await until(lambda: nodes.get(0, "/readyz"), lambda answer: answer[0] == 503 and "2 of 3 nodes do not answer" in answer[1],
-                "/readyz says why")
+    await eventually(lambda: nodes.has_leader(0), lambda gauges: gauges == [0] * GROUPS, what="no group has a leader",
+                     within_s=REPORTED_WITHIN_S)
+    await eventually(lambda: nodes.get(0, "/readyz"), lambda answer: answer[0] == 503 and "2 of 3 nodes do not answer" in answer[1],
+                     what="/readyz says why", within_s=REPORTED_WITHIN_S)
     await nodes.await_problem("(?s)node node-2 does not answer.*node node-3 does not answer", asked=0)
     for server in nodes.servers[1:]:
         server.spawn()
     await nodes.await_recovery()
-    await until(lambda: nodes.has_leader(0), lambda gauges: gauges == [1] * GROUPS, "every group has a leader again")
+    await eventually(lambda: nodes.has_leader(0), lambda gauges: gauges == [1] * GROUPS, what="every group has a leader again",
+                     within_s=REPORTED_WITHIN_S)

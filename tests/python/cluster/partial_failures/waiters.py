@@ -14,6 +14,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 
 import grpc
 from raw_calls import OPTIONS
+from support import eventually
 from temporalio.api.common.v1 import WorkflowExecution
 from temporalio.api.enums.v1 import EventType, HistoryEventFilterType
 from temporalio.api.workflowservice.v1 import GetWorkflowExecutionHistoryRequest
@@ -21,7 +22,7 @@ from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceSt
 from temporalio.client import WorkflowHandle
 
 from .network import inside
-from .nodes import NamespacedNodes, until
+from .nodes import NamespacedNodes
 
 PROCESSES = 2
 PER_CONNECTION = 250
@@ -41,8 +42,8 @@ async def waiting(nodes: NamespacedNodes, number: int, handle: WorkflowHandle, c
         for _ in range(PROCESSES):
             processes.append(await asyncio.create_subprocess_exec(*command, env=environment, stdout=asyncio.subprocess.PIPE))
         # At any moment a few are between two polls.
-        await until(lambda: sum(nodes.metric(number, "service_pending_requests", "GetWorkflowExecutionHistory")),
-                    lambda pending: pending >= 0.95 * count, f"{count} calls wait", ANSWERED_WITHIN_S)
+        await eventually(lambda: sum(nodes.metric(number, "service_pending_requests", "GetWorkflowExecutionHistory")),
+                         lambda pending: pending >= 0.95 * count, what=f"{count} calls wait", within_s=ANSWERED_WITHIN_S)
         yield
         await handle.terminate()
         outputs = await asyncio.wait_for(asyncio.gather(*(process.communicate() for process in processes)), ANSWERED_WITHIN_S)
