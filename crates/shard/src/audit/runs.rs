@@ -112,8 +112,9 @@ impl Run {
         match row.table {
             Table::Run => {
                 let record: RunRecord = decode("a run", value)?;
+                // First, since the run's clock says when its timers are due.
+                self.record = Some(record.clone());
                 self.check_run(shard, &record)?;
-                self.record = Some(record);
             }
             Table::History => self.take_batch(&row.id, &decode("a batch of history", value)?)?,
             Table::Activity => {

@@ -43,8 +43,11 @@ const ELSEWHERE: [&str; 2] = [
 /// # Panics
 /// If they differ.
 pub fn check(disk: &Disk, group: u32) -> usize {
-    let (store, problems) = load(&Shard::new(group, disk.state()));
-    let problems: Vec<String> = problems.into_iter().chain(rebuild::check_all(&store)).collect();
+    let shard = Shard::new(group, disk.state());
+    let (store, problems) = load(&shard);
+    // A false alarm of `mainstay data check` makes an operator drop a sound workflow.
+    let alarms = shard.audit(&mut |_| {}).problems.into_iter().map(|(_, text)| format!("data check: {text}"));
+    let problems: Vec<String> = problems.into_iter().chain(rebuild::check_all(&store)).chain(alarms).collect();
     hold(problems.is_empty(), Invariant::StateFollowsHistory, || format!("group {group}: {}", problems.join("; ")));
     let counted = id_of_namespace(disk, NAMESPACE);
     let entities = store.rows.keys().filter(|entity| Some(&entity.namespace_id) == counted.as_ref());
