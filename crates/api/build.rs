@@ -1,19 +1,21 @@
-//! Generates Temporal's messages and service traits from the descriptor set that `temporalio-protos` publishes.
+//! Generates Temporal's messages and clients from the proto files that `temporalio-protos` publishes.
 //!
 //! Payloads become `Bytes` (zero copy from the wire), maps become `BTreeMap` (equal messages encode to equal bytes, which
 //! replication and digests rely on), and `History` stays a list of encoded events.
 
 #[path = "build/schema.rs"]
 mod schema;
+#[path = "build/services.rs"]
+mod services;
+#[path = "build/temporal.rs"]
+mod temporal;
 
-use std::collections::BTreeSet;
 use std::error::Error;
 
 use prost::Message;
 use prost_types::FileDescriptorSet;
 use prost_types::field_descriptor_proto::Type;
 use protox::Compiler;
-use protox::file::{ChainFileResolver, DescriptorSetFileResolver, IncludeFileResolver};
 
 const OWN_PROTOS: &str = "../../proto";
 const OWN_FILES: [&str; 16] = [
@@ -43,6 +45,7 @@ const BOXED: [&str; 6] = [
     ".temporal.api.workflowservice.v1.StartWorkflowExecutionResponse.eager_workflow_task",
     ".temporal.api.workflowservice.v1.RespondWorkflowTaskCompletedResponse.workflow_task",
 ];
+const TEMPORAL_INCLUDES: [&str; 4] = ["api_upstream", "testsrv_upstream", "grpc", ""];
 /// Besides our own files.
 const ROOTS: [&str; 6] = [
     "temporal/api/workflowservice/v1/service.proto",
@@ -54,28 +57,31 @@ const ROOTS: [&str; 6] = [
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let path = std::env::var("DEP_TEMPORALIO_PROTOS_DESCRIPTOR_PATH")?;
-    println!("cargo:rerun-if-changed={path}");
-    let set = FileDescriptorSet::decode(&*std::fs::read(&path)?)?;
-    let set = closure_of_roots(with_own_files(set)?)?;
+    println!("cargo:rerun-if-changed={OWN_PROTOS}");
+    // It pins the version of Temporal's files.
+    println!("cargo:rerun-if-changed=Cargo.toml");
+    let temporal = temporal::proto_directory()?;
+    let includes = TEMPORAL_INCLUDES.iter().map(|folder| temporal.join(folder)).chain([OWN_PROTOS.into()]);
+    let set = Compiler::new(includes)?
+        .include_imports(true)
+        .open_files(ROOTS.iter().chain(&OWN_FILES))?
+        .file_descriptor_set();
     let out = std::env::var("OUT_DIR")?;
     std::fs::write(format!("{out}/reflection.bin"), set.encode_to_vec())?;
     std::fs::write(format!("{out}/addressed.rs"), addressed(&set))?;
     std::fs::write(format!("{out}/schema.rs"), schema::table(&set)?)?;
-    let mut config = tonic_prost_build::Config::new();
-    config.enable_type_names();
-    let generator = tonic_prost_build::configure();
-    BOXED
-        .into_iter()
-        .fold(generator, |generator, field| generator.boxed(field))
-        .build_transport(false)
-        .generate_default_stubs(true)
-        .bytes(".")
-        .btree_map(".")
+    let mut config = prost_build::Config::new();
+    for field in BOXED {
+        config.boxed(field);
+    }
+    config
+        .enable_type_names()
+        .service_generator(Box::new(services::Generator::default()))
+        .bytes(["."])
+        .btree_map(["."])
         .extern_path(".temporal.api.history.v1.History", "crate::RawHistory")
-        .codec_path("crate::wire::Codec")
         .include_file("all.rs")
-        .compile_fds_with_config(set, config)?;
+        .compile_fds(set)?;
     Ok(())
 }
 
@@ -109,37 +115,4 @@ fn addressed(set: &FileDescriptorSet) -> String {
         }
     }
     text
-}
-
-/// Adds our own files, which import Temporal's out of the same set.
-fn with_own_files(set: FileDescriptorSet) -> Result<FileDescriptorSet, Box<dyn Error>> {
-    println!("cargo:rerun-if-changed={OWN_PROTOS}");
-    let mut resolver = ChainFileResolver::new();
-    resolver.add(IncludeFileResolver::new(OWN_PROTOS.into()));
-    resolver.add(DescriptorSetFileResolver::decode(set.encode_to_vec().as_slice())?);
-    let mut compiler = Compiler::with_file_resolver(resolver);
-    compiler.include_imports(true).open_files(OWN_FILES)?;
-    let compiled = FileDescriptorSet::decode(compiler.encode_file_descriptor_set().as_slice())?;
-    let mut all = set;
-    all.file.extend(compiled.file.into_iter().filter(|f| OWN_FILES.contains(&f.name())));
-    Ok(all)
-}
-
-/// Keeps the files that the served services reach, without comments.
-fn closure_of_roots(mut set: FileDescriptorSet) -> Result<FileDescriptorSet, Box<dyn Error>> {
-    let mut keep = BTreeSet::new();
-    let mut todo: Vec<String> = OWN_FILES.iter().chain(&ROOTS).map(ToString::to_string).collect();
-    while let Some(name) = todo.pop() {
-        if !keep.insert(name.clone()) {
-            continue;
-        }
-        let file = set.file.iter().find(|f| f.name() == name);
-        let file = file.ok_or_else(|| format!("{name} is not in the descriptor set"))?;
-        todo.extend(file.dependency.iter().cloned());
-    }
-    set.file.retain(|f| keep.contains(f.name()));
-    for file in &mut set.file {
-        file.source_code_info = None;
-    }
-    Ok(set)
 }

@@ -18,6 +18,9 @@ NOT_BUILT_IN = {"contrib", "docs", "examples", "fuzz", "java", "programs", "test
 """Folders of C libraries that hold what is not compiled."""
 NOT_CHOSEN = re.compile(r"GNU (AFFERO )?GENERAL PUBLIC LICENSE")
 """Some libraries come under the GPL or another licence; it is always the other one here."""
+# The API is generated from its files, so its licence applies although none of its code is linked.
+PROTO_PACKAGE = "temporalio-protos"
+PROTO_FEATURE = "mainstay-api/proto-files"
 
 
 @dataclass(frozen=True)
@@ -56,7 +59,7 @@ class Dependencies:
 
     @classmethod
     def read(cls, top: Path) -> "Dependencies":
-        answer = json.loads(run("cargo", "metadata", "--locked", "--format-version", "1", cwd=top))
+        answer = json.loads(run("cargo", "metadata", "--locked", "--features", PROTO_FEATURE, "--format-version", "1", cwd=top))
         packages = {package["id"]: package for package in answer["packages"]}
         nodes = {node["id"]: node for node in answer["resolve"]["nodes"]}
         checksums = read_checksums((top / "Cargo.lock").read_text())
@@ -69,6 +72,9 @@ class Dependencies:
             if package["id"] in parts:
                 continue
             uses = [dep for dep in nodes[package["id"]]["dependencies"] if (packages[dep]["name"], packages[dep]["version"]) in linked]
+            uses += [dep for dep in nodes[package["id"]]["dependencies"] if packages[dep]["name"] == PROTO_PACKAGE]
+            if package["name"] == PROTO_PACKAGE:
+                uses = []
             parts[package["id"]] = part_of(package, uses, checksums)
             todo += uses
         return cls(dict(sorted(parts.items(), key=lambda pair: (pair[1].name, pair[1].version))))

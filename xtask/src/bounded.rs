@@ -1,7 +1,9 @@
 //! Child processes that may not run for ever.
 
-use std::io::{Read, Write, stdout};
+use std::fs::File;
+use std::io::{Read, Seek, Write, stdout};
 use std::process::{Child, ChildStdout, Command, ExitStatus, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -46,6 +48,28 @@ pub fn run_and_read(command: &mut Command, within: Duration, mut read: impl FnMu
         read(&text);
     }
     ended
+}
+
+/// The same, and what it prints is returned instead, so that commands that run side by side do not mix their lines.
+pub fn run_captured(command: &mut Command, within: Duration) -> (String, Result<(), Failure>) {
+    let mut output = Vec::new();
+    let mut capture = || -> std::io::Result<Result<(), Failure>> {
+        let mut file = unnamed_file()?;
+        let ended = run(command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file.try_clone()?), within);
+        file.rewind().and_then(|()| file.read_to_end(&mut output)).map(|_| ended)
+    };
+    let ended = capture().unwrap_or_else(|error| Err(format!("its output cannot be kept: {error}")));
+    (String::from_utf8_lossy(&output).into_owned(), ended)
+}
+
+/// A file that is gone when nobody has it open.
+fn unnamed_file() -> std::io::Result<File> {
+    static COUNT: AtomicU32 = AtomicU32::new(0);
+    let name = format!("xtask-{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
+    let path = std::env::temp_dir().join(name);
+    let file = File::options().read(true).append(true).create_new(true).open(&path)?;
+    std::fs::remove_file(path)?;
+    Ok(file)
 }
 
 /// Prints at once, so that dots of progress are seen as they come, and tells whole lines.

@@ -13,56 +13,103 @@ use crate::{Failure, checkout, rocksdb, run, setup};
 
 /// How much longer the first build of the server takes than that of RocksDB, measured on two cores: for machines that have
 /// done the one and not yet the other.
-const SERVER_TO_ROCKSDB: f64 = 2.8;
+const SERVER_TO_ROCKSDB: f64 = 1.6;
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
 
+/// Chooses the profile for seeds, fuzzing and the long suite.
+pub const OPTIMISED: &str = "--profile=optimised";
+
+/// How a program is compiled. `Cargo.toml` has the settings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Profile {
+    Dev,
+    Optimised,
+    Release,
+}
+
+impl Profile {
+    /// The arguments that build the program of a package, which has its name.
+    fn arguments(self, program: &str) -> Vec<&str> {
+        match self {
+            // Cargo gives libraries the features that the selected packages need. The tests select all of them.
+            Self::Dev => vec!["build", "--workspace", "--bin", program],
+            Self::Optimised => vec!["build", OPTIMISED, "--package", program, "--bin", program],
+            Self::Release => vec!["build", "--release", "--package", program, "--bin", program],
+        }
+    }
+
+    fn folder(self) -> &'static str {
+        match self {
+            Self::Dev => "debug",
+            Self::Optimised => "optimised",
+            Self::Release => "release",
+        }
+    }
+
+    /// Where cargo puts its programs.
+    pub fn directory(self) -> PathBuf {
+        build_directory().join(self.folder())
+    }
+}
+
 /// `cargo` for this workspace.
-pub fn command(arguments: &[&str]) -> Command {
+pub fn command(arguments: &[&str]) -> Result<Command, Failure> {
+    let mut command = without_rocksdb(arguments);
+    rocksdb::link_into(&mut command).map(|()| command)
+}
+
+/// The same for what does not link RocksDB.
+pub fn without_rocksdb(arguments: &[&str]) -> Command {
     checkout::take_cache();
     let mut command = Command::new("cargo");
     command.args(arguments);
     if let Some(directory) = setup::target_directory() {
         command.env("CARGO_TARGET_DIR", directory);
     }
-    rocksdb::link_into(&mut command);
+    // The variable replaces the flags of .cargo/config.toml.
+    if let Ok(flags) = std::env::var("RUSTFLAGS") {
+        command.env("RUSTFLAGS", format!("{flags} --cfg madsim"));
+    }
     command
 }
 
 pub fn cargo(arguments: &[&str]) -> Result<(), Failure> {
     eprintln!("xtask: cargo {}", arguments.join(" "));
-    run(&mut command(arguments))
+    run(&mut command(arguments)?)
 }
 
 /// `cargo xtask cargo …`: any command of cargo's, with what the cache has.
 pub fn pass_on(arguments: &[String]) -> Result<(), Failure> {
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    run(&mut command(&words))
+    run(&mut command(&words)?)
+}
+
+/// Builds a program of the workspace, and says where it is.
+pub fn build(program: &str, profile: Profile) -> Result<PathBuf, Failure> {
+    cargo(&profile.arguments(program)).map(|()| profile.directory().join(program))
 }
 
 /// Builds the server and nothing beside it, once in each run of `xtask`: later on, cargo may be busy with what nobody waits for.
-pub fn build_server(release: bool) -> Result<PathBuf, Failure> {
-    static BUILT: [OnceLock<Result<PathBuf, Failure>>; 2] = [const { OnceLock::new() }; 2];
-    BUILT[usize::from(release)].get_or_init(|| compile_server(release)).clone()
+pub fn build_server(profile: Profile) -> Result<PathBuf, Failure> {
+    static BUILT: [OnceLock<Result<PathBuf, Failure>>; 3] = [const { OnceLock::new() }; 3];
+    BUILT[profile as usize].get_or_init(|| compile_server(profile)).clone()
 }
 
-fn compile_server(release: bool) -> Result<PathBuf, Failure> {
-    let mut arguments = vec!["build", "--package", "mainstay", "--bin", "mainstay"];
-    if release {
-        arguments.push("--release");
-    }
-    let binary = server_binary(release);
-    let mut command = command(&arguments);
+fn compile_server(profile: Profile) -> Result<PathBuf, Failure> {
+    let binary = profile.directory().join("mainstay");
+    let mut command = command(&profile.arguments("mainstay"))?;
     if binary.exists() {
         eprintln!("xtask: building the server");
         run(&mut command)?;
     } else {
-        let step = if release { "server-release" } else { "server" };
-        first_build(&mut command, "compiling the server and its libraries", step, SERVER_TO_ROCKSDB)?;
+        let step = format!("server-{}", profile.folder());
+        let to_rocksdb = (profile == Profile::Dev).then_some(SERVER_TO_ROCKSDB);
+        first_build(&mut command, "compiling the server and its libraries", &step, to_rocksdb)?;
     }
-    if release { Ok(binary) } else { set_aside(&binary) }
+    if profile == Profile::Dev { set_aside(&binary) } else { Ok(binary) }
 }
 
-/// `cargo test` puts a server of its own in the same place, without any optimisation, and may do so while suites use this one.
+/// Cargo may replace its own file while suites use this one.
 fn set_aside(built: &Path) -> Result<PathBuf, Failure> {
     let folder = built.with_file_name("server");
     let (kept, new) = (folder.join("mainstay"), folder.join(std::process::id().to_string()));
@@ -73,20 +120,22 @@ fn set_aside(built: &Path) -> Result<PathBuf, Failure> {
     renamed.map(|()| kept).map_err(|error| format!("{}: {error}", folder.display()))
 }
 
-/// Where cargo puts the server.
-pub fn server_binary(release: bool) -> PathBuf {
-    build_directory().join(if release { "release" } else { "debug" }).join("mainstay")
-}
-
 /// Where cargo puts what it builds.
 pub fn build_directory() -> PathBuf {
     let named = setup::target_directory().or_else(|| std::env::var_os("CARGO_TARGET_DIR").map(PathBuf::from));
-    named.unwrap_or_else(|| "target".into())
+    let directory = named.unwrap_or_else(|| "target".into());
+    // Suites run in other directories.
+    std::path::absolute(&directory).unwrap_or(directory)
 }
 
 /// A build that takes minutes: a line tells how far it is. Cargo's own output is shown if it fails.
-pub fn first_build(command: &mut Command, what: &'static str, step: &str, to_rocksdb: f64) -> Result<(), Failure> {
-    let by_rocksdb = || progress::remembered("rocksdb").map(|took| took.mul_f64(to_rocksdb));
+pub fn first_build(
+    command: &mut Command,
+    what: &'static str,
+    step: &str,
+    to_rocksdb: Option<f64>,
+) -> Result<(), Failure> {
+    let by_rocksdb = || Some(progress::remembered("rocksdb")?.mul_f64(to_rocksdb?));
     let expected = progress::remembered(step).or_else(by_rocksdb);
     let mut progress = Progress::begin(what, expected);
     let mut child = command.stderr(Stdio::piped()).spawn().map_err(|error| format!("cargo did not start: {error}"))?;

@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use crate::bounded::run;
-use crate::cargo::{build_server, cargo, server_binary};
+use crate::cargo::{Profile, build, build_server};
 use crate::server::Server;
 use crate::{Failure, restart};
 
@@ -15,7 +15,7 @@ const BENCH_WITHIN: Duration = Duration::from_secs(1800);
 pub fn demo() -> Result<(), Failure> {
     // The SDK is installed while the server is built. If that fails, it is tried again below, where it can be said.
     let mut install = Command::new("tests/venv").arg("true").spawn().map_err(|error| format!("tests/venv: {error}"))?;
-    let binary = build_server(false);
+    let binary = build_server(Profile::Dev);
     let _ = install.wait();
     let binary = binary?;
     let server = Server::start(&binary)?;
@@ -30,14 +30,10 @@ pub fn demo() -> Result<(), Failure> {
 const LAYERS: [&str; 3] = ["transitions", "apply", "lists"];
 
 /// What single layers do alone, on one core.
-fn layers(smoke: bool) -> Result<(), Failure> {
-    // Of the whole workspace, so that libraries have the features that they have for its tests, and are built once.
-    let mut build = vec!["build", "--workspace", "--bin", "mainstay-benches"];
-    build.extend((!smoke).then_some("--release"));
-    cargo(&build)?;
+fn layers(profile: Profile, smoke: bool) -> Result<(), Failure> {
+    let benches = build("mainstay-benches", profile)?;
     for layer in LAYERS {
-        let mut command = Command::new(server_binary(!smoke).with_file_name("mainstay-benches"));
-        run(command.arg(layer).args(smoke.then_some("--smoke")), BENCH_WITHIN)?;
+        run(Command::new(&benches).arg(layer).args(smoke.then_some("--smoke")), BENCH_WITHIN)?;
     }
     Ok(())
 }
@@ -60,8 +56,9 @@ pub fn bench_smoke() -> Result<(), Failure> {
 }
 
 fn run_all(smoke: bool, mut arguments: Vec<String>) -> Result<(), Failure> {
-    let binary = build_server(!smoke)?;
-    layers(smoke)?;
+    let profile = if smoke { Profile::Dev } else { Profile::Release };
+    let binary = build_server(profile)?;
+    layers(profile, smoke)?;
     if smoke {
         arguments.splice(0..0, ["--duration", "3", "--warmup", "1"].map(str::to_owned));
     }

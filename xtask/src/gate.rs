@@ -4,11 +4,11 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::{env, thread};
 
-use crate::cargo::build_server;
-use crate::report::{Report, SuiteResult};
+use crate::cargo::{Profile, build_directory, build_server};
+use crate::report::{Report, Row, quoted};
 use crate::scheduler::{Finished, Job, Priority, Scheduler};
-use crate::suites::{Needs, SUITES, Suite};
-use crate::{Failure, processes, tidy};
+use crate::suites::{Needs, SUITES, Suite, Tier};
+use crate::{Failure, processes, setup, tidy};
 
 /// The task by which `xtask` has a child process of its own run one suite.
 pub const CHILD_TASK: &str = "run-suite";
@@ -17,6 +17,9 @@ const JOBS: &str = "XTASK_JOBS";
 /// Begins the line in which a child tells its result.
 const RESULT: &str = "\nxtask result: ";
 
+/// How much of the log of a failed suite is shown. Continuous integration keeps no files, so it gets all.
+const LOG_LINES: usize = 30;
+
 /// These two come before all others, and print as they go: a first build takes minutes, and says how many.
 const TIDY: &str = "tidy";
 const SERVER: &str = "server";
@@ -24,41 +27,54 @@ const SERVER: &str = "server";
 /// What the command line asks for.
 #[derive(Debug, PartialEq, Eq)]
 struct Selection<'a> {
-    /// All, if there are none.
+    /// All of the tiers, if there are none.
     names: &'a [String],
+    tiers: &'static [Tier],
     /// A server to test in place of this checkout's.
     binary: Option<&'a Path>,
 }
 
 impl<'a> Selection<'a> {
     fn parse(words: &'a [String]) -> Result<Self, Failure> {
+        let all = Self { names: &[], tiers: &[Tier::Quick, Tier::Rest], binary: None };
         let (binary, names) = match words {
+            [] => return Ok(Self { tiers: &[Tier::Quick], ..all }),
+            [flag] if flag == "--rest" => return Ok(Self { tiers: &[Tier::Rest], ..all }),
+            [flag] if flag == "--all" => return Ok(all),
+            [flag, ..] if flag == "--all" || flag == "--rest" => {
+                return Err(format!("{flag} must be the only argument"));
+            }
             [flag, file, names @ ..] if flag == "--binary" => (Some(Path::new(file)), names),
             [flag] if flag == "--binary" => return Err("--binary needs the file of a built server".into()),
             names => (None, names),
         };
-        let all = Self { names: &[], binary };
+        let all = Self { binary, ..all };
         let first = [TIDY, SERVER].into_iter().filter(|name| all.has_step(name));
-        let suites = SUITES.iter().filter(|suite| suite.prepares.is_empty() && all.has(suite));
+        let suites = SUITES.iter().filter(|suite| suite.is_named() && all.has(suite));
         let known: Vec<&str> = first.chain(suites.map(|suite| suite.name)).collect();
         match names.iter().find(|name| !known.contains(&name.as_str())) {
             Some(unknown) => {
                 let which = if binary.is_some() { " for a built server" } else { "" };
                 Err(format!("there is no suite `{unknown}`{which}; there are: {}", known.join(", ")))
             }
-            None => Ok(Self { names, binary }),
+            None => Ok(Self { names, ..all }),
         }
     }
 
+    /// The name of a suite includes its sample.
     fn names(&self, name: &str) -> bool {
-        self.names.is_empty() || self.names.iter().any(|chosen| chosen == name)
+        let whole = name.strip_suffix(" sample").unwrap_or(name);
+        self.names.is_empty() || self.names.iter().any(|chosen| chosen == name || chosen == whole)
     }
 
     fn has_step(&self, name: &str) -> bool {
-        self.binary.is_none() && self.names(name)
+        self.binary.is_none() && self.tiers.contains(&Tier::Quick) && self.names(name)
     }
 
     fn has(&self, suite: &Suite) -> bool {
+        if !self.tiers.contains(&suite.tier) {
+            return false;
+        }
         if suite.priority == Priority::Optional {
             return self.names.is_empty() && self.binary.is_none() && Report::goes_on();
         }
@@ -68,9 +84,16 @@ impl<'a> Selection<'a> {
         // A suite that runs alone compiles what it needs itself.
         self.names.len() != 1 && SUITES.iter().any(|other| suite.prepares.contains(&other.name) && self.has(other))
     }
+
+    /// The command that runs one of these suites again.
+    fn repeat(&self, name: &str) -> String {
+        let prepared = SUITES.iter().find(|suite| suite.name == name).and_then(|suite| suite.prepares.first());
+        let binary = self.binary.map(|file| format!("--binary {} ", quoted(&file.to_string_lossy())));
+        format!("cargo xtask test {}{}", binary.unwrap_or_default(), quoted(prepared.unwrap_or(&name)))
+    }
 }
 
-/// Runs the suites that these words choose, or all, and notes them.
+/// Runs the suites that these words choose, or the quick tier, and notes them.
 pub fn test(words: &[String], report: &mut Report) -> Result<(), Failure> {
     let selection = Selection::parse(words)?;
     let suites: Vec<&Suite> = SUITES.iter().filter(|suite| selection.has(suite)).collect();
@@ -80,6 +103,12 @@ pub fn test(words: &[String], report: &mut Report) -> Result<(), Failure> {
         selection.binary.map(|file| file.canonicalize().map_err(|error| format!("{}: {error}", file.display())));
     let mut server = given.transpose()?;
 
+    if !selection.tiers.contains(&Tier::Rest) {
+        let more = SUITES.iter().filter(|suite| suite.tier == Tier::Rest && suite.is_named()).count();
+        report.set_footnote(&format!(
+            "`cargo xtask test --all` has {more} more suites; `--long` has those that take hours"
+        ));
+    }
     let mut scheduler = Scheduler::new(limit()?);
     let is_alone = suites.len() <= 1;
     // A build leaves cores idle while it waits for one large crate.
@@ -90,7 +119,11 @@ pub fn test(words: &[String], report: &mut Report) -> Result<(), Failure> {
         report.run(TIDY, |_| Ok(tidy::check()));
     }
     if server.is_none() && (selection.has_step(SERVER) || suites.iter().any(|suite| suite.needs == Needs::Server)) {
-        report.run(SERVER, |_| Ok(build_server(false).map(|built| server = Some(built))));
+        let row = Row::measure(SERVER, |_| Ok(build_server(Profile::Dev).map(|built| server = Some(built))));
+        // The row belongs to the quick tier.
+        if row.has_failed() || selection.tiers.contains(&Tier::Quick) {
+            report.add(row);
+        }
         if server.is_none() {
             return Ok(());
         }
@@ -99,7 +132,7 @@ pub fn test(words: &[String], report: &mut Report) -> Result<(), Failure> {
         later.iter().for_each(|suite| report.run(suite.name, |counts| suite.run(server.as_deref(), counts)));
     } else {
         scheduler.add(later.iter().map(|suite| job(suite, &xtask, server.as_deref())));
-        scheduler.run(|finished| note(finished, report));
+        scheduler.run(|finished| note(finished, &selection, report));
     }
     Ok(())
 }
@@ -110,7 +143,7 @@ pub fn run_as_child(words: &[String]) -> Result<(), Failure> {
     let suite = SUITES.iter().find(|suite| words.first().is_some_and(|name| name == suite.name));
     let suite = suite.ok_or(format!("`{CHILD_TASK}` is for xtask itself; use `cargo xtask test NAME`"))?;
     let server = words.get(1).map(PathBuf::from);
-    let result = SuiteResult::measure(suite.name, |counts| suite.run(server.as_deref(), counts));
+    let result = Row::measure(suite.name, |counts| suite.run(server.as_deref(), counts));
     print!("{RESULT}{}", result.line());
     Ok(())
 }
@@ -126,23 +159,29 @@ fn limit() -> Result<usize, Failure> {
 fn job(suite: &Suite, xtask: &Path, server: Option<&Path>) -> Job {
     let mut words: Vec<OsString> = vec![xtask.into(), CHILD_TASK.into(), suite.name.into()];
     words.extend(server.map(OsString::from));
-    Job { name: suite.name, priority: suite.priority, after: suite.after, words }
+    Job { name: suite.name, priority: suite.priority, after: suite.after, words, log: log_of(suite.name) }
 }
 
-fn note(Finished { name, priority, status, output }: Finished, report: &mut Report) {
+fn log_of(suite: &str) -> PathBuf {
+    build_directory().join("logs").join(format!("{}.log", suite.replace(' ', "-")))
+}
+
+fn note(Finished { name, priority, status, output }: Finished, selection: &Selection<'_>, report: &mut Report) {
     if priority == Priority::Optional {
         return;
     }
     let (printed, result) = output.rsplit_once(RESULT).unwrap_or((&output, ""));
-    print!("{printed}");
-    match result.lines().next().and_then(SuiteResult::parse) {
-        Some(result) => report.add(result),
-        None => {
-            let failure =
-                status.map_or_else(|failure| failure, |status| format!("it ended without a result ({status})"));
-            report.run(name, |_| Ok(Err(failure)));
-        }
+    let mut row = result.lines().next().and_then(Row::parse).unwrap_or_else(|| {
+        let failure = status.map_or_else(|failure| failure, |status| format!("it ended without a result ({status})"));
+        Row::measure(name, |_| Ok(Err(failure)))
+    });
+    if row.has_failed() {
+        let hidden =
+            if setup::is_ci() || Report::goes_on() { 0 } else { printed.lines().count().saturating_sub(LOG_LINES) };
+        printed.lines().skip(hidden).for_each(|line| println!("  | {line}"));
+        row.explain(&selection.repeat(name), &log_of(name));
     }
+    report.add(row);
 }
 
 #[cfg(test)]
@@ -165,6 +204,23 @@ mod tests {
     }
 
     #[test]
+    fn the_two_tiers_have_every_suite_once() {
+        let [quick, rest, mut all] = [&[][..], &["--rest"], &["--all"]].map(|words| chosen(words).expect("understood"));
+        assert_eq!(quick, ["compile rust", "rust", "simulator sample", "conformance sample", "kill"]);
+        let mut both = [quick, rest].concat();
+        both.sort_unstable();
+        all.sort_unstable();
+        assert_eq!(both, all);
+        assert!(chosen(&["--all", "go"]).is_err());
+    }
+
+    #[test]
+    fn a_named_suite_includes_its_sample() {
+        assert_eq!(chosen(&["conformance"]), Ok(vec!["conformance sample", "conformance"]));
+        assert_eq!(chosen(&["simulator sample"]), Ok(vec!["simulator sample"]));
+    }
+
+    #[test]
     fn a_given_server_is_tested_without_compiling_the_checkout() {
         let names = chosen(&["--binary", "mainstay"]).expect("understood");
         assert!(names.contains(&"python") && names.contains(&"released"));
@@ -177,7 +233,11 @@ mod tests {
     fn a_child_that_dies_is_a_failure() {
         let mut report = Report::default();
         let status = Ok(ExitStatus::from_raw(9));
-        note(Finished { name: "go", priority: Priority::Normal, status, output: "3 passed\n".into() }, &mut report);
+        note(
+            Finished { name: "go", priority: Priority::Normal, status, output: "3 passed\n".into() },
+            &Selection::parse(&[]).expect("understood"),
+            &mut report,
+        );
         assert!(report.verdict(false).is_err_and(|sentence| sentence.contains("go: it ended without a result")));
     }
 }

@@ -34,7 +34,7 @@ fn compile(directory: &Path, flag: &str) -> Result<PathBuf, Failure> {
     let given = env::var("RUSTFLAGS").unwrap_or_default();
     let flags: Vec<&str> = given.split_whitespace().chain([flag]).collect();
     let words = ["build", "--release", "--package", "mainstay", "--bin", "mainstay", "--target", &host];
-    run(cargo::command(&words).env("CARGO_TARGET_DIR", directory).env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f")))?;
+    run(cargo::command(&words)?.env("CARGO_TARGET_DIR", directory).env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f")))?;
     Ok(directory.join(host).join("release/mainstay"))
 }
 

@@ -22,9 +22,10 @@ pub fn command(words: &[String]) -> Result<(), Failure> {
     for directory in [inputs.as_path(), "fuzz/corpus/frontend".as_ref()] {
         fs::create_dir_all(directory).map_err(|error| format!("{}: {error}", directory.display()))?;
     }
-    crate::fuzz(&["frontend".into(), "--write-seeds".into(), inputs.display().to_string()])?;
+    crate::fuzz(cargo::Profile::Dev, &["frontend".into(), "--write-seeds".into(), inputs.display().to_string()])?;
     let mut fuzz =
-        cargo::command(&["fuzz", "run", "frontend", "--dev", "--sanitizer", "none", "--features", "libfuzzer"]);
+        cargo::command(&["fuzz", "run", "frontend", "--dev", "--sanitizer", "none", "--features", "libfuzzer"])?;
+    fuzz.env("CARGO_PROFILE_DEV_OPT_LEVEL", "1");
     let others = std::env::var_os("PATH").unwrap_or_default();
     let path = std::env::join_paths([home.join("bin")].into_iter().chain(std::env::split_paths(&others)));
     fuzz.env("PATH", path.map_err(|error| error.to_string())?)

@@ -7,7 +7,7 @@ use std::process::Command;
 use std::{fs, io};
 
 use crate::report::{Missing, Outcome, Report};
-use crate::{Failure, cargo, run, setup, sim};
+use crate::{Failure, cargo, run, setup};
 
 /// The files of the first release, one path a line.
 const EXEMPT: &str = include_str!("../lint-exempt.txt");
@@ -32,11 +32,8 @@ const LINTERS: [Linter; 5] = [
 
 /// Runs the linters, which change no file.
 pub fn check(report: &mut Report) {
-    report.run("rustfmt", |_| {
-        let whole = cargo::cargo(&["fmt", "--all", "--check"]);
-        Ok(whole.and_then(|()| run(&mut sim::cargo(&["fmt", "--all", "--check"]))))
-    });
-    report.run("clippy", |_| Ok(run(&mut clippy()).and_then(|()| sim::clippy())));
+    report.run("rustfmt", |_| Ok(run(&mut cargo::without_rocksdb(&["fmt", "--all", "--check"]))));
+    report.run("clippy", |_| Ok(clippy()));
     for (name, endings, look) in LINTERS {
         report.run(name, |_| match new_files(endings) {
             Ok(files) if files.is_empty() => Ok(Ok(())),
@@ -46,9 +43,10 @@ pub fn check(report: &mut Report) {
     }
 }
 
-/// Looks at everything but the simulator. What it has seen once it does not look at again.
-pub fn clippy() -> Command {
-    cargo::command(&["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"])
+/// What it has seen once it does not look at again. "All targets" leaves out a test that runs only when it is named.
+pub fn clippy() -> Result<(), Failure> {
+    let lint = |targets| cargo::cargo(&["clippy", "--workspace", targets, "--", "-D", "warnings"]);
+    lint("--all-targets").and_then(|()| lint("--test=series"))
 }
 
 /// Files with one of these endings that the first release did not have.

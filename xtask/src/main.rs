@@ -1,16 +1,20 @@
-//! Automation: `cargo xtask demo | test | lint | ci | fix | tidy | bench | compare | guided | dist | released | sim | fuzz | cargo`. Without dependencies, so
+//! Automation: `cargo xtask demo | build | test | lint | ci | fix | tidy | bench | compare | guided | dist | released | sim | fuzz | cargo`. Without dependencies, so
 //! that it starts within seconds.
 
+mod artifacts;
 mod bounded;
 mod cargo;
 mod checkout;
+mod code_size;
 mod compare;
+mod counts;
 mod demo;
 mod dist;
 mod gate;
 mod guided;
 mod libfuzzer;
 mod lint;
+mod long;
 mod mutants;
 mod processes;
 mod progress;
@@ -18,6 +22,7 @@ mod released;
 mod report;
 mod restart;
 mod rocksdb;
+mod rust_tests;
 mod scheduler;
 mod server;
 mod setup;
@@ -28,15 +33,18 @@ mod tidy;
 use std::process::{Command, ExitCode};
 use std::time::Instant;
 
-use cargo::{cargo, server_binary};
+use cargo::{Profile, cargo};
 use report::{Missing, Report};
 
 /// Anything that stops a task, as the sentence to print.
 type Failure = String;
 
-const USAGE: &str = "usage: cargo xtask demo | test | lint | ci | fix | tidy | bench | compare | guided | dist | released | sim | fuzz | cargo
+const USAGE: &str = "usage: cargo xtask demo | build | test | lint | ci | fix | tidy | bench | compare | guided | dist | released | sim | fuzz | cargo
   demo   build a server, run one workflow on it, show its history
-  test   install what is missing, then run every suite, or those named behind it, side by side; XTASK_JOBS says how many at once.
+  build  build the development server, and print where it is
+  test   the quick tier: Rust tests, simulated clusters, a sample of conformance, SDK workers against a server that is killed.
+         --all installs what is missing and runs every suite; --rest those that the quick tier lacks; or name suites.
+         XTASK_JOBS says how many run at once.
          --binary FILE runs only those that test a built server, against that one; --sdk runs instead the programs of all SDKs:
          Python, Go, TypeScript, Java, and the examples; --long what takes hours: a cluster under every fault, 100 failovers
   lint   format and linters: Rust as a whole, other languages' new files
@@ -52,13 +60,16 @@ const USAGE: &str = "usage: cargo xtask demo | test | lint | ci | fix | tidy | b
          production-mutants [NAME…] [--cpu-seconds 120] [--jobs N] [--first-seed N] plays seeds until each
          mutant of sim/mutants is found, and fails below 90 %; with --check it only sees that they compile
   fuzz   fuzz every parser of bytes from outside: cargo xtask fuzz [TARGET…] [--seconds N]; --libfuzzer [SECONDS] is coverage-guided
-  cargo  any command of cargo's with this project's build cache: cargo xtask cargo test -p mainstay-engine";
+  cargo  any command of cargo's with this project's build cache: cargo xtask cargo test --workspace --test all golden";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let (task, rest) = arguments.split_first().map_or(("", &[][..]), |(task, rest)| (task.as_str(), rest));
     let done = match task {
         "demo" => setup::prepare().and_then(|()| demo::demo()),
+        "build" => setup::prepare()
+            .and_then(|()| cargo::build_server(Profile::Dev))
+            .map(|server| println!("{}", server.display())),
         "bench" => setup::prepare().and_then(|()| demo::bench()),
         "compare" => setup::prepare().and_then(|()| compare::compare(rest)),
         "test" => setup::prepare().and_then(|()| test(rest)),
@@ -72,7 +83,7 @@ fn main() -> ExitCode {
             .and_then(|()| released::server(&released::LATEST).unwrap_or_else(|Missing(reason)| Err(reason)).map(drop)),
         "sim" => sim::command(),
         "fuzz" if rest.first().is_some_and(|word| word == "--libfuzzer") => libfuzzer::command(&rest[1..]),
-        "fuzz" => fuzz(rest),
+        "fuzz" => fuzz(Profile::Optimised, rest),
         "tidy" => tidy::check(),
         "cargo" => setup::prepare().and_then(|()| cargo::pass_on(rest)),
         _ => {
@@ -92,7 +103,7 @@ fn main() -> ExitCode {
 fn test(words: &[String]) -> Result<(), Failure> {
     let mut report = Report::begin();
     match words.first().map(String::as_str) {
-        Some("--long") => return suites::long(),
+        Some("--long") => return long::run_all(),
         Some("--sdk") => suites::sdk(&mut report)?,
         _ => gate::test(words, &mut report)?,
     }
@@ -105,22 +116,17 @@ fn lint() -> Result<(), Failure> {
     report.close()
 }
 
-fn fuzz(arguments: &[String]) -> Result<(), Failure> {
-    build_fuzzer()?;
-    run(Command::new(server_binary(false).with_file_name("mainstay-fuzz")).args(arguments))
-}
-
-fn build_fuzzer() -> Result<(), Failure> {
-    cargo(&["build", "--package", "mainstay-fuzz"])
+fn fuzz(profile: Profile, arguments: &[String]) -> Result<(), Failure> {
+    run(Command::new(cargo::build("mainstay-fuzz", profile)?).args(arguments))
 }
 
 fn ci(words: &[String]) -> Result<(), Failure> {
     let mut report = Report::begin();
     lint::check(&mut report);
     report.run("documentation", |_| Ok(docs()));
-    gate::test(&[], &mut report)?;
+    gate::test(&["--all".into()], &mut report)?;
     if words.iter().any(|word| word == "--long") {
-        report.run("fuzz, a minute a target", |_| Ok(fuzz(&["--seconds".into(), "60".into()])));
+        report.run("fuzz, a minute a target", |_| Ok(fuzz(Profile::Optimised, &["--seconds".into(), "60".into()])));
     }
     report.run("300 seeds of swarm", |_| Ok(sim::gate()));
     report.close()
@@ -128,8 +134,15 @@ fn ci(words: &[String]) -> Result<(), Failure> {
 
 /// The documentation of our own crates, private items included; what is generated has Temporal's comments and is left out.
 fn docs() -> Result<(), Failure> {
-    let arguments = ["doc", "--workspace", "--exclude", "mainstay-api", "--no-deps", "--document-private-items"];
-    run(cargo::command(&arguments).env("RUSTDOCFLAGS", "-D warnings"))
+    let arguments = [
+        "doc",
+        "--workspace",
+        "--exclude=mainstay-api",
+        "--exclude=mainstay-sim*",
+        "--no-deps",
+        "--document-private-items",
+    ];
+    run(cargo::command(&arguments)?.env("RUSTDOCFLAGS", "-D warnings"))
 }
 
 fn fix() -> Result<(), Failure> {

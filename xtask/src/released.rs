@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{fs, io};
 
-use crate::cargo::{first_build, server_binary};
+use crate::cargo::{Profile, first_build};
 use crate::report::Missing;
 use crate::{Failure, rocksdb, run, setup};
 
@@ -18,11 +18,15 @@ pub struct Release {
 }
 
 /// Feature level 1.
-pub const FIRST: Release =
+const FIRST: Release =
     Release { version: "0.1.0", commit: "b00438e7df8bf78a97edc13e2678f46b67d0dbc6", package: "mainstay-server" };
 /// Feature level 2.
-pub const LATEST: Release =
+const SECOND: Release =
     Release { version: "0.1.1", commit: "491048c2bca25f2c10fa698dd23b23350b0ac141", package: "mainstay" };
+/// Feature level 3.
+pub const LATEST: Release =
+    Release { version: "0.1.2", commit: "1ea8f0be1f37d5564089e27d655408c282e4a8c3", package: "mainstay" };
+pub const ALL: [Release; 3] = [FIRST, SECOND, LATEST];
 
 /// About how much longer its build takes than that of RocksDB: eight processor minutes, most of them one after the other.
 const TO_ROCKSDB: f64 = 1.8;
@@ -75,21 +79,19 @@ fn build(release: &Release, directory: &Path, binary: &Path) -> Result<(), Failu
     clean().map_err(failed)?;
     unpack(release, directory, &source)?;
     adopt_profiles(&source).map_err(failed)?;
-    if let Some(today) = server_binary(false).parent() {
-        // What cannot be shared is compiled.
-        let _ = share_libraries(today, &target.join("debug"));
-    }
+    // What cannot be shared is compiled.
+    let _ = share_libraries(&Profile::Dev.directory(), &target.join("debug"));
     let mut cargo = Command::new("cargo");
     cargo.args(["build", "--locked", "--package", release.package, "--bin", "mainstay"]);
     cargo.current_dir(&source).env("CARGO_TARGET_DIR", &target);
     // It is built once, so the state of incremental compilation would only cost time.
     cargo.env("CARGO_INCREMENTAL", "0");
-    rocksdb::link_into(&mut cargo);
+    rocksdb::link_into(&mut cargo)?;
     first_build(
         &mut cargo,
         "compiling the server of an earlier release, once for this machine",
         "released",
-        TO_ROCKSDB,
+        Some(TO_ROCKSDB),
     )?;
     let built = target.join("debug/mainstay");
     // Two thirds of the file are for debuggers.
@@ -106,8 +108,9 @@ fn unpack(release: &Release, directory: &Path, source: &Path) -> Result<(), Fail
     fs::remove_file(&archive).map_err(|error| format!("{}: {error}", archive.display()))
 }
 
-/// Today's profiles take the place of the release's: a library that is compiled in another way is another library.
+/// Today's profiles and flags take the place of the release's: a library that is compiled in another way is another library.
 fn adopt_profiles(source: &Path) -> io::Result<()> {
+    fs::copy(".cargo/config.toml", source.join(".cargo/config.toml"))?;
     let manifest = source.join("Cargo.toml");
     let (old, new) = (fs::read_to_string(&manifest)?, fs::read_to_string("Cargo.toml")?);
     fs::write(manifest, with_profiles_of(&old, &new))

@@ -1,120 +1,17 @@
 //! What ran, how it ended and how long it took: a table at the end of every gate.
 
 use std::fmt::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 use std::{env, fs};
 
-use crate::{Failure, processes};
+use crate::counts::{Counts, Remark};
+use crate::{Failure, processes, setup};
 
 /// Names a file that keeps the rows, so that the last of several tasks shows the table of all.
 const KEPT_IN: &str = "XTASK_REPORT";
 /// Begins the line of that file with the seconds that the tasks took.
 const ELAPSED: &str = "elapsed\t";
-
-/// What a suite counted, read off what it prints.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
-    passed: u64,
-    failed: u64,
-    skipped: u64,
-    /// Which tests were skipped and which failed, as the suite says it.
-    remarks: Vec<Remark>,
-}
-
-/// What a suite says of one of its tests.
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Remark {
-    Skipped(String),
-    Failed(String),
-}
-
-impl Remark {
-    /// How the test ended, and its name or the reason.
-    fn parts(&self) -> (&'static str, &str) {
-        match self {
-            Self::Skipped(text) => ("skipped", text),
-            Self::Failed(text) => ("failed", text),
-        }
-    }
-
-    /// The opposite of [`Self::parts`].
-    fn of(ended: &str, text: &str) -> Option<Self> {
-        match ended {
-            "skipped" => Some(Self::Skipped(text.to_owned())),
-            "failed" => Some(Self::Failed(text.to_owned())),
-            _ => None,
-        }
-    }
-}
-
-impl Counts {
-    /// Adds what a line of cargo, pytest, go, node or one of our own programs says of results; other lines say nothing.
-    pub fn read(&mut self, line: &str) {
-        let line = line.trim_end();
-        if let Some(result) = line.strip_prefix("test result: ") {
-            // "ok. 12 passed; 0 failed; 1 ignored; …"
-            self.add_words(result.split_once(". ").map_or(result, |(_, counts)| counts));
-        } else if let Some(name) = line.strip_prefix("--- ") {
-            match name.split(':').next() {
-                Some("PASS") => self.passed += 1,
-                Some("FAIL") => {
-                    self.failed += 1;
-                    self.remarks.push(Remark::Failed(name.trim_start_matches("FAIL: ").to_owned()));
-                }
-                Some("SKIP") => self.skipped += 1,
-                _ => {}
-            }
-        } else if let Some(count) = line.strip_prefix("ℹ ").or_else(|| line.strip_prefix("# ")) {
-            self.add_of_node(count);
-        } else if let Some(reason) = line.strip_prefix("SKIPPED ") {
-            self.remarks.push(Remark::Skipped(reason.to_owned()));
-        } else if let Some(test) = line.strip_prefix("FAILED ").or_else(|| line.strip_prefix("ERROR ")) {
-            self.remarks.push(Remark::Failed(test.to_owned()));
-        } else if let Some(test) = line.strip_prefix("test ") {
-            match test.split_once(" ... ") {
-                Some((name, "FAILED")) => self.remarks.push(Remark::Failed(name.to_owned())),
-                Some((_, ended)) if ended.starts_with("ignored") => self.remarks.push(Remark::Skipped(test.to_owned())),
-                _ => {}
-            }
-        } else if line.trim_start_matches(['=', ' ']).starts_with(|c: char| c.is_ascii_digit()) {
-            // Pytest's "1 failed, 33 passed, 2 skipped in 12.34s", and our own "33 passed, 0 failed".
-            self.add_words(line.trim_matches(['=', ' ']).split(" in ").next().unwrap_or_default());
-        }
-    }
-
-    /// Says why tests were skipped, where their runner does not.
-    pub fn explain_skipped(&mut self, reason: &str) {
-        if self.skipped > 0 && !self.remarks.iter().any(|remark| matches!(remark, Remark::Skipped(_))) {
-            self.remarks.push(Remark::Skipped(reason.to_owned()));
-        }
-    }
-
-    fn add_words(&mut self, text: &str) {
-        for part in text.split([',', ';']) {
-            let mut words = part.split_whitespace();
-            let (Some(Ok(count)), Some(what)) = (words.next().map(str::parse::<u64>), words.next()) else { continue };
-            match what {
-                "passed" => self.passed += count,
-                "failed" | "error" | "errors" => self.failed += count,
-                "skipped" | "ignored" => self.skipped += count,
-                _ => {}
-            }
-        }
-    }
-
-    fn add_of_node(&mut self, text: &str) {
-        let Some((what, Ok(count))) = text.split_once(' ').map(|(what, count)| (what, count.parse::<u64>())) else {
-            return;
-        };
-        match what {
-            "pass" => self.passed += count,
-            "fail" => self.failed += count,
-            "skipped" => self.skipped += count,
-            _ => {}
-        }
-    }
-}
 
 /// Why a suite does not run at all.
 pub struct Missing(pub String);
@@ -122,8 +19,9 @@ pub struct Missing(pub String);
 /// How a suite ended, if it ran.
 pub type Outcome = Result<Result<(), Failure>, Missing>;
 
+/// How a suite ended.
 #[derive(Debug, PartialEq, Eq)]
-struct Row {
+pub struct Row {
     suite: String,
     counts: Counts,
     /// The suite as a whole: a tool that it needs is missing.
@@ -132,54 +30,12 @@ struct Row {
     cpu_seconds: Option<u64>,
 }
 
-/// A suite's row, and why it failed if it did.
-#[derive(Debug, PartialEq, Eq)]
-pub struct SuiteResult {
-    row: Row,
-    failure: Option<Failure>,
-}
-
-impl SuiteResult {
-    /// Runs a suite. One that counts nothing is a check, and counts as one test.
-    pub fn measure(suite: &str, work: impl FnOnce(&mut Counts) -> Outcome) -> Self {
-        eprintln!("\nxtask: ── {suite} ──");
-        let (began, cpu_before) = (Instant::now(), processes::cpu_seconds());
-        let (mut counts, mut is_missing, mut failure) = (Counts::default(), false, None);
-        match work(&mut counts) {
-            Ok(Ok(())) if counts == Counts::default() => counts.passed = 1,
-            Ok(Ok(())) => {}
-            Ok(Err(sentence)) => {
-                eprintln!("xtask: {suite}: {sentence}");
-                failure = Some(format!("{suite}: {sentence}"));
-                // It may have ended without a word, or after all tests had passed.
-                counts.failed = counts.failed.max(1);
-            }
-            Err(Missing(reason)) => {
-                eprintln!("xtask: SKIPPED {suite}: {reason}");
-                is_missing = true;
-                counts.skipped = 1;
-                counts.remarks = vec![Remark::Skipped(reason)];
-            }
-        }
-        let seconds = began.elapsed().as_secs();
-        let cpu_seconds = processes::cpu_seconds().zip(cpu_before).map(|(now, before)| now.saturating_sub(before));
-        Self { row: Row { suite: suite.to_owned(), counts, is_missing, seconds, cpu_seconds }, failure }
-    }
-
-    /// One line, for another process.
-    pub fn line(&self) -> String {
-        format!("{}\t{}", self.failure.as_deref().unwrap_or_default().replace(['\t', '\n'], " "), self.row.line())
-    }
-
-    pub fn parse(line: &str) -> Option<Self> {
-        let (failure, row) = line.split_once('\t')?;
-        Some(Self { row: Row::parse(row)?, failure: (!failure.is_empty()).then(|| failure.to_owned()) })
-    }
-}
-
 pub struct Report {
     rows: Vec<Row>,
-    failures: Vec<Failure>,
+    /// The command of this task, for failures that have no narrower one.
+    task: String,
+    /// What other tiers have, if this task runs only some suites.
+    footnote: String,
     began: Instant,
     /// What the tasks before this one took.
     earlier_seconds: u64,
@@ -187,7 +43,9 @@ pub struct Report {
 
 impl Default for Report {
     fn default() -> Self {
-        Self { rows: Vec::new(), failures: Vec::new(), began: Instant::now(), earlier_seconds: 0 }
+        let task =
+            format!("cargo xtask {}", env::args().skip(1).map(|word| quoted(&word)).collect::<Vec<_>>().join(" "));
+        Self { rows: Vec::new(), task, footnote: String::new(), began: Instant::now(), earlier_seconds: 0 }
     }
 }
 
@@ -219,12 +77,23 @@ impl Report {
 
     /// Runs a suite, and notes how it ends.
     pub fn run(&mut self, suite: &str, work: impl FnOnce(&mut Counts) -> Outcome) {
-        self.add(SuiteResult::measure(suite, work));
+        self.add(Row::measure(suite, work));
     }
 
-    pub fn add(&mut self, SuiteResult { row, failure }: SuiteResult) {
+    /// Notes a result, and shows it at once.
+    pub fn add(&mut self, mut row: Row) {
+        row.counts.repeat_with(|_| self.task.clone());
+        let Counts { passed, failed, .. } = row.counts;
+        match (row.is_missing, failed) {
+            (true, _) => println!("skipped  {}", row.suite),
+            (_, 0) => println!("ok       {} ({passed})", row.suite),
+            _ => println!("FAILED   {} ({failed} of {})", row.suite, passed + failed),
+        }
         self.rows.push(row);
-        self.failures.extend(failure);
+    }
+
+    pub fn set_footnote(&mut self, line: &str) {
+        self.footnote = format!("{line}\n");
     }
 
     /// Prints the table. In continuous integration a suite that lacks a tool is a failure: nobody would notice otherwise.
@@ -233,19 +102,23 @@ impl Report {
             fs::write(&path, self.kept()).map_err(|error| format!("{}: {error}", path.display()))?;
         }
         println!("\n{}", self.table());
-        self.verdict(env::var("CI").is_ok_and(|value| !value.is_empty() && value != "false"))
+        self.verdict(setup::is_ci())
     }
 
-    /// A failure that names the suites that failed, if any did.
-    pub fn verdict(mut self, is_strict: bool) -> Result<(), Failure> {
-        if is_strict {
-            for row in self.rows.iter().filter(|row| row.is_missing) {
-                let reasons =
-                    row.counts.remarks.iter().map(|remark| format!("{}: skipped: {}", row.suite, remark.parts().1));
-                self.failures.extend(reasons);
+    /// A failure that lists what failed, also in earlier tasks, with commands and logs.
+    pub fn verdict(&self, is_strict: bool) -> Result<(), Failure> {
+        let mut text = String::new();
+        for Row { suite, counts, is_missing, .. } in &self.rows {
+            for remark in &counts.remarks {
+                let (label, what) = remark.parts();
+                let _ = match remark {
+                    Remark::Skipped(_) if !(is_strict && *is_missing) => Ok(()),
+                    Remark::Skipped(_) | Remark::Failed(_) => write!(text, "\n{label} in {suite}: {what}"),
+                    Remark::Repeat(_) | Remark::Log(_) => write!(text, "\n  {label}: {what}"),
+                };
             }
         }
-        if self.failures.is_empty() { Ok(()) } else { Err(format!("failed:\n  {}", self.failures.join("\n  "))) }
+        if text.is_empty() { Ok(()) } else { Err(format!("not all suites passed{text}")) }
     }
 
     fn table(&self) -> String {
@@ -256,11 +129,13 @@ impl Report {
             let cpu = cpu_seconds.map_or("-".into(), |cpu| cpu.to_string());
             let _ = writeln!(text, "{suite:widest$}  {passed:6}  {failed:6}  {skipped:7}  {seconds:7}  {cpu:>11}");
         }
-        for Row { suite, counts, .. } in &self.rows {
+        // The reasons of single tests are in the logs.
+        for Row { suite, counts, .. } in self.rows.iter().filter(|row| row.is_missing) {
             for (ended, what) in counts.remarks.iter().map(Remark::parts) {
                 let _ = writeln!(text, "{ended} in {suite}: {what}");
             }
         }
+        text += &self.footnote;
         let sum = |of: fn(&Counts) -> u64| self.rows.iter().map(|row| of(&row.counts)).sum::<u64>();
         let minutes = |seconds: u64| format!("{} min {:02} s", seconds / 60, seconds % 60);
         let cpu: Option<u64> = self.rows.iter().map(|row| row.cpu_seconds).sum();
@@ -273,8 +148,45 @@ impl Report {
 }
 
 impl Row {
+    /// Runs a suite. One that counts nothing is a check, and counts as one test.
+    pub fn measure(suite: &str, work: impl FnOnce(&mut Counts) -> Outcome) -> Self {
+        let (began, cpu_before) = (Instant::now(), processes::cpu_seconds());
+        let (mut counts, mut is_missing) = (Counts::default(), false);
+        match work(&mut counts) {
+            Ok(Ok(())) if counts == Counts::default() => counts.passed = 1,
+            // The exit code decides: a line of a log may look like a failed test.
+            Ok(Ok(())) => counts.remarks.retain(|remark| matches!(remark, Remark::Skipped(_))),
+            Ok(Err(sentence)) => {
+                eprintln!("xtask: {suite}: {sentence}");
+                // It may have ended without a word, or after all tests had passed.
+                counts.failed = counts.failed.max(1);
+                if !counts.remarks.iter().any(|remark| matches!(remark, Remark::Failed(_))) {
+                    counts.remarks.push(Remark::Failed(sentence));
+                }
+            }
+            Err(Missing(reason)) => {
+                is_missing = true;
+                counts.skipped = 1;
+                counts.remarks = vec![Remark::Skipped(reason)];
+            }
+        }
+        let seconds = began.elapsed().as_secs();
+        let cpu_seconds = processes::cpu_seconds().zip(cpu_before).map(|(now, before)| now.saturating_sub(before));
+        Self { suite: suite.to_owned(), counts, is_missing, seconds, cpu_seconds }
+    }
+
+    pub fn has_failed(&self) -> bool {
+        self.counts.failed > 0
+    }
+
+    /// Says how a suite that failed is run again, and where its output is.
+    pub fn explain(&mut self, command: &str, log: &Path) {
+        self.counts.repeat_with(|_| command.to_owned());
+        self.counts.remarks.push(Remark::Log(log.display().to_string()));
+    }
+
     /// One line; tabs and line ends of remarks become spaces.
-    fn line(&self) -> String {
+    pub fn line(&self) -> String {
         let Counts { passed, failed, skipped, remarks } = &self.counts;
         let Self { suite, seconds, is_missing, .. } = self;
         let cpu = self.cpu_seconds.map(|cpu| cpu.to_string()).unwrap_or_default();
@@ -284,7 +196,7 @@ impl Row {
         format!("{head}{}\n", remarks.collect::<String>())
     }
 
-    fn parse(line: &str) -> Option<Self> {
+    pub fn parse(line: &str) -> Option<Self> {
         let mut parts = line.split('\t');
         let suite = parts.next()?.to_owned();
         let mut number = || parts.next()?.parse::<u64>().ok();
@@ -298,6 +210,12 @@ impl Row {
     }
 }
 
+/// A word as a shell reads it.
+pub fn quoted(word: &str) -> String {
+    let is_plain = !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:=".contains(c));
+    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+}
+
 fn kept_in() -> Option<PathBuf> {
     env::var_os(KEPT_IN).map(PathBuf::from)
 }
@@ -306,32 +224,8 @@ fn kept_in() -> Option<PathBuf> {
 mod tests {
     use super::*;
 
-    fn counts(lines: &[&str]) -> (u64, u64, u64) {
-        let mut counts = Counts::default();
-        lines.iter().for_each(|line| counts.read(line));
-        (counts.passed, counts.failed, counts.skipped)
-    }
-
     #[test]
-    fn results_are_read_off_every_runner() {
-        let cargo = "test result: ok. 12 passed; 1 failed; 2 ignored; 0 measured; 3 filtered out; finished in 0.01s";
-        assert_eq!(counts(&[cargo, cargo]), (24, 2, 4));
-        assert_eq!(counts(&["..F.s", "1 failed, 33 passed, 2 skipped in 12.34s"]), (33, 1, 2));
-        assert_eq!(counts(&["==== 33 passed in 80.00s (0:01:20) ===="]), (33, 0, 0));
-        assert_eq!(
-            counts(&["=== RUN   TestA", "--- PASS: TestA (0.1s)", "    --- PASS: TestA/b (0.0s)", "--- SKIP: B"]),
-            (1, 0, 1)
-        );
-        let mut skipping = Counts::default();
-        skipping.read("test seam::cost ... ignored, prints a figure");
-        skipping.explain_skipped("another reason");
-        assert_eq!(skipping.remarks, [Remark::Skipped("seam::cost ... ignored, prints a figure".into())]);
-        assert_eq!(counts(&["ℹ tests 4", "ℹ pass 3", "ℹ fail 1", "ℹ skipped 0"]), (3, 1, 0));
-        assert_eq!(counts(&["958 passed, 0 failed, 24 excused", "3 nodes passed by"]), (958, 0, 0));
-    }
-
-    #[test]
-    fn the_table_names_what_failed() {
+    fn the_verdict_names_what_failed() {
         let mut report = Report::default();
         report.run("all", |counts| {
             for line in
@@ -341,9 +235,31 @@ mod tests {
             }
             Ok(Err("it failed".into()))
         });
-        let table = report.table();
-        let named: Vec<&str> = table.lines().filter_map(|line| line.strip_prefix("failed in all: ")).collect();
+        let verdict = report.verdict(false).expect_err("it failed");
+        let named: Vec<&str> = verdict.lines().filter_map(|line| line.strip_prefix("failed in all: ")).collect();
         assert_eq!(named, ["a::b", "TestC (0.10s)", "d.py::test_e - assert 1 == 2", "f.py"]);
+    }
+
+    #[test]
+    fn failures_of_an_earlier_task_come_last_with_command_and_log() {
+        let mut row = Row::measure("python", |counts| {
+            ["SKIPPED [1] no root", "FAILED a.py::b[it's]"].iter().for_each(|line| counts.read(line));
+            counts.repeat_with(|test| format!("pytest {}", quoted(test)));
+            counts.read("FAILED c");
+            Ok(Err("it failed".into()))
+        });
+        row.explain("cargo xtask test python", Path::new("python.log"));
+        let later = Report::resume(&row.line());
+        assert!(!later.table().contains("no root"));
+        let expected = [
+            "not all suites passed",
+            "failed in python: a.py::b[it's]",
+            r"  repeat: pytest 'a.py::b[it'\''s]'",
+            "failed in python: c",
+            "  repeat: cargo xtask test python",
+            "  log: python.log",
+        ];
+        assert_eq!(later.verdict(true), Err(expected.join("\n")));
     }
 
     #[test]
@@ -374,8 +290,8 @@ mod tests {
     #[test]
     fn a_result_survives_between_processes() {
         for ended in [Ok(()), Err("it failed".to_owned())] {
-            let result = SuiteResult::measure("go", |_| Ok(ended));
-            assert_eq!(SuiteResult::parse(result.line().trim_end()), Some(result));
+            let result = Row::measure("go", |_| Ok(ended));
+            assert_eq!(Row::parse(result.line().trim_end()), Some(result));
         }
     }
 

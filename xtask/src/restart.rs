@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use crate::Failure;
 use crate::bounded::run;
-use crate::cargo::build_server;
+use crate::cargo::{Profile, build_server};
 use crate::server::Server;
 
 const CLOSED: &str = "100000";
@@ -25,7 +25,7 @@ pub fn bench(sizes: &[String]) -> Result<(), Failure> {
     let closed = sizes.first().map_or(CLOSED, String::as_str);
     let open = sizes.get(1).map_or(OPEN, String::as_str);
     // The development build will do: a start is the work of the database, which is optimised in it too.
-    let binary = build_server(false)?;
+    let binary = build_server(Profile::Optimised)?;
     let mut server = Server::start(&binary)?;
     fill(&binary, &server, closed, open)?;
     for _ in 0..RESTARTS {

@@ -14,6 +14,7 @@ use std::time::Duration;
 use std::{env, fs, thread};
 
 use crate::progress::{self, Progress};
+use crate::scheduler::WARNING;
 use crate::{Failure, setup};
 
 /// What `librocksdb-sys` reads: where the library is, and that it is to be linked into the binary.
@@ -25,6 +26,7 @@ const DEV_COMMANDS: [&str; 14] =
 const BYTES_FOR_ONE: u64 = 2_500_000_000;
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
 
+const WITH_ZSTD: &str = "-DZSTD=1";
 /// The flags of the crate's own build for x86-64 Linux, and the processor's instructions for checksums, which that leaves out.
 const FLAGS: [&str; 25] = [
     "-std=c++20",
@@ -38,7 +40,7 @@ const FLAGS: [&str; 25] = [
     "-mpclmul",
     "-DNDEBUG=1",
     "-DLZ4=1",
-    "-DZSTD=1",
+    WITH_ZSTD,
     "-DHAVE_ALIGNED_NEW",
     "-DHAVE_UINT128_EXTENSION",
     "-DOS_LINUX",
@@ -93,7 +95,7 @@ const UNUSED: [&str; 30] = [
 /// Which of the two libraries a command of cargo's gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Profile {
-    /// `-O1` like the Rust code around it, and without [`UNUSED`].
+    /// `-Og`, which compiles even faster than `-O0`, and without [`UNUSED`].
     Dev,
     /// `-O2` and complete.
     Release,
@@ -105,14 +107,15 @@ impl Profile {
         let arguments = cargo.get_args().map(|argument| argument.to_string_lossy());
         let arguments: Vec<_> = arguments.take_while(|argument| argument != "--").collect();
         let defaults_to_dev = arguments.first().is_some_and(|name| DEV_COMMANDS.contains(&name.as_ref()));
-        let names_another =
-            arguments.iter().any(|flag| flag == "--release" || flag == "-r" || flag.starts_with("--profile"));
+        let names_another = arguments.iter().any(|flag| {
+            flag == "--release" || flag == "-r" || flag.starts_with("--profile") && flag != crate::cargo::OPTIMISED
+        });
         if defaults_to_dev && !names_another { Self::Dev } else { Self::Release }
     }
 
     fn optimisation(self) -> &'static str {
         match self {
-            Self::Dev => "-O1",
+            Self::Dev => "-Og",
             Self::Release => "-O2",
         }
     }
@@ -142,17 +145,28 @@ impl Profile {
 }
 
 /// Tells cargo to link the library, and builds it first if it is missing.
-pub fn link_into(cargo: &mut Command) {
+pub fn link_into(cargo: &mut Command) -> Result<(), Failure> {
     let is_chosen = |name: &str| env::var_os(name).is_some();
     if is_chosen(VARIABLES[0]) || is_chosen("ROCKSDB_COMPILE") {
-        return;
+        return Ok(());
     }
     match library(cargo.get_current_dir().unwrap_or(Path::new(".")), Profile::of(cargo)) {
         Ok(directory) => {
             cargo.env(VARIABLES[0], directory).env(VARIABLES[1], "1");
+            Ok(())
         }
-        Err(reason) => eprintln!("xtask: cargo builds RocksDB file by file, which can take an hour: {reason}"),
+        Err(reason) => fall_back(&reason, setup::is_ci()),
     }
+}
+
+/// Nobody reads the warnings of continuous integration.
+fn fall_back(reason: &str, is_ci: bool) -> Result<(), Failure> {
+    const SLOW: &str = "RocksDB file by file, which can take an hour";
+    if is_ci {
+        return Err(format!("{reason}; set ROCKSDB_COMPILE=1 to let cargo build {SLOW}"));
+    }
+    eprintln!("{WARNING}cargo builds {SLOW}: {reason}");
+    Ok(())
 }
 
 /// The directory with `librocksdb.a` for what a workspace has in its lock file.
@@ -181,7 +195,8 @@ fn library(workspace: &Path, profile: Profile) -> Result<PathBuf, Failure> {
 struct Sources {
     rocksdb: PathBuf,
     lz4: PathBuf,
-    zstd: PathBuf,
+    /// The first two releases have none.
+    zstd: Option<PathBuf>,
     profile: Profile,
 }
 
@@ -190,9 +205,16 @@ impl Sources {
         let asked = ["metadata", "--format-version", "1", "--locked", "--filter-platform", "x86_64-unknown-linux-gnu"];
         let answer = Command::new("cargo").args(asked).current_dir(workspace).stderr(Stdio::inherit()).output();
         let answer = answer.map_err(|error| format!("cargo did not start: {error}"))?;
-        let text = String::from_utf8_lossy(&answer.stdout);
-        let of = |package: &str| directory_of(&text, package).ok_or(format!("cargo does not know {package}"));
-        Ok(Self { rocksdb: of("librocksdb-sys")?, lz4: of("lz4-sys")?, zstd: of("zstd-sys")?, profile })
+        Self::of_metadata(&String::from_utf8_lossy(&answer.stdout), profile)
+    }
+
+    fn of_metadata(text: &str, profile: Profile) -> Result<Self, Failure> {
+        let of = |package: &str| directory_of(text, package).ok_or(format!("cargo does not know {package}"));
+        Ok(Self { rocksdb: of("librocksdb-sys")?, lz4: of("lz4-sys")?, zstd: of("zstd-sys").ok(), profile })
+    }
+
+    fn flags(&self) -> Vec<&'static str> {
+        FLAGS.into_iter().filter(|flag| self.zstd.is_some() || *flag != WITH_ZSTD).collect()
     }
 
     /// Another version, compiler or flag is another library.
@@ -200,7 +222,7 @@ impl Sources {
         let version = Command::new(compiler).arg("--version").output();
         let version = version.map_err(|error| format!("there is no C++ compiler `{compiler}`: {error}"))?.stdout;
         let mut hasher = DefaultHasher::new();
-        (&version, FLAGS, self.profile.files_in_one(), self.profile.optimisation(), self.profile.omitted())
+        (&version, self.flags(), self.profile.files_in_one(), self.profile.optimisation(), self.profile.omitted())
             .hash(&mut hasher);
         let name = self.rocksdb.file_name().unwrap_or_default().to_string_lossy().into_owned();
         Ok(format!("{name}-{:016x}", hasher.finish()))
@@ -295,9 +317,11 @@ fn compile(sources: &Sources, compiler: &str, file: &Path) -> Result<(), Failure
     let mut command = Command::new(compiler);
     command
         .arg(sources.profile.optimisation())
-        .args(FLAGS)
+        .args(sources.flags())
+        // GCC collects no garbage below a gigabyte, which saves a tenth of its time. Clang ignores it.
+        .args(["-pipe", "--param=ggc-min-heapsize=1000000"])
         .arg(format!("-I{}", sources.lz4.join("liblz4/lib").display()))
-        .arg(format!("-I{}", sources.zstd.join("zstd/lib").display()));
+        .args(sources.zstd.iter().map(|zstd| format!("-I{}", zstd.join("zstd/lib").display())));
     command.arg("-c").arg(file).arg("-o").arg(file.with_extension("o")).current_dir(&sources.rocksdb);
     let output = command.output().map_err(|error| format!("{compiler} did not start: {error}"))?;
     if output.status.success() {
@@ -331,6 +355,22 @@ mod tests {
     }
 
     #[test]
+    fn a_release_without_zstd_gets_a_library_without_it() {
+        let metadata =
+            r#""manifest_path":"/c/librocksdb-sys-0.19.0/Cargo.toml","manifest_path":"/c/lz4-sys-1.1/Cargo.toml""#;
+        let with_zstd = format!(r#"{metadata},"manifest_path":"/c/zstd-sys-2.0/Cargo.toml""#);
+        let [old, new] = [metadata, &with_zstd].map(|text| Sources::of_metadata(text, Profile::Dev).expect("found"));
+        assert!(!old.flags().contains(&WITH_ZSTD) && new.flags().contains(&WITH_ZSTD));
+        assert_ne!(old.key("c++"), new.key("c++"));
+    }
+
+    #[test]
+    fn the_slow_build_is_an_error_in_continuous_integration() {
+        assert_eq!(fall_back("no compiler", false), Ok(()));
+        assert!(fall_back("no compiler", true).is_err_and(|text| text.starts_with("no compiler; set ROCKSDB_COMPILE")));
+    }
+
+    #[test]
     fn only_development_builds_get_the_cheaper_library() {
         let profile = |line: &str| Profile::of(Command::new("cargo").args(line.split(' ')));
         for line in ["build --package mainstay", "test --workspace", "run --bin x -- --release"] {
@@ -344,8 +384,7 @@ mod tests {
 
     #[test]
     fn what_does_not_compile_is_named() {
-        let sources =
-            Sources { rocksdb: env::temp_dir(), lz4: env::temp_dir(), zstd: env::temp_dir(), profile: Profile::Dev };
+        let sources = Sources { rocksdb: env::temp_dir(), lz4: env::temp_dir(), zstd: None, profile: Profile::Dev };
         let file = env::temp_dir().join(format!("mainstay-joined-{}.cc", std::process::id()));
         fs::write(&file, "int broken(").expect("a file");
         let sentence = compile(&sources, "c++", &file).expect_err("broken");

@@ -3,15 +3,17 @@
 //! for each.
 
 use std::fs::File;
-use std::io::{IsTerminal, Read, Seek, stderr};
+use std::io::{IsTerminal, Read, stderr};
+use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
 use std::time::Duration;
 
 use crate::progress::Progress;
 use crate::{Failure, processes};
 
+/// Begins a line of a job that is shown at once, while the rest goes only to its log.
+pub const WARNING: &str = "xtask: warning: ";
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
 /// How a job shares the CPU with the others.
@@ -32,6 +34,8 @@ pub struct Job {
     pub after: &'static [&'static str],
     /// The program and its arguments.
     pub words: Vec<std::ffi::OsString>,
+    /// The file that gets its output.
+    pub log: PathBuf,
 }
 
 /// A job that has ended.
@@ -69,9 +73,7 @@ impl Scheduler {
             self.collect();
             self.start_ready();
             for job in self.finished.drain(..) {
-                if stderr().is_terminal() {
-                    eprint!("\r\x1b[K");
-                }
+                clear_line();
                 finished(job);
             }
             if self.unfinished().all(|job| job.priority == Priority::Optional) {
@@ -98,7 +100,7 @@ impl Scheduler {
         while let Some(next) = self.waiting.iter().position(|job| self.is_ready(job)) {
             let job = self.waiting.remove(next);
             match spawn(&job) {
-                Ok((child, output)) => self.running.push(Running { job, child, output }),
+                Ok((child, log)) => self.running.push(Running { job, child, log, output: Vec::new() }),
                 Err(error) => {
                     let status = Err(format!("it did not start: {error}"));
                     let Job { name, priority, .. } = job;
@@ -116,20 +118,41 @@ impl Scheduler {
 struct Running {
     job: Job,
     child: Child,
-    output: File,
+    log: File,
+    /// What was read of the log.
+    output: Vec<u8>,
 }
 
 impl Running {
     fn poll(&mut self) -> Option<Finished> {
-        let status = self.child.try_wait().transpose()?;
-        let mut output = Vec::new();
-        let read = self.output.rewind().and_then(|()| self.output.read_to_end(&mut output));
+        let status = self.child.try_wait().transpose();
+        let known = self.output.len();
+        let read = self.log.read_to_end(&mut self.output);
+        for warning in new_warnings(&self.output, known) {
+            clear_line();
+            eprintln!("{warning} ({})", self.job.name);
+        }
         Some(Finished {
             name: self.job.name,
             priority: self.job.priority,
-            status: read.and(status).map_err(|error| format!("its result cannot be read: {error}")),
-            output: String::from_utf8_lossy(&output).into_owned(),
+            status: read.and(status?).map_err(|error| format!("its result cannot be read: {error}")),
+            output: String::from_utf8_lossy(&self.output).into_owned(),
         })
+    }
+}
+
+/// The warnings whose lines end behind the first `known` bytes.
+fn new_warnings(output: &[u8], known: usize) -> Vec<String> {
+    let start = output[..known].iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
+    let text = String::from_utf8_lossy(&output[start..]);
+    let lines = text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n'));
+    lines.filter(|line| line.starts_with(WARNING)).map(str::to_owned).collect()
+}
+
+/// Removes the progress line.
+fn clear_line() {
+    if stderr().is_terminal() {
+        eprint!("\r\x1b[K");
     }
 }
 
@@ -143,21 +166,12 @@ impl Drop for Running {
 
 /// The child stays in this process group, so that Ctrl-C reaches it and all that it starts.
 fn spawn(job: &Job) -> std::io::Result<(Child, File)> {
-    let output = unnamed_file()?;
+    job.log.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+    let (output, reader) = (File::create(&job.log)?, File::open(&job.log)?);
     let mut command = Command::new("nice");
     command.args(["-n", if job.priority == Priority::Normal { "0" } else { "19" }]).args(&job.words);
-    command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output.try_clone()?);
-    Ok((command.spawn()?, output))
-}
-
-/// A file that is gone when nobody has it open.
-fn unnamed_file() -> std::io::Result<File> {
-    static COUNT: AtomicU32 = AtomicU32::new(0);
-    let name = format!("xtask-{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
-    let path = std::env::temp_dir().join(name);
-    let file = File::options().read(true).append(true).create_new(true).open(&path)?;
-    std::fs::remove_file(path)?;
-    Ok(file)
+    command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
+    Ok((command.spawn()?, reader))
 }
 
 #[cfg(test)]
@@ -167,13 +181,27 @@ mod tests {
     use super::*;
 
     fn job(name: &'static str, priority: Priority, after: &'static [&'static str], script: &str) -> Job {
-        Job { name, priority, after, words: ["sh", "-c", script].map(Into::into).into() }
+        Job { name, priority, after, words: ["sh", "-c", script].map(Into::into).into(), log: logs().join(name) }
+    }
+
+    fn logs() -> PathBuf {
+        std::env::temp_dir().join(format!("xtask-logs-{}-{:?}", std::process::id(), thread::current().id()))
+    }
+
+    #[test]
+    fn a_warning_is_shown_once_when_its_line_is_whole() {
+        let output = format!("compiling\n{WARNING}slow\nmore\n").into_bytes();
+        for cut in 0..=output.len() {
+            let shown = [new_warnings(&output[..cut], 0), new_warnings(&output, cut)].concat();
+            assert_eq!(shown, [format!("{WARNING}slow")], "{cut}");
+        }
     }
 
     fn run(limit: usize, jobs: impl IntoIterator<Item = Job>) -> Vec<Finished> {
         let (mut scheduler, mut all) = (Scheduler::new(limit), Vec::new());
         scheduler.add(jobs);
         scheduler.run(|job| all.push(job));
+        std::fs::remove_dir_all(logs()).expect("removed");
         all
     }
 
@@ -190,6 +218,7 @@ mod tests {
         scheduler.add(jobs.map(|(name, priority, after)| job(name, priority, after, "exec sleep 60")));
         let running: Vec<&str> = scheduler.running.iter().map(|running| running.job.name).collect();
         assert_eq!(running, ["first", "second", "compiler"]);
+        std::fs::remove_dir_all(logs()).expect("removed");
     }
 
     #[test]

@@ -18,6 +18,11 @@ pub fn target_directory() -> Option<PathBuf> {
     if std::env::var_os("CARGO_TARGET_DIR").is_some() { None } else { cache().map(|cache| cache.join("target")) }
 }
 
+/// Whether this is continuous integration, where a skipped suite or a slow fallback is a failure.
+pub fn is_ci() -> bool {
+    std::env::var("CI").is_ok_and(|value| !value.is_empty() && value != "false")
+}
+
 /// Installs libclang where it is missing and this user may; otherwise says exactly what to install.
 pub fn prepare() -> Result<(), Failure> {
     if has_libclang() {

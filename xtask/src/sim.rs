@@ -1,10 +1,22 @@
-//! The simulator is a workspace of its own below `sim/`, built under its own flags into its own directory.
+//! Builds and runs the optimised simulator.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
-use crate::{Failure, checkout, mutants, run, setup};
+use crate::cargo::{OPTIMISED, build_directory, without_rocksdb};
+use crate::{Failure, mutants, run};
 
+/// Chooses the profile for thousands of seeds.
+const SERIES: &str = "--profile=series";
+/// The arguments of cargo for the tests that play hundreds of seeds.
+pub const SERIES_TESTS: [&str; 6] = [
+    "test",
+    OPTIMISED,
+    "--package=mainstay-sim",
+    "--package=mainstay-sim-consensus",
+    "--test=series",
+    "--no-fail-fast",
+];
 /// Seeds of `swarm` that `cargo xtask ci` plays.
 const GATE_SEEDS: &str = "300";
 
@@ -16,7 +28,7 @@ pub fn command() -> Result<(), Failure> {
     if words.next_if_eq(mutants::TASK).is_some() {
         return mutants::command(&words.collect::<Vec<_>>());
     }
-    let mut simulator = simulator(if words.next_if_eq("--release").is_some() { "release" } else { "dev" });
+    let mut simulator = simulator(if words.next_if_eq("--release").is_some() { SERIES } else { OPTIMISED });
     simulator.args(words);
     let status = simulator.status().map_err(|error| format!("cargo did not start: {error}"))?;
     std::process::exit(status.code().unwrap_or(1))
@@ -25,7 +37,7 @@ pub fn command() -> Result<(), Failure> {
 /// Fresh seeds of `swarm`, on all cores; how long it took is printed.
 pub fn gate() -> Result<(), Failure> {
     let jobs = std::thread::available_parallelism().map_or(1, usize::from).to_string();
-    run(simulator("dev").args(["run", "--seed-from", &commit(), "--seeds", GATE_SEEDS, "--jobs", &jobs]))
+    run(simulator(OPTIMISED).args(["run", "--seed-from", &commit(), "--seeds", GATE_SEEDS, "--jobs", &jobs]))
 }
 
 /// What the gate's fresh seeds are derived from: the commit, or the version in a source tarball.
@@ -36,31 +48,10 @@ pub fn commit() -> String {
 
 /// Builds the simulator of a release, and says where it is.
 pub fn build_release() -> Result<PathBuf, Failure> {
-    run(&mut cargo(&["build", "--release", "--package", "mainstay-sim"]))?;
-    Ok(target_directory().unwrap_or_else(|| "sim/target".into()).join("release/mainstay-sim"))
-}
-
-fn target_directory() -> Option<PathBuf> {
-    setup::target_directory().map(|directory| directory.with_file_name("sim-target"))
+    run(&mut without_rocksdb(&["build", SERIES, "--package", "mainstay-sim"]))?;
+    Ok(build_directory().join("series/mainstay-sim"))
 }
 
 fn simulator(profile: &str) -> Command {
-    cargo(&["run", "--quiet", "--profile", profile, "--package", "mainstay-sim", "--"])
-}
-
-pub fn clippy() -> Result<(), Failure> {
-    run(&mut cargo(&["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"]))
-}
-
-/// `cargo` for this workspace. Its `test` plays a few fixed seeds of each scenario, and looks that a seed decides every byte.
-pub fn cargo(arguments: &[&str]) -> Command {
-    eprintln!("xtask: in sim: cargo {}", arguments.join(" "));
-    checkout::take_cache();
-    let mut command = Command::new("cargo");
-    // Its flags are in sim/.cargo/config.toml, which cargo reads only from there.
-    command.args(arguments).current_dir(Path::new("sim"));
-    if let Some(directory) = target_directory() {
-        command.env("CARGO_TARGET_DIR", directory);
-    }
-    command
+    without_rocksdb(&["run", profile, "--package", "mainstay-sim", "--"])
 }

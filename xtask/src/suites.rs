@@ -1,4 +1,4 @@
-//! The suites of `cargo xtask test`, and what takes longer. Suites against a built server start their own, and each is
+//! The suites of `cargo xtask test`. Suites against a built server start their own, and each is
 //! bounded in time.
 
 use std::fs::{self, File};
@@ -7,10 +7,12 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use crate::bounded::{run, run_and_read};
-use crate::cargo::{build_server, command as cargo};
-use crate::report::{Counts, Missing, Outcome, Report};
+use crate::cargo::{Profile, build_server, command as cargo, without_rocksdb};
+use crate::counts::Counts;
+use crate::report::{Missing, Outcome, Report, quoted};
+use crate::rust_tests::{self, Packages};
 use crate::scheduler::Priority;
-use crate::{Failure, build_fuzzer, demo, fuzz, libfuzzer, lint, released, setup, sim};
+use crate::{Failure, code_size, demo, fuzz, lint, released, setup, sim};
 
 /// Twice what the longest one takes on a slow machine whose compilers are at work.
 const WITHIN: Duration = Duration::from_secs(1_200);
@@ -18,9 +20,16 @@ const WITHIN: Duration = Duration::from_secs(1_200);
 const CONFORMANCE_WITHIN: Duration = Duration::from_secs(1_800);
 /// Most of it is the compiler, on a machine that has built nothing yet.
 const RUST_WITHIN: Duration = Duration::from_secs(3_600);
-const LONG_WITHIN: Duration = Duration::from_secs(3_600);
 /// For what has only the CPU time that all other suites leave.
 const LOW_PRIORITY_WITHIN: Duration = Duration::from_secs(7_200);
+
+/// `cargo xtask test --all` runs both.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Tier {
+    /// The README's command. It needs only what the README names: no root, system packages, browser or git history.
+    Quick,
+    Rest,
+}
 
 /// What must be there before a suite starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +49,7 @@ enum Work {
 
 pub struct Suite {
     pub name: &'static str,
+    pub tier: Tier,
     pub priority: Priority,
     pub needs: Needs,
     /// Suites that end before this one starts, if they run at all.
@@ -53,6 +63,7 @@ impl Suite {
     const fn of_server(name: &'static str, work: fn(&Path, &mut Counts) -> Outcome) -> Self {
         Self {
             name,
+            tier: Tier::Rest,
             priority: Priority::Normal,
             needs: Needs::Server,
             after: &[],
@@ -63,7 +74,28 @@ impl Suite {
 
     const fn of_workspace(name: &'static str, work: fn(&mut Counts) -> Outcome) -> Self {
         let needs = Needs::BuildDirectory;
-        Self { name, priority: Priority::Normal, needs, after: &[], prepares: &[], work: Work::Alone(work) }
+        Self {
+            name,
+            tier: Tier::Rest,
+            priority: Priority::Normal,
+            needs,
+            after: &[],
+            prepares: &[],
+            work: Work::Alone(work),
+        }
+    }
+
+    const fn quick(self) -> Self {
+        Self { tier: Tier::Quick, ..self }
+    }
+
+    const fn low_priority(self) -> Self {
+        Self { priority: Priority::Low, ..self }
+    }
+
+    /// Whether the command line can name it.
+    pub fn is_named(&self) -> bool {
+        self.prepares.is_empty() && self.priority != Priority::Optional
     }
 
     const fn after(self, after: &'static [&'static str]) -> Self {
@@ -87,24 +119,35 @@ impl Suite {
 ///
 /// Those of the workspace follow each other. Cargo does one thing at a time in a build directory, and a compiler of low
 /// priority that held its lock would make a suite wait in the place of one that could run.
-pub const SUITES: [Suite; 21] = [
-    Suite { priority: Priority::Low, needs: Needs::Nothing, ..Suite::of_workspace("simulator", simulator) },
-    Suite::of_workspace("compile rust", compile_rust).prepares(&["rust"]),
-    Suite::of_workspace("compile tools", compile_tools).prepares(&["fuzz", "bench"]).after(&["compile rust"]),
+pub const SUITES: [Suite; 25] = [
+    Suite { needs: Needs::Nothing, ..Suite::of_workspace("simulator", simulator).low_priority() },
+    Suite::of_workspace("compile rust", |_| Ok(compile(&rust_tests::BUILD)))
+        .prepares(&["rust", "simulator sample"])
+        .quick(),
+    Suite::of_workspace("compile tools", |_| Ok(compile(&["build", "--workspace", "--bins"])))
+        .prepares(&["fuzz", "bench"])
+        .after(&["compile rust"]),
     Suite::of_workspace("compile released", compile_released).prepares(&["released"]),
-    Suite::of_workspace("rust", rust).after(&["compile rust", "compile tools"]),
-    Suite::of_workspace("fuzz", |_| Ok(fuzz(&["--seconds".into(), "3".into()]))).after(&["compile tools", "rust"]),
+    Suite::of_workspace("rust", |counts| Ok(rust_tests::run(Packages::Product, counts))).after(COMPILERS).quick(),
+    Suite::of_workspace("simulator sample", |counts| Ok(rust_tests::run(Packages::Simulator, counts)))
+        .low_priority()
+        .after(COMPILERS)
+        .quick(),
+    Suite::of_workspace("code size", |_| Ok(code_size::check())).after(COMPILERS),
+    Suite::of_workspace("doctests", doctests).after(COMPILERS),
+    Suite::of_workspace("fuzz", |_| Ok(fuzz(Profile::Dev, &["--seconds".into(), "3".into()])))
+        .after(&["compile tools", "rust"]),
     Suite::of_workspace("bench", |_| Ok(demo::bench_smoke())).after(&["compile tools", "rust", "fuzz"]),
     // For `cargo xtask lint`, if that follows: clippy does not look again at what it has seen.
-    Suite { priority: Priority::Optional, ..Suite::of_workspace("clippy", clippy).after(&["bench"]) },
+    Suite { priority: Priority::Optional, ..Suite::of_workspace("clippy", |_| Ok(lint::clippy())).after(&["bench"]) },
+    Suite::of_server("conformance sample", |server, counts| conformance(server, &[], &["--sample"], counts)).quick(),
+    Suite::of_server("kill", |server, counts| pytest(server, &["tests/python/kill"], counts)).quick(),
     Suite::of_server("cluster", |server, counts| {
         with_apt_lock(setup::prepare_network_namespaces);
         pytest(server, &["tests/python/cluster", "-n", &workers()], counts)
     }),
     Suite::of_server("python", python),
-    Suite::of_server("conformance", |server, counts| {
-        against(server, &mut in_venv(&["python", "tests/conformance/run.py"]), CONFORMANCE_WITHIN, counts)
-    }),
+    Suite::of_server("conformance", |server, counts| conformance(server, &[], &["--rest"], counts)),
     Suite::of_server("browser", browser),
     Suite::of_server("typescript", typescript_sample),
     // These two use the SDK that `typescript` installs, and the first compiles into the same folder.
@@ -117,33 +160,30 @@ pub const SUITES: [Suite; 21] = [
     Suite::of_server("released", with_releases).after(&["compile released"]),
     Suite::of_server("testing", |server, counts| pytest(server, &["tests/testing"], counts)),
     Suite::of_server("go", go),
-    Suite::of_server("kill", |server, counts| pytest(server, &["tests/python/kill"], counts)),
     Suite::of_server("conformance of a cluster", |server, counts| {
-        let mut command = in_venv(&["python", "tests/conformance/run.py", "--cluster"]);
-        against(server, command.args(["signal", "query", "close", "update", "reset", "nexus"]), WITHIN, counts)
+        conformance(server, &["--cluster"], &["signal", "query", "close", "update", "reset", "nexus"], counts)
     }),
     // It types the lines of the examples' README; `-k` chooses languages.
     Suite::of_server("examples", |server, counts| pytest(server, &["tests/examples", "-k", "python or every"], counts)),
 ];
 
-const PYTEST: [&str; 5] = ["python", "-m", "pytest", "-q", "-rfEs"];
-const WITH_RELEASED_SERVER: [&str; 2] =
+const COMPILERS: &[&str] = &["compile rust", "compile tools"];
+pub const PYTEST: [&str; 5] = ["python", "-m", "pytest", "-q", "-rfEs"];
+pub const WITH_RELEASED_SERVER: [&str; 2] =
     ["tests/released/test_there_and_back.py", "tests/released/test_deep_entries.py"];
 
 /// Fixed seeds of each scenario.
 fn simulator(counts: &mut Counts) -> Outcome {
-    let mut tests = sim::cargo(&["test", "--no-fail-fast"]);
-    tests.env("MAINSTAY_SIM_COMMIT", sim::commit());
-    Ok(run_and_read(&mut tests, LOW_PRIORITY_WITHIN, |line| counts.read(line)))
+    let mut tests = without_rocksdb(&sim::SERIES_TESTS);
+    let commit = sim::commit();
+    let ended = run_and_read(tests.env("MAINSTAY_SIM_COMMIT", &commit), LOW_PRIORITY_WITHIN, |line| counts.read(line));
+    let cargo = sim::SERIES_TESTS.join(" ");
+    counts.repeat_with(|test| format!("MAINSTAY_SIM_COMMIT={commit} cargo xtask cargo {cargo} -- --exact {test}"));
+    Ok(ended)
 }
 
-fn compile_rust(_: &mut Counts) -> Outcome {
-    Ok(run(&mut cargo(&["test", "--workspace", "--no-run"]), LOW_PRIORITY_WITHIN))
-}
-
-fn compile_tools(_: &mut Counts) -> Outcome {
-    let benches = ["build", "--workspace", "--bin", "mainstay-benches"];
-    Ok(build_fuzzer().and_then(|()| run(&mut cargo(&benches), LOW_PRIORITY_WITHIN)))
+fn compile(arguments: &[&str]) -> Result<(), Failure> {
+    run(&mut cargo(arguments)?, LOW_PRIORITY_WITHIN)
 }
 
 /// If the release's commit is missing, the suite that needs it says so.
@@ -151,57 +191,15 @@ fn compile_released(_: &mut Counts) -> Outcome {
     Ok(released::server(&released::LATEST).map_or(Ok(()), |built| built.map(drop)))
 }
 
-fn rust(counts: &mut Counts) -> Outcome {
-    Ok(run_and_read(&mut cargo(&["test", "--workspace", "--no-fail-fast"]), RUST_WITHIN, |line| counts.read(line)))
-}
-
-fn clippy(_: &mut Counts) -> Outcome {
-    Ok(run(&mut lint::clippy(), LOW_PRIORITY_WITHIN))
-}
-
-/// Runs what takes too long for every change.
-pub fn long() -> Result<(), Failure> {
-    let binary = build_server(false)?;
-    let mut cluster = Command::new("tests/venv");
-    cluster.args(["python", "-m", "pytest", "-q", "-s", "tests/python/cluster/test_cluster.py"]);
-    cluster.arg("tests/python/cluster/test_nexus.py");
-    run(cluster.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), LONG_WITHIN)?;
-    with_apt_lock(setup::prepare_network_namespaces);
-    let mut partial = in_venv(&PYTEST);
-    partial.args(["-s", "tests/python/cluster/partial_failures"]);
-    run(partial.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), LONG_WITHIN)?;
-    let mut deployed = in_venv(&PYTEST);
-    deployed.args(["tests/packages/test_kubernetes.py", "tests/packages/test_manual.py::test_cluster"]);
-    deployed.args(["tests/python/test_archive_stores.py", "tests/python/cluster/test_large_payloads.py"]);
-    run(deployed.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), LONG_WITHIN)?;
-    let examples = ["python", "go", "typescript", "java", "rust"].map(|language| format!("an_example and {language}"));
-    for part in ["planted_bug", "twins", "test_replay"].into_iter().chain(examples.iter().map(String::as_str)) {
-        let mut testing = in_venv(&PYTEST);
-        testing.args(["-s", "tests/testing", "-k", part]);
-        run(testing.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), LONG_WITHIN)?;
-    }
-    let mut conformance = Command::new("tests/venv");
-    conformance.args(["python", "tests/conformance/run.py", "--cluster"]);
-    run(conformance.env("MAINSTAY_BIN", &binary), LONG_WITHIN)?;
-    let mut failover = Command::new("tests/venv");
-    failover.args(["python", "tests/python/cluster/failover.py", "100"]);
-    run(failover.env("MAINSTAY_BIN", &binary), LONG_WITHIN)?;
-    for release in [&released::FIRST, &released::LATEST] {
-        let old = released::server(release).map_err(|Missing(reason)| reason)??;
-        let mut turns = Command::new("tests/venv");
-        turns.args(["python", "-m", "pytest", "-q", "-s"]).args(WITH_RELEASED_SERVER);
-        turns.env("MAINSTAY_BIN", &binary).env("MAINSTAY_RELEASED_BIN", old).env("MAINSTAY_RELEASED_TURNS", "101");
-        run(&mut turns, LONG_WITHIN)?;
-    }
-    run(cargo(&["test", "--workspace", "--test", "round_trip"]).env("PROPTEST_CASES", "20"), LONG_WITHIN)?;
-    run(&mut sim::cargo(&["test", "--test", "scale_out", "--", "--ignored"]), LONG_WITHIN)?;
-    libfuzzer::command(&[])
+fn doctests(counts: &mut Counts) -> Outcome {
+    let tests = cargo(&["test", "--workspace", "--doc", "--no-fail-fast"]);
+    Ok(tests.and_then(|mut tests| run_and_read(&mut tests, RUST_WITHIN, |line| counts.read(line))))
 }
 
 /// The programs of all SDKs, and the examples in all languages: `test` has those of Python and Go and a sample of TypeScript, here are also
 /// those that take longer.
 pub fn sdk(report: &mut Report) -> Result<(), Failure> {
-    let server = &build_server(false)?;
+    let server = &build_server(Profile::Dev)?;
     report.run("python", |counts| python(server, counts));
     report.run("go", |counts| go(server, counts));
     report.run("typescript", |counts| {
@@ -224,14 +222,36 @@ fn against(server: &Path, command: &mut Command, within: Duration, counts: &mut 
     Ok(run_and_read(command, within, |line| counts.read(line)))
 }
 
-fn in_venv(words: &[&str]) -> Command {
+pub fn in_venv(words: &[&str]) -> Command {
     let mut command = Command::new("tests/venv");
     command.args(words);
     command
 }
 
 fn pytest(server: &Path, words: &[&str], counts: &mut Counts) -> Outcome {
-    against(server, in_venv(&PYTEST).args(words), WITHIN, counts)
+    run_pytest(server, in_venv(&PYTEST).args(words), counts)
+}
+
+fn run_pytest(server: &Path, command: &mut Command, counts: &mut Counts) -> Outcome {
+    let ended = against(server, command, WITHIN, counts);
+    // The reason follows the test's id.
+    let id = |test: &str| quoted(test.split(" - ").next().unwrap_or(test));
+    counts.repeat_with(|test| format!("{}tests/venv python -m pytest {}", variables(command), id(test)));
+    ended
+}
+
+fn conformance(server: &Path, flags: &[&str], scenarios: &[&str], counts: &mut Counts) -> Outcome {
+    let runner = [&["python", "tests/conformance/run.py"], flags].concat();
+    let mut command = in_venv(&runner);
+    let ended = against(server, command.args(scenarios), CONFORMANCE_WITHIN, counts);
+    counts.repeat_with(|name| format!("{}tests/venv {} {}", variables(&command), runner.join(" "), quoted(name)));
+    ended
+}
+
+/// What a command adds to the environment, as it is typed before one.
+fn variables(command: &Command) -> String {
+    let set = command.get_envs().filter_map(|(name, value)| Some((name.to_str()?, value?.to_str()?)));
+    set.map(|(name, value)| format!("{name}={} ", quoted(value))).collect()
 }
 
 /// How many pytest-xdist workers a suite has whose tests mostly wait. Beyond four, its longest test sets its time.
@@ -258,7 +278,7 @@ fn with_releases(server: &Path, counts: &mut Counts) -> Outcome {
     match released::server(&released::LATEST)? {
         Ok(old) => {
             let mut turns = in_venv(&PYTEST);
-            against(server, turns.args(WITH_RELEASED_SERVER).env("MAINSTAY_RELEASED_BIN", old), WITHIN, counts)
+            run_pytest(server, turns.args(WITH_RELEASED_SERVER).env("MAINSTAY_RELEASED_BIN", old), counts)
         }
         Err(failure) => Ok(Err(failure)),
     }
@@ -297,7 +317,7 @@ fn browser(server: &Path, counts: &mut Counts) -> Outcome {
 
 /// Lets one suite at a time install packages: a second `apt-get` fails instead of waiting. Without a cache directory
 /// for the lock file, the installation is tried all the same.
-fn with_apt_lock<T>(install: impl FnOnce() -> T) -> T {
+pub fn with_apt_lock<T>(install: impl FnOnce() -> T) -> T {
     let _held = setup::cache().and_then(|cache| {
         let file = fs::create_dir_all(&cache).and_then(|()| File::create(cache.join("apt.lock"))).ok()?;
         file.lock().ok().map(|()| file)

@@ -1,9 +1,10 @@
-//! Temporal's public API as Rust types: messages, client and server traits of every service, error details.
+//! Temporal's public API as Rust types: messages, a client of every service, error details.
 //!
-//! Everything is generated from the newest descriptor set of `temporalio-protos`, so an RPC that nobody has written yet is
-//! still registered and answers UNIMPLEMENTED. This crate knows the wire; it knows nothing of what a message means.
+//! Everything is generated from the proto files of `temporalio-protos`. This crate knows the wire; it knows nothing of
+//! what a message means.
 
 mod addressed;
+pub mod grpc;
 mod limits;
 mod names;
 mod raw_history;

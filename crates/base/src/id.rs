@@ -20,7 +20,7 @@ const NANOS_PER_MILLI: i64 = 1_000_000;
 const MILLIS_AT: u32 = 80;
 const NO_DIGIT: u8 = 0xff;
 /// What each byte is worth as a digit, of either case.
-const VALUES: [u8; 256] = {
+static VALUES: [u8; 256] = {
     let mut values = [NO_DIGIT; 256];
     let mut digit = 0;
     while digit < 16 {

@@ -73,6 +73,10 @@ mod simulated {
 
     pub(super) fn drawn<T: Copy + std::fmt::Debug>(name: &'static str, alternatives: &[T]) -> Option<T> {
         let Draw { seed, percent } = DRAW.get();
+        // A development server shares this crate with the simulator, and draws nothing.
+        if percent == 0 {
+            return None;
+        }
         let hash = xxh3_64_with_seed(name.as_bytes(), seed);
         if hash % 100 >= percent {
             return None;

@@ -4,16 +4,16 @@
 //! Most clients send gzip, and take answers with it and without. For some hundred bytes a compressor costs both sides many times what the
 //! bytes cost: it is made anew for each message, with hundreds of kilobytes of memory.
 
-use prost::Message;
+use mainstay_api::grpc::Frame;
 use tonic::Response;
 
 /// Answers from this size on are compressed for clients that compress their requests.
 const WORTH_IT: usize = 16 << 10;
 
 /// An answer that is sent as it is when it is small.
-pub(crate) fn answer<T: Message>(message: T) -> Response<T> {
-    let is_small = message.encoded_len() < WORTH_IT;
-    let mut answer = Response::new(message);
+pub(crate) fn answer(frame: Frame) -> Response<Frame> {
+    let is_small = frame.message().len() < WORTH_IT;
+    let mut answer = Response::new(frame);
     if is_small {
         answer.disable_compression();
     }
@@ -29,8 +29,9 @@ mod tests {
 
     #[test]
     fn small_answers_are_sent_as_they_are() {
-        let answer =
-            |length| answer(GetSystemInfoResponse { server_version: "x".repeat(length), ..Default::default() });
+        let answer = |length| {
+            answer(Frame::of(&GetSystemInfoResponse { server_version: "x".repeat(length), ..Default::default() }))
+        };
         assert_eq!(answer(100).extensions().get(), Some(&Override::Disable));
         assert_eq!(answer(WORTH_IT).extensions().get::<Override>(), None);
     }

@@ -1,6 +1,6 @@
 //! How gRPC frames a message: a byte that says whether it is compressed, four of its length, and the message.
 
-pub(crate) const HEADER_BYTES: usize = 5;
+use mainstay_api::grpc::HEADER_BYTES;
 
 /// The length of the message that a body begins with, once its header is there.
 pub(crate) fn declared_length(body: &[u8]) -> Option<usize> {

@@ -5,15 +5,17 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use mainstay_api::grpc::{Frame, RpcMessage};
 use mainstay_api::pb::grpc::health::v1::health_check_response::ServingStatus;
-use mainstay_api::pb::grpc::health::v1::{HealthCheckRequest, HealthCheckResponse, health_server};
+use mainstay_api::pb::grpc::health::v1::{HealthCheckRequest, HealthCheckResponse};
 use mainstay_node::Service;
 use mainstay_runtime::Runtime;
+use tonic::Status;
 use tonic::codegen::BoxStream;
 use tonic::codegen::tokio_stream::Stream;
-use tonic::{Request, Response, Status};
 
 use crate::closing::Closing;
+use crate::exchange::EncodedRequest;
 use crate::workflow_service::Frontend;
 
 /// Names that clients ask for; the empty one means the server as a whole.
@@ -36,27 +38,18 @@ impl<R: Runtime, S: Service> Health<R, S> {
     pub(crate) fn new(frontend: Arc<Frontend<R, S>>, closing: Closing) -> Self {
         Self { frontend, closing }
     }
-}
 
-fn status_now<R: Runtime, S: Service>(frontend: &Frontend<R, S>) -> ServingStatus {
-    if frontend.service.is_ready() { ServingStatus::Serving } else { ServingStatus::NotServing }
-}
-
-#[tonic::async_trait]
-impl<R: Runtime, S: Service> health_server::Health for Health<R, S> {
-    async fn check(&self, request: Request<HealthCheckRequest>) -> Result<Response<HealthCheckResponse>, Status> {
-        let service = request.into_inner().service;
+    pub(crate) fn check(&self, request: EncodedRequest) -> Result<Frame, Status> {
+        let HealthCheckRequest { service } = RpcMessage::from_bytes(request.into_inner())?;
         if !KNOWN.contains(&service.as_str()) {
             return Err(Status::not_found("unknown service"));
         }
-        Ok(Response::new(answer(status_now(&self.frontend))))
+        Ok(answer(status_now(&self.frontend)))
     }
 
-    async fn watch(
-        &self,
-        request: Request<HealthCheckRequest>,
-    ) -> Result<Response<BoxStream<HealthCheckResponse>>, Status> {
-        let known = KNOWN.contains(&request.into_inner().service.as_str());
+    pub(crate) fn watch(&self, request: EncodedRequest) -> Result<BoxStream<Frame>, Status> {
+        let HealthCheckRequest { service } = RpcMessage::from_bytes(request.into_inner())?;
+        let known = KNOWN.contains(&service.as_str());
         let (frontend, closing) = (Arc::clone(&self.frontend), self.closing.clone());
         let next = Box::new(move |last: Option<ServingStatus>| -> Pin<Box<dyn Future<Output = Next> + Send>> {
             let (frontend, closing) = (Arc::clone(&frontend), closing.clone());
@@ -76,12 +69,16 @@ impl<R: Runtime, S: Service> health_server::Health for Health<R, S> {
             })
         });
         let state = next(None);
-        Ok(Response::new(Box::pin(Watch { next, state: Some(state) })))
+        Ok(Box::pin(Watch { next, state: Some(state) }))
     }
 }
 
-fn answer(status: ServingStatus) -> HealthCheckResponse {
-    HealthCheckResponse { status: status as i32 }
+fn status_now<R: Runtime, S: Service>(frontend: &Frontend<R, S>) -> ServingStatus {
+    if frontend.service.is_ready() { ServingStatus::Serving } else { ServingStatus::NotServing }
+}
+
+fn answer(status: ServingStatus) -> Frame {
+    Frame::of(&HealthCheckResponse { status: status as i32 })
 }
 
 enum Next {
@@ -99,7 +96,7 @@ struct Watch {
 }
 
 impl Stream for Watch {
-    type Item = Result<HealthCheckResponse, Status>;
+    type Item = Result<Frame, Status>;
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let Some(state) = &mut self.state else { return Poll::Ready(None) };
         match state.as_mut().poll(context) {

@@ -5,13 +5,13 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use futures_util::{FutureExt, stream};
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, Request, Response};
-use http_body_util::{BodyExt, Full, StreamBody};
-use hyper::body::Frame;
+use http::{HeaderValue, Request, Response};
+use http_body_util::{BodyExt, Full};
+use mainstay_api::grpc::{Frame, HEADER_BYTES};
 use mainstay_api::wire::{Known, decode_request};
 
 use prost::Message;
@@ -19,7 +19,7 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use crate::deadline::Budget;
-use crate::framing::HEADER_BYTES;
+use crate::exchange::success;
 use crate::message::{self, Received};
 use crate::status::response;
 use crate::workflow_service::SERVICE;
@@ -109,8 +109,8 @@ impl Next {
         let mut head = Parts::clone(&self.head);
         head.uri =
             format!("/{service}/{method}").parse().map_err(|_| Status::unimplemented("malformed method name"))?;
-        let (head, body) =
-            (self.server)(Request::from_parts(head, Body::new(Full::new(framed(&message))))).await.into_parts();
+        let framed = Frame::of_encoded(&message).into_bytes()?;
+        let (head, body) = (self.server)(Request::from_parts(head, Body::new(Full::new(framed)))).await.into_parts();
         let body = body.collect().await?;
         match Status::from_header_map(body.trailers().unwrap_or(&head.headers)) {
             Some(status) if status.code() != Code::Ok => {
@@ -126,14 +126,6 @@ impl Next {
 
 const TIMEOUT: http::HeaderName = http::HeaderName::from_static("grpc-timeout");
 
-fn framed(message: &[u8]) -> Bytes {
-    let mut framed = BytesMut::with_capacity(HEADER_BYTES + message.len());
-    framed.put_u8(0);
-    framed.put_u32(message.len() as u32);
-    framed.put_slice(message);
-    framed.freeze()
-}
-
 /// Sends a request through the interceptors. One that is not a whole message goes to the server, which has the words for it.
 pub(crate) async fn intercept(
     interceptors: Vec<Arc<dyn Interceptor>>,
@@ -148,13 +140,6 @@ pub(crate) async fn intercept(
     };
     head.headers.remove("grpc-encoding");
     let next = Next { interceptors, head: Arc::new(head), server };
-    let message = match next.forward(RawCall { service, method, message }).await {
-        Ok(message) => message,
-        Err(status) => return response(status),
-    };
-    let trailers = HeaderMap::from_iter([(Status::GRPC_STATUS, HeaderValue::from_static("0"))]);
-    let frames = [Frame::data(framed(&message)), Frame::trailers(trailers)].map(Ok::<_, Status>);
-    let mut answer = Response::new(Body::new(StreamBody::new(stream::iter(frames))));
-    answer.headers_mut().insert(http::header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-    answer
+    let answer = next.forward(RawCall { service, method, message }).await;
+    answer.and_then(|message| success(Frame::of_encoded(&message))).unwrap_or_else(response)
 }

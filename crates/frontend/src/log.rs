@@ -1,6 +1,5 @@
 //! What is logged of calls: those that failed by the server's fault, and those that took long. Never what they carry.
 
-use std::any::Any;
 use std::time::Duration;
 
 use mainstay_api::Addressed;
@@ -35,12 +34,12 @@ pub(crate) struct About {
 }
 
 impl About {
-    pub(crate) fn of(request: &(impl Addressed + Any)) -> Self {
+    pub(crate) fn new(request: &dyn Addressed, subject: Subject) -> Self {
         Self {
             namespace: request.namespace().to_owned(),
             workflow_id: request.workflow_id().to_owned(),
             run_id: request.run_id().to_owned(),
-            subject: Subject::of(request),
+            subject,
         }
     }
 

@@ -6,13 +6,11 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use mainstay_api::Addressed;
 use mainstay_api::temporal::enums::v1::CommandType;
 use mainstay_node::metrics::{Cached, ErrorKind, OTHER, Operation, Role, Room, command_name, kind_of};
 use mainstay_node::service::Service;
 use mainstay_runtime::{Instant, Runtime};
 use metrics::{Counter, counter};
-use tonic::Request;
 
 use crate::deadline::Budget;
 use crate::status::Refusal;
@@ -98,10 +96,10 @@ impl Calls {
         &self,
         service: &S,
         number: usize,
-        request: &Request<impl Addressed>,
+        namespace: &str,
+        Budget(budget): Budget,
     ) -> Measured<'_, R> {
-        let Budget(budget) = Budget::of(request.metadata().as_ref());
-        let known = self.in_namespace(service, request.get_ref().namespace());
+        let known = self.in_namespace(service, namespace);
         let namespace = known.as_deref().unwrap_or(&self.unknown);
         if let Some(call) = self.call(namespace, number) {
             call.operation.begun();

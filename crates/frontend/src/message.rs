@@ -12,10 +12,11 @@ use http::request::Parts;
 use http_body_util::{BodyExt, BodyStream, Full, StreamBody};
 use hyper::body::Frame;
 use libdeflater::Decompressor;
+use mainstay_api::grpc::HEADER_BYTES;
 use tonic::Status;
 use tonic::body::Body;
 
-use crate::framing::{HEADER_BYTES, declared_length, one_message};
+use crate::framing::{declared_length, one_message};
 
 /// Deflate makes no more bytes than this of one.
 const RATIO_MAX: usize = 1032;

@@ -21,7 +21,7 @@ use tonic::body::Body;
 
 use crate::auth::{CallOrigin, Policy};
 use crate::closing::stopping;
-use crate::log::About;
+use crate::deadline::Budget;
 use crate::status::{Answer, Refusal, status_of};
 use crate::validate::task_queue;
 use crate::workflow_service::{Frontend, SERVICE};
@@ -90,9 +90,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let (head, _) = request.into_parts();
         let (named, task_queue) = self.resolve_target(target).await?;
         let origin = CallOrigin::of(&head.extensions);
-        let measured = self.nexus_calls.begin::<R, S>(&self.service, DISPATCH, &named);
-        let admitted = self.admit_dispatch(&origin, named.get_ref(), &task_queue).await;
-        self.audit(&POLICY, &origin, &About::of(named.get_ref()), admitted.as_ref().err());
+        let measured = self.nexus_calls.begin::<R, S>(&self.service, DISPATCH, &named.namespace, Budget::default());
+        let admitted = self.admit_dispatch(&origin, &named, &task_queue).await;
+        self.audit(&POLICY, &origin, &self.about(&named), admitted.as_ref().err());
         let namespace = match admitted {
             Ok(namespace) => namespace,
             Err(refusal) => {
@@ -102,7 +102,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         };
         let size_max = self.blobs(&namespace).size_max;
         let (mut request, timeout) = server::read_request(&head, rest, read(body, size_max).await?)?;
-        request.endpoint = named.into_inner().endpoint;
+        request.endpoint = named.endpoint;
         let is_start = matches!(request.variant, Some(Variant::StartOperation(_)));
         let reply = self.closing.unless(self.service.call_nexus_handler(namespace, task_queue, request, timeout)).await;
         let reply = reply.unwrap_or_else(|| Err(stopping())).map_err(Refusal::from);
@@ -114,7 +114,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     async fn resolve_target(
         &self,
         target: Target,
-    ) -> Result<(tonic::Request<StartNexusOperationExecutionRequest>, String), server::Refusal> {
+    ) -> Result<(StartNexusOperationExecutionRequest, String), server::Refusal> {
         let (namespace, endpoint, task_queue) = match target {
             Target::Queue { namespace, task_queue } => (namespace, String::new(), task_queue),
             Target::Endpoint(id) => {
@@ -128,10 +128,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 (namespace.name.clone(), endpoint.name.clone(), endpoint.task_queue.clone())
             }
         };
-        Ok((
-            tonic::Request::new(StartNexusOperationExecutionRequest { namespace, endpoint, ..Default::default() }),
-            task_queue,
-        ))
+        Ok((StartNexusOperationExecutionRequest { namespace, endpoint, ..Default::default() }, task_queue))
     }
 
     async fn admit_dispatch(
@@ -174,8 +171,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         if in_path.is_some_and(|name| name != namespace.name) {
             return Err(bad_request("invalid callback token"));
         }
-        let named = StartNexusOperationExecutionRequest { namespace: namespace.name.clone(), ..Default::default() };
-        let measured = self.nexus_calls.begin::<R, S>(&self.service, COMPLETE, &tonic::Request::new(named));
+        let measured = self.nexus_calls.begin::<R, S>(&self.service, COMPLETE, &namespace.name, Budget::default());
         let completed = self.service.complete_nexus_operation(operation, completion).await;
         let completed = completed.map_err(Refusal::from);
         measured.end(&completed);

@@ -7,20 +7,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use mainstay_access::methods;
+use mainstay_api::grpc::Frame;
 use mainstay_api::record::NamespaceRecord;
 use mainstay_api::temporal::enums::v1::{IndexedValueType as Type, NamespaceState};
-use mainstay_api::temporal::operatorservice::v1::operator_service_server::OperatorService;
 use mainstay_api::temporal::operatorservice::v1::*;
 use mainstay_base::limits::ID_LENGTH_MAX;
 use mainstay_engine::Error;
 use mainstay_node::service::{Namespace, Service};
 use mainstay_runtime::Runtime;
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
-use crate::auth::{CallOrigin, Policy};
-use crate::compression;
-use crate::log::About;
+use crate::auth::CallOrigin;
+use crate::deadline::Budget;
+use crate::exchange::EncodedRequest;
 use crate::measure::Calls;
+use crate::method::{self, Method};
 use crate::status::{Answer, Refusal, invalid, not_found, precondition, status_of};
 use crate::validate;
 use crate::workflow_service::{CLUSTER, Frontend, SYSTEM_NAMESPACE};
@@ -51,7 +52,26 @@ pub(crate) struct Operator<R, S> {
 
 impl<R: Runtime, S: Service> Operator<R, S> {
     pub(crate) fn new(frontend: Arc<Frontend<R, S>>) -> Self {
-        Self { frontend, calls: Calls::new(&NAMES, "Operator") }
+        Self { frontend, calls: Calls::new(NAMES, "Operator") }
+    }
+
+    pub(crate) async fn call(&self, method: &Method<Self, ()>, request: EncodedRequest) -> Result<Frame, Status> {
+        let frontend = &self.frontend;
+        let (origin, budget) = (CallOrigin::of(request.extensions()), Budget::of(request.metadata().as_ref()));
+        let request = (method.decode)(request.into_inner())?;
+        let measured = self.calls.begin::<R, S>(&frontend.service, method.number, request.namespace(), budget);
+        let about = frontend.about(&*request);
+        let answer = match frontend.authorize(&method.policy, &origin, &*request) {
+            Ok(()) => (method.handle)(self, (), request).await,
+            Err(refusal) => Err(refusal),
+        };
+        let answer = match answer {
+            Err(Refusal::Error(Error::NamespaceNotFound(named))) => Err(frontend.confirm_unknown(named).await),
+            answer => answer,
+        };
+        measured.end(&answer);
+        frontend.audit(&method.policy, &origin, &about, answer.as_ref().err());
+        answer.map_err(|refusal| status_of(&refusal))
     }
 
     fn namespace(&self, name: &str) -> Answer<Namespace> {
@@ -261,36 +281,13 @@ pub(crate) fn update_aliases(record: &mut NamespaceRecord, update: &BTreeMap<Str
 /// Registers the calls: RPC, request, response, path of the method from [`Operator`].
 macro_rules! register {
     ($($name:ident($request:ty) -> $response:ty: $($method:ident).+,)*) => {
-        /// Each call by the name of its method.
-        #[allow(non_camel_case_types)]
-        #[derive(Clone, Copy)]
-        enum Method {
-            $($name,)*
-        }
+        const NAMES: &[&str] = &[$(stringify!($name)),*];
 
-        const NAMES: [&str; [$(Method::$name),*].len()] = [$(stringify!($name)),*];
-
-        #[tonic::async_trait]
-        impl<R: Runtime, S: Service> OperatorService for Operator<R, S> {
-            $(
-                async fn $name(&self, request: Request<$request>) -> Result<Response<$response>, Status> {
-                    const POLICY: Policy = Policy::of(methods::OPERATOR_SERVICE, stringify!($name));
-                    let frontend = &self.frontend;
-                    let measured = self.calls.begin::<R, S>(&frontend.service, Method::$name as usize, &request);
-                    let (origin, about) = (CallOrigin::of(request.extensions()), About::of(request.get_ref()));
-                    let answer = match frontend.authorize(&POLICY, &origin, request.get_ref()) {
-                        Ok(()) => self$(.$method)+(request.into_inner()).await,
-                        Err(refusal) => Err(refusal),
-                    };
-                    let answer = match answer {
-                        Err(Refusal::Error(Error::NamespaceNotFound(named))) => Err(frontend.confirm_unknown(named).await),
-                        answer => answer,
-                    };
-                    measured.end(&answer);
-                    frontend.audit(&POLICY, &origin, &about, answer.as_ref().err());
-                    answer.map(compression::answer).map_err(|refusal| status_of(&refusal))
-                }
-            )*
+        impl<R: Runtime, S: Service> Operator<R, S> {
+            pub(crate) const METHODS: &[Method<Self, ()>] = method::table! {
+                methods::OPERATOR_SERVICE,
+                |operator, (), request| $($name($request) -> $response = operator$(.$method)+(request),)*
+            };
         }
     };
 }

@@ -1,44 +1,39 @@
 //! From a path to a service, and what every call has in common: its deadline, its compression, the texts of errors that arise
 //! before or outside a handler.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, Either, ready};
+use futures_util::future::{BoxFuture, Either};
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
 use mainstay_access::methods;
-use mainstay_api::admin::admin_service_server::AdminServiceServer;
-use mainstay_api::pb::grpc::health::v1::health_server::HealthServer;
-use mainstay_api::temporal::operatorservice::v1::operator_service_server::OperatorServiceServer;
-use mainstay_api::temporal::workflowservice::v1::workflow_service_server::WorkflowServiceServer;
 use mainstay_base::features;
 use mainstay_base::limits::{ANONYMOUS_MESSAGE_SIZE_MAX, GRPC_MESSAGE_SIZE_MAX, IMPORT_SIZE_MAX};
 use mainstay_nexus::server::Route;
 use mainstay_node::Service;
 use mainstay_runtime::Runtime;
 use tonic::body::Body;
-use tonic::codec::CompressionEncoding::Gzip;
 use tonic::{Code, Status};
 use tonic_reflection::pb::v1::server_reflection_server::ServerReflectionServer;
 use tonic_reflection::pb::v1alpha::server_reflection_server as reflection_alpha;
-use tower_service::Service as Tower;
+use tower_service::Service as _;
 
 use crate::Config;
 use crate::admin::Admin;
 use crate::auth::ConnectionCache;
 use crate::closing::{Closing, either};
 use crate::deadline::Budget;
+use crate::exchange::{Exchange, at_once};
 use crate::health::Health;
-use crate::message::{self, Received};
+use crate::method::find;
 use crate::nexus_http::LazyBody;
 use crate::operator::Operator;
 use crate::reflection::Reflection;
 use crate::status::{response, status_of};
 use crate::validate::message_size;
 use crate::workflow_service::Frontend;
-use crate::{fast_path, interceptor, pre_decode};
+use crate::{interceptor, pre_decode, unimplemented};
 
 const WORKFLOW_SERVICE: &str = "temporal.api.workflowservice.v1.WorkflowService";
 const OPERATOR_SERVICE: &str = "temporal.api.operatorservice.v1.OperatorService";
@@ -46,8 +41,6 @@ const ADMIN_SERVICE: &str = "mainstay.admin.v1.AdminService";
 const HEALTH: &str = "grpc.health.v1.Health";
 const REFLECTION: &str = "grpc.reflection.v1.ServerReflection";
 const REFLECTION_ALPHA: &str = "grpc.reflection.v1alpha.ServerReflection";
-/// What the generated code says of a method that nobody wrote.
-const STUB_MESSAGE: &str = "Not yet implemented";
 
 /// Answers gRPC calls, whatever carried them. Clones share everything.
 pub struct Router<R: Runtime, S: Service> {
@@ -150,7 +143,7 @@ impl<R: Runtime, S: Service> Router<R, S> {
         match answer {
             Some(answer) => {
                 let is_held_down = || size_max < self.size_max(service, method, features::NEWEST);
-                translate(answer, service, method, size_max, is_held_down)
+                translate(answer, size_max, is_held_down)
             }
             None => response(Status::deadline_exceeded("context deadline exceeded")),
         }
@@ -173,8 +166,10 @@ impl<R: Runtime, S: Service> Router<R, S> {
         // As grpc-go: an answer is compressed only for who sends compressed requests.
         let compress = gzip && self.config().compress_responses;
         if service != WORKFLOW_SERVICE {
-            return self.call_other(service, request, compress, size_max).await;
+            // Boxed, so that the calls of workflows have no room for these.
+            return self.call_other(service, method, Exchange { request, size_max, compress }).boxed().await;
         }
+        let Some(found) = find(Frontend::METHODS, method) else { return not_served(service, method) };
         let frontend = match pre_decode::with_deadline(&self.frontend.service, method, budget) {
             Some(service) => Arc::new(self.frontend.with_service(service)),
             None => self.frontend.clone(),
@@ -185,38 +180,31 @@ impl<R: Runtime, S: Service> Router<R, S> {
                 Err(refusal) => return status_of(&refusal).into_http(),
             }
         }
-        let responding = match (message::receive(request, size_max).await, fast_path::handler(method)) {
-            (Received::Whole(head, framed), Some(handler)) if !compress => handler(&*frontend, head, framed),
-            (received, _) => {
-                let server = WorkflowServiceServer::from_arc(frontend.clone())
-                    .accept_compressed(Gzip)
-                    .max_decoding_message_size(size_max);
-                call(if compress { server.send_compressed(Gzip) } else { server }, received.into_request())
-            }
-        };
-        responding.await
+        Exchange { request, size_max, compress }.unary(&|request| frontend.call(found, request).boxed()).await
     }
 
-    /// Begins a call of any service but that of workflows.
-    fn call_other(&self, service: &str, request: Request<Body>, compress: bool, size_max: usize) -> Responding {
-        match service {
-            OPERATOR_SERVICE => {
-                let server = OperatorServiceServer::from_arc(self.operator.clone())
-                    .accept_compressed(Gzip)
-                    .max_decoding_message_size(size_max);
-                call(if compress { server.send_compressed(Gzip) } else { server }, request)
+    /// Answers a call of any service but that of workflows.
+    async fn call_other(&self, service: &str, method: &str, exchange: Exchange) -> Response<Body> {
+        let admin = Admin(self.frontend.clone());
+        match (service, method) {
+            (OPERATOR_SERVICE, _) => match find(Operator::METHODS, method) {
+                Some(found) => exchange.unary(&|request| self.operator.call(found, request).boxed()).await,
+                None => not_served(service, method),
+            },
+            (ADMIN_SERVICE, "CreateBackup") => {
+                exchange.server_streaming(&|request| admin.send_backup(request).boxed()).await
             }
-            ADMIN_SERVICE => {
-                let server = AdminServiceServer::new(Admin(self.frontend.clone()));
-                call(server.max_decoding_message_size(size_max), request)
+            (ADMIN_SERVICE, _) => match find(Admin::METHODS, method) {
+                Some(found) => exchange.unary(&|request| admin.call(found, request).boxed()).await,
+                None => not_served(service, method),
+            },
+            (HEALTH, "Check") => exchange.unary(&|request| at_once(self.health.check(request))).await,
+            (HEALTH, "Watch") => exchange.server_streaming(&|request| at_once(self.health.watch(request))).await,
+            (REFLECTION | REFLECTION_ALPHA, "ServerReflectionInfo") => {
+                reflect(service, self.reflection.clone(), exchange.request).await
             }
-            HEALTH => {
-                let server = HealthServer::from_arc(self.health.clone()).accept_compressed(Gzip);
-                call(server.max_decoding_message_size(size_max), request)
-            }
-            REFLECTION => call(ServerReflectionServer::new(self.reflection.clone()), request),
-            REFLECTION_ALPHA => call(reflection_alpha::ServerReflectionServer::new(self.reflection.clone()), request),
-            _ => ready(response(Status::unimplemented(format!("unknown service {service}")))).boxed(),
+            (HEALTH | REFLECTION | REFLECTION_ALPHA, _) => not_served(service, method),
+            _ => response(Status::unimplemented(format!("unknown service {service}"))),
         }
     }
 
@@ -234,13 +222,19 @@ impl<R: Runtime, S: Service> Router<R, S> {
 
 type Responding = BoxFuture<'static, Response<Body>>;
 
-/// Not inlined: a generated server has room for the requests of all its methods on the stack.
-#[inline(never)]
-fn call<T>(mut server: T, request: Request<Body>) -> Responding
-where
-    T: Tower<Request<Body>, Response = Response<Body>, Error = Infallible, Future: Send + 'static>,
-{
-    server.call(request).map(|Ok(response)| response).boxed()
+fn reflect(service: &str, reflection: Reflection, request: Request<Body>) -> Responding {
+    let call = match service {
+        REFLECTION => ServerReflectionServer::new(reflection).call(request),
+        _ => reflection_alpha::ServerReflectionServer::new(reflection).call(request),
+    };
+    call.map(|Ok(response)| response).boxed()
+}
+
+fn not_served(service: &str, method: &str) -> Response<Body> {
+    response(Status::unimplemented(match methods::needs(service, method) {
+        Some(_) => unimplemented::message(method),
+        None => format!("unknown method {method} for service {service}"),
+    }))
 }
 
 fn is_grpc(headers: &HeaderMap) -> bool {
@@ -260,13 +254,7 @@ fn not_grpc() -> Response<Body> {
 
 /// Gives errors of the gRPC library the texts that Temporal's clients know. `is_held_down`: whether the limit is lower than
 /// configured, because of the feature level.
-fn translate(
-    answer: Response<Body>,
-    service: &str,
-    method: &str,
-    limit: usize,
-    is_held_down: impl Fn() -> bool,
-) -> Response<Body> {
+fn translate(answer: Response<Body>, limit: usize, is_held_down: impl Fn() -> bool) -> Response<Body> {
     let Some(status) = Status::from_header_map(answer.headers()) else { return answer };
     let text = status.message();
     let too_large = |text: String| {
@@ -274,12 +262,6 @@ fn translate(
         response(Status::resource_exhausted(text))
     };
     match status.code() {
-        Code::Unimplemented if text == STUB_MESSAGE => {
-            response(Status::unimplemented(crate::unimplemented::message(method)))
-        }
-        Code::Unimplemented if text.is_empty() => {
-            response(Status::unimplemented(format!("unknown method {method} for service {service}")))
-        }
         Code::OutOfRange if text.contains("decoded message length too large") => {
             let found = text.split_once("found ").and_then(|(_, rest)| rest.split(' ').next()).unwrap_or_default();
             too_large(message_size::too_large(found, limit))

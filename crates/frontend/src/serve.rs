@@ -123,7 +123,7 @@ async fn converse<R: Runtime, S: Service>(stream: R::Stream, connections: Connec
         .max_header_list_size(HEADER_LIST_SIZE_MAX)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
-        .serve_connection(TokioIo::new(stream.clone()), Exchange { router, certificate });
+        .serve_connection(TokioIo::new(stream.clone()), ConnectionService { router, certificate });
     let mut connection = pin!(connection);
     // Errors of a connection are the client's affair: it went away, or does not speak HTTP/2.
     match select2(stream.drive(connection.as_mut()), select2(closing.begun(), R::sleep(age))).await {
@@ -151,12 +151,12 @@ fn age_max<R: Runtime>(certificate: Option<&Certificate>) -> Duration {
 }
 
 /// One connection's requests.
-struct Exchange<R: Runtime, S: Service> {
+struct ConnectionService<R: Runtime, S: Service> {
     router: Router<R, S>,
     certificate: Option<Arc<Certificate>>,
 }
 
-impl<R: Runtime, S: Service> hyper::service::Service<http::Request<Incoming>> for Exchange<R, S> {
+impl<R: Runtime, S: Service> hyper::service::Service<http::Request<Incoming>> for ConnectionService<R, S> {
     type Response = http::Response<Body>;
     type Error = Infallible;
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Infallible>> + Send>>;

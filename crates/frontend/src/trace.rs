@@ -11,7 +11,6 @@ use mainstay_api::Addressed;
 use mainstay_base::Timestamp;
 use mainstay_base::sync::lock;
 use mainstay_runtime::Runtime;
-use tonic::Request;
 use tracing::field::Empty;
 use tracing::{Level, Span};
 
@@ -53,9 +52,10 @@ pub(crate) fn call<R: Runtime>(
     budget: &Budget,
     service: &'static str,
     method: &'static str,
-    request: &Request<impl Addressed>,
+    headers: &HeaderMap,
+    about: &dyn Addressed,
 ) -> Span {
-    let caller = traceparent(request.metadata().as_ref());
+    let caller = traceparent(headers);
     if !tracing::enabled!(target: TARGET, Level::INFO) || caller.is_none() && !budget.take(R::wall_clock()) {
         return Span::none();
     }
@@ -75,7 +75,6 @@ pub(crate) fn call<R: Runtime>(
         error = Empty,
     );
     if !span.is_disabled() {
-        let (method, about) = (mainstay_api::camel(method), request.get_ref());
         span.record("otel.name", format!("{service}/{method}"));
         span.record("rpc.method", method);
         span.record("temporalNamespace", about.namespace());

@@ -7,16 +7,19 @@
 mod net;
 mod peers;
 
+use std::any::Any;
 use std::cell::RefCell;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use mainstay_base::{Certificate, Timestamp};
 use mainstay_runtime::{AsyncRuntime, OptionalSend, Runtime};
 use openraft_rt_tokio::TokioRuntime as Inner;
+use tokio::task::{JoinError, JoinHandle};
 
 pub use net::{Listener, Stream};
 pub use peers::{PeerIdentity, set_peer_identity};
@@ -50,6 +53,8 @@ impl AsyncRuntime for TokioRuntime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
+        // tokio's task code is compiled for each type of future. Boxed, that is once for each type of result.
+        let future: Pin<Box<dyn Future<Output = T::Output> + Send>> = Box::pin(future);
         Inner::spawn(future)
     }
 
@@ -85,6 +90,8 @@ impl AsyncRuntime for TokioRuntime {
     where
         F: Future<Output = T>,
     {
+        // Behind a trait object, so that tokio's scheduler is compiled once for each type of result.
+        let future: Pin<Box<dyn Future<Output = T>>> = Box::pin(future);
         self.0.block_on(future)
     }
 
@@ -93,7 +100,7 @@ impl AsyncRuntime for TokioRuntime {
         F: FnOnce() -> T + Send + 'static,
         T: Send + 'static,
     {
-        tokio::task::spawn_blocking(operation).await.map_err(io::Error::other)
+        blocking(operation).await.map_err(io::Error::other)
     }
 }
 
@@ -152,7 +159,7 @@ impl Runtime for TokioRuntime {
         F: FnOnce() -> T + Send + 'static,
         T: Send + 'static,
     {
-        match tokio::task::spawn_blocking(operation).await {
+        match blocking(operation).await {
             Ok(done) => done,
             Err(error) => match error.try_into_panic() {
                 Ok(panic) => std::panic::resume_unwind(panic),
@@ -167,4 +174,17 @@ impl Runtime for TokioRuntime {
         eprintln!("mainstay: fatal: {reason}");
         std::process::abort()
     }
+}
+
+/// Runs an operation on a blocking thread. It and its result are boxed, so that tokio's task code is compiled once.
+async fn blocking<T: Send + 'static>(operation: impl FnOnce() -> T + Send + 'static) -> Result<T, JoinError> {
+    let result = spawn_boxed(Box::new(|| Box::new(operation()))).await?;
+    match result.downcast() {
+        Ok(result) => Ok(*result),
+        Err(_) => unreachable!("the result has the type that the operation returns"),
+    }
+}
+
+fn spawn_boxed(operation: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>) -> JoinHandle<Box<dyn Any + Send>> {
+    tokio::task::spawn_blocking(operation)
 }

@@ -218,7 +218,8 @@ fn masked(crc: u32) -> u32 {
     crc.rotate_right(15).wrapping_add(0xa282_ead8)
 }
 
-const TABLE: [u32; 256] = table();
+/// A constant would be copied at each use in a development build.
+static TABLE: [u32; 256] = table();
 
 const fn table() -> [u32; 256] {
     let mut table = [0; 256];

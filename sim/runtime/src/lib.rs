@@ -5,7 +5,7 @@
 //! simulated (nodes, workers, checks) is not known here.
 
 #[cfg(not(madsim))]
-compile_error!("the simulator is built under `--cfg madsim`: run cargo inside `sim/`, or use `cargo xtask sim`");
+compile_error!("RUSTFLAGS replaces the flags of .cargo/config.toml, so it must contain `--cfg madsim`");
 
 mod disk;
 pub mod http;

@@ -62,7 +62,7 @@ impl AsyncRuntime for SimRuntime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        madsim::task::spawn(Task::new(future))
+        madsim::task::spawn(Task::new(Box::pin(future)))
     }
 
     fn sleep(span: Duration) -> Sleep {

@@ -11,14 +11,17 @@ use std::task::{Context, Poll};
 
 use crate::world;
 
+/// Boxed, so that the code of a task is compiled once for each type of result.
+type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+
 /// The future of a task. It can be dropped before the task is.
-pub(crate) struct Held<F>(Mutex<Option<Pin<Box<F>>>>);
+pub(crate) struct Held<T>(Mutex<Option<BoxFuture<T>>>);
 
 trait Ends: Send + Sync {
     fn end(&self);
 }
 
-impl<F: Send> Ends for Held<F> {
+impl<T> Ends for Held<T> {
     fn end(&self) {
         let future = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
         drop(future);
@@ -30,11 +33,11 @@ thread_local! {
 }
 
 /// A future that [`end_all`] ends.
-pub(crate) struct Task<F>(Arc<Held<F>>);
+pub(crate) struct Task<T>(Arc<Held<T>>);
 
-impl<F: Send + 'static> Task<F> {
-    pub fn new(future: F) -> Self {
-        let held = Arc::new(Held(Mutex::new(Some(Box::pin(future)))));
+impl<T: 'static> Task<T> {
+    pub fn new(future: BoxFuture<T>) -> Self {
+        let held = Arc::new(Held(Mutex::new(Some(future))));
         let weak: Weak<dyn Ends> = Arc::downgrade(&held) as Weak<dyn Ends>;
         LEFT.with_borrow_mut(|left| {
             // The list is cleaned only when it would grow.
@@ -47,7 +50,7 @@ impl<F: Send + 'static> Task<F> {
     }
 }
 
-impl<F> Drop for Task<F> {
+impl<T> Drop for Task<T> {
     /// When madsim restarts a node that is paused, it drops the node's tasks from a timer, where destructors have no clock.
     /// Those futures are left to [`end_all`].
     fn drop(&mut self) {
@@ -57,10 +60,10 @@ impl<F> Drop for Task<F> {
     }
 }
 
-impl<F: Future> Future for Task<F> {
-    type Output = F::Output;
+impl<T> Future for Task<T> {
+    type Output = T;
 
-    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
         match &mut *self.0.0.lock().unwrap_or_else(PoisonError::into_inner) {
             Some(future) => future.as_mut().poll(context),
             None => Poll::Pending,

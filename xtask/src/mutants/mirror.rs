@@ -6,7 +6,7 @@ use std::path::Path;
 use std::{fs, io};
 
 /// What the simulator's build reads. The product's crates inherit from their workspace, which needs all its members.
-const COPIED: [&str; 8] = ["Cargo.toml", "Cargo.lock", "benches", "crates", "fuzz", "proto", "sim", "xtask"];
+const COPIED: [&str; 9] = [".cargo", "Cargo.toml", "Cargo.lock", "benches", "crates", "fuzz", "proto", "sim", "xtask"];
 const SKIPPED: [&str; 2] = ["target", "node_modules"];
 
 /// Makes `to` a copy of the checkout, in which the files of `rewritten` have that text.

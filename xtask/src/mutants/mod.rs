@@ -79,14 +79,14 @@ pub fn command(words: &[String]) -> Result<(), Failure> {
     let sources = target.join("mutated-sources");
     mirror::update(top, &sources, &rewritten).map_err(failed)?;
     let mut cargo = Command::new("cargo");
-    cargo.args([if options.check { "check" } else { "build" }, "--release", "--package", "mainstay-sim"]);
-    run(cargo.current_dir(sources.join("sim")).env("CARGO_TARGET_DIR", &target))?;
+    cargo.args([if options.check { "check" } else { "build" }, "--profile=series", "--package", "mainstay-sim"]);
+    run(cargo.current_dir(&sources).env("CARGO_TARGET_DIR", &target))?;
     if options.check {
         println!("{} mutants compile", mutants.len());
         return Ok(());
     }
     mutants.retain(|mutant| options.names.is_empty() || options.names.contains(&mutant.name));
-    score(play_all(&target.join("release/mainstay-sim"), &mutants, &options)?, mutants.len())
+    score(play_all(&target.join("series/mainstay-sim"), &mutants, &options)?, mutants.len())
 }
 
 /// Never the simulator's own, even below CARGO_TARGET_DIR: a binary with mutants must not be taken for it.
@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn every_mutant_fits_the_code() {
-        assert_eq!(check_sites(&Path::new(env!("CARGO_MANIFEST_DIR")).join("..")), Ok(()));
+        assert_eq!(check_sites(Path::new("..")), Ok(()));
     }
 
     #[test]

@@ -47,7 +47,6 @@ const GROUPS: [&[&str]; 5] = [PURE, SIMULATED, HOST, BINARY, TESTS_ONLY];
 
 /// Checks what crates need to be built; their tests may use whatever helps.
 pub fn check(tree: &Tree, offences: &mut Vec<String>) {
-    quick_tests(tree, offences);
     let order: BTreeMap<&str, usize> =
         GROUPS.into_iter().flatten().enumerate().map(|(place, name)| (*name, place)).collect();
     for (path, manifest) in tree.below("crates/", "/Cargo.toml") {
@@ -64,20 +63,6 @@ pub fn check(tree: &Tree, offences: &mut Vec<String>) {
                      or have the crate above pass it in"
                 ));
             }
-        }
-    }
-}
-
-/// Checks that the workspace names each crate among those whose tests compile fast.
-fn quick_tests(tree: &Tree, offences: &mut Vec<String>) {
-    let listed = tree.text("Cargo.toml").and_then(|text| text.split_once("[profile.test.package]"));
-    let Some((_, listed)) = listed else { return };
-    for (path, manifest) in tree.below("crates/", "/Cargo.toml") {
-        let name = manifest.lines().find_map(|line| line.strip_prefix("name = ")).unwrap_or_default().trim_matches('"');
-        if !listed.lines().any(|line| line.strip_prefix(name).is_some_and(|rest| rest.starts_with(" = "))) {
-            offences.push(format!(
-                "{path}: tests of {name} would compile slowly; add it to [profile.test.package] of Cargo.toml"
-            ));
         }
     }
 }
@@ -130,19 +115,6 @@ mod tests {
         let manifest = "[dependencies]\nmainstay-storage-rocksdb.workspace = true";
         check(&Tree::from([("crates/node/Cargo.toml", manifest)]), &mut offences);
         assert!(offences[0].contains("node depends on storage-rocksdb"), "{offences:?}");
-    }
-
-    #[test]
-    fn a_new_crate_has_quick_tests() {
-        let workspace = "[profile.test.package]\nmainstay-base = { opt-level = 0 }\n";
-        let found = |name: &str| {
-            let manifest = format!("[package]\nname = \"{name}\"\n");
-            let mut offences = Vec::new();
-            check(&Tree::from([("Cargo.toml", workspace), ("crates/base/Cargo.toml", &manifest)]), &mut offences);
-            offences
-        };
-        assert_eq!(found("mainstay-base"), [""; 0]);
-        assert!(found("mainstay-bas")[0].contains("tests of mainstay-bas would compile slowly"));
     }
 
     #[test]

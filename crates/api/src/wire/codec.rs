@@ -1,4 +1,4 @@
-//! The gRPC codec of all generated services: prost, behind the checks of [`decode_request`].
+//! The gRPC codec of typed streams: prost, behind the checks of [`decode_request`].
 
 use std::marker::PhantomData;
 

@@ -109,13 +109,25 @@ fn nothing_acknowledged_is_lost() {
     let mut random = Prng::new(2026);
     let disks = Arc::<Disks>::default();
     let acknowledged = Acknowledged::default();
-    for round in 0..ROUNDS {
+    let mut is_purged = false;
+    for round in 0..20 * ROUNDS {
+        // A busy machine gets less done in a round, and needs more of them.
+        if round >= ROUNDS && is_purged {
+            break;
+        }
         let power = Arc::<Power>::default();
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
         let runtime = runtime.expect("a runtime starts");
         let cut = {
             let (power, after) = (power.clone(), Duration::from_micros(random.below(60_000)));
+            let acknowledged = acknowledged.clone();
+            let count = move || acknowledged.lock().expect("not poisoned").len();
+            // Every other round loses its power amid work, however long its start takes.
+            let wanted = count() + if round % 2 == 0 { 0 } else { 20 };
             std::thread::spawn(move || {
+                for _ in (0..60_000).take_while(|_| count() < wanted) {
+                    std::thread::sleep(Duration::from_millis(1));
+                }
                 std::thread::sleep(after);
                 power.cut();
             })
@@ -123,6 +135,7 @@ fn nothing_acknowledged_is_lost() {
         let mut own = Prng::new(random.next_u64().into());
         runtime.block_on(async {
             let groups = start(&disks, &power).await;
+            is_purged = power.is_on() && groups.iter().all(|group| group.metrics().purged.is_some());
             let checked = check(&groups, &acknowledged);
             // Without power nothing more reached the disk, and so nothing is to be seen there.
             assert!(checked.is_ok() || !power.is_on(), "{checked:?}");

@@ -49,7 +49,7 @@ fn free_address() -> String {
     static TAKEN: AtomicU32 = AtomicU32::new(0);
     let first = std::process::id().wrapping_mul(101);
     loop {
-        let port = 12_000 + first.wrapping_add(TAKEN.fetch_add(1, Ordering::Relaxed)) % 15_000;
+        let port = 12_000 + first.wrapping_add(TAKEN.fetch_add(1, Ordering::Relaxed)) % 8_000;
         let address = format!("127.0.0.1:{port}");
         if std::net::TcpListener::bind(&address).is_ok() {
             return address;

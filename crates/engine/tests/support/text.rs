@@ -2,6 +2,7 @@
 //! `R1` a run.
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 use mainstay_api::DESCRIPTOR_SET;
 use prost::Message;
@@ -60,8 +61,9 @@ fn is_uuid(text: &str) -> bool {
 
 impl Texts {
     pub fn new() -> Self {
-        let pool = DescriptorPool::decode(DESCRIPTOR_SET).expect("own descriptors decode");
-        Self { pool, names: Names::default() }
+        static POOL: LazyLock<DescriptorPool> =
+            LazyLock::new(|| DescriptorPool::decode(DESCRIPTOR_SET).expect("own descriptors decode"));
+        Self { pool: POOL.clone(), names: Names::default() }
     }
 
     /// A message from text.

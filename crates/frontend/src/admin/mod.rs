@@ -10,18 +10,17 @@ mod task_queue_limits;
 use std::sync::Arc;
 
 use mainstay_access::{Caller, methods};
-use mainstay_api::admin::admin_service_server::AdminService;
 use mainstay_api::admin::*;
+use mainstay_api::grpc::Frame;
 use mainstay_api::log::{self, command::Op};
 use mainstay_base::features;
 use mainstay_node::Service;
 use mainstay_runtime::Runtime;
-use tonic::codegen::BoxStream;
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
-use crate::auth::{CallOrigin, Policy, caller_of};
-use crate::compression;
-use crate::log::About;
+use crate::auth::{CallOrigin, caller_of};
+use crate::exchange::EncodedRequest;
+use crate::method::{self, Method};
 use crate::status::{Answer, status_of};
 use crate::validate;
 use crate::workflow_service::Frontend;
@@ -30,6 +29,22 @@ use crate::workflow_service::Frontend;
 pub(crate) struct Admin<R, S>(pub(crate) Arc<Frontend<R, S>>);
 
 impl<R: Runtime, S: Service> Admin<R, S> {
+    pub(crate) async fn call(
+        &self,
+        method: &Method<Self, Arc<Caller>>,
+        request: EncodedRequest,
+    ) -> Result<Frame, Status> {
+        let (origin, caller) = (CallOrigin::of(request.extensions()), caller_of(request.extensions()));
+        let request = (method.decode)(request.into_inner())?;
+        let about = self.0.about(&*request);
+        let answer = match self.0.authorize(&method.policy, &origin, &*request) {
+            Ok(()) => (method.handle)(self, caller, request).await,
+            Err(refusal) => Err(refusal),
+        };
+        self.0.audit(&method.policy, &origin, &about, answer.as_ref().err());
+        answer.map_err(|refusal| status_of(&refusal))
+    }
+
     async fn get_cluster_status(&self, _: &Caller, _: GetClusterStatusRequest) -> Answer<GetClusterStatusResponse> {
         let mut status = self.0.service.cluster_status().await;
         let asked = status.asked_node;
@@ -93,29 +108,11 @@ impl<R: Runtime, S: Service> Admin<R, S> {
 /// Registers the calls: the name is that of the method on [`Admin`], which gets the caller and the request.
 macro_rules! register {
     ($($name:ident($request:ty) -> $response:ty,)*) => {
-        #[tonic::async_trait]
-        impl<R: Runtime, S: Service> AdminService for Admin<R, S> {
-            $(
-                async fn $name(&self, request: Request<$request>) -> Result<Response<$response>, Status> {
-                    const POLICY: Policy = Policy::of(methods::ADMIN_SERVICE, stringify!($name));
-                    let origin = CallOrigin::of(request.extensions());
-                    let about = About::of(request.get_ref());
-                    let caller = caller_of(request.extensions());
-                    let answer = match self.0.authorize(&POLICY, &origin, request.get_ref()) {
-                        Ok(()) => Admin::<R, S>::$name(self, &caller, request.into_inner()).await,
-                        Err(refusal) => Err(refusal),
-                    };
-                    self.0.audit(&POLICY, &origin, &about, answer.as_ref().err());
-                    answer.map(compression::answer).map_err(|refusal| status_of(&refusal))
-                }
-            )*
-
-            async fn create_backup(
-                &self,
-                request: Request<CreateBackupRequest>,
-            ) -> Result<Response<BoxStream<BackupPart>>, Status> {
-                self.send_backup(request).await
-            }
+        impl<R: Runtime, S: Service> Admin<R, S> {
+            pub(crate) const METHODS: &[Method<Self, Arc<Caller>>] = method::table! {
+                methods::ADMIN_SERVICE,
+                |admin, caller, request| $($name($request) -> $response = admin.$name(&caller, request),)*
+            };
         }
     };
 }

@@ -1,13 +1,11 @@
 //! Authorization: checks a decoded request against the caller's roles (RBAC) and the namespace's rate limit, and emits
 //! its audit event.
 
-use std::any::Any;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use http::Extensions;
 use mainstay_access::{Caller, CallerKind, Needs};
-use mainstay_api::Addressed;
 use mainstay_api::temporal::common::v1::Principal;
 use mainstay_api::temporal::enums::v1::ResourceExhaustedCause;
 use mainstay_engine::Error;
@@ -15,8 +13,9 @@ use mainstay_node::Service;
 use mainstay_runtime::Runtime;
 
 use super::request::SavedCredentials;
-use super::{AuditEvent, Policy};
+use super::{AuditEvent, Policy, Subject};
 use crate::log::About;
+use crate::method::AnyRequest;
 use crate::status::{Answer, Refusal, status_of};
 use crate::workflow_service::Frontend;
 
@@ -42,12 +41,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ///
     /// # Errors
     /// If the caller lacks a role, the rate limit is exceeded, or an administrative change could not be audited.
-    pub(crate) fn authorize<T: Addressed + Any>(
-        &self,
-        policy: &Policy,
-        origin: &CallOrigin,
-        request: &T,
-    ) -> Answer<()> {
+    pub(crate) fn authorize(&self, policy: &Policy, origin: &CallOrigin, request: &dyn AnyRequest) -> Answer<()> {
         if let Some(caller) = &origin.caller {
             self.check(policy, caller, request)?;
         }
@@ -65,7 +59,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
 
     /// The denial precedes any lookup whose result the caller would see, so a namespace in which it has no role is
     /// indistinguishable from a missing one.
-    fn check<T: Addressed + Any>(&self, policy: &Policy, caller: &Caller, request: &T) -> Answer<()> {
+    fn check(&self, policy: &Policy, caller: &Caller, request: &dyn AnyRequest) -> Answer<()> {
         let needs = policy.needs;
         let denied = |namespace: &str| Err(Refusal::Denied(caller.explain_denial(policy.method, needs, namespace)));
         let Needs::Namespace(any_of) = needs else {
@@ -99,6 +93,12 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         }
         let principal = Principal { r#type: caller.kind.name().into(), name: caller.name.clone() };
         Some(self.with_service(self.service.on_behalf_of(&principal)))
+    }
+
+    /// What logs and the audit event say of a request. Only the latter has a subject.
+    pub(crate) fn about(&self, request: &dyn AnyRequest) -> About {
+        let subject = if self.config.auth.audit.is_some() { Subject::of(request) } else { Subject::default() };
+        About::new(request, subject)
     }
 
     /// Emits the audit event of a finished call.

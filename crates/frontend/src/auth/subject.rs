@@ -30,8 +30,7 @@ pub(crate) struct Subject {
 }
 
 impl Subject {
-    /// Generic, so that the compiler resolves the type tests and other requests pay nothing.
-    pub(crate) fn of<T: Any>(request: &T) -> Self {
+    pub(crate) fn of(request: &dyn Any) -> Self {
         of_access(request)
             .or_else(|| of_cluster(request))
             .or_else(|| of_routing(request))
@@ -45,8 +44,7 @@ impl Subject {
     }
 }
 
-fn of_access<T: Any>(request: &T) -> Option<Subject> {
-    let request: &dyn Any = request;
+fn of_access(request: &dyn Any) -> Option<Subject> {
     if let Some(CreateKeyRequest { name, grants, .. }) = request.downcast_ref() {
         return Some(Subject::new(name, grants.join(" ")));
     }
@@ -60,8 +58,7 @@ fn of_access<T: Any>(request: &T) -> Option<Subject> {
     rotated.or(revoked).or(user).map(|name| Subject::new(name, ""))
 }
 
-fn of_cluster<T: Any>(request: &T) -> Option<Subject> {
-    let request: &dyn Any = request;
+fn of_cluster(request: &dyn Any) -> Option<Subject> {
     if let Some(member) = request.downcast_ref::<ChangeMemberRequest>() {
         let change = match member.change() {
             MemberChange::Unspecified => String::new(),
@@ -92,8 +89,7 @@ fn of_cluster<T: Any>(request: &T) -> Option<Subject> {
 
 // Older clients name a version in the deprecated fields.
 #[allow(deprecated)]
-fn of_routing<T: Any>(request: &T) -> Option<Subject> {
-    let request: &dyn Any = request;
+fn of_routing(request: &dyn Any) -> Option<Subject> {
     if let Some(set) = request.downcast_ref::<SetWorkerDeploymentCurrentVersionRequest>() {
         let version = version(&set.build_id, &set.version).unwrap_or("unversioned");
         return Some(Subject::new(&set.deployment_name, format!("current version {version}")));
@@ -126,8 +122,7 @@ fn of_routing<T: Any>(request: &T) -> Option<Subject> {
     deleted.or(rules).or(sets).map(|name| Subject::new(name, ""))
 }
 
-fn of_activities<T: Any>(request: &T) -> Option<Subject> {
-    let request: &dyn Any = request;
+fn of_activities(request: &dyn Any) -> Option<Subject> {
     if let Some(set) = request.downcast_ref::<SetTaskQueueLimitsRequest>() {
         let changes = [
             set.clear.then(|| "clear".into()),
@@ -145,8 +140,7 @@ fn of_activities<T: Any>(request: &T) -> Option<Subject> {
     created.or(deleted).or(ended).or(erased).map(|name| Subject::new(name, ""))
 }
 
-fn of_nexus<T: Any>(request: &T) -> Option<Subject> {
-    let request: &dyn Any = request;
+fn of_nexus(request: &dyn Any) -> Option<Subject> {
     if let Some(SetNexusCallersRequest { endpoint, all, namespaces }) = request.downcast_ref() {
         return Some(Subject::new(
             endpoint,

@@ -2,12 +2,12 @@
 
 use std::any::Any;
 
-use mainstay_api::Addressed;
 use mainstay_api::temporal::workflowservice::v1::ExecuteMultiOperationRequest;
 use mainstay_api::temporal::workflowservice::v1::execute_multi_operation_request::operation::Operation;
 use mainstay_node::Service;
 use mainstay_runtime::Runtime;
 
+use crate::method::AnyRequest;
 use crate::workflow_service::Frontend;
 
 /// One namespace that a request refers to.
@@ -22,9 +22,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     /// Visits each namespace that a request refers to: by name, by id, in a task token, and in nested requests. The
     /// name next to a task token counts too, since the response would reveal whether it exists. Returns whether there
     /// was any.
-    pub(super) fn each_target<T: Addressed + Any, E>(
+    pub(super) fn each_target<E>(
         &self,
-        request: &T,
+        request: &dyn AnyRequest,
         mut show: impl FnMut(Target<'_>) -> Result<(), E>,
     ) -> Result<bool, E> {
         let mut any = false;

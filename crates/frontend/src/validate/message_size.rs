@@ -3,15 +3,14 @@
 //! A request names its namespace only when it is decoded. So the router lets in what any namespace may send, and the service then
 //! holds the request to the limit of its own.
 
-use mainstay_api::Addressed;
 use mainstay_api::temporal::enums::v1::ResourceExhaustedCause;
 use mainstay_base::limits::GRPC_MESSAGE_SIZE_MAX;
 use mainstay_base::{Limits, features};
 use mainstay_engine::Error;
 use mainstay_node::Service;
 use mainstay_runtime::Runtime;
-use prost::Message;
 
+use crate::method::AnyRequest;
 use crate::status::Answer;
 use crate::{Config, Router};
 
@@ -65,15 +64,13 @@ impl<R: Runtime, S: Service> Router<R, S> {
     }
 }
 
-/// The largest request of a method of WorkflowService, whose name is spelled as in its path or as in Rust.
+/// The largest request of a method of WorkflowService.
 fn size_max(method: &str, limits: &Limits) -> usize {
-    let letters = || method.bytes().filter(|letter| *letter != b'_').map(|letter| letter.to_ascii_lowercase());
-    let is_meant = |known: &&str| known.bytes().map(|letter| letter.to_ascii_lowercase()).eq(letters());
     if limits.worker_response_size_max() == GRPC_MESSAGE_SIZE_MAX {
         GRPC_MESSAGE_SIZE_MAX
-    } else if ONE_PAYLOAD.iter().any(is_meant) {
+    } else if ONE_PAYLOAD.contains(&method) {
         limits.request_size_max()
-    } else if TWO_PAYLOADS.iter().any(is_meant) {
+    } else if TWO_PAYLOADS.contains(&method) {
         limits.worker_response_size_max()
     } else {
         GRPC_MESSAGE_SIZE_MAX
@@ -99,7 +96,7 @@ pub(crate) fn needs_level() -> String {
 }
 
 /// Holds a request that the router let in to the limit of its namespace.
-pub(crate) fn check(config: &Config, method: &str, request: &(impl Addressed + Message)) -> Answer<()> {
+pub(crate) fn check(config: &Config, method: &str, request: &dyn AnyRequest) -> Answer<()> {
     if config.overrides.limits.largest().is_none() {
         return Ok(());
     }

@@ -6,6 +6,7 @@
 mod activities;
 mod activity_operations;
 mod batches;
+mod call;
 mod deployments;
 mod follow;
 mod history;
@@ -31,7 +32,6 @@ mod workers;
 mod workflow_rules;
 mod workflow_tasks;
 
-use std::any::TypeId;
 use std::marker::PhantomData;
 use std::ops::Deref;
 use std::pin::Pin;
@@ -39,36 +39,31 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use mainstay_access::{Caller, methods};
+use mainstay_access::methods;
 use mainstay_api::log::{Command, Reply, TaskToken, command::Op, reply, task_token::Kind};
 use mainstay_api::record::NamespaceRecord;
 use mainstay_api::temporal::enums::v1::NamespaceState;
-use mainstay_api::temporal::workflowservice::v1::workflow_service_server::WorkflowService;
 use mainstay_api::temporal::workflowservice::v1::*;
 use mainstay_base::features;
 use mainstay_engine::Error;
-use mainstay_node::service::{Namespace, Sdk, Service};
+use mainstay_node::service::{Namespace, Service};
 use mainstay_runtime::Runtime;
-use tonic::{Request, Response, Status};
-use tracing::Instrument;
 
-use crate::auth::{AuthState, CallOrigin, Policy, valid_for};
-use crate::closing::{Closing, either};
+use crate::auth::AuthState;
+use crate::closing::Closing;
 use crate::deadline::Budget;
-use crate::log::About;
 use crate::measure::Calls;
-use crate::status::{Answer, Refusal, invalid, status_of};
+use crate::method::{self, Method};
+use crate::status::{Answer, Refusal, invalid};
 use crate::token::Seal;
-use crate::validate::message_size;
 use crate::validate::sizes::Blobs;
 use crate::{Config, Switches};
-use crate::{compression, nexus_http, trace, validate};
+use crate::{nexus_http, trace, validate};
 
+pub(crate) use call::Call;
 pub(crate) use namespaces::{CLUSTER, SYSTEM_NAMESPACE};
 
 pub(crate) const SERVICE: &str = "temporal.api.workflowservice.v1.WorkflowService";
-/// Clients that want to see only what is written.
-const CLIENTS_FOR_PEOPLE: [&str; 2] = ["temporal-cli", "temporal-ui"];
 
 /// The frontend of one node, or the same in the name of a caller: then the commands of its service are signed.
 pub(crate) struct Frontend<R, S> {
@@ -96,46 +91,12 @@ impl<R, S> Deref for Frontend<R, S> {
     }
 }
 
-/// One call: the request, and what its headers say.
-pub(crate) struct Call<T> {
-    pub(crate) request: T,
-    pub(crate) budget: Budget,
-    /// Whether the caller wants no events that are not written yet.
-    pub(crate) skip_unwritten: bool,
-    /// Whether the caller looks for the next run in a run's close, also if that is no continue-as-new.
-    pub(crate) follows_next_run: bool,
-    /// Whether the caller may leave the polls of a worker that goes to the server.
-    pub(crate) may_leave_polls: bool,
-    /// The caller's SDK. Only read for polls for activities.
-    pub(crate) sdk: Sdk,
-    /// Who calls. Nobody may do everything.
-    pub(crate) caller: Option<Arc<Caller>>,
-    /// How long the call may wait before its credentials expire.
-    pub(crate) valid_for: Duration,
-}
-
-impl<T: 'static> From<Request<T>> for Call<T> {
-    fn from(request: Request<T>) -> Self {
-        let client = request.metadata().get("client-name").and_then(|value| value.to_str().ok()).unwrap_or_default();
-        let skip_unwritten = CLIENTS_FOR_PEOPLE.contains(&client);
-        let follows_next_run = follow::is_known_to(request.metadata());
-        let may_leave_polls = releases::may_leave_polls(request.metadata());
-        let budget = Budget::of(request.metadata().as_ref());
-        let caller = request.extensions().get().cloned();
-        let valid_for = valid_for(request.extensions());
-        let is_activity_poll = TypeId::of::<T>() == TypeId::of::<PollActivityTaskQueueRequest>();
-        let sdk = if is_activity_poll { releases::sdk(request.metadata()) } else { Sdk::default() };
-        let request = request.into_inner();
-        Self { request, budget, skip_unwritten, follows_next_run, may_leave_polls, sdk, caller, valid_for }
-    }
-}
-
 impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(crate) fn new(service: S, config: Config, closing: Closing) -> Self {
         let traced = trace::Budget::new(config.traced_per_second);
         let auth = AuthState::new(&config, R::random() as u64);
         let nexus_calls = Calls::new(&nexus_http::OPERATIONS, "");
-        let common = Common { config, calls: Calls::new(&NAMES, ""), nexus_calls, auth, closing, traced };
+        let common = Common { config, calls: Calls::new(NAMES, ""), nexus_calls, auth, closing, traced };
         Self { service, common: Arc::new(common), runtime: PhantomData }
     }
 
@@ -272,49 +233,13 @@ pub(crate) fn unexpected<T>(reply: Option<reply::Reply>) -> Answer<T> {
 /// not compile.
 macro_rules! register {
     ($($name:ident($request:ty) -> $response:ty,)*) => {
-        /// Each call by the name of its method.
-        #[allow(non_camel_case_types)]
-        #[derive(Clone, Copy)]
-        enum Method {
-            $($name,)*
-        }
+        const NAMES: &[&str] = &[$(stringify!($name)),*];
 
-        const NAMES: [&str; [$(Method::$name),*].len()] = [$(stringify!($name)),*];
-
-        #[tonic::async_trait]
-        impl<R: Runtime, S: Service> WorkflowService for Frontend<R, S> {
-            $(
-                async fn $name(&self, request: Request<$request>) -> Result<Response<$response>, Status> {
-                    const POLICY: Policy = Policy::of(methods::WORKFLOW_SERVICE, stringify!($name));
-                    let measured =
-                        self.calls.begin::<R, S>(&self.service, Method::$name as usize, &request);
-                    let about = About::of(request.get_ref());
-                    let span = trace::call::<R>(&self.traced, SERVICE, stringify!($name), &request);
-                    let origin = CallOrigin::of(request.extensions());
-                    let admitted = self
-                        .authorize(&POLICY, &origin, request.get_ref())
-                        .and_then(|()| message_size::check(&self.config, stringify!($name), request.get_ref()));
-                    let answer: Answer<$response> = match admitted {
-                        Ok(()) => {
-                            let signed = self.with_principal(&POLICY, &origin);
-                            let handled = Frontend::<R, S>::$name(signed.as_ref().unwrap_or(self), request.into());
-                            let answer = either(handled.instrument(span.clone()), self.until_revoked(&POLICY, &origin, &about));
-                            answer.await.unwrap_or(Err(Refusal::Unauthorized))
-                        }
-                        Err(refusal) => Err(refusal),
-                    };
-                    let answer = match answer {
-                        Err(Refusal::Error(Error::NamespaceNotFound(named))) => Err(self.confirm_unknown(named).await),
-                        answer => answer,
-                    };
-                    trace::ended(&span, &answer);
-                    let took = measured.end(&answer);
-                    about.log(stringify!($name), took, self.config.slow_call.get(), answer.as_ref().err());
-                    self.audit(&POLICY, &origin, &about, answer.as_ref().err());
-                    let respond = if self.config.compress_responses { compression::answer } else { Response::new };
-                    answer.map(respond).map_err(|refusal| status_of(&refusal))
-                }
-            )*
+        impl<R: Runtime, S: Service> Frontend<R, S> {
+            pub(crate) const METHODS: &[Method<Self, Call<()>>] = method::table! {
+                methods::WORKFLOW_SERVICE,
+                |frontend, call, request| $($name($request) -> $response = frontend.$name(call.with(request)),)*
+            };
         }
     };
 }

@@ -1,8 +1,10 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::process::Command;
 
 use super::*;
+
+#[path = "../../../api/build/temporal.rs"]
+mod temporal;
 
 const HEADER: &str = "\
 # Method, path, RPC, and the body: `*` is the whole request, a name one field of it. Made from the google.api.http annotations:
@@ -20,25 +22,9 @@ fn crate_folder() -> PathBuf {
     std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo says where the crate is").into()
 }
 
-/// Where cargo keeps the proto files that the API is generated from.
-fn proto_files() -> PathBuf {
-    let cargo = std::env::var("CARGO").unwrap_or_else(|_| "cargo".into());
-    // What only other systems need may never have been fetched.
-    let about = Command::new(&cargo).arg("-vV").output().unwrap().stdout;
-    let about = String::from_utf8_lossy(&about);
-    let host = about.lines().find_map(|line| line.strip_prefix("host: ")).unwrap();
-    let mut metadata = Command::new(cargo);
-    metadata.args(["metadata", "--format-version", "1", "--offline", "--filter-platform", host]);
-    metadata.current_dir(crate_folder());
-    let metadata: serde_json::Value = serde_json::from_slice(&metadata.output().unwrap().stdout).unwrap();
-    let packages = metadata["packages"].as_array().unwrap();
-    let package = packages.iter().find(|package| package["name"] == "temporalio-protos").unwrap();
-    PathBuf::from(package["manifest_path"].as_str().unwrap()).with_file_name("protos").join("api_upstream")
-}
-
 /// The table as the annotations have it.
 fn table() -> String {
-    let mut compiler = protox::Compiler::new([proto_files()]).unwrap();
+    let mut compiler = protox::Compiler::new([temporal::proto_directory().unwrap().join("api_upstream")]).unwrap();
     compiler.include_imports(true);
     let files = ["temporal/api/workflowservice/v1/service.proto", "temporal/api/operatorservice/v1/service.proto"];
     compiler.open_files(files).unwrap();

@@ -2,18 +2,22 @@
 
 #![allow(clippy::disallowed_methods, reason = "these tests run on tokio itself")]
 
-mod access;
+#[path = "../common/cluster.rs"]
+#[allow(dead_code, reason = "the tests on the other runtime use the rest")]
 mod cluster;
-mod deployments;
+#[path = "../common/faulty.rs"]
+#[allow(dead_code, reason = "the tests on the other runtime use the rest")]
 mod faulty;
+mod host {
+    pub use mainstay_node_tokio::{start, start_in};
+    pub use mainstay_runtime_tokio::TokioRuntime as Rt;
+}
+
 mod first_light;
 mod forming;
 mod history_pages;
 mod moves;
-mod namespaces;
 mod overload;
-mod queries;
 mod repetitions;
-mod shutdown;
+mod replicas;
 mod splits;
-mod update_with_start;

@@ -7,24 +7,17 @@ use hyper::body::Incoming;
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use mainstay_api::temporal::workflowservice::v1::workflow_service_server::{WorkflowService, WorkflowServiceServer};
 use mainstay_tls::{ClientCertificates, HTTP_2, Pair, Server, ServerFiles, Stream};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use tokio::net::{TcpListener, TcpStream};
 use tonic::body::Body;
-use tower_service::Service;
 
 use super::{ConnectFlags, Problem, Target};
 
 /// Answers every call, if only by saying that it does not know it.
-struct Mute;
-
-#[tonic::async_trait]
-impl WorkflowService for Mute {}
-
 async fn converse(stream: Stream<TcpStream>) {
-    let answer = service_fn(|request: hyper::Request<Incoming>| async {
-        WorkflowServiceServer::new(Mute).call(request.map(Body::new)).await.map_err(|never: Infallible| never)
+    let answer = service_fn(|_: hyper::Request<Incoming>| async {
+        Ok::<_, Infallible>(tonic::Status::unimplemented("no such method").into_http::<Body>())
     });
     let _ = http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), answer).await;
 }

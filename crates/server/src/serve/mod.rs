@@ -159,6 +159,9 @@ fn report_ready(settings: &Settings, sockets: &Sockets, node: &Node, supervisor:
         ops.watch(node.clone());
         announce("Temporal Metrics:", format_args!("{}://{}/metrics", scheme(&sockets.ports.ops), ops.address()));
     }
+    if cfg!(debug_assertions) {
+        announce("Build:           ", "development, not for measuring; `cargo xtask bench` uses a release build");
+    }
     if settings.requires_auth && Service::access(node).keys.is_empty() {
         let path = settings.data.as_deref().unwrap_or(Path::new("DIRECTORY")).display();
         tracing::warn!(

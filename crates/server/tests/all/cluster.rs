@@ -67,7 +67,7 @@ fn free_ports(count: u16) -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     loop {
         let place = NEXT.fetch_add(50, Ordering::Relaxed).wrapping_add(std::process::id() as u16);
-        let first = 12_000 + place % 15_000;
+        let first = 20_000 + place % 7_000;
         if (0..count).all(|next| TcpListener::bind(("127.0.0.1", first + next)).is_ok()) {
             return first;
         }

@@ -1,6 +1,7 @@
 //! Which fields of messages a log and the rows made of it have.
 
 use std::collections::BTreeSet;
+use std::sync::LazyLock;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -16,7 +17,9 @@ pub const ENTRY: &str = "mainstay.log.v1.Entry";
 pub type Fields = BTreeSet<String>;
 
 pub fn pool() -> DescriptorPool {
-    DescriptorPool::decode(DESCRIPTOR_SET).expect("own descriptors decode")
+    static POOL: LazyLock<DescriptorPool> =
+        LazyLock::new(|| DescriptorPool::decode(DESCRIPTOR_SET).expect("own descriptors decode"));
+    POOL.clone()
 }
 
 /// Adds the fields that an encoded message has, and those of all messages in it.

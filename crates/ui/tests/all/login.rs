@@ -8,12 +8,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use axum::body::{Body, to_bytes};
 use axum::http::{HeaderMap, Request, StatusCode, header};
 use mainstay_access::{ApiKey, Caller, CallerKind};
-use mainstay_api::admin::admin_service_server::{AdminService, AdminServiceServer};
 use mainstay_api::admin::{WhoAmIRequest, WhoAmIResponse};
 use mainstay_api::record::{AccessRecord, EndedSessions, KeyRecord, KeySecret, LoginLink};
 use mainstay_api::temporal::namespace::v1::NamespaceInfo;
 use mainstay_api::temporal::workflow::v1::WorkflowExecutionInfo;
-use mainstay_api::temporal::workflowservice::v1::workflow_service_server::{WorkflowService, WorkflowServiceServer};
 use mainstay_api::temporal::workflowservice::v1::*;
 use mainstay_base::Certificate;
 use mainstay_ui::{Answer, AuthBackend, Call, Config, Server, StoreFuture, router};
@@ -79,8 +77,7 @@ fn caller<T>(request: &tonic::Request<T>) -> Result<Arc<Caller>, Status> {
     found.ok_or_else(|| Status::permission_denied("Request unauthorized."))
 }
 
-#[tonic::async_trait]
-impl WorkflowService for Fake {
+impl Fake {
     async fn list_namespaces(
         &self,
         request: tonic::Request<ListNamespacesRequest>,
@@ -125,10 +122,7 @@ impl WorkflowService for Fake {
     ) -> Result<tonic::Response<ListSchedulesResponse>, Status> {
         Ok(tonic::Response::new(ListSchedulesResponse::default()))
     }
-}
 
-#[tonic::async_trait]
-impl AdminService for Fake {
     async fn who_am_i(
         &self,
         request: tonic::Request<WhoAmIRequest>,
@@ -147,12 +141,7 @@ impl Server for Fake {
     fn call(&self, request: Call) -> Answer {
         let fake = self.clone();
         Box::pin(async move {
-            let Ok(answer) = if request.uri().path().contains("AdminService") {
-                AdminServiceServer::new(fake).call(request).await
-            } else {
-                WorkflowServiceServer::new(fake).call(request).await
-            };
-            answer
+            crate::grpc::serve!(fake, request, [list_namespaces, list_workflow_executions, list_schedules, who_am_i])
         })
     }
 

@@ -2,5 +2,6 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod grpc;
 mod login;
 mod pages;

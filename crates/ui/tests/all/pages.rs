@@ -12,7 +12,6 @@ use mainstay_api::temporal::enums::v1::{EventType, WorkflowExecutionStatus};
 use mainstay_api::temporal::failure::v1::Failure;
 use mainstay_api::temporal::history::v1::{self as history, HistoryEvent, history_event::Attributes};
 use mainstay_api::temporal::workflow::v1::{PendingActivityInfo, WorkflowExecutionInfo};
-use mainstay_api::temporal::workflowservice::v1::workflow_service_server::{WorkflowService, WorkflowServiceServer};
 use mainstay_api::temporal::workflowservice::v1::*;
 use mainstay_ui::{Answer, Call, Config, Server, router};
 use prost::Message;
@@ -52,8 +51,7 @@ fn failure() -> Failure {
     Failure { message: HOSTILE.into(), cause: Some(Box::new(cause)), ..Failure::default() }
 }
 
-#[tonic::async_trait]
-impl WorkflowService for Fake {
+impl Fake {
     async fn list_workflow_executions(
         &self,
         request: tonic::Request<ListWorkflowExecutionsRequest>,
@@ -143,8 +141,17 @@ impl WorkflowService for Fake {
 impl Server for Fake {
     fn call(&self, request: Call) -> Answer {
         Box::pin(async move {
-            let Ok(answer) = WorkflowServiceServer::new(Fake).call(request).await;
-            answer
+            crate::grpc::serve!(
+                Fake,
+                request,
+                [
+                    list_workflow_executions,
+                    count_workflow_executions,
+                    describe_workflow_execution,
+                    get_workflow_execution_history,
+                    signal_workflow_execution
+                ]
+            )
         })
     }
 }

@@ -1,10 +1,9 @@
-//! Access control of the frontend, with a fake node.
+//! The frontend with a fake node. One binary, since each would compile the whole frontend for that node.
 
 #![allow(clippy::disallowed_methods, reason = "these tests run on tokio itself")]
 #![allow(clippy::unwrap_used)]
 
 #[path = "../fake/mod.rs"]
-#[allow(dead_code, reason = "other tests use more of it")]
 mod fake;
 
 mod admin;
@@ -12,3 +11,4 @@ mod ask;
 mod auth;
 mod every_method;
 mod limits;
+mod serve;

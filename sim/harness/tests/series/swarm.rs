@@ -13,7 +13,8 @@ const FRESH_SEEDS: u64 = 8;
 
 #[test]
 fn stored_regression_cases_pass() {
-    let cases = std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("regressions")).expect("the folder");
+    let folder = std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo says where the crate is");
+    let cases = std::fs::read_dir(Path::new(&folder).join("regressions")).expect("the folder");
     let cases: BTreeSet<_> = cases.map(|case| case.expect("a file").path()).collect();
     assert!(!cases.is_empty());
     for case in cases {

@@ -157,7 +157,7 @@ fn the_same_seed_gives_the_same_trace_in_two_processes() {
         return;
     }
     let child = std::process::Command::new(std::env::current_exe().expect("this test's file"))
-        .args(["--exact", "the_same_seed_gives_the_same_trace_in_two_processes", "--nocapture"])
+        .args(["--exact", "same_seed_same_trace::the_same_seed_gives_the_same_trace_in_two_processes", "--nocapture"])
         .env(CHILD, "1")
         .output()
         .expect("the child runs");

@@ -1,18 +1,13 @@
 //! The frontend over a real socket, in front of a node that does nothing.
 
-#![allow(clippy::disallowed_methods, reason = "these tests run on tokio itself")]
-#![allow(clippy::unwrap_used)]
-
 #[allow(dead_code, reason = "other tests use more of it")]
-mod fake;
-
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use crate::fake::{Fake, RUN};
 use bytes::Bytes;
-use fake::{Fake, RUN};
 use http_body_util::{BodyExt, Full};
 use hyper_util::rt::TokioIo;
 use mainstay_api::admin::GetClusterStatusRequest;

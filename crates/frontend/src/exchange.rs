@@ -1,0 +1,101 @@
+//! One gRPC exchange, for any method: from the request's body to an encoded message, and from the answer to a response.
+//!
+//! A well-formed unary call needs no streams, and one buffer of the right size in each direction. tonic serves the others,
+//! since it has the words for what is wrong, and it compresses responses.
+
+use std::convert::Infallible;
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, ready};
+use futures_util::{FutureExt, Stream, stream};
+use http::header::CONTENT_TYPE;
+use http::{HeaderMap, HeaderValue, Request, Response};
+use http_body_util::StreamBody;
+use mainstay_api::grpc::{BytesCodec, Frame, HEADER_BYTES};
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codec::CompressionEncoding::Gzip;
+use tonic::codegen::BoxStream;
+use tonic::metadata::{GRPC_CONTENT_TYPE, MetadataMap};
+use tonic::server::{Grpc, ServerStreamingService, UnaryService};
+
+use crate::compression;
+use crate::message::{self, Received};
+
+/// A request whose message is read, and not yet decoded.
+pub(crate) type EncodedRequest = tonic::Request<Bytes>;
+
+type Reply<'a, T> = BoxFuture<'a, Result<T, Status>>;
+type Handler<'a, T> = &'a (dyn Fn(EncodedRequest) -> Reply<'a, T> + Sync);
+
+/// A call whose body is not read yet.
+pub(crate) struct Exchange {
+    pub(crate) request: Request<Body>,
+    /// The largest message that is read.
+    pub(crate) size_max: usize,
+    /// Whether a large response is compressed.
+    pub(crate) compress: bool,
+}
+
+impl Exchange {
+    /// Answers with one message.
+    pub(crate) async fn unary(self, handler: Handler<'_, Frame>) -> Response<Body> {
+        let (mut tonic, compress) = (self.tonic(), self.compress);
+        let reply = match message::receive(self.request, self.size_max).await {
+            Received::Whole(head, framed) if !compress => {
+                let metadata = MetadataMap::from_headers(head.headers);
+                handler(tonic::Request::from_parts(metadata, head.extensions, framed.slice(HEADER_BYTES..)))
+            }
+            // Boxed, since it is rare and large.
+            received => return tonic.unary(Adapter(handler), received.into_request()).boxed().await,
+        };
+        reply.await.and_then(success).unwrap_or_else(Status::into_http)
+    }
+
+    /// Answers with a stream of messages.
+    pub(crate) fn server_streaming(self, handler: Handler<'_, BoxStream<Frame>>) -> BoxFuture<'_, Response<Body>> {
+        async move { self.tonic().server_streaming(Adapter(handler), self.request).await }.boxed()
+    }
+
+    fn tonic(&self) -> Grpc<BytesCodec> {
+        let tonic = Grpc::new(BytesCodec).accept_compressed(Gzip).max_decoding_message_size(self.size_max);
+        if self.compress { tonic.send_compressed(Gzip) } else { tonic }
+    }
+}
+
+/// The response with one uncompressed message.
+pub(crate) fn success(message: Frame) -> Result<Response<Body>, Status> {
+    let mut trailers = HeaderMap::with_capacity(1);
+    trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"));
+    let frames = [hyper::body::Frame::data(message.into_bytes()?), hyper::body::Frame::trailers(trailers)];
+    let mut response = Response::new(Body::new(StreamBody::new(stream::iter(frames.map(Ok::<_, Infallible>)))));
+    response.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
+    Ok(response)
+}
+
+/// The reply of a handler that does not wait.
+pub(crate) fn at_once<'a, T: Send + 'a>(result: Result<T, Status>) -> Reply<'a, T> {
+    ready(result).boxed()
+}
+
+/// A handler as tonic calls it.
+struct Adapter<'a, T>(Handler<'a, T>);
+
+impl<'a> UnaryService<Bytes> for Adapter<'a, Frame> {
+    type Response = Frame;
+    type Future = Reply<'a, tonic::Response<Frame>>;
+
+    fn call(&mut self, request: EncodedRequest) -> Self::Future {
+        self.0(request).map(|reply| reply.map(compression::answer)).boxed()
+    }
+}
+
+impl<'a, S: Stream<Item = Result<Frame, Status>>> ServerStreamingService<Bytes> for Adapter<'a, S> {
+    type Response = Frame;
+    type ResponseStream = S;
+    type Future = Reply<'a, tonic::Response<S>>;
+
+    fn call(&mut self, request: EncodedRequest) -> Self::Future {
+        self.0(request).map(|reply| reply.map(tonic::Response::new)).boxed()
+    }
+}

@@ -1,0 +1,104 @@
+//! What every call of WorkflowService passes: metrics, tracing, authorization, limits, its handler, and the logs.
+
+use std::any::Any;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::Extensions;
+use mainstay_access::Caller;
+use mainstay_api::grpc::Frame;
+use mainstay_api::temporal::workflowservice::v1::PollActivityTaskQueueRequest;
+use mainstay_engine::Error;
+use mainstay_node::service::{Sdk, Service};
+use mainstay_runtime::Runtime;
+use tonic::Status;
+use tonic::metadata::MetadataMap;
+use tracing::Instrument;
+
+use super::{Frontend, SERVICE, follow, releases};
+use crate::auth::{CallOrigin, valid_for};
+use crate::closing::either;
+use crate::deadline::Budget;
+use crate::exchange::EncodedRequest;
+use crate::method::Method;
+use crate::status::{Refusal, status_of};
+use crate::trace;
+use crate::validate::message_size;
+
+/// Clients that want to see only what is written.
+const CLIENTS_FOR_PEOPLE: [&str; 2] = ["temporal-cli", "temporal-ui"];
+
+/// One call: the request, and what its headers say.
+pub(crate) struct Call<T> {
+    pub(crate) request: T,
+    pub(crate) budget: Budget,
+    /// Whether the caller wants no events that are not written yet.
+    pub(crate) skip_unwritten: bool,
+    /// Whether the caller looks for the next run in a run's close, also if that is no continue-as-new.
+    pub(crate) follows_next_run: bool,
+    /// Whether the caller may leave the polls of a worker that goes to the server.
+    pub(crate) may_leave_polls: bool,
+    /// The caller's SDK. Only read for polls for activities.
+    pub(crate) sdk: Sdk,
+    /// Who calls. Nobody may do everything.
+    pub(crate) caller: Option<Arc<Caller>>,
+    /// How long the call may wait before its credentials expire.
+    pub(crate) valid_for: Duration,
+}
+
+impl Call<()> {
+    fn new(metadata: &MetadataMap, extensions: &Extensions, request: &dyn Any) -> Self {
+        let client = metadata.get("client-name").and_then(|value| value.to_str().ok()).unwrap_or_default();
+        Self {
+            request: (),
+            budget: Budget::of(metadata.as_ref()),
+            skip_unwritten: CLIENTS_FOR_PEOPLE.contains(&client),
+            follows_next_run: follow::is_known_to(metadata),
+            may_leave_polls: releases::may_leave_polls(metadata),
+            sdk: if request.is::<PollActivityTaskQueueRequest>() { releases::sdk(metadata) } else { Sdk::default() },
+            caller: extensions.get().cloned(),
+            valid_for: valid_for(extensions),
+        }
+    }
+
+    pub(super) fn with<T>(self, request: T) -> Call<T> {
+        let Self { request: (), budget, skip_unwritten, follows_next_run, may_leave_polls, sdk, caller, valid_for } =
+            self;
+        Call { request, budget, skip_unwritten, follows_next_run, may_leave_polls, sdk, caller, valid_for }
+    }
+}
+
+impl<R: Runtime, S: Service> Frontend<R, S> {
+    pub(crate) async fn call(&self, method: &Method<Self, Call<()>>, request: EncodedRequest) -> Result<Frame, Status> {
+        let policy = &method.policy;
+        // In a block, so that a long poll does not keep the headers.
+        let (request, call, origin, span) = {
+            let (metadata, extensions, message) = request.into_parts();
+            let request = (method.decode)(message)?;
+            let call = Call::new(&metadata, &extensions, &*request);
+            let span = trace::call::<R>(&self.traced, SERVICE, policy.method, metadata.as_ref(), &*request);
+            (request, call, CallOrigin::of(&extensions), span)
+        };
+        let measured = self.calls.begin::<R, S>(&self.service, method.number, request.namespace(), call.budget);
+        let about = self.about(&*request);
+        let authorized = self.authorize(policy, &origin, &*request);
+        let answer = match authorized.and_then(|()| message_size::check(&self.config, policy.method, &*request)) {
+            Ok(()) => {
+                let signed = self.with_principal(policy, &origin);
+                let handler = (method.handle)(signed.as_ref().unwrap_or(self), call, request);
+                let answer = either(handler.instrument(span.clone()), self.until_revoked(policy, &origin, &about));
+                answer.await.unwrap_or(Err(Refusal::Unauthorized))
+            }
+            Err(refusal) => Err(refusal),
+        };
+        let answer = match answer {
+            Err(Refusal::Error(Error::NamespaceNotFound(named))) => Err(self.confirm_unknown(named).await),
+            answer => answer,
+        };
+        trace::ended(&span, &answer);
+        let took = measured.end(&answer);
+        about.log(method.name, took, self.config.slow_call.get(), answer.as_ref().err());
+        self.audit(policy, &origin, &about, answer.as_ref().err());
+        answer.map_err(|refusal| status_of(&refusal))
+    }
+}

@@ -1,0 +1,7 @@
+//! Tests that are fast enough without optimisation. The others are in `series`.
+
+mod connections;
+mod nodes;
+mod sample;
+mod spare_polls;
+mod speculative_tasks;

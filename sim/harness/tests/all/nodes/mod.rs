@@ -1,0 +1,18 @@
+//! Tests of `mainstay-node` that mostly wait, or assert how long something takes. In simulated time they cost little, and a
+//! busy machine cannot fail them.
+
+#[path = "../../../../../crates/node/tests/common/cluster.rs"]
+#[allow(dead_code, reason = "the tests on the other runtime use the rest")]
+mod cluster;
+#[path = "../../../../../crates/node/tests/common/faulty.rs"]
+#[allow(dead_code, reason = "the tests on the other runtime use the rest")]
+mod faulty;
+mod host;
+
+mod access;
+mod deployments;
+mod failover;
+mod namespaces;
+mod queries;
+mod shutdown;
+mod update_with_start;

@@ -1,0 +1,8 @@
+//! Hundreds of seeds, which need an optimised build: `cargo xtask test simulator`.
+
+mod command_line;
+mod fixed_seeds;
+mod planned_stop;
+mod retention;
+mod scale_out;
+mod swarm;

@@ -1,0 +1,51 @@
+//! `cargo xtask test --long`: what takes too long for every change, against an optimised server.
+
+use std::process::Command;
+use std::time::Duration;
+
+use crate::bounded::run;
+use crate::cargo::{Profile, build_server, command, without_rocksdb};
+use crate::report::Missing;
+use crate::suites::{PYTEST, WITH_RELEASED_SERVER, in_venv, with_apt_lock};
+use crate::{Failure, libfuzzer, released, setup, sim};
+
+/// For each step.
+const WITHIN: Duration = Duration::from_secs(3_600);
+
+pub fn run_all() -> Result<(), Failure> {
+    let binary = build_server(Profile::Optimised)?;
+    let mut cluster = Command::new("tests/venv");
+    cluster.args(["python", "-m", "pytest", "-q", "-s", "tests/python/cluster/test_cluster.py"]);
+    cluster.arg("tests/python/cluster/test_nexus.py");
+    run(cluster.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), WITHIN)?;
+    with_apt_lock(setup::prepare_network_namespaces);
+    let mut partial = in_venv(&PYTEST);
+    partial.args(["-s", "tests/python/cluster/partial_failures"]);
+    run(partial.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), WITHIN)?;
+    let mut deployed = in_venv(&PYTEST);
+    deployed.args(["tests/packages/test_kubernetes.py", "tests/packages/test_manual.py::test_cluster"]);
+    deployed.args(["tests/python/test_archive_stores.py", "tests/python/cluster/test_large_payloads.py"]);
+    run(deployed.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), WITHIN)?;
+    let examples = ["python", "go", "typescript", "java", "rust"].map(|language| format!("an_example and {language}"));
+    for part in ["planted_bug", "twins", "test_replay"].into_iter().chain(examples.iter().map(String::as_str)) {
+        let mut testing = in_venv(&PYTEST);
+        testing.args(["-s", "tests/testing", "-k", part]);
+        run(testing.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), WITHIN)?;
+    }
+    let mut conformance = Command::new("tests/venv");
+    conformance.args(["python", "tests/conformance/run.py", "--cluster"]);
+    run(conformance.env("MAINSTAY_BIN", &binary), WITHIN)?;
+    let mut failover = Command::new("tests/venv");
+    failover.args(["python", "tests/python/cluster/failover.py", "100"]);
+    run(failover.env("MAINSTAY_BIN", &binary), WITHIN)?;
+    for release in &released::ALL {
+        let old = released::server(release).map_err(|Missing(reason)| reason)??;
+        let mut turns = Command::new("tests/venv");
+        turns.args(["python", "-m", "pytest", "-q", "-s"]).args(WITH_RELEASED_SERVER);
+        turns.env("MAINSTAY_BIN", &binary).env("MAINSTAY_RELEASED_BIN", old).env("MAINSTAY_RELEASED_TURNS", "101");
+        run(&mut turns, WITHIN)?;
+    }
+    run(command(&["test", "--workspace", "--test", "round_trip"])?.env("PROPTEST_CASES", "20"), WITHIN)?;
+    run(without_rocksdb(&sim::SERIES_TESTS).args(["--", "--ignored"]), WITHIN)?;
+    libfuzzer::command(&[])
+}
