@@ -87,6 +87,8 @@ pub async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
 #[derive(Default)]
 struct Process {
     config: Mutex<Config>,
+    /// Until then it accepts connections, and has no replica.
+    may_open: AtomicBool,
     started: Mutex<Option<Group>>,
 }
 
@@ -131,6 +133,9 @@ async fn run_process(id: u64, nodes: u64, disk: Arc<Disk>, process: Arc<Process>
         peers.set_address(other, address(other).to_string());
     }
     peers.serve(listen(id).await);
+    while !process.may_open.load(Ordering::Relaxed) {
+        sleep(Duration::from_millis(5)).await;
+    }
     let config = process.config.lock().expect("not poisoned").clone();
     let machine = Arc::new(Rows::new(GROUP, state));
     let group = Group::start(GROUP.into(), id, Log::start(log), machine, config, Some(peers)).await;
@@ -158,6 +163,12 @@ impl Cluster {
 
     /// Starts a process on a node's disk.
     pub async fn start(&mut self, id: u64) {
+        self.begin_start(id);
+        self.finish_start(id).await;
+    }
+
+    /// Starts a process that accepts connections, and opens its group only at [`Self::finish_start`].
+    pub fn begin_start(&mut self, id: u64) {
         let nodes = self.hosts.len() as u64;
         let host = self.hosts.get_mut(&id).expect("is a node");
         let mut config = self.config.clone();
@@ -167,6 +178,7 @@ impl Cluster {
         *host.process.config.lock().expect("not poisoned") = config;
         // A process that stopped itself was followed by another.
         *host.process.started.lock().expect("not poisoned") = None;
+        host.process.may_open.store(false, Ordering::Relaxed);
         match &host.machine {
             Some(machine) => Handle::current().restart(machine.id()),
             None => {
@@ -178,7 +190,12 @@ impl Cluster {
                 host.machine = Some(machine.build_at(address(id).ip()));
             }
         }
-        let process = host.process.clone();
+    }
+
+    /// Lets the process of a node open its group, and waits for that.
+    pub async fn finish_start(&mut self, id: u64) {
+        let process = self.hosts[&id].process.clone();
+        process.may_open.store(true, Ordering::Relaxed);
         let mut started = None;
         until("the group does not start", || {
             started = process.started.lock().expect("not poisoned").take();

@@ -6,26 +6,40 @@
 //! election, and it refuses every candidate whose log ends before it. It has forgotten its votes, too, so it does not
 //! follow a leader from before that entry.
 //!
+//! A node that has not answered may be the only one that knows. So the replica waits a while for one that is starting, and
+//! asks again before it stands for election and when a new candidate or leader calls. That ends once it leads or follows:
+//! from then on an answer could only be of a log that has diverged.
+//!
 //! This never keeps a group from electing a leader, since no candidate without a committed entry may win.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::future::join_all;
+use mainstay_base::sometimes;
 use mainstay_base::sync::lock;
-use mainstay_runtime::Runtime;
+use mainstay_runtime::{Instant, Runtime};
 use tokio::sync::Notify;
 
-use crate::peer::{Peers, RAFT_SERVICE};
+use crate::peer::{PeerError, Peers, RAFT_SERVICE};
 use crate::wire::codec::{self, Input};
 use crate::wire::rpc::{self, Method};
 use crate::wire::types::{LeaderId, LogId};
+use crate::wire::vote_limit::VOTE_WITHIN;
 
 /// Votes wait so long for a node that is silent: about as long as a replica that starts waits for a leader anyway.
 const ASK_WITHIN: Duration = Duration::from_millis(1_500);
 const PASS_ON_WITHIN: Duration = Duration::from_millis(700);
+/// How long a replica waits, over all rounds, for nodes that run and do not answer. One may hang in its start for ever.
+const WAIT_MAX: Duration = Duration::from_millis(3_500);
+const RETRY_AFTER: Duration = Duration::from_millis(100);
+
+const _: () = assert!(
+    WAIT_MAX.as_millis() + RETRY_AFTER.as_millis() + ASK_WITHIN.as_millis() < VOTE_WITHIN.as_millis(),
+    "a candidate would give up a vote that waits for a round"
+);
 
 fn question(group: u32, is_to_be_passed_on: bool) -> Bytes {
     let mut out = rpc::head(group, Method::Committed, 1);
@@ -37,20 +51,95 @@ fn question(group: u32, is_to_be_passed_on: bool) -> Bytes {
 #[derive(Default)]
 pub(crate) struct CommitFloor {
     committed: Mutex<Option<LogId>>,
-    is_asking: AtomicBool,
+    /// None if the replica does not ask, or no longer.
+    inquiry: Mutex<Option<Inquiry>>,
     answered: Notify,
+}
+
+/// The questions of a replica that has neither led nor followed since its start. They are asked in rounds.
+#[derive(Default)]
+struct Inquiry {
+    is_asking: bool,
+    /// The nodes that have answered in any round.
+    answered: BTreeSet<u64>,
+    /// The candidates and leaders that have had their round.
+    callers: BTreeSet<LeaderId>,
+    /// The nodes of those for which this round is. They run, though the link to them may not be up yet.
+    awaited: BTreeSet<u64>,
+    /// How much of [`WAIT_MAX`] is used up.
+    waited: Duration,
 }
 
 impl CommitFloor {
     /// Asks all other nodes, in the background.
-    pub fn ask<R: Runtime>(self: &Arc<Self>, peers: Peers<R>, group: u32) {
-        self.is_asking.store(true, Ordering::Release);
-        let floor = Arc::clone(self);
-        drop(R::spawn(async move {
-            floor.learn(&peers, peers.nodes(), question(group, true), ASK_WITHIN).await;
-            floor.is_asking.store(false, Ordering::Release);
-            floor.answered.notify_waiters();
-        }));
+    pub fn ask<R: Runtime>(self: &Arc<Self>, peers: &Peers<R>, group: u32) {
+        *lock(&self.inquiry) = Some(Inquiry::default());
+        self.ask_again(peers, group, None);
+    }
+
+    /// Begins a round if a node has yet to answer: once for each caller, and for each candidacy of this replica (None).
+    pub fn ask_again<R: Runtime>(self: &Arc<Self>, peers: &Peers<R>, group: u32, caller: Option<LeaderId>) {
+        let mut inquiry = lock(&self.inquiry);
+        let Some(inquiry) = inquiry.as_mut() else { return };
+        let is_complete = peers.nodes().iter().all(|node| inquiry.answered.contains(node));
+        if is_complete || caller.is_some_and(|caller| !inquiry.callers.insert(caller)) {
+            return;
+        }
+        inquiry.awaited.extend(caller.map(|caller| caller.node_id));
+        if !std::mem::replace(&mut inquiry.is_asking, true) {
+            sometimes!(caller.is_some(), "election: commits asked for again when a candidate or leader calls");
+            let (floor, peers) = (Arc::clone(self), peers.clone());
+            drop(R::spawn(async move {
+                floor.round(&peers, group).await;
+                floor.answered.notify_waiters();
+            }));
+        }
+    }
+
+    /// The replica leads or follows, and asks no more.
+    pub fn stop_asking(&self) {
+        *lock(&self.inquiry) = None;
+    }
+
+    /// Asks all nodes, and then again those that run and have not answered.
+    async fn round<R: Runtime>(&self, peers: &Peers<R>, group: u32) {
+        let (begun, mut nodes) = (R::Instant::now(), peers.nodes());
+        let (mut answered, mut has_waited) = (BTreeSet::new(), false);
+        loop {
+            let mut starting = BTreeSet::new();
+            for (node, outcome) in self.learn(peers, nodes, question(group, true), ASK_WITHIN).await {
+                match outcome {
+                    Ok(()) => _ = answered.insert(node),
+                    // A node listens before it has opened its groups, and a restart breaks its connections.
+                    Err(PeerError::Refused(_) | PeerError::Lost(_)) => _ = starting.insert(node),
+                    Err(PeerError::Unreachable(_) | PeerError::TimedOut) => {}
+                }
+            }
+            {
+                let mut inquiry = lock(&self.inquiry);
+                let Some(inquiry) = inquiry.as_mut() else { return };
+                nodes = peers.nodes();
+                nodes.retain(|node| {
+                    !answered.contains(node) && (starting.contains(node) || inquiry.awaited.contains(node))
+                });
+                if nodes.is_empty() || inquiry.waited + begun.elapsed() >= WAIT_MAX {
+                    if has_waited {
+                        inquiry.waited += begun.elapsed();
+                    }
+                    inquiry.answered.append(&mut answered);
+                    inquiry.awaited.clear();
+                    inquiry.is_asking = false;
+                    return;
+                }
+            }
+            sometimes!(!starting.is_empty(), "election: commits of a starting node awaited");
+            has_waited = true;
+            R::sleep(RETRY_AFTER).await;
+        }
+    }
+
+    fn is_asking(&self) -> bool {
+        lock(&self.inquiry).as_ref().is_some_and(|inquiry| inquiry.is_asking)
     }
 
     /// Asks the other nodes on behalf of one that starts: an old copy knows neither new members nor new addresses.
@@ -61,12 +150,19 @@ impl CommitFloor {
         }
     }
 
-    async fn learn<R: Runtime>(&self, peers: &Peers<R>, nodes: Vec<u64>, question: Bytes, within: Duration) {
+    /// Raises the floor to what these nodes answer. Returns what came of each call.
+    async fn learn<R: Runtime>(
+        &self,
+        peers: &Peers<R>,
+        nodes: Vec<u64>,
+        question: Bytes,
+        within: Duration,
+    ) -> Vec<(u64, Result<(), PeerError>)> {
         let asked: Vec<_> =
-            nodes.into_iter().map(|node| peers.call(node, RAFT_SERVICE, question.clone(), within)).collect();
-        for answer in join_all(asked).await.into_iter().flatten() {
-            self.raise(Input::raw(answer, "committed entry").optional_log_id().unwrap_or_default());
-        }
+            nodes.iter().map(|node| peers.call(*node, RAFT_SERVICE, question.clone(), within)).collect();
+        let answers = join_all(asked).await;
+        let raise = |answer| self.raise(Input::raw(answer, "committed entry").optional_log_id().unwrap_or_default());
+        nodes.into_iter().zip(answers).map(|(node, answer)| (node, answer.map(raise))).collect()
     }
 
     pub fn forget(&self) {
@@ -78,22 +174,22 @@ impl CommitFloor {
         *known = committed.max(*known);
     }
 
-    /// Returns when every node has answered or failed to.
+    /// Returns when the round that is under way has ended.
     pub async fn until_known(&self) {
         let answered = self.answered.notified();
-        if self.is_asking.load(Ordering::Acquire) {
+        if self.is_asking() {
             answered.await;
         }
     }
 
     /// Whether a log that ends with this entry may be that of a leader.
     pub fn is_reached_by(&self, last: Option<LogId>) -> bool {
-        !self.is_asking.load(Ordering::Acquire) && last >= *lock(&self.committed)
+        !self.is_asking() && last >= *lock(&self.committed)
     }
 
     /// Whether this leader may be followed: no later one has committed anything.
     pub fn allows(&self, leader: LeaderId) -> bool {
-        !self.is_asking.load(Ordering::Acquire) && lock(&self.committed).is_none_or(|floor| floor.leader_id <= leader)
+        !self.is_asking() && lock(&self.committed).is_none_or(|floor| floor.leader_id <= leader)
     }
 
     /// The answer to another replica's question.

@@ -18,6 +18,7 @@ pub(crate) mod write_barrier;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use mainstay_base::sometimes;
@@ -53,6 +54,9 @@ use reads::Readers;
 use write_barrier::BarrierState;
 
 type Handle<R, M> = Raft<Types<R, <M as Machine>::Reply>, Applier<R, M>>;
+
+/// How long a replica that lacks commits and knows no other member waits for a leader.
+const ALONE_AFTER: Duration = Duration::from_secs(30);
 
 /// Bytes of one proposal: a message must hold it, and others of its kind.
 const PROPOSAL_BYTES_MAX: usize = 60 << 20;
@@ -131,7 +135,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     /// founders as its members; if there are none, it waits until a leader on another node adds this one.
     ///
     /// If this node is the only member, this returns when the node leads and has applied everything that was committed
-    /// before. Otherwise it returns at once.
+    /// before. Otherwise, or if another node knows of commits that this one lacks, it returns without a leader.
     ///
     /// # Errors
     /// If what is stored does not allow it: it is corrupt, log and state do not belong together, or the group is another node's.
@@ -233,7 +237,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         }
     }
 
-    /// Begins to take part in the group. The only member leads at once.
+    /// Begins to take part in the group. The only member leads, unless another node knows of later commits.
     async fn join(&self) -> Result<(), Error> {
         let inner = &*self.0;
         let Some(peers) = &inner.peers else {
@@ -243,12 +247,21 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         // Asked of openraft itself: what it publishes may not be there yet.
         let members = inner.raft.with_raft_state(|state| state.membership_state.effective().membership().clone());
         let members = members.await.map_err(|fatal| start_failure(inner.log.health(), &fatal))?;
-        if is_only_member(node, &members) {
-            self.lead(node).await?;
-        } else if inner.config.asks_for_commits {
+        if inner.config.asks_for_commits {
             // Also a new replica: the directory may be a copy from before the group was made.
             learn_addresses(peers, &members);
-            inner.floor.ask(peers.clone(), inner.log.id());
+            inner.floor.ask(peers, inner.log.id());
+        }
+        if is_only_member(node, &members) {
+            // It may be a copy from before the group had other members.
+            inner.floor.until_known().await;
+            let last = inner.log.tail().last();
+            if inner.floor.is_reached_by(last) {
+                inner.floor.stop_asking();
+                self.lead(node).await?;
+            } else {
+                drop(R::spawn(lead_if_left_alone(Arc::downgrade(&self.0))));
+            }
         }
         Router::of(peers).open(inner.log.id(), Arc::new(PeerCalls::of(inner)));
         timing::start(peers);
@@ -457,6 +470,20 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             purged: metrics.purged.map(|id| id.index),
             pending: self.0.pending.load(Ordering::Relaxed),
         }
+    }
+}
+
+/// Lets the only member lead without the commits that it lacks, if no leader calls. Other nodes also remember the commits
+/// of a group with one replica, and cannot send them.
+async fn lead_if_left_alone<R: Runtime, M: Machine>(group: Weak<Inner<R, M>>) {
+    let Some(vote) = group.upgrade().map(|group| group.log.tail().vote()) else { return };
+    R::sleep(ALONE_AFTER).await;
+    let Some(group) = group.upgrade().map(Group) else { return };
+    if group.is_single_node() && group.0.log.tail().vote() == vote {
+        group.0.floor.stop_asking();
+        group.0.floor.forget();
+        // It fails only if the group has stopped.
+        let _stopped = group.0.raft.trigger().elect(false).await;
     }
 }
 

@@ -37,7 +37,7 @@ use crate::timing::quiescence::Quiescence;
 use crate::timing::router::{Lost, Offer, Replica, refused};
 use crate::wire::codec::{AppliedPosition, Input};
 use crate::wire::rpc::{self, Append, Appended, Method};
-use crate::wire::types::{Data, LogId, Snapshot, SnapshotMeta, Staged, Types, Vote};
+use crate::wire::types::{Data, LeaderId, LogId, Snapshot, SnapshotMeta, Staged, Types, Vote};
 
 /// How long a replica in quarantine waits until it knows that the state it was sent is committed.
 const COMMITTED_WITHIN: Duration = Duration::from_secs(10);
@@ -191,6 +191,10 @@ impl<R: Runtime, M: Machine> Replica for PeerCalls<R, M> {
             let applied = metrics.last_applied.map(|applied| applied.index);
             follows && metrics.last_log_index == Some(offer.last) && applied == Some(offer.last)
         };
+        // Asked now, or the append that wakes the group would be refused for a round of questions.
+        if accepts && self.may_follow(self.held_vote().leader_id) {
+            self.floor.stop_asking();
+        }
         if accepts {
             self.timer.hear();
             self.quiescence.begin();
@@ -237,6 +241,7 @@ impl<R: Runtime, M: Machine> Replica for PeerCalls<R, M> {
             } else if quiesced {
                 return false;
             } else if metrics.state.is_leader() {
+                self.floor.stop_asking();
                 let peers = members.nodes().map(|(id, _)| *id).filter(|id| *id != metrics.id);
                 let sent = self.sent.to_all(peers);
                 if self.timer.owes_heartbeat(self.timeout, sent) { Due::Heartbeat } else { Due::Nothing }
@@ -305,7 +310,12 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
             Due::Election if !self.has_all_commits() => sometimes!("election: no candidacy without a committed entry"),
             Due::Election => {
                 self.quiescence.wake();
-                drop(R::spawn(async move { raft.trigger().elect(true).await.is_ok() }));
+                self.ask_again(None);
+                let own = self.clone();
+                drop(R::spawn(async move {
+                    own.floor.until_known().await;
+                    own.has_all_commits() && raft.trigger().elect(true).await.is_ok()
+                }));
             }
         }
     }
@@ -381,6 +391,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
     async fn vote(self, method: Method, body: Bytes) -> Result<Bytes, String> {
         let request = rpc::read_vote::<R, M::Reply>(body).map_err(said)?;
         let refusal = || Ok(rpc::vote_answer(&VoteResponse::<Types<R, M::Reply>>::new(self.held_vote(), None, false)));
+        self.ask_again(Some(request.vote.leader_id));
         self.floor.until_known().await;
         if self.quiescence.has_leader() && !request.leadership_transfer {
             sometimes!("election: vote refused by a quiesced replica");
@@ -429,11 +440,27 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
     fn check_leader(&self, vote: Vote, named: impl Iterator<Item = LogId>) -> Result<(), String> {
         // openraft tells a leader of a later vote, which deposes it.
         let has_later_vote = self.log.tail().vote().is_some_and(|held| held.leader_id > vote.leader_id);
-        if !has_later_vote && !self.floor.allows(vote.leader_id) {
+        if !has_later_vote && !self.may_follow(vote.leader_id) {
             return Err("this replica has just started, and cannot rule out a later leader".into());
         }
         // Its commits are not those of this replica's side.
-        self.divergence.check(&self.log, vote.leader_id, named).inspect_err(|_| self.floor.forget())
+        self.divergence.check(&self.log, vote.leader_id, named).inspect_err(|_| self.floor.forget())?;
+        if !has_later_vote {
+            self.floor.stop_asking();
+        }
+        Ok(())
+    }
+
+    /// False also while the other nodes are asked about this leader.
+    fn may_follow(&self, leader: LeaderId) -> bool {
+        self.ask_again(Some(leader));
+        self.floor.allows(leader)
+    }
+
+    fn ask_again(&self, caller: Option<LeaderId>) {
+        if let Some(peers) = self.peers.as_ref().and_then(WeakPeers::upgrade) {
+            self.floor.ask_again(&peers, self.group, caller);
+        }
     }
 
     async fn tell_committed(self, from: u64, question: Bytes) -> Result<Bytes, String> {
