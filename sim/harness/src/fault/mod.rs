@@ -90,6 +90,8 @@ pub enum Kind {
     OldCopy,
     /// As `OldCopy`, while the next node is behind, and the others, which have all entries, answer but call nobody.
     OldCopyBesideLaggard,
+    /// As `OldCopyBesideLaggard`, and those others have just been restarted: they listen, and have not opened their groups.
+    OldCopyDuringRestarts,
     /// A node dies, and starts again at another address for peers.
     NewAddress,
     /// An operator drains a node, and resumes it afterwards.
@@ -235,7 +237,7 @@ impl Kind {
             Self::DistantNode(_) | Self::SlowLink(..) => "slow-link",
             Self::Graph(_) => "graph",
             Self::Aimed(..) | Self::AimedAtFirst(..) => "aimed",
-            Self::OldCopy | Self::OldCopyBesideLaggard => "old-copy",
+            Self::OldCopy | Self::OldCopyBesideLaggard | Self::OldCopyDuringRestarts => "old-copy",
             Self::NewAddress => "new-address",
             Self::Drain => "drain",
             Self::Move(_) => "move",

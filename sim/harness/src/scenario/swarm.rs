@@ -94,7 +94,12 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     let changes_members = |fault: &Fault| {
         matches!(
             fault.kind,
-            Kind::LostDisk | Kind::FailingDisk(_) | Kind::OldCopy | Kind::OldCopyBesideLaggard | Kind::ClockJump(_)
+            Kind::LostDisk
+                | Kind::FailingDisk(_)
+                | Kind::OldCopy
+                | Kind::OldCopyBesideLaggard
+                | Kind::OldCopyDuringRestarts
+                | Kind::ClockJump(_)
         )
     };
     // `cluster recover` refuses what was left in the middle of a split.
@@ -207,8 +212,12 @@ fn add_cluster_features(shape: &mut Shape, prng: &mut Prng, span: Duration) {
         let mut copy = fault(prng, Kind::OldCopy);
         // Below level 3 nobody is asked for commits, and over a lossy network no answer may come in time.
         if copy.at.as_micros().is_multiple_of(2) && shape.level == features::NEWEST && shape.loss == 0 {
+            copy.kind = match copy.at.as_micros().is_multiple_of(4) {
+                true => Kind::OldCopyBesideLaggard,
+                false => Kind::OldCopyDuringRestarts,
+            };
             // Probes write what the laggard misses.
-            (copy.kind, shape.probes) = (Kind::OldCopyBesideLaggard, true);
+            shape.probes = true;
             shape.purges.iter_mut().for_each(|purges| purges.hold += 500);
         }
         shape.faults.push(Fault { lasts: copy.lasts + shape.healed_at().max(span).saturating_sub(copy.at), ..copy });

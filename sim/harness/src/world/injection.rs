@@ -40,6 +40,7 @@ impl Fault {
                 | Kind::DamagedBlock
                 | Kind::OldCopy
                 | Kind::OldCopyBesideLaggard
+                | Kind::OldCopyDuringRestarts
         ) {
             world.await_founding().await;
         }
@@ -100,7 +101,11 @@ impl Fault {
             Kind::StalledArchiver => Some(Scope::Cluster),
             Kind::StoreOutage => None,
             // These find their victim, or their moment, later.
-            Kind::Aimed(..) | Kind::AimedAtFirst(..) | Kind::OldCopy | Kind::OldCopyBesideLaggard => None,
+            Kind::Aimed(..)
+            | Kind::AimedAtFirst(..)
+            | Kind::OldCopy
+            | Kind::OldCopyBesideLaggard
+            | Kind::OldCopyDuringRestarts => None,
         }
     }
 
@@ -229,7 +234,7 @@ impl Fault {
             Kind::Aimed(target, blow) | Kind::AimedAtFirst(target, blow) => {
                 self.aim(world, TARGETS[target % TARGETS.len()], blow).await;
             }
-            Kind::OldCopy | Kind::OldCopyBesideLaggard => self.go_back(world).await,
+            Kind::OldCopy | Kind::OldCopyBesideLaggard | Kind::OldCopyDuringRestarts => self.go_back(world).await,
             Kind::Drain => membership::drain(world, self.node, self.lasts).await,
             Kind::Move(shard) => membership::move_away(world, self.node, shard).await,
             Kind::Remove => membership::remove(world, self.node).await,
@@ -354,7 +359,7 @@ impl Fault {
             node.restore_directory(&directory);
             world.restart(self.node).await;
         };
-        let laggard = world.another(self.node, 1).filter(|_| self.kind == Kind::OldCopyBesideLaggard);
+        let laggard = world.another(self.node, 1).filter(|_| self.kind != Kind::OldCopy);
         let Some(laggard) = laggard else {
             world.kill(node, Crash::Process);
             SimRuntime::sleep(OLD_COPY_DOWN).await;
@@ -366,10 +371,20 @@ impl Fault {
         let cut_off = fault(laggard, Kind::Partition { from: true, to: true });
         cut_off.apply(cut_off.rules(world)).await;
         world.kill(node, Crash::Process);
-        let muted =
-            others.filter(|other| *other != laggard).map(|other| fault(other, Kind::ClosedPort { inbound: false }));
-        let rules = muted.flat_map(|fault| fault.rules(world)).collect();
-        join(Self { lasts: 2 * OLD_COPY_DOWN, ..*self }.apply(rules), restart()).await;
+        let muted = others.filter(|other| *other != laggard);
+        let rules =
+            muted.clone().flat_map(|other| fault(other, Kind::ClosedPort { inbound: false }).rules(world)).collect();
+        let restarts = async {
+            if self.kind == Kind::OldCopyDuringRestarts {
+                // Their greetings get no answer, so they open their groups two seconds after the copy.
+                for other in muted.filter(|other| world.nodes[*other].is_up()) {
+                    world.kill(&world.nodes[other], Crash::Process);
+                    world.restart(other).await;
+                }
+            }
+            restart().await;
+        };
+        join(Self { lasts: 2 * OLD_COPY_DOWN, ..*self }.apply(rules), restarts).await;
     }
 }
 
