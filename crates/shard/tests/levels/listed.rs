@@ -12,6 +12,7 @@ use prost::Message;
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, Value};
 
 use crate::fields::{ENTRY, pool};
+use crate::released::RELEASED;
 
 /// Messages that rows hold, besides what those contain.
 const ROWS: [&str; 35] = [
@@ -122,15 +123,28 @@ fn every_stored_field_has_its_level() {
         }
         text.push('\n');
     }
-    if std::env::var_os("MAINSTAY_RECORD").is_some() {
+    assert!(
+        missing.is_empty() || features::NEWEST > RELEASED,
+        "level {RELEASED} is released and takes no new stored fields: raise features::NEWEST before adding {}",
+        missing.join(", ")
+    );
+    let is_recording = std::env::var_os("MAINSTAY_RECORD").is_some();
+    let mut gone = Vec::new();
+    for (owner, names) in &known {
+        for (name, level) in names {
+            let is_stored = stored.get(owner).is_some_and(|names| names.contains(name));
+            let must_stay = *level <= RELEASED || !is_recording;
+            if must_stay && !is_stored {
+                gone.push(format!("{owner}.{name}"));
+            }
+        }
+    }
+    assert!(gone.is_empty(), "old logs and rows have fields that are gone: {}", gone.join(", "));
+    if is_recording {
         std::fs::write(path(), text).expect("can be written");
         return;
     }
     assert!(missing.is_empty(), "crates/api/fields.txt does not tell the level of {}", missing.join(", "));
-    let gone = known.iter().flat_map(|(owner, names)| names.keys().map(move |name| (owner, name)));
-    let gone: Vec<_> =
-        gone.filter(|(owner, name)| !stored.get(*owner).is_some_and(|names| names.contains(*name))).collect();
-    assert!(gone.is_empty(), "old logs and rows have fields that are gone: {gone:?}");
 }
 
 /// Fields on the way from a message to one of its fields, however deep.

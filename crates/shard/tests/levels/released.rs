@@ -7,8 +7,7 @@
 //! do, and were composed of the rows that the release itself made of the entries before. Logs of a later feature level are those of
 //! simulated clusters (`sim replay SEED --logs DIRECTORY`), and `crafted` ones, which are written here or were composed once.
 //!
-//! What the newest level means may change until a release has it. Then `MAINSTAY_RECORD=1 cargo test -p mainstay-shard --test levels` writes
-//! its digests anew.
+//! A level above [`RELEASED`] may still change: `MAINSTAY_RECORD=1 cargo test -p mainstay-shard --test levels` rewrites its digests.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -23,6 +22,14 @@ use prost::Message;
 
 use crate::fields::{self, ENTRY, Fields, Noting};
 use crate::{crafted, deployments, listed, recorded};
+
+/// The highest feature level that a release has. The digests and stored fields of all levels up to it are frozen.
+pub const RELEASED: u32 = 3;
+
+const _: () = assert!(
+    features::NEWEST == RELEASED || features::NEWEST == RELEASED + 1,
+    "only the newest level can be unreleased: update RELEASED"
+);
 
 const TOGETHER: usize = 100;
 
@@ -113,7 +120,7 @@ fn record(logs: &Path) {
 fn logs_of_releases_give_the_same_rows() {
     let mut wrong = Vec::new();
     for logs in releases() {
-        let is_open = level_of(&logs) == features::NEWEST;
+        let is_open = level_of(&logs) > RELEASED;
         if is_open && std::env::var_os("MAINSTAY_RECORD").is_some() {
             crafted::write(&logs);
             deployments::write(&logs);
@@ -121,8 +128,11 @@ fn logs_of_releases_give_the_same_rows() {
         }
         for (name, then) in blocks(&logs) {
             let path = logs.join(name);
-            let hint =
-                if is_open { "; if no release has the new level yet, record it anew: see this file" } else { "" };
+            let hint = if is_open {
+                "; if no release has the new level yet, record it anew: see this file"
+            } else {
+                "; this level is released, so the change needs a later one"
+            };
             let difference = first_difference(&path, &recorded::read(&path), &then);
             wrong.extend(difference.map(|difference| difference + hint));
         }
@@ -146,14 +156,14 @@ const NEVER: [(&str, &str); 12] = [
     ("mainstay.record.v1.RunRecord.delete_after_close", "nothing has ever set it"),
 ];
 
-/// The recorded logs show something only of what occurs in them. The newest level may still get fields.
+/// The recorded logs show something only of what occurs in them. An unreleased level may still get fields.
 #[test]
 fn recorded_logs_have_every_field_of_their_level() {
     for level in features::FIRST..=features::NEWEST {
         let found = fields_of_logs(level);
         let missing = missing_fields(level, &found);
         assert!(
-            missing.is_empty() || level == features::NEWEST,
+            missing.is_empty() || level > RELEASED,
             "{} fields of level {level} do not occur: {}",
             missing.len(),
             missing.join(", ")
