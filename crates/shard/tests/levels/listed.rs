@@ -15,13 +15,14 @@ use crate::fields::{ENTRY, pool};
 use crate::released::RELEASED;
 
 /// Messages that rows hold, besides what those contain.
-const ROWS: [&str; 35] = [
+const ROWS: [&str; 41] = [
     "mainstay.log.v1.Outcome",
     "mainstay.record.v1.AccessRecord",
     "mainstay.record.v1.ActivityRecord",
     "mainstay.record.v1.ArchiveRecord",
     "mainstay.record.v1.BackupRecord",
     "mainstay.record.v1.BatchRecord",
+    "mainstay.record.v1.CallbackRecord",
     "mainstay.record.v1.ChildRecord",
     "mainstay.record.v1.ClusterRecord",
     "mainstay.record.v1.DeploymentRecord",
@@ -32,6 +33,9 @@ const ROWS: [&str; 35] = [
     "mainstay.record.v1.MessageOutcome",
     "mainstay.record.v1.KeyRecord",
     "mainstay.record.v1.NamespaceRecord",
+    "mainstay.record.v1.NexusEndpointRecord",
+    "mainstay.record.v1.NexusOperationRecord",
+    "mainstay.record.v1.Permit",
     "mainstay.record.v1.ReplicasRecord",
     "mainstay.record.v1.RequestIdRecord",
     "mainstay.record.v1.RestoredRecord",
@@ -42,6 +46,8 @@ const ROWS: [&str; 35] = [
     "mainstay.record.v1.SetAsideRecord",
     "mainstay.record.v1.SlotsRecord",
     "mainstay.record.v1.SplitsRecord",
+    "mainstay.record.v1.StandaloneActivityRecord",
+    "mainstay.record.v1.StandaloneOperationRecord",
     "mainstay.record.v1.TaskRow",
     "mainstay.record.v1.TimerRow",
     "mainstay.record.v1.UpdateRecord",
