@@ -36,7 +36,7 @@ def binary(*profiles: str) -> str:
         builds = [target / profile / "mainstay" for profile in profiles or ["debug"]]
         chosen = next(filter(Path.exists, builds), builds[-1])
     if not os.access(chosen, os.X_OK):
-        raise SystemExit(f"no server binary at {chosen}: build it (`cargo build -p mainstay`) or set MAINSTAY_BIN")
+        raise SystemExit(f"no server binary at {chosen}: build it (`cargo xtask build`) or set MAINSTAY_BIN")
     return str(chosen)
 
 

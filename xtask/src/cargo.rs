@@ -16,7 +16,7 @@ use crate::{Failure, checkout, rocksdb, run, setup};
 const SERVER_TO_ROCKSDB: f64 = 1.6;
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
 
-/// Chooses the profile for seeds, fuzzing and the long suite.
+/// Chooses the profile for seeds, fuzzing and the larger suites.
 pub const OPTIMISED: &str = "--profile=optimised";
 
 /// How a program is compiled. `Cargo.toml` has the settings.
@@ -29,11 +29,11 @@ pub enum Profile {
 
 impl Profile {
     /// The arguments that build the program of a package, which has its name.
-    fn arguments(self, program: &str) -> Vec<&str> {
+    pub fn arguments(self, program: &str) -> Vec<&str> {
         match self {
             // Cargo gives libraries the features that the selected packages need. The tests select all of them.
             Self::Dev => vec!["build", "--workspace", "--bin", program],
-            Self::Optimised => vec!["build", OPTIMISED, "--package", program, "--bin", program],
+            Self::Optimised => vec!["build", OPTIMISED, "--workspace", "--bin", program],
             Self::Release => vec!["build", "--release", "--package", program, "--bin", program],
         }
     }
@@ -106,7 +106,7 @@ fn compile_server(profile: Profile) -> Result<PathBuf, Failure> {
         let to_rocksdb = (profile == Profile::Dev).then_some(SERVER_TO_ROCKSDB);
         first_build(&mut command, "compiling the server and its libraries", &step, to_rocksdb)?;
     }
-    if profile == Profile::Dev { set_aside(&binary) } else { Ok(binary) }
+    if profile == Profile::Release { Ok(binary) } else { set_aside(&binary) }
 }
 
 /// Cargo may replace its own file while suites use this one.

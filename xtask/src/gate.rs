@@ -20,9 +20,10 @@ const RESULT: &str = "\nxtask result: ";
 /// How much of the log of a failed suite is shown. Continuous integration keeps no files, so it gets all.
 const LOG_LINES: usize = 30;
 
-/// These two come before all others, and print as they go: a first build takes minutes, and says how many.
+/// These come before the suites, and print as they go: a first build takes minutes, and says how many.
 const TIDY: &str = "tidy";
 const SERVER: &str = "server";
+const OPTIMISED_SERVER: &str = "optimised server";
 
 /// What the command line asks for.
 #[derive(Debug, PartialEq, Eq)]
@@ -101,38 +102,37 @@ pub fn test(words: &[String], report: &mut Report) -> Result<(), Failure> {
     let xtask = env::current_exe().map_err(|error| format!("xtask does not find its own file: {error}"))?;
     let given =
         selection.binary.map(|file| file.canonicalize().map_err(|error| format!("{}: {error}", file.display())));
-    let mut server = given.transpose()?;
-
+    let given = given.transpose()?;
     if !selection.tiers.contains(&Tier::Rest) {
         let more = SUITES.iter().filter(|suite| suite.tier == Tier::Rest && suite.is_named()).count();
         report.set_footnote(&format!(
             "`cargo xtask test --all` has {more} more suites; `--long` has those that take hours"
         ));
     }
-    let mut scheduler = Scheduler::new(limit()?);
-    let is_alone = suites.len() <= 1;
-    // A build leaves cores idle while it waits for one large crate.
-    let (early, later): (Vec<&Suite>, Vec<&Suite>) =
-        suites.iter().partition(|suite| !is_alone && suite.needs == Needs::Nothing);
-    scheduler.add(early.iter().map(|suite| job(suite, &xtask, None)));
+    let limit = limit()?;
     if selection.has_step(TIDY) {
         report.run(TIDY, |_| Ok(tidy::check()));
     }
-    if server.is_none() && (selection.has_step(SERVER) || suites.iter().any(|suite| suite.needs == Needs::Server)) {
-        let row = Row::measure(SERVER, |_| Ok(build_server(Profile::Dev).map(|built| server = Some(built))));
-        // The row belongs to the quick tier.
-        if row.has_failed() || selection.tiers.contains(&Tier::Quick) {
-            report.add(row);
+    // One after the other, so that the first results do not wait for an optimised build.
+    for (tier, step, profile) in
+        [(Tier::Quick, SERVER, Profile::Dev), (Tier::Rest, OPTIMISED_SERVER, Profile::Optimised)]
+    {
+        let of_tier = || suites.iter().filter(|suite| suite.tier == tier);
+        let is_named = tier == Tier::Quick && selection.has_step(SERVER);
+        let mut server = given.clone();
+        if server.is_none() && (is_named || of_tier().any(|suite| suite.needs == Needs::Server)) {
+            report.run(step, |_| Ok(build_server(profile).map(|built| server = Some(built))));
+            if server.is_none() {
+                return Ok(());
+            }
         }
-        if server.is_none() {
-            return Ok(());
+        if suites.len() == 1 {
+            of_tier().for_each(|suite| report.run(suite.name, |counts| suite.run(server.as_deref(), counts)));
+        } else if of_tier().next().is_some() {
+            let mut scheduler = Scheduler::new(limit);
+            scheduler.add(of_tier().map(|suite| job(suite, &xtask, server.as_deref())));
+            scheduler.run(|finished| note(finished, &selection, report));
         }
-    }
-    if is_alone {
-        later.iter().for_each(|suite| report.run(suite.name, |counts| suite.run(server.as_deref(), counts)));
-    } else {
-        scheduler.add(later.iter().map(|suite| job(suite, &xtask, server.as_deref())));
-        scheduler.run(|finished| note(finished, &selection, report));
     }
     Ok(())
 }

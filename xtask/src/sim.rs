@@ -3,20 +3,13 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::cargo::{OPTIMISED, build_directory, without_rocksdb};
+use crate::cargo::{OPTIMISED, Profile, build_directory, without_rocksdb};
 use crate::{Failure, mutants, run};
 
 /// Chooses the profile for thousands of seeds.
 const SERIES: &str = "--profile=series";
 /// The arguments of cargo for the tests that play hundreds of seeds.
-pub const SERIES_TESTS: [&str; 6] = [
-    "test",
-    OPTIMISED,
-    "--package=mainstay-sim",
-    "--package=mainstay-sim-consensus",
-    "--test=series",
-    "--no-fail-fast",
-];
+pub const SERIES_TESTS: [&str; 5] = ["test", OPTIMISED, "--workspace", "--test=series", "--no-fail-fast"];
 /// Seeds of `swarm` that `cargo xtask ci` plays.
 const GATE_SEEDS: &str = "300";
 
@@ -28,16 +21,16 @@ pub fn command() -> Result<(), Failure> {
     if words.next_if_eq(mutants::TASK).is_some() {
         return mutants::command(&words.collect::<Vec<_>>());
     }
-    let mut simulator = simulator(if words.next_if_eq("--release").is_some() { SERIES } else { OPTIMISED });
-    simulator.args(words);
-    let status = simulator.status().map_err(|error| format!("cargo did not start: {error}"))?;
+    let simulator = if words.next_if_eq("--release").is_some() { build_release() } else { build() }?;
+    let status = Command::new(simulator).args(words).status();
+    let status = status.map_err(|error| format!("the simulator did not start: {error}"))?;
     std::process::exit(status.code().unwrap_or(1))
 }
 
 /// Fresh seeds of `swarm`, on all cores; how long it took is printed.
 pub fn gate() -> Result<(), Failure> {
     let jobs = std::thread::available_parallelism().map_or(1, usize::from).to_string();
-    run(simulator(OPTIMISED).args(["run", "--seed-from", &commit(), "--seeds", GATE_SEEDS, "--jobs", &jobs]))
+    run(Command::new(build()?).args(["run", "--seed-from", &commit(), "--seeds", GATE_SEEDS, "--jobs", &jobs]))
 }
 
 /// What the gate's fresh seeds are derived from: the commit, or the version in a source tarball.
@@ -52,6 +45,8 @@ pub fn build_release() -> Result<PathBuf, Failure> {
     Ok(build_directory().join("series/mainstay-sim"))
 }
 
-fn simulator(profile: &str) -> Command {
-    without_rocksdb(&["run", profile, "--package", "mainstay-sim", "--"])
+/// With the libraries of the optimised server.
+fn build() -> Result<PathBuf, Failure> {
+    run(&mut without_rocksdb(&Profile::Optimised.arguments("mainstay-sim")))?;
+    Ok(Profile::Optimised.directory().join("mainstay-sim"))
 }

@@ -28,13 +28,13 @@ const LOW_PRIORITY_WITHIN: Duration = Duration::from_secs(7_200);
 pub enum Tier {
     /// The README's command. It needs only what the README names: no root, system packages, browser or git history.
     Quick,
+    /// Its server is optimised: without that, the suites with clusters and load take several times as long.
     Rest,
 }
 
 /// What must be there before a suite starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Needs {
-    Nothing,
     /// The workspace's build directory, which cargo locks: the server is built first.
     BuildDirectory,
     /// A built server, and nothing else of this checkout's Rust.
@@ -120,24 +120,25 @@ impl Suite {
 /// Those of the workspace follow each other. Cargo does one thing at a time in a build directory, and a compiler of low
 /// priority that held its lock would make a suite wait in the place of one that could run.
 pub const SUITES: [Suite; 25] = [
-    Suite { needs: Needs::Nothing, ..Suite::of_workspace("simulator", simulator).low_priority() },
+    Suite::of_workspace("simulator", simulator).low_priority(),
     Suite::of_workspace("compile rust", |_| Ok(compile(&rust_tests::BUILD)))
         .prepares(&["rust", "simulator sample"])
         .quick(),
     Suite::of_workspace("compile tools", |_| Ok(compile(&["build", "--workspace", "--bins"])))
-        .prepares(&["fuzz", "bench"])
-        .after(&["compile rust"]),
+        .prepares(&["fuzz", "bench"]),
     Suite::of_workspace("compile released", compile_released).prepares(&["released"]),
-    Suite::of_workspace("rust", |counts| Ok(rust_tests::run(Packages::Product, counts))).after(COMPILERS).quick(),
+    Suite::of_workspace("rust", |counts| Ok(rust_tests::run(Packages::Product, counts)))
+        .after(&["compile rust"])
+        .quick(),
     Suite::of_workspace("simulator sample", |counts| Ok(rust_tests::run(Packages::Simulator, counts)))
         .low_priority()
-        .after(COMPILERS)
+        .after(&["compile rust"])
         .quick(),
-    Suite::of_workspace("code size", |_| Ok(code_size::check())).after(COMPILERS),
-    Suite::of_workspace("doctests", doctests).after(COMPILERS),
+    Suite::of_workspace("code size", |_| Ok(code_size::check())).after(&["compile tools"]),
+    Suite::of_workspace("doctests", doctests).after(&["compile tools"]),
     Suite::of_workspace("fuzz", |_| Ok(fuzz(Profile::Dev, &["--seconds".into(), "3".into()])))
-        .after(&["compile tools", "rust"]),
-    Suite::of_workspace("bench", |_| Ok(demo::bench_smoke())).after(&["compile tools", "rust", "fuzz"]),
+        .after(&["compile tools"]),
+    Suite::of_workspace("bench", |_| Ok(demo::bench_smoke())).after(&["compile tools", "fuzz"]),
     // For `cargo xtask lint`, if that follows: clippy does not look again at what it has seen.
     Suite { priority: Priority::Optional, ..Suite::of_workspace("clippy", |_| Ok(lint::clippy())).after(&["bench"]) },
     Suite::of_server("conformance sample", |server, counts| conformance(server, &[], &["--sample"], counts)).quick(),
@@ -167,7 +168,6 @@ pub const SUITES: [Suite; 25] = [
     Suite::of_server("examples", |server, counts| pytest(server, &["tests/examples", "-k", "python or every"], counts)),
 ];
 
-const COMPILERS: &[&str] = &["compile rust", "compile tools"];
 pub const PYTEST: [&str; 5] = ["python", "-m", "pytest", "-q", "-rfEs"];
 pub const WITH_RELEASED_SERVER: [&str; 2] =
     ["tests/released/test_there_and_back.py", "tests/released/test_deep_entries.py"];
@@ -199,7 +199,7 @@ fn doctests(counts: &mut Counts) -> Outcome {
 /// The programs of all SDKs, and the examples in all languages: `test` has those of Python and Go and a sample of TypeScript, here are also
 /// those that take longer.
 pub fn sdk(report: &mut Report) -> Result<(), Failure> {
-    let server = &build_server(Profile::Dev)?;
+    let server = &build_server(Profile::Optimised)?;
     report.run("python", |counts| python(server, counts));
     report.run("go", |counts| go(server, counts));
     report.run("typescript", |counts| {

@@ -165,11 +165,10 @@ impl<R: Runtime, S: Service> Router<R, S> {
         let gzip = request.headers().get("grpc-encoding").is_some_and(|encoding| encoding == "gzip");
         // As grpc-go: an answer is compressed only for who sends compressed requests.
         let compress = gzip && self.config().compress_responses;
-        if service != WORKFLOW_SERVICE {
+        let Some(found) = find(Frontend::METHODS, method).filter(|_| service == WORKFLOW_SERVICE) else {
             // Boxed, so that the calls of workflows have no room for these.
             return self.call_other(service, method, Exchange { request, size_max, compress }).boxed().await;
-        }
-        let Some(found) = find(Frontend::METHODS, method) else { return not_served(service, method) };
+        };
         let frontend = match pre_decode::with_deadline(&self.frontend.service, method, budget) {
             Some(service) => Arc::new(self.frontend.with_service(service)),
             None => self.frontend.clone(),
@@ -183,27 +182,29 @@ impl<R: Runtime, S: Service> Router<R, S> {
         Exchange { request, size_max, compress }.unary(&|request| frontend.call(found, request).boxed()).await
     }
 
-    /// Answers a call of any service but that of workflows.
+    /// Answers a call that has no handler in WorkflowService.
     async fn call_other(&self, service: &str, method: &str, exchange: Exchange) -> Response<Body> {
         let admin = Admin(self.frontend.clone());
         match (service, method) {
             (OPERATOR_SERVICE, _) => match find(Operator::METHODS, method) {
                 Some(found) => exchange.unary(&|request| self.operator.call(found, request).boxed()).await,
-                None => not_served(service, method),
+                None => not_served(service, method, exchange).await,
             },
             (ADMIN_SERVICE, "CreateBackup") => {
                 exchange.server_streaming(&|request| admin.send_backup(request).boxed()).await
             }
             (ADMIN_SERVICE, _) => match find(Admin::METHODS, method) {
                 Some(found) => exchange.unary(&|request| admin.call(found, request).boxed()).await,
-                None => not_served(service, method),
+                None => not_served(service, method, exchange).await,
             },
             (HEALTH, "Check") => exchange.unary(&|request| at_once(self.health.check(request))).await,
             (HEALTH, "Watch") => exchange.server_streaming(&|request| at_once(self.health.watch(request))).await,
             (REFLECTION | REFLECTION_ALPHA, "ServerReflectionInfo") => {
                 reflect(service, self.reflection.clone(), exchange.request).await
             }
-            (HEALTH | REFLECTION | REFLECTION_ALPHA, _) => not_served(service, method),
+            (WORKFLOW_SERVICE | HEALTH | REFLECTION | REFLECTION_ALPHA, _) => {
+                not_served(service, method, exchange).await
+            }
             _ => response(Status::unimplemented(format!("unknown service {service}"))),
         }
     }
@@ -230,11 +231,11 @@ fn reflect(service: &str, reflection: Reflection, request: Request<Body>) -> Res
     call.map(|Ok(response)| response).boxed()
 }
 
-fn not_served(service: &str, method: &str) -> Response<Body> {
-    response(Status::unimplemented(match methods::needs(service, method) {
-        Some(_) => unimplemented::message(method),
-        None => format!("unknown method {method} for service {service}"),
-    }))
+async fn not_served(service: &str, method: &str, exchange: Exchange) -> Response<Body> {
+    if methods::needs(service, method).is_none() {
+        return response(Status::unimplemented(format!("unknown method {method} for service {service}")));
+    }
+    exchange.unary(&|request| at_once(Err(unimplemented::status(method, request.into_inner())))).await
 }
 
 fn is_grpc(headers: &HeaderMap) -> bool {

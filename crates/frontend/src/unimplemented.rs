@@ -1,21 +1,36 @@
 //! Why a method of Temporal's API is not served, and what to use instead.
 
-/// The message for a method without a handler.
-pub(crate) fn message(method: &str) -> String {
-    let why = match method {
-        "TriggerWorkflowRule" => {
-            "nor does Temporal serve it. Use CreateWorkflowRule, or PauseActivity for one workflow"
+use bytes::Bytes;
+use mainstay_api::temporal::operatorservice::v1::AddOrUpdateRemoteClusterRequest;
+use mainstay_api::temporal::workflowservice::v1::{
+    FetchWorkerConfigRequest, TriggerWorkflowRuleRequest, UpdateWorkerConfigRequest,
+    UpdateWorkerDeploymentVersionComputeConfigRequest, ValidateWorkerDeploymentVersionComputeConfigRequest,
+};
+use tonic::Status;
+
+use crate::method::decode;
+
+const RULES: &str = "nor does Temporal serve it. Use CreateWorkflowRule, or PauseActivity for one workflow";
+const WORKER_CONFIG: &str =
+    "nor does Temporal serve it. Configure workers in their own code; DescribeWorker shows what they report";
+const COMPUTE: &str =
+    "this server starts no workers. Run them yourself, and scale them by the backlog in DescribeTaskQueue";
+const REPLICATION: &str = "there is no replication between clusters. Use one cluster over several zones, and `mainstay backup` for a copy elsewhere";
+
+/// The status for a method without a handler. A request that is malformed or exceeds a limit is refused as by any method.
+pub(crate) fn status(method: &str, request: Bytes) -> Status {
+    let (decoded, why) = match method {
+        "TriggerWorkflowRule" => (decode::<TriggerWorkflowRuleRequest>(request), RULES),
+        "FetchWorkerConfig" => (decode::<FetchWorkerConfigRequest>(request), WORKER_CONFIG),
+        "UpdateWorkerConfig" => (decode::<UpdateWorkerConfigRequest>(request), WORKER_CONFIG),
+        "UpdateWorkerDeploymentVersionComputeConfig" => {
+            (decode::<UpdateWorkerDeploymentVersionComputeConfigRequest>(request), COMPUTE)
         }
-        "FetchWorkerConfig" | "UpdateWorkerConfig" => {
-            "nor does Temporal serve it. Configure workers in their own code; DescribeWorker shows what they report"
+        "ValidateWorkerDeploymentVersionComputeConfig" => {
+            (decode::<ValidateWorkerDeploymentVersionComputeConfigRequest>(request), COMPUTE)
         }
-        "UpdateWorkerDeploymentVersionComputeConfig" | "ValidateWorkerDeploymentVersionComputeConfig" => {
-            "this server starts no workers. Run them yourself, and scale them by the backlog in DescribeTaskQueue"
-        }
-        "AddOrUpdateRemoteCluster" => {
-            "there is no replication between clusters. Use one cluster over several zones, and `mainstay backup` for a copy elsewhere"
-        }
-        _ => return format!("method {method} is not implemented"),
+        "AddOrUpdateRemoteCluster" => (decode::<AddOrUpdateRemoteClusterRequest>(request), REPLICATION),
+        _ => return Status::unimplemented(format!("method {method} is not implemented")),
     };
-    format!("method {method} is not implemented: {why}")
+    decoded.err().unwrap_or_else(|| Status::unimplemented(format!("method {method} is not implemented: {why}")))
 }
