@@ -4,10 +4,10 @@ use std::fs;
 
 use crate::{Failure, artifacts};
 
-/// About a tenth above the sizes on x86-64 Linux. docs/internals/build.md says what to do when one is exceeded.
-const NODE_TOKIO_MIB_MAX: u64 = 999;
-const OWN_LIBRARIES_MIB_MAX: u64 = 999;
-const LIBRARIES_MAX: u64 = 999;
+/// Up to a tenth above the sizes on x86-64 Linux. docs/internals/build.md says what to do when one is exceeded.
+const NODE_TOKIO_MIB_MAX: u64 = 70;
+const OWN_LIBRARIES_MIB_MAX: u64 = 372;
+const LIBRARIES_MAX: u64 = 400;
 
 pub fn check() -> Result<(), Failure> {
     let mut libraries = artifacts::build(&["build", "--workspace", "--bin", "mainstay"])?;
