@@ -95,7 +95,7 @@ const UNUSED: [&str; 30] = [
 /// Which of the two libraries a command of cargo's gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Profile {
-    /// `-Og`, which compiles even faster than `-O0`, and without [`UNUSED`].
+    /// `-O1`, and without [`UNUSED`]. RocksDB's xxHash does not compile with `-Og`.
     Dev,
     /// `-O2` and complete.
     Release,
@@ -115,7 +115,7 @@ impl Profile {
 
     fn optimisation(self) -> &'static str {
         match self {
-            Self::Dev => "-Og",
+            Self::Dev => "-O1",
             Self::Release => "-O2",
         }
     }
@@ -318,8 +318,6 @@ fn compile(sources: &Sources, compiler: &str, file: &Path) -> Result<(), Failure
     command
         .arg(sources.profile.optimisation())
         .args(sources.flags())
-        // GCC collects no garbage below a gigabyte, which saves a tenth of its time. Clang ignores it.
-        .args(["-pipe", "--param=ggc-min-heapsize=1000000"])
         .arg(format!("-I{}", sources.lz4.join("liblz4/lib").display()))
         .args(sources.zstd.iter().map(|zstd| format!("-I{}", zstd.join("zstd/lib").display())));
     command.arg("-c").arg(file).arg("-o").arg(file.with_extension("o")).current_dir(&sources.rocksdb);
