@@ -12,7 +12,7 @@ use object_store::path::Path as Name;
 use object_store::{GetOptions, GetRange, GetResultPayload, ListResult, ObjectStore, ObjectStoreExt, PutMode};
 
 use crate::fault::Fault;
-use crate::retry::{Backoff, RetryPolicy};
+use crate::retry::{Attempts, RetryPolicy};
 
 /// How long a store may send nothing. A network file system may hang forever.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -112,7 +112,7 @@ impl Adapter {
     where
         F: Future<Output = object_store::Result<T>>,
     {
-        let mut backoff = Backoff::new();
+        let mut attempts = Attempts::new();
         loop {
             let fault = match within(limit, send()).await {
                 Ok(response) => {
@@ -121,7 +121,7 @@ impl Adapter {
                 }
                 Err(fault) => fault,
             };
-            self.wait(&mut backoff, fault).await?;
+            self.wait(&mut attempts, fault).await?;
         }
     }
 
@@ -131,21 +131,21 @@ impl Adapter {
         }
     }
 
-    async fn wait(&self, backoff: &mut Backoff, fault: Fault) -> Result<(), Fault> {
+    async fn wait(&self, attempts: &mut Attempts, fault: Fault) -> Result<(), Fault> {
         match &self.retries {
-            Some(retries) => retries.wait(backoff, fault).await,
+            Some(retries) => retries.wait(attempts, fault).await,
             None => Err(fault),
         }
     }
 
     async fn content(&self, name: &Name) -> Result<Bytes, Fault> {
         let store = self.store().await?;
-        let (mut content, mut backoff, mut reached) = (Vec::new(), Backoff::new(), 0);
+        let (mut content, mut attempts, mut reached) = (Vec::new(), Attempts::new(), 0);
         while let Err(fault) = download(store, name, &mut content).await {
             if content.len() > reached {
-                (backoff, reached) = (Backoff::new(), content.len());
+                (attempts, reached) = (Attempts::new(), content.len());
             }
-            self.wait(&mut backoff, fault).await?;
+            self.wait(&mut attempts, fault).await?;
         }
         self.responded();
         Ok(content.into())

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use mainstay_base::Backoff;
 use tokio::time::{Instant, sleep};
 
 use crate::fault::Fault;
@@ -12,8 +13,7 @@ use crate::fault::Fault;
 const AT_FIRST_FOR: Duration = Duration::from_secs(5);
 /// How long a request that makes no progress is retried after that.
 const LATER_FOR: Duration = Duration::from_mins(15);
-const PAUSE_MIN: Duration = Duration::from_millis(250);
-const PAUSE_MAX: Duration = Duration::from_secs(15);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(15));
 const NOTIFY_EVERY: Duration = Duration::from_secs(30);
 
 /// What the requests to one store share.
@@ -23,15 +23,15 @@ pub(crate) struct RetryPolicy {
     has_responded: AtomicBool,
 }
 
-/// The exponential backoff of one request.
-pub(crate) struct Backoff {
+/// The attempts of one request.
+pub(crate) struct Attempts {
     begun: Instant,
-    pause: Duration,
+    backoff: Backoff,
 }
 
-impl Backoff {
+impl Attempts {
     pub(crate) fn new() -> Self {
-        Self { begun: Instant::now(), pause: PAUSE_MIN }
+        Self { begun: Instant::now(), backoff: BACKOFF }
     }
 }
 
@@ -47,11 +47,11 @@ impl RetryPolicy {
     }
 
     /// Waits until the request is to be sent again, or returns the fault if it is not.
-    pub(crate) async fn wait(&self, backoff: &mut Backoff, fault: Fault) -> Result<(), Fault> {
+    pub(crate) async fn wait(&self, attempts: &mut Attempts, fault: Fault) -> Result<(), Fault> {
         let has_responded = self.has_responded.load(Ordering::Relaxed);
         let limit = if has_responded { LATER_FOR } else { AT_FIRST_FOR };
         let reason = match fault {
-            Fault::Transient(reason) if backoff.begun.elapsed() < limit => reason,
+            Fault::Transient(reason) if attempts.begun.elapsed() < limit => reason,
             fault => return Err(fault),
         };
         if has_responded && self.is_notice_due() {
@@ -60,8 +60,7 @@ impl RetryPolicy {
                 LATER_FOR.as_secs() / 60
             ));
         }
-        sleep(backoff.pause).await;
-        backoff.pause = (backoff.pause * 2).min(PAUSE_MAX);
+        sleep(attempts.backoff.advance()).await;
         Ok(())
     }
 

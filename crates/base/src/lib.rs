@@ -2,6 +2,7 @@
 //!
 //! No clock and no I/O live here: a `Timestamp` is always something that the caller was given. Keep it small.
 
+pub mod backoff;
 pub mod certificate;
 pub mod failpoint;
 pub mod features;
@@ -17,6 +18,7 @@ pub mod sync;
 pub mod time;
 pub mod wildcard;
 
+pub use backoff::Backoff;
 pub use certificate::Certificate;
 pub use failpoint::Failpoint;
 pub use id::RunId;

@@ -35,7 +35,10 @@ impl<R: Runtime> Chaos<R> {
         let execution = WorkflowExecution { workflow_id: workflow_id.clone(), run_id: run_id.clone() };
         self.state().workflows.recording.insert(run_id.clone());
         journal.note(&Note::Run { workflow, workflow_type: start.workflow_type.into(), workflow_id, run_id });
-        drop(R::spawn(Arc::clone(self).record(journal, namespace.into(), execution, next.with_timeout(POLL_WITHIN))));
+        R::spawn_supervised(
+            "history recorder",
+            Arc::clone(self).record(journal, namespace.into(), execution, next.with_timeout(POLL_WITHIN)),
+        );
     }
 
     async fn record(

@@ -99,7 +99,7 @@ async fn accept_all<R: Runtime, S: Service>(mut listener: R::Listener, connectio
         };
         let mut connections = connections.clone();
         connections.router = connections.router.of_connection(client);
-        drop(R::spawn(async move {
+        drop(R::spawn_for_request(async move {
             let over = connections.over.clone();
             over.unless(converse(stream, connections)).await;
         }));

@@ -38,7 +38,7 @@ where
     F::Output: Send + 'static,
 {
     fn execute(&self, task: F) {
-        drop(R::spawn(task));
+        drop(R::spawn_for_request(task));
     }
 }
 

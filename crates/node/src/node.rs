@@ -5,6 +5,7 @@
 use std::future::Future;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use mainstay_api::record::SplitRecord;
@@ -13,7 +14,7 @@ use mainstay_api::temporal::common::v1::Principal;
 use mainstay_base::Timestamp;
 use mainstay_consensus::{Group, Peers};
 use mainstay_engine::{EntityKey, Error};
-use mainstay_runtime::{Runtime, Select2, select2};
+use mainstay_runtime::{Instant, Runtime, Select2, select2};
 use mainstay_shard::METADATA_GROUP;
 use mainstay_shard::{Shard, replicas_of};
 use mainstay_storage::{StateStore, WriteBackCache};
@@ -156,7 +157,10 @@ impl<R: Runtime> Node<R> {
     /// stops before.
     pub(crate) async fn until_released(&self) -> bool {
         let restored = &self.state().restored;
-        !restored.is_held() || matches!(select2(restored.released(), self.stopping()).await, Select2::First(()))
+        if restored.is_held() {
+            select2(restored.released(), self.stopping()).await;
+        }
+        !self.is_stopped()
     }
 
     pub(crate) fn is_stopped(&self) -> bool {
@@ -259,8 +263,24 @@ impl<R: Runtime> Node<R> {
     }
 
     /// Waits until this time, or until the node stops.
-    pub(crate) async fn rest_until(&self, time: R::Instant) {
+    pub(crate) async fn sleep_until(&self, time: R::Instant) {
         let _time_is_up = R::timeout_at(time, self.stopping()).await;
+    }
+
+    /// Waits so long, or until the node stops.
+    pub(crate) async fn sleep(&self, duration: Duration) {
+        self.sleep_until(R::Instant::now() + duration).await;
+    }
+
+    /// As [`Node::sleep`], but a notification ends the wait early.
+    pub(crate) async fn sleep_or_wake(&self, duration: Duration, wake: impl Future<Output = ()> + Send) {
+        let _woken = self.within(R::Instant::now() + duration, wake).await;
+    }
+
+    /// The condition of a periodic loop: `while node.every(INTERVAL).await`. Waits one interval; false once the node has stopped.
+    pub(crate) async fn every(&self, interval: Duration) -> bool {
+        self.sleep(interval).await;
+        !self.is_stopped()
     }
 
     /// Runs a future until it is done. None if the time is up or the node stops before.

@@ -78,27 +78,28 @@ impl<R: Runtime> Node<R> {
         }
         begin(&node);
         for group in 0..node.group_count() {
-            drop(R::spawn(takeover::follow(node.clone(), group)));
+            R::spawn_supervised("leadership", takeover::follow(node.clone(), group));
         }
-        drop(R::spawn(clock_check::run(node.clone())));
-        drop(R::spawn(replica_check::run(node.clone())));
-        drop(R::spawn(usable::watch(node.clone())));
-        drop(R::spawn(send_offers::run(node.clone())));
-        drop(R::spawn(access::keep_current(node.clone())));
-        drop(R::spawn(members::run(node.clone())));
-        drop(R::spawn(members::refuse_keys(node.clone())));
-        drop(R::spawn(members::watch(node.clone())));
-        drop(R::spawn(members::balance(node.clone())));
-        drop(R::spawn(replica_reconciler::run(node.clone())));
-        drop(R::spawn(replica_planner::run(node.clone())));
-        drop(R::spawn(local_replicas::run(node.clone())));
-        drop(R::spawn(follow(node.clone())));
-        drop(R::spawn(splits::run(node.clone())));
+        R::spawn_supervised("clock check", clock_check::run(node.clone()));
+        R::spawn_supervised("replica check", replica_check::run(node.clone()));
+        R::spawn_supervised("usable replicas", usable::watch(node.clone()));
+        R::spawn_supervised("task offers", send_offers::run(node.clone()));
+        R::spawn_supervised("access lease", access::keep_current(node.clone()));
+        R::spawn_supervised("members", members::run(node.clone()));
+        R::spawn_supervised("refused node keys", members::refuse_keys(node.clone()));
+        R::spawn_supervised("failure detector", members::watch(node.clone()));
+        R::spawn_supervised("leader balancer", members::balance(node.clone()));
+        R::spawn_supervised("replica reconciler", replica_reconciler::run(node.clone()));
+        R::spawn_supervised("replica planner", replica_planner::run(node.clone()));
+        R::spawn_supervised("local replicas", local_replicas::run(node.clone()));
+        R::spawn_supervised("new groups", follow(node.clone()));
+        R::spawn_supervised("splits", splits::run(node.clone()));
         found(&node).await?;
-        drop(R::spawn(members::register(node.clone())));
+        R::spawn_supervised("registration", members::register(node.clone()));
         let meeting = node.clone();
         // If it takes longer, it goes on while the node serves.
-        let _met = R::timeout(MEET_WITHIN, R::spawn(async move { meet(&meeting).await })).await;
+        let _met =
+            R::timeout(MEET_WITHIN, R::spawn_joinable("first contact", async move { meet(&meeting).await })).await;
         Ok(node)
     }
 
@@ -211,7 +212,7 @@ async fn open<R: Runtime>(
     // The groups start together, so that they share the syncs of the log.
     let mut starting = Vec::with_capacity(count as usize);
     for group in 0..count {
-        starting.push(R::spawn(opening.group(group)?));
+        starting.push(R::spawn_joinable("group start", opening.group(group)?));
     }
     let groups: Vec<OnceLock<_>> = (0..most).map(|_| OnceLock::new()).collect();
     let mut log_ns = 0;
@@ -257,30 +258,30 @@ async fn open<R: Runtime>(
 /// Begins the work in the background that every node does.
 fn begin<R: Runtime>(node: &Node<R>) {
     (1..node.group_count()).for_each(|group| begin_shard(node, group));
-    drop(R::spawn(discards::run(node.clone(), METADATA_GROUP)));
-    drop(R::spawn(timers::run_matching(node.clone())));
-    drop(R::spawn(speculative_tasks::run(node.clone())));
-    drop(R::spawn(flush::run(node.clone())));
-    drop(R::spawn(scheduling_lag::run(node.clone())));
-    drop(R::spawn(access::note_use(node.clone())));
-    drop(R::spawn(upgrade::run(node.clone())));
-    drop(R::spawn(upgrade::apply_inherited(node.clone())));
-    drop(R::spawn(batches::run(node.clone())));
-    drop(R::spawn(outbound::run(node.clone())));
-    drop(R::spawn(delete_namespace::run(node.clone())));
-    drop(R::spawn(drainage::run(node.clone())));
-    drop(R::spawn(permits::run(node.clone())));
-    drop(R::spawn(task_windows::run(node.clone())));
-    drop(R::spawn(lost_workers::run(node.clone())));
-    drop(R::spawn(commands::run(node.clone())));
-    drop(R::spawn(clock_history::run(node.clone())));
-    drop(R::spawn(watchdog::run(node.clone())));
+    R::spawn_supervised("discards", discards::run(node.clone(), METADATA_GROUP));
+    R::spawn_supervised("matching timers", timers::run_matching(node.clone()));
+    R::spawn_supervised("speculative tasks", speculative_tasks::run(node.clone()));
+    R::spawn_supervised("flush", flush::run(node.clone()));
+    R::spawn_supervised("scheduling lag", scheduling_lag::run(node.clone()));
+    R::spawn_supervised("API key use", access::note_use(node.clone()));
+    R::spawn_supervised("upgrade", upgrade::run(node.clone()));
+    R::spawn_supervised("inherited entries", upgrade::apply_inherited(node.clone()));
+    R::spawn_supervised("batch jobs", batches::run(node.clone()));
+    R::spawn_supervised("nexus calls", outbound::run(node.clone()));
+    R::spawn_supervised("namespace deletion", delete_namespace::run(node.clone()));
+    R::spawn_supervised("version drainage", drainage::run(node.clone()));
+    R::spawn_supervised("permits", permits::run(node.clone()));
+    R::spawn_supervised("task windows", task_windows::run(node.clone()));
+    R::spawn_supervised("lost workers", lost_workers::run(node.clone()));
+    R::spawn_supervised("worker commands", commands::run(node.clone()));
+    R::spawn_supervised("clock history", clock_history::run(node.clone()));
+    R::spawn_supervised("watchdog", watchdog::run(node.clone()));
 }
 
 fn begin_shard<R: Runtime>(node: &Node<R>, group: u32) {
-    drop(R::spawn(timers::run(node.clone(), group)));
-    drop(R::spawn(outbox::run(node.clone(), group)));
-    drop(R::spawn(discards::run(node.clone(), group)));
+    R::spawn_supervised("timers", timers::run(node.clone(), group));
+    R::spawn_supervised("outbox", outbox::run(node.clone(), group));
+    R::spawn_supervised("discards", discards::run(node.clone(), group));
 }
 
 /// Opens the group that a split has created.
@@ -293,7 +294,7 @@ async fn open_group<R: Runtime>(node: &Node<R>, group: u32) -> Result<(), StartE
     }
     node.0.open.fetch_max(group + 1, Ordering::AcqRel);
     begin_shard(node, group);
-    drop(R::spawn(takeover::follow(node.clone(), group)));
+    R::spawn_supervised("leadership", takeover::follow(node.clone(), group));
     Ok(())
 }
 
@@ -355,6 +356,6 @@ pub(crate) async fn follow<R: Runtime>(node: Node<R>) {
         if std::mem::replace(&mut known, served) != served {
             splits::reload_outboxes(&node);
         }
-        let _woken = node.within(R::Instant::now() + IDLE_FOR, changed).await;
+        node.sleep_or_wake(IDLE_FOR, changed).await;
     }
 }

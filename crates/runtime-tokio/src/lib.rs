@@ -12,12 +12,14 @@ use std::cell::RefCell;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use mainstay_base::{Certificate, Timestamp};
-use mainstay_runtime::{AsyncRuntime, OptionalSend, Runtime};
+use mainstay_runtime::{AsyncRuntime, OptionalSend, Runtime, panic_message};
 use openraft_rt_tokio::TokioRuntime as Inner;
 use tokio::task::{JoinError, JoinHandle};
 
@@ -174,6 +176,21 @@ impl Runtime for TokioRuntime {
         eprintln!("mainstay: fatal: {reason}");
         std::process::abort()
     }
+}
+
+/// Spawns a named thread. A panic in it ends the process, as one in [`Runtime::spawn_supervised`] does.
+///
+/// # Errors
+/// If the system has no thread left.
+pub fn spawn_supervised_thread(
+    name: &'static str,
+    work: impl FnOnce() + Send + 'static,
+) -> io::Result<thread::JoinHandle<()>> {
+    thread::Builder::new().name(name.into()).spawn(move || {
+        if catch_unwind(AssertUnwindSafe(work)).is_err() {
+            TokioRuntime::fatal(&panic_message(name));
+        }
+    })
 }
 
 /// Runs an operation on a blocking thread. It and its result are boxed, so that tokio's task code is compiled once.

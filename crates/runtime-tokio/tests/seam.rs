@@ -99,3 +99,25 @@ fn cost_of_a_disk_round_trip() {
         println!("disk(): {through_the_trait:?}; a thread of our own: {:?}", began.elapsed() / rounds);
     });
 }
+
+#[test]
+fn supervision_ends_the_process_after_a_panic_unless_it_is_of_a_request() {
+    const CHILD: &str = "MAINSTAY_TEST_PANIC_IN";
+    if let Ok(kind) = std::env::var(CHILD) {
+        return R::new(1).block_on(async {
+            match kind.as_str() {
+                "task" => R::spawn_supervised("timers", async { panic!("planted") }),
+                "thread" => drop(mainstay_runtime_tokio::spawn_supervised_thread("timers", || panic!("planted"))),
+                _ => return assert!(R::spawn_for_request::<()>(async { panic!("planted") }).await.is_err()),
+            }
+            R::sleep(std::time::Duration::from_secs(60)).await;
+        });
+    }
+    for (kind, is_fatal) in [("task", true), ("thread", true), ("request", false)] {
+        let mut child = std::process::Command::new(std::env::current_exe().expect("has a path"));
+        let output = child.args(["--nocapture", "supervision_ends"]).env(CHILD, kind).output().expect("starts");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.success(), !is_fatal, "{kind}: {stderr}");
+        assert_eq!(stderr.contains("fatal: the task `timers` panicked"), is_fatal, "{kind}: {stderr}");
+    }
+}

@@ -7,10 +7,12 @@
 pub mod http_client;
 mod replayed;
 mod select;
+mod supervision;
 
 pub use openraft_rt::{AsyncRuntime, Instant, OptionalSend, Select2};
 pub use replayed::Replayed;
 pub use select::{Selecting, select2};
+pub use supervision::panic_message;
 
 use std::future::Future;
 use std::io;
@@ -57,6 +59,24 @@ pub trait Runtime: AsyncRuntime<JoinError: Send> + Send + Sync + Sized + 'static
     where
         F: FnOnce() -> T + Send + 'static,
         T: Send + 'static;
+
+    /// Spawns background work. A panic in it ends the process, with a message that has this name.
+    fn spawn_supervised(name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        drop(Self::spawn_joinable(name, task));
+    }
+
+    /// As [`Runtime::spawn_supervised`], for a task whose result is awaited.
+    fn spawn_joinable<T: Send + 'static>(
+        name: &'static str,
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> Self::JoinHandle<T> {
+        supervision::spawn::<Self, T>(name, Box::pin(task))
+    }
+
+    /// Spawns work for one request or connection. A panic fails only that: otherwise a client that retries would end every node.
+    fn spawn_for_request<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> Self::JoinHandle<T> {
+        Self::spawn(task)
+    }
 
     /// Stops this node at once, because it cannot go on safely (a failed fsync, a corrupt record).
     fn fatal(reason: &str) -> !;

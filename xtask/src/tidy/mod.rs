@@ -8,6 +8,7 @@ mod limits;
 mod markdown;
 mod modules;
 mod rust;
+mod spawns;
 mod tree;
 mod words;
 
@@ -21,6 +22,7 @@ pub fn check() -> Result<(), Failure> {
     let tree = Tree::read(Path::new("."))?;
     let mut offences = Vec::new();
     words::check(&tree, &mut offences);
+    spawns::check(&tree, &mut offences);
     layers::check(&tree, &mut offences);
     modules::CRATES.iter().for_each(|rules| imports::check(rules, &tree, &mut offences));
     documents::check(&tree, &mut offences);

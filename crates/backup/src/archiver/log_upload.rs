@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mainstay_api::admin::BackupPoint;
-use mainstay_base::{Knob, sometimes};
+use mainstay_base::{Backoff, Knob, sometimes};
 use mainstay_runtime::{Instant, Runtime};
 
 use super::Archiver;
@@ -205,7 +205,7 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
     async fn put(&mut self, next: Next, point: (i64, bool), level: u32) -> Result<End, ArchiverError> {
         let archive = self.archive.clone();
         let (packed, end) = R::disk(move || archive.pack(next, point, level)).await?;
-        let mut pause = self.archiver.schedule.backoff;
+        let mut backoff = Backoff::new(self.archiver.schedule.backoff, self.archiver.schedule.backoff_max());
         loop {
             match self.archive.create(&packed).await {
                 Ok(true) => break,
@@ -216,8 +216,7 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
                 }
                 Err(problem) => self.reporter.problem(problem.to_string()),
             }
-            R::sleep(pause).await;
-            pause = (pause * 2).min(self.archiver.schedule.backoff_max());
+            R::sleep(backoff.advance()).await;
         }
         self.log_bytes += packed.bytes();
         self.reporter.upload_succeeded();

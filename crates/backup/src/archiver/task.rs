@@ -16,11 +16,11 @@ impl<T: Send + 'static> Task<T> {
     pub fn spawn<R: Runtime>(work: impl Future<Output = Result<T, ArchiverError>> + Send + 'static) -> Self {
         let (sender, outcome) = oneshot::channel();
         let (work, abort) = abortable(work);
-        drop(R::spawn(async move {
+        R::spawn_supervised("archive upkeep", async move {
             if let Ok(ended) = work.await {
                 let _unwanted = sender.send(ended);
             }
-        }));
+        });
         Self { abort, outcome }
     }
 

@@ -89,10 +89,10 @@ impl CommitFloor {
         if !std::mem::replace(&mut inquiry.is_asking, true) {
             sometimes!(caller.is_some(), "election: commits asked for again when a candidate or leader calls");
             let (floor, peers) = (Arc::clone(self), peers.clone());
-            drop(R::spawn(async move {
+            R::spawn_supervised("commit query", async move {
                 floor.round(&peers, group).await;
                 floor.answered.notify_waiters();
-            }));
+            });
         }
     }
 

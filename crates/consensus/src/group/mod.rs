@@ -260,12 +260,12 @@ impl<R: Runtime, M: Machine> Group<R, M> {
                 inner.floor.stop_asking();
                 self.lead(node).await?;
             } else {
-                drop(R::spawn(lead_if_left_alone(Arc::downgrade(&self.0))));
+                R::spawn_supervised("sole voter election", lead_if_left_alone(Arc::downgrade(&self.0)));
             }
         }
         Router::of(peers).open(inner.log.id(), Arc::new(PeerCalls::of(inner)));
         timing::start(peers);
-        drop(R::spawn(watch(Arc::downgrade(&self.0))));
+        R::spawn_supervised("group watcher", watch(Arc::downgrade(&self.0)));
         Ok(())
     }
 
@@ -553,7 +553,7 @@ async fn watch<R: Runtime, M: Machine>(group: Weak<Inner<R, M>>) {
         match select2(receiver.changed(), quarantine.begun()).await {
             Select2::First(Ok(())) => {}
             Select2::First(Err(_)) => return,
-            Select2::Second(()) => drop(R::spawn(rebuild::run(group.clone()))),
+            Select2::Second(()) => R::spawn_supervised("replica rebuild", rebuild::run(group.clone())),
         }
     }
 }

@@ -306,16 +306,20 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         // These fail only if the group has stopped.
         match due {
             Due::Nothing => {}
-            Due::Heartbeat => drop(R::spawn(async move { raft.trigger().heartbeat().await.is_ok() })),
+            Due::Heartbeat => {
+                R::spawn_supervised("heartbeat trigger", async move { drop(raft.trigger().heartbeat().await) })
+            }
             Due::Election if !self.has_all_commits() => sometimes!("election: no candidacy without a committed entry"),
             Due::Election => {
                 self.quiescence.wake();
                 self.ask_again(None);
                 let own = self.clone();
-                drop(R::spawn(async move {
+                R::spawn_supervised("election trigger", async move {
                     own.floor.until_known().await;
-                    own.has_all_commits() && raft.trigger().elect(true).await.is_ok()
-                }));
+                    if own.has_all_commits() {
+                        drop(raft.trigger().elect(true).await);
+                    }
+                });
             }
         }
     }

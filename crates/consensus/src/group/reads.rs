@@ -45,7 +45,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         };
         if start {
             // On its own, so that it goes on when this reader goes away.
-            drop(R::spawn(rounds(self.0.clone())));
+            R::spawn_supervised("read index", rounds(self.0.clone()));
         }
         told.await.unwrap_or(Err(Error::Stopped))
     }

@@ -95,7 +95,7 @@ impl<R: Runtime> Log<R> {
     pub fn start(store: Arc<dyn LogStore>) -> Self {
         let (queue, receiver) = Queue::new();
         let (shared, syncs) = (Arc::<Shared>::default(), Arc::new(Syncs::new()));
-        drop(R::spawn(Writer::new(store.clone(), receiver, shared.clone(), syncs.clone()).run()));
+        R::spawn_supervised("log writer", Writer::new(store.clone(), receiver, shared.clone(), syncs.clone()).run());
         Self { store, queue, shared, syncs, disk_reserve: Arc::default(), runtime: PhantomData }
     }
 

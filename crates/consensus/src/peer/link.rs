@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use mainstay_base::{Certificate, sometimes};
+use mainstay_base::{Backoff, Certificate, sometimes};
 use mainstay_runtime::{Instant, Runtime, Select2, select2};
 use tokio::io::{AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::mpsc::error::TrySendError;
@@ -175,7 +175,7 @@ impl<R: Runtime> Link<R> {
             last_id: AtomicU64::new(0),
             heard: Mutex::new(R::Instant::now()),
         });
-        drop(R::spawn(link.clone().run(peers, queue)));
+        R::spawn_supervised("peer link", link.clone().run(peers, queue));
         link
     }
 
@@ -251,7 +251,7 @@ impl<R: Runtime> Link<R> {
     }
 
     async fn run(self: Arc<Self>, peers: Weak<Inner<R>>, mut queue: mpsc::Receiver<Queued>) {
-        let mut wait = BACKOFF_FIRST;
+        let mut backoff = Backoff::new(BACKOFF_FIRST, BACKOFF_LAST);
         while !self.closed.is_closed() {
             let attempt = connect(&peers, &self.address, self.node);
             let connected = match select2(self.closed.closed(), attempt).await {
@@ -265,7 +265,7 @@ impl<R: Runtime> Link<R> {
                     let reason = self.converse(&peers, reader, writer, &mut queue).await;
                     *lock(&self.state) = State::Connecting;
                     self.fail(&reason, &mut queue);
-                    wait = BACKOFF_FIRST;
+                    backoff = Backoff::new(BACKOFF_FIRST, BACKOFF_LAST);
                 }
                 Err(error) => {
                     let reason = error.to_string();
@@ -277,13 +277,13 @@ impl<R: Runtime> Link<R> {
                         }
                     }
                     self.fail(&reason, &mut queue);
-                    wait = (wait * 2).min(BACKOFF_LAST);
+                    backoff.advance();
                 }
             }
             if peers.strong_count() == 0 {
                 break;
             }
-            let _closed = select2(self.closed.closed(), R::sleep(wait)).await;
+            let _closed = select2(self.closed.closed(), R::sleep(backoff.delay())).await;
         }
         let reason = "the node was forgotten, or this one stops".to_owned();
         *lock(&self.state) = State::Down(reason.clone());

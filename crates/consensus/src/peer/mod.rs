@@ -404,7 +404,7 @@ impl<R: Runtime> Peers<R> {
 
     /// Answers peers that connect to this listener, until it is stopped.
     pub fn serve(&self, listener: R::Listener) {
-        drop(R::spawn(serve::accept(self.clone(), listener)));
+        R::spawn_supervised("peer listener", serve::accept(self.clone(), listener));
     }
 
     /// Sets what answers a service's calls.

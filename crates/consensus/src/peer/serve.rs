@@ -31,7 +31,7 @@ pub(super) async fn accept<R: Runtime>(peers: Peers<R>, mut listener: R::Listene
             // Too many: closed again.
             Ok((stream, _)) => {
                 if let Ok(place) = room.clone().try_acquire_owned() {
-                    drop(R::spawn(serve(peers.clone(), stream, place)));
+                    drop(R::spawn_for_request(serve(peers.clone(), stream, place)));
                 }
             }
             // The listener is gone; an adapter repeats what may pass by itself.
@@ -153,7 +153,7 @@ async fn answer_calls<R: Runtime>(
                 let first = answer.as_mut().poll(&mut Context::from_waker(Waker::noop()));
                 let outbox = outbox.clone();
                 let call = calls.begin(id, service);
-                drop(R::spawn(async move {
+                drop(R::spawn_for_request(async move {
                     let answer = match first {
                         Poll::Ready(answer) => answer,
                         Poll::Pending => match select2(call.gate.closed(), answer).await {

@@ -211,7 +211,7 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
         let (tell, told) = tokio::sync::oneshot::channel();
         let (machine, digests, quarantine) = (self.machine.clone(), self.digests.clone(), self.quarantine.clone());
         let can_be_rebuilt = self.can_be_rebuilt();
-        drop(R::spawn(async move {
+        R::spawn_supervised("state digest", async move {
             let digest = R::disk(move || {
                 let mut tell = Some(tell);
                 machine.digest(&mut || {
@@ -225,7 +225,7 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
                 // The next one may work.
                 Err(_) => {}
             }
-        }));
+        });
         let _taken = told.await;
     }
 }

@@ -13,8 +13,8 @@ use router::Router;
 /// Starts both loops for a node's groups, if they do not run yet.
 pub(crate) fn start<R: Runtime>(peers: &Peers<R>) {
     if Router::of(peers).starts_timers() {
-        drop(R::spawn(crate::peer::relay::run(peers.downgrade())));
-        drop(R::spawn(quiescence::run(peers.downgrade())));
-        drop(R::spawn(elections::run(peers.downgrade())));
+        R::spawn_supervised("peer relay", crate::peer::relay::run(peers.downgrade()));
+        R::spawn_supervised("quiescence", quiescence::run(peers.downgrade()));
+        R::spawn_supervised("elections", elections::run(peers.downgrade()));
     }
 }

@@ -2,7 +2,6 @@
 
 pub(crate) mod codec;
 pub(crate) mod rpc;
-mod supervision;
 pub(crate) mod trace;
 pub(crate) mod types;
 pub(crate) mod vote_limit;

@@ -15,8 +15,6 @@ use std::time::Duration;
 
 use mainstay_runtime::{AsyncRuntime, OptionalSend, Runtime};
 
-use crate::wire::supervision::supervised;
-
 /// What openraft takes for its shortest election timeout. Since its ticks are off, it uses it only as the limit of
 /// votes and hand-overs.
 pub(crate) const VOTE_MARKER: Duration = Duration::from_millis(397);
@@ -53,7 +51,7 @@ impl<Rt: Runtime> AsyncRuntime for LongVotes<Rt> {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        Rt::spawn(supervised::<Rt, _>(future))
+        Rt::spawn_joinable("raft", future)
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
@@ -102,5 +100,33 @@ impl<Rt: Runtime> AsyncRuntime for LongVotes<Rt> {
         T: Send + 'static,
     {
         Rt::spawn_blocking(operation)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+    use std::time::Duration;
+
+    use mainstay_runtime::AsyncRuntime;
+    use mainstay_runtime_tokio::TokioRuntime;
+
+    use super::LongVotes;
+
+    /// Tells this test that it is the process that is to end.
+    const CHILD: &str = "MAINSTAY_TEST_RAFT_PANIC";
+
+    #[test]
+    fn a_panic_in_a_raft_task_ends_the_process() {
+        if std::env::var_os(CHILD).is_some() {
+            return TokioRuntime::new(1).block_on(async {
+                drop(LongVotes::<TokioRuntime>::spawn(async { panic!("on purpose") }));
+                TokioRuntime::sleep(Duration::from_secs(10)).await;
+            });
+        }
+        let mut child = Command::new(std::env::current_exe().expect("has a path"));
+        let ended = child.args(["--nocapture", "a_panic_in_a_raft_task"]).env(CHILD, "1").output().expect("starts");
+        let said = String::from_utf8_lossy(&ended.stderr);
+        assert!(!ended.status.success() && said.contains("fatal: the task `raft` panicked"), "{said}");
     }
 }

@@ -67,10 +67,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     let mut all: BTreeMap<String, Progress> = BTreeMap::new();
     let [least, most] = ROWS.get();
     let mut batch_size = BatchSize::new(least, most);
-    while !node.is_stopped() {
-        if !node.until_released().await {
-            return;
-        }
+    while node.until_released().await {
         let mut more = false;
         let known = node.state().registry.all();
         let deleted = known.into_iter().filter(|namespace| namespace.state() == NamespaceState::Deleted);
@@ -98,7 +95,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
             }
         }
         if !more {
-            node.rest_until(R::Instant::now() + LOOK_EVERY).await;
+            node.sleep(LOOK_EVERY).await;
         }
     }
 }
@@ -140,7 +137,7 @@ async fn reclaim<R: Runtime>(
                     batch_size.took(took);
                 }
                 // Leaves half of the time to others.
-                node.rest_until(R::Instant::now() + took).await;
+                node.sleep(took).await;
             }
             progress.positions.insert((group, space), last);
         }

@@ -9,6 +9,7 @@ use mainstay_api::log::command::Op;
 use mainstay_api::log::{Command, ConfirmDiscards};
 use mainstay_api::peer::{ReadDiscards, ReplicaDiscards, call};
 use mainstay_api::record::DiscardsRecord;
+use mainstay_base::Backoff;
 use mainstay_consensus::is_being_replaced;
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime, select2};
@@ -21,8 +22,7 @@ use crate::routing::propose::{self, Proposal};
 use crate::workflows::offers;
 use crate::{groups, unreadable};
 
-const BACKOFF_FIRST: Duration = Duration::from_millis(10);
-const BACKOFF_MAX: Duration = Duration::from_secs(2);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(2));
 const ASK_WITHIN: Duration = Duration::from_secs(1);
 
 /// What another replica made of the entries that this one discarded.
@@ -37,7 +37,7 @@ enum Opinion {
 /// Runs until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>, group: u32) {
     let Some(state) = node.state().group(group) else { return };
-    let mut backoff = BACKOFF_FIRST;
+    let mut backoff = BACKOFF;
     while !node.is_stopped() {
         if state.discards.take_resumed()
             && state.leads()
@@ -47,10 +47,10 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>, group: u32) {
         }
         let changed = state.discards.changed.notified();
         if settle(&node, group).await == Ok(true) {
-            backoff = BACKOFF_FIRST;
+            backoff = BACKOFF;
             select2(changed, node.stopping()).await;
-        } else if node.within(R::Instant::now() + backoff, changed).await.is_none() {
-            backoff = (backoff * 2).min(BACKOFF_MAX);
+        } else if node.within(R::Instant::now() + backoff.delay(), changed).await.is_none() {
+            backoff.advance();
         }
     }
 }

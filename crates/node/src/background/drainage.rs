@@ -38,8 +38,8 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
             }
         }
         let rested = R::Instant::now() + REST[0];
-        let _woken = node.within(R::Instant::now() + rest.max(REST[0]), changed).await;
-        node.rest_until(rested).await;
+        node.sleep_or_wake(rest.max(REST[0]), changed).await;
+        node.sleep_until(rested).await;
     }
 }
 

@@ -87,7 +87,7 @@ async fn look<R: Runtime>(node: &Node<R>, is_told_full: &mut bool) -> Result<(),
                 used_bytes = both.used,
                 "the disk is full: new work needs a majority of nodes with room"
             );
-            drop(R::spawn(full_disks::tell(node.clone())));
+            R::spawn_supervised("full disk notice", full_disks::tell(node.clone()));
         }
     } else if room > 0 && was_told_full {
         tracing::info!(component = "storage", room_bytes = room, "there is room on the disk again");

@@ -45,9 +45,9 @@ type Watchlist<I> = BTreeMap<(String, String), Watched<I>>;
 /// Runs until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     let (mut watched, mut epoch) = (Watchlist::<R::Instant>::new(), 0);
-    while node.until_released().await && !node.is_stopped() {
+    while node.until_released().await {
         let due = R::Instant::now() + LOOK_EVERY;
-        node.rest_until(due).await;
+        node.sleep_until(due).await;
         let earlier_epoch = std::mem::replace(&mut epoch, node.state().members.now().epoch);
         if epoch != earlier_epoch || R::Instant::now() > due + STALL || leader_calls::is_any_cut_off(&node) {
             watched.values_mut().for_each(|worker| worker.silent_since = R::Instant::now());

@@ -13,7 +13,7 @@ use std::time::Duration;
 use mainstay_api::log::command::Op;
 use mainstay_api::log::{AcknowledgeMessages, AcknowledgedMessage, Command, DeliverMessages, reply};
 use mainstay_api::record::{EntityMessage, MessageOutcome};
-use mainstay_base::{Knob, sometimes};
+use mainstay_base::{Backoff, Knob, sometimes};
 use mainstay_engine::{EntityKey, Error, MessageId};
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::is_deferred;
@@ -28,8 +28,7 @@ const BATCH_BYTES: Knob<usize> = Knob::new("outbox: bytes of a batch", 1 << 20, 
 
 /// If there are no messages, low-water marks are sent after this pause.
 const LOW_WATER_MARKS_AFTER: Duration = Duration::from_secs(10);
-const BACKOFF_FIRST: Duration = Duration::from_millis(20);
-const BACKOFF_MAX: Duration = Duration::from_secs(5);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(5));
 
 /// What delivery needs to know of a message after it was sent.
 struct Envelope {
@@ -52,14 +51,11 @@ impl Envelope {
 /// Runs until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>, source: u32) {
     let mut tell_low_water_marks = false;
-    while !node.is_stopped() {
-        if !node.until_released().await {
-            return;
-        }
+    while node.until_released().await {
         let Some(state) = node.state().group(source) else { return };
         let added = state.outbox.added.notified();
         for destination in state.outbox.begin(tell_low_water_marks) {
-            drop(R::spawn(drain(node.clone(), source, destination, tell_low_water_marks)));
+            R::spawn_supervised("outbox delivery", drain(node.clone(), source, destination, tell_low_water_marks));
         }
         tell_low_water_marks = node.within(R::Instant::now() + LOW_WATER_MARKS_AFTER, added).await.is_none();
     }
@@ -67,13 +63,13 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>, source: u32) {
 
 /// Delivers to one group until nothing is left.
 async fn drain<R: Runtime>(node: Node<R>, source: u32, destination: u32, tell_low_water_marks: bool) {
-    let mut backoff = BACKOFF_FIRST;
+    let mut backoff = BACKOFF;
     while !node.is_stopped() {
         let Some(state) = node.state().group(source) else { return };
         let Some(batch) = state.outbox.next(destination, tell_low_water_marks) else { return };
         match exchange(&node, source, destination, batch).await {
             Ok(()) => {
-                backoff = BACKOFF_FIRST;
+                backoff = BACKOFF;
                 continue;
             }
             Err(error) => tracing::warn!(
@@ -86,8 +82,7 @@ async fn drain<R: Runtime>(node: Node<R>, source: u32, destination: u32, tell_lo
         }
         sometimes!("outbox: delivery retried");
         // Whatever the error was, the message must arrive. So the delivery tries again.
-        node.rest_until(R::Instant::now() + backoff).await;
-        backoff = (backoff * 2).min(BACKOFF_MAX);
+        node.sleep(backoff.advance()).await;
     }
 }
 
@@ -169,12 +164,12 @@ fn park<R: Runtime>(node: &Node<R>, source: u32, destination: u32, id: MessageId
         return;
     };
     let node = node.clone();
-    drop(R::spawn(async move {
-        node.rest_until(R::Instant::now() + backoff).await;
+    R::spawn_supervised("outbox retry", async move {
+        node.sleep(backoff).await;
         if let Some(state) = node.state().group(source) {
             state.outbox.unpark(destination);
         }
-    }));
+    });
 }
 
 /// The messages of a batch, as far as they fit, still exist, and are not behind a parked one.

@@ -27,12 +27,12 @@ const RETRY_AFTER: Duration = Duration::from_millis(50);
 
 /// Runs until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
-    while node.until_released().await && !node.is_stopped() {
+    while node.until_released().await {
         let dispatch = &node.state().dispatch;
         for tenure in dispatch.new_tenures() {
-            drop(R::spawn(keep_count(node.clone(), tenure)));
+            R::spawn_supervised("permit count", keep_count(node.clone(), tenure));
         }
-        let _woken = node.within(R::Instant::now() + Duration::from_secs(60), dispatch.limits_changed.notified()).await;
+        node.sleep_or_wake(Duration::from_secs(60), dispatch.limits_changed.notified()).await;
     }
 }
 
@@ -52,7 +52,7 @@ async fn keep_count<R: Runtime>(node: Node<R>, tenure: Tenure) {
             }
             Err(later_term) => {
                 term = term.max(later_term);
-                node.rest_until(R::Instant::now() + RETRY_AFTER).await;
+                node.sleep(RETRY_AFTER).await;
             }
         }
     }
@@ -93,7 +93,7 @@ async fn reconcile<R: Runtime>(node: &Node<R>, tenure: &Tenure, founding: &Place
     // The number of the next grant at each of the last ticks.
     let mut marks = VecDeque::from(vec![0; TICKS_TO_START.get()]);
     for tick in (1..=TICKS_TO_AUDIT).cycle() {
-        node.rest_until(R::Instant::now() + TICK).await;
+        node.sleep(TICK).await;
         let overdue = marks.pop_front().unwrap_or_default();
         let asking = dispatch.reconciliations(tenure, founding, overdue, tick == TICKS_TO_AUDIT);
         let Some((questions, next_number)) = asking.filter(|_| !node.is_stopped()) else { return };

@@ -30,12 +30,12 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
         let are_workers_behind = node.state().dispatch.workers(node.now()) == Workers::AreBehind;
         if !are_workers_behind && !is_log_busy {
             lag = Lag::default();
-            node.rest_until(next_check).await;
+            node.sleep_until(next_check).await;
             continue;
         }
         while R::Instant::now() < next_check && !node.is_stopped() {
             let due = R::Instant::now() + SLEEP;
-            node.rest_until(due).await;
+            node.sleep_until(due).await;
             let late = nanos(R::Instant::now().saturating_duration_since(due));
             lag.record(late);
             if are_workers_behind {

@@ -54,7 +54,7 @@ impl TestClock {
         assert!(node.is_single_node(), "the other nodes would take the skipped time for a wrong clock");
         let state = Mutex::new(State { locks, ..State::default() });
         let clock = Arc::new(Self { now: node.time(), state, changed: Notify::new() });
-        drop(R::spawn(run(node.clone(), Arc::clone(&clock))));
+        R::spawn_supervised("test clock", run(node.clone(), Arc::clone(&clock)));
         clock
     }
 
@@ -129,7 +129,7 @@ async fn run<R: Runtime>(node: Node<R>, clock: Arc<TestClock>) {
     while !node.is_stopped() {
         let wait = step(&node, &clock, &mut rows).unwrap_or(SLEEP_MAX);
         if !wait.is_zero() {
-            let _woken = node.within(R::Instant::now() + wait, clock.changed.notified()).await;
+            node.sleep_or_wake(wait, clock.changed.notified()).await;
         }
     }
 }

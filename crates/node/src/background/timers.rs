@@ -64,7 +64,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>, group: u32) {
         if timer.lowest_ns.load(Ordering::Acquire) < timer.armed_ns.load(Ordering::Acquire) {
             continue;
         }
-        let _woken = node.within(R::Instant::now() + wait, timer.earlier.notified()).await;
+        node.sleep_or_wake(wait, timer.earlier.notified()).await;
     }
 }
 
@@ -200,6 +200,6 @@ pub(crate) async fn run_matching<R: Runtime>(node: Node<R>) {
         let next = node.state().dispatch.tick(node.now());
         let wait = next.map_or(SLEEP_MAX, |next| until(&node, next.as_nanos()));
         let moved = node.state().dispatch.deadline_moved.notified();
-        let _woken = node.within(R::Instant::now() + wait, moved).await;
+        node.sleep_or_wake(wait, moved).await;
     }
 }

@@ -87,7 +87,7 @@ async fn get_or_take<R: Runtime>(node: &Node<R>, backup: u64) -> Result<Arc<dyn 
     }
     let checkpoint: Arc<dyn StateView> = Arc::from(take(node).await?);
     checkpoints.insert(backup, Arc::clone(&checkpoint), node.now());
-    drop(R::spawn(close_on_expiry(node.for_itself(), backup)));
+    R::spawn_supervised("checkpoint expiry", close_on_expiry(node.for_itself(), backup));
     Ok(checkpoint)
 }
 
@@ -95,7 +95,7 @@ async fn get_or_take<R: Runtime>(node: &Node<R>, backup: u64) -> Result<Arc<dyn 
 async fn close_on_expiry<R: Runtime>(node: Node<R>, backup: u64) {
     while let Some(left) = node.state().remote_checkpoints.time_left(backup, node.now()).filter(|_| !node.is_stopped())
     {
-        node.rest_until(R::Instant::now() + Duration::from_nanos(left.as_nanos().unsigned_abs())).await;
+        node.sleep(Duration::from_nanos(left.as_nanos().unsigned_abs())).await;
     }
     close::<R>(node.state().remote_checkpoints.remove(backup)).await;
 }

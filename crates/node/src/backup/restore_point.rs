@@ -72,7 +72,7 @@ pub(crate) async fn back_up<R: Runtime>(node: &Node<R>) -> Result<BackupParts, E
         }
         // Jitter: two backups that began together would collide again.
         let pause = RETRY_AFTER.mul_f64(1.0 + (R::random() % 100) as f64 / 50.0);
-        node.rest_until(R::Instant::now() + pause * u32::try_from(attempt).unwrap_or(1)).await;
+        node.sleep(pause * u32::try_from(attempt).unwrap_or(1)).await;
     }
     Err(Error::Unavailable(format!("the write barrier for a backup failed: {reason}; try again")))
 }

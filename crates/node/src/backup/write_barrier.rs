@@ -83,9 +83,9 @@ async fn call_leaders<R: Runtime>(
         let node = node.clone();
         (
             group,
-            R::spawn(
-                async move { leader_calls::at_leader(&node, BarrierCall { group, request }, Duration::ZERO).await },
-            ),
+            R::spawn_for_request(async move {
+                leader_calls::at_leader(&node, BarrierCall { group, request }, Duration::ZERO).await
+            }),
         )
     };
     let tasks: Vec<_> = calls.into_iter().map(spawn_call).collect();

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use mainstay_api::record::MemberRecord;
-use mainstay_base::sometimes;
+use mainstay_base::{Backoff, sometimes};
 use mainstay_consensus::peer::Answer;
 use mainstay_consensus::{Handler, Peers};
 use mainstay_runtime::{Instant, Runtime};
@@ -31,9 +31,8 @@ use crate::node::Node;
 const SERVICE: u16 = 6;
 const ASK_WITHIN: Duration = Duration::from_secs(1);
 
-const RETRY_FIRST: Duration = Duration::from_millis(10);
-/// A shard has no leader for so much longer after a majority is back.
-const RETRY_MAX: Duration = Duration::from_millis(200);
+/// A shard has no leader for up to its maximum after a majority is back.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(200));
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
 /// The last time that a majority agreed on, if this process has seen one. The monotonic clock carries it on.
@@ -66,7 +65,7 @@ impl<R: Runtime> Handler for Agreed<R> {
 
 /// Runs until the node stops. While a majority has agreed and the wall clock keeps to that, nobody is asked.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
-    let (mut was_agreed, mut is_agreed, mut retry) = (false, false, Some(RETRY_FIRST));
+    let (mut was_agreed, mut is_agreed, mut retry) = (false, false, Some(BACKOFF));
     let agreed = Arc::new(Agreed::<R>(Mutex::default()));
     if let Some(peers) = node.peers() {
         peers.register(SERVICE, agreed.clone());
@@ -81,8 +80,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
             node.state().dispatch.clock_stepped(node.0.clock.set_cluster_time(time, !was_agreed));
             (was_agreed, is_agreed, retry) = (was_agreed || has_majority, has_majority, None);
         }
-        node.rest_until(R::Instant::now() + retry.unwrap_or(LOOK_EVERY)).await;
-        retry = retry.map(|retry| (retry * 2).min(RETRY_MAX));
+        node.sleep(retry.as_mut().map_or(LOOK_EVERY, Backoff::advance)).await;
     }
 }
 

@@ -90,7 +90,7 @@ impl Joining {
         introduce(&peers, &with_address_of(&member, founding.clone()).members);
         let ids: Vec<u64> = founding.members.iter().map(|founder| founder.node_id).collect();
         sometimes!(!ids.contains(&node_id), "joining: a node that is no founder started");
-        drop(R::spawn(keep_greeting(peers.clone(), forming, join, ids)));
+        R::spawn_supervised("join greeting", keep_greeting(peers.clone(), forming, join, ids));
         let replicas = replicas_of(&founding);
         let config = Config { cluster_id: founding.cluster_id, shards: founding.shards, replicas, ..config };
         Ok((config, Clustering { peers, member, founders: founding.members }))

@@ -39,6 +39,6 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
                 }
             }
         }
-        let _woken = node.within(R::Instant::now() + rest, changed).await;
+        node.sleep_or_wake(rest, changed).await;
     }
 }

@@ -167,8 +167,7 @@ pub(crate) async fn watch<R: Runtime>(node: Node<R>) {
     // If this node was paused itself, it cannot tell whether others were silent.
     let (mut runs_since, mut looked) = (R::Instant::now(), R::Instant::now());
     let mut alive_since = BTreeMap::new();
-    while !node.is_stopped() {
-        R::sleep(LOOK_EVERY).await;
+    while node.every(LOOK_EVERY).await {
         let now = R::Instant::now();
         if now - looked > 2 * LOOK_EVERY {
             runs_since = now;
@@ -222,8 +221,7 @@ fn is_impaired<R: Runtime>(node: &Node<R>, member: &MemberRecord, since: R::Inst
 /// Hands groups over to the nodes that should lead them, so that leaderships are spread over the live voters.
 pub(crate) async fn balance<R: Runtime>(node: Node<R>) {
     let mut settled = (0, R::Instant::now());
-    while !node.is_stopped() {
-        R::sleep(BALANCE_EVERY).await;
+    while node.every(BALANCE_EVERY).await {
         let cluster = node.state().members.now();
         if settled.0 != cluster.epoch {
             settled = (cluster.epoch, R::Instant::now());
@@ -328,7 +326,8 @@ async fn hand_over_to<R: Runtime>(node: &Node<R>, others: impl Fn(u32) -> Vec<u6
         let able: Vec<u64> = others(number).into_iter().filter(|id| *id != node.id() && voters.contains(id)).collect();
         if let Some(to) = leader_of_able(number, able.iter()).copied() {
             // If a handover fails, the others elect a leader by themselves.
-            handing.push(R::spawn(async move { group.transfer_leader(to).await.is_ok() }));
+            handing
+                .push(R::spawn_joinable("leadership transfer", async move { group.transfer_leader(to).await.is_ok() }));
         }
     }
     for one in handing {

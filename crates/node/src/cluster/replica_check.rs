@@ -44,9 +44,8 @@ struct Compared<R: Runtime> {
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     let unknown = |_| Compared::<R> { at: R::Instant::now(), index: 0, quarantined: false };
     let mut known: Vec<_> = Vec::new();
-    while !node.is_stopped() {
+    while node.every(LOOK_EVERY).await {
         known.extend((known.len() as u32..node.group_count()).map(unknown));
-        node.rest_until(R::Instant::now() + LOOK_EVERY).await;
         for (number, known) in (0..).zip(&mut known) {
             tell(&node, number, known);
         }

@@ -37,8 +37,7 @@ const SETTLED_AFTER: Duration = Duration::from_secs(3);
 /// Runs until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     let mut settled = (0, R::Instant::now());
-    while !node.is_stopped() {
-        node.rest_until(R::Instant::now() + LOOK_EVERY).await;
+    while node.every(LOOK_EVERY).await {
         let epoch = node.state().members.now().epoch;
         if settled.0 != epoch {
             settled = (epoch, R::Instant::now());

@@ -39,8 +39,7 @@ enum Step {
 
 /// Runs until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
-    while !node.is_stopped() {
-        R::sleep(LOOK_EVERY).await;
+    while node.every(LOOK_EVERY).await {
         let cluster = node.state().members.now();
         for number in 0..node.group_count() {
             // A node that is to leave hands over its groups first.

@@ -51,7 +51,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     while !node.is_stopped() {
         let changed = node.state().slots.changed.notified();
         let Some(split) = node.state().slots.placement().under_way().cloned() else {
-            let _woken = node.within(R::Instant::now() + IDLE_FOR, changed).await;
+            node.sleep_or_wake(IDLE_FOR, changed).await;
             continue;
         };
         let mut rest = LOOK_EVERY;
@@ -63,7 +63,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
             sometimes!("split: attempt failed");
             rest = RETRY_AFTER;
         }
-        node.rest_until(R::Instant::now() + rest).await;
+        node.sleep(rest).await;
     }
 }
 
@@ -162,14 +162,14 @@ async fn go_on_with<R: Runtime>(node: &Node<R>, split: &SplitRecord) -> Result<(
         let (shard, target) = (split.source, split.target);
         tracing::info!(component = "splits", "shard-id" = shard, target, took_ms, "the new shard serves its slots");
     }
-    node.rest_until(R::Instant::now() + DROP_AFTER.get()).await;
+    node.sleep(DROP_AFTER.get()).await;
     while !node.shard(split.source)?.serving().map_err(unreadable)?.has_dropped(split.target) {
         let began = R::Instant::now();
         let some = DropSlots { target: split.target, rows_max: DROPPED_TOGETHER.get() };
         leader_calls::led(node, split.source, propose::propose(node, split.source, command(Op::DropSlots(some))))
             .await?;
         // Leaves half of the time to others.
-        node.rest_until(R::Instant::now() + (R::Instant::now() - began)).await;
+        node.sleep(began.elapsed()).await;
     }
     put_phase(node, split, Phase::Done).await
 }

@@ -35,8 +35,7 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
 
 /// Raises the level by itself when it is time.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
-    while !node.is_stopped() {
-        node.rest_until(R::Instant::now() + LOOK_EVERY).await;
+    while node.every(LOOK_EVERY).await {
         let record = node.level().record().clone();
         R::disk(move || record.remember()).await;
         if node.is_stopped() || !node.state().leads(METADATA_GROUP) || node.level().now() >= node.level().newest() {
@@ -175,7 +174,7 @@ pub(crate) async fn apply_inherited<R: Runtime>(node: Node<R>) {
         if (0..).zip(&ends).all(is_applied) {
             return record.end_inheritance();
         }
-        node.rest_until(R::Instant::now() + Duration::from_millis(100)).await;
+        node.sleep(Duration::from_millis(100)).await;
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use mainstay_api::admin::GetClusterStatusResponse;
-use mainstay_runtime::{Instant, Runtime};
+use mainstay_runtime::Runtime;
 
 use crate::cluster::status;
 use crate::node::Node;
@@ -26,8 +26,7 @@ pub fn without_usable_replica(status: &GetClusterStatusResponse) -> BTreeSet<u32
 /// Keeps `NodeState::unusable` current until the node stops. Other nodes are asked only while a replica here is quarantined or missing.
 pub(crate) async fn watch<R: Runtime>(node: Node<R>) {
     let mut looks = 0_u64;
-    while !node.is_stopped() {
-        node.rest_until(R::Instant::now() + LOOK_EVERY).await;
+    while node.every(LOOK_EVERY).await {
         looks += 1;
         let is_in_doubt = |group: u32| match node.has_replica(group) {
             true => groups::is_quarantined(&node, group),

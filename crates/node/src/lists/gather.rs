@@ -61,7 +61,7 @@ async fn gather_page<R: Runtime>(node: &Node<R>, mut ask: Ask) -> Result<RowsRea
     let mut asked = Vec::new();
     for group in elsewhere {
         let (node, ask, placement) = (node.clone(), ask.clone(), Arc::clone(&here.placement));
-        asked.push(R::spawn(async move { rows_of(&node, group, &ask, &placement).await }));
+        asked.push(R::spawn_for_request(async move { rows_of(&node, group, &ask, &placement).await }));
     }
     let mut pages = Vec::new();
     if !here.groups.is_empty() {
@@ -133,7 +133,7 @@ async fn gather_count<R: Runtime>(node: &Node<R>, ask: Ask) -> Result<CountWorkf
     let mut asked = Vec::new();
     for group in elsewhere {
         let (node, ask, placement) = (node.clone(), ask.clone(), Arc::clone(&here.placement));
-        asked.push(R::spawn(async move { count_of(&node, group, &ask, &placement).await }));
+        asked.push(R::spawn_for_request(async move { count_of(&node, group, &ask, &placement).await }));
     }
     let mut all = CountWorkflowExecutionsResponse::default();
     if !here.groups.is_empty() {
@@ -329,7 +329,7 @@ async fn reach<R: Runtime>(node: &Node<R>) -> Result<Reach, Error> {
     let mut asked = Vec::new();
     for group in groups {
         let node = node.clone();
-        asked.push((group, R::spawn(async move { reads::is_at_hand(&node, group).await })));
+        asked.push((group, R::spawn_for_request(async move { reads::is_at_hand(&node, group).await })));
     }
     let (mut here, mut elsewhere) = (Vec::new(), Vec::new());
     for (group, one) in asked {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use mainstay_api::log::command::Op;
 use mainstay_api::log::nexus_result::Result as Outcome;
 use mainstay_api::log::{Command, EndNexusAttempt, NexusResult};
-use mainstay_base::sometimes;
+use mainstay_base::{Backoff, sometimes};
 use mainstay_engine::Error;
 use mainstay_engine::outbound::{self, Call};
 use mainstay_nexus::failure::final_call_error;
@@ -28,13 +28,13 @@ const PROPOSE_AGAIN_MAX: Duration = Duration::from_secs(3);
 /// Runs until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     // What a restored cluster would send may have been sent, or be wrong by now.
-    while node.until_released().await && !node.is_stopped() {
+    while node.until_released().await {
         let queues = &node.state().nexus.calls;
         let (calls, wait) = queues.take(node.now());
         for call in calls {
-            drop(R::spawn(carry_out(node.clone(), call)));
+            R::spawn_supervised("nexus call", carry_out(node.clone(), call));
         }
-        let _woken = node.within(R::Instant::now() + wait, queues.changed.notified()).await;
+        node.sleep_or_wake(wait, queues.changed.notified()).await;
     }
 }
 
@@ -44,7 +44,7 @@ async fn carry_out<R: Runtime>(node: Node<R>, call: QueuedCall) {
     let queues = &node.state().nexus.calls;
     if queues.ended(&call) && attempted.is_err() {
         sometimes!("nexus: call put off without a result");
-        node.rest_until(R::Instant::now() + PROPOSE_AGAIN_MAX).await;
+        node.sleep(PROPOSE_AGAIN_MAX).await;
         if node.state().leads(call.group) {
             queues.add(call.group, call.row);
         }
@@ -105,7 +105,7 @@ fn note_response<R: Runtime>(node: &Node<R>, call: &QueuedCall, namespace: &str,
 
 /// Retries the proposal and not the call, whose handler may not be idempotent.
 async fn propose_result<R: Runtime>(node: &Node<R>, call: &QueuedCall, mut result: NexusResult) -> Result<(), Error> {
-    let (row, mut pause) = (&call.row, PROPOSE_AGAIN_FIRST);
+    let (row, mut backoff) = (&call.row, Backoff::new(PROPOSE_AGAIN_FIRST, PROPOSE_AGAIN_MAX));
     while node.state().nexus.calls.is_wanted(call) {
         let (kind, run_id, id, attempt) = (row.kind, row.run_id.clone(), row.scheduled_event_id, row.attempt);
         let command = Command {
@@ -122,8 +122,7 @@ async fn propose_result<R: Runtime>(node: &Node<R>, call: &QueuedCall, mut resul
             Err(_) => ensure_served(node, call)?,
         }
         sometimes!("nexus: result proposed again");
-        R::sleep(pause).await;
-        pause = (pause * 2).min(PROPOSE_AGAIN_MAX);
+        R::sleep(backoff.advance()).await;
     }
     Ok(())
 }

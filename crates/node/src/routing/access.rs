@@ -82,7 +82,7 @@ pub(crate) async fn renew_lease<R: Runtime>(node: &Node<R>) -> Result<(), Error>
 pub(crate) async fn keep_current<R: Runtime>(node: Node<R>) {
     while !node.is_stopped() {
         let pause = if renew_lease(&node).await.is_ok() { RENEW_EVERY } else { RENEW_AGAIN_AFTER };
-        node.rest_until(R::Instant::now() + pause).await;
+        node.sleep(pause).await;
     }
 }
 
@@ -186,7 +186,7 @@ pub(crate) async fn note_use<R: Runtime>(node: Node<R>) {
     while !node.is_stopped() {
         let more = node.state().access.used_more.notified();
         let Some(id) = node.state().access.next_used() else {
-            node.within(R::Instant::now() + Duration::from_secs(3_600), more).await;
+            node.sleep_or_wake(Duration::from_secs(3_600), more).await;
             continue;
         };
         let (day, access) = (today(&node), node.state().access.now());
@@ -198,7 +198,7 @@ pub(crate) async fn note_use<R: Runtime>(node: Node<R>) {
         let put = command(PutAccess { row: Some(Row::Key(used)) });
         // If it fails, the next use of the key tries again.
         let is_noted = propose::propose(&node, METADATA_GROUP, put).await.is_ok();
-        node.rest_until(R::Instant::now() + if is_noted { USE_PAUSE } else { USE_PAUSE_FAILED }).await;
+        node.sleep(if is_noted { USE_PAUSE } else { USE_PAUSE_FAILED }).await;
     }
 }
 

@@ -73,10 +73,10 @@ pub(crate) async fn acquire_for_command<R: Runtime>(
         // Pacing does not delay this caller's response, only the next permit.
         let kept = Arc::clone(&permit);
         sometimes!("admission: new work is paced");
-        drop(R::spawn(async move {
+        R::spawn_supervised("admission pacing", async move {
             R::sleep(Duration::from_nanos(pace.as_nanos().unsigned_abs())).await;
             drop(kept);
-        }));
+        });
     }
     Ok(Some(permit))
 }

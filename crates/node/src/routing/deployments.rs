@@ -152,7 +152,7 @@ pub(crate) async fn register<R: Runtime>(
     let (registering, namespace_id, version, queue) =
         (node.clone(), namespace_id.to_string(), version.clone(), name.to_string());
     // It goes on if the poll ends meanwhile.
-    let registered = R::spawn(async move {
+    let registered = R::spawn_for_request(async move {
         // A worker begins with many polls at once.
         let _one_at_a_time = registering.state().deployments.registering.lock().await;
         if registering.state().deployments.has_queue(&version, &namespace_id, &queue, queue_type) {
@@ -163,7 +163,7 @@ pub(crate) async fn register<R: Runtime>(
     match registered.await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(error @ Error::ResourceExhausted { .. })) => {
-            node.rest_until(R::Instant::now() + HELD_FOR).await;
+            node.sleep(HELD_FOR).await;
             Err(error)
         }
         Ok(Err(_)) | Err(_) => Err(Error::Unavailable(

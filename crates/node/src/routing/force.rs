@@ -5,6 +5,7 @@ use std::time::Duration;
 use mainstay_api::log::command::Op;
 use mainstay_api::log::{Command, Reply};
 use mainstay_api::temporal::workflowservice::v1::TerminateWorkflowExecutionRequest;
+use mainstay_base::Backoff;
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::{is_discarded, is_on_hold};
@@ -15,8 +16,7 @@ use crate::state::slots::Place;
 
 /// How long a command waits for the replicas to confirm an earlier discard.
 const HOLD_WAIT_MAX: Duration = Duration::from_secs(10);
-const BACKOFF_FIRST: Duration = Duration::from_millis(10);
-const BACKOFF_MAX: Duration = Duration::from_secs(1);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 
 /// Proposes a command that ends its entity, by force if the usual way fails.
 pub(super) async fn end_entity<R: Runtime>(
@@ -51,14 +51,15 @@ async fn after_hold<R: Runtime>(
     command: &Command,
     proposal: &mut Proposal,
 ) -> Result<Reply, Error> {
-    let (begun, mut backoff) = (R::Instant::now(), BACKOFF_FIRST);
+    let (begun, mut backoff) = (R::Instant::now(), BACKOFF);
     loop {
         let answer = propose_as(node, place, Box::new(command.clone()), proposal.clone()).await;
         proposal.may_repeat = true;
         match answer {
-            Err(error) if is_on_hold(&error) && R::Instant::now() - begun < HOLD_WAIT_MAX => R::sleep(backoff).await,
+            Err(error) if is_on_hold(&error) && R::Instant::now() - begun < HOLD_WAIT_MAX => {
+                R::sleep(backoff.advance()).await
+            }
             answer => return answer,
         }
-        backoff = (backoff * 2).min(BACKOFF_MAX);
     }
 }

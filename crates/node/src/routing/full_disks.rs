@@ -46,7 +46,7 @@ pub(crate) async fn tell<R: Runtime>(node: Node<R>) {
             node.0.full_disks.heard(node.id(), R::Instant::now());
             let cluster = node.state().members.now();
             for member in cluster.members.iter().filter(|member| !member.removed && member.node_id != node.id()) {
-                drop(R::spawn(tell_one(node.clone(), member.node_id)));
+                R::spawn_supervised("full disk notice", tell_one(node.clone(), member.node_id));
             }
         }
         R::sleep(TELL_EVERY).await;

@@ -78,7 +78,7 @@ pub(crate) async fn in_turn<R: Runtime, T: Send + 'static>(
     work: impl Future<Output = Result<T, Error>> + Send + 'static,
 ) -> Result<T, Error> {
     let node = node.clone();
-    let done = R::spawn(async move {
+    let done = R::spawn_for_request(async move {
         let _one_at_a_time = node.namespace_changes().lock().await;
         work.await
     });
@@ -121,7 +121,7 @@ async fn tell_others<R: Runtime>(node: &Node<R>, record: &NamespaceRecord) {
     let mut asked = Vec::new();
     for member in mainstay_shard::live(&cluster).filter(|member| member.node_id != node.id()) {
         let (node, id, record) = (node.clone(), member.node_id, record.clone());
-        asked.push(R::spawn(async move {
+        asked.push(R::spawn_for_request(async move {
             let call = call::Call::AwaitNamespace(record);
             let _heard =
                 leader_calls::call_node::<_, ()>(&node, id, (SHARED_NAME, Role::History), call, KNOWN_WITHIN).await;

@@ -337,7 +337,7 @@ pub(crate) fn stamp_and_propose<R: Runtime>(
                     reserved.settle(answer.as_mut().ok());
                     answer
                 };
-                let proposed = R::spawn(proposed.instrument(span)).await;
+                let proposed = R::spawn_for_request(proposed.instrument(span)).await;
                 proposed.unwrap_or_else(|_| Err(Error::Unavailable("the server is shutting down".into())))
             }
         };

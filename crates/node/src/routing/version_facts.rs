@@ -39,10 +39,10 @@ impl Pinned {
         };
         if own.any(rests) {
             let node = node.for_itself();
-            drop(R::spawn(async move {
+            R::spawn_supervised("version pin", async move {
                 // If that fails, the version counts as drained until somebody looks: the workflow runs all the same.
                 let _told = deployments::pinned(&node, &self.namespace_id, &self.version).await;
-            }));
+            });
         }
     }
 }

@@ -14,7 +14,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use mainstay_api::log::MessageFloor;
-use mainstay_base::{Knob, sometimes};
+use mainstay_base::{Backoff, Knob, sometimes};
 use mainstay_engine::{EntityKey, MessageId};
 use tokio::sync::Notify;
 
@@ -60,8 +60,8 @@ struct Parked {
     messages: BTreeSet<(u64, u16)>,
     /// Receivers with a parked message that they have not executed. Their later messages are parked behind it.
     receivers: BTreeSet<EntityKey>,
-    /// How long the last ones were parked.
-    backoff: Duration,
+    /// None until a message is parked.
+    backoff: Option<Backoff>,
     /// Whether they join the next batch.
     is_over: bool,
 }
@@ -173,7 +173,7 @@ impl Outbox {
         }
         if !is_loaded || !channel.wants(tell_low_water_marks) {
             if channel.parked.messages.is_empty() && channel.parked.receivers.is_empty() {
-                channel.parked.backoff = Duration::ZERO;
+                channel.parked.backoff = None;
             }
             channel.busy = false;
             return None;
@@ -195,10 +195,7 @@ impl Outbox {
         let is_first = parked.messages.is_empty() && parked.receivers.is_empty();
         parked.messages.insert(pending.take(&(id.sequence, id.source_slot))?);
         parked.receivers.extend(receiver);
-        is_first.then(|| {
-            parked.backoff = (parked.backoff * 2).clamp(PARKED_FIRST, PARKED_MAX);
-            parked.backoff
-        })
+        is_first.then(|| parked.backoff.get_or_insert(Backoff::new(PARKED_FIRST, PARKED_MAX)).advance())
     }
 
     /// The receivers whose messages must be parked instead of sent.

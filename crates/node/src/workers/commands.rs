@@ -7,7 +7,7 @@ use mainstay_api::temporal::nexus::v1::{Request, StartOperationRequest, request:
 use mainstay_api::temporal::worker::v1::{CancelActivityCommand, WorkerCommand, worker_command};
 use mainstay_base::RunId;
 use mainstay_base::seal::SealKey;
-use mainstay_runtime::{Instant, Runtime};
+use mainstay_runtime::Runtime;
 use prost::Message;
 
 use crate::nexus::tasks;
@@ -36,12 +36,15 @@ struct ExecuteCommandsRequest {
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     let (unwanted, key) = (&node.state().unwanted_attempts, SealKey::new(&node.config().cluster_id));
     while !node.is_stopped() {
-        let _woken = node.within(R::Instant::now() + Duration::from_secs(60), unwanted.added.notified()).await;
+        node.sleep_or_wake(Duration::from_secs(60), unwanted.added.notified()).await;
         R::sleep(GATHER_FOR).await;
         let released_ns = node.state().restored.released_ns();
         for (queue, tokens) in unwanted.take() {
             for some in tokens.chunks(COMMANDS_MAX) {
-                drop(R::spawn(send(node.clone(), queue.clone(), cancellation::<R>(key, released_ns, some))));
+                R::spawn_supervised(
+                    "worker command",
+                    send(node.clone(), queue.clone(), cancellation::<R>(key, released_ns, some)),
+                );
             }
         }
     }

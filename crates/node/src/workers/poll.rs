@@ -151,7 +151,7 @@ async fn works_in_time<R: Runtime>(node: &Node<R>, deadline: R::Instant) -> bool
 /// Whether all nodes know a kind of queue before a poll ends. Older ones would take a Nexus queue for a workflow queue.
 async fn is_known_in_time<R: Runtime>(node: &Node<R>, kind: QueueKind, deadline: R::Instant) -> bool {
     while kind == QueueKind::Nexus && node.level().now() < features::NEXUS {
-        node.rest_until(deadline.min(R::Instant::now() + Duration::from_secs(1))).await;
+        node.sleep_until(deadline.min(R::Instant::now() + Duration::from_secs(1))).await;
         if node.is_stopped() || R::Instant::now() >= deadline {
             return false;
         }

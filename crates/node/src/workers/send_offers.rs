@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use mainstay_api::peer::{Offers, call};
 use mainstay_base::sometimes;
-use mainstay_runtime::{Instant, Runtime};
+use mainstay_runtime::Runtime;
 
 use crate::metrics::Role;
 use crate::node::Node;
@@ -18,9 +18,9 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     while !node.is_stopped() {
         let outbox = &node.state().dispatch.outbox;
         for (to, offers) in outbox.take() {
-            drop(R::spawn(send(node.clone(), to, offers)));
+            R::spawn_supervised("offer delivery", send(node.clone(), to, offers));
         }
-        let _woken = node.within(R::Instant::now() + Duration::from_secs(10), outbox.ready.notified()).await;
+        node.sleep_or_wake(Duration::from_secs(10), outbox.ready.notified()).await;
     }
 }
 

@@ -112,7 +112,7 @@ pub(crate) fn run_command<R: Runtime>(
         propose::admit(node, &command)?;
         let (call, node) = (ExecuteForPoll(Execute::new(node, command)), node.clone());
         // The worker waits for the result too, so this must go on if its caller goes away.
-        let executed = R::spawn(async move {
+        let executed = R::spawn_for_request(async move {
             let executed = leader_calls::at_leader(&node, call, admission::queue_timeout(&node)).await?;
             if let Some(task) = executed.task {
                 sometimes!("matching: task started for a spare poll");

@@ -46,7 +46,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
             }
         }
         let wait = if failed { LOOK_AGAIN_AFTER } else { LOOK_AGAIN_AFTER * 60 };
-        let _woken = node.within(R::Instant::now() + wait, changed).await;
+        node.sleep_or_wake(wait, changed).await;
     }
 }
 
@@ -189,17 +189,17 @@ pub(crate) fn offer_speculative_again<R: Runtime>(node: &Node<R>, group: u32) ->
 /// Times a speculative task out if its state is still the same after `wait_limit`.
 fn expire<R: Runtime>(node: &Node<R>, entity: &EntityKey, run: RunId, task: &WorkflowTaskRecord, wait_limit: Duration) {
     let (node, entity, id, started) = (node.for_itself(), entity.clone(), task.speculative_id, task.started_ns);
-    drop(R::spawn(async move {
-        node.rest_until(R::Instant::now() + wait_limit).await;
+    R::spawn_supervised("speculative task timeout", async move {
+        node.sleep(wait_limit).await;
         let same = |task: WorkflowTaskRecord| task.speculative_id == id && task.started_ns == started;
         while !node.is_stopped() && node.state().updates.task(&entity, run).is_some_and(same) {
             let op = TimeOutSpeculativeTask { run_id: run.to_string(), speculative_id: id, started: started != 0 };
             let outcome = propose::run_command(&node, ending(entity.clone(), op)).await;
             // After any other refusal the run is closed or gone, or its entries fail in apply.
             let Err(Error::Unavailable(_) | Error::ResourceExhausted { .. }) = outcome else { return };
-            node.rest_until(R::Instant::now() + LOOK_AGAIN_AFTER).await;
+            node.sleep(LOOK_AGAIN_AFTER).await;
         }
-    }));
+    });
 }
 
 /// Starts a speculative task for a worker. None if it is gone.

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use mainstay_base::features;
 use mainstay_node::{FeatureLevel, Stores};
+use mainstay_runtime::Runtime;
+use mainstay_runtime_tokio::TokioRuntime;
 use mainstay_storage::StorageError;
 use mainstay_storage_rocksdb::{Pair, Place, RocksLog, RocksState};
 
@@ -61,7 +63,7 @@ impl Opened {
     /// The node has started, so the stores belong together. From now on a lost end of the log is noticed.
     pub fn started(&self, level: Arc<FeatureLevel>) {
         if let Some(pair) = &self.pair {
-            tokio::spawn(allow_zstd(Arc::downgrade(&pair.state), level));
+            TokioRuntime::spawn_supervised("compression switch", allow_zstd(Arc::downgrade(&pair.state), level));
         }
         let noted = self.pair.as_ref().map_or(Ok(()), Pair::started);
         if let Err(error) = noted {

@@ -20,6 +20,8 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use mainstay_access::{Caller, CallerKind};
 use mainstay_node_tokio::Router;
+use mainstay_runtime::Runtime;
+use mainstay_runtime_tokio::TokioRuntime;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::watch;
 use tonic::body::Body;
@@ -45,7 +47,7 @@ impl AdminSocket {
         match listen(directory) {
             Ok(listener) => {
                 tracing::info!(path = %path.display(), "the admin socket is ready; local operators need no API key there");
-                tokio::spawn(accept_all(listener, router, stop));
+                TokioRuntime::spawn_supervised("admin socket", accept_all(listener, router, stop));
                 Self(Some(path))
             }
             Err(error) => {
@@ -86,9 +88,12 @@ async fn accept_all(listener: UnixListener, router: Router, stop: watch::Receive
                 continue;
             };
             match authenticate(&stream) {
-                Ok(caller) => {
-                    drop(tokio::spawn(serve_connection(stream, router.clone(), caller, stop_requested(stop.clone()))))
-                }
+                Ok(caller) => drop(TokioRuntime::spawn_for_request(serve_connection(
+                    stream,
+                    router.clone(),
+                    caller,
+                    stop_requested(stop.clone()),
+                ))),
                 Err(reason) => tracing::warn!("a connection to the admin socket was closed: {reason}"),
             }
         }

@@ -89,7 +89,7 @@ impl AuditLog {
         let shared = Arc::new(Shared::default());
         let writer =
             Writer { entries, output, node: node.to_owned(), repeats: Repeats::default(), shared: shared.clone() };
-        let thread = thread::Builder::new().name("audit log".into()).spawn(move || {
+        let thread = mainstay_runtime_tokio::spawn_supervised_thread("audit log", move || {
             writer.run();
             let _ = close.send(());
         });

@@ -75,7 +75,7 @@ pub fn open(flags: &AuthFlags, node: &str, reload: &Reload) -> Result<AuthConfig
     reload.add("the access rules", move || files.reload_changed());
     login.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
     let identify = Some(login.clone() as _);
-    tokio::spawn(async move {
+    TokioRuntime::spawn_supervised("identity provider", async move {
         loop {
             login.refresh(TokioRuntime::wall_clock()).await;
             TokioRuntime::sleep(REFRESH_CHECK_INTERVAL).await;

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 
 use clap::Args;
 use mainstay_http::{Backend, Config, Socket, serve};
+use mainstay_runtime::Runtime;
+use mainstay_runtime_tokio::TokioRuntime;
 use mainstay_tls::Port;
 use tokio::task::JoinHandle;
 
@@ -98,7 +100,7 @@ impl Http {
             super::announce("Temporal HTTP:   ", self.address);
         }
         tracing::info!(address = %self.address, "the HTTP API is ready");
-        tokio::spawn(serve(self.socket, backend, self.config, stop))
+        TokioRuntime::spawn_joinable("HTTP listener", serve(self.socket, backend, self.config, stop))
     }
 }
 

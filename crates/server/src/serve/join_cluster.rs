@@ -54,7 +54,7 @@ pub async fn start(
     let (config, clustering) = joined.map_err(|error| error.to_string())?;
     let node = mainstay_node_tokio::start_in(config, stores, clustering).await;
     let node = node.map_err(|error| not_started(data.path(), &error))?;
-    tokio::spawn(tell_problems(node.clone()));
+    TokioRuntime::spawn_supervised("cluster problems", tell_problems(node.clone()));
     Ok(node)
 }
 

@@ -40,7 +40,7 @@ use mainstay_base::{Failpoint, features};
 use mainstay_frontend as frontend;
 use mainstay_node::{Config, DRAIN_WITHIN, FeatureLevel, NexusConfig, Service, StartError};
 use mainstay_node_tokio::{Node, Router};
-use mainstay_runtime::AsyncRuntime;
+use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_runtime_tokio::TokioRuntime;
 use mainstay_tls::Port;
 use tokio::sync::watch;
@@ -193,7 +193,8 @@ impl Services {
         stop: &watch::Receiver<bool>,
     ) -> Result<Self, Failure> {
         let open_store = |address: &str| mainstay_backup_store::open(address, &|name| std::env::var(name).ok());
-        let archiving = tokio::spawn(mainstay_node_tokio::archive(node.clone(), Arc::new(open_store)));
+        let archiving =
+            TokioRuntime::spawn_joinable("archiver", mainstay_node_tokio::archive(node.clone(), Arc::new(open_store)));
         let chaos = test_server::chaos(settings.chaos, settings.test_run.as_deref(), settings.data.is_some())?;
         let config =
             frontend::Config { interceptors: chaos.into_iter().collect(), ..frontend_config(settings, &sockets) };

@@ -13,6 +13,7 @@ use mainstay_http::{Bounds, Socket, serve_with};
 use mainstay_node::{Node, Service};
 use mainstay_node_tokio::Router;
 use mainstay_ops::{Admission, Check, Host, Readiness, Recorder, Version};
+use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime;
 use mainstay_tls::Port;
 use tokio::sync::watch;
@@ -82,7 +83,8 @@ impl Ops {
         let recorder = mainstay_ops::install(is_unprintable)?;
         let probes = Arc::new(Probes { requires_auth, node: OnceLock::new(), router: OnceLock::new(), stop });
         let _first = INSTALLED.set((recorder.clone(), Arc::downgrade(&probes)));
-        let served = tokio::spawn(run(socket, connections, recorder, Arc::clone(&probes)));
+        let served =
+            TokioRuntime::spawn_joinable("ops listener", run(socket, connections, recorder, Arc::clone(&probes)));
         Ok(Self { address, probes, served })
     }
 

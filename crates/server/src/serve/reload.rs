@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use mainstay_base::Live;
 use mainstay_base::sync::lock;
-use mainstay_runtime::AsyncRuntime;
+use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_runtime_tokio::TokioRuntime;
 
 use super::dynamic_config::Tuning;
@@ -98,12 +98,12 @@ impl Reload {
             }
         }
         let all = self.clone();
-        tokio::spawn(async move {
+        TokioRuntime::spawn_supervised("reload", async move {
             let mut hangups = Hangups::listen();
             loop {
                 let asked = TokioRuntime::timeout(EVERY, hangups.next()).await.is_ok();
                 let all = all.clone();
-                let _ = tokio::task::spawn_blocking(move || all.look(asked)).await;
+                TokioRuntime::disk(move || all.look(asked)).await;
             }
         });
         Ok(())

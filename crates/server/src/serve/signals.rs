@@ -1,5 +1,7 @@
 //! What stops a server: SIGINT, SIGTERM, or the end of stdin.
 
+use mainstay_runtime::Runtime;
+use mainstay_runtime_tokio::TokioRuntime;
 use std::{io, thread};
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -10,7 +12,7 @@ use tokio::sync::watch;
 pub fn stop_signal(stdin: bool) -> io::Result<watch::Receiver<bool>> {
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let (stop, requested) = watch::channel(false);
-    tokio::spawn(async move {
+    TokioRuntime::spawn_supervised("signals", async move {
         tokio::select! {
             biased;
             () = either(&mut interrupt, &mut terminate) => {}

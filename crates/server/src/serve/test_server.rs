@@ -122,7 +122,10 @@ impl TestServer {
         };
         let (stop, stopped) = oneshot::channel();
         let stopped = Box::pin(async { drop(stopped.await) });
-        let serving = tokio::spawn(mainstay_node_tokio::serve(listener, Router::new(node.clone(), frontend), stopped));
+        let serving = TokioRuntime::spawn_joinable(
+            "gRPC listener",
+            mainstay_node_tokio::serve(listener, Router::new(node.clone(), frontend), stopped),
+        );
         Ok(Self { address, node, stop, serving })
     }
 

@@ -9,6 +9,7 @@ use mainstay_frontend::auth::AuthConfig;
 use mainstay_http::{Bounds, Socket, serve_with};
 use mainstay_login::open_id::OpenId;
 use mainstay_node::Node;
+use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime;
 use mainstay_tls::Port;
 use mainstay_ui as ui;
@@ -125,7 +126,7 @@ impl UiSocket {
         let pages = ui::answers(Arc::new(InProcess(router, login)), self.config);
         // When the server stops, open pages are dropped at once.
         let bounds = Bounds { connections, shutdown_timeout: Duration::ZERO };
-        tokio::spawn(serve_with(self.socket, pages, bounds, stop))
+        TokioRuntime::spawn_joinable("UI listener", serve_with(self.socket, pages, bounds, stop))
     }
 }
 

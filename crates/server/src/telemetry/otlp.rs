@@ -11,6 +11,7 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::{Duration, Instant, SystemTime};
 
+use mainstay_runtime_tokio::spawn_supervised_thread;
 use prost::Message;
 use tracing::Subscriber;
 use tracing::field::{Field, Visit};
@@ -119,7 +120,9 @@ impl Otlp {
             settings.resource.insert("service.instance.id".into(), node.to_owned());
         }
         let sampler = settings.sampler;
-        std::thread::spawn(move || export(&settings, &receiver));
+        if let Err(error) = spawn_supervised_thread("span export", move || export(&settings, &receiver)) {
+            eprintln!("mainstay: spans are not exported, because their thread did not start: {error}");
+        }
         Self { sampler, sender }
     }
 }

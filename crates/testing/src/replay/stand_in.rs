@@ -13,6 +13,7 @@ use mainstay_api::temporal::enums::v1::{QueryResultType, TaskQueueKind, WorkerVe
 use mainstay_api::temporal::failure::v1::Failure;
 use mainstay_api::temporal::sdk::v1::WorkflowTaskCompletedMetadata;
 use mainstay_api::temporal::workflowservice::v1::*;
+use mainstay_base::Backoff;
 use mainstay_base::sync::lock;
 use mainstay_frontend::interceptor::{Answering, Interceptor, Next, RawCall};
 use prost::Message;
@@ -126,13 +127,12 @@ impl StandIn {
             token
         };
         let delivering = async {
-            let mut wait = REDELIVER_AFTER;
+            let mut backoff = Backoff::new(REDELIVER_AFTER, Duration::MAX);
             loop {
                 lock(&self.state).queue(run.task_queue()).offer(&token);
-                if let Ok(answer) = timeout(wait, &mut answered).await {
+                if let Ok(answer) = timeout(backoff.advance(), &mut answered).await {
                     return answer;
                 }
-                wait *= 2;
             }
         };
         timeout(self.answer_within, delivering).await.map_err(|_| NoAnswer)?.map_err(|_| NoAnswer)

@@ -58,22 +58,19 @@ const TRIES_MAX: u32 = 50;
 
 /// Makes sure that every running job has a task, until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
-    while !node.is_stopped() {
-        if !node.until_released().await {
-            return;
-        }
+    while node.until_released().await {
         // If a shard cannot be read now, the next look reads it.
         for (namespace, job_id) in running_jobs(&node).unwrap_or_default() {
             let key = (namespace.id.clone(), job_id.clone());
             if lock(&node.state().batches.working).insert(key.clone()) {
                 let node = node.clone();
-                drop(R::spawn(async move {
+                R::spawn_supervised("batch job", async move {
                     work(&node, &namespace, &job_id).await;
                     lock(&node.state().batches.working).remove(&key);
-                }));
+                });
             }
         }
-        let _woken = node.within(R::Instant::now() + LOOK_EVERY, node.state().batches.changed.notified()).await;
+        node.sleep_or_wake(LOOK_EVERY, node.state().batches.changed.notified()).await;
     }
 }
 
@@ -96,13 +93,13 @@ async fn work<R: Runtime>(node: &Node<R>, namespace: &Namespace, job_id: &str) {
                 match propose::run_command(node, command).await {
                     Ok(_) => {}
                     Err(Error::FailedPrecondition(_) | Error::NotFound(_)) => return,
-                    Err(_) => node.rest_until(R::Instant::now() + RETRY_AFTER).await,
+                    Err(_) => node.sleep(RETRY_AFTER).await,
                 }
             }
             Err(error) => {
                 // Only a busy target counts as a try. Other problems are waited for as long as they last.
                 tries += u32::from(is_busy(&error));
-                node.rest_until(R::Instant::now() + RETRY_AFTER).await;
+                node.sleep(RETRY_AFTER).await;
             }
         }
     }
@@ -154,7 +151,7 @@ async fn step<R: Runtime>(
         }
         given_up = false;
         report.to = Bytes::from(target.position);
-        node.rest_until(began + pause).await;
+        node.sleep_until(began + pause).await;
         if node.is_stopped() {
             break;
         }
