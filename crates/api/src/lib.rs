@@ -1,12 +1,13 @@
 //! Temporal's public API as Rust types: messages, a client of every service, error details.
 //!
-//! Everything is generated from the proto files of `temporalio-protos`. This crate knows the wire; it knows nothing of
-//! what a message means.
+//! Everything is generated from the proto files of `temporalio-protos`. This crate knows the wire; of what a message
+//! means it knows only the table of [`operations`].
 
 mod addressed;
 pub mod grpc;
 mod limits;
 mod names;
+pub mod operations;
 mod raw_history;
 pub mod wire;
 

@@ -57,6 +57,7 @@ pub use workflow::reset::RESETTER;
 pub use workflow::time_skipping::fast_forward;
 
 use mainstay_api::log::{self, Reply, command::Op, reply};
+use mainstay_api::operations::OpSpec;
 use mainstay_base::{Timestamp, features};
 
 pub use mainstay_base::Limits;
@@ -162,8 +163,11 @@ fn dispatch(tx: &mut Transaction<'_>, command: &log::Command) -> Answer<Reply> {
         // The shard removes rows by force itself.
         return if let Op::Terminate(c) = op { cancellation::terminate_by_force(tx, c) } else { Ok(empty()) };
     }
-    if !matches!(op, Op::ResumeWorkflow(_)) {
-        tx.hit_failpoint();
+    tx.hit_failpoint();
+    let spec = OpSpec::of(Some(op));
+    if !tx.has(spec.level) {
+        // Earlier releases reply so, and count the entry as applied.
+        return Err(newer().into());
     }
     match op {
         Op::StartWorkflow(c) => start::start_workflow(tx, c),
@@ -173,7 +177,6 @@ fn dispatch(tx: &mut Transaction<'_>, command: &log::Command) -> Answer<Reply> {
         Op::Terminate(c) => cancellation::terminate(tx, c),
         Op::Delete(c) => cancellation::delete(tx, c),
         Op::Reset(c) => reset::reset(tx, c),
-        Op::ImportWorkflow(_) if !tx.has(features::OPERATION_IMPORT_WORKFLOW) => Err(newer().into()),
         Op::ImportWorkflow(c) => import::import(tx, c),
         Op::StartWorkflowTask(c) => workflow_task::start_polled(tx, c),
         Op::CompleteWorkflowTask(c) => commands::complete(tx, c),
@@ -192,40 +195,18 @@ fn dispatch(tx: &mut Transaction<'_>, command: &log::Command) -> Answer<Reply> {
         Op::FireTimers(c) => due_timers::fire(tx, c),
         Op::TimeOutSpeculativeTask(c) => speculative::time_out(tx, c),
         Op::ForgetRun(c) => close_attempt::forget_run(tx, c),
-        // The shard does these itself: they concern no entity.
-        Op::PutMember(_) | Op::PutReplicas(_) | Op::PutSplit(_) | Op::HoldSlots(_) | Op::DropSlots(_) => Ok(empty()),
-        Op::BeginArrival(_) | Op::ImportRows(_) | Op::EndArrival(_) => Ok(empty()),
-        // The first release answers so, and counts it as applied.
-        Op::RaiseLevel(_) if !tx.has(features::OPERATION_RAISE_LEVEL) => Err(newer().into()),
-        Op::PutAccess(_) if !tx.has(features::OPERATION_PUT_ACCESS) => Err(newer().into()),
-        Op::ReleaseCluster(_) | Op::ReportBackup(_) if !tx.has(features::BACKUPS) => Err(newer().into()),
-        Op::PutArchive(_) if !tx.has(features::OPERATION_PUT_ARCHIVE) => Err(newer().into()),
-        Op::ChangeDeployment(_) if !tx.has(features::OPERATION_CHANGE_DEPLOYMENT) => Err(newer().into()),
-        Op::ConfirmDiscards(_) | Op::ResumeWorkflow(_) if !tx.has(features::FAULT_ISOLATION) => Err(newer().into()),
-        Op::ConfirmDiscards(_)
-        | Op::ResumeWorkflow(_)
-        | Op::RaiseLevel(_)
-        | Op::PutAccess(_)
-        | Op::ReleaseCluster(_)
-        | Op::ReportBackup(_)
-        | Op::PutArchive(_)
-        | Op::ChangeDeployment(_) => Ok(empty()),
-        Op::ChangeNexusEndpoint(_)
-        | Op::EndNexusAttempt(_)
-        | Op::CompleteNexusOperation(_)
-        | Op::StartNexusOperation(_)
-        | Op::CancelNexusOperation(_)
-        | Op::TerminateNexusOperation(_)
-        | Op::DeleteNexusOperation(_)
-        | Op::AttachUpdateCallbacks(_) => dispatch_nexus(tx, op),
-        Op::StartStandaloneActivity(_)
-        | Op::CancelStandaloneActivity(_)
-        | Op::TerminateStandaloneActivity(_)
-        | Op::DeleteStandaloneActivity(_) => dispatch_standalone(tx, op),
-        Op::AbandonAttempt(_) | Op::FencePermits(_) if !tx.has(features::ACTIVITY_CONTROLS) => Err(newer().into()),
+        Op::EndNexusAttempt(c) => outbound::end_attempt(tx, c),
+        Op::CompleteNexusOperation(c) => outbound::complete(tx, c),
+        Op::StartNexusOperation(c) => standalone::start(tx, c),
+        Op::CancelNexusOperation(c) => standalone::request_cancel(tx, c),
+        Op::TerminateNexusOperation(c) => standalone::terminate(tx, c),
+        Op::DeleteNexusOperation(c) => standalone::delete(tx, &c.run_id),
+        Op::AttachUpdateCallbacks(c) => nexus::update_callbacks::attach(tx, c),
+        Op::StartStandaloneActivity(c) => standalone_activity::start::start(tx, c),
+        Op::CancelStandaloneActivity(c) => standalone_activity::stops::request_cancel(tx, c),
+        Op::TerminateStandaloneActivity(c) => standalone_activity::stops::terminate(tx, c),
+        Op::DeleteStandaloneActivity(c) => standalone_activity::stops::delete(tx, &c.run_id),
         Op::AbandonAttempt(c) => activity_commands::abandon(tx, c),
-        // The shard does it itself.
-        Op::FencePermits(_) => Ok(empty()),
         Op::StartBatch(c) => batch::start(tx, c),
         Op::StopBatch(c) => batch::stop(tx, c),
         Op::AdvanceBatch(c) => batch::advance(tx, c),
@@ -249,32 +230,7 @@ fn dispatch(tx: &mut Transaction<'_>, command: &log::Command) -> Answer<Reply> {
         }
         Op::DeliverMessages(c) => messages::deliver(tx, c),
         Op::AcknowledgeMessages(c) => messages::acknowledge(tx, c),
-    }
-}
-
-fn dispatch_nexus(tx: &mut Transaction<'_>, op: &Op) -> Answer<Reply> {
-    match op {
-        _ if !tx.has(features::NEXUS) => Err(newer().into()),
-        Op::EndNexusAttempt(c) => outbound::end_attempt(tx, c),
-        Op::CompleteNexusOperation(c) => outbound::complete(tx, c),
-        Op::StartNexusOperation(c) => standalone::start(tx, c),
-        Op::CancelNexusOperation(c) => standalone::request_cancel(tx, c),
-        Op::TerminateNexusOperation(c) => standalone::terminate(tx, c),
-        Op::DeleteNexusOperation(c) => standalone::delete(tx, &c.run_id),
-        Op::AttachUpdateCallbacks(c) => nexus::update_callbacks::attach(tx, c),
-        // The shard changes endpoints itself.
-        _ => Ok(empty()),
-    }
-}
-
-fn dispatch_standalone(tx: &mut Transaction<'_>, op: &Op) -> Answer<Reply> {
-    match op {
-        _ if !tx.has(features::STANDALONE_ACTIVITIES) => Err(newer().into()),
-        Op::StartStandaloneActivity(c) => standalone_activity::start::start(tx, c),
-        Op::CancelStandaloneActivity(c) => standalone_activity::stops::request_cancel(tx, c),
-        Op::TerminateStandaloneActivity(c) => standalone_activity::stops::terminate(tx, c),
-        Op::DeleteStandaloneActivity(c) => standalone_activity::stops::delete(tx, &c.run_id),
-        _ => Err(newer().into()),
+        _ => Err(Error::Internal(format!("the engine has no handler for {}", spec.metric)).into()),
     }
 }
 
@@ -283,7 +239,8 @@ fn newer() -> Error {
 }
 
 /// The reply that says nothing but yes.
-pub(crate) fn empty() -> Reply {
+#[must_use]
+pub fn empty() -> Reply {
     reply_of(reply::Reply::Empty(log::Empty {}))
 }
 

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mainstay_api::log::{Command, Entry, Reply, command::Op};
+use mainstay_api::operations::{Executor, OpSpec};
 use mainstay_api::record::{
     AccessRecord, ClusterRecord, DeploymentRecord, DiscardsRecord, KeyRecord, MessageOutcome, NamespaceRecord,
     NexusEndpointRecord, ReplicasRecord, RestoredRecord, SetAsideRecord, SplitsRecord, TaskRow, VisibilityRecord,
@@ -21,15 +22,13 @@ use mainstay_base::{Failpoint, RunId, Slot, Timestamp, features, sometimes};
 use mainstay_engine::{self as engine, Change, Context, EntityKey, Error, MessageId, Note, Table};
 use mainstay_storage::{StateStore, StateView, StorageError};
 
+use crate::control::{self, deployments, permits};
 use crate::index::ListSpace;
 use crate::isolation::{self, Discard};
 use crate::keys::Keys;
 use crate::overlay::Overlay;
 use crate::serving::{Admitted, Serving, leave_gaps};
-use crate::{
-    access, archive, corrupt, deployments, index, last_backup, level, members, moving, nexus_endpoints, outcomes,
-    permits, replicas, restored, splits,
-};
+use crate::{corrupt, index, level, outcomes};
 
 /// What a leader does after an entry was applied.
 #[derive(Clone, Debug, PartialEq)]
@@ -322,74 +321,27 @@ impl Shard {
         };
         let Pass { overlay, serving, .. } = pass;
         debug_assert!(concerns(serving, &command), "an entity of another shard's slot would be changed");
-        effects.extend(own_effects(overlay, serving, command.op.as_ref())?);
-        if permits::is_void(overlay, &command)?
-            && let Some(Op::StartActivityTask(start)) = &mut command.op
-        {
-            // The engine refuses it, unless it repeats a start that has happened or the limit is gone.
-            start.permit = None;
-        }
-        let mut outcome = engine::apply(&context, overlay, &command).map_err(|fault| corrupt("apply", fault))?;
-        for change in outcome.changes {
-            debug_assert!(is_served(serving, &change), "a row of another shard's slot would be written");
-            if isolates {
-                check_size(&change)?;
-            }
-            index::write(overlay, &change)?;
-            effects.extend(effect(change));
-        }
-        effects.extend(outcome.notes.into_iter().map(Effect::Noted));
-        // The engine says whether the level has this operation.
-        if let (Some(Op::PutAccess(put)), Ok(_)) = (&command.op, &outcome.reply) {
-            match access::put(overlay, put, now_ns)? {
-                Ok(changed) => effects.extend(changed),
-                Err(refusal) => outcome.reply = Err(refusal),
-            }
-        }
-        if let (Some(Op::FencePermits(fence)), Ok(_)) = (&command.op, &outcome.reply) {
-            outcome.reply = permits::fence(overlay, serving, &command.namespace_id, fence)?;
-        }
-        if let (Some(Op::ReleaseCluster(_)), Ok(_)) = (&command.op, &outcome.reply) {
-            effects.extend(restored::release(overlay, now_ns)?);
-        }
-        if let (Some(Op::ReportBackup(backup)), Ok(_)) = (&command.op, &outcome.reply) {
-            last_backup::put(overlay, backup)?;
-        }
-        if let (Some(Op::PutArchive(record)), Ok(_)) = (&command.op, &outcome.reply) {
-            archive::put(overlay, record, now_ns)?;
-        }
-        let decided = match (&command.op, &outcome.reply) {
-            (Some(Op::ChangeDeployment(change)), Ok(_)) => {
-                Some(deployments::change(overlay, &command.namespace_id, change, now_ns)?)
-            }
-            (Some(Op::ChangeNexusEndpoint(change)), Ok(_)) => Some(nexus_endpoints::change(overlay, change, now_ns)?),
-            _ => None,
+        let spec = OpSpec::of(command.op.as_ref());
+        // The engine also refuses every operation that the level does not have.
+        let mut reply = if spec.executor == Executor::Shard && spec.level <= entry.version {
+            control::apply(overlay, serving, &command, now_ns, &mut effects)?
+        } else {
+            apply_in_engine(&context, overlay, serving, &mut command, &mut effects)?
         };
-        if let Some(decided) = decided {
-            outcome.reply = decided.map(|(reply, changed)| {
-                effects.extend(changed);
-                reply
-            });
-        }
-        if let Some(Op::RemoveNamespace(removed)) = &command.op {
-            sometimes!("namespace deletion: removed from a shard");
-            effects.extend(deployments::remove_all(overlay, &removed.namespace_id)?);
-            permits::remove_fences(overlay, &removed.namespace_id)?;
-        }
         if isolates
-            && outcome.reply.is_ok()
+            && reply.is_ok()
             && let Err(refusal) = isolation::finish(overlay, &command, &mut effects)?
         {
-            outcome.reply = Err(refusal);
+            reply = Err(refusal);
         }
         debug_assert!(
             effects.iter().all(|effect| has_row(overlay, effect, &effects)),
             "a new leader, who has only the rows, would not carry it out"
         );
-        leave_gaps(&mut outcome.reply, &deferred, &isolation::DEFERRED);
-        leave_gaps(&mut outcome.reply, &left_out, &MessageOutcome::default());
-        outcomes::remember(overlay, &entry.command_id, &outcome.reply);
-        Ok(Applied { reply: outcome.reply, effects })
+        leave_gaps(&mut reply, &deferred, &isolation::DEFERRED);
+        leave_gaps(&mut reply, &left_out, &MessageOutcome::default());
+        outcomes::remember(overlay, &entry.command_id, &reply);
+        Ok(Applied { reply, effects })
     }
 
     /// A hash of every row of the shard with its key: equal at equal positions of equal logs, on any store.
@@ -472,26 +424,36 @@ fn has_row(overlay: &Overlay<'_>, effect: &Effect, all: &[Effect]) -> bool {
     overlay.value(&key).map_or(true, |value| value.is_some())
 }
 
-/// What the shard does itself, since it concerns no entity: members, splits, slots.
-fn own_effects(overlay: &mut Overlay<'_>, serving: &mut Serving, op: Option<&Op>) -> Result<Vec<Effect>, StorageError> {
-    let changed = match op {
-        Some(Op::PutMember(put)) => return Ok(members::put(overlay, put)?.into_iter().collect()),
-        Some(Op::PutReplicas(put)) => return Ok(replicas::put(overlay, put)?.into_iter().collect()),
-        Some(Op::PutSplit(put)) => return splits::put(overlay, put),
-        Some(Op::ImportRows(import)) => return moving::import(overlay, serving, import),
-        Some(Op::DropSlots(dropped)) => {
-            moving::drop_some(overlay, serving, dropped)?;
-            return Ok(Vec::new());
-        }
-        Some(Op::BeginArrival(begin)) => serving.begin(begin),
-        Some(Op::EndArrival(end)) => serving.end(end),
-        Some(Op::HoldSlots(hold)) => serving.hold(hold),
-        _ => return Ok(Vec::new()),
-    };
-    if changed {
-        serving.write(overlay);
+/// Runs the engine on a command, and writes its changes.
+fn apply_in_engine(
+    context: &Context,
+    overlay: &mut Overlay<'_>,
+    serving: &Serving,
+    command: &mut Command,
+    effects: &mut Vec<Effect>,
+) -> Result<Result<Reply, Error>, StorageError> {
+    if permits::is_void(overlay, command)?
+        && let Some(Op::StartActivityTask(start)) = &mut command.op
+    {
+        // The engine refuses it, unless it repeats a start that has happened or the limit is gone.
+        start.permit = None;
     }
-    Ok(changed.then(|| serving.effect()).into_iter().collect())
+    let outcome = engine::apply(context, overlay, command).map_err(|fault| corrupt("apply", fault))?;
+    for change in outcome.changes {
+        debug_assert!(is_served(serving, &change), "a row of another shard's slot would be written");
+        if context.version >= features::FAULT_ISOLATION {
+            check_size(&change)?;
+        }
+        index::write(overlay, &change)?;
+        effects.extend(effect(change));
+    }
+    effects.extend(outcome.notes.into_iter().map(Effect::Noted));
+    if let Some(Op::RemoveNamespace(removed)) = &command.op {
+        sometimes!("namespace deletion: removed from a shard");
+        effects.extend(deployments::remove_all(overlay, &removed.namespace_id)?);
+        permits::remove_fences(overlay, &removed.namespace_id)?;
+    }
+    Ok(outcome.reply)
 }
 
 fn effect(change: Change) -> Option<Effect> {
@@ -585,6 +547,29 @@ mod tests {
             .collect();
         assert_eq!(digests[0], digests[1]);
         assert_eq!(digests[0], digests[2]);
+    }
+
+    #[test]
+    fn every_operation_has_a_handler_from_its_level_on() {
+        let empty_op = |tag| {
+            let mut encoded = Vec::new();
+            prost::encoding::message::encode(tag, &(), &mut encoded);
+            Command::decode(&encoded[..]).ok()?.op
+        };
+        let refusal = |op: &Op, version| {
+            let command = Some(Command { op: Some(op.clone()), ..Command::default() });
+            let entry = Entry { now_ns: 1, version, command, ..Entry::default() }.encode_to_vec().into();
+            let applied = Shard::new(0, Arc::new(MemoryState::default())).apply(&[(1, entry)], Bytes::new());
+            applied.expect("applies").remove(0).reply.err().map(|error| error.to_string()).unwrap_or_default()
+        };
+        let ops: Vec<Op> = (1..2_000).filter_map(empty_op).collect();
+        assert!(ops.len() >= 68, "{}", ops.len());
+        for op in ops {
+            assert!(!refusal(&op, features::NEWEST).contains("no handler"), "{op:?}");
+            for level in features::FIRST..OpSpec::of(Some(&op)).level {
+                assert_eq!(refusal(&op, level), "this command is of a newer version", "{op:?}");
+            }
+        }
     }
 
     #[test]

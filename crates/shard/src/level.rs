@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use mainstay_api::log::{ActivityTarget, Command, DeliverMessages, Entry, activity_target::Target, command::Op};
+use mainstay_api::operations::OpSpec;
 use mainstay_api::record::entity_message::Body;
 use mainstay_base::features;
 use mainstay_engine::Error;
@@ -30,33 +31,6 @@ fn decode(value: Option<Bytes>) -> Result<u32, StorageError> {
     let Some(value) = value else { return Ok(features::FIRST) };
     let bytes = <[u8; 4]>::try_from(value.as_ref()).map_err(|e| corrupt("the shard's feature level", e))?;
     Ok(u32::from_be_bytes(bytes))
-}
-
-/// The level at which an operation came into being.
-fn level_of(op: &Op) -> u32 {
-    match op {
-        Op::RaiseLevel(_) => features::OPERATION_RAISE_LEVEL,
-        Op::PutAccess(_) => features::OPERATION_PUT_ACCESS,
-        Op::ReleaseCluster(_) | Op::ReportBackup(_) => features::BACKUPS,
-        Op::PutArchive(_) => features::OPERATION_PUT_ARCHIVE,
-        Op::ChangeDeployment(_) => features::OPERATION_CHANGE_DEPLOYMENT,
-        Op::ImportWorkflow(_) => features::OPERATION_IMPORT_WORKFLOW,
-        Op::ConfirmDiscards(_) | Op::ResumeWorkflow(_) => features::FAULT_ISOLATION,
-        Op::ChangeNexusEndpoint(_)
-        | Op::EndNexusAttempt(_)
-        | Op::CompleteNexusOperation(_)
-        | Op::StartNexusOperation(_)
-        | Op::CancelNexusOperation(_)
-        | Op::TerminateNexusOperation(_)
-        | Op::DeleteNexusOperation(_)
-        | Op::AttachUpdateCallbacks(_) => features::NEXUS,
-        Op::StartStandaloneActivity(_)
-        | Op::CancelStandaloneActivity(_)
-        | Op::TerminateStandaloneActivity(_)
-        | Op::DeleteStandaloneActivity(_) => features::STANDALONE_ACTIVITIES,
-        Op::AbandonAttempt(_) | Op::FencePermits(_) => features::ACTIVITY_CONTROLS,
-        _ => features::FIRST,
-    }
 }
 
 /// Makes a command fit the level in force before it is logged: fields of later levels are taken out, since older nodes would lose them.
@@ -107,54 +81,37 @@ pub fn fit(level: u32, command: &mut Command) -> Result<(), Error> {
             }
         }
     }
-    match &command.op {
-        Some(Op::PutAccess(_)) if level < features::OPERATION_PUT_ACCESS => {
-            let needed = features::OPERATION_PUT_ACCESS;
-            Err(Error::FailedPrecondition(format!(
-                "API keys and other settings of access need feature level {needed}, and this cluster is at level {level}; \
-                 `mainstay cluster upgrade` tells what keeps it from rising"
-            )))
+    command.op.as_ref().map_or(Ok(()), |op| ensure_known(level, op))
+}
+
+/// Refuses an operation that means something else, or nothing, at this level.
+fn ensure_known(level: u32, op: &Op) -> Result<(), Error> {
+    let needed = OpSpec::of(Some(op)).level;
+    let too_low = |subject: &str, needed: u32| {
+        Error::FailedPrecondition(format!(
+            "{subject} feature level {needed}, and this cluster is at level {level}; `mainstay cluster upgrade` tells what keeps it \
+             from rising"
+        ))
+    };
+    // Only a node that is at the level proposes these, and their senders would give up after a final refusal.
+    let lagging = || Error::Unavailable("this node does not know yet that the feature level has risen".into());
+    Err(match op {
+        _ if level < features::ACTIVITY_CONTROLS && has_newer_activities(op) => lagging(),
+        Op::ImportWorkflow(import) if level < features::FORKS && import.fork.is_some() => {
+            too_low("a fork needs", features::FORKS)
         }
-        Some(Op::ChangeDeployment(_)) if level < features::OPERATION_CHANGE_DEPLOYMENT => {
-            let needed = features::OPERATION_CHANGE_DEPLOYMENT;
-            Err(Error::FailedPrecondition(format!(
-                "worker deployments need feature level {needed}, and this cluster is at level {level}; `mainstay cluster upgrade` tells \
-                 what keeps it from rising"
-            )))
-        }
-        Some(Op::ChangeNexusEndpoint(_)) if level < features::NEXUS => {
-            let needed = features::NEXUS;
-            Err(Error::FailedPrecondition(format!(
-                "Nexus needs feature level {needed}, and this cluster is at level {level}; `mainstay cluster upgrade` tells what keeps \
-                 it from rising"
-            )))
-        }
-        // Only a node that is at the level proposes these. Senders of completions give up after a final refusal.
-        Some(Op::CompleteNexusOperation(_) | Op::StartNexusOperation(_)) if level < features::NEXUS => {
-            Err(Error::Unavailable("this node does not know yet that the feature level has risen".into()))
-        }
-        Some(op) if level < features::ACTIVITY_CONTROLS && has_newer_activities(op) => {
-            Err(Error::Unavailable("this node does not know yet that the feature level has risen".into()))
-        }
-        Some(Op::ImportWorkflow(import)) if level < features::FORKS && import.fork.is_some() => {
-            Err(Error::FailedPrecondition(format!(
-                "a fork needs feature level {}, and this cluster is at level {level}; `mainstay cluster upgrade` tells what keeps it \
-                 from rising",
-                features::FORKS
-            )))
-        }
-        Some(Op::DeliverMessages(delivery)) if level < features::TIME_SKIPPING && passes_clock_on(delivery) => {
-            Err(Error::Unavailable("this node does not know yet that the feature level has risen".into()))
-        }
-        // Without its question the message would be answered as if there were no such child. It comes again when this node has heard of the level.
-        Some(Op::DeliverMessages(delivery)) if level < features::OPERATION_IMPORT_WORKFLOW && asks(delivery) => {
-            Err(Error::Unavailable("this node does not know yet that the feature level has risen".into()))
-        }
-        Some(op) if level_of(op) > level => Err(Error::Unimplemented(
+        Op::DeliverMessages(delivery) if level < features::TIME_SKIPPING && passes_clock_on(delivery) => lagging(),
+        // Without its question the message would be answered as if there were no such child.
+        Op::DeliverMessages(delivery) if level < features::OPERATION_IMPORT_WORKFLOW && asks(delivery) => lagging(),
+        _ if level >= needed => return Ok(()),
+        Op::PutAccess(_) => too_low("API keys and other settings of access need", needed),
+        Op::ChangeDeployment(_) => too_low("worker deployments need", needed),
+        Op::ChangeNexusEndpoint(_) => too_low("Nexus needs", needed),
+        Op::CompleteNexusOperation(_) | Op::StartNexusOperation(_) => lagging(),
+        _ => Error::Unimplemented(
             "some nodes of the cluster have an older release, which does not know this operation".into(),
-        )),
-        _ => Ok(()),
-    }
+        ),
+    })
 }
 
 /// Whether an operation has something of standalone activities or of the controls of a namespace. It would mean something else without that.

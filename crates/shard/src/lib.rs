@@ -4,52 +4,43 @@
 //! What a command means is the engine's. It does not know replication, leaders, pollers or clocks: the same entries applied
 //! on any store give the same rows, byte for byte.
 
-mod access;
 mod apply;
-mod archive;
 mod audit;
+mod control;
 mod cursor;
-mod deployments;
 mod index;
 mod isolation;
 mod keys;
 mod kinds;
-mod last_backup;
 mod level;
 mod listed;
-mod members;
 mod moving;
-mod nexus_endpoints;
 mod ordered;
 mod ordered_scan;
 mod outcomes;
 mod overlay;
-mod permits;
 mod reader;
 mod reconcile;
 mod reindex;
-mod replicas;
-mod restored;
 mod serving;
-mod splits;
 
 pub use apply::{Applied, Effect, Shard};
 pub use audit::{About, Audit, DAMAGED_MAX};
+pub use control::members::{live, working};
+pub use control::replicas::replicas_of;
+pub use control::restored::{restored_row, settled};
+pub use control::splits::{Placement, SPLITS_MAX};
 pub use cursor::{Cursor, ListPlace, Lists, Section};
 pub use index::{ListPosition, ListSpace};
 pub use isolation::{Discard, Holds, confirmed_by, is_deferred, is_discarded, is_on_hold, takes_force};
 pub use keys::is_looked_up;
 pub use kinds::kind_of_row;
 pub use level::fit;
-pub use members::{live, working};
 pub use moving::Differences;
 pub use ordered::{Ordered, OrderedPage, OrderedPosition, PageError, SCANNED_MAX, SORTED_MAX};
 pub use outcomes::{KEPT_NS, command_id};
 pub use reconcile::{Reconciliation, RecoveredShard, is_torn, reconcile};
-pub use replicas::replicas_of;
-pub use restored::{restored_row, settled};
 pub use serving::{Serving, slot_of_row, slot_of_task, slot_of_timer};
-pub use splits::{Placement, SPLITS_MAX};
 
 use bytes::Bytes;
 use mainstay_api::wire::{Known, decode_stored};

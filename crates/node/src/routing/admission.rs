@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use mainstay_api::log::Command;
+use mainstay_api::operations::OpSpec;
 use mainstay_api::temporal::enums::v1::ResourceExhaustedCause;
 use mainstay_base::{Duration as Nanos, Timestamp, sometimes};
 use mainstay_engine::Error;
@@ -14,7 +15,6 @@ use mainstay_shard::METADATA_GROUP;
 use prost::Message;
 
 use crate::node::Node;
-use crate::routing::op_class::OpClass;
 use crate::service::{Namespace, PreDecodeWait};
 use crate::state::admission::{Acquisition, Completion, Permit};
 
@@ -63,7 +63,7 @@ pub(crate) async fn acquire_for_command<R: Runtime>(
     command: &Command,
     queue_timeout: Duration,
 ) -> Result<Option<Arc<Permit>>, Error> {
-    if group == METADATA_GROUP || !OpClass::of(command.op.as_ref()).is_new_work {
+    if group == METADATA_GROUP || !OpSpec::of(command.op.as_ref()).is_new_work {
         return Ok(None);
     }
     let acquisition = node.state().command_limiter.acquire(&command.namespace_id, command.encoded_len());

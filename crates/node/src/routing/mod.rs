@@ -8,7 +8,6 @@ pub(crate) mod full_disks;
 pub(crate) mod leader_calls;
 pub(crate) mod limits;
 pub(crate) mod namespaces;
-pub(crate) mod op_class;
 pub(crate) mod propose;
 pub(crate) mod queue_calls;
 pub(crate) mod reads;

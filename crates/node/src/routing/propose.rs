@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use mainstay_api::log::command::Op;
 use mainstay_api::log::{Command, Entry, PutMember, PutNamespace, Reply};
+use mainstay_api::operations::OpSpec;
 use mainstay_api::peer::{self, call};
 use mainstay_api::record::{MemberRecord, NamespaceRecord};
 use mainstay_api::temporal::enums::v1::ResourceExhaustedCause;
@@ -25,7 +26,6 @@ use tracing::{Instrument, Span};
 use crate::node::Node;
 use crate::routing::admission::{self, InFlight};
 use crate::routing::leader_calls::{self, Attempt, LeaderCall};
-use crate::routing::op_class::OpClass;
 use crate::routing::{force, full_disks, limits, reads, reserved_polls, version_facts};
 use crate::state::slots::Place;
 
@@ -121,7 +121,7 @@ pub(crate) async fn run_boxed<R: Runtime>(node: &Node<R>, command: Box<Command>)
 
 /// A new command's proposal.
 pub(crate) fn first_proposal<R: Runtime>(node: &Node<R>, op: Option<&Op>) -> Proposal {
-    if node.is_single_node() || OpClass::of(op).is_idempotent {
+    if node.is_single_node() || OpSpec::of(op).is_idempotent {
         return Proposal::default();
     }
     // Its outcome is forgotten by this time, so it must not be too early, as that of a node that has just started may be.
@@ -155,7 +155,7 @@ pub(crate) fn drop_memory<R: Runtime>(node: &Node<R>, entity: &EntityKey, run: R
 /// Refuses what clients want of a cluster that was restored from a backup, until it is released. They try again. People can already say what
 /// is not to go on.
 pub(crate) fn admit_work<R: Runtime>(node: &Node<R>, op: Option<&Op>) -> Result<(), Error> {
-    if !node.state().restored.is_held() || OpClass::of(op).allowed_while_held {
+    if !node.state().restored.is_held() || OpSpec::of(op).allowed_while_held {
         return Ok(());
     }
     node.state().restored.ensure_known()?;
@@ -167,8 +167,7 @@ pub(crate) fn admit_work<R: Runtime>(node: &Node<R>, op: Option<&Op>) -> Result<
 /// Refuses commands that would let a full store grow. Commands that free space are still accepted.
 pub(crate) fn admit<R: Runtime>(node: &Node<R>, command: &Command) -> Result<(), Error> {
     admit_work(node, command.op.as_ref())?;
-    if OpClass::of(command.op.as_ref()).frees_space
-        || full_disks::has_room(node, || node.route(&EntityKey::of(command)))
+    if OpSpec::of(command.op.as_ref()).frees_space || full_disks::has_room(node, || node.route(&EntityKey::of(command)))
     {
         return Ok(());
     }
@@ -314,7 +313,7 @@ pub(crate) fn stamp_and_propose<R: Runtime>(
     let reserved = reserved_polls::reserve(node, &mut command);
     let subject = if node.state().watchers.is_empty() { None } else { subject(&command) };
     let measured = node.state().meter.commands.begin(command.op.as_ref());
-    let (begun, is_new_work) = (R::Instant::now(), OpClass::of(command.op.as_ref()).is_new_work);
+    let (begun, is_new_work) = (R::Instant::now(), OpSpec::of(command.op.as_ref()).is_new_work);
     let entry = stamped(node, command, proposal);
     // The bytes are written twice: to the log and to the state.
     node.0.room.fetch_sub(2 * entry.len() as i64, Ordering::Relaxed);

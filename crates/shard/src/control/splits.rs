@@ -12,9 +12,10 @@ use mainstay_storage::StorageError;
 use prost::Message;
 
 use crate::apply::Effect;
+use crate::control::replicas;
 use crate::listed::SLOTS_COUNTED;
 use crate::overlay::Overlay;
-use crate::{Shard, decode_or_default, replicas};
+use crate::{Shard, decode_or_default};
 
 /// What the row is called if it does not decode.
 const WHAT: &str = "the splits";

@@ -9,8 +9,9 @@ use mainstay_storage::StorageError;
 use prost::Message;
 
 use crate::apply::Effect;
+use crate::control::splits;
 use crate::overlay::Overlay;
-use crate::{Shard, decode_or_default, splits};
+use crate::{Shard, decode_or_default};
 
 /// What the row is called if it does not decode.
 const WHAT: &str = "the shards' replicas";
