@@ -68,6 +68,9 @@ pub const LOST_MAJORITIES: u32 = 2;
 /// `ChangeDeployment`, the operation that changes worker deployments.
 pub const OPERATION_CHANGE_DEPLOYMENT: u32 = 2;
 
+/// A node can wait until another has applied the metadata group's log up to an index.
+pub const AWAIT_METADATA: u32 = 2;
+
 /// Events name whoever asked for them, where callers are known.
 pub const PRINCIPALS: u32 = 2;
 

@@ -39,9 +39,9 @@ use crate::calls::describe_batch::DescribeBatch;
 use crate::calls::describe_schedule::DescribeSchedule;
 use crate::lists::gather::{CountRows, ReadRows};
 use crate::node::Node;
-use crate::routing::access::StoreAccess;
+use crate::routing::access::{self, StoreAccess};
 use crate::routing::leader_calls::{self, Attempt, LeaderCall};
-use crate::routing::namespaces::StoreNamespace;
+use crate::routing::namespaces::{self, StoreNamespace};
 use crate::routing::propose::Execute;
 use crate::routing::reads::CommittedIndex;
 use crate::state::slots::Place;
@@ -91,10 +91,9 @@ pub(crate) fn answer<R: Runtime>(node: Node<R>, attempt: Attempt, call: call::Ca
 
         C::Poll(poll) => Box::pin(async move { own(node_calls::poll(&node, poll, attempt.time_left).await) }),
         C::ChangeLevel(asked) => Box::pin(async move { own(node_calls::change_level(&node, asked).await) }),
-        C::AwaitNamespace(record) => Box::pin(async move { own(node_calls::await_namespace(&node, &record).await) }),
-        C::AwaitAccess(put) => {
-            Box::pin(async move { own(node_calls::await_access(&node, &put, attempt.time_left).await) })
-        }
+        // Earlier releases send these two in place of `AwaitMetadata`.
+        C::AwaitNamespace(record) => Box::pin(async move { own(namespaces::await_namespace(&node, &record).await) }),
+        C::AwaitAccess(put) => Box::pin(async move { own(access::await_access(&node, &put, attempt.time_left).await) }),
         C::AwaitMetadata(asked) => {
             Box::pin(async move { own(node_calls::await_metadata(&node, &asked, attempt.time_left).await) })
         }

@@ -3,10 +3,8 @@
 use std::time::Duration;
 
 use mainstay_api::admin::NodeStatus;
-use mainstay_api::log::PutAccess;
 use mainstay_api::peer::offer::What;
 use mainstay_api::peer::{self, ChangeLevel, Flag, Given, Offers, Queue};
-use mainstay_api::record::NamespaceRecord;
 use mainstay_api::temporal::workflowservice::v1::DescribeTaskQueueResponse;
 use mainstay_engine::Error;
 use mainstay_matching::Poller;
@@ -16,7 +14,7 @@ use mainstay_shard::METADATA_GROUP;
 use crate::cluster::{status, upgrade};
 use crate::node::Node;
 use crate::peer_messages::{self, Maybe};
-use crate::routing::{access, deployments, namespaces, reads};
+use crate::routing::{deployments, reads};
 use crate::service::WorkflowTask;
 use crate::workers::{task_queues, workflow_task};
 
@@ -38,14 +36,6 @@ pub(super) async fn poll<R: Runtime>(node: &Node<R>, poll: peer::Poll, within: D
         None if node.is_stopped() => Err(Error::Moved),
         Some(Ok(None)) | None => Ok(Given { offer: None }),
     }
-}
-
-pub(super) async fn await_namespace<R: Runtime>(node: &Node<R>, record: &NamespaceRecord) -> Result<(), Error> {
-    namespaces::await_namespace(node, record).await
-}
-
-pub(super) async fn await_access<R: Runtime>(node: &Node<R>, put: &PutAccess, within: Duration) -> Result<(), Error> {
-    access::await_access(node, put, within).await
 }
 
 /// Returns when this node knows the metadata group's log so far.

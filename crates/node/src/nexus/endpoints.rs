@@ -15,7 +15,7 @@ use mainstay_runtime::Runtime;
 use mainstay_shard::METADATA_GROUP;
 
 use crate::node::Node;
-use crate::routing::{deployments, propose, reads};
+use crate::routing::{metadata, reads};
 
 /// Returns when this node knows every change of endpoints that was acknowledged before.
 pub(super) async fn catch_up<R: Runtime>(node: &Node<R>) -> Result<(), Error> {
@@ -35,8 +35,7 @@ pub(crate) async fn change<R: Runtime>(
     }
     let change = ChangeNexusEndpoint { id, signing_key: signing_key.into(), change: Some(change) };
     let command = Command { op: Some(Op::ChangeNexusEndpoint(change)), ..Command::default() };
-    let reply = propose::propose(node, METADATA_GROUP, command).await?;
-    deployments::await_known_everywhere(node).await;
+    let reply = metadata::commit(node, command).await?;
     Ok(match reply.reply {
         Some(Reply::NexusEndpoint(record)) => Some(record),
         _ => None,

@@ -10,7 +10,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use mainstay_api::log::{Command, PutAccess, command::Op, put_access::Row};
 use mainstay_api::peer::{self, Empty, call};
 use mainstay_api::record::{AccessRecord, KeyRecord};
@@ -20,17 +19,12 @@ use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::METADATA_GROUP;
 
 use crate::lock;
-use crate::metrics::{Role, SHARED_NAME};
 use crate::node::Node;
 use crate::routing::leader_calls::{self, Attempt, LeaderCall};
 use crate::routing::propose::{self, Proposal};
-use crate::routing::reads;
+use crate::routing::{metadata, reads};
 use crate::state::access::contains;
 use crate::state::slots::Place;
-
-/// How long a change waits for the other nodes to apply it. Those that it does not reach apply it later, or their lease
-/// expires.
-const KNOWN_WITHIN: Duration = Duration::from_secs(1);
 
 /// For so long after a renewal, a node trusts its copy of the keys.
 const LEASE: Duration = Duration::from_secs(10);
@@ -122,24 +116,13 @@ impl LeaderCall for StoreAccess {
     async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Empty, Error> {
         let proposal = Proposal { command_id: self.command_id, may_repeat: attempt.may_repeat };
         propose::propose_here(node, METADATA_GROUP, command(self.put.clone()), proposal).await?;
-        propagate(node, &self.put).await;
+        metadata::await_live_nodes(node).await;
         Ok(Empty {})
     }
 }
 
 fn command(put: PutAccess) -> Command {
     Command { op: Some(Op::PutAccess(put)), ..Command::default() }
-}
-
-/// Waits a short while until the other live members know a change.
-async fn propagate<R: Runtime>(node: &Node<R>, put: &PutAccess) {
-    let cluster = node.state().members.now();
-    let others = mainstay_shard::live(&cluster).filter(|member| member.node_id != node.id());
-    let asked = others.map(|member| {
-        let call = call::Call::AwaitAccess(put.clone());
-        leader_calls::call_node::<_, ()>(node, member.node_id, (SHARED_NAME, Role::History), call, KNOWN_WITHIN)
-    });
-    let _heard = join_all(asked).await;
 }
 
 /// Returns when this node knows a change that was stored, or a later one of the same row.

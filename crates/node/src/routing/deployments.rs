@@ -3,10 +3,9 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use mainstay_api::log::change_deployment::Change;
 use mainstay_api::log::{ChangeDeployment, Command, DeploymentChanged, DeploymentPoll, command::Op, reply};
-use mainstay_api::peer::{Named, Names, ReadIndex, call};
+use mainstay_api::peer::{Named, Names, call};
 use mainstay_api::record::DeploymentRecord;
 use mainstay_api::temporal::enums::v1::TaskQueueType;
 use mainstay_base::features;
@@ -15,32 +14,14 @@ use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::METADATA_GROUP;
 
-use crate::metrics::{Role, SHARED_NAME};
 use crate::node::Node;
-use crate::peer_messages::Wire;
-use crate::routing::{leader_calls, propose, reads};
-
-/// How long a change waits for the other nodes to know it, and for what they know.
-const HEARD_WITHIN: Duration = Duration::from_secs(1);
+use crate::routing::{metadata, reads};
 
 /// A poll of a version that is one too many is held for so long before it is refused: its worker asks again at once.
 const HELD_FOR: Duration = Duration::from_secs(5);
 
 /// Changes a deployment of a namespace.
 pub(crate) async fn change<R: Runtime>(
-    node: &Node<R>,
-    namespace_id: &str,
-    change: ChangeDeployment,
-) -> Result<DeploymentChanged, Error> {
-    let changed = store(node, namespace_id, change).await?;
-    if !node.is_single_node() {
-        tell_others(node).await;
-    }
-    Ok(changed)
-}
-
-/// Stores a change. Returns when this node knows it.
-async fn store<R: Runtime>(
     node: &Node<R>,
     namespace_id: &str,
     mut change: ChangeDeployment,
@@ -56,38 +37,9 @@ async fn store<R: Runtime>(
     }
     let op = Some(Op::ChangeDeployment(change));
     let command = Command { namespace_id: namespace_id.to_string(), op, ..Command::default() };
-    let reply = propose::propose(node, METADATA_GROUP, command).await?.reply;
-    // If this node stays behind, its own callers see the change a little later.
-    let _known = node.within(R::Instant::now() + HEARD_WITHIN, reads::catch_up(node, METADATA_GROUP)).await;
-    match reply {
+    match metadata::commit(node, command).await?.reply {
         Some(reply::Reply::DeploymentChanged(changed)) => Ok(changed),
         _ => Err(Error::Internal("unexpected response to a change of a deployment".into())),
-    }
-}
-
-/// Asks all other live members something, and waits a short while for their answers.
-async fn ask_others<R: Runtime, T: Wire + Send + 'static>(node: &Node<R>, call: &call::Call) -> Vec<T> {
-    let cluster = node.state().members.now();
-    let others = mainstay_shard::live(&cluster).filter(|member| member.node_id != node.id());
-    let asked = others.map(|member| {
-        let to = (SHARED_NAME, Role::History);
-        leader_calls::call_node::<_, T>(node, member.node_id, to, call.clone(), HEARD_WITHIN)
-    });
-    let answers = join_all(asked).await.into_iter().flatten();
-    answers.filter_map(|answer| answer.result().ok()).collect()
-}
-
-/// Waits a short while until the other live members know what this node knows.
-async fn tell_others<R: Runtime>(node: &Node<R>) {
-    let Ok(index) = node.applied(METADATA_GROUP) else { return };
-    let _heard: Vec<()> = ask_others(node, &call::Call::AwaitMetadata(ReadIndex { index, now_ns: 0 })).await;
-}
-
-/// Waits a short while until all live members know what the metadata group has committed.
-pub(crate) async fn await_known_everywhere<R: Runtime>(node: &Node<R>) {
-    if !node.is_single_node() {
-        let _known = node.within(R::Instant::now() + HEARD_WITHIN, reads::catch_up(node, METADATA_GROUP)).await;
-        tell_others(node).await;
     }
 }
 
@@ -104,7 +56,7 @@ async fn polled_builds<R: Runtime>(node: &Node<R>, namespace_id: &str, deploymen
     let mut builds = polled_builds_here(node, namespace_id, deployment);
     if !node.is_single_node() {
         let asked = Named { namespace_id: namespace_id.to_string(), id: deployment.to_string() };
-        let others: Vec<Names> = ask_others(node, &call::Call::PolledBuilds(asked)).await;
+        let others: Vec<Names> = metadata::broadcast(node, call::Call::PolledBuilds(asked)).await;
         builds.extend(others.into_iter().flat_map(|names| names.names));
     }
     builds.sort_unstable();
@@ -123,7 +75,7 @@ pub(crate) async fn find<R: Runtime>(
     if node.state().deployments.get(namespace_id, name).is_none() {
         caught_up.await?;
     } else {
-        let _caught_up = node.within(R::Instant::now() + HEARD_WITHIN, caught_up).await;
+        let _caught_up = node.within(R::Instant::now() + metadata::APPLIED_WITHIN, caught_up).await;
     }
     Ok(node.state().deployments.get(namespace_id, name))
 }
@@ -158,7 +110,7 @@ pub(crate) async fn register<R: Runtime>(
         if registering.state().deployments.has_queue(&version, &namespace_id, &queue, queue_type) {
             return Ok(());
         }
-        store(&registering, &namespace_id, change).await.map(drop)
+        self::change(&registering, &namespace_id, change).await.map(drop)
     });
     match registered.await {
         Ok(Ok(())) => Ok(()),
@@ -180,5 +132,5 @@ pub(crate) async fn pinned<R: Runtime>(node: &Node<R>, namespace_id: &str, versi
         change: Some(Change::Pin(mainstay_api::log::Empty {})),
         ..ChangeDeployment::default()
     };
-    store(node, namespace_id, change).await.map(drop)
+    self::change(node, namespace_id, change).await.map(drop)
 }

@@ -7,6 +7,7 @@ pub(crate) mod force;
 pub(crate) mod full_disks;
 pub(crate) mod leader_calls;
 pub(crate) mod limits;
+pub(crate) mod metadata;
 pub(crate) mod namespaces;
 pub(crate) mod propose;
 pub(crate) mod queue_calls;

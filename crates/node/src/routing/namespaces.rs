@@ -7,19 +7,19 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use mainstay_api::peer::call;
 use mainstay_api::record::NamespaceRecord;
-use mainstay_base::RunId;
+use mainstay_base::{RunId, features};
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::METADATA_GROUP;
 
-use crate::metrics::{Role, SHARED_NAME};
 use crate::node::Node;
 use crate::routing::leader_calls::{self, Attempt, LeaderCall};
+use crate::routing::metadata;
 use crate::routing::propose::{self, Proposal, put};
 use crate::service::Namespace;
 use crate::state::slots::Place;
 
-/// How long a change of a namespace waits for the other nodes to know it.
+/// How long a node waits for a revision that the leader has stored.
 const KNOWN_WITHIN: Duration = Duration::from_millis(500);
 const KNOWN_PAUSE: Duration = Duration::from_millis(5);
 
@@ -60,15 +60,14 @@ impl LeaderCall for StoreNamespace {
     }
 
     async fn run<R: Runtime>(self, node: &Node<R>, _: Attempt) -> Result<NamespaceRecord, Error> {
-        store_and_tell(node, self.0).await
+        let stored = NamespaceRecord::clone(&*store_namespace(node, self.0).await?);
+        if node.level().now() >= features::AWAIT_METADATA {
+            metadata::await_live_nodes(node).await;
+        } else {
+            metadata::broadcast::<R, ()>(node, call::Call::AwaitNamespace(stored.clone())).await;
+        }
+        Ok(stored)
     }
-}
-
-/// Stores a namespace, and sees to it that the other nodes know it.
-async fn store_and_tell<R: Runtime>(node: &Node<R>, record: NamespaceRecord) -> Result<NamespaceRecord, Error> {
-    let stored = store_namespace(node, record).await?;
-    tell_others(node, &stored).await;
-    Ok((*stored).clone())
 }
 
 /// Runs work that reads something and changes it, one caller at a time. The work runs in a task of its own: if its
@@ -112,24 +111,6 @@ async fn store_now<R: Runtime>(node: &Node<R>, mut record: NamespaceRecord) -> R
     record.revision += 1;
     propose::stamp_and_propose(node, METADATA_GROUP, put(&record), Proposal::default()).await?;
     registry.by_id(&record.id).ok_or_else(|| Error::Internal("a namespace was stored and is not there".into()))
-}
-
-/// Waits a short while until the other live members know this revision of a namespace, so that a client that asks them
-/// next finds it.
-async fn tell_others<R: Runtime>(node: &Node<R>, record: &NamespaceRecord) {
-    let cluster = node.state().members.now();
-    let mut asked = Vec::new();
-    for member in mainstay_shard::live(&cluster).filter(|member| member.node_id != node.id()) {
-        let (node, id, record) = (node.clone(), member.node_id, record.clone());
-        asked.push(R::spawn_for_request(async move {
-            let call = call::Call::AwaitNamespace(record);
-            let _heard =
-                leader_calls::call_node::<_, ()>(&node, id, (SHARED_NAME, Role::History), call, KNOWN_WITHIN).await;
-        }));
-    }
-    for one in asked {
-        let _ended = one.await;
-    }
 }
 
 /// Does not leave it to a shard's next command to bring this revision.

@@ -41,7 +41,7 @@ pub(crate) async fn catch_up<R: Runtime>(node: &Node<R>, group: u32) -> Result<(
 }
 
 /// Asks the leader of a group how far its log is committed.
-async fn committed_at_leader<R: Runtime>(node: &Node<R>, group: u32) -> Result<u64, Error> {
+pub(crate) async fn committed_at_leader<R: Runtime>(node: &Node<R>, group: u32) -> Result<u64, Error> {
     Ok(leader_calls::at_leader(node, CommittedIndex { group }, Duration::ZERO).await?.index)
 }
 

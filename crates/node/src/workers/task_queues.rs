@@ -22,14 +22,13 @@ use mainstay_deployments::{QueueRouting, Version, old_string};
 use mainstay_engine::Error;
 use mainstay_matching::{QueueInfo, QueueKey, QueueKind};
 use mainstay_runtime::Runtime;
-use mainstay_shard::METADATA_GROUP;
 use prost_types::{Duration, Timestamp as ProtoTimestamp};
 
 use crate::metrics::Role;
 use crate::node::Node;
 use crate::peer_messages::options_of;
 use crate::routing::queue_calls::ASK_WITHIN;
-use crate::routing::{leader_calls, propose};
+use crate::routing::{leader_calls, metadata};
 use crate::service::Namespace;
 
 /// What Temporal shows for a poller without a rate.
@@ -46,7 +45,7 @@ pub(crate) async fn update_queue_configuration<R: Runtime>(
 ) -> Result<UpdateTaskQueueConfigResponse, Error> {
     let op = Some(Op::UpdateTaskQueueConfig(request));
     let command = Command { namespace_id: namespace.id.clone(), workflow_id: String::new(), op, ..Command::default() };
-    match propose::propose(node, METADATA_GROUP, command).await?.reply {
+    match metadata::commit(node, command).await?.reply {
         Some(reply::Reply::TaskQueueConfig(response)) => Ok(response),
         _ => Err(Error::Internal("unexpected response to a task queue configuration".into())),
     }
