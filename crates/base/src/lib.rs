@@ -4,6 +4,7 @@
 
 pub mod backoff;
 pub mod certificate;
+pub mod entity_kind;
 pub mod failpoint;
 pub mod features;
 pub mod id;
@@ -20,6 +21,7 @@ pub mod wildcard;
 
 pub use backoff::Backoff;
 pub use certificate::Certificate;
+pub use entity_kind::EntityKind;
 pub use failpoint::Failpoint;
 pub use id::RunId;
 pub use knob::Knob;

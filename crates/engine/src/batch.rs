@@ -14,6 +14,7 @@ use mainstay_api::temporal::workflowservice::v1::{
     DescribeBatchOperationResponse, StartBatchOperationRequest, StopBatchOperationRequest,
     start_batch_operation_request::Operation,
 };
+use mainstay_base::EntityKind;
 
 use crate::state::convert::time;
 use crate::state::run::already_completed;
@@ -24,16 +25,8 @@ use crate::{Answer, Context, Error, Stop, empty};
 
 pub use crate::state::batch_request_ids::request_id;
 
-/// Before a job's id in the id of its entity, so that a job and a workflow may have one id.
-const ENTITY_PREFIX: &str = "temporal-sys-batch:";
 const DIVISION: &str = "TemporalBatcher";
 const WORKFLOW_TYPE: &str = "temporal-sys-batch-workflow-protobuf";
-
-/// The entity id of a batch job.
-#[must_use]
-pub fn entity_id(job_id: &str) -> String {
-    format!("{ENTITY_PREFIX}{job_id}")
-}
 
 /// A job as its worker needs it.
 #[derive(Clone, Debug)]
@@ -150,7 +143,7 @@ fn request_row() -> Row {
 }
 
 fn load(tx: &Transaction<'_>) -> Answer<BatchRecord> {
-    let job_id = tx.entity.workflow_id.strip_prefix(ENTITY_PREFIX).unwrap_or_default().to_string();
+    let job_id = tx.entity.workflow_id.strip_prefix(EntityKind::BatchJob.prefix()).unwrap_or_default().to_string();
     let missing = || Error::not_found(format!("workflow not found for ID: {job_id}"));
     Ok(tx.get::<BatchRecord>(&record_row())?.ok_or_else(missing)?)
 }

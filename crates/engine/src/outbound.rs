@@ -7,6 +7,7 @@ use mainstay_api::temporal::common::v1::{Link, callback, link};
 use mainstay_api::temporal::enums::v1::EventType;
 use mainstay_api::temporal::failure::v1::{CanceledFailureInfo, Failure, failure::FailureInfo};
 use mainstay_api::temporal::update::v1::outcome::Value;
+use mainstay_base::EntityKind;
 
 pub use crate::nexus::callbacks::destination;
 pub use crate::nexus::describe::{show_blocked, show_blocked_standalone};
@@ -65,7 +66,7 @@ fn call_of(tx: &Transaction<'_>, row: &TaskRow) -> Answer<Option<Call>> {
         return found.map_or(Ok(None), |record| callback_of(tx, &run, record, &namespace.name));
     }
     let (record, link) = if id == 0 {
-        let operation_id = standalone::id_of(&row.workflow_id).into();
+        let operation_id = EntityKind::NexusOperation.id_of(&row.workflow_id).into();
         let link = link::NexusOperation { namespace: namespace.name.clone(), operation_id, run_id: row.run_id.clone() };
         let record = standalone::find(tx, &row.run_id)?.and_then(|record| record.operation);
         (record, Link { variant: Some(link::Variant::NexusOperation(link)) })

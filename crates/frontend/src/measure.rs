@@ -185,9 +185,7 @@ fn kind_of_refusal(refusal: &Refusal) -> ErrorKind {
         Refusal::Error(error) => kind_of(error),
         Refusal::NamespaceInvalidState { .. } => ErrorKind::NAMESPACE_STATE,
         Refusal::PermissionDenied(_) | Refusal::Denied(_) | Refusal::Unauthorized => ErrorKind::PERMISSION,
-        Refusal::OperationAlreadyStarted { .. } | Refusal::ActivityAlreadyStarted { .. } => {
-            kind_of(&mainstay_engine::Error::AlreadyExists(String::new()))
-        }
+        Refusal::StandaloneAlreadyStarted { .. } => kind_of(&mainstay_engine::Error::AlreadyExists(String::new())),
         Refusal::MultiOperation(_) => ErrorKind::MULTI,
     }
 }

@@ -12,6 +12,7 @@ use mainstay_api::pb::google::rpc::Status as RpcStatus;
 use mainstay_api::temporal::enums::v1::{NamespaceState, ResourceExhaustedCause, ResourceExhaustedScope};
 use mainstay_api::temporal::errordetails::v1 as details;
 use mainstay_api::temporal::failure::v1::Failure;
+use mainstay_base::EntityKind;
 use mainstay_engine::Error;
 use mainstay_node::service::COMPLETION_PAGES_LOST;
 use prost::Message;
@@ -54,17 +55,10 @@ pub enum Refusal {
         /// The states that would do.
         allowed: Vec<NamespaceState>,
     },
-    /// The id of a standalone Nexus operation is in use. SDKs know that by another detail than for a workflow.
-    OperationAlreadyStarted {
-        /// The text.
-        message: String,
-        /// Of the request that started it.
-        start_request_id: String,
-        /// Its run.
-        run_id: String,
-    },
-    /// The same for a standalone activity.
-    ActivityAlreadyStarted {
+    /// The id of a standalone activity or Nexus operation is in use. SDKs know that by another detail than for a workflow.
+    StandaloneAlreadyStarted {
+        /// Which of the two.
+        kind: EntityKind,
         /// The text.
         message: String,
         /// Of the request that started it.
@@ -122,15 +116,15 @@ fn row_of_refusal(refusal: &Refusal) -> Row {
         }
         Refusal::PermissionDenied(text) => Row::plain(Code::PermissionDenied, text)
             .with("PermissionDeniedFailure", &details::PermissionDeniedFailure { reason: String::new() }),
-        Refusal::OperationAlreadyStarted { message, start_request_id, run_id } => {
-            let (start_request_id, run_id) = (start_request_id.clone(), run_id.clone());
+        Refusal::StandaloneAlreadyStarted { kind, message, start_request_id, run_id } => {
+            let (row, start_request_id, run_id) =
+                (Row::plain(Code::AlreadyExists, message), start_request_id.clone(), run_id.clone());
+            if *kind == EntityKind::Activity {
+                let detail = details::ActivityExecutionAlreadyStartedFailure { start_request_id, run_id };
+                return row.with("ActivityExecutionAlreadyStartedFailure", &detail);
+            }
             let detail = details::NexusOperationExecutionAlreadyStartedFailure { start_request_id, run_id };
-            Row::plain(Code::AlreadyExists, message).with("NexusOperationExecutionAlreadyStartedFailure", &detail)
-        }
-        Refusal::ActivityAlreadyStarted { message, start_request_id, run_id } => {
-            let (start_request_id, run_id) = (start_request_id.clone(), run_id.clone());
-            let detail = details::ActivityExecutionAlreadyStartedFailure { start_request_id, run_id };
-            Row::plain(Code::AlreadyExists, message).with("ActivityExecutionAlreadyStartedFailure", &detail)
+            row.with("NexusOperationExecutionAlreadyStartedFailure", &detail)
         }
         Refusal::Unauthorized => unauthorized(UNAUTHORIZED, ""),
         Refusal::Denied(reason) => unauthorized(&format!("{UNAUTHORIZED} {reason}"), reason),

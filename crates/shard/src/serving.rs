@@ -7,8 +7,8 @@
 use bytes::Bytes;
 use mainstay_api::log::{BeginArrival, Command, EndArrival, HoldSlots, MessageOutcomes, Reply, command::Op, reply};
 use mainstay_api::record::{EntityMessage, MessageOutcome, SlotsRecord, TaskRow, TimerRow, VisibilityRecord};
-use mainstay_base::{SLOT_COUNT, Slot, sometimes};
-use mainstay_engine::{Error, batch};
+use mainstay_base::{EntityKind, SLOT_COUNT, Slot, sometimes};
+use mainstay_engine::Error;
 use mainstay_storage::StorageError;
 use prost::Message;
 
@@ -25,7 +25,7 @@ pub struct Serving(pub(crate) SlotsRecord);
 #[must_use]
 pub fn slot_of_row(row: &VisibilityRecord) -> u16 {
     if ListSpace::of(row) == ListSpace::Batches {
-        return Slot::of(&row.namespace_id, &batch::entity_id(&row.workflow_id)).get();
+        return Slot::of(&row.namespace_id, &EntityKind::BatchJob.entity_id(&row.workflow_id)).get();
     }
     Slot::of(&row.namespace_id, &row.workflow_id).get()
 }

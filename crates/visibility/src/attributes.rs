@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 
 use mainstay_api::temporal::enums::v1::IndexedValueType as Kind;
+use mainstay_base::EntityKind;
 
-/// Before the workflow id of a schedule's own workflow.
-pub const SCHEDULE_PREFIX: &str = "temporal-sys-scheduler:";
 /// Rows with a value here belong to the system and are hidden, unless the filter names it.
 pub const DIVISION: &str = "TemporalNamespaceDivision";
 const TEMPORAL: &str = "Temporal";
@@ -147,7 +146,7 @@ pub fn kind_name(kind: Kind) -> &'static str {
 pub fn resolve(alias: &str, custom: &BTreeMap<String, Kind>) -> Option<Attribute> {
     let found = |place, kind, value_prefix| Some(Attribute { alias: alias.to_string(), place, kind, value_prefix });
     if alias == "ScheduleId" && !custom.contains_key(alias) {
-        return found(Place::Column(Column::WorkflowId), Kind::Keyword, SCHEDULE_PREFIX);
+        return found(Place::Column(Column::WorkflowId), Kind::Keyword, EntityKind::Schedule.prefix());
     }
     let unprefixed = alias.strip_prefix(TEMPORAL).filter(|name| *name == "BuildIds");
     let name = unprefixed.unwrap_or(alias);
@@ -165,8 +164,6 @@ pub fn resolve(alias: &str, custom: &BTreeMap<String, Kind>) -> Option<Attribute
     None
 }
 
-/// Before the id of a standalone Nexus operation, in its row.
-const OPERATION_PREFIX: &str = "temporal-sys-nexus-operation:";
 /// The attributes of standalone Nexus operations, and the columns in which their rows have them.
 const OPERATION_COLUMNS: [(&str, Column, Kind); 12] = [
     ("OperationId", Column::WorkflowId, Kind::Keyword),
@@ -188,17 +185,15 @@ pub fn resolve_for_operations(alias: &str, custom: &BTreeMap<String, Kind>) -> O
     let own = OPERATION_COLUMNS.iter().find(|(known, ..)| *known == alias);
     let own = own.map(|(_, column, kind)| (Place::Column(*column), *kind));
     let (place, kind) = own.or_else(|| Some((Place::Attribute(alias.to_string()), *custom.get(alias)?)))?;
-    let value_prefix = if place == Place::Column(Column::WorkflowId) { OPERATION_PREFIX } else { "" };
+    let value_prefix =
+        if place == Place::Column(Column::WorkflowId) { EntityKind::NexusOperation.prefix() } else { "" };
     Some(Attribute { alias: alias.to_string(), place, kind, value_prefix })
 }
-
-/// Before the id of a standalone activity, in its row.
-const ACTIVITY_PREFIX: &str = "temporal-sys-activity:";
 
 /// Looks a name up for standalone activities: their own attributes first, then those that workflows have.
 pub fn resolve_for_activities(alias: &str, custom: &BTreeMap<String, Kind>) -> Option<Attribute> {
     let (column, value_prefix) = match alias {
-        "ActivityId" | "WorkflowId" => (Column::WorkflowId, ACTIVITY_PREFIX),
+        "ActivityId" | "WorkflowId" => (Column::WorkflowId, EntityKind::Activity.prefix()),
         "ActivityType" => (Column::WorkflowType, ""),
         "ExecutionStatus" => (Column::StatusName, ""),
         _ => return resolve(alias, custom),

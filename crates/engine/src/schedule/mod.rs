@@ -44,28 +44,12 @@ use crate::state::store::{Row, Table};
 use crate::state::transaction::Transaction;
 use crate::{Answer, Error};
 
-/// Before a schedule's id in the id of its entity, so that a schedule and a workflow may have one id.
-const ENTITY_PREFIX: &str = "temporal-sys-scheduler:";
 /// What the rows of schedules are to those who ask for rows of the system.
 const DIVISION: &str = "TemporalScheduler";
 const WORKFLOW_TYPE: &str = "temporal-sys-scheduler-workflow";
 /// How late an action may start when the policies do not say.
 const CATCHUP_DEFAULT_NS: i64 = 365 * NANOS_PER_DAY;
 const CATCHUP_MIN_NS: i64 = 10 * SECOND;
-
-/// The entity id of a schedule.
-#[must_use]
-pub fn entity_id(schedule_id: &str) -> String {
-    let id = format!("{ENTITY_PREFIX}{schedule_id}");
-    debug_assert_eq!(id_of(&id), schedule_id, "a list would show another id");
-    id
-}
-
-/// The schedule id of an entity id.
-#[must_use]
-pub fn id_of(entity_id: &str) -> &str {
-    entity_id.strip_prefix(ENTITY_PREFIX).unwrap_or(entity_id)
-}
 
 /// A schedule in hand.
 pub(crate) struct Schedule {

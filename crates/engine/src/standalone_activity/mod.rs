@@ -15,5 +15,5 @@ pub(crate) mod timers;
 pub(crate) mod worker;
 
 pub(crate) use run::has_run;
-pub use run::{entity_id, id_of, read, row};
+pub use run::{read, row};
 pub use shown::{Shown, description, list_info};

@@ -2,52 +2,28 @@
 
 use std::fmt;
 
-use mainstay_api::record::{ActivityRecord, StandaloneActivityRecord, TimerRow, timer_row};
+use mainstay_api::record::{ActivityRecord, StandaloneActivityRecord};
 use mainstay_api::temporal::activity::v1::{ActivityExecutionOutcome, activity_execution_outcome::Value};
 use mainstay_api::temporal::enums::v1::{ActivityExecutionStatus as Status, RetryState};
-use mainstay_base::RunId;
+use mainstay_base::{EntityKind, RunId};
 
 use crate::nexus::callbacks;
 use crate::standalone_activity::shown;
-use crate::state::store::{EntityKey, Fault, Row, Store, Table};
+use crate::state::standalone_runs::ACTIVITIES;
+use crate::state::store::{EntityKey, Fault, Row, Store};
 use crate::state::transaction::Transaction;
 use crate::tasks::activities::{self, Home, failure_count};
 use crate::{Answer, Context, Error};
 
-/// Before an activity's id in the id of its entity, so that an activity and a workflow may have one id.
-const ENTITY_PREFIX: &str = "temporal-sys-activity:";
-
-/// The entity id of a standalone activity.
-#[must_use]
-pub fn entity_id(activity_id: &str) -> String {
-    format!("{ENTITY_PREFIX}{activity_id}")
-}
-
-/// The activity id of such an entity.
-#[must_use]
-pub fn id_of(entity_id: &str) -> &str {
-    entity_id.strip_prefix(ENTITY_PREFIX).unwrap_or(entity_id)
-}
-
 /// The row of a run.
 #[must_use]
 pub fn row(run: RunId) -> Row {
-    Row { table: Table::StandaloneActivity, run: None, id: run.to_bytes().to_vec() }
-}
-
-fn current_row() -> Row {
-    Row { table: Table::StandaloneActivityRun, run: None, id: Vec::new() }
-}
-
-fn current_id(tx: &Transaction<'_>) -> Result<Option<RunId>, Fault> {
-    let Some(id) = tx.get_bytes(&current_row())? else { return Ok(None) };
-    let id = <[u8; 16]>::try_from(id.as_ref()).map_err(|_| Fault("a stored activity has no current run".into()))?;
-    Ok(Some(RunId::from_bytes(id)))
+    ACTIVITIES.row(run)
 }
 
 /// Whether a timer or a callback belongs to a standalone activity. Those of workflows have the same kinds, and pay no read for this.
 pub(crate) fn has_run(tx: &Transaction<'_>, run_id: &str) -> Result<bool, Fault> {
-    if !tx.entity.workflow_id.starts_with(ENTITY_PREFIX) {
+    if !tx.entity.workflow_id.starts_with(EntityKind::Activity.prefix()) {
         return Ok(false);
     }
     run_id.parse().map_or(Ok(false), |id| Ok(tx.get_bytes(&row(id))?.is_some()))
@@ -66,11 +42,7 @@ pub fn read(
     Ok(ActivityRun::find(&tx, run_id)?
         .filter(|run| !run.record.is_deleted)
         .map(ActivityRun::into_record)
-        .ok_or_else(|| missing(&tx)))
-}
-
-pub(super) fn missing(tx: &Transaction<'_>) -> Error {
-    Error::not_found(format!("activity not found for ID: {}", id_of(&tx.entity.workflow_id)))
+        .ok_or_else(|| ACTIVITIES.not_found(&tx)))
 }
 
 /// As error texts name it.
@@ -126,14 +98,13 @@ pub(super) struct ActivityRun {
 impl ActivityRun {
     /// Makes a new run the current one.
     pub(super) fn begin(tx: &mut Transaction<'_>, record: StandaloneActivityRecord, activity: ActivityRecord) -> Self {
-        let id = tx.new_run_id();
-        tx.put_bytes(current_row(), id.to_bytes().to_vec().into());
+        let id = ACTIVITIES.begin(tx, &record.start_request_id);
         Self { id, record: StandaloneActivityRecord { run_id: id.to_string(), ..record }, activity, listed: None }
     }
 
     /// A run, also a deleted one whose callbacks are under way; or the current one if `run_id` is empty.
     pub(super) fn find(tx: &Transaction<'_>, run_id: &str) -> Result<Option<Self>, Fault> {
-        let Some(id) = (if run_id.is_empty() { current_id(tx)? } else { run_id.parse().ok() }) else { return Ok(None) };
+        let Some(id) = ACTIVITIES.resolve(tx, run_id)? else { return Ok(None) };
         let Some(mut record) = tx.get::<StandaloneActivityRecord>(&row(id))? else { return Ok(None) };
         let activity = record.activity.take().unwrap_or_default();
         let mut run = Self { id, record, activity, listed: None };
@@ -143,7 +114,7 @@ impl ActivityRun {
 
     /// The run that a client or a worker means.
     pub(super) fn load(tx: &Transaction<'_>, run_id: &str) -> Answer<Self> {
-        Ok(Self::find(tx, run_id)?.filter(|run| !run.record.is_deleted).ok_or_else(|| missing(tx))?)
+        Ok(Self::find(tx, run_id)?.filter(|run| !run.record.is_deleted).ok_or_else(|| ACTIVITIES.not_found(tx))?)
     }
 
     pub(super) fn state(&self) -> State {
@@ -196,24 +167,16 @@ impl ActivityRun {
 
     /// Has the run erased after this time; 0 for never.
     pub(super) fn keep_for(&mut self, tx: &mut Transaction<'_>, span_ns: i64) {
-        if self.record.retention_timer_ns != 0 {
-            tx.remove_timer(self.retention_timer(tx));
-        }
-        self.record.retention_timer_ns = if span_ns > 0 { tx.now().saturating_add(span_ns) } else { 0 };
-        if span_ns > 0 {
-            tx.add_timer(self.retention_timer(tx));
-        }
-    }
-
-    fn retention_timer(&self, tx: &Transaction<'_>) -> TimerRow {
-        tx.timer(&self.record.run_id, timer_row::Kind::Retention, 0, self.record.retention_timer_ns)
+        ACTIVITIES.keep_for(tx, &self.record.run_id, &mut self.record.retention_timer_ns, span_ns);
     }
 
     /// No client finds the run any more, and its id is free.
     pub(super) fn hide(&mut self, tx: &mut Transaction<'_>) -> Result<(), Fault> {
-        if current_id(tx)? == Some(self.id) {
-            tx.delete(current_row());
-        }
+        ACTIVITIES.unlink(
+            tx,
+            self.id,
+            self.record.attached_request_ids.iter().chain([&self.record.start_request_id]),
+        )?;
         tx.remove_visibility(shown::visibility(&tx.entity, &self.record, &self.activity));
         self.record.is_deleted = true;
         Ok(())

@@ -9,10 +9,11 @@ use mainstay_api::temporal::enums::v1::{
     ActivityExecutionStatus as Status, CallbackState, PendingActivityState, WorkflowExecutionStatus as Listed,
 };
 use mainstay_api::temporal::workflowservice::v1::DescribeActivityExecutionResponse;
+use mainstay_base::EntityKind;
 use prost::Message;
 
 use crate::nexus::describe::{BLOCKED_REASON, callback_state};
-use crate::standalone_activity::run::{State, id_of};
+use crate::standalone_activity::run::State;
 use crate::state::convert::{deadline, decoded, duration, time};
 use crate::state::search_attributes::show_activity_failures;
 use crate::state::store::{EntityKey, Fault};
@@ -69,7 +70,7 @@ pub(super) fn visibility(
 #[must_use]
 pub fn list_info(row: VisibilityRecord) -> ActivityExecutionListInfo {
     ActivityExecutionListInfo {
-        activity_id: id_of(&row.workflow_id).into(),
+        activity_id: EntityKind::Activity.id_of(&row.workflow_id).into(),
         status: STATUSES.iter().find(|(_, listed)| *listed == row.status()).map_or(0, |(own, _)| *own as i32),
         run_id: row.run_id,
         activity_type: Some(ActivityType { name: row.workflow_type }),

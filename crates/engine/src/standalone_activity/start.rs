@@ -3,9 +3,7 @@
 use mainstay_api::log::{Reply, StartStandaloneActivity, reply};
 use mainstay_api::record::{ActivityRecord, CallbackRecord, StandaloneActivityRecord};
 use mainstay_api::temporal::common::v1::{Callback, Link};
-use mainstay_api::temporal::enums::v1::{
-    ActivityExecutionStatus as Status, ActivityIdConflictPolicy as Conflict, ActivityIdReusePolicy as Reuse,
-};
+use mainstay_api::temporal::enums::v1::{ActivityExecutionStatus as Status, ActivityIdConflictPolicy as Conflict};
 use mainstay_api::temporal::workflowservice::v1::{StartActivityExecutionRequest, StartActivityExecutionResponse};
 use mainstay_base::limits::{ACTIVITY_CALLBACKS_MAX, ACTIVITY_LINKS_MAX, CALLBACK_BYTES_MAX};
 use mainstay_base::sometimes;
@@ -16,6 +14,7 @@ use crate::standalone_activity::operations::schedule;
 use crate::standalone_activity::run::ActivityRun;
 use crate::standalone_activity::shown;
 use crate::state::convert::{encoded, given, nanos};
+use crate::state::standalone_runs::allows_reuse;
 use crate::state::transaction::Transaction;
 use crate::tasks::activity_options::{Described, Timeouts};
 use crate::tasks::retry;
@@ -38,13 +37,7 @@ pub(crate) fn start(tx: &mut Transaction<'_>, command: &StartStandaloneActivity)
         if current.is_open() && request.id_conflict_policy() == Conflict::UseExisting {
             return attach(tx, current, &request).map(|()| answer(run_id, false));
         }
-        let may_follow = match request.id_reuse_policy() {
-            _ if current.is_open() => false,
-            Reuse::RejectDuplicate => false,
-            Reuse::AllowDuplicateFailedOnly => current.record.status() != Status::Completed,
-            Reuse::AllowDuplicate | Reuse::Unspecified => true,
-        };
-        if !may_follow {
+        if current.is_open() || !allows_reuse(request.id_reuse_policy, current.record.status() == Status::Completed) {
             let (message, start_request_id) =
                 ("activity execution already started".into(), current.record.start_request_id);
             return Err(Error::AlreadyStarted {

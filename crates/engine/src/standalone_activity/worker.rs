@@ -8,10 +8,11 @@ use mainstay_api::temporal::workflowservice::v1::RecordActivityTaskHeartbeatResp
 use mainstay_base::sometimes;
 
 use crate::standalone_activity::operations::restore_options;
-use crate::standalone_activity::run::{ActivityRun, State, missing};
+use crate::standalone_activity::run::{ActivityRun, State};
 use crate::standalone_activity::stops;
 use crate::state::convert::{given, time};
 use crate::state::run_version;
+use crate::state::standalone_runs::ACTIVITIES;
 use crate::state::transaction::Transaction;
 use crate::tasks::activities::attempts::{self, Found};
 use crate::tasks::activities::claims::{self, Taker};
@@ -24,7 +25,7 @@ pub(crate) fn start_polled(tx: &mut Transaction<'_>, command: &log::StartActivit
     match attempts::found_by(&run.activity, command) {
         Found::Offered if run.is_open() => {}
         Found::Started => return describe_started(tx, &run),
-        Found::Offered | Found::Gone => return Err(missing(tx).into()),
+        Found::Offered | Found::Gone => return Err(ACTIVITIES.not_found(tx).into()),
     }
     let (ActivityRun { record, activity, .. }, poll) = (&mut run, given(&command.poll));
     claims::check(tx, activity, command.permit)?;
@@ -58,16 +59,16 @@ fn find(tx: &Transaction<'_>, target: Option<&ActivityTarget>) -> Answer<Activit
             let run = ActivityRun::load(tx, &token.run_id)?;
             let is_current =
                 attempts::is_current(&run.activity, token) && run.activity.started_event_id == token.started_event_id;
-            if is_current { Ok(run) } else { Err(missing(tx).into()) }
+            if is_current { Ok(run) } else { Err(ACTIVITIES.not_found(tx).into()) }
         }
         Some(Target::ById(by_id)) => ActivityRun::load(tx, &by_id.run_id),
-        None => Err(missing(tx).into()),
+        None => Err(ACTIVITIES.not_found(tx).into()),
     }
 }
 
 /// The same, if an attempt runs.
 fn running(tx: &Transaction<'_>, target: Option<&ActivityTarget>) -> Answer<ActivityRun> {
-    Ok(Some(find(tx, target)?).filter(|run| run.activity.started_ns != 0).ok_or_else(|| missing(tx))?)
+    Ok(Some(find(tx, target)?).filter(|run| run.activity.started_ns != 0).ok_or_else(|| ACTIVITIES.not_found(tx))?)
 }
 
 /// By id it needs no attempt.
@@ -141,7 +142,7 @@ pub(crate) fn fail(tx: &mut Transaction<'_>, command: &log::FailActivity) -> Ans
 pub(crate) fn abandon(tx: &mut Transaction<'_>, command: &log::AbandonAttempt) -> Answer<Reply> {
     let mut run = ActivityRun::load(tx, &command.run_id)?;
     if run.activity.worker_sequence != command.sequence {
-        return Err(missing(tx).into());
+        return Err(ACTIVITIES.not_found(tx).into());
     }
     time_out(tx, &mut run, Lapse::LostWorker)?;
     run.save(tx);

@@ -18,6 +18,7 @@ pub(crate) mod run_timers;
 pub mod run_version;
 pub(crate) mod search_attribute_value;
 pub mod search_attributes;
+pub(crate) mod standalone_runs;
 pub(crate) mod store;
 pub(crate) mod suggest;
 pub(crate) mod transaction;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mainstay_api::log::{Command, TaskToken};
 use mainstay_api::record::{EntityMessage, MessageOutcome, NamespaceRecord, TaskRow, TimerRow, VisibilityRecord};
-use mainstay_base::RunId;
+use mainstay_base::{EntityKind, RunId};
 
 /// The key of a workflow execution: all its runs live in one shard under it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -20,6 +20,12 @@ pub struct EntityKey {
 }
 
 impl EntityKey {
+    /// The entity of this kind that users know by this id.
+    #[must_use]
+    pub fn new(kind: EntityKind, namespace_id: &str, id: &str) -> Self {
+        Self { namespace_id: namespace_id.to_owned(), workflow_id: kind.entity_id(id) }
+    }
+
     /// The entity that a command is for.
     #[must_use]
     pub fn of(command: &Command) -> Self {

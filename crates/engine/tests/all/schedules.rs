@@ -14,8 +14,7 @@ use mainstay_api::temporal::schedule::v1::{
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflow::v1::NewWorkflowExecutionInfo;
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_base::RunId;
-use mainstay_engine::schedule::entity_id;
+use mainstay_base::{EntityKind, RunId};
 use mainstay_engine::{EntityKey, Table};
 use proptest::prelude::*;
 
@@ -107,7 +106,7 @@ struct World {
 impl World {
     fn schedule(&mut self, op: Op) {
         // A refusal (of a schedule that is gone, say) is as good an answer as any here.
-        let _ = self.machine.apply(&entity_id("s"), op);
+        let _ = self.machine.apply(&EntityKind::Schedule.entity_id("s"), op);
     }
 
     fn patch(&mut self, patch: SchedulePatch) {
@@ -116,7 +115,7 @@ impl World {
     }
 
     fn record(&self) -> Option<ScheduleRecord> {
-        self.machine.store.record(&Machine::entity(&entity_id("s")), Table::Schedule, None, &[])
+        self.machine.store.record(&Machine::entity(&EntityKind::Schedule.entity_id("s")), Table::Schedule, None, &[])
     }
 
     fn open_runs(&self) -> Vec<(EntityKey, RunId)> {

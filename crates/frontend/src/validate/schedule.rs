@@ -4,10 +4,10 @@ use mainstay_api::record::NamespaceRecord;
 use mainstay_api::temporal::enums::v1::WorkflowIdReusePolicy as Reuse;
 use mainstay_api::temporal::schedule::v1::{Schedule, SchedulePatch, schedule_action::Action};
 use mainstay_api::temporal::workflow::v1::NewWorkflowExecutionInfo;
+use mainstay_base::EntityKind;
 use mainstay_base::limits::SCHEDULE_RULES_MAX;
 use mainstay_calendar::Spec;
 use mainstay_engine::Error;
-use mainstay_engine::schedule::entity_id;
 
 use crate::status::{Answer, Refusal, invalid};
 use crate::validate::sizes::{self, Blobs};
@@ -22,7 +22,7 @@ pub(crate) fn id(schedule_id: &str) -> Answer<()> {
     if schedule_id.is_empty() {
         return Err(invalid("Can't load workflow execution. WorkflowId not set."));
     }
-    workflow_id_length(entity_id(schedule_id).len())
+    workflow_id_length(EntityKind::Schedule.entity_id(schedule_id).len())
 }
 
 /// Checks a schedule, as the feature level in force reads it, and completes its action.

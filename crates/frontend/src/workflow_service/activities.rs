@@ -13,8 +13,7 @@ use mainstay_api::temporal::common::v1::{Payloads, WorkerVersionStamp};
 use mainstay_api::temporal::enums::v1::TaskQueueType;
 use mainstay_api::temporal::failure::v1::{Failure, failure::FailureInfo};
 use mainstay_api::temporal::workflowservice::v1::*;
-use mainstay_base::features;
-use mainstay_engine::standalone_activity;
+use mainstay_base::{EntityKind, features};
 use mainstay_node::service::{Namespace, Service};
 use mainstay_runtime::Runtime;
 
@@ -79,7 +78,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         validate::run_id(run_id)?;
         let by_id = ActivityById { run_id: run_id.into(), activity_id: activity_id.into(), is_standalone };
         let target = Some(ActivityTarget { target: Some(Target::ById(by_id)) });
-        let workflow_id = if is_standalone { standalone_activity::entity_id(activity_id) } else { workflow_id.into() };
+        let workflow_id = if is_standalone { EntityKind::Activity.entity_id(activity_id) } else { workflow_id.into() };
         Ok(Meant { namespace, workflow_id, target })
     }
 

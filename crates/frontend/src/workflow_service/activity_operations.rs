@@ -13,7 +13,7 @@ use mainstay_api::temporal::workflowservice::v1::{
     UpdateActivityOptionsResponse, pause_activity_request, reset_activity_request, unpause_activity_request,
     update_activity_options_request,
 };
-use mainstay_engine::standalone_activity::entity_id;
+use mainstay_base::EntityKind;
 use mainstay_node::Service;
 use mainstay_runtime::Runtime;
 use prost_types::Duration;
@@ -53,7 +53,7 @@ impl Meant {
         if workflow_id.is_empty() {
             standalone_activity::ids(&activity_id, &run_id)?;
             standalone_activity::change(&request_id, &identity)?;
-            let execution = WorkflowExecution { workflow_id: entity_id(&activity_id), run_id };
+            let execution = WorkflowExecution { workflow_id: EntityKind::Activity.entity_id(&activity_id), run_id };
             return Ok(Self { execution, which: Which::Id(activity_id), identity, request_id: Some(request_id) });
         }
         if activity_id.is_empty() {

@@ -4,7 +4,8 @@ use mainstay_api::log::command::Op;
 use mainstay_api::temporal::enums::v1::ExecutionType;
 use mainstay_api::temporal::workflowservice::v1::start_batch_operation_request::Operation;
 use mainstay_api::temporal::workflowservice::v1::*;
-use mainstay_engine::batch::{entity_id, target_type};
+use mainstay_base::EntityKind;
+use mainstay_engine::batch::target_type;
 use mainstay_node::Service;
 use mainstay_runtime::Runtime;
 
@@ -44,7 +45,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let namespace = self.namespace(&request.namespace)?;
         validate::required("JobId", &request.job_id)?;
         validate::required("Reason", &request.reason)?;
-        let entity = entity_id(&request.job_id);
+        let entity = EntityKind::BatchJob.entity_id(&request.job_id);
         self.execute(&namespace, &entity, Op::StopBatch(request)).await?;
         Ok(StopBatchOperationResponse::default())
     }

@@ -19,6 +19,7 @@ mod queries;
 mod releases;
 mod runs;
 mod schedules;
+mod standalone;
 mod standalone_activities;
 mod start;
 mod system;

@@ -5,16 +5,16 @@ use std::time::Duration;
 use mainstay_api::log::{StartNexusOperation, command::Op, reply};
 use mainstay_api::peer::{NexusOperationRead, ReadNexusOperation};
 use mainstay_api::temporal::enums::v1::NexusOperationWaitStage as Stage;
+use mainstay_api::temporal::workflowservice::v1::count_nexus_operation_executions_response::AggregationGroup;
 use mainstay_api::temporal::workflowservice::v1::describe_nexus_operation_execution_response::Outcome as Described;
 use mainstay_api::temporal::workflowservice::v1::poll_nexus_operation_execution_response::Outcome as Polled;
 use mainstay_api::temporal::workflowservice::v1::*;
-use mainstay_base::features;
+use mainstay_base::{EntityKind, features};
 use mainstay_engine::{Error, outbound, standalone};
 use mainstay_nexus::endpoints;
 use mainstay_node::service::{Namespace, Service};
 use mainstay_runtime::Runtime;
 
-use super::visibility::page_size;
 use super::{Call, Frontend, unexpected};
 use crate::deadline::Budget;
 use crate::status::{Answer, Refusal, invalid};
@@ -49,14 +49,19 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 namespace.name, endpoint.name
             )));
         }
-        let entity_id = standalone::entity_id(&request.operation_id);
+        let entity_id = EntityKind::NexusOperation.entity_id(&request.operation_id);
         let op =
             Op::StartNexusOperation(StartNexusOperation { request: Some(request), endpoint_id: endpoint.id.clone() });
         match self.execute(&namespace, &entity_id, op).await.map(|reply| reply.reply) {
             Ok(Some(reply::Reply::StartNexusOperation(response))) => Ok(response),
             Ok(other) => unexpected(other),
             Err(Refusal::Error(Error::AlreadyStarted { message, start_request_id, run_id, .. })) => {
-                Err(Refusal::OperationAlreadyStarted { message, start_request_id, run_id })
+                Err(Refusal::StandaloneAlreadyStarted {
+                    kind: EntityKind::NexusOperation,
+                    message,
+                    start_request_id,
+                    run_id,
+                })
             }
             Err(refusal) => Err(refusal),
         }
@@ -70,12 +75,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         valid_for: Duration,
     ) -> Answer<NexusOperationRead> {
         let waits = read.awaits_close || read.awaits_start || read.after_transitions > 0;
-        if !waits {
-            return Ok(self.service.read_nexus_operation(read, Duration::ZERO).await?);
-        }
-        let timeout = budget.within(self.config.history_timeout.min(valid_for));
-        let read = self.closing.unless(self.service.read_nexus_operation(read, timeout)).await;
-        Ok(read.transpose()?.unwrap_or_default())
+        let wait = waits.then(|| budget.within(self.config.history_timeout.min(valid_for)));
+        self.standalone_read(wait, |timeout| self.service.read_nexus_operation(read, timeout)).await
     }
 
     /// The long poll token is the read that waits for the next change.
@@ -161,7 +162,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let namespace = self.namespace_of_operations(&r.namespace)?;
         nexus_operation::ids(&r.operation_id, &r.run_id)?;
         normalise_stop::<R>(&mut r.request_id, &r.identity, &r.reason)?;
-        self.execute(&namespace, &standalone::entity_id(&r.operation_id), Op::CancelNexusOperation(r)).await?;
+        self.execute(&namespace, &EntityKind::NexusOperation.entity_id(&r.operation_id), Op::CancelNexusOperation(r))
+            .await?;
         Ok(RequestCancelNexusOperationExecutionResponse::default())
     }
 
@@ -173,7 +175,12 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let namespace = self.namespace_of_operations(&r.namespace)?;
         nexus_operation::ids(&r.operation_id, &r.run_id)?;
         normalise_stop::<R>(&mut r.request_id, &r.identity, &r.reason)?;
-        self.execute(&namespace, &standalone::entity_id(&r.operation_id), Op::TerminateNexusOperation(r)).await?;
+        self.execute(
+            &namespace,
+            &EntityKind::NexusOperation.entity_id(&r.operation_id),
+            Op::TerminateNexusOperation(r),
+        )
+        .await?;
         Ok(TerminateNexusOperationExecutionResponse::default())
     }
 
@@ -184,7 +191,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let r = call.request;
         let namespace = self.namespace_of_operations(&r.namespace)?;
         nexus_operation::ids(&r.operation_id, &r.run_id)?;
-        self.execute(&namespace, &standalone::entity_id(&r.operation_id), Op::DeleteNexusOperation(r)).await?;
+        self.execute(&namespace, &EntityKind::NexusOperation.entity_id(&r.operation_id), Op::DeleteNexusOperation(r))
+            .await?;
         Ok(DeleteNexusOperationExecutionResponse::default())
     }
 
@@ -194,10 +202,13 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> Answer<ListNexusOperationExecutionsResponse> {
         let r = call.request;
         let namespace = self.namespace_of_operations(&r.namespace)?;
-        Ok(self
-            .service
-            .list_nexus_operations(namespace, r.query, page_size(r.page_size), r.next_page_token.into())
-            .await?)
+        let (rows, next_page_token) = self
+            .standalone_page(EntityKind::NexusOperation, namespace, r.query, r.page_size, r.next_page_token)
+            .await?;
+        Ok(ListNexusOperationExecutionsResponse {
+            operations: rows.into_iter().map(standalone::list_info).collect(),
+            next_page_token,
+        })
     }
 
     pub(super) async fn count_nexus_operation_executions(
@@ -205,7 +216,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         call: Call<CountNexusOperationExecutionsRequest>,
     ) -> Answer<CountNexusOperationExecutionsResponse> {
         let namespace = self.namespace_of_operations(&call.request.namespace)?;
-        Ok(self.service.count_nexus_operations(namespace, call.request.query).await?)
+        let counted = self.service.count(EntityKind::NexusOperation, namespace, call.request.query).await?;
+        let groups =
+            counted.groups.into_iter().map(|it| AggregationGroup { group_values: it.group_values, count: it.count });
+        Ok(CountNexusOperationExecutionsResponse { count: counted.count, groups: groups.collect() })
     }
 }
 

@@ -2,8 +2,7 @@
 
 use mainstay_api::log::{command::Op, reply};
 use mainstay_api::temporal::workflowservice::v1::*;
-use mainstay_base::Timestamp;
-use mainstay_engine::schedule::entity_id;
+use mainstay_base::{EntityKind, Timestamp};
 use mainstay_node::Service;
 use mainstay_runtime::Runtime;
 
@@ -24,7 +23,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         request.initial_patch.as_ref().map_or(Ok(()), schedule::backfills)?;
         sizes::memo(request.memo.as_ref())?;
         search_attributes::normalise(&mut request.search_attributes, &namespace)?;
-        let entity = entity_id(&request.schedule_id);
+        let entity = EntityKind::Schedule.entity_id(&request.schedule_id);
         match self.execute(&namespace, &entity, Op::CreateSchedule(request)).await?.reply {
             Some(reply::Reply::CreateSchedule(response)) => Ok(response),
             other => unexpected(other),
@@ -56,7 +55,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         if given {
             request.search_attributes.get_or_insert_default();
         }
-        let entity = entity_id(&request.schedule_id);
+        let entity = EntityKind::Schedule.entity_id(&request.schedule_id);
         self.execute(&namespace, &entity, Op::UpdateSchedule(request)).await?;
         Ok(UpdateScheduleResponse::default())
     }
@@ -68,7 +67,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         validate::length("RequestId", &request.request_id)?;
         validate::length("Identity", &request.identity)?;
         schedule::patch(request.patch.as_ref())?;
-        let entity = entity_id(&request.schedule_id);
+        let entity = EntityKind::Schedule.entity_id(&request.schedule_id);
         self.execute(&namespace, &entity, Op::PatchSchedule(request)).await?;
         Ok(PatchScheduleResponse::default())
     }
@@ -77,7 +76,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         schedule::id(&request.schedule_id)?;
-        let entity = entity_id(&request.schedule_id);
+        let entity = EntityKind::Schedule.entity_id(&request.schedule_id);
         self.execute(&namespace, &entity, Op::DeleteSchedule(request)).await?;
         Ok(DeleteScheduleResponse::default())
     }
@@ -106,6 +105,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
 
     pub(super) async fn count_schedules(&self, call: Call<CountSchedulesRequest>) -> Answer<CountSchedulesResponse> {
         let namespace = self.namespace(&call.request.namespace)?;
-        Ok(self.service.count_schedules(namespace, call.request.query).await?)
+        let count = self.service.count(EntityKind::Schedule, namespace, call.request.query).await?.count;
+        Ok(CountSchedulesResponse { count, ..CountSchedulesResponse::default() })
     }
 }

@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use mainstay_api::log::{StartStandaloneActivity, command::Op, reply};
 use mainstay_api::peer::{ActivityRead, ReadActivity};
+use mainstay_api::temporal::workflowservice::v1::count_activity_executions_response::AggregationGroup;
 use mainstay_api::temporal::workflowservice::v1::*;
+use mainstay_base::EntityKind;
 use mainstay_engine::Error;
-use mainstay_engine::standalone_activity::{Shown, description, entity_id};
+use mainstay_engine::standalone_activity::{Shown, description};
 use mainstay_node::service::{Namespace, Service};
 use mainstay_runtime::Runtime;
 
-use super::visibility::page_size;
 use super::{Call, Frontend, unexpected};
 use crate::deadline::Budget;
 use crate::status::{Answer, Refusal, invalid};
@@ -48,13 +49,13 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             &self.service,
         )?;
         validate::request_id::<R>(&mut request.request_id)?;
-        let entity_id = entity_id(&request.activity_id);
+        let entity_id = EntityKind::Activity.entity_id(&request.activity_id);
         let op = Op::StartStandaloneActivity(StartStandaloneActivity { request: Some(request), listed_attributes });
         match self.execute(&namespace, &entity_id, op).await.map(|reply| reply.reply) {
             Ok(Some(reply::Reply::StartStandaloneActivity(response))) => Ok(response),
             Ok(other) => unexpected(other),
             Err(Refusal::Error(Error::AlreadyStarted { message, start_request_id, run_id, .. })) => {
-                Err(Refusal::ActivityAlreadyStarted { message, start_request_id, run_id })
+                Err(Refusal::StandaloneAlreadyStarted { kind: EntityKind::Activity, message, start_request_id, run_id })
             }
             Err(refusal) => Err(refusal),
         }
@@ -62,12 +63,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
 
     /// Empty if the activity has not come far enough in time.
     async fn read_activity(&self, read: ReadActivity, budget: Budget, valid_for: Duration) -> Answer<ActivityRead> {
-        if !read.awaits_close && read.after_transitions == 0 {
-            return Ok(self.service.read_activity(read, Duration::ZERO).await?);
-        }
-        let timeout = budget.within(self.config.history_timeout.min(valid_for));
-        let read = self.closing.unless(self.service.read_activity(read, timeout)).await;
-        Ok(read.transpose()?.unwrap_or_default())
+        let waits = read.awaits_close || read.after_transitions > 0;
+        let wait = waits.then(|| budget.within(self.config.history_timeout.min(valid_for)));
+        self.standalone_read(wait, |timeout| self.service.read_activity(read, timeout)).await
     }
 
     /// The long poll token is the read that waits for the next change.
@@ -141,7 +139,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         standalone_activity::ids(&r.activity_id, &r.run_id)?;
         standalone_activity::change(&r.request_id, &r.identity)?;
         validate::request_id::<R>(&mut r.request_id)?;
-        self.execute(&namespace, &entity_id(&r.activity_id), Op::CancelStandaloneActivity(r)).await?;
+        self.execute(&namespace, &EntityKind::Activity.entity_id(&r.activity_id), Op::CancelStandaloneActivity(r))
+            .await?;
         Ok(RequestCancelActivityExecutionResponse::default())
     }
 
@@ -154,7 +153,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         standalone_activity::ids(&r.activity_id, &r.run_id)?;
         standalone_activity::change(&r.request_id, &r.identity)?;
         validate::request_id::<R>(&mut r.request_id)?;
-        self.execute(&namespace, &entity_id(&r.activity_id), Op::TerminateStandaloneActivity(r)).await?;
+        self.execute(&namespace, &EntityKind::Activity.entity_id(&r.activity_id), Op::TerminateStandaloneActivity(r))
+            .await?;
         Ok(TerminateActivityExecutionResponse::default())
     }
 
@@ -165,7 +165,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let r = call.request;
         let namespace = self.namespace_of_activities(&r.namespace)?;
         standalone_activity::ids(&r.activity_id, &r.run_id)?;
-        self.execute(&namespace, &entity_id(&r.activity_id), Op::DeleteStandaloneActivity(r)).await?;
+        self.execute(&namespace, &EntityKind::Activity.entity_id(&r.activity_id), Op::DeleteStandaloneActivity(r))
+            .await?;
         Ok(DeleteActivityExecutionResponse::default())
     }
 
@@ -175,7 +176,12 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> Answer<ListActivityExecutionsResponse> {
         let r = call.request;
         let namespace = self.namespace_of_activities(&r.namespace)?;
-        Ok(self.service.list_activities(namespace, r.query, page_size(r.page_size), r.next_page_token.into()).await?)
+        let (rows, next_page_token) =
+            self.standalone_page(EntityKind::Activity, namespace, r.query, r.page_size, r.next_page_token).await?;
+        Ok(ListActivityExecutionsResponse {
+            executions: rows.into_iter().map(mainstay_engine::standalone_activity::list_info).collect(),
+            next_page_token,
+        })
     }
 
     pub(super) async fn count_activity_executions(
@@ -183,7 +189,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         call: Call<CountActivityExecutionsRequest>,
     ) -> Answer<CountActivityExecutionsResponse> {
         let namespace = self.namespace_of_activities(&call.request.namespace)?;
-        Ok(self.service.count_activities(namespace, call.request.query).await?)
+        let counted = self.service.count(EntityKind::Activity, namespace, call.request.query).await?;
+        let groups =
+            counted.groups.into_iter().map(|it| AggregationGroup { group_values: it.group_values, count: it.count });
+        Ok(CountActivityExecutionsResponse { count: counted.count, groups: groups.collect() })
     }
 }
 

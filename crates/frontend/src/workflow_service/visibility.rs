@@ -7,7 +7,7 @@ use mainstay_api::temporal::workflowservice::v1::{
     list_closed_workflow_executions_request::Filters as ClosedFilters,
     list_open_workflow_executions_request::Filters as OpenFilters, *,
 };
-use mainstay_base::Timestamp;
+use mainstay_base::{EntityKind, Timestamp};
 use mainstay_calendar::rfc3339_nanos;
 use mainstay_node::service::{ListPage, Service};
 use mainstay_runtime::Runtime;
@@ -99,7 +99,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         call: Call<CountWorkflowExecutionsRequest>,
     ) -> Answer<CountWorkflowExecutionsResponse> {
         let namespace = self.namespace(&call.request.namespace)?;
-        Ok(self.service.count(namespace, call.request.query).await?)
+        Ok(self.service.count(EntityKind::Workflow, namespace, call.request.query).await?)
     }
 }
 

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use mainstay_api::peer::{ActivityRead, PermitUsage, ReadActivity};
-use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_engine::Error;
 use mainstay_node::service::{ActivityService, Namespace};
 
@@ -12,20 +11,6 @@ use super::Fake;
 impl ActivityService for Fake {
     async fn read_activity(&self, _: ReadActivity, _: Duration) -> Result<ActivityRead, Error> {
         Err(Error::not_found("activity not found"))
-    }
-
-    async fn list_activities(
-        &self,
-        _: Namespace,
-        _: String,
-        _: usize,
-        _: Vec<u8>,
-    ) -> Result<api::ListActivityExecutionsResponse, Error> {
-        Ok(Default::default())
-    }
-
-    async fn count_activities(&self, _: Namespace, _: String) -> Result<api::CountActivityExecutionsResponse, Error> {
-        Ok(Default::default())
     }
 
     async fn permit_usage(&self, _: Namespace, _: String) -> Result<PermitUsage, Error> {

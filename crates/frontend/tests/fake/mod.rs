@@ -8,18 +8,20 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use bytes::Bytes;
 use mainstay_access::ApiKey;
 use mainstay_api::admin::{GetClusterStatusResponse, NodeStatus, ReleaseClusterRequest, ReleaseClusterResponse};
 use mainstay_api::log::put_access::Row;
 use mainstay_api::log::{self, ActivityTaskStarted, Command, Reply, TaskToken, command::Op, reply, task_token::Kind};
 use mainstay_api::record::{
     ArchiveRecord, BackupRecord, DeploymentRecord, KeyRecord, KeySecret, MemberRecord, NamespaceRecord,
+    VisibilityRecord,
 };
 use mainstay_api::temporal::common::v1::{Principal, WorkflowExecution};
 use mainstay_api::temporal::enums::v1::{NamespaceState, ResourceExhaustedCause, TaskQueueType};
 use mainstay_api::temporal::worker::v1::{WorkerHeartbeat, WorkerInfo};
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_base::{Timestamp, features};
+use mainstay_base::{EntityKind, Timestamp, features};
 use mainstay_deployments::Version;
 use mainstay_engine::Error;
 use mainstay_node::service::{
@@ -450,7 +452,23 @@ impl Service for Fake {
         Ok(ListPage::default())
     }
 
-    async fn count(&self, _: Namespace, _: String) -> Result<api::CountWorkflowExecutionsResponse, Error> {
+    async fn list_rows(
+        &self,
+        _: EntityKind,
+        _: Namespace,
+        _: String,
+        _: usize,
+        _: Vec<u8>,
+    ) -> Result<(Vec<VisibilityRecord>, Bytes), Error> {
+        Ok(Default::default())
+    }
+
+    async fn count(
+        &self,
+        _: EntityKind,
+        _: Namespace,
+        _: String,
+    ) -> Result<api::CountWorkflowExecutionsResponse, Error> {
         Ok(Default::default())
     }
 
@@ -496,10 +514,6 @@ impl Service for Fake {
         _: usize,
         _: Vec<u8>,
     ) -> Result<api::ListSchedulesResponse, Error> {
-        Err(Error::Unimplemented("not faked".into()))
-    }
-
-    async fn count_schedules(&self, _: Namespace, _: String) -> Result<api::CountSchedulesResponse, Error> {
         Err(Error::Unimplemented("not faked".into()))
     }
 

@@ -70,22 +70,4 @@ impl NexusService for Fake {
     async fn read_nexus_operation(&self, _: ReadNexusOperation, _: Duration) -> Result<NexusOperationRead, Error> {
         not_faked()
     }
-
-    async fn list_nexus_operations(
-        &self,
-        _: Namespace,
-        _: String,
-        _: usize,
-        _: Vec<u8>,
-    ) -> Result<api::ListNexusOperationExecutionsResponse, Error> {
-        not_faked()
-    }
-
-    async fn count_nexus_operations(
-        &self,
-        _: Namespace,
-        _: String,
-    ) -> Result<api::CountNexusOperationExecutionsResponse, Error> {
-        not_faked()
-    }
 }

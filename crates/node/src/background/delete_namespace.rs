@@ -15,8 +15,8 @@ use mainstay_api::temporal::enums::v1::NamespaceState;
 use mainstay_api::temporal::workflowservice::v1::{
     DeleteActivityExecutionRequest, DeleteNexusOperationExecutionRequest,
 };
-use mainstay_base::{Knob, features, sometimes};
-use mainstay_engine::{EntityKey, Error, batch};
+use mainstay_base::{EntityKind, Knob, features, sometimes};
+use mainstay_engine::{EntityKey, Error};
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::METADATA_GROUP;
 use mainstay_shard::{ListPosition, ListSpace};
@@ -203,7 +203,7 @@ fn removals(namespace_id: &str, space: ListSpace, rows: Vec<VisibilityRecord>) -
             rows.into_iter().map(delete).collect()
         }
         ListSpace::Batches => {
-            rows.into_iter().map(|row| erase(id.clone(), batch::entity_id(&row.workflow_id))).collect()
+            rows.into_iter().map(|row| erase(id.clone(), EntityKind::BatchJob.entity_id(&row.workflow_id))).collect()
         }
     }
 }

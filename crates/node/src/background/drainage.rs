@@ -6,7 +6,7 @@ use std::time::Duration;
 use mainstay_api::log::change_deployment::Change;
 use mainstay_api::log::{ChangeDeployment, Command, LookForPinned, command::Op};
 use mainstay_api::record::{DeploymentDrainage, DeploymentRecord, DeploymentVersionRecord};
-use mainstay_base::Timestamp;
+use mainstay_base::{EntityKind, Timestamp};
 use mainstay_deployments::{Settings, Version};
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
@@ -69,7 +69,7 @@ async fn look<R: Runtime>(
          (ExecutionStatus = 'Running' OR ExecutionStatus = 'Paused')",
         quoted(&name)
     );
-    let pinned = lists::count_rows(node, namespace, filter).await?.count;
+    let pinned = lists::count_rows(node, EntityKind::Workflow, namespace, filter).await?.count;
     let look = LookForPinned { draining_since_ns: drainage.changed_ns, found_none: pinned == 0 };
     let change = ChangeDeployment {
         name: deployment.name.clone(),

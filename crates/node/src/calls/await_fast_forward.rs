@@ -11,6 +11,7 @@ use crate::node::Node;
 use crate::routing::leader_calls::{Attempt, LeaderCall};
 use crate::state::slots::Place;
 use crate::unreadable;
+use crate::workflows::run_waits::wait_for_run;
 
 impl LeaderCall for AwaitFastForward {
     const NAME: &'static str = "PollWorkflowExecutionTimeSkipping";
@@ -34,16 +35,18 @@ impl LeaderCall for AwaitFastForward {
                 .read(|store| mainstay_engine::fast_forward(store, &entity, run_id, &self.fast_forward_id))
                 .map_err(unreadable)?
         };
-        let (mut run, _) = read(&execution.run_id)?;
-        loop {
-            let wait = node.state().watchers.register(entity.clone(), run);
-            let changed = wait.changed();
-            let (latest, progress) = read(&run.to_string())?;
-            let goes_on = progress.fast_forward_polling_result() == Polled::PollTimeout;
-            if !goes_on || (latest == run && node.within(deadline, changed).await.is_none()) {
-                return Ok(progress);
-            }
+        let (mut run, mut progress) = read(&execution.run_id)?;
+        let goes_on = |progress: &Self::Answer| progress.fast_forward_polling_result() == Polled::PollTimeout;
+        // Once for each run of the chain.
+        while goes_on(&progress) {
+            let latest = wait_for_run(node, node.state().watchers.register(entity.clone(), run), deadline, || {
+                let latest;
+                (latest, progress) = read(&run.to_string())?;
+                Ok((latest != run || !goes_on(&progress)).then_some(latest))
+            });
+            let Some(latest) = latest.await? else { break };
             run = latest;
         }
+        Ok(progress)
     }
 }

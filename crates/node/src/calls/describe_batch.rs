@@ -3,7 +3,8 @@
 use mainstay_api::peer;
 use mainstay_api::peer::call::Call;
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_engine::{Error, batch};
+use mainstay_base::EntityKind;
+use mainstay_engine::Error;
 use mainstay_runtime::Runtime;
 
 use crate::background::batches;
@@ -22,7 +23,7 @@ impl LeaderCall for DescribeBatch {
     type Answer = api::DescribeBatchOperationResponse;
 
     fn place(&self) -> Place {
-        Place::of_workflow(&self.0.namespace_id, &batch::entity_id(&self.0.id))
+        Place::of_workflow(&self.0.namespace_id, &EntityKind::BatchJob.entity_id(&self.0.id))
     }
 
     fn message(&self) -> Call {

@@ -3,7 +3,8 @@
 use mainstay_api::peer;
 use mainstay_api::peer::call::Call;
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_engine::{Error, schedule};
+use mainstay_base::EntityKind;
+use mainstay_engine::Error;
 use mainstay_runtime::Runtime;
 
 use crate::lists::schedules;
@@ -22,7 +23,7 @@ impl LeaderCall for DescribeSchedule {
     type Answer = api::DescribeScheduleResponse;
 
     fn place(&self) -> Place {
-        Place::of_workflow(&self.0.namespace_id, &schedule::entity_id(&self.0.id))
+        Place::of_workflow(&self.0.namespace_id, &EntityKind::Schedule.entity_id(&self.0.id))
     }
 
     fn message(&self) -> Call {

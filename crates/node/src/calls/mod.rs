@@ -14,7 +14,7 @@ pub(crate) mod history;
 pub(crate) mod node_calls;
 pub(crate) mod poll_update;
 pub(crate) mod query;
-mod read_activity;
+mod read_standalone;
 pub(crate) mod schedule_times;
 pub(crate) mod update;
 pub(crate) mod update_with_start;

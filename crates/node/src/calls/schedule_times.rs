@@ -2,8 +2,8 @@
 
 use mainstay_api::peer;
 use mainstay_api::peer::call::Call;
-use mainstay_base::Timestamp;
-use mainstay_engine::{Error, schedule};
+use mainstay_base::{EntityKind, Timestamp};
+use mainstay_engine::Error;
 use mainstay_runtime::Runtime;
 
 use crate::lists::schedules;
@@ -19,7 +19,7 @@ impl LeaderCall for peer::ScheduleTimes {
 
     fn place(&self) -> Place {
         let named = self.schedule.clone().unwrap_or_default();
-        Place::of_workflow(&named.namespace_id, &schedule::entity_id(&named.id))
+        Place::of_workflow(&named.namespace_id, &EntityKind::Schedule.entity_id(&named.id))
     }
 
     fn message(&self) -> Call {

@@ -1,24 +1,23 @@
-//! Lists and counts of workflow executions, schedules, batch jobs and standalone Nexus operations, over all shards.
+//! Lists and counts of workflow executions, schedules, batch jobs standalone activities and Nexus operations, over all shards.
 //!
 //! `gather` asks every shard, here or at its leader. `page`, `ordered` and `count` read the shards that have a replica here, through
 //! `merged_rows`.
 
-pub(crate) mod activities;
 pub(crate) mod count;
 pub(crate) mod gather;
 pub(crate) mod merged_rows;
-pub(crate) mod operations;
 pub(crate) mod ordered;
 pub(crate) mod page;
 pub(crate) mod request;
 pub(crate) mod schedules;
 pub(crate) mod shown;
 
+use mainstay_api::peer::RowsRead;
 use mainstay_api::record::VisibilityRecord;
 use mainstay_api::temporal::common::v1::{WorkflowExecution, WorkflowType};
 use mainstay_api::temporal::workflow::v1::WorkflowExecutionInfo;
 use mainstay_api::temporal::workflowservice::v1::CountWorkflowExecutionsResponse;
-use mainstay_base::Timestamp;
+use mainstay_base::{EntityKind, Timestamp};
 use mainstay_engine::Error;
 use mainstay_runtime::Runtime;
 use mainstay_shard::SORTED_MAX;
@@ -26,23 +25,22 @@ use mainstay_visibility::plan::Access;
 use mainstay_visibility::{Query, shown};
 
 use crate::lists::count::COUNTED_MAX;
-use crate::lists::request::{Ask, LOOKED_AT_MAX, Listed, spaces_of};
+use crate::lists::request::{Ask, LOOKED_AT_MAX, spaces_of};
 use crate::node::Node;
 use crate::routing::admission;
-use crate::service::{ListPage, Namespace};
+use crate::service::Namespace;
 
-pub(crate) async fn list_page<R: Runtime>(
+/// One page of the entities of a kind that match a filter.
+pub(crate) async fn list<R: Runtime>(
     node: &Node<R>,
+    kind: EntityKind,
     namespace: Namespace,
     filter: String,
     page_size: usize,
     page_token: Vec<u8>,
-) -> Result<ListPage, Error> {
-    let ask = Ask::new(&namespace, Listed::Workflows, filter).page(page_size, page_token);
+) -> Result<RowsRead, Error> {
     let _permit = admission::acquire_for_list(node, &namespace.id).await?;
-    let read = gather::gather_rows(node, ask).await?;
-    let next_page_token = read.token.to_vec();
-    Ok(ListPage { executions: request::rows(read).map(info).collect(), next_page_token })
+    gather::gather_rows(node, Ask::new(&namespace, kind.into(), filter).page(page_size, page_token)).await
 }
 
 pub(crate) fn info(row: VisibilityRecord) -> WorkflowExecutionInfo {
@@ -78,11 +76,12 @@ pub(crate) fn info(row: VisibilityRecord) -> WorkflowExecutionInfo {
 
 pub(crate) async fn count_rows<R: Runtime>(
     node: &Node<R>,
+    kind: EntityKind,
     namespace: Namespace,
     filter: String,
 ) -> Result<CountWorkflowExecutionsResponse, Error> {
     let _permit = admission::acquire_for_list(node, &namespace.id).await?;
-    gather::gather_counts(node, Ask::new(&namespace, Listed::Workflows, filter)).await
+    gather::gather_counts(node, Ask::new(&namespace, kind.into(), filter)).await
 }
 
 /// Explains how the rows of a filter are listed and how they are counted, in one line each.
@@ -115,13 +114,15 @@ pub(crate) async fn explain_filter<R: Runtime>(
 
 #[cfg(test)]
 mod tests {
-    use prost::Message;
-
     use super::*;
 
     #[test]
-    fn a_row_survives_the_way_out() {
-        let row = VisibilityRecord { workflow_id: "w".into(), run_id: "r".into(), ..VisibilityRecord::default() };
-        assert!(!info(row).encode_to_vec().is_empty());
+    fn info_has_the_ids_and_a_duration_only_after_the_close() {
+        let open =
+            VisibilityRecord { workflow_id: "w".into(), run_id: "r".into(), execution_ns: 7, ..Default::default() };
+        let (closed, open) = (info(VisibilityRecord { close_ns: 2_000_000_010, ..open.clone() }), info(open));
+        assert_eq!(open.execution, Some(WorkflowExecution { workflow_id: "w".into(), run_id: "r".into() }));
+        assert_eq!((open.close_time, open.execution_duration, open.parent_execution), (None, None, None));
+        assert_eq!(closed.execution_duration, Some(prost_types::Duration { seconds: 2, nanos: 3 }));
     }
 }

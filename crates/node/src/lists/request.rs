@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use mainstay_api::peer::{ReadRows, RowsRead, read_rows};
 use mainstay_api::record::{SplitsRecord, VisibilityRecord};
-use mainstay_base::Knob;
+use mainstay_base::{EntityKind, Knob};
 use mainstay_engine::Error;
 use mainstay_shard::{ListPosition, ListSpace, Placement};
 use mainstay_visibility::Query;
@@ -22,6 +22,18 @@ pub(crate) enum Listed {
     Batches,
     NexusOperations,
     Activities,
+}
+
+impl From<EntityKind> for Listed {
+    fn from(kind: EntityKind) -> Self {
+        match kind {
+            EntityKind::Workflow => Self::Workflows,
+            EntityKind::Schedule => Self::Schedules,
+            EntityKind::BatchJob => Self::Batches,
+            EntityKind::NexusOperation => Self::NexusOperations,
+            EntityKind::Activity => Self::Activities,
+        }
+    }
 }
 
 impl Listed {

@@ -1,21 +1,17 @@
-//! Describes, lists and counts schedules. Changes of schedules are ordinary commands.
+//! Describes and lists schedules. Changes of schedules are ordinary commands.
 
 use std::time::Duration;
 
 use mainstay_api::temporal::schedule::v1::ScheduleListEntry;
-use mainstay_api::temporal::workflowservice::v1::{
-    CountSchedulesResponse, DescribeScheduleResponse, ListSchedulesResponse,
-};
-use mainstay_base::Timestamp;
+use mainstay_api::temporal::workflowservice::v1::{DescribeScheduleResponse, ListSchedulesResponse};
+use mainstay_base::{EntityKind, Timestamp};
 use mainstay_engine::{Error, schedule};
 use mainstay_runtime::{Instant, Runtime};
 use prost::Message;
 use prost_types::Timestamp as ProtoTimestamp;
 
-use crate::lists::request::{Ask, Listed};
-use crate::lists::{gather, shown};
+use crate::lists::shown;
 use crate::node::Node;
-use crate::routing::admission;
 use crate::service::Namespace;
 use crate::unreadable;
 
@@ -57,20 +53,8 @@ pub(crate) async fn schedule_page<R: Runtime>(
     page_size: usize,
     page_token: Vec<u8>,
 ) -> Result<ListSchedulesResponse, Error> {
-    let ask = Ask::new(&namespace, Listed::Schedules, filter).page(page_size, page_token);
-    let _permit = admission::acquire_for_list(node, &namespace.id).await?;
-    let read = gather::gather_rows(node, ask).await?;
+    let read = super::list(node, EntityKind::Schedule, namespace, filter, page_size, page_token).await?;
     let entries = read.rows.into_iter().map(|row| ScheduleListEntry::decode(row.shown));
     let schedules = entries.collect::<Result<_, _>>().map_err(unreadable)?;
     Ok(ListSchedulesResponse { schedules, next_page_token: read.token })
-}
-
-pub(crate) async fn schedule_count<R: Runtime>(
-    node: &Node<R>,
-    namespace: Namespace,
-    filter: String,
-) -> Result<CountSchedulesResponse, Error> {
-    let _permit = admission::acquire_for_list(node, &namespace.id).await?;
-    let counted = gather::gather_counts(node, Ask::new(&namespace, Listed::Schedules, filter)).await?;
-    Ok(CountSchedulesResponse { count: counted.count, ..CountSchedulesResponse::default() })
 }

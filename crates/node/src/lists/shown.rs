@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use mainstay_api::record::VisibilityRecord;
-use mainstay_engine::batch::{self, Job, entity_id};
+use mainstay_base::EntityKind;
+use mainstay_engine::batch::{self, Job};
 use mainstay_engine::{EntityKey, Error, Fault, Store, schedule};
 use mainstay_runtime::Runtime;
 use prost::Message;
@@ -17,7 +18,7 @@ pub(crate) fn read_schedule<R: Runtime, T>(
     schedule_id: &str,
     read: impl FnOnce(&dyn Store, &EntityKey) -> Result<Result<T, Error>, Fault>,
 ) -> Result<T, Error> {
-    let entity = EntityKey { namespace_id: namespace.id.clone(), workflow_id: schedule::entity_id(schedule_id) };
+    let entity = EntityKey::new(EntityKind::Schedule, &namespace.id, schedule_id);
     let shard = node.shard(node.route(&entity))?;
     shard.read(|store| read(store, &entity)).map_err(unreadable)?
 }
@@ -28,7 +29,7 @@ pub(crate) fn shown_schedule<R: Runtime>(
     namespace: &Namespace,
     row: &VisibilityRecord,
 ) -> Result<Option<Bytes>, Error> {
-    let (id, now) = (schedule::id_of(&row.workflow_id), node.now());
+    let (id, now) = (EntityKind::Schedule.id_of(&row.workflow_id), node.now());
     match read_schedule(node, namespace, id, |store, entity| schedule::list_entry(store, entity, now)) {
         Ok(entry) => Ok(Some(entry.encode_to_vec().into())),
         Err(Error::NotFound(_)) => Ok(None),
@@ -37,7 +38,7 @@ pub(crate) fn shown_schedule<R: Runtime>(
 }
 
 pub(crate) fn job_entity(namespace: &Namespace, job_id: &str) -> EntityKey {
-    EntityKey { namespace_id: namespace.id.clone(), workflow_id: entity_id(job_id) }
+    EntityKey::new(EntityKind::BatchJob, &namespace.id, job_id)
 }
 
 pub(crate) fn read_job<R: Runtime>(node: &Node<R>, entity: &EntityKey) -> Result<Job, Error> {

@@ -6,7 +6,6 @@ pub(crate) mod completions;
 pub(crate) mod endpoints;
 mod operations;
 pub(crate) mod outbound;
-pub(crate) mod standalone;
 mod system_endpoint;
 pub(crate) mod tasks;
 

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use mainstay_api::peer::{ActivityRead, PermitUsage, ReadActivity};
-use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_engine::Error;
 
 use super::Namespace;
@@ -25,22 +24,6 @@ pub trait ActivityService {
         read: ReadActivity,
         timeout: Duration,
     ) -> impl Future<Output = Result<ActivityRead, Error>> + Send;
-
-    /// Lists standalone activities that match a filter, newest first.
-    fn list_activities(
-        &self,
-        namespace: Namespace,
-        filter: String,
-        page_size: usize,
-        page_token: Vec<u8>,
-    ) -> impl Future<Output = Result<api::ListActivityExecutionsResponse, Error>> + Send;
-
-    /// Counts them, by group if the filter asks for that.
-    fn count_activities(
-        &self,
-        namespace: Namespace,
-        filter: String,
-    ) -> impl Future<Output = Result<api::CountActivityExecutionsResponse, Error>> + Send;
 
     /// The permits of a task queue, as its owner knows them.
     fn permit_usage(

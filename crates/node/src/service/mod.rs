@@ -11,18 +11,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use activities::{ActivityService, Sdk};
+use bytes::Bytes;
 use futures_util::Stream;
 use mainstay_api::admin::{BackupPart, ReleaseClusterRequest, ReleaseClusterResponse};
 use mainstay_api::log::{
     ActivityTaskStarted, ChangeDeployment, Command, DeploymentChanged, InvalidInput, PutAccess, Reply, TaskToken,
 };
-use mainstay_api::record::{AccessRecord, ArchiveRecord, BackupRecord, DeploymentRecord, KeyRecord, NamespaceRecord};
+use mainstay_api::record::{
+    AccessRecord, ArchiveRecord, BackupRecord, DeploymentRecord, KeyRecord, NamespaceRecord, VisibilityRecord,
+};
 use mainstay_api::temporal::common::v1::{Principal, WorkflowExecution};
 use mainstay_api::temporal::enums::v1::TaskQueueType;
 use mainstay_api::temporal::worker::v1::{WorkerHeartbeat, WorkerInfo};
 use mainstay_api::temporal::workflow::v1::WorkflowExecutionInfo;
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_base::{RunId, Timestamp};
+use mainstay_base::{EntityKind, RunId, Timestamp};
 use mainstay_deployments::Version;
 use mainstay_engine::Error;
 pub use nexus::{NexusService, NexusTask};
@@ -382,9 +385,20 @@ pub trait Service: ActivityService + NexusService + Clone + Send + Sync + 'stati
         page_token: Vec<u8>,
     ) -> impl Future<Output = Result<ListPage, Error>> + Send;
 
-    /// Counts workflows that match a filter, by group if the filter asks for that.
+    /// One page of the rows of a kind of entity that match a filter, and the token of the next page.
+    fn list_rows(
+        &self,
+        kind: EntityKind,
+        namespace: Namespace,
+        filter: String,
+        page_size: usize,
+        page_token: Vec<u8>,
+    ) -> impl Future<Output = Result<(Vec<VisibilityRecord>, Bytes), Error>> + Send;
+
+    /// Counts the entities of a kind that match a filter, by group if the filter asks for that.
     fn count(
         &self,
+        kind: EntityKind,
         namespace: Namespace,
         filter: String,
     ) -> impl Future<Output = Result<api::CountWorkflowExecutionsResponse, Error>> + Send;
@@ -442,13 +456,6 @@ pub trait Service: ActivityService + NexusService + Clone + Send + Sync + 'stati
         page_size: usize,
         page_token: Vec<u8>,
     ) -> impl Future<Output = Result<api::ListSchedulesResponse, Error>> + Send;
-
-    /// Counts schedules that match a filter.
-    fn count_schedules(
-        &self,
-        namespace: Namespace,
-        filter: String,
-    ) -> impl Future<Output = Result<api::CountSchedulesResponse, Error>> + Send;
 
     /// Pollers and statistics of a task queue.
     fn describe_task_queue(

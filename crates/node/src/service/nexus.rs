@@ -80,20 +80,4 @@ pub trait NexusService {
         read: ReadNexusOperation,
         timeout: Duration,
     ) -> impl Future<Output = Result<NexusOperationRead, Error>> + Send;
-
-    /// Lists standalone operations that match a filter, newest first.
-    fn list_nexus_operations(
-        &self,
-        namespace: Namespace,
-        filter: String,
-        page_size: usize,
-        page_token: Vec<u8>,
-    ) -> impl Future<Output = Result<api::ListNexusOperationExecutionsResponse, Error>> + Send;
-
-    /// Counts them, by group if the filter asks for that.
-    fn count_nexus_operations(
-        &self,
-        namespace: Namespace,
-        filter: String,
-    ) -> impl Future<Output = Result<api::CountNexusOperationExecutionsResponse, Error>> + Send;
 }

@@ -4,11 +4,9 @@ use std::time::Duration;
 
 use mainstay_api::peer::{ActivityRead, PermitUsage, ReadActivity};
 use mainstay_api::temporal::enums::v1::TaskQueueType;
-use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_engine::Error;
 use mainstay_runtime::Runtime;
 
-use crate::lists::activities;
 use crate::node::Node;
 use crate::routing::{leader_calls, namespaces, queue_calls};
 use crate::service::{ActivityService, Namespace};
@@ -17,24 +15,6 @@ use crate::workers::task_queues::key_of;
 impl<R: Runtime> ActivityService for Node<R> {
     async fn read_activity(&self, read: ReadActivity, timeout: Duration) -> Result<ActivityRead, Error> {
         leader_calls::at_leader(self, read, timeout).await
-    }
-
-    async fn list_activities(
-        &self,
-        namespace: Namespace,
-        filter: String,
-        page_size: usize,
-        page_token: Vec<u8>,
-    ) -> Result<api::ListActivityExecutionsResponse, Error> {
-        activities::activity_page(self, namespace, filter, page_size, page_token).await
-    }
-
-    async fn count_activities(
-        &self,
-        namespace: Namespace,
-        filter: String,
-    ) -> Result<api::CountActivityExecutionsResponse, Error> {
-        activities::activity_count(self, namespace, filter).await
     }
 
     async fn permit_usage(&self, namespace: Namespace, task_queue: String) -> Result<PermitUsage, Error> {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
 use mainstay_api::admin::{
     ChangeMemberRequest, ChangeMemberResponse, GetClusterStatusResponse, MoveShardRequest, MoveShardResponse,
     ReleaseClusterRequest, ReleaseClusterResponse, SplitShardRequest, SplitShardResponse, UpgradeAction,
@@ -17,12 +18,12 @@ use mainstay_api::log::{
     WorkflowTaskStarted,
 };
 use mainstay_api::peer;
-use mainstay_api::record::{ArchiveRecord, BackupRecord, DeploymentRecord, NamespaceRecord};
+use mainstay_api::record::{ArchiveRecord, BackupRecord, DeploymentRecord, NamespaceRecord, VisibilityRecord};
 use mainstay_api::temporal::common::v1::{Principal, WorkflowExecution};
 use mainstay_api::temporal::enums::v1::TaskQueueType;
 use mainstay_api::temporal::worker::v1::{WorkerHeartbeat, WorkerInfo};
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_base::{Timestamp, features};
+use mainstay_base::{EntityKind, Timestamp, features};
 use mainstay_deployments::Version;
 use mainstay_engine::Error;
 use mainstay_matching::{QueueKey, QueueKind};
@@ -295,11 +296,30 @@ impl<R: Runtime> Service for Node<R> {
         page_size: usize,
         page_token: Vec<u8>,
     ) -> Result<ListPage, Error> {
-        lists::list_page(self, namespace, filter, page_size, page_token).await
+        let (rows, token) = self.list_rows(EntityKind::Workflow, namespace, filter, page_size, page_token).await?;
+        Ok(ListPage { executions: rows.into_iter().map(lists::info).collect(), next_page_token: token.into() })
     }
 
-    async fn count(&self, namespace: Namespace, filter: String) -> Result<api::CountWorkflowExecutionsResponse, Error> {
-        lists::count_rows(self, namespace, filter).await
+    async fn list_rows(
+        &self,
+        kind: EntityKind,
+        namespace: Namespace,
+        filter: String,
+        page_size: usize,
+        page_token: Vec<u8>,
+    ) -> Result<(Vec<VisibilityRecord>, Bytes), Error> {
+        let read = lists::list(self, kind, namespace, filter, page_size, page_token).await?;
+        let token = read.token.clone();
+        Ok((lists::request::rows(read).collect(), token))
+    }
+
+    async fn count(
+        &self,
+        kind: EntityKind,
+        namespace: Namespace,
+        filter: String,
+    ) -> Result<api::CountWorkflowExecutionsResponse, Error> {
+        lists::count_rows(self, kind, namespace, filter).await
     }
 
     async fn explain(&self, namespace: Namespace, filter: String) -> Result<(String, String), Error> {
@@ -357,14 +377,6 @@ impl<R: Runtime> Service for Node<R> {
         page_token: Vec<u8>,
     ) -> Result<api::ListSchedulesResponse, Error> {
         schedules::schedule_page(self, namespace, filter, page_size, page_token).await
-    }
-
-    async fn count_schedules(
-        &self,
-        namespace: Namespace,
-        filter: String,
-    ) -> Result<api::CountSchedulesResponse, Error> {
-        schedules::schedule_count(self, namespace, filter).await
     }
 
     async fn describe_task_queue(

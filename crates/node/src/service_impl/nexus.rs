@@ -16,7 +16,6 @@ use mainstay_nexus::endpoints::Endpoints;
 use mainstay_nexus::server::Refusal;
 use mainstay_runtime::Runtime;
 
-use crate::lists::operations;
 use crate::nexus::{completions, endpoints, tasks};
 use crate::node::Node;
 use crate::routing::leader_calls;
@@ -77,23 +76,5 @@ impl<R: Runtime> NexusService for Node<R> {
         timeout: Duration,
     ) -> Result<NexusOperationRead, Error> {
         leader_calls::at_leader(self, read, timeout).await
-    }
-
-    async fn list_nexus_operations(
-        &self,
-        namespace: Namespace,
-        filter: String,
-        page_size: usize,
-        page_token: Vec<u8>,
-    ) -> Result<api::ListNexusOperationExecutionsResponse, Error> {
-        operations::operation_page(self, namespace, filter, page_size, page_token).await
-    }
-
-    async fn count_nexus_operations(
-        &self,
-        namespace: Namespace,
-        filter: String,
-    ) -> Result<api::CountNexusOperationExecutionsResponse, Error> {
-        operations::operation_count(self, namespace, filter).await
     }
 }

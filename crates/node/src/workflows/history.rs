@@ -26,6 +26,7 @@ use crate::node::Node;
 use crate::service::{HistoryPage, HistoryPosition, HistoryQuery, Namespace};
 use crate::state::nexus::call_queues::Destination;
 use crate::unreadable;
+use crate::workflows::run_waits::wait_for_run;
 
 /// A page ends before the batch that would make it larger than this, unless that is its first.
 const PAGE_BYTES: Knob<usize> = Knob::new("history: bytes of a page", 2 << 20, &[512, 4_096]);
@@ -305,27 +306,22 @@ async fn awaited_page<R: Runtime>(
     let at = query.position.clone().unwrap_or_default();
     let (first, inside_batch) = (at.event_id.max(1), at.inside_batch);
     let wait = node.state().watchers.register(entity.clone(), run);
-    loop {
-        let changed = wait.changed();
+    let page = wait_for_run(node, wait, deadline, || {
         let record = read_record(node, group, entity, run)?;
         let (end, forks) = (record.next_event_id, forks(node, group, entity, run, &record)?);
         let batches = page_size(query.page_size);
         let range = Range { first, end, inside_batch, batches, forks, ..Range::default() };
         let read = read_events(node, group, entity, run, &range)?;
         let open = is_open(&record);
-        if !read.events.is_empty() || !open {
-            let more = open || read.next < record.next_event_id;
-            let next = more.then(|| HistoryPosition { wait: true, ..read.position(run, 0) });
-            return Ok(HistoryPage { history: RawHistory { events: read.events }, next });
-        }
-        if node.within(deadline, changed).await.is_none() {
-            sometimes!("history: long poll ended without events");
-            return Ok(HistoryPage {
-                history: RawHistory::default(),
-                next: Some(HistoryPosition::long_poll(run, first)),
-            });
-        }
-    }
+        let next =
+            (open || read.next < record.next_event_id).then(|| HistoryPosition { wait: true, ..read.position(run, 0) });
+        Ok((!read.events.is_empty() || !open)
+            .then_some(HistoryPage { history: RawHistory { events: read.events }, next }))
+    });
+    Ok(page.await?.unwrap_or_else(|| {
+        sometimes!("history: long poll ended without events");
+        HistoryPage { history: RawHistory::default(), next: Some(HistoryPosition::long_poll(run, first)) }
+    }))
 }
 
 async fn close_event<R: Runtime>(
@@ -337,23 +333,25 @@ async fn close_event<R: Runtime>(
     deadline: R::Instant,
 ) -> Result<HistoryPage, Error> {
     let wait = node.state().close_watchers.register(entity.clone(), run);
-    loop {
-        let changed = wait.changed();
+    let waits = query.wait_new_event || query.position.as_ref().is_some_and(|at| at.wait);
+    let mut next = None;
+    let events = wait_for_run(node, wait, deadline, || {
         let record = read_record(node, group, entity, run)?;
-        let waits = query.wait_new_event || query.position.as_ref().is_some_and(|at| at.wait);
         // A paused run counts as closed for callers that do not wait: they get its last event, as with Temporal.
         // Callers that wait, wait for the real end.
         if !is_open(&record) || !waits && record.status() == Status::Paused {
             let range = Range { first: 1, end: record.next_event_id, batches: 1, reverse: true, ..Range::default() };
             let mut read = read_events(node, group, entity, run, &range)?;
             read.events.truncate(1);
-            return Ok(HistoryPage { history: RawHistory { events: read.events }, next: None });
+            return Ok(Some(read.events));
         }
-        if node.within(deadline, changed).await.is_none() {
-            let next = waits.then(|| HistoryPosition::long_poll(run, record.next_event_id));
-            return Ok(HistoryPage { history: RawHistory::default(), next });
-        }
-    }
+        next = waits.then(|| HistoryPosition::long_poll(run, record.next_event_id));
+        Ok(None)
+    });
+    Ok(match events.await? {
+        Some(events) => HistoryPage { history: RawHistory { events }, next: None },
+        None => HistoryPage { history: RawHistory::default(), next },
+    })
 }
 
 /// The first event of the batch that an event is in.

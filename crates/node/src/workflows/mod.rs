@@ -3,6 +3,7 @@
 pub(crate) mod history;
 pub(crate) mod offers;
 pub(crate) mod query;
+pub(crate) mod run_waits;
 pub(crate) mod speculative_tasks;
 pub(crate) mod update;
 pub(crate) mod update_with_start;

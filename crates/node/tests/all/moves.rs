@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use mainstay_api::admin::{GetClusterStatusResponse, MoveShardRequest};
+use mainstay_base::EntityKind;
 use mainstay_node::{Node, Service};
 use mainstay_runtime_tokio::TokioRuntime;
 
@@ -134,7 +135,12 @@ async fn replicas_are_kept_through_deaths_and_splits() {
         for number in 0..40 {
             assert_eq!(events(cluster.node(at), &format!("w-{number}")).await, 2, "w-{number} at {at}");
         }
-        let counted = cluster.node(at).count(namespace(cluster.node(at)), String::new()).await.expect("counts").count;
+        let counted = cluster
+            .node(at)
+            .count(EntityKind::Workflow, namespace(cluster.node(at)), String::new())
+            .await
+            .expect("counts")
+            .count;
         assert_eq!(counted, 40);
     }
     cluster.stop().await;

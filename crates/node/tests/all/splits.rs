@@ -12,6 +12,7 @@ use mainstay_api::temporal::common::v1::{ActivityType, WorkflowType};
 use mainstay_api::temporal::enums::v1::CommandType;
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1 as api;
+use mainstay_base::EntityKind;
 use mainstay_node::{Node, Service};
 use mainstay_runtime_tokio::TokioRuntime;
 
@@ -85,7 +86,11 @@ pub(crate) async fn look(node: Node<TokioRuntime>, done: Arc<AtomicU32>, ends: A
         let before = done.load(Ordering::Acquire) as usize;
         let listed = listed(&node, "ExecutionStatus = 'Completed'").await;
         assert!(listed >= before, "{listed} of {before} are listed");
-        let counted = node.count(namespace(&node), "ExecutionStatus = 'Completed'".into()).await.expect("counts").count;
+        let counted = node
+            .count(EntityKind::Workflow, namespace(&node), "ExecutionStatus = 'Completed'".into())
+            .await
+            .expect("counts")
+            .count;
         assert!(counted as usize >= before, "{counted} of {before} are counted");
         looks += 1;
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -134,7 +139,7 @@ pub(crate) async fn check(cluster: &Cluster, at: usize, numbers: &[u32]) {
     }
     let all = numbers.iter().sum::<u32>() as usize;
     assert_eq!(listed(node, "").await, all);
-    let counted = node.count(namespace(node), String::new()).await.expect("counts").count;
+    let counted = node.count(EntityKind::Workflow, namespace(node), String::new()).await.expect("counts").count;
     assert_eq!(counted as usize, all);
 }
 

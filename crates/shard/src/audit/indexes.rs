@@ -6,6 +6,7 @@ use mainstay_api::record::{
     ActivityRecord, BatchRecord, CallbackRecord, ListSpace as Space, NexusOperationRecord, RunRecord, ScheduleRecord,
     StandaloneActivityRecord, TaskRow, TimerRow, VisibilityRecord, task_row, timer_row,
 };
+use mainstay_base::EntityKind;
 use mainstay_engine::{EntityKey, Row, Table, is_claim, outbound, standalone, standalone_activity};
 use mainstay_storage::StorageError;
 use mainstay_visibility::index::is_counted;
@@ -72,7 +73,7 @@ fn standalone_run(
     shard: &Shard,
     (namespace_id, entity_id, run_id): (&str, &str, &str),
 ) -> Result<Option<StandaloneActivityRecord>, StorageError> {
-    let Some(run) = run_id.parse().ok().filter(|_| standalone_activity::id_of(entity_id) != entity_id) else {
+    let Some(run) = run_id.parse().ok().filter(|_| EntityKind::Activity.id_of(entity_id) != entity_id) else {
         return Ok(None);
     };
     let entity = EntityKey { namespace_id: namespace_id.into(), workflow_id: entity_id.into() };

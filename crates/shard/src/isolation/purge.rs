@@ -7,8 +7,8 @@ use bytes::Bytes;
 use mainstay_api::log::{Command, command::Op};
 use mainstay_api::record::{ExecutionRecord, TaskRow, TimerRow, VisibilityRecord, task_row, timer_row};
 use mainstay_api::wire::Known;
-use mainstay_base::RunId;
-use mainstay_engine::{EntityKey, Table, batch};
+use mainstay_base::{EntityKind, RunId};
+use mainstay_engine::{EntityKey, Table};
 use mainstay_storage::StorageError;
 
 use crate::apply::Effect;
@@ -102,7 +102,7 @@ fn whole(overlay: &mut Overlay<'_>, entity: &EntityKey, effects: &mut Vec<Effect
     let list = |space| keys.list_space(&entity.namespace_id, space);
     let mut shown = find(overlay, &list(ListSpace::Schedules), |row: &VisibilityRecord| row.workflow_id == *id)?;
     shown.extend(find(overlay, &list(ListSpace::Batches), |row: &VisibilityRecord| {
-        batch::entity_id(&row.workflow_id) == *id
+        EntityKind::BatchJob.entity_id(&row.workflow_id) == *id
     })?);
     for space in [ListSpace::NexusOperations, ListSpace::Activities] {
         shown.extend(find(overlay, &list(space), |row: &VisibilityRecord| row.workflow_id == *id)?);

@@ -7,7 +7,6 @@ use mainstay_api::log::{self, Reply, reply};
 use mainstay_api::record::{NexusCancellation, NexusOperationRecord, StandaloneOperationRecord, TimerRow, timer_row};
 use mainstay_api::temporal::enums::v1::{
     NexusOperationExecutionStatus as Status, NexusOperationIdConflictPolicy as Conflict,
-    NexusOperationIdReusePolicy as Reuse,
 };
 use mainstay_api::temporal::failure::v1::{Failure, TerminatedFailureInfo, failure::FailureInfo};
 use mainstay_api::temporal::workflowservice::v1 as api;
@@ -19,45 +18,20 @@ pub use shown::{execution_info, list_info};
 use crate::nexus::attempts;
 use crate::nexus::operation::{self, End, Operation, Progress};
 use crate::state::convert::{given, nanos};
-use crate::state::store::{EntityKey, Fault, Row, Store, Table};
+use crate::state::standalone_runs::{OPERATIONS, allows_reuse};
+use crate::state::store::{EntityKey, Fault, Row, Store};
 use crate::state::transaction::Transaction;
 use crate::{Answer, Context, Error, empty, reply_of};
-
-/// Before an operation's id in the id of its entity, so that an operation and a workflow may have one id.
-const ENTITY_PREFIX: &str = "temporal-sys-nexus-operation:";
-
-/// The entity id of a standalone operation.
-#[must_use]
-pub fn entity_id(operation_id: &str) -> String {
-    format!("{ENTITY_PREFIX}{operation_id}")
-}
-
-/// The operation id of such an entity.
-#[must_use]
-pub fn id_of(entity_id: &str) -> &str {
-    entity_id.strip_prefix(ENTITY_PREFIX).unwrap_or(entity_id)
-}
 
 /// The row of a run.
 #[must_use]
 pub fn row(run: RunId) -> Row {
-    Row { table: Table::StandaloneOperation, run: None, id: run.to_bytes().to_vec() }
-}
-
-/// The row that leads to the run which a request has started; with an empty id, to the current run.
-fn pointer(request_id: &str) -> Row {
-    Row { table: Table::StandaloneOperationRun, run: None, id: request_id.as_bytes().to_vec() }
-}
-
-fn follow(tx: &Transaction<'_>, request_id: &str) -> Result<Option<StandaloneOperationRecord>, Fault> {
-    let Some(id) = tx.get_bytes(&pointer(request_id))? else { return Ok(None) };
-    let id = <[u8; 16]>::try_from(id.as_ref()).map_err(|_| Fault("a stored request leads to no operation".into()))?;
-    tx.get(&row(RunId::from_bytes(id)))
+    OPERATIONS.row(run)
 }
 
 /// A run, or the current one if `run_id` is empty.
 pub(crate) fn find(tx: &Transaction<'_>, run_id: &str) -> Result<Option<StandaloneOperationRecord>, Fault> {
-    if run_id.is_empty() { follow(tx, "") } else { run_id.parse().map_or(Ok(None), |id| tx.get(&row(id))) }
+    OPERATIONS.resolve(tx, run_id)?.map_or(Ok(None), |id| tx.get(&row(id)))
 }
 
 /// Reads a run, or the current one if `run_id` is empty.
@@ -70,15 +44,11 @@ pub fn read(
     run_id: &str,
 ) -> Result<Result<StandaloneOperationRecord, Error>, Fault> {
     let tx = Transaction::new(Context::of_reader(), store, entity.clone().into());
-    Ok(find(&tx, run_id)?.ok_or_else(|| missing(&tx)))
-}
-
-fn missing(tx: &Transaction<'_>) -> Error {
-    Error::not_found(format!("operation not found for ID: {}", id_of(&tx.entity.workflow_id)))
+    Ok(find(&tx, run_id)?.ok_or_else(|| OPERATIONS.not_found(&tx)))
 }
 
 fn load(tx: &Transaction<'_>, run_id: &str) -> Answer<StandaloneOperationRecord> {
-    Ok(find(tx, run_id)?.ok_or_else(|| missing(tx))?)
+    Ok(find(tx, run_id)?.ok_or_else(|| OPERATIONS.not_found(tx))?)
 }
 
 fn of(record: &mut StandaloneOperationRecord) -> Operation<'_> {
@@ -103,24 +73,20 @@ pub(crate) fn start(tx: &mut Transaction<'_>, command: &log::StartNexusOperation
     let answer = |run_id: String, started| {
         reply_of(reply::Reply::StartNexusOperation(api::StartNexusOperationExecutionResponse { run_id, started }))
     };
-    if let Some(known) = follow(tx, &request.request_id)?.filter(|_| !request.request_id.is_empty()) {
+    if let Some(known) = OPERATIONS.started_by(tx, &request.request_id)? {
         sometimes!("nexus: duplicate start of a standalone operation answered");
-        return Ok(answer(known.run_id, false));
+        return Ok(answer(known.to_string(), false));
     }
-    if let Some(current) = follow(tx, "")? {
-        let may_follow = match (current.status(), request.id_reuse_policy()) {
-            (Status::Running, _) if request.id_conflict_policy() == Conflict::UseExisting => {
-                return Ok(answer(current.run_id, false));
-            }
-            (Status::Running, _) | (_, Reuse::RejectDuplicate) => false,
-            (status, Reuse::AllowDuplicateFailedOnly) => status != Status::Completed,
-            (_, Reuse::AllowDuplicate | Reuse::Unspecified) => true,
-        };
-        if !may_follow {
+    if let Some(current) = find(tx, "")? {
+        let is_open = current.status() == Status::Running;
+        if is_open && request.id_conflict_policy() == Conflict::UseExisting {
+            return Ok(answer(current.run_id, false));
+        }
+        if is_open || !allows_reuse(request.id_reuse_policy, current.status() == Status::Completed) {
             return Err(already_started(current).into());
         }
     }
-    let run = tx.new_run_id();
+    let run = OPERATIONS.begin(tx, &request.request_id);
     let mut record = StandaloneOperationRecord {
         run_id: run.to_string(),
         operation: Some(scheduled(tx, &request, &command.endpoint_id)),
@@ -133,9 +99,6 @@ pub(crate) fn start(tx: &mut Transaction<'_>, command: &log::StartNexusOperation
         ..StandaloneOperationRecord::default()
     };
     of(&mut record).dispatch(tx);
-    for request_id in ["", &request.request_id] {
-        tx.put_bytes(pointer(request_id), run.to_bytes().to_vec().into());
-    }
     save(tx, record)?;
     Ok(answer(run.to_string(), true))
 }
@@ -220,15 +183,8 @@ pub(crate) fn terminate(
 pub(crate) fn delete(tx: &mut Transaction<'_>, run_id: &str) -> Answer<Reply> {
     let mut record = load(tx, run_id)?;
     of(&mut record).stop(tx);
-    if record.retention_timer_ns != 0 {
-        tx.remove_timer(retention_timer(tx, &record));
-    }
-    if follow(tx, "")?.is_some_and(|current| current.run_id == record.run_id) {
-        tx.delete(pointer(""));
-    }
-    if !record.start_request_id.is_empty() {
-        tx.delete(pointer(&record.start_request_id));
-    }
+    OPERATIONS.keep_for(tx, &record.run_id, &mut record.retention_timer_ns, 0);
+    OPERATIONS.unlink(tx, run_of(&record)?, [&record.start_request_id])?;
     tx.remove_visibility(shown::visibility(&tx.entity, &record));
     tx.delete(row(run_of(&record)?));
     Ok(empty())
@@ -296,13 +252,6 @@ fn close(tx: &mut Transaction<'_>, record: &mut StandaloneOperationRecord, statu
     record.set_status(status);
     record.close_ns = tx.now();
     let retention_ns = tx.namespace()?.retention_ns;
-    if retention_ns > 0 {
-        record.retention_timer_ns = tx.now().saturating_add(retention_ns);
-        tx.add_timer(retention_timer(tx, record));
-    }
+    OPERATIONS.keep_for(tx, &record.run_id, &mut record.retention_timer_ns, retention_ns);
     Ok(())
-}
-
-fn retention_timer(tx: &Transaction<'_>, record: &StandaloneOperationRecord) -> TimerRow {
-    tx.timer(&record.run_id, timer_row::Kind::StandaloneRetention, 0, record.retention_timer_ns)
 }

@@ -8,9 +8,9 @@ use mainstay_api::temporal::enums::v1::{NexusOperationExecutionStatus as Status,
 use mainstay_api::temporal::nexus::v1::{
     NexusOperationExecutionCancellationInfo, NexusOperationExecutionInfo, NexusOperationExecutionListInfo,
 };
+use mainstay_base::EntityKind;
 use prost::Message;
 
-use super::id_of;
 use crate::nexus::describe::{cancellation_state, state_of, timeout};
 use crate::state::convert::{deadline, duration, given, time};
 use crate::state::search_attributes::{DIVISION, put_division};
@@ -57,7 +57,7 @@ pub(super) fn visibility(entity: &EntityKey, record: &StandaloneOperationRecord)
 pub fn list_info(mut row: VisibilityRecord) -> NexusOperationExecutionListInfo {
     row.search_attributes.iter_mut().for_each(|attributes| drop(attributes.indexed_fields.remove(DIVISION)));
     NexusOperationExecutionListInfo {
-        operation_id: id_of(&row.workflow_id).into(),
+        operation_id: EntityKind::NexusOperation.id_of(&row.workflow_id).into(),
         status: STATUSES.iter().find(|(_, listed)| *listed == row.status()).map_or(0, |(own, _)| *own as i32),
         run_id: row.run_id,
         endpoint: row.task_queue,

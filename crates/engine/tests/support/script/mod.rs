@@ -28,7 +28,7 @@ use mainstay_api::temporal::enums::v1::{EventType, WorkerVersioningMode, Workflo
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::temporal::update::v1::Request;
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_base::Timestamp;
+use mainstay_base::{EntityKind, Timestamp};
 use mainstay_engine::{Change, Error, Table, batch, schedule};
 use prost::Message;
 
@@ -570,11 +570,12 @@ impl Script {
             "patch-schedule" => Op::PatchSchedule(self.request("PatchScheduleRequest", line, defaults)),
             _ => Op::DeleteSchedule(self.request("DeleteScheduleRequest", line, "")),
         };
-        self.apply_to(&schedule::entity_id("s"), op);
+        self.apply_to(&EntityKind::Schedule.entity_id("s"), op);
     }
 
     fn describe_schedule(&mut self) {
-        let (entity, now) = (Machine::entity(&schedule::entity_id("s")), Timestamp::from_nanos(self.machine.now_ns));
+        let (entity, now) =
+            (Machine::entity(&EntityKind::Schedule.entity_id("s")), Timestamp::from_nanos(self.machine.now_ns));
         match schedule::describe(&self.machine.store, &entity, now).expect("memory does not fail") {
             Ok(response) => {
                 let response = api::DescribeScheduleResponse {
@@ -601,17 +602,19 @@ impl Script {
             "stop-batch" => Op::StopBatch(self.request("StopBatchOperationRequest", line, "job_id: \"b\" ")),
             _ => {
                 let mut report: log::AdvanceBatch = self.texts.parse("mainstay.log.v1.AdvanceBatch", &line.rest);
-                if let Ok(Ok(job)) = batch::read(&self.machine.store, &Machine::entity(&batch::entity_id("b"))) {
+                if let Ok(Ok(job)) =
+                    batch::read(&self.machine.store, &Machine::entity(&EntityKind::BatchJob.entity_id("b")))
+                {
                     report.run_id = job.record.run_id;
                 }
                 Op::AdvanceBatch(report)
             }
         };
-        self.apply_to(&batch::entity_id("b"), op);
+        self.apply_to(&EntityKind::BatchJob.entity_id("b"), op);
     }
 
     fn describe_batch(&mut self) {
-        let entity = Machine::entity(&batch::entity_id("b"));
+        let entity = Machine::entity(&EntityKind::BatchJob.entity_id("b"));
         match batch::read(&self.machine.store, &entity).expect("memory does not fail") {
             Ok(job) => {
                 let text = self.texts.show(&format!("{SERVICE}.DescribeBatchOperationResponse"), &job.description());

@@ -1,8 +1,8 @@
 //! The words of scripts that stand for a leader's calls and for handlers.
 
 use mainstay_api::log::{self, command::Op};
+use mainstay_base::EntityKind;
 use mainstay_engine::outbound::{self, Call};
-use mainstay_engine::standalone;
 
 use super::super::machine::Machine;
 use super::super::nexus;
@@ -51,6 +51,6 @@ impl Script {
             }
             _ => Op::DeleteNexusOperation(self.request("DeleteNexusOperationExecutionRequest", line, "")),
         };
-        self.apply_to(&standalone::entity_id("o"), op);
+        self.apply_to(&EntityKind::NexusOperation.entity_id("o"), op);
     }
 }

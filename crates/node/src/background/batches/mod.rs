@@ -18,9 +18,9 @@ use mainstay_api::temporal::enums::v1::{BatchOperationState as State, ResourceEx
 use mainstay_api::temporal::workflowservice::v1::{
     DescribeBatchOperationResponse, ListBatchOperationsResponse, StartBatchOperationRequest,
 };
-use mainstay_base::{Knob, sometimes};
+use mainstay_base::{EntityKind, Knob, sometimes};
 use mainstay_engine::Error;
-use mainstay_engine::batch::{Job, entity_id};
+use mainstay_engine::batch::Job;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::ListSpace;
 use prost::Message;
@@ -220,7 +220,7 @@ async fn begin_batch_now<R: Runtime>(
             message: "Max concurrent batch operations is reached".into(),
         });
     }
-    let workflow_id = entity_id(&request.job_id);
+    let workflow_id = EntityKind::BatchJob.entity_id(&request.job_id);
     let op = Some(Op::StartBatch(request));
     propose::run_command(node, Command { namespace_id: namespace.id.clone(), workflow_id, op, ..Command::default() })
         .await

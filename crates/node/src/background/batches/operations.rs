@@ -18,9 +18,9 @@ use mainstay_api::temporal::workflowservice::v1::{
     RequestCancelWorkflowExecutionRequest, ResetWorkflowExecutionRequest, SignalWorkflowExecutionRequest,
     TerminateActivityExecutionRequest, TerminateWorkflowExecutionRequest, UpdateWorkflowExecutionOptionsRequest,
 };
-use mainstay_base::{RunId, Timestamp};
+use mainstay_base::{EntityKind, RunId, Timestamp};
 use mainstay_engine::batch::{Job, request_id, target_type};
-use mainstay_engine::{EntityKey, Error, standalone_activity};
+use mainstay_engine::{EntityKey, Error};
 use mainstay_runtime::Runtime;
 use prost::Message;
 
@@ -112,7 +112,7 @@ pub(super) async fn operate<R: Runtime>(
         _ => command_for(namespace, job, execution)?,
     };
     let workflow_id = match target_type(job.request.operation.as_ref()) {
-        ExecutionType::Activity => standalone_activity::entity_id(&execution.workflow_id),
+        ExecutionType::Activity => EntityKind::Activity.entity_id(&execution.workflow_id),
         _ => execution.workflow_id.clone(),
     };
     let command = Command { namespace_id: namespace.id.clone(), workflow_id, op: Some(op), ..Command::default() };

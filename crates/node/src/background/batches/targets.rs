@@ -6,8 +6,9 @@
 use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::enums::v1::ExecutionType;
 use mainstay_api::temporal::workflowservice::v1::start_batch_operation_request::Operation;
+use mainstay_base::EntityKind;
+use mainstay_engine::Error;
 use mainstay_engine::batch::{Job, target_type};
-use mainstay_engine::{Error, standalone_activity};
 use mainstay_runtime::Runtime;
 
 use crate::lists::gather;
@@ -42,7 +43,7 @@ pub(super) async fn targets<R: Runtime>(
     let are_activities = target_type(job.request.operation.as_ref()) == ExecutionType::Activity;
     let ask = Ask::new(namespace, if are_activities { Listed::Activities } else { Listed::Targets }, filter(job));
     let id_of =
-        |entity_id: String| if are_activities { standalone_activity::id_of(&entity_id).into() } else { entity_id };
+        |entity_id: String| if are_activities { EntityKind::Activity.id_of(&entity_id).into() } else { entity_id };
     let total = if begins { gather::gather_counts(node, ask.clone()).await?.count } else { 0 };
     let since = changed_since(job);
     let mut ask = ask.page(size, job.record.position.to_vec());

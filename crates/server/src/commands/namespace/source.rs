@@ -8,7 +8,7 @@ use mainstay_api::RawHistory;
 use mainstay_api::record::{NamespaceRecord, VisibilityRecord};
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::temporal::workflowservice::v1::DescribeScheduleResponse;
-use mainstay_base::{Slot, Timestamp};
+use mainstay_base::{EntityKind, Slot, Timestamp};
 use mainstay_engine::{EntityKey, Table, schedule};
 use mainstay_shard::{ListSpace, METADATA_GROUP, Shard};
 use mainstay_storage::LogStore;
@@ -54,7 +54,7 @@ impl Source {
     /// The ids of the schedules.
     pub fn schedules(&self) -> Result<Vec<String>, Failure> {
         let mut ids = Vec::new();
-        self.list(ListSpace::Schedules, |row| ids.push(schedule::id_of(&row.workflow_id).to_owned()))?;
+        self.list(ListSpace::Schedules, |row| ids.push(EntityKind::Schedule.id_of(&row.workflow_id).to_owned()))?;
         Ok(ids)
     }
 
@@ -76,7 +76,7 @@ impl Source {
     }
 
     pub fn schedule(&self, id: &str) -> Result<DescribeScheduleResponse, Failure> {
-        let (shard, entity) = self.home(&schedule::entity_id(id));
+        let (shard, entity) = self.home(&EntityKind::Schedule.entity_id(id));
         let then = Timestamp::from_nanos(shard.now().map_err(|error| self.held.unreadable(error))?);
         let read = shard.read(|store| schedule::describe(store, &entity, then));
         read.map_err(|fault| self.held.unreadable(fault))?.map_err(|error| self.held.unreadable(error))

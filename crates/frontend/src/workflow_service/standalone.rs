@@ -1,0 +1,42 @@
+//! What the calls of standalone activities and of standalone Nexus operations share.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use mainstay_api::record::VisibilityRecord;
+use mainstay_base::EntityKind;
+use mainstay_engine::Error;
+use mainstay_node::service::{Namespace, Service};
+use mainstay_runtime::Runtime;
+
+use super::Frontend;
+use super::visibility::page_size;
+use crate::status::Answer;
+
+impl<R: Runtime, S: Service> Frontend<R, S> {
+    /// Reads a run, as a long poll if there is a `wait`. The result is empty if the time is up or the server shuts down first.
+    pub(super) async fn standalone_read<T: Default, F: Future<Output = Result<T, Error>>>(
+        &self,
+        wait: Option<Duration>,
+        read: impl FnOnce(Duration) -> F,
+    ) -> Answer<T> {
+        let Some(wait) = wait else { return Ok(read(Duration::ZERO).await?) };
+        Ok(self.closing.unless(read(wait)).await.transpose()?.unwrap_or_default())
+    }
+
+    /// The rows of a page, with search attributes as clients see them, and the token of the next page.
+    pub(super) async fn standalone_page(
+        &self,
+        kind: EntityKind,
+        namespace: Namespace,
+        filter: String,
+        size: i32,
+        token: Bytes,
+    ) -> Answer<(Vec<VisibilityRecord>, Bytes)> {
+        let (mut rows, token) = self.service.list_rows(kind, namespace, filter, page_size(size), token.into()).await?;
+        for row in &mut rows {
+            row.search_attributes = row.search_attributes.take().map(mainstay_visibility::shown);
+        }
+        Ok((rows, token))
+    }
+}
