@@ -8,7 +8,7 @@
 pub const FIRST: u32 = 1;
 
 /// The highest level that this binary knows.
-pub const NEWEST: u32 = 3;
+pub const NEWEST: u32 = 4;
 
 /// A request that is repeated is known by its workflow, whichever of the workflow's runs did what it asked.
 pub const REQUESTS_PER_WORKFLOW: u32 = 2;
@@ -155,8 +155,11 @@ pub const TIME_SKIPPING: u32 = 3;
 /// An import can be a fork: paused, with its timers as they were at the cut, and without the original's children.
 pub const FORKS: u32 = 3;
 
+/// A retried start of a standalone activity gets the run that it started or joined, whichever run is current.
+pub const ACTIVITY_START_REQUESTS: u32 = 4;
+
 /// Which release was the first to know each level.
-const RELEASES: [(u32, &str); 3] = [(1, "0.1.0"), (2, "0.1.1"), (3, "0.1.2")];
+const RELEASES: [(u32, &str); 4] = [(1, "0.1.0"), (2, "0.1.1"), (3, "0.1.2"), (4, "0.2.0")];
 
 /// The oldest release that knows a level, if this binary has heard of it.
 #[must_use]

@@ -14,7 +14,7 @@ use crate::standalone_activity::operations::schedule;
 use crate::standalone_activity::run::ActivityRun;
 use crate::standalone_activity::shown;
 use crate::state::convert::{encoded, given, nanos};
-use crate::state::standalone_runs::allows_reuse;
+use crate::state::standalone_runs::{ACTIVITIES, allows_reuse};
 use crate::state::transaction::Transaction;
 use crate::tasks::activity_options::{Described, Timeouts};
 use crate::tasks::retry;
@@ -28,10 +28,14 @@ pub(crate) fn start(tx: &mut Transaction<'_>, command: &StartStandaloneActivity)
         let link = Some(shown::link(&namespace.name, &request.activity_id, &run_id));
         reply_of(reply::Reply::StartStandaloneActivity(StartActivityExecutionResponse { run_id, started, link }))
     };
+    if let Some(run) = ACTIVITIES.started_by(tx, &request.request_id)? {
+        sometimes!("standalone activity: duplicate start answered");
+        return Ok(answer(run.to_string(), false));
+    }
     if let Some(current) = ActivityRun::find(tx, "")? {
         let run_id = current.record.run_id.clone();
+        // A run from before feature level 4 has no row for its request.
         if !request.request_id.is_empty() && current.record.start_request_id == request.request_id {
-            sometimes!("standalone activity: duplicate start answered");
             return Ok(answer(run_id, false));
         }
         if current.is_open() && request.id_conflict_policy() == Conflict::UseExisting {
@@ -114,6 +118,7 @@ fn attach(tx: &mut Transaction<'_>, mut run: ActivityRun, request: &StartActivit
     check_room("starts", attached.len(), 1, ACTIVITY_CALLBACKS_MAX)?;
     attached.push(request.request_id.clone());
     add(tx, &mut run.record, callbacks, links)?;
+    ACTIVITIES.link(tx, run.id, &request.request_id);
     run.save(tx);
     Ok(())
 }

@@ -28,7 +28,7 @@ pub(crate) const ACTIVITIES: StandaloneRuns = StandaloneRuns {
     records: Table::StandaloneActivity,
     pointers: Table::StandaloneActivityRun,
     retention: timer_row::Kind::Retention,
-    requests_since: u32::MAX,
+    requests_since: features::ACTIVITY_START_REQUESTS,
 };
 
 pub(crate) const OPERATIONS: StandaloneRuns = StandaloneRuns {

@@ -107,7 +107,7 @@ tables! {
     StandaloneOperationRun = 31,
     /// `StandaloneActivityRecord`; no run, id = its run id (16 bytes).
     StandaloneActivity = 32,
-    /// Id (16 bytes) of a standalone activity's current run; no run, empty id.
+    /// As `StandaloneOperationRun`, for standalone activities. Requests have rows from feature level 4 on.
     StandaloneActivityRun = 33,
 }
 

@@ -6,6 +6,7 @@
 mod support;
 
 mod golden;
+mod ids;
 mod imports;
 mod limits;
 mod orders;

@@ -16,6 +16,13 @@ impl Check<'_> {
             }
         }
         let rows = self.store.rows.get(self.entity).into_iter().flatten();
+        for (pointer, run) in rows.clone().filter(|(row, _)| row.table == Table::StandaloneActivityRun) {
+            let record =
+                self.store.record::<StandaloneActivityRecord>(self.entity, Table::StandaloneActivity, None, run);
+            if record.is_none_or(|record| record.is_deleted) {
+                self.problems.push(format!("{pointer:?} of {:?} leads to no activity", self.entity));
+            }
+        }
         let mut open = 0;
         for (_, value) in rows.filter(|(row, _)| row.table == Table::StandaloneActivity) {
             let record = StandaloneActivityRecord::decode(value.clone()).expect("activities decode");

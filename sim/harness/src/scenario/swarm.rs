@@ -84,7 +84,7 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     if shape.level > features::FIRST && !has_engine_bug(&shape) {
         add_nexus(&mut shape, &mut Prng::new(u128::from(seed) << 64), span);
         let own = &mut Prng::new(u128::from(seed) << 64 | 1);
-        shape.tenants.extend(one_in(own, 3).then(|| Tenant::draw_activities(own, span)));
+        shape.tenants.extend(one_in(own, 3).then(|| Tenant::draw_activities(own, span, shape.level)));
     }
     add_workflow_testing(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 2), span);
 

@@ -162,10 +162,10 @@ impl Tenant {
     }
 
     /// The tenant of concurrency limits.
-    pub fn draw_activities(prng: &mut Prng, span: Duration) -> Self {
+    pub fn draw_activities(prng: &mut Prng, span: Duration, level: u32) -> Self {
         Self {
             at: Duration::from_micros(prng.below(span.as_micros() as u64 / 2)),
-            kind: Kind::Activities(Activities::draw(prng)),
+            kind: Kind::Activities(Activities::draw(prng, level)),
         }
     }
 

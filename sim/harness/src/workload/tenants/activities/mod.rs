@@ -1,5 +1,6 @@
 //! Standalone activities and those of workflows share a task queue with concurrency limits, while attempts end in every way there is.
 
+mod late_retry;
 mod ledger;
 mod lost_worker;
 mod workers;
@@ -15,7 +16,7 @@ use mainstay_api::temporal::enums::v1::{ActivityExecutionStatus as Status, Activ
 use mainstay_api::temporal::rules::v1::workflow_rule_spec::{ActivityStartingTrigger, Trigger};
 use mainstay_api::temporal::rules::v1::{WorkflowRuleAction, WorkflowRuleSpec, workflow_rule_action};
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_base::Prng;
+use mainstay_base::{Prng, features};
 use mainstay_runtime::{AsyncRuntime, Instant};
 use mainstay_sim_runtime::{SimRuntime, draw, trace};
 
@@ -86,10 +87,12 @@ pub struct Activities {
     workflows: Vec<Vec<Job>>,
     pauses_queue: bool,
     loses_worker: bool,
+    #[serde(default)]
+    retries_late: bool,
 }
 
 impl Activities {
-    pub(super) fn draw(prng: &mut Prng) -> Self {
+    pub(super) fn draw(prng: &mut Prng, level: u32) -> Self {
         use Fate::{Canceled, Completes, Deleted, FailsOnce, Paused, Ruled, Terminated, TimesOutOnce};
         let job = |prng: &mut Prng, id: String, fates: &[Fate]| Job {
             id,
@@ -120,11 +123,15 @@ impl Activities {
             max_running_per_key: Some(prng.below(3) as usize).filter(|most| *most > 0),
             pauses_queue: prng.below(2) == 0,
             loses_worker: prng.below(3) == 0,
+            retries_late: level >= features::ACTIVITY_START_REQUESTS,
         }
     }
 
     pub(super) async fn work(self, namespace: &Namespace) {
         create_rule(namespace).await;
+        if self.retries_late {
+            late_retry::run(namespace).await;
+        }
         let limits = SetTaskQueueLimitsRequest {
             max_running: Some(self.max_running as i32),
             max_running_per_key: self.max_running_per_key.map(|most| most as i32),
