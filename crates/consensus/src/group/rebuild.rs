@@ -11,6 +11,7 @@
 //! has no other member, the node stops and says why.
 
 use std::sync::Weak;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
@@ -67,12 +68,17 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     }
 }
 
-/// Rebuilds a replica in quarantine. Ends when the replica is sound again.
+/// Rebuilds a replica in quarantine. Ends when the replica is sound again, or the task of a later quarantine takes over.
 pub(crate) async fn run<R: Runtime, M: Machine>(group: Weak<Inner<R, M>>) {
-    let mut kept = false;
+    let (mut kept, mut own) = (false, None);
     loop {
         let Some(group) = group.upgrade().map(Group) else { return };
+        let rebuilds = &group.0.quarantine.rebuilds;
+        if *own.get_or_insert_with(|| rebuilds.fetch_add(1, Ordering::AcqRel) + 1) != rebuilds.load(Ordering::Acquire) {
+            return;
+        }
         let Some(reason) = group.quarantined().filter(|_| !group.is_dormant()) else { return };
+        sometimes!("quarantine: rebuild attempted");
         if group.is_single_node() {
             group.0.log.health().fatal(&reason);
         }

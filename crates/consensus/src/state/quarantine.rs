@@ -6,7 +6,7 @@
 //! written in `group/rebuild.rs`.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use mainstay_base::sync::lock;
@@ -25,6 +25,8 @@ pub(crate) struct Quarantine {
     state: Mutex<State>,
     /// Notified when the replica is to be rebuilt.
     begun: Notify,
+    /// How many rebuild tasks have started. Only the last one goes on.
+    pub rebuilds: AtomicU64,
     /// The numbers of the transfers that this replica has asked a leader for, also in earlier quarantines.
     requested: Mutex<VecDeque<u64>>,
 }
