@@ -5,7 +5,8 @@
 //!
 //! 1. the time that a majority agreed on before, here or at another node;
 //! 2. the clocks of nodes without a vote, such as the replacement of a lost founder;
-//! 3. the earlier clock: a late timer can be made up for, and an early one cannot. That holds only above the time in
+//! 3. the time in the logs: a clock that is far behind it is wrong;
+//! 4. the earlier clock: a late timer can be made up for, and an early one cannot. That holds only above the time in
 //!    the logs, so a new cluster waits.
 
 use std::collections::BTreeSet;
@@ -102,8 +103,9 @@ async fn compare<R: Runtime>(node: &Node<R>, agreed: &Agreed<R>) -> Option<(Read
     let (mut readings, mut answering): (Vec<Reading<R>>, Vec<u64>) = (Vec::new(), Vec::new());
     loop {
         let at = R::Instant::now();
-        let clocks = readings.iter().map(|reading| reading.ns_at(at)).chain([R::wall_clock().as_nanos()]);
-        let (ns, agreeing) = median(clocks.collect());
+        let mut clocks: Vec<i64> =
+            readings.iter().map(|reading| reading.ns_at(at)).chain([R::wall_clock().as_nanos()]).collect();
+        let (ns, agreeing) = median(clocks.clone());
         let found = (readings.len() + 1 >= needed).then_some((Reading { at, ns }, agreeing >= majority));
         if found.as_ref().is_some_and(|(_, has_majority)| *has_majority) {
             return found;
@@ -122,7 +124,9 @@ async fn compare<R: Runtime>(node: &Node<R>, agreed: &Agreed<R>) -> Option<(Read
                     return Some((time, false));
                 }
                 if non_voters.is_empty() {
-                    return found.filter(|_| catch_up_with_logs(node));
+                    let log_ns = catch_up_with_logs(node)?;
+                    clocks.retain(|clock| log_ns.saturating_sub(*clock) <= AHEAD_MAX_NS);
+                    return if clocks.is_empty() { found } else { Some((Reading { at, ns: median(clocks).0 }, false)) };
                 }
                 asked.extend(non_voters.drain(..).map(ask));
             }
@@ -130,9 +134,9 @@ async fn compare<R: Runtime>(node: &Node<R>, agreed: &Agreed<R>) -> Option<(Read
     }
 }
 
-/// Moves the clock to the latest time in the logs here, and returns whether they have one. Without it, entries might be
+/// Moves the clock to the latest time in the logs here, and returns that if they have one. Without it, entries might be
 /// stamped a day too early: their timers would fire, and their retention end, as soon as the right time is known.
-fn catch_up_with_logs<R: Runtime>(node: &Node<R>) -> bool {
+fn catch_up_with_logs<R: Runtime>(node: &Node<R>) -> Option<i64> {
     let log_ns = node.groups().filter_map(|group| group.machine().shard.now().ok()).max().unwrap_or_default();
     if node.0.clock.target_ns().is_none() {
         node.has_seen(log_ns);
@@ -142,7 +146,7 @@ fn catch_up_with_logs<R: Runtime>(node: &Node<R>) -> bool {
         let sentence = "this new cluster waits because the clocks of its nodes disagree; set them, or start all nodes";
         node.peers().into_iter().for_each(|peers| peers.note(sentence.into()));
     }
-    log_ns > 0
+    (log_ns > 0).then_some(log_ns)
 }
 
 /// The lower median, and how many clocks agree with it.

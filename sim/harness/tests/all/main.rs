@@ -1,5 +1,6 @@
 //! Tests that are fast enough without optimisation. The others are in `series`.
 
+mod clocks;
 mod connections;
 mod metadata;
 mod nodes;
