@@ -1,6 +1,8 @@
 //! Why a command was refused. The frontend's table maps each kind to a gRPC status and error detail; `refusal` has the form in which
 //! a refusal is stored and sent between nodes.
 
+use mainstay_base::Reason;
+
 /// A refusal that a client sees. Texts follow Temporal's, since SDKs match some of them.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum Error {
@@ -65,6 +67,18 @@ pub enum Error {
     /// This replica does not lead the shard, or not any more. A node's router asks the next one; no client sees it.
     #[error("the shard moved to another node; try again")]
     Moved,
+    /// The command failed in apply. It has no details: the reply is stored in a row, and replicas may word them differently.
+    #[error("{}", Reason::Discarded.text())]
+    Discarded,
+    /// The replicas have yet to confirm an earlier discard for this entity; the client should try again.
+    #[error("{}", Reason::DiscardPending.text())]
+    DiscardPending,
+    /// A completion was refused before any of its commands was looked at, so it does not fail the task.
+    #[error("{0}")]
+    BadCommandSequence(String),
+    /// The worker must send all pages of its completion again.
+    #[error("{}", Reason::CompletionPagesLost.text())]
+    CompletionPagesLost,
     /// The answer would need something that is not built yet.
     #[error("{0}")]
     Unimplemented(String),

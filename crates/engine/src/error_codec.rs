@@ -2,6 +2,7 @@
 
 use mainstay_api::log::{Outcome, Refusal, Reply, outcome, refusal::Kind};
 use mainstay_api::temporal::enums::v1::ResourceExhaustedCause;
+use mainstay_base::Reason;
 
 use prost::Message;
 
@@ -15,7 +16,7 @@ impl From<Error> for Refusal {
         let of = |kind: Kind, message: String| Self { kind: kind as i32, message, ..Self::default() };
         match error {
             Error::NotFound(text) => of(Kind::NotFound, text),
-            Error::InvalidArgument(text) => of(Kind::InvalidArgument, text),
+            Error::InvalidArgument(text) | Error::BadCommandSequence(text) => of(Kind::InvalidArgument, text),
             Error::FailedPrecondition(text) => of(Kind::FailedPrecondition, text),
             Error::WorkflowNotReady(text) => of(Kind::WorkflowNotReady, text),
             Error::AlreadyStarted { message, start_request_id, run_id, first_execution_run_id } => {
@@ -35,6 +36,9 @@ impl From<Error> for Refusal {
             Error::Unavailable(text) => of(Kind::Unavailable, text),
             // Nobody stores or sends it as a refusal; if so, it is what a client would be told.
             Error::Moved => of(Kind::Unavailable, Error::Moved.to_string()),
+            Error::Discarded => of(Kind::Internal, error.to_string()),
+            Error::DiscardPending => of(Kind::Unavailable, error.to_string()),
+            Error::CompletionPagesLost => of(Kind::Aborted, error.to_string()),
             Error::Unimplemented(text) => of(Kind::Unimplemented, text),
             Error::Internal(text) => of(Kind::Internal, text),
         }
@@ -45,7 +49,12 @@ impl From<Refusal> for Error {
     fn from(refusal: Refusal) -> Self {
         let kind = refusal.kind();
         let Refusal { message, cause, start_request_id, run_id, first_execution_run_id, failure, .. } = refusal;
+        let reason = Reason::of(&message);
         match kind {
+            Kind::Internal if reason == Some(Reason::Discarded) => Self::Discarded,
+            Kind::Unavailable if reason == Some(Reason::DiscardPending) => Self::DiscardPending,
+            Kind::InvalidArgument if reason == Some(Reason::BadCommandSequence) => Self::BadCommandSequence(message),
+            Kind::Aborted if reason == Some(Reason::CompletionPagesLost) => Self::CompletionPagesLost,
             Kind::NotFound => Self::NotFound(message),
             Kind::InvalidArgument => Self::InvalidArgument(message),
             Kind::FailedPrecondition => Self::FailedPrecondition(message),
@@ -149,5 +158,18 @@ mod tests {
     fn an_outcome_is_encoded_as_its_message() {
         let reply = crate::empty();
         assert_eq!(encoded_outcome(&Ok(reply.clone())), outcome_of(Ok(reply)).encode_to_vec());
+    }
+
+    #[test]
+    fn coded_errors_travel_as_the_kinds_that_earlier_releases_know() {
+        for (error, kind) in [
+            (Error::Discarded, Kind::Internal),
+            (Error::DiscardPending, Kind::Unavailable),
+            (Error::BadCommandSequence("invalid command sequence: []".into()), Kind::InvalidArgument),
+            (Error::CompletionPagesLost, Kind::Aborted),
+        ] {
+            let refusal = Refusal::from(error.clone());
+            assert_eq!((refusal.kind(), Error::from(refusal)), (kind, error));
+        }
     }
 }

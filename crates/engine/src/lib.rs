@@ -30,7 +30,6 @@ pub mod task_queue_config;
 mod tasks;
 mod workflow;
 
-pub use commands::is_bad_sequence;
 pub use due_timers::is_timer_of_running_task;
 pub use error::Error;
 pub use error_codec::{encoded_outcome, outcome_of, result_of};

@@ -62,7 +62,14 @@ impl About {
     /// Logs the end of a call, if it is worth a line.
     pub(crate) fn log(&self, method: &str, took: Duration, slow: Option<Duration>, refusal: Option<&Refusal>) {
         let Self { namespace, workflow_id, run_id, .. } = self;
-        if let Some(Refusal::Error(error @ (Error::Internal(_) | Error::Unavailable(_) | Error::Moved))) = refusal {
+        if let Some(Refusal::Error(
+            error @ (Error::Internal(_)
+            | Error::Discarded
+            | Error::Unavailable(_)
+            | Error::DiscardPending
+            | Error::Moved),
+        )) = refusal
+        {
             tracing::error!(
                 component = "frontend",
                 operation = method,

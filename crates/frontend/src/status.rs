@@ -14,7 +14,6 @@ use mainstay_api::temporal::errordetails::v1 as details;
 use mainstay_api::temporal::failure::v1::Failure;
 use mainstay_base::EntityKind;
 use mainstay_engine::Error;
-use mainstay_node::service::COMPLETION_PAGES_LOST;
 use prost::Message;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
@@ -223,7 +222,7 @@ fn row_of(error: &Error) -> Row {
     let row = |code| Row::plain(code, error);
     match error {
         Error::NotFound(_) => row(Code::NotFound).with("NotFoundFailure", &details::NotFoundFailure::default()),
-        Error::InvalidArgument(_) => row(Code::InvalidArgument),
+        Error::InvalidArgument(_) | Error::BadCommandSequence(_) => row(Code::InvalidArgument),
         Error::FailedPrecondition(_) => row(Code::FailedPrecondition),
         Error::WorkflowNotReady(_) => {
             row(Code::FailedPrecondition).with("WorkflowNotReadyFailure", &details::WorkflowNotReadyFailure::default())
@@ -248,13 +247,13 @@ fn row_of(error: &Error) -> Row {
             let failure = failure.map(short_failure);
             row(Code::InvalidArgument).with("QueryFailedFailure", &details::QueryFailedFailure { failure })
         }
-        Error::Aborted(text) if text == COMPLETION_PAGES_LOST => row(Code::Aborted)
+        Error::CompletionPagesLost => row(Code::Aborted)
             .with("WorkflowTaskCompletionBufferLostFailure", &details::WorkflowTaskCompletionBufferLostFailure {}),
         Error::Aborted(_) => row(Code::Aborted),
         Error::DeadlineExceeded(_) => row(Code::DeadlineExceeded),
-        Error::Unavailable(_) | Error::Moved => row(Code::Unavailable),
+        Error::Unavailable(_) | Error::DiscardPending | Error::Moved => row(Code::Unavailable),
         Error::Unimplemented(_) => row(Code::Unimplemented),
-        Error::Internal(_) => row(Code::Internal),
+        Error::Internal(_) | Error::Discarded => row(Code::Internal),
     }
 }
 

@@ -298,8 +298,7 @@ impl Shard {
         // A command comes with `force` because it was discarded without.
         let is_forced = isolates && entry.command.as_ref().is_some_and(|command| command.force);
         let recalled = outcomes::recall(&pass.overlay, &entry)?;
-        if let Some(reply) = recalled.filter(|reply| !(is_forced && reply.as_ref().is_err_and(isolation::is_discarded)))
-        {
+        if let Some(reply) = recalled.filter(|reply| !(is_forced && matches!(reply, Err(Error::Discarded)))) {
             sometimes!("shard: recorded outcome returned for a duplicate command");
             return Ok(Applied { reply, effects: Vec::new() });
         }

@@ -32,7 +32,7 @@ pub use control::restored::{restored_row, settled};
 pub use control::splits::{Placement, SPLITS_MAX};
 pub use cursor::{Cursor, ListPlace, Lists, Section};
 pub use index::{ListPosition, ListSpace};
-pub use isolation::{Discard, Holds, confirmed_by, is_deferred, is_discarded, is_on_hold, takes_force};
+pub use isolation::{Discard, Holds, confirmed_by, is_deferred, takes_force};
 pub use keys::is_looked_up;
 pub use kinds::kind_of_row;
 pub use level::fit;

@@ -12,6 +12,7 @@ use std::cmp::Ordering;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use mainstay_base::Reason;
 use mainstay_base::sync::lock;
 use mainstay_runtime::{Instant, Runtime};
 
@@ -21,7 +22,7 @@ use crate::peer::{PeerError, Peers};
 use crate::wire::types::{LeaderId, LogId};
 
 /// How the refusal of a diverged replica begins.
-const LOST: &str = "acknowledged writes were lost";
+const LOST: &str = Reason::WritesLost.text();
 /// A majority that refuses a leader has elected another by then. So a replica that still hears of it is in the minority.
 const STOP_AFTER: Duration = Duration::from_secs(6);
 
@@ -93,7 +94,7 @@ fn fit_one_log(one: LogId, other: LogId) -> bool {
 
 /// As the leader: tells operators if a follower has refused an append for that reason.
 pub(crate) fn report<R: Runtime>(peers: &Peers<R>, group: u32, node: u64, error: &PeerError) {
-    if !matches!(error, PeerError::Refused(reason) if reason.starts_with(LOST)) {
+    if !matches!(error, PeerError::Refused(reason) if Reason::of(reason) == Some(Reason::WritesLost)) {
         return;
     }
     metrics::divergences().increment(1);

@@ -13,7 +13,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use mainstay_base::sometimes;
+use mainstay_base::{Reason, sometimes};
 use mainstay_runtime::Runtime;
 use mainstay_storage::{StateBatch, StateView, StorageError};
 use xxhash_rust::xxh3::Xxh3;
@@ -35,10 +35,6 @@ const PART: u8 = 1;
 const QUARANTINE: u8 = 2;
 /// The replica is dormant.
 const DORMANT: u8 = 3;
-
-/// Releases up to 0.1.1 quarantined every replica that met a deeply nested entry, so none could be rebuilt. Nothing is wrong with such a
-/// replica: its state ends before the entry, its log has the rest, and the entry can be applied now.
-const OBSOLETE_REASON: &str = "recursion limit reached";
 
 fn key(group: u32, kind: u8, number: u64) -> Vec<u8> {
     let mut key = Vec::with_capacity(17);
@@ -100,7 +96,8 @@ impl Incoming {
 pub(crate) fn stored_quarantine(group: u32, range: &StateRange) -> Result<Option<String>, StorageError> {
     let reason = range.store.get(&key(group, QUARANTINE, 0))?;
     let reason = reason.map(|reason| String::from_utf8_lossy(&reason).into_owned());
-    Ok(reason.filter(|reason| !reason.ends_with(OBSOLETE_REASON)))
+    // Nothing is wrong with such a replica: its state ends before the entry, and its log has the rest.
+    Ok(reason.filter(|reason| Reason::of(reason) != Some(Reason::DeepEntry)))
 }
 
 /// The keys of a group's flags and of the parts of a state that arrives.

@@ -33,8 +33,6 @@ use mainstay_api::temporal::workflowservice::v1::{
 use mainstay_base::time::NANOS_PER_SECOND;
 use mainstay_base::{features, limits};
 
-pub use sequence::is_bad_sequence;
-
 use crate::state::convert::{given, nanos};
 use crate::state::event::{Attributes, NewEvent};
 use crate::state::run::Run;

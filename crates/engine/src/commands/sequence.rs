@@ -3,10 +3,9 @@
 use mainstay_api::camel;
 use mainstay_api::temporal::command::v1::Command;
 use mainstay_api::temporal::enums::v1::CommandType;
+use mainstay_base::Reason;
 
 use crate::{Answer, Error};
-
-const BAD_SEQUENCE: &str = "invalid command sequence";
 
 /// # Errors
 /// A wrong list is refused without failing the task: a worker cannot have meant it.
@@ -25,20 +24,15 @@ pub(super) fn check(commands: &[Command]) -> Answer<()> {
         if closes(command.command_type()) && at + 1 != commands.len() {
             let names: Vec<String> = commands.iter().map(|c| name_of(c.command_type())).collect();
             let text = format!(
-                "{BAD_SEQUENCE}: [{}], command {} must be the last command.",
+                "{}: [{}], command {} must be the last command.",
+                Reason::BadCommandSequence.text(),
                 names.join(", "),
                 name_of(command.command_type())
             );
-            return Err(Error::invalid(text).into());
+            return Err(Error::BadCommandSequence(text).into());
         }
     }
     Ok(())
-}
-
-/// Whether a completion was refused before any of its commands was looked at: it does not fail the task.
-#[must_use]
-pub fn is_bad_sequence(refusal: &Error) -> bool {
-    matches!(refusal, Error::InvalidArgument(text) if text.starts_with(BAD_SEQUENCE))
 }
 
 fn closes(kind: CommandType) -> bool {

@@ -213,7 +213,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             }
             tries -= 1;
             match self.service.put_namespace(record).await {
-                Err(Error::Unavailable(_)) if tries > 0 => R::sleep(CHANGE_PAUSE).await,
+                Err(Error::Unavailable(_) | Error::DiscardPending) if tries > 0 => R::sleep(CHANGE_PAUSE).await,
                 answer => return Ok(answer?),
             }
         }

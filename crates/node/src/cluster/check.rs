@@ -54,19 +54,6 @@ pub(crate) async fn check<R: Runtime>(node: &Node<R>) -> Vec<String> {
     found
 }
 
-/// Whether a node's remark is about the whole cluster. Commands of other releases read it too, so these words stay.
-#[must_use]
-pub fn is_of_cluster(remark: &str) -> bool {
-    remark.starts_with("this cluster ")
-}
-
-/// Whether a node's remark says that the cluster was restored and is not released yet. The advice after the colon may
-/// differ between releases.
-#[must_use]
-pub fn is_hold(remark: &str) -> bool {
-    remark.split(':').next() == HELD.split(':').next()
-}
-
 /// What a restore leaves to do, for the status.
 pub(super) fn restore_remark<R: Runtime>(node: &Node<R>, status: &GetClusterStatusResponse) -> Option<String> {
     let record = node.state().restored.record()?;
@@ -243,9 +230,8 @@ mod tests {
 
     #[test]
     fn commands_know_the_remarks_of_a_restore() {
-        assert!(is_of_cluster(HELD) && is_of_cluster(UNPROTECTED));
-        assert!(is_hold(HELD) && !is_hold(UNPROTECTED));
-        assert!(is_hold("this cluster was restored from a backup and is held: the advice of another release"));
+        use mainstay_base::Reason;
+        assert_eq!([HELD, UNPROTECTED].map(Reason::of), [Some(Reason::ClusterHeld), Some(Reason::AboutCluster)]);
     }
 
     fn node(name: &str, answers: bool) -> NodeStatus {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use mainstay_api::log::command::Op;
 use mainstay_api::log::{Command, PutMember};
 use mainstay_api::record::{ClusterRecord, MemberRecord};
-use mainstay_base::sometimes;
+use mainstay_base::{Reason, sometimes};
 use mainstay_consensus::Peers;
 use mainstay_consensus::peer::Contact;
 use mainstay_runtime::{Instant, Runtime, select2};
@@ -44,14 +44,10 @@ const SETTLED_AFTER: Duration = Duration::from_secs(3);
 /// How long a planned stop may take to hand over leaderships.
 const HAND_OVER_WITHIN: Duration = Duration::from_millis(1_500);
 
-/// What a removed node is told.
-pub const REMOVED: &str =
-    "this node was removed from the cluster; start it with an empty data directory to join it as a new node";
-
 fn end_removed<R: Runtime>(node: &Node<R>) -> ! {
     match node.config().on_removal {
         Some(end) => end(),
-        None => R::fatal(REMOVED),
+        None => R::fatal(Reason::NodeRemoved.text()),
     }
 }
 
@@ -101,7 +97,7 @@ fn act_on<R: Runtime>(node: &Node<R>, before: &ClusterRecord, cluster: &ClusterR
     for member in &cluster.members {
         peers.set_name(member.node_id, &member.name, &member.peer_address);
         if member.removed {
-            peers.ban(member.node_id, REMOVED);
+            peers.ban(member.node_id, Reason::NodeRemoved.text());
         } else if member.node_id != node.id() && tells_address(before, member) {
             peers.set_recorded_address(member.node_id, member.peer_address.clone());
         }
@@ -173,7 +169,7 @@ pub(crate) async fn watch<R: Runtime>(node: Node<R>) {
             runs_since = now;
         }
         looked = now;
-        if node.peers().and_then(Peers::refusal).is_some_and(|reason| reason == REMOVED) {
+        if node.peers().and_then(Peers::refusal).and_then(|text| Reason::of(&text)) == Some(Reason::NodeRemoved) {
             end_removed(&node);
         }
         let cluster = node.state().members.now();

@@ -44,7 +44,7 @@ pub fn kind_of(error: &Error) -> ErrorKind {
     match error {
         Error::NotFound(_) => ErrorKind::NOT_FOUND,
         Error::NamespaceNotFound(_) => ErrorKind { name: "serviceerror_NamespaceNotFound", ..ErrorKind::NOT_FOUND },
-        Error::InvalidArgument(_) => ErrorKind::INVALID,
+        Error::InvalidArgument(_) | Error::BadCommandSequence(_) => ErrorKind::INVALID,
         Error::FailedPrecondition(_) => kind("serviceerror_FailedPrecondition", None),
         Error::WorkflowNotReady(_) => kind("serviceerror_WorkflowNotReady", None),
         Error::AlreadyStarted { .. } => ErrorKind::STARTED,
@@ -57,10 +57,10 @@ pub fn kind_of(error: &Error) -> ErrorKind {
         },
         Error::QueryFailed { .. } => kind("serviceerror_QueryFailed", None),
         Error::DeadlineExceeded(_) => ErrorKind::DEADLINE,
-        Error::Unavailable(_) | Error::Moved => kind("serviceerror_Unavailable", Some(FAULT)),
-        Error::Aborted(_) => kind("serviceerror_Aborted", None),
+        Error::Unavailable(_) | Error::DiscardPending | Error::Moved => kind("serviceerror_Unavailable", Some(FAULT)),
+        Error::Aborted(_) | Error::CompletionPagesLost => kind("serviceerror_Aborted", None),
         Error::Unimplemented(_) => kind("serviceerror_Unimplemented", None),
-        Error::Internal(_) => kind("serviceerror_Internal", Some(FAULT)),
+        Error::Internal(_) | Error::Discarded => kind("serviceerror_Internal", Some(FAULT)),
     }
 }
 

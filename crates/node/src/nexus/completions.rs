@@ -44,7 +44,7 @@ pub fn refusal_of(error: Error) -> Refusal {
         Error::InvalidArgument(_) => failure::BAD_REQUEST,
         Error::ResourceExhausted { .. } => failure::RESOURCE_EXHAUSTED,
         Error::DeadlineExceeded(_) => failure::UPSTREAM_TIMEOUT,
-        Error::Internal(_) => failure::INTERNAL,
+        Error::Internal(_) | Error::Discarded => failure::INTERNAL,
         _ => failure::UNAVAILABLE,
     };
     handler_error(kind, error.to_string()).into()

@@ -8,7 +8,6 @@ use mainstay_api::temporal::workflowservice::v1::TerminateWorkflowExecutionReque
 use mainstay_base::Backoff;
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
-use mainstay_shard::{is_discarded, is_on_hold};
 
 use crate::node::Node;
 use crate::routing::propose::{Proposal, first_proposal, propose_as};
@@ -27,7 +26,7 @@ pub(super) async fn end_entity<R: Runtime>(
     // All attempts have one id. A replica that applied an earlier one may outvote the leader, and must not end the next run, too.
     let mut proposal = first_proposal(node, command.op.as_ref());
     match after_hold(node, place, &command, &mut proposal).await {
-        Err(error) if is_discarded(&error) => {}
+        Err(Error::Discarded) => {}
         answer => return answer,
     }
     let forced = Command { force: true, ..*command };
@@ -56,7 +55,7 @@ async fn after_hold<R: Runtime>(
         let answer = propose_as(node, place, Box::new(command.clone()), proposal.clone()).await;
         proposal.may_repeat = true;
         match answer {
-            Err(error) if is_on_hold(&error) && R::Instant::now() - begun < HOLD_WAIT_MAX => {
+            Err(Error::DiscardPending) if R::Instant::now() - begun < HOLD_WAIT_MAX => {
                 R::sleep(backoff.advance()).await
             }
             answer => return answer,

@@ -30,9 +30,6 @@ use mainstay_deployments::Version;
 use mainstay_engine::Error;
 pub use nexus::{NexusService, NexusTask};
 
-/// The text of the [`Error::Aborted`] after which a worker sends all pages of a completion again.
-pub const COMPLETION_PAGES_LOST: &str = "the earlier pages of the workflow task completion were lost; send them again";
-
 /// A namespace as the node knows it now.
 pub type Namespace = Arc<NamespaceRecord>;
 

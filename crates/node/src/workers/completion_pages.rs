@@ -11,7 +11,6 @@ use prost::Message;
 
 use crate::node::Node;
 use crate::routing::{limits, propose};
-use crate::service::COMPLETION_PAGES_LOST;
 use crate::state::completion_pages::Page;
 
 /// The whole completion, if this is its last page.
@@ -27,7 +26,7 @@ pub(super) async fn receive<R: Runtime>(
         (pages.add(key.clone(), page, node.now()), None)
     } else {
         let count = std::mem::take(&mut page.request.page_number);
-        let earlier = pages.take(&key, count).ok_or_else(|| Error::Aborted(COMPLETION_PAGES_LOST.into()))?;
+        let earlier = pages.take(&key, count).ok_or(Error::CompletionPagesLost)?;
         let whole = joined(earlier, page);
         (whole.request.encoded_len(), Some(whole))
     };

@@ -196,7 +196,9 @@ fn expire<R: Runtime>(node: &Node<R>, entity: &EntityKey, run: RunId, task: &Wor
             let op = TimeOutSpeculativeTask { run_id: run.to_string(), speculative_id: id, started: started != 0 };
             let outcome = propose::run_command(&node, ending(entity.clone(), op)).await;
             // After any other refusal the run is closed or gone, or its entries fail in apply.
-            let Err(Error::Unavailable(_) | Error::ResourceExhausted { .. }) = outcome else { return };
+            let Err(Error::Unavailable(_) | Error::DiscardPending | Error::ResourceExhausted { .. }) = outcome else {
+                return;
+            };
             node.sleep(LOOK_AGAIN_AFTER).await;
         }
     });

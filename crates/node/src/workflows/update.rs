@@ -363,7 +363,7 @@ pub(crate) fn end_updates<R: Runtime>(
             None
         }
         // No task has failed: the worker sends its answer again, or the task times out.
-        Some(error) if mainstay_shard::is_discarded(error) || mainstay_shard::is_on_hold(error) => None,
+        Some(Error::Discarded | Error::DiscardPending) => None,
         Some(_) => {
             let text = "Unable to perform workflow execution update due to unexpected workflow task failure.";
             open.then(|| Fate::Aborted(Error::WorkflowNotReady(text.into())))
@@ -380,8 +380,7 @@ pub(crate) fn end_updates<R: Runtime>(
     };
     // A refusal that changed nothing leaves the task with its worker, and so its updates. A completion with a bad
     // command ends them.
-    let bad_command = refused
-        .is_some_and(|error| matches!(error, Error::InvalidArgument(_)) && !mainstay_engine::is_bad_sequence(error));
+    let bad_command = matches!(refused, Some(Error::InvalidArgument(_)));
     if refused.is_none() || bad_command || !record.as_ref().is_some_and(goes_on) {
         if refused.is_none() && !open {
             // The completion closed the run. The worker's answers still count, except acceptances, which came too late

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use mainstay_api::peer::Founding;
 use mainstay_api::record::MemberRecord;
+use mainstay_base::Reason;
 use mainstay_consensus::peer::wrong_holder;
-use mainstay_node::{Config, Joining, Node, REMOVED, Service, Stores};
+use mainstay_node::{Config, Joining, Node, Service, Stores};
 use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_runtime_tokio::TokioRuntime;
 use mainstay_tls::Port;
@@ -64,7 +65,8 @@ fn exit_removed() -> ! {
     static EXITING: std::sync::Mutex<()> = std::sync::Mutex::new(());
     let _first = EXITING.lock();
     tell(format_args!(
-        "mainstay: {REMOVED}. With TLS it also needs a new certificate: mainstay certs create-node NAME --renew --host HOST"
+        "mainstay: {}. With TLS it also needs a new certificate: mainstay certs create-node NAME --renew --host HOST",
+        Reason::NodeRemoved.text()
     ));
     std::process::exit(i32::from(FAILED))
 }

@@ -22,9 +22,6 @@ use crate::overlay::Overlay;
 use crate::{Shard, corrupt, decode_or_default, outcomes};
 
 const WHAT: &str = "the discarded entries";
-/// Without the reason: the reply is remembered in a row, and replicas may word a reason differently.
-const DISCARDED: &str =
-    "the server failed to apply this command and discarded it; this is a bug, and the server's log has the reason";
 /// Characters of a reason that are kept.
 const REASON_LENGTH_MAX: usize = 300;
 /// How the field `confirm_discards` of a command begins.
@@ -41,12 +38,6 @@ pub struct Discard {
     pub culprits: Vec<EntityKey>,
     /// Whether the server proposed it by itself, and will do so again.
     pub is_background: bool,
-}
-
-/// Whether this is the answer to a command that was discarded.
-#[must_use]
-pub fn is_discarded(error: &Error) -> bool {
-    matches!(error, Error::Internal(text) if text == DISCARDED)
 }
 
 /// The indexes that an encoded entry confirms as discarded. Costs little for other entries.
@@ -119,7 +110,7 @@ impl Shard {
         sometimes!("isolation: entry discarded");
         pass.discards.unconfirmed.push(DiscardedEntry { index, entities: named.into_iter().map(name).collect() });
         write(pass);
-        let reply = Err(Error::Internal(DISCARDED.into()));
+        let reply = Err(Error::Discarded);
         outcomes::remember(&mut pass.overlay, &entry.command_id, &reply);
         let reason = reason.map(|reason| reason.chars().take(REASON_LENGTH_MAX).collect());
         let discard = Discard { index, reason, culprits, is_background: is_background(&command) };

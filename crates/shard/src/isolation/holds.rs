@@ -22,8 +22,6 @@ use crate::overlay::Overlay;
 use crate::{Shard, decode};
 
 const WHAT: &str = "the mark of a workflow that is set aside";
-const ON_HOLD: &str =
-    "an earlier command for this workflow failed, and the replicas have not confirmed that yet; try again";
 
 /// What the sender of a message is told whose destination is on hold.
 pub(crate) const DEFERRED: MessageOutcome = MessageOutcome { outcome: Some(Outcome::Deferred(Done {})) };
@@ -32,12 +30,6 @@ pub(crate) const DEFERRED: MessageOutcome = MessageOutcome { outcome: Some(Outco
 #[must_use]
 pub fn is_deferred(outcome: &MessageOutcome) -> bool {
     *outcome == DEFERRED
-}
-
-/// Whether a command was refused only until a discard is confirmed.
-#[must_use]
-pub fn is_on_hold(error: &Error) -> bool {
-    matches!(error, Error::Unavailable(text) if text == ON_HOLD)
 }
 
 /// Whether the server proposes a command by itself, again and again until it is applied.
@@ -126,7 +118,7 @@ pub(crate) fn admit(
     }
     let entity = EntityKey::of(command);
     if is_unconfirmed(discards, &entity) {
-        return Ok(Err(Error::Unavailable(ON_HOLD.into())));
+        return Ok(Err(Error::DiscardPending));
     }
     if is_background && is_set_aside(overlay, &entity)? {
         // The task leaves its queue and keeps its row, from which it is offered again when the workflow is resumed.

@@ -9,8 +9,8 @@ mod entities;
 mod holds;
 mod purge;
 
-pub use discard::{Discard, confirmed_by, is_discarded};
-pub use holds::{Holds, is_deferred, is_on_hold};
+pub use discard::{Discard, confirmed_by};
+pub use holds::{Holds, is_deferred};
 pub use purge::takes_force;
 
 pub(crate) use discard::{confirm, discards, guard};

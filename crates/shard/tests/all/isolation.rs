@@ -11,7 +11,7 @@ use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::{Failpoint, features};
 use mainstay_engine::{EntityKey, Error};
-use mainstay_shard::{Applied, Effect, Shard, confirmed_by, is_discarded, is_on_hold};
+use mainstay_shard::{Applied, Effect, Shard, confirmed_by};
 use mainstay_storage::{MemoryState, StateBatch, StateStore, StateView, StorageError};
 use prost::Message;
 
@@ -135,11 +135,11 @@ fn a_panic_discards_its_entry_and_the_rest_of_the_batch_is_applied() {
     let batch = ["bad", "good", "bad"].map(|id| command(id, terminate(id)));
     let replies: Vec<_> =
         replica.apply_all(batch.into()).expect("goes on").into_iter().map(|done| done.reply).collect();
-    assert!(replies[0].as_ref().is_err_and(is_discarded) && replies[1].is_ok(), "{replies:?}");
-    assert!(replies[2].as_ref().is_err_and(is_on_hold), "until the replicas agree");
+    assert!(replies[0] == Err(Error::Discarded) && replies[1].is_ok(), "{replies:?}");
+    assert!(replies[2] == Err(Error::DiscardPending), "until the replicas agree");
     assert_eq!((replica.status("bad"), replica.status("good")), (Some(Status::Running), Some(Status::Terminated)));
     replica.confirm(&[]);
-    assert!(is_discarded(&replica.refusal("bad", terminate("bad"))), "it is tried again");
+    assert_eq!(replica.refusal("bad", terminate("bad")), Error::Discarded, "it is tried again");
     replica.assert_whole();
 }
 
@@ -185,7 +185,7 @@ fn rows_that_do_not_decode_fail_their_workflow_alone_and_can_be_deleted() {
     };
     replica.store.scan(&[0, 0, 0, 1, 1], &[0, 0, 0, 1, 2], spoil).expect("scans");
     replica.store.write(garbage).expect("writes");
-    assert!(is_discarded(&replica.refusal("bad", delete("bad"))));
+    assert_eq!(replica.refusal("bad", delete("bad")), Error::Discarded);
     replica.confirm(&[]);
     replica.done("good", terminate("good"));
     replica.apply(Command { force: true, ..command("bad", delete("bad")) }).reply.expect("is deleted");

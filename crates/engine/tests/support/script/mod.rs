@@ -661,8 +661,7 @@ impl Script {
     }
 
     fn show_error(&mut self, error: &Error) {
-        let kind = format!("{error:?}");
-        let kind = kind.split([' ', '(', '{']).next().unwrap_or_default().to_string();
+        let kind = format!("{:?}", mainstay_api::log::Refusal::from(error.clone()).kind());
         let text = self.texts.names.shorten(&error.to_string());
         self.say(&format!("  {kind}: {text}"));
     }

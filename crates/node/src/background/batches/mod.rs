@@ -168,8 +168,10 @@ fn is_busy(error: &Error) -> bool {
 /// Whether the operation may work later: the target is busy, or the server lacks a leader, room or time.
 fn cannot_be_done_now(error: &Error) -> bool {
     use Error as E;
-    matches!(error, E::Unavailable(_) | E::Moved | E::DeadlineExceeded(_) | E::ResourceExhausted { .. })
-        || is_busy(error)
+    matches!(
+        error,
+        E::Unavailable(_) | E::DiscardPending | E::Moved | E::DeadlineExceeded(_) | E::ResourceExhausted { .. }
+    ) || is_busy(error)
 }
 
 /// Running jobs whose shards this node leads.

@@ -1,7 +1,7 @@
 //! `cluster check`: what is wrong with a cluster, and what to do about it.
 
 use mainstay_api::admin::{CheckClusterRequest, GetClusterStatusRequest, NodeStatus};
-use mainstay_node::{is_hold, is_of_cluster};
+use mainstay_base::Reason;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 use serde::Serialize;
@@ -53,8 +53,12 @@ fn even_count(nodes: &[NodeStatus]) -> Option<String> {
 pub fn remarks(node: NodeStatus) -> impl Iterator<Item = String> {
     let name = node.member.map(|member| member.name).filter(|name| !name.is_empty());
     let begin = name.map(|name| format!("node {name}: ")).unwrap_or_default();
-    let remarks = node.remarks.into_iter().filter(|remark| !is_hold(remark));
-    remarks.map(move |remark| if is_of_cluster(&remark) { remark } else { format!("{begin}{remark}") })
+    let remarks = node.remarks.into_iter().filter(|remark| Reason::of(remark) != Some(Reason::ClusterHeld));
+    remarks.map(
+        move |remark| {
+            if Reason::of(&remark) == Some(Reason::AboutCluster) { remark } else { format!("{begin}{remark}") }
+        },
+    )
 }
 
 /// What `-o json` prints.

@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 
 use mainstay_api::admin::{GetClusterStatusRequest, GetClusterStatusResponse, GroupStatus, NodeStatus};
 use mainstay_api::record::split_record::Phase;
-use mainstay_node::{is_hold, lost_majority, without_usable_replica};
+use mainstay_base::Reason;
+use mainstay_node::{lost_majority, without_usable_replica};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 
@@ -185,7 +186,7 @@ fn unusable(status: &GetClusterStatusResponse) -> String {
 }
 
 fn hold(status: &GetClusterStatusResponse) -> Option<&String> {
-    status.nodes.iter().flat_map(|node| &node.remarks).find(|remark| is_hold(remark))
+    status.nodes.iter().flat_map(|node| &node.remarks).find(|remark| Reason::of(remark) == Some(Reason::ClusterHeld))
 }
 
 /// Whether the cluster was restored and is not released yet.

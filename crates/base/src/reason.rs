@@ -1,0 +1,83 @@
+//! Conditions that programs act on, and that peer messages and rows carry only as text.
+//!
+//! Earlier releases send and expect these very words, so they never change. Text becomes a code here, and nowhere else.
+
+/// What a refusal, a remark or a stored reason means.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reason {
+    /// A command failed in apply and was discarded.
+    Discarded,
+    /// A command was refused until the replicas confirm an earlier discard.
+    DiscardPending,
+    /// The commands of a workflow task are in an impossible order.
+    BadCommandSequence,
+    /// A worker must send all pages of a completion again.
+    CompletionPagesLost,
+    /// Peers refuse a node because it is no member any more.
+    NodeRemoved,
+    /// A follower has committed entries that its leader lacks.
+    WritesLost,
+    /// A remark: the cluster was restored and is not released yet.
+    ClusterHeld,
+    /// Any other remark that is about the whole cluster, and not about the node that makes it.
+    AboutCluster,
+    /// Releases up to 0.1.1 quarantined every replica that met a deeply nested entry, which can be applied now.
+    DeepEntry,
+}
+
+impl Reason {
+    /// How its text begins; for [`Reason::DeepEntry`], how it ends.
+    #[must_use]
+    pub const fn text(self) -> &'static str {
+        match self {
+            Self::Discarded => {
+                "the server failed to apply this command and discarded it; this is a bug, and the server's log has the reason"
+            }
+            Self::DiscardPending => {
+                "an earlier command for this workflow failed, and the replicas have not confirmed that yet; try again"
+            }
+            Self::BadCommandSequence => "invalid command sequence",
+            Self::CompletionPagesLost => "the earlier pages of the workflow task completion were lost; send them again",
+            Self::NodeRemoved => {
+                "this node was removed from the cluster; start it with an empty data directory to join it as a new node"
+            }
+            Self::WritesLost => "acknowledged writes were lost",
+            Self::ClusterHeld => "this cluster was restored from a backup and is held:",
+            Self::AboutCluster => "this cluster ",
+            Self::DeepEntry => "recursion limit reached",
+        }
+    }
+
+    /// The code of a text from a peer or from disk.
+    #[must_use]
+    pub fn of(text: &str) -> Option<Self> {
+        let refusals = [Self::Discarded, Self::DiscardPending, Self::BadCommandSequence, Self::CompletionPagesLost];
+        let others = [Self::NodeRemoved, Self::WritesLost, Self::ClusterHeld, Self::AboutCluster];
+        let found = refusals.into_iter().chain(others).find(|reason| text.starts_with(reason.text()));
+        found.or(text.ends_with(Self::DeepEntry.text()).then_some(Self::DeepEntry))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reasons_are_read_from_the_texts_of_released_versions() {
+        let released = [
+            "the server failed to apply this command and discarded it; this is a bug, and the server's log has the reason",
+            "an earlier command for this workflow failed, and the replicas have not confirmed that yet; try again",
+            "invalid command sequence: [CompleteWorkflowExecution, StartTimer]",
+            "the earlier pages of the workflow task completion were lost; send them again",
+            "this node was removed from the cluster; start it with an empty data directory to join it as a new node",
+            "acknowledged writes were lost in group 1",
+            "this cluster was restored from a backup and is held: the advice of another release",
+            "this cluster was restored from an archive",
+            "an entry: recursion limit reached",
+        ];
+        for (number, text) in released.into_iter().enumerate() {
+            assert_eq!(Reason::of(text).map(|reason| reason as usize), Some(number), "{text}");
+        }
+        assert_eq!(Reason::of("its disk is full"), None);
+    }
+}
