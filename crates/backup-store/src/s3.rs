@@ -72,7 +72,7 @@ fn authorities(environment: Environment<'_>) -> Result<Vec<Certificate>, String>
     let Some(path) = environment.text(&["AWS_CA_BUNDLE"]) else { return Ok(Vec::new()) };
     let pem = std::fs::read(&path).map_err(|error| format!("AWS_CA_BUNDLE: {path}: {error}"))?;
     // The parser would skip the first certificate after a byte order mark.
-    let found = Certificate::from_pem_bundle(pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&pem));
+    let found = Certificate::from_pem_bundle(mainstay_base::text::to_utf8(&pem).as_deref().unwrap_or(&pem));
     let found = found.ok().filter(|found| !found.is_empty());
     found.ok_or_else(|| format!("AWS_CA_BUNDLE: {path} holds no valid certificates in PEM format"))
 }

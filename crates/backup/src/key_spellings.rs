@@ -3,6 +3,8 @@
 //! The secret is the bytes of its file, so a byte order mark, UTF-16 or other line ends make another one. A backup
 //! names its key, by which the spelling that it was written with is found among these.
 
+use mainstay_base::text::{from_utf16, to_utf8};
+
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// The secrets of other files with the same text. None if the secret is not text.
@@ -21,15 +23,11 @@ pub(crate) fn of(secret: &[u8]) -> Vec<Vec<u8>> {
 }
 
 fn decode(secret: &[u8]) -> Option<String> {
-    // Half of the last character may have been trimmed as white space.
-    let utf16 = |unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = secret.as_chunks::<2>().0.iter().copied().map(unit).collect();
-        String::from_utf16(&units).ok()
-    };
+    // A secret that was trimmed may have lost half of its last character, and not all programs write a mark.
     match secret {
-        [0xfe, 0xff, ..] | [0, ..] => utf16(u16::from_be_bytes),
-        [0xff, 0xfe, ..] | [_, 0, ..] => utf16(u16::from_le_bytes),
-        _ => String::from_utf8(secret.to_vec()).ok(),
+        [0, ..] => from_utf16(secret, u16::from_be_bytes).ok(),
+        [_, 0, ..] => from_utf16(secret, u16::from_le_bytes).ok(),
+        _ => String::from_utf8(to_utf8(secret).ok()?.into()).ok(),
     }
 }
 

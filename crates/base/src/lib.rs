@@ -17,6 +17,7 @@ pub mod reason;
 pub mod seal;
 pub mod slot;
 pub mod sync;
+pub mod text;
 pub mod time;
 pub mod wildcard;
 

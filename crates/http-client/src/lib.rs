@@ -1,4 +1,4 @@
-//! The one HTTP client of a server, for Nexus and for identity providers. Requests follow `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`.
+//! The one HTTP client of a server, for Nexus, identity providers and traces. Requests follow `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -31,6 +31,8 @@ pub struct Options {
     pub token_files: BTreeMap<Origin, PathBuf>,
     /// Whether connections are reused.
     pub keeps_connections: bool,
+    /// Whether it connects directly, whatever proxy the environment names.
+    pub ignores_proxy: bool,
 }
 
 /// An [`HttpClient`] on real sockets.
@@ -57,6 +59,12 @@ impl Client {
         options.token_files.values().try_for_each(|path| tokens::read(path).map(drop))?;
         let own_roots = options.ca_file.as_deref().map(mainstay_tls::trust_store).transpose()?;
         Ok(Self { options, own_roots, pools: OnceLock::new() })
+    }
+
+    /// A client for a neighbour of this process: no proxy, no credentials, and a new connection for each request.
+    #[must_use]
+    pub fn direct() -> Self {
+        Self { options: Options { ignores_proxy: true, ..Options::default() }, own_roots: None, pools: OnceLock::new() }
     }
 
     fn pools(&self) -> Result<Pools, String> {
@@ -91,7 +99,8 @@ impl Client {
         }
         let pools =
             self.pools.get_or_init(|| self.pools()).as_ref().map_err(|why| HttpError::Transport(why.clone()))?;
-        let pool = if origin.is_some_and(|origin| origin.is_loopback()) { &pools.local } else { &pools.remote };
+        let is_direct = self.options.ignores_proxy || origin.is_some_and(|origin| origin.is_loopback());
+        let pool = if is_direct { &pools.local } else { &pools.remote };
         let mut response = pool.execute(request.try_into().map_err(failed)?).await.map_err(failed)?;
         let mut content = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(failed)? {

@@ -2,8 +2,6 @@
 //!
 //! It is read page by page and written as it is read, so that neither its size nor a slow client costs memory.
 
-use std::borrow::Cow;
-
 use bytes::Bytes;
 use http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Response};
@@ -88,21 +86,6 @@ pub(crate) async fn download<B: Backend>(
     Ok(answer)
 }
 
-/// The text of a file as UTF-8. Editors on Windows put a byte order mark first, and PowerShell's `>` writes UTF-16.
-///
-/// # Errors
-/// If its UTF-16 is invalid.
-pub fn utf8(file: &[u8]) -> Result<Cow<'_, [u8]>, String> {
-    let (text, unit): (_, fn([u8; 2]) -> u16) = match file {
-        [0xff, 0xfe, text @ ..] => (text, u16::from_le_bytes),
-        [0xfe, 0xff, text @ ..] => (text, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, text @ ..] | text => return Ok(text.into()),
-    };
-    let units = text.chunks_exact(2).map(|pair| unit([pair[0], pair[1]]));
-    let text: Result<String, _> = char::decode_utf16(units).collect();
-    Ok(text.map_err(|error| format!("invalid UTF-16: {error}"))?.into_bytes().into())
-}
-
 /// The fields of a history as JSON.
 #[derive(Deserialize)]
 struct Lists<'a> {
@@ -171,7 +154,7 @@ impl Events {
     /// # Errors
     /// What is wrong with the text. Reading stops at the first event that exceeds the limits of an import.
     pub fn read_history(&self, file: &[u8]) -> Result<HistoryFile, String> {
-        let text = utf8(file)?;
+        let text = mainstay_base::text::to_utf8(file).map_err(|_| "invalid UTF-16: an unpaired surrogate")?;
         let history: &RawValue = serde_json::from_slice(&text).map_err(|error| format!("invalid JSON: {error}"))?;
         let Lists { events, waiting, namespace } = Lists::of(history)?;
         let namespace = namespace.map(|name| serde_json::from_str::<String>(name.get())).transpose();

@@ -28,7 +28,7 @@ mod settings;
 pub use call::Backend;
 pub use dialect::Dialect;
 pub use handler::{Handler, paths};
-pub use history::{Events, HistoryFile, utf8};
+pub use history::{Events, HistoryFile};
 pub use json::UnknownNames;
 pub use serve::{Bounds, Socket, serve, serve_with};
 

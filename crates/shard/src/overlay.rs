@@ -2,7 +2,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -10,7 +9,7 @@ use mainstay_api::record::{EntityMessage, MessageOutcome, NamespaceRecord, Timer
 use mainstay_api::wire::{Known, decode_stored};
 use mainstay_base::RunId;
 use mainstay_engine::{EntityKey, Fault, MessageId, Row, Store, Table};
-use mainstay_storage::{StateBatch, StateView, StorageError};
+use mainstay_storage::{Scan, StateBatch, StateView, StorageError};
 use prost::Message;
 
 use crate::keys::{self, Keys, after};
@@ -104,33 +103,10 @@ impl<'a> Overlay<'a> {
         visit: &mut dyn FnMut(&[u8], Bytes) -> bool,
     ) -> Result<(), StorageError> {
         debug_assert!(self.keys.owns(from), "a shard looks through its own rows");
-        let mut own = self.written.range::<[u8], _>((Bound::Included(from), Bound::Excluded(to.max(from)))).peekable();
-        let mut go_on = true;
-        let each = &mut |key: &[u8], value: &[u8]| {
-            while go_on && let Some((written, change)) = own.next_if(|(written, _)| written.as_slice() < key) {
-                if let Some(value) = change {
-                    go_on = visit(written, value.clone());
-                }
-            }
-            if !go_on {
-                return false;
-            }
-            go_on = match own.next_if(|(written, _)| written.as_slice() == key) {
-                Some((_, None)) => true,
-                Some((_, Some(value))) => visit(key, value.clone()),
-                None => visit(key, Bytes::copy_from_slice(value)),
-            };
-            go_on
-        };
-        self.read(|| self.view.scan(from, to, each))?;
-        for (key, change) in own {
-            if let Some(value) = change
-                && go_on
-            {
-                go_on = visit(key, value.clone());
-            }
-        }
-        Ok(())
+        let scan = Scan { from, to, is_reverse: false };
+        let own = self.written.range::<[u8], _>(scan.bounds()).map(|(key, value)| (key.as_slice(), value.as_ref()));
+        let visit = &mut |key: &[u8], value: &[u8]| visit(key, Bytes::copy_from_slice(value));
+        scan.merged(own, &|below| self.read(|| self.view.scan(from, to, below)), visit)
     }
 
     /// Whether a key is that of a namespace that would be answered as it was when it was looked at.

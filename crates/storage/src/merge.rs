@@ -14,9 +14,12 @@ pub(crate) type Changed<'a> = (&'a [u8], Option<&'a Bytes>);
 
 /// The keys from `from` (inclusive) to `to` (exclusive), and the direction in which they are read.
 #[derive(Clone, Copy)]
-pub(crate) struct Scan<'a> {
+pub struct Scan<'a> {
+    /// The first key.
     pub from: &'a [u8],
+    /// The key after the last.
     pub to: &'a [u8],
+    /// Whether keys descend.
     pub is_reverse: bool,
 }
 

@@ -15,7 +15,12 @@ use crate::{StateBatch, StateOp, StateStore, StateView, StorageError, StoreFigur
 
 /// Keys whose first four bytes are equal share a part, and its lock: they are written together.
 const PARTS: usize = 32;
-const PREFIX: usize = 4;
+pub(crate) const PREFIX: usize = 4;
+
+/// The same for all keys of a shard.
+pub(crate) fn prefix_hash(key: &[u8]) -> usize {
+    key.iter().take(PREFIX).fold(0, |sum, byte| sum * 31 + usize::from(*byte))
+}
 /// What a row takes beside its key and value.
 const ROW_BYTES: usize = 96;
 
@@ -101,9 +106,7 @@ impl RowCache {
     }
 
     fn part(&self, key: &[u8]) -> usize {
-        let prefix =
-            key.iter().take(PREFIX).fold(0_usize, |sum, byte| sum.wrapping_mul(31).wrapping_add((*byte).into()));
-        prefix % self.parts.len()
+        prefix_hash(key) % self.parts.len()
     }
 
     /// Invalidates what a batch changes, and caches nothing from the store until `end`. Returns what is to be cached

@@ -123,14 +123,3 @@ pub(crate) async fn register<R: Runtime>(
         )),
     }
 }
-
-/// A workflow was pinned to a version by people. If the version had none left, it drains again.
-pub(crate) async fn pinned<R: Runtime>(node: &Node<R>, namespace_id: &str, version: &Version) -> Result<(), Error> {
-    let change = ChangeDeployment {
-        name: version.deployment.clone(),
-        build_id: version.build.clone(),
-        change: Some(Change::Pin(mainstay_api::log::Empty {})),
-        ..ChangeDeployment::default()
-    };
-    self::change(node, namespace_id, change).await.map(drop)
-}

@@ -77,11 +77,11 @@ pub(crate) async fn in_turn<R: Runtime, T: Send + 'static>(
     work: impl Future<Output = Result<T, Error>> + Send + 'static,
 ) -> Result<T, Error> {
     let node = node.clone();
-    let done = R::spawn_for_request(async move {
+    propose::uncancellable::<R, _>(async move {
         let _one_at_a_time = node.namespace_changes().lock().await;
         work.await
-    });
-    done.await.map_err(|_| Error::Unavailable("the node is stopping".into()))?
+    })
+    .await
 }
 
 /// Creates or replaces a namespace. One at a time, so that two calls cannot both create the same name.

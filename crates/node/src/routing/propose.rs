@@ -336,8 +336,7 @@ pub(crate) fn stamp_and_propose<R: Runtime>(
                     reserved.settle(answer.as_mut().ok());
                     answer
                 };
-                let proposed = R::spawn_for_request(proposed.instrument(span)).await;
-                proposed.unwrap_or_else(|_| Err(Error::Unavailable("the server is shutting down".into())))
+                uncancellable::<R, _>(proposed.instrument(span)).await
             }
         };
         if outcome.is_ok() {
@@ -346,6 +345,14 @@ pub(crate) fn stamp_and_propose<R: Runtime>(
         measured.ended(R::Instant::now() - begun, outcome.as_ref().err());
         outcome
     }
+}
+
+/// Runs work in a task of its own, so that it goes on if its caller goes away.
+pub(crate) fn uncancellable<R: Runtime, T: Send + 'static>(
+    work: impl Future<Output = Result<T, Error>> + Send + 'static,
+) -> impl Future<Output = Result<T, Error>> + Send {
+    let task = R::spawn_for_request(work);
+    async { task.await.unwrap_or_else(|_| Err(Error::Unavailable("the server is shutting down".into()))) }
 }
 
 /// Encodes a command as a log entry, with the only time and randomness that applying it may use.

@@ -15,7 +15,7 @@ use mainstay_api::log::{Command, PollingWorker, Reply, ReservedPoll, TaskToken};
 use mainstay_api::temporal::command::v1::command::Attributes;
 use mainstay_api::temporal::workflowservice::v1::RespondWorkflowTaskCompletedRequest;
 use mainstay_base::{RunId, features, sometimes};
-use mainstay_matching::{QueueKey, QueueKind, Reservation, WorkerDetails};
+use mainstay_matching::{Poller, QueueKey, QueueKind, Reservation, WorkerDetails};
 use mainstay_runtime::Runtime;
 
 use crate::node::Node;
@@ -75,19 +75,27 @@ pub(crate) fn reserve<R: Runtime>(node: &Node<R>, command: &mut Command) -> Opti
         let Some((reservation, principal)) = node.state().dispatch.reserve(&queue, node.now()) else { continue };
         let request_id = RunId::from_random(R::random()).to_string();
         let poll = ReservedPoll {
-            activity: queue.kind == QueueKind::Activity,
-            task_queue: queue.name.clone(),
-            sticky: wanted.sticky,
-            identity: reservation.poller().identity.clone(),
             request_id: request_id.clone(),
-            build_id: reservation.poller().build_id.clone().unwrap_or_default(),
             principal: principal.filter(|_| node.level().now() >= features::PRINCIPALS),
             worker: reservation.poller().worker.as_deref().and_then(|worker| needed_of(node, command, worker)),
+            ..describe(&queue, wanted.sticky, reservation.poller())
         };
         command.reserved_polls.push(poll);
         polls.insert(request_id, HeldPoll { reservation, queue, sticky: wanted.sticky });
     }
     (!polls.is_empty()).then(|| Reserved { node: node.clone(), polls })
+}
+
+/// A waiting poll as a command names it.
+pub(crate) fn describe(queue: &QueueKey, sticky: bool, poller: &Poller) -> ReservedPoll {
+    ReservedPoll {
+        activity: queue.kind == QueueKind::Activity,
+        task_queue: queue.name.clone(),
+        sticky,
+        identity: poller.identity.clone(),
+        build_id: poller.build_id.clone().unwrap_or_default(),
+        ..ReservedPoll::default()
+    }
 }
 
 /// What the start of an attempt needs to know of its worker. Mostly nothing, and then the entry is smaller.

@@ -2,7 +2,7 @@
 //! queues, and where those send workflows, only nodes know.
 
 use mainstay_api::log::command::Op;
-use mainstay_api::log::{Command, CompleteWorkflowTask, QueueVersion};
+use mainstay_api::log::{ChangeDeployment, Command, CompleteWorkflowTask, QueueVersion, change_deployment};
 use mainstay_api::record::{QueueTarget, RunRecord};
 use mainstay_api::temporal::command::v1::command::Attributes;
 use mainstay_api::temporal::deployment::v1::WorkerDeploymentVersion;
@@ -18,7 +18,7 @@ use mainstay_engine::{EntityKey, Error, version_named_by, versioning_of_tasks};
 use mainstay_runtime::Runtime;
 
 use crate::node::Node;
-use crate::routing::deployments;
+use crate::routing::metadata;
 use crate::state::matching::versions::{self, OfTask};
 
 /// A version to which people pin a workflow.
@@ -38,10 +38,19 @@ impl Pinned {
             matches!(status, Some(Status::Inactive | Status::Drained))
         };
         if own.any(rests) {
-            let node = node.for_itself();
+            let change = ChangeDeployment {
+                name: self.version.deployment,
+                build_id: self.version.build,
+                limits: node.config().deployments.get().limits(),
+                change: Some(change_deployment::Change::Pin(Default::default())),
+                ..ChangeDeployment::default()
+            };
+            let (node, op) = (node.for_itself(), Some(Op::ChangeDeployment(change)));
             R::spawn_supervised("version pin", async move {
                 // If that fails, the version counts as drained until somebody looks: the workflow runs all the same.
-                let _told = deployments::pinned(&node, &self.namespace_id, &self.version).await;
+                let _told =
+                    metadata::commit(&node, Command { namespace_id: self.namespace_id, op, ..Command::default() })
+                        .await;
             });
         }
     }

@@ -88,16 +88,7 @@ pub(crate) async fn next_task<R: Runtime>(
 }
 
 fn named<R: Runtime>(node: &Node<R>, queue: &QueueKey, poller: &Poller) -> ReservedPoll {
-    ReservedPoll {
-        activity: false,
-        task_queue: queue.name.clone(),
-        sticky: true,
-        identity: poller.identity.clone(),
-        request_id: String::new(),
-        build_id: poller.build_id.clone().unwrap_or_default(),
-        principal: node.principal().cloned(),
-        worker: None,
-    }
+    ReservedPoll { principal: node.principal().cloned(), ..reserved_polls::describe(queue, true, poller) }
 }
 
 /// Runs a client's or worker's command, for a spare poll if there is one that it will create a task for.
@@ -112,7 +103,7 @@ pub(crate) fn run_command<R: Runtime>(
         propose::admit(node, &command)?;
         let (call, node) = (ExecuteForPoll(Execute::new(node, command)), node.clone());
         // The worker waits for the result too, so this must go on if its caller goes away.
-        let executed = R::spawn_for_request(async move {
+        propose::uncancellable::<R, _>(async move {
             let executed = leader_calls::at_leader(&node, call, admission::queue_timeout(&node)).await?;
             if let Some(task) = executed.task {
                 sometimes!("matching: task started for a spare poll");
@@ -120,8 +111,8 @@ pub(crate) fn run_command<R: Runtime>(
                 let _gone = poll.send(task.into());
             }
             Ok(executed.reply.unwrap_or_default())
-        });
-        executed.await.unwrap_or_else(|_| Err(Error::Unavailable("the server is shutting down".into())))
+        })
+        .await
     }
 }
 

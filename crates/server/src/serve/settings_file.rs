@@ -36,23 +36,16 @@ pub fn read(path: &Path) -> Result<Vec<u8>, Failure> {
 
 /// The characters of a file.
 pub fn text(bytes: &[u8]) -> Result<String, Mistake> {
-    let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = rest.as_chunks().0.iter().map(|pair| unit(*pair)).collect();
-        String::from_utf16_lossy(&units)
-    };
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => Ok(wide(rest, u16::from_le_bytes)),
-        [0xfe, 0xff, rest @ ..] => Ok(wide(rest, u16::from_be_bytes)),
-        _ => match std::str::from_utf8(bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes)) {
-            // As old programs end lines.
-            Ok(text) if !text.contains('\n') => Ok(text.replace('\r', "\n")),
-            Ok(text) => Ok(text.to_owned()),
-            Err(error) => {
-                let before = bytes.iter().take(error.valid_up_to());
-                let line = 1 + before.filter(|byte| **byte == b'\n').count();
-                Err(Mistake { line, what: "a character is not UTF-8; save the file as UTF-8".into() })
-            }
-        },
+    let bytes = mainstay_base::text::to_utf8(bytes).unwrap_or_else(|lossy| lossy.into_bytes().into());
+    match std::str::from_utf8(&bytes) {
+        // As old programs end lines.
+        Ok(text) if !text.contains('\n') => Ok(text.replace('\r', "\n")),
+        Ok(text) => Ok(text.to_owned()),
+        Err(error) => {
+            let before = bytes.iter().take(error.valid_up_to());
+            let line = 1 + before.filter(|byte| **byte == b'\n').count();
+            Err(Mistake { line, what: "a character is not UTF-8; save the file as UTF-8".into() })
+        }
     }
 }
 

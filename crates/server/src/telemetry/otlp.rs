@@ -6,11 +6,12 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
-use std::io::{Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
+use std::io::Read;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::{Duration, Instant, SystemTime};
 
+use mainstay_http_client::Client;
+use mainstay_runtime::http_client::HttpClient;
 use mainstay_runtime_tokio::spawn_supervised_thread;
 use prost::Message;
 use tracing::Subscriber;
@@ -27,7 +28,7 @@ use crate::Failure;
 /// How many spans may wait for the next request; more are dropped.
 const WAITING: usize = 8_192;
 const BATCH: usize = 512;
-const LONGEST_ANSWER: u64 = 64 << 10;
+const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
 /// Where spans are sent, and which of them.
 #[derive(Clone, Debug)]
@@ -224,6 +225,7 @@ fn nanos() -> u64 {
 
 /// The exporter's thread: sends batches until the process ends.
 fn export(settings: &OtlpSettings, receiver: &Receiver<Span>) {
+    let client = Client::direct();
     while let Ok(first) = receiver.recv() {
         let (mut batch, until) = (vec![first], Instant::now() + settings.delay);
         while batch.len() < BATCH {
@@ -233,7 +235,7 @@ fn export(settings: &OtlpSettings, receiver: &Receiver<Span>) {
             }
         }
         let count = batch.len();
-        if let Err(error) = post(settings, &request(settings, batch)) {
+        if let Err(error) = post(settings, &client, request(settings, batch)) {
             tracing::warn!(component = "tracing", %error, lost = count, "spans were not exported");
         }
     }
@@ -247,27 +249,15 @@ fn request(settings: &OtlpSettings, spans: Vec<Span>) -> Vec<u8> {
     Export { resource_spans: vec![ResourceSpans { resource: Some(resource), scope_spans }] }.encode_to_vec()
 }
 
-fn post(settings: &OtlpSettings, body: &[u8]) -> Result<(), String> {
-    let failed = |error: std::io::Error| error.to_string();
-    let address = settings.host.to_socket_addrs().map_err(failed)?.next().ok_or("the collector's name is not known")?;
-    let mut stream = TcpStream::connect_timeout(&address, settings.timeout).map_err(failed)?;
-    stream.set_read_timeout(Some(settings.timeout)).map_err(failed)?;
-    stream.set_write_timeout(Some(settings.timeout)).map_err(failed)?;
-    let mut head = format!(
-        "POST {} HTTP/1.1\r\nhost: {}\r\ncontent-type: application/x-protobuf\r\ncontent-length: {}\r\nconnection: close\r\n",
-        settings.path,
-        settings.host,
-        body.len()
-    );
-    for (name, value) in &settings.headers {
-        head += &format!("{name}: {value}\r\n");
-    }
-    stream.write_all((head + "\r\n").as_bytes()).and_then(|()| stream.write_all(body)).map_err(failed)?;
-    let mut answer = Vec::new();
-    stream.take(LONGEST_ANSWER).read_to_end(&mut answer).map_err(failed)?;
-    let line = String::from_utf8_lossy(&answer).lines().next().unwrap_or_default().to_owned();
-    let accepted = line.split(' ').nth(1).is_some_and(|code| code.starts_with('2'));
-    if accepted { Ok(()) } else { Err(format!("the collector answered {line:?}")) }
+/// On a runtime of its own, since spans are also exported before the server's has started.
+fn post(settings: &OtlpSettings, client: &Client, body: Vec<u8>) -> Result<(), Box<dyn std::error::Error>> {
+    let request = hyper::Request::post(format!("http://{}{}", settings.host, settings.path));
+    let request = settings.headers.iter().fold(request, |request, (name, value)| request.header(name, value));
+    let response =
+        client.send(request.header("content-type", "application/x-protobuf").body(body.into())?, RESPONSE_BYTES_MAX);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let status = runtime.block_on(async { tokio::time::timeout(settings.timeout, response).await })??.status();
+    if status.is_success() { Ok(()) } else { Err(format!("the collector answered {status}").into()) }
 }
 
 #[cfg(test)]

@@ -8,9 +8,8 @@ use bytes::Bytes;
 
 use super::key::Key;
 use crate::merge::Scan;
+use crate::row_cache::{PREFIX, prefix_hash};
 
-/// Keys whose first four bytes are equal are in one part.
-const PREFIX: usize = 4;
 pub(super) const PARTS: usize = 32;
 /// What a row takes beside its key and value.
 const ROW_BYTES: usize = 160;
@@ -19,7 +18,7 @@ const COPIED_MAX: usize = 64;
 
 /// The number of a key's part.
 pub(super) fn of_key(key: &[u8]) -> usize {
-    key.iter().take(PREFIX).fold(0_usize, |sum, byte| sum * 31 + usize::from(*byte)) % PARTS
+    prefix_hash(key) % PARTS
 }
 
 /// The number of the part that has all keys of a scan, if there is one.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::join;
 use mainstay_api::admin::{GetClusterStatusRequest, ResumeWorkflowRequest};
 use mainstay_base::failpoint;
-use mainstay_consensus::{StateRange, offline};
+use mainstay_consensus::offline;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_shard::Shard;
 use mainstay_sim_node::SimNode;
@@ -69,8 +69,7 @@ async fn blame_diverged(world: &World) {
 }
 
 fn has_diverged(node: &SimNode, group: u32) -> bool {
-    let (store, from, to, mark) = Shard::new(group, node.disk.state()).range();
-    let reason = offline::quarantined(group, &StateRange { store, from, to, mark });
+    let reason = offline::quarantined(group, &mainstay_node::range_of(&Shard::new(group, node.disk.state())));
     reason.ok().flatten().is_some_and(|reason| reason.contains("failed here"))
 }
 

@@ -125,7 +125,7 @@ pub fn read_faults(file: &Path) -> Result<BTreeSet<Fault>, Failure> {
         return Err(named(format!("it is not a file of at most {FAULTS_FILE_MAX} bytes")));
     }
     let bytes = fs::read(file).map_err(|error| named(error.to_string()))?;
-    let text = mainstay_http::utf8(&bytes).map_err(named)?;
+    let text = mainstay_base::text::to_utf8(&bytes).map_err(|_| named("invalid UTF-16".into()))?;
     let text = str::from_utf8(&text).map_err(|_| named("it is not UTF-8".into()))?.replace("\r\n", "\n");
     let lines =
         text.split(['\n', '\r']).map(str::trim).zip(1..).filter(|(line, _)| !line.is_empty() && !line.starts_with('#'));
