@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_matters_is_left() {
+    fn shrink_keeps_the_failing_bytes() {
         let left = shrink(b"some words and an !x in them", |input| input.windows(2).any(|pair| pair == b"!x"));
         assert_eq!(left, b"!x");
     }

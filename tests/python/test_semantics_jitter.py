@@ -4,6 +4,7 @@ import itertools
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -15,6 +16,18 @@ from wire_calls import Wire, wire_to
 
 HOUR_S = 3600
 JITTER_S, WINDOW_AT_LEAST_S = 6, 4
+ATTEMPTS = 8
+
+
+class WindowMissedError(Exception):
+    """The machine was too slow to act inside the jitter window, so the attempt shows nothing."""
+
+
+def within_window(attempt: Callable[[int], None]) -> None:
+    for number in range(ATTEMPTS):
+        with suppress(WindowMissedError):
+            return attempt(number)
+    pytest.fail(f"{ATTEMPTS} attempts missed the jitter window")
 
 
 @dataclass
@@ -41,7 +54,7 @@ class JitteredSchedule:
     def require_window(self) -> None:
         """For steps whose right result is another one after the window."""
         if time.time() >= self.due_s:
-            pytest.skip("the machine was too slow to act inside the jitter window")
+            raise WindowMissedError
 
     def await_due(self, after_s: float = 0) -> None:
         time.sleep(max(0, self.due_s + after_s - time.time()))
@@ -58,7 +71,7 @@ def seconds(timestamp: Message) -> float:
     return timestamp.ToMilliseconds() / 1000
 
 
-def jittered_schedule(w: Wire, with_earlier_action: bool = False) -> JitteredSchedule:
+def jittered_schedule(w: Wire, with_earlier_action: bool = False, slack_s: int = 0) -> JitteredSchedule:
     """The jitter is drawn for each schedule, so this creates schedules until one has a long window.
 
     The earlier action is due in the second before the nominal time.
@@ -66,7 +79,7 @@ def jittered_schedule(w: Wire, with_earlier_action: bool = False) -> JitteredSch
     offsets_s = [-1, 0] if with_earlier_action else [0]
     for n in itertools.count():
         assert n < 100, "no schedule has a long jitter window"
-        name, nominal_s = w.id(f"schedule{n}"), int(time.time()) + 2 - offsets_s[0]
+        name, nominal_s = w.id(f"schedule{n}"), int(time.time()) + 2 + slack_s - offsets_s[0]
         intervals = [{"interval": HOUR_S, "phase": (nominal_s + offset_s) % HOUR_S} for offset_s in offsets_s]
         definition = {"spec": {"interval": intervals, "jitter": JITTER_S},
                       "action": {"start_workflow": w.start_request(workflow_execution_timeout=60)},
@@ -158,7 +171,7 @@ def outcomes(server: Server) -> Iterator[dict[Case, Future]]:
             case(jittered_schedule(w))
 
     with ThreadPoolExecutor(len(CASES)) as threads:
-        yield {case: threads.submit(run, case) for case in CASES}
+        yield {case: threads.submit(within_window, lambda _, case=case: run(case)) for case in CASES}
 
 
 @pytest.mark.parametrize("case", CASES)
@@ -179,8 +192,13 @@ def test_a_restart_in_the_window_keeps_the_action(tmp_path: Path) -> None:
 
 def test_a_restore_in_the_window_keeps_the_action(tmp_path: Path) -> None:
     """The action is not due yet when the cluster is released, so it is not skipped with the earlier one that was missed."""
+    within_window(lambda number: restore_in_the_window(tmp_path / str(number), slack_s=3 * number))
+
+
+def restore_in_the_window(tmp_path: Path, slack_s: int) -> None:
+    tmp_path.mkdir()
     with Server(data_dir=tmp_path / "old", log=tmp_path / "old.log") as old, wire_to(old) as w:
-        s = jittered_schedule(w, with_earlier_action=True)
+        s = jittered_schedule(w, with_earlier_action=True, slack_s=slack_s)
         done(mainstay("backup", "create", tmp_path / "copy", "--address", old.address))
     done(mainstay("backup", "restore", tmp_path / "copy", "--data-dir", tmp_path / "new"))
     with Server(data_dir=tmp_path / "new", log=tmp_path / "new.log") as new, wire_to(new) as s.w:

@@ -131,7 +131,7 @@ async def test_the_dynamic_configuration_file_is_obeyed_and_reloaded(tmp_path: P
         replace(dynamic, DYNAMIC.replace("1KiB", "much"))
         replace(settings, settings.read_text() + "[dynamic]\nlimit.blobSize.error = 50000\n")
         server.process.send_signal(signal.SIGHUP)
-        await_logged(log, "line 3: limit.blobSize.error is a number of bytes, not much; the dynamic configuration's values in use stay")
+        await_logged(log, "line 3: limit.blobSize.error must be a number of bytes, not much; the dynamic configuration's values in use stay")
         await_logged(log, "the settings: read again")
         assert [await limits(client, "default"), await limits(client, "small")] == [(50_000, False), (1_024, True)]
 

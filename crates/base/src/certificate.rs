@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_uri_decides_and_a_host_does_without_one() {
+    fn node_uri_takes_precedence_over_host_name() {
         let named =
             Certificate { uris: vec![uri_of_node("a")], dns_names: vec!["b.example".into()], ..Certificate::default() };
         assert!(named.is_of_node("a", "elsewhere"));

@@ -32,7 +32,7 @@ pub enum Error {
     #[error("the group cannot be changed so: {0}")]
     Members(String),
     /// A proposal that is larger than what fits into a message. Nothing was proposed.
-    #[error("a proposal of {bytes} bytes, where at most {limit} are allowed")]
+    #[error("a proposal must be at most {limit} bytes, got {bytes}")]
     TooLarge {
         /// Its size.
         bytes: usize,

@@ -220,7 +220,7 @@ impl Note {
         path.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())
     }
 
-    /// What a log lacks that ends with this change.
+    /// Describes the missing data, given the last sequence number found.
     fn loss(&self, log: &Path, last: u64) -> String {
         let file = log.join(format!("{:06}.log", self.file));
         let newest = tail::newest(log);

@@ -138,3 +138,66 @@ impl Baseline {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use mainstay_api::temporal::failure::v1::Failure;
+    use mainstay_api::temporal::history::v1::{HistoryEvent, WorkflowExecutionFailedEventAttributes};
+    use mainstay_histories::History;
+    use prost::Message;
+
+    use super::*;
+
+    fn failed(message: &str) -> A {
+        let failure = Some(Failure { message: message.into(), ..Failure::default() });
+        A::WorkflowExecutionFailedEventAttributes(WorkflowExecutionFailedEventAttributes {
+            failure,
+            ..Default::default()
+        })
+    }
+
+    fn completed() -> A {
+        A::WorkflowExecutionCompletedEventAttributes(Default::default())
+    }
+
+    /// One workflow of type `t` with these events after its start.
+    fn run(events: &[A]) -> Observation {
+        let all = [A::WorkflowExecutionStartedEventAttributes(Default::default())].into_iter().chain(events.to_vec());
+        let all =
+            (1..).zip(all).map(|(event_id, it)| HistoryEvent { event_id, attributes: Some(it), ..Default::default() });
+        let runs = vec![History::new(all.map(|event| event.encode_to_vec().into()).collect()).expect("is a history")];
+        let workflow = Workflow { workflow_type: "t".into(), runs, ..Workflow::default() };
+        Observation { workflows: [(("w".into(), 0), workflow)].into(), ..Observation::default() }
+    }
+
+    fn symptoms(baseline: &Baseline, run: &Observation) -> Vec<Symptom> {
+        baseline.findings(run).into_iter().map(|finding| finding.symptom).collect()
+    }
+
+    #[test]
+    fn findings_name_another_outcome_unless_the_inputs_differ() {
+        let baseline = Baseline::of(&run(&[failed("a")]), &run(&[failed("a")]), &BTreeSet::new());
+        assert_eq!(baseline.compared(), 1);
+        assert_eq!(symptoms(&baseline, &run(&[failed("a")])), []);
+        assert_eq!(symptoms(&baseline, &run(&[failed("b")])), [Symptom::Result]);
+        assert_eq!(symptoms(&baseline, &run(&[completed()])), [Symptom::Status]);
+        let signal = A::WorkflowExecutionSignaledEventAttributes(Default::default());
+        assert_eq!(symptoms(&baseline, &run(&[signal, completed()])), []);
+    }
+
+    #[test]
+    fn baseline_compares_only_the_status_if_results_vary_without_faults() {
+        let baseline = Baseline::of(&run(&[failed("a")]), &run(&[failed("b")]), &BTreeSet::new());
+        assert_eq!((baseline.compared(), symptoms(&baseline, &run(&[failed("c")]))), (0, vec![]));
+        assert_eq!(symptoms(&baseline, &run(&[completed()])), [Symptom::Status]);
+    }
+
+    #[test]
+    fn may_differ_excuses_an_outcome_but_not_nondeterminism() {
+        let baseline = Baseline::of(&run(&[failed("a")]), &run(&[failed("a")]), &["t".into()].into());
+        let mut other = run(&[completed()]);
+        assert_eq!(symptoms(&baseline, &other), []);
+        other.workflows.values_mut().for_each(|workflow| workflow.failure = Some(("mismatch".into(), true)));
+        assert_eq!(symptoms(&baseline, &other), [Symptom::Nondeterminism]);
+    }
+}

@@ -91,7 +91,7 @@ pub fn write(
         sealed,
         content,
     };
-    let mut text = toml::to_string(&head).map_err(|_| Problem::Incomplete("what it is cannot be written"))?;
+    let mut text = toml::to_string(&head).map_err(|_| Problem::Incomplete("cannot serialise the object's header"))?;
     if let Some(cipher) = &cipher {
         text = format!("{SIGNED}{}\n{text}", cipher.sign(&text));
     }

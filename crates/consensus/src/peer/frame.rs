@@ -134,7 +134,7 @@ fn decode(mut rest: Bytes) -> io::Result<Frame> {
     need(&rest, 2)?;
     let (version, kind) = (rest.get_u8(), rest.get_u8());
     if version != VERSION {
-        return Err(bad(format!("a frame of version {version}, not {VERSION}")));
+        return Err(bad(format!("expected a frame of version {VERSION}, got {version}")));
     }
     match kind {
         HELLO => {
@@ -177,7 +177,7 @@ fn take(read: &mut BytesMut, limit: usize) -> io::Result<Option<Frame>> {
     let length = u32::from_be_bytes([prefix[0], prefix[1], prefix[2], prefix[3]]) as usize;
     let checksum = u32::from_be_bytes([prefix[4], prefix[5], prefix[6], prefix[7]]);
     if length > limit {
-        return Err(bad(format!("a frame of {length} bytes, where at most {limit} are allowed")));
+        return Err(bad(format!("a frame must be at most {limit} bytes, got {length}")));
     }
     if read.len() < PREFIX + length {
         read.reserve(PREFIX + length - read.len());

@@ -209,7 +209,7 @@ impl<R: Runtime> Link<R> {
 
     pub async fn call(&self, service: u16, body: Bytes, within: Duration) -> Result<Bytes, PeerError> {
         if body.len() > BODY_BYTES_MAX {
-            let reason = format!("a call of {} bytes, where at most {BODY_BYTES_MAX} are allowed", body.len());
+            let reason = format!("a call must be at most {BODY_BYTES_MAX} bytes, got {}", body.len());
             return Err(PeerError::Unreachable(reason));
         }
         if let State::Down(reason) = &*lock(&self.state) {

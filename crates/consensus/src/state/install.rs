@@ -69,7 +69,7 @@ impl Incoming {
     /// Accepts the next part, and answers the batch that stores it.
     pub fn part(&mut self, group: u32, range: &StateRange, part: Part) -> Result<StateBatch, StorageError> {
         if part.number != self.next {
-            return Err(corrupt(&format!("part {}, where {} is next", part.number, self.next)));
+            return Err(corrupt(&format!("snapshot chunk out of order: expected {}, got {}", self.next, part.number)));
         }
         let own = |(key, _): &(Vec<u8>, Bytes)| *key >= range.from && *key < range.to;
         if !snapshot::rows(part.rows.clone())?.iter().all(own) {
@@ -336,10 +336,14 @@ mod tests {
     fn what_does_not_belong_is_refused() {
         let store = Arc::<MemoryState>::default();
         let mut incoming = Incoming::new(2, 1, codec::position(&AppliedPosition::default())).expect("is a position");
-        assert!(incoming.part(GROUP, &range(&store), part(1, &[])).is_err(), "a gap");
-        assert!(incoming.part(GROUP, &range(&store), part(0, &[("c", "another's")])).is_err());
         let cut = Part { rows: Bytes::from_static(b"\0\0\0\x09b"), ..part(0, &[]) };
-        assert!(incoming.part(GROUP, &range(&store), cut).is_err());
-        assert!(Incoming::new(2, 1, Bytes::from_static(b"no position")).is_err());
+        let undecodable = snapshot::rows(cut.rows.clone()).err();
+        let mut refusal = |part| incoming.part(GROUP, &range(&store), part).err();
+        assert_eq!(refusal(part(1, &[])), Some(corrupt("snapshot chunk out of order: expected 0, got 1")));
+        assert_eq!(refusal(part(0, &[("c", "another's")])), Some(corrupt("rows of another group")));
+        assert!(undecodable.is_some() && refusal(cut) == undecodable);
+        assert_eq!(refusal(part(0, &[("b1", "its own")])), None, "a refused chunk does not count");
+        let position = Incoming::new(2, 1, Bytes::from_static(b"no position")).err();
+        assert!(matches!(&position, Some(StorageError::Corrupt(why)) if why.contains("position")), "{position:?}");
     }
 }

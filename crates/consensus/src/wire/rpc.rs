@@ -66,7 +66,7 @@ pub(crate) fn read_head(call: Bytes) -> Result<(u32, Method, Bytes), StorageErro
     let mut input = Input::raw(call, "call");
     let version = input.u8()?;
     if version != VERSION {
-        return Err(input.corrupt(&format!("version {version}, not {VERSION}")));
+        return Err(input.corrupt(&format!("expected version {VERSION}, got {version}")));
     }
     let method = input.u8()?;
     let Some(method) = METHODS.get(usize::from(method)).copied() else {

@@ -174,7 +174,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         self.require_activity_controls(LOST_WORKER_TIMEOUT)?;
         nanos
             .map(Some)
-            .ok_or_else(|| invalid(format!("{LOST_WORKER_TIMEOUT} is a time from 1s to 4m, such as 30s, or off")))
+            .ok_or_else(|| invalid(format!("{LOST_WORKER_TIMEOUT} must be between 1s and 4m, such as 30s, or off")))
     }
 
     /// Reads, changes and writes a namespace.

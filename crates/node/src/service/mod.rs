@@ -562,7 +562,7 @@ pub trait Service: ActivityService + NexusService + Clone + Send + Sync + 'stati
 }
 
 impl WaitLimit {
-    /// The caller is told what was reached after this time.
+    /// Server-side timeout: returns the current stage, not an error.
     #[must_use]
     pub fn of_server(timeout: Duration) -> Self {
         Self { timeout, is_callers: false }

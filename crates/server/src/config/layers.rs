@@ -242,7 +242,7 @@ fn unknown(called: &str, nearest: Option<&str>) -> String {
 fn values(setting: &Setting, value: Value, home: Home<'_>) -> Result<Vec<String>, String> {
     let values = match value {
         Value::One(text) if setting.is_switch() => {
-            let truth = truth(&text).ok_or_else(|| format!("is true or false, not {text:?}"))?;
+            let truth = truth(&text).ok_or_else(|| format!("must be true or false, not {text:?}"))?;
             return Ok(vec![truth.to_string()]);
         }
         Value::One(text) => vec![text],
@@ -375,7 +375,7 @@ mod tests {
         assert_eq!(
             said(&layers.wrong),
             [
-                "insecure is true or false, not \"maybe\"",
+                "insecure must be true or false, not \"maybe\"",
                 "listen is one value, not a list",
                 "http.port cannot be \"70000\": it must be 0 to 65535",
                 "limit.blobSize.error is 0, and must be 1 to 16777216",

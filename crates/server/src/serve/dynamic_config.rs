@@ -185,7 +185,7 @@ fn takes_list(key: &str) -> bool {
 fn allowed_addresses(config: &mut DynamicConfig, key: &str, value: &str) -> Result<(), Failure> {
     let form = r#"[{"Pattern": "*.example.com:7243", "AllowInsecure": false}]"#;
     config.nexus.allowed_addresses =
-        serde_json::from_str(value).map_err(|error| format!("{key} is a list such as {form}: {error}"))?;
+        serde_json::from_str(value).map_err(|error| format!("{key} must be a list such as {form}: {error}"))?;
     Ok(())
 }
 
@@ -367,7 +367,7 @@ fn count(key: &str, value: &str) -> Result<u32, Failure> {
 
 /// A time as Temporal writes it, such as `"1m30s"`; a bare number is seconds.
 fn duration(key: &str, value: &str) -> Result<Duration, Failure> {
-    let wrong = || format!("{key} is a time such as \"3m\" or \"15s\", not {value}");
+    let wrong = || format!("{key} must be a duration such as \"3m\" or \"15s\", not {value}");
     let text = unquoted(value);
     let fraction = || Duration::try_from_secs_f64(text.parse().ok()?).ok();
     let span = durations::parse_or_number(text, Duration::from_secs(1)).ok().or_else(fraction).ok_or_else(wrong)?;
@@ -378,12 +378,12 @@ fn truth(key: &str, value: &str) -> Result<bool, Failure> {
     match unquoted(value).to_ascii_lowercase().as_str() {
         "true" | "t" | "yes" | "on" | "1" => Ok(true),
         "false" | "f" | "no" | "off" | "0" => Ok(false),
-        _ => Err(format!("{key} is true or false, not {value}")),
+        _ => Err(format!("{key} must be true or false, not {value}")),
     }
 }
 
 fn parsed<T: TryFrom<i64>>(key: &str, value: &str, what: &str) -> Result<T, Failure> {
-    number(value).and_then(|number| number.try_into().ok()).ok_or_else(|| format!("{key} is {what}, not {value}"))
+    number(value).and_then(|number| number.try_into().ok()).ok_or_else(|| format!("{key} must be {what}, not {value}"))
 }
 
 /// A whole number, also as `1_000`, or as Helm writes a large one: `2.097152e+06`. `1.000` may mean 1 or 1000, and is none.
@@ -469,7 +469,7 @@ mod tests {
         assert_eq!(said("limit.blobSize.error=0"), "limit.blobSize.error is 0, and must be 1 to 16777216");
         assert_eq!(
             said("limit.historySize.suggestContinueAsNew=much"),
-            "limit.historySize.suggestContinueAsNew is a number of bytes, not much"
+            "limit.historySize.suggestContinueAsNew must be a number of bytes, not much"
         );
     }
 }

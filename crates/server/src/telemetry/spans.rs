@@ -184,7 +184,7 @@ impl Sampler {
             "always_off" => 0.0,
             "traceidratio" => {
                 let ratio = argument.unwrap_or("1").parse().ok().filter(|ratio| (0.0..=1.0).contains(ratio));
-                ratio.ok_or("OTEL_TRACES_SAMPLER_ARG is not a number between 0 and 1")?
+                ratio.ok_or("OTEL_TRACES_SAMPLER_ARG must be a number between 0 and 1")?
             }
             _ => return Err(format!("OTEL_TRACES_SAMPLER={name} is not known here")),
         };

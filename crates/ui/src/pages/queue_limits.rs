@@ -86,7 +86,10 @@ pub struct Fields {
 
 fn limit(text: &str) -> Result<Option<i32>, Problem> {
     let given = Some(text.trim()).filter(|text| !text.is_empty());
-    given.map(str::parse).transpose().map_err(|_| Problem::invalid("A limit is a whole number, or empty for none."))
+    given
+        .map(str::parse)
+        .transpose()
+        .map_err(|_| Problem::invalid("A limit must be a whole number, or empty for none."))
 }
 
 /// Sets the limits, or pauses or resumes the queue.

@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_few_late_tasks_among_many_say_nothing() {
+    fn few_late_tasks_do_not_signal_a_backlog() {
         let at = |ms: u64| Timestamp::from_nanos(ms.cast_signed() * 1_000_000);
         for (one_of, are_behind) in [(1, true), (4, true), (10, true), (30, false)] {
             let mut late = LateTasks::default();

@@ -61,10 +61,18 @@ fn clients_and_nodes_cannot_stand_for_each_other() {
     let made = directory(&ALL);
     let file = |name| files::certificate(made.path(), name);
     let check = |one, by, side| chain::check(&file(one), &file(by), side, issue::now());
-    assert!(check("billing", files::PEER_CA, Side::Client).is_err(), "a client is no node");
-    assert!(check("billing", files::CA, Side::Server).is_err(), "nor a server");
-    assert!(check(files::NODE, files::PEER_CA, Side::Client).is_err(), "what clients are shown is no node's either");
-    assert!(check(files::NODE, files::CA, Side::Client).is_err(), "nor a client's");
+    assert_eq!(check("billing", files::CLIENT_CA, Side::Client), Ok(()));
+    assert_eq!(check(files::NODE, files::CA, Side::Server), Ok(()));
+    assert_eq!(check(files::PEER, files::PEER_CA, Side::Client), Ok(()));
+    for (certificate, ca, side, reason) in [
+        ("billing", files::PEER_CA, Side::Client, "was not signed by a CA"),
+        ("billing", files::CA, Side::Server, "may not be used by servers"),
+        (files::NODE, files::PEER_CA, Side::Client, "may not be used by clients"),
+        (files::NODE, files::CA, Side::Client, "may not be used by clients"),
+    ] {
+        let refusal = check(certificate, ca, side).expect_err(reason);
+        assert!(refusal.contains(reason), "{refusal}");
+    }
 }
 
 #[test]

@@ -82,7 +82,7 @@ fn describe(answer: &ReleaseClusterResponse, dry_run: bool, now_ns: i64) -> Stri
     };
     let minutes = now_ns.saturating_sub(restored.taken_ns).max(0) / 60_000_000_000;
     let mut text = format!(
-        "restored to {}; since then {} hours and {} minutes have passed\n  {timers} timers and time-outs of workflows are due\n",
+        "restored to {}; since then {} h {} min have passed\n  {timers} timers and time-outs of workflows are due\n",
         time(restored.taken_ns),
         minutes / 60,
         minutes % 60
@@ -117,10 +117,7 @@ mod tests {
         let restored = Some(RestoredRecord { cluster_id: "c".into(), ..RestoredRecord::default() });
         let due = Some(DueWork { timers: 3, schedules: 2, closed: 1 });
         let text = describe(&ReleaseClusterResponse { restored, due }, true, 3_660_000_000_000);
-        assert!(
-            text.contains("1 hours and 1 minutes") && text.contains("3 timers") && text.contains("--missed run"),
-            "{text}"
-        );
+        assert!(text.contains("1 h 1 min") && text.contains("3 timers") && text.contains("--missed run"), "{text}");
         assert!(text.contains("cluster c must not run"), "{text}");
     }
 }

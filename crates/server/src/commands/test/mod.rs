@@ -22,7 +22,7 @@ use report::Report;
 use run::Run;
 
 const CALM_TIMEOUT: Duration = Duration::from_mins(30);
-/// With faults a run may take so many times as long, and this much more.
+/// The timeout under faults is this multiple of the baseline, plus `SLACK`.
 const SLOWER_MAX: u32 = 10;
 const SLACK: Duration = Duration::from_secs(30);
 

@@ -264,7 +264,7 @@ impl Value {
         if !called.eq_ignore_ascii_case("namespace") {
             self.constraints.push((called.into(), text.into()));
         } else if self.namespace.is_some() {
-            return Err(mistake(name, "a value has one namespace; repeat the value for the other".into()));
+            return Err(mistake(name, "duplicate `namespace` constraint; add one entry for each namespace".into()));
         } else if let Some(quote) = text.chars().next().filter(|c| "“”„«‘’‚".contains(*c)) {
             return Err(mistake(name, format!("{quote} is a quote of a word processor; write \" instead")));
         } else if !text.is_empty() {

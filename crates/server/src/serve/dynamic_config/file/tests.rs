@@ -104,7 +104,7 @@ fn a_mistake_is_named_with_its_line() {
         ("limit.blobSize.error:\n- value: 5\n  constraints:\n    namespace: [a, b]", "line 4: a constraint takes one"),
         (
             "frontend.namespaceRPS:\n- value: 1.000",
-            "line 2: frontend.namespaceRPS is a number of calls a second, not 1.000",
+            "line 2: frontend.namespaceRPS must be a number of calls a second, not 1.000",
         ),
         ("frontend.namespaceRPS:\n- value: \"\\e[31m\"", "not \\u{1b}[31m"),
         ("frontend.namespaceRPS\u{200b}: []", "has the character U+200B"),
