@@ -142,7 +142,7 @@ fn keys_of_json_stay() {
         ("auth can -o json", auth::can::Decision::default().json().to_string()),
         ("query --count --export jsonl", counts(Vec::new())),
         ("query --group-by --export jsonl", counts(vec![group])),
-        ("bench", mainstay_bench::Report::default().json()),
+        ("bench", mainstay_load_generator::Report::default().json()),
         ("backup status -o json", backup::archive::json_example()),
         ("doctor -o json", doctor::json_example()),
         ("data check -o json", data::check_example()),

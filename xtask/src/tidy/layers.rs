@@ -32,10 +32,10 @@ const HOST: &[&str] = &[
     "backup-store",
     "http",
     "histories",
-    "testing",
+    "workflow-testing",
     "ui",
     "ops",
-    "bench",
+    "load-generator",
 ];
 const BINARY: &[&str] = &["server"];
 /// Above all groups, so that no crate may depend on it: it replaces functions of the C library in whatever links it.

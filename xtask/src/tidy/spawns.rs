@@ -42,7 +42,7 @@ mod tests {
             ("crates/server/src/serve/mod.rs", "tokio::spawn(reload());", 1),
             ("crates/node/src/start.rs", "R::spawn_supervised(\"timers\", timers());", 0),
             ("crates/node/src/start.rs", "#[cfg(test)] mod tests { fn f() { R::spawn(g()); } }", 0),
-            ("crates/bench/src/load.rs", "tokio::spawn(client());", 0),
+            ("crates/load-generator/src/load.rs", "tokio::spawn(client());", 0),
         ] {
             let mut offences = Vec::new();
             check(&Tree::from([(path, text)]), &mut offences);

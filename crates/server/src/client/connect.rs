@@ -11,7 +11,7 @@ use hyper_util::rt::TokioIo;
 use mainstay_api::admin::admin_service_client::AdminServiceClient;
 use mainstay_api::temporal::workflowservice::v1::GetSystemInfoRequest;
 use mainstay_api::temporal::workflowservice::v1::workflow_service_client::WorkflowServiceClient;
-use mainstay_bench::{Connection, Reach, Reached};
+use mainstay_load_generator::{Connection, Reach, Reached};
 use mainstay_tls::{HTTP_1, Stream, Verify};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;

@@ -23,7 +23,7 @@ mod target;
 mod tests;
 
 use mainstay_api::admin::admin_service_client::AdminServiceClient;
-use mainstay_bench::Connection;
+use mainstay_load_generator::Connection;
 
 pub use connect::Problem;
 pub use flags::{ClientFlags, ConnectFlags, FlagValue};

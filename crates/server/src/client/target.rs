@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::PathBuf;
 
 use mainstay_access::{ApiKey, is_api_key};
-use mainstay_bench::Headers;
+use mainstay_load_generator::Headers;
 use mainstay_tls::{Client, ClientOptions, HTTP_2, Pair, Verify};
 use tonic::metadata::{AsciiMetadataKey, AsciiMetadataValue};
 

@@ -1,4 +1,4 @@
-//! `mainstay bench`: the flags of the load generator, which is the crate `mainstay_bench`.
+//! `mainstay bench`: the flags of the load generator, which is the crate `mainstay_load_generator`.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ pub struct BenchArguments {
     #[command(subcommand)]
     pub what: Option<BenchCommand>,
     #[command(flatten)]
-    pub options: mainstay_bench::Options,
+    pub options: mainstay_load_generator::Options,
     #[command(flatten)]
     pub place: BenchPlace,
 }
@@ -35,7 +35,7 @@ pub struct BenchPlace {
 #[derive(Debug, Args)]
 pub struct BenchSchedules {
     #[command(flatten)]
-    pub options: mainstay_bench::schedules::ScheduleOptions,
+    pub options: mainstay_load_generator::schedules::ScheduleOptions,
     #[command(flatten)]
     pub place: BenchPlace,
 }
@@ -53,14 +53,14 @@ pub fn run(arguments: BenchArguments) -> Result<(), Failure> {
         Some(BenchCommand::Schedules(flags)) => {
             let (mut options, way) = (flags.options, place(&flags.place)?);
             options.namespace = way.namespace().to_owned();
-            let measured = mainstay_bench::schedules::run(options, &(Arc::new(way) as _))?;
+            let measured = mainstay_load_generator::schedules::run(options, &(Arc::new(way) as _))?;
             print(&measured);
             measured.is_good()
         }
         None => {
             let (mut options, way) = (arguments.options, place(&arguments.place)?);
             options.namespace = way.namespace().to_owned();
-            let report = mainstay_bench::run(options, &(Arc::new(way) as _))?;
+            let report = mainstay_load_generator::run(options, &(Arc::new(way) as _))?;
             print(format_args!("{report}{}\n", report.json()));
             report.is_good()
         }

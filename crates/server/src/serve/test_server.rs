@@ -13,8 +13,8 @@ use mainstay_node_tokio::{Node, Router};
 use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_runtime_tokio::TokioRuntime;
 use mainstay_storage::{MemoryLog, MemoryState};
-use mainstay_testing::journal::FileJournal;
-use mainstay_testing::{AnyNamespace, TestService};
+use mainstay_workflow_testing::journal::FileJournal;
+use mainstay_workflow_testing::{AnyNamespace, TestService};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 

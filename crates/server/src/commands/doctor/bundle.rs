@@ -12,7 +12,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use mainstay_api::admin::GetClusterStatusResponse;
 use mainstay_base::features;
-use mainstay_bench::page;
+use mainstay_load_generator::page;
 use tokio::time::timeout;
 
 use super::findings::Findings;

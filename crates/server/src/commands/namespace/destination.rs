@@ -12,7 +12,7 @@ use mainstay_api::temporal::operatorservice::v1::operator_service_client::Operat
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_api::temporal::workflowservice::v1::workflow_service_client::WorkflowServiceClient;
 use mainstay_base::{RunId, Timestamp};
-use mainstay_bench::Connection;
+use mainstay_load_generator::Connection;
 use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime;
 use prost::Message;

@@ -16,7 +16,7 @@ use mainstay_api::admin::ExplainQueryRequest;
 use mainstay_api::admin::admin_service_client::AdminServiceClient;
 use mainstay_api::temporal::workflowservice::v1::workflow_service_client::WorkflowServiceClient;
 use mainstay_api::temporal::workflowservice::v1::{CountWorkflowExecutionsRequest, ListWorkflowExecutionsRequest};
-use mainstay_bench::Connection;
+use mainstay_load_generator::Connection;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 use tonic::{Code, Status};

@@ -18,8 +18,8 @@ use mainstay_api::temporal::common::v1::{Payload, Payloads};
 use mainstay_api::temporal::query::v1::WorkflowQuery;
 use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime;
-use mainstay_testing::replay::{Run, StandIn};
-use mainstay_testing::{junit, shown};
+use mainstay_workflow_testing::replay::{Run, StandIn};
+use mainstay_workflow_testing::{junit, shown};
 use tokio::time::{Instant, sleep};
 
 use super::supervised::{self, Stop};

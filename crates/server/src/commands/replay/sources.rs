@@ -12,7 +12,7 @@ use mainstay_histories::{Channel, History};
 use mainstay_http::Events;
 use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime;
-use mainstay_testing::replay::Run;
+use mainstay_workflow_testing::replay::Run;
 use tonic::Code;
 
 use super::ReplayFlags;

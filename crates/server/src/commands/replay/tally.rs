@@ -5,8 +5,8 @@ use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
 
 use mainstay_chaos::masked;
-use mainstay_testing::junit::Case;
-use mainstay_testing::replay::{Run, Verdict};
+use mainstay_workflow_testing::junit::Case;
+use mainstay_workflow_testing::replay::{Run, Verdict};
 
 use crate::commands::supervised::{counted, first_line};
 use crate::output::{Progress, printable, say};

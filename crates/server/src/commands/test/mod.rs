@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt, stream};
 use mainstay_chaos::{Fault, Faults, Kind};
-use mainstay_testing::junit::{self, Case};
-use mainstay_testing::shrink::{Trial, shrink};
-use mainstay_testing::verdict::{Baseline, Finding, Symptom};
+use mainstay_workflow_testing::junit::{self, Case};
+use mainstay_workflow_testing::shrink::{Trial, shrink};
+use mainstay_workflow_testing::verdict::{Baseline, Finding, Symptom};
 
 use super::supervised::{self, Stop, counted};
 use crate::Failure;

@@ -7,7 +7,7 @@ use std::path::Path;
 use mainstay_chaos::Fault;
 use mainstay_histories::History;
 use mainstay_http::Events;
-use mainstay_testing::verdict::Finding;
+use mainstay_workflow_testing::verdict::Finding;
 
 use super::flags::TestFlags;
 use super::run::Run;
@@ -37,7 +37,7 @@ impl Report<'_> {
         printable(&(workflow.unwrap_or_default() + &symptom)).into_owned()
     }
 
-    fn workflow(&self) -> Option<&mainstay_testing::journal::Workflow> {
+    fn workflow(&self) -> Option<&mainstay_workflow_testing::journal::Workflow> {
         let of_faults =
             self.faults.first().filter(|first| self.faults.iter().all(|fault| fault.workflow == first.workflow));
         let key =

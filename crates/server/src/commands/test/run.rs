@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use mainstay_chaos::Faults;
-use mainstay_testing::journal::{self, Observation};
+use mainstay_workflow_testing::journal::{self, Observation};
 
 use super::flags::TestFlags;
 use crate::Failure;
