@@ -8,14 +8,16 @@
 //!
 //! 1. `start`, `shutdown`, `salvage`
 //! 2. `service_impl` and `peer_server`: calls of the frontend and of other nodes
-//! 3. `calls`: one file for each call that a shard's leader carries out
-//! 4. `background`, `cluster`, `workers`
-//! 5. `backup`, `lists`, `nexus`, `workflows`
-//! 6. `routing`: brings calls and commands to leaders
-//! 7. `groups`, `node`: the handle that everybody has
-//! 8. `state`: what is in memory. It can be tested without a runtime.
+//! 3. `calls`: the dispatch of other nodes' calls
+//! 4. `cluster`, `jobs`, `upkeep`
+//! 5. `leader`
+//! 6. `queues`
+//! 7. `backup`, `entities`, `nexus`
+//! 8. `lists`, `metadata`
+//! 9. `routing`: brings calls and commands to leaders
+//! 10. `groups`, `node`: the handle that all of these share
+//! 11. `state`: what is in memory. It can be tested without a runtime.
 
-mod background;
 mod backup;
 mod calls;
 mod clock;
@@ -23,16 +25,21 @@ mod cluster;
 mod config;
 mod damage;
 mod discard_log;
+mod entities;
 mod feature_level;
 mod group_opener;
 mod groups;
+mod jobs;
+mod leader;
 mod lists;
+mod metadata;
 pub mod metrics;
 mod namespace_registry;
 mod nexus;
 mod node;
 mod peer_messages;
 mod peer_server;
+mod queues;
 mod routing;
 mod salvage;
 pub mod service;
@@ -41,10 +48,8 @@ mod shutdown;
 mod start;
 mod state;
 mod state_machine;
-mod workers;
-mod workflows;
+mod upkeep;
 
-pub use background::test_clock::TestClock;
 pub use backup::first_node::FirstNode;
 pub use backup::surviving_replicas::{RecoveryError, Replica, SurvivingReplicas, Survivor, follow_log, range_of};
 pub use clock::jumps::{ClockHistory, ClockHistoryStore, ClockJump, RETENTION_GRACE};
@@ -56,12 +61,13 @@ pub use cluster::usable::without_usable_replica;
 pub use config::{ArchiveNote, Clustering, Config, NexusConfig, REPLICAS, Remarks, StartError, Stores};
 pub use discard_log::DiscardLog;
 pub use feature_level::{FeatureLevel, ReleaseRecord};
+pub use leader::test_clock::TestClock;
 pub use nexus::completions::refusal_of;
 pub use node::Node;
+pub use queues::fencing::fenced;
 pub use salvage::salvage_state;
 pub use service::Service;
 pub use shutdown::DRAIN_WITHIN;
-pub use workers::fencing::fenced;
 
 use mainstay_base::sync::lock;
 

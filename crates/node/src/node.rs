@@ -33,7 +33,7 @@ use crate::state_machine::ShardMachine;
 /// The id of a single node.
 pub(crate) const NODE_ID: u64 = 1;
 
-/// The lease on this node's copy of API keys and access settings; see [`crate::routing::access`].
+/// The lease on this node's copy of API keys and access settings; see [`crate::metadata::access`].
 pub(crate) struct AccessLease<R: Runtime> {
     /// Everything that was acknowledged before this time is known here.
     pub(crate) renewed_at: Mutex<Option<R::Instant>>,

@@ -18,29 +18,28 @@ use mainstay_shard::{Placement, SPLITS_MAX, Shard};
 use mainstay_storage::{RowCache, StateStore, StorageError, WriteBackCache};
 use tokio::sync::Notify;
 
-use crate::background::{
-    batches, clock_history, delete_namespace, discards, drainage, flush, lost_workers, outbox, permits, scheduling_lag,
-    task_windows, timers,
-};
 use crate::clock::Clock;
 use crate::clock::retention::RetentionClock;
 use crate::cluster::splits::{self, IDLE_FOR};
 use crate::cluster::{
-    clock_check, local_replicas, members, replica_check, replica_planner, replica_reconciler, takeover, upgrade,
-    usable, watchdog,
+    clock_check, local_replicas, members, replica_check, replica_planner, replica_reconciler, upgrade, usable, watchdog,
 };
 use crate::config::{Clustering, Config, StartError, Stores};
 use crate::damage::Guard;
+use crate::entities::speculative_tasks;
 use crate::group_opener::Opening;
 use crate::groups;
+use crate::jobs::{batches, delete_namespace, drainage};
+use crate::leader::{discards, outbox, takeover, timers};
+use crate::metadata::{access, namespaces};
 use crate::nexus::outbound;
 use crate::node::{AccessLease, Inner, NODE_ID, Node};
 use crate::peer_server::PeerServer;
-use crate::routing::{access, leader_calls, namespaces};
+use crate::queues::{commands, lost_workers, permits, send_offers, task_windows};
+use crate::routing::leader_calls;
 use crate::state::NodeState;
 use crate::state::full_disks::FullDisks;
-use crate::workers::{commands, send_offers};
-use crate::workflows::speculative_tasks;
+use crate::upkeep::{clock_history, flush, scheduling_lag};
 
 /// How long a starting node waits until it has heard of its cluster. After that it serves anyway.
 const MEET_WITHIN: Duration = Duration::from_secs(20);

@@ -16,10 +16,10 @@ pub struct Crate {
 pub const CRATES: &[Crate] = &[
     Crate {
         name: "node",
-        order: "shutdown salvage → start → service_impl peer_server → calls → background cluster workers lists
-            → backup nexus workflows → routing → groups → node → group_opener → state_machine → state → metrics
+        order: "shutdown salvage → start → service_impl peer_server → calls → cluster jobs upkeep → leader → queues
+            → backup entities nexus → lists metadata → routing → groups → node → group_opener → state_machine → state → metrics
             → namespace_registry peer_messages → service → config → feature_level clock damage discard_log",
-        more: &[("background", "lists", "a batch job finds its workflows by a list")],
+        more: &[],
         circles: &[],
     },
     Crate {

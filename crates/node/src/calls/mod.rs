@@ -1,53 +1,35 @@
-//! Calls of clients and workers that the leader of a workflow's shard carries out, a file each; and which module answers what other
-//! nodes ask.
+//! Dispatches the calls of other nodes.
 //!
-//! A new call is a message in `peer.proto`, a file here with its [`LeaderCall`], and its line in [`answer`].
+//! A new call is a message in `peer.proto`, a [`LeaderCall`] in the folder of its subject, and its line in [`answer`].
 
-pub(crate) mod answer_query;
-mod await_fast_forward;
-pub(crate) mod complete_task;
-pub(crate) mod complete_workflow_task;
-pub(crate) mod describe;
-pub(crate) mod describe_batch;
-pub(crate) mod describe_schedule;
-pub(crate) mod history;
 pub(crate) mod node_calls;
-pub(crate) mod poll_update;
-pub(crate) mod query;
-mod read_standalone;
-pub(crate) mod schedule_times;
-pub(crate) mod update;
-pub(crate) mod update_with_start;
 
 use std::future::Future;
 use std::pin::Pin;
 
-use mainstay_api::log::TaskToken;
 use mainstay_api::peer::{self, Answer, call};
-use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_engine::Error;
 use mainstay_runtime::{Runtime, Select2, select2};
 
-use crate::background::batches::operations::FindResetPoint;
-use crate::background::discards;
 use crate::backup::archived_log::ReadLog;
 use crate::backup::release::CountDue;
 use crate::backup::remote_checkpoints::{self, CheckpointCall};
 use crate::backup::write_barrier::BarrierCall;
-use crate::calls::answer_query::AnswerQuery;
-use crate::calls::describe_batch::DescribeBatch;
-use crate::calls::describe_schedule::DescribeSchedule;
+use crate::entities::calls::answer_query::AnswerQuery;
+use crate::entities::calls::describe_schedule::DescribeSchedule;
+use crate::jobs::batches::operations::FindResetPoint;
+use crate::jobs::describe_batch::DescribeBatch;
+use crate::leader::discards;
 use crate::lists::gather::{CountRows, ReadRows};
+use crate::metadata::access::{self, StoreAccess};
+use crate::metadata::namespaces::{self, StoreNamespace};
 use crate::node::Node;
-use crate::routing::access::{self, StoreAccess};
+use crate::queues::heartbeats;
+use crate::queues::sticky_polls::ExecuteForPoll;
+use crate::queues::task_starts::{BeginActivityTask, BeginWorkflowTask};
 use crate::routing::leader_calls::{self, Attempt, LeaderCall};
-use crate::routing::namespaces::{self, StoreNamespace};
 use crate::routing::propose::Execute;
 use crate::routing::reads::CommittedIndex;
-use crate::state::slots::Place;
-use crate::workers::heartbeats;
-use crate::workers::sticky_polls::ExecuteForPoll;
-use crate::workers::task_starts::{BeginActivityTask, BeginWorkflowTask};
 use crate::{groups, nexus, peer_messages};
 
 /// An answer under way. Each call has its own box: one future for all calls would be as large as the largest of them.
@@ -157,14 +139,4 @@ fn own<T: peer_messages::Wire>(result: Result<T, Error>) -> Answer {
 fn at_once<T: peer_messages::Wire>(result: Result<T, Error>) -> Answering {
     let answer = own(result);
     Box::pin(async { answer })
-}
-
-/// Where a workflow is that a request names.
-fn place_of(namespace_id: &str, execution: Option<&WorkflowExecution>) -> Place {
-    Place::of_workflow(namespace_id, execution.map_or("", |execution| execution.workflow_id.as_str()))
-}
-
-/// Where the workflow of a worker's task is.
-fn place_of_token(token: &TaskToken) -> Place {
-    Place::of_workflow(&token.namespace_id, &token.workflow_id)
 }

@@ -12,11 +12,12 @@ use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::METADATA_GROUP;
 
 use crate::cluster::{status, upgrade};
+use crate::metadata::deployments;
 use crate::node::Node;
 use crate::peer_messages::{self, Maybe};
-use crate::routing::{deployments, reads};
+use crate::queues::{task_queues, workflow_task};
+use crate::routing::reads;
 use crate::service::WorkflowTask;
-use crate::workers::{task_queues, workflow_task};
 
 /// Lets the poll of another node wait here, if this node owns the queue.
 pub(super) async fn poll<R: Runtime>(node: &Node<R>, poll: peer::Poll, within: Duration) -> Result<Given, Error> {

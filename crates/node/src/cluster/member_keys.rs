@@ -9,8 +9,8 @@ use mainstay_api::record::{AccessRecord, ClusterRecord, MemberRecord, NodeKey};
 use mainstay_base::features;
 use mainstay_runtime::Runtime;
 
+use crate::metadata::access;
 use crate::node::Node;
-use crate::routing::access;
 
 /// How many keys of each member are recorded. A certificate is valid for a year, and renewed as often.
 const KEYS_MAX: usize = 8;

@@ -20,10 +20,10 @@ use mainstay_shard::replicas_of;
 use crate::cluster::status;
 use crate::groups;
 use crate::node::Node;
+use crate::queues::offers;
 use crate::routing::propose;
 use crate::service::Service;
 use crate::state::matching::owners::Owners;
-use crate::workflows::offers;
 
 /// A member that was silent for this long counts as dead. The shorter time applies if its address refuses connections.
 const DEAD_AFTER: Duration = Duration::from_millis(1_500);

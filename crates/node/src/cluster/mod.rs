@@ -16,7 +16,6 @@ pub(crate) mod replica_reconciler;
 pub(crate) mod set_aside;
 pub(crate) mod splits;
 pub(crate) mod status;
-pub(crate) mod takeover;
 pub(crate) mod upgrade;
 pub(crate) mod usable;
 pub(crate) mod watchdog;

@@ -10,8 +10,8 @@ use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::{METADATA_GROUP, replicas_of};
 
 use crate::cluster::members::ONE_WAY_AFTER;
+use crate::metadata::access;
 use crate::node::Node;
-use crate::routing::access;
 use crate::routing::leader_calls::reaches;
 use crate::state::health::Findings;
 use crate::{groups, lock};

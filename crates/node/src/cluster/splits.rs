@@ -25,7 +25,8 @@ use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::METADATA_GROUP;
 use mainstay_shard::replicas_of;
 
-use crate::cluster::{replica_planner, takeover};
+use crate::cluster::replica_planner;
+use crate::leader::takeover;
 use crate::node::Node;
 use crate::routing::{leader_calls, propose, reads};
 use crate::{groups, unreadable};

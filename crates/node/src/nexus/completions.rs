@@ -7,7 +7,8 @@ use mainstay_nexus::failure::{self, handler_error};
 use mainstay_nexus::server::{Refusal, bad_request};
 use mainstay_runtime::Runtime;
 
-use crate::nexus::{endpoints, result_size_max, size_of};
+use crate::metadata::endpoints;
+use crate::nexus::{result_size_max, size_of};
 use crate::node::Node;
 use crate::routing::propose;
 

@@ -3,7 +3,6 @@
 
 mod callbacks;
 pub(crate) mod completions;
-pub(crate) mod endpoints;
 mod operations;
 pub(crate) mod outbound;
 mod system_endpoint;

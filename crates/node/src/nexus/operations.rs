@@ -17,8 +17,9 @@ use mainstay_nexus::{client, content, header, link, result, server, system, work
 use mainstay_runtime::Runtime;
 use mainstay_runtime::http_client::{HttpError, WithCredentials};
 
+use crate::metadata::endpoints;
 use crate::metrics::span;
-use crate::nexus::{CALL_TIMEOUT, endpoints, result_size_max, send, size_of, system_endpoint, tasks};
+use crate::nexus::{CALL_TIMEOUT, result_size_max, send, size_of, system_endpoint, tasks};
 use crate::node::Node;
 use crate::service::Namespace;
 

@@ -1,14 +1,11 @@
 //! Brings calls and commands to the nodes that carry them out: the leaders of groups, and the owners of task queues.
 
-pub(crate) mod access;
 pub(crate) mod admission;
-pub(crate) mod deployments;
 pub(crate) mod force;
 pub(crate) mod full_disks;
 pub(crate) mod leader_calls;
 pub(crate) mod limits;
 pub(crate) mod metadata;
-pub(crate) mod namespaces;
 pub(crate) mod propose;
 pub(crate) mod queue_calls;
 pub(crate) mod reads;

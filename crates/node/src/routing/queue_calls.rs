@@ -16,7 +16,7 @@ use crate::node::Node;
 use crate::peer_messages::{self, WorkerKey};
 use crate::routing::leader_calls;
 use crate::state::leaving_workers::PollOf;
-use crate::state::matching::given::Given;
+use crate::state::matching::matched_task::Given;
 
 pub(crate) const ASK_WITHIN: Duration = Duration::from_secs(2);
 /// The completion of a workflow task waits for this answer.

@@ -5,7 +5,7 @@
 //! activity names the queue of its workflow's next task. A wrong guess costs nothing, the poll simply waits again.
 //!
 //! This is for a single node. In a cluster another leader may have to repeat the command, and that leader has other
-//! pollers; there the node that forwards a command reserves (`workers::sticky_polls`).
+//! pollers; there the node that forwards a command reserves (`queues::sticky_polls`).
 
 use std::collections::BTreeMap;
 

@@ -7,10 +7,11 @@ use mainstay_api::temporal::enums::v1::TaskQueueType;
 use mainstay_engine::Error;
 use mainstay_runtime::Runtime;
 
+use crate::metadata::namespaces;
 use crate::node::Node;
-use crate::routing::{leader_calls, namespaces, queue_calls};
+use crate::queues::task_queues::key_of;
+use crate::routing::{leader_calls, queue_calls};
 use crate::service::{ActivityService, Namespace};
-use crate::workers::task_queues::key_of;
 
 impl<R: Runtime> ActivityService for Node<R> {
     async fn read_activity(&self, read: ReadActivity, timeout: Duration) -> Result<ActivityRead, Error> {

@@ -30,22 +30,23 @@ use mainstay_matching::{QueueKey, QueueKind};
 use mainstay_runtime::Runtime;
 use mainstay_shard::METADATA_GROUP;
 
-use crate::background::batches;
 use crate::backup::{archived_log, release, restore_point};
-use crate::calls::answer_query::AnswerQuery;
-use crate::calls::describe_batch::DescribeBatch;
-use crate::calls::describe_schedule::DescribeSchedule;
 use crate::cluster::{check, member_requests, replica_planner, splits, status, upgrade};
+use crate::entities::calls::answer_query::AnswerQuery;
+use crate::entities::calls::describe_schedule::DescribeSchedule;
+use crate::jobs::batches;
+use crate::jobs::describe_batch::DescribeBatch;
 use crate::lists::{self, schedules};
+use crate::metadata::{access, deployments, namespaces};
 use crate::node::Node;
 use crate::peer_messages::{self, WorkerKey};
-use crate::routing::{access, admission, deployments, leader_calls, namespaces, propose, queue_calls, reads};
+use crate::queues::task_queues::{self, key_of};
+use crate::queues::{busy_queues, heartbeats, poll, sticky_polls};
+use crate::routing::{admission, leader_calls, propose, queue_calls, reads};
 use crate::service::{
     Access, BackupParts, HistoryPage, HistoryQuery, ListPage, MultiError, Namespace, PreDecodeWait, Sdk, Service,
     UpdatedWithStart, WaitLimit, WorkflowTask, WorkflowTaskCompletion,
 };
-use crate::workers::task_queues::{self, key_of};
-use crate::workers::{busy_queues, heartbeats, poll, sticky_polls};
 
 impl<R: Runtime> Service for Node<R> {
     fn namespace(&self, name: &str) -> Option<Namespace> {

@@ -16,11 +16,12 @@ use mainstay_nexus::endpoints::Endpoints;
 use mainstay_nexus::server::Refusal;
 use mainstay_runtime::Runtime;
 
-use crate::nexus::{completions, endpoints, tasks};
+use crate::metadata::endpoints;
+use crate::nexus::{completions, tasks};
 use crate::node::Node;
+use crate::queues::poll;
 use crate::routing::leader_calls;
 use crate::service::{Namespace, NexusService, NexusTask};
-use crate::workers::poll;
 
 impl<R: Runtime> NexusService for Node<R> {
     fn nexus_settings(&self) -> Arc<Settings> {

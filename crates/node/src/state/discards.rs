@@ -1,5 +1,5 @@
 //! What this node remembers of a group's discarded entries: which entities keep failing, and that there is work for
-//! `background::discards`.
+//! `leader::discards`.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;

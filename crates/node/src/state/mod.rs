@@ -2,7 +2,7 @@
 //! calls woken.
 //!
 //! Safety depends on none of it. When this node begins to lead a group, all of it is made again from the group's rows
-//! (`cluster::takeover`). For groups that this node does not lead, it holds only what every replica knows.
+//! (`leader::takeover`). For groups that this node does not lead, it holds only what every replica knows.
 //!
 //! Nothing here needs a runtime, so everything can be tested by plain calls.
 

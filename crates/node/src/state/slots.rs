@@ -4,7 +4,9 @@
 
 use std::sync::{Arc, Mutex};
 
+use mainstay_api::log::TaskToken;
 use mainstay_api::record::{SplitsRecord, VisibilityRecord};
+use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_base::Slot;
 use mainstay_engine::EntityKey;
 use mainstay_shard::Placement;
@@ -27,6 +29,16 @@ impl From<u32> for Place {
 }
 
 impl Place {
+    /// Where a workflow is that a request names.
+    pub(crate) fn of_execution(namespace_id: &str, execution: Option<&WorkflowExecution>) -> Self {
+        Self::of_workflow(namespace_id, execution.map_or("", |execution| execution.workflow_id.as_str()))
+    }
+
+    /// Where the workflow of a worker's task is.
+    pub(crate) fn of_token(token: &TaskToken) -> Self {
+        Self::of_workflow(&token.namespace_id, &token.workflow_id)
+    }
+
     pub(crate) fn of(entity: &EntityKey) -> Self {
         Self::of_workflow(&entity.namespace_id, &entity.workflow_id)
     }

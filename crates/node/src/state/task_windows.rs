@@ -14,7 +14,7 @@ use mainstay_matching::{QueueKey, effective_priority, version_key};
 use tokio::sync::Notify;
 
 use crate::lock;
-use crate::state::matching::given::{fairness_key, queue_of};
+use crate::state::matching::matched_task::{fairness_key, queue_of};
 
 /// So many tasks of a shard's queue are offered whatever their classes. Beyond that the classes share this number.
 const WINDOW: Knob<usize> = Knob::new("matching: tasks of a window", 512, &[1, 4]);

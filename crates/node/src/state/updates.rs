@@ -3,7 +3,7 @@
 //!
 //! An update is *admitted* until the start of a workflow task sends it to a worker. If the worker accepts it, it gets a
 //! row and is forgotten here. If it is rejected or aborted, that is its [`Fate`]. If the task ends without an answer,
-//! the next task carries the update again. This module only keeps track; `workflows::speculative_tasks` decides which
+//! the next task carries the update again. This module only keeps track; `entities::speculative_tasks` decides which
 //! task a run needs.
 //!
 //! An update that a reset brought back is here only while somebody waits for it. The history brings it to its worker,

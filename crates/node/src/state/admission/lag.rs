@@ -1,5 +1,5 @@
 //! CPU saturation, detected by scheduling lag: how late a sleeping task wakes up
-//! ([`crate::background::scheduling_lag`]).
+//! ([`crate::upkeep::scheduling_lag`]).
 //!
 //! The latency of a node's own commands does not show it. That includes the disk, and in a cluster it leaves out the
 //! node's work as a follower: there even a lone command is slow, and the node would take that for its unloaded latency.

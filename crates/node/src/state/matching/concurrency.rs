@@ -10,8 +10,8 @@ use mainstay_base::Timestamp;
 use mainstay_matching::{Event, QueueKey, QueueKind};
 use mainstay_shard::{Placement, slot_of_task};
 
-use crate::state::matching::given::{Given, fairness_key};
 use crate::state::matching::ledger::{Ledger, Reconciliation};
+use crate::state::matching::matched_task::{Given, fairness_key};
 use crate::state::matching::{Dispatch, Inner};
 use crate::{lock, peer_messages};
 

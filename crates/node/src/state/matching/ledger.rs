@@ -10,7 +10,7 @@ use mainstay_base::sometimes;
 use mainstay_matching::Concurrency;
 use mainstay_shard::Placement;
 
-use crate::state::matching::given::fairness_key;
+use crate::state::matching::matched_task::fairness_key;
 
 type PermitId = (u64, u64, u64);
 

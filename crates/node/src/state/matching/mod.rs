@@ -9,9 +9,9 @@
 
 pub(crate) mod concurrency;
 mod configuration;
-pub(crate) mod given;
 mod late_tasks;
 pub(crate) mod ledger;
+pub(crate) mod matched_task;
 pub(crate) mod offers;
 pub(crate) mod owners;
 pub(crate) mod queries;
@@ -37,9 +37,9 @@ use crate::clock::Now;
 use crate::metrics::Queues;
 use crate::state::admission::Workers;
 use crate::state::deployments::KnownDeployments;
-use crate::state::matching::given::{Given, Weights, is_sticky, queue_of, queue_of_speculative};
 use crate::state::matching::late_tasks::LateTasks;
 use crate::state::matching::ledger::Ledger;
+use crate::state::matching::matched_task::{Given, Weights, is_sticky, queue_of, queue_of_speculative};
 use crate::state::matching::offers::OfferOutbox;
 use crate::state::matching::owners::Owners;
 use crate::state::matching::waiting_poll::WaitingPoll;

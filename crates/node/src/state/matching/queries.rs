@@ -9,7 +9,7 @@ use mainstay_matching::{QueueKey, QueueKind, TaskId};
 
 use crate::lock;
 use crate::state::matching::Dispatch;
-use crate::state::matching::given::Given;
+use crate::state::matching::matched_task::Given;
 use crate::state::queries::PendingQuery;
 
 /// A query or Nexus task that was offered here or to another node.

@@ -8,7 +8,7 @@ use mainstay_api::record::TaskRow;
 use mainstay_base::{Duration, Timestamp};
 use mainstay_matching::{QueueInfo, QueueKey, VersionKey, effective_priority};
 
-use crate::state::matching::given::Given;
+use crate::state::matching::matched_task::Given;
 use crate::state::matching::{Dispatch, versions};
 use crate::state::task_windows::SpillReport;
 use crate::{lock, peer_messages};

@@ -15,7 +15,7 @@ use mainstay_matching::{Event, QueueInfo, QueueKey, QueueKind, TaskId, VersionKe
 
 use crate::lock;
 use crate::state::deployments::{KnownDeployments, RoutedQueue};
-use crate::state::matching::given::{Given, queue_of, queue_of_speculative};
+use crate::state::matching::matched_task::{Given, queue_of, queue_of_speculative};
 use crate::state::matching::{Dispatch, Inner, Offered};
 
 /// What decides about a task.

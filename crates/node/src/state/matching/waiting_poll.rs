@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 use crate::clock::Now;
 use crate::lock;
 use crate::state::matching::Dispatch;
-use crate::state::matching::given::Given;
+use crate::state::matching::matched_task::Given;
 
 /// A waiting poll. When it is dropped, the poll ends, and a task that it got but did not take is offered again.
 pub(crate) struct WaitingPoll<'a> {

@@ -1,0 +1,253 @@
+//! Speculative workflow tasks of this leader. One is created when admitted updates need a task and the run has none. It
+//! is offered to the task queue, started in memory when a poller takes it, and timed out by a sleeping task. (Rules:
+//! docs/internals/temporal-semantics.md, "Speculative workflow tasks".)
+//!
+//! After each applied change of a run with updates, the run is looked at again. So however a change and an update race,
+//! the run ends up with a task that carries the update.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use mainstay_api::log::command::Op;
+use mainstay_api::log::{Command, TimeOutSpeculativeTask, WorkflowTaskStarted};
+use mainstay_api::peer::{SpeculativeKey, SpeculativeOffer};
+use mainstay_api::record::{RunRecord, UpdateRecord, WorkflowTaskRecord};
+use mainstay_api::temporal::enums::v1::WorkflowExecutionStatus as Status;
+use mainstay_base::{RunId, Timestamp, sometimes};
+use mainstay_engine::speculative::{self, Taker};
+use mainstay_engine::{EntityKey, Error};
+use mainstay_runtime::{Instant, Runtime};
+use mainstay_storage::StorageError;
+
+use crate::entities::history;
+use crate::node::Node;
+use crate::routing::propose;
+use crate::state::updates::Look;
+use crate::unreadable;
+
+/// How long a speculative task waits for a poller.
+const SCHEDULE_TO_START: Duration = Duration::from_secs(5);
+
+/// When a look at a run or a time-out failed, it is repeated after this time.
+const LOOK_AGAIN_AFTER: Duration = Duration::from_secs(1);
+
+/// Request id of a task that is started with the completion of the one before.
+const INLINE_REQUEST_ID: &str = "request-from-RespondWorkflowTaskCompleted";
+
+/// Looks after the runs with updates until the node stops.
+pub(crate) async fn run<R: Runtime>(node: Node<R>) {
+    while !node.is_stopped() {
+        let changed = node.state().updates.changed.notified();
+        let mut failed = false;
+        for (entity, run) in node.state().updates.take_touched() {
+            if settle(&node, &entity, run).is_err() {
+                node.state().updates.touch(&entity, run);
+                failed = true;
+            }
+        }
+        let wait = if failed { LOOK_AGAIN_AFTER } else { LOOK_AGAIN_AFTER * 60 };
+        node.sleep_or_wake(wait, changed).await;
+    }
+}
+
+/// After a completion was applied, or failed, the run is looked at again when this is dropped.
+pub(crate) struct CompletionGuard<'a, R: Runtime> {
+    node: &'a Node<R>,
+    entity: &'a EntityKey,
+    run: RunId,
+}
+
+impl<R: Runtime> Drop for CompletionGuard<'_, R> {
+    fn drop(&mut self) {
+        self.node.state().updates.release(self.entity, self.run);
+    }
+}
+
+fn ending(entity: EntityKey, op: TimeOutSpeculativeTask) -> Command {
+    let EntityKey { namespace_id, workflow_id } = entity;
+    Command { namespace_id, workflow_id, op: Some(Op::TimeOutSpeculativeTask(op)), ..Command::default() }
+}
+
+/// What the caller of an update is told whose run closed before the update was accepted. If another run follows, the
+/// caller is told to try that one.
+pub(crate) fn aborted_by_close<R: Runtime>(
+    node: &Node<R>,
+    entity: &EntityKey,
+    run: RunId,
+    record: Option<&RunRecord>,
+) -> Result<Error, Error> {
+    let aborted = aborted_by_closing();
+    let Some(record) = record.filter(|record| record.close_ns != 0) else { return Ok(aborted) };
+    let goes_on = record.status() == Status::ContinuedAsNew
+        || !history::read_details(node, node.route(entity), entity, run)?.successor_run_id.is_empty();
+    Ok(if goes_on { mainstay_engine::closing() } else { aborted })
+}
+
+pub(crate) fn hold_updates<'a, R: Runtime>(
+    node: &'a Node<R>,
+    entity: &'a EntityKey,
+    run: RunId,
+) -> CompletionGuard<'a, R> {
+    node.state().updates.hold(entity, run);
+    CompletionGuard { node, entity, run }
+}
+
+/// The time for an event that is created here and not by applying an entry. It is never earlier than the shard's last
+/// entry, since the last leader's clock may have been ahead.
+fn event_time<R: Runtime>(node: &Node<R>, entity: &EntityKey) -> Result<Timestamp, Error> {
+    let seen = node.shard(node.route(entity))?.now().map_err(unreadable)?;
+    Ok(node.now().max(Timestamp::from_nanos(seen)))
+}
+
+/// Brings a run's updates and its speculative task in line with its rows.
+pub(crate) fn settle<R: Runtime>(node: &Node<R>, entity: &EntityKey, run: RunId) -> Result<(), Error> {
+    let updates = &node.state().updates;
+    let settling = updates.settling(run);
+    let shard = node.shard(node.route(entity))?;
+    let record = shard.run(entity, run).map_err(unreadable)?;
+    let accepted = accepted_of(node, entity, run, &updates.ids(entity, run))?;
+    let look = Look { record: record.as_ref(), accepted, now: event_time(node, entity)? };
+    let aborted = aborted_by_close(node, entity, run, record.as_ref())?;
+    let consequence = updates.settle(entity, run, &look, &aborted);
+    drop(settling);
+    if let Some(id) = consequence.retract {
+        node.state().dispatch.retract_speculative(id, node.now());
+    }
+    if let (Some(task), Some(record)) = (&consequence.offer, &record) {
+        node.state().dispatch.offer_speculative(offer_of(node, entity, run, record, task), node.now());
+        expire(node, entity, run, task, SCHEDULE_TO_START);
+    }
+    if consequence.ended || consequence.retract.is_some() {
+        node.state().watchers.wake(entity.clone(), run);
+    }
+    Ok(())
+}
+
+/// Which of these updates the history contains as accepted.
+fn accepted_of<R: Runtime>(
+    node: &Node<R>,
+    entity: &EntityKey,
+    run: RunId,
+    ids: &[String],
+) -> Result<BTreeSet<String>, Error> {
+    let shard = node.shard(node.route(entity))?;
+    let mut accepted = BTreeSet::new();
+    for id in ids {
+        let known: Option<UpdateRecord> =
+            shard.record(entity, &mainstay_engine::update_row(run, id)).map_err(unreadable)?;
+        if known.is_some_and(|known| known.accepted_event_id != 0) {
+            accepted.insert(id.clone());
+        }
+    }
+    Ok(accepted)
+}
+
+/// Forgets updates that the history contains as accepted, before a starting task sends the run's updates. The entry
+/// that accepted them may be the one that started the task.
+pub(crate) fn forget_accepted<R: Runtime>(node: &Node<R>, entity: &EntityKey, run: RunId) -> Result<(), Error> {
+    let updates = &node.state().updates;
+    let _settling = updates.settling(run);
+    let ids = updates.ids(entity, run);
+    if !ids.is_empty() {
+        updates.forget(entity, run, &accepted_of(node, entity, run, &ids)?);
+    }
+    Ok(())
+}
+
+/// The offer of a speculative task, for the queue's owner.
+fn offer_of<R: Runtime>(
+    node: &Node<R>,
+    entity: &EntityKey,
+    run: RunId,
+    record: &RunRecord,
+    task: &WorkflowTaskRecord,
+) -> SpeculativeOffer {
+    SpeculativeOffer {
+        key: Some(SpeculativeKey { node: node.id(), id: task.speculative_id }),
+        namespace_id: entity.namespace_id.clone(),
+        workflow_id: entity.workflow_id.clone(),
+        run_id: run.to_string(),
+        task_queue: task.task_queue.clone(),
+        sticky: task.sticky,
+        normal_queue: record.task_queue.clone(),
+        versioning: mainstay_engine::versioning_of_tasks(record),
+    }
+}
+
+/// Offers a group's speculative tasks again that no worker has, since their queues may have other owners now.
+pub(crate) fn offer_speculative_again<R: Runtime>(node: &Node<R>, group: u32) -> Result<(), StorageError> {
+    let Ok(shard) = node.shard(group) else { return Ok(()) };
+    for (entity, run, task) in node.state().updates.unstarted(group) {
+        if let Some(record) = shard.run(&entity, run)? {
+            sometimes!("speculative task: offered again to a new queue owner");
+            node.state().dispatch.offer_speculative(offer_of(node, &entity, run, &record, &task), node.now());
+        }
+    }
+    Ok(())
+}
+
+/// Times a speculative task out if its state is still the same after `wait_limit`.
+fn expire<R: Runtime>(node: &Node<R>, entity: &EntityKey, run: RunId, task: &WorkflowTaskRecord, wait_limit: Duration) {
+    let (node, entity, id, started) = (node.for_itself(), entity.clone(), task.speculative_id, task.started_ns);
+    R::spawn_supervised("speculative task timeout", async move {
+        node.sleep(wait_limit).await;
+        let same = |task: WorkflowTaskRecord| task.speculative_id == id && task.started_ns == started;
+        while !node.is_stopped() && node.state().updates.task(&entity, run).is_some_and(same) {
+            let op = TimeOutSpeculativeTask { run_id: run.to_string(), speculative_id: id, started: started != 0 };
+            let outcome = propose::run_command(&node, ending(entity.clone(), op)).await;
+            // After any other refusal the run is closed or gone, or its entries fail in apply.
+            let Err(Error::Unavailable(_) | Error::DiscardPending | Error::ResourceExhausted { .. }) = outcome else {
+                return;
+            };
+            node.sleep(LOOK_AGAIN_AFTER).await;
+        }
+    });
+}
+
+/// Starts a speculative task for a worker. None if it is gone.
+pub(crate) fn start_speculative<R: Runtime>(
+    node: &Node<R>,
+    entity: &EntityKey,
+    run: RunId,
+    id: u64,
+    taker: &Taker<'_>,
+) -> Result<Option<WorkflowTaskStarted>, Error> {
+    let updates = &node.state().updates;
+    let _settling = updates.settling(run);
+    let Some(record) = node.shard(node.route(entity))?.run(entity, run).map_err(unreadable)? else {
+        return Ok(None);
+    };
+    let offered = |task: &WorkflowTaskRecord| task.speculative_id == id && task.started_event_id == 0;
+    let task = updates.task(entity, run).filter(offered).filter(|task| speculative::fits(&record, task));
+    let Some(mut task) = task else { return Ok(None) };
+    let limits = crate::routing::limits::of_namespace(node, &entity.namespace_id, node.level().now());
+    let started = speculative::start(entity, &record, &mut task, taker, event_time(node, entity)?, &limits);
+    expire(node, entity, run, &task, Duration::from_nanos(task.timeout_ns.max(0).unsigned_abs()));
+    updates.replace_task(entity, run, task);
+    node.state().dispatch.started_speculative(id);
+    Ok(Some(started))
+}
+
+/// Starts the speculative task that waiting updates need, for the worker that just completed a task.
+pub(crate) fn start_speculative_inline<R: Runtime>(
+    node: &Node<R>,
+    entity: &EntityKey,
+    run: RunId,
+    identity: &str,
+) -> Result<Option<WorkflowTaskStarted>, Error> {
+    let scheduled = {
+        let _settling = node.state().updates.settling(run);
+        let Some(record) = node.shard(node.route(entity))?.run(entity, run).map_err(unreadable)? else {
+            return Ok(None);
+        };
+        node.state().updates.schedule_inline(entity, run, &record, event_time(node, entity)?)
+    };
+    let Some(task) = scheduled else { return Ok(None) };
+    let taker = Taker { identity, request_id: INLINE_REQUEST_ID, sticky: true, target: None };
+    start_speculative(node, entity, run, task.speculative_id, &taker)
+}
+
+/// The error for an update whose run closed before the update was accepted.
+pub(crate) fn aborted_by_closing() -> Error {
+    Error::not_found("workflow update was aborted by closing workflow")
+}

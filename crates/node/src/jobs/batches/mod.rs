@@ -1,0 +1,252 @@
+//! Runs batch jobs. Each running job has one task, on the node that leads the job's shard.
+//!
+//! The task goes from target to target at the job's rate, and reports its progress after every few targets. If the node
+//! dies, the next leader repeats what was not reported. That changes nothing: a terminated run stays terminated, a
+//! signal has the same request id, and a reset names the run that it creates.
+
+pub(crate) mod operations;
+pub(crate) mod targets;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use mainstay_api::log::command::Op;
+use mainstay_api::log::{AdvanceBatch, Command};
+use mainstay_api::record::VisibilityRecord;
+use mainstay_api::temporal::batch::v1::BatchOperationInfo;
+use mainstay_api::temporal::enums::v1::{BatchOperationState as State, ResourceExhaustedCause};
+use mainstay_api::temporal::workflowservice::v1::{
+    DescribeBatchOperationResponse, ListBatchOperationsResponse, StartBatchOperationRequest,
+};
+use mainstay_base::{EntityKind, Knob, sometimes};
+use mainstay_engine::Error;
+use mainstay_engine::batch::Job;
+use mainstay_runtime::{Instant, Runtime};
+use mainstay_shard::ListSpace;
+use prost::Message;
+
+use crate::lists::gather;
+use crate::lists::request::{self, Ask, Listed};
+use crate::lists::shown::{self, job_entity};
+use crate::metadata::namespaces;
+use crate::node::Node;
+use crate::routing::propose;
+use crate::service::Namespace;
+use crate::{lock, unreadable};
+
+/// How many jobs of a namespace may run at the same time.
+const RUNNING_MAX: usize = 1;
+
+/// The filter that lists all jobs.
+pub(crate) const EVERY_JOB: &str = "TemporalNamespaceDivision = 'TemporalBatcher'";
+
+/// Jobs on one page.
+const JOBS_TOGETHER: Knob<usize> = Knob::new("batch job: jobs on a page", 200, &[1]);
+
+/// Operations per second, if the job does not name a rate.
+const RATE_DEFAULT: f32 = 50.0;
+
+/// About how often a job reports its progress.
+const REPORTS_PER_SECOND: f32 = 5.0;
+const TARGETS_MAX: Knob<f32> = Knob::new("batch job: targets of a step", 100.0, &[1.0, 3.0]);
+
+/// How often the node looks for jobs, besides when one starts.
+const LOOK_EVERY: Duration = Duration::from_secs(10);
+const RETRY_AFTER: Duration = Duration::from_millis(200);
+
+/// How often a busy target is tried before it counts as failed, as with Temporal.
+const TRIES_MAX: u32 = 50;
+
+/// Makes sure that every running job has a task, until the node stops.
+pub(crate) async fn run<R: Runtime>(node: Node<R>) {
+    while node.until_released().await {
+        // If a shard cannot be read now, the next look reads it.
+        for (namespace, job_id) in running_jobs(&node).unwrap_or_default() {
+            let key = (namespace.id.clone(), job_id.clone());
+            if lock(&node.state().batches.working).insert(key.clone()) {
+                let node = node.clone();
+                R::spawn_supervised("batch job", async move {
+                    work(&node, &namespace, &job_id).await;
+                    lock(&node.state().batches.working).remove(&key);
+                });
+            }
+        }
+        node.sleep_or_wake(LOOK_EVERY, node.state().batches.changed.notified()).await;
+    }
+}
+
+/// Works on a job until it is done, or until another node leads its shard.
+async fn work<R: Runtime>(node: &Node<R>, namespace: &Namespace, job_id: &str) {
+    let entity = job_entity(namespace, job_id);
+    let mut tries = 0;
+    while !node.is_stopped() && node.state().leads(node.route(&entity)) {
+        let Some(job) = shown::read_job(node, &entity).ok().filter(Job::is_running) else { return };
+        match step(node, namespace, &job, tries >= TRIES_MAX).await {
+            Ok(report) => {
+                sometimes!(!job.record.position.is_empty(), "batch job: continued from a recorded position");
+                tries = 0;
+                let command = Command {
+                    namespace_id: namespace.id.clone(),
+                    workflow_id: entity.workflow_id.clone(),
+                    op: Some(Op::AdvanceBatch(report)),
+                    ..Command::default()
+                };
+                match propose::run_command(node, command).await {
+                    Ok(_) => {}
+                    Err(Error::FailedPrecondition(_) | Error::NotFound(_)) => return,
+                    Err(_) => node.sleep(RETRY_AFTER).await,
+                }
+            }
+            Err(error) => {
+                // Only a busy target counts as a try. Other problems are waited for as long as they last.
+                tries += u32::from(is_busy(&error));
+                node.sleep(RETRY_AFTER).await;
+            }
+        }
+    }
+}
+
+/// Operates on the next few targets of a job, up to one that must be tried later. Returns an error if that is the first
+/// one, unless it was `given_up`.
+async fn step<R: Runtime>(
+    node: &Node<R>,
+    namespace: &Namespace,
+    job: &Job,
+    mut given_up: bool,
+) -> Result<AdvanceBatch, Error> {
+    let asked = job.request.max_operations_per_second;
+    let rate = if asked > 0.0 { asked } else { RATE_DEFAULT };
+    let size = (rate / REPORTS_PER_SECOND).clamp(1.0, TARGETS_MAX.get()) as usize;
+    let mut report = AdvanceBatch {
+        run_id: job.record.run_id.clone(),
+        from: job.record.position.clone(),
+        to: job.record.position.clone(),
+        ..AdvanceBatch::default()
+    };
+    let found = match targets::targets(node, namespace, job, size).await {
+        Ok(found) => found,
+        // The filter cannot be answered, now or later.
+        Err(Error::InvalidArgument(_)) => {
+            report.state = State::Failed as i32;
+            return Ok(report);
+        }
+        Err(error) => return Err(error),
+    };
+    report.total = found.total;
+    if found.targets.is_empty() {
+        report.state = State::Completed as i32;
+    }
+    let pause = Duration::from_secs_f32(1.0 / rate);
+    for target in found.targets {
+        let began = R::Instant::now();
+        match operations::operate(node, namespace, job, &target.execution).await {
+            Ok(()) => report.complete += 1,
+            Err(error) if cannot_be_done_now(&error) && !(given_up && is_busy(&error)) => {
+                sometimes!("batch job: target postponed");
+                if report.to == report.from {
+                    return Err(error);
+                }
+                break;
+            }
+            Err(_) => report.failed += 1,
+        }
+        given_up = false;
+        report.to = Bytes::from(target.position);
+        node.sleep_until(began + pause).await;
+        if node.is_stopped() {
+            break;
+        }
+    }
+    Ok(report)
+}
+
+/// Whether the target may accept the operation later, as when it is about to close.
+fn is_busy(error: &Error) -> bool {
+    use ResourceExhaustedCause::BusyWorkflow;
+    matches!(error, Error::Aborted(_) | Error::ResourceExhausted { cause: BusyWorkflow, .. })
+}
+
+/// Whether the operation may work later: the target is busy, or the server lacks a leader, room or time.
+fn cannot_be_done_now(error: &Error) -> bool {
+    use Error as E;
+    matches!(
+        error,
+        E::Unavailable(_) | E::DiscardPending | E::Moved | E::DeadlineExceeded(_) | E::ResourceExhausted { .. }
+    ) || is_busy(error)
+}
+
+/// Running jobs whose shards this node leads.
+fn running_jobs<R: Runtime>(node: &Node<R>) -> Result<Vec<(Namespace, String)>, Error> {
+    let (mut found, shown) = (Vec::new(), node.shown());
+    for namespace in node.state().registry.all() {
+        for group in shown.groups().into_iter().filter(|group| node.state().leads(*group)) {
+            let visit = &mut |row: VisibilityRecord| {
+                if row.close_ns == 0 && shown.has(group, &row) {
+                    found.push((namespace.clone(), row.workflow_id));
+                }
+                true
+            };
+            node.shard(group)?.list(&namespace.id, ListSpace::Batches, None, visit).map_err(unreadable)?;
+        }
+    }
+    Ok(found)
+}
+
+/// One at a time: otherwise two calls could both find no running job.
+pub(crate) async fn begin_batch<R: Runtime>(
+    node: &Node<R>,
+    namespace: Namespace,
+    request: StartBatchOperationRequest,
+) -> Result<(), Error> {
+    let cloned = node.clone();
+    namespaces::in_turn(node, async move { begin_batch_now(&cloned, namespace, request).await }).await
+}
+
+async fn begin_batch_now<R: Runtime>(
+    node: &Node<R>,
+    namespace: Namespace,
+    request: StartBatchOperationRequest,
+) -> Result<(), Error> {
+    let mut running = 0;
+    let mut ask = Ask::new(&namespace, Listed::Batches, EVERY_JOB).page(JOBS_TOGETHER.get(), Vec::new());
+    loop {
+        let read = gather::gather_rows(node, ask.clone()).await?;
+        ask.token = read.token.to_vec();
+        running += request::rows(read).filter(|row| row.close_ns == 0).count();
+        if ask.token.is_empty() {
+            break;
+        }
+    }
+    if running >= RUNNING_MAX {
+        return Err(Error::ResourceExhausted {
+            cause: ResourceExhaustedCause::ConcurrentLimit,
+            message: "Max concurrent batch operations is reached".into(),
+        });
+    }
+    let workflow_id = EntityKind::BatchJob.entity_id(&request.job_id);
+    let op = Some(Op::StartBatch(request));
+    propose::run_command(node, Command { namespace_id: namespace.id.clone(), workflow_id, op, ..Command::default() })
+        .await
+        .map(drop)
+}
+
+pub(crate) fn batch_description<R: Runtime>(
+    node: &Node<R>,
+    namespace: &Namespace,
+    job_id: &str,
+) -> Result<DescribeBatchOperationResponse, Error> {
+    Ok(shown::read_job(node, &job_entity(namespace, job_id))?.description())
+}
+
+pub(crate) async fn batch_page<R: Runtime>(
+    node: &Node<R>,
+    namespace: Namespace,
+    page_size: usize,
+    page_token: Vec<u8>,
+) -> Result<ListBatchOperationsResponse, Error> {
+    let ask = Ask::new(&namespace, Listed::Batches, EVERY_JOB).page(page_size, page_token);
+    let read = gather::gather_rows(node, ask).await?;
+    let jobs = read.rows.into_iter().map(|row| BatchOperationInfo::decode(row.shown));
+    let operation_info = jobs.collect::<Result<_, _>>().map_err(unreadable)?;
+    Ok(ListBatchOperationsResponse { operation_info, next_page_token: read.token })
+}

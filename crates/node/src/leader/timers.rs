@@ -1,0 +1,205 @@
+//! Fires timers. One task per shard sleeps until the earliest timer in the index is due, then proposes to fire all that
+//! are.
+//!
+//! Applying the proposal decides whether a timer still exists and is due. The index is read from where the last read
+//! ended; applying entries reports every timer that was added before that point. Only the leader's task fires timers.
+//!
+//! Timers that delete go by the retention clock. While that is behind the log's time they are passed over, and a second cursor
+//! follows it through the index.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use mainstay_api::log::command::Op;
+use mainstay_api::log::{Command, FireTimers};
+use mainstay_api::record::{TimerRow, timer_row::Kind};
+use mainstay_base::{Knob, sometimes};
+use mainstay_engine::Error;
+use mainstay_runtime::{Instant, Runtime};
+use mainstay_shard::slot_of_timer;
+
+use crate::clock::AHEAD_MAX_NS;
+use crate::leader::batch_size::BatchSize;
+use crate::metrics::{self, timer_operation};
+use crate::node::Node;
+use crate::routing::propose;
+
+/// How many runs one entry fires timers for: at least and at most.
+const RUNS: Knob<[usize; 2]> = Knob::new("timers: runs of a batch", [32, 256], &[[1, 4], [2, 2]]);
+/// A batch takes a round trip. The smallest still fires 300 timers of one instant within two seconds over a slow link.
+const ROWS_MAX: Knob<usize> = Knob::new("timers: rows of a batch", 1_024, &[16, 64]);
+/// Bounds one read of the index when it passes over deletions.
+const DEFERRED_MAX: usize = 4_096;
+const RETRY_AFTER: Duration = Duration::from_millis(50);
+
+/// A sleep is never longer than this, since clocks may jump.
+const SLEEP_MAX: Duration = Duration::from_secs(10);
+
+/// Fires the timers of a shard until the node stops.
+pub(crate) async fn run<R: Runtime>(node: Node<R>, group: u32) {
+    let mut cursors = Cursors { low_water_ns: i64::MIN, deferred_ns: i64::MAX };
+    let [least, most] = RUNS.get();
+    let mut batch_size = BatchSize::from_most(least, most);
+    let mut has_failed = false;
+    while !node.is_stopped() {
+        let Some(state) = node.state().group(group) else { return };
+        let timer = &state.next_timer;
+        // Reset before the index is read: from here on applying entries reports every added timer.
+        timer.armed_ns.store(i64::MAX, Ordering::Release);
+        cursors.low_water_ns = cursors.low_water_ns.min(timer.lowest_ns.swap(i64::MAX, Ordering::AcqRel));
+        let stepped = step(&node, group, &mut cursors, &mut batch_size).await;
+        let is_repeated = std::mem::replace(&mut has_failed, stepped.is_err());
+        let wait = match stepped {
+            Ok(Step::Fired) => continue,
+            Ok(Step::Idle(next_ns)) => {
+                timer.armed_ns.store(next_ns, Ordering::Release);
+                until(&node, next_ns)
+            }
+            Err(_) if is_repeated => RETRY_AFTER,
+            Err(error) => {
+                tracing::warn!(component = "timers", "shard-id" = group, %error, "timers did not fire, and will be tried again");
+                RETRY_AFTER
+            }
+        };
+        if timer.lowest_ns.load(Ordering::Acquire) < timer.armed_ns.load(Ordering::Acquire) {
+            continue;
+        }
+        node.sleep_or_wake(wait, timer.earlier.notified()).await;
+    }
+}
+
+enum Step {
+    Fired,
+    /// Nothing is due before this time.
+    Idle(i64),
+}
+
+/// Where the index is read from.
+struct Cursors {
+    low_water_ns: i64,
+    /// No deletion before this was passed over.
+    deferred_ns: i64,
+}
+
+/// What one read of the index found.
+struct DueTimers {
+    rows: Vec<TimerRow>,
+    /// How many runs have rows that are due; one more than the batch size if not all fit.
+    runs: usize,
+    /// Where the next read begins.
+    next_ns: i64,
+    /// The first deletion that was passed over.
+    deferred_ns: i64,
+}
+
+async fn step<R: Runtime>(
+    node: &Node<R>,
+    group: u32,
+    cursors: &mut Cursors,
+    batch_size: &mut BatchSize,
+) -> Result<Step, Error> {
+    if !node.state().leads(group) || node.state().restored.is_held() {
+        return Ok(Step::Idle(i64::MAX));
+    }
+    let now_ns = node.now().as_nanos().max(node.shard(group)?.now().map_err(crate::unreadable)?);
+    let retention_ns = node.retention_time().as_nanos();
+    let retention_ns = if now_ns.saturating_sub(retention_ns) > AHEAD_MAX_NS { retention_ns } else { now_ns };
+    let mut due = read(node, group, cursors.low_water_ns, (now_ns, retention_ns), batch_size.size())?;
+    cursors.low_water_ns = due.next_ns;
+    cursors.deferred_ns = cursors.deferred_ns.min(due.deferred_ns);
+    if due.rows.is_empty() && cursors.deferred_ns <= retention_ns {
+        due = read(node, group, cursors.deferred_ns, (retention_ns, retention_ns), batch_size.size())?;
+        cursors.deferred_ns = if due.next_ns < cursors.low_water_ns { due.next_ns } else { i64::MAX };
+    }
+    if due.rows.is_empty() {
+        return Ok(Step::Idle(cursors.low_water_ns));
+    }
+    fire(node, group, due, batch_size).await.map(|()| Step::Fired)
+}
+
+fn read<R: Runtime>(
+    node: &Node<R>,
+    group: u32,
+    from_ns: i64,
+    (now_ns, retention_ns): (i64, i64),
+    runs_max: usize,
+) -> Result<DueTimers, Error> {
+    let (shard, serving) = (node.shard(group)?, node.state().serving(group));
+    let holds = shard.holds().map_err(crate::unreadable)?;
+    let mut due = DueTimers { rows: Vec::new(), runs: 0, next_ns: i64::MAX, deferred_ns: i64::MAX };
+    let mut deferred = 0;
+    let visit = &mut |row: TimerRow| {
+        if !serving.serves_all() && !serving.serves(slot_of_timer(&row)) {
+            return true;
+        }
+        // The whole index is read again when a hold ends.
+        if row.due_ns <= now_ns && holds.has(&row.namespace_id, &row.workflow_id) == Ok(true) {
+            return true;
+        }
+        // The next read must begin further on than this one.
+        let has_read_enough = deferred >= DEFERRED_MAX && row.due_ns > due.deferred_ns;
+        if row.due_ns > now_ns || due.rows.len() >= ROWS_MAX.get() || has_read_enough {
+            sometimes!(row.due_ns <= now_ns && !has_read_enough, "timers: batch cut at its row limit");
+            due.next_ns = row.due_ns;
+            return false;
+        }
+        if row.due_ns > retention_ns && matches!(row.kind(), Kind::Retention | Kind::Batch | Kind::StandaloneRetention)
+        {
+            due.deferred_ns = due.deferred_ns.min(row.due_ns);
+            deferred += 1;
+            return true;
+        }
+        let same_run = due.rows.last().is_some_and(|last| last.run_id == row.run_id);
+        due.runs += usize::from(!same_run);
+        let fits = due.runs <= runs_max;
+        sometimes!(!fits, "timers: batch cut at its run limit");
+        if fits {
+            due.rows.push(row);
+        }
+        fits
+    };
+    shard.timers_from(from_ns, visit).map_err(crate::unreadable)?;
+    // The proposal may fail.
+    due.next_ns = due.rows.first().map_or(due.next_ns, |row| row.due_ns);
+    Ok(due)
+}
+
+async fn fire<R: Runtime>(
+    node: &Node<R>,
+    group: u32,
+    DueTimers { rows, runs, .. }: DueTimers,
+    batch_size: &mut BatchSize,
+) -> Result<(), Error> {
+    let due: Vec<_> = rows.iter().map(|row| (timer_operation(row.kind()), row.due_ns)).collect();
+    let command =
+        Command { op: Some(Op::FireTimers(FireTimers { rows, ..FireTimers::default() })), ..Command::default() };
+    let (begun, tasks) = (R::Instant::now(), &node.state().meter.tasks);
+    if let Err(error) = propose::propose(node, group, command).await {
+        sometimes!("timers: proposal failed");
+        due.iter().for_each(|(operation, _)| tasks.failed(operation));
+        return Err(error);
+    }
+    let (took, now_ns) = (R::Instant::now() - begun, node.now().as_nanos());
+    if runs > batch_size.size() {
+        batch_size.took(took);
+    }
+    for (operation, due_ns) in due {
+        tasks.done(operation, took, metrics::span(now_ns - due_ns));
+    }
+    Ok(())
+}
+
+fn until<R: Runtime>(node: &Node<R>, next_ns: i64) -> Duration {
+    let nanos = next_ns.saturating_sub(node.now().as_nanos()).max(0);
+    Duration::from_nanos(nanos.unsigned_abs()).min(SLEEP_MAX)
+}
+
+/// Tells the task queues that time has passed: rate limits refill, and sticky queues lose their workers.
+pub(crate) async fn run_matching<R: Runtime>(node: Node<R>) {
+    while !node.is_stopped() {
+        let next = node.state().dispatch.tick(node.now());
+        let wait = next.map_or(SLEEP_MAX, |next| until(&node, next.as_nanos()));
+        let moved = node.state().dispatch.deadline_moved.notified();
+        node.sleep_or_wake(wait, moved).await;
+    }
+}

@@ -1,0 +1,84 @@
+//! Changes of endpoints, and what the commands of a workflow task need to know of them.
+
+use std::collections::BTreeSet;
+
+use mainstay_api::log::change_nexus_endpoint::Change;
+use mainstay_api::log::command::Op;
+use mainstay_api::log::{CalledEndpoint, ChangeNexusEndpoint, Command, InvalidInput, NexusFacts, reply::Reply};
+use mainstay_api::record::NexusEndpointRecord;
+use mainstay_api::temporal::command::v1::{self as commands, command::Attributes};
+use mainstay_base::{RunId, features, sometimes};
+use mainstay_engine::Error;
+use mainstay_nexus::endpoints::allows;
+use mainstay_nexus::system;
+use mainstay_runtime::Runtime;
+use mainstay_shard::METADATA_GROUP;
+
+use crate::node::Node;
+use crate::routing::{metadata, reads};
+
+/// Returns when this node knows every change of endpoints that was acknowledged before.
+pub(crate) async fn catch_up<R: Runtime>(node: &Node<R>) -> Result<(), Error> {
+    Box::pin(reads::catch_up(node, METADATA_GROUP)).await
+}
+
+/// Returns when the nodes that can be reached know the change. None if the endpoint is deleted.
+pub(crate) async fn change<R: Runtime>(
+    node: &Node<R>,
+    mut id: String,
+    change: Change,
+) -> Result<Option<NexusEndpointRecord>, Error> {
+    let mut signing_key = Vec::new();
+    if matches!(change, Change::Create(_)) {
+        id = RunId::from_random(R::random()).to_string();
+        signing_key = [R::random(), R::random()].iter().flat_map(|half| half.to_le_bytes()).collect();
+    }
+    let change = ChangeNexusEndpoint { id, signing_key: signing_key.into(), change: Some(change) };
+    let command = Command { op: Some(Op::ChangeNexusEndpoint(change)), ..Command::default() };
+    let reply = metadata::commit(node, command).await?;
+    Ok(match reply.reply {
+        Some(Reply::NexusEndpoint(record)) => Some(record),
+        _ => None,
+    })
+}
+
+/// None if no command schedules an operation.
+pub(crate) async fn facts<R: Runtime>(
+    node: &Node<R>,
+    namespace_id: &str,
+    commands: &[commands::Command],
+    invalid_inputs: Vec<InvalidInput>,
+) -> Result<Option<NexusFacts>, Error> {
+    let mut names = BTreeSet::new();
+    for command in commands {
+        if let Some(Attributes::ScheduleNexusOperationCommandAttributes(scheduled)) = &command.attributes {
+            names.insert(scheduled.endpoint.as_str());
+        }
+    }
+    if names.is_empty() || node.level().now() < features::NEXUS {
+        return Ok(None);
+    }
+    let mut endpoints = called(node, namespace_id, &names);
+    if endpoints.iter().filter(|endpoint| endpoint.is_allowed).count() < names.len() {
+        sometimes!("nexus: leader caught up before it refused an endpoint");
+        catch_up(node).await?;
+        endpoints = called(node, namespace_id, &names);
+    }
+    Ok(Some(NexusFacts {
+        endpoints,
+        invalid_inputs,
+        operations_max: node.config().nexus.settings.get().operations_max,
+    }))
+}
+
+fn called<R: Runtime>(node: &Node<R>, namespace_id: &str, names: &BTreeSet<&str>) -> Vec<CalledEndpoint> {
+    let all = node.state().nexus.endpoints();
+    let one = |name: &&str| {
+        let (id, is_allowed) = match *name {
+            system::ENDPOINT => (String::new(), true),
+            name => all.by_name(name).map(|endpoint| (endpoint.id.clone(), allows(endpoint, namespace_id)))?,
+        };
+        Some(CalledEndpoint { name: (*name).into(), id, is_allowed })
+    };
+    names.iter().filter_map(one).collect()
+}

@@ -1,0 +1,6 @@
+//! Records that every node keeps in memory. All are written by the protocol of [`crate::routing::metadata`].
+
+pub(crate) mod access;
+pub(crate) mod deployments;
+pub(crate) mod endpoints;
+pub(crate) mod namespaces;

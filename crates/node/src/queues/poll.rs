@@ -1,0 +1,245 @@
+//! A worker's poll of any kind: it waits in a queue, is matched with a task, and returns once that has started.
+
+use std::time::Duration;
+
+use mainstay_api::log::ActivityTaskStarted;
+use mainstay_api::temporal::common::v1::WorkerVersionCapabilities;
+use mainstay_api::temporal::deployment::v1::WorkerDeploymentOptions;
+use mainstay_api::temporal::enums::v1::TaskQueueKind;
+use mainstay_api::temporal::taskqueue::v1::{PollerScalingDecision, TaskQueue};
+use mainstay_api::temporal::workflowservice::v1 as api;
+use mainstay_base::{Timestamp, features};
+use mainstay_engine::Error;
+use mainstay_matching::{Poller, QueueKey, QueueKind, WorkerDetails};
+use mainstay_runtime::{Instant, Runtime};
+
+use crate::node::Node;
+use crate::peer_messages::{self, WorkerKey};
+use crate::queues::sticky_polls::{self, Matched};
+use crate::queues::task_starts::{start_activity_task, start_nexus_task, start_workflow_task};
+use crate::service::{Namespace, NexusTask, Sdk, WorkflowTask};
+use crate::state::matching::matched_task::Given;
+
+/// What all poll requests have.
+pub(crate) struct Polling<'a> {
+    queue: Option<&'a TaskQueue>,
+    identity: &'a str,
+    instance_key: &'a str,
+    capabilities: Option<&'a WorkerVersionCapabilities>,
+    deployment: Option<&'a WorkerDeploymentOptions>,
+    rate_per_second: Option<f64>,
+    worker: Option<Box<WorkerDetails>>,
+}
+
+/// The three requests have these fields under the same names.
+macro_rules! polling {
+    ($request:expr) => {
+        Polling {
+            queue: $request.task_queue.as_ref(),
+            identity: &$request.identity,
+            instance_key: &$request.worker_instance_key,
+            #[allow(deprecated)]
+            capabilities: $request.worker_version_capabilities.as_ref(),
+            deployment: $request.deployment_options.as_ref(),
+            rate_per_second: None,
+            worker: None,
+        }
+    };
+}
+
+/// What differs between the kinds of polls.
+pub(crate) trait PollRequest: Send + Sync {
+    const KIND: QueueKind;
+    type Task: Send;
+
+    fn polling(&self) -> Polling<'_>;
+
+    /// None if the task is gone.
+    fn start<R: Runtime>(
+        &self,
+        node: &Node<R>,
+        given: Given,
+    ) -> impl Future<Output = Result<Option<Self::Task>, Error>> + Send;
+
+    /// The task of a spare poll. Only polls for workflow tasks can be spare.
+    fn of_spare_poll(_: WorkflowTask) -> Option<Self::Task> {
+        None
+    }
+
+    /// How long a task has waited in its queue, where that tells whether a worker lags.
+    fn waited(_: &Self::Task) -> Option<mainstay_base::Duration> {
+        None
+    }
+
+    fn scaling(task: &mut Self::Task) -> &mut Option<PollerScalingDecision>;
+}
+
+/// Waits for a task. None after `timeout`.
+pub(crate) async fn poll<R: Runtime, P: PollRequest>(
+    node: &Node<R>,
+    namespace: Namespace,
+    request: P,
+    timeout: Duration,
+) -> Result<Option<P::Task>, Error> {
+    let deadline = R::Instant::now() + timeout;
+    if !works_in_time(node, deadline).await || !is_known_in_time(node, P::KIND, deadline).await {
+        return Ok(None);
+    }
+    let Polling { queue, identity, instance_key, capabilities, deployment, rate_per_second, worker } =
+        request.polling();
+    let is_workflow = P::KIND == QueueKind::Workflow;
+    let sticky = queue.filter(|queue| is_workflow && queue.kind() == TaskQueueKind::Sticky);
+    let name = queue.map(|queue| queue.name.clone()).unwrap_or_default();
+    let key = QueueKey { namespace_id: namespace.id.clone(), name, kind: P::KIND };
+    let deployed = peer_messages::deployed(node.level().now(), deployment);
+    let poller = Poller {
+        id: 0,
+        identity: identity.into(),
+        rate_per_second,
+        build_id: build_of(capabilities),
+        deployed,
+        worker,
+    };
+    // So that the poll ends when its worker shuts down.
+    let worker =
+        node.state().leaving.poll(WorkerKey { namespace_id: namespace.id.clone(), instance_key: instance_key.into() });
+    let known_as = [namespace.id.as_str(), sticky.map_or(&key.name, |queue| &queue.normal_name), identity];
+    let sticky = sticky.is_some();
+    if is_workflow
+        && !sticky
+        && let Some(pause) = node.state().lagging.pause(known_as, node.now())
+    {
+        R::sleep(pause.min(timeout / 2)).await;
+    }
+    let mut since = node.now();
+    while let Some(matched) = sticky_polls::next_task(node, (&key, sticky), &poller, &worker, deadline).await {
+        let scaling = scaling(node, &key, &mut since);
+        let task = match matched {
+            // In a box, so that the polls that only wait are small.
+            Matched::Given(given) => Box::pin(request.start(node, *given)).await?,
+            Matched::Started(task) => {
+                node.state().dispatch.queues.of(&key, sticky).started_with_its_creation();
+                P::of_spare_poll(*task)
+            }
+        };
+        if let Some(mut task) = task {
+            if let Some(waited) = P::waited(&task).filter(|_| sticky) {
+                node.state().lagging.took(known_as, waited, node.now());
+            }
+            *P::scaling(&mut task) = scaling;
+            return Ok(Some(task));
+        }
+    }
+    node.state().dispatch.queues.of(&key, sticky).timed_out();
+    Ok(None)
+}
+
+/// The advice that a worker gets with a task: to use more or fewer pollers. `since`: when the poll began to wait for
+/// this task.
+fn scaling<R: Runtime>(node: &Node<R>, queue: &QueueKey, since: &mut Timestamp) -> Option<PollerScalingDecision> {
+    let now = node.now();
+    let waited = now - std::mem::replace(since, now);
+    let delta = node.state().dispatch.advise(queue, waited, now);
+    (delta != 0).then_some(PollerScalingDecision { poll_request_delta_suggestion: delta })
+}
+
+/// Whether the cluster works before a poll ends: one that was restored from a backup gives out no tasks at first.
+async fn works_in_time<R: Runtime>(node: &Node<R>, deadline: R::Instant) -> bool {
+    !node.state().restored.is_held() || node.within(deadline, node.state().restored.released()).await.is_some()
+}
+
+/// Whether all nodes know a kind of queue before a poll ends. Older ones would take a Nexus queue for a workflow queue.
+async fn is_known_in_time<R: Runtime>(node: &Node<R>, kind: QueueKind, deadline: R::Instant) -> bool {
+    while kind == QueueKind::Nexus && node.level().now() < features::NEXUS {
+        node.sleep_until(deadline.min(R::Instant::now() + Duration::from_secs(1))).await;
+        if node.is_stopped() || R::Instant::now() >= deadline {
+            return false;
+        }
+    }
+    true
+}
+
+/// The build of the worker's code, if the worker names one in the form that came before deployments. A worker that asks for the versioning of
+/// that time counts as unversioned.
+fn build_of(capabilities: Option<&WorkerVersionCapabilities>) -> Option<String> {
+    let plain = capabilities.filter(|c| !c.use_versioning && !c.build_id.is_empty());
+    plain.map(|c| c.build_id.clone())
+}
+
+impl PollRequest for api::PollWorkflowTaskQueueRequest {
+    const KIND: QueueKind = QueueKind::Workflow;
+    type Task = WorkflowTask;
+
+    fn polling(&self) -> Polling<'_> {
+        polling!(self)
+    }
+
+    fn start<R: Runtime>(
+        &self,
+        node: &Node<R>,
+        given: Given,
+    ) -> impl Future<Output = Result<Option<WorkflowTask>, Error>> + Send {
+        let sticky = self.task_queue.as_ref().is_some_and(|queue| queue.kind() == TaskQueueKind::Sticky);
+        start_workflow_task(node, given, self, sticky)
+    }
+
+    fn of_spare_poll(task: WorkflowTask) -> Option<WorkflowTask> {
+        Some(task)
+    }
+
+    fn waited(task: &WorkflowTask) -> Option<mainstay_base::Duration> {
+        let [scheduled, started] = [task.response.scheduled_time?, task.response.started_time?]
+            .map(|time| Timestamp::from_parts(time.seconds, time.nanos));
+        Some(started - scheduled)
+    }
+
+    fn scaling(task: &mut WorkflowTask) -> &mut Option<PollerScalingDecision> {
+        &mut task.response.poller_scaling_decision
+    }
+}
+
+impl PollRequest for (api::PollActivityTaskQueueRequest, Sdk) {
+    const KIND: QueueKind = QueueKind::Activity;
+    type Task = ActivityTaskStarted;
+
+    fn polling(&self) -> Polling<'_> {
+        let (request, sdk) = self;
+        let rate_per_second = request.task_queue_metadata.as_ref().and_then(|metadata| metadata.max_tasks_per_second);
+        let worker = WorkerDetails {
+            instance_key: request.worker_instance_key.clone(),
+            control_queue: request.worker_control_task_queue.clone(),
+            sdk_name: sdk.name.clone(),
+            sdk_version: sdk.version.clone(),
+        };
+        Polling { rate_per_second, worker: Some(Box::new(worker)), ..polling!(request) }
+    }
+
+    fn start<R: Runtime>(
+        &self,
+        node: &Node<R>,
+        given: Given,
+    ) -> impl Future<Output = Result<Option<ActivityTaskStarted>, Error>> + Send {
+        start_activity_task(node, given, (&self.0, &self.1))
+    }
+
+    fn scaling(task: &mut ActivityTaskStarted) -> &mut Option<PollerScalingDecision> {
+        &mut task.response.get_or_insert_default().poller_scaling_decision
+    }
+}
+
+impl PollRequest for api::PollNexusTaskQueueRequest {
+    const KIND: QueueKind = QueueKind::Nexus;
+    type Task = NexusTask;
+
+    fn polling(&self) -> Polling<'_> {
+        polling!(self)
+    }
+
+    async fn start<R: Runtime>(&self, node: &Node<R>, given: Given) -> Result<Option<NexusTask>, Error> {
+        Ok(start_nexus_task(node, given).await)
+    }
+
+    fn scaling(task: &mut NexusTask) -> &mut Option<PollerScalingDecision> {
+        &mut task.response.poller_scaling_decision
+    }
+}

@@ -1,0 +1,157 @@
+//! Reserved polls in a cluster. The node that receives the end of an activity names a [spare poll](crate::state::spare_polls) of the workflow's
+//! sticky queue in the command. The entry starts the next workflow task, and the leader returns that with its reply.
+//!
+//! This node repeats the command itself, with the same id and poll, and the recorded outcome has the started task. So a failover loses no task.
+
+use std::time::Duration;
+
+use mainstay_api::log::started_task::Task;
+use mainstay_api::log::{Command, Reply, ReservedPoll};
+use mainstay_api::peer::{self, call};
+use mainstay_base::{RunId, features, sometimes};
+use mainstay_engine::Error;
+use mainstay_matching::{Poller, QueueKey, QueueKind};
+use mainstay_runtime::{Instant, Runtime, Select2, select2};
+use tokio::sync::oneshot;
+
+use crate::node::Node;
+use crate::queues::workflow_task;
+use crate::routing::leader_calls::{self, Attempt, LeaderCall};
+use crate::routing::propose::{self, Execute};
+use crate::routing::{admission, queue_calls, reserved_polls};
+use crate::service::WorkflowTask;
+use crate::state::leaving_workers::PollOf;
+use crate::state::matching::matched_task::Given;
+use crate::state::slots::Place;
+use crate::state::spare_polls::Turn;
+
+/// A poll that its owner ends earlier than this before its deadline was ended because the worker has gone.
+const EARLY: Duration = Duration::from_millis(100);
+
+/// What a poll for a workflow task has got.
+pub(crate) enum Matched {
+    /// From its queue.
+    Given(Box<Given>),
+    /// From the command that reserved it.
+    Started(Box<WorkflowTask>),
+}
+
+/// As on a single node, nobody knows yet whose workers a task is for where there are deployments.
+fn has_spare_polls<R: Runtime>(node: &Node<R>, namespace_id: &str) -> bool {
+    !node.is_single_node()
+        && node.level().now() >= features::SPARE_POLLS
+        && !node.state().deployments.exist_in(namespace_id)
+}
+
+/// Waits for the next task for a poll. None if the time is up, or if the worker shuts down.
+pub(crate) async fn next_task<R: Runtime>(
+    node: &Node<R>,
+    (queue, sticky): (&QueueKey, bool),
+    poller: &Poller,
+    worker: &PollOf<'_>,
+    deadline: R::Instant,
+) -> Option<Matched> {
+    let is_versioned = poller.deployed.as_ref().is_some_and(|deployed| deployed.is_versioned);
+    let may_be_spare = sticky && !is_versioned && has_spare_polls(node, &queue.namespace_id);
+    let polls = &node.state().spare_polls;
+    loop {
+        let mut seat = may_be_spare.then(|| polls.join(queue, || named(node, queue, poller)));
+        let Some(turn) = seat.as_mut().and_then(|seat| seat.turn.as_mut()) else {
+            let given = queue_calls::next_given(node, queue, poller, worker, deadline).await;
+            if may_be_spare && given.is_none() && R::Instant::now() + EARLY < deadline {
+                polls.end(queue);
+            }
+            return given.map(|given| Matched::Given(Box::new(given)));
+        };
+        let turn = match node.within(deadline, select2(worker.ends(), &mut *turn)).await {
+            Some(Select2::Second(turn)) => turn.ok()?,
+            // It may have been reserved just now.
+            _ => {
+                turn.close();
+                turn.try_recv().ok().filter(|turn| matches!(turn, Turn::Reserved(_)))?
+            }
+        };
+        match turn {
+            Turn::Reserved(task) => {
+                if let Ok(task) = task.await {
+                    return Some(Matched::Started(Box::new(task)));
+                }
+                sometimes!("matching: spare poll released unused");
+            }
+            Turn::JoinAgain => {}
+            Turn::End => return None,
+        }
+        if R::Instant::now() >= deadline {
+            return None;
+        }
+    }
+}
+
+fn named<R: Runtime>(node: &Node<R>, queue: &QueueKey, poller: &Poller) -> ReservedPoll {
+    ReservedPoll { principal: node.principal().cloned(), ..reserved_polls::describe(queue, true, poller) }
+}
+
+/// Runs a client's or worker's command, for a spare poll if there is one that it will create a task for.
+pub(crate) fn run_command<R: Runtime>(
+    node: &Node<R>,
+    mut command: Command,
+) -> impl Future<Output = Result<Reply, Error>> + Send {
+    let reserved = reserve(node, &mut command);
+    let command = Box::new(command);
+    async move {
+        let Some(poll) = reserved else { return propose::run_boxed(node, command).await };
+        propose::admit(node, &command)?;
+        let (call, node) = (ExecuteForPoll(Execute::new(node, command)), node.clone());
+        // The worker waits for the result too, so this must go on if its caller goes away.
+        propose::uncancellable::<R, _>(async move {
+            let executed = leader_calls::at_leader(&node, call, admission::queue_timeout(&node)).await?;
+            if let Some(task) = executed.task {
+                sometimes!("matching: task started for a spare poll");
+                // If the poll has just ended, the task times out as if its worker had died.
+                let _gone = poll.send(task.into());
+            }
+            Ok(executed.reply.unwrap_or_default())
+        })
+        .await
+    }
+}
+
+fn reserve<R: Runtime>(node: &Node<R>, command: &mut Command) -> Option<oneshot::Sender<WorkflowTask>> {
+    let name = reserved_polls::sticky_queue_after(command.op.as_ref()?)?;
+    if !has_spare_polls(node, &command.namespace_id) {
+        return None;
+    }
+    let queue = QueueKey { namespace_id: command.namespace_id.clone(), name: name.into(), kind: QueueKind::Workflow };
+    let (poll, give) = node.state().spare_polls.reserve(&queue)?;
+    command.reserved_polls.push(ReservedPoll { request_id: RunId::from_random(R::random()).to_string(), ..poll });
+    Some(give)
+}
+
+/// A command that names a spare poll.
+#[derive(Clone)]
+pub(crate) struct ExecuteForPoll(pub(crate) Execute);
+
+impl LeaderCall for ExecuteForPoll {
+    const NAME: &'static str = Execute::NAME;
+    const READS: bool = false;
+    const WAITS: bool = false;
+    type Answer = peer::ExecutedForPoll;
+
+    fn place(&self) -> Place {
+        self.0.place()
+    }
+
+    fn message(&self) -> call::Call {
+        call::Call::ExecuteForPoll(self.0.to_peer())
+    }
+
+    async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Self::Answer, Error> {
+        let mut reply = self.0.run(node, attempt).await?;
+        let task = match reply.started_tasks.pop().and_then(|started| started.task) {
+            // The command has succeeded, whatever becomes of the task. One that cannot be read times out.
+            Some(Task::WorkflowTask(started)) => workflow_task::task_of(node, started).ok(),
+            Some(Task::ActivityTask(_)) | None => None,
+        };
+        Ok(peer::ExecutedForPoll { reply: Some(reply), task: task.map(Into::into) })
+    }
+}

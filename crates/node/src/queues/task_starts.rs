@@ -1,0 +1,223 @@
+//! Starts the task that a poll was matched with: at its shard's leader, or at the node where its caller waits.
+
+use std::time::Duration;
+
+use mainstay_api::log::command::Op;
+use mainstay_api::log::{ActivityTaskStarted, Command, StartActivityTask, StartWorkflowTask, reply, started_task};
+use mainstay_api::peer::{BeginTask, TakeSpeculative, call};
+use mainstay_api::record::TaskRow;
+use mainstay_api::temporal::workflowservice::v1 as api;
+use mainstay_base::{RunId, sometimes};
+use mainstay_engine::{EntityKey, Error, not_permitted};
+use mainstay_runtime::Runtime;
+
+use crate::nexus;
+use crate::node::Node;
+use crate::peer_messages::Maybe;
+use crate::queues::workflow_task;
+use crate::routing::leader_calls::{self, Attempt, LeaderCall};
+use crate::routing::propose::{self, Proposal};
+use crate::service::{NexusTask, Sdk, WorkflowTask};
+use crate::state::matching::matched_task::Given;
+use crate::state::slots::Place;
+
+/// Before a poll goes on whose task was not permitted to start.
+const REFUSED_PAUSE: Duration = Duration::from_millis(50);
+
+/// Offers a task again if the poll ends before the task's start was proposed.
+struct Unstarted<'a, R: Runtime> {
+    node: &'a Node<R>,
+    given: Option<Given>,
+}
+
+impl<R: Runtime> Drop for Unstarted<'_, R> {
+    fn drop(&mut self) {
+        if let Some(given) = self.given.take() {
+            self.node.state().dispatch.give_back(given, self.node.now());
+        }
+    }
+}
+
+/// Starts a task at its shard's leader. If that fails the task is offered again. The answer is empty if the task is
+/// gone; then the poll goes on.
+async fn start_row<R: Runtime, T, C: LeaderCall<Answer = Maybe<T>>>(
+    node: &Node<R>,
+    (group, row): (u32, TaskRow),
+    op: Op,
+    call: impl FnOnce(BeginTask) -> C,
+) -> Result<C::Answer, Error> {
+    let (namespace_id, workflow_id) = (row.namespace_id.clone(), row.workflow_id.clone());
+    let mut unstarted = Unstarted { node, given: Some(Given::Row { group, row }) };
+    let command = Some(Command { namespace_id, workflow_id, op: Some(op), ..Command::default() });
+    // The group that serves the workflow now need not be the one that offered the task.
+    let started = leader_calls::at_leader(node, call(BeginTask { command }), Duration::ZERO).await;
+    if let Ok(Maybe(task)) = &started
+        && let Some(Given::Row { group, row }) = unstarted.given.take()
+        && task.is_none()
+    {
+        // The leader's notice that it is gone may have been lost, and the queue's owner would offer it again for ever.
+        node.state().dispatch.retract_row(group, &row, node.now());
+        node.state().dispatch.permit_returned(group, &row, node.now());
+    }
+    started
+}
+
+/// Starts a workflow task. The answer holds the history that its worker needs.
+#[derive(Clone)]
+pub(crate) struct BeginWorkflowTask(pub(crate) BeginTask);
+
+impl LeaderCall for BeginWorkflowTask {
+    const NAME: &'static str = "RecordWorkflowTaskStarted";
+    const READS: bool = false;
+    type Answer = Maybe<WorkflowTask>;
+
+    fn place(&self) -> Place {
+        place_of(&self.0)
+    }
+
+    fn message(&self) -> call::Call {
+        call::Call::BeginWorkflowTask(self.0.clone())
+    }
+
+    async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Maybe<WorkflowTask>, Error> {
+        match begin_here(node, attempt.group, self.0).await? {
+            Some(reply::Reply::WorkflowTaskStarted(started)) => {
+                workflow_task::task_of(node, started).map(|task| Maybe(Some(task)))
+            }
+            _ => Ok(Maybe(None)),
+        }
+    }
+}
+
+/// Starts an activity.
+#[derive(Clone)]
+pub(crate) struct BeginActivityTask(pub(crate) BeginTask);
+
+impl LeaderCall for BeginActivityTask {
+    const NAME: &'static str = "RecordActivityTaskStarted";
+    const READS: bool = false;
+    type Answer = Maybe<ActivityTaskStarted>;
+
+    fn place(&self) -> Place {
+        place_of(&self.0)
+    }
+
+    fn message(&self) -> call::Call {
+        call::Call::BeginActivityTask(self.0.clone())
+    }
+
+    async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Maybe<ActivityTaskStarted>, Error> {
+        match begin_here(node, attempt.group, self.0).await? {
+            Some(reply::Reply::ActivityTaskStarted(started)) => Ok(Maybe(Some(started))),
+            _ => Ok(Maybe(None)),
+        }
+    }
+}
+
+fn place_of(begin: &BeginTask) -> Place {
+    begin.command.as_ref().map_or(Place::of_workflow("", ""), |command| Place::of(&EntityKey::of(command)))
+}
+
+/// Proposes the start of a task to a group that this node leads. None if the task is gone.
+async fn begin_here<R: Runtime>(node: &Node<R>, group: u32, begin: BeginTask) -> Result<Option<reply::Reply>, Error> {
+    let command = begin.command.unwrap_or_default();
+    match propose::propose_here(node, group, command, Proposal::default()).await {
+        Ok(reply) => Ok(reply.reply),
+        Err(Error::NotFound(_) | Error::NamespaceNotFound(_)) => {
+            sometimes!("matching: stale task dropped at its start");
+            Ok(None)
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// None if the task is gone.
+pub(super) async fn start_workflow_task<R: Runtime>(
+    node: &Node<R>,
+    given: Given,
+    request: &api::PollWorkflowTaskQueueRequest,
+    sticky: bool,
+) -> Result<Option<WorkflowTask>, Error> {
+    Ok(match given {
+        Given::Query(pending) => workflow_task::query_task(node, &pending, sticky)?,
+        Given::RemoteQuery(query) => workflow_task::take_query(node, query, sticky).await?,
+        Given::Speculative(offer) => {
+            let take = TakeSpeculative {
+                offer: Some(offer),
+                identity: request.identity.clone(),
+                request_id: RunId::from_random(R::random()).to_string(),
+                sticky,
+            };
+            workflow_task::take_speculative(node, take).await?
+        }
+        Given::Started(task) => match *task {
+            started_task::Task::WorkflowTask(started) => Some(workflow_task::task_of(node, started)?),
+            started_task::Task::ActivityTask(_) => None,
+        },
+        Given::Row { group, mut row } => {
+            let target = row.versioning.as_mut().and_then(|v| v.target.take());
+            let start = StartWorkflowTask {
+                run_id: row.run_id.clone(),
+                scheduled_event_id: row.scheduled_event_id,
+                attempt: row.attempt,
+                task_sequence: row.sequence,
+                poll_request_id: RunId::from_random(R::random()).to_string(),
+                poll: Some(request.clone()),
+                target,
+            };
+            start_row(node, (group, row), Op::StartWorkflowTask(start), BeginWorkflowTask).await?.0
+        }
+    })
+}
+
+/// None if the task is gone.
+pub(super) async fn start_activity_task<R: Runtime>(
+    node: &Node<R>,
+    given: Given,
+    (request, sdk): (&api::PollActivityTaskQueueRequest, &Sdk),
+) -> Result<Option<ActivityTaskStarted>, Error> {
+    Ok(match given {
+        Given::Row { group, row } => {
+            // Only a standalone activity, which has no events, shows the SDK.
+            let Sdk { name: sdk_name, version: sdk_version } =
+                if row.scheduled_event_id == 0 { sdk.clone() } else { Sdk::default() };
+            let start = StartActivityTask {
+                run_id: row.run_id.clone(),
+                scheduled_event_id: row.scheduled_event_id,
+                attempt: row.attempt,
+                task_sequence: row.sequence,
+                poll_request_id: RunId::from_random(R::random()).to_string(),
+                poll: Some(request.clone()),
+                workflow_target: None,
+                permit: row.permit,
+                sdk_name,
+                sdk_version,
+            };
+            match start_row(node, (group, row), Op::StartActivityTask(start), BeginActivityTask).await {
+                // The task was given back. The queue's owner is about to learn what the shard knows, or the shard what the owner knows.
+                Err(error) if error == not_permitted() => {
+                    R::sleep(REFUSED_PAUSE).await;
+                    None
+                }
+                started => started?.0,
+            }
+        }
+        Given::Started(task) => match *task {
+            started_task::Task::ActivityTask(started) => Some(started),
+            started_task::Task::WorkflowTask(_) => None,
+        },
+        Given::Query(_) | Given::RemoteQuery(_) | Given::Speculative(_) => None,
+    })
+}
+
+/// None if the task is gone.
+pub(super) async fn start_nexus_task<R: Runtime>(node: &Node<R>, given: Given) -> Option<NexusTask> {
+    let mut unstarted = Unstarted { node, given: Some(given) };
+    let Some(Given::RemoteQuery(offer)) = &unstarted.given else { return None };
+    let taken = nexus::tasks::take(node, offer).await;
+    unstarted.given = None;
+    taken.map(|(token, request)| NexusTask {
+        token,
+        response: api::PollNexusTaskQueueResponse { request: Some(request), ..Default::default() },
+    })
+}

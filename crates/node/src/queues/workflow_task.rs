@@ -1,0 +1,251 @@
+//! Workflow tasks as workers get them: with history, queries and updates. And what the completion of one does.
+
+use std::collections::BTreeSet;
+
+use mainstay_api::RawHistory;
+use mainstay_api::log::command::Op;
+use mainstay_api::log::{
+    Command, CompleteWorkflowTask, InvalidInput, TaskToken, WorkflowTaskStarted, reply, task_token,
+};
+use mainstay_api::peer::{self, TakeSpeculative, call};
+use mainstay_api::temporal::common::v1::{WorkflowExecution, WorkflowType};
+use mainstay_api::temporal::enums::v1::{CommandType, TaskQueueKind};
+use mainstay_api::temporal::taskqueue::v1::TaskQueue;
+use mainstay_api::temporal::update::v1::Request as UpdateRequest;
+use mainstay_api::temporal::workflowservice::v1 as api;
+use mainstay_base::{RunId, limits, sometimes};
+use mainstay_engine::speculative::Taker;
+use mainstay_engine::{EntityKey, Error};
+use mainstay_runtime::Runtime;
+use prost::Message;
+
+use crate::entities::history::{self, Range};
+use crate::entities::query::answer_of;
+use crate::entities::speculative_tasks;
+use crate::entities::update::{self, Answers};
+use crate::metadata::endpoints;
+use crate::metrics::{Role, SHARED_NAME};
+use crate::node::Node;
+use crate::peer_messages::Maybe;
+use crate::queues::stale_caches;
+use crate::routing::leader_calls;
+use crate::routing::limits::admit_completion;
+use crate::routing::propose::{self, Proposal};
+use crate::routing::queue_calls::ASK_WITHIN;
+use crate::service::{WorkflowTask, WorkflowTaskCompletion};
+use crate::state::completion_pages::Page;
+use crate::state::queries::PendingQuery;
+
+/// Makes a task of a query that a poller took. The node at which the query's caller waits makes it. None if the caller
+/// is gone.
+pub(crate) async fn take_query<R: Runtime>(
+    node: &Node<R>,
+    query: peer::QueryOffer,
+    sticky: bool,
+) -> Result<Option<WorkflowTask>, Error> {
+    if query.node == node.id() {
+        let pending = node.state().queries.find(&query.id);
+        return pending.map_or(Ok(None), |pending| query_task(node, &pending, sticky));
+    }
+    take_at(node, query.node, call::Call::TakeQuery(peer::TakeQuery { id: query.id, sticky })).await
+}
+
+/// Asks another node for a task in its memory. None if it does not answer: then a query's caller asks again, and a
+/// speculative task times out.
+async fn take_at<R: Runtime>(node: &Node<R>, owner: u64, take: call::Call) -> Result<Option<WorkflowTask>, Error> {
+    match leader_calls::call_node::<_, Maybe<WorkflowTask>>(node, owner, (SHARED_NAME, Role::History), take, ASK_WITHIN)
+        .await
+    {
+        Ok(asked) => asked.result().map(|task| task.0),
+        Err(_) => Ok(None),
+    }
+}
+
+/// Starts a speculative task that a poller took, at the leader that has it. None if it is gone.
+pub(crate) async fn take_speculative<R: Runtime>(
+    node: &Node<R>,
+    take: peer::TakeSpeculative,
+) -> Result<Option<WorkflowTask>, Error> {
+    let leader = take.offer.as_ref().and_then(|offer| offer.key).unwrap_or_default().node;
+    if leader == node.id() {
+        return give_speculative(node, &take);
+    }
+    take_at(node, leader, call::Call::TakeSpeculative(take)).await
+}
+
+/// Starts a speculative task of this node that a poller took, here or at another node. None if it is gone.
+pub(crate) fn give_speculative<R: Runtime>(
+    node: &Node<R>,
+    take: &TakeSpeculative,
+) -> Result<Option<WorkflowTask>, Error> {
+    let offer = take.offer.clone().unwrap_or_default();
+    let run = offer.run_id.parse().map_err(|_| Error::invalid("Invalid RunId."))?;
+    let entity = EntityKey { namespace_id: offer.namespace_id, workflow_id: offer.workflow_id };
+    let id = offer.key.unwrap_or_default().id;
+    let target = offer.versioning.and_then(|v| v.target);
+    let TakeSpeculative { identity, request_id, sticky, .. } = take;
+    let taker = Taker { identity, request_id, sticky: *sticky, target: target.as_ref() };
+    let started = speculative_tasks::start_speculative(node, &entity, run, id, &taker)?;
+    started.map(|started| task_of(node, started)).transpose()
+}
+
+/// Adds history, queries and updates to a started task.
+pub(crate) fn task_of<R: Runtime>(node: &Node<R>, started: WorkflowTaskStarted) -> Result<WorkflowTask, Error> {
+    prolonged_task_of(node, started, &BTreeSet::new(), 0)
+}
+
+/// The same for a worker that keeps some updates from the task before. `beside`: bytes of the other parts of its
+/// answer.
+fn prolonged_task_of<R: Runtime>(
+    node: &Node<R>,
+    started: WorkflowTaskStarted,
+    prolonged: &BTreeSet<String>,
+    beside: usize,
+) -> Result<WorkflowTask, Error> {
+    let token = started.token.unwrap_or_default();
+    let mut response = *started.response.unwrap_or_default();
+    let (entity, run) = entity_of(&token)?;
+    let group = node.route(&entity);
+    response.queries = node.state().queries.attach(&entity, run);
+    speculative_tasks::forget_accepted(node, &entity, run)?;
+    let updates = &node.state().updates;
+    response.messages = updates.send(&entity, run, token.started_ns, token.started_event_id, prolonged);
+    let range = Range {
+        first: started.first_event_id,
+        end: started.next_event_id,
+        batches: limits::HISTORY_PAGE_MAX,
+        beside: beside + response.encoded_len(),
+        ..Range::default()
+    };
+    let mut read = history::read_events(node, group, &entity, run, &range)?;
+    let is_whole = read.next >= started.next_event_id;
+    sometimes!(!is_whole, "workflow task: history continues on another page");
+    if is_whole {
+        read.events.extend(started.unwritten_events);
+    }
+    let rest = (!is_whole).then(|| read.position(run, started.next_event_id));
+    response.history = Some(RawHistory { events: read.events });
+    Ok(WorkflowTask { token, response, rest })
+}
+
+/// Makes a task of a query. None if the query's caller is gone.
+pub(crate) fn query_task<R: Runtime>(
+    node: &Node<R>,
+    pending: &PendingQuery,
+    sticky: bool,
+) -> Result<Option<WorkflowTask>, Error> {
+    let group = node.route(&pending.entity);
+    let run = pending.run;
+    let Ok(record) = history::read_record(node, group, &pending.entity, run) else { return Ok(None) };
+    let previous = record.last_completed_started_event_id;
+    // A sticky worker has the workflow in its cache and needs no history.
+    let range = Range {
+        first: if sticky { record.next_event_id } else { 1 },
+        end: record.next_event_id,
+        batches: limits::HISTORY_PAGE_MAX,
+        beside: pending.query.encoded_len(),
+        ..Range::default()
+    };
+    let read = history::read_events(node, group, &pending.entity, run, &range)?;
+    let rest = (read.next < record.next_event_id).then(|| read.position(run, record.next_event_id));
+    let token = TaskToken {
+        kind: task_token::Kind::QueryTask as i32,
+        namespace_id: pending.entity.namespace_id.clone(),
+        workflow_id: pending.entity.workflow_id.clone(),
+        run_id: run.to_string(),
+        query_id: pending.id.clone(),
+        ..TaskToken::default()
+    };
+    let response = api::PollWorkflowTaskQueueResponse {
+        workflow_execution: Some(WorkflowExecution {
+            workflow_id: pending.entity.workflow_id.clone(),
+            run_id: run.to_string(),
+        }),
+        workflow_type: Some(WorkflowType { name: record.workflow_type.clone() }),
+        previous_started_event_id: previous,
+        attempt: 1,
+        history: Some(RawHistory { events: read.events }),
+        query: Some(pending.query.clone()),
+        workflow_execution_task_queue: Some(TaskQueue {
+            name: record.task_queue,
+            kind: TaskQueueKind::Normal as i32,
+            normal_name: String::new(),
+        }),
+        ..api::PollWorkflowTaskQueueResponse::default()
+    };
+    Ok(pending.taken().then_some(WorkflowTask { token, response, rest }))
+}
+
+pub(crate) async fn complete_workflow<R: Runtime>(
+    node: &Node<R>,
+    token: TaskToken,
+    mut request: api::RespondWorkflowTaskCompletedRequest,
+    mut invalid_inputs: Vec<InvalidInput>,
+    proposal: Proposal,
+) -> Result<WorkflowTaskCompletion, Error> {
+    let (entity, run) = entity_of(&token)?;
+    if request.intermediate_page || request.page_number != 0 {
+        let received =
+            Box::pin(super::completion_pages::receive(node, &token, Page { request, invalid_inputs })).await?;
+        let Some(whole) = received else { return Ok(WorkflowTaskCompletion::default()) };
+        Page { request, invalid_inputs } = whole;
+    }
+    let group = node.route(&entity);
+    admit_completion(node, &entity.namespace_id, &request)?;
+    if node.state().restored.record().is_some() {
+        Box::pin(stale_caches::reject_first_response(node, group, &token, &request)).await?;
+    }
+    super::eager_activities::decline_in_limited_queues(node, &entity.namespace_id, &mut request.commands).await;
+    let nexus = endpoints::facts(node, &entity.namespace_id, &request.commands, invalid_inputs).await?;
+    let results = std::mem::take(&mut request.query_results);
+    let held = node.state().queries.hold(&entity, run);
+    let _updates = speculative_tasks::hold_updates(node, &entity, run);
+    let answers = Answers::of(&token, &request);
+    let sent_updates = node.state().updates.sent_with(&entity, run, token.started_ns);
+    let sent: BTreeSet<String> = sent_updates.iter().map(id_of_update).collect();
+    let kinds: Vec<CommandType> = request.commands.iter().map(|command| command.command_type()).collect();
+    let command = Command {
+        namespace_id: entity.namespace_id.clone(),
+        workflow_id: entity.workflow_id.clone(),
+        op: Some(Op::CompleteWorkflowTask(CompleteWorkflowTask {
+            sent_updates,
+            updates_wait: node.state().updates.wait_since(&entity, run, token.started_ns),
+            token: Some(token),
+            request: Some(request),
+            nexus,
+        })),
+        ..Command::default()
+    };
+    propose::admit(node, &command)?;
+    let reply = propose::propose_here(node, group, command, proposal).await;
+    update::end_updates(node, &entity, run, &answers, reply.as_ref().err())?;
+    let reply = reply?;
+    for (id, result) in results {
+        held.answer(&id, answer_of(result));
+    }
+    drop(held);
+    node.state().meter.outcomes.commands(kinds.into_iter());
+    let Some(reply::Reply::WorkflowTaskCompleted(completed)) = reply.reply else {
+        return Err(Error::Internal("unexpected response to a workflow task completion".into()));
+    };
+    let prolonged = if answers.heartbeat { sent } else { BTreeSet::new() };
+    let mut next = completed.workflow_task;
+    if next.is_none() && answers.wants_next {
+        next = speculative_tasks::start_speculative_inline(node, &entity, run, &answers.identity)?;
+    }
+    let beside: usize = completed.activity_tasks.iter().map(Message::encoded_len).sum();
+    Ok(WorkflowTaskCompletion {
+        response: completed.response.unwrap_or_default(),
+        workflow_task: next.map(|started| prolonged_task_of(node, started, &prolonged, beside)).transpose()?,
+        activity_tasks: completed.activity_tasks,
+    })
+}
+
+fn id_of_update(request: &UpdateRequest) -> String {
+    request.meta.as_ref().map(|meta| meta.update_id.clone()).unwrap_or_default()
+}
+
+pub(crate) fn entity_of(token: &TaskToken) -> Result<(EntityKey, RunId), Error> {
+    let run = token.run_id.parse().map_err(|_| Error::invalid("Invalid RunId."))?;
+    Ok((EntityKey { namespace_id: token.namespace_id.clone(), workflow_id: token.workflow_id.clone() }, run))
+}

@@ -1,0 +1,5 @@
+//! Periodic work of a node for its own disk, clock and CPU.
+
+pub(crate) mod clock_history;
+pub(crate) mod flush;
+pub(crate) mod scheduling_lag;

@@ -1,9 +1,0 @@
-//! Serves calls about one workflow, at the leader of its shard.
-
-pub(crate) mod history;
-pub(crate) mod offers;
-pub(crate) mod query;
-pub(crate) mod run_waits;
-pub(crate) mod speculative_tasks;
-pub(crate) mod update;
-pub(crate) mod update_with_start;
