@@ -85,7 +85,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Writes `Addressed` for the requests of the services: which workflow a request is about, as far as it says so.
+/// Writes `NamespaceRequest` for the requests of the services: which workflow a request is about, as far as it says so.
 fn addressed(set: &FileDescriptorSet) -> String {
     let mut text = String::new();
     let packages = ["temporal.api.workflowservice.v1", "temporal.api.operatorservice.v1", "mainstay.admin.v1"];
@@ -111,7 +111,7 @@ fn addressed(set: &FileDescriptorSet) -> String {
                 }
             }
             let module = format!("crate::pb::{}", file.package().replace('.', "::"));
-            text += &format!("impl crate::Addressed for {module}::{} {{\n{methods}}}\n", message.name());
+            text += &format!("impl crate::NamespaceRequest for {module}::{} {{\n{methods}}}\n", message.name());
         }
     }
     text

@@ -1,7 +1,7 @@
 //! What a request is about, for whoever measures and traces calls of any kind.
 
 /// A request of WorkflowService, OperatorService or AdminService. What it does not say is empty.
-pub trait Addressed {
+pub trait NamespaceRequest {
     /// The namespace's name.
     fn namespace(&self) -> &str {
         ""

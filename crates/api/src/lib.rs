@@ -11,7 +11,7 @@ pub mod operations;
 mod raw_history;
 pub mod wire;
 
-pub use addressed::Addressed;
+pub use addressed::NamespaceRequest;
 pub use names::camel;
 pub use raw_history::RawHistory;
 

@@ -61,7 +61,7 @@ struct Field {
 }
 
 /// What a field says.
-struct Parsed {
+struct FieldRanges {
     ranges: Vec<Range>,
     /// Whether every value matches because of a `*` or `?` without a step.
     is_open: bool,
@@ -194,8 +194,8 @@ fn parse_rule(text: &str) -> Result<Rule, CronError> {
     if calendar.ever_comes() { Ok(Rule::Calendar(Box::new(calendar))) } else { Err(CronError::Never) }
 }
 
-fn parse_field(field: &Field, text: &str) -> Result<Parsed, CronError> {
-    let mut parsed = Parsed { ranges: Vec::new(), is_open: false };
+fn parse_field(field: &Field, text: &str) -> Result<FieldRanges, CronError> {
+    let mut parsed = FieldRanges { ranges: Vec::new(), is_open: false };
     for part in text.split(',').filter(|part| !part.is_empty()) {
         let (range, is_open) =
             parse_part(field, part).ok_or_else(|| unreadable(format!("bad {}: {part}", field.name)))?;

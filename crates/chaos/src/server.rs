@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use mainstay_base::sync::lock;
-use mainstay_frontend::interceptor::{Answering, Interceptor, Next, RawCall};
+use mainstay_frontend::interceptor::{Interceptor, Next, RawCall, ReplyFuture};
 use mainstay_runtime::Runtime;
 use prost::Message;
 use tonic::Status;
@@ -94,7 +94,7 @@ fn encoded(message: impl Message) -> Bytes {
 }
 
 impl<R: Runtime> Interceptor for Chaos<R> {
-    fn intercept(self: Arc<Self>, call: RawCall, next: Next) -> Answering {
+    fn intercept(self: Arc<Self>, call: RawCall, next: Next) -> ReplyFuture {
         self.answer(call, next).boxed()
     }
 }

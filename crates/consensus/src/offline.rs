@@ -32,7 +32,7 @@ pub struct Stand {
 
 /// How far a state has applied its group's log, and who the members were then.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Applied {
+pub struct StatePosition {
     /// The index of the last entry.
     pub index: Option<u64>,
     /// The voters, by node id, with their addresses.
@@ -71,14 +71,14 @@ fn last_term(log: &dyn LogStore, group: u32, bounds: &LogBounds) -> Result<Optio
 ///
 /// # Errors
 /// If it is damaged.
-pub fn applied(position: Option<Bytes>) -> Result<Applied, StorageError> {
+pub fn applied(position: Option<Bytes>) -> Result<StatePosition, StorageError> {
     let position = position.map_or(Ok(AppliedPosition::default()), codec::read_position)?;
     let members = position.membership.membership();
     let voters = members.voter_ids().map(|id| {
         let address = members.nodes().find(|(known, _)| **known == id);
         (id, address.map(|(_, Address(address))| address.clone()).unwrap_or_default())
     });
-    Ok(Applied { index: position.applied.map(|applied| applied.index), voters: voters.collect() })
+    Ok(StatePosition { index: position.applied.map(|applied| applied.index), voters: voters.collect() })
 }
 
 fn chunks(range: Range<u64>) -> impl Iterator<Item = Range<u64>> {

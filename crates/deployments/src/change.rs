@@ -77,7 +77,7 @@ pub fn decide(
     others: &[DeploymentRecord],
     now_ns: i64,
 ) -> Result<(Decision, DeploymentChanged), Refusal> {
-    let changing = Changing { asked: change, others, now_ns, limits: change.limits.unwrap_or_default() };
+    let changing = ChangeContext { asked: change, others, now_ns, limits: change.limits.unwrap_or_default() };
     let before = stored.clone();
     let (record, mut answer) = changing.apply(stored)?;
     let Some(mut record) = record else {
@@ -96,9 +96,9 @@ pub fn decide(
     Ok((Decision::Put(Box::new(record)), answer))
 }
 
-type Changed = (Option<DeploymentRecord>, DeploymentChanged);
+type ChangeOutcome = (Option<DeploymentRecord>, DeploymentChanged);
 
-struct Changing<'a> {
+struct ChangeContext<'a> {
     asked: &'a ChangeDeployment,
     others: &'a [DeploymentRecord],
     now_ns: i64,
@@ -127,8 +127,8 @@ fn is_draining(version: &DeploymentVersionRecord) -> bool {
     version.drainage.as_ref().is_some_and(|drainage| !drainage.is_drained)
 }
 
-impl Changing<'_> {
-    fn apply(&self, stored: Option<DeploymentRecord>) -> Result<Changed, Refusal> {
+impl ChangeContext<'_> {
+    fn apply(&self, stored: Option<DeploymentRecord>) -> Result<ChangeOutcome, Refusal> {
         match self.asked.change.as_ref().ok_or(Refusal::Newer)? {
             Change::Create(_) => self.create(stored),
             Change::CreateVersion(_) => self.create_version(self.existing(stored)?),
@@ -194,7 +194,7 @@ impl Changing<'_> {
         Ok(())
     }
 
-    fn create(&self, stored: Option<DeploymentRecord>) -> Result<Changed, Refusal> {
+    fn create(&self, stored: Option<DeploymentRecord>) -> Result<ChangeOutcome, Refusal> {
         let Some(stored) = stored else {
             let mut record = self.new_deployment()?;
             record.request_id = self.asked.request_id.clone();
@@ -207,7 +207,7 @@ impl Changing<'_> {
         Ok((Some(stored), DeploymentChanged::default()))
     }
 
-    fn create_version(&self, mut record: DeploymentRecord) -> Result<Changed, Refusal> {
+    fn create_version(&self, mut record: DeploymentRecord) -> Result<ChangeOutcome, Refusal> {
         if let Some(version) = find(&mut record, self.build()) {
             if version.request_id.is_empty() || version.request_id != self.asked.request_id {
                 return Err(Refusal::VersionExists(old_string(Some(&self.version()))));
@@ -224,7 +224,7 @@ impl Changing<'_> {
     }
 
     /// A worker polls for a task queue for the first time.
-    fn poll(&self, stored: Option<DeploymentRecord>, poll: &DeploymentPoll) -> Result<Changed, Refusal> {
+    fn poll(&self, stored: Option<DeploymentRecord>, poll: &DeploymentPoll) -> Result<ChangeOutcome, Refusal> {
         let mut record = match stored {
             Some(record) => record,
             None => DeploymentRecord { by_polls: true, ..self.new_deployment()? },
@@ -312,7 +312,7 @@ impl Changing<'_> {
         record.token += 1;
     }
 
-    fn set_current(&self, stored: Option<DeploymentRecord>, set: &SetCurrentBuild) -> Result<Changed, Refusal> {
+    fn set_current(&self, stored: Option<DeploymentRecord>, set: &SetCurrentBuild) -> Result<ChangeOutcome, Refusal> {
         let mut record = self.routed(stored, set.may_be_new)?;
         let mut routing = record.routing.clone().unwrap_or_default();
         let previous = routing.current_build_id.clone();
@@ -345,7 +345,7 @@ impl Changing<'_> {
         Ok((Some(record), answer))
     }
 
-    fn set_ramping(&self, stored: Option<DeploymentRecord>, set: &SetRampingBuild) -> Result<Changed, Refusal> {
+    fn set_ramping(&self, stored: Option<DeploymentRecord>, set: &SetRampingBuild) -> Result<ChangeOutcome, Refusal> {
         let mut record = self.routed(stored, set.may_be_new)?;
         let mut routing = record.routing.clone().unwrap_or_default();
         let ramp = DeploymentRamp { build_id: self.build().into(), percentage: set.percentage };
@@ -416,7 +416,7 @@ impl Changing<'_> {
         DeploymentDrainage { is_drained: false, changed_ns: self.now_ns, checked_ns: self.now_ns }
     }
 
-    fn set_manager(&self, mut record: DeploymentRecord, manager: &str) -> Result<Changed, Refusal> {
+    fn set_manager(&self, mut record: DeploymentRecord, manager: &str) -> Result<ChangeOutcome, Refusal> {
         let answer = DeploymentChanged { previous_manager: record.manager.clone(), ..DeploymentChanged::default() };
         if record.manager == manager && record.last_modifier == self.asked.identity {
             return Ok((Some(record), answer));
@@ -427,7 +427,11 @@ impl Changing<'_> {
         Ok((Some(record), answer))
     }
 
-    fn update_metadata(&self, mut record: DeploymentRecord, update: &UpdateBuildMetadata) -> Result<Changed, Refusal> {
+    fn update_metadata(
+        &self,
+        mut record: DeploymentRecord,
+        update: &UpdateBuildMetadata,
+    ) -> Result<ChangeOutcome, Refusal> {
         let version = find(&mut record, self.build()).ok_or(Refusal::NoVersion)?;
         version.metadata.extend(update.upserted.clone());
         version.metadata.retain(|name, _| !update.removed.contains(name));
@@ -441,7 +445,7 @@ impl Changing<'_> {
         Ok((Some(record), DeploymentChanged { metadata, ..DeploymentChanged::default() }))
     }
 
-    fn delete_version(&self, mut record: DeploymentRecord, skips_drainage: bool) -> Result<Changed, Refusal> {
+    fn delete_version(&self, mut record: DeploymentRecord, skips_drainage: bool) -> Result<ChangeOutcome, Refusal> {
         self.check_manager(&record)?;
         let Some(at) = record.versions.iter().position(|version| version.build_id == self.build()) else {
             return Ok((Some(record), DeploymentChanged::default()));

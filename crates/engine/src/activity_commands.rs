@@ -3,7 +3,7 @@
 use mainstay_api::log::{self, ActivityTarget, Reply, activity_target::Target};
 use mainstay_base::features;
 
-use crate::Answer;
+use crate::ApplyResult;
 use crate::standalone_activity::{operations, worker};
 use crate::state::transaction::Transaction;
 use crate::tasks::{activities, activity_operations};
@@ -21,30 +21,30 @@ fn means_standalone(tx: &Transaction<'_>, target: Option<&ActivityTarget>) -> bo
     }
 }
 
-pub(crate) fn start_polled(tx: &mut Transaction<'_>, c: &log::StartActivityTask) -> Answer<Reply> {
+pub(crate) fn start_polled(tx: &mut Transaction<'_>, c: &log::StartActivityTask) -> ApplyResult<Reply> {
     if is_standalone(tx, c.scheduled_event_id) { worker::start_polled(tx, c) } else { activities::start_polled(tx, c) }
 }
 
-pub(crate) fn abandon(tx: &mut Transaction<'_>, c: &log::AbandonAttempt) -> Answer<Reply> {
+pub(crate) fn abandon(tx: &mut Transaction<'_>, c: &log::AbandonAttempt) -> ApplyResult<Reply> {
     if is_standalone(tx, c.scheduled_event_id) { worker::abandon(tx, c) } else { activities::abandon(tx, c) }
 }
 
-pub(crate) fn complete(tx: &mut Transaction<'_>, c: &log::CompleteActivity) -> Answer<Reply> {
+pub(crate) fn complete(tx: &mut Transaction<'_>, c: &log::CompleteActivity) -> ApplyResult<Reply> {
     if means_standalone(tx, c.target.as_ref()) { worker::complete(tx, c) } else { activities::complete(tx, c) }
 }
 
-pub(crate) fn fail(tx: &mut Transaction<'_>, c: &log::FailActivity) -> Answer<Reply> {
+pub(crate) fn fail(tx: &mut Transaction<'_>, c: &log::FailActivity) -> ApplyResult<Reply> {
     if means_standalone(tx, c.target.as_ref()) { worker::fail(tx, c) } else { activities::fail(tx, c) }
 }
 
-pub(crate) fn cancel(tx: &mut Transaction<'_>, c: &log::CancelActivity) -> Answer<Reply> {
+pub(crate) fn cancel(tx: &mut Transaction<'_>, c: &log::CancelActivity) -> ApplyResult<Reply> {
     if means_standalone(tx, c.target.as_ref()) { worker::cancel(tx, c) } else { activities::cancel(tx, c) }
 }
 
-pub(crate) fn heartbeat(tx: &mut Transaction<'_>, c: &log::HeartbeatActivity) -> Answer<Reply> {
+pub(crate) fn heartbeat(tx: &mut Transaction<'_>, c: &log::HeartbeatActivity) -> ApplyResult<Reply> {
     if means_standalone(tx, c.target.as_ref()) { worker::heartbeat(tx, c) } else { activities::heartbeat(tx, c) }
 }
 
-pub(crate) fn operate(tx: &mut Transaction<'_>, c: &log::OperateActivities) -> Answer<Reply> {
+pub(crate) fn operate(tx: &mut Transaction<'_>, c: &log::OperateActivities) -> ApplyResult<Reply> {
     if c.is_standalone { operations::operate(tx, c) } else { activity_operations::operate(tx, c) }
 }

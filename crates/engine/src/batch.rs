@@ -21,7 +21,7 @@ use crate::state::run::already_completed;
 use crate::state::search_attributes::{SYSTEM_TASK_QUEUE, put_division};
 use crate::state::store::{EntityKey, Fault, Row, Store, Table};
 use crate::state::transaction::Transaction;
-use crate::{Answer, Context, Error, Stop, empty};
+use crate::{ApplyResult, Context, Error, Stop, empty};
 
 pub use crate::state::batch_request_ids::request_id;
 
@@ -142,13 +142,13 @@ fn request_row() -> Row {
     Row { table: Table::BatchRequest, run: None, id: Vec::new() }
 }
 
-fn load(tx: &Transaction<'_>) -> Answer<BatchRecord> {
+fn load(tx: &Transaction<'_>) -> ApplyResult<BatchRecord> {
     let job_id = tx.entity.workflow_id.strip_prefix(EntityKind::BatchJob.prefix()).unwrap_or_default().to_string();
     let missing = || Error::not_found(format!("workflow not found for ID: {job_id}"));
     Ok(tx.get::<BatchRecord>(&record_row())?.ok_or_else(missing)?)
 }
 
-pub(crate) fn start(tx: &mut Transaction<'_>, request: &StartBatchOperationRequest) -> Answer<Reply> {
+pub(crate) fn start(tx: &mut Transaction<'_>, request: &StartBatchOperationRequest) -> ApplyResult<Reply> {
     if let Some(existing) = tx.get::<BatchRecord>(&record_row())? {
         return Err(already_started(&existing).into());
     }
@@ -182,7 +182,7 @@ fn already_started(existing: &BatchRecord) -> Error {
     }
 }
 
-pub(crate) fn stop(tx: &mut Transaction<'_>, _: &StopBatchOperationRequest) -> Answer<Reply> {
+pub(crate) fn stop(tx: &mut Transaction<'_>, _: &StopBatchOperationRequest) -> ApplyResult<Reply> {
     let mut record = load(tx)?;
     if record.state() != State::Running {
         return Err(already_completed().into());
@@ -193,7 +193,7 @@ pub(crate) fn stop(tx: &mut Transaction<'_>, _: &StopBatchOperationRequest) -> A
 }
 
 /// A worker's report.
-pub(crate) fn advance(tx: &mut Transaction<'_>, report: &AdvanceBatch) -> Answer<Reply> {
+pub(crate) fn advance(tx: &mut Transaction<'_>, report: &AdvanceBatch) -> ApplyResult<Reply> {
     let mut record = load(tx)?;
     if record.state() != State::Running {
         return Err(already_completed().into());
@@ -214,7 +214,7 @@ pub(crate) fn advance(tx: &mut Transaction<'_>, report: &AdvanceBatch) -> Answer
     Ok(empty())
 }
 
-fn close(tx: &mut Transaction<'_>, record: &mut BatchRecord, state: State) -> Answer<()> {
+fn close(tx: &mut Transaction<'_>, record: &mut BatchRecord, state: State) -> ApplyResult<()> {
     record.state = state as i32;
     record.close_ns = tx.now();
     let due_ns = tx.now().saturating_add(tx.namespace()?.retention_ns);
@@ -228,7 +228,7 @@ fn save(tx: &mut Transaction<'_>, record: &BatchRecord) {
 }
 
 /// The retention of a job is over.
-pub(crate) fn forget(tx: &mut Transaction<'_>, row: &TimerRow) -> Answer<()> {
+pub(crate) fn forget(tx: &mut Transaction<'_>, row: &TimerRow) -> ApplyResult<()> {
     tx.remove_timer(row.clone());
     let Some(record) = tx.get::<BatchRecord>(&record_row())?.filter(|record| record.run_id == row.run_id) else {
         return Ok(());
@@ -240,7 +240,7 @@ pub(crate) fn forget(tx: &mut Transaction<'_>, row: &TimerRow) -> Answer<()> {
 }
 
 /// Removes a job, if there is one, whatever its state.
-pub(crate) fn erase(tx: &mut Transaction<'_>) -> Answer<()> {
+pub(crate) fn erase(tx: &mut Transaction<'_>) -> ApplyResult<()> {
     let Some(record) = tx.get::<BatchRecord>(&record_row())? else { return Ok(()) };
     if record.close_ns != 0 {
         let due_ns = record.close_ns.saturating_add(tx.namespace()?.retention_ns);

@@ -17,10 +17,10 @@ use crate::state::store::{EntityKey, Fault, Store, Table};
 use crate::state::transaction::{Transaction, numbered};
 use crate::tasks::{activities, speculative, timers, workflow_task};
 use crate::workflow::{early_limits, lifecycle, time_skipping};
-use crate::{Answer, Context, batch, empty, schedule, standalone_activity};
+use crate::{ApplyResult, Context, batch, empty, schedule, standalone_activity};
 
 /// Fires the listed rows that are due.
-pub(crate) fn fire(tx: &mut Transaction<'_>, command: &log::FireTimers) -> Answer<Reply> {
+pub(crate) fn fire(tx: &mut Transaction<'_>, command: &log::FireTimers) -> ApplyResult<Reply> {
     let mut by_run: BTreeMap<(EntityKey, String), Vec<TimerRow>> = BTreeMap::new();
     for row in &command.rows {
         if row.due_ns <= tx.now() {
@@ -47,7 +47,7 @@ pub(crate) fn fire(tx: &mut Transaction<'_>, command: &log::FireTimers) -> Answe
     Ok(empty())
 }
 
-fn fire_run(tx: &mut Transaction<'_>, run_id: &str, rows: Vec<TimerRow>) -> Answer<()> {
+fn fire_run(tx: &mut Transaction<'_>, run_id: &str, rows: Vec<TimerRow>) -> ApplyResult<()> {
     let id = run_id.parse().ok();
     let record = match id {
         Some(id) => tx.run_record(id)?,
@@ -88,7 +88,7 @@ fn fire_run(tx: &mut Transaction<'_>, run_id: &str, rows: Vec<TimerRow>) -> Answ
 }
 
 /// Fires one row; answers whether the workflow must be told.
-fn fire_row(tx: &mut Transaction<'_>, run: &mut Run, row: &TimerRow) -> Answer<bool> {
+fn fire_row(tx: &mut Transaction<'_>, run: &mut Run, row: &TimerRow) -> ApplyResult<bool> {
     debug_assert!(row.due_ns <= tx.now(), "a time would be up before it is");
     match row.kind() {
         Kind::RunTimeout => lifecycle::time_out(tx, run, row).map(|()| false),

@@ -122,7 +122,7 @@ impl From<Fault> for Stop {
 }
 
 /// A handler's answer.
-pub(crate) type Answer<T> = Result<T, Stop>;
+pub(crate) type ApplyResult<T> = Result<T, Stop>;
 
 /// Applies a command to its entity.
 ///
@@ -156,7 +156,7 @@ pub fn apply<'a>(context: &Context, store: &'a dyn Store, command: &'a log::Comm
     Ok(Outcome { reply, changes: tx.into_changes()?, notes })
 }
 
-fn dispatch(tx: &mut Transaction<'_>, command: &log::Command) -> Answer<Reply> {
+fn dispatch(tx: &mut Transaction<'_>, command: &log::Command) -> ApplyResult<Reply> {
     let Some(op) = &command.op else { return Err(newer().into()) };
     if command.force && tx.has(features::FAULT_ISOLATION) {
         // The shard removes rows by force itself.

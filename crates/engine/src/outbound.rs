@@ -13,7 +13,7 @@ pub use crate::nexus::callbacks::destination;
 pub use crate::nexus::describe::{show_blocked, show_blocked_standalone};
 pub use crate::nexus::operation::next_timeout;
 use crate::nexus::{callbacks, in_workflow, standalone};
-use crate::state::convert::{given, time_ns};
+use crate::state::convert::{or_default, time_ns};
 use crate::state::event::Attributes;
 use crate::state::run::Run;
 use crate::state::store::{EntityKey, Fault, Store};
@@ -21,7 +21,7 @@ use crate::state::transaction::Transaction;
 use crate::state::{run_clock, updates};
 use crate::workflow::start::{event_link, event_reference, request_reference};
 use crate::workflow::{lifecycle, report};
-use crate::{Answer, Context, Stop, empty, standalone_activity};
+use crate::{ApplyResult, Context, Stop, empty, standalone_activity};
 
 /// Whether a task row is a call for the leader, and not a task for workers.
 #[must_use]
@@ -53,8 +53,8 @@ pub fn read(store: &dyn Store, row: &TaskRow) -> Result<Option<Call>, Fault> {
     }
 }
 
-fn call_of(tx: &Transaction<'_>, row: &TaskRow) -> Answer<Option<Call>> {
-    let has_row = |attempts: &Option<CallAttempts>| given(attempts).task_sequence == row.sequence;
+fn call_of(tx: &Transaction<'_>, row: &TaskRow) -> ApplyResult<Option<Call>> {
+    let has_row = |attempts: &Option<CallAttempts>| or_default(attempts).task_sequence == row.sequence;
     let (namespace, id) = (tx.namespace()?, row.scheduled_event_id);
     if row.kind() == Kind::Callback && standalone_activity::has_run(tx, &row.run_id)? {
         let found = standalone_activity::callbacks::completion(tx, row)?;
@@ -78,7 +78,7 @@ fn call_of(tx: &Transaction<'_>, row: &TaskRow) -> Answer<Option<Call>> {
     };
     Ok(record.and_then(|record| match row.kind() {
         Kind::NexusStart => has_row(&record.start).then_some(Call::Start(record, link)),
-        _ => has_row(&given(&record.cancellation).attempts).then_some(Call::Cancel(record)),
+        _ => has_row(&or_default(&record.cancellation).attempts).then_some(Call::Cancel(record)),
     }))
 }
 
@@ -90,7 +90,7 @@ fn in_shard_time(run: &Run, mut operation: NexusOperationRecord) -> NexusOperati
     operation
 }
 
-fn callback_of(tx: &Transaction<'_>, run: &Run, record: CallbackRecord, namespace: &str) -> Answer<Option<Call>> {
+fn callback_of(tx: &Transaction<'_>, run: &Run, record: CallbackRecord, namespace: &str) -> ApplyResult<Option<Call>> {
     let (outcome, reference, [started_ns, close_ns]) = if record.update_id.is_empty() {
         let last = report::event(tx, run, run.record.next_event_id - 1)?.and_then(|event| event.attributes);
         let outcome =
@@ -120,7 +120,7 @@ fn target_of(record: CallbackRecord) -> callback::Nexus {
 }
 
 /// What the Completed event of an update means for an operation, and its time. Without one the run has closed before.
-fn outcome_of_update(tx: &Transaction<'_>, run: &Run, completed_event_id: i64) -> Answer<(Outcome, i64)> {
+fn outcome_of_update(tx: &Transaction<'_>, run: &Run, completed_event_id: i64) -> ApplyResult<(Outcome, i64)> {
     let Some(event) = report::event(tx, run, completed_event_id)? else {
         return Ok((Outcome::Failed(updates::closed_before_completion()), run.record.close_ns));
     };
@@ -160,7 +160,7 @@ fn outcome_of(event: Attributes) -> Option<Outcome> {
 }
 
 /// The leader has made a call.
-pub(crate) fn end_attempt(tx: &mut Transaction<'_>, report: &EndNexusAttempt) -> Answer<Reply> {
+pub(crate) fn end_attempt(tx: &mut Transaction<'_>, report: &EndNexusAttempt) -> ApplyResult<Reply> {
     match (report.kind(), report.id) {
         (Kind::Callback, _) if standalone_activity::has_run(tx, &report.run_id)? => {
             standalone_activity::callbacks::end_attempt(tx, report)?;
@@ -181,8 +181,8 @@ pub(crate) fn end_attempt(tx: &mut Transaction<'_>, report: &EndNexusAttempt) ->
 }
 
 /// A handler completes an operation.
-pub(crate) fn complete(tx: &mut Transaction<'_>, command: &CompleteNexusOperation) -> Answer<Reply> {
-    match given(&command.operation).scheduled_event_id {
+pub(crate) fn complete(tx: &mut Transaction<'_>, command: &CompleteNexusOperation) -> ApplyResult<Reply> {
+    match or_default(&command.operation).scheduled_event_id {
         0 => standalone::complete(tx, command)?,
         _ => in_workflow::complete(tx, command)?,
     }

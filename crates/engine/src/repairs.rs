@@ -18,7 +18,7 @@ use crate::state::run::Run;
 use crate::state::store::{Change, EntityKey, Fault, Store};
 use crate::state::transaction::Transaction;
 use crate::workflow::report;
-use crate::{Answer, Context, Stop, relations::children};
+use crate::{ApplyResult, Context, Stop, relations::children};
 
 /// What an entity has to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,7 +72,7 @@ pub fn repair(context: &Context, store: &dyn Store, entity: &EntityKey, repair: 
     }
 }
 
-fn carry_out(tx: &mut Transaction<'_>, repair: Repair) -> Answer<()> {
+fn carry_out(tx: &mut Transaction<'_>, repair: Repair) -> ApplyResult<()> {
     match repair {
         Repair::StartChild { run, initiated_event_id } => {
             let Some((run, child)) = child(tx, run, initiated_event_id)? else { return Ok(()) };
@@ -106,7 +106,7 @@ fn carry_out(tx: &mut Transaction<'_>, repair: Repair) -> Answer<()> {
     Ok(())
 }
 
-fn child(tx: &Transaction<'_>, run: RunId, initiated_event_id: i64) -> Answer<Option<(Run, ChildRecord)>> {
+fn child(tx: &Transaction<'_>, run: RunId, initiated_event_id: i64) -> ApplyResult<Option<(Run, ChildRecord)>> {
     let Some(run) = Run::find(tx, run)? else { return Ok(None) };
     let child = tx.get(&children::row(run.id, initiated_event_id))?;
     Ok(child.map(|child| (run, child)))

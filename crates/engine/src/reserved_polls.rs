@@ -15,10 +15,10 @@ use mainstay_base::features;
 
 use crate::state::transaction::Transaction;
 use crate::tasks::workflow_task;
-use crate::{Answer, Stop, activity_commands};
+use crate::{ApplyResult, Stop, activity_commands};
 
 /// Starts what the entry at hand made for reserved polls, in the order in which it was made.
-pub(crate) fn start<'a>(tx: &mut Transaction<'a>, polls: &'a [ReservedPoll]) -> Answer<Vec<StartedTask>> {
+pub(crate) fn start<'a>(tx: &mut Transaction<'a>, polls: &'a [ReservedPoll]) -> ApplyResult<Vec<StartedTask>> {
     if polls.is_empty() {
         return Ok(Vec::new());
     }
@@ -45,7 +45,7 @@ pub(crate) fn start<'a>(tx: &mut Transaction<'a>, polls: &'a [ReservedPoll]) -> 
     Ok(started)
 }
 
-fn start_for(tx: &mut Transaction<'_>, row: &TaskRow, poll: &ReservedPoll) -> Answer<Option<started_task::Task>> {
+fn start_for(tx: &mut Transaction<'_>, row: &TaskRow, poll: &ReservedPoll) -> ApplyResult<Option<started_task::Task>> {
     let kind = if poll.sticky { TaskQueueKind::Sticky } else { TaskQueueKind::Normal };
     let queue = TaskQueue { name: poll.task_queue.clone(), kind: kind as i32, normal_name: String::new() };
     let (identity, task_queue) = (poll.identity.clone(), Some(queue));

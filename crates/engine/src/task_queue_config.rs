@@ -9,7 +9,7 @@ use mainstay_api::temporal::workflowservice::v1::{UpdateTaskQueueConfigRequest, 
 use crate::state::convert::time;
 use crate::state::store::{Row, Table};
 use crate::state::transaction::Transaction;
-use crate::{Answer, Error, reply_of};
+use crate::{ApplyResult, Error, reply_of};
 
 /// Fairness weights that one queue may override.
 const WEIGHTS_MAX: usize = 1_000;
@@ -27,7 +27,7 @@ pub fn of_row_id(id: &[u8]) -> Option<(i32, String)> {
     Some((i32::from(*kind), String::from_utf8_lossy(name).into_owned()))
 }
 
-pub(crate) fn update(tx: &mut Transaction<'_>, request: &UpdateTaskQueueConfigRequest) -> Answer<Reply> {
+pub(crate) fn update(tx: &mut Transaction<'_>, request: &UpdateTaskQueueConfigRequest) -> ApplyResult<Reply> {
     let id = row_id(request.task_queue_type, &request.task_queue);
     let row = Row { table: Table::TaskQueueConfig, run: None, id };
     let stored: Option<TaskQueueConfig> = tx.get(&row)?;

@@ -17,7 +17,7 @@ pub(crate) fn stopping() -> Error {
 
 /// Shared by everything that waits. Once begun it stays so.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Closing(Arc<State>);
+pub(crate) struct ShutdownSignal(Arc<State>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -25,7 +25,7 @@ struct State {
     notify: Notify,
 }
 
-impl Closing {
+impl ShutdownSignal {
     /// Tells all that wait.
     pub(crate) fn begin(&self) {
         self.0.begun.store(true, Ordering::Release);
@@ -82,7 +82,7 @@ mod tests {
 
     #[tokio::test]
     async fn waiting_ends_when_closing_begins_before_or_after() {
-        let closing = Closing::default();
+        let closing = ShutdownSignal::default();
         assert_eq!(closing.unless(async { 1 }).await, Some(1));
         let waiter = tokio::spawn({
             let closing = closing.clone();

@@ -19,25 +19,25 @@ const BUFFER_BYTES: Knob<usize> = Knob::new("frontend: bytes of a socket write",
 /// An empty buffer keeps this much memory at most.
 const KEPT_BYTES: usize = 16 << 10;
 
-/// A stream that is flushed only by [`Corked::drive`] and at its shutdown. Clones are handles of the same one.
-pub(crate) struct Corked<S>(Arc<Mutex<Buffered<S>>>);
+/// A stream that is flushed only by [`CorkedStream::drive`] and at its shutdown. Clones are handles of the same one.
+pub(crate) struct CorkedStream<S>(Arc<Mutex<WriteBuffer<S>>>);
 
-struct Buffered<S> {
+struct WriteBuffer<S> {
     stream: S,
     buffer: Vec<u8>,
     /// How much of the buffer the stream has.
     written: usize,
 }
 
-impl<S> Clone for Corked<S> {
+impl<S> Clone for CorkedStream<S> {
     fn clone(&self) -> Self {
         Self(Arc::clone(&self.0))
     }
 }
 
-impl<S: AsyncWrite + Unpin> Corked<S> {
+impl<S: AsyncWrite + Unpin> CorkedStream<S> {
     pub(crate) fn new(stream: S) -> Self {
-        Self(Arc::new(Mutex::new(Buffered { stream, buffer: Vec::new(), written: 0 })))
+        Self(Arc::new(Mutex::new(WriteBuffer { stream, buffer: Vec::new(), written: 0 })))
     }
 
     /// Runs the connection that writes to this stream, until it ends or the stream fails. Cancel-safe.
@@ -62,7 +62,7 @@ impl<S: AsyncWrite + Unpin> Corked<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> Buffered<S> {
+impl<S: AsyncWrite + Unpin> WriteBuffer<S> {
     fn poll_drain(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.written < self.buffer.len() {
             match ready!(Pin::new(&mut self.stream).poll_write(context, &self.buffer[self.written..]))? {
@@ -81,13 +81,13 @@ impl<S: AsyncWrite + Unpin> Buffered<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Corked<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for CorkedStream<S> {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, read: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut lock(&self.0).stream).poll_read(context, read)
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Corked<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for CorkedStream<S> {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(context, &[IoSlice::new(bytes)])
     }
@@ -136,7 +136,7 @@ mod tests {
     async fn flushed_writes_reach_the_socket_together_when_the_connection_waits() {
         let (mut client, server) = duplex(1024);
         // As TLS, which sends nothing without a flush.
-        let corked = Corked::new(BufWriter::new(server));
+        let corked = CorkedStream::new(BufWriter::new(server));
         let mut stream = corked.clone();
         let mut read = [0; 99];
         let connection = pin!(async {
@@ -156,7 +156,7 @@ mod tests {
     #[tokio::test]
     async fn a_slow_client_gets_everything_and_fills_no_memory() {
         let (mut client, server) = duplex(100);
-        let corked = Corked::new(server);
+        let corked = CorkedStream::new(server);
         let (mut stream, sent) = (corked.clone(), (0..300_000).map(|at| (at % 251) as u8).collect::<Vec<_>>());
         let connection = pin!(async {
             for piece in sent.chunks(1_000) {
@@ -174,7 +174,7 @@ mod tests {
     async fn a_connection_ends_with_its_socket() {
         let (client, server) = duplex(100);
         drop(client);
-        let corked = Corked::new(server);
+        let corked = CorkedStream::new(server);
         let mut stream = corked.clone();
         corked.drive(pin!(async { stream.write_all(b"lost").then(|_| pending::<()>()).await })).await;
         assert_eq!(lock(&corked.0).buffer, b"lost");

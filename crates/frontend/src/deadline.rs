@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use http::HeaderMap;
 
-use crate::status::{Answer, invalid, precondition};
+use crate::status::{CallResult, invalid, precondition};
 
 /// Polls with less time than this are refused.
 const POLL_TIMEOUT_MIN: Duration = Duration::from_secs(2);
@@ -26,7 +26,7 @@ impl Budget {
     /// # Errors
     /// If the caller waits too shortly for any poll, or does not say how long: a task may be given to a poll that nobody waits for any
     /// more, and the server would not know.
-    pub(crate) fn for_poll(self, longest: Duration) -> Answer<Duration> {
+    pub(crate) fn for_poll(self, longest: Duration) -> CallResult<Duration> {
         match self.0 {
             None => Err(invalid("Context timeout is not set.")),
             Some(given) if given < POLL_TIMEOUT_MIN => Err(precondition("Context timeout is too short.")),

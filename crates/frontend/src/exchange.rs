@@ -20,7 +20,7 @@ use tonic::metadata::{GRPC_CONTENT_TYPE, MetadataMap};
 use tonic::server::{Grpc, ServerStreamingService, UnaryService};
 
 use crate::compression;
-use crate::message::{self, Received};
+use crate::message::{self, ReceivedRequest};
 
 /// A request whose message is read, and not yet decoded.
 pub(crate) type EncodedRequest = tonic::Request<Bytes>;
@@ -42,7 +42,7 @@ impl Exchange {
     pub(crate) async fn unary(self, handler: Handler<'_, Frame>) -> Response<Body> {
         let (mut tonic, compress) = (self.tonic(), self.compress);
         let reply = match message::receive(self.request, self.size_max).await {
-            Received::Whole(head, framed) if !compress => {
+            ReceivedRequest::Whole(head, framed) if !compress => {
                 let metadata = MetadataMap::from_headers(head.headers);
                 handler(tonic::Request::from_parts(metadata, head.extensions, framed.slice(HEADER_BYTES..)))
             }

@@ -14,7 +14,7 @@ use tonic::Status;
 use tonic::codegen::BoxStream;
 use tonic::codegen::tokio_stream::Stream;
 
-use crate::closing::Closing;
+use crate::closing::ShutdownSignal;
 use crate::exchange::EncodedRequest;
 use crate::workflow_service::Frontend;
 
@@ -31,11 +31,11 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// The health service.
 pub(crate) struct Health<R, S> {
     frontend: Arc<Frontend<R, S>>,
-    closing: Closing,
+    closing: ShutdownSignal,
 }
 
 impl<R: Runtime, S: Service> Health<R, S> {
-    pub(crate) fn new(frontend: Arc<Frontend<R, S>>, closing: Closing) -> Self {
+    pub(crate) fn new(frontend: Arc<Frontend<R, S>>, closing: ShutdownSignal) -> Self {
         Self { frontend, closing }
     }
 

@@ -12,7 +12,7 @@ use http::request::Parts;
 use http::{HeaderValue, Request, Response};
 use http_body_util::{BodyExt, Full};
 use mainstay_api::grpc::{Frame, HEADER_BYTES};
-use mainstay_api::wire::{Known, decode_request};
+use mainstay_api::wire::{NamedMessage, decode_request};
 
 use prost::Message;
 use tonic::body::Body;
@@ -20,17 +20,17 @@ use tonic::{Code, Status};
 
 use crate::deadline::Budget;
 use crate::exchange::success;
-use crate::message::{self, Received};
+use crate::message::{self, ReceivedRequest};
 use crate::status::response;
 use crate::workflow_service::SERVICE;
 
 /// An encoded answer, or a refusal, that is yet to come.
-pub type Answering = BoxFuture<'static, Result<Bytes, Status>>;
+pub type ReplyFuture = BoxFuture<'static, Result<Bytes, Status>>;
 
 /// Sees the calls of Temporal's services before callers are authenticated.
 pub trait Interceptor: Debug + Send + Sync {
     /// Answers a call.
-    fn intercept(self: Arc<Self>, call: RawCall, next: Next) -> Answering;
+    fn intercept(self: Arc<Self>, call: RawCall, next: Next) -> ReplyFuture;
 }
 
 /// A unary call.
@@ -55,7 +55,7 @@ impl RawCall {
     ///
     /// # Errors
     /// If it is none of this type, or exceeds a limit.
-    pub fn request<Q: Known>(&self) -> Result<Q, Status> {
+    pub fn request<Q: NamedMessage>(&self) -> Result<Q, Status> {
         Ok(decode_request(self.message.clone())?)
     }
 }
@@ -73,7 +73,7 @@ pub struct Next {
 impl Next {
     /// Passes a call on.
     #[must_use]
-    pub fn forward(&self, call: RawCall) -> Answering {
+    pub fn forward(&self, call: RawCall) -> ReplyFuture {
         let mut next = self.clone();
         if next.interceptors.is_empty() {
             return next.serve(call).boxed();
@@ -135,8 +135,8 @@ pub(crate) async fn intercept(
     size_max: usize,
 ) -> Response<Body> {
     let (mut head, message) = match message::receive(request, size_max).await {
-        Received::Whole(head, framed) => (head, framed.slice(HEADER_BYTES..)),
-        Received::Odd(request) => return server(request).await,
+        ReceivedRequest::Whole(head, framed) => (head, framed.slice(HEADER_BYTES..)),
+        ReceivedRequest::Odd(request) => return server(request).await,
     };
     head.headers.remove("grpc-encoding");
     let next = Next { interceptors, head: Arc::new(head), server };

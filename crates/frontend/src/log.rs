@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mainstay_api::Addressed;
+use mainstay_api::NamespaceRequest;
 use mainstay_engine::Error;
 
 use crate::auth::Subject;
@@ -34,7 +34,7 @@ pub(crate) struct About {
 }
 
 impl About {
-    pub(crate) fn new(request: &dyn Addressed, subject: Subject) -> Self {
+    pub(crate) fn new(request: &dyn NamespaceRequest, subject: Subject) -> Self {
         Self {
             namespace: request.namespace().to_owned(),
             workflow_id: request.workflow_id().to_owned(),

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use mainstay_api::temporal::enums::v1::CommandType;
-use mainstay_node::metrics::{Cached, ErrorKind, OTHER, Operation, Role, Room, command_name, kind_of};
+use mainstay_node::metrics::{ErrorKind, HandleCache, OTHER, Operation, Role, Room, command_name, kind_of};
 use mainstay_node::service::Service;
 use mainstay_runtime::{Instant, Runtime};
 use metrics::{Counter, counter};
@@ -55,7 +55,7 @@ pub(crate) struct Calls {
     /// Names of operations, by their number.
     names: &'static [&'static str],
     prefix: &'static str,
-    namespaces: Cached<String, InNamespace>,
+    namespaces: HandleCache<String, InNamespace>,
     unknown: InNamespace,
     timed: Room,
 }
@@ -65,7 +65,7 @@ struct InNamespace {
     /// The same, if it has histograms of its own.
     timed: String,
     operations: Vec<OnceLock<Call>>,
-    commands: Cached<CommandType, Counter>,
+    commands: HandleCache<CommandType, Counter>,
 }
 
 struct Call {
@@ -76,7 +76,7 @@ struct Call {
 impl InNamespace {
     fn new(label: &str, timed: &str, operations: usize) -> Self {
         let operations = (0..operations).map(|_| OnceLock::new()).collect();
-        Self { label: label.to_owned(), timed: timed.to_owned(), operations, commands: Cached::new(64) }
+        Self { label: label.to_owned(), timed: timed.to_owned(), operations, commands: HandleCache::new(64) }
     }
 }
 
@@ -88,7 +88,7 @@ impl Calls {
     /// `names` are those of methods, by number; `prefix` goes before each.
     pub(crate) fn new(names: &'static [&'static str], prefix: &'static str) -> Self {
         let unknown = InNamespace::new(UNKNOWN, UNKNOWN, names.len());
-        Self { names, prefix, namespaces: Cached::new(NAMESPACES), unknown, timed: Room::new(NAMESPACES_TIMED) }
+        Self { names, prefix, namespaces: HandleCache::new(NAMESPACES), unknown, timed: Room::new(NAMESPACES_TIMED) }
     }
 
     /// A call begins.
@@ -98,7 +98,7 @@ impl Calls {
         number: usize,
         namespace: &str,
         Budget(budget): Budget,
-    ) -> Measured<'_, R> {
+    ) -> CallTimer<'_, R> {
         let known = self.in_namespace(service, namespace);
         let namespace = known.as_deref().unwrap_or(&self.unknown);
         if let Some(call) = self.call(namespace, number) {
@@ -107,7 +107,7 @@ impl Calls {
                 action.increment(1);
             }
         }
-        Measured { calls: self, namespace: known, number, budget, begun: R::Instant::now(), ended: false }
+        CallTimer { calls: self, namespace: known, number, budget, begun: R::Instant::now(), ended: false }
     }
 
     fn in_namespace<S: Service>(&self, service: &S, name: &str) -> Option<Arc<InNamespace>> {
@@ -144,7 +144,7 @@ impl Calls {
 }
 
 /// A call under way. One that is dropped was cancelled by its caller, or its time was up.
-pub(crate) struct Measured<'a, R: Runtime> {
+pub(crate) struct CallTimer<'a, R: Runtime> {
     calls: &'a Calls,
     namespace: Option<Arc<InNamespace>>,
     number: usize,
@@ -154,7 +154,7 @@ pub(crate) struct Measured<'a, R: Runtime> {
     ended: bool,
 }
 
-impl<R: Runtime> Measured<'_, R> {
+impl<R: Runtime> CallTimer<'_, R> {
     /// It was answered.
     pub(crate) fn end<T>(mut self, answer: &Result<T, Refusal>) -> Duration {
         self.ended = true;
@@ -171,7 +171,7 @@ impl<R: Runtime> Measured<'_, R> {
     }
 }
 
-impl<R: Runtime> Drop for Measured<'_, R> {
+impl<R: Runtime> Drop for CallTimer<'_, R> {
     fn drop(&mut self) {
         if !self.ended {
             let is_late = self.budget.is_some_and(|budget| R::Instant::now() - self.begun >= budget);

@@ -26,14 +26,14 @@ thread_local! {
 }
 
 /// A request after its body was read.
-pub(crate) enum Received {
+pub(crate) enum ReceivedRequest {
     /// One uncompressed message, with its gRPC header.
     Whole(Parts, Bytes),
     /// Anything else, as it came.
     Odd(Request<Body>),
 }
 
-impl Received {
+impl ReceivedRequest {
     pub(crate) fn into_request(self) -> Request<Body> {
         match self {
             Self::Whole(head, framed) => Request::from_parts(head, Body::new(Full::new(framed))),
@@ -43,37 +43,37 @@ impl Received {
 }
 
 /// Reads a body, but no further than one message of at most `size_max` bytes.
-pub(crate) async fn receive(request: Request<Body>, size_max: usize) -> Received {
+pub(crate) async fn receive(request: Request<Body>, size_max: usize) -> ReceivedRequest {
     let (head, mut rest) = request.into_parts();
     let is_gzip = match head.headers.get("grpc-encoding").map(http::HeaderValue::as_bytes) {
         Some(b"gzip") => true,
         Some(b"identity") | None => false,
-        Some(_) => return Received::Odd(Request::from_parts(head, rest)),
+        Some(_) => return ReceivedRequest::Odd(Request::from_parts(head, rest)),
     };
     // A copy even of a single piece, which would keep all of the connection's buffer.
     let mut read = BytesMut::new();
     while let Some(frame) = rest.frame().await {
         let piece = match frame.map(Frame::into_data) {
             Ok(Ok(piece)) => piece,
-            Ok(Err(trailers)) => return Received::Odd(replayed(head, [data(read), Ok(trailers)], rest)),
-            Err(error) => return Received::Odd(replayed(head, [data(read), Err(error)], rest)),
+            Ok(Err(trailers)) => return ReceivedRequest::Odd(replayed(head, [data(read), Ok(trailers)], rest)),
+            Err(error) => return ReceivedRequest::Odd(replayed(head, [data(read), Err(error)], rest)),
         };
         if read.is_empty() {
             read.reserve(declared_length(&piece).filter(|length| *length <= size_max).map_or(0, |n| HEADER_BYTES + n));
         }
         read.extend_from_slice(&piece);
         if declared_length(&read).is_some_and(|length| length > size_max || read.len() > HEADER_BYTES + length) {
-            return Received::Odd(replayed(head, [data(read)], rest));
+            return ReceivedRequest::Odd(replayed(head, [data(read)], rest));
         }
     }
     let plain = match one_message(&read) {
-        Some((0, _)) => return Received::Whole(head, read.freeze()),
+        Some((0, _)) => return ReceivedRequest::Whole(head, read.freeze()),
         Some((1, packed)) if is_gzip => decompressed(packed, size_max),
         _ => None,
     };
     match plain {
-        Some(plain) => Received::Whole(head, plain),
-        None => Received::Odd(replayed(head, [data(read)], Body::empty())),
+        Some(plain) => ReceivedRequest::Whole(head, plain),
+        None => ReceivedRequest::Odd(replayed(head, [data(read)], Body::empty())),
     }
 }
 
@@ -148,8 +148,8 @@ mod tests {
     fn whole(encoding: &str, body: &[u8]) -> Option<Bytes> {
         let [first, second] = [3, usize::MAX].map(|size| {
             match receive(request(encoding, pieces(body, size)), SIZE_MAX).now_or_never().unwrap() {
-                Received::Whole(_, framed) => Some(framed),
-                Received::Odd(left) => {
+                ReceivedRequest::Whole(_, framed) => Some(framed),
+                ReceivedRequest::Odd(left) => {
                     assert_eq!(left.into_body().collect().now_or_never().unwrap().unwrap().to_bytes(), body);
                     None
                 }
@@ -193,7 +193,7 @@ mod tests {
     fn a_message_that_is_too_large_is_not_waited_for() {
         let header = &framed(0, &[7; SIZE_MAX + 1])[..HEADER_BYTES];
         let endless = request("gzip", pieces(header, 2).chain(stream::pending()));
-        assert!(matches!(receive(endless, SIZE_MAX).now_or_never(), Some(Received::Odd(_))));
+        assert!(matches!(receive(endless, SIZE_MAX).now_or_never(), Some(ReceivedRequest::Odd(_))));
     }
 
     #[test]

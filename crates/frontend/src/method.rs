@@ -5,21 +5,21 @@ use std::any::Any;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use mainstay_api::Addressed;
+use mainstay_api::NamespaceRequest;
 use mainstay_api::grpc::{Frame, RpcMessage};
 use mainstay_engine::Error;
 use tonic::Status;
 
 use crate::auth::Policy;
-use crate::status::{Answer, Refusal};
+use crate::status::{CallResult, Refusal};
 
 /// A decoded request of any method.
-pub(crate) trait AnyRequest: Addressed + RpcMessage + Any {}
+pub(crate) trait AnyRequest: NamespaceRequest + RpcMessage + Any {}
 
-impl<T: Addressed + RpcMessage> AnyRequest for T {}
+impl<T: NamespaceRequest + RpcMessage> AnyRequest for T {}
 
 type Decoder = fn(Bytes) -> Result<Box<dyn AnyRequest>, Status>;
-type Handler<T, C> = for<'a> fn(&'a T, C, Box<dyn AnyRequest>) -> BoxFuture<'a, Answer<Frame>>;
+type Handler<T, C> = for<'a> fn(&'a T, C, Box<dyn AnyRequest>) -> BoxFuture<'a, CallResult<Frame>>;
 
 /// A unary method of the service `T`, whose handlers get the context `C` with their request.
 pub(crate) struct Method<T, C> {
@@ -44,7 +44,7 @@ pub(crate) fn decode<Q: AnyRequest>(message: Bytes) -> Result<Box<dyn AnyRequest
     }
 }
 
-pub(crate) fn encode<A: RpcMessage>(answer: Answer<A>) -> Answer<Frame> {
+pub(crate) fn encode<A: RpcMessage>(answer: CallResult<A>) -> CallResult<Frame> {
     match answer {
         Ok(response) => Ok(Frame::of(&response)),
         Err(refusal) => Err(refusal),

@@ -13,7 +13,7 @@ use mainstay_node::Service;
 use mainstay_runtime::Runtime;
 use prost::Message;
 
-use crate::status::{Answer, invalid, not_found, precondition};
+use crate::status::{CallResult, invalid, not_found, precondition};
 use crate::validate::{self, endpoint};
 use crate::workflow_service::Frontend;
 
@@ -22,13 +22,19 @@ const PAGE_SIZE_MAX: usize = 1_000;
 const CALLERS_MAX: usize = 1_000;
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
-    pub(crate) async fn create_endpoint(&self, r: CreateNexusEndpointRequest) -> Answer<CreateNexusEndpointResponse> {
+    pub(crate) async fn create_endpoint(
+        &self,
+        r: CreateNexusEndpointRequest,
+    ) -> CallResult<CreateNexusEndpointResponse> {
         let change = Change::Create(self.record_of(r.spec).await?);
         let stored = self.service.change_nexus_endpoint(String::new(), change).await?;
         Ok(CreateNexusEndpointResponse { endpoint: stored.map(|record| self.shown(&record)) })
     }
 
-    pub(crate) async fn update_endpoint(&self, r: UpdateNexusEndpointRequest) -> Answer<UpdateNexusEndpointResponse> {
+    pub(crate) async fn update_endpoint(
+        &self,
+        r: UpdateNexusEndpointRequest,
+    ) -> CallResult<UpdateNexusEndpointResponse> {
         validate::length("Id", &r.id)?;
         let change = Change::Update(NexusEndpointRecord { version: r.version, ..self.record_of(r.spec).await? });
         let stored = self.service.change_nexus_endpoint(r.id, change).await?;
@@ -36,7 +42,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     }
 
     /// As on Temporal, the version is not compared.
-    pub(crate) async fn delete_endpoint(&self, r: DeleteNexusEndpointRequest) -> Answer<DeleteNexusEndpointResponse> {
+    pub(crate) async fn delete_endpoint(
+        &self,
+        r: DeleteNexusEndpointRequest,
+    ) -> CallResult<DeleteNexusEndpointResponse> {
         endpoint::id(&r.id)?;
         if r.version <= 0 {
             return Err(invalid("endpoint version is non-positive"));
@@ -45,7 +54,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(DeleteNexusEndpointResponse::default())
     }
 
-    pub(crate) async fn get_endpoint(&self, r: GetNexusEndpointRequest) -> Answer<GetNexusEndpointResponse> {
+    pub(crate) async fn get_endpoint(&self, r: GetNexusEndpointRequest) -> CallResult<GetNexusEndpointResponse> {
         endpoint::id(&r.id)?;
         self.service.catch_up_on_namespaces().await?;
         let endpoint = self.service.nexus_endpoints().by_id(&r.id).map(|record| self.shown(record));
@@ -54,7 +63,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     }
 
     /// A page token is the id of the page's first endpoint.
-    pub(crate) async fn list_endpoints(&self, r: ListNexusEndpointsRequest) -> Answer<ListNexusEndpointsResponse> {
+    pub(crate) async fn list_endpoints(&self, r: ListNexusEndpointsRequest) -> CallResult<ListNexusEndpointsResponse> {
         self.service.catch_up_on_namespaces().await?;
         let (all, mut page) = (self.service.nexus_endpoints(), ListNexusEndpointsResponse::default());
         if !r.name.is_empty() {
@@ -79,7 +88,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(page)
     }
 
-    pub(crate) async fn endpoint_callers(&self, r: GetNexusCallersRequest) -> Answer<GetNexusCallersResponse> {
+    pub(crate) async fn endpoint_callers(&self, r: GetNexusCallersRequest) -> CallResult<GetNexusCallersResponse> {
         self.service.catch_up_on_namespaces().await?;
         let endpoint = self.endpoint_named(&r.endpoint).await?;
         let ids = endpoint.callers.iter().flat_map(|callers| &callers.namespace_ids);
@@ -87,7 +96,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(GetNexusCallersResponse { all: endpoint.callers.is_none(), namespaces })
     }
 
-    pub(crate) async fn set_endpoint_callers(&self, r: SetNexusCallersRequest) -> Answer<()> {
+    pub(crate) async fn set_endpoint_callers(&self, r: SetNexusCallersRequest) -> CallResult<()> {
         if r.all && !r.namespaces.is_empty() {
             return Err(invalid("either all namespaces may call an endpoint, or those that are named"));
         }
@@ -105,7 +114,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     }
 
     /// A node that lags must not say that there is none.
-    pub(crate) async fn endpoint_named(&self, name: &str) -> Answer<endpoints::Endpoint> {
+    pub(crate) async fn endpoint_named(&self, name: &str) -> CallResult<endpoints::Endpoint> {
         if self.service.nexus_endpoints().by_name(name).is_none() {
             self.service.catch_up_on_namespaces().await?;
         }
@@ -113,7 +122,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         found.ok_or_else(|| not_found(format!("could not find Nexus endpoint by name: {name}")))
     }
 
-    async fn record_of(&self, spec: Option<EndpointSpec>) -> Answer<NexusEndpointRecord> {
+    async fn record_of(&self, spec: Option<EndpointSpec>) -> CallResult<NexusEndpointRecord> {
         let spec = spec.unwrap_or_default();
         let mut record = NexusEndpointRecord::default();
         match spec.target.as_ref().and_then(|target| target.variant.as_ref()) {

@@ -22,7 +22,7 @@ use tonic::body::Body;
 use crate::auth::{CallOrigin, Policy};
 use crate::closing::stopping;
 use crate::deadline::Budget;
-use crate::status::{Answer, Refusal, status_of};
+use crate::status::{CallResult, Refusal, status_of};
 use crate::validate::task_queue;
 use crate::workflow_service::{Frontend, SERVICE};
 
@@ -136,7 +136,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         origin: &CallOrigin,
         named: &StartNexusOperationExecutionRequest,
         queue: &str,
-    ) -> Answer<Namespace> {
+    ) -> CallResult<Namespace> {
         self.authorize(&POLICY, origin, named)?;
         task_queue::target_name(queue)?;
         match self.namespace(&named.namespace) {

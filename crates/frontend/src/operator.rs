@@ -22,7 +22,7 @@ use crate::deadline::Budget;
 use crate::exchange::EncodedRequest;
 use crate::measure::Calls;
 use crate::method::{self, Method};
-use crate::status::{Answer, Refusal, invalid, not_found, precondition, status_of};
+use crate::status::{CallResult, Refusal, invalid, not_found, precondition, status_of};
 use crate::validate;
 use crate::workflow_service::{CLUSTER, Frontend, SYSTEM_NAMESPACE};
 use mainstay_engine::search_attributes::{PREDEFINED, SYSTEM, type_name};
@@ -74,7 +74,7 @@ impl<R: Runtime, S: Service> Operator<R, S> {
         answer.map_err(|refusal| status_of(&refusal))
     }
 
-    fn namespace(&self, name: &str) -> Answer<Namespace> {
+    fn namespace(&self, name: &str) -> CallResult<Namespace> {
         if name.is_empty() {
             return Err(invalid("Namespace is not set on request."));
         }
@@ -82,7 +82,7 @@ impl<R: Runtime, S: Service> Operator<R, S> {
         Ok(service.namespace(name).ok_or_else(|| service.no_namespace(name))?)
     }
 
-    async fn add(&self, r: AddSearchAttributesRequest) -> Answer<AddSearchAttributesResponse> {
+    async fn add(&self, r: AddSearchAttributesRequest) -> CallResult<AddSearchAttributesResponse> {
         if r.search_attributes.is_empty() {
             return Err(invalid("SearchAttributes are not set on request."));
         }
@@ -100,7 +100,7 @@ impl<R: Runtime, S: Service> Operator<R, S> {
         Ok(AddSearchAttributesResponse::default())
     }
 
-    async fn remove(&self, r: RemoveSearchAttributesRequest) -> Answer<RemoveSearchAttributesResponse> {
+    async fn remove(&self, r: RemoveSearchAttributesRequest) -> CallResult<RemoveSearchAttributesResponse> {
         if r.search_attributes.is_empty() {
             return Err(invalid("SearchAttributes are not set on request."));
         }
@@ -122,7 +122,7 @@ impl<R: Runtime, S: Service> Operator<R, S> {
         Ok(RemoveSearchAttributesResponse::default())
     }
 
-    async fn list(&self, r: ListSearchAttributesRequest) -> Answer<ListSearchAttributesResponse> {
+    async fn list(&self, r: ListSearchAttributesRequest) -> CallResult<ListSearchAttributesResponse> {
         let found = self.namespace(&r.namespace)?;
         let named = |(name, kind): &(&str, Type)| (name.to_string(), *kind as i32);
         Ok(ListSearchAttributesResponse {
@@ -133,7 +133,7 @@ impl<R: Runtime, S: Service> Operator<R, S> {
     }
 
     /// The name is free at once; what the namespace holds is not erased.
-    async fn delete(&self, r: DeleteNamespaceRequest) -> Answer<DeleteNamespaceResponse> {
+    async fn delete(&self, r: DeleteNamespaceRequest) -> CallResult<DeleteNamespaceResponse> {
         self.frontend.service.catch_up_on_namespaces().await?;
         let (found, asked) = match (r.namespace.as_str(), r.namespace_id.as_str()) {
             ("", "") => return Err(invalid("Namespace not set on request.")),
@@ -163,7 +163,7 @@ impl<R: Runtime, S: Service> Operator<R, S> {
         Ok(DeleteNamespaceResponse { deleted_namespace })
     }
 
-    async fn clusters(&self, _: ListClustersRequest) -> Answer<ListClustersResponse> {
+    async fn clusters(&self, _: ListClustersRequest) -> CallResult<ListClustersResponse> {
         let cluster = ClusterMetadata {
             cluster_name: CLUSTER.into(),
             cluster_id: self.frontend.service.cluster_id(),
@@ -177,7 +177,7 @@ impl<R: Runtime, S: Service> Operator<R, S> {
         Ok(ListClustersResponse { clusters: vec![cluster], ..ListClustersResponse::default() })
     }
 
-    async fn remove_cluster(&self, _: RemoveRemoteClusterRequest) -> Answer<RemoveRemoteClusterResponse> {
+    async fn remove_cluster(&self, _: RemoveRemoteClusterRequest) -> CallResult<RemoveRemoteClusterResponse> {
         Err(not_found("The cluster to be deleted cannot be found in clusters cache."))
     }
 }
@@ -187,7 +187,7 @@ fn is_reserved(name: &str) -> bool {
     known(&SYSTEM) || known(&PREDEFINED) || RESERVED.contains(&name) || name.starts_with(RESERVED_PREFIX)
 }
 
-fn add_attributes(record: &mut NamespaceRecord, attributes: &BTreeMap<String, i32>) -> Answer<()> {
+fn add_attributes(record: &mut NamespaceRecord, attributes: &BTreeMap<String, i32>) -> CallResult<()> {
     let before = record.search_attributes.len();
     for (name, kind) in attributes {
         add_attribute(record, name, Type::try_from(*kind).unwrap_or_default())?;
@@ -199,7 +199,7 @@ fn add_attributes(record: &mut NamespaceRecord, attributes: &BTreeMap<String, i3
 }
 
 /// An attribute that exists keeps its type; an empty name is no attribute, and no error.
-fn add_attribute(record: &mut NamespaceRecord, name: &str, kind: Type) -> Answer<()> {
+fn add_attribute(record: &mut NamespaceRecord, name: &str, kind: Type) -> CallResult<()> {
     if name.is_empty() || record.search_attributes.contains_key(name) {
         return Ok(());
     }
@@ -249,7 +249,7 @@ pub(crate) fn aliases(namespace: &NamespaceRecord) -> BTreeMap<String, String> {
 
 /// Adds and removes attributes by their columns, as UpdateNamespace does. A name that another column has is left there, and a
 /// column that does not exist is only remembered. (Recorded.)
-pub(crate) fn update_aliases(record: &mut NamespaceRecord, update: &BTreeMap<String, String>) -> Answer<()> {
+pub(crate) fn update_aliases(record: &mut NamespaceRecord, update: &BTreeMap<String, String>) -> CallResult<()> {
     if update.is_empty() {
         return Ok(());
     }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use mainstay_node::service::HistoryPosition;
 
-use crate::status::{Answer, invalid};
+use crate::status::{CallResult, invalid};
 use crate::token::Seal;
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -33,7 +33,7 @@ pub(crate) fn write(seal: Seal, next: Option<HistoryPosition>, reverse: bool) ->
 ///
 /// # Errors
 /// If the token is not ours, or of another run.
-pub(crate) fn read(seal: Seal, token: &[u8], run_id: &str, reverse: bool) -> Answer<Option<HistoryPosition>> {
+pub(crate) fn read(seal: Seal, token: &[u8], run_id: &str, reverse: bool) -> CallResult<Option<HistoryPosition>> {
     if token.is_empty() {
         return Ok(None);
     }

@@ -15,7 +15,7 @@ use crate::auth::named_namespace;
 use crate::deadline::Budget;
 use crate::framing::one_message;
 use crate::message::with_first_piece;
-use crate::status::Answer;
+use crate::status::CallResult;
 
 /// The kinds of new work that clients send in bulk.
 const METHODS: [&str; 3] = ["StartWorkflowExecution", "SignalWithStartWorkflowExecution", "SignalWorkflowExecution"];
@@ -49,7 +49,7 @@ pub(crate) fn wait_of<'a>(
 ///
 /// The message is read off the connection first. Unread bytes would exhaust the HTTP/2 flow-control window and block
 /// the responses of workers on the same connection.
-pub(crate) async fn wait(turn: PreDecodeWait<'_>, request: Request<Body>) -> Answer<Request<Body>> {
+pub(crate) async fn wait(turn: PreDecodeWait<'_>, request: Request<Body>) -> CallResult<Request<Body>> {
     let mut may_wait = false;
     let keep = |piece: Bytes| {
         may_wait = one_message(&piece).is_some_and(|(_, message)| message.len() <= MESSAGE_MAX);

@@ -44,7 +44,7 @@ struct File {
 }
 
 /// A question, of either version.
-enum Asked {
+enum Lookup {
     File(String),
     Symbol(String),
     Extension(String, i32),
@@ -54,7 +54,7 @@ enum Asked {
 }
 
 /// Its answer.
-enum Answered {
+enum LookupResult {
     Files(Vec<Vec<u8>>),
     Numbers(String, Vec<i32>),
     Services,
@@ -125,25 +125,25 @@ impl Index {
         Some(found)
     }
 
-    fn answer(&self, asked: &Asked) -> Answered {
+    fn answer(&self, asked: &Lookup) -> LookupResult {
         let file = |name: Option<&String>| name.and_then(|name| self.with_imports(name));
-        let missing = |kind: &str, name: &str| Answered::Missing(format!("{kind} not found: {name}"));
+        let missing = |kind: &str, name: &str| LookupResult::Missing(format!("{kind} not found: {name}"));
         match asked {
-            Asked::File(name) => file(Some(name)).map_or_else(|| missing("File", name), Answered::Files),
-            Asked::Symbol(name) => {
-                file(self.symbols.get(name)).map_or_else(|| missing("Symbol", name), Answered::Files)
+            Lookup::File(name) => file(Some(name)).map_or_else(|| missing("File", name), LookupResult::Files),
+            Lookup::Symbol(name) => {
+                file(self.symbols.get(name)).map_or_else(|| missing("Symbol", name), LookupResult::Files)
             }
-            Asked::Extension(message, number) => {
+            Lookup::Extension(message, number) => {
                 let found = file(self.extensions.get(&(message.clone(), *number)));
-                found.map_or_else(|| missing("Extension", &format!("{message} {number}")), Answered::Files)
+                found.map_or_else(|| missing("Extension", &format!("{message} {number}")), LookupResult::Files)
             }
-            Asked::ExtensionNumbers(message) if self.symbols.contains_key(message) => {
+            Lookup::ExtensionNumbers(message) if self.symbols.contains_key(message) => {
                 let numbers = self.extensions.keys().filter(|(extended, _)| extended == message);
-                Answered::Numbers(message.clone(), numbers.map(|(_, number)| *number).collect())
+                LookupResult::Numbers(message.clone(), numbers.map(|(_, number)| *number).collect())
             }
-            Asked::ExtensionNumbers(message) => missing("Message", message),
-            Asked::Services => Answered::Services,
-            Asked::Nothing => Answered::Missing("the request is empty".into()),
+            Lookup::ExtensionNumbers(message) => missing("Message", message),
+            Lookup::Services => LookupResult::Services,
+            Lookup::Nothing => LookupResult::Missing("the request is empty".into()),
         }
     }
 }
@@ -180,27 +180,27 @@ macro_rules! version {
                 use pb::$version::server_reflection_response::MessageResponse as R;
                 let answer = |index: &Index, request: pb::$version::ServerReflectionRequest| {
                     let asked = match request.message_request.clone() {
-                        Some(M::FileByFilename(name)) => Asked::File(name),
-                        Some(M::FileContainingSymbol(name)) => Asked::Symbol(name),
-                        Some(M::FileContainingExtension(e)) => Asked::Extension(e.containing_type, e.extension_number),
-                        Some(M::AllExtensionNumbersOfType(name)) => Asked::ExtensionNumbers(name),
-                        Some(M::ListServices(_)) => Asked::Services,
-                        None => Asked::Nothing,
+                        Some(M::FileByFilename(name)) => Lookup::File(name),
+                        Some(M::FileContainingSymbol(name)) => Lookup::Symbol(name),
+                        Some(M::FileContainingExtension(e)) => Lookup::Extension(e.containing_type, e.extension_number),
+                        Some(M::AllExtensionNumbersOfType(name)) => Lookup::ExtensionNumbers(name),
+                        Some(M::ListServices(_)) => Lookup::Services,
+                        None => Lookup::Nothing,
                     };
                     let answered = match index.answer(&asked) {
-                        Answered::Files(file_descriptor_proto) => {
+                        LookupResult::Files(file_descriptor_proto) => {
                             R::FileDescriptorResponse(pb::$version::FileDescriptorResponse { file_descriptor_proto })
                         }
-                        Answered::Numbers(base_type_name, extension_number) => {
+                        LookupResult::Numbers(base_type_name, extension_number) => {
                             let numbers = pb::$version::ExtensionNumberResponse { base_type_name, extension_number };
                             R::AllExtensionNumbersResponse(numbers)
                         }
-                        Answered::Services => {
+                        LookupResult::Services => {
                             let named = |name: &str| pb::$version::ServiceResponse { name: name.into() };
                             let service = SERVICES.into_iter().map(named).collect();
                             R::ListServicesResponse(pb::$version::ListServiceResponse { service })
                         }
-                        Answered::Missing(error_message) => R::ErrorResponse(pb::$version::ErrorResponse {
+                        LookupResult::Missing(error_message) => R::ErrorResponse(pb::$version::ErrorResponse {
                             error_code: Code::NotFound as i32,
                             error_message,
                         }),
@@ -229,7 +229,7 @@ mod tests {
     fn every_service_is_described_with_all_it_needs() {
         let index = Index::new();
         for service in SERVICES {
-            let Answered::Files(files) = index.answer(&Asked::Symbol(service.into())) else { panic!("{service}") };
+            let LookupResult::Files(files) = index.answer(&Lookup::Symbol(service.into())) else { panic!("{service}") };
             let files: Vec<_> = files.iter().map(|f| FileDescriptorProto::decode(f.as_slice()).unwrap()).collect();
             let names: BTreeSet<&str> = files.iter().map(|file| file.name()).collect();
             for import in files.iter().flat_map(|file| &file.dependency) {
@@ -247,10 +247,10 @@ mod tests {
             "temporal.api.enums.v1.EventType",
             "temporal.api.workflowservice.v1.WorkflowService.StartWorkflowExecution",
         ] {
-            assert!(matches!(index.answer(&Asked::Symbol(name.into())), Answered::Files(_)), "{name}");
+            assert!(matches!(index.answer(&Lookup::Symbol(name.into())), LookupResult::Files(_)), "{name}");
         }
-        assert!(matches!(index.answer(&Asked::Symbol("no.Such".into())), Answered::Missing(_)));
-        let http = Asked::Extension("google.protobuf.MethodOptions".into(), 72_295_728);
-        assert!(matches!(index.answer(&http), Answered::Files(_)));
+        assert!(matches!(index.answer(&Lookup::Symbol("no.Such".into())), LookupResult::Missing(_)));
+        let http = Lookup::Extension("google.protobuf.MethodOptions".into(), 72_295_728);
+        assert!(matches!(index.answer(&http), LookupResult::Files(_)));
     }
 }

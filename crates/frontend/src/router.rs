@@ -22,7 +22,7 @@ use tower_service::Service as _;
 use crate::Config;
 use crate::admin::Admin;
 use crate::auth::ConnectionCache;
-use crate::closing::{Closing, either};
+use crate::closing::{ShutdownSignal, either};
 use crate::deadline::Budget;
 use crate::exchange::{Exchange, at_once};
 use crate::health::Health;
@@ -50,7 +50,7 @@ pub struct Router<R: Runtime, S: Service> {
     operator: Arc<Operator<R, S>>,
     health: Arc<Health<R, S>>,
     reflection: Reflection,
-    closing: Closing,
+    closing: ShutdownSignal,
 }
 
 impl<R: Runtime, S: Service> Clone for Router<R, S> {
@@ -69,7 +69,7 @@ impl<R: Runtime, S: Service> Clone for Router<R, S> {
 impl<R: Runtime, S: Service> Router<R, S> {
     /// The services of one node. Sockets serve it by `serve_router`; other ways in, which this crate does not know, by `handle`.
     pub fn new(service: S, config: Config) -> Self {
-        let closing = Closing::default();
+        let closing = ShutdownSignal::default();
         let frontend = Arc::new(Frontend::new(service, config, closing.clone()));
         let operator = Arc::new(Operator::new(frontend.clone()));
         let health = Arc::new(Health::new(frontend.clone(), closing.clone()));
@@ -87,7 +87,7 @@ impl<R: Runtime, S: Service> Router<R, S> {
     }
 
     /// Begun when `serve_router` is told to stop.
-    pub(crate) fn closing(&self) -> &Closing {
+    pub(crate) fn closing(&self) -> &ShutdownSignal {
         &self.closing
     }
 
@@ -115,7 +115,7 @@ impl<R: Runtime, S: Service> Router<R, S> {
         (service.starts_with("temporal.api.") && is_grpc(request.headers())).then(|| (service.into(), method.into()))
     }
 
-    fn intercept(&self, name: (String, String), request: Request<Body>) -> Responding {
+    fn intercept(&self, name: (String, String), request: Request<Body>) -> ResponseFuture {
         let size_max = self.size_max(&name.0, &name.1, self.frontend.service.feature_level());
         let router = self.clone();
         let server = Arc::new(move |request| {
@@ -221,9 +221,9 @@ impl<R: Runtime, S: Service> Router<R, S> {
     }
 }
 
-type Responding = BoxFuture<'static, Response<Body>>;
+type ResponseFuture = BoxFuture<'static, Response<Body>>;
 
-fn reflect(service: &str, reflection: Reflection, request: Request<Body>) -> Responding {
+fn reflect(service: &str, reflection: Reflection, request: Request<Body>) -> ResponseFuture {
     let call = match service {
         REFLECTION => ServerReflectionServer::new(reflection).call(request),
         _ => reflection_alpha::ServerReflectionServer::new(reflection).call(request),

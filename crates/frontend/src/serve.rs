@@ -17,8 +17,8 @@ use tokio::sync::mpsc;
 use tonic::body::Body;
 
 use crate::Config;
-use crate::closing::{Closing, either};
-use crate::cork::Corked;
+use crate::closing::{ShutdownSignal, either};
+use crate::cork::CorkedStream;
 use crate::router::Router;
 use crate::timer::Host;
 use crate::transport::expect_http2;
@@ -59,7 +59,7 @@ where
     S: Service,
 {
     let Config { shutdown_timeout, streams_max, .. } = *router.config();
-    let (closing, over) = (router.closing().clone(), Closing::default());
+    let (closing, over) = (router.closing().clone(), ShutdownSignal::default());
     let (open, mut all_closed) = mpsc::channel::<Infallible>(1);
     let connections = Connections { router, closing: closing.clone(), over: over.clone(), streams_max, open };
     let _ = either(accept_all(listener, connections), stop).await;
@@ -72,9 +72,9 @@ where
 struct Connections<R: Runtime, S: Service> {
     router: Router<R, S>,
     /// Finish what is open.
-    closing: Closing,
+    closing: ShutdownSignal,
     /// Drop what is open.
-    over: Closing,
+    over: ShutdownSignal,
     streams_max: u32,
     open: mpsc::Sender<Infallible>,
 }
@@ -112,7 +112,7 @@ async fn converse<R: Runtime, S: Service>(stream: R::Stream, connections: Connec
     let Some(Some(Ok(Some(stream)))) = closing.unless(preface).await else { return };
     let certificate = R::certificate(stream.get_ref());
     let age = age_max::<R>(certificate.as_deref());
-    let (host, stream) = (Host::<R>::new(), Corked::new(stream));
+    let (host, stream) = (Host::<R>::new(), CorkedStream::new(stream));
     let connection = http2::Builder::new(host.clone())
         .timer(host)
         .auto_date_header(false)

@@ -38,7 +38,7 @@ const HEADER_BYTES_MAX: usize = 7_400;
 const PART_BYTES_MAX: usize = 700;
 
 /// What a handler gives.
-pub(crate) type Answer<T> = Result<T, Refusal>;
+pub(crate) type CallResult<T> = Result<T, Refusal>;
 
 /// Why a call is refused: by the state, or by the frontend itself.
 #[derive(Clone, Debug, PartialEq)]

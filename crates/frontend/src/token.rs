@@ -10,7 +10,7 @@ use mainstay_base::RunId;
 use mainstay_base::seal::SealKey;
 use prost::Message;
 
-use crate::status::{Answer, invalid, not_found};
+use crate::status::{CallResult, invalid, not_found};
 
 /// Seals and opens what clients hold for us.
 #[derive(Clone, Copy, Debug)]
@@ -51,13 +51,13 @@ impl Seal {
     ///
     /// # Errors
     /// If there is none, or it is not ours: that its task is gone if it is one of Temporal's own server.
-    pub(crate) fn open_task(self, sealed: &[u8], kind: Kind) -> Answer<TaskToken> {
+    pub(crate) fn open_task(self, sealed: &[u8], kind: Kind) -> CallResult<TaskToken> {
         if sealed.is_empty() {
             return Err(invalid("Task token not set on request."));
         }
         let token = self.open::<TaskToken>(sealed).filter(|token| token.kind() == kind);
-        token.ok_or_else(|| match Foreign::of(sealed) {
-            Some(Foreign { workflow_id, run_id, .. }) => not_found(format!(
+        token.ok_or_else(|| match TemporalTaskToken::of(sealed) {
+            Some(TemporalTaskToken { workflow_id, run_id, .. }) => not_found(format!(
                 "workflow execution not found for workflow ID \"{workflow_id}\" and run ID \"{run_id}\""
             )),
             None => invalid("Error deserializing task token."),
@@ -67,7 +67,7 @@ impl Seal {
 
 /// How a token of Temporal's own server begins.
 #[derive(Clone, PartialEq, prost::Message)]
-struct Foreign {
+struct TemporalTaskToken {
     #[prost(string, tag = "1")]
     namespace_id: String,
     #[prost(string, tag = "2")]
@@ -76,7 +76,7 @@ struct Foreign {
     run_id: String,
 }
 
-impl Foreign {
+impl TemporalTaskToken {
     fn of(token: &[u8]) -> Option<Self> {
         let is_id = |text: &str| text.parse::<RunId>().is_ok();
         let whole = |read: &Self| is_id(&read.namespace_id) && is_id(&read.run_id) && !read.workflow_id.is_empty();
@@ -104,13 +104,13 @@ mod tests {
     #[test]
     fn a_token_of_temporals_own_server_is_for_what_is_not_here() {
         let id = RunId::from_random(7).to_string();
-        let foreign = Foreign { namespace_id: id.clone(), workflow_id: "wf".into(), run_id: id.clone() };
+        let foreign = TemporalTaskToken { namespace_id: id.clone(), workflow_id: "wf".into(), run_id: id.clone() };
         let mut bytes = foreign.encode_to_vec();
         bytes.extend([0x20, 5]); // further fields
         let refused = Seal::new("a").open_task(&bytes, Kind::ActivityTask).unwrap_err();
         let text = format!("workflow execution not found for workflow ID \"wf\" and run ID \"{id}\"");
         assert_eq!(refused, not_found(text));
-        let other = Foreign { namespace_id: "ns".into(), ..foreign }.encode_to_vec();
+        let other = TemporalTaskToken { namespace_id: "ns".into(), ..foreign }.encode_to_vec();
         assert_eq!(
             Seal::new("a").open_task(&other, Kind::ActivityTask).unwrap_err(),
             invalid("Error deserializing task token.")

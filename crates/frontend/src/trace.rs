@@ -7,14 +7,14 @@
 use std::sync::Mutex;
 
 use http::HeaderMap;
-use mainstay_api::Addressed;
+use mainstay_api::NamespaceRequest;
 use mainstay_base::Timestamp;
 use mainstay_base::sync::lock;
 use mainstay_runtime::Runtime;
 use tracing::field::Empty;
 use tracing::{Level, Span};
 
-use crate::status::{Answer, status_of};
+use crate::status::{CallResult, status_of};
 
 /// The target of spans that are traces.
 const TARGET: &str = "mainstay::trace";
@@ -53,7 +53,7 @@ pub(crate) fn call<R: Runtime>(
     service: &'static str,
     method: &'static str,
     headers: &HeaderMap,
-    about: &dyn Addressed,
+    about: &dyn NamespaceRequest,
 ) -> Span {
     let caller = traceparent(headers);
     if !tracing::enabled!(target: TARGET, Level::INFO) || caller.is_none() && !budget.take(R::wall_clock()) {
@@ -89,7 +89,7 @@ fn traceparent(headers: &HeaderMap) -> Option<&str> {
 }
 
 /// The call was answered.
-pub(crate) fn ended<T>(span: &Span, answer: &Answer<T>) {
+pub(crate) fn ended<T>(span: &Span, answer: &CallResult<T>) {
     if span.is_disabled() {
         return;
     }

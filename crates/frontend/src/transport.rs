@@ -2,7 +2,7 @@
 
 use std::io;
 
-use mainstay_runtime::Replayed;
+use mainstay_runtime::PrefixedStream;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -11,7 +11,7 @@ const REFUSAL: &[u8] =
     This port speaks gRPC over HTTP/2 only\n";
 
 /// Reads the preface. Answers the stream from its beginning, or none after telling another kind of client to go.
-pub(crate) async fn expect_http2<T>(mut stream: T) -> io::Result<Option<Replayed<T>>>
+pub(crate) async fn expect_http2<T>(mut stream: T) -> io::Result<Option<PrefixedStream<T>>>
 where
     T: AsyncRead + AsyncWrite + Unpin,
 {
@@ -29,7 +29,7 @@ where
             return Ok(None);
         }
     }
-    Ok(Some(Replayed::new(first, stream)))
+    Ok(Some(PrefixedStream::new(first, stream)))
 }
 
 #[cfg(test)]

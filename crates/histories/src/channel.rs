@@ -13,11 +13,11 @@ use tonic::body::Body;
 use tonic::client::GrpcService;
 
 type Failure = Box<dyn Error + Send + Sync>;
-type Answer = BoxFuture<'static, Result<Response<Body>, Failure>>;
+type ResponseFuture = BoxFuture<'static, Result<Response<Body>, Failure>>;
 
 /// A connection, or a function call.
 #[derive(Clone)]
-pub struct Channel(Arc<dyn Fn(Request<Body>) -> Answer + Send + Sync>);
+pub struct Channel(Arc<dyn Fn(Request<Body>) -> ResponseFuture + Send + Sync>);
 
 impl Channel {
     /// Hides the type of a transport.

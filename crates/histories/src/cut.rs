@@ -81,7 +81,7 @@ fn ended(attributes: &A) -> Option<i64> {
 
 /// The last event that a copy keeps.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Cut {
+pub struct CutPoint {
     /// The last event that is kept.
     pub event: usize,
     /// Why it is not the one that was asked for.
@@ -91,10 +91,10 @@ pub struct Cut {
 impl History {
     /// The nearest possible cut at or before an event. None if the workflow never got a task.
     #[must_use]
-    pub fn cut(&self, wanted: usize) -> Option<Cut> {
+    pub fn cut(&self, wanted: usize) -> Option<CutPoint> {
         let first =
             1 + self.events().iter().position(|event| event.event_type() == EventType::WorkflowTaskScheduled)?;
-        let mut cut = Cut { event: first, reason: Some("it comes before the first workflow task") };
+        let mut cut = CutPoint { event: first, reason: Some("it comes before the first workflow task") };
         let (mut open, mut is_in_commands) = (Open::default(), false);
         for (event, id) in self.events().iter().zip(1..=wanted) {
             open.take(event);

@@ -45,7 +45,7 @@ pub struct Request {
 
 /// A workflow that goes on as a fork.
 #[derive(Debug)]
-pub struct Forked {
+pub struct ForkOutcome {
     /// At the target.
     pub execution: WorkflowExecution,
     /// The last event that it has kept.
@@ -78,7 +78,7 @@ pub enum Error {
 
 /// One workflow of a fork, ready to be imported.
 struct Part {
-    shown: Forked,
+    shown: ForkOutcome,
     events: Vec<Bytes>,
     fork: Fork,
 }
@@ -87,8 +87,8 @@ struct Part {
 ///
 /// # Errors
 /// If the source refuses, nothing has changed. If the target does, children may have been forked.
-pub async fn fork(source: &Place, target: &Place, request: &Request) -> Result<Vec<Forked>, Error> {
-    let mut done: Vec<Forked> = Vec::new();
+pub async fn fork(source: &Place, target: &Place, request: &Request) -> Result<Vec<ForkOutcome>, Error> {
+    let mut done: Vec<ForkOutcome> = Vec::new();
     // A parent asks for its children as soon as it is there.
     for Part { mut shown, events, fork } in plan(source, request).await.map_err(Error::Source)?.into_iter().rev() {
         let import = ImportWorkflowRequest {
@@ -151,7 +151,7 @@ async fn plan(source: &Place, request: &Request) -> Result<Vec<Part>, Status> {
         let execution = WorkflowExecution { workflow_id, run_id: String::new() };
         let activities = open.activities.into_values().collect();
         parts.push(Part {
-            shown: Forked { execution, event: cut.event, reason: cut.reason, activities, terminated_children },
+            shown: ForkOutcome { execution, event: cut.event, reason: cut.reason, activities, terminated_children },
             events,
             fork,
         });

@@ -7,5 +7,5 @@ pub mod fork;
 mod history;
 
 pub use channel::Channel;
-pub use cut::Cut;
+pub use cut::CutPoint;
 pub use history::{CompletedTask, History, is_closing_command};

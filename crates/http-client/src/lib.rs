@@ -13,7 +13,7 @@ use bytes::Bytes;
 use http::header::AUTHORIZATION;
 use http::{Request, Response};
 use mainstay_nexus::address::Origin;
-use mainstay_runtime::http_client::{HttpClient, HttpError, Sending, WithCredentials};
+use mainstay_runtime::http_client::{HttpClient, HttpError, ResponseFuture, WithCredentials};
 use reqwest::redirect::Policy;
 use rustls::{ClientConfig, RootCertStore};
 
@@ -117,7 +117,7 @@ impl Client {
 }
 
 impl HttpClient for Client {
-    fn send(&self, request: Request<Bytes>, body_size_max: usize) -> Sending<'_> {
+    fn send(&self, request: Request<Bytes>, body_size_max: usize) -> ResponseFuture<'_> {
         Box::pin(self.exchange(request, body_size_max))
     }
 }

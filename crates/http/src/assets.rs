@@ -11,7 +11,7 @@ use http_body_util::{Either, Full};
 use percent_encoding::percent_decode_str;
 use tonic::Code;
 
-use crate::handler::Answer;
+use crate::handler::HttpResponse;
 use crate::problem::Problem;
 
 const INDEX: &str = "index.html";
@@ -43,7 +43,7 @@ const KINDS: [(&str, &str); 15] = [
 ///
 /// # Errors
 /// If the directory cannot be read.
-pub(crate) async fn serve(root: &Path, path: &str) -> Result<Answer, Problem> {
+pub(crate) async fn serve(root: &Path, path: &str) -> Result<HttpResponse, Problem> {
     let (root, wanted) = (root.to_owned(), relative(path));
     let read = tokio::task::spawn_blocking(move || {
         let found = wanted.and_then(|wanted| read(&root, &wanted).transpose());

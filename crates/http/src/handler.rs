@@ -21,7 +21,7 @@ use crate::guard::{Guard, expect_json};
 use crate::history::{self, Stream};
 use crate::openapi::document;
 use crate::problem::Problem;
-use crate::routes::{Body, Found, Routes};
+use crate::routes::{Body, RouteMatch, Routes};
 use crate::settings::settings;
 use crate::{BODY_SIZE_MAX, Config, Dialect, json, query, routes};
 
@@ -64,16 +64,16 @@ pub fn paths() -> Vec<String> {
 }
 
 /// An answer: whole, or a stream.
-pub type Answer = Response<Either<Full<Bytes>, Stream>>;
+pub type HttpResponse = Response<Either<Full<Bytes>, Stream>>;
 
 /// Answers HTTP requests. Clones share everything.
 #[derive(Clone)]
 pub struct Handler<B> {
     backend: B,
-    shared: Arc<Shared>,
+    shared: Arc<HandlerState>,
 }
 
-struct Shared {
+struct HandlerState {
     guard: Guard,
     config: Config,
     /// Made at the first request, so that the server starts sooner.
@@ -100,11 +100,14 @@ impl<B: Backend> Handler<B> {
     /// A handler over the services.
     pub fn new(backend: B, config: Config) -> Self {
         let guard = Guard::new(&config.allowed_hosts);
-        Self { backend, shared: Arc::new(Shared { guard, config, api: OnceLock::new(), openapi: OnceLock::new() }) }
+        Self {
+            backend,
+            shared: Arc::new(HandlerState { guard, config, api: OnceLock::new(), openapi: OnceLock::new() }),
+        }
     }
 
     /// Answers one request. Dropping the future cancels what it does.
-    pub async fn handle<T>(&self, request: Request<T>) -> Answer
+    pub async fn handle<T>(&self, request: Request<T>) -> HttpResponse
     where
         T: http_body::Body<Data = Bytes> + Send,
         T::Error: std::error::Error + Send + Sync + 'static,
@@ -134,7 +137,7 @@ impl<B: Backend> Handler<B> {
         answer
     }
 
-    async fn answer<T>(&self, api: &Api, request: Request<T>, dialect: Dialect) -> Result<Answer, Problem>
+    async fn answer<T>(&self, api: &Api, request: Request<T>, dialect: Dialect) -> Result<HttpResponse, Problem>
     where
         T: http_body::Body<Data = Bytes> + Send,
         T::Error: std::error::Error + Send + Sync + 'static,
@@ -203,7 +206,7 @@ impl<B: Backend> Handler<B> {
         response
     }
 
-    fn openapi(&self, api: &Api, kind: &'static str) -> Answer {
+    fn openapi(&self, api: &Api, kind: &'static str) -> HttpResponse {
         let text = self.shared.openapi.get_or_init(|| document(api).to_string().into());
         let mut answer = Response::new(Either::Left(Full::new(text.clone())));
         answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
@@ -215,7 +218,7 @@ fn wants_html(headers: &HeaderMap) -> bool {
     headers.get(ACCEPT).and_then(|value| value.to_str().ok()).is_some_and(|kinds| kinds.contains("text/html"))
 }
 
-fn moved(to: &'static str) -> Answer {
+fn moved(to: &'static str) -> HttpResponse {
     let mut answer = Response::new(Either::Left(Full::default()));
     *answer.status_mut() = StatusCode::PERMANENT_REDIRECT;
     answer.headers_mut().insert(LOCATION, HeaderValue::from_static(to));
@@ -228,7 +231,7 @@ fn only(verb: &Method, allowed: &Method) -> Result<(), Problem> {
 
 /// The request of an RPC: from the body, then from the query, then from the path, which wins.
 async fn request_message<T>(
-    found: Found<'_>,
+    found: RouteMatch<'_>,
     query: &str,
     headers: &HeaderMap,
     body: Option<T>,
@@ -239,7 +242,7 @@ where
     T: http_body::Body<Data = Bytes> + Send,
     T::Error: std::error::Error + Send + Sync + 'static,
 {
-    let Found { route, fields } = found;
+    let RouteMatch { route, fields } = found;
     let eager = dialect.reads_shorthand;
     let mut message = match &route.body {
         Body::None => DynamicMessage::new(route.rpc.input()),
@@ -322,7 +325,7 @@ where
     Ok((length <= size_max).then(|| text.into()))
 }
 
-fn json_answer(text: Vec<u8>) -> Answer {
+fn json_answer(text: Vec<u8>) -> HttpResponse {
     let mut answer = Response::new(Either::Left(Full::new(Bytes::from(text))));
     answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     answer

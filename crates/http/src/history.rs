@@ -19,7 +19,7 @@ use serde_json::value::RawValue;
 use tonic::{Code, Status};
 
 use crate::call::{self, Backend};
-use crate::handler::Answer;
+use crate::handler::HttpResponse;
 use crate::json::UnknownNames;
 use crate::problem::Problem;
 use crate::routes::unescape;
@@ -67,7 +67,7 @@ pub(crate) async fn download<B: Backend>(
     run: Run,
     headers: HeaderMap,
     dialect: Dialect,
-) -> Result<Answer, Problem> {
+) -> Result<HttpResponse, Problem> {
     let missing = || Problem::new(Code::Internal, "the descriptors lack histories");
     let rpc = pool.get_service_by_name(SERVICE).and_then(|service| service.methods().find(|rpc| rpc.name() == RPC));
     let (rpc, event) = (rpc.ok_or_else(missing)?, pool.get_message_by_name(EVENT).ok_or_else(missing)?);

@@ -66,7 +66,7 @@ enum Segment {
 
 /// A route, and the texts of the fields that its path sets.
 #[derive(Debug)]
-pub(crate) struct Found<'a> {
+pub(crate) struct RouteMatch<'a> {
     pub(crate) route: &'a Route,
     pub(crate) fields: Vec<(&'a [FieldDescriptor], String)>,
 }
@@ -100,7 +100,7 @@ impl Routes {
     ///
     /// # Errors
     /// If routes have the path for other methods only, or a segment is no text.
-    pub(crate) fn find(&self, verb: &Method, path: &str) -> Result<Option<Found<'_>>, Problem> {
+    pub(crate) fn find(&self, verb: &Method, path: &str) -> Result<Option<RouteMatch<'_>>, Problem> {
         let segments: Vec<&str> = path.strip_prefix('/').unwrap_or(path).split('/').collect();
         let candidates = self.by_length.get(&segments.len()).into_iter().flatten().map(|at| &self.routes[*at]);
         let mut others = Vec::new();
@@ -161,14 +161,14 @@ impl Route {
         self.segments.iter().zip(segments).all(fits)
     }
 
-    fn bind(&self, segments: &[&str]) -> Result<Found<'_>, Problem> {
+    fn bind(&self, segments: &[&str]) -> Result<RouteMatch<'_>, Problem> {
         let mut fields = Vec::new();
         for (own, given) in self.segments.iter().zip(segments) {
             if let Segment::Field(field) = own {
                 fields.push((field.as_slice(), unescape(given)?));
             }
         }
-        Ok(Found { route: self, fields })
+        Ok(RouteMatch { route: self, fields })
     }
 }
 

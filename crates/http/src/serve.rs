@@ -110,7 +110,7 @@ where
     let (stopping, stopped) = watch::channel(false);
     let (open, mut all_closed) = mpsc::channel::<Infallible>(1);
     let room = Arc::new(Semaphore::new(bounds.connections.clamp(1, Semaphore::MAX_PERMITS)));
-    let resting = Arc::<Resting>::default();
+    let resting = Arc::<IdleConnections>::default();
     let accept = async {
         loop {
             let Ok((stream, from)) = listener.accept().await else {
@@ -124,7 +124,7 @@ where
             let _ = stream.set_nodelay(true);
             let stream = port.accept(stream, from);
             tokio::spawn(async move {
-                converse((stream, from), answer, presence, stopped).await;
+                converse(stream, from, answer, presence, stopped).await;
                 drop((place, open));
             });
         }
@@ -140,7 +140,7 @@ where
 }
 
 /// Waits until there is room for another connection. At the limit, an idle one is closed; if none is idle, the first that ends makes room.
-async fn place(room: &Arc<Semaphore>, resting: &Resting) -> Option<OwnedSemaphorePermit> {
+async fn place(room: &Arc<Semaphore>, resting: &IdleConnections) -> Option<OwnedSemaphorePermit> {
     loop {
         if let Ok(place) = room.clone().try_acquire_owned() {
             return Some(place);
@@ -153,7 +153,8 @@ async fn place(room: &Arc<Semaphore>, resting: &Resting) -> Option<OwnedSemaphor
 }
 
 async fn converse<F, A, T>(
-    (mut stream, client): (Stream<TcpStream>, SocketAddr),
+    mut stream: Stream<TcpStream>,
+    client: SocketAddr,
     answer: F,
     presence: Arc<Presence>,
     mut stopped: watch::Receiver<bool>,
@@ -187,7 +188,7 @@ async fn converse<F, A, T>(
             request.extensions_mut().insert(certificate.clone());
         }
         let (busy, answered) = (busy.begin(), answer(request));
-        async move { Ok::<_, Infallible>(answered.await.map(|body| Counted { body, _busy: busy })) }
+        async move { Ok::<_, Infallible>(answered.await.map(|body| CountedBody { body, _busy: busy })) }
     });
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
     // A broken connection is the client's problem, and not logged.
@@ -213,7 +214,7 @@ async fn asked(stopped: &mut watch::Receiver<bool>) {
 
 /// The idle connections, the longest idle first.
 #[derive(Default)]
-struct Resting(Mutex<Rests>);
+struct IdleConnections(Mutex<Rests>);
 
 #[derive(Default)]
 struct Rests {
@@ -221,7 +222,7 @@ struct Rests {
     by_age: BTreeMap<u64, Arc<Notify>>,
 }
 
-impl Resting {
+impl IdleConnections {
     fn add(&self, leave: &Arc<Notify>) -> u64 {
         let mut rests = lock(&self.0);
         rests.last += 1;
@@ -244,7 +245,7 @@ impl Resting {
 
 /// Whether one connection is idle, and since when.
 struct Presence {
-    resting: Arc<Resting>,
+    resting: Arc<IdleConnections>,
     leave: Arc<Notify>,
     now: Mutex<Now>,
 }
@@ -259,7 +260,7 @@ struct Now {
 }
 
 impl Presence {
-    fn new(resting: Arc<Resting>) -> Arc<Self> {
+    fn new(resting: Arc<IdleConnections>) -> Arc<Self> {
         let leave = Arc::<Notify>::default();
         let rest = Some(resting.add(&leave));
         Arc::new(Self { resting, leave, now: Mutex::new(Now { requests: 0, rest, since: Instant::now() }) })
@@ -324,12 +325,12 @@ impl Drop for Busy {
 }
 
 /// The body of an answer. The request counts as in progress until the body is sent.
-struct Counted<T> {
+struct CountedBody<T> {
     body: T,
     _busy: Busy,
 }
 
-impl<T: Body + Unpin> Body for Counted<T> {
+impl<T: Body + Unpin> Body for CountedBody<T> {
     type Data = T::Data;
     type Error = T::Error;
 

@@ -27,7 +27,7 @@ pub use lists::Lists;
 use load::Load;
 pub use pages::Pages;
 use process::Process;
-pub use reach::{Connection, Headers, Reach, Reached, page};
+pub use reach::{ConnectFuture, Connection, Headers, Reach, page};
 pub use report::Report;
 use server::Server;
 pub use writes::Writes;

@@ -26,7 +26,7 @@ const WORKFLOW_TIMEOUT_S: i64 = 600;
 
 /// What the clients saw.
 #[derive(Debug, Default)]
-pub(crate) struct Measured {
+pub(crate) struct Measurements {
     /// From a start's call to its result, of each completed workflow.
     pub latencies: Vec<Duration>,
     /// How often each error came.
@@ -47,7 +47,7 @@ enum Phase {
 /// Running clients.
 pub(crate) struct Load {
     phase: watch::Sender<Phase>,
-    clients: Vec<JoinHandle<Measured>>,
+    clients: Vec<JoinHandle<Measurements>>,
     completed: Arc<AtomicU64>,
     options: Arc<Options>,
     began: std::sync::OnceLock<Instant>,
@@ -77,7 +77,7 @@ impl Load {
     }
 
     /// Waits for the end of the measurement and of the clients.
-    pub async fn end(self) -> Measured {
+    pub async fn end(self) -> Measurements {
         let began = self.began.get().copied().unwrap_or_else(Instant::now);
         let until = began + Duration::from_secs_f64(self.options.duration.max(0.0));
         match self.options.count {
@@ -91,7 +91,7 @@ impl Load {
             }
         }
         self.phase.send_replace(Phase::Over);
-        let mut all = Measured { elapsed: began.elapsed(), ..Measured::default() };
+        let mut all = Measurements { elapsed: began.elapsed(), ..Measurements::default() };
         for client in self.clients {
             let Ok(one) = client.await else { continue };
             all.latencies.extend(one.latencies);
@@ -159,8 +159,8 @@ struct OneClient {
 }
 
 impl OneClient {
-    async fn run(mut self) -> Measured {
-        let mut measured = Measured::default();
+    async fn run(mut self) -> Measurements {
+        let mut measured = Measurements::default();
         let mut client = self.server.client();
         for turn in 0_u64.. {
             if *self.phase.borrow() == Phase::Over {

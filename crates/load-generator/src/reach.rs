@@ -14,20 +14,20 @@ use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Request, Status};
 
-use crate::repeating::Repeating;
+use crate::repeating::RetryChannel;
 
 /// A connection whose calls all carry the same headers.
-pub type Connection = InterceptedService<Repeating, Headers>;
+pub type Connection = InterceptedService<RetryChannel, Headers>;
 
 /// What is on its way, or why it did not come, as a sentence.
-pub type Reached<'a, T> = Pin<Box<dyn Future<Output = Result<T, String>> + Send + 'a>>;
+pub type ConnectFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, String>> + Send + 'a>>;
 
 /// Makes connections to a server.
 pub trait Reach: Send + Sync + 'static {
     /// Another connection for gRPC calls.
-    fn connect(&self) -> Reached<'_, Connection>;
+    fn connect(&self) -> ConnectFuture<'_, Connection>;
     /// A connection for HTTP/1 to another port of the server, such as that of its metrics.
-    fn open<'a>(&'a self, address: &'a str) -> Reached<'a, mainstay_tls::Stream<TcpStream>>;
+    fn open<'a>(&'a self, address: &'a str) -> ConnectFuture<'a, mainstay_tls::Stream<TcpStream>>;
     /// What requests over [`Reach::open`] say of who asks, if anything.
     fn authorization(&self) -> Option<String>;
 }

@@ -11,28 +11,28 @@ use tonic::body::Body;
 use tonic::codegen::{Service, http};
 use tonic::transport::Channel;
 
-type Failed = Box<dyn Error + Send + Sync>;
-type Answer = Result<http::Response<Body>, Failed>;
+type BoxError = Box<dyn Error + Send + Sync>;
+type HttpResult = Result<http::Response<Body>, BoxError>;
 
 /// A server that does nothing but close connections is no server.
 const TRIES: u32 = 5;
 
 /// A connection to a server that replaces itself.
 #[derive(Clone, Debug)]
-pub struct Repeating(Channel);
+pub struct RetryChannel(Channel);
 
-impl From<Channel> for Repeating {
+impl From<Channel> for RetryChannel {
     fn from(channel: Channel) -> Self {
         Self(channel)
     }
 }
 
-impl Service<http::Request<Body>> for Repeating {
+impl Service<http::Request<Body>> for RetryChannel {
     type Response = http::Response<Body>;
-    type Error = Failed;
-    type Future = Pin<Box<dyn Future<Output = Answer> + Send>>;
+    type Error = BoxError;
+    type Future = Pin<Box<dyn Future<Output = HttpResult> + Send>>;
 
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Failed>> {
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
         self.0.poll_ready(context).map_err(Into::into)
     }
 
@@ -44,7 +44,7 @@ impl Service<http::Request<Body>> for Repeating {
     }
 }
 
-async fn send(mut channel: Channel, request: http::Request<Body>) -> Answer {
+async fn send(mut channel: Channel, request: http::Request<Body>) -> HttpResult {
     let (head, body) = request.into_parts();
     let body = body.collect().await?.to_bytes();
     let mut tries = 1;
@@ -106,7 +106,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_connection_that_closes_costs_no_call() {
         let endpoint = Endpoint::from_shared(format!("http://{}", restless_server().await)).expect("an address");
-        let connection = Repeating::from(endpoint.connect().await.expect("connects"));
+        let connection = RetryChannel::from(endpoint.connect().await.expect("connects"));
         let callers = (0..8).map(|_| {
             let mut connection = connection.clone();
             tokio::spawn(async move {

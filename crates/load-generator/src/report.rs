@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use crate::load::Measured;
+use crate::load::Measurements;
 use crate::process::Memory;
 use crate::{Lists, Options, Pages, Writes};
 
@@ -28,7 +28,7 @@ pub struct Report {
 impl Report {
     pub(crate) fn new(
         options: &Options,
-        measured: Measured,
+        measured: Measurements,
         server_cpu: Option<Duration>,
         memory: Option<Memory>,
     ) -> Self {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use mainstay_base::sometimes;
 
-use crate::queue::{Held, Order};
+use crate::queue::{Order, TaskTraits};
 use crate::types::{Poller, VersionKey};
 
 /// A lane's number within its queue. The first is that of workers without a version.
@@ -24,7 +24,7 @@ pub struct Place {
 #[derive(Default)]
 pub struct Lane {
     pub version: VersionKey,
-    pub tasks: BTreeMap<Order, Held>,
+    pub tasks: BTreeMap<Order, TaskTraits>,
     pub waiting: BTreeMap<u64, Poller>,
 }
 

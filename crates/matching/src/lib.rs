@@ -25,8 +25,8 @@ mod window;
 
 pub use queue::effective_priority;
 pub use types::{
-    Concurrency, Deployed, Event, Fairness, Limits, Output, Poller, PollerId, PollerInfo, QueueInfo, QueueKey,
-    QueueKind, Task, TaskId, VersionKey, WorkerDetails, version_key,
+    Concurrency, Event, Fairness, Limits, Output, Poller, PollerId, PollerInfo, QueueInfo, QueueKey, QueueKind, Task,
+    TaskId, VersionKey, WorkerDeployment, WorkerDetails, version_key,
 };
 
 use std::collections::{BTreeMap, BTreeSet};

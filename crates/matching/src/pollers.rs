@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mainstay_base::Timestamp;
 
-use crate::types::{Deployed, Limits, Poller, PollerInfo, VersionKey};
+use crate::types::{Limits, Poller, PollerInfo, VersionKey, WorkerDeployment};
 
 /// An identity, of workers of one version.
 type Who = (String, VersionKey);
@@ -13,7 +13,7 @@ struct Trace {
     last_access: Timestamp,
     rate_per_second: Option<f64>,
     build_id: Option<String>,
-    deployed: Option<Deployed>,
+    deployed: Option<WorkerDeployment>,
 }
 
 /// The last poll of each of them.

@@ -55,7 +55,7 @@ impl Order {
 
 /// What a queue must know of a task beyond its place.
 #[derive(Clone, Copy)]
-pub struct Held {
+pub struct TaskTraits {
     sticky: bool,
     query: bool,
     fairness: Fairness,
@@ -113,8 +113,9 @@ impl Queue {
         let lane = self.lanes.open(task.version);
         let order = Order::of(&task, lane, &mut self.turns);
         if let Some(lane) = self.lanes.get_mut(lane) {
-            let replaced =
-                lane.tasks.insert(order, Held { sticky: task.sticky, query: task.query, fairness: task.fairness });
+            let replaced = lane
+                .tasks
+                .insert(order, TaskTraits { sticky: task.sticky, query: task.query, fairness: task.fairness });
             assert!(replaced.is_none(), "a task is queued once");
         }
         if task.sticky {
@@ -135,7 +136,7 @@ impl Queue {
         assert!(removed.is_some(), "a task is where the index of tasks says");
     }
 
-    fn drop_task(&mut self, order: &Order) -> Option<Held> {
+    fn drop_task(&mut self, order: &Order) -> Option<TaskTraits> {
         let held = self.lanes.get_mut(order.lane)?.tasks.remove(order)?;
         if held.sticky {
             let was_listed = self.sticky.remove(order);

@@ -88,7 +88,7 @@ pub struct Poller {
     /// The worker's build id, as shown to people.
     pub build_id: Option<String>,
     /// The deployment that the worker is of, if it tells one.
-    pub deployed: Option<Deployed>,
+    pub deployed: Option<WorkerDeployment>,
     /// Only kept for the caller, who may start a task for the poll.
     pub worker: Option<Box<WorkerDetails>>,
 }
@@ -127,7 +127,7 @@ impl Poller {
 
 /// What a worker tells of its deployment.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Deployed {
+pub struct WorkerDeployment {
     /// The deployment's name.
     pub deployment: String,
     /// The id of the build.
@@ -259,7 +259,7 @@ pub struct PollerInfo {
     /// Its build id.
     pub build_id: Option<String>,
     /// Its deployment.
-    pub deployed: Option<Deployed>,
+    pub deployed: Option<WorkerDeployment>,
 }
 
 /// A queue as shown to people.

@@ -24,7 +24,8 @@ const CLOSE_TIME: &str = "nexus-operation-close-time";
 /// # Errors
 /// Why HTTP cannot carry it.
 pub fn write_request(
-    (url, given): (&str, &BTreeMap<String, String>),
+    url: &str,
+    given: &BTreeMap<String, String>,
     completion: &NexusCompletion,
     close_ns: i64,
 ) -> Result<http::Request<Bytes>, String> {
@@ -139,7 +140,7 @@ mod tests {
         {
             let outcome = Some(crate::result(outcome));
             let sent = NexusCompletion { outcome, token: "é".into(), started_ns: 1_700_000_000_000_000_000 };
-            let (head, body) = write_request(("http://a/cb", &given), &sent, 1).unwrap().into_parts();
+            let (head, body) = write_request("http://a/cb", &given, &sent, 1).unwrap().into_parts();
             assert_eq!(read_request(&head.headers, Some(body)), Ok(sent));
         }
     }

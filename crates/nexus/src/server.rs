@@ -126,7 +126,7 @@ pub fn read_request(head: &Parts, rest: &[String], body: Option<Bytes>) -> Resul
         }
     }
     let (variant, has_failure_support) = match rest {
-        [service, operation] => (read_start(head, (service, operation), body, &mut shown)?, has_failure_support(head)),
+        [service, operation] => (read_start(head, service, operation, body, &mut shown)?, has_failure_support(head)),
         [service, operation, verb] if verb == "cancel" => {
             shown.remove(OPERATION_TOKEN);
             (read_cancel(head, service, operation)?, false)
@@ -152,7 +152,8 @@ fn query_value(head: &Parts, key: &str) -> String {
 /// Takes the headers of content and callback out of `shown`.
 fn read_start(
     head: &Parts,
-    (service, operation): (&str, &str),
+    service: &str,
+    operation: &str,
     body: Option<Bytes>,
     shown: &mut BTreeMap<String, String>,
 ) -> Result<request::Variant, Refusal> {

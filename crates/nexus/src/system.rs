@@ -2,7 +2,7 @@
 
 use mainstay_api::temporal::common::v1::Payload;
 use mainstay_api::temporal::workflowservice::v1::SignalWithStartWorkflowExecutionRequest;
-use mainstay_api::wire::{Known, decode_request};
+use mainstay_api::wire::{NamedMessage, decode_request};
 
 use crate::failure::has_few_elements;
 use crate::{content, protojson};
@@ -40,6 +40,6 @@ pub fn read_input(
 
 /// A request or a response as a payload.
 #[must_use]
-pub fn payload_of<M: Known>(message: &M) -> Payload {
+pub fn payload_of<M: NamedMessage>(message: &M) -> Payload {
     content::payload(BINARY, &M::full_name(), message.encode_to_vec().into())
 }

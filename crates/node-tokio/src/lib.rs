@@ -12,7 +12,7 @@ use mainstay_backup::archiver::{Archiver, OpenStore, Schedule};
 use mainstay_engine::Error;
 use mainstay_frontend as frontend;
 use mainstay_node::service::BackupParts;
-use mainstay_node::{Clustering, Config, JoinError, Joining, Service, StartError, Stores};
+use mainstay_node::{ClusterContext, Config, JoinConfig, JoinError, Service, StartError, Stores};
 use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime;
 
@@ -21,21 +21,21 @@ pub type Router = frontend::Router<TokioRuntime, Node>;
 pub type Listener = <TokioRuntime as Runtime>::Listener;
 
 /// A type of its own, since an `async fn`'s body would be compiled where it is awaited.
-type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// [`mainstay_node::Node::start`]: a node that is alone.
 #[must_use]
-pub fn start(config: Config, stores: Stores) -> Boxed<Result<Node, StartError>> {
+pub fn start(config: Config, stores: Stores) -> BoxFuture<Result<Node, StartError>> {
     Box::pin(Node::start(config, stores))
 }
 
-/// [`Joining::join`]: until the node is part of a cluster.
+/// [`JoinConfig::join`]: until the node is part of a cluster.
 #[must_use]
 pub fn join(
-    joining: Joining,
+    joining: JoinConfig,
     listener: Listener,
     config: Config,
-) -> Boxed<Result<(Config, Clustering<TokioRuntime>), JoinError>> {
+) -> BoxFuture<Result<(Config, ClusterContext<TokioRuntime>), JoinError>> {
     Box::pin(joining.join::<TokioRuntime>(listener, config))
 }
 
@@ -44,22 +44,22 @@ pub fn join(
 pub fn start_in(
     config: Config,
     stores: Stores,
-    clustering: Clustering<TokioRuntime>,
-) -> Boxed<Result<Node, StartError>> {
+    clustering: ClusterContext<TokioRuntime>,
+) -> BoxFuture<Result<Node, StartError>> {
     Box::pin(Node::start_in(config, stores, clustering))
 }
 
 /// [`mainstay_frontend::serve_router`]: until `stop` is ready.
 #[must_use]
-pub fn serve(listener: Listener, router: Router, stop: Boxed<()>) -> Boxed<()> {
+pub fn serve(listener: Listener, router: Router, stop: BoxFuture<()>) -> BoxFuture<()> {
     Box::pin(frontend::serve_router(listener, router, stop))
 }
 
 /// [`Service::back_up`]: everything that the cluster holds.
 #[must_use]
-pub fn back_up(node: Node) -> Boxed<Result<BackupParts, Error>> {
+pub fn back_up(node: Node) -> BoxFuture<Result<BackupParts, Error>> {
     // Of any service: what is known of this one hides from the compiler that its future may be spawned.
-    fn of<S: Service>(node: S) -> Boxed<Result<BackupParts, Error>> {
+    fn of<S: Service>(node: S) -> BoxFuture<Result<BackupParts, Error>> {
         Box::pin(async move { node.back_up().await })
     }
     of(node)
@@ -67,6 +67,6 @@ pub fn back_up(node: Node) -> Boxed<Result<BackupParts, Error>> {
 
 /// [`Archiver::run`], with the server's schedule: until the future is dropped.
 #[must_use]
-pub fn archive(node: Node, open_store: OpenStore) -> Boxed<()> {
+pub fn archive(node: Node, open_store: OpenStore) -> BoxFuture<()> {
     Box::pin(Archiver { node: Arc::new(node), open_store, schedule: Schedule::default() }.run::<TokioRuntime>())
 }

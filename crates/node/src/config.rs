@@ -142,7 +142,7 @@ pub struct Stores {
 }
 
 /// A node's place in a cluster.
-pub struct Clustering<R: Runtime> {
+pub struct ClusterContext<R: Runtime> {
     /// The connections to the other nodes. They accept calls already.
     pub peers: Peers<R>,
     /// This node's member record, with a new incarnation.

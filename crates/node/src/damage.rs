@@ -41,7 +41,7 @@ impl Guard {
 
     /// The same store, with its errors watched.
     pub(crate) fn watch(&self, store: Arc<dyn StateStore>) -> Arc<dyn StateStore> {
-        Arc::new(Watched { store, guard: self.clone() })
+        Arc::new(GuardedStore { store, guard: self.clone() })
     }
 
     /// Checks the result of reading this key, or the rows from it on.
@@ -65,12 +65,12 @@ impl Guard {
     }
 }
 
-struct Watched {
+struct GuardedStore {
     store: Arc<dyn StateStore>,
     guard: Guard,
 }
 
-impl StateView for Watched {
+impl StateView for GuardedStore {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         self.guard.read(key, self.store.get(key))
     }
@@ -89,7 +89,7 @@ impl StateView for Watched {
     }
 }
 
-impl StateStore for Watched {
+impl StateStore for GuardedStore {
     fn write(&self, batch: StateBatch) -> Result<(), StorageError> {
         self.guard.checked(self.store.write(batch))
     }

@@ -24,13 +24,13 @@ pub trait ReleaseRecord: Debug + Send + Sync {
     fn remember(&self);
 
     /// Whether an operator keeps the way back to the release before.
-    fn is_held(&self) -> bool;
+    fn is_upgrade_postponed(&self) -> bool;
 
     /// Sets that. Durable when it returns.
     ///
     /// # Errors
     /// A sentence: it could not be written.
-    fn hold(&self, held: bool) -> Result<(), String>;
+    fn postpone_upgrade(&self, held: bool) -> Result<(), String>;
 
     /// Whether the logs may end with entries that another release has applied, and this one has not.
     fn is_inherited(&self) -> bool {
@@ -58,7 +58,7 @@ pub struct FeatureLevel {
 impl FeatureLevel {
     /// `release` and `newest`: what this binary is and knows. `initial`: the level of a data directory that holds no state yet; what holds one knows better.
     #[must_use]
-    pub fn new((release, newest): (&'static str, u32), initial: u32, record: Arc<dyn ReleaseRecord>) -> Self {
+    pub fn new(release: &'static str, newest: u32, initial: u32, record: Arc<dyn ReleaseRecord>) -> Self {
         let initial = initial.max(features::FIRST);
         Self {
             release,
@@ -131,7 +131,7 @@ impl FeatureLevel {
 impl Default for FeatureLevel {
     /// Of a node without a data directory, at the newest level from the beginning.
     fn default() -> Self {
-        Self::new((env!("CARGO_PKG_VERSION"), features::NEWEST), features::NEWEST, Arc::new(Forgetful::default()))
+        Self::new(env!("CARGO_PKG_VERSION"), features::NEWEST, features::NEWEST, Arc::new(Forgetful::default()))
     }
 }
 
@@ -152,11 +152,11 @@ impl ReleaseRecord for Forgetful {
 
     fn remember(&self) {}
 
-    fn is_held(&self) -> bool {
+    fn is_upgrade_postponed(&self) -> bool {
         self.held.load(Ordering::Acquire)
     }
 
-    fn hold(&self, held: bool) -> Result<(), String> {
+    fn postpone_upgrade(&self, held: bool) -> Result<(), String> {
         self.held.store(held, Ordering::Release);
         Ok(())
     }
@@ -168,7 +168,7 @@ mod tests {
 
     #[test]
     fn the_state_knows_better_than_the_directory() {
-        let level = FeatureLevel::new(("0.1.1", 2), 2, Arc::new(Forgetful::default()));
+        let level = FeatureLevel::new("0.1.1", 2, 2, Arc::new(Forgetful::default()));
         assert_eq!(level.now(), 2, "a new directory");
         // Its directory is locked, and the level has not risen yet.
         level.learn(1);

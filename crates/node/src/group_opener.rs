@@ -27,7 +27,7 @@ const APPLY_INTERVAL: Knob<Duration> = Knob::new(
 );
 
 /// What all groups of a node have in common.
-pub(crate) struct Opening<R: Runtime> {
+pub(crate) struct GroupOpener<R: Runtime> {
     pub(crate) id: u64,
     pub(crate) settings: mainstay_consensus::Config,
     pub(crate) peers: Option<Peers<R>>,
@@ -48,7 +48,7 @@ pub(crate) struct Opening<R: Runtime> {
     pub(crate) now: Now,
 }
 
-impl<R: Runtime> Opening<R> {
+impl<R: Runtime> GroupOpener<R> {
     /// Opens a group on what the stores hold of it.
     pub(crate) fn group(
         &self,

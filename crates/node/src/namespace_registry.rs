@@ -11,7 +11,7 @@ use crate::lock;
 use crate::service::Namespace;
 
 #[derive(Default)]
-struct Known {
+struct NamespaceIndex {
     by_id: BTreeMap<String, Namespace>,
     id_by_name: BTreeMap<String, String>,
     /// By namespace id, then by group.
@@ -21,7 +21,7 @@ struct Known {
 /// Namespaces in memory.
 #[derive(Default)]
 pub(crate) struct Registry {
-    known: Mutex<Known>,
+    known: Mutex<NamespaceIndex>,
 }
 
 impl Registry {

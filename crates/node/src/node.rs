@@ -22,12 +22,12 @@ use tokio::sync::Notify;
 
 use crate::clock::retention::RetentionClock;
 use crate::clock::{Clock, Now};
-use crate::config::{Clustering, Config, Stores};
+use crate::config::{ClusterContext, Config, Stores};
 use crate::feature_level::FeatureLevel;
-use crate::group_opener::{Opening, voters_max};
+use crate::group_opener::{GroupOpener, voters_max};
 use crate::state::NodeState;
 use crate::state::full_disks::FullDisks;
-use crate::state::slots::{Place, Shown};
+use crate::state::slots::{Place, RowOwnership};
 use crate::state_machine::ShardMachine;
 
 /// The id of a single node.
@@ -43,13 +43,13 @@ pub(crate) struct AccessLease<R: Runtime> {
 
 pub(crate) struct Inner<R: Runtime> {
     pub(crate) config: Config,
-    pub(crate) clustering: Option<Clustering<R>>,
+    pub(crate) clustering: Option<ClusterContext<R>>,
     pub(crate) leaving: AtomicBool,
     pub(crate) state: Arc<NodeState>,
     /// One place for each group that can ever exist. The first ones are filled.
     pub(crate) groups: Vec<OnceLock<Group<R, ShardMachine>>>,
     pub(crate) open: AtomicU32,
-    pub(crate) opening: Opening<R>,
+    pub(crate) opening: GroupOpener<R>,
     pub(crate) stores: Stores,
     /// A layer of the state in `stores`.
     pub(crate) write_back: Arc<WriteBackCache>,
@@ -181,7 +181,7 @@ impl<R: Runtime> Node<R> {
         WeakNode(Arc::downgrade(&self.0))
     }
 
-    pub(crate) fn clustering(&self) -> Option<&Clustering<R>> {
+    pub(crate) fn clustering(&self) -> Option<&ClusterContext<R>> {
         self.0.clustering.as_ref()
     }
 
@@ -317,14 +317,14 @@ impl<R: Runtime> Node<R> {
     }
 
     /// Decides which rows lists show, also while a shard is split.
-    pub(crate) fn shown(&self) -> Shown {
+    pub(crate) fn shown(&self) -> RowOwnership {
         let placement = self.state().shown_placement();
         // The table may be newer than the replica here of the last shard that was split.
         let has_dropped = |split: &SplitRecord| {
             let serving = self.shard(split.source).ok().and_then(|shard| shard.serving().ok());
             split.phase() == Phase::Done && serving.is_some_and(|serving| serving.has_dropped(split.target))
         };
-        Shown { is_whole: placement.splits().last().is_none_or(has_dropped), placement }
+        RowOwnership { is_whole: placement.splits().last().is_none_or(has_dropped), placement }
     }
 
     /// The last entry of a group that this node has applied.

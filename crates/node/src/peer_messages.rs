@@ -7,7 +7,7 @@ use mainstay_api::temporal::enums::v1::WorkerVersioningMode;
 use mainstay_api::{RawHistory, peer};
 use mainstay_base::features;
 use mainstay_engine::Error;
-use mainstay_matching::{Deployed, QueueKey, QueueKind};
+use mainstay_matching::{QueueKey, QueueKind, WorkerDeployment};
 use prost::Message;
 
 use crate::service::{
@@ -239,8 +239,8 @@ pub(crate) fn answer<T: Wire>(result: Result<T, Error>, leader: Option<u64>) -> 
 }
 
 /// What a worker tells of its deployment. Before the cluster knows deployments, every worker counts as one without a version.
-pub(crate) fn deployed(level: u32, options: Option<&WorkerDeploymentOptions>) -> Option<Deployed> {
-    options.map(|options| Deployed {
+pub(crate) fn deployed(level: u32, options: Option<&WorkerDeploymentOptions>) -> Option<WorkerDeployment> {
+    options.map(|options| WorkerDeployment {
         deployment: options.deployment_name.clone(),
         build: options.build_id.clone(),
         is_versioned: options.worker_versioning_mode() == WorkerVersioningMode::Versioned
@@ -249,7 +249,7 @@ pub(crate) fn deployed(level: u32, options: Option<&WorkerDeploymentOptions>) ->
 }
 
 /// The same as a message.
-pub(crate) fn options_of(deployed: &Deployed) -> WorkerDeploymentOptions {
+pub(crate) fn options_of(deployed: &WorkerDeployment) -> WorkerDeploymentOptions {
     let mode = if deployed.is_versioned { WorkerVersioningMode::Versioned } else { WorkerVersioningMode::Unversioned };
     WorkerDeploymentOptions {
         deployment_name: deployed.deployment.clone(),

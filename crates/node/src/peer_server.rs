@@ -14,7 +14,7 @@ use mainstay_engine::Error;
 use mainstay_runtime::Runtime;
 use prost::Message;
 
-use crate::calls::{self, Answering};
+use crate::calls::{self, ResponseFuture};
 use crate::node::{Node, WeakNode};
 use crate::peer_messages;
 use crate::routing::leader_calls::Attempt;
@@ -38,7 +38,7 @@ impl<R: Runtime> Handler for PeerServer<R> {
     }
 }
 
-fn answer<R: Runtime>(node: Node<R>, call: Call) -> Answering {
+fn answer<R: Runtime>(node: Node<R>, call: Call) -> ResponseFuture {
     let Call { group, within_ms, slot_and_one, principal, call } = call;
     let node = match &principal {
         Some(principal) => node.for_principal(principal),
@@ -57,6 +57,6 @@ fn answer<R: Runtime>(node: Node<R>, call: Call) -> Answering {
     }
 }
 
-fn refuse(error: Error) -> Answering {
+fn refuse(error: Error) -> ResponseFuture {
     Box::pin(async { peer_messages::answer::<()>(Err(error), None) })
 }

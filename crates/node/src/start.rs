@@ -24,10 +24,10 @@ use crate::cluster::splits::{self, IDLE_FOR};
 use crate::cluster::{
     clock_check, local_replicas, members, replica_check, replica_planner, replica_reconciler, upgrade, usable, watchdog,
 };
-use crate::config::{Clustering, Config, StartError, Stores};
+use crate::config::{ClusterContext, Config, StartError, Stores};
 use crate::damage::Guard;
 use crate::entities::speculative_tasks;
-use crate::group_opener::Opening;
+use crate::group_opener::GroupOpener;
 use crate::groups;
 use crate::jobs::{batches, delete_namespace, drainage};
 use crate::leader::{discards, outbox, takeover, timers};
@@ -69,7 +69,7 @@ impl<R: Runtime> Node<R> {
     ///
     /// # Errors
     /// As [`Node::start`].
-    pub async fn start_in(config: Config, stores: Stores, clustering: Clustering<R>) -> Result<Self, StartError> {
+    pub async fn start_in(config: Config, stores: Stores, clustering: ClusterContext<R>) -> Result<Self, StartError> {
         let node = open(config, stores, Some(clustering)).await?;
         if let Some(peers) = node.peers() {
             peers.register(leader_calls::SERVICE, Arc::new(PeerServer(node.downgrade())));
@@ -170,7 +170,7 @@ fn cached(store: Arc<dyn StateStore>, dirty_bytes: usize) -> WriteBackCache {
 async fn open<R: Runtime>(
     config: Config,
     stores: Stores,
-    clustering: Option<Clustering<R>>,
+    clustering: Option<ClusterContext<R>>,
 ) -> Result<Node<R>, StartError> {
     let guard = Guard::new::<R>();
     let write_back = Arc::new(cached(stores.state, if config.writes_back { DIRTY_BYTES.get() } else { 0 }));
@@ -180,13 +180,13 @@ async fn open<R: Runtime>(
     let count = Placement::of(config.shards, &splits).shards() + 1;
     let clustered = clustering.is_some();
     let id = clustering.as_ref().map_or(NODE_ID, |clustering| clustering.member.node_id);
-    let state = Arc::new(NodeState::new(most, config.shards, (id, clustered), Arc::clone(&config.level)));
+    let state = Arc::new(NodeState::new(most, config.shards, id, clustered, Arc::clone(&config.level)));
     if let Some(bytes) = config.memory_limit {
         state.command_limiter.limit_memory(bytes);
         state.list_limiter.limit_memory(bytes);
     }
     let clock = Arc::new(Clock::<R>::new(clustered));
-    let opening = Opening {
+    let opening = GroupOpener {
         id,
         settings: mainstay_consensus::Config {
             address: clustering.as_ref().map(|one| one.member.peer_address.clone()).unwrap_or_default(),

@@ -10,4 +10,4 @@ pub mod registry;
 mod serve;
 
 pub use recorder::{Recorder, install};
-pub use serve::{Admission, Answer, Check, Host, Readiness, Version, answers, keep_up, paths, scrape};
+pub use serve::{Admission, Check, Host, Readiness, ResponseFuture, Version, answers, keep_up, paths, scrape};

@@ -75,10 +75,13 @@ struct Ops {
 }
 
 /// An answer on its way.
-pub type Answer = Pin<Box<dyn Future<Output = Response> + Send>>;
+pub type ResponseFuture = Pin<Box<dyn Future<Output = Response> + Send>>;
 
 /// The function that answers scrapes and probes; the caller serves the connections, and runs [`keep_up`] beside it.
-pub fn answers<B>(recorder: Recorder, host: Arc<dyn Host>) -> impl Fn(Request<B>) -> Answer + Clone + Send + 'static
+pub fn answers<B>(
+    recorder: Recorder,
+    host: Arc<dyn Host>,
+) -> impl Fn(Request<B>) -> ResponseFuture + Clone + Send + 'static
 where
     B: HttpBody<Data = Bytes> + Send + 'static,
     B::Error: Into<axum::BoxError>,

@@ -19,7 +19,7 @@ pub enum HttpError {
 }
 
 /// A response under way.
-pub type Sending<'a> = Pin<Box<dyn Future<Output = Result<Response<Bytes>, HttpError>> + Send + 'a>>;
+pub type ResponseFuture<'a> = Pin<Box<dyn Future<Output = Result<Response<Bytes>, HttpError>> + Send + 'a>>;
 
 /// An extension of a request: it may carry the credentials that the operator has configured for its origin. Users choose the URLs of other
 /// requests, and must not act with those credentials.
@@ -30,5 +30,5 @@ pub struct WithCredentials;
 pub trait HttpClient: Debug + Send + Sync + 'static {
     /// Sends a request once, and reads the response whatever its status. Redirects are not followed. There is no timeout: the caller drops
     /// the future.
-    fn send(&self, request: Request<Bytes>, body_size_max: usize) -> Sending<'_>;
+    fn send(&self, request: Request<Bytes>, body_size_max: usize) -> ResponseFuture<'_>;
 }

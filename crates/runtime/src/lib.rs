@@ -10,7 +10,7 @@ mod select;
 mod supervision;
 
 pub use openraft_rt::{AsyncRuntime, Instant, OptionalSend, Select2};
-pub use replayed::Replayed;
+pub use replayed::PrefixedStream;
 pub use select::{Selecting, select2};
 pub use supervision::panic_message;
 

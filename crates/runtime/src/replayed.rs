@@ -7,13 +7,13 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// A stream whose first bytes were read already and are given again.
-pub struct Replayed<T> {
+pub struct PrefixedStream<T> {
     first: Vec<u8>,
     given: usize,
     rest: T,
 }
 
-impl<T> Replayed<T> {
+impl<T> PrefixedStream<T> {
     /// The bytes that were read, and the stream behind them.
     pub fn new(first: Vec<u8>, rest: T) -> Self {
         Self { first, given: 0, rest }
@@ -30,13 +30,13 @@ impl<T> Replayed<T> {
     }
 }
 
-impl<T> From<T> for Replayed<T> {
+impl<T> From<T> for PrefixedStream<T> {
     fn from(rest: T) -> Self {
         Self::new(Vec::new(), rest)
     }
 }
 
-impl<T: AsyncRead + Unpin> AsyncRead for Replayed<T> {
+impl<T: AsyncRead + Unpin> AsyncRead for PrefixedStream<T> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -53,7 +53,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for Replayed<T> {
     }
 }
 
-impl<T: AsyncWrite + Unpin> AsyncWrite for Replayed<T> {
+impl<T: AsyncWrite + Unpin> AsyncWrite for PrefixedStream<T> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.rest).poll_write(context, bytes)
     }

@@ -31,7 +31,7 @@ use clap::{CommandFactory, FromArgMatches};
 
 use cli::{Cli, Command};
 use commands::{auth, backup, bench, certs, cluster, data, doctor, health, namespace, query, workflow};
-use config::{Refused, Sources};
+use config::{CommandLineError, Sources};
 use output::tell;
 use processes::Variables;
 use serve::flags::ServerCommand;
@@ -88,10 +88,10 @@ pub fn main() -> ExitCode {
 }
 
 /// Parses a command line, completed by the configuration file and the environment.
-fn parse(typed: Vec<OsString>, variables: Variables) -> Result<(Cli, Sources), Refused> {
+fn parse(typed: Vec<OsString>, variables: Variables) -> Result<(Cli, Sources), CommandLineError> {
     let (matches, sources) = Sources::read(&Cli::command(), typed, variables)?;
     let cli = Cli::from_arg_matches(&matches);
-    Ok((cli.map_err(|error| Refused::Usage(error.format(&mut Cli::command()), String::new()))?, sources))
+    Ok((cli.map_err(|error| CommandLineError::Usage(error.format(&mut Cli::command()), String::new()))?, sources))
 }
 
 fn run(cli: Cli, sources: Sources, typed: &[OsString]) -> Result<(), Failure> {
@@ -131,7 +131,7 @@ fn run(cli: Cli, sources: Sources, typed: &[OsString]) -> Result<(), Failure> {
 /// What would be printed.
 pub fn check<T: Into<OsString> + Clone>(arguments: impl IntoIterator<Item = T>) -> Result<(), String> {
     let typed = arguments.into_iter().map(Into::into).collect();
-    let (cli, sources) = parse(typed, Variables::new()).map_err(Refused::into_sentence)?;
+    let (cli, sources) = parse(typed, Variables::new()).map_err(CommandLineError::into_sentence)?;
     match cli.command {
         Command::Server { command: ServerCommand::StartTest(_) } => Ok(()),
         Command::Server { command } => {

@@ -27,7 +27,7 @@ use crate::index::ListSpace;
 use crate::isolation::{self, Discard};
 use crate::keys::Keys;
 use crate::overlay::Overlay;
-use crate::serving::{Admitted, Serving, leave_gaps};
+use crate::serving::{Admission, ServedSlots, leave_gaps};
 use crate::{corrupt, index, level, outcomes};
 
 /// What a leader does after an entry was applied.
@@ -74,7 +74,7 @@ pub enum Effect {
     /// The cluster has got the secret that signs completion tokens.
     NexusKeyPut(Bytes),
     /// The shard serves other slots than before.
-    ServingChanged(Box<Serving>),
+    ServingChanged(Box<ServedSlots>),
     /// A task queue was configured: the namespace's id, the row's id, and its value.
     TaskQueueConfigured(String, Vec<u8>, Bytes),
     /// A message was added to the outbox, for an entity of this slot, or replaced.
@@ -102,7 +102,7 @@ pub enum Effect {
 
 /// What came of one entry.
 #[derive(Debug)]
-pub struct Applied {
+pub struct EntryOutcome {
     /// For whoever proposed it.
     pub reply: Result<Reply, Error>,
     /// In the order in which they happened.
@@ -126,7 +126,7 @@ pub struct Shard {
 #[derive(Clone)]
 pub(crate) struct Pass<'a> {
     pub(crate) overlay: Overlay<'a>,
-    pub(crate) serving: Serving,
+    pub(crate) serving: ServedSlots,
     pub(crate) discards: DiscardsRecord,
     pub(crate) level: u32,
     pub(crate) now_ns: i64,
@@ -208,7 +208,7 @@ impl Shard {
     ///
     /// # Errors
     /// If the store fails, or this replica has diverged from the others. Then nothing was written, and the replica must stop.
-    pub fn apply(&self, entries: &[(u64, Bytes)], mark: Bytes) -> Result<Vec<Applied>, StorageError> {
+    pub fn apply(&self, entries: &[(u64, Bytes)], mark: Bytes) -> Result<Vec<EntryOutcome>, StorageError> {
         // Positions between them hold what concerns the group alone, such as a change of its members.
         assert!(
             entries.is_sorted_by(|(one, _), (next, _)| one < next),
@@ -240,7 +240,7 @@ impl Shard {
     fn begin_pass(&self) -> Result<Pass<'_>, StorageError> {
         let mut overlay = Overlay::new(self.keys, self.store.as_ref());
         overlay.failpoint = self.failpoint.get();
-        let (now_ns, serving, level) = (self.now()?, Serving::read(&overlay)?, self.level()?);
+        let (now_ns, serving, level) = (self.now()?, ServedSlots::read(&overlay)?, self.level()?);
         Ok(Pass { discards: isolation::discards(&overlay)?, overlay, serving, level, now_ns })
     }
 
@@ -251,7 +251,7 @@ impl Shard {
         log_index: u64,
         bytes: &Bytes,
         failure: Option<&String>,
-    ) -> Result<Result<Applied, String>, StorageError> {
+    ) -> Result<Result<EntryOutcome, String>, StorageError> {
         let entry: Entry = match decode_stored(bytes.clone()) {
             Ok(entry) => entry,
             Err(error) => {
@@ -285,7 +285,7 @@ impl Shard {
         pass: &mut Pass<'_>,
         log_index: u64,
         entry: Entry,
-    ) -> Result<Applied, StorageError> {
+    ) -> Result<EntryOutcome, StorageError> {
         assert!(entry.version <= self.newest, "an entry of a level that is not known here stops the replica");
         let (now_ns, isolates) = (pass.now_ns, pass.isolates());
         let context = Context {
@@ -300,14 +300,14 @@ impl Shard {
         let recalled = outcomes::recall(&pass.overlay, &entry)?;
         if let Some(reply) = recalled.filter(|reply| !(is_forced && matches!(reply, Err(Error::Discarded)))) {
             sometimes!("shard: recorded outcome returned for a duplicate command");
-            return Ok(Applied { reply, effects: Vec::new() });
+            return Ok(EntryOutcome { reply, effects: Vec::new() });
         }
         outcomes::forget(&mut pass.overlay, log_index, now_ns)?;
         let mut command = entry.command.unwrap_or_default();
         // Not remembered: the shard that serves the entity answers.
-        let Admitted::But(left_out) = pass.serving.admit(&mut command) else {
+        let Admission::But(left_out) = pass.serving.admit(&mut command) else {
             sometimes!("shard: command for a slot that has moved");
-            return Ok(Applied { reply: Err(Error::Moved), effects: Vec::new() });
+            return Ok(EntryOutcome { reply: Err(Error::Moved), effects: Vec::new() });
         };
         let mut effects = Vec::new();
         // Not remembered either: a retry may come after the hold.
@@ -315,7 +315,7 @@ impl Shard {
             Ok(deferred) => deferred,
             Err(refusal) => {
                 sometimes!("isolation: command refused for a workflow on hold");
-                return Ok(Applied { reply: Err(refusal), effects });
+                return Ok(EntryOutcome { reply: Err(refusal), effects });
             }
         };
         let Pass { overlay, serving, .. } = pass;
@@ -340,7 +340,7 @@ impl Shard {
         leave_gaps(&mut reply, &deferred, &isolation::DEFERRED);
         leave_gaps(&mut reply, &left_out, &MessageOutcome::default());
         outcomes::remember(overlay, &entry.command_id, &reply);
-        Ok(Applied { reply, effects })
+        Ok(EntryOutcome { reply, effects })
     }
 
     /// A hash of every row of the shard with its key: equal at equal positions of equal logs, on any store.
@@ -395,12 +395,12 @@ fn check_size(change: &Change) -> Result<(), StorageError> {
 }
 
 /// Whether a command is for an entity that the shard serves, or for none.
-fn concerns(serving: &Serving, command: &Command) -> bool {
+fn concerns(serving: &ServedSlots, command: &Command) -> bool {
     command.workflow_id.is_empty() || serving.serves(Slot::of(&command.namespace_id, &command.workflow_id).get())
 }
 
 /// Whether a change of a run's rows is one of an entity that the shard serves.
-fn is_served(serving: &Serving, change: &Change) -> bool {
+fn is_served(serving: &ServedSlots, change: &Change) -> bool {
     match change {
         Change::Put { entity, row, .. } | Change::Delete { entity, row } if row.run.is_some() => {
             serving.serves(Slot::of(&entity.namespace_id, &entity.workflow_id).get())
@@ -427,7 +427,7 @@ fn has_row(overlay: &Overlay<'_>, effect: &Effect, all: &[Effect]) -> bool {
 fn apply_in_engine(
     context: &Context,
     overlay: &mut Overlay<'_>,
-    serving: &Serving,
+    serving: &ServedSlots,
     command: &mut Command,
     effects: &mut Vec<Effect>,
 ) -> Result<Result<Reply, Error>, StorageError> {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use mainstay_api::record::{EntityMessage, ListSpace as Space, TaskRow, TimerRow, VisibilityRecord};
-use mainstay_api::wire::Known;
+use mainstay_api::wire::NamedMessage;
 use mainstay_engine::{Change, MessageId};
 use mainstay_storage::StorageError;
 use mainstay_visibility::Openness;
@@ -207,7 +207,7 @@ impl Shard {
         self.records("a namespace", &from, &after(&from), visit)
     }
 
-    pub(crate) fn records<M: Known>(
+    pub(crate) fn records<M: NamedMessage>(
         &self,
         what: &str,
         from: &[u8],

@@ -24,7 +24,7 @@ mod reconcile;
 mod reindex;
 mod serving;
 
-pub use apply::{Applied, Effect, Shard};
+pub use apply::{Effect, EntryOutcome, Shard};
 pub use audit::{About, Audit, DAMAGED_MAX};
 pub use control::members::{live, working};
 pub use control::replicas::replicas_of;
@@ -32,18 +32,18 @@ pub use control::restored::{restored_row, settled};
 pub use control::splits::{Placement, SPLITS_MAX};
 pub use cursor::{Cursor, ListPlace, Lists, Section};
 pub use index::{ListPosition, ListSpace};
-pub use isolation::{Discard, Holds, confirmed_by, is_deferred, takes_force};
+pub use isolation::{Discard, IsolatedEntities, confirmed_by, is_deferred, takes_force};
 pub use keys::is_looked_up;
 pub use kinds::kind_of_row;
 pub use level::fit;
 pub use moving::Differences;
-pub use ordered::{Ordered, OrderedPage, OrderedPosition, PageError, SCANNED_MAX, SORTED_MAX};
+pub use ordered::{OrderedPage, OrderedPosition, OrderedRows, PageError, SCANNED_MAX, SORTED_MAX};
 pub use outcomes::{KEPT_NS, command_id};
 pub use reconcile::{Reconciliation, RecoveredShard, is_torn, reconcile};
-pub use serving::{Serving, slot_of_row, slot_of_task, slot_of_timer};
+pub use serving::{ServedSlots, slot_of_row, slot_of_task, slot_of_timer};
 
 use bytes::Bytes;
-use mainstay_api::wire::{Known, decode_stored};
+use mainstay_api::wire::{NamedMessage, decode_stored};
 use mainstay_engine::Fault;
 use mainstay_storage::StorageError;
 
@@ -66,11 +66,11 @@ fn corrupt(what: &str, why: impl std::fmt::Display) -> StorageError {
 }
 
 /// What a row holds.
-fn decode<M: Known>(what: &str, value: &[u8]) -> Result<M, StorageError> {
+fn decode<M: NamedMessage>(what: &str, value: &[u8]) -> Result<M, StorageError> {
     decode_stored(value).map_err(|error| corrupt(what, error))
 }
 
 /// As [`decode`], of a row that need not be there.
-fn decode_or_default<M: Known>(what: &str, value: Option<Bytes>) -> Result<M, StorageError> {
+fn decode_or_default<M: NamedMessage>(what: &str, value: Option<Bytes>) -> Result<M, StorageError> {
     value.map_or_else(|| Ok(M::default()), |value| decode(what, &value))
 }

@@ -19,7 +19,7 @@ use mainstay_storage::StorageError;
 use crate::apply::Effect;
 use crate::keys;
 use crate::overlay::Overlay;
-use crate::serving::{Serving, slot_of_row, slot_of_task, slot_of_timer};
+use crate::serving::{ServedSlots, slot_of_row, slot_of_task, slot_of_timer};
 use crate::{Shard, corrupt, decode, listed};
 
 /// Rows that one comparison looks at, and bytes that it finds, at most; but one row more.
@@ -180,7 +180,7 @@ fn after_key(key: &[u8]) -> Vec<u8> {
 /// Takes rows in. Those that come again, or from somebody who does not copy any more, are skipped.
 pub(crate) fn import(
     overlay: &mut Overlay<'_>,
-    serving: &mut Serving,
+    serving: &mut ServedSlots,
     import: &ImportRows,
 ) -> Result<Vec<Effect>, StorageError> {
     let mut effects = Vec::new();
@@ -219,7 +219,7 @@ fn unlist(overlay: &mut Overlay<'_>, key: &[u8]) -> Result<(), StorageError> {
 /// Removes some rows of the slots that were given to a shard.
 pub(crate) fn drop_some(
     overlay: &mut Overlay<'_>,
-    serving: &mut Serving,
+    serving: &mut ServedSlots,
     drop_slots: &DropSlots,
 ) -> Result<(), StorageError> {
     let is_meant = |left: &&mut SlotsLeft| left.target == drop_slots.target && !left.dropped;

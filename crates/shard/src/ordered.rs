@@ -86,14 +86,14 @@ impl From<StorageError> for PageError {
 }
 
 /// Rows, and the place to go on from if there may be more.
-pub type Ordered = (Vec<VisibilityRecord>, Option<OrderedPosition>);
+pub type OrderedRows = (Vec<VisibilityRecord>, Option<OrderedPosition>);
 
 impl OrderedPage<'_> {
     /// Reads the page from the shards' lists. Blocks.
     ///
     /// # Errors
     /// If the store fails, the position is not of this order, or too much would have to be sorted.
-    pub fn read(&self, lists: &[Lists<'_>]) -> Result<Ordered, PageError> {
+    pub fn read(&self, lists: &[Lists<'_>]) -> Result<OrderedRows, PageError> {
         let as_of_ns = match self.position {
             Some(position) => position.as_of_ns,
             None if self.as_of_ns.is_some() => self.as_of_ns.unwrap_or_default(),
@@ -105,7 +105,7 @@ impl OrderedPage<'_> {
         }
     }
 
-    fn sorted(&self, lists: &[Lists<'_>], as_of_ns: i64) -> Result<Ordered, PageError> {
+    fn sorted(&self, lists: &[Lists<'_>], as_of_ns: i64) -> Result<OrderedRows, PageError> {
         let mut best = self.best(as_of_ns);
         let mut looked_at = 0;
         for space in self.wanted() {
@@ -140,7 +140,7 @@ impl OrderedPage<'_> {
         Ok((rows, end))
     }
 
-    fn scanned(&self, lists: &[Lists<'_>], scan: &OrderedScan, as_of_ns: i64) -> Result<Ordered, PageError> {
+    fn scanned(&self, lists: &[Lists<'_>], scan: &OrderedScan, as_of_ns: i64) -> Result<OrderedRows, PageError> {
         let mut streams = self.streams(lists, scan, as_of_ns)?;
         let mut best = self.best(as_of_ns);
         let mut seen = self.position.cloned().unwrap_or(OrderedPosition { as_of_ns, ..OrderedPosition::default() });
@@ -182,7 +182,7 @@ impl OrderedPage<'_> {
     }
 
     /// A page that ends here, and where the next one begins: behind its last row, or behind all that was looked at.
-    fn cut(&self, best: Best<'_>, seen: OrderedPosition) -> Ordered {
+    fn cut(&self, best: Best<'_>, seen: OrderedPosition) -> OrderedRows {
         let is_full = best.is_full();
         let rows = best.page();
         debug_assert!(rows.len() <= self.size.max(1), "what is beyond the page belongs to the next one");

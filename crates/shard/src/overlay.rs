@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mainstay_api::record::{EntityMessage, MessageOutcome, NamespaceRecord, TimerRow};
-use mainstay_api::wire::{Known, decode_stored};
+use mainstay_api::wire::{NamedMessage, decode_stored};
 use mainstay_base::RunId;
 use mainstay_engine::{EntityKey, Fault, MessageId, Row, Store, Table};
 use mainstay_storage::{Scan, StateBatch, StateView, StorageError};
@@ -91,7 +91,7 @@ impl<'a> Overlay<'a> {
         }
     }
 
-    pub(crate) fn record<M: Known>(&self, key: &[u8], what: &str) -> Result<Option<M>, StorageError> {
+    pub(crate) fn record<M: NamedMessage>(&self, key: &[u8], what: &str) -> Result<Option<M>, StorageError> {
         self.value(key)?.map(|bytes| decode_stored(bytes).map_err(|e| corrupt(what, e))).transpose()
     }
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use mainstay_api::RawHistory;
 use mainstay_api::record::{ExecutionRecord, RunRecord};
-use mainstay_api::wire::{Known, decode_stored};
+use mainstay_api::wire::{NamedMessage, decode_stored};
 use mainstay_base::RunId;
 use mainstay_engine::{EntityKey, Row, Table};
 use mainstay_storage::StorageError;
@@ -23,7 +23,7 @@ impl Shard {
     ///
     /// # Errors
     /// If the store fails or holds bytes that do not decode.
-    pub fn record<M: Known>(&self, entity: &EntityKey, row: &Row) -> Result<Option<M>, StorageError> {
+    pub fn record<M: NamedMessage>(&self, entity: &EntityKey, row: &Row) -> Result<Option<M>, StorageError> {
         let value = self.store().get(&self.keys().row(entity, row))?;
         value.map(|bytes| decode_stored(bytes).map_err(|e| corrupt("a row", e))).transpose()
     }
@@ -42,7 +42,7 @@ impl Shard {
     ///
     /// # Errors
     /// If the store fails or holds bytes that do not decode.
-    pub fn records_of<M: Known>(
+    pub fn records_of<M: NamedMessage>(
         &self,
         entity: &EntityKey,
         table: Table,

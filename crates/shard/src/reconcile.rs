@@ -23,7 +23,7 @@ use mainstay_engine::{
 use mainstay_storage::{StateBatch, StorageError};
 
 use crate::overlay::Overlay;
-use crate::serving::Serving;
+use crate::serving::ServedSlots;
 use crate::{Placement, Shard, corrupt, decode, index};
 
 /// How far the clocks of two leaders may be apart.
@@ -75,7 +75,7 @@ pub fn reconcile(shards: &mut [RecoveredShard], placement: &Placement) -> Result
 /// # Errors
 /// If the store fails or holds bytes that do not decode.
 pub fn is_torn(group: u32, shard: &Shard, placement: &Placement) -> Result<bool, StorageError> {
-    let Serving(slots) = shard.serving()?;
+    let ServedSlots(slots) = shard.serving()?;
     let splits = || placement.splits().iter();
     let is_under_way = placement.under_way().is_some_and(|split| split.source == group || split.target == group);
     let has_left = slots.left.len() == splits().filter(|split| split.source == group).count();
@@ -313,7 +313,7 @@ impl Shard {
         let mut overlay = Overlay::new(self.keys(), self.store());
         let context = Context {
             now: Timestamp::from_nanos(self.now()?),
-            log_index: log_index + Serving::read(&overlay)?.sequence_base(),
+            log_index: log_index + ServedSlots::read(&overlay)?.sequence_base(),
             version: self.level()?,
             ..Context::default()
         };

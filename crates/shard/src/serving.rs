@@ -19,7 +19,7 @@ use crate::{Shard, decode_or_default};
 
 /// The slots that a shard serves.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Serving(pub(crate) SlotsRecord);
+pub struct ServedSlots(pub(crate) SlotsRecord);
 
 /// The slot of a list's row.
 #[must_use]
@@ -47,13 +47,13 @@ fn destination(message: &EntityMessage) -> u16 {
 }
 
 /// Which part of a command the shard carries out.
-pub(crate) enum Admitted {
+pub(crate) enum Admission {
     /// All, but for the messages at these places.
     But(Vec<usize>),
     Nothing,
 }
 
-impl Serving {
+impl ServedSlots {
     pub(crate) fn read(overlay: &Overlay<'_>) -> Result<Self, StorageError> {
         decode(overlay.value(&overlay.keys.slots())?)
     }
@@ -119,15 +119,15 @@ impl Serving {
     }
 
     /// Removes from a command the parts that concern other shards.
-    pub(crate) fn admit(&self, command: &mut Command) -> Admitted {
-        let all = Admitted::But(Vec::new());
+    pub(crate) fn admit(&self, command: &mut Command) -> Admission {
+        let all = Admission::But(Vec::new());
         if self.serves_all() {
             return all;
         }
         let Command { namespace_id, workflow_id, op, .. } = command;
         if !workflow_id.is_empty() {
             let serves = self.serves(Slot::of(namespace_id, workflow_id).get());
-            return if serves { all } else { Admitted::Nothing };
+            return if serves { all } else { Admission::Nothing };
         }
         match op {
             Some(Op::FireTimers(fire)) => fire.rows.retain(|row| self.serves(slot_of_timer(row))),
@@ -147,7 +147,7 @@ impl Serving {
                 delivery.messages.retain(|message| self.serves(destination(message)));
                 debug_assert_eq!(delivery.messages.len() + left_out.len(), count, "a message would have no outcome");
                 sometimes!(!left_out.is_empty(), "split: message for a moved slot left out");
-                return Admitted::But(left_out);
+                return Admission::But(left_out);
             }
             _ => {}
         }
@@ -175,7 +175,7 @@ impl Serving {
     }
 
     /// The shard stops serving slots, which it hands off.
-    pub(crate) fn hold(&mut self, hold: &HoldSlots) -> bool {
+    pub(crate) fn freeze(&mut self, hold: &HoldSlots) -> bool {
         let Some(slots) = hold.slots.clone().filter(|slots| !self.has_left_to(slots.target)) else { return false };
         debug_assert!(slots.from < slots.to && slots.to <= u32::from(SLOT_COUNT), "some slots are handed off");
         debug_assert!(
@@ -203,8 +203,8 @@ pub(crate) fn leave_gaps(reply: &mut Result<Reply, Error>, left_out: &[usize], g
     }
 }
 
-fn decode(value: Option<Bytes>) -> Result<Serving, StorageError> {
-    decode_or_default("the slots of a shard", value).map(Serving)
+fn decode(value: Option<Bytes>) -> Result<ServedSlots, StorageError> {
+    decode_or_default("the slots of a shard", value).map(ServedSlots)
 }
 
 impl Shard {
@@ -212,7 +212,7 @@ impl Shard {
     ///
     /// # Errors
     /// If the store fails or holds bytes that do not decode.
-    pub fn serving(&self) -> Result<Serving, StorageError> {
+    pub fn serving(&self) -> Result<ServedSlots, StorageError> {
         decode(self.store().get(&self.keys().slots())?)
     }
 }

@@ -10,7 +10,7 @@ use crate::{StateView, StorageError};
 pub(crate) type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> bool;
 
 /// A key with its new value; none if the row was deleted.
-pub(crate) type Changed<'a> = (&'a [u8], Option<&'a Bytes>);
+pub(crate) type RowChange<'a> = (&'a [u8], Option<&'a Bytes>);
 
 /// The keys from `from` (inclusive) to `to` (exclusive), and the direction in which they are read.
 #[derive(Clone, Copy)]
@@ -41,7 +41,7 @@ impl<'a> Scan<'a> {
     /// Visits the rows that `below` visits, as they are after these changes, which are in ascending order.
     pub fn merged<'c>(
         self,
-        mut changes: impl DoubleEndedIterator<Item = Changed<'c>>,
+        mut changes: impl DoubleEndedIterator<Item = RowChange<'c>>,
         below: &dyn Fn(Visit<'_>) -> Result<(), StorageError>,
         visit: Visit<'_>,
     ) -> Result<(), StorageError> {

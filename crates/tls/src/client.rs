@@ -4,7 +4,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use mainstay_runtime::Replayed;
+use mainstay_runtime::PrefixedStream;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -97,7 +97,7 @@ impl Client {
     {
         let name = self.server_name.as_deref().unwrap_or(host).trim_matches(['[', ']']).to_owned();
         let name = ServerName::try_from(name).map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-        let connected = self.connector.connect(name, Replayed::from(stream)).await?;
+        let connected = self.connector.connect(name, PrefixedStream::from(stream)).await?;
         let identity = ClientIdentity::new(connected.get_ref().1.peer_certificates());
         Ok(Stream::open(connected.into(), identity))
     }

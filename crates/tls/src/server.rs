@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use mainstay_base::sync::lock;
-use mainstay_runtime::Replayed;
+use mainstay_runtime::PrefixedStream;
 use rustls::pki_types::UnixTime;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoClientAuth, NoServerSessionStorage, WebPkiClientVerifier};
@@ -147,7 +147,7 @@ impl Server {
         Stream::opening(Box::pin(port::open(self.clone(), stream, None, false)))
     }
 
-    pub(crate) async fn handshake<T>(&self, stream: Replayed<T>) -> io::Result<Stream<T>>
+    pub(crate) async fn handshake<T>(&self, stream: PrefixedStream<T>) -> io::Result<Stream<T>>
     where
         T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {

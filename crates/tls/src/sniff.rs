@@ -7,7 +7,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use mainstay_base::sync::lock;
-use mainstay_runtime::Replayed;
+use mainstay_runtime::PrefixedStream;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
@@ -27,11 +27,11 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 const ADDRESSES_MAX: usize = 1_024;
 
 /// Reads the first bytes; they are empty if the peer closes first.
-pub(crate) async fn begin<T: AsyncRead + Unpin>(mut rest: T) -> io::Result<Replayed<T>> {
+pub(crate) async fn begin<T: AsyncRead + Unpin>(mut rest: T) -> io::Result<PrefixedStream<T>> {
     let mut first = vec![0; 16];
     let read = rest.read(&mut first).await?;
     first.truncate(read);
-    Ok(Replayed::new(first, rest))
+    Ok(PrefixedStream::new(first, rest))
 }
 
 /// Rejects a TLS client on a plaintext port.
@@ -43,7 +43,7 @@ pub(crate) async fn refuse_tls<T: AsyncRead + AsyncWrite + Unpin>(stream: T, fro
 }
 
 /// Rejects a plaintext client on a TLS port.
-pub(crate) async fn refuse_plain<T>(stream: Replayed<T>, from: Option<SocketAddr>) -> io::Error
+pub(crate) async fn refuse_plain<T>(stream: PrefixedStream<T>, from: Option<SocketAddr>) -> io::Error
 where
     T: AsyncRead + AsyncWrite + Unpin,
 {

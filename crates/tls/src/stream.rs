@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use mainstay_base::Certificate;
-use mainstay_runtime::Replayed;
+use mainstay_runtime::PrefixedStream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
 
@@ -19,16 +19,16 @@ use crate::sniff::{HANDSHAKE, refuse_tls};
 pub struct Stream<T>(State<T>);
 
 /// A pending handshake or rejection.
-pub(crate) type Opening<T> = Pin<Box<dyn Future<Output = io::Result<Stream<T>>> + Send>>;
+pub(crate) type HandshakeFuture<T> = Pin<Box<dyn Future<Output = io::Result<Stream<T>>> + Send>>;
 
 enum State<T> {
     Plain(T),
     /// Plaintext from this address, not yet sniffed.
     Fresh(T, SocketAddr),
     /// Plaintext whose sniffed bytes are replayed.
-    Sniffed(Box<Replayed<T>>),
-    Opening(Opening<T>),
-    Open(Box<TlsStream<Replayed<T>>>, Option<Arc<ClientIdentity>>),
+    Sniffed(Box<PrefixedStream<T>>),
+    Opening(HandshakeFuture<T>),
+    Open(Box<TlsStream<PrefixedStream<T>>>, Option<Arc<ClientIdentity>>),
     /// The handshake failed.
     Closed,
 }
@@ -45,15 +45,15 @@ impl<T> Stream<T> {
         Self(State::Fresh(stream, from))
     }
 
-    pub(crate) fn begun(stream: Replayed<T>) -> Self {
+    pub(crate) fn begun(stream: PrefixedStream<T>) -> Self {
         Self(State::Sniffed(Box::new(stream)))
     }
 
-    pub(crate) fn opening(opening: Opening<T>) -> Self {
+    pub(crate) fn opening(opening: HandshakeFuture<T>) -> Self {
         Self(State::Opening(opening))
     }
 
-    pub(crate) fn open(stream: TlsStream<Replayed<T>>, identity: Option<Arc<ClientIdentity>>) -> Self {
+    pub(crate) fn open(stream: TlsStream<PrefixedStream<T>>, identity: Option<Arc<ClientIdentity>>) -> Self {
         Self(State::Open(Box::new(stream), identity))
     }
 

@@ -30,12 +30,12 @@ const GRPC_TIMEOUT: HeaderValue = HeaderValue::from_static("11S");
 pub type Call = Request<Body>;
 
 /// A call's answer on its way.
-pub type Answer = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
+pub type ResponseFuture = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
 
 /// Whoever answers gRPC calls.
 pub trait Server: Send + Sync + 'static {
     /// Answers one call. Dropping the future cancels it.
-    fn call(&self, request: Call) -> Answer;
+    fn call(&self, request: Call) -> ResponseFuture;
 
     /// The backend for logins. Without one, the pages are open to everyone.
     fn auth(&self) -> Option<&dyn AuthBackend> {

@@ -12,7 +12,7 @@ use prost_reflect::{DescriptorPool, DynamicMessage, SerializeOptions};
 use serde_json::{Map, Value};
 
 use crate::format::words;
-use crate::payload::{self, Shown};
+use crate::payload::{self, PayloadView};
 
 /// Levels of a message that are drawn; a chain of causes may be long.
 const DEPTH_MAX: usize = 24;
@@ -87,7 +87,7 @@ fn drawn(value: &Value, depth: usize) -> Markup {
 }
 
 /// A payload, if that is what an object is.
-fn payload_of(object: &Map<String, Value>) -> Option<Shown> {
+fn payload_of(object: &Map<String, Value>) -> Option<PayloadView> {
     let metadata = object.get("metadata")?.as_object()?;
     let bytes = |value: &Value| value.as_str().and_then(|text| STANDARD.decode(text).ok());
     let encoding = bytes(metadata.get("encoding")?)?;

@@ -43,7 +43,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use tower_service::Service;
 
-pub use api::{Answer, Call, Server};
+pub use api::{Call, ResponseFuture, Server};
 pub use auth::{AuthBackend, StoreFuture};
 
 use api::Api;

@@ -34,7 +34,7 @@ pub fn print(message: &impl Message) -> Print {
 
 /// The query parameters of a stream's address.
 #[derive(Debug, Default, Deserialize)]
-pub struct Seen {
+pub struct StreamQuery {
     /// The hash of what the page was drawn from.
     #[serde(default)]
     seen: String,
@@ -47,7 +47,7 @@ pub fn address(path: &str, seen: Print) -> String {
 }
 
 /// A stream that sends `change` whenever the hash differs from the one before; the first is that of the page.
-pub fn changes<F>(seen: &Seen, mut look: impl FnMut() -> F + Send + 'static) -> Response
+pub fn changes<F>(seen: &StreamQuery, mut look: impl FnMut() -> F + Send + 'static) -> Response
 where
     F: Future<Output = Print> + Send,
 {

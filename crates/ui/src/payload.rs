@@ -10,7 +10,7 @@ const SHOWN_MAX: usize = 16 << 10;
 
 /// A payload by what can be said about it.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Shown {
+pub enum PayloadView {
     Null,
     /// JSON, indented.
     Json(String),
@@ -22,27 +22,27 @@ pub enum Shown {
 }
 
 /// Reads a payload by its encoding.
-pub fn read(encoding: &str, data: &[u8], proto_json: impl FnOnce() -> String) -> Shown {
+pub fn read(encoding: &str, data: &[u8], proto_json: impl FnOnce() -> String) -> PayloadView {
     match encoding {
-        "binary/null" => Shown::Null,
+        "binary/null" => PayloadView::Null,
         "json/plain" | "json/protobuf" => match serde_json::from_slice::<serde_json::Value>(data) {
-            Ok(value) => Shown::Json(serde_json::to_string_pretty(&value).unwrap_or_default()),
+            Ok(value) => PayloadView::Json(serde_json::to_string_pretty(&value).unwrap_or_default()),
             Err(_) => plain(data),
         },
         "binary/plain" | "" => plain(data),
-        _ => Shown::Encoded(encoding.to_owned(), proto_json()),
+        _ => PayloadView::Encoded(encoding.to_owned(), proto_json()),
     }
 }
 
-fn plain(data: &[u8]) -> Shown {
+fn plain(data: &[u8]) -> PayloadView {
     let readable = |text: &&str| !text.is_empty() && text.chars().all(|c| !c.is_control() || c.is_whitespace());
     match std::str::from_utf8(data).ok().filter(readable) {
-        Some(text) => Shown::Text(text.to_owned()),
-        None => Shown::Bytes(STANDARD.encode(data), data.len()),
+        Some(text) => PayloadView::Text(text.to_owned()),
+        None => PayloadView::Bytes(STANDARD.encode(data), data.len()),
     }
 }
 
-pub fn of(payload: &Payload) -> Shown {
+pub fn of(payload: &Payload) -> PayloadView {
     let encoding = payload.metadata.get("encoding").map(|name| String::from_utf8_lossy(name).into_owned());
     read(&encoding.unwrap_or_default(), &payload.data, || proto_json(payload))
 }
@@ -54,7 +54,7 @@ fn proto_json(payload: &Payload) -> String {
     serde_json::json!({ "metadata": metadata, "data": STANDARD.encode(&payload.data) }).to_string()
 }
 
-impl Shown {
+impl PayloadView {
     /// On one line, for tables.
     pub fn line(&self) -> String {
         match self {
@@ -122,18 +122,18 @@ pub fn typed(text: &str) -> Option<Payloads> {
 mod tests {
     use super::*;
 
-    fn shown(encoding: &str, data: &[u8]) -> Shown {
+    fn shown(encoding: &str, data: &[u8]) -> PayloadView {
         let metadata = [("encoding".to_owned(), encoding.to_owned().into())].into();
         of(&Payload { metadata, data: data.to_vec().into(), ..Payload::default() })
     }
 
     #[test]
     fn each_encoding_is_read() {
-        assert_eq!(shown("binary/null", b""), Shown::Null);
-        assert_eq!(shown("json/plain", b"{\"a\":[1]}"), Shown::Json("{\n  \"a\": [\n    1\n  ]\n}".into()));
-        assert_eq!(shown("json/plain", b"{broken"), Shown::Text("{broken".into()));
-        assert_eq!(shown("binary/plain", &[0, 255]), Shown::Bytes("AP8=".into(), 2));
-        let Shown::Encoded(name, json) = shown("binary/encrypted", b"x") else { panic!("encoded") };
+        assert_eq!(shown("binary/null", b""), PayloadView::Null);
+        assert_eq!(shown("json/plain", b"{\"a\":[1]}"), PayloadView::Json("{\n  \"a\": [\n    1\n  ]\n}".into()));
+        assert_eq!(shown("json/plain", b"{broken"), PayloadView::Text("{broken".into()));
+        assert_eq!(shown("binary/plain", &[0, 255]), PayloadView::Bytes("AP8=".into(), 2));
+        let PayloadView::Encoded(name, json) = shown("binary/encrypted", b"x") else { panic!("encoded") };
         assert_eq!(
             (name.as_str(), json.as_str()),
             ("binary/encrypted", r#"{"data":"eA==","metadata":{"encoding":"YmluYXJ5L2VuY3J5cHRlZA=="}}"#)

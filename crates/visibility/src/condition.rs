@@ -25,7 +25,7 @@ pub enum Comparison {
 
 impl Comparison {
     /// Whether the comparison is true of two values that are ordered so.
-    pub fn holds(self, order: Ordering) -> bool {
+    pub fn accepts(self, order: Ordering) -> bool {
         match self {
             Self::Equal => order.is_eq(),
             Self::NotEqual => order.is_ne(),
@@ -87,7 +87,7 @@ impl Condition {
     pub fn test(&self, row: &VisibilityRecord) -> Option<bool> {
         match self {
             Self::Compare { attribute, comparison, value } => {
-                order(&comparable(row, attribute), value).map(|order| comparison.holds(order))
+                order(&comparable(row, attribute), value).map(|order| comparison.accepts(order))
             }
             Self::In { attribute, negated, any } => {
                 let cell = comparable(row, attribute);

@@ -22,13 +22,13 @@ pub enum Refusal {
     Plain(String),
 }
 
-type Converted<T> = Result<T, Refusal>;
+type ConvertResult<T> = Result<T, Refusal>;
 
-fn invalid<T>(what: impl std::fmt::Display) -> Converted<T> {
+fn invalid<T>(what: impl std::fmt::Display) -> ConvertResult<T> {
     Err(Refusal::Query(format!("{INVALID}: {what}")))
 }
 
-fn unsupported<T>(what: impl std::fmt::Display) -> Converted<T> {
+fn unsupported<T>(what: impl std::fmt::Display) -> ConvertResult<T> {
     Err(Refusal::Query(format!("{UNSUPPORTED}: {what}")))
 }
 
@@ -76,7 +76,7 @@ impl<'a> Converter<'a> {
         Self { checks_types: false, ..Self::new(custom) }
     }
 
-    pub fn condition(&mut self, ast: &Ast) -> Converted<Condition> {
+    pub fn condition(&mut self, ast: &Ast) -> ConvertResult<Condition> {
         match ast {
             Ast::Paren(inner) => self.condition(inner),
             Ast::Not(inner) => Ok(Condition::Not(Box::new(self.condition(inner)?))),
@@ -91,12 +91,12 @@ impl<'a> Converter<'a> {
         }
     }
 
-    fn conditions(&mut self, parts: &[Ast]) -> Converted<Vec<Condition>> {
+    fn conditions(&mut self, parts: &[Ast]) -> ConvertResult<Vec<Condition>> {
         parts.iter().map(|part| self.condition(part)).collect()
     }
 
     /// The attribute that a column or a clause names.
-    pub fn attribute(&mut self, ast: &Ast) -> Converted<Attribute> {
+    pub fn attribute(&mut self, ast: &Ast) -> ConvertResult<Attribute> {
         match ast {
             Ast::Column(name) => self.named(name),
             other => invalid(format_args!("must be a column name but was {}", other.kind())),
@@ -104,7 +104,7 @@ impl<'a> Converter<'a> {
     }
 
     /// The order that a clause asks for, if there is one.
-    pub fn order(&mut self, by: &[(Ast, bool)]) -> Converted<Option<Order>> {
+    pub fn order(&mut self, by: &[(Ast, bool)]) -> ConvertResult<Option<Order>> {
         if by.len() > order::ATTRIBUTES_MAX {
             return Err(refuse_order(&format!("supports at most {} fields", order::ATTRIBUTES_MAX)));
         }
@@ -120,7 +120,7 @@ impl<'a> Converter<'a> {
         Ok((!found.is_empty()).then(|| Order::new(found)))
     }
 
-    fn named(&mut self, name: &str) -> Converted<Attribute> {
+    fn named(&mut self, name: &str) -> ConvertResult<Attribute> {
         let name = name.replace('`', "");
         if let Some(resolve) = self.own_names {
             return resolve(&name, self.custom)
@@ -133,7 +133,7 @@ impl<'a> Converter<'a> {
         Ok(attribute)
     }
 
-    fn comparison(&mut self, whole: &Ast, left: &Ast, operator: &str, right: &Ast) -> Converted<Condition> {
+    fn comparison(&mut self, whole: &Ast, left: &Ast, operator: &str, right: &Ast) -> ConvertResult<Condition> {
         if matches!(operator, "like" | "not like" | "regexp" | "not regexp" | "<=>") {
             return invalid(format_args!("invalid operator '{operator}' in `{}`", whole.show()));
         }
@@ -152,7 +152,7 @@ impl<'a> Converter<'a> {
         }
     }
 
-    fn range(&mut self, left: &Ast, negated: bool, from: &Ast, to: &Ast) -> Converted<Condition> {
+    fn range(&mut self, left: &Ast, negated: bool, from: &Ast, to: &Ast) -> ConvertResult<Condition> {
         let attribute = self.attribute(left)?;
         if !matches!(attribute.kind, Kind::Datetime | Kind::Double | Kind::Int | Kind::Keyword) {
             let (alias, kind) = (&attribute.alias, kind_name(attribute.kind));
@@ -163,7 +163,7 @@ impl<'a> Converter<'a> {
         Ok(Condition::Between { attribute, negated, from, to })
     }
 
-    fn is(&mut self, subject: &Result<String, &'static str>, suffix: &str) -> Converted<Condition> {
+    fn is(&mut self, subject: &Result<String, &'static str>, suffix: &str) -> ConvertResult<Condition> {
         let attribute = match subject {
             Ok(name) => self.named(name)?,
             Err(kind) => return invalid(format_args!("must be a column name but was {kind}")),
@@ -177,7 +177,7 @@ impl<'a> Converter<'a> {
 }
 
 /// A list holds a value or it does not; it has no order and no prefix.
-fn keyword_list(attribute: Attribute, operator: &str, operand: Operand) -> Converted<Condition> {
+fn keyword_list(attribute: Attribute, operator: &str, operand: Operand) -> ConvertResult<Condition> {
     if !matches!(operator, "=" | "!=" | "in" | "not in") {
         return refuse_operator(&attribute, operator, &operand);
     }
@@ -201,7 +201,7 @@ fn keyword_list(attribute: Attribute, operator: &str, operand: Operand) -> Conve
 }
 
 /// A text is compared by its words.
-fn text(attribute: Attribute, operator: &str, operand: Operand) -> Converted<Condition> {
+fn text(attribute: Attribute, operator: &str, operand: Operand) -> ConvertResult<Condition> {
     if !matches!(operator, "=" | "!=") {
         return refuse_operator(&attribute, operator, &operand);
     }
@@ -216,14 +216,14 @@ fn text(attribute: Attribute, operator: &str, operand: Operand) -> Converted<Con
     Ok(Condition::Mentions { attribute, negated: operator == "!=", phrases })
 }
 
-fn refuse_operator<T>(attribute: &Attribute, operator: &str, operand: &Operand) -> Converted<T> {
+fn refuse_operator<T>(attribute: &Attribute, operator: &str, operand: &Operand) -> ConvertResult<T> {
     let (kind, alias, value) = (kind_name(attribute.kind), &attribute.alias, operand.show());
     invalid(format_args!(
         "operator '{operator}' not supported for {kind} type search attribute in `{alias} {operator} {value}`"
     ))
 }
 
-fn plain(attribute: Attribute, operator: &str, operand: Operand, right: &Ast) -> Converted<Condition> {
+fn plain(attribute: Attribute, operator: &str, operand: Operand, right: &Ast) -> ConvertResult<Condition> {
     let comparison = match operator {
         "=" => Comparison::Equal,
         "!=" => Comparison::NotEqual,
@@ -243,7 +243,7 @@ fn plain(attribute: Attribute, operator: &str, operand: Operand, right: &Ast) ->
     Ok(Condition::Compare { attribute, comparison, value: one(operand, right)? })
 }
 
-fn starts_with(attribute: Attribute, operator: &str, operand: Operand) -> Converted<Condition> {
+fn starts_with(attribute: Attribute, operator: &str, operand: Operand) -> ConvertResult<Condition> {
     let negated = operator == "not starts_with";
     match operand {
         Operand::One(prefix @ (Literal::Text(_) | Literal::Time(_))) => {
@@ -256,14 +256,14 @@ fn starts_with(attribute: Attribute, operator: &str, operand: Operand) -> Conver
     }
 }
 
-fn one(operand: Operand, ast: &Ast) -> Converted<Literal> {
+fn one(operand: Operand, ast: &Ast) -> ConvertResult<Literal> {
     match operand {
         Operand::One(value) => Ok(value),
         Operand::Many(_) => invalid(format_args!("unexpected value type {}", ast.kind())),
     }
 }
 
-fn operand(ast: &Ast, attribute: &Attribute, checks_types: bool) -> Converted<Operand> {
+fn operand(ast: &Ast, attribute: &Attribute, checks_types: bool) -> ConvertResult<Operand> {
     let value = |ast: &Ast| {
         let value = literal(ast)?;
         if checks_types {
@@ -277,7 +277,7 @@ fn operand(ast: &Ast, attribute: &Attribute, checks_types: bool) -> Converted<Op
     }
 }
 
-fn literal(ast: &Ast) -> Converted<Literal> {
+fn literal(ast: &Ast) -> ConvertResult<Literal> {
     match ast {
         Ast::Value(form, text) => written(*form, text),
         Ast::Bool(value) => Ok(Literal::Bool(*value)),
@@ -290,7 +290,7 @@ fn literal(ast: &Ast) -> Converted<Literal> {
     }
 }
 
-fn written(form: Form, text: &str) -> Converted<Literal> {
+fn written(form: Form, text: &str) -> ConvertResult<Literal> {
     if form == Form::Text {
         return Ok(Literal::Text(text.to_string()));
     }
@@ -299,7 +299,7 @@ fn written(form: Form, text: &str) -> Converted<Literal> {
 
 /// Refuses a value that no value of the attribute can equal, which so would never be found. Texts that mean a time, a status or a
 /// duration are read by [`typed`]; lists and texts are compared by operators of their own, which refuse what they cannot take.
-fn check_type(value: &Literal, attribute: &Attribute) -> Converted<()> {
+fn check_type(value: &Literal, attribute: &Attribute) -> ConvertResult<()> {
     use Literal as L;
     let fits = match (attribute.kind, value) {
         (Kind::KeywordList | Kind::Text, _) => true,
@@ -328,12 +328,12 @@ fn check_type(value: &Literal, attribute: &Attribute) -> Converted<()> {
     invalid(format_args!("invalid value type for search attribute {alias} of type {kind}: {shown} (type: {of_type})"))
 }
 
-fn refuse_float<T>(attribute: &Attribute) -> Converted<T> {
+fn refuse_float<T>(attribute: &Attribute) -> ConvertResult<T> {
     invalid(format_args!("unexpected value type float64 for search attribute {}", attribute.alias))
 }
 
 /// Gives a value the type that its attribute asks for.
-fn typed(value: Literal, attribute: &Attribute) -> Converted<Literal> {
+fn typed(value: Literal, attribute: &Attribute) -> ConvertResult<Literal> {
     let alias = &attribute.alias;
     if attribute.kind == Kind::Datetime {
         return match value {

@@ -43,7 +43,7 @@ pub fn openness(condition: &Condition) -> Option<Openness> {
         }
         Condition::Compare { attribute, comparison, value: Literal::Time(time) } if attribute.is_close_time() => {
             // In comparisons, open runs have the close time END_OF_TIME. If that does not match, open runs do not.
-            (!comparison.holds(END_OF_TIME.cmp(time))).then_some(Openness::Closed)
+            (!comparison.accepts(END_OF_TIME.cmp(time))).then_some(Openness::Closed)
         }
         other => match values(other)? {
             (attribute, any) if attribute.is_status() => openness_of(&known_statuses(any)?),

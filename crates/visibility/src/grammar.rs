@@ -26,13 +26,13 @@ pub struct Statement {
     pub has_limit: bool,
 }
 
-type Parsed<T> = Result<T, String>;
+type ParseResult<T> = Result<T, String>;
 
 /// Reads a filter.
 ///
 /// # Errors
 /// What is wrong, and where.
-pub fn parse(filter: &str) -> Parsed<Statement> {
+pub fn parse(filter: &str) -> ParseResult<Statement> {
     parse_tail(STATEMENT, filter)
 }
 
@@ -40,11 +40,11 @@ pub fn parse(filter: &str) -> Parsed<Statement> {
 ///
 /// # Errors
 /// What is wrong, and where.
-pub fn parse_of_batch(filter: &str) -> Parsed<Statement> {
+pub fn parse_of_batch(filter: &str) -> ParseResult<Statement> {
     parse_tail(BATCH_STATEMENT, filter)
 }
 
-fn parse_tail(statement: &str, filter: &str) -> Parsed<Statement> {
+fn parse_tail(statement: &str, filter: &str) -> ParseResult<Statement> {
     let filter = filter.trim();
     let lowered: String = filter.chars().take(8).collect::<String>().to_lowercase();
     let bare = filter.is_empty() || lowered == "order by" || lowered == "group by";
@@ -55,7 +55,7 @@ fn parse_tail(statement: &str, filter: &str) -> Parsed<Statement> {
 ///
 /// # Errors
 /// What is wrong, and where.
-pub fn parse_where(filter: &str) -> Parsed<Statement> {
+pub fn parse_where(filter: &str) -> ParseResult<Statement> {
     parse_source(&format!("{STATEMENT}{WHERE}{filter}"))
 }
 
@@ -63,7 +63,7 @@ pub fn parse_where(filter: &str) -> Parsed<Statement> {
 ///
 /// # Errors
 /// The limit.
-pub fn check_operators(filter: &str) -> Parsed<()> {
+pub fn check_operators(filter: &str) -> ParseResult<()> {
     if filter.len() < FILTER_OPERATORS_MAX {
         return Ok(());
     }
@@ -75,7 +75,7 @@ pub fn check_operators(filter: &str) -> Parsed<()> {
     }
 }
 
-fn parse_source(source: &str) -> Parsed<Statement> {
+fn parse_source(source: &str) -> ParseResult<Statement> {
     let mut parser = Parser::new(source);
     for _ in 0..4 {
         parser.advance();
@@ -120,16 +120,16 @@ impl<'a> Parser<'a> {
         self.accept(Kind::Word(word))
     }
 
-    fn expect(&mut self, kind: Kind) -> Parsed<Token> {
+    fn expect(&mut self, kind: Kind) -> ParseResult<Token> {
         if self.is(kind) { Ok(self.advance()) } else { self.fail() }
     }
 
-    fn fail<T>(&self) -> Parsed<T> {
+    fn fail<T>(&self) -> ParseResult<T> {
         Err(self.token.complain(SYNTAX))
     }
 
     /// Passes a token that opens one more level.
-    fn enter(&mut self) -> Parsed<()> {
+    fn enter(&mut self) -> ParseResult<()> {
         if self.nesting == NESTING_MAX {
             return Err(self.token.complain("max nesting level reached"));
         }
@@ -142,11 +142,11 @@ impl<'a> Parser<'a> {
         self.nesting -= 1;
     }
 
-    fn open(&mut self) -> Parsed<()> {
+    fn open(&mut self) -> ParseResult<()> {
         if self.is(Kind::Sign("(")) { self.enter() } else { self.fail() }
     }
 
-    fn close(&mut self) -> Parsed<()> {
+    fn close(&mut self) -> ParseResult<()> {
         self.expect(Kind::Sign(")"))?;
         self.leave();
         Ok(())
@@ -160,7 +160,7 @@ impl<'a> Parser<'a> {
         Ast::Other { kind, text: self.text_from(start) }
     }
 
-    fn statement(&mut self) -> Parsed<Statement> {
+    fn statement(&mut self) -> ParseResult<Statement> {
         let mut statement = Statement::default();
         if self.accept_word("where") {
             statement.filter = Some(self.expression()?);
@@ -194,7 +194,7 @@ impl<'a> Parser<'a> {
         Ok(statement)
     }
 
-    fn order(&mut self) -> Parsed<Vec<(Ast, bool)>> {
+    fn order(&mut self) -> ParseResult<Vec<(Ast, bool)>> {
         self.expect(Kind::Word("by"))?;
         let mut by = Vec::new();
         loop {
@@ -207,7 +207,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn expressions(&mut self) -> Parsed<Vec<Ast>> {
+    fn expressions(&mut self) -> ParseResult<Vec<Ast>> {
         let mut list = vec![self.expression()?];
         while self.accept(Kind::Sign(",")) {
             list.push(self.expression()?);
@@ -215,20 +215,20 @@ impl<'a> Parser<'a> {
         Ok(list)
     }
 
-    fn expression(&mut self) -> Parsed<Ast> {
+    fn expression(&mut self) -> ParseResult<Ast> {
         self.chain("or", Self::conjunction, Ast::Or)
     }
 
-    fn conjunction(&mut self) -> Parsed<Ast> {
+    fn conjunction(&mut self) -> ParseResult<Ast> {
         self.chain("and", Self::negation, Ast::And)
     }
 
     fn chain(
         &mut self,
         word: &'static str,
-        part: fn(&mut Self) -> Parsed<Ast>,
+        part: fn(&mut Self) -> ParseResult<Ast>,
         join: fn(Vec<Ast>) -> Ast,
-    ) -> Parsed<Ast> {
+    ) -> ParseResult<Ast> {
         let first = part(self)?;
         if !self.is(Kind::Word(word)) {
             return Ok(first);
@@ -240,7 +240,7 @@ impl<'a> Parser<'a> {
         Ok(join(parts))
     }
 
-    fn negation(&mut self) -> Parsed<Ast> {
+    fn negation(&mut self) -> ParseResult<Ast> {
         if self.is(Kind::Word("not")) {
             self.enter()?;
             let inner = self.negation()?;
@@ -257,7 +257,7 @@ impl<'a> Parser<'a> {
         Ok(expression)
     }
 
-    fn is_suffix(&mut self) -> Parsed<&'static str> {
+    fn is_suffix(&mut self) -> ParseResult<&'static str> {
         let negated = self.accept_word("not");
         let suffix = match (self.token.kind, negated) {
             (Kind::Word("null"), false) => "is null",
@@ -272,7 +272,7 @@ impl<'a> Parser<'a> {
         Ok(suffix)
     }
 
-    fn condition(&mut self) -> Parsed<Ast> {
+    fn condition(&mut self) -> ParseResult<Ast> {
         let start = self.token.start;
         if self.accept_word("exists") {
             self.open()?;
@@ -321,7 +321,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn compare(&mut self, left: Ast, operator: &'static str) -> Parsed<Ast> {
+    fn compare(&mut self, left: Ast, operator: &'static str) -> ParseResult<Ast> {
         let right = Box::new(self.value()?);
         let mut escape = String::new();
         if operator.ends_with("like") && self.accept_word("escape") {
@@ -330,7 +330,7 @@ impl<'a> Parser<'a> {
         Ok(Ast::Compare { left: Box::new(left), operator, right, escape })
     }
 
-    fn in_list(&mut self) -> Parsed<Ast> {
+    fn in_list(&mut self) -> ParseResult<Ast> {
         let start = self.token.start;
         if self.accept(Kind::ListArgument) {
             return Ok(self.other("sqlparser.ListArg", start));
@@ -347,7 +347,7 @@ impl<'a> Parser<'a> {
 
     /// An operand, or several joined by arithmetic. No filter may use arithmetic, so only what the error text needs is kept of it: the kind of
     /// the last operation.
-    fn value(&mut self) -> Parsed<Ast> {
+    fn value(&mut self) -> ParseResult<Ast> {
         let start = self.token.start;
         let operand = self.operand()?;
         let mut chain = None;
@@ -384,7 +384,7 @@ impl<'a> Parser<'a> {
         matches!(kind, Kind::Text | Kind::Integer | Kind::Float | Kind::Other | Kind::Argument | Kind::Word("null"))
     }
 
-    fn operand(&mut self) -> Parsed<Ast> {
+    fn operand(&mut self) -> ParseResult<Ast> {
         let start = self.token.start;
         match self.token.kind {
             Kind::Text => Ok(Ast::Value(Form::Text, self.advance().text)),
@@ -414,7 +414,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn unary(&mut self) -> Parsed<Ast> {
+    fn unary(&mut self) -> ParseResult<Ast> {
         let start = self.token.start;
         let sign = self.token.kind;
         self.enter()?;
@@ -430,7 +430,7 @@ impl<'a> Parser<'a> {
         })
     }
 
-    fn parenthesis(&mut self) -> Parsed<Ast> {
+    fn parenthesis(&mut self) -> ParseResult<Ast> {
         let start = self.token.start;
         self.open()?;
         if self.is(Kind::Word("select")) {
@@ -449,7 +449,7 @@ impl<'a> Parser<'a> {
     }
 
     /// Passes the rest of a parenthesis whose contents no filter may have.
-    fn skip_to_close(&mut self) -> Parsed<()> {
+    fn skip_to_close(&mut self) -> ParseResult<()> {
         let mut depth = 0usize;
         loop {
             match self.token.kind {
@@ -463,7 +463,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn case(&mut self) -> Parsed<Ast> {
+    fn case(&mut self) -> ParseResult<Ast> {
         let start = self.token.start;
         self.enter()?;
         if !self.is(Kind::Word("when")) {
@@ -486,7 +486,7 @@ impl<'a> Parser<'a> {
         Ok(self.other("*sqlparser.CaseExpr", start))
     }
 
-    fn keyword_function(&mut self, word: &'static str) -> Parsed<Ast> {
+    fn keyword_function(&mut self, word: &'static str) -> ParseResult<Ast> {
         let start = self.token.start;
         let kind = function_kind(word).unwrap_or_default();
         self.advance();
@@ -503,7 +503,7 @@ impl<'a> Parser<'a> {
     }
 
     /// A name, which a key word may be too.
-    fn name(&mut self) -> Parsed<String> {
+    fn name(&mut self) -> ParseResult<String> {
         match self.token.kind {
             Kind::Name => Ok(self.advance().text),
             Kind::Word(word) if crate::keywords::may_name(word) => {
@@ -514,7 +514,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn column_or_function(&mut self) -> Parsed<Ast> {
+    fn column_or_function(&mut self) -> ParseResult<Ast> {
         let start = self.token.start;
         let mut name = self.name()?;
         let mut parts = 1;
@@ -539,7 +539,7 @@ impl<'a> Parser<'a> {
         Ok(Ast::Function(self.text_from(start)))
     }
 
-    fn arguments(&mut self) -> Parsed<()> {
+    fn arguments(&mut self) -> ParseResult<()> {
         if self.is(Kind::Sign(")")) {
             return Ok(());
         }

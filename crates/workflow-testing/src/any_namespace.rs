@@ -7,7 +7,7 @@ use futures_util::FutureExt;
 use mainstay_api::pb::google::rpc;
 use mainstay_api::temporal::errordetails::v1::NamespaceNotFoundFailure;
 use mainstay_api::temporal::workflowservice::v1::RegisterNamespaceRequest;
-use mainstay_frontend::interceptor::{Answering, Interceptor, Next, RawCall};
+use mainstay_frontend::interceptor::{Interceptor, Next, RawCall, ReplyFuture};
 use prost::Message;
 use tonic::Status;
 
@@ -19,7 +19,7 @@ const RETENTION: prost_types::Duration = prost_types::Duration { seconds: 86_400
 pub struct AnyNamespace;
 
 impl Interceptor for AnyNamespace {
-    fn intercept(self: Arc<Self>, call: RawCall, next: Next) -> Answering {
+    fn intercept(self: Arc<Self>, call: RawCall, next: Next) -> ReplyFuture {
         answer(call, next).boxed()
     }
 }

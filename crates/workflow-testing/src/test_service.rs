@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use mainstay_api::temporal::testservice::v1::{GetCurrentTimeResponse, SleepRequest, SleepUntilRequest};
 use mainstay_base::Timestamp;
-use mainstay_frontend::interceptor::{Answering, Interceptor, Next, RawCall};
+use mainstay_frontend::interceptor::{Interceptor, Next, RawCall, ReplyFuture};
 use mainstay_frontend::{Refusal, status_of};
 use mainstay_node::TestClock;
 use prost::Message;
@@ -24,7 +24,7 @@ impl std::fmt::Debug for TestService {
 }
 
 impl Interceptor for TestService {
-    fn intercept(self: Arc<Self>, call: RawCall, next: Next) -> Answering {
+    fn intercept(self: Arc<Self>, call: RawCall, next: Next) -> ReplyFuture {
         if call.service == SERVICE { self.answer(call).boxed() } else { next.forward(call) }
     }
 }

@@ -13,7 +13,7 @@ use mainstay_base::Timestamp;
 use mainstay_sim_runtime::{draw, trace};
 use prost::Message;
 
-use crate::violation::{Invariant, hold};
+use crate::violation::{Invariant, ensure};
 
 /// What was promised in a run of the simulator. Runs are named by run id.
 #[derive(Debug, Default)]
@@ -252,7 +252,7 @@ impl Ledger {
         let seen = promises.seen.entry(execution.run_id.clone()).or_default();
         let common = seen.len().min(events.len());
         let stable = seen[..common] == events[..common];
-        hold(stable, Invariant::HistoryIsStable, || {
+        ensure(stable, Invariant::HistoryIsStable, || {
             format!("the history of {execution:?} changed under a worker: {}", difference(seen, events))
         });
         if events.len() > seen.len() {
@@ -266,7 +266,9 @@ impl Ledger {
     /// If one was given it before.
     pub fn activity_started(&self, execution: &WorkflowExecution, activity: &str, attempt: i32) {
         let new = self.promises().starts.insert((execution.run_id.clone(), activity.into(), attempt));
-        hold(new, Invariant::SingleStart, || format!("activity {activity} of {execution:?}: attempt {attempt} again"));
+        ensure(new, Invariant::SingleStart, || {
+            format!("activity {activity} of {execution:?}: attempt {attempt} again")
+        });
     }
 
     /// A worker was given this task token by a poll that it sent at `polled`.
@@ -278,7 +280,7 @@ impl Ledger {
         let mut promises = self.promises();
         let given = promises.fencing_tokens.entry(execution.workflow_id.clone()).or_default();
         let higher = given.iter().find(|(received, earlier)| *received <= polled && *earlier >= token);
-        hold(higher.is_none(), Invariant::FencingTokensRise, || {
+        ensure(higher.is_none(), Invariant::FencingTokensRise, || {
             format!("an activity of {execution:?} has the token {token:x} after {higher:x?}")
         });
         given.push((trace::now(), token));

@@ -164,7 +164,7 @@ pub fn violated(invariant: Invariant, detail: impl fmt::Display) -> ! {
 ///
 /// # Panics
 /// If it does not.
-pub fn hold(holds: bool, invariant: Invariant, detail: impl FnOnce() -> String) {
+pub fn ensure(holds: bool, invariant: Invariant, detail: impl FnOnce() -> String) {
     if !holds {
         violated(invariant, detail());
     }

@@ -15,7 +15,7 @@ use hyper_util::rt::TokioIo;
 use mainstay_frontend::Router;
 use mainstay_nexus::server::Route;
 use mainstay_node::Node;
-use mainstay_runtime::http_client::{HttpClient, HttpError, Sending};
+use mainstay_runtime::http_client::{HttpClient, HttpError, ResponseFuture};
 use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_sim_runtime::{HyperExecutor, Listener, SimRuntime, draw};
 
@@ -45,7 +45,7 @@ fn failed(error: impl ToString) -> HttpError {
 pub(crate) struct Client;
 
 impl HttpClient for Client {
-    fn send(&self, request: Request<Bytes>, body_size_max: usize) -> Sending<'_> {
+    fn send(&self, request: Request<Bytes>, body_size_max: usize) -> ResponseFuture<'_> {
         Box::pin(async move {
             let mut addresses = request.uri().host().and_then(resolve).ok_or_else(|| failed("no such host"))?;
             let first = draw(0..addresses.len() as u64) as usize;

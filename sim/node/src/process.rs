@@ -12,7 +12,7 @@ use mainstay_chaos::{Chaos, Kind, Plan};
 use mainstay_consensus::Salvage;
 
 use mainstay_node::{
-    Clustering, Config, DRAIN_WITHIN, FeatureLevel, JoinError, Joining, NexusConfig, Node, StartError, Stores,
+    ClusterContext, Config, DRAIN_WITHIN, FeatureLevel, JoinConfig, JoinError, NexusConfig, Node, StartError, Stores,
     salvage_state,
 };
 use mainstay_runtime::{AsyncRuntime, Runtime, Select2, select2};
@@ -120,14 +120,14 @@ impl Machine {
         }
     }
 
-    async fn join(self: &Arc<Self>, config: Config) -> Result<(Config, Clustering<SimRuntime>), JoinError> {
+    async fn join(self: &Arc<Self>, config: Config) -> Result<(Config, ClusterContext<SimRuntime>), JoinError> {
         let (identity, peer_address) = (self.directory.identity(), self.peer_address());
         // A greeting that still waits for the disk must write nothing once its process counts as exited.
         let running = Arc::new(Arc::clone(self));
         let machine = Arc::downgrade(&running);
         // Greetings lock out an older release, too, and would hide the deliberate bug.
         let skips_greetings = self.cluster.forgets_locks && identity.cluster.is_some();
-        let joining = Joining {
+        let joining = JoinConfig {
             node_id: identity.node_id,
             name: format!("node{}", self.number),
             peer_address: peer_address.to_string(),
@@ -156,7 +156,7 @@ impl Machine {
             }
         };
         Config {
-            level: Arc::new(FeatureLevel::new(("0.1.0", release.newest()), level, release.clone())),
+            level: Arc::new(FeatureLevel::new("0.1.0", release.newest(), level, release.clone())),
             clock_history: self.directory.clock_history.clone(),
             archive: Arc::default(),
             nexus: self.nexus(),

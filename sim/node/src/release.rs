@@ -93,11 +93,11 @@ impl ReleaseRecord for Release {
         self.has_changed.load(Ordering::Relaxed)
     }
 
-    fn is_held(&self) -> bool {
+    fn is_upgrade_postponed(&self) -> bool {
         self.held.load(Ordering::Relaxed)
     }
 
-    fn hold(&self, held: bool) -> Result<(), String> {
+    fn postpone_upgrade(&self, held: bool) -> Result<(), String> {
         self.held.store(held, Ordering::Relaxed);
         Ok(())
     }

@@ -11,7 +11,7 @@ use tonic::codegen::{Body, StdError};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{BytesCodec, Frame, RpcMessage};
-use crate::wire::{Codec, Known};
+use crate::wire::{Codec, NamedMessage};
 
 /// What carries the calls of a client.
 pub trait Transport:
@@ -66,7 +66,7 @@ fn send<'a>(grpc: &'a mut Grpc<impl Transport>, path: &'static str, request: Req
     })
 }
 
-pub(crate) fn server_streaming<'a, A: Known + 'static>(
+pub(crate) fn server_streaming<'a, A: NamedMessage + 'static>(
     grpc: &'a mut Grpc<impl Transport>,
     path: &'static str,
     request: Request<impl RpcMessage>,

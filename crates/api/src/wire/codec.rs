@@ -8,7 +8,7 @@ use tonic::Status;
 use tonic::codec::{BufferSettings, DecodeBuf, Decoder};
 use tonic_prost::ProstEncoder;
 
-use super::{Known, RequestError, decode_request};
+use super::{NamedMessage, RequestError, decode_request};
 
 /// Encodes `E` and decodes `D`.
 #[derive(Debug)]
@@ -20,7 +20,7 @@ impl<E, D> Default for Codec<E, D> {
     }
 }
 
-impl<E: Message + Send + 'static, D: Known + Send + 'static> tonic::codec::Codec for Codec<E, D> {
+impl<E: Message + Send + 'static, D: NamedMessage + Send + 'static> tonic::codec::Codec for Codec<E, D> {
     type Encode = E;
     type Decode = D;
     type Encoder = ProstEncoder<E>;
@@ -35,7 +35,7 @@ impl<E: Message + Send + 'static, D: Known + Send + 'static> tonic::codec::Codec
     }
 }
 
-impl<E, D: Known> Decoder for Codec<E, D> {
+impl<E, D: NamedMessage> Decoder for Codec<E, D> {
     type Item = D;
     type Error = Status;
 

@@ -36,9 +36,9 @@ const READABLE_DEPTH_MAX: usize = 90;
 const _: () = assert!(FAILURE_DEPTH_MAX + 16 < READABLE_DEPTH_MAX, "entries, peer messages and SDKs add levels");
 
 /// A message whose type is known by name, so that it can be found in the schema.
-pub trait Known: Message + Name + Default {}
+pub trait NamedMessage: Message + Name + Default {}
 
-impl<M: Message + Name + Default> Known for M {}
+impl<M: Message + Name + Default> NamedMessage for M {}
 
 /// Why a request was not decoded.
 #[derive(Debug, thiserror::Error)]
@@ -55,7 +55,7 @@ pub enum RequestError {
 ///
 /// # Errors
 /// If it exceeds a limit, or is malformed.
-pub fn decode_request<M: Known>(bytes: Bytes) -> Result<M, RequestError> {
+pub fn decode_request<M: NamedMessage>(bytes: Bytes) -> Result<M, RequestError> {
     decode_within(Schema::of::<M>().filter(|schema| schema.is_request), bytes)
 }
 
@@ -63,11 +63,11 @@ pub fn decode_request<M: Known>(bytes: Bytes) -> Result<M, RequestError> {
 ///
 /// # Errors
 /// If it exceeds a limit, or is malformed.
-pub fn decode_limited<M: Known>(bytes: Bytes) -> Result<M, RequestError> {
+pub fn decode_limited<M: NamedMessage>(bytes: Bytes) -> Result<M, RequestError> {
     decode_within(Schema::of::<M>(), bytes)
 }
 
-fn decode_within<M: Known>(schema: Option<&'static Schema>, bytes: Bytes) -> Result<M, RequestError> {
+fn decode_within<M: NamedMessage>(schema: Option<&'static Schema>, bytes: Bytes) -> Result<M, RequestError> {
     let shortened = match schema {
         Some(schema) => Scan::of_request().message(schema, &bytes)?,
         None => None,
@@ -81,7 +81,7 @@ fn decode_within<M: Known>(schema: Option<&'static Schema>, bytes: Bytes) -> Res
 ///
 /// # Errors
 /// If it is malformed.
-pub fn decode_stored<M: Known>(bytes: impl bytes::Buf + Clone) -> Result<M, DecodeError> {
+pub fn decode_stored<M: NamedMessage>(bytes: impl bytes::Buf + Clone) -> Result<M, DecodeError> {
     let mut original = bytes.clone();
     M::decode(bytes).or_else(|error| {
         let original = original.copy_to_bytes(original.remaining());

@@ -47,7 +47,7 @@ fn failed(failure: Vec<u8>) -> Failure {
     request.failure.expect("has a failure")
 }
 
-fn refusal<M: Known>(bytes: Vec<u8>) -> String {
+fn refusal<M: NamedMessage>(bytes: Vec<u8>) -> String {
     decode_request::<M>(bytes.into()).err().map(|error| error.to_string()).unwrap_or_default()
 }
 

@@ -106,11 +106,11 @@ impl Archive {
             // Where the log has led to the copy, its rows are there already.
             let (is_there, before) = (there == Some(&pair.from.name), done);
             if let Err(problem) =
-                self.follow(pair, &first, (is_there, &Verdicts::default()), &mut done, &mut report).await
+                self.follow(pair, &first, is_there, &Verdicts::default(), &mut done, &mut report).await
             {
                 let verdicts = Verdicts::read(self, &pair.from, pair.last).await.ok_or(problem)?;
                 done = before;
-                self.follow(pair, &first, (false, &verdicts), &mut done, &mut report).await?;
+                self.follow(pair, &first, false, &verdicts, &mut done, &mut report).await?;
             }
             self.compare_rows(pair, &first.state, &mut done, &mut report).await?;
             done.copies += 1;
@@ -124,7 +124,8 @@ impl Archive {
         &self,
         pair: &CopyPair,
         first: &FirstNode<'_>,
-        (is_there, verdicts): (bool, &Verdicts),
+        is_there: bool,
+        verdicts: &Verdicts,
         done: &mut ReplayStats,
         report: &mut impl AsyncFnMut(ReplayStats),
     ) -> Result<(), Problem> {

@@ -161,7 +161,7 @@ async fn replay_log(
         applied.fetch_add(commands.len() as u64, Ordering::Relaxed);
         Ok::<_, Problem>(first.apply(group, commands, verdicts.of(group))?)
     };
-    let end = read_log_after(archive, copy, (begin, point.last), apply, |end| {
+    let end = read_log_after(archive, copy, begin, point.last, apply, |end| {
         progress.log_part = Some((end.number, end.sum.clone()));
         progress.commands = applied.load(Ordering::Relaxed);
         Ok(record(&progress)?)
@@ -234,7 +234,7 @@ pub(super) async fn read_log(
     apply: impl AsyncFnMut(u32, &[(u64, Bytes)]) -> Result<(), Problem>,
 ) -> Result<End, Problem> {
     let begin = end_of_copy(archive, copy).await?;
-    read_log_after(archive, copy, (begin, last), apply, |_| Ok(())).await
+    read_log_after(archive, copy, begin, last, apply, |_| Ok(())).await
 }
 
 /// How far all groups are in a full copy.
@@ -249,7 +249,8 @@ async fn end_of_copy(archive: &Archive, copy: &Copy) -> Result<End, Problem> {
 async fn read_log_after(
     archive: &Archive,
     copy: &Copy,
-    (mut end, last): (End, u64),
+    mut end: End,
+    last: u64,
     mut apply: impl AsyncFnMut(u32, &[(u64, Bytes)]) -> Result<(), Problem>,
     mut reached: impl FnMut(&End) -> Result<(), Problem>,
 ) -> Result<End, Problem> {

@@ -52,7 +52,8 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
     pub fn new(
         archiver: &'a Archiver,
         archive: Archive,
-        (copies, end): (Vec<Copy>, Option<End>),
+        copies: Vec<Copy>,
+        end: Option<End>,
         keep: Option<Duration>,
         reporter: Arc<StatusReporter>,
         points: Arc<RestorePoints>,

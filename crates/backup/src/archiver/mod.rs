@@ -117,7 +117,7 @@ impl Archiver {
         }
         let points = Arc::new(RestorePoints::default());
         let keep = (record.keep_s > 0).then(|| Duration::from_secs(record.keep_s));
-        let uploader = LogUploader::<R>::new(self, archive, (copies, end), keep, reporter.clone(), points.clone());
+        let uploader = LogUploader::<R>::new(self, archive, copies, end, keep, reporter.clone(), points.clone());
         match select2(uploader.run(), points.run::<R>(self, reporter)).await {
             Select2::First(ended) => ended,
             Select2::Second(()) => Ok(()),

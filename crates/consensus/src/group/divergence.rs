@@ -30,9 +30,9 @@ const STOP_AFTER: Duration = Duration::from_secs(6);
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 
 /// The leader whose log contradicts an entry that is committed here.
-pub(crate) struct Divergence<R: Runtime>(Mutex<Option<Refused<R>>>);
+pub(crate) struct Divergence<R: Runtime>(Mutex<Option<RefusalStreak<R>>>);
 
-struct Refused<R: Runtime> {
+struct RefusalStreak<R: Runtime> {
     leader: LeaderId,
     /// Since when it is heard without a pause, and when last.
     since: R::Instant,
@@ -65,7 +65,7 @@ impl<R: Runtime> Divergence<R> {
                 None if named.all(|theirs| fit_one_log(committed, theirs)) => return Ok(()),
                 _ => now,
             };
-            *known = Some(Refused { leader, since, last: now });
+            *known = Some(RefusalStreak { leader, since, last: now });
             since
         };
         let reason = format!(

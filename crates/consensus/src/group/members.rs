@@ -18,7 +18,7 @@ use crate::wire::types::{Address, Types, Vote};
 use crate::{Error, Group, Leadership, Machine};
 
 /// What came of a change.
-type Changed<C> = Result<ClientWriteResponse<C>, RaftError<C, ClientWriteError<C>>>;
+type ChangeResult<C> = Result<ClientWriteResponse<C>, RaftError<C, ClientWriteError<C>>>;
 
 /// How many entries the next leader may lack when the hand-over begins.
 const TRANSFER_LAG_MAX: Knob<u64> = Knob::new("leader transfer: entries that the target may lack", 1000, &[8]);
@@ -189,7 +189,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         self.changed(self.0.raft.change_membership(ChangeMembers::RemoveNodes(nodes), false).await)
     }
 
-    fn changed(&self, result: Changed<Types<R, M::Reply>>) -> Result<(), Error> {
+    fn changed(&self, result: ChangeResult<Types<R, M::Reply>>) -> Result<(), Error> {
         match result {
             Ok(_) => Ok(()),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => {

@@ -48,7 +48,7 @@ use crate::wire::types::{Address, Command, Types};
 use crate::{Config, Error, Log, Machine, timing};
 use commit_floor::CommitFloor;
 use members::is_only_member;
-use network::{Cut, Network, Sent};
+use network::{LastSendTimes, Network, PendingPurge};
 use peer_calls::PeerCalls;
 use reads::Readers;
 use write_barrier::BarrierState;
@@ -83,9 +83,9 @@ pub(crate) struct Inner<R: Runtime, M: Machine> {
     pub config: Config,
     pub peers: Option<Peers<R>>,
     pub transfers: Arc<Transfers>,
-    cut: Arc<Cut>,
+    cut: Arc<PendingPurge>,
     floor: Arc<CommitFloor>,
-    pub sent: Arc<Sent<R>>,
+    pub sent: Arc<LastSendTimes<R>>,
     pub quarantine: Arc<Quarantine>,
     pub digests: Arc<Digests>,
     pub changes: Arc<Changes>,
@@ -94,8 +94,8 @@ pub(crate) struct Inner<R: Runtime, M: Machine> {
     pub barrier: BarrierState<R>,
     /// What comes after this entry is kept for an archive.
     archived: AtomicU64,
-    /// See [`Group::hold_log_after`].
-    held_after: AtomicU64,
+    /// See [`Group::retain_log_after`].
+    retained_after: AtomicU64,
     meter: GroupMeter,
     pending: AtomicUsize,
     pending_bytes: AtomicUsize,
@@ -181,7 +181,8 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             skipped: None,
             _alive: Alive(alive.clone()),
         };
-        let (transfers, cut, sent) = (Arc::<Transfers>::default(), Arc::<Cut>::default(), Arc::<Sent<R>>::default());
+        let (transfers, cut, sent) =
+            (Arc::<Transfers>::default(), Arc::<PendingPurge>::default(), Arc::<LastSendTimes<R>>::default());
         let network = Network {
             group: id,
             log: group_log.clone(),
@@ -217,7 +218,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             quiescence: Arc::new(Quiescence::new()),
             barrier: BarrierState::new(),
             archived: AtomicU64::new(archive::NOTHING),
-            held_after: AtomicU64::new(u64::MAX),
+            retained_after: AtomicU64::new(u64::MAX),
             meter: GroupMeter::new(),
             pending: AtomicUsize::new(0),
             pending_bytes: AtomicUsize::new(0),
@@ -323,7 +324,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         if data.len() > PROPOSAL_BYTES_MAX {
             return Err(Error::TooLarge { bytes: data.len(), limit: PROPOSAL_BYTES_MAX });
         }
-        let _pending = Pending::admit(inner, data.len())?;
+        let _pending = ProposalGuard::admit(inner, data.len())?;
         let _in_flight = inner.barrier.begin_proposal().await;
         self.wake().await?;
         let (trace, _traced) = Trace::current();
@@ -381,11 +382,11 @@ impl<R: Runtime, M: Machine> Group<R, M> {
 
     /// From now on the log keeps what comes after this entry: as much as for an archive, unless the disk is full. None: no
     /// longer.
-    pub fn hold_log_after(&self, index: Option<u64>) {
-        self.0.held_after.store(index.unwrap_or(u64::MAX), Ordering::Relaxed);
+    pub fn retain_log_after(&self, index: Option<u64>) {
+        self.0.retained_after.store(index.unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
-    async fn compact_keeping(&self, keep_entries: u64, hold_entries: u64, held_max: u64) -> Result<(), Error> {
+    async fn compact_keeping(&self, keep_entries: u64, hold_entries: u64, retained_max: u64) -> Result<(), Error> {
         let Inner { raft, machine, compacting, .. } = &*self.0;
         let _one = compacting.lock().await;
         let before = raft.metrics().borrow_watched().snapshot;
@@ -395,7 +396,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
                 |metrics: &RaftMetrics<Types<R, M::Reply>>| metrics.running_state.is_err() || metrics.snapshot > before;
             raft.wait(None).metrics(made, "a snapshot").await.map_err(|_| Error::Stopped)?;
         }
-        if let Some(upto) = self.not_needed(keep_entries, hold_entries, held_max) {
+        if let Some(upto) = self.not_needed(keep_entries, hold_entries, retained_max) {
             let purged = raft.metrics().borrow_watched().purged.map_or(0, |purged| purged.index);
             self.0.cut.ask(purged, upto);
             raft.trigger().purge_log(upto).await.map_err(|_| Error::Stopped)?;
@@ -407,8 +408,8 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     }
 
     /// The last index that nobody needs any more, if something can be purged.
-    fn not_needed(&self, keep_entries: u64, hold_entries: u64, held_max: u64) -> Option<u64> {
-        let Inner { raft, transfers, node, held_after, .. } = &*self.0;
+    fn not_needed(&self, keep_entries: u64, hold_entries: u64, retained_max: u64) -> Option<u64> {
+        let Inner { raft, transfers, node, retained_after, .. } = &*self.0;
         let receiver = raft.metrics();
         let metrics = receiver.borrow_watched();
         let snapshot = metrics.snapshot?.index;
@@ -416,7 +417,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         let matched = metrics.replication.iter().flatten().filter(|(id, _)| *id != node);
         let matched = matched.map(|(_, matched)| matched.map_or(0, |matched| matched.index));
         let wanted = matched.chain(transfers.low_water_mark()).min().unwrap_or(u64::MAX);
-        let held = held_after.load(Ordering::Relaxed).max(kept.saturating_sub(held_max));
+        let held = retained_after.load(Ordering::Relaxed).max(kept.saturating_sub(retained_max));
         let upto = kept.min(wanted.max(kept.saturating_sub(hold_entries))).min(self.archived(snapshot)).min(held);
         assert!(upto <= snapshot, "the log was to be purged up to {upto}, and the state has {snapshot} durably");
         sometimes!(wanted < kept && upto == wanted, "log: purge held back for a follower");
@@ -599,9 +600,9 @@ fn start_failure<C: openraft::RaftTypeConfig>(health: &Health, fatal: &Fatal<C>)
 }
 
 /// A proposal under way.
-struct Pending<'a, R: Runtime, M: Machine>(&'a Inner<R, M>, usize);
+struct ProposalGuard<'a, R: Runtime, M: Machine>(&'a Inner<R, M>, usize);
 
-impl<'a, R: Runtime, M: Machine> Pending<'a, R, M> {
+impl<'a, R: Runtime, M: Machine> ProposalGuard<'a, R, M> {
     fn admit(inner: &'a Inner<R, M>, bytes: usize) -> Result<Self, Error> {
         let pending = inner.pending.fetch_add(1, Ordering::Relaxed);
         let pending_bytes = inner.pending_bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -618,7 +619,7 @@ impl<'a, R: Runtime, M: Machine> Pending<'a, R, M> {
     }
 }
 
-impl<R: Runtime, M: Machine> Drop for Pending<'_, R, M> {
+impl<R: Runtime, M: Machine> Drop for ProposalGuard<'_, R, M> {
     fn drop(&mut self) {
         let pending = self.0.pending.fetch_sub(1, Ordering::Relaxed);
         let bytes = self.0.pending_bytes.fetch_sub(self.1, Ordering::Relaxed);

@@ -31,8 +31,8 @@ use crate::log::SYNC_MAX;
 use crate::log::group_log::GroupLog;
 use crate::peer::{LARGE_FRAME_BYTES, PeerError, Peers, RAFT_SERVICE};
 use crate::state::quarantine::Quarantine;
-use crate::state::snapshot::{Outgoing, Transfers};
-use crate::wire::rpc::{self, Append, Appended, Method};
+use crate::state::snapshot::{OutgoingSnapshot, Transfers};
+use crate::wire::rpc::{self, Append, AppendReply, Method};
 use crate::wire::types::{Address, Data, LeaderId, LogId, Snapshot, Types, Vote};
 use crate::wire::vote_limit::VOTE_WITHIN;
 
@@ -61,10 +61,10 @@ pub(crate) struct Network<R: Runtime, M> {
     pub quarantine: Arc<Quarantine>,
     pub snapshot_bytes_per_second: u64,
     pub tell_commits_within: Duration,
-    pub cut: Arc<Cut>,
-    pub sent: Arc<Sent<R>>,
+    pub cut: Arc<PendingPurge>,
+    pub sent: Arc<LastSendTimes<R>>,
     /// By node.
-    pub acknowledged: BTreeMap<u64, Arc<Acknowledged>>,
+    pub acknowledged: BTreeMap<u64, Arc<LastAck>>,
 }
 
 /// Lets the log be purged though a slow peer still needs the entries.
@@ -73,18 +73,18 @@ pub(crate) struct Network<R: Runtime, M> {
 /// sends some, so the log would grow without end. In that case the sending is made to fail. Then openraft purges the
 /// log, and sends the peer the whole state.
 #[derive(Default)]
-pub(crate) struct Cut(Mutex<Wanted>);
+pub(crate) struct PendingPurge(Mutex<PurgeTarget>);
 
 #[derive(Default)]
-struct Wanted {
+struct PurgeTarget {
     /// The last index that was to be purged.
     asked: u64,
     /// Entries before this index are not sent any more.
     due: u64,
 }
 
-impl Cut {
-    fn with<T>(&self, with: impl FnOnce(&mut Wanted) -> T) -> T {
+impl PendingPurge {
+    fn with<T>(&self, with: impl FnOnce(&mut PurgeTarget) -> T) -> T {
         with(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -108,15 +108,15 @@ impl Cut {
 ///
 /// Not when something was last proposed: a peer whose disk is slow has so many appends to answer that it is sent none
 /// for seconds.
-pub(crate) struct Sent<R: Runtime>(Mutex<BTreeMap<u64, R::Instant>>);
+pub(crate) struct LastSendTimes<R: Runtime>(Mutex<BTreeMap<u64, R::Instant>>);
 
-impl<R: Runtime> Default for Sent<R> {
+impl<R: Runtime> Default for LastSendTimes<R> {
     fn default() -> Self {
         Self(Mutex::default())
     }
 }
 
-impl<R: Runtime> Sent<R> {
+impl<R: Runtime> LastSendTimes<R> {
     fn now(&self, node: u64) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(node, R::Instant::now());
     }
@@ -131,9 +131,9 @@ impl<R: Runtime> Sent<R> {
 
 /// The last entry that a peer acknowledged to a leader, which is this node in one of its terms.
 #[derive(Default)]
-pub(crate) struct Acknowledged(Mutex<Option<(LeaderId, Option<LogId>)>>);
+pub(crate) struct LastAck(Mutex<Option<(LeaderId, Option<LogId>)>>);
 
-impl Acknowledged {
+impl LastAck {
     fn with<T>(&self, leader: LeaderId, look: impl FnOnce(&mut Option<LogId>) -> T) -> T {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if known.is_none_or(|(of, _)| of != leader) {
@@ -167,9 +167,9 @@ pub(crate) struct Peer<R: Runtime, M> {
     quarantine: Arc<Quarantine>,
     snapshot_bytes_per_second: u64,
     tell_commits_within: Duration,
-    cut: Arc<Cut>,
-    sent: Arc<Sent<R>>,
-    acknowledged: Arc<Acknowledged>,
+    cut: Arc<PendingPurge>,
+    sent: Arc<LastSendTimes<R>>,
+    acknowledged: Arc<LastAck>,
 }
 
 /// What came of an append.
@@ -268,16 +268,16 @@ impl<R: Runtime, M: Machine> Peer<R, M> {
                 peers.iter().for_each(|peers| divergence::report(peers, group, node, &error));
                 failed(&error)
             })?;
-            Ok(match Appended::decode(answer).map_err(garbled)? {
-                Appended::Done => {
+            Ok(match AppendReply::decode(answer).map_err(garbled)? {
+                AppendReply::Done => {
                     acknowledged.add(append.vote.leader_id, last);
                     Ok(last)
                 }
-                Appended::HigherVote(vote) => {
+                AppendReply::HigherVote(vote) => {
                     sometimes!("replication: append met a higher vote");
                     Err(StreamAppendError::HigherVote(vote))
                 }
-                Appended::Conflict => match append.prev {
+                AppendReply::Conflict => match append.prev {
                     Some(prev) if must_match => {
                         sometimes!("replication: follower has lost acknowledged entries");
                         acknowledged.forget();
@@ -366,7 +366,7 @@ impl<R: Runtime, M: Machine> RaftNetworkV2<T<R, M>> for Peer<R, M> {
             let none = AnyError::error("the group has no way to peers");
             return Err(StreamingError::Unreachable(Unreachable::new(&none)));
         };
-        let outgoing = Outgoing {
+        let outgoing = OutgoingSnapshot {
             group: self.group,
             node: self.id,
             peers,

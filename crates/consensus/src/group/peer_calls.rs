@@ -22,22 +22,22 @@ use crate::group::commit_floor::CommitFloor;
 use crate::group::divergence::Divergence;
 use crate::group::lazy_apply::ApplyPacer;
 use crate::group::members::is_only_member;
-use crate::group::network::{Acknowledged, Sent};
+use crate::group::network::{LastAck, LastSendTimes};
 use crate::leadership::Changes;
 use crate::log::group_log::GroupLog;
 use crate::log::{DiskReserve, SYNC_MAX, Syncs};
-use crate::peer::{Answer, Peers, WeakPeers};
+use crate::peer::{Peers, ResponseFuture, WeakPeers};
 use crate::state::applier::Applier;
 use crate::state::digests::{self, Digests};
-use crate::state::install::{self, Incoming};
+use crate::state::install::{self, IncomingSnapshot};
 use crate::state::quarantine::Quarantine;
-use crate::state::snapshot::{self, Begin, End, Outgoing, Part, Transfers};
+use crate::state::snapshot::{self, Begin, End, OutgoingSnapshot, Part, Transfers};
 use crate::timing::elections::{self, ELECTION_SYNCS, ElectionTimeout, HeartbeatTimer};
 use crate::timing::quiescence::Quiescence;
-use crate::timing::router::{Lost, Offer, Replica, refused};
+use crate::timing::router::{Offer, Replica, SilentNode, refused};
 use crate::wire::codec::{AppliedPosition, Input};
-use crate::wire::rpc::{self, Append, Appended, Method};
-use crate::wire::types::{Data, LeaderId, LogId, Snapshot, SnapshotMeta, Staged, Types, Vote};
+use crate::wire::rpc::{self, Append, AppendReply, Method};
+use crate::wire::types::{Data, LeaderId, LogId, Snapshot, SnapshotMeta, StagedSnapshot, Types, Vote};
 
 /// How long a replica in quarantine waits until it knows that the state it was sent is committed.
 const COMMITTED_WITHIN: Duration = Duration::from_secs(10);
@@ -58,9 +58,9 @@ pub(crate) struct PeerCalls<R: Runtime, M: Machine> {
     /// How long the node's disk takes.
     syncs: Arc<Syncs<R>>,
     disk_reserve: Arc<DiskReserve>,
-    sent: Arc<Sent<R>>,
+    sent: Arc<LastSendTimes<R>>,
     /// The last entry that this replica reported as durable to a leader.
-    confirmed: Arc<Acknowledged>,
+    confirmed: Arc<LastAck>,
     floor: Arc<CommitFloor>,
     pacer: Arc<ApplyPacer<R::Instant>>,
     divergence: Arc<Divergence<R>>,
@@ -70,7 +70,7 @@ pub(crate) struct PeerCalls<R: Runtime, M: Machine> {
     quiesce_after: Option<Duration>,
     timeout: ElectionTimeout,
     timer: Arc<HeartbeatTimer<R>>,
-    incoming: Arc<Mutex<Option<Incoming>>>,
+    incoming: Arc<Mutex<Option<IncomingSnapshot>>>,
     quarantine: Arc<Quarantine>,
     digests: Arc<Digests>,
     /// Weak, since the peers' router holds this replica.
@@ -122,7 +122,7 @@ fn said(error: impl std::fmt::Display) -> String {
 }
 
 impl<R: Runtime, M: Machine> Replica for PeerCalls<R, M> {
-    fn handle(&self, from: u64, method: Method, body: Bytes) -> Answer {
+    fn handle(&self, from: u64, method: Method, body: Bytes) -> ResponseFuture {
         let own = self.clone();
         match method {
             Method::Append => match (body.len(), Append::decode(body)) {
@@ -192,7 +192,7 @@ impl<R: Runtime, M: Machine> Replica for PeerCalls<R, M> {
             follows && metrics.last_log_index == Some(offer.last) && applied == Some(offer.last)
         };
         // Asked now, or the append that wakes the group would be refused for a round of questions.
-        if accepts && self.may_follow(self.held_vote().leader_id) {
+        if accepts && self.may_follow(self.current_vote().leader_id) {
             self.floor.stop_asking();
         }
         if accepts {
@@ -209,7 +209,7 @@ impl<R: Runtime, M: Machine> Replica for PeerCalls<R, M> {
         }
     }
 
-    fn tick(&self, lost: &[Lost]) -> bool {
+    fn tick(&self, lost: &[SilentNode]) -> bool {
         // The usual case, and a node may have hundreds of groups.
         if lost.is_empty() && self.quiescence.is_quiesced() {
             return false;
@@ -334,7 +334,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         self.check_leader(append.vote, append.prev.into_iter().chain(append.commit).chain(entries))?;
         self.floor.raise(append.commit);
         // The leader counts as heard now, not when the call is answered: the answer may have to wait for the disk.
-        if append.vote.leader_id >= self.held_vote().leader_id {
+        if append.vote.leader_id >= self.current_vote().leader_id {
             self.timer.hear();
         }
         if !append.entries.is_empty() && self.quiescence.is_quiesced() {
@@ -365,7 +365,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
             // confirmed.
             if matches!(asked, Select2::Second(())) && self.log.tail().vote() == Some(vote) {
                 sometimes!("replication: heartbeat answered without waiting for the disk");
-                return Ok(Appended::Done.encode());
+                return Ok(AppendReply::Done.encode());
             }
             if let Select2::First(answer) = asked {
                 return self.appended(answer.map_err(said)?, vote, last);
@@ -384,17 +384,18 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         let answer = match answer {
             AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_) => {
                 self.confirmed.add(vote.leader_id, last);
-                Appended::Done
+                AppendReply::Done
             }
-            AppendEntriesResponse::Conflict => Appended::Conflict,
-            AppendEntriesResponse::HigherVote(vote) => Appended::HigherVote(vote),
+            AppendEntriesResponse::Conflict => AppendReply::Conflict,
+            AppendEntriesResponse::HigherVote(vote) => AppendReply::HigherVote(vote),
         };
         Ok(answer.encode())
     }
 
     async fn vote(self, method: Method, body: Bytes) -> Result<Bytes, String> {
         let request = rpc::read_vote::<R, M::Reply>(body).map_err(said)?;
-        let refusal = || Ok(rpc::vote_answer(&VoteResponse::<Types<R, M::Reply>>::new(self.held_vote(), None, false)));
+        let refusal =
+            || Ok(rpc::vote_answer(&VoteResponse::<Types<R, M::Reply>>::new(self.current_vote(), None, false)));
         self.ask_again(Some(request.vote.leader_id));
         self.floor.until_known().await;
         if self.quiescence.has_leader() && !request.leadership_transfer {
@@ -482,7 +483,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
     }
 
     /// The vote that this replica holds.
-    fn held_vote(&self) -> Vote {
+    fn current_vote(&self) -> Vote {
         self.raft.metrics().borrow_watched().vote
     }
 
@@ -493,7 +494,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
 
     async fn begin(self, from: u64, body: Bytes) -> Result<Bytes, String> {
         let Begin { vote, transfer, position } = Begin::decode(body).map_err(said)?;
-        let held = self.held_vote();
+        let held = self.current_vote();
         if held > vote {
             return Ok(snapshot::answer(&held));
         }
@@ -504,7 +505,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         *incoming = None;
         self.write(install::discard(self.group)).await.map_err(said)?;
         self.disk_reserve.take(0)?;
-        *incoming = Some(Incoming::new(from, transfer, position).map_err(said)?);
+        *incoming = Some(IncomingSnapshot::new(from, transfer, position).map_err(said)?);
         Ok(snapshot::answer(&vote))
     }
 
@@ -517,7 +518,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         let known = known.ok_or_else(|| "a part of another transfer".to_owned())?;
         let batch = known.part(self.group, &self.machine.range(), part).map_err(said)?;
         self.write(batch).await.map_err(said)?;
-        Ok(snapshot::answer(&self.held_vote()))
+        Ok(snapshot::answer(&self.current_vote()))
     }
 
     async fn end(self, from: u64, body: Bytes) -> Result<Bytes, String> {
@@ -540,7 +541,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
                 return Err("the state is not needed any more".into());
             }
             self.rebuild(staged, position).await?;
-            return Ok(snapshot::answer(&self.held_vote()));
+            return Ok(snapshot::answer(&self.current_vote()));
         }
         // Appends may have overtaken the transfer, and an install would take openraft's record of what is written backwards. If the log
         // matches, this commits it, and the state is not needed. If not, it cuts what conflicts.
@@ -564,7 +565,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
     /// state is in place there.
     async fn send_state(self, from: u64, body: Bytes) -> Result<Bytes, String> {
         let transfer = Input::raw(body, "request for a state").u64().map_err(said)?;
-        let vote = self.held_vote();
+        let vote = self.current_vote();
         let leads = self.raft.is_leader() && self.changes.applied_term() == vote.leader_id.term;
         let peers = self.peers.as_ref().and_then(WeakPeers::upgrade).filter(|_| leads && !self.quarantine.is_active());
         let peers = peers.ok_or_else(|| "this node does not lead the group".to_owned())?;
@@ -587,7 +588,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         }
         let (machine, transfers, quarantine) = (self.machine.clone(), self.transfers.clone(), self.quarantine.clone());
         let bytes_per_second = self.snapshot_bytes_per_second;
-        let outgoing = Outgoing {
+        let outgoing = OutgoingSnapshot {
             group: self.group,
             node: from,
             peers,
@@ -602,7 +603,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
     }
 
     /// Replaces the state of this replica by the one that it asked for.
-    async fn rebuild(&self, staged: Staged, position: AppliedPosition) -> Result<(), String> {
+    async fn rebuild(&self, staged: StagedSnapshot, position: AppliedPosition) -> Result<(), String> {
         let wanted = position.applied.map(|applied| applied.index);
         let deadline = R::Instant::now() + COMMITTED_WITHIN;
         // A state must not be ahead of what this replica knows to be committed.

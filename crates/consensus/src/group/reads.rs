@@ -16,10 +16,10 @@ use crate::{Error, Group, Machine};
 
 /// Readers that wait for the next round.
 #[derive(Default)]
-pub(crate) struct Readers(Mutex<Waiting>);
+pub(crate) struct Readers(Mutex<ReadQueue>);
 
 #[derive(Default)]
-struct Waiting {
+struct ReadQueue {
     next: Vec<oneshot::Sender<Result<(), Error>>>,
     /// Whether a task does rounds.
     busy: bool,

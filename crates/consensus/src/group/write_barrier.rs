@@ -30,7 +30,7 @@ pub struct WriteBarrier {
 }
 
 /// The raised barrier: its token and its expiry.
-struct Hold<R: Runtime> {
+struct BarrierLease<R: Runtime> {
     token: u64,
     /// The term in which this node raised it.
     term: u64,
@@ -42,7 +42,7 @@ pub(crate) struct BarrierState<R: Runtime> {
     /// Proposals in flight.
     in_flight: AtomicUsize,
     is_raised: AtomicBool,
-    hold: Mutex<Option<Hold<R>>>,
+    hold: Mutex<Option<BarrierLease<R>>>,
     changed: Notify,
 }
 
@@ -69,7 +69,7 @@ impl<R: Runtime> BarrierState<R> {
         }
     }
 
-    fn hold(&self) -> MutexGuard<'_, Option<Hold<R>>> {
+    fn lease(&self) -> MutexGuard<'_, Option<BarrierLease<R>>> {
         let hold = lock(&self.hold);
         debug_assert_eq!(hold.is_some(), self.is_raised.load(Ordering::SeqCst), "proposers read only the flag");
         hold
@@ -94,7 +94,7 @@ impl<R: Runtime> BarrierState<R> {
     async fn lifted(&self) {
         loop {
             let changed = self.changed.notified();
-            let Some((token, until)) = self.hold().as_ref().map(|hold| (hold.token, hold.until)) else { return };
+            let Some((token, until)) = self.lease().as_ref().map(|hold| (hold.token, hold.until)) else { return };
             if R::Instant::now() >= until {
                 sometimes!("barrier: expired before it was lifted");
                 self.end(token);
@@ -106,17 +106,17 @@ impl<R: Runtime> BarrierState<R> {
 
     /// Raises a barrier, unless one is raised already.
     fn begin(&self, token: u64, term: u64, until: R::Instant) -> bool {
-        let mut hold = self.hold();
+        let mut hold = self.lease();
         if hold.as_ref().is_some_and(|hold| R::Instant::now() < hold.until) {
             return false;
         }
-        *hold = Some(Hold { token, term, until });
+        *hold = Some(BarrierLease { token, term, until });
         self.is_raised.store(true, Ordering::SeqCst);
         true
     }
 
     fn end(&self, token: u64) {
-        let mut hold = self.hold();
+        let mut hold = self.lease();
         if hold.as_ref().is_some_and(|hold| hold.token == token) {
             *hold = None;
             self.is_raised.store(false, Ordering::SeqCst);
@@ -125,8 +125,8 @@ impl<R: Runtime> BarrierState<R> {
     }
 
     /// The term in which the barrier with this token was raised, if it has held until now.
-    fn held_since(&self, token: u64) -> Option<u64> {
-        let hold = self.hold();
+    fn raised_since(&self, token: u64) -> Option<u64> {
+        let hold = self.lease();
         hold.as_ref().filter(|hold| hold.token == token && R::Instant::now() < hold.until).map(|hold| hold.term)
     }
 
@@ -193,11 +193,11 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     /// [`Error::NotLeader`], [`Error::NoQuorum`]: that is not known.
     pub async fn lift_barrier(&self, token: u64) -> Result<bool, Error> {
         let confirmed = self.read_index().await;
-        let held_since = self.0.barrier.held_since(token);
+        let raised_since = self.0.barrier.raised_since(token);
         self.0.barrier.end(token);
         confirmed?;
         // If another node led in between, this one leads in another term than then.
         let now = self.leadership();
-        Ok(now.leading && held_since == Some(now.term))
+        Ok(now.leading && raised_since == Some(now.term))
     }
 }

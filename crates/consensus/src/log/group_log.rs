@@ -23,7 +23,7 @@ use openraft::{OptionalSend, RaftLogReader};
 use tokio::sync::{Notify, oneshot};
 
 use crate::log::health::Health;
-use crate::log::queue::{Done, Item, Queue};
+use crate::log::queue::{Item, Queue, SyncWaiter};
 use crate::log::spans;
 use crate::log::tail::Tail;
 use crate::wire::codec::{self, AppliedPosition};
@@ -136,7 +136,7 @@ impl GroupLog {
     async fn submit(
         self: Arc<Self>,
         bytes: usize,
-        done: Done,
+        done: SyncWaiter,
         change: impl FnOnce(&mut Tail) -> (u64, LogOp) + Send,
     ) -> Result<(), StorageError> {
         let slot = self.queue.slot(bytes).await?;
@@ -146,7 +146,7 @@ impl GroupLog {
         Ok(())
     }
 
-    async fn append(self: Arc<Self>, entries: Vec<LogEntry>, done: Done) -> Result<(), StorageError> {
+    async fn append(self: Arc<Self>, entries: Vec<LogEntry>, done: SyncWaiter) -> Result<(), StorageError> {
         sometimes!(
             entries.iter().any(
                 |entry| matches!(&entry.payload, Payload::Membership(members) if members.get_joint_config().len() > 1)
@@ -179,14 +179,14 @@ impl GroupLog {
             .map_err(|error| StorageError::Corrupt(format!("founders of group {}: {error}", self.id)))?;
         let log_id = LogId::new(LeaderId::new(0, *first).to_committed(), 0);
         let (tell, told) = oneshot::channel();
-        self.append(vec![LogEntry { log_id, payload: Payload::Membership(members) }], Done::Signal(tell)).await?;
+        self.append(vec![LogEntry { log_id, payload: Payload::Membership(members) }], SyncWaiter::Signal(tell)).await?;
         told.await.map_err(|_| Queue::closed())
     }
 
     async fn save_vote(self: Arc<Self>, vote: Vote) -> Result<(), StorageError> {
         let op = LogOp::Vote { group: self.id, value: codec::vote(&vote) };
         let (tell, told) = oneshot::channel();
-        self.submit(0, Done::Signal(tell), |tail| (tail.set_vote(vote), op)).await?;
+        self.submit(0, SyncWaiter::Signal(tell), |tail| (tail.set_vote(vote), op)).await?;
         told.await.map_err(|_| Queue::closed())
     }
 
@@ -196,14 +196,14 @@ impl GroupLog {
         let mut tail = self.tail();
         tail.set_committed(committed);
         // Nobody asks whether it is durable; and the writer may hold it for long, which must not keep the queue open.
-        slot.send(Item { op: Some(op), group: None, done: Done::Lazy });
+        slot.send(Item { op: Some(op), group: None, done: SyncWaiter::Lazy });
         Ok(())
     }
 
     async fn truncate_after(self: Arc<Self>, last: Option<LogId>) -> Result<(), StorageError> {
         sometimes!(last < self.tail().last(), "log: conflicting entries truncated");
         let op = LogOp::Truncate { group: self.id, from: last.map_or(0, |last| last.index + 1) };
-        self.submit(0, Done::Nobody, |tail| (tail.truncate_after(last), op)).await
+        self.submit(0, SyncWaiter::Nobody, |tail| (tail.truncate_after(last), op)).await
     }
 
     /// The log may be purged up to this position from now on.
@@ -218,7 +218,7 @@ impl GroupLog {
     pub async fn purge(self: Arc<Self>, upto: LogId) -> Result<(), StorageError> {
         let position = codec::position(&lock(&self.position));
         let op = LogOp::Purge { group: self.id, upto: upto.index, mark: codec::log_id(&upto), position };
-        self.submit(0, Done::Nobody, |tail| (tail.purge(upto), op)).await
+        self.submit(0, SyncWaiter::Nobody, |tail| (tail.purge(upto), op)).await
     }
 }
 
@@ -362,7 +362,7 @@ impl<R: Runtime, P: Send + Sync + 'static> RaftLogStorage<Types<R, P>> for Adapt
             drop(spans);
             callback.io_completed(Ok(()));
         };
-        self.checked(self.log.clone().append(entries, Done::Call(Box::new(synced))).await)
+        self.checked(self.log.clone().append(entries, SyncWaiter::Call(Box::new(synced))).await)
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {

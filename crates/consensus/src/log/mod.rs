@@ -32,7 +32,7 @@ use crate::wire::vote_limit::VOTE_WITHIN;
 pub use disk_reserve::DiskReserve;
 use group_log::GroupLog;
 use health::Health;
-use queue::{Item, Queue, Queued};
+use queue::{Item, Queue, QueuedItem};
 
 /// Operations, and bytes of them, in one batch.
 const BATCH_OPERATIONS: Knob<usize> = Knob::new("log: operations of a batch", 1024, &[16, 64]);
@@ -51,7 +51,7 @@ const _: () =
 pub struct Log<R: Runtime> {
     store: Arc<dyn LogStore>,
     queue: Queue,
-    shared: Arc<Shared>,
+    shared: Arc<WriterStats>,
     syncs: Arc<Syncs<R>>,
     disk_reserve: Arc<DiskReserve>,
     runtime: PhantomData<fn() -> R>,
@@ -72,7 +72,7 @@ impl<R: Runtime> Clone for Log<R> {
 
 /// What the writer and the handles tell each other.
 #[derive(Default)]
-struct Shared {
+struct WriterStats {
     syncs: AtomicU64,
     operations: AtomicU64,
     bytes: AtomicU64,
@@ -94,7 +94,7 @@ impl<R: Runtime> Log<R> {
     /// Starts the writer. Nothing else may write to this store.
     pub fn start(store: Arc<dyn LogStore>) -> Self {
         let (queue, receiver) = Queue::new();
-        let (shared, syncs) = (Arc::<Shared>::default(), Arc::new(Syncs::new()));
+        let (shared, syncs) = (Arc::<WriterStats>::default(), Arc::new(Syncs::new()));
         R::spawn_supervised("log writer", Writer::new(store.clone(), receiver, shared.clone(), syncs.clone()).run());
         Self { store, queue, shared, syncs, disk_reserve: Arc::default(), runtime: PhantomData }
     }
@@ -196,8 +196,8 @@ impl<R: Runtime> Syncs<R> {
 
 struct Writer<R: Runtime> {
     store: Arc<dyn LogStore>,
-    receiver: mpsc::Receiver<Queued>,
-    shared: Arc<Shared>,
+    receiver: mpsc::Receiver<QueuedItem>,
+    shared: Arc<WriterStats>,
     syncs: Arc<Syncs<R>>,
     meter: LogMeter,
 }
@@ -205,8 +205,8 @@ struct Writer<R: Runtime> {
 impl<R: Runtime> Writer<R> {
     fn new(
         store: Arc<dyn LogStore>,
-        receiver: mpsc::Receiver<Queued>,
-        shared: Arc<Shared>,
+        receiver: mpsc::Receiver<QueuedItem>,
+        shared: Arc<WriterStats>,
         syncs: Arc<Syncs<R>>,
     ) -> Self {
         Self { store, receiver, shared, syncs, meter: LogMeter::new() }
@@ -241,8 +241,8 @@ impl<R: Runtime> Writer<R> {
     }
 
     /// Adds what is queued already, up to a bound.
-    fn gather(&mut self, batch: &mut Vec<Queued>) {
-        let bytes = |queued: &Queued| queued.item.op.as_ref().map_or(0, LogOp::size);
+    fn gather(&mut self, batch: &mut Vec<QueuedItem>) {
+        let bytes = |queued: &QueuedItem| queued.item.op.as_ref().map_or(0, LogOp::size);
         let mut size: u64 = batch.iter().map(bytes).sum();
         while batch.len() < BATCH_OPERATIONS.get() && size < BATCH_BYTES {
             let Ok(queued) = self.receiver.try_recv() else {
@@ -253,7 +253,7 @@ impl<R: Runtime> Writer<R> {
         }
     }
 
-    async fn write(&self, mut batch: Vec<Queued>) {
+    async fn write(&self, mut batch: Vec<QueuedItem>) {
         sometimes!(batch.len() >= BATCH_OPERATIONS.get(), "log: batch of writes is full");
         assert!(!batch.is_empty(), "an empty batch was to be written");
         let ops: Vec<LogOp> = batch.iter_mut().filter_map(|queued| queued.item.op.take()).collect();
@@ -278,7 +278,7 @@ impl<R: Runtime> Writer<R> {
         let took = R::Instant::now() - begun;
         self.syncs.end(took);
         self.meter.synced(count, bytes, took);
-        for Queued { item: Item { group, done, .. }, room } in batch {
+        for QueuedItem { item: Item { group, done, .. }, room } in batch {
             if let Some((group, number)) = group {
                 group.done(number);
             }
@@ -289,7 +289,7 @@ impl<R: Runtime> Writer<R> {
 }
 
 /// Drops all hints of how far a group is committed but its last one.
-fn keep_last_commits(batch: &mut Vec<Queued>) {
+fn keep_last_commits(batch: &mut Vec<QueuedItem>) {
     let mut seen = BTreeSet::new();
     let mut keep: Vec<bool> = Vec::with_capacity(batch.len());
     for queued in batch.iter().rev() {

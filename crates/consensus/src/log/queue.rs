@@ -15,7 +15,7 @@ const UNITS: u32 = 64 << 10;
 const UNIT: usize = 1 << 10;
 
 /// Who waits for an operation to be durable.
-pub(crate) enum Done {
+pub(crate) enum SyncWaiter {
     /// Whoever gave this function, which is then called.
     Call(Box<dyn FnOnce() + Send>),
     /// A task.
@@ -26,7 +26,7 @@ pub(crate) enum Done {
     Lazy,
 }
 
-impl Done {
+impl SyncWaiter {
     pub fn tell(self) {
         match self {
             Self::Call(call) => call(),
@@ -42,17 +42,17 @@ pub(crate) struct Item {
     pub op: Option<LogOp>,
     /// The log that it changes, and its number there.
     pub group: Option<(Arc<GroupLog>, u64)>,
-    pub done: Done,
+    pub done: SyncWaiter,
 }
 
 impl Item {
     pub fn is_lazy(&self) -> bool {
-        matches!(self.done, Done::Lazy)
+        matches!(self.done, SyncWaiter::Lazy)
     }
 }
 
 /// An item, with its share of the bytes that the queue may hold.
-pub(crate) struct Queued {
+pub(crate) struct QueuedItem {
     pub item: Item,
     pub room: OwnedSemaphorePermit,
 }
@@ -60,24 +60,24 @@ pub(crate) struct Queued {
 /// The sending end.
 #[derive(Clone)]
 pub(crate) struct Queue {
-    sender: mpsc::Sender<Queued>,
+    sender: mpsc::Sender<QueuedItem>,
     room: Arc<Semaphore>,
 }
 
 /// A place in the queue.
 pub(crate) struct Slot<'a> {
-    permit: mpsc::Permit<'a, Queued>,
+    permit: mpsc::Permit<'a, QueuedItem>,
     room: OwnedSemaphorePermit,
 }
 
 impl Slot<'_> {
     pub fn send(self, item: Item) {
-        self.permit.send(Queued { item, room: self.room });
+        self.permit.send(QueuedItem { item, room: self.room });
     }
 }
 
 impl Queue {
-    pub fn new() -> (Self, mpsc::Receiver<Queued>) {
+    pub fn new() -> (Self, mpsc::Receiver<QueuedItem>) {
         let (sender, receiver) = mpsc::channel(OPERATIONS);
         (Self { sender, room: Arc::new(Semaphore::new(UNITS as usize)) }, receiver)
     }
@@ -94,7 +94,7 @@ impl Queue {
     /// Returns when everything queued before is durable.
     pub async fn barrier(&self) -> Result<(), StorageError> {
         let (tell, told) = oneshot::channel();
-        self.slot(0).await?.send(Item { op: None, group: None, done: Done::Signal(tell) });
+        self.slot(0).await?.send(Item { op: None, group: None, done: SyncWaiter::Signal(tell) });
         told.await.map_err(|_| Self::closed())
     }
 

@@ -17,7 +17,7 @@ use crate::wire::types::{LogEntry, LogId, Vote, size};
 const KEEP_ENTRIES: Knob<usize> = Knob::new("log: entries in the tail cache", 512, &[1, 16]);
 const KEEP_BYTES: usize = 4 << 20;
 
-struct Held {
+struct CachedEntry {
     /// The number of the operation that added the entry.
     number: u64,
     entry: LogEntry,
@@ -41,7 +41,7 @@ pub(crate) struct Tail {
     vote: Option<Vote>,
     committed: Option<LogId>,
     /// The last entries, without gaps.
-    held: VecDeque<Held>,
+    held: VecDeque<CachedEntry>,
     bytes: usize,
     /// The number of the last operation.
     accepted: u64,
@@ -116,7 +116,7 @@ impl Tail {
             );
             self.last = Some(entry.log_id);
             self.bytes += size(&entry);
-            self.held.push_back(Held { number, entry });
+            self.held.push_back(CachedEntry { number, entry });
         }
         self.check();
         number

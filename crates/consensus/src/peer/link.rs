@@ -19,14 +19,15 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use super::frame::{self, Frame, FrameReader};
 use super::{
-    Answered, BACKOFF_FIRST, BACKOFF_LAST, BODY_BYTES_MAX, CONNECT_WITHIN, Gate, Inner, PING_EVERY, PeerError, Peers,
-    QUEUE_FRAMES, QUEUE_UNIT, QUEUE_UNITS, SILENCE_MAX, SILENT_AFTER, WAITS_MAX, WRITE_BYTES, calls_max, is_wait, lock,
+    BACKOFF_FIRST, BACKOFF_LAST, BODY_BYTES_MAX, CONNECT_WITHIN, Gate, Inner, PING_EVERY, PeerError, PeerResponse,
+    Peers, QUEUE_FRAMES, QUEUE_UNIT, QUEUE_UNITS, SILENCE_MAX, SILENT_AFTER, WAITS_MAX, WRITE_BYTES, calls_max,
+    is_wait, lock,
 };
 use crate::metrics::PeerMeter;
 use crate::scheduling::let_others_run;
 
 /// A frame that waits to be written, with the room that it takes.
-pub(crate) struct Queued {
+pub(crate) struct QueuedFrame {
     pub frame: Frame,
     pub room: Option<OwnedSemaphorePermit>,
 }
@@ -34,12 +35,12 @@ pub(crate) struct Queued {
 /// The sending end of a connection's queue, bounded in frames and bytes.
 #[derive(Clone)]
 pub(crate) struct Outbox {
-    sender: mpsc::Sender<Queued>,
+    sender: mpsc::Sender<QueuedFrame>,
     room: Arc<Semaphore>,
 }
 
 impl Outbox {
-    pub fn new() -> (Self, mpsc::Receiver<Queued>) {
+    pub fn new() -> (Self, mpsc::Receiver<QueuedFrame>) {
         let (sender, receiver) = mpsc::channel(QUEUE_FRAMES.get());
         (Self { sender, room: Arc::new(Semaphore::new(QUEUE_UNITS as usize)) }, receiver)
     }
@@ -52,7 +53,7 @@ impl Outbox {
             Err(_) => self.room.clone().acquire_many_owned(units).await.ok(),
         };
         // What is tried first does not yield to other tasks, so calls made one after the other keep their order.
-        match self.sender.try_send(Queued { frame, room }) {
+        match self.sender.try_send(QueuedFrame { frame, room }) {
             Ok(()) => true,
             Err(TrySendError::Full(queued)) => {
                 sometimes!("peer: queue of frames is full");
@@ -64,7 +65,7 @@ impl Outbox {
 
     /// Queues a small frame if there is room now.
     pub fn offer(&self, frame: Frame) {
-        let _full = self.sender.try_send(Queued { frame, room: None });
+        let _full = self.sender.try_send(QueuedFrame { frame, room: None });
     }
 }
 
@@ -72,7 +73,7 @@ impl Outbox {
 /// frame before it is written.
 pub(crate) async fn write_queued<W: AsyncWrite + Unpin>(
     stream: &mut W,
-    queue: &mut mpsc::Receiver<Queued>,
+    queue: &mut mpsc::Receiver<QueuedFrame>,
     mut is_wanted: impl FnMut(&Frame) -> bool,
 ) -> io::Result<()> {
     let (mut buffer, meter) = (BytesMut::new(), PeerMeter::new());
@@ -80,7 +81,7 @@ pub(crate) async fn write_queued<W: AsyncWrite + Unpin>(
         let_others_run().await;
         let mut next = Some(first);
         let (mut rooms, mut frames) = (Vec::new(), 0);
-        while let Some(Queued { frame, room }) = next {
+        while let Some(QueuedFrame { frame, room }) = next {
             if is_wanted(&frame) {
                 frame::encode(&frame, &mut buffer);
                 frames += 1;
@@ -128,7 +129,7 @@ enum State {
     Down(String),
 }
 
-struct Waiting {
+struct PendingCall {
     sent: bool,
     tell: oneshot::Sender<Result<Bytes, PeerError>>,
 }
@@ -140,7 +141,7 @@ pub(crate) struct Link<R: Runtime> {
     closed: Gate,
     outbox: Outbox,
     state: Mutex<State>,
-    waiting: Mutex<BTreeMap<u64, Waiting>>,
+    waiting: Mutex<BTreeMap<u64, PendingCall>>,
     /// Calls under way: ordinary ones, and long polls.
     under_way: [AtomicUsize; 2],
     last_id: AtomicU64,
@@ -226,7 +227,7 @@ impl<R: Runtime> Link<R> {
             sometimes!("peer: too many calls under way");
             return Err(PeerError::Unreachable(format!("{most} calls of it are under way")));
         }
-        let other = lock(&self.waiting).insert(id, Waiting { sent: false, tell });
+        let other = lock(&self.waiting).insert(id, PendingCall { sent: false, tell });
         assert!(other.is_none(), "two calls have the number {id}, and one would get the answer of the other");
         let bytes = body.len();
         let answered = async {
@@ -250,7 +251,7 @@ impl<R: Runtime> Link<R> {
         }
     }
 
-    async fn run(self: Arc<Self>, peers: Weak<Inner<R>>, mut queue: mpsc::Receiver<Queued>) {
+    async fn run(self: Arc<Self>, peers: Weak<Inner<R>>, mut queue: mpsc::Receiver<QueuedFrame>) {
         let mut backoff = Backoff::new(BACKOFF_FIRST, BACKOFF_LAST);
         while !self.closed.is_closed() {
             let attempt = connect(&peers, &self.address, self.node);
@@ -259,7 +260,7 @@ impl<R: Runtime> Link<R> {
                 Select2::Second(connected) => connected,
             };
             match connected {
-                Ok(Greeted { reader, writer, .. }) => {
+                Ok(PeerConnection { reader, writer, .. }) => {
                     *lock(&self.heard) = R::Instant::now();
                     *lock(&self.state) = State::Connected;
                     let reason = self.converse(&peers, reader, writer, &mut queue).await;
@@ -297,7 +298,7 @@ impl<R: Runtime> Link<R> {
         peers: &Weak<Inner<R>>,
         mut reader: FrameReader<ReadHalf<R::Stream>>,
         mut writer: WriteHalf<R::Stream>,
-        queue: &mut mpsc::Receiver<Queued>,
+        queue: &mut mpsc::Receiver<QueuedFrame>,
     ) -> String {
         // A caller that has gone may have been told that its call was not sent, so it must not be.
         let sent = |frame: &Frame| match frame {
@@ -346,9 +347,9 @@ impl<R: Runtime> Link<R> {
     }
 
     /// Fails all calls that wait, and empties the queue.
-    fn fail(&self, reason: &str, queue: &mut mpsc::Receiver<Queued>) {
+    fn fail(&self, reason: &str, queue: &mut mpsc::Receiver<QueuedFrame>) {
         while queue.try_recv().is_ok() {}
-        for (_, Waiting { sent, tell }) in std::mem::take(&mut *lock(&self.waiting)) {
+        for (_, PendingCall { sent, tell }) in std::mem::take(&mut *lock(&self.waiting)) {
             sometimes!(sent, "peer: call lost with its connection");
             let error = if sent { PeerError::Lost(reason.into()) } else { PeerError::Unreachable(reason.into()) };
             let _gone = tell.send(Err(error));
@@ -357,7 +358,7 @@ impl<R: Runtime> Link<R> {
 }
 
 /// A connection to a node that said who it is.
-struct Greeted<R: Runtime> {
+struct PeerConnection<R: Runtime> {
     reader: FrameReader<ReadHalf<R::Stream>>,
     writer: WriteHalf<R::Stream>,
     node: u64,
@@ -365,7 +366,7 @@ struct Greeted<R: Runtime> {
 }
 
 /// Connects to an address, and greets the node there.
-async fn connect<R: Runtime>(peers: &Weak<Inner<R>>, address: &str, node: u64) -> Result<Greeted<R>, PeerError> {
+async fn connect<R: Runtime>(peers: &Weak<Inner<R>>, address: &str, node: u64) -> Result<PeerConnection<R>, PeerError> {
     let stops = || PeerError::Unreachable("this node stops".into());
     let hello = peers.upgrade().map(|peers| peers.hello(node)).ok_or_else(stops)?;
     let greeted = async {
@@ -397,7 +398,7 @@ async fn connect<R: Runtime>(peers: &Weak<Inner<R>>, address: &str, node: u64) -
     }
     reader.trust();
     let (reader, writer) = reader.split();
-    Ok(Greeted { reader, writer, node, certificate })
+    Ok(PeerConnection { reader, writer, node, certificate })
 }
 
 /// Tries the addresses that a name stands for, one after the other.
@@ -420,16 +421,16 @@ pub(super) async fn call_once<R: Runtime>(
     service: u16,
     body: Bytes,
     within: Duration,
-) -> Result<Answered, PeerError> {
+) -> Result<PeerResponse, PeerError> {
     let deadline = R::Instant::now() + within;
     let connected = R::timeout_at(deadline, connect(&Arc::downgrade(peers), address, 0)).await;
     let late = || PeerError::Unreachable(format!("{address}: not connected in time"));
-    let Greeted { mut reader, mut writer, node, certificate } = connected.unwrap_or_else(|_| Err(late()))?;
+    let PeerConnection { mut reader, mut writer, node, certificate } = connected.unwrap_or_else(|_| Err(late()))?;
     let answered = async {
         write_one(&mut writer, &Frame::Call { id: 0, service, body }).await?;
         loop {
             match reader.next().await? {
-                Frame::Answer { body, .. } => return Ok(Ok(Answered { node, certificate, body })),
+                Frame::Answer { body, .. } => return Ok(Ok(PeerResponse { node, certificate, body })),
                 Frame::Refusal { reason, .. } => return Ok(Err(PeerError::Refused(reason))),
                 _ => {}
             }

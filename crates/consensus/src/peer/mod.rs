@@ -98,23 +98,23 @@ pub struct Contact<I> {
 }
 
 /// The future of an answer, or of a refusal in a sentence.
-pub type Answer = Pin<Box<dyn Future<Output = Result<Bytes, String>> + Send>>;
+pub type ResponseFuture = Pin<Box<dyn Future<Output = Result<Bytes, String>> + Send>>;
 
 /// What answers the calls of one service.
 pub trait Handler: Send + Sync + 'static {
     /// Answers a call of node `from`. Calls of one node come in the order in which it made them, and each future is
     /// polled once before the next call comes; so what is done before its first wait happens in that order.
-    fn handle(&self, from: u64, body: Bytes) -> Answer;
+    fn handle(&self, from: u64, body: Bytes) -> ResponseFuture;
 
     /// As [`Handler::handle`], with the certificate that the node showed, if it did.
-    fn handle_proven(&self, from: u64, _: Option<&Arc<Certificate>>, body: Bytes) -> Answer {
+    fn handle_proven(&self, from: u64, _: Option<&Arc<Certificate>>, body: Bytes) -> ResponseFuture {
         self.handle(from, body)
     }
 }
 
 /// The answer of whatever node is at an address.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Answered {
+pub struct PeerResponse {
     /// Its id.
     pub node: u64,
     /// The certificate that it showed, if it did.
@@ -419,7 +419,7 @@ impl<R: Runtime> Peers<R> {
     pub async fn call(&self, node: u64, service: u16, body: Bytes, within: Duration) -> Result<Bytes, PeerError> {
         match self.route(node) {
             // In a box, or it would be part of the future of every call.
-            Some((relay, true)) => Box::pin(relay::call(&self.0, (&relay, node), service, &body, within)).await,
+            Some((relay, true)) => Box::pin(relay::call(&self.0, &relay, node, service, &body, within)).await,
             Some((link, false)) => link.call(service, body, within).await,
             None => Err(PeerError::Unreachable(format!("the address of node {node} is not known"))),
         }
@@ -451,7 +451,7 @@ impl<R: Runtime> Peers<R> {
         service: u16,
         body: Bytes,
         within: Duration,
-    ) -> Result<Answered, PeerError> {
+    ) -> Result<PeerResponse, PeerError> {
         link::call_once(&self.0, address, service, body, within).await
     }
 

@@ -16,7 +16,7 @@ use mainstay_base::sometimes;
 use mainstay_runtime::Runtime;
 
 use super::link::Link;
-use super::{Answer, GREETING_SERVICE, Inner, PeerError, WeakPeers, lock};
+use super::{GREETING_SERVICE, Inner, PeerError, ResponseFuture, WeakPeers, lock};
 
 /// Set in the service number of a call that is relayed.
 pub(super) const RELAYED: u16 = 1 << 15;
@@ -64,7 +64,8 @@ impl Header {
 /// Calls node `to` through the node at the other end of a link.
 pub(super) async fn call<R: Runtime>(
     inner: &Inner<R>,
-    (relay, to): (&Link<R>, u64),
+    relay: &Link<R>,
+    to: u64,
     service: u16,
     body: &[u8],
     within: Duration,
@@ -88,8 +89,8 @@ pub(super) async fn call<R: Runtime>(
 }
 
 /// Answers a relayed call that node `sender` has sent: as its relay, or as the node that it is for.
-pub(super) fn handle<R: Runtime>(inner: &Arc<Inner<R>>, sender: u64, service: u16, mut body: Bytes) -> Answer {
-    let refuse = |reason: String| -> Answer { Box::pin(async { Err(reason) }) };
+pub(super) fn handle<R: Runtime>(inner: &Arc<Inner<R>>, sender: u64, service: u16, mut body: Bytes) -> ResponseFuture {
+    let refuse = |reason: String| -> ResponseFuture { Box::pin(async { Err(reason) }) };
     let Some(header) = Header::take(&mut body).filter(|_| service != GREETING_SERVICE) else {
         return refuse("a call that cannot be relayed".into());
     };
@@ -144,7 +145,7 @@ pub(crate) async fn run<R: Runtime>(peers: WeakPeers<R>) {
 
 /// The node and its relay: the first of the candidates that reaches it.
 async fn find<R: Runtime>(inner: &Inner<R>, to: u64, candidates: &[(u64, Arc<Link<R>>)]) -> Option<(u64, u64)> {
-    let probes = candidates.iter().map(|(_, link)| call(inner, (link, to), PROBE, &[], PROBE_WITHIN));
+    let probes = candidates.iter().map(|(_, link)| call(inner, link, to, PROBE, &[], PROBE_WITHIN));
     let works = join_all(probes).await.iter().position(Result::is_ok)?;
     candidates.get(works).map(|(relay, _)| (to, *relay))
 }

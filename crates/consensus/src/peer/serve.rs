@@ -14,8 +14,8 @@ use super::frame::{Frame, FrameReader};
 use super::link::{Outbox, watch_silence, write_one, write_queued};
 use super::relay::{self, RELAYED};
 use super::{
-    Answer, BODY_BYTES_MAX, CALLS_MAX, CONNECT_WITHIN, CONNECTIONS_MAX, GREETING_SERVICE, Gate, Hello, Inner,
-    PING_EVERY, Peers, RAFT_SERVICE, WAITS_MAX, is_wait, lock,
+    BODY_BYTES_MAX, CALLS_MAX, CONNECT_WITHIN, CONNECTIONS_MAX, GREETING_SERVICE, Gate, Hello, Inner, PING_EVERY,
+    Peers, RAFT_SERVICE, ResponseFuture, WAITS_MAX, is_wait, lock,
 };
 
 /// Accepts connections until the peers are stopped.
@@ -144,7 +144,7 @@ async fn answer_calls<R: Runtime>(
             Frame::Call { id, service, body } => {
                 let limit = if is_wait(service) { &waits } else { &under_way };
                 let Ok(permit) = limit.clone().acquire_owned().await else { return Ok(()) };
-                let mut answer: Answer = match inner.handler(service) {
+                let mut answer: ResponseFuture = match inner.handler(service) {
                     _ if service & RELAYED != 0 => relay::handle(inner, hello.from, service & !RELAYED, body),
                     Some(handler) => handler.handle_proven(hello.from, caller.certificate.as_ref(), body),
                     None => Box::pin(async move { Err(format!("there is no service {service}")) }),
@@ -185,19 +185,19 @@ async fn answer_calls<R: Runtime>(
 struct Calls(Arc<Mutex<BTreeMap<u64, Gate>>>);
 
 /// One of them.
-struct Begun {
+struct CallGuard {
     calls: Arc<Mutex<BTreeMap<u64, Gate>>>,
     id: u64,
     gate: Gate,
 }
 
 impl Calls {
-    fn begin(&self, id: u64, service: u16) -> Begun {
+    fn begin(&self, id: u64, service: u16) -> CallGuard {
         let gate = Gate::new();
         if service & !RELAYED != RAFT_SERVICE {
             lock(&self.0).insert(id, gate.clone());
         }
-        Begun { calls: self.0.clone(), id, gate }
+        CallGuard { calls: self.0.clone(), id, gate }
     }
 
     fn cancel(&self, id: u64) {
@@ -213,7 +213,7 @@ impl Drop for Calls {
     }
 }
 
-impl Drop for Begun {
+impl Drop for CallGuard {
     fn drop(&mut self) {
         lock(&self.calls).remove(&self.id);
     }

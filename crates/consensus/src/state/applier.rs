@@ -27,14 +27,16 @@ use crate::state::install;
 use crate::state::machine::read_position;
 use crate::state::quarantine::Quarantine;
 use crate::wire::codec::{self, AppliedPosition};
-use crate::wire::types::{Data, LogEntry, LogId, Snapshot, SnapshotMeta, Staged, StoredMembership, Types, size};
+use crate::wire::types::{
+    Data, LogEntry, LogId, Snapshot, SnapshotMeta, StagedSnapshot, StoredMembership, Types, size,
+};
 use crate::{Entry, Machine};
 
 /// Entries, and bytes of them, applied as one batch.
 const BATCH_ENTRIES: Knob<usize> = Knob::new("apply: entries of a batch", 256, &[1, 3]);
 const BATCH_BYTES: usize = 4 << 20;
 
-type Waiting<R, M> = Option<ApplyResponder<Types<R, <M as Machine>::Reply>>>;
+type Responder<R, M> = Option<ApplyResponder<Types<R, <M as Machine>::Reply>>>;
 
 /// Closes when the applier is gone, so that nothing is applied any more.
 pub(crate) struct Alive(pub Arc<Semaphore>);
@@ -64,7 +66,7 @@ pub(crate) struct Applier<R: Runtime, M: Machine> {
 
 impl<R: Runtime, M: Machine> Applier<R, M> {
     /// Applies entries. A replica in quarantine skips them, and applies them from its log when it is rebuilt.
-    async fn take(&mut self, entries: Vec<LogEntry>, waiting: Vec<Waiting<R, M>>) -> Result<(), io::Error> {
+    async fn take(&mut self, entries: Vec<LogEntry>, waiting: Vec<Responder<R, M>>) -> Result<(), io::Error> {
         let Some(last) = entries.last().map(|entry| entry.log_id.index) else {
             return Ok(());
         };
@@ -97,7 +99,7 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
         self.position.membership.membership().nodes().count() > 1
     }
 
-    async fn apply_batch(&mut self, entries: Vec<LogEntry>, waiting: Vec<Waiting<R, M>>) -> Result<(), StorageError> {
+    async fn apply_batch(&mut self, entries: Vec<LogEntry>, waiting: Vec<Responder<R, M>>) -> Result<(), StorageError> {
         let (Some(first), Some(last)) = (entries.first(), entries.last().map(|entry| entry.log_id)) else {
             return Ok(());
         };
@@ -146,7 +148,7 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
         Ok(position.applied.map(meta))
     }
 
-    async fn install(&mut self, staged: Staged) -> Result<(), StorageError> {
+    async fn install(&mut self, staged: StagedSnapshot) -> Result<(), StorageError> {
         // openraft may have cut off the end of the log just now. That must be durable before the state is ahead of the
         // log.
         self.node_log.barrier().await?;
@@ -165,7 +167,7 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
 
     /// Replaces the state of this replica, which is in quarantine, by another replica's, and applies the later entries
     /// from the log here.
-    pub async fn rebuild(&mut self, staged: Staged, new: AppliedPosition) -> Result<(), StorageError> {
+    pub async fn rebuild(&mut self, staged: StagedSnapshot, new: AppliedPosition) -> Result<(), StorageError> {
         let upto = self.skipped.max(self.position.applied.map(|applied| applied.index)).unwrap_or_default();
         let from = new.applied.map(|applied| applied.index).unwrap_or_default();
         if !self.quarantine.is_active() || from > upto || new.applied < self.log.tail().purged() {

@@ -24,7 +24,7 @@ use crate::state::dormant;
 use crate::state::machine::StateRange;
 use crate::state::snapshot::{self, End, Part};
 use crate::wire::codec::{self, AppliedPosition};
-use crate::wire::types::Staged;
+use crate::wire::types::StagedSnapshot;
 
 /// The first bytes of the keys that this module uses. No machine's keys begin so.
 const SPACE: [u8; 4] = [0xff; 4];
@@ -46,7 +46,7 @@ fn key(group: u32, kind: u8, number: u64) -> Vec<u8> {
 }
 
 /// A state that is arriving.
-pub(crate) struct Incoming {
+pub(crate) struct IncomingSnapshot {
     pub from: u64,
     pub transfer: u64,
     /// How far the state has applied the log.
@@ -60,7 +60,7 @@ fn corrupt(why: &str) -> StorageError {
     StorageError::Corrupt(format!("a state from another replica: {why}"))
 }
 
-impl Incoming {
+impl IncomingSnapshot {
     pub fn new(from: u64, transfer: u64, position: Bytes) -> Result<Self, StorageError> {
         let position = codec::read_position(position)?;
         Ok(Self { from, transfer, position, next: 0, digest: Xxh3::new() })
@@ -84,11 +84,11 @@ impl Incoming {
     }
 
     /// Checks that everything has arrived.
-    pub fn end(&self, end: &End) -> Result<Staged, StorageError> {
+    pub fn end(&self, end: &End) -> Result<StagedSnapshot, StorageError> {
         if (end.parts, end.digest) != (self.next, self.digest.digest()) {
             return Err(corrupt("something is missing"));
         }
-        Ok(Staged { parts: end.parts })
+        Ok(StagedSnapshot { parts: end.parts })
     }
 }
 
@@ -152,12 +152,12 @@ pub fn is_being_replaced(view: &dyn StateView, group: u32) -> Result<bool, Stora
 }
 
 /// The install that a crash interrupted, if there is one.
-pub(crate) fn interrupted(group: u32, range: &StateRange) -> Result<Option<Staged>, StorageError> {
+pub(crate) fn interrupted(group: u32, range: &StateRange) -> Result<Option<StagedSnapshot>, StorageError> {
     let Some(parts) = range.store.get(&key(group, INSTALLING, 0))? else {
         return Ok(None);
     };
     let parts = <[u8; 8]>::try_from(parts.as_ref()).map_err(|_| corrupt("the number of its parts is damaged"))?;
-    Ok(Some(Staged { parts: u64::from_be_bytes(parts) }))
+    Ok(Some(StagedSnapshot { parts: u64::from_be_bytes(parts) }))
 }
 
 /// Deletes the parts of an install that was never begun, if there are any.
@@ -176,7 +176,7 @@ pub(crate) fn forget(group: u32, range: &StateRange) -> Result<(), StorageError>
 pub(crate) async fn rebuild<R: Runtime>(
     group: u32,
     range: StateRange,
-    staged: Staged,
+    staged: StagedSnapshot,
 ) -> Result<AppliedPosition, StorageError> {
     R::disk(move || {
         replace(group, &range, &staged)?;
@@ -193,7 +193,7 @@ pub(crate) async fn run<R: Runtime>(
     log: &Arc<GroupLog>,
     node_log: &Log<R>,
     range: StateRange,
-    staged: Staged,
+    staged: StagedSnapshot,
 ) -> Result<AppliedPosition, StorageError> {
     let group = log.id();
     let own = range.clone();
@@ -220,7 +220,7 @@ fn position(range: &StateRange) -> Result<AppliedPosition, StorageError> {
 }
 
 /// Replaces the rows. After a crash before [`finish`], the install is done again.
-fn replace(group: u32, range: &StateRange, staged: &Staged) -> Result<(), StorageError> {
+fn replace(group: u32, range: &StateRange, staged: &StagedSnapshot) -> Result<(), StorageError> {
     assert!(range.to.as_slice() <= &SPACE[..], "the parts would be deleted with the old rows");
     sometimes!("snapshot: install begins");
     let mut batch = StateBatch::new();
@@ -284,12 +284,13 @@ mod tests {
     }
 
     /// A store with rows of this machine and of others, and all parts of a new state.
-    fn staged() -> (Arc<MemoryState>, Staged) {
+    fn staged() -> (Arc<MemoryState>, StagedSnapshot) {
         let store = Arc::<MemoryState>::default();
         let mut old = StateBatch::new();
         ["a", "b1", "b9", "c"].into_iter().for_each(|key| old.put(key, "old"));
         range(&store).store.write(old).expect("writes");
-        let mut incoming = Incoming::new(2, 1, codec::position(&AppliedPosition::default())).expect("is a position");
+        let mut incoming =
+            IncomingSnapshot::new(2, 1, codec::position(&AppliedPosition::default())).expect("is a position");
         for number in 0..PARTS {
             let rows = format!("b{}", number + 2);
             let batch = incoming.part(GROUP, &range(&store), part(number, &[(&rows, "new")])).expect("is next");
@@ -335,7 +336,8 @@ mod tests {
     #[test]
     fn what_does_not_belong_is_refused() {
         let store = Arc::<MemoryState>::default();
-        let mut incoming = Incoming::new(2, 1, codec::position(&AppliedPosition::default())).expect("is a position");
+        let mut incoming =
+            IncomingSnapshot::new(2, 1, codec::position(&AppliedPosition::default())).expect("is a position");
         let cut = Part { rows: Bytes::from_static(b"\0\0\0\x09b"), ..part(0, &[]) };
         let undecodable = snapshot::rows(cut.rows.clone()).err();
         let mut refusal = |part| incoming.part(GROUP, &range(&store), part).err();
@@ -343,7 +345,7 @@ mod tests {
         assert_eq!(refusal(part(0, &[("c", "another's")])), Some(corrupt("rows of another group")));
         assert!(undecodable.is_some() && refusal(cut) == undecodable);
         assert_eq!(refusal(part(0, &[("b1", "its own")])), None, "a refused chunk does not count");
-        let position = Incoming::new(2, 1, Bytes::from_static(b"no position")).err();
+        let position = IncomingSnapshot::new(2, 1, Bytes::from_static(b"no position")).err();
         assert!(matches!(&position, Some(StorageError::Corrupt(why)) if why.contains("position")), "{position:?}");
     }
 }

@@ -166,9 +166,9 @@ impl Transfers {
     }
 
     /// Adds a transfer, until what this answers is dropped. A node may get two at a time: one that openraft sends, and one that it asked for.
-    fn register(self: &Arc<Self>, node: u64, transfer: u64, index: u64) -> Registered {
+    fn register(self: &Arc<Self>, node: u64, transfer: u64, index: u64) -> TransferGuard {
         self.lock().insert((node, transfer), index);
-        Registered(self.clone(), (node, transfer))
+        TransferGuard(self.clone(), (node, transfer))
     }
 
     /// Whether a state is being sent to a node.
@@ -183,9 +183,9 @@ impl Transfers {
 }
 
 /// Keeps a transfer in the list until it is dropped.
-struct Registered(Arc<Transfers>, (u64, u64));
+struct TransferGuard(Arc<Transfers>, (u64, u64));
 
-impl Drop for Registered {
+impl Drop for TransferGuard {
     fn drop(&mut self) {
         let registered = self.0.lock().remove(&self.1);
         debug_assert!(registered.is_some(), "the log was purged though a receiver needs it");
@@ -193,7 +193,7 @@ impl Drop for Registered {
 }
 
 /// One transfer.
-pub(crate) struct Outgoing<R: Runtime, M> {
+pub(crate) struct OutgoingSnapshot<R: Runtime, M> {
     pub group: u32,
     pub node: u64,
     pub peers: Peers<R>,
@@ -218,7 +218,7 @@ pub(crate) enum TransferError {
     Quarantined,
 }
 
-impl<R: Runtime, M: Machine> Outgoing<R, M> {
+impl<R: Runtime, M: Machine> OutgoingSnapshot<R, M> {
     /// Sends the state as it is now. Answers the vote that the receiver holds in the end.
     pub async fn send(self, vote: Vote) -> Result<Vote, TransferError> {
         let range = self.machine.range();

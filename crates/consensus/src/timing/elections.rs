@@ -19,7 +19,7 @@ use std::time::Duration;
 use mainstay_runtime::{Instant, Runtime, Select2, select2};
 
 use crate::peer::WeakPeers;
-use crate::timing::router::{Lost, Router};
+use crate::timing::router::{Router, SilentNode};
 
 /// How often the groups are looked at while one of them is awake.
 const TICK: Duration = Duration::from_millis(40);
@@ -144,7 +144,8 @@ pub(crate) async fn run<R: Runtime>(weak: WeakPeers<R>) {
     loop {
         let Some(peers) = weak.upgrade() else { return };
         let (broken, stopped) = (peers.broken(), peers.stopping());
-        let lost: Vec<Lost> = peers.unreachable().into_iter().filter(|(_, silent)| *silent < GIVE_UP_AFTER).collect();
+        let lost: Vec<SilentNode> =
+            peers.unreachable().into_iter().filter(|(_, silent)| *silent < GIVE_UP_AFTER).collect();
         let mut awake = !lost.is_empty();
         for replica in Router::of(&peers).replicas() {
             awake |= replica.tick(&lost);

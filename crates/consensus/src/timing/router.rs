@@ -9,12 +9,12 @@ use bytes::Bytes;
 use mainstay_runtime::Runtime;
 use mainstay_storage::StorageError;
 
-use crate::peer::{Answer, Handler, Peers, RAFT_SERVICE};
+use crate::peer::{Handler, Peers, RAFT_SERVICE, ResponseFuture};
 use crate::wire::codec::Input;
 use crate::wire::rpc::{self, Method};
 
 /// A node that cannot be reached, and for how long nothing was heard of it.
-pub(crate) type Lost = (u64, Duration);
+pub(crate) type SilentNode = (u64, Duration);
 
 /// A leader's offer to quiesce its idle group: all members have its log up to `last`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +28,7 @@ pub(crate) struct Offer {
 /// A group's replica on this node, as the node's timers and other nodes reach it.
 pub(crate) trait Replica: Send + Sync {
     /// Answers a call of node `from`.
-    fn handle(&self, from: u64, method: Method, body: Bytes) -> Answer;
+    fn handle(&self, from: u64, method: Method, body: Bytes) -> ResponseFuture;
 
     /// The offer that this leader makes now, and the members that must accept it. None if the group is not idle.
     fn offer(&self) -> Option<(Offer, Vec<u64>)>;
@@ -44,7 +44,7 @@ pub(crate) trait Replica: Send + Sync {
 
     /// Sends a heartbeat or stands for election, if either is due. False if the replica is quiesced, and the timer may
     /// slow down.
-    fn tick(&self, lost: &[Lost]) -> bool;
+    fn tick(&self, lost: &[SilentNode]) -> bool;
 }
 
 /// The groups of a node that take calls.
@@ -117,13 +117,13 @@ impl Router {
 }
 
 /// A refusal with this reason.
-pub(crate) fn refused(reason: impl Into<String>) -> Answer {
+pub(crate) fn refused(reason: impl Into<String>) -> ResponseFuture {
     let reason = reason.into();
     Box::pin(async move { Err(reason) })
 }
 
 impl Handler for Router {
-    fn handle(&self, from: u64, body: Bytes) -> Answer {
+    fn handle(&self, from: u64, body: Bytes) -> ResponseFuture {
         match rpc::read_head(body) {
             Ok((_, Method::Quiesce, body)) => {
                 let answer = self.answer_offers(from, body).map_err(|error| error.to_string());

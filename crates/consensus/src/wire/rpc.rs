@@ -153,7 +153,7 @@ const HIGHER_VOTE: u8 = 2;
 
 /// What came of an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Appended {
+pub(crate) enum AppendReply {
     /// The entries are durable there.
     Done,
     /// The entry before them is not there.
@@ -162,7 +162,7 @@ pub(crate) enum Appended {
     HigherVote(Vote),
 }
 
-impl Appended {
+impl AppendReply {
     pub fn encode(self) -> Bytes {
         let mut out = BytesMut::with_capacity(18);
         match self {
@@ -332,8 +332,8 @@ mod tests {
             let (found, method, body) = read_head(append.encode(group)).expect("is a call");
             prop_assert_eq!((found, method), (group, Method::Append));
             prop_assert_eq!(Append::decode(body), Ok(append));
-            for answer in [Appended::Done, Appended::Conflict, Appended::HigherVote(vote)] {
-                prop_assert_eq!(Appended::decode(answer.encode()), Ok(answer));
+            for answer in [AppendReply::Done, AppendReply::Conflict, AppendReply::HigherVote(vote)] {
+                prop_assert_eq!(AppendReply::decode(answer.encode()), Ok(answer));
             }
             let request = VoteRequest::<C> { vote, last_log_id: prev, leadership_transfer: flag };
             let (_, method, body) = read_head(super::vote(group, Method::PreVote, &request)).expect("is a call");
@@ -352,7 +352,7 @@ mod tests {
             let bytes = Bytes::from(garbage);
             let _ = read_head(bytes.clone());
             let _ = Append::decode(bytes.clone());
-            let _ = Appended::decode(bytes.clone());
+            let _ = AppendReply::decode(bytes.clone());
             let _ = read_vote::<mainstay_runtime_tokio::TokioRuntime, ()>(bytes.clone());
             let _ = read_vote_answer::<mainstay_runtime_tokio::TokioRuntime, ()>(bytes.clone());
             let _ = read_transfer::<mainstay_runtime_tokio::TokioRuntime, ()>(bytes);

@@ -15,15 +15,15 @@ pub(crate) const TARGET: &str = "mainstay::trace";
 pub(crate) struct Trace(Option<Arc<Mutex<Option<Span>>>>);
 
 /// Empties the trace when the proposal ends, in whatever way.
-pub(crate) struct Traced(Trace);
+pub(crate) struct TraceGuard(Trace);
 
 impl Trace {
     /// The span that is entered now, if it is one of a trace.
-    pub fn current() -> (Self, Traced) {
+    pub fn current() -> (Self, TraceGuard) {
         let span = Span::current();
         let traced = span.metadata().is_some_and(|metadata| metadata.target() == TARGET);
         let trace = Self(traced.then(|| Arc::new(Mutex::new(Some(span)))));
-        (trace.clone(), Traced(trace))
+        (trace.clone(), TraceGuard(trace))
     }
 
     /// The proposal's span, if it has not ended.
@@ -32,7 +32,7 @@ impl Trace {
     }
 }
 
-impl Drop for Traced {
+impl Drop for TraceGuard {
     fn drop(&mut self) {
         if let Some(held) = &self.0.0 {
             *held.lock().unwrap_or_else(PoisonError::into_inner) = None;

@@ -51,12 +51,12 @@ pub(crate) enum Data {
     /// Nothing: it is this node's own state, and its rows are read when they are sent.
     Own,
     /// The state of another replica, which has arrived and is stored beside this node's own.
-    Staged(Staged),
+    Staged(StagedSnapshot),
 }
 
 /// A state of another replica that arrived whole and was accepted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Staged {
+pub(crate) struct StagedSnapshot {
     /// How many parts it was sent in.
     pub parts: u64,
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use mainstay_consensus::peer::{Answer, Answered, BODY_BYTES_MAX, Hello, RAFT_SERVICE};
+use mainstay_consensus::peer::{BODY_BYTES_MAX, Hello, PeerResponse, RAFT_SERVICE, ResponseFuture};
 use mainstay_consensus::{Handler, PeerError, Peers};
 use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime as Rt;
@@ -21,7 +21,7 @@ struct Echo {
 }
 
 impl Handler for Echo {
-    fn handle(&self, from: u64, body: Bytes) -> Answer {
+    fn handle(&self, from: u64, body: Bytes) -> ResponseFuture {
         self.seen.lock().expect("not poisoned").push(body.clone());
         Box::pin(async move {
             if body == "no" {
@@ -200,7 +200,7 @@ async fn strangers_are_told_why_they_are_refused() {
     let (new, _) = node(0, "c");
     new.set_incarnation(6);
     let answer = new.call_address(&address, ECHO, Bytes::from_static(b"hello"), WITHIN).await;
-    assert_eq!(answer, Ok(Answered { node: 2, certificate: None, body: Bytes::from_static(b"hello") }));
+    assert_eq!(answer, Ok(PeerResponse { node: 2, certificate: None, body: Bytes::from_static(b"hello") }));
     let nobody = new.call_address("127.0.0.1:1", ECHO, Bytes::new(), WITHIN).await;
     assert!(matches!(nobody, Err(PeerError::Unreachable(_))));
 }

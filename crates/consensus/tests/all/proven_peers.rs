@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use mainstay_base::Certificate;
-use mainstay_consensus::peer::{Answer, Answered};
+use mainstay_consensus::peer::{PeerResponse, ResponseFuture};
 use mainstay_consensus::{Handler, PeerError, Peers};
 use mainstay_runtime::Runtime;
 
@@ -19,11 +19,11 @@ const WITHIN: Duration = Duration::from_secs(5);
 struct Mirror;
 
 impl Handler for Mirror {
-    fn handle(&self, _from: u64, _body: Bytes) -> Answer {
+    fn handle(&self, _from: u64, _body: Bytes) -> ResponseFuture {
         Box::pin(async { Err("no certificate was passed on".to_owned()) })
     }
 
-    fn handle_proven(&self, _from: u64, certificate: Option<&Arc<Certificate>>, _body: Bytes) -> Answer {
+    fn handle_proven(&self, _from: u64, certificate: Option<&Arc<Certificate>>, _body: Bytes) -> ResponseFuture {
         let told = certificate.and_then(|certificate| certificate.uris.first().cloned()).unwrap_or_default();
         Box::pin(async move { Ok(told.into()) })
     }
@@ -71,7 +71,7 @@ async fn a_hello_to_whoever_is_there_proves_as_much() {
     let address = listen(&two).await;
     let answered = node::<1>(1).call_address(&address, WHO, Bytes::new(), WITHIN).await;
     let certificate = Some(Arc::new(certificate(2)));
-    assert_eq!(answered, Ok(Answered { node: 2, certificate, body: Bytes::from_static(b"mainstay:node:node-1") }));
+    assert_eq!(answered, Ok(PeerResponse { node: 2, certificate, body: Bytes::from_static(b"mainstay:node:node-1") }));
     let refused = node::<3>(1).call_address(&address, WHO, Bytes::new(), WITHIN).await;
     assert!(matches!(refused, Err(PeerError::Refused(reason)) if reason.contains("node-3")));
     // Nobody knows node 9 yet. It may only be new.

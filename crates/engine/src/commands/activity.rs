@@ -9,14 +9,14 @@ use mainstay_api::temporal::history::v1::{
 use mainstay_api::temporal::workflowservice::v1::RespondWorkflowTaskCompletedRequest;
 use mainstay_base::features;
 
-use super::{Checked, Completion, Rejection, check_pending, size_of};
+use super::{CommandResult, Completion, Rejection, check_pending, size_of};
 use crate::state::convert::{duration, json_payloads, nanos};
 use crate::state::event::Attributes;
 use crate::state::run::Run;
 use crate::state::transaction::Transaction;
 use crate::tasks::activities;
 use crate::tasks::activities::claims::{self, Taker};
-use crate::tasks::activity_options::{Described, Timeouts};
+use crate::tasks::activity_options::{ActivitySpec, Timeouts};
 use crate::tasks::retry;
 use crate::tasks::workflow_task::normal_queue;
 
@@ -30,7 +30,7 @@ pub(super) fn schedule(
     c: &mut Completion<'_, '_>,
     command: &Command,
     a: &ScheduleActivityTaskCommandAttributes,
-) -> Checked<()> {
+) -> CommandResult<()> {
     validate(c.tx, a)?;
     c.check_size(
         Cause::BadScheduleActivityAttributes,
@@ -66,8 +66,8 @@ pub(super) fn schedule(
     };
     let mut activity = activities::scheduled(c.tx.now(), &attributes);
     activity.scheduled_event_id = c.write(command, Attributes::ActivityTaskScheduledEventAttributes(attributes));
-    let is_held = c.run.is_paused() && c.tx.has(features::TASKS_OBEY_OPERATORS);
-    if a.request_eager_execution && !is_held && !claims::needs_queue(c.tx, &queue)? {
+    let is_dispatch_paused = c.run.is_paused() && c.tx.has(features::TASKS_OBEY_OPERATORS);
+    if a.request_eager_execution && !is_dispatch_paused && !claims::needs_queue(c.tx, &queue)? {
         c.eager.push(activity.scheduled_event_id);
     } else {
         activities::dispatch(c.tx, c.run, &mut activity);
@@ -83,7 +83,7 @@ pub(super) fn start_eager(
     run: &Run,
     scheduled: Vec<i64>,
     request: &RespondWorkflowTaskCompletedRequest,
-) -> Checked<Vec<ActivityTaskStarted>> {
+) -> CommandResult<Vec<ActivityTaskStarted>> {
     let mut all = Vec::with_capacity(scheduled.len());
     let (instance_key, control_queue) = (&request.worker_instance_key, &request.worker_control_task_queue);
     let taker = Taker { permit: None, instance_key, control_queue };
@@ -107,8 +107,8 @@ fn timeouts(a: &ScheduleActivityTaskCommandAttributes) -> Timeouts {
     }
 }
 
-fn validate(tx: &Transaction<'_>, a: &ScheduleActivityTaskCommandAttributes) -> Checked<()> {
-    let described = Described {
+fn validate(tx: &Transaction<'_>, a: &ScheduleActivityTaskCommandAttributes) -> CommandResult<()> {
+    let described = ActivitySpec {
         id: &a.activity_id,
         kind: a.activity_type.as_ref().map(|t| t.name.as_str()).unwrap_or_default(),
         task_queue: a.task_queue.as_ref().map(|q| q.name.as_str()).unwrap_or_default(),
@@ -120,7 +120,11 @@ fn validate(tx: &Transaction<'_>, a: &ScheduleActivityTaskCommandAttributes) -> 
 }
 
 /// An activity that nobody took is cancelled at once; a running one learns it from its next heartbeat.
-pub(super) fn request_cancel(c: &mut Completion<'_, '_>, command: &Command, scheduled_event_id: i64) -> Checked<()> {
+pub(super) fn request_cancel(
+    c: &mut Completion<'_, '_>,
+    command: &Command,
+    scheduled_event_id: i64,
+) -> CommandResult<()> {
     let bad = |text: String| Rejection::Bad(Cause::BadRequestCancelActivityAttributes, text);
     if scheduled_event_id == 0 {
         return Err(bad("ScheduledEventId is not set on RequestCancelActivityTaskCommand.".into()));

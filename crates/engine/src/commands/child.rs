@@ -8,7 +8,7 @@ use mainstay_api::temporal::history::v1::StartChildWorkflowExecutionInitiatedEve
 use mainstay_base::{features, limits};
 
 use super::external::own_namespace;
-use super::{Checked, Completion, Rejection, check_pending, size_of};
+use super::{CommandResult, Completion, Rejection, check_pending, size_of};
 use crate::relations::children;
 use crate::rules;
 use crate::state::convert::{duration, least, nanos};
@@ -27,7 +27,7 @@ fn bad(text: String) -> Rejection {
 }
 
 #[allow(deprecated)]
-pub(super) fn start(c: &mut Completion<'_, '_>, command: &Command, a: &ChildAttributes) -> Checked<()> {
+pub(super) fn start(c: &mut Completion<'_, '_>, command: &Command, a: &ChildAttributes) -> CommandResult<()> {
     let namespace = own_namespace(c, &a.namespace)?;
     validate(c.tx, a, &namespace)?;
     let cause = Cause::BadStartChildExecutionAttributes;
@@ -44,7 +44,7 @@ pub(super) fn start(c: &mut Completion<'_, '_>, command: &Command, a: &ChildAttr
 
 /// The event of a child: what the command leaves out is filled in, from the defaults or from the parent.
 #[allow(deprecated)]
-fn initiated(c: &Completion<'_, '_>, a: &ChildAttributes, namespace: String) -> Checked<InitiatedAttributes> {
+fn initiated(c: &Completion<'_, '_>, a: &ChildAttributes, namespace: String) -> CommandResult<InitiatedAttributes> {
     let search_attributes = match &a.search_attributes {
         Some(fields) => {
             let typed = search_attributes::typed(fields, &*c.tx.namespace()?);
@@ -96,7 +96,7 @@ fn initiated(c: &Completion<'_, '_>, a: &ChildAttributes, namespace: String) -> 
     })
 }
 
-fn check_memo(a: &ChildAttributes) -> Checked<()> {
+fn check_memo(a: &ChildAttributes) -> CommandResult<()> {
     if size_of(a.memo.as_ref()) > limits::MEMO_SIZE_MAX {
         let text = "StartChildWorkflowExecutionCommandAttributes.Memo exceeds size limit.";
         return Err(Rejection::Fatal(Cause::BadStartChildExecutionAttributes, text.into()));
@@ -104,7 +104,7 @@ fn check_memo(a: &ChildAttributes) -> Checked<()> {
     Ok(())
 }
 
-fn validate(tx: &Transaction<'_>, a: &ChildAttributes, namespace: &str) -> Checked<()> {
+fn validate(tx: &Transaction<'_>, a: &ChildAttributes, namespace: &str) -> CommandResult<()> {
     let kind = a.workflow_type.as_ref().map(|t| t.name.as_str()).unwrap_or_default();
     let id = a.workflow_id.as_str();
     for (unset, what, other) in

@@ -17,7 +17,7 @@ use mainstay_api::temporal::history::v1::{
 };
 use mainstay_base::{features, limits};
 
-use super::{Checked, Completion, Rejection, size_of};
+use super::{CommandResult, Completion, Rejection, size_of};
 use crate::rules;
 use crate::state::convert::{duration, nanos};
 use crate::state::event::Attributes;
@@ -26,7 +26,7 @@ use crate::state::search_attributes;
 use crate::state::transaction::Transaction;
 use crate::tasks::workflow_task::normal_queue;
 use crate::tasks::{activities, retry};
-use crate::workflow::lifecycle::{self, Closing, Successor};
+use crate::workflow::lifecycle::{self, RunClosure, Successor};
 use crate::workflow::start;
 
 fn next_id(next: Option<&Successor>) -> String {
@@ -34,11 +34,11 @@ fn next_id(next: Option<&Successor>) -> String {
 }
 
 /// Closes the run: the next one begins, or the parent is told.
-fn close(c: &mut Completion<'_, '_>, status: Status, next: Option<Successor>, report: Close) -> Checked<()> {
+fn close(c: &mut Completion<'_, '_>, status: Status, next: Option<Successor>, report: Close) -> CommandResult<()> {
     let Some(next) = next else {
-        return Ok(lifecycle::close(c.tx, c.run, Closing::last(status, report))?);
+        return Ok(lifecycle::close(c.tx, c.run, RunClosure::last(status, report))?);
     };
-    lifecycle::close(c.tx, c.run, Closing::followed(status))?;
+    lifecycle::close(c.tx, c.run, RunClosure::followed(status))?;
     Ok(lifecycle::begin_successor(c.tx, c.run, next)?)
 }
 
@@ -46,7 +46,7 @@ pub(super) fn complete(
     c: &mut Completion<'_, '_>,
     command: &Command,
     a: &CompleteWorkflowExecutionCommandAttributes,
-) -> Checked<()> {
+) -> CommandResult<()> {
     c.check_all_seen()?;
     // The cause is that of an activity, as with Temporal.
     let cause = Cause::BadScheduleActivityAttributes;
@@ -66,7 +66,7 @@ pub(super) fn fail(
     c: &mut Completion<'_, '_>,
     command: &Command,
     a: &FailWorkflowExecutionCommandAttributes,
-) -> Checked<()> {
+) -> CommandResult<()> {
     c.check_all_seen()?;
     let cause = Cause::BadFailWorkflowExecutionAttributes;
     let Some(failure) = &a.failure else {
@@ -99,7 +99,7 @@ pub(super) fn cancel(
     c: &mut Completion<'_, '_>,
     command: &Command,
     a: &CancelWorkflowExecutionCommandAttributes,
-) -> Checked<()> {
+) -> CommandResult<()> {
     c.check_all_seen()?;
     let attributes = WorkflowExecutionCanceledEventAttributes {
         workflow_task_completed_event_id: c.completed_event_id,
@@ -114,7 +114,7 @@ pub(super) fn continue_as_new(
     c: &mut Completion<'_, '_>,
     command: &Command,
     a: &ContinueAsNewWorkflowExecutionCommandAttributes,
-) -> Checked<()> {
+) -> CommandResult<()> {
     c.check_all_seen()?;
     let (kind, queue) = names(c, a);
     let search_attributes = match &a.search_attributes {
@@ -171,7 +171,7 @@ pub(super) fn continue_as_new(
         ..WorkflowExecutionContinuedAsNewEventAttributes::default()
     };
     c.write(command, Attributes::WorkflowExecutionContinuedAsNewEventAttributes(attributes));
-    lifecycle::close(c.tx, c.run, Closing::followed(Status::ContinuedAsNew))?;
+    lifecycle::close(c.tx, c.run, RunClosure::followed(Status::ContinuedAsNew))?;
     Ok(lifecycle::begin_successor(c.tx, c.run, next)?)
 }
 
@@ -191,7 +191,7 @@ fn validate(
     a: &ContinueAsNewWorkflowExecutionCommandAttributes,
     kind: &str,
     queue: &str,
-) -> Checked<()> {
+) -> CommandResult<()> {
     let bad = |text: String| {
         let place = format!("WorkflowType={kind} TaskQueue=name:\"{queue}\"  kind:TASK_QUEUE_KIND_NORMAL");
         Rejection::Bad(Cause::BadContinueAsNewAttributes, format!("{text}. {place}"))
@@ -219,7 +219,7 @@ fn new_attributes(
     a: &ContinueAsNewWorkflowExecutionCommandAttributes,
     kind: &str,
     queue: &str,
-) -> Checked<StartedAttributes> {
+) -> CommandResult<StartedAttributes> {
     let own = lifecycle::started_attributes(c.tx, c.run)?;
     let run_timeout = match nanos(a.workflow_run_timeout.as_ref()) {
         0 => c.run.record.run_timeout_ns,

@@ -12,7 +12,7 @@ use mainstay_api::temporal::history::v1::{
 };
 use mainstay_base::RunId;
 
-use super::{Checked, Completion, Rejection, check_pending, size_of};
+use super::{CommandResult, Completion, Rejection, check_pending, size_of};
 use crate::Error;
 use crate::relations::external;
 use crate::state::event::Attributes;
@@ -21,7 +21,7 @@ const SIGNAL: &str = "SignalExternalWorkflowExecutionCommand";
 const CANCEL: &str = "RequestCancelExternalWorkflowExecutionCommand";
 
 /// The namespace that a command means; empty is the workflow's own. Others are not reached.
-pub(super) fn own_namespace(c: &Completion<'_, '_>, name: &str) -> Checked<String> {
+pub(super) fn own_namespace(c: &Completion<'_, '_>, name: &str) -> CommandResult<String> {
     let own = c.tx.namespace()?.name.clone();
     if name.is_empty() || name == own {
         Ok(own)
@@ -31,7 +31,7 @@ pub(super) fn own_namespace(c: &Completion<'_, '_>, name: &str) -> Checked<Strin
 }
 
 #[allow(deprecated)]
-pub(super) fn signal(c: &mut Completion<'_, '_>, command: &Command, a: &SignalAttributes) -> Checked<()> {
+pub(super) fn signal(c: &mut Completion<'_, '_>, command: &Command, a: &SignalAttributes) -> CommandResult<()> {
     own_namespace(c, &a.namespace)?;
     let bad = |text: String| Err(Rejection::Bad(Cause::BadSignalWorkflowExecutionAttributes, text));
     let execution = a.execution.clone().unwrap_or_default();
@@ -68,7 +68,7 @@ pub(super) fn signal(c: &mut Completion<'_, '_>, command: &Command, a: &SignalAt
 }
 
 #[allow(deprecated)]
-pub(super) fn request_cancel(c: &mut Completion<'_, '_>, command: &Command, a: &CancelAttributes) -> Checked<()> {
+pub(super) fn request_cancel(c: &mut Completion<'_, '_>, command: &Command, a: &CancelAttributes) -> CommandResult<()> {
     own_namespace(c, &a.namespace)?;
     let bad = |text: String| Err(Rejection::Bad(Cause::BadRequestCancelExternalWorkflowExecutionAttributes, text));
     let (id, run, space) = (&a.workflow_id, &a.run_id, &a.namespace);

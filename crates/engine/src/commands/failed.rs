@@ -3,17 +3,17 @@
 use mainstay_api::log::{self, Reply};
 use mainstay_api::temporal::enums::v1::WorkflowTaskFailedCause as Cause;
 
-use crate::state::convert::given;
+use crate::state::convert::or_default;
 use crate::state::run::Run;
 use crate::state::transaction::Transaction;
 use crate::state::updates;
 use crate::tasks::workflow_task::{TaskFailure, check_token, fail, wake};
 use crate::workflow::lifecycle::{self, Termination};
-use crate::{Answer, empty};
+use crate::{ApplyResult, empty};
 
 /// A worker reports that it cannot complete its task.
-pub(crate) fn fail_by_worker(tx: &mut Transaction<'_>, command: &log::FailWorkflowTask) -> Answer<Reply> {
-    let (token, request) = (given(&command.token), given(&command.request));
+pub(crate) fn fail_by_worker(tx: &mut Transaction<'_>, command: &log::FailWorkflowTask) -> ApplyResult<Reply> {
+    let (token, request) = (or_default(&command.token), or_default(&command.request));
     let mut run = Run::load_open(tx, &token.run_id)?;
     check_token(&run, &token)?;
     let too_large = request.cause() == Cause::GrpcMessageTooLarge;

@@ -6,10 +6,14 @@ use mainstay_api::temporal::history::v1::MarkerRecordedEventAttributes;
 use mainstay_base::limits;
 use prost::Message;
 
-use super::{Checked, Completion, Rejection};
+use super::{CommandResult, Completion, Rejection};
 use crate::state::event::Attributes;
 
-pub(super) fn record(c: &mut Completion<'_, '_>, command: &Command, a: &RecordMarkerCommandAttributes) -> Checked<()> {
+pub(super) fn record(
+    c: &mut Completion<'_, '_>,
+    command: &Command,
+    a: &RecordMarkerCommandAttributes,
+) -> CommandResult<()> {
     let bad = |text: String| Rejection::Bad(Cause::BadRecordMarkerAttributes, text);
     if a.marker_name.is_empty() {
         return Err(bad("MarkerName is not set on RecordMarkerCommand.".into()));

@@ -33,10 +33,10 @@ use mainstay_api::temporal::workflowservice::v1::{
 use mainstay_base::time::NANOS_PER_SECOND;
 use mainstay_base::{features, limits};
 
-use crate::state::convert::{given, nanos};
+use crate::state::convert::{nanos, or_default};
 use crate::state::event::{Attributes, NewEvent};
 use crate::state::run::Run;
-use crate::state::run_version::{self, Completed};
+use crate::state::run_version::{self, WorkerVersioning};
 use crate::state::store::Fault;
 use crate::state::transaction::Transaction;
 use crate::state::{search_attributes, updates};
@@ -44,7 +44,7 @@ use crate::tasks::worker_build::{self, Worker};
 use crate::tasks::workflow_task::{self, Starter, TaskFailure};
 use crate::tasks::{activities, speculative};
 use crate::workflow::lifecycle::{self, Termination};
-use crate::{Answer, Error, Stop, reply_of};
+use crate::{ApplyResult, Error, Stop, reply_of};
 
 /// A streak of empty completions that only ask for another task may last this long.
 const HEARTBEAT_STREAK_MAX: i64 = 30 * 60 * NANOS_PER_SECOND;
@@ -79,7 +79,7 @@ impl From<Stop> for Rejection {
 }
 
 /// A command's answer.
-pub(crate) type Checked<T> = Result<T, Rejection>;
+pub(crate) type CommandResult<T> = Result<T, Rejection>;
 
 /// What the commands of one completion share.
 pub(crate) struct Completion<'c, 'a> {
@@ -120,12 +120,12 @@ impl Completion<'_, '_> {
         event_id
     }
 
-    pub(crate) fn check_size(&self, cause: Cause, size: usize, what: &str) -> Checked<()> {
+    pub(crate) fn check_size(&self, cause: Cause, size: usize, what: &str) -> CommandResult<()> {
         check_size(self.tx, cause, size, what)
     }
 
     /// A close command must not pass over events that the worker has not seen.
-    pub(crate) fn check_all_seen(&self) -> Checked<()> {
+    pub(crate) fn check_all_seen(&self) -> CommandResult<()> {
         if self.unseen {
             return Err(Rejection::Bad(Cause::UnhandledCommand, String::new()));
         }
@@ -134,8 +134,8 @@ impl Completion<'_, '_> {
 }
 
 /// A worker completes its workflow task.
-pub(crate) fn complete(tx: &mut Transaction<'_>, command: &log::CompleteWorkflowTask) -> Answer<Reply> {
-    let (token, request) = (given(&command.token), given(&command.request));
+pub(crate) fn complete(tx: &mut Transaction<'_>, command: &log::CompleteWorkflowTask) -> ApplyResult<Reply> {
+    let (token, request) = (or_default(&command.token), or_default(&command.request));
     let mut run = Run::load(tx, &token.run_id)?;
     workflow_task::check_token(&run, &token)?;
     sequence::check(&request.commands)?;
@@ -150,10 +150,10 @@ pub(crate) fn complete(tx: &mut Transaction<'_>, command: &log::CompleteWorkflow
         return Err(Error::not_found("workflow task heartbeat timeout").into());
     }
     let rejection = match apply(tx, &mut run, &request, command) {
-        Ok(Applied { size, .. }) if size > tx.context.limits.transaction_size_max() => {
+        Ok(CompletionSummary { size, .. }) if size > tx.context.limits.transaction_size_max() => {
             return too_large(tx, &token, size);
         }
-        Ok(Applied { completed, nothing_to_say, .. }) => {
+        Ok(CompletionSummary { completed, nothing_to_say, .. }) => {
             let dropped = completed.response.as_ref().is_some_and(|r| r.reset_history_event_id != 0);
             let over = run
                 .over_limit(tx.context.limits.history_size)
@@ -187,7 +187,7 @@ pub(crate) fn complete(tx: &mut Transaction<'_>, command: &log::CompleteWorkflow
 
 /// Ends a run whose worker asks for too much: only when the worker had its say, since what others send is not the workflow's fault, and
 /// it may still continue as new.
-fn terminate(tx: &mut Transaction<'_>, token: &TaskToken, reason: &str) -> Answer<()> {
+fn terminate(tx: &mut Transaction<'_>, token: &TaskToken, reason: &str) -> ApplyResult<()> {
     let mut run = Run::load(tx, &token.run_id)?;
     lifecycle::terminate(tx, &mut run, Termination::by_history(reason))?;
     run.save(tx);
@@ -195,7 +195,7 @@ fn terminate(tx: &mut Transaction<'_>, token: &TaskToken, reason: &str) -> Answe
 }
 
 /// A completion whose own events are too large ends the run.
-fn too_large(tx: &mut Transaction<'_>, token: &TaskToken, size: usize) -> Answer<Reply> {
+fn too_large(tx: &mut Transaction<'_>, token: &TaskToken, size: usize) -> ApplyResult<Reply> {
     tx.start_over();
     terminate(tx, token, "Transaction size exceeds limit.")?;
     tx.keep();
@@ -211,7 +211,7 @@ fn reject(
     cause: Cause,
     text: &str,
     fatal: bool,
-) -> Answer<Reply> {
+) -> ApplyResult<Reply> {
     let name = camel(cause.as_str_name().trim_start_matches("WORKFLOW_TASK_FAILED_CAUSE_"));
     let message = if text.is_empty() { name } else { format!("{name}: {text}") };
     let attempt = run.record.workflow_task.as_ref().map_or(1, |task| task.attempt);
@@ -258,7 +258,7 @@ fn heartbeat_streak_over(
 }
 
 /// What a completion did.
-struct Applied {
+struct CompletionSummary {
     completed: WorkflowTaskCompleted,
     /// Bytes of the events that the worker's answer caused by itself.
     size: usize,
@@ -273,7 +273,7 @@ fn apply(
     run: &mut Run,
     request: &RespondWorkflowTaskCompletedRequest,
     command: &log::CompleteWorkflowTask,
-) -> Checked<Applied> {
+) -> CommandResult<CompletionSummary> {
     check_binary(tx, &request.binary_checksum)?;
     let mut task = workflow_task::take(tx, run).unwrap_or_default();
     if update::leaves_no_trace(tx, run, &task, request)? {
@@ -282,13 +282,16 @@ fn apply(
         let response = RespondWorkflowTaskCompletedResponse { reset_history_event_id, ..Default::default() };
         updates::seen(run);
         let completed = WorkflowTaskCompleted { response: Some(response), ..WorkflowTaskCompleted::default() };
-        return Ok(Applied { completed, size: 0, nothing_to_say: false });
+        return Ok(CompletionSummary { completed, size: 0, nothing_to_say: false });
     }
     let wait = updates::wait_after(tx, run, &task)?;
     let target = task.target.clone();
     workflow_task::write_start(tx, run, &mut task, &request.identity, worker_build::of_completion(request));
-    let said =
-        if tx.has(features::WORKFLOW_VERSIONS) { Completed::of(request, &run.record) } else { Completed::default() };
+    let said = if tx.has(features::WORKFLOW_VERSIONS) {
+        WorkerVersioning::of(request, &run.record)
+    } else {
+        WorkerVersioning::default()
+    };
     let completed_event_id = write_completed(tx, run, &task, request, &said);
     run.record.next_task_attempt = 1;
     run.record.failed_tasks = 0;
@@ -309,7 +312,7 @@ fn apply(
     if !wait && !request.force_create_new_workflow_task {
         updates::seen(run);
     }
-    let nexus = given(&command.nexus);
+    let nexus = or_default(&command.nexus);
     let mut completion = Completion {
         tx,
         run,
@@ -349,11 +352,11 @@ fn apply(
         activity_tasks: activity::start_eager(tx, run, eager, request)?,
     };
     let size = if tx.has(features::LIMITS_SPARE_RECEIVERS) { size } else { run.written_bytes() };
-    Ok(Applied { completed, size, nothing_to_say })
+    Ok(CompletionSummary { completed, size, nothing_to_say })
 }
 
 /// A worker whose code the namespace has found bad may not decide anything.
-fn check_binary(tx: &Transaction<'_>, checksum: &str) -> Checked<()> {
+fn check_binary(tx: &Transaction<'_>, checksum: &str) -> CommandResult<()> {
     let bad = tx.namespace()?.bad_binaries.as_ref().is_some_and(|all| all.binaries.contains_key(checksum));
     if !bad {
         return Ok(());
@@ -366,7 +369,7 @@ fn write_completed(
     run: &mut Run,
     task: &WorkflowTaskRecord,
     request: &RespondWorkflowTaskCompletedRequest,
-    said: &Completed,
+    said: &WorkerVersioning,
 ) -> i64 {
     debug_assert!(task.started_event_id > 0, "only a task that a worker has can be completed");
     #[allow(deprecated)]
@@ -393,7 +396,7 @@ fn set_sticky(run: &mut Run, request: &RespondWorkflowTaskCompletedRequest) {
     run.record.sticky_queue = queue;
 }
 
-fn handle(completion: &mut Completion<'_, '_>, command: &Command) -> Checked<()> {
+fn handle(completion: &mut Completion<'_, '_>, command: &Command) -> CommandResult<()> {
     match (command.command_type(), &command.attributes) {
         (CommandType::ScheduleActivityTask, Some(A::ScheduleActivityTaskCommandAttributes(a))) => {
             activity::schedule(completion, command, a)
@@ -498,7 +501,7 @@ fn next_task(
     closed: &WorkflowTaskRecord,
     request: &RespondWorkflowTaskCompletedRequest,
     wake: bool,
-) -> Checked<Option<log::WorkflowTaskStarted>> {
+) -> CommandResult<Option<log::WorkflowTaskStarted>> {
     let heartbeat = request.force_create_new_workflow_task;
     if run.is_paused() {
         workflow_task::wake(tx, run)?;
@@ -520,7 +523,7 @@ fn next_task(
 }
 
 /// A run may wait for so many items of one kind.
-pub(crate) fn check_pending(count: i64, what: &str, cause: Cause) -> Checked<()> {
+pub(crate) fn check_pending(count: i64, what: &str, cause: Cause) -> CommandResult<()> {
     let limit = limits::PENDING_MAX;
     if count >= limit as i64 {
         let text = format!("the number of pending {what}, {count}, has reached the per-workflow limit of {limit}");
@@ -530,7 +533,7 @@ pub(crate) fn check_pending(count: i64, what: &str, cause: Cause) -> Checked<()>
 }
 
 /// A blob in a command over its limit ends the run.
-pub(crate) fn check_size(tx: &Transaction<'_>, cause: Cause, size: usize, what: &str) -> Checked<()> {
+pub(crate) fn check_size(tx: &Transaction<'_>, cause: Cause, size: usize, what: &str) -> CommandResult<()> {
     if size as u64 > tx.context.limits.blob_size {
         return Err(Rejection::Fatal(cause, format!("{what} exceeds size limit.")));
     }

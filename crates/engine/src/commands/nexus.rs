@@ -8,7 +8,7 @@ use mainstay_api::temporal::history::v1::{
 };
 use mainstay_base::limits::ID_LENGTH_MAX;
 
-use super::{Checked, Completion, Rejection, size_of};
+use super::{CommandResult, Completion, Rejection, size_of};
 use crate::nexus::describe::timeout;
 use crate::nexus::{in_workflow, operation};
 use crate::rules::{self, HeaderProblem};
@@ -25,7 +25,7 @@ pub(super) fn schedule(
     c: &mut Completion<'_, '_>,
     command: &Command,
     a: &ScheduleNexusOperationCommandAttributes,
-) -> Checked<()> {
+) -> CommandResult<()> {
     let endpoint_id = endpoint_id(c, &a.endpoint)?;
     let mut capped = NexusOperationRecord {
         schedule_to_close_ns: least(nanos(a.schedule_to_close_timeout.as_ref()), c.run.record.run_timeout_ns),
@@ -66,7 +66,7 @@ pub(super) fn schedule(
 }
 
 /// By what the leader knew when it proposed the completion.
-fn endpoint_id(c: &Completion<'_, '_>, name: &str) -> Checked<String> {
+fn endpoint_id(c: &Completion<'_, '_>, name: &str) -> CommandResult<String> {
     if let Some(invalid) = c.nexus.invalid_inputs.iter().find(|invalid| invalid.command as usize == c.position) {
         return Err(bad(invalid.reason.clone()));
     }
@@ -81,7 +81,7 @@ fn validate(
     c: &Completion<'_, '_>,
     a: &ScheduleNexusOperationCommandAttributes,
     timeouts: &NexusOperationRecord,
-) -> Checked<()> {
+) -> CommandResult<()> {
     for (field, name) in [("Service", &a.service), ("Operation", &a.operation)] {
         if name.len() > ID_LENGTH_MAX {
             return Err(bad(format!("{ATTRIBUTES}.{field} exceeds length limit of {ID_LENGTH_MAX}")));
@@ -108,7 +108,11 @@ fn validate(
 }
 
 /// An operation whose end the worker has not seen yet can still be cancelled: then nobody is asked.
-pub(super) fn request_cancel(c: &mut Completion<'_, '_>, command: &Command, scheduled_event_id: i64) -> Checked<()> {
+pub(super) fn request_cancel(
+    c: &mut Completion<'_, '_>,
+    command: &Command,
+    scheduled_event_id: i64,
+) -> CommandResult<()> {
     let bad = |text: String| Rejection::Bad(Cause::BadRequestCancelNexusOperationAttributes, text);
     let found = in_workflow::find(c.tx, c.run.id, scheduled_event_id)?;
     let is_its_end = |event: &mut Attributes| event::nexus_close(event).is_some_and(|(id, _)| id == scheduled_event_id);

@@ -10,7 +10,7 @@ use mainstay_api::temporal::history::v1::{
 use mainstay_base::limits;
 use prost::Message;
 
-use super::{Checked, Completion, Rejection};
+use super::{CommandResult, Completion, Rejection};
 use crate::state::event::Attributes;
 use crate::state::search_attributes;
 
@@ -18,7 +18,7 @@ pub(super) fn upsert_search_attributes(
     c: &mut Completion<'_, '_>,
     command: &Command,
     a: &UpsertWorkflowSearchAttributesCommandAttributes,
-) -> Checked<()> {
+) -> CommandResult<()> {
     let bad = |text: String| Rejection::Bad(Cause::BadSearchAttributes, text);
     let fields = a.search_attributes.clone().unwrap_or_default();
     if fields.indexed_fields.is_empty() {
@@ -40,7 +40,7 @@ pub(super) fn modify(
     c: &mut Completion<'_, '_>,
     command: &Command,
     a: &ModifyWorkflowPropertiesCommandAttributes,
-) -> Checked<()> {
+) -> CommandResult<()> {
     let upserted = a.upserted_memo.clone().unwrap_or_default();
     if upserted.fields.is_empty() {
         let text = "UpsertedMemo.Fields is not set on ModifyWorkflowPropertiesCommand.";

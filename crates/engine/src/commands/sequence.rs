@@ -5,11 +5,11 @@ use mainstay_api::temporal::command::v1::Command;
 use mainstay_api::temporal::enums::v1::CommandType;
 use mainstay_base::Reason;
 
-use crate::{Answer, Error};
+use crate::{ApplyResult, Error};
 
 /// # Errors
 /// A wrong list is refused without failing the task: a worker cannot have meant it.
-pub(super) fn check(commands: &[Command]) -> Answer<()> {
+pub(super) fn check(commands: &[Command]) -> ApplyResult<()> {
     let unknown = commands
         .iter()
         .find(|c| CommandType::try_from(c.command_type).map_or(true, |kind| kind == CommandType::Unspecified));

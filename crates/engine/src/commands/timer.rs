@@ -6,12 +6,16 @@ use mainstay_api::temporal::enums::v1::WorkflowTaskFailedCause as Cause;
 use mainstay_api::temporal::history::v1::{TimerCanceledEventAttributes, TimerStartedEventAttributes};
 use mainstay_base::limits;
 
-use super::{Checked, Completion, Rejection};
+use super::{CommandResult, Completion, Rejection};
 use crate::state::convert::nanos;
 use crate::state::event::Attributes;
 use crate::tasks::timers;
 
-pub(super) fn start(c: &mut Completion<'_, '_>, command: &Command, a: &StartTimerCommandAttributes) -> Checked<()> {
+pub(super) fn start(
+    c: &mut Completion<'_, '_>,
+    command: &Command,
+    a: &StartTimerCommandAttributes,
+) -> CommandResult<()> {
     let bad = |text: String| Rejection::Bad(Cause::BadStartTimerAttributes, text);
     if a.timer_id.is_empty() {
         return Err(bad("TimerId is not set on StartTimerCommand.".into()));
@@ -39,7 +43,11 @@ pub(super) fn start(c: &mut Completion<'_, '_>, command: &Command, a: &StartTime
 }
 
 /// A timer whose firing the worker has not seen yet can still be cancelled: then it never fired.
-pub(super) fn cancel(c: &mut Completion<'_, '_>, command: &Command, a: &CancelTimerCommandAttributes) -> Checked<()> {
+pub(super) fn cancel(
+    c: &mut Completion<'_, '_>,
+    command: &Command,
+    a: &CancelTimerCommandAttributes,
+) -> CommandResult<()> {
     if a.timer_id.is_empty() {
         let text = "TimerId is not set on CancelTimerCommand.";
         return Err(Rejection::Bad(Cause::BadCancelTimerAttributes, text.into()));
@@ -70,7 +78,7 @@ pub(super) fn cancel(c: &mut Completion<'_, '_>, command: &Command, a: &CancelTi
     Ok(())
 }
 
-fn check_length(cause: Cause, command: &str, timer_id: &str) -> Checked<()> {
+fn check_length(cause: Cause, command: &str, timer_id: &str) -> CommandResult<()> {
     let length = timer_id.chars().count();
     if length <= limits::ID_LENGTH_MAX {
         return Ok(());

@@ -17,7 +17,7 @@ use mainstay_api::temporal::workflowservice::v1::RespondWorkflowTaskCompletedReq
 use mainstay_base::{features, limits};
 use prost::Message as _;
 
-use super::{Checked, Completion, Rejection, size_of};
+use super::{CommandResult, Completion, Rejection, size_of};
 use crate::nexus::update_callbacks;
 use crate::state::event::{Attributes, NewEvent};
 use crate::state::run::Run;
@@ -71,12 +71,12 @@ fn name_of(c: &Completion<'_, '_>, state: &State) -> &'static str {
     }
 }
 
-fn bad<T>(text: String) -> Checked<T> {
+fn bad<T>(text: String) -> CommandResult<T> {
     Err(Rejection::Bad(Cause::BadUpdateWorkflowExecutionMessage, text))
 }
 
 /// The message that a command names.
-pub(super) fn take_named(c: &mut Completion<'_, '_>, id: &str) -> Checked<()> {
+pub(super) fn take_named(c: &mut Completion<'_, '_>, id: &str) -> CommandResult<()> {
     if id.is_empty() {
         return bad("MessageID is not set on ProtocolMessageCommand.".into());
     }
@@ -88,7 +88,7 @@ pub(super) fn take_named(c: &mut Completion<'_, '_>, id: &str) -> Checked<()> {
 }
 
 /// The messages that no command named. A run that a command closed takes none.
-pub(super) fn take_rest(c: &mut Completion<'_, '_>) -> Checked<()> {
+pub(super) fn take_rest(c: &mut Completion<'_, '_>) -> CommandResult<()> {
     for message in std::mem::take(&mut c.messages) {
         if c.run.is_open() {
             take(c, &message)?;
@@ -97,7 +97,7 @@ pub(super) fn take_rest(c: &mut Completion<'_, '_>) -> Checked<()> {
     Ok(())
 }
 
-fn take(c: &mut Completion<'_, '_>, message: &Message) -> Checked<()> {
+fn take(c: &mut Completion<'_, '_>, message: &Message) -> CommandResult<()> {
     let id = message.protocol_instance_id.as_str();
     let body = body_of(c.tx, message)?;
     let state = state_of(c, id)?;
@@ -138,7 +138,7 @@ fn take(c: &mut Completion<'_, '_>, message: &Message) -> Checked<()> {
     Ok(())
 }
 
-fn body_of(tx: &Transaction<'_>, message: &Message) -> Checked<Body> {
+fn body_of(tx: &Transaction<'_>, message: &Message) -> CommandResult<Body> {
     let any = message.body.clone().unwrap_or_default();
     let kind = any.type_url.rsplit('/').next().unwrap_or_default();
     let cause = Cause::BadUpdateWorkflowExecutionMessage;

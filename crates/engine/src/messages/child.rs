@@ -16,7 +16,7 @@ use mainstay_api::temporal::enums::v1::{
 use mainstay_base::features;
 
 use crate::relations::children;
-use crate::state::convert::given;
+use crate::state::convert::or_default;
 use crate::state::outbox::{done, is_child_of, open_run};
 use crate::state::requests::{self, Kind};
 use crate::state::run::Run;
@@ -25,13 +25,17 @@ use crate::tasks::workflow_task;
 use crate::workflow::cancellation::{self, CancelRequest};
 use crate::workflow::lifecycle::{self, Termination};
 use crate::workflow::report;
-use crate::workflow::start::{self, Existing, Policies};
-use crate::{Answer, Error, Stop};
+use crate::workflow::start::{self, Policies, StartDecision};
+use crate::{ApplyResult, Error, Stop};
 
 const PARENT_CLOSED: &str = "by parent close policy";
 
 /// Starts a child; it has no workflow task before its parent has recorded that.
-pub(crate) fn start(tx: &mut Transaction<'_>, message: &EntityMessage, start: &StartChild) -> Answer<MessageOutcome> {
+pub(crate) fn start(
+    tx: &mut Transaction<'_>,
+    message: &EntityMessage,
+    start: &StartChild,
+) -> ApplyResult<MessageOutcome> {
     if start.is_version_absent {
         return Ok(failed(Cause::InvalidVersioningOverride));
     }
@@ -48,25 +52,25 @@ fn failed(cause: Cause) -> MessageOutcome {
 }
 
 #[allow(deprecated)]
-fn started(tx: &mut Transaction<'_>, message: &EntityMessage, start: &StartChild) -> Answer<String> {
+fn started(tx: &mut Transaction<'_>, message: &EntityMessage, start: &StartChild) -> ApplyResult<String> {
     tx.namespace()?;
     if let Some(run_id) = adopted(tx, message)? {
         return Ok(run_id);
     }
-    let request = given(&start.request);
+    let request = or_default(&start.request);
     let (mut reuse, mut conflict) = (request.workflow_id_reuse_policy(), Conflict::Fail);
     if reuse == Reuse::TerminateIfRunning {
         (reuse, conflict) = (Reuse::AllowDuplicate, Conflict::TerminateExisting);
     }
     let id = start.run_id.parse().unwrap_or_else(|_| tx.new_run_id());
     match start::resolve(tx, &request.request_id, &Policies { reuse, conflict })? {
-        Existing::Start => {}
-        Existing::Repeated(run, _) | Existing::Use(run) => {
+        StartDecision::Start => {}
+        StartDecision::Repeated(run, _) | StartDecision::Use(run) => {
             // Messages are executed once, unless the parent has forgotten the answer; then it has forgotten the child's end, too.
             report::end_again(tx, &run)?;
             return Ok(run.record.run_id.clone());
         }
-        Existing::Terminate(mut run) => start::terminate_existing(tx, &mut run, id)?,
+        StartDecision::Terminate(mut run) => start::terminate_existing(tx, &mut run, id)?,
     }
     let mut attributes = start::attributes(tx, &request, false);
     attributes.parent_workflow_namespace = start.parent_namespace.clone();
@@ -93,7 +97,7 @@ fn started(tx: &mut Transaction<'_>, message: &EntityMessage, start: &StartChild
 
 /// A child that this parent has started and forgotten is the one that it asks for now, though the event that asks may be another one. Answers
 /// the first run of its chain.
-fn adopted(tx: &mut Transaction<'_>, message: &EntityMessage) -> Answer<Option<String>> {
+fn adopted(tx: &mut Transaction<'_>, message: &EntityMessage) -> ApplyResult<Option<String>> {
     let Some(execution) = tx.execution()?.filter(|_| tx.has(features::LOST_MAJORITIES)) else { return Ok(None) };
     let Some(run) = execution.current_run_id.parse().map_or(Ok(None), |id| Run::find(tx, id))? else {
         return Ok(None);
@@ -109,7 +113,7 @@ fn adopted(tx: &mut Transaction<'_>, message: &EntityMessage) -> Answer<Option<S
 }
 
 /// The last run of a chain has this parent from now on, and tells it how the chain has ended, if it has.
-fn belong_to(tx: &mut Transaction<'_>, mut run: Run, message: &EntityMessage) -> Answer<()> {
+fn belong_to(tx: &mut Transaction<'_>, mut run: Run, message: &EntityMessage) -> ApplyResult<()> {
     let details = run.details_mut(tx);
     details.is_orphan = false;
     details.parent_namespace_id.clone_from(&message.source_namespace_id);
@@ -121,7 +125,7 @@ fn belong_to(tx: &mut Transaction<'_>, mut run: Run, message: &EntityMessage) ->
 }
 
 /// A parent that goes on from a backup asks for a child that had started by then.
-pub(crate) fn asked(tx: &mut Transaction<'_>, message: &EntityMessage, ask: &AskChild) -> Answer<MessageOutcome> {
+pub(crate) fn asked(tx: &mut Transaction<'_>, message: &EntityMessage, ask: &AskChild) -> ApplyResult<MessageOutcome> {
     let first_run_id = &ask.first_run_id;
     let current = tx.execution()?.filter(|execution| execution.first_execution_run_id == *first_run_id);
     let known = current.as_ref().map_or(first_run_id, |execution| &execution.current_run_id);
@@ -135,7 +139,7 @@ pub(crate) fn asked(tx: &mut Transaction<'_>, message: &EntityMessage, ask: &Ask
 }
 
 /// The parent takes back a start. That comes before the start, which is never executed then, unless the parent has forgotten the answer.
-pub(crate) fn withdrawn(tx: &Transaction<'_>, message: &EntityMessage) -> Answer<MessageOutcome> {
+pub(crate) fn withdrawn(tx: &Transaction<'_>, message: &EntityMessage) -> ApplyResult<MessageOutcome> {
     let request_id = children::request_id(&message.source_run_id, message.initiated_event_id);
     let begun = requests::run_of(tx, Kind::Start, &request_id)?;
     let started = |run: Run| Outcome::ChildStarted(ChildStarted { run_id: run.record.run_id });
@@ -143,7 +147,7 @@ pub(crate) fn withdrawn(tx: &Transaction<'_>, message: &EntityMessage) -> Answer
 }
 
 /// The parent has recorded the start.
-pub(crate) fn release(tx: &mut Transaction<'_>, release: &ReleaseChild) -> Answer<MessageOutcome> {
+pub(crate) fn release(tx: &mut Transaction<'_>, release: &ReleaseChild) -> ApplyResult<MessageOutcome> {
     let Some(mut run) = open_run(tx, &release.run_id)? else { return Ok(done()) };
     if run.record.awaits_parent {
         run.record.awaits_parent = false;
@@ -158,7 +162,7 @@ pub(crate) fn parent_closed(
     tx: &mut Transaction<'_>,
     message: &EntityMessage,
     close: &CloseChild,
-) -> Answer<MessageOutcome> {
+) -> ApplyResult<MessageOutcome> {
     let Some(mut run) = open_run(tx, "")? else { return Ok(done()) };
     let is_meant = close.first_run_id.is_empty() || run.details(tx).first_execution_run_id == close.first_run_id;
     if !is_meant || !is_child_of(tx, &run, message) {

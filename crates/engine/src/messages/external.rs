@@ -14,10 +14,10 @@ use crate::state::transaction::Transaction;
 use crate::tasks::workflow_task;
 use crate::workflow::cancellation::{self, CancelRequest};
 use crate::workflow::signals::{self, Signal};
-use crate::{Answer, Stop};
+use crate::{ApplyResult, Stop};
 
 /// The run that is meant. A workflow cannot mean itself.
-fn target(tx: &Transaction<'_>, message: &EntityMessage, run_id: &str) -> Answer<Option<Run>> {
+fn target(tx: &Transaction<'_>, message: &EntityMessage, run_id: &str) -> ApplyResult<Option<Run>> {
     let itself =
         message.namespace_id == message.source_namespace_id && message.workflow_id == message.source_workflow_id;
     if itself {
@@ -34,7 +34,7 @@ pub(crate) fn signal(
     tx: &mut Transaction<'_>,
     message: &EntityMessage,
     signal: &SignalExternal,
-) -> Answer<MessageOutcome> {
+) -> ApplyResult<MessageOutcome> {
     let failed = |cause: SignalCause| MessageOutcome { outcome: Some(Outcome::SignalFailed(cause as i32)) };
     let not_found = failed(SignalCause::ExternalWorkflowExecutionNotFound);
     let Some(mut run) = target(tx, message, &signal.run_id)? else { return Ok(not_found) };
@@ -67,7 +67,7 @@ pub(crate) fn request_cancel(
     tx: &mut Transaction<'_>,
     message: &EntityMessage,
     cancel: &CancelExternal,
-) -> Answer<MessageOutcome> {
+) -> ApplyResult<MessageOutcome> {
     let cause = CancelCause::ExternalWorkflowExecutionNotFound as i32;
     let not_found = MessageOutcome { outcome: Some(Outcome::CancelFailed(cause)) };
     let Some(mut run) = target(tx, message, &cancel.run_id)? else { return Ok(not_found) };

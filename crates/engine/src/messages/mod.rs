@@ -33,15 +33,15 @@ use crate::state::outbox::done;
 use crate::state::store::{EntityKey, MessageId};
 use crate::state::transaction::Transaction;
 use crate::workflow::{early_limits, time_skipping};
-use crate::{Answer, Error, Stop, empty, reply_of, schedule};
+use crate::{ApplyResult, Error, Stop, empty, reply_of, schedule};
 
-fn id(source_slot: u32, sequence: u64) -> Answer<MessageId> {
+fn id(source_slot: u32, sequence: u64) -> ApplyResult<MessageId> {
     let source_slot = u16::try_from(source_slot).map_err(|_| Error::invalid("there is no such slot"))?;
     Ok(MessageId { source_slot, sequence })
 }
 
 /// Messages to entities of this shard. Those that were executed before are answered as then.
-pub(crate) fn deliver(tx: &mut Transaction<'_>, command: &log::DeliverMessages) -> Answer<Reply> {
+pub(crate) fn deliver(tx: &mut Transaction<'_>, command: &log::DeliverMessages) -> ApplyResult<Reply> {
     let marks = raise_low_water_marks(tx, &command.floors)?;
     let mut outcomes = vec![done(); command.messages.len()];
     let mut new: BTreeMap<EntityKey, BTreeMap<MessageId, usize>> = BTreeMap::new();
@@ -71,7 +71,7 @@ pub(crate) fn deliver(tx: &mut Transaction<'_>, command: &log::DeliverMessages) 
     Ok(reply_of(reply::Reply::MessageOutcomes(log::MessageOutcomes { outcomes })))
 }
 
-fn raise_low_water_marks(tx: &mut Transaction<'_>, marks: &[log::MessageFloor]) -> Answer<BTreeMap<u16, u64>> {
+fn raise_low_water_marks(tx: &mut Transaction<'_>, marks: &[log::MessageFloor]) -> ApplyResult<BTreeMap<u16, u64>> {
     let mut raised = BTreeMap::new();
     for lowest in marks {
         let lowest = id(lowest.source_slot, lowest.sequence)?;
@@ -84,7 +84,7 @@ fn raise_low_water_marks(tx: &mut Transaction<'_>, marks: &[log::MessageFloor]) 
 }
 
 /// Executes one message at its destination. A refusal is an outcome too: whatever one message meets, the others go on.
-fn receive(tx: &mut Transaction<'_>, message: &EntityMessage) -> Answer<MessageOutcome> {
+fn receive(tx: &mut Transaction<'_>, message: &EntityMessage) -> ApplyResult<MessageOutcome> {
     let outcome = match &message.body {
         Some(Body::StartChild(start)) => child::start(tx, message, start),
         Some(Body::ReleaseChild(release)) => child::release(tx, release),
@@ -106,7 +106,7 @@ fn receive(tx: &mut Transaction<'_>, message: &EntityMessage) -> Answer<MessageO
 }
 
 /// Outcomes of messages that this shard sent. What is no longer in the outbox was acknowledged before.
-pub(crate) fn acknowledge(tx: &mut Transaction<'_>, command: &log::AcknowledgeMessages) -> Answer<Reply> {
+pub(crate) fn acknowledge(tx: &mut Transaction<'_>, command: &log::AcknowledgeMessages) -> ApplyResult<Reply> {
     let mut settled: BTreeMap<EntityKey, BTreeMap<MessageId, (EntityMessage, MessageOutcome)>> = BTreeMap::new();
     for acknowledged in &command.messages {
         let id = id(acknowledged.source_slot, acknowledged.sequence)?;
@@ -131,7 +131,7 @@ pub(crate) fn acknowledge(tx: &mut Transaction<'_>, command: &log::AcknowledgeMe
 }
 
 /// Tells the source what came of its message.
-fn settle(tx: &mut Transaction<'_>, message: &EntityMessage, outcome: &MessageOutcome) -> Answer<()> {
+fn settle(tx: &mut Transaction<'_>, message: &EntityMessage, outcome: &MessageOutcome) -> ApplyResult<()> {
     let Some(outcome) = &outcome.outcome else { return Ok(()) };
     let settled = match &message.body {
         Some(Body::StartChild(start)) => children::start_answered(tx, message, start, outcome),

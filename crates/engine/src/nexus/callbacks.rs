@@ -15,11 +15,11 @@ use mainstay_base::time::NANOS_PER_SECOND;
 use prost::Message;
 
 use crate::nexus::attempts::{self, Call};
-use crate::state::convert::given;
+use crate::state::convert::or_default;
 use crate::state::run::Run;
 use crate::state::store::{Fault, Table};
 use crate::state::transaction::{Transaction, numbered};
-use crate::{Answer, Error};
+use crate::{ApplyResult, Error};
 
 /// How long a deleted run stays for its callbacks to be delivered.
 pub(crate) const AFTER_DELETION_NS: i64 = 600 * NANOS_PER_SECOND;
@@ -62,7 +62,7 @@ pub(crate) fn check_room(run: &Run, more: &[Callback]) -> Result<(), Error> {
 pub(crate) fn add(tx: &mut Transaction<'_>, run: &mut Run, records: Vec<CallbackRecord>) {
     for record in records {
         run.record.callback_count += 1;
-        run.record.callback_bytes += given(&record.callback).encoded_len() as i64;
+        run.record.callback_bytes += or_default(&record.callback).encoded_len() as i64;
         put(tx, run, &CallbackRecord { id: run.record.callback_count, attempts: None, ..record });
     }
 }
@@ -70,7 +70,7 @@ pub(crate) fn add(tx: &mut Transaction<'_>, run: &mut Run, records: Vec<Callback
 /// The same for callbacks of other runs, of which several may have the same one.
 pub(crate) fn add_distinct(tx: &mut Transaction<'_>, run: &mut Run, mut records: Vec<CallbackRecord>) {
     let mut seen = BTreeSet::new();
-    records.retain(|record| seen.insert((record.update_id.clone(), given(&record.callback).encode_to_vec())));
+    records.retain(|record| seen.insert((record.update_id.clone(), or_default(&record.callback).encode_to_vec())));
     add(tx, run, records);
 }
 
@@ -92,7 +92,7 @@ fn call<'a>(run_id: &'a str, id: i64, callback: Option<&'a Callback>) -> Call<'a
 
 /// Whether a callback is due, and neither accepted nor refused yet.
 pub(crate) fn is_under_way(record: &CallbackRecord) -> bool {
-    matches!(given(&record.attempts).state(), State::Scheduled | State::BackingOff)
+    matches!(or_default(&record.attempts).state(), State::Scheduled | State::BackingOff)
 }
 
 /// What a callback waits for has ended.
@@ -105,7 +105,7 @@ pub(crate) fn take_result(
     tx: &mut Transaction<'_>,
     record: &mut CallbackRecord,
     report: &EndNexusAttempt,
-) -> Answer<()> {
+) -> ApplyResult<()> {
     attempts::check_awaited(record.attempts.as_ref(), report)?;
     let (state, failure) = match report.result.as_ref().and_then(|result| result.result.as_ref()) {
         Some(Outcome::Accepted(_)) => (State::Succeeded, None),
@@ -164,7 +164,7 @@ pub(crate) fn deliver(tx: &mut Transaction<'_>, run: &mut Run) -> Result<(), Fau
 }
 
 /// The leader has called a callback.
-pub(crate) fn end_attempt(tx: &mut Transaction<'_>, run: &mut Run, report: &EndNexusAttempt) -> Answer<()> {
+pub(crate) fn end_attempt(tx: &mut Transaction<'_>, run: &mut Run, report: &EndNexusAttempt) -> ApplyResult<()> {
     let mut record = find(tx, run, report.id)?.ok_or_else(attempts::not_awaited)?;
     take_result(tx, &mut record, report)?;
     run.record.undelivered_callback_count -= i64::from(!is_under_way(&record));

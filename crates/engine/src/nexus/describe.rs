@@ -11,14 +11,14 @@ use mainstay_api::temporal::workflow::v1::{CallbackInfo, NexusOperationCancellat
 use mainstay_api::temporal::workflowservice::v1::DescribeWorkflowExecutionResponse;
 use prost_types::Duration;
 
-use crate::state::convert::{duration, given, time};
+use crate::state::convert::{duration, or_default, time};
 
 pub(crate) fn timeout(nanos: i64) -> Option<Duration> {
     duration(nanos).filter(|_| nanos != 0)
 }
 
 pub(crate) fn state_of(record: &NexusOperationRecord) -> PendingNexusOperationState {
-    match given(&record.start).state() {
+    match or_default(&record.start).state() {
         _ if record.started_ns != 0 => PendingNexusOperationState::Started,
         State::BackingOff => PendingNexusOperationState::BackingOff,
         _ => PendingNexusOperationState::Scheduled,

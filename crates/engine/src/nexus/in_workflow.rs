@@ -17,14 +17,14 @@ use mainstay_base::{RunId, sometimes};
 
 use crate::nexus::attempts;
 use crate::nexus::operation::{End, Operation, Progress};
-use crate::state::convert::{given, nanos, time_ns};
+use crate::state::convert::{nanos, or_default, time_ns};
 use crate::state::event::{self, Attributes as A, NewEvent};
 use crate::state::outbox::open_run;
 use crate::state::run::{Run, already_completed};
 use crate::state::store::{Fault, Table};
 use crate::state::transaction::{Transaction, numbered};
 use crate::tasks::workflow_task;
-use crate::{Answer, Error};
+use crate::{ApplyResult, Error};
 
 /// The operation that a Scheduled event describes.
 pub(crate) fn scheduled(event_id: i64, at_ns: i64, a: &NexusOperationScheduledEventAttributes) -> NexusOperationRecord {
@@ -95,7 +95,7 @@ pub(crate) fn drop_pending(tx: &mut Transaction<'_>, run: &Run) -> Result<(), Fa
 }
 
 /// The leader has made a call for an operation.
-pub(crate) fn end_attempt(tx: &mut Transaction<'_>, report: &EndNexusAttempt) -> Answer<()> {
+pub(crate) fn end_attempt(tx: &mut Transaction<'_>, report: &EndNexusAttempt) -> ApplyResult<()> {
     let mut run = Run::load_open(tx, &report.run_id)?;
     let mut record = find(tx, run.id, report.id)?.ok_or_else(attempts::not_awaited)?;
     let progress = of(&run, &mut record).end_attempt(tx, report)?;
@@ -107,14 +107,14 @@ pub(crate) fn end_attempt(tx: &mut Transaction<'_>, report: &EndNexusAttempt) ->
 }
 
 /// A handler completes an operation. After a reset it is in the current run, where its request id tells it from another one with the same event.
-pub(crate) fn complete(tx: &mut Transaction<'_>, command: &CompleteNexusOperation) -> Answer<()> {
-    let meant = given(&command.operation);
+pub(crate) fn complete(tx: &mut Transaction<'_>, command: &CompleteNexusOperation) -> ApplyResult<()> {
+    let meant = or_default(&command.operation);
     let named = open_run(tx, &meant.run_id)?;
     sometimes!(named.is_none(), "nexus: completion for a run that is closed");
     let mut run = named.map_or_else(|| open_run(tx, ""), |run| Ok(Some(run)))?.ok_or_else(already_completed)?;
     let found = find(tx, run.id, meant.scheduled_event_id)?.filter(|record| record.request_id == meant.request_id);
     let mut record = found.ok_or_else(|| Error::not_found("operation not found: it has ended already"))?;
-    let progress = of(&run, &mut record).complete(tx, &given(&command.completion))?;
+    let progress = of(&run, &mut record).complete(tx, &or_default(&command.completion))?;
     record_progress(tx, &mut run, record, progress);
     workflow_task::wake(tx, &mut run)?;
     run.save(tx);
@@ -122,7 +122,7 @@ pub(crate) fn complete(tx: &mut Transaction<'_>, command: &CompleteNexusOperatio
 }
 
 /// An operation's timer is due; answers whether the workflow must be told.
-pub(crate) fn timer_fired(tx: &mut Transaction<'_>, run: &mut Run, row: &TimerRow) -> Answer<bool> {
+pub(crate) fn timer_fired(tx: &mut Transaction<'_>, run: &mut Run, row: &TimerRow) -> ApplyResult<bool> {
     let Some(mut record) = find(tx, run.id, row.id)?.filter(|record| record.timer_ns == row.due_ns) else {
         return Ok(false);
     };
@@ -169,7 +169,7 @@ fn record_progress(
 
 fn cancel_event(record: &NexusOperationRecord, failure: Option<Failure>) -> A {
     let scheduled_event_id = record.scheduled_event_id;
-    let requested_event_id = given(&record.cancellation).requested_event_id;
+    let requested_event_id = or_default(&record.cancellation).requested_event_id;
     match failure {
         None => A::NexusOperationCancelRequestCompletedEventAttributes(CancelCompleted {
             requested_event_id,

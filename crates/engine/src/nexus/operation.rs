@@ -12,9 +12,9 @@ use mainstay_api::temporal::enums::v1::TimeoutType;
 use mainstay_api::temporal::failure::v1::{Failure, TimeoutFailureInfo, failure::FailureInfo};
 use mainstay_base::sometimes;
 
-use crate::Answer;
+use crate::ApplyResult;
 use crate::nexus::attempts::{self, Call, malformed};
-use crate::state::convert::{deadline, given, least};
+use crate::state::convert::{deadline, least, or_default};
 use crate::state::transaction::Transaction;
 
 /// How an operation has ended.
@@ -106,8 +106,8 @@ impl Operation<'_> {
         &mut self,
         tx: &mut Transaction<'_>,
         report: &EndNexusAttempt,
-    ) -> Answer<Option<Progress>> {
-        let result = given(&report.result).into_owned();
+    ) -> ApplyResult<Option<Progress>> {
+        let result = or_default(&report.result).into_owned();
         let outcome = result.result.ok_or_else(malformed)?;
         let progress = if report.kind() == task_row::Kind::NexusStart {
             attempts::check_awaited(self.record.start.as_ref(), report)?;
@@ -124,7 +124,12 @@ impl Operation<'_> {
         Ok(progress)
     }
 
-    fn end_start(&mut self, tx: &mut Transaction<'_>, outcome: Outcome, links: Vec<Link>) -> Answer<Option<Progress>> {
+    fn end_start(
+        &mut self,
+        tx: &mut Transaction<'_>,
+        outcome: Outcome,
+        links: Vec<Link>,
+    ) -> ApplyResult<Option<Progress>> {
         let (state, failure) = match &outcome {
             Outcome::Completed(_) | Outcome::Started(_) => (State::Succeeded, None),
             Outcome::Failed(failure) | Outcome::Canceled(failure) => (State::Failed, Some(failure.clone())),
@@ -154,7 +159,7 @@ impl Operation<'_> {
         Ok(Some(Progress::Ended(end, Vec::new())))
     }
 
-    fn end_cancel(&mut self, tx: &mut Transaction<'_>, outcome: Outcome) -> Answer<Option<Progress>> {
+    fn end_cancel(&mut self, tx: &mut Transaction<'_>, outcome: Outcome) -> ApplyResult<Option<Progress>> {
         let (state, failure) = match outcome {
             Outcome::Accepted(_) => (State::Succeeded, None),
             Outcome::Failed(failure) => (State::Failed, Some(failure)),
@@ -167,8 +172,12 @@ impl Operation<'_> {
     }
 
     /// The handler says how it has ended. If that overtakes the response to the start, the operation starts first.
-    pub(crate) fn complete(&mut self, tx: &mut Transaction<'_>, completion: &NexusCompletion) -> Answer<Vec<Progress>> {
-        let outcome = given(&completion.outcome).into_owned();
+    pub(crate) fn complete(
+        &mut self,
+        tx: &mut Transaction<'_>,
+        completion: &NexusCompletion,
+    ) -> ApplyResult<Vec<Progress>> {
+        let outcome = or_default(&completion.outcome).into_owned();
         let end = match outcome.result {
             Some(Outcome::Completed(result)) => End::Completed(result),
             Some(Outcome::Failed(failure)) => End::Failed(failure),

@@ -11,10 +11,10 @@ use crate::state::run::Run;
 use crate::state::store::Fault;
 use crate::state::transaction::Transaction;
 use crate::state::updates;
-use crate::{Answer, Error, empty};
+use crate::{ApplyResult, Error, empty};
 
 /// A callback that the update has already is not added again, so a repeated request changes nothing.
-pub(crate) fn attach(tx: &mut Transaction<'_>, command: &AttachUpdateCallbacks) -> Answer<Reply> {
+pub(crate) fn attach(tx: &mut Transaction<'_>, command: &AttachUpdateCallbacks) -> ApplyResult<Reply> {
     let mut run = Run::load(tx, &command.run_id)?;
     let id = &command.update_id;
     let update = updates::find(tx, &run, id)?.filter(|update| update.accepted_event_id != 0);

@@ -24,8 +24,8 @@ use mainstay_api::temporal::sdk::v1::UserMetadata;
 use mainstay_api::temporal::workflowservice::v1::StartWorkflowExecutionRequest;
 use mainstay_base::{RunId, features, sometimes};
 
-use crate::Answer;
-use crate::state::convert::given;
+use crate::ApplyResult;
+use crate::state::convert::or_default;
 use crate::state::event::Attributes;
 use crate::state::inherited_version::{self, OfChild};
 use crate::state::outbox::{self, Address, Sender, done, open_run};
@@ -44,7 +44,7 @@ pub fn row(run: RunId, initiated_event_id: i64) -> Row {
     numbered(Table::Child, run, initiated_event_id)
 }
 
-fn get(tx: &Transaction<'_>, run: &Run, initiated_event_id: i64) -> Answer<Option<ChildRecord>> {
+fn get(tx: &Transaction<'_>, run: &Run, initiated_event_id: i64) -> ApplyResult<Option<ChildRecord>> {
     Ok(tx.get(&row(run.id, initiated_event_id))?)
 }
 
@@ -67,7 +67,7 @@ pub(crate) fn initiated(initiated_event_id: i64, a: &InitiatedAttributes) -> Chi
     ChildRecord {
         initiated_event_id,
         workflow_id: a.workflow_id.clone(),
-        workflow_type: given(&a.workflow_type).name.clone(),
+        workflow_type: or_default(&a.workflow_type).name.clone(),
         policy: a.parent_close_policy,
         ..ChildRecord::default()
     }
@@ -160,7 +160,7 @@ pub(crate) fn start_answered(
     message: &EntityMessage,
     start: &StartChild,
     outcome: &Outcome,
-) -> Answer<()> {
+) -> ApplyResult<()> {
     let Some(mut run) = open_run(tx, &message.source_run_id)? else {
         // Of a run that closed, only the starts of abandoned children are still under way.
         if let Outcome::ChildStarted(started) = outcome
@@ -198,7 +198,7 @@ pub(crate) fn start_answered(
 }
 
 /// For its parent, a child that is lost has ended.
-fn lose(tx: &mut Transaction<'_>, run: Run, child: ChildRecord) -> Answer<()> {
+fn lose(tx: &mut Transaction<'_>, run: Run, child: ChildRecord) -> ApplyResult<()> {
     let (run_id, close) = (child.run_id.clone(), Some(Close::Terminated(Default::default())));
     tell(tx, run, child, &ChildClosed { run_id, close, ..ChildClosed::default() })
 }
@@ -212,7 +212,7 @@ pub(crate) fn ask(tx: &mut Transaction<'_>, run: &Run, child: &ChildRecord) {
 }
 
 /// A child that is there tells by itself how it ends.
-pub(crate) fn ask_answered(tx: &mut Transaction<'_>, message: &EntityMessage, outcome: &Outcome) -> Answer<()> {
+pub(crate) fn ask_answered(tx: &mut Transaction<'_>, message: &EntityMessage, outcome: &Outcome) -> ApplyResult<()> {
     if matches!(outcome, Outcome::ChildStarted(_)) {
         return Ok(());
     }
@@ -236,7 +236,7 @@ fn answer(tx: &mut Transaction<'_>, message: &EntityMessage, body: Body) {
 
 fn record_start(tx: &mut Transaction<'_>, run: &mut Run, child: &mut ChildRecord, start: &StartChild, run_id: &str) {
     debug_assert!(child.run_id.is_empty(), "the parent would see the child start twice");
-    let request = given(&start.request);
+    let request = or_default(&start.request);
     let attributes = ChildWorkflowExecutionStartedEventAttributes {
         namespace: request.namespace.clone(),
         namespace_id: tx.entity.namespace_id.clone(),
@@ -270,7 +270,7 @@ pub(crate) fn started_event(initiated_event_id: i64, a: &InitiatedAttributes, ru
 #[allow(deprecated)]
 fn record_failed_start(tx: &mut Transaction<'_>, run: &mut Run, child: &ChildRecord, start: &StartChild, cause: i32) {
     let attributes = StartChildWorkflowExecutionFailedEventAttributes {
-        namespace: given(&start.request).namespace.clone(),
+        namespace: or_default(&start.request).namespace.clone(),
         namespace_id: tx.entity.namespace_id.clone(),
         workflow_id: child.workflow_id.clone(),
         workflow_type: Some(WorkflowType { name: child.workflow_type.clone() }),
@@ -289,7 +289,7 @@ pub(crate) fn closed(
     tx: &mut Transaction<'_>,
     message: &EntityMessage,
     closed: &ChildClosed,
-) -> Answer<MessageOutcome> {
+) -> ApplyResult<MessageOutcome> {
     let mut run_id = closed.parent_run_id.clone();
     for _ in 0..RESETS_MAX {
         let Some(run) = run_id.parse().map_or(Ok(None), |id| Run::find(tx, id))? else { break };
@@ -312,7 +312,7 @@ pub(crate) fn closed(
 }
 
 /// Records a child's end in an open run.
-fn tell(tx: &mut Transaction<'_>, mut run: Run, mut child: ChildRecord, closed: &ChildClosed) -> Answer<()> {
+fn tell(tx: &mut Transaction<'_>, mut run: Run, mut child: ChildRecord, closed: &ChildClosed) -> ApplyResult<()> {
     if child.run_id.is_empty() {
         let id = MessageId { source_slot: tx.slot(), sequence: child.sequence };
         if let Some(EntityMessage { body: Some(Body::StartChild(start)), .. }) = tx.message(id)? {
@@ -367,7 +367,7 @@ pub(crate) fn close_event(
 
 /// Applies the parent close policies of a run that closes. An abandoned child is left alone, also if its start is still under way. Of the
 /// others, one whose start is not recorded is not started; if it was already, it ends as its policy says.
-pub(crate) fn leave(tx: &mut Transaction<'_>, run: &Run) -> Answer<()> {
+pub(crate) fn leave(tx: &mut Transaction<'_>, run: &Run) -> ApplyResult<()> {
     debug_assert!(!run.is_open(), "an open run would lose its children");
     let namespace_id = tx.entity.namespace_id.clone();
     for child in all(tx, run)? {
@@ -393,7 +393,7 @@ pub(crate) fn leave(tx: &mut Transaction<'_>, run: &Run) -> Answer<()> {
 }
 
 /// Takes back the starts that are not recorded, of a run that a reset supersedes: its other children live on.
-pub(crate) fn withdraw_starts(tx: &mut Transaction<'_>, run: &Run) -> Answer<()> {
+pub(crate) fn withdraw_starts(tx: &mut Transaction<'_>, run: &Run) -> ApplyResult<()> {
     let namespace_id = tx.entity.namespace_id.clone();
     for child in all(tx, run)? {
         if child.run_id.is_empty() {

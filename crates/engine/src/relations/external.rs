@@ -15,8 +15,8 @@ use mainstay_api::temporal::history::v1::{
 };
 use mainstay_base::features;
 
-use crate::Answer;
-use crate::state::convert::given;
+use crate::ApplyResult;
+use crate::state::convert::or_default;
 use crate::state::event::Attributes;
 use crate::state::outbox::{self, Address, open_run};
 use crate::state::run::Run;
@@ -27,7 +27,7 @@ use crate::tasks::workflow_task;
 /// Sends the signal that an Initiated event describes.
 #[allow(deprecated)]
 pub(crate) fn send_signal(tx: &mut Transaction<'_>, run: &mut Run, initiated_event_id: i64, a: &SignalInitiated) {
-    let execution = given(&a.workflow_execution);
+    let execution = or_default(&a.workflow_execution);
     let signal = SignalExternal {
         run_id: execution.run_id.clone(),
         signal_name: a.signal_name.clone(),
@@ -43,7 +43,7 @@ pub(crate) fn send_signal(tx: &mut Transaction<'_>, run: &mut Run, initiated_eve
 
 /// Sends the cancel request that an Initiated event describes.
 pub(crate) fn send_cancel(tx: &mut Transaction<'_>, run: &mut Run, initiated_event_id: i64, a: &CancelInitiated) {
-    let execution = given(&a.workflow_execution);
+    let execution = or_default(&a.workflow_execution);
     let cancel = CancelExternal {
         run_id: execution.run_id.clone(),
         request_id: tx.prng.request_id().to_string(),
@@ -66,7 +66,7 @@ fn send(tx: &mut Transaction<'_>, run: &Run, workflow_id: &str, initiated_event_
 
 /// A closing run no longer waits for outcomes. What it sent arrives all the same, unless a reset supersedes it: the new run sends again
 /// what it still means.
-pub(crate) fn drop_pending(tx: &mut Transaction<'_>, run: &mut Run, is_superseded: bool) -> Answer<()> {
+pub(crate) fn drop_pending(tx: &mut Transaction<'_>, run: &mut Run, is_superseded: bool) -> ApplyResult<()> {
     // Most runs wait for nobody, and a scan costs more than a read.
     if run.record.external_signal_count == 0 && run.record.external_cancel_count == 0 {
         return Ok(());
@@ -83,7 +83,7 @@ pub(crate) fn drop_pending(tx: &mut Transaction<'_>, run: &mut Run, is_supersede
 }
 
 /// The run whose item was answered, if it still waits for that; the item is removed.
-fn answered(tx: &mut Transaction<'_>, message: &EntityMessage) -> Answer<Option<Run>> {
+fn answered(tx: &mut Transaction<'_>, message: &EntityMessage) -> ApplyResult<Option<Run>> {
     let Some(mut run) = open_run(tx, &message.source_run_id)? else { return Ok(None) };
     let row = numbered(Table::External, run.id, message.initiated_event_id);
     let Some(pending) = tx.get::<ExternalRecord>(&row)? else { return Ok(None) };
@@ -94,7 +94,7 @@ fn answered(tx: &mut Transaction<'_>, message: &EntityMessage) -> Answer<Option<
     Ok(Some(run))
 }
 
-fn record(tx: &mut Transaction<'_>, mut run: Run, attributes: Attributes) -> Answer<()> {
+fn record(tx: &mut Transaction<'_>, mut run: Run, attributes: Attributes) -> ApplyResult<()> {
     run.add(tx, attributes);
     workflow_task::wake(tx, &mut run)?;
     run.save(tx);
@@ -107,7 +107,7 @@ pub(crate) fn signal_answered(
     message: &EntityMessage,
     signal: &SignalExternal,
     outcome: &Outcome,
-) -> Answer<()> {
+) -> ApplyResult<()> {
     let Some(run) = answered(tx, message)? else { return Ok(()) };
     let namespace = tx.namespace()?.name.clone();
     let target = WorkflowExecution { workflow_id: message.workflow_id.clone(), run_id: signal.run_id.clone() };
@@ -140,7 +140,7 @@ pub(crate) fn cancel_answered(
     message: &EntityMessage,
     cancel: &CancelExternal,
     outcome: &Outcome,
-) -> Answer<()> {
+) -> ApplyResult<()> {
     let Some(run) = answered(tx, message)? else { return Ok(()) };
     let namespace = tx.namespace()?.name.clone();
     let target = WorkflowExecution { workflow_id: message.workflow_id.clone(), run_id: cancel.run_id.clone() };

@@ -15,7 +15,7 @@ use mainstay_calendar::{rfc3339, rfc3339_millis};
 
 use crate::state::search_attributes::{quote, typed_json};
 use crate::state::transaction::Transaction;
-use crate::{Answer, ScheduleNote};
+use crate::{ApplyResult, ScheduleNote};
 
 use super::{SECOND, Schedule, overlap};
 
@@ -26,7 +26,7 @@ const AHEAD_MAX_MILLIS: i64 = 60_000;
 
 impl Schedule {
     /// Starts what the overlap policies let start, and cancels or terminates what is running if they say so.
-    pub(super) fn work_off(&mut self, tx: &mut Transaction<'_>) -> Answer<()> {
+    pub(super) fn work_off(&mut self, tx: &mut Transaction<'_>) -> ApplyResult<()> {
         if self.workflow().is_none() {
             self.record.buffered.clear();
         }
@@ -112,7 +112,7 @@ impl Schedule {
         true
     }
 
-    fn start(&mut self, tx: &mut Transaction<'_>, action: &BufferedAction, tracked: bool) -> Answer<()> {
+    fn start(&mut self, tx: &mut Transaction<'_>, action: &BufferedAction, tracked: bool) -> ApplyResult<()> {
         let Some(workflow) = self.workflow().cloned() else { return Ok(()) };
         tx.note_schedule(ScheduleNote::Acted { delay_ns: tx.now().saturating_sub(action.actual_ns) });
         self.record.last_number += 1;
@@ -142,7 +142,7 @@ impl Schedule {
         workflow: NewWorkflowExecutionInfo,
         action: &BufferedAction,
         tracked: bool,
-    ) -> Answer<StartWorkflowExecutionRequest> {
+    ) -> ApplyResult<StartWorkflowExecutionRequest> {
         let nominal = rfc3339(Timestamp::from_nanos(action.nominal_ns));
         let mut attributes = workflow.search_attributes.unwrap_or_default();
         let own = [
@@ -176,11 +176,11 @@ impl Schedule {
         })
     }
 
-    fn identity(&self, tx: &Transaction<'_>) -> Answer<String> {
+    fn identity(&self, tx: &Transaction<'_>) -> ApplyResult<String> {
         Ok(format!("temporal-scheduler-{}-{}", tx.namespace()?.name, self.record.schedule_id))
     }
 
-    fn stop_running(&mut self, tx: &mut Transaction<'_>, stop: ScheduleStop) -> Answer<()> {
+    fn stop_running(&mut self, tx: &mut Transaction<'_>, stop: ScheduleStop) -> ApplyResult<()> {
         let identity = self.identity(tx)?;
         let mut told = Vec::new();
         for running in &mut self.record.running {
@@ -280,7 +280,7 @@ impl Schedule {
 }
 
 /// The workflow of an action that was started is missing: it begins again, as the same action, under the run id that is known.
-pub(crate) fn start_again(tx: &mut Transaction<'_>, number: i64) -> Answer<()> {
+pub(crate) fn start_again(tx: &mut Transaction<'_>, number: i64) -> ApplyResult<()> {
     let Some(mut schedule) = Schedule::find(tx)?.filter(|schedule| !schedule.is_closed()) else { return Ok(()) };
     let known = schedule.record.recent.iter().find(|action| action.number == number).cloned();
     let (Some(known), Some(workflow)) = (known, schedule.workflow().cloned()) else { return Ok(()) };

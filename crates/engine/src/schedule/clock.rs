@@ -8,7 +8,7 @@ use mainstay_calendar::Occurrence;
 
 use crate::state::convert::{nanos, time, time_ns};
 use crate::state::transaction::Transaction;
-use crate::{Answer, ScheduleNote, empty};
+use crate::{ApplyResult, ScheduleNote, empty};
 
 use super::{NANOS_PER_DAY, SECOND, Schedule, definition_row, requests, state_row};
 
@@ -22,7 +22,7 @@ const TIMES_MAX: usize = 2_000;
 const IDLE_NS: i64 = 7 * NANOS_PER_DAY;
 
 /// The timer row of a schedule fired. Times up to `missed_until_ns` are passed over.
-pub(crate) fn fire(tx: &mut Transaction<'_>, row: &TimerRow, missed_until_ns: i64) -> Answer<Reply> {
+pub(crate) fn fire(tx: &mut Transaction<'_>, row: &TimerRow, missed_until_ns: i64) -> ApplyResult<Reply> {
     tx.remove_timer(row.clone());
     let Some(mut schedule) = Schedule::find(tx)? else { return Ok(empty()) };
     if schedule.record.run_id != row.run_id || schedule.record.timer_ns != row.due_ns {
@@ -46,7 +46,7 @@ pub(crate) fn fire(tx: &mut Transaction<'_>, row: &TimerRow, missed_until_ns: i6
 
 impl Schedule {
     /// Does all that is due and sets the timer to what comes next.
-    pub(super) fn go_on(&mut self, tx: &mut Transaction<'_>) -> Answer<()> {
+    pub(super) fn go_on(&mut self, tx: &mut Transaction<'_>) -> ApplyResult<()> {
         debug_assert!(!self.is_closed(), "a deleted schedule would act");
         let now = tx.now();
         let mut times_left = TIMES_MAX;
@@ -65,7 +65,7 @@ impl Schedule {
     }
 
     /// Ends the schedule. The row stays for a while, to tell a deleted schedule from one that never was.
-    pub(super) fn close(&mut self, tx: &mut Transaction<'_>) -> Answer<()> {
+    pub(super) fn close(&mut self, tx: &mut Transaction<'_>) -> ApplyResult<()> {
         debug_assert!(!self.is_closed(), "its retention would begin anew");
         self.record.close_ns = tx.now();
         self.listed_changed = true;

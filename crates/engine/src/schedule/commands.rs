@@ -11,7 +11,7 @@ use mainstay_calendar::{Occurrence, SpecError, canonical_at};
 
 use crate::state::convert::{time, time_ns};
 use crate::state::transaction::Transaction;
-use crate::{Answer, Error, empty, reply_of};
+use crate::{ApplyResult, Error, empty, reply_of};
 
 use super::{Schedule, definition_row, requests, state_row, unless_empty};
 
@@ -21,7 +21,7 @@ impl From<SpecError> for crate::Stop {
     }
 }
 
-pub(crate) fn create(tx: &mut Transaction<'_>, request: &CreateScheduleRequest) -> Answer<Reply> {
+pub(crate) fn create(tx: &mut Transaction<'_>, request: &CreateScheduleRequest) -> ApplyResult<Reply> {
     if let Some(existing) = Schedule::find(tx)? {
         if !existing.is_closed() {
             if existing.record.create_request_id == request.request_id {
@@ -61,7 +61,7 @@ pub(crate) fn create(tx: &mut Transaction<'_>, request: &CreateScheduleRequest) 
 
 /// Replaces spec, action, policies and state as a whole. An update with an old conflict token changes nothing and is answered
 /// as a success, as with Temporal.
-pub(crate) fn update(tx: &mut Transaction<'_>, request: &UpdateScheduleRequest) -> Answer<Reply> {
+pub(crate) fn update(tx: &mut Transaction<'_>, request: &UpdateScheduleRequest) -> ApplyResult<Reply> {
     let mut schedule = Schedule::load(tx)?;
     if !request.conflict_token.is_empty() && request.conflict_token != schedule.token() {
         return Ok(empty());
@@ -91,7 +91,7 @@ pub(crate) fn update(tx: &mut Transaction<'_>, request: &UpdateScheduleRequest) 
     Ok(empty())
 }
 
-pub(crate) fn patch(tx: &mut Transaction<'_>, request: &PatchScheduleRequest) -> Answer<Reply> {
+pub(crate) fn patch(tx: &mut Transaction<'_>, request: &PatchScheduleRequest) -> ApplyResult<Reply> {
     let mut schedule = Schedule::load(tx)?;
     if !requests::is_new(tx, &request.request_id)? {
         return Ok(empty());
@@ -105,7 +105,7 @@ pub(crate) fn patch(tx: &mut Transaction<'_>, request: &PatchScheduleRequest) ->
 }
 
 /// Workflows that the schedule started go on.
-pub(crate) fn delete(tx: &mut Transaction<'_>, _: &DeleteScheduleRequest) -> Answer<Reply> {
+pub(crate) fn delete(tx: &mut Transaction<'_>, _: &DeleteScheduleRequest) -> ApplyResult<Reply> {
     let mut schedule = Schedule::load(tx)?;
     schedule.close(tx)?;
     schedule.save(tx);
@@ -113,7 +113,7 @@ pub(crate) fn delete(tx: &mut Transaction<'_>, _: &DeleteScheduleRequest) -> Ans
 }
 
 /// Removes a schedule, if there is one, whatever its state.
-pub(crate) fn erase(tx: &mut Transaction<'_>) -> Answer<()> {
+pub(crate) fn erase(tx: &mut Transaction<'_>) -> ApplyResult<()> {
     let Some(schedule) = Schedule::find(tx)? else { return Ok(()) };
     if schedule.record.timer_ns != 0 {
         tx.remove_timer(schedule.timer(tx, schedule.record.timer_ns));
@@ -163,7 +163,7 @@ impl Schedule {
     }
 }
 
-fn definition(tx: &Transaction<'_>, asked: Definition) -> Answer<ScheduleDefinition> {
+fn definition(tx: &Transaction<'_>, asked: Definition) -> ApplyResult<ScheduleDefinition> {
     Ok(ScheduleDefinition {
         spec: Some(canonical_at(tx.context.version, &asked.spec.unwrap_or_default())?),
         action: asked.action,

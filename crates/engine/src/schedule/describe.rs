@@ -13,7 +13,7 @@ use prost_types::Timestamp as ProtoTimestamp;
 use crate::state::convert::{duration, time};
 use crate::state::store::{EntityKey, Fault, Store};
 use crate::state::transaction::Transaction;
-use crate::{Answer, Context, Error, Stop};
+use crate::{ApplyResult, Context, Error, Stop};
 
 use super::Schedule;
 
@@ -81,7 +81,7 @@ fn read<T>(
     }
 }
 
-fn find(tx: &Transaction<'_>) -> Answer<Schedule> {
+fn find(tx: &Transaction<'_>) -> ApplyResult<Schedule> {
     match Schedule::find(tx)? {
         Some(schedule) if schedule.is_closed() => Err(Error::not_found("schedule not found").into()),
         Some(schedule) => Ok(schedule),

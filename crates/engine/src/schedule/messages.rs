@@ -12,14 +12,14 @@ use mainstay_api::temporal::workflowservice::v1::{
     RequestCancelWorkflowExecutionRequest, TerminateWorkflowExecutionRequest,
 };
 
-use crate::state::convert::given;
+use crate::state::convert::or_default;
 use crate::state::outbox::{self, Address, Sender, done};
 use crate::state::transaction::Transaction;
 use crate::tasks::workflow_task;
 use crate::workflow::cancellation;
 use crate::workflow::report;
-use crate::workflow::start::{self, Existing, Policies};
-use crate::{Answer, ScheduleNote, Stop};
+use crate::workflow::start::{self, Policies, StartDecision};
+use crate::{ApplyResult, ScheduleNote, Stop};
 
 use super::Schedule;
 
@@ -34,12 +34,12 @@ impl Schedule {
 }
 
 /// At the workflow: begin.
-pub(crate) fn start_workflow(tx: &mut Transaction<'_>, message: &StartScheduled) -> Answer<MessageOutcome> {
-    let request = given(&message.request);
+pub(crate) fn start_workflow(tx: &mut Transaction<'_>, message: &StartScheduled) -> ApplyResult<MessageOutcome> {
+    let request = or_default(&message.request);
     let policies = Policies { reuse: Reuse::AllowDuplicate, conflict: Conflict::Fail };
     let id = message.run_id.parse().unwrap_or_else(|_| tx.new_run_id());
     let run_id = match start::resolve(tx, &request.request_id, &policies) {
-        Ok(Existing::Repeated(run, _)) => {
+        Ok(StartDecision::Repeated(run, _)) => {
             // As with children: the schedule has forgotten the answer, and the end.
             report::end_again(tx, &run)?;
             run.record.run_id.clone()
@@ -60,7 +60,7 @@ pub(crate) fn start_workflow(tx: &mut Transaction<'_>, message: &StartScheduled)
 }
 
 /// At the workflow: cancel or terminate it. The chain's current run is meant.
-pub(crate) fn stop_workflow(tx: &mut Transaction<'_>, message: &StopScheduled) -> Answer<MessageOutcome> {
+pub(crate) fn stop_workflow(tx: &mut Transaction<'_>, message: &StopScheduled) -> ApplyResult<MessageOutcome> {
     let execution = WorkflowExecution { workflow_id: tx.entity.workflow_id.clone(), run_id: String::new() };
     match message.stop() {
         ScheduleStop::Unspecified => {}
@@ -89,8 +89,8 @@ pub(crate) fn stop_workflow(tx: &mut Transaction<'_>, message: &StopScheduled) -
 }
 
 /// At the schedule: a workflow that it waits for closed.
-pub(crate) fn workflow_closed(tx: &mut Transaction<'_>, closed: &ScheduledClosed) -> Answer<MessageOutcome> {
-    let by = given(&closed.by);
+pub(crate) fn workflow_closed(tx: &mut Transaction<'_>, closed: &ScheduledClosed) -> ApplyResult<MessageOutcome> {
+    let by = or_default(&closed.by);
     let Some(mut schedule) = alive(tx, &by.schedule_run_id)? else { return Ok(done()) };
     schedule.closed(by.number, closed);
     schedule.go_on(tx)?;
@@ -104,7 +104,7 @@ pub(crate) fn start_answered(
     message: &EntityMessage,
     start: &StartScheduled,
     outcome: &Outcome,
-) -> Answer<()> {
+) -> ApplyResult<()> {
     let Some(mut schedule) = alive(tx, &message.source_run_id)? else { return Ok(()) };
     let run_id = match outcome {
         Outcome::ScheduledStarted(started) => Some(started.run_id.as_str()),
@@ -120,6 +120,6 @@ pub(crate) fn start_answered(
 }
 
 /// The schedule of the entity at hand, in the life that a message belongs to.
-fn alive(tx: &Transaction<'_>, run_id: &str) -> Answer<Option<Schedule>> {
+fn alive(tx: &Transaction<'_>, run_id: &str) -> ApplyResult<Option<Schedule>> {
     Ok(Schedule::find(tx)?.filter(|schedule| !schedule.is_closed() && schedule.record.run_id == run_id))
 }

@@ -42,7 +42,7 @@ use crate::state::run::already_completed;
 use crate::state::search_attributes::{self, typed_json};
 use crate::state::store::{Row, Table};
 use crate::state::transaction::Transaction;
-use crate::{Answer, Error};
+use crate::{ApplyResult, Error};
 
 /// What the rows of schedules are to those who ask for rows of the system.
 const DIVISION: &str = "TemporalScheduler";
@@ -76,14 +76,14 @@ impl Schedule {
     }
 
     /// The schedule of the entity at hand, deleted or not.
-    fn find(tx: &Transaction<'_>) -> Answer<Option<Self>> {
+    fn find(tx: &Transaction<'_>) -> ApplyResult<Option<Self>> {
         let Some(record) = tx.get::<ScheduleRecord>(&state_row())? else { return Ok(None) };
         let definition = tx.get(&definition_row())?.unwrap_or_default();
         Ok(Some(Self::new(tx, record, definition)))
     }
 
     /// The schedule of the entity at hand, which must exist.
-    fn load(tx: &Transaction<'_>) -> Answer<Self> {
+    fn load(tx: &Transaction<'_>) -> ApplyResult<Self> {
         let id = &tx.entity.workflow_id;
         let found = Self::find(tx)?.ok_or_else(|| Error::not_found(format!("workflow not found for ID: {id}")))?;
         if found.is_closed() { Err(already_completed().into()) } else { Ok(found) }

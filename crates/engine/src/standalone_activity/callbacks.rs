@@ -6,18 +6,18 @@ use mainstay_api::record::{CallbackRecord, TaskRow};
 use mainstay_api::temporal::activity::v1::activity_execution_outcome::Value;
 use mainstay_api::temporal::enums::v1::ActivityExecutionStatus as Status;
 
-use crate::Answer;
+use crate::ApplyResult;
 use crate::nexus::{attempts, callbacks};
 use crate::standalone_activity::run::ActivityRun;
 use crate::standalone_activity::shown;
-use crate::state::convert::given;
+use crate::state::convert::or_default;
 use crate::state::transaction::Transaction;
 
 /// The callback that waits for a task row, what it is to be told, and the time of the close.
 pub(crate) fn completion(
     tx: &Transaction<'_>,
     row: &TaskRow,
-) -> Answer<Option<(CallbackRecord, NexusCompletion, i64)>> {
+) -> ApplyResult<Option<(CallbackRecord, NexusCompletion, i64)>> {
     let Some(ActivityRun { record, activity, .. }) = ActivityRun::find(tx, &row.run_id)? else { return Ok(None) };
     let is_canceled = record.status() == Status::Canceled;
     let result = record.outcome.and_then(|outcome| outcome.value).map(|value| match value {
@@ -32,12 +32,12 @@ pub(crate) fn completion(
         started_ns: record.created_ns,
     };
     let callback =
-        record.callbacks.into_iter().find(|callback| given(&callback.attempts).task_sequence == row.sequence);
+        record.callbacks.into_iter().find(|callback| or_default(&callback.attempts).task_sequence == row.sequence);
     Ok(callback.map(|callback| (callback, completion, record.close_ns)))
 }
 
 /// The leader has called a callback.
-pub(crate) fn end_attempt(tx: &mut Transaction<'_>, report: &EndNexusAttempt) -> Answer<()> {
+pub(crate) fn end_attempt(tx: &mut Transaction<'_>, report: &EndNexusAttempt) -> ApplyResult<()> {
     let mut run = ActivityRun::find(tx, &report.run_id)?.ok_or_else(attempts::not_awaited)?;
     let callback = run.record.callbacks.iter_mut().find(|callback| callback.id == report.id);
     callbacks::take_result(tx, callback.ok_or_else(attempts::not_awaited)?, report)?;

@@ -16,4 +16,4 @@ pub(crate) mod worker;
 
 pub(crate) use run::has_run;
 pub use run::{read, row};
-pub use shown::{Shown, description, list_info};
+pub use shown::{DescribeOptions, description, list_info};

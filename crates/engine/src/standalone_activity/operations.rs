@@ -9,20 +9,20 @@ use mainstay_api::record::{ActivityPause, StandaloneActivityRecord};
 use mainstay_api::temporal::activity::v1::ActivityOptions;
 
 use crate::standalone_activity::run::{ActivityRun, State};
-use crate::state::convert::{duration, given, nanos};
+use crate::state::convert::{duration, nanos, or_default};
 use crate::state::field_mask::Mask;
 use crate::state::transaction::Transaction;
 use crate::tasks::activities::endings::forget_heartbeat;
 use crate::tasks::activities::{arm, dispatch, is_backing_off, withdraw};
 use crate::tasks::activity_operations::{self, adjusted, merge};
 use crate::tasks::retry;
-use crate::{Answer, Error, empty, reply_of};
+use crate::{ApplyResult, Error, empty, reply_of};
 
-fn refuse<T>(text: impl Into<String>) -> Answer<T> {
+fn refuse<T>(text: impl Into<String>) -> ApplyResult<T> {
     Err(Error::FailedPrecondition(text.into()).into())
 }
 
-pub(crate) fn operate(tx: &mut Transaction<'_>, command: &OperateActivities) -> Answer<Reply> {
+pub(crate) fn operate(tx: &mut Transaction<'_>, command: &OperateActivities) -> ApplyResult<Reply> {
     let mut run = ActivityRun::load(tx, &command.run_id)?;
     let operation = command
         .operation
@@ -71,7 +71,7 @@ fn jittered_now(tx: &mut Transaction<'_>, jitter_ns: i64) -> i64 {
     tx.now().saturating_add(wait)
 }
 
-fn pause(tx: &mut Transaction<'_>, run: &mut ActivityRun) -> Answer<()> {
+fn pause(tx: &mut Transaction<'_>, run: &mut ActivityRun) -> ApplyResult<()> {
     if !matches!(run.state(), State::Scheduled | State::Started) {
         return refuse(format!("activity is in non-pausable state {}", run.state()));
     }
@@ -82,7 +82,7 @@ fn pause(tx: &mut Transaction<'_>, run: &mut ActivityRun) -> Answer<()> {
 }
 
 /// It cuts neither a backoff nor the start delay short.
-fn unpause(tx: &mut Transaction<'_>, run: &mut ActivityRun, jitter_ns: i64) -> Answer<()> {
+fn unpause(tx: &mut Transaction<'_>, run: &mut ActivityRun, jitter_ns: i64) -> ApplyResult<()> {
     match run.state() {
         State::PauseRequested => run.activity.pause = None,
         State::Paused => {
@@ -96,7 +96,7 @@ fn unpause(tx: &mut Transaction<'_>, run: &mut ActivityRun, jitter_ns: i64) -> A
     Ok(())
 }
 
-fn reset(tx: &mut Transaction<'_>, run: &mut ActivityRun, how: &Reset) -> Answer<()> {
+fn reset(tx: &mut Transaction<'_>, run: &mut ActivityRun, how: &Reset) -> ApplyResult<()> {
     match run.state() {
         State::CancelRequested => return refuse("cannot reset an activity with a pending cancellation"),
         State::ResetRequested => return refuse("cannot reset an activity with a pending reset"),
@@ -160,7 +160,7 @@ fn restore_delay(tx: &Transaction<'_>, run: &mut ActivityRun) {
 }
 
 /// A change counts at once: for the deadlines of a running attempt, for a backoff, and for a task that waits.
-fn update_options(tx: &mut Transaction<'_>, run: &mut ActivityRun, how: &UpdateOptions) -> Answer<()> {
+fn update_options(tx: &mut Transaction<'_>, run: &mut ActivityRun, how: &UpdateOptions) -> ApplyResult<()> {
     if !matches!(run.state(), State::Scheduled | State::Paused | State::Started | State::PauseRequested) {
         return refuse(format!("Cannot update options for activity in state {}", run.state()));
     }
@@ -172,7 +172,7 @@ fn update_options(tx: &mut Transaction<'_>, run: &mut ActivityRun, how: &UpdateO
         restore_options(run);
     } else {
         let (mask, mut wanted, mut merged) =
-            (Mask::of(how.mask.as_ref()), given(&how.options).into_owned(), present.clone());
+            (Mask::of(how.mask.as_ref()), or_default(&how.options).into_owned(), present.clone());
         wanted.retry_policy.get_or_insert_default();
         merge(&mut merged, &wanted, &mask)?;
         merged.retry_policy = Some(retry::with_defaults(merged.retry_policy.as_ref()));
@@ -196,7 +196,7 @@ fn update_options(tx: &mut Transaction<'_>, run: &mut ActivityRun, how: &UpdateO
     let due_ns = if follows_policy {
         activity
             .last_attempt_complete_ns
-            .saturating_add(retry::interval(&given(&activity.retry_policy), activity.attempt - 1))
+            .saturating_add(retry::interval(&or_default(&activity.retry_policy), activity.attempt - 1))
     } else {
         activity.attempt_scheduled_ns
     };

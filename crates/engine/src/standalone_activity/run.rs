@@ -13,7 +13,7 @@ use crate::state::standalone_runs::ACTIVITIES;
 use crate::state::store::{EntityKey, Fault, Row, Store};
 use crate::state::transaction::Transaction;
 use crate::tasks::activities::{self, Home, failure_count};
-use crate::{Answer, Context, Error};
+use crate::{ApplyResult, Context, Error};
 
 /// The row of a run.
 #[must_use]
@@ -113,7 +113,7 @@ impl ActivityRun {
     }
 
     /// The run that a client or a worker means.
-    pub(super) fn load(tx: &Transaction<'_>, run_id: &str) -> Answer<Self> {
+    pub(super) fn load(tx: &Transaction<'_>, run_id: &str) -> ApplyResult<Self> {
         Ok(Self::find(tx, run_id)?.filter(|run| !run.record.is_deleted).ok_or_else(|| ACTIVITIES.not_found(tx))?)
     }
 
@@ -151,7 +151,7 @@ impl ActivityRun {
         status: Status,
         value: Value,
         state: RetryState,
-    ) -> Answer<()> {
+    ) -> ApplyResult<()> {
         debug_assert!(self.is_open(), "an activity closes once");
         activities::remove_rows(tx, &self.record, &mut self.activity);
         self.activity.started_ns = 0;

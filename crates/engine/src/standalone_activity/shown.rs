@@ -87,7 +87,7 @@ pub fn list_info(row: VisibilityRecord) -> ActivityExecutionListInfo {
 
 /// What a description includes besides the usual.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Shown<'a> {
+pub struct DescribeOptions<'a> {
     pub outcome: bool,
     pub heartbeat_details: bool,
     pub last_failure: bool,
@@ -101,7 +101,7 @@ pub struct Shown<'a> {
 /// If the input or the header does not decode.
 pub fn description(
     mut record: StandaloneActivityRecord,
-    shown: Shown<'_>,
+    shown: DescribeOptions<'_>,
 ) -> Result<DescribeActivityExecutionResponse, Fault> {
     let state_size_bytes = record.encoded_len() as i64;
     let a = record.activity.take().unwrap_or_default();

@@ -13,15 +13,15 @@ use crate::nexus::callbacks;
 use crate::standalone_activity::operations::schedule;
 use crate::standalone_activity::run::ActivityRun;
 use crate::standalone_activity::shown;
-use crate::state::convert::{encoded, given, nanos};
+use crate::state::convert::{encoded, nanos, or_default};
 use crate::state::standalone_runs::{ACTIVITIES, allows_reuse};
 use crate::state::transaction::Transaction;
-use crate::tasks::activity_options::{Described, Timeouts};
+use crate::tasks::activity_options::{ActivitySpec, Timeouts};
 use crate::tasks::retry;
-use crate::{Answer, Error, reply_of};
+use crate::{ApplyResult, Error, reply_of};
 
-pub(crate) fn start(tx: &mut Transaction<'_>, command: &StartStandaloneActivity) -> Answer<Reply> {
-    let request = given(&command.request);
+pub(crate) fn start(tx: &mut Transaction<'_>, command: &StartStandaloneActivity) -> ApplyResult<Reply> {
+    let request = or_default(&command.request);
     let activity = scheduled(tx, &request)?;
     let namespace = tx.namespace()?;
     let answer = |run_id: String, started| {
@@ -71,12 +71,12 @@ pub(crate) fn start(tx: &mut Transaction<'_>, command: &StartStandaloneActivity)
     Ok(answer(run_id, true))
 }
 
-fn scheduled(tx: &Transaction<'_>, request: &StartActivityExecutionRequest) -> Answer<ActivityRecord> {
+fn scheduled(tx: &Transaction<'_>, request: &StartActivityExecutionRequest) -> ApplyResult<ActivityRecord> {
     let policy = retry::with_defaults(request.retry_policy.as_ref());
-    let described = Described {
+    let described = ActivitySpec {
         id: &request.activity_id,
-        kind: &given(&request.activity_type).name,
-        task_queue: &given(&request.task_queue).name,
+        kind: &or_default(&request.activity_type).name,
+        task_queue: &or_default(&request.task_queue).name,
         retry_policy: Some(&policy),
         priority: request.priority.as_ref(),
         timeouts: Timeouts {
@@ -107,8 +107,8 @@ fn scheduled(tx: &Transaction<'_>, request: &StartActivityExecutionRequest) -> A
 }
 
 /// Adds to an open run what a start's `on_conflict_options` ask for, once for each request id.
-fn attach(tx: &mut Transaction<'_>, mut run: ActivityRun, request: &StartActivityExecutionRequest) -> Answer<()> {
-    let options = given(&request.on_conflict_options);
+fn attach(tx: &mut Transaction<'_>, mut run: ActivityRun, request: &StartActivityExecutionRequest) -> ApplyResult<()> {
+    let options = or_default(&request.on_conflict_options);
     let callbacks = if options.attach_completion_callbacks { &request.completion_callbacks[..] } else { &[] };
     let links = if options.attach_links { &request.links[..] } else { &[] };
     let attached = &mut run.record.attached_request_ids;
@@ -123,7 +123,12 @@ fn attach(tx: &mut Transaction<'_>, mut run: ActivityRun, request: &StartActivit
     Ok(())
 }
 
-fn add(tx: &Transaction<'_>, record: &mut StandaloneActivityRecord, more: &[Callback], links: &[Link]) -> Answer<()> {
+fn add(
+    tx: &Transaction<'_>,
+    record: &mut StandaloneActivityRecord,
+    more: &[Callback],
+    links: &[Link],
+) -> ApplyResult<()> {
     check_room("callbacks", record.callbacks.len(), more.len(), ACTIVITY_CALLBACKS_MAX)?;
     let bytes = record.callbacks.iter().flat_map(|it| &it.callback).map(Message::encoded_len).sum();
     check_room("bytes of callbacks", bytes, more.iter().map(Message::encoded_len).sum(), CALLBACK_BYTES_MAX)?;

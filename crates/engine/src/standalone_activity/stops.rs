@@ -14,9 +14,9 @@ use crate::standalone_activity::run::{ActivityRun, State};
 use crate::state::convert::json_payloads;
 use crate::state::search_attributes::quote;
 use crate::state::transaction::Transaction;
-use crate::{Answer, Error, empty};
+use crate::{ApplyResult, Error, empty};
 
-fn refuse(text: String) -> Answer<Reply> {
+fn refuse(text: String) -> ApplyResult<Reply> {
     Err(Error::FailedPrecondition(text).into())
 }
 
@@ -24,7 +24,7 @@ fn refuse(text: String) -> Answer<Reply> {
 pub(crate) fn request_cancel(
     tx: &mut Transaction<'_>,
     request: &RequestCancelActivityExecutionRequest,
-) -> Answer<Reply> {
+) -> ApplyResult<Reply> {
     let mut run = ActivityRun::load(tx, &request.run_id)?;
     let earlier = &run.record.cancel_request_id;
     match run.state() {
@@ -45,14 +45,18 @@ pub(crate) fn request_cancel(
     Ok(empty())
 }
 
-pub(super) fn close_canceled(tx: &mut Transaction<'_>, run: &mut ActivityRun, details: Option<Payloads>) -> Answer<()> {
+pub(super) fn close_canceled(
+    tx: &mut Transaction<'_>,
+    run: &mut ActivityRun,
+    details: Option<Payloads>,
+) -> ApplyResult<()> {
     let info =
         FailureInfo::CanceledFailureInfo(CanceledFailureInfo { details, identity: run.record.cancel_identity.clone() });
     let failure = Failure { message: "Activity canceled".into(), failure_info: Some(info), ..Failure::default() };
     run.close(tx, Status::Canceled, Value::Failure(failure), RetryState::Unspecified)
 }
 
-pub(crate) fn terminate(tx: &mut Transaction<'_>, request: &TerminateActivityExecutionRequest) -> Answer<Reply> {
+pub(crate) fn terminate(tx: &mut Transaction<'_>, request: &TerminateActivityExecutionRequest) -> ApplyResult<Reply> {
     let mut run = ActivityRun::load(tx, &request.run_id)?;
     let earlier = &run.record.terminate_request_id;
     match run.state() {
@@ -67,14 +71,14 @@ pub(crate) fn terminate(tx: &mut Transaction<'_>, request: &TerminateActivityExe
     Ok(empty())
 }
 
-fn close_terminated(tx: &mut Transaction<'_>, run: &mut ActivityRun, reason: &str, identity: &str) -> Answer<()> {
+fn close_terminated(tx: &mut Transaction<'_>, run: &mut ActivityRun, reason: &str, identity: &str) -> ApplyResult<()> {
     let info = FailureInfo::TerminatedFailureInfo(TerminatedFailureInfo { identity: identity.into() });
     let failure = Failure { message: reason.into(), failure_info: Some(info), ..Failure::default() };
     run.close(tx, Status::Terminated, Value::Failure(failure), RetryState::Unspecified)
 }
 
 /// Clients see the run no more. Its callbacks get some time, or their callers would wait for ever.
-pub(crate) fn delete(tx: &mut Transaction<'_>, run_id: &str) -> Answer<Reply> {
+pub(crate) fn delete(tx: &mut Transaction<'_>, run_id: &str) -> ApplyResult<Reply> {
     let mut run = ActivityRun::load(tx, run_id)?;
     if run.is_open() && !run.record.callbacks.is_empty() {
         close_terminated(tx, &mut run, "Delete activity execution", "")?;

@@ -2,7 +2,7 @@
 
 use mainstay_api::record::{TimerRow, timer_row::Kind};
 
-use crate::Answer;
+use crate::ApplyResult;
 use crate::nexus::callbacks;
 use crate::standalone_activity::run::ActivityRun;
 use crate::standalone_activity::worker;
@@ -10,7 +10,7 @@ use crate::state::transaction::Transaction;
 use crate::tasks::activities::attempts;
 use crate::tasks::activities::endings::Lapse;
 
-pub(crate) fn fire(tx: &mut Transaction<'_>, row: &TimerRow) -> Answer<()> {
+pub(crate) fn fire(tx: &mut Transaction<'_>, row: &TimerRow) -> ApplyResult<()> {
     if !tx.has_timer(row)? {
         return Ok(());
     }

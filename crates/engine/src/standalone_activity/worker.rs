@@ -10,24 +10,24 @@ use mainstay_base::sometimes;
 use crate::standalone_activity::operations::restore_options;
 use crate::standalone_activity::run::{ActivityRun, State};
 use crate::standalone_activity::stops;
-use crate::state::convert::{given, time};
+use crate::state::convert::{or_default, time};
 use crate::state::run_version;
 use crate::state::standalone_runs::ACTIVITIES;
 use crate::state::transaction::Transaction;
-use crate::tasks::activities::attempts::{self, Found};
+use crate::tasks::activities::attempts::{self, TaskLookup};
 use crate::tasks::activities::claims::{self, Taker};
-use crate::tasks::activities::endings::{self, Ending, Lapse};
-use crate::{Answer, Error, empty, reply_of};
+use crate::tasks::activities::endings::{self, FinalFailure, Lapse};
+use crate::{ApplyResult, Error, empty, reply_of};
 
 /// A poller takes the activity that its row offered.
-pub(crate) fn start_polled(tx: &mut Transaction<'_>, command: &log::StartActivityTask) -> Answer<Reply> {
+pub(crate) fn start_polled(tx: &mut Transaction<'_>, command: &log::StartActivityTask) -> ApplyResult<Reply> {
     let mut run = ActivityRun::load(tx, &command.run_id)?;
     match attempts::found_by(&run.activity, command) {
-        Found::Offered if run.is_open() => {}
-        Found::Started => return describe_started(tx, &run),
-        Found::Offered | Found::Gone => return Err(ACTIVITIES.not_found(tx).into()),
+        TaskLookup::Offered if run.is_open() => {}
+        TaskLookup::Started => return describe_started(tx, &run),
+        TaskLookup::Offered | TaskLookup::Gone => return Err(ACTIVITIES.not_found(tx).into()),
     }
-    let (ActivityRun { record, activity, .. }, poll) = (&mut run, given(&command.poll));
+    let (ActivityRun { record, activity, .. }, poll) = (&mut run, or_default(&command.poll));
     claims::check(tx, activity, command.permit)?;
     attempts::start(tx, record, activity, &poll.identity, &command.poll_request_id);
     // Workers are told only of cancellations by workflows, as with Temporal.
@@ -43,7 +43,7 @@ pub(crate) fn start_polled(tx: &mut Transaction<'_>, command: &log::StartActivit
     Ok(started)
 }
 
-fn describe_started(tx: &Transaction<'_>, run: &ActivityRun) -> Answer<Reply> {
+fn describe_started(tx: &Transaction<'_>, run: &ActivityRun) -> ApplyResult<Reply> {
     let (mut token, mut response) = attempts::describe_started(tx, &run.record, &run.activity)?;
     token.started_event_id = run.activity.started_event_id;
     response.scheduled_time = time(run.record.created_ns);
@@ -53,7 +53,7 @@ fn describe_started(tx: &Transaction<'_>, run: &ActivityRun) -> Answer<Reply> {
 }
 
 /// The run that a worker or a client means. A token must be that of the running attempt.
-fn find(tx: &Transaction<'_>, target: Option<&ActivityTarget>) -> Answer<ActivityRun> {
+fn find(tx: &Transaction<'_>, target: Option<&ActivityTarget>) -> ApplyResult<ActivityRun> {
     match target.and_then(|target| target.target.as_ref()) {
         Some(Target::Token(token)) => {
             let run = ActivityRun::load(tx, &token.run_id)?;
@@ -67,12 +67,12 @@ fn find(tx: &Transaction<'_>, target: Option<&ActivityTarget>) -> Answer<Activit
 }
 
 /// The same, if an attempt runs.
-fn running(tx: &Transaction<'_>, target: Option<&ActivityTarget>) -> Answer<ActivityRun> {
+fn running(tx: &Transaction<'_>, target: Option<&ActivityTarget>) -> ApplyResult<ActivityRun> {
     Ok(Some(find(tx, target)?).filter(|run| run.activity.started_ns != 0).ok_or_else(|| ACTIVITIES.not_found(tx))?)
 }
 
 /// By id it needs no attempt.
-pub(crate) fn complete(tx: &mut Transaction<'_>, command: &log::CompleteActivity) -> Answer<Reply> {
+pub(crate) fn complete(tx: &mut Transaction<'_>, command: &log::CompleteActivity) -> ApplyResult<Reply> {
     let mut run = find(tx, command.target.as_ref())?;
     if !run.is_open() {
         return Err(Error::FailedPrecondition(format!("invalid transition from {}", run.state())).into());
@@ -88,7 +88,7 @@ pub(crate) fn complete(tx: &mut Transaction<'_>, command: &log::CompleteActivity
     Ok(empty())
 }
 
-pub(crate) fn cancel(tx: &mut Transaction<'_>, command: &log::CancelActivity) -> Answer<Reply> {
+pub(crate) fn cancel(tx: &mut Transaction<'_>, command: &log::CancelActivity) -> ApplyResult<Reply> {
     let mut run = running(tx, command.target.as_ref())?;
     if !run.activity.cancel_requested {
         return Err(endings::not_asked_to_cancel().into());
@@ -98,7 +98,7 @@ pub(crate) fn cancel(tx: &mut Transaction<'_>, command: &log::CancelActivity) ->
     Ok(empty())
 }
 
-pub(crate) fn heartbeat(tx: &mut Transaction<'_>, command: &log::HeartbeatActivity) -> Answer<Reply> {
+pub(crate) fn heartbeat(tx: &mut Transaction<'_>, command: &log::HeartbeatActivity) -> ApplyResult<Reply> {
     let mut run = running(tx, command.target.as_ref())?;
     run.activity.heartbeat_details.clone_from(&command.details);
     count_heartbeat(tx, &mut run);
@@ -116,7 +116,7 @@ fn count_heartbeat(tx: &Transaction<'_>, run: &mut ActivityRun) {
     run.record.heartbeat_count += 1;
 }
 
-pub(crate) fn fail(tx: &mut Transaction<'_>, command: &log::FailActivity) -> Answer<Reply> {
+pub(crate) fn fail(tx: &mut Transaction<'_>, command: &log::FailActivity) -> ApplyResult<Reply> {
     let mut run = running(tx, command.target.as_ref())?;
     if command.last_heartbeat_details.is_some() {
         run.activity.heartbeat_details.clone_from(&command.last_heartbeat_details);
@@ -128,7 +128,7 @@ pub(crate) fn fail(tx: &mut Transaction<'_>, command: &log::FailActivity) -> Ans
     run.activity.last_worker_identity.clone_from(&command.identity);
     run.activity.last_attempt_complete_ns = tx.now();
     take_pending_options(&mut run);
-    if let Some(Ending { failure, state }) = endings::fail(tx, &run.record, &mut run.activity, failure) {
+    if let Some(FinalFailure { failure, state }) = endings::fail(tx, &run.record, &mut run.activity, failure) {
         run.record.outcome_is_last_failure = true;
         run.close(tx, Status::Failed, Value::Failure(failure), state)?;
     } else if command.failure.is_none() {
@@ -139,7 +139,7 @@ pub(crate) fn fail(tx: &mut Transaction<'_>, command: &log::FailActivity) -> Ans
 }
 
 /// The worker of the running attempt is lost.
-pub(crate) fn abandon(tx: &mut Transaction<'_>, command: &log::AbandonAttempt) -> Answer<Reply> {
+pub(crate) fn abandon(tx: &mut Transaction<'_>, command: &log::AbandonAttempt) -> ApplyResult<Reply> {
     let mut run = ActivityRun::load(tx, &command.run_id)?;
     if run.activity.worker_sequence != command.sequence {
         return Err(ACTIVITIES.not_found(tx).into());
@@ -149,12 +149,12 @@ pub(crate) fn abandon(tx: &mut Transaction<'_>, command: &log::AbandonAttempt) -
     Ok(empty())
 }
 
-pub(super) fn time_out(tx: &mut Transaction<'_>, run: &mut ActivityRun, lapse: Lapse) -> Answer<()> {
+pub(super) fn time_out(tx: &mut Transaction<'_>, run: &mut ActivityRun, lapse: Lapse) -> ApplyResult<()> {
     let is_of_attempt = !matches!(lapse, Lapse::Deadline(TimeoutType::ScheduleToStart | TimeoutType::ScheduleToClose));
     if is_of_attempt {
         take_pending_options(run);
     }
-    let Some(Ending { failure, state }) = endings::time_out(tx, &run.record, &mut run.activity, lapse) else {
+    let Some(FinalFailure { failure, state }) = endings::time_out(tx, &run.record, &mut run.activity, lapse) else {
         sometimes!("standalone activity: retried after a time-out");
         return Ok(());
     };

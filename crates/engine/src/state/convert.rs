@@ -72,6 +72,6 @@ pub(crate) fn decoded<M: Message + Default>(kept: Option<&Bytes>) -> Result<Opti
 }
 
 /// A message's field, or its default: without copying what is there.
-pub(crate) fn given<M: Clone + Default>(field: &Option<M>) -> Cow<'_, M> {
+pub(crate) fn or_default<M: Clone + Default>(field: &Option<M>) -> Cow<'_, M> {
     field.as_ref().map_or_else(|| Cow::Owned(M::default()), Cow::Borrowed)
 }

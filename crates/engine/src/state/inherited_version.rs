@@ -16,7 +16,7 @@ use mainstay_api::temporal::history::v1::{
 use mainstay_api::temporal::workflow::v1::VersioningOverride;
 use mainstay_api::temporal::workflow::v1::versioning_override::Override;
 
-use crate::state::convert::given;
+use crate::state::convert::or_default;
 use crate::state::run::Run;
 use crate::state::run_version::{behavior, named_by, version};
 use crate::state::transaction::Transaction;
@@ -43,7 +43,7 @@ fn upgrading_from(
 /// A run continues as new, `initial` being how its worker wants the next one to begin.
 pub(crate) fn continued(tx: &Transaction<'_>, run: &Run, next: &mut StartedAttributes, initial: InitialBehavior) {
     let Some(v) = &run.record.versioning else { return };
-    let queue = given(&next.task_queue).name.clone();
+    let queue = or_default(&next.task_queue).name.clone();
     let is_kept = |kept: &&VersioningOverride| {
         matches!(kept.r#override, Some(Override::Pinned(_)))
             && named_by(kept).is_some_and(|own| is_in(tx, run, &queue, own))
@@ -101,7 +101,7 @@ pub(crate) struct OfChild {
 
 /// The child that an Initiated event describes. Its own override counts more than all that it would inherit.
 pub(crate) fn of_child(tx: &Transaction<'_>, run: &Run, a: &InitiatedAttributes) -> OfChild {
-    let queue = given(&a.task_queue).name.clone();
+    let queue = or_default(&a.task_queue).name.clone();
     if let Some(own) = &a.versioning_override {
         let is_version_absent = named_by(own).is_some_and(|own| tx.is_version_in(&queue, own) == Some(false));
         return OfChild { versioning_override: Some(own.clone()), is_version_absent, ..OfChild::default() };

@@ -3,7 +3,7 @@
 //! Rows that cannot be read prove nothing here: the read that the transition needs itself reports the failure.
 
 use mainstay_api::record::{ActivityRecord, RunRecord};
-use mainstay_api::wire::Known;
+use mainstay_api::wire::NamedMessage;
 use mainstay_base::RunId;
 
 use crate::state::run::Run;
@@ -32,7 +32,7 @@ pub(crate) fn check(tx: &Transaction<'_>, run: &Run) {
     );
     debug_assert!(still(&task_goes_on), "no worker ever gets or ends the workflow task");
     debug_assert!(
-        still(&|_, run| run.record.buffered_count == 0 || run.task_started() || is_held(&run.record)),
+        still(&|_, run| run.record.buffered_count == 0 || run.task_started() || is_delayed(&run.record)),
         "events wait for the answer of a worker that has no task"
     );
     debug_assert!(
@@ -69,7 +69,7 @@ fn keeps_history(tx: &Transaction<'_>, run: &Run) -> bool {
 }
 
 /// Whether a run's first task waits for something else than a worker.
-fn is_held(record: &RunRecord) -> bool {
+fn is_delayed(record: &RunRecord) -> bool {
     record.first_task_backoff || record.awaits_parent
 }
 
@@ -89,7 +89,7 @@ fn no_activity_is_forgotten(tx: &Transaction<'_>, run: &Run) -> bool {
 }
 
 /// Whether something holds of a row that is being written, if it did of what is there.
-pub(crate) fn row_stays<M: Known>(tx: &Transaction<'_>, row: &Row, new: &M, holds: impl Fn(&M) -> bool) -> bool {
+pub(crate) fn row_stays<M: NamedMessage>(tx: &Transaction<'_>, row: &Row, new: &M, holds: impl Fn(&M) -> bool) -> bool {
     holds(new) || tx.before().get::<M>(row).map_or(true, |known| known.is_some_and(|known| !holds(&known)))
 }
 

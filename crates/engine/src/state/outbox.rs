@@ -6,7 +6,7 @@ use mainstay_api::temporal::common::v1::WorkflowExecution;
 use crate::state::run::Run;
 use crate::state::store::MessageId;
 use crate::state::transaction::Transaction;
-use crate::{Answer, Stop};
+use crate::{ApplyResult, Stop};
 
 /// Where a message goes, and why.
 pub(crate) struct Address<'a> {
@@ -71,7 +71,7 @@ pub(crate) fn done() -> MessageOutcome {
 }
 
 /// The run of the entity at hand with this id, if it exists and is open.
-pub(crate) fn open_run(tx: &Transaction<'_>, run_id: &str) -> Answer<Option<Run>> {
+pub(crate) fn open_run(tx: &Transaction<'_>, run_id: &str) -> ApplyResult<Option<Run>> {
     match Run::load(tx, run_id) {
         Ok(run) => Ok(Some(run).filter(Run::is_open)),
         Err(Stop::Refused(_)) => Ok(None),

@@ -25,7 +25,7 @@ use crate::state::search_attributes;
 use crate::state::store::{EntityKey, Fault, Row, Table};
 use crate::state::transaction::{Transaction, decode, details_row, named, numbered, run_row};
 use crate::tasks::speculative;
-use crate::{Answer, Error};
+use crate::{ApplyResult, Error};
 
 /// What most batches fit into.
 const BATCH_SIZE: usize = 512;
@@ -34,14 +34,14 @@ pub(crate) const BATCH_SIZE_MAX: Knob<usize> = Knob::new("history: bytes of a ba
 
 /// Where an event went.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Added {
+pub(crate) enum EventPlacement {
     /// Into history, under this id.
     Written(i64),
     /// Into the buffer.
     Buffered,
 }
 
-impl Added {
+impl EventPlacement {
     /// The id, or 0 for a buffered event.
     pub(crate) fn id(self) -> i64 {
         match self {
@@ -82,7 +82,7 @@ impl Run {
     }
 
     /// Loads a run: the given one, or the current one if `run_id` is empty.
-    pub(crate) fn load(tx: &Transaction<'_>, run_id: &str) -> Answer<Self> {
+    pub(crate) fn load(tx: &Transaction<'_>, run_id: &str) -> ApplyResult<Self> {
         let workflow_id = &tx.entity.workflow_id;
         let current;
         let text = if run_id.is_empty() {
@@ -125,7 +125,7 @@ impl Run {
     }
 
     /// Loads a run that must be open.
-    pub(crate) fn load_open(tx: &Transaction<'_>, run_id: &str) -> Answer<Self> {
+    pub(crate) fn load_open(tx: &Transaction<'_>, run_id: &str) -> ApplyResult<Self> {
         let run = Self::load(tx, run_id)?;
         if run.is_open() { Ok(run) } else { Err(already_completed().into()) }
     }
@@ -168,20 +168,25 @@ impl Run {
     }
 
     /// Adds an event to history, or to the buffer if it must wait.
-    pub(crate) fn add(&mut self, tx: &mut Transaction<'_>, event: impl Into<NewEvent>) -> Added {
+    pub(crate) fn add(&mut self, tx: &mut Transaction<'_>, event: impl Into<NewEvent>) -> EventPlacement {
         let now = tx.now();
         self.add_at(tx, event, now)
     }
 
     /// As [`Self::add`], for what happened at another time than now.
-    pub(crate) fn add_at(&mut self, tx: &mut Transaction<'_>, event: impl Into<NewEvent>, at_ns: i64) -> Added {
+    pub(crate) fn add_at(
+        &mut self,
+        tx: &mut Transaction<'_>,
+        event: impl Into<NewEvent>,
+        at_ns: i64,
+    ) -> EventPlacement {
         let event = event.into();
         speculative::make_normal(tx, self);
         if self.task_started() && event::is_buffered(&event.attributes) {
             self.buffer_at(tx, event, at_ns);
-            return Added::Buffered;
+            return EventPlacement::Buffered;
         }
-        Added::Written(self.write_at(tx, event, at_ns))
+        EventPlacement::Written(self.write_at(tx, event, at_ns))
     }
 
     /// Keeps an event until the buffer is flushed: behind what the commands of a completion write.

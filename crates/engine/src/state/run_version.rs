@@ -133,13 +133,13 @@ pub(crate) fn begun(a: &StartedAttributes) -> Option<RunVersioning> {
 
 /// What a completed workflow task says of its worker.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Completed {
+pub(crate) struct WorkerVersioning {
     pub(crate) version: Option<Version>,
     pub(crate) behavior: Behavior,
     pub(crate) deployment_name: String,
 }
 
-impl Completed {
+impl WorkerVersioning {
     pub(crate) fn of(request: &RespondWorkflowTaskCompletedRequest, run: &RunRecord) -> Self {
         let options = request.deployment_options.as_ref();
         let version = of_worker(options);
@@ -169,7 +169,7 @@ impl Completed {
 
 /// Takes what a completed task says. Answers whether activities that wait must be handed out anew: none is given to a worker during a
 /// transition, and others may go elsewhere now.
-pub(crate) fn complete(tx: &Transaction<'_>, run: &mut Run, said: &Completed) -> bool {
+pub(crate) fn complete(tx: &Transaction<'_>, run: &mut Run, said: &WorkerVersioning) -> bool {
     if run.record.versioning.is_none() && said.says_nothing() {
         return false;
     }

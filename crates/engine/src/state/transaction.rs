@@ -12,7 +12,7 @@ use mainstay_api::record::{
 };
 use mainstay_api::temporal::common::v1::Principal;
 use mainstay_api::temporal::deployment::v1::WorkerDeploymentVersion;
-use mainstay_api::wire::{Known, decode_stored};
+use mainstay_api::wire::{NamedMessage, decode_stored};
 use mainstay_base::{Prng, RunId, Slot, failpoint, limits};
 use prost::Message;
 
@@ -214,7 +214,7 @@ impl<'a> Transaction<'a> {
         }
     }
 
-    pub(crate) fn get<M: Known>(&self, row: &Row) -> Result<Option<M>, Fault> {
+    pub(crate) fn get<M: NamedMessage>(&self, row: &Row) -> Result<Option<M>, Fault> {
         let value = match self.rows.get(row) {
             Some(value) => value.clone(),
             None => self.store.get(&self.entity, row)?,
@@ -265,7 +265,7 @@ impl<'a> Transaction<'a> {
         Ok(found.into_iter().collect())
     }
 
-    pub(crate) fn scan_records<M: Known>(&self, table: Table, run: RunId) -> Result<Vec<M>, Fault> {
+    pub(crate) fn scan_records<M: NamedMessage>(&self, table: Table, run: RunId) -> Result<Vec<M>, Fault> {
         self.scan(table, run)?.into_iter().map(|(_, value)| decode(table, value)).collect()
     }
 
@@ -479,6 +479,6 @@ pub(crate) fn named(table: Table, run: RunId, id: &str) -> Row {
     Row { table, run: Some(run), id: id.as_bytes().to_vec() }
 }
 
-pub(crate) fn decode<M: Known>(table: Table, bytes: Bytes) -> Result<M, Fault> {
+pub(crate) fn decode<M: NamedMessage>(table: Table, bytes: Bytes) -> Result<M, Fault> {
     decode_stored(bytes).map_err(|e| Fault(format!("a stored row of table {table:?} does not decode: {e}")))
 }

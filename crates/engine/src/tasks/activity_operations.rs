@@ -19,7 +19,7 @@ use mainstay_api::temporal::enums::v1::TaskQueueKind;
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_base::features;
 
-use crate::state::convert::{duration, given, nanos};
+use crate::state::convert::{duration, nanos, or_default};
 use crate::state::field_mask::Mask;
 use crate::state::run::Run;
 use crate::state::search_attributes;
@@ -27,15 +27,15 @@ use crate::state::store::Table;
 use crate::state::transaction::Transaction;
 use crate::tasks::activities::endings::{end_attempt, forget_heartbeat};
 use crate::tasks::activities::{self, failure_count};
-use crate::tasks::activity_options::{Described, Timeouts};
+use crate::tasks::activity_options::{ActivitySpec, Timeouts};
 use crate::tasks::retry;
-use crate::{Answer, Error, empty, reply_of};
+use crate::{ApplyResult, Error, empty, reply_of};
 
 const NO_SUCH_ACTIVITY: &str =
     "Can't find pending activity with such ID. Invalid activityID or activity already completed";
 
 /// Applies one operation to the activities that it names.
-pub(crate) fn operate(tx: &mut Transaction<'_>, command: &OperateActivities) -> Answer<Reply> {
+pub(crate) fn operate(tx: &mut Transaction<'_>, command: &OperateActivities) -> ApplyResult<Reply> {
     let mut run = Run::load_open(tx, &command.run_id)?;
     let mut reply = empty();
     let mut shows = false;
@@ -64,7 +64,7 @@ pub(crate) fn operate(tx: &mut Transaction<'_>, command: &OperateActivities) -> 
 }
 
 /// The pending activities that a command names, at least one.
-fn chosen(tx: &Transaction<'_>, run: &Run, which: Option<&Which>) -> Answer<Vec<ActivityRecord>> {
+fn chosen(tx: &Transaction<'_>, run: &Run, which: Option<&Which>) -> ApplyResult<Vec<ActivityRecord>> {
     let found = match which {
         Some(Which::Id(id)) => activities::by_id(tx, run, id)?.into_iter().collect(),
         Some(Which::Type(kind)) => {
@@ -79,7 +79,7 @@ fn chosen(tx: &Transaction<'_>, run: &Run, which: Option<&Which>) -> Answer<Vec<
 }
 
 /// Lists what is paused, the run or types of activities, in the run's search attributes.
-pub(crate) fn show_paused(tx: &Transaction<'_>, run: &mut Run) -> Answer<()> {
+pub(crate) fn show_paused(tx: &Transaction<'_>, run: &mut Run) -> ApplyResult<()> {
     let all: Vec<ActivityRecord> = tx.scan_records(Table::Activity, run.id)?;
     let kinds = all.iter().filter(|a| a.pause.is_some()).map(|a| a.activity_type.as_str());
     let kinds: BTreeSet<&str> = kinds.collect();
@@ -98,7 +98,7 @@ fn pause(
     activity: &mut ActivityRecord,
     how: &log::Pause,
     identity: &str,
-) -> Answer<()> {
+) -> ApplyResult<()> {
     if let Some(pause) = &activity.pause {
         let same = !how.request_id.is_empty() && pause.request_id == how.request_id;
         return if same { Ok(()) } else { Err(Error::FailedPrecondition("activity is already paused".into()).into()) };
@@ -193,14 +193,14 @@ fn update_options(
     run: &Run,
     activity: &mut ActivityRecord,
     how: &log::UpdateOptions,
-) -> Answer<ActivityOptions> {
+) -> ApplyResult<ActivityOptions> {
     let changed = if how.restore_original {
         let mut original = activity.original_options.clone().unwrap_or_else(|| options(activity));
         original.task_queue = original.task_queue.map(|queue| TaskQueue { kind: 0, ..queue });
         original
     } else {
         let mut merged = options(activity);
-        merge(&mut merged, &given(&how.options), &Mask::of(how.mask.as_ref()))?;
+        merge(&mut merged, &or_default(&how.options), &Mask::of(how.mask.as_ref()))?;
         adjusted(tx, activity, merged)?
     };
     activity.original_options.get_or_insert(options(activity));
@@ -208,12 +208,12 @@ fn update_options(
     // Its task row is in the queue of the old options.
     activities::withdraw(tx, run, activity);
     set_options(activity, &changed);
-    if activity.started_ns != 0 || activities::is_held(run, activity) {
+    if activity.started_ns != 0 || activities::is_dispatch_paused(run, activity) {
         activities::arm(tx, run, activity);
     } else if activity.attempt > 1 {
         // By the attempt to come, as with Temporal: one step longer than the first time, and also for one that waits for a
         // worker already.
-        let interval = retry::interval(&given(&activity.retry_policy), activity.attempt);
+        let interval = retry::interval(&or_default(&activity.retry_policy), activity.attempt);
         dispatch_at(tx, run, activity, activity.last_attempt_complete_ns.saturating_add(interval));
     } else {
         dispatch_at(tx, run, activity, at);
@@ -242,7 +242,7 @@ pub(crate) fn without_error_types(policy: RetryPolicy) -> RetryPolicy {
 }
 
 pub(crate) fn set_options(activity: &mut ActivityRecord, options: &ActivityOptions) {
-    activity.task_queue.clone_from(&given(&options.task_queue).name);
+    activity.task_queue.clone_from(&or_default(&options.task_queue).name);
     activity.schedule_to_close_ns = nanos(options.schedule_to_close_timeout.as_ref());
     activity.schedule_to_start_ns = nanos(options.schedule_to_start_timeout.as_ref());
     activity.start_to_close_ns = nanos(options.start_to_close_timeout.as_ref());
@@ -254,7 +254,7 @@ pub(crate) fn set_options(activity: &mut ActivityRecord, options: &ActivityOptio
 }
 
 /// Takes from `from` the fields that the mask names; other names mean nothing.
-pub(crate) fn merge(into: &mut ActivityOptions, from: &ActivityOptions, mask: &Mask) -> Answer<()> {
+pub(crate) fn merge(into: &mut ActivityOptions, from: &ActivityOptions, mask: &Mask) -> ApplyResult<()> {
     let missing = |what: &str| Error::invalid(format!("{what} is not provided"));
     if mask.has("task_queue.name") || mask.has("task_queue") {
         let queue = from.task_queue.as_ref().ok_or_else(|| missing("TaskQueue"))?;
@@ -320,17 +320,17 @@ pub(crate) fn adjusted(
     tx: &Transaction<'_>,
     activity: &ActivityRecord,
     mut options: ActivityOptions,
-) -> Answer<ActivityOptions> {
+) -> ApplyResult<ActivityOptions> {
     let timeouts = Timeouts {
         schedule_to_close: nanos(options.schedule_to_close_timeout.as_ref()),
         schedule_to_start: nanos(options.schedule_to_start_timeout.as_ref()),
         start_to_close: nanos(options.start_to_close_timeout.as_ref()),
         heartbeat: nanos(options.heartbeat_timeout.as_ref()),
     };
-    let described = Described {
+    let described = ActivitySpec {
         id: &activity.activity_id,
         kind: &activity.activity_type,
-        task_queue: &given(&options.task_queue).name,
+        task_queue: &or_default(&options.task_queue).name,
         retry_policy: options.retry_policy.as_ref(),
         priority: options.priority.as_ref(),
         timeouts,

@@ -45,7 +45,7 @@ impl Timeouts {
 }
 
 /// What an activity is to be, before it is accepted: by a command, or by a change of options.
-pub(crate) struct Described<'a> {
+pub(crate) struct ActivitySpec<'a> {
     pub(crate) id: &'a str,
     pub(crate) kind: &'a str,
     pub(crate) task_queue: &'a str,
@@ -54,7 +54,7 @@ pub(crate) struct Described<'a> {
     pub(crate) timeouts: Timeouts,
 }
 
-impl Described<'_> {
+impl ActivitySpec<'_> {
     /// Refuses what cannot be, with Temporal's text.
     pub(crate) fn check(&self, tx: &Transaction<'_>) -> Result<(), String> {
         let named = [("activityId", self.id), ("activityType", self.kind), ("taskQueue", self.task_queue)];

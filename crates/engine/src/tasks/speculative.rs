@@ -19,7 +19,7 @@ use crate::state::run_version;
 use crate::state::store::EntityKey;
 use crate::state::transaction::Transaction;
 use crate::tasks::workflow_task::{self, Starter};
-use crate::{Answer, Note, empty};
+use crate::{ApplyResult, Note, empty};
 
 /// Schedules a speculative task, or answers none: the run is not open, or has a task already. A run that still waits for its first
 /// task has none.
@@ -152,7 +152,7 @@ pub(crate) fn drop_completed(run: &mut Run, mut task: WorkflowTaskRecord) -> i64
 }
 
 /// The task was not started, or not completed, in time: that is written, and a normal task follows.
-pub(crate) fn time_out(tx: &mut Transaction<'_>, command: &log::TimeOutSpeculativeTask) -> Answer<Reply> {
+pub(crate) fn time_out(tx: &mut Transaction<'_>, command: &log::TimeOutSpeculativeTask) -> ApplyResult<Reply> {
     let mut run = Run::load_open(tx, &command.run_id)?;
     let due = |task: &WorkflowTaskRecord| {
         task.speculative_id == command.speculative_id && (task.started_event_id != 0) == command.started

@@ -3,14 +3,14 @@
 use mainstay_api::record::{TimerRow, UserTimerRecord, timer_row::Kind};
 use mainstay_api::temporal::history::v1::TimerFiredEventAttributes;
 
-use crate::Answer;
+use crate::ApplyResult;
 use crate::state::event::Attributes;
 use crate::state::run::Run;
 use crate::state::store::Table;
 use crate::state::transaction::{Transaction, named, numbered};
 
 /// The timer is due; answers whether the workflow must be told.
-pub(crate) fn fired(tx: &mut Transaction<'_>, run: &mut Run, row: &TimerRow) -> Answer<bool> {
+pub(crate) fn fired(tx: &mut Transaction<'_>, run: &mut Run, row: &TimerRow) -> ApplyResult<bool> {
     let Some(name) = tx.get_bytes(&numbered(Table::UserTimerEvent, run.id, row.id))? else { return Ok(false) };
     let timer_id = String::from_utf8_lossy(&name).into_owned();
     let Some(pending) = pending(tx, run, &timer_id)? else { return Ok(false) };
@@ -22,7 +22,7 @@ pub(crate) fn fired(tx: &mut Transaction<'_>, run: &mut Run, row: &TimerRow) -> 
 }
 
 /// The pending user timer with this id.
-pub(crate) fn pending(tx: &Transaction<'_>, run: &Run, timer_id: &str) -> Answer<Option<UserTimerRecord>> {
+pub(crate) fn pending(tx: &Transaction<'_>, run: &Run, timer_id: &str) -> ApplyResult<Option<UserTimerRecord>> {
     Ok(tx.get(&named(Table::UserTimer, run.id, timer_id))?)
 }
 

@@ -12,7 +12,7 @@ use mainstay_base::features;
 
 use crate::state::convert::time;
 use crate::state::run::Run;
-use crate::state::run_version::{self, Completed};
+use crate::state::run_version::{self, WorkerVersioning};
 use crate::state::transaction::Transaction;
 use crate::state::{search_attributes, version_attributes};
 
@@ -40,7 +40,7 @@ fn of_unversioned(stamp: Option<WorkerVersionStamp>) -> Option<WorkerVersionStam
 /// The worker that completed a workflow task.
 pub(crate) struct Worker<'a> {
     /// What it says of its version.
-    pub(crate) said: Completed,
+    pub(crate) said: WorkerVersioning,
     /// The other form in which it may name its build.
     pub(crate) stamp: Option<&'a WorkerVersionStamp>,
     pub(crate) checksum: &'a str,

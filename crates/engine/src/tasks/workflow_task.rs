@@ -24,7 +24,7 @@ use mainstay_base::time::NANOS_PER_SECOND as SECOND;
 use mainstay_base::{Limits, features, sometimes};
 use prost::Message;
 
-use crate::state::convert::{duration, given, time};
+use crate::state::convert::{duration, or_default, time};
 use crate::state::event::HISTORY_SERVICE;
 use crate::state::event::{Attributes, NewEvent};
 use crate::state::run::Run;
@@ -35,7 +35,7 @@ use crate::state::suggest;
 use crate::state::transaction::Transaction;
 use crate::state::{search_attributes, updates};
 use crate::tasks::{speculative, worker_build};
-use crate::{Answer, Error, Note, empty, reply_of};
+use crate::{ApplyResult, Error, Note, empty, reply_of};
 
 /// From this attempt on the time-out handed out grows: the only back-off of failing tasks.
 const GROWING_FROM_ATTEMPT: i32 = 4;
@@ -54,7 +54,7 @@ pub(crate) fn normal_queue(name: &str) -> Option<TaskQueue> {
 }
 
 /// Schedules a workflow task after an event from outside, unless one is pending or the run still waits for its first.
-pub(crate) fn wake(tx: &mut Transaction<'_>, run: &mut Run) -> Answer<()> {
+pub(crate) fn wake(tx: &mut Transaction<'_>, run: &mut Run) -> ApplyResult<()> {
     let held = run.record.first_task_backoff || run.record.awaits_parent;
     if run.record.workflow_task.is_some() || held || !run.is_open() {
         return Ok(());
@@ -89,14 +89,14 @@ pub(crate) fn end_unstarted(tx: &mut Transaction<'_>, run: &mut Run) {
 }
 
 /// Schedules a workflow task and makes it dispatchable. `streak_start` is the first scheduled time of a heartbeat streak, or 0.
-pub(crate) fn schedule(tx: &mut Transaction<'_>, run: &mut Run, streak_start: i64) -> Answer<()> {
+pub(crate) fn schedule(tx: &mut Transaction<'_>, run: &mut Run, streak_start: i64) -> ApplyResult<()> {
     schedule_undispatched(tx, run, streak_start)?;
     dispatch(tx, run);
     Ok(())
 }
 
 /// Schedules a workflow task without a task row: the caller starts it in the same transition.
-pub(crate) fn schedule_undispatched(tx: &mut Transaction<'_>, run: &mut Run, streak_start: i64) -> Answer<()> {
+pub(crate) fn schedule_undispatched(tx: &mut Transaction<'_>, run: &mut Run, streak_start: i64) -> ApplyResult<()> {
     debug_assert!(run.record.workflow_task.is_none(), "a run has at most one workflow task");
     if run.flush_buffer(tx)? && run.record.next_task_attempt > 1 {
         run.record.next_task_attempt = 1;
@@ -199,7 +199,7 @@ pub(crate) fn dispatch(tx: &mut Transaction<'_>, run: &mut Run) {
 }
 
 fn task_row(tx: &Transaction<'_>, run: &Run, task: &WorkflowTaskRecord) -> TaskRow {
-    let priority = given(&run.record.priority);
+    let priority = or_default(&run.record.priority);
     TaskRow {
         permit: None,
         kind: task_row::Kind::Workflow as i32,
@@ -280,11 +280,11 @@ pub fn is_gone(refusal: &Error) -> bool {
 }
 
 /// A poller takes the task that its row offered.
-pub(crate) fn start_polled(tx: &mut Transaction<'_>, command: &log::StartWorkflowTask) -> Answer<Reply> {
+pub(crate) fn start_polled(tx: &mut Transaction<'_>, command: &log::StartWorkflowTask) -> ApplyResult<Reply> {
     let mut run = Run::load_open(tx, &command.run_id)?;
     let task = run.record.workflow_task.as_ref().ok_or_else(gone)?;
-    let poll = given(&command.poll);
-    let queue = given(&poll.task_queue);
+    let poll = or_default(&command.poll);
+    let queue = or_default(&poll.task_queue);
     let sticky_poll = queue.kind() == TaskQueueKind::Sticky;
     if task.started_event_id != 0 {
         let same = !command.poll_request_id.is_empty() && task.poll_request_id == command.poll_request_id;
@@ -325,7 +325,11 @@ pub(crate) fn start_polled(tx: &mut Transaction<'_>, command: &log::StartWorkflo
 }
 
 /// Starts the pending task: its rows go, its Started event is written (normal) or foreseen (transient), its time-out is armed.
-pub(crate) fn start(tx: &mut Transaction<'_>, run: &mut Run, starter: &Starter<'_>) -> Answer<WorkflowTaskStarted> {
+pub(crate) fn start(
+    tx: &mut Transaction<'_>,
+    run: &mut Run,
+    starter: &Starter<'_>,
+) -> ApplyResult<WorkflowTaskStarted> {
     let Some(mut task) = run.record.workflow_task.take() else {
         return Err(gone().into());
     };
@@ -382,7 +386,7 @@ pub(crate) fn arm_started(tx: &mut Transaction<'_>, run: &mut Run) {
 /// What a worker is told of the started task.
 pub(crate) fn describe_started(tx: &Transaction<'_>, run: &Run, sticky: bool) -> WorkflowTaskStarted {
     debug_assert!(run.task_started(), "the worker's answer would be refused");
-    describe_task(&tx.entity, &run.record, &given(&run.record.workflow_task), sticky)
+    describe_task(&tx.entity, &run.record, &or_default(&run.record.workflow_task), sticky)
 }
 
 /// What a worker is told of a started task of this run.
@@ -461,7 +465,7 @@ fn token(entity: &EntityKey, record: &RunRecord, task: &WorkflowTaskRecord) -> T
 }
 
 /// Whether a token names the task that is started now. A run that closes leaves none.
-pub(crate) fn check_token(run: &Run, token: &TaskToken) -> Answer<()> {
+pub(crate) fn check_token(run: &Run, token: &TaskToken) -> ApplyResult<()> {
     let pending = run.record.workflow_task.as_ref().filter(|_| run.is_open());
     let matches = pending.is_some_and(|task| {
         task.started_event_id != 0
@@ -579,7 +583,7 @@ pub(crate) fn report(tx: &Transaction<'_>, run: &mut Run) {
 }
 
 /// The task's timer fired: the sticky worker did not come, or the worker did not answer. Answers whether a new task is due.
-pub(crate) fn time_out(tx: &mut Transaction<'_>, run: &mut Run, row: &TimerRow) -> Answer<bool> {
+pub(crate) fn time_out(tx: &mut Transaction<'_>, run: &mut Run, row: &TimerRow) -> ApplyResult<bool> {
     let armed = run
         .record
         .workflow_task
@@ -629,7 +633,7 @@ pub(crate) fn write_time_out(tx: &Transaction<'_>, run: &mut Run, task: &Workflo
 }
 
 /// The worker has lost its cache: the next task goes to the normal queue.
-pub(crate) fn reset_sticky(tx: &mut Transaction<'_>, command: &log::ResetStickyTaskQueue) -> Answer<Reply> {
+pub(crate) fn reset_sticky(tx: &mut Transaction<'_>, command: &log::ResetStickyTaskQueue) -> ApplyResult<Reply> {
     let mut run = Run::load_open(tx, &command.run_id)?;
     clear_sticky(&mut run);
     run.save(tx);

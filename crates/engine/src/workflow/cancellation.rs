@@ -10,7 +10,7 @@ use mainstay_api::temporal::workflowservice::v1::{
     DeleteWorkflowExecutionRequest, RequestCancelWorkflowExecutionRequest, TerminateWorkflowExecutionRequest,
 };
 
-use crate::state::convert::given;
+use crate::state::convert::or_default;
 use crate::state::event::HISTORY_SERVICE;
 use crate::state::event::{Attributes, NewEvent};
 use crate::state::outbox::sent_by;
@@ -22,14 +22,18 @@ use crate::state::transaction::Transaction;
 use crate::tasks::workflow_task;
 use crate::workflow::lifecycle::{self, Termination};
 use crate::workflow::salvage;
-use crate::{Answer, empty};
+use crate::{ApplyResult, empty};
 
 const TERMINATE_REASON: &str = "terminated by user via frontend";
 const TERMINATE_IDENTITY: &str = "frontend-service";
 
 /// The run that a request means. One that names the first run of a chain means the chain's current run, whatever run it names; that
 /// it is of this chain matters only while it is open.
-fn meant(tx: &Transaction<'_>, execution: Option<&WorkflowExecution>, first_execution_run_id: &str) -> Answer<Run> {
+fn meant(
+    tx: &Transaction<'_>,
+    execution: Option<&WorkflowExecution>,
+    first_execution_run_id: &str,
+) -> ApplyResult<Run> {
     let run_id = execution.map_or("", |execution| execution.run_id.as_str());
     let run = Run::load(tx, if first_execution_run_id.is_empty() { run_id } else { "" })?;
     if run.is_open() {
@@ -43,7 +47,7 @@ fn meant(tx: &Transaction<'_>, execution: Option<&WorkflowExecution>, first_exec
 pub(crate) fn request_cancel(
     tx: &mut Transaction<'_>,
     request: &RequestCancelWorkflowExecutionRequest,
-) -> Answer<Reply> {
+) -> ApplyResult<Reply> {
     let mut run = meant(tx, request.workflow_execution.as_ref(), &request.first_execution_run_id)?;
     if requests::run_of(tx, Kind::Cancel, &request.request_id)?.is_some() {
         return Ok(empty());
@@ -85,7 +89,7 @@ impl CancelRequest {
 }
 
 /// Adds a cancel request to an open run; answers false if there was one before. The caller saves.
-pub(crate) fn add_request(tx: &mut Transaction<'_>, run: &mut Run, request: CancelRequest) -> Answer<bool> {
+pub(crate) fn add_request(tx: &mut Transaction<'_>, run: &mut Run, request: CancelRequest) -> ApplyResult<bool> {
     if run.record.cancel_requested {
         return Ok(false);
     }
@@ -98,7 +102,7 @@ pub(crate) fn add_request(tx: &mut Transaction<'_>, run: &mut Run, request: Canc
     Ok(true)
 }
 
-pub(crate) fn terminate(tx: &mut Transaction<'_>, request: &TerminateWorkflowExecutionRequest) -> Answer<Reply> {
+pub(crate) fn terminate(tx: &mut Transaction<'_>, request: &TerminateWorkflowExecutionRequest) -> ApplyResult<Reply> {
     let mut run = open_run(tx, request)?;
     lifecycle::terminate(tx, &mut run, termination(request))?;
     run.save(tx);
@@ -109,7 +113,7 @@ pub(crate) fn terminate(tx: &mut Transaction<'_>, request: &TerminateWorkflowExe
 pub(crate) fn terminate_by_force(
     tx: &mut Transaction<'_>,
     request: &TerminateWorkflowExecutionRequest,
-) -> Answer<Reply> {
+) -> ApplyResult<Reply> {
     let mut run = open_run(tx, request)?;
     let activities = salvage::strip(tx, &mut run)?;
     lifecycle::terminate(tx, &mut run, termination(request))?;
@@ -118,7 +122,7 @@ pub(crate) fn terminate_by_force(
     Ok(empty())
 }
 
-fn open_run(tx: &Transaction<'_>, request: &TerminateWorkflowExecutionRequest) -> Answer<Run> {
+fn open_run(tx: &Transaction<'_>, request: &TerminateWorkflowExecutionRequest) -> ApplyResult<Run> {
     let run = meant(tx, request.workflow_execution.as_ref(), &request.first_execution_run_id)?;
     if run.is_open() { Ok(run) } else { Err(already_completed().into()) }
 }
@@ -136,8 +140,8 @@ fn termination(request: &TerminateWorkflowExecutionRequest) -> Termination {
 
 /// A closed run is erased; an open one is terminated and then erased. Callbacks get some time first, or their callers would wait for ever. A
 /// second call does not wait for them.
-pub(crate) fn delete(tx: &mut Transaction<'_>, request: &DeleteWorkflowExecutionRequest) -> Answer<Reply> {
-    let execution = given(&request.workflow_execution);
+pub(crate) fn delete(tx: &mut Transaction<'_>, request: &DeleteWorkflowExecutionRequest) -> ApplyResult<Reply> {
+    let execution = or_default(&request.workflow_execution);
     let mut run = Run::load(tx, &execution.run_id)?;
     end(tx, &mut run)?;
     if run.record.undelivered_callback_count == 0 || run.record.is_deleted {
@@ -156,7 +160,7 @@ pub(crate) fn delete(tx: &mut Transaction<'_>, request: &DeleteWorkflowExecution
 }
 
 /// Removes runs of a namespace that is being deleted. Those that are gone are skipped.
-pub(crate) fn erase_runs(tx: &mut Transaction<'_>, command: &log::EraseRuns) -> Answer<Reply> {
+pub(crate) fn erase_runs(tx: &mut Transaction<'_>, command: &log::EraseRuns) -> ApplyResult<Reply> {
     let namespace_id = tx.entity.namespace_id.clone();
     for execution in &command.executions {
         tx.switch(EntityKey { namespace_id: namespace_id.clone(), workflow_id: execution.workflow_id.clone() });
@@ -170,7 +174,7 @@ pub(crate) fn erase_runs(tx: &mut Transaction<'_>, command: &log::EraseRuns) -> 
     Ok(empty())
 }
 
-fn end(tx: &mut Transaction<'_>, run: &mut Run) -> Answer<()> {
+fn end(tx: &mut Transaction<'_>, run: &mut Run) -> ApplyResult<()> {
     if run.is_open() {
         lifecycle::terminate(tx, run, Termination::by_history("Delete workflow execution"))?;
         run.clone().save(tx);
@@ -178,7 +182,7 @@ fn end(tx: &mut Transaction<'_>, run: &mut Run) -> Answer<()> {
     Ok(())
 }
 
-fn erase(tx: &mut Transaction<'_>, run: &Run) -> Answer<()> {
+fn erase(tx: &mut Transaction<'_>, run: &Run) -> ApplyResult<()> {
     lifecycle::erase(tx, run)?;
     // A history that became too long by this is gone.
     tx.oversized.clear();

@@ -15,7 +15,7 @@ use crate::state::run::Run;
 use crate::state::transaction::Transaction;
 use crate::state::updates;
 use crate::tasks::workflow_task;
-use crate::{Answer, Error, Fault, Stop, empty};
+use crate::{ApplyResult, Error, Fault, Stop, empty};
 
 /// The calls about a run that differ in what their refusal does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,7 +83,7 @@ pub fn closing() -> Error {
 }
 
 /// Refuses a signal to a run that tries to close again.
-pub(crate) fn refuse_signal(run: &Run) -> Answer<()> {
+pub(crate) fn refuse_signal(run: &Run) -> ApplyResult<()> {
     if run.record.close_attempted && run.task_started() { Err(closing().into()) } else { Ok(()) }
 }
 
@@ -94,7 +94,7 @@ pub fn remembers(record: &RunRecord) -> bool {
 }
 
 /// Updates are admitted in the leader's memory, and may be refused there.
-pub(crate) fn forget_run(tx: &mut Transaction<'_>, command: &ForgetRun) -> Answer<Reply> {
+pub(crate) fn forget_run(tx: &mut Transaction<'_>, command: &ForgetRun) -> ApplyResult<Reply> {
     let run = Run::load_open(tx, &command.run_id)?;
     drop_memory(tx, run, true);
     Ok(empty())

@@ -35,7 +35,7 @@ use crate::tasks::activities::is_backing_off;
 use crate::tasks::activity_operations::without_error_types;
 use crate::tasks::workflow_task::normal_queue;
 use crate::workflow::{lifecycle, time_skipping};
-use crate::{Answer, Context, Error, Stop};
+use crate::{ApplyResult, Context, Error, Stop};
 
 /// The year 1: what Temporal shows for a run that never expires.
 const NEVER: ProtoTimestamp = ProtoTimestamp { seconds: -62_135_596_800, nanos: 0 };
@@ -67,7 +67,7 @@ pub fn describe(
 /// The old form in which workers without a version are named.
 const NO_VERSION: &str = "__unversioned__";
 
-fn response(tx: &Transaction<'_>, run_id: &str) -> Answer<DescribeWorkflowExecutionResponse> {
+fn response(tx: &Transaction<'_>, run_id: &str) -> ApplyResult<DescribeWorkflowExecutionResponse> {
     let run = Run::load(tx, run_id)?;
     let started = lifecycle::started_attributes(tx, &run)?;
     let mut pending_activities = Vec::new();

@@ -7,15 +7,15 @@ use mainstay_api::record::{ChildClosed, child_closed::Close};
 use mainstay_api::temporal::history::v1::WorkflowExecutionPausedEventAttributes;
 use mainstay_base::sometimes;
 
-use crate::Answer;
+use crate::ApplyResult;
 use crate::state::convert::{deadline, least};
 use crate::state::event::Attributes;
 use crate::state::transaction::Transaction;
 use crate::workflow::pause;
-use crate::workflow::replay::Replayed;
+use crate::workflow::replay::ReplayState;
 
 /// Gives timers and the execution time-out what was left of them at the cut.
-pub(crate) fn shift_deadlines(tx: &Transaction<'_>, fork: &Fork, replayed: &mut Replayed) {
+pub(crate) fn shift_deadlines(tx: &Transaction<'_>, fork: &Fork, replayed: &mut ReplayState) {
     let shift_ns = tx.now().saturating_sub(fork.event_ns.max(0)).max(0);
     for timer in replayed.timers.values_mut() {
         timer.due_ns = timer.due_ns.saturating_add(shift_ns);
@@ -32,8 +32,8 @@ pub(crate) fn detach(
     tx: &Transaction<'_>,
     fork: &Fork,
     command: &ImportWorkflow,
-    replayed: &mut Replayed,
-) -> Answer<()> {
+    replayed: &mut ReplayState,
+) -> ApplyResult<()> {
     sometimes!("import: workflow forked");
     let left_behind =
         replayed.children.values().filter(|child| !fork.forked_children.contains(&child.initiated_event_id));

@@ -23,11 +23,11 @@ use crate::state::transaction::{Transaction, decode, numbered};
 use crate::tasks::workflow_task;
 use crate::workflow::lifecycle::{self, Termination};
 use crate::workflow::past::{self, Past};
-use crate::workflow::replay::{Initiated, Replayed};
+use crate::workflow::replay::{PendingMessage, ReplayState};
 use crate::workflow::{fork, reset};
-use crate::{Answer, Error};
+use crate::{ApplyResult, Error};
 
-pub(crate) fn import(tx: &mut Transaction<'_>, command: &ImportWorkflow) -> Answer<Reply> {
+pub(crate) fn import(tx: &mut Transaction<'_>, command: &ImportWorkflow) -> ApplyResult<Reply> {
     if let Some(run) = requests::run_of(tx, Kind::Reset, &command.request_id)? {
         return Ok(reset::made(run.id));
     }
@@ -66,9 +66,9 @@ pub(crate) fn import(tx: &mut Transaction<'_>, command: &ImportWorkflow) -> Answ
 }
 
 /// The state at the end of that history, with what had arrived by then.
-fn replayed(tx: &Transaction<'_>, id: RunId, past: &Past) -> Answer<Replayed> {
+fn replayed(tx: &Transaction<'_>, id: RunId, past: &Past) -> ApplyResult<ReplayState> {
     // This reads no rows, so whatever is wrong is so with what was given.
-    let mut replayed = Replayed::new(tx, id, &past.batches).map_err(|Fault(text)| Error::invalid(text))?;
+    let mut replayed = ReplayState::new(tx, id, &past.batches).map_err(|Fault(text)| Error::invalid(text))?;
     for event in &past.waiting {
         let event: HistoryEvent = decode(Table::Buffered, event.clone())?;
         replayed.take(tx, event);
@@ -77,7 +77,7 @@ fn replayed(tx: &Transaction<'_>, id: RunId, past: &Past) -> Answer<Replayed> {
 }
 
 /// Refuses what would not go on, or not as its history says.
-fn check(tx: &Transaction<'_>, replayed: &Replayed) -> Answer<()> {
+fn check(tx: &Transaction<'_>, replayed: &ReplayState) -> ApplyResult<()> {
     if let Some(initiated) = replayed.initiated.values().next() {
         // They may have heard since, and nobody can tell.
         let text = format!(
@@ -99,17 +99,17 @@ fn check(tx: &Transaction<'_>, replayed: &Replayed) -> Answer<()> {
     Ok(())
 }
 
-fn receiver(initiated: &Initiated) -> &str {
+fn receiver(initiated: &PendingMessage) -> &str {
     match initiated {
-        Initiated::Child(a, _) => &a.workflow_id,
-        Initiated::Signal(a) => a.workflow_execution.as_ref().map_or("", |execution| &execution.workflow_id),
-        Initiated::Cancel(a) => a.workflow_execution.as_ref().map_or("", |execution| &execution.workflow_id),
+        PendingMessage::Child(a, _) => &a.workflow_id,
+        PendingMessage::Signal(a) => a.workflow_execution.as_ref().map_or("", |execution| &execution.workflow_id),
+        PendingMessage::Cancel(a) => a.workflow_execution.as_ref().map_or("", |execution| &execution.workflow_id),
     }
 }
 
 /// The run that is open now ends, if that is wanted. If it is what has become of the same workflow, its children live on and its parent hears
 /// nothing, as with a reset.
-fn supersede_open_run(tx: &mut Transaction<'_>, command: &ImportWorkflow, past: &mut Replayed) -> Answer<()> {
+fn supersede_open_run(tx: &mut Transaction<'_>, command: &ImportWorkflow, past: &mut ReplayState) -> ApplyResult<()> {
     let Some(execution) = tx.execution()? else { return Ok(()) };
     let mut current = Run::load(tx, &execution.current_run_id)?;
     if !current.is_open() {

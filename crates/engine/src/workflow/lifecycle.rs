@@ -24,7 +24,7 @@ use mainstay_base::{RunId, features, sometimes};
 
 use crate::nexus::{callbacks, in_workflow, update_callbacks};
 use crate::relations::{children, external};
-use crate::state::convert::{deadline, duration, given, least, nanos, time, time_ns};
+use crate::state::convert::{deadline, duration, least, nanos, or_default, time, time_ns};
 use crate::state::event::HISTORY_SERVICE;
 use crate::state::event::{Attributes, NewEvent};
 use crate::state::inherited_version;
@@ -39,7 +39,7 @@ use crate::tasks::retry::{self, Decision};
 use crate::tasks::speculative;
 use crate::tasks::workflow_task::{self, TaskFailure};
 use crate::workflow::{report, time_skipping};
-use crate::{Answer, Error};
+use crate::{ApplyResult, Error};
 
 /// Runs of one chain start at least this far apart.
 const RUN_INTERVAL_MIN: i64 = SECOND;
@@ -120,8 +120,8 @@ pub(crate) fn record_of(id: RunId, a: &StartedAttributes, now: i64, backoff: i64
         run_id: id.to_string(),
         status: Status::Running as i32,
         next_event_id: 1,
-        workflow_type: given(&a.workflow_type).name.clone(),
-        task_queue: given(&a.task_queue).name.clone(),
+        workflow_type: or_default(&a.workflow_type).name.clone(),
+        task_queue: or_default(&a.task_queue).name.clone(),
         start_ns: now,
         execution_ns: start,
         execution_timeout_ns: execution_timeout,
@@ -174,7 +174,7 @@ pub(crate) fn details_of(tx: &Transaction<'_>, id: RunId, a: &StartedAttributes)
 }
 
 /// How a run closes, and what that means for its relatives.
-pub(crate) struct Closing {
+pub(crate) struct RunClosure {
     pub(crate) status: Status,
     /// What the parent is told; nothing if another run follows.
     pub(crate) report: Option<child_closed::Close>,
@@ -182,7 +182,7 @@ pub(crate) struct Closing {
     pub(crate) is_superseded: bool,
 }
 
-impl Closing {
+impl RunClosure {
     /// The last run of its chain closes.
     pub(crate) fn last(status: Status, report: child_closed::Close) -> Self {
         Self { status, report: Some(report), is_superseded: false }
@@ -195,7 +195,7 @@ impl Closing {
 }
 
 /// Closes the run after its close event was written: pending items go, relatives are told, retention begins.
-pub(crate) fn close(tx: &mut Transaction<'_>, run: &mut Run, closing: Closing) -> Answer<()> {
+pub(crate) fn close(tx: &mut Transaction<'_>, run: &mut Run, closing: RunClosure) -> ApplyResult<()> {
     debug_assert!(run.is_open(), "a run closes once");
     debug_assert!(!run.task_started(), "a worker would answer for a run that is over");
     run.record.status = closing.status as i32;
@@ -289,21 +289,21 @@ impl Termination {
 }
 
 /// Terminates an open run. A started workflow task fails first, so that what it held back becomes part of history.
-pub(crate) fn terminate(tx: &mut Transaction<'_>, run: &mut Run, how: Termination) -> Answer<()> {
+pub(crate) fn terminate(tx: &mut Transaction<'_>, run: &mut Run, how: Termination) -> ApplyResult<()> {
     force_task_closed(tx, run)?;
     let attributes =
         WorkflowExecutionTerminatedEventAttributes { reason: how.reason, details: how.details, identity: how.identity };
     let event = NewEvent::from(Attributes::WorkflowExecutionTerminatedEventAttributes(attributes));
     run.write(tx, event.with_links(how.links));
-    let mut closing = Closing::last(Status::Terminated, child_closed::Close::Terminated(Default::default()));
+    let mut closing = RunClosure::last(Status::Terminated, child_closed::Close::Terminated(Default::default()));
     if how.by_reset {
-        closing = Closing { report: None, is_superseded: true, ..closing };
+        closing = RunClosure { report: None, is_superseded: true, ..closing };
     }
     close(tx, run, closing)
 }
 
 /// Fails a started workflow task because the run closes under it, and writes the events it held back.
-fn force_task_closed(tx: &mut Transaction<'_>, run: &mut Run) -> Answer<()> {
+fn force_task_closed(tx: &mut Transaction<'_>, run: &mut Run) -> ApplyResult<()> {
     if run.task_started() {
         sometimes!("workflow: closed while a worker has its task");
         let cause = WorkflowTaskFailedCause::ForceCloseCommand;
@@ -315,7 +315,7 @@ fn force_task_closed(tx: &mut Transaction<'_>, run: &mut Run) -> Answer<()> {
 }
 
 /// The attributes of the run's first event.
-pub(crate) fn started_attributes(tx: &Transaction<'_>, run: &Run) -> Answer<StartedAttributes> {
+pub(crate) fn started_attributes(tx: &Transaction<'_>, run: &Run) -> ApplyResult<StartedAttributes> {
     let fault = |what: &str| Fault(format!("run {}: {what}", run.id));
     let row = numbered(Table::History, run.id, 1);
     let bytes = tx.get_bytes(&row)?.ok_or_else(|| fault("its first history batch is missing"))?;
@@ -341,7 +341,7 @@ pub(crate) fn successor(
     mut attributes: StartedAttributes,
     initiator: Initiator,
     backoff: i64,
-) -> Answer<Successor> {
+) -> ApplyResult<Successor> {
     let run_id = tx.new_run_id();
     let began_ns = if tx.has(features::RUN_INTERVAL_AFTER_BACKOFF) {
         // A signal may have cut the backoff short.
@@ -400,7 +400,7 @@ fn pass_callbacks(tx: &mut Transaction<'_>, run: &mut Run, next: &mut StartedAtt
 }
 
 /// Creates the follow-up run, makes it current, and schedules its first task unless that is delayed.
-pub(crate) fn begin_successor(tx: &mut Transaction<'_>, run: &mut Run, mut successor: Successor) -> Answer<()> {
+pub(crate) fn begin_successor(tx: &mut Transaction<'_>, run: &mut Run, mut successor: Successor) -> ApplyResult<()> {
     if tx.has(features::NEXUS) {
         pass_callbacks(tx, run, &mut successor.attributes)?;
     }
@@ -432,7 +432,7 @@ pub(crate) fn after_failure(
     tx: &mut Transaction<'_>,
     run: &mut Run,
     failure: &Failure,
-) -> Answer<(RetryState, Option<Successor>)> {
+) -> ApplyResult<(RetryState, Option<Successor>)> {
     let state = match run.details(tx).retry_policy.clone() {
         None => RetryState::RetryPolicyNotSet,
         Some(policy) => {
@@ -466,7 +466,7 @@ pub(crate) fn after_cron(
     run: &mut Run,
     result: Option<Payloads>,
     failure: Option<Failure>,
-) -> Answer<Option<Successor>> {
+) -> ApplyResult<Option<Successor>> {
     if run.details(tx).cron_schedule.is_empty() {
         return Ok(None);
     }
@@ -494,7 +494,7 @@ pub(crate) fn cron_backoff(tx: &Transaction<'_>, schedule: &str, due_ns: i64) ->
 }
 
 /// The run's deadline passed.
-pub(crate) fn time_out(tx: &mut Transaction<'_>, run: &mut Run, row: &TimerRow) -> Answer<()> {
+pub(crate) fn time_out(tx: &mut Transaction<'_>, run: &mut Run, row: &TimerRow) -> ApplyResult<()> {
     if run.record.run_timer_ns != row.due_ns {
         return Ok(());
     }
@@ -511,9 +511,9 @@ pub(crate) fn time_out(tx: &mut Transaction<'_>, run: &mut Run, row: &TimerRow) 
     run.write(tx, Attributes::WorkflowExecutionTimedOutEventAttributes(attributes));
     let Some(next) = next else {
         let told = ChildWorkflowExecutionTimedOutEventAttributes { retry_state: state as i32, ..Default::default() };
-        return close(tx, run, Closing::last(Status::TimedOut, child_closed::Close::TimedOut(told)));
+        return close(tx, run, RunClosure::last(Status::TimedOut, child_closed::Close::TimedOut(told)));
     };
-    close(tx, run, Closing::followed(Status::TimedOut))?;
+    close(tx, run, RunClosure::followed(Status::TimedOut))?;
     begin_successor(tx, run, next)
 }
 
@@ -528,7 +528,7 @@ fn run_timeout_failure() -> Failure {
 }
 
 /// Removes every trace of a closed run.
-pub(crate) fn erase(tx: &mut Transaction<'_>, run: &Run) -> Answer<()> {
+pub(crate) fn erase(tx: &mut Transaction<'_>, run: &Run) -> ApplyResult<()> {
     debug_assert!(!run.is_open(), "an open run has timers and tasks, which would be left");
     let listed = run.clone().into_visibility(tx);
     let details = run.details(tx);
@@ -558,7 +558,7 @@ pub(crate) fn erase(tx: &mut Transaction<'_>, run: &Run) -> Answer<()> {
 }
 
 /// Whether a conditional request means this run's chain.
-pub(crate) fn check_first_run(tx: &Transaction<'_>, run: &Run, first_execution_run_id: &str) -> Answer<()> {
+pub(crate) fn check_first_run(tx: &Transaction<'_>, run: &Run, first_execution_run_id: &str) -> ApplyResult<()> {
     if first_execution_run_id.is_empty() || run.details(tx).first_execution_run_id == first_execution_run_id {
         return Ok(());
     }

@@ -15,7 +15,7 @@ use mainstay_api::temporal::workflowservice::v1::{
 use mainstay_base::features;
 use prost_types::FieldMask;
 
-use crate::state::convert::given;
+use crate::state::convert::or_default;
 use crate::state::event::Attributes;
 use crate::state::field_mask::Mask;
 use crate::state::run::Run;
@@ -23,11 +23,11 @@ use crate::state::transaction::Transaction;
 use crate::state::{run_clock, run_version, search_attributes, version_attributes, versioning};
 use crate::tasks::activity_operations::merge_priority;
 use crate::tasks::{activities, workflow_task};
-use crate::{Answer, Error, reply_of};
+use crate::{ApplyResult, Error, reply_of};
 
-pub(crate) fn update(tx: &mut Transaction<'_>, request: &UpdateWorkflowExecutionOptionsRequest) -> Answer<Reply> {
-    let mut run = Run::load_open(tx, &given(&request.workflow_execution).run_id)?;
-    let wanted = given(&request.workflow_execution_options);
+pub(crate) fn update(tx: &mut Transaction<'_>, request: &UpdateWorkflowExecutionOptionsRequest) -> ApplyResult<Reply> {
+    let mut run = Run::load_open(tx, &or_default(&request.workflow_execution).run_id)?;
+    let wanted = or_default(&request.workflow_execution_options);
     let merged = apply(tx, &mut run, &wanted, request.update_mask.as_ref(), &request.identity)?;
     run.save(tx);
     let response = UpdateWorkflowExecutionOptionsResponse {
@@ -44,7 +44,7 @@ pub(crate) fn apply(
     wanted: &WorkflowExecutionOptions,
     mask: Option<&FieldMask>,
     identity: &str,
-) -> Answer<WorkflowExecutionOptions> {
+) -> ApplyResult<WorkflowExecutionOptions> {
     let current = current(tx, run);
     let mut merged = current.clone();
     let mask = Mask::of(mask);
@@ -139,7 +139,7 @@ pub(crate) fn take(
 }
 
 /// Pinned without a version means: to the one that the run is pinned to already.
-fn fill_pinned(tx: &Transaction<'_>, run: &Run, wanted: Option<&mut VersioningOverride>) -> Answer<()> {
+fn fill_pinned(tx: &Transaction<'_>, run: &Run, wanted: Option<&mut VersioningOverride>) -> ApplyResult<()> {
     let Some(Override::Pinned(pinned)) = wanted.and_then(|wanted| wanted.r#override.as_mut()) else { return Ok(()) };
     if pinned.version.is_some() {
         return Ok(());
@@ -156,11 +156,13 @@ fn fill_pinned(tx: &Transaction<'_>, run: &Run, wanted: Option<&mut VersioningOv
 }
 
 /// A version can only be pinned if its workers poll the run's task queue. At level 1 none is known.
-fn check_named(tx: &Transaction<'_>, run: &Run, wanted: Option<&VersioningOverride>) -> Answer<()> {
+fn check_named(tx: &Transaction<'_>, run: &Run, wanted: Option<&VersioningOverride>) -> ApplyResult<()> {
     let queue = &run.record.task_queue;
     let version = match wanted.and_then(|wanted| wanted.r#override.as_ref()) {
-        Some(Override::Pinned(pinned)) => given(&pinned.version),
-        Some(Override::OneTime(once)) if tx.has(features::WORKFLOW_VERSIONS) => given(&once.target_deployment_version),
+        Some(Override::Pinned(pinned)) => or_default(&pinned.version),
+        Some(Override::OneTime(once)) if tx.has(features::WORKFLOW_VERSIONS) => {
+            or_default(&once.target_deployment_version)
+        }
         _ => return Ok(()),
     };
     // The leader asks about the version that it saw the run on, and a task may have completed since.

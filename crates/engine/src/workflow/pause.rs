@@ -20,9 +20,9 @@ use crate::state::run::Run;
 use crate::state::store::Table;
 use crate::state::transaction::Transaction;
 use crate::tasks::{activities, activity_operations, workflow_task};
-use crate::{Answer, Error, empty};
+use crate::{ApplyResult, Error, empty};
 
-pub(crate) fn pause(tx: &mut Transaction<'_>, request: &PauseWorkflowExecutionRequest) -> Answer<Reply> {
+pub(crate) fn pause(tx: &mut Transaction<'_>, request: &PauseWorkflowExecutionRequest) -> ApplyResult<Reply> {
     let mut run = Run::load_open(tx, &request.run_id)?;
     if let Some(pause) = &run.record.pause {
         let same = !request.request_id.is_empty() && pause.request_id == request.request_id;
@@ -44,7 +44,7 @@ pub(crate) fn pause(tx: &mut Transaction<'_>, request: &PauseWorkflowExecutionRe
     changed(tx, run)
 }
 
-pub(crate) fn unpause(tx: &mut Transaction<'_>, request: &UnpauseWorkflowExecutionRequest) -> Answer<Reply> {
+pub(crate) fn unpause(tx: &mut Transaction<'_>, request: &UnpauseWorkflowExecutionRequest) -> ApplyResult<Reply> {
     let mut run = Run::load_open(tx, &request.run_id)?;
     if run.record.pause.is_none() {
         return Err(Error::FailedPrecondition("workflow is not paused.".into()).into());
@@ -86,7 +86,7 @@ pub(crate) fn take_unpaused(run: &mut Run) {
     run.record.pause = None;
 }
 
-fn changed(tx: &mut Transaction<'_>, mut run: Run) -> Answer<Reply> {
+fn changed(tx: &mut Transaction<'_>, mut run: Run) -> ApplyResult<Reply> {
     activity_operations::show_paused(tx, &mut run)?;
     run.mark_listed();
     run.make_current(tx);
@@ -98,7 +98,7 @@ fn each_unstarted<'a>(
     tx: &mut Transaction<'a>,
     run: &Run,
     change: impl Fn(&mut Transaction<'a>, &Run, &mut ActivityRecord),
-) -> Answer<()> {
+) -> ApplyResult<()> {
     for mut activity in tx.scan_records::<ActivityRecord>(Table::Activity, run.id)? {
         if activity.started_ns == 0 {
             change(tx, run, &mut activity);

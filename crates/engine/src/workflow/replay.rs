@@ -21,13 +21,13 @@ use mainstay_api::temporal::history::v1::{
 use mainstay_api::temporal::sdk::v1::UserMetadata;
 use mainstay_base::{RunId, features};
 
-use crate::Answer;
+use crate::ApplyResult;
 use crate::nexus::{callbacks, in_workflow};
 use crate::relations::children;
 use crate::state::convert::{nanos, time_ns};
 use crate::state::event::{self, Attributes as A};
 use crate::state::run::{Run, count_event};
-use crate::state::run_version::Completed;
+use crate::state::run_version::WorkerVersioning;
 use crate::state::store::{Fault, Table};
 use crate::state::transaction::{Transaction, decode};
 use crate::state::{run_clock, search_attributes, updates};
@@ -36,7 +36,7 @@ use crate::tasks::worker_build::{self, Worker};
 use crate::workflow::{lifecycle, pause};
 
 /// What the events say, beside the run's own record.
-pub(crate) struct Replayed {
+pub(crate) struct ReplayState {
     pub(crate) run: Run,
     /// By scheduled event id.
     pub(crate) activities: BTreeMap<i64, ActivityRecord>,
@@ -44,7 +44,7 @@ pub(crate) struct Replayed {
     pub(crate) timers: BTreeMap<i64, UserTimerRecord>,
     /// By initiated event id: the children, and the events of those whose start is not recorded.
     pub(crate) children: BTreeMap<i64, ChildRecord>,
-    pub(crate) initiated: BTreeMap<i64, Initiated>,
+    pub(crate) initiated: BTreeMap<i64, PendingMessage>,
     /// Request ids with the type and id of the event that each caused.
     pub(crate) request_ids: Vec<(String, EventType, i64)>,
     /// By update id.
@@ -56,13 +56,13 @@ pub(crate) struct Replayed {
 }
 
 /// An event whose message has no recorded answer.
-pub(crate) enum Initiated {
+pub(crate) enum PendingMessage {
     Child(Box<ChildInitiated>, Option<UserMetadata>),
     Signal(Box<SignalInitiated>),
     Cancel(CancelInitiated),
 }
 
-impl Replayed {
+impl ReplayState {
     /// The state of run `id` after these batches of events, each with the id of its first; the first of all begins a run.
     pub(crate) fn new(tx: &Transaction<'_>, id: RunId, batches: &[(i64, RawHistory)]) -> Result<Self, Fault> {
         let first: HistoryEvent = match batches.first().and_then(|(_, batch)| batch.events.first()) {
@@ -137,7 +137,7 @@ impl Replayed {
                 record.failed_tasks = 0;
                 #[allow(deprecated)]
                 let worker = Worker {
-                    said: Completed::of_event(&a),
+                    said: WorkerVersioning::of_event(&a),
                     stamp: a.worker_version.as_ref(),
                     checksum: &a.binary_checksum,
                 };
@@ -167,7 +167,7 @@ impl Replayed {
             }
             A::StartChildWorkflowExecutionInitiatedEventAttributes(a) => {
                 self.children.insert(id, children::initiated(id, &a));
-                self.initiated.insert(id, Initiated::Child(Box::new(a), event.user_metadata));
+                self.initiated.insert(id, PendingMessage::Child(Box::new(a), event.user_metadata));
             }
             other => self.take_item(tx, id, at, other),
         }
@@ -191,8 +191,8 @@ impl Replayed {
     }
 
     /// Adds the end of a child that came to be known when that history was over.
-    pub(crate) fn learn_end(&mut self, tx: &Transaction<'_>, initiated: i64, closed: &ChildClosed) -> Answer<()> {
-        if let Some(Initiated::Child(a, _)) = self.initiated.get(&initiated) {
+    pub(crate) fn learn_end(&mut self, tx: &Transaction<'_>, initiated: i64, closed: &ChildClosed) -> ApplyResult<()> {
+        if let Some(PendingMessage::Child(a, _)) = self.initiated.get(&initiated) {
             let started = children::started_event(initiated, a, &closed.first_run_id);
             self.learn(tx, started);
         }
@@ -220,10 +220,10 @@ impl Replayed {
                 }
             }
             A::SignalExternalWorkflowExecutionInitiatedEventAttributes(a) => {
-                self.initiated.insert(id, Initiated::Signal(Box::new(a)));
+                self.initiated.insert(id, PendingMessage::Signal(Box::new(a)));
             }
             A::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(a) => {
-                self.initiated.insert(id, Initiated::Cancel(a));
+                self.initiated.insert(id, PendingMessage::Cancel(a));
             }
             _ => {}
         }

@@ -8,7 +8,7 @@ use mainstay_api::temporal::history::v1::{
     ChildWorkflowExecutionFailedEventAttributes, ChildWorkflowExecutionTimedOutEventAttributes, HistoryEvent,
 };
 
-use crate::Answer;
+use crate::ApplyResult;
 use crate::relations::{children, schedule};
 use crate::state::event::Attributes;
 use crate::state::run::Run;
@@ -24,7 +24,7 @@ pub(crate) fn end(tx: &mut Transaction<'_>, run: &Run, close: Close) {
 }
 
 /// Tells once more how the chain of this run ended, if it has.
-pub(crate) fn end_again(tx: &mut Transaction<'_>, run: &Run) -> Answer<()> {
+pub(crate) fn end_again(tx: &mut Transaction<'_>, run: &Run) -> ApplyResult<()> {
     let last = last_of_chain(tx, run.clone())?;
     if last.is_open() || !last.details(tx).successor_run_id.is_empty() {
         return Ok(());
@@ -37,7 +37,7 @@ pub(crate) fn end_again(tx: &mut Transaction<'_>, run: &Run) -> Answer<()> {
 }
 
 /// The last run of the chain that a run belongs to.
-pub(crate) fn last_of_chain(tx: &Transaction<'_>, mut run: Run) -> Answer<Run> {
+pub(crate) fn last_of_chain(tx: &Transaction<'_>, mut run: Run) -> ApplyResult<Run> {
     loop {
         let details = run.details(tx);
         let next = if details.successor_run_id.is_empty() { &details.reset_run_id } else { &details.successor_run_id };

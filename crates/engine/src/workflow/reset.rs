@@ -21,7 +21,7 @@ use mainstay_base::{RunId, features, sometimes};
 use crate::nexus::{callbacks, in_workflow, update_callbacks};
 use crate::relations::{children, external};
 use crate::state::batch_request_ids::run_of_reset;
-use crate::state::convert::given;
+use crate::state::convert::or_default;
 use crate::state::event::HISTORY_SERVICE;
 use crate::state::event::{Attributes, NewEvent, event_type_of_nexus};
 use crate::state::requests::{self, Kind};
@@ -33,8 +33,8 @@ use crate::state::updates;
 use crate::tasks::{activities, activity_operations, timers, workflow_task};
 use crate::workflow::lifecycle::{self, Termination};
 use crate::workflow::options;
-use crate::workflow::replay::{Initiated, Replayed};
-use crate::{Answer, Error, reply_of};
+use crate::workflow::replay::{PendingMessage, ReplayState};
+use crate::{ApplyResult, Error, reply_of};
 
 /// Who terminates a run that a reset supersedes.
 pub const RESETTER: &str = "history-resetter";
@@ -47,8 +47,8 @@ struct Prefix {
     batches: Vec<(i64, RawHistory)>,
 }
 
-pub(crate) fn reset(tx: &mut Transaction<'_>, request: &ResetWorkflowExecutionRequest) -> Answer<Reply> {
-    let execution = given(&request.workflow_execution);
+pub(crate) fn reset(tx: &mut Transaction<'_>, request: &ResetWorkflowExecutionRequest) -> ApplyResult<Reply> {
+    let execution = or_default(&request.workflow_execution);
     let named = run_of_reset(&request.request_id);
     if let Some(id) = named
         && tx.run_record(id)?.is_some()
@@ -64,7 +64,7 @@ pub(crate) fn reset(tx: &mut Transaction<'_>, request: &ResetWorkflowExecutionRe
     let id = named.unwrap_or_else(|| tx.new_run_id());
     debug_assert!(id != base.id, "a reset leaves the old run as it was");
     let prefix = prefix(tx, &base, finish)?;
-    let mut replayed = Replayed::new(tx, id, &prefix.batches)?;
+    let mut replayed = ReplayState::new(tx, id, &prefix.batches)?;
     let Some(task) = replayed.run.record.workflow_task.take() else {
         let text = "Can only reset workflow to event ID in range [WorkflowTaskScheduled +1, WorkflowTaskStarted + 1]";
         return Err(Error::invalid(format!("{text}: {finish}")).into());
@@ -100,7 +100,7 @@ pub(crate) fn made(id: RunId) -> Reply {
 }
 
 /// The batches before the finish event, which must begin a batch.
-fn prefix(tx: &Transaction<'_>, base: &Run, finish: i64) -> Answer<Prefix> {
+fn prefix(tx: &Transaction<'_>, base: &Run, finish: i64) -> ApplyResult<Prefix> {
     if finish <= 1 || finish >= base.record.next_event_id {
         return Err(Error::invalid("Workflow task finish ID must be > 1 && <= workflow last event ID.").into());
     }
@@ -147,7 +147,7 @@ fn inherit(tx: &Transaction<'_>, base: &Run, run: &mut Run, finish: i64) {
 }
 
 /// The current run is superseded, unless it was deleted.
-fn end_current(tx: &mut Transaction<'_>, reason: &str, next: &mut Replayed) -> Answer<()> {
+fn end_current(tx: &mut Transaction<'_>, reason: &str, next: &mut ReplayState) -> ApplyResult<()> {
     if tx.has(features::RESETS_START_AFRESH) && tx.execution()?.is_none() {
         return Ok(());
     }
@@ -170,7 +170,11 @@ fn end_current(tx: &mut Transaction<'_>, reason: &str, next: &mut Replayed) -> A
 
 /// Whoever waits for a superseded run waits for the next one, if that is the same workflow. If it is an earlier workflow with the same id, its
 /// outcome is not theirs: they are told of the termination.
-pub(crate) fn pass_callbacks(tx: &mut Transaction<'_>, superseded: &mut Run, next: &mut Replayed) -> Result<(), Fault> {
+pub(crate) fn pass_callbacks(
+    tx: &mut Transaction<'_>,
+    superseded: &mut Run,
+    next: &mut ReplayState,
+) -> Result<(), Fault> {
     if superseded.details(tx).first_execution_run_id != next.run.details(tx).first_execution_run_id {
         return callbacks::deliver(tx, superseded);
     }
@@ -179,7 +183,7 @@ pub(crate) fn pass_callbacks(tx: &mut Transaction<'_>, superseded: &mut Run, nex
     Ok(())
 }
 
-fn mark_reset(tx: &mut Transaction<'_>, base: RunId, id: RunId) -> Answer<()> {
+fn mark_reset(tx: &mut Transaction<'_>, base: RunId, id: RunId) -> ApplyResult<()> {
     let mut base = Run::load(tx, &base.to_string())?;
     base.details_mut(tx).reset_run_id = id.to_string();
     base.save(tx);
@@ -187,8 +191,8 @@ fn mark_reset(tx: &mut Transaction<'_>, base: RunId, id: RunId) -> Answer<()> {
 }
 
 /// Stores what was pending: activities are handed out anew, timers keep their time, unanswered messages are sent again.
-pub(crate) fn store(tx: &mut Transaction<'_>, replayed: Replayed) -> Answer<Run> {
-    let Replayed { mut run, activities, timers, children, initiated, request_ids, .. } = replayed;
+pub(crate) fn store(tx: &mut Transaction<'_>, replayed: ReplayState) -> ApplyResult<Run> {
+    let ReplayState { mut run, activities, timers, children, initiated, request_ids, .. } = replayed;
     run.use_clock(tx);
     for (id, update) in replayed.updates {
         if update.admitted_event_id != 0 && update.accepted_event_id == 0 {
@@ -216,9 +220,9 @@ pub(crate) fn store(tx: &mut Transaction<'_>, replayed: Replayed) -> Answer<Run>
     }
     for (event_id, event) in initiated {
         match event {
-            Initiated::Child(a, metadata) => children::initiate(tx, &mut run, event_id, &a, metadata),
-            Initiated::Signal(a) => external::send_signal(tx, &mut run, event_id, &a),
-            Initiated::Cancel(a) => external::send_cancel(tx, &mut run, event_id, &a),
+            PendingMessage::Child(a, metadata) => children::initiate(tx, &mut run, event_id, &a, metadata),
+            PendingMessage::Signal(a) => external::send_signal(tx, &mut run, event_id, &a),
+            PendingMessage::Cancel(a) => external::send_cancel(tx, &mut run, event_id, &a),
         }
     }
     if tx.has(features::NEXUS) {
@@ -274,7 +278,7 @@ pub(crate) fn fail_task(
 }
 
 /// Tells the run what became since of what it waits for at the reset point: of its children, and of signals and cancel requests to others.
-fn catch_up(tx: &Transaction<'_>, replayed: &mut Replayed, base: RunId) -> Answer<()> {
+fn catch_up(tx: &Transaction<'_>, replayed: &mut ReplayState, base: RunId) -> ApplyResult<()> {
     if !replayed.waits_for_others() || !tx.has(features::MESSAGES_OUTLIVE_RUNS) {
         return Ok(());
     }
@@ -292,10 +296,10 @@ fn catch_up(tx: &Transaction<'_>, replayed: &mut Replayed, base: RunId) -> Answe
 }
 
 /// Does to the new run what the request asks for besides.
-fn operate(tx: &mut Transaction<'_>, run: &mut Run, request: &ResetWorkflowExecutionRequest) -> Answer<()> {
+fn operate(tx: &mut Transaction<'_>, run: &mut Run, request: &ResetWorkflowExecutionRequest) -> ApplyResult<()> {
     for operation in &request.post_reset_operations {
         let Some(Variant::UpdateWorkflowOptions(update)) = &operation.variant else { continue };
-        let wanted = given(&update.workflow_execution_options);
+        let wanted = or_default(&update.workflow_execution_options);
         // Temporal names nobody.
         let identity = if tx.has(features::FAITHFUL_DETAILS) { "" } else { &request.identity };
         options::apply(tx, run, &wanted, update.update_mask.as_ref(), identity)?;
@@ -310,7 +314,7 @@ fn reapply(
     run: &mut Run,
     base: RunId,
     request: &ResetWorkflowExecutionRequest,
-) -> Answer<()> {
+) -> ApplyResult<()> {
     let mut excludes: Vec<Exclude> = request.reset_reapply_exclude_types().collect();
     match request.reset_reapply_type() {
         ResetReapplyType::None if !tx.has(features::RESETS_START_AFRESH) => return Ok(()),

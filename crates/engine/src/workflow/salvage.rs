@@ -5,7 +5,7 @@
 
 use mainstay_api::record::{ActivityRecord, CallbackRecord, ChildRecord, NexusOperationRecord, RunDetails};
 use mainstay_api::temporal::history::v1::HistoryEvent;
-use mainstay_api::wire::Known;
+use mainstay_api::wire::NamedMessage;
 use mainstay_base::RunId;
 
 use crate::state::run::Run;
@@ -39,7 +39,7 @@ pub(crate) fn strip(tx: &mut Transaction<'_>, run: &mut Run) -> Result<i64, Faul
 }
 
 /// Drops the rows of a table that do not decode. Returns the number and the bytes of the others.
-fn keep_readable<M: Known>(tx: &mut Transaction<'_>, table: Table, run: RunId) -> Result<(i64, i64), Fault> {
+fn keep_readable<M: NamedMessage>(tx: &mut Transaction<'_>, table: Table, run: RunId) -> Result<(i64, i64), Fault> {
     let (mut count, mut bytes) = (0, 0);
     for (id, value) in tx.scan(table, run)? {
         let size = value.len() as i64;

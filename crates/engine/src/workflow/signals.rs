@@ -17,7 +17,7 @@ use mainstay_api::temporal::workflowservice::v1::{
 };
 use mainstay_base::{RunId, features, limits, sometimes};
 
-use crate::state::convert::given;
+use crate::state::convert::or_default;
 use crate::state::event::HISTORY_SERVICE;
 use crate::state::event::{Attributes, NewEvent};
 use crate::state::requests::{self, Kind};
@@ -27,8 +27,8 @@ use crate::state::store::Fault;
 use crate::state::transaction::Transaction;
 use crate::tasks::workflow_task::{self, TaskFailure};
 use crate::workflow::close_attempt;
-use crate::workflow::start::{self, Existing, Policies, event_link, request_reference};
-use crate::{Answer, Error, reply_of};
+use crate::workflow::start::{self, Policies, StartDecision, event_link, request_reference};
+use crate::{ApplyResult, Error, reply_of};
 
 /// The signal of a run that begins with one.
 const SIGNAL_OF_START_EVENT_ID: i64 = 2;
@@ -45,8 +45,8 @@ pub(crate) struct Signal {
     pub(crate) sender: Option<WorkflowExecution>,
 }
 
-pub(crate) fn signal(tx: &mut Transaction<'_>, request: &SignalWorkflowExecutionRequest) -> Answer<Reply> {
-    let execution = given(&request.workflow_execution);
+pub(crate) fn signal(tx: &mut Transaction<'_>, request: &SignalWorkflowExecutionRequest) -> ApplyResult<Reply> {
+    let execution = or_default(&request.workflow_execution);
     let mut run = Run::load(tx, &execution.run_id)?;
     let reply = |tx: &Transaction<'_>, run: &Run| {
         let reference = request_reference(&request.request_id, EventType::WorkflowExecutionSignaled);
@@ -85,13 +85,13 @@ pub(crate) fn taker(tx: &Transaction<'_>, run: &Run, request_id: &str, any: bool
 }
 
 /// Adds a signal of a client to an open run.
-fn deliver(tx: &mut Transaction<'_>, run: &mut Run, signal: Signal) -> Answer<()> {
+fn deliver(tx: &mut Transaction<'_>, run: &mut Run, signal: Signal) -> ApplyResult<()> {
     close_attempt::refuse_signal(run)?;
     add(tx, run, signal)
 }
 
 /// Adds a signal to an open run.
-pub(crate) fn add(tx: &mut Transaction<'_>, run: &mut Run, signal: Signal) -> Answer<()> {
+pub(crate) fn add(tx: &mut Transaction<'_>, run: &mut Run, signal: Signal) -> ApplyResult<()> {
     if run.record.signal_count >= limits::SIGNALS_MAX {
         return Err(Error::invalid("exceeded workflow execution limit for signal events").into());
     }
@@ -123,7 +123,7 @@ fn full() -> Error {
 }
 
 /// A buffer over its limits fails the started task, so that a storm of events cannot keep a run from progressing.
-fn relieve_buffer(tx: &mut Transaction<'_>, run: &mut Run) -> Answer<()> {
+fn relieve_buffer(tx: &mut Transaction<'_>, run: &mut Run) -> ApplyResult<()> {
     let over = run.record.buffered_count > limits::BUFFERED_EVENTS_MAX as i64
         || run.record.buffered_bytes > tx.context.limits.buffered_bytes_max() as i64;
     if !over || !run.task_started() {
@@ -139,7 +139,7 @@ fn relieve_buffer(tx: &mut Transaction<'_>, run: &mut Run) -> Answer<()> {
 pub(crate) fn signal_with_start(
     tx: &mut Transaction<'_>,
     request: &SignalWithStartWorkflowExecutionRequest,
-) -> Answer<Reply> {
+) -> ApplyResult<Reply> {
     let mut policies = Policies {
         reuse: request.workflow_id_reuse_policy(),
         conflict: match request.workflow_id_conflict_policy() {
@@ -156,18 +156,18 @@ pub(crate) fn signal_with_start(
         return Ok(answer(tx, &run, request, false));
     }
     let mut run = match start::resolve(tx, "", &policies)? {
-        Existing::Use(run) if run.seen_signal(tx, &request.request_id)? => {
+        StartDecision::Use(run) if run.seen_signal(tx, &request.request_id)? => {
             return Ok(answer(tx, &run, request, false));
         }
-        Existing::Use(run) => {
+        StartDecision::Use(run) => {
             started = false;
             *run
         }
-        Existing::Terminate(mut run) => {
+        StartDecision::Terminate(mut run) => {
             start::terminate_existing(tx, &mut run, id)?;
             begin(tx, request, id)
         }
-        Existing::Start | Existing::Repeated(..) => begin(tx, request, id),
+        StartDecision::Start | StartDecision::Repeated(..) => begin(tx, request, id),
     };
     let signal = Signal {
         name: request.signal_name.clone(),
@@ -198,7 +198,7 @@ pub(crate) fn signal_with_start(
 }
 
 /// The run that took the signal of a signal with start before, whatever has become of it since.
-fn taker_of_any(tx: &Transaction<'_>, request_id: &str) -> Answer<Option<Run>> {
+fn taker_of_any(tx: &Transaction<'_>, request_id: &str) -> ApplyResult<Option<Run>> {
     if !tx.has(features::REQUESTS_PER_WORKFLOW) {
         return Ok(None);
     }

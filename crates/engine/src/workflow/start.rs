@@ -19,7 +19,7 @@ use mainstay_api::temporal::workflowservice::v1::{StartWorkflowExecutionRequest,
 use mainstay_base::{RunId, features, sometimes};
 
 use crate::nexus::callbacks;
-use crate::state::convert::{duration, given, json_payloads, nanos};
+use crate::state::convert::{duration, json_payloads, nanos, or_default};
 use crate::state::event::{Attributes, NewEvent};
 use crate::state::requests::{self, Kind};
 use crate::state::run::Run;
@@ -28,7 +28,7 @@ use crate::state::{run_clock, versioning};
 use crate::tasks::retry;
 use crate::tasks::workflow_task::{self, Starter};
 use crate::workflow::lifecycle::{self, NewRun, Termination};
-use crate::{Answer, Error, reply_of};
+use crate::{ApplyResult, Error, reply_of};
 
 /// Default and largest time-out of a workflow task.
 const TASK_TIMEOUT_DEFAULT: i64 = 10_000_000_000;
@@ -37,7 +37,7 @@ const TASK_TIMEOUT_MAX: i64 = 120_000_000_000;
 const EAGER_STARTED_EVENT_ID: i64 = 3;
 
 /// What an existing run means for a start.
-pub(crate) enum Existing {
+pub(crate) enum StartDecision {
     /// Nothing stands in the way.
     Start,
     /// This request was seen before, by this run.
@@ -55,8 +55,8 @@ pub(crate) struct Policies {
 }
 
 #[allow(deprecated)]
-pub(crate) fn start_workflow(tx: &mut Transaction<'_>, command: &log::StartWorkflow) -> Answer<Reply> {
-    let request = given(&command.request);
+pub(crate) fn start_workflow(tx: &mut Transaction<'_>, command: &log::StartWorkflow) -> ApplyResult<Reply> {
+    let request = or_default(&command.request);
     let request: &StartWorkflowExecutionRequest = &request;
     let mut policies =
         Policies { reuse: request.workflow_id_reuse_policy(), conflict: request.workflow_id_conflict_policy() };
@@ -65,10 +65,10 @@ pub(crate) fn start_workflow(tx: &mut Transaction<'_>, command: &log::StartWorkf
     }
     let id = tx.new_run_id();
     match resolve(tx, &request.request_id, &policies)? {
-        Existing::Start => {}
-        Existing::Repeated(run, seen) => return Ok(repeated(tx, *run, request, seen)),
-        Existing::Use(run) => return use_existing(tx, *run, request),
-        Existing::Terminate(mut run) => terminate_existing(tx, &mut run, id)?,
+        StartDecision::Start => {}
+        StartDecision::Repeated(run, seen) => return Ok(repeated(tx, *run, request, seen)),
+        StartDecision::Use(run) => return use_existing(tx, *run, request),
+        StartDecision::Terminate(mut run) => terminate_existing(tx, &mut run, id)?,
     }
     let eager = request.request_eager_execution && backoff_of(tx, request) == 0;
     let mut run = new_run(tx, request, id, eager);
@@ -95,26 +95,26 @@ pub(crate) fn start_workflow(tx: &mut Transaction<'_>, command: &log::StartWorkf
 }
 
 /// Decides what an existing run means for a start.
-pub(crate) fn resolve(tx: &Transaction<'_>, request_id: &str, policies: &Policies) -> Answer<Existing> {
+pub(crate) fn resolve(tx: &Transaction<'_>, request_id: &str, policies: &Policies) -> ApplyResult<StartDecision> {
     let execution = tx.execution()?;
     let current = execution.as_ref().map(|execution| Run::load(tx, &execution.current_run_id)).transpose()?;
     if let Some(run) = &current
         && let Some(seen) = run.seen(tx, request_id)?
     {
         sometimes!("start: duplicate request answered");
-        return Ok(Existing::Repeated(Box::new(run.clone()), seen));
+        return Ok(StartDecision::Repeated(Box::new(run.clone()), seen));
     }
     if let Some(earlier) = requests::run_of(tx, Kind::Start, request_id)?
         && let Some(seen) = earlier.seen(tx, request_id)?
     {
         sometimes!("start: duplicate request of an earlier run answered");
-        return Ok(Existing::Repeated(Box::new(earlier), seen));
+        return Ok(StartDecision::Repeated(Box::new(earlier), seen));
     }
-    let (Some(execution), Some(run)) = (execution, current) else { return Ok(Existing::Start) };
+    let (Some(execution), Some(run)) = (execution, current) else { return Ok(StartDecision::Start) };
     if run.is_open() {
         return match policies.conflict {
-            Conflict::UseExisting => Ok(Existing::Use(Box::new(run))),
-            Conflict::TerminateExisting => Ok(Existing::Terminate(Box::new(run))),
+            Conflict::UseExisting => Ok(StartDecision::Use(Box::new(run))),
+            Conflict::TerminateExisting => Ok(StartDecision::Terminate(Box::new(run))),
             _ => {
                 let text = format!(
                     "Workflow execution is already running. WorkflowId: {}, RunId: {}.",
@@ -125,10 +125,10 @@ pub(crate) fn resolve(tx: &Transaction<'_>, request_id: &str, policies: &Policie
         };
     }
     check_reuse(tx, &execution, run.record.status(), policies.reuse)?;
-    Ok(Existing::Start)
+    Ok(StartDecision::Start)
 }
 
-fn check_reuse(tx: &Transaction<'_>, execution: &ExecutionRecord, status: Status, reuse: Reuse) -> Answer<()> {
+fn check_reuse(tx: &Transaction<'_>, execution: &ExecutionRecord, status: Status, reuse: Reuse) -> ApplyResult<()> {
     let failed = matches!(status, Status::Failed | Status::Canceled | Status::Terminated | Status::TimedOut);
     let (how, rule) = match reuse {
         Reuse::AllowDuplicateFailedOnly if !failed => {
@@ -154,7 +154,7 @@ fn already_started(execution: &ExecutionRecord, message: String) -> Error {
 }
 
 /// Terminates the run that `successor` takes the place of.
-pub(crate) fn terminate_existing(tx: &mut Transaction<'_>, run: &mut Run, successor: RunId) -> Answer<()> {
+pub(crate) fn terminate_existing(tx: &mut Transaction<'_>, run: &mut Run, successor: RunId) -> ApplyResult<()> {
     sometimes!("start: running workflow terminated by the conflict policy");
     let mut how = Termination::by_history("TerminateIfRunning WorkflowIdReusePolicy");
     how.details = Some(json_payloads(&format!("\"terminated by new runID: {successor}\"")));
@@ -266,7 +266,7 @@ fn repeated(tx: &Transaction<'_>, run: Run, request: &StartWorkflowExecutionRequ
     reply
 }
 
-fn use_existing(tx: &mut Transaction<'_>, mut run: Run, request: &StartWorkflowExecutionRequest) -> Answer<Reply> {
+fn use_existing(tx: &mut Transaction<'_>, mut run: Run, request: &StartWorkflowExecutionRequest) -> ApplyResult<Reply> {
     let Some(options) = request.on_conflict_options.as_ref() else {
         return Ok(reply_of(reply::Reply::StartWorkflow(response(tx, &run, request, false, None))));
     };

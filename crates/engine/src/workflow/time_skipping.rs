@@ -21,10 +21,10 @@ use crate::state::run_timers::timer;
 use crate::state::store::{EntityKey, Fault, Store, Table};
 use crate::state::transaction::Transaction;
 use crate::tasks::activities::is_backing_off;
-use crate::{Answer, Context, Error, Stop};
+use crate::{ApplyResult, Context, Error, Stop};
 
 /// Lets the runs of the entity at hand skip that were saved with a clock.
-pub(crate) fn skip_idle(tx: &mut Transaction<'_>) -> Answer<()> {
+pub(crate) fn skip_idle(tx: &mut Transaction<'_>) -> ApplyResult<()> {
     for id in std::mem::take(&mut tx.clocked) {
         let Some(mut run) = Run::find(tx, id)?.filter(Run::is_open) else { continue };
         let Some(before) = run.record.clock.clone() else { continue };
@@ -46,7 +46,7 @@ pub(crate) fn skip_idle(tx: &mut Transaction<'_>) -> Answer<()> {
 }
 
 /// The rows that a run waits for. None if somebody works on it, or may at any moment.
-fn timers_if_idle(tx: &Transaction<'_>, run: &Run) -> Answer<Option<Vec<TimerRow>>> {
+fn timers_if_idle(tx: &Transaction<'_>, run: &Run) -> ApplyResult<Option<Vec<TimerRow>>> {
     let r = &run.record;
     let others = r.child_count + r.external_signal_count + r.external_cancel_count + r.nexus_operation_count;
     let is_busy = r.workflow_task.is_some() || r.awaits_parent || others > 0 || run.is_paused();
@@ -122,7 +122,7 @@ pub fn fast_forward(
     id: &str,
 ) -> Result<Result<(RunId, Response), Error>, Fault> {
     let tx = Transaction::new(Context::of_reader(), store, Arc::new(entity.clone()));
-    let read = || -> Answer<(RunId, Response)> {
+    let read = || -> ApplyResult<(RunId, Response)> {
         let mut run = Run::load(&tx, run_id)?;
         while !run.details(&tx).successor_run_id.is_empty() {
             run = Run::load(&tx, &run.details(&tx).successor_run_id)?;

@@ -13,7 +13,7 @@ use mainstay_runtime::Runtime;
 
 use super::Admin;
 use super::keys::CHANGE_TRIES;
-use crate::status::{Answer, invalid, precondition};
+use crate::status::{CallResult, invalid, precondition};
 
 /// No session lasts this long, so older revocations can be forgotten.
 const SESSION_MAX: Duration = Duration::from_secs(48 * 3600);
@@ -21,7 +21,7 @@ const LOCKED_OUT: &str = "this would lock you out: you called without credential
     cluster:admin, or on the node's own machine with --data-dir";
 
 impl<R: Runtime, S: Service> Admin<R, S> {
-    pub(super) async fn who_am_i(&self, caller: &Caller, _: WhoAmIRequest) -> Answer<WhoAmIResponse> {
+    pub(super) async fn who_am_i(&self, caller: &Caller, _: WhoAmIRequest) -> CallResult<WhoAmIResponse> {
         Ok(WhoAmIResponse {
             kind: caller.kind.name().into(),
             name: caller.name.clone(),
@@ -35,7 +35,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         &self,
         caller: &Caller,
         request: EnforceAccessRequest,
-    ) -> Answer<EnforceAccessResponse> {
+    ) -> CallResult<EnforceAccessResponse> {
         let EnforceAccessRequest { enforce, dry_run } = request;
         let may_come_back = caller.kind != CallerKind::Anonymous && caller.allows(Needs::Cluster(Rights::ADMIN), "");
         let mut remarks = if enforce { self.anonymous_clients() } else { self.forced_auth_remark() };
@@ -69,7 +69,11 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         self.0.config.auth.is_required.then(|| asked.to_owned()).into_iter().collect()
     }
 
-    pub(super) async fn end_sessions(&self, _: &Caller, request: EndSessionsRequest) -> Answer<EndSessionsResponse> {
+    pub(super) async fn end_sessions(
+        &self,
+        _: &Caller,
+        request: EndSessionsRequest,
+    ) -> CallResult<EndSessionsResponse> {
         let name = request.name;
         if name.is_empty() {
             return Err(invalid("give the name of the user whose sessions to end"));
@@ -80,7 +84,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
     }
 
     /// Read-modify-write of the cluster's access settings, retried on conflict.
-    pub(super) async fn change_settings(&self, change: impl Fn(&mut AccessRecord)) -> Answer<()> {
+    pub(super) async fn change_settings(&self, change: impl Fn(&mut AccessRecord)) -> CallResult<()> {
         let mut tries = CHANGE_TRIES;
         loop {
             let mut settings = self.0.service.access().settings.clone();

@@ -15,7 +15,7 @@ use tonic::codegen::BoxStream;
 use super::Admin;
 use crate::auth::{CallOrigin, Policy};
 use crate::exchange::EncodedRequest;
-use crate::status::{Answer, Refusal, status_of};
+use crate::status::{CallResult, Refusal, status_of};
 
 impl<R: Runtime, S: Service> Admin<R, S> {
     /// Answers as soon as there is a moment to back up. Its rows follow for as long as the caller takes them.
@@ -32,12 +32,16 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         Ok(Box::pin(parts.map_ok(|part| Frame::of(&part)).map_err(|error| status_of(&error.into()))))
     }
 
-    pub(super) async fn report_backup(&self, _: &Caller, request: ReportBackupRequest) -> Answer<ReportBackupResponse> {
+    pub(super) async fn report_backup(
+        &self,
+        _: &Caller,
+        request: ReportBackupRequest,
+    ) -> CallResult<ReportBackupResponse> {
         self.0.service.report_backup(request.backup.unwrap_or_default()).await?;
         Ok(ReportBackupResponse {})
     }
 
-    pub(super) async fn put_archive(&self, _: &Caller, request: PutArchiveRequest) -> Answer<PutArchiveResponse> {
+    pub(super) async fn put_archive(&self, _: &Caller, request: PutArchiveRequest) -> CallResult<PutArchiveResponse> {
         Ok(PutArchiveResponse { archive: self.0.service.put_archive(request.archive.unwrap_or_default()).await? })
     }
 
@@ -45,7 +49,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         &self,
         _: &Caller,
         request: ReleaseClusterRequest,
-    ) -> Answer<ReleaseClusterResponse> {
+    ) -> CallResult<ReleaseClusterResponse> {
         Ok(self.0.service.release_cluster(request).await?)
     }
 }

@@ -13,7 +13,7 @@ use mainstay_runtime::Runtime;
 use prost::Message;
 
 use super::Admin;
-use crate::status::Answer;
+use crate::status::CallResult;
 use crate::validate;
 use crate::workflow_service::unexpected;
 
@@ -22,7 +22,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         &self,
         caller: &Caller,
         request: ImportWorkflowRequest,
-    ) -> Answer<ImportWorkflowResponse> {
+    ) -> CallResult<ImportWorkflowResponse> {
         let ImportWorkflowRequest { workflow_id, reason, identity, mut request_id, terminate_running, fork, .. } =
             request;
         let namespace = self.0.namespace_for_start(&request.namespace)?;
@@ -50,7 +50,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
 
     /// Refuses to go on without a child that has not ended by itself. Usually it was terminated with the workflow that
     /// is lost, and goes on from the same backup. `child` names its first run.
-    async fn look_for_child(&self, namespace: &Namespace, child: WorkflowExecution) -> Answer<()> {
+    async fn look_for_child(&self, namespace: &Namespace, child: WorkflowExecution) -> CallResult<()> {
         let describe = |run_id: &str| {
             let execution = WorkflowExecution { run_id: run_id.to_owned(), ..child.clone() };
             self.0.service.describe(namespace.clone(), execution)

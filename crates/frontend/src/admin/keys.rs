@@ -15,7 +15,7 @@ use mainstay_runtime::Runtime;
 
 use super::Admin;
 use crate::auth::invalidity;
-use crate::status::{Answer, Refusal, invalid, not_found, precondition};
+use crate::status::{CallResult, Refusal, invalid, not_found, precondition};
 
 const NAME_LENGTH_MAX: usize = 100;
 const GRANTS_MAX: usize = 100;
@@ -24,7 +24,7 @@ const CENTURY_S: u64 = 100 * 365 * 24 * 3600;
 pub(super) const CHANGE_TRIES: u32 = 10;
 
 impl<R: Runtime, S: Service> Admin<R, S> {
-    pub(super) async fn create_key(&self, caller: &Caller, request: CreateKeyRequest) -> Answer<CreateKeyResponse> {
+    pub(super) async fn create_key(&self, caller: &Caller, request: CreateKeyRequest) -> CallResult<CreateKeyResponse> {
         let CreateKeyRequest { name, grants, ttl_s, calls_per_second } = request;
         check_name(&name)?;
         let grants = read_grants(&grants)?;
@@ -48,7 +48,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
     }
 
     /// Sorted by name, with revoked keys last.
-    pub(super) async fn list_keys(&self, caller: &Caller, _: ListKeysRequest) -> Answer<ListKeysResponse> {
+    pub(super) async fn list_keys(&self, caller: &Caller, _: ListKeysRequest) -> CallResult<ListKeysResponse> {
         let access = self.0.service.newest_access().await?;
         let keys = access.keys.values().filter(|record| may_grant(caller, &grants_of(record)).is_ok());
         let mut keys: Vec<KeyRecord> = keys.map(|record| shown((**record).clone())).collect();
@@ -56,7 +56,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         Ok(ListKeysResponse { keys })
     }
 
-    pub(super) async fn rotate_key(&self, caller: &Caller, request: RotateKeyRequest) -> Answer<RotateKeyResponse> {
+    pub(super) async fn rotate_key(&self, caller: &Caller, request: RotateKeyRequest) -> CallResult<RotateKeyResponse> {
         let now = R::wall_clock();
         let until = later("the overlap", now, request.overlap_s)?.as_nanos();
         let random = [R::random(), R::random()];
@@ -78,7 +78,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
     }
 
     /// Idempotent: a key that is already revoked is unchanged.
-    pub(super) async fn revoke_key(&self, caller: &Caller, request: RevokeKeyRequest) -> Answer<RevokeKeyResponse> {
+    pub(super) async fn revoke_key(&self, caller: &Caller, request: RevokeKeyRequest) -> CallResult<RevokeKeyResponse> {
         let now = R::wall_clock().as_nanos();
         let revoke = |record: &mut KeyRecord| {
             if record.revoked_ns == 0 {
@@ -96,8 +96,8 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         &self,
         caller: &Caller,
         named: &str,
-        change: impl Fn(&mut KeyRecord) -> Answer<()>,
-    ) -> Answer<KeyRecord> {
+        change: impl Fn(&mut KeyRecord) -> CallResult<()>,
+    ) -> CallResult<KeyRecord> {
         let mut tries = CHANGE_TRIES;
         loop {
             // A linearizable read, so that a key just created at another node is found.
@@ -117,7 +117,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
     }
 
     /// Stores a key and returns the stored record.
-    async fn put_key(&self, record: KeyRecord) -> Answer<KeyRecord> {
+    async fn put_key(&self, record: KeyRecord) -> CallResult<KeyRecord> {
         let id = record.id.clone();
         let access = self.0.service.put_access(PutAccess { row: Some(Row::Key(record)) }).await?;
         let stored = access.keys.get(&id).map(|record| record.as_ref().clone());
@@ -126,7 +126,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
 }
 
 /// Finds a key that the caller may manage. Other keys are reported as missing.
-fn find_key(access: &Access, caller: &Caller, named: &str) -> Answer<KeyRecord> {
+fn find_key(access: &Access, caller: &Caller, named: &str) -> CallResult<KeyRecord> {
     if named.is_empty() {
         return Err(invalid("give the name or id of the API key"));
     }
@@ -159,7 +159,7 @@ fn shown(mut record: KeyRecord) -> KeyRecord {
     record
 }
 
-fn check_name(name: &str) -> Answer<()> {
+fn check_name(name: &str) -> CallResult<()> {
     let is_good = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     if (1..=NAME_LENGTH_MAX).contains(&name.len()) && name.bytes().all(is_good) {
         return Ok(());
@@ -167,7 +167,7 @@ fn check_name(name: &str) -> Answer<()> {
     Err(invalid(format!("{name:?} is not a valid API key name: use 1 to 100 letters, digits, and -_.")))
 }
 
-fn read_grants(texts: &[String]) -> Answer<Vec<Grant>> {
+fn read_grants(texts: &[String]) -> CallResult<Vec<Grant>> {
     if texts.is_empty() {
         return Err(invalid("the API key needs a role, such as billing:worker"));
     }
@@ -187,7 +187,7 @@ fn grants_of(record: &KeyRecord) -> Vec<Grant> {
     record.grants.iter().map(|grant| grant.parse().unwrap_or_else(|_| unknown.clone())).collect()
 }
 
-fn may_grant(caller: &Caller, grants: &[Grant]) -> Answer<()> {
+fn may_grant(caller: &Caller, grants: &[Grant]) -> CallResult<()> {
     let foreign = grants.iter().find(|grant| !caller.may_grant(std::slice::from_ref(*grant)));
     foreign.map_or(Ok(()), |grant| {
         let text = format!("{} cannot grant {grant}: that requires admin of its whole scope.", caller.name);
@@ -196,7 +196,7 @@ fn may_grant(caller: &Caller, grants: &[Grant]) -> Answer<()> {
 }
 
 /// A time so many seconds from now.
-fn later(what: &str, now: Timestamp, seconds: u64) -> Answer<Timestamp> {
+fn later(what: &str, now: Timestamp, seconds: u64) -> CallResult<Timestamp> {
     match i64::try_from(seconds) {
         Ok(span) if seconds <= CENTURY_S => Ok(now + Duration::from_secs(span)),
         _ => Err(invalid(format!("{what} is {seconds} seconds, which is more than a hundred years"))),

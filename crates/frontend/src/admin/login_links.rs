@@ -10,7 +10,7 @@ use mainstay_node::Service;
 use mainstay_runtime::Runtime;
 
 use super::Admin;
-use crate::status::{Answer, precondition};
+use crate::status::{CallResult, precondition};
 
 /// Lifetime of a link.
 const GOOD_FOR_S: u64 = 300;
@@ -22,7 +22,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         &self,
         caller: &Caller,
         _: CreateLoginLinkRequest,
-    ) -> Answer<CreateLoginLinkResponse> {
+    ) -> CallResult<CreateLoginLinkResponse> {
         let address = self.0.config.ui_address.clone();
         if address.is_empty() {
             return Err(precondition(

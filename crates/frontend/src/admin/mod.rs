@@ -21,7 +21,7 @@ use tonic::Status;
 use crate::auth::{CallOrigin, caller_of};
 use crate::exchange::EncodedRequest;
 use crate::method::{self, Method};
-use crate::status::{Answer, status_of};
+use crate::status::{CallResult, status_of};
 use crate::validate;
 use crate::workflow_service::Frontend;
 
@@ -45,7 +45,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         answer.map_err(|refusal| status_of(&refusal))
     }
 
-    async fn get_cluster_status(&self, _: &Caller, _: GetClusterStatusRequest) -> Answer<GetClusterStatusResponse> {
+    async fn get_cluster_status(&self, _: &Caller, _: GetClusterStatusRequest) -> CallResult<GetClusterStatusResponse> {
         let mut status = self.0.service.cluster_status().await;
         let asked = status.asked_node;
         for member in status.nodes.iter_mut().filter_map(|node| node.member.as_mut()) {
@@ -61,14 +61,14 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         Ok(status)
     }
 
-    async fn explain_query(&self, _: &Caller, request: ExplainQueryRequest) -> Answer<ExplainQueryResponse> {
+    async fn explain_query(&self, _: &Caller, request: ExplainQueryRequest) -> CallResult<ExplainQueryResponse> {
         let ExplainQueryRequest { namespace: name, query } = request;
         let namespace = self.0.service.namespace(&name).ok_or_else(|| self.0.service.no_namespace(&name))?;
         let (list, count) = self.0.service.explain(namespace, query).await?;
         Ok(ExplainQueryResponse { list, count })
     }
 
-    async fn resume_workflow(&self, _: &Caller, request: ResumeWorkflowRequest) -> Answer<ResumeWorkflowResponse> {
+    async fn resume_workflow(&self, _: &Caller, request: ResumeWorkflowRequest) -> CallResult<ResumeWorkflowResponse> {
         let namespace = self.0.namespace(&request.namespace)?;
         // Not `validate::workflow_id`: schedules and batch jobs are set aside, too, and their ids are reserved.
         validate::required("WorkflowId", &request.workflow_id)?;
@@ -76,31 +76,39 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         Ok(ResumeWorkflowResponse {})
     }
 
-    async fn get_nexus_callers(&self, _: &Caller, request: GetNexusCallersRequest) -> Answer<GetNexusCallersResponse> {
+    async fn get_nexus_callers(
+        &self,
+        _: &Caller,
+        request: GetNexusCallersRequest,
+    ) -> CallResult<GetNexusCallersResponse> {
         self.0.endpoint_callers(request).await
     }
 
-    async fn set_nexus_callers(&self, _: &Caller, request: SetNexusCallersRequest) -> Answer<SetNexusCallersResponse> {
+    async fn set_nexus_callers(
+        &self,
+        _: &Caller,
+        request: SetNexusCallersRequest,
+    ) -> CallResult<SetNexusCallersResponse> {
         self.0.set_endpoint_callers(request).await.map(|()| SetNexusCallersResponse {})
     }
 
-    async fn change_member(&self, _: &Caller, request: ChangeMemberRequest) -> Answer<ChangeMemberResponse> {
+    async fn change_member(&self, _: &Caller, request: ChangeMemberRequest) -> CallResult<ChangeMemberResponse> {
         Ok(self.0.service.change_member(request).await?)
     }
 
-    async fn split_shard(&self, _: &Caller, request: SplitShardRequest) -> Answer<SplitShardResponse> {
+    async fn split_shard(&self, _: &Caller, request: SplitShardRequest) -> CallResult<SplitShardResponse> {
         Ok(self.0.service.split_shard(request).await?)
     }
 
-    async fn move_shard(&self, _: &Caller, request: MoveShardRequest) -> Answer<MoveShardResponse> {
+    async fn move_shard(&self, _: &Caller, request: MoveShardRequest) -> CallResult<MoveShardResponse> {
         Ok(self.0.service.move_shard(request).await?)
     }
 
-    async fn upgrade_cluster(&self, _: &Caller, request: UpgradeClusterRequest) -> Answer<UpgradeClusterResponse> {
+    async fn upgrade_cluster(&self, _: &Caller, request: UpgradeClusterRequest) -> CallResult<UpgradeClusterResponse> {
         Ok(UpgradeClusterResponse { level: self.0.service.upgrade_cluster(request.action()).await? })
     }
 
-    async fn check_cluster(&self, _: &Caller, _: CheckClusterRequest) -> Answer<CheckClusterResponse> {
+    async fn check_cluster(&self, _: &Caller, _: CheckClusterRequest) -> CallResult<CheckClusterResponse> {
         Ok(CheckClusterResponse { problems: self.0.service.check_cluster().await })
     }
 }

@@ -16,7 +16,7 @@ use mainstay_node::service::{Namespace, Service};
 use mainstay_runtime::Runtime;
 
 use super::Admin;
-use crate::status::{Answer, invalid, not_found};
+use crate::status::{CallResult, invalid, not_found};
 use crate::validate::{self, task_queue};
 
 impl<R: Runtime, S: Service> Admin<R, S> {
@@ -24,7 +24,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         &self,
         _: &Caller,
         r: GetTaskQueueLimitsRequest,
-    ) -> Answer<TaskQueueLimits> {
+    ) -> CallResult<TaskQueueLimits> {
         let namespace = self.current_namespace(&r.namespace).await?;
         task_queue::target_name(&r.task_queue)?;
         self.with_usage(namespace, &r.task_queue).await
@@ -34,7 +34,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         &self,
         _: &Caller,
         r: ListTaskQueueLimitsRequest,
-    ) -> Answer<ListTaskQueueLimitsResponse> {
+    ) -> CallResult<ListTaskQueueLimitsResponse> {
         let namespace = self.current_namespace(&r.namespace).await?;
         let task_queues = namespace.queue_limits.keys().map(|name| settings(&namespace, name)).collect();
         Ok(ListTaskQueueLimitsResponse { task_queues })
@@ -44,7 +44,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         &self,
         _: &Caller,
         r: SetTaskQueueLimitsRequest,
-    ) -> Answer<TaskQueueLimits> {
+    ) -> CallResult<TaskQueueLimits> {
         let namespace = self.current_namespace(&r.namespace).await?;
         check(&r)?;
         self.0.require_activity_controls("a limit or pause of a task queue")?;
@@ -66,7 +66,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         Ok(self.with_usage(stored.clone(), &r.task_queue).await.unwrap_or_else(|_| settings(&stored, &r.task_queue)))
     }
 
-    async fn current_namespace(&self, name: &str) -> Answer<Namespace> {
+    async fn current_namespace(&self, name: &str) -> CallResult<Namespace> {
         self.0.service.catch_up_on_namespaces().await?;
         self.0.namespace(name)
     }
@@ -76,7 +76,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         namespace: &Namespace,
         name: &str,
         kind: TaskQueueType,
-    ) -> Answer<DescribeTaskQueueResponse> {
+    ) -> CallResult<DescribeTaskQueueResponse> {
         let request = DescribeTaskQueueRequest {
             task_queue: Some(TaskQueue { name: name.into(), ..TaskQueue::default() }),
             task_queue_type: kind as i32,
@@ -86,7 +86,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         Ok(self.0.service.describe_task_queue(namespace.clone(), request).await?)
     }
 
-    async fn is_in_use(&self, namespace: &Namespace, name: &str) -> Answer<bool> {
+    async fn is_in_use(&self, namespace: &Namespace, name: &str) -> CallResult<bool> {
         for kind in [TaskQueueType::Activity, TaskQueueType::Workflow] {
             let described = self.describe_queue(namespace, name, kind).await?;
             if !described.pollers.is_empty() || described.stats.is_some_and(|stats| stats.approximate_backlog_count > 0)
@@ -97,7 +97,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         Ok(false)
     }
 
-    async fn with_usage(&self, namespace: Namespace, name: &str) -> Answer<TaskQueueLimits> {
+    async fn with_usage(&self, namespace: Namespace, name: &str) -> CallResult<TaskQueueLimits> {
         let mut limits = settings(&namespace, name);
         let stats = self.describe_queue(&namespace, name, TaskQueueType::Activity).await?.stats.unwrap_or_default();
         limits.waiting = i32::try_from(stats.approximate_backlog_count).unwrap_or(i32::MAX);
@@ -110,7 +110,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
     }
 }
 
-fn check(r: &SetTaskQueueLimitsRequest) -> Answer<()> {
+fn check(r: &SetTaskQueueLimitsRequest) -> CallResult<()> {
     task_queue::target_name(&r.task_queue)?;
     validate::length("Reason", &r.reason)?;
     validate::length("Identity", &r.identity)?;
@@ -127,7 +127,7 @@ fn check(r: &SetTaskQueueLimitsRequest) -> Answer<()> {
     Ok(())
 }
 
-fn change(namespace: &mut NamespaceRecord, r: &SetTaskQueueLimitsRequest, now: Timestamp) -> Answer<()> {
+fn change(namespace: &mut NamespaceRecord, r: &SetTaskQueueLimitsRequest, now: Timestamp) -> CallResult<()> {
     let earlier = namespace.queue_limits.remove(&r.task_queue).unwrap_or_default();
     let most = |given: Option<i32>, earlier| given.map_or(if r.clear { 0 } else { earlier }, i32::unsigned_abs);
     let limit = QueueLimit {

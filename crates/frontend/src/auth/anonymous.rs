@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 
 use mainstay_base::time::NANOS_PER_DAY;
 use mainstay_base::{Duration, Timestamp};
-use mainstay_node::metrics::Cached;
+use mainstay_node::metrics::HandleCache;
 
 /// Bounds on tracked addresses, and on namespaces per address.
 const ADDRESSES: usize = 1_000;
@@ -14,7 +14,7 @@ const NAMESPACES: usize = 100;
 const REPORT_WINDOW: Duration = Duration::from_nanos(NANOS_PER_DAY);
 
 /// Calls by address and namespace.
-pub(crate) struct AnonymousCalls(Cached<Option<IpAddr>, Cached<String, Tally>>);
+pub(crate) struct AnonymousCalls(HandleCache<Option<IpAddr>, HandleCache<String, Tally>>);
 
 #[derive(Default)]
 struct Tally {
@@ -24,13 +24,13 @@ struct Tally {
 
 impl Default for AnonymousCalls {
     fn default() -> Self {
-        Self(Cached::new(ADDRESSES))
+        Self(HandleCache::new(ADDRESSES))
     }
 }
 
 impl AnonymousCalls {
     pub(super) fn count(&self, address: Option<IpAddr>, namespace: &str, now: Timestamp) {
-        let namespaces = self.0.get(&address, |_| Cached::new(NAMESPACES));
+        let namespaces = self.0.get(&address, |_| HandleCache::new(NAMESPACES));
         let tally = namespaces.get(namespace, |_| Tally::default());
         tally.calls.fetch_add(1, Relaxed);
         tally.last.store(now.as_nanos(), Relaxed);

@@ -13,7 +13,7 @@ use mainstay_base::sync::lock;
 use mainstay_base::{Certificate, Live, Timestamp};
 use mainstay_engine::Error;
 use mainstay_node::Service;
-use mainstay_node::metrics::Cached;
+use mainstay_node::metrics::HandleCache;
 use mainstay_node::service::Access;
 use mainstay_runtime::Runtime;
 use tonic::body::Body;
@@ -26,7 +26,7 @@ use super::rate_limiter::RateLimiter;
 use super::request::{Credentials, SavedCredentials};
 use super::{AuditEvent, policy};
 use crate::Config;
-use crate::status::{Answer, Refusal};
+use crate::status::{CallResult, Refusal};
 use crate::trace::Budget;
 use crate::workflow_service::Frontend;
 
@@ -52,11 +52,11 @@ const STALE_KEYS: &str = "this node has lost contact with the cluster, so it can
 pub(crate) struct AuthState {
     cache: SharedCache,
     key_limiters: Mutex<BTreeMap<String, Arc<RateLimiter>>>,
-    namespace_limiters: Cached<String, RateLimiter>,
+    namespace_limiters: HandleCache<String, RateLimiter>,
     namespace_rps: Live<u32>,
     overrides: crate::NamespaceOverrides,
-    deployment_reads: Cached<String, RateLimiter>,
-    failures: Cached<Option<IpAddr>, RateLimiter>,
+    deployment_reads: HandleCache<String, RateLimiter>,
+    failures: HandleCache<Option<IpAddr>, RateLimiter>,
     unknown_keys: RateLimiter,
     logged: Budget,
     pub(crate) anonymous: AnonymousCalls,
@@ -71,11 +71,11 @@ impl AuthState {
         Self {
             cache: SharedCache::new(seed),
             key_limiters: Mutex::default(),
-            namespace_limiters: Cached::new(NAMESPACES),
+            namespace_limiters: HandleCache::new(NAMESPACES),
             namespace_rps: config.namespace_rps.clone(),
             overrides: config.overrides.clone(),
-            deployment_reads: Cached::new(NAMESPACES),
-            failures: Cached::new(ADDRESSES),
+            deployment_reads: HandleCache::new(NAMESPACES),
+            failures: HandleCache::new(ADDRESSES),
             unknown_keys: RateLimiter::new(UNKNOWN_KEYS_PER_SECOND),
             logged: Budget::new(LOGGED_PER_SECOND),
             anonymous: AnonymousCalls::default(),
@@ -138,7 +138,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         method: &str,
         request: &mut Request<Body>,
         connection: Option<&ConnectionCache>,
-    ) -> Answer<()> {
+    ) -> CallResult<()> {
         let now = R::wall_clock();
         let client = connection.map(|connection| connection.client).or_else(|| request.extensions().get().copied());
         if self.config.auth.audit.is_some()

@@ -16,7 +16,7 @@ use super::request::SavedCredentials;
 use super::{AuditEvent, Policy, Subject};
 use crate::log::About;
 use crate::method::AnyRequest;
-use crate::status::{Answer, Refusal, status_of};
+use crate::status::{CallResult, Refusal, status_of};
 use crate::workflow_service::Frontend;
 
 /// The caller and source address of a request, as authentication left them in its extensions.
@@ -41,7 +41,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ///
     /// # Errors
     /// If the caller lacks a role, the rate limit is exceeded, or an administrative change could not be audited.
-    pub(crate) fn authorize(&self, policy: &Policy, origin: &CallOrigin, request: &dyn AnyRequest) -> Answer<()> {
+    pub(crate) fn authorize(&self, policy: &Policy, origin: &CallOrigin, request: &dyn AnyRequest) -> CallResult<()> {
         if let Some(caller) = &origin.caller {
             self.check(policy, caller, request)?;
         }
@@ -59,7 +59,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
 
     /// The denial precedes any lookup whose result the caller would see, so a namespace in which it has no role is
     /// indistinguishable from a missing one.
-    fn check(&self, policy: &Policy, caller: &Caller, request: &dyn AnyRequest) -> Answer<()> {
+    fn check(&self, policy: &Policy, caller: &Caller, request: &dyn AnyRequest) -> CallResult<()> {
         let needs = policy.needs;
         let denied = |namespace: &str| Err(Refusal::Denied(caller.explain_denial(policy.method, needs, namespace)));
         let Needs::Namespace(any_of) = needs else {

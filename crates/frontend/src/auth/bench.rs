@@ -13,7 +13,7 @@ use tonic::body::Body;
 use super::request::Credentials;
 use super::{AuthConfig, CallOrigin, ConnectionCache, Policy};
 use crate::Config;
-use crate::closing::Closing;
+use crate::closing::ShutdownSignal;
 use crate::workflow_service::Frontend;
 
 #[path = "../../tests/fake/mod.rs"]
@@ -28,7 +28,7 @@ async fn a_cached_key_costs_little() {
     let node = fake::Fake::new();
     let key = node.add_key("billing", &["other:read", "default:write"]);
     let config = Config { auth: AuthConfig { is_required: true, ..AuthConfig::default() }, ..Config::default() };
-    let frontend = Frontend::<TokioRuntime, _>::new(node, config, Closing::default());
+    let frontend = Frontend::<TokioRuntime, _>::new(node, config, ShutdownSignal::default());
     let connection = ConnectionCache::new("127.0.0.1:1".parse().unwrap());
     let mut request = Request::new(Body::empty());
     request.headers_mut().insert(AUTHORIZATION, HeaderValue::from_str(&format!("Bearer {key}")).unwrap());

@@ -7,7 +7,7 @@ use mainstay_api::log::operate_activities::UpdateOptions;
 use mainstay_api::temporal::activity::v1::ActivityOptions;
 use prost_types::FieldMask;
 
-use crate::status::{Answer, invalid};
+use crate::status::{CallResult, invalid};
 use crate::validate::{priority, retry, task_queue, times};
 
 /// What the newer names can change.
@@ -30,7 +30,7 @@ const PATHS: [&str; 15] = [
 ];
 
 /// Checks what is asked for by an older name.
-pub(crate) fn check(update: &UpdateOptions) -> Answer<()> {
+pub(crate) fn check(update: &UpdateOptions) -> CallResult<()> {
     let Some((options, paths)) = change(update)? else { return Ok(()) };
     no_start_delay(options, update.mask.as_ref())?;
     if paths.iter().any(|path| path == "task_queue.name" || path == "task_queue") {
@@ -41,7 +41,7 @@ pub(crate) fn check(update: &UpdateOptions) -> Answer<()> {
 }
 
 /// Checks what is asked for by a newer name.
-pub(crate) fn check_one(update: &UpdateOptions, is_standalone: bool) -> Answer<()> {
+pub(crate) fn check_one(update: &UpdateOptions, is_standalone: bool) -> CallResult<()> {
     let Some((options, paths)) = change(update)? else { return Ok(()) };
     if !is_standalone {
         no_start_delay(options, update.mask.as_ref())?;
@@ -78,7 +78,7 @@ pub(crate) fn check_one(update: &UpdateOptions, is_standalone: bool) -> Answer<(
 }
 
 /// The new options, and the paths that are to change; none if the original ones are to come back.
-fn change(update: &UpdateOptions) -> Answer<Option<(&ActivityOptions, Vec<String>)>> {
+fn change(update: &UpdateOptions) -> CallResult<Option<(&ActivityOptions, Vec<String>)>> {
     priority::check(update.options.as_ref().and_then(|options| options.priority.as_ref()))?;
     let paths: Vec<String> = update.mask.iter().flat_map(|mask| &mask.paths).map(|path| snake(path)).collect();
     // Clients send an empty mask with everything.
@@ -95,7 +95,7 @@ fn change(update: &UpdateOptions) -> Answer<Option<(&ActivityOptions, Vec<String
 }
 
 /// Only standalone activities have a start delay.
-pub(crate) fn no_start_delay(options: &ActivityOptions, mask: Option<&FieldMask>) -> Answer<()> {
+pub(crate) fn no_start_delay(options: &ActivityOptions, mask: Option<&FieldMask>) -> CallResult<()> {
     let is_named = mask.is_some_and(|mask| mask.paths.iter().any(|path| snake(path) == "start_delay"));
     if is_named && times::is_set(options.start_delay.as_ref()) {
         return Err(invalid("start_delay is not supported for the activities of a workflow"));

@@ -15,13 +15,13 @@ use mainstay_base::limits::ID_LENGTH_MAX;
 use mainstay_engine::batch::target_type;
 use mainstay_visibility::Query;
 
-use crate::status::{Answer, invalid};
+use crate::status::{CallResult, invalid};
 use crate::validate::sizes::Blobs;
 use crate::validate::{activity_options, standalone_activity, task_queue, workflow_options};
 
 /// Checks a request, but for its namespace.
 #[allow(deprecated)]
-pub(crate) fn start(request: &StartBatchOperationRequest, blobs: Blobs) -> Answer<()> {
+pub(crate) fn start(request: &StartBatchOperationRequest, blobs: Blobs) -> CallResult<()> {
     if request.job_id.is_empty() {
         return Err(invalid("JobId is not set on request."));
     }
@@ -47,7 +47,7 @@ pub(crate) fn start(request: &StartBatchOperationRequest, blobs: Blobs) -> Answe
 }
 
 /// A target without a type is taken for a workflow.
-fn check_targets(targets: &[Execution], operation: &Operation) -> Answer<()> {
+fn check_targets(targets: &[Execution], operation: &Operation) -> CallResult<()> {
     let wanted = target_type(Some(operation));
     let fits = |kind| kind == wanted || (kind, wanted) == (ExecutionType::Unspecified, ExecutionType::Workflow);
     let Some((index, target)) = targets.iter().enumerate().find(|(_, target)| !fits(target.r#type())) else {
@@ -76,7 +76,7 @@ fn name_of(operation: &Operation) -> &'static str {
     }
 }
 
-fn check_operation(operation: &Operation, blobs: Blobs) -> Answer<()> {
+fn check_operation(operation: &Operation, blobs: Blobs) -> CallResult<()> {
     match operation {
         Operation::TerminationOperation(o) => blobs.check(o.details.as_ref()),
         Operation::CancellationOperation(_) | Operation::DeletionOperation(_) => Ok(()),
@@ -134,7 +134,7 @@ fn check_operation(operation: &Operation, blobs: Blobs) -> Answer<()> {
 }
 
 #[allow(deprecated)]
-fn reset(operation: &BatchOperationReset) -> Answer<()> {
+fn reset(operation: &BatchOperationReset) -> CallResult<()> {
     match &operation.options {
         Some(options) if options.target.is_none() => Err(invalid("batch reset missing target")),
         None if operation.reset_type() == ResetType::Unspecified => {

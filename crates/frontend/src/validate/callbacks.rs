@@ -9,11 +9,11 @@ use mainstay_engine::Error;
 use mainstay_node::Service;
 use prost::Message;
 
-use crate::status::{Answer, invalid};
+use crate::status::{CallResult, invalid};
 use crate::validate::{at_most, sizes};
 
 /// Checks callbacks and links. Header keys become lower case, and links that a callback has are taken out of the request's own.
-pub(crate) fn normalise(request: &mut StartWorkflowExecutionRequest, service: &impl Service) -> Answer<()> {
+pub(crate) fn normalise(request: &mut StartWorkflowExecutionRequest, service: &impl Service) -> CallResult<()> {
     let StartWorkflowExecutionRequest { completion_callbacks: callbacks, links: own, on_conflict_options, .. } =
         request;
     if on_conflict_options.as_ref().is_some_and(|it| it.attach_completion_callbacks && !it.attach_request_id) {
@@ -27,7 +27,7 @@ pub(crate) fn normalise(request: &mut StartWorkflowExecutionRequest, service: &i
 }
 
 /// Checks the callbacks of any request, with their links.
-pub(crate) fn normalise_all(callbacks: &mut [Callback], service: &impl Service) -> Answer<()> {
+pub(crate) fn normalise_all(callbacks: &mut [Callback], service: &impl Service) -> CallResult<()> {
     if callbacks.is_empty() {
         return Ok(());
     }
@@ -43,7 +43,7 @@ pub(crate) fn normalise_all(callbacks: &mut [Callback], service: &impl Service) 
     links(&callbacks.iter().flat_map(|callback| callback.links.clone()).collect::<Vec<_>>())
 }
 
-fn normalise_one(callback: &mut Callback, service: &impl Service) -> Answer<()> {
+fn normalise_one(callback: &mut Callback, service: &impl Service) -> CallResult<()> {
     let Some(callback::Variant::Nexus(nexus)) = &mut callback.variant else {
         return Err(Error::Unimplemented("unknown callback variant: only Nexus callbacks are supported".into()).into());
     };
@@ -59,7 +59,7 @@ fn normalise_one(callback: &mut Callback, service: &impl Service) -> Answer<()> 
 }
 
 /// Links that must lead somewhere.
-pub(crate) fn links(links: &[Link]) -> Answer<()> {
+pub(crate) fn links(links: &[Link]) -> CallResult<()> {
     sizes::links(links)?;
     links.iter().try_for_each(|link| {
         match link.variant.as_ref().ok_or_else(|| invalid("unsupported link variant"))? {
@@ -72,7 +72,7 @@ pub(crate) fn links(links: &[Link]) -> Answer<()> {
     })
 }
 
-fn workflow_event(event: &link::WorkflowEvent) -> Answer<()> {
+fn workflow_event(event: &link::WorkflowEvent) -> CallResult<()> {
     for (field, value) in
         [("namespace", &event.namespace), ("workflow ID", &event.workflow_id), ("run ID", &event.run_id)]
     {

@@ -5,24 +5,27 @@ use mainstay_api::temporal::enums::v1::TaskQueueKind;
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_deployments::{NameProblem, UNVERSIONED, Version, check_build, check_deployment};
 
-use crate::status::{Answer, invalid};
+use crate::status::{CallResult, invalid};
 
 fn refuse(problem: NameProblem) -> crate::status::Refusal {
     invalid(problem.to_string())
 }
 
 /// The name of a deployment.
-pub(crate) fn name(name: &str) -> Answer<()> {
+pub(crate) fn name(name: &str) -> CallResult<()> {
     check_deployment(name).map_err(refuse)
 }
 
 /// The same for calls that have a text of their own for one that is missing.
-pub(crate) fn required_name(name: &str) -> Answer<()> {
+pub(crate) fn required_name(name: &str) -> CallResult<()> {
     if name.is_empty() { Err(invalid("deployment name cannot be empty")) } else { self::name(name) }
 }
 
 /// The version of a worker that polls a queue; none if the worker is not versioned.
-pub(crate) fn worker(options: Option<&WorkerDeploymentOptions>, queue: Option<&TaskQueue>) -> Answer<Option<Version>> {
+pub(crate) fn worker(
+    options: Option<&WorkerDeploymentOptions>,
+    queue: Option<&TaskQueue>,
+) -> CallResult<Option<Version>> {
     let Some(version) = Version::of_worker(options) else { return Ok(None) };
     if version.deployment.is_empty() || version.build.is_empty() {
         return Err(invalid("Deployment name and build id must be set together."));
@@ -37,7 +40,7 @@ pub(crate) fn worker(options: Option<&WorkerDeploymentOptions>, queue: Option<&T
 }
 
 /// The version that a call is about: as a message, or as a text of the old form, which counts more.
-pub(crate) fn version(message: Option<&WorkerDeploymentVersion>, text: &str) -> Answer<Version> {
+pub(crate) fn version(message: Option<&WorkerDeploymentVersion>, text: &str) -> CallResult<Version> {
     if text == UNVERSIONED {
         return Err(refuse(NameProblem::Empty("WorkerDeploymentName")));
     }
@@ -53,7 +56,7 @@ pub(crate) fn version(message: Option<&WorkerDeploymentVersion>, text: &str) -> 
 }
 
 /// The version that is to be made.
-pub(crate) fn new_version(message: Option<&WorkerDeploymentVersion>) -> Answer<Version> {
+pub(crate) fn new_version(message: Option<&WorkerDeploymentVersion>) -> CallResult<Version> {
     let message = message.cloned().unwrap_or_default();
     required_name(&message.deployment_name)?;
     if message.build_id.is_empty() {
@@ -65,7 +68,7 @@ pub(crate) fn new_version(message: Option<&WorkerDeploymentVersion>) -> Answer<V
 
 /// The build of a deployment that is to get workflows: by its id, or by a text of the old form, which counts more. Empty for workers
 /// without a version.
-pub(crate) fn routed_build(deployment: &str, build: &str, text: &str) -> Answer<String> {
+pub(crate) fn routed_build(deployment: &str, build: &str, text: &str) -> CallResult<String> {
     let text = match (text, build) {
         ("", "") | (UNVERSIONED, _) => {
             required_name(deployment)?;
@@ -100,7 +103,7 @@ mod tests {
     use super::*;
     use crate::status::status_of;
 
-    fn text<T>(answer: Answer<T>) -> String {
+    fn text<T>(answer: CallResult<T>) -> String {
         answer.err().map(|refusal| status_of(&refusal).message().to_string()).unwrap_or_default()
     }
 

@@ -8,14 +8,14 @@ use mainstay_engine::rules;
 use mainstay_nexus::address::Origin;
 use prost::Message;
 
-use crate::status::{Answer, invalid};
+use crate::status::{CallResult, invalid};
 
 const NAME_LENGTH_MAX: usize = 200;
 const NAME_PATTERN: &str = r"^[a-zA-Z][a-zA-Z0-9\-]*[a-zA-Z0-9]$";
 const URL_LENGTH_MAX: usize = 4_096;
 const DESCRIPTION_SIZE_MAX: usize = 20_000;
 
-pub(crate) fn id(id: &str) -> Answer<()> {
+pub(crate) fn id(id: &str) -> CallResult<()> {
     match id.len() {
         0 => Err(invalid("endpoint ID not set")),
         _ if id.parse::<RunId>().is_ok() => Ok(()),
@@ -25,7 +25,7 @@ pub(crate) fn id(id: &str) -> Answer<()> {
 }
 
 /// Names all that is wrong.
-pub(crate) fn spec(spec: &EndpointSpec) -> Answer<()> {
+pub(crate) fn spec(spec: &EndpointSpec) -> CallResult<()> {
     let mut problems = problems_of_name(&spec.name);
     match spec.target.as_ref().and_then(|target| target.variant.as_ref()) {
         Some(Variant::Worker(worker)) => problems.extend(problems_of_worker(worker)),

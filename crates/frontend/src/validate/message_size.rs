@@ -11,7 +11,7 @@ use mainstay_node::Service;
 use mainstay_runtime::Runtime;
 
 use crate::method::AnyRequest;
-use crate::status::Answer;
+use crate::status::CallResult;
 use crate::{Config, Router};
 
 /// The methods of WorkflowService whose requests carry a payload.
@@ -96,7 +96,7 @@ pub(crate) fn needs_level() -> String {
 }
 
 /// Holds a request that the router let in to the limit of its namespace.
-pub(crate) fn check(config: &Config, method: &str, request: &dyn AnyRequest) -> Answer<()> {
+pub(crate) fn check(config: &Config, method: &str, request: &dyn AnyRequest) -> CallResult<()> {
     if config.overrides.limits.largest().is_none() {
         return Ok(());
     }

@@ -27,10 +27,10 @@ use mainstay_base::RunId;
 use mainstay_base::limits::ID_LENGTH_MAX;
 use mainstay_runtime::Runtime;
 
-use crate::status::{Answer, invalid};
+use crate::status::{CallResult, invalid};
 
 /// A field that may be empty but not too long, in bytes as Temporal counts.
-pub(crate) fn length(field: &str, value: &str) -> Answer<()> {
+pub(crate) fn length(field: &str, value: &str) -> CallResult<()> {
     if value.len() > ID_LENGTH_MAX {
         return Err(invalid(format!("{field} length exceeds limit.")));
     }
@@ -38,7 +38,7 @@ pub(crate) fn length(field: &str, value: &str) -> Answer<()> {
 }
 
 /// A size or a count that Temporal has no limit for. `unit`: what is counted.
-pub(crate) fn at_most(field: &str, amount: usize, unit: &str, limit: usize) -> Answer<()> {
+pub(crate) fn at_most(field: &str, amount: usize, unit: &str, limit: usize) -> CallResult<()> {
     if amount > limit {
         return Err(invalid(format!("{field} has {amount} {unit}, and the limit is {limit}")));
     }
@@ -46,7 +46,7 @@ pub(crate) fn at_most(field: &str, amount: usize, unit: &str, limit: usize) -> A
 }
 
 /// A field that must be there.
-pub(crate) fn required(field: &str, value: &str) -> Answer<()> {
+pub(crate) fn required(field: &str, value: &str) -> CallResult<()> {
     if value.is_empty() {
         return Err(invalid(format!("{field} is not set on request.")));
     }
@@ -54,7 +54,7 @@ pub(crate) fn required(field: &str, value: &str) -> Answer<()> {
 }
 
 /// A workflow id, whose length has a text of its own.
-pub(crate) fn workflow_id(value: &str) -> Answer<()> {
+pub(crate) fn workflow_id(value: &str) -> CallResult<()> {
     if value.is_empty() {
         return Err(invalid("WorkflowId is not set on request."));
     }
@@ -62,7 +62,7 @@ pub(crate) fn workflow_id(value: &str) -> Answer<()> {
 }
 
 /// The length of a workflow id, in bytes, also of one that is still to be made.
-pub(crate) fn workflow_id_length(length: usize) -> Answer<()> {
+pub(crate) fn workflow_id_length(length: usize) -> CallResult<()> {
     if length > ID_LENGTH_MAX {
         return Err(invalid(format!("WorkflowId exceeds maximum allowed length ({length}/{ID_LENGTH_MAX})")));
     }
@@ -70,7 +70,7 @@ pub(crate) fn workflow_id_length(length: usize) -> Answer<()> {
 }
 
 /// A run id, or none.
-pub(crate) fn run_id(value: &str) -> Answer<()> {
+pub(crate) fn run_id(value: &str) -> CallResult<()> {
     if !value.is_empty() && value.parse::<RunId>().is_err() {
         return Err(invalid("Invalid RunId."));
     }
@@ -78,7 +78,7 @@ pub(crate) fn run_id(value: &str) -> Answer<()> {
 }
 
 /// Which execution a request means.
-pub(crate) fn execution(value: Option<&WorkflowExecution>) -> Answer<WorkflowExecution> {
+pub(crate) fn execution(value: Option<&WorkflowExecution>) -> CallResult<WorkflowExecution> {
     let Some(value) = value else { return Err(invalid("Execution is not set on request.")) };
     if value.workflow_id.is_empty() {
         return Err(invalid("WorkflowId is not set on request."));
@@ -88,12 +88,12 @@ pub(crate) fn execution(value: Option<&WorkflowExecution>) -> Answer<WorkflowExe
 }
 
 /// Which execution a request means, where a missing message is a missing workflow id.
-pub(crate) fn execution_by_id(value: Option<&WorkflowExecution>) -> Answer<WorkflowExecution> {
+pub(crate) fn execution_by_id(value: Option<&WorkflowExecution>) -> CallResult<WorkflowExecution> {
     execution(Some(&value.cloned().unwrap_or_default()))
 }
 
 /// Which execution a request means, in calls where only the loading of the run finds ids that cannot be right.
-pub(crate) fn loaded_execution(value: Option<&WorkflowExecution>) -> Answer<WorkflowExecution> {
+pub(crate) fn loaded_execution(value: Option<&WorkflowExecution>) -> CallResult<WorkflowExecution> {
     let value = value.cloned().unwrap_or_default();
     if value.workflow_id.is_empty() {
         return Err(invalid("Can't load workflow execution.  WorkflowId not set."));
@@ -103,12 +103,12 @@ pub(crate) fn loaded_execution(value: Option<&WorkflowExecution>) -> Answer<Work
 }
 
 /// A run id, or none, in such calls.
-pub(crate) fn loaded_run_id(value: &str) -> Answer<()> {
+pub(crate) fn loaded_run_id(value: &str) -> CallResult<()> {
     run_id(value).map_err(|_| invalid("RunId is not valid UUID."))
 }
 
 /// Fills in a request id, so that a command applied twice by a retry inside the server has one effect.
-pub(crate) fn request_id<R: Runtime>(value: &mut String) -> Answer<()> {
+pub(crate) fn request_id<R: Runtime>(value: &mut String) -> CallResult<()> {
     if value.is_empty() {
         *value = RunId::from_random(R::random()).to_string();
     }
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
     use crate::status::status_of;
 
-    fn text(answer: Answer<()>) -> String {
+    fn text(answer: CallResult<()>) -> String {
         answer.err().map(|refusal| status_of(&refusal).message().to_string()).unwrap_or_default()
     }
 

@@ -9,7 +9,7 @@ use mainstay_engine::Error;
 use mainstay_engine::rules::{self, HeaderProblem};
 use prost::Message;
 
-use crate::status::{Answer, invalid};
+use crate::status::{CallResult, invalid};
 use crate::validate::sizes::Blobs;
 use crate::validate::{self, callbacks, search_attributes, times};
 
@@ -17,32 +17,32 @@ const SUMMARY_SIZE_MAX: usize = 400;
 const DETAILS_SIZE_MAX: usize = 20_000;
 
 /// A field that may be empty.
-pub(crate) fn length(field: &str, value: &str) -> Answer<()> {
+pub(crate) fn length(field: &str, value: &str) -> CallResult<()> {
     match value.len() {
         ..=ID_LENGTH_MAX => Ok(()),
         length => Err(invalid(format!("{field} exceeds length limit. Length={length} Limit={ID_LENGTH_MAX}"))),
     }
 }
 
-fn required(field: &str, value: &str) -> Answer<()> {
+fn required(field: &str, value: &str) -> CallResult<()> {
     if value.is_empty() { Err(invalid(format!("{field} is required"))) } else { length(field, value) }
 }
 
-fn size(field: &str, payload: Option<&Payload>, limit: usize) -> Answer<()> {
+fn size(field: &str, payload: Option<&Payload>, limit: usize) -> CallResult<()> {
     match payload.map(Message::encoded_len).filter(|size| *size > limit) {
         Some(size) => Err(invalid(format!("{field} exceeds size limit. Length={size} Limit={limit}"))),
         None => Ok(()),
     }
 }
 
-pub(crate) fn user_metadata(metadata: Option<&UserMetadata>) -> Answer<()> {
+pub(crate) fn user_metadata(metadata: Option<&UserMetadata>) -> CallResult<()> {
     let Some(metadata) = metadata else { return Ok(()) };
     size("user_metadata.summary", metadata.summary.as_ref(), SUMMARY_SIZE_MAX)?;
     size("user_metadata.details", metadata.details.as_ref(), DETAILS_SIZE_MAX)
 }
 
 /// Which run of which operation a request means.
-pub(crate) fn ids(operation_id: &str, run_id: &str) -> Answer<()> {
+pub(crate) fn ids(operation_id: &str, run_id: &str) -> CallResult<()> {
     required("operation_id", operation_id)?;
     validate::run_id(run_id).map_err(|_| invalid("run_id is not a valid UUID"))
 }
@@ -51,7 +51,7 @@ pub(crate) fn normalise_start(
     r: &mut StartNexusOperationExecutionRequest,
     namespace: &NamespaceRecord,
     blobs: Blobs,
-) -> Answer<()> {
+) -> CallResult<()> {
     required("operation_id", &r.operation_id)?;
     length("request_id", &r.request_id)?;
     length("identity", &r.identity)?;

@@ -3,15 +3,15 @@
 use mainstay_api::temporal::common::v1::Priority;
 use mainstay_engine::rules;
 
-use crate::status::{Answer, invalid};
+use crate::status::{CallResult, invalid};
 
 /// Checks a priority, or none.
-pub(crate) fn check(priority: Option<&Priority>) -> Answer<()> {
+pub(crate) fn check(priority: Option<&Priority>) -> CallResult<()> {
     rules::check_priority(priority).map_err(invalid)
 }
 
 /// Checks a fairness key.
-pub(crate) fn fairness_key(key: &str) -> Answer<()> {
+pub(crate) fn fairness_key(key: &str) -> CallResult<()> {
     rules::check_fairness_key(key).map_err(invalid)
 }
 

@@ -4,11 +4,11 @@ use mainstay_api::temporal::common::v1::RetryPolicy;
 use mainstay_engine::rules;
 use prost_types::Duration;
 
-use crate::status::{Answer, invalid};
+use crate::status::{CallResult, invalid};
 use crate::validate::times;
 
 /// Checks a policy as a client gave it; what it leaves out is filled in where it is used.
-pub(crate) fn check(policy: Option<&mut RetryPolicy>) -> Answer<()> {
+pub(crate) fn check(policy: Option<&mut RetryPolicy>) -> CallResult<()> {
     let Some(policy) = policy else { return Ok(()) };
     if !rules::retries(policy) {
         return Ok(());
@@ -21,7 +21,7 @@ pub(crate) fn check(policy: Option<&mut RetryPolicy>) -> Answer<()> {
     rules::check_retry_bounds(policy).map_err(invalid)
 }
 
-fn interval(name: &str, value: &mut Option<Duration>) -> Answer<()> {
+fn interval(name: &str, value: &mut Option<Duration>) -> CallResult<()> {
     times::normalise(value).map_err(|wrong| invalid(format!("invalid {name} set on retry policy: {wrong}")))
 }
 

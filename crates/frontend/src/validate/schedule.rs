@@ -9,7 +9,7 @@ use mainstay_base::limits::SCHEDULE_RULES_MAX;
 use mainstay_calendar::Spec;
 use mainstay_engine::Error;
 
-use crate::status::{Answer, Refusal, invalid};
+use crate::status::{CallResult, Refusal, invalid};
 use crate::validate::sizes::{self, Blobs};
 use crate::validate::{at_most, search_attributes, start, task_queue, versioning, workflow_id_length};
 
@@ -18,7 +18,7 @@ const NOTES_LENGTH_MAX: usize = 1_000;
 const TIME_SUFFIX_LENGTH: usize = "-2009-11-10T23:00:00Z".len();
 
 /// A schedule's id. Texts speak of the workflow that a schedule is on other servers.
-pub(crate) fn id(schedule_id: &str) -> Answer<()> {
+pub(crate) fn id(schedule_id: &str) -> CallResult<()> {
     if schedule_id.is_empty() {
         return Err(invalid("Can't load workflow execution. WorkflowId not set."));
     }
@@ -26,7 +26,12 @@ pub(crate) fn id(schedule_id: &str) -> Answer<()> {
 }
 
 /// Checks a schedule, as the feature level in force reads it, and completes its action.
-pub(crate) fn definition(schedule: &mut Schedule, namespace: &NamespaceRecord, blobs: Blobs, level: u32) -> Answer<()> {
+pub(crate) fn definition(
+    schedule: &mut Schedule,
+    namespace: &NamespaceRecord,
+    blobs: Blobs,
+    level: u32,
+) -> CallResult<()> {
     let spec = schedule.spec.clone().unwrap_or_default();
     #[allow(deprecated)]
     let excluded = spec.exclude_calendar.len() + spec.exclude_structured_calendar.len();
@@ -43,7 +48,7 @@ pub(crate) fn definition(schedule: &mut Schedule, namespace: &NamespaceRecord, b
 }
 
 /// Whether there is something to do at all, as an update must say.
-pub(crate) fn has_action(schedule: Option<&Schedule>) -> Answer<()> {
+pub(crate) fn has_action(schedule: Option<&Schedule>) -> CallResult<()> {
     let action = schedule.and_then(|schedule| schedule.action.as_ref()).and_then(|action| action.action.as_ref());
     match action {
         Some(Action::StartWorkflow(_)) => Ok(()),
@@ -52,7 +57,7 @@ pub(crate) fn has_action(schedule: Option<&Schedule>) -> Answer<()> {
 }
 
 /// A patch that is given, and its notes.
-pub(crate) fn patch(patch: Option<&SchedulePatch>) -> Answer<()> {
+pub(crate) fn patch(patch: Option<&SchedulePatch>) -> CallResult<()> {
     let Some(patch) = patch else { return Err(invalid("Patch is not set on request.")) };
     if patch.pause.len() > NOTES_LENGTH_MAX || patch.unpause.len() > NOTES_LENGTH_MAX {
         return Err(invalid("Schedule notes exceeds limit."));
@@ -61,11 +66,11 @@ pub(crate) fn patch(patch: Option<&SchedulePatch>) -> Answer<()> {
 }
 
 /// The backfills of a patch, also of the one that comes with a new schedule.
-pub(crate) fn backfills(patch: &SchedulePatch) -> Answer<()> {
+pub(crate) fn backfills(patch: &SchedulePatch) -> CallResult<()> {
     at_most("backfill_request", patch.backfill_request.len(), "elements", SCHEDULE_RULES_MAX)
 }
 
-fn action(workflow: &mut NewWorkflowExecutionInfo, namespace: &NamespaceRecord, blobs: Blobs) -> Answer<()> {
+fn action(workflow: &mut NewWorkflowExecutionInfo, namespace: &NamespaceRecord, blobs: Blobs) -> CallResult<()> {
     workflow_id_length(workflow.workflow_id.len() + TIME_SUFFIX_LENGTH)?;
     start::workflow_type(workflow.workflow_type.as_ref(), "WorkflowType is not set on request.")?;
     workflow.task_queue.get_or_insert_default();
@@ -101,7 +106,7 @@ mod tests {
 
     const BLOBS: Blobs = Blobs { size_max: 1 << 20, needs_level: false };
 
-    fn text(answer: Answer<()>) -> String {
+    fn text(answer: CallResult<()>) -> String {
         answer.err().map(|refusal| status_of(&refusal).message().to_string()).unwrap_or_default()
     }
 

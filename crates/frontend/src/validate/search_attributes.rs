@@ -7,14 +7,14 @@ use mainstay_api::temporal::common::v1::SearchAttributes;
 use mainstay_engine::search_attributes::add_type;
 use prost::Message;
 
-use crate::status::{Answer, invalid};
+use crate::status::{CallResult, invalid};
 
 const KEYS_MAX: usize = 100;
 const VALUE_SIZE_MAX: usize = 2 << 10;
 const TOTAL_SIZE_MAX: usize = 40 << 10;
 
 /// Checks what a client sets and adds each value's type; null and empty lists mean "not set".
-pub(crate) fn normalise(attributes: &mut Option<SearchAttributes>, namespace: &NamespaceRecord) -> Answer<()> {
+pub(crate) fn normalise(attributes: &mut Option<SearchAttributes>, namespace: &NamespaceRecord) -> CallResult<()> {
     let Some(all) = attributes else { return Ok(()) };
     let count = all.indexed_fields.len();
     if count > KEYS_MAX {

@@ -7,7 +7,7 @@ use mainstay_api::temporal::failure::v1::{Failure, ServerFailureInfo};
 use mainstay_base::limits::{COMMAND_SIZE_MAX, LINK_SIZE_MAX, LINKS_MAX, MEMO_SIZE_MAX};
 use prost::Message;
 
-use crate::status::{Answer, invalid};
+use crate::status::{CallResult, invalid};
 use crate::validate::message_size;
 
 /// Text of a blob over its limit, also used where the refusal is not a status.
@@ -31,7 +31,7 @@ impl Blobs {
 
     /// # Errors
     /// If a blob is over the limit.
-    pub fn check<M: Message>(self, value: Option<&M>) -> Answer<()> {
+    pub fn check<M: Message>(self, value: Option<&M>) -> CallResult<()> {
         match self.is_too_large(value) {
             true if self.needs_level => Err(invalid(format!("{BLOB_TOO_LARGE} {}", message_size::needs_level()))),
             true => Err(invalid(BLOB_TOO_LARGE)),
@@ -41,7 +41,7 @@ impl Blobs {
 }
 
 /// A completion has room for two payloads, but one command has not: its event and its row get further ones later.
-pub(crate) fn commands(commands: &[Command]) -> Answer<()> {
+pub(crate) fn commands(commands: &[Command]) -> CallResult<()> {
     match commands.iter().map(Message::encoded_len).enumerate().find(|(_, size)| *size > COMMAND_SIZE_MAX) {
         Some((at, size)) => {
             Err(invalid(format!("commands[{at}] has {size} bytes, and the limit is {COMMAND_SIZE_MAX}")))
@@ -51,7 +51,7 @@ pub(crate) fn commands(commands: &[Command]) -> Answer<()> {
 }
 
 /// A memo.
-pub(crate) fn memo(value: Option<&Memo>) -> Answer<()> {
+pub(crate) fn memo(value: Option<&Memo>) -> CallResult<()> {
     if value.is_some_and(|value| value.encoded_len() > MEMO_SIZE_MAX) {
         return Err(invalid("Memo size exceeds limit."));
     }
@@ -59,7 +59,7 @@ pub(crate) fn memo(value: Option<&Memo>) -> Answer<()> {
 }
 
 /// Links, which each event repeats.
-pub(crate) fn links(value: &[Link]) -> Answer<()> {
+pub(crate) fn links(value: &[Link]) -> CallResult<()> {
     if value.len() > LINKS_MAX {
         let text = format!("cannot attach more than {LINKS_MAX} links per request, got {}", value.len());
         return Err(invalid(text));

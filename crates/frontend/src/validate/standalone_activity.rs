@@ -6,13 +6,13 @@ use mainstay_api::temporal::enums::v1::{ActivityIdConflictPolicy, ActivityIdReus
 use mainstay_api::temporal::workflowservice::v1::StartActivityExecutionRequest;
 use mainstay_node::Service;
 
-use crate::status::{Answer, invalid};
+use crate::status::{CallResult, invalid};
 use crate::validate::nexus_operation::{length, user_metadata};
 use crate::validate::sizes::Blobs;
 use crate::validate::{self, callbacks, retry, search_attributes, task_queue, times};
 
 /// Which run of which activity a request means.
-pub(crate) fn ids(activity_id: &str, run_id: &str) -> Answer<()> {
+pub(crate) fn ids(activity_id: &str, run_id: &str) -> CallResult<()> {
     if activity_id.is_empty() {
         return Err(invalid("activity ID is required"));
     }
@@ -21,7 +21,7 @@ pub(crate) fn ids(activity_id: &str, run_id: &str) -> Answer<()> {
 }
 
 /// What requests that change an activity have in common.
-pub(crate) fn change(request_id: &str, identity: &str) -> Answer<()> {
+pub(crate) fn change(request_id: &str, identity: &str) -> CallResult<()> {
     length("request ID", request_id)?;
     length("identity", identity)
 }
@@ -31,7 +31,7 @@ pub(crate) fn normalise_start(
     r: &mut StartActivityExecutionRequest,
     namespace: &NamespaceRecord,
     blobs: Blobs,
-) -> Answer<Option<SearchAttributes>> {
+) -> CallResult<Option<SearchAttributes>> {
     times::normalise(&mut r.start_delay).map_err(|why| invalid(format!("invalid StartDelay: {why}")))?;
     task_queue::normalise_target(&mut r.task_queue)?;
     let named = [
@@ -73,7 +73,7 @@ pub(crate) fn normalise_attachments(
     r: &mut StartActivityExecutionRequest,
     has_callbacks: bool,
     service: &impl Service,
-) -> Answer<()> {
+) -> CallResult<()> {
     if !has_callbacks && !r.completion_callbacks.is_empty() {
         return Err(invalid("completion callbacks are not enabled for this namespace"));
     }

@@ -5,7 +5,7 @@ use mainstay_api::temporal::enums::v1::{WorkflowIdConflictPolicy as Conflict, Wo
 use mainstay_calendar::CronSchedule;
 use prost_types::Duration;
 
-use crate::status::{Answer, invalid};
+use crate::status::{CallResult, invalid};
 use crate::validate::{length, retry, times};
 
 /// The durations of a start, by the names that error texts use.
@@ -16,7 +16,7 @@ pub(crate) struct Timeouts<'a> {
 }
 
 impl Timeouts<'_> {
-    pub(crate) fn normalise(self) -> Answer<()> {
+    pub(crate) fn normalise(self) -> CallResult<()> {
         let fields = [
             ("WorkflowExecutionTimeout", self.execution),
             ("WorkflowRunTimeout", self.run),
@@ -31,7 +31,7 @@ impl Timeouts<'_> {
 }
 
 /// When the first task may come: by cron or after a delay, not both.
-pub(crate) fn delay(cron: &str, delay: &mut Option<Duration>) -> Answer<()> {
+pub(crate) fn delay(cron: &str, delay: &mut Option<Duration>) -> CallResult<()> {
     if !cron.is_empty() && times::is_set(delay.as_ref()) {
         return Err(invalid("CronSchedule and WorkflowStartDelay may not be used together."));
     }
@@ -40,7 +40,7 @@ pub(crate) fn delay(cron: &str, delay: &mut Option<Duration>) -> Answer<()> {
 }
 
 /// A cron expression, or none. It must be good at the feature level in force, with which the engine will read it.
-pub(crate) fn cron(level: u32, text: &str) -> Answer<()> {
+pub(crate) fn cron(level: u32, text: &str) -> CallResult<()> {
     if text.is_empty() {
         return Ok(());
     }
@@ -48,7 +48,7 @@ pub(crate) fn cron(level: u32, text: &str) -> Answer<()> {
 }
 
 /// A workflow type.
-pub(crate) fn workflow_type(value: Option<&WorkflowType>, missing: &str) -> Answer<()> {
+pub(crate) fn workflow_type(value: Option<&WorkflowType>, missing: &str) -> CallResult<()> {
     let name = value.map(|t| t.name.as_str()).unwrap_or_default();
     if name.is_empty() {
         return Err(invalid(missing));
@@ -58,7 +58,7 @@ pub(crate) fn workflow_type(value: Option<&WorkflowType>, missing: &str) -> Answ
 
 /// The policies, alone and together.
 #[allow(deprecated)]
-pub(crate) fn policies(reuse: Reuse, conflict: Conflict) -> Answer<()> {
+pub(crate) fn policies(reuse: Reuse, conflict: Conflict) -> CallResult<()> {
     let name = reuse.as_str_name();
     if reuse == Reuse::TerminateIfRunning && conflict != Conflict::Unspecified {
         let text =
@@ -76,6 +76,6 @@ pub(crate) fn policies(reuse: Reuse, conflict: Conflict) -> Answer<()> {
 }
 
 /// A retry policy, or none.
-pub(crate) fn retry_policy(policy: &mut Option<RetryPolicy>) -> Answer<()> {
+pub(crate) fn retry_policy(policy: &mut Option<RetryPolicy>) -> CallResult<()> {
     retry::check(policy.as_mut())
 }

@@ -5,33 +5,33 @@ use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_base::limits::ID_LENGTH_MAX;
 use mainstay_engine::rules;
 
-use crate::status::{Answer, invalid};
+use crate::status::{CallResult, invalid};
 
 /// The queues of Temporal's own workers in each namespace: those with this prefix, and one more.
 const INTERNAL_PREFIX: &str = "temporal-sys-per-ns-";
 const INTERNAL_CONTROLLER: &str = "temporal-sys-worker-controller-per-ns-tq";
 
 /// Checks a task queue and gives it a kind.
-pub(crate) fn normalise(queue: &mut Option<TaskQueue>) -> Answer<()> {
+pub(crate) fn normalise(queue: &mut Option<TaskQueue>) -> CallResult<()> {
     normalise_any(queue)?;
     queue.iter().flat_map(|queue| [&queue.name, &queue.normal_name]).try_for_each(|name| unreserved(name))
 }
 
 /// The same for a queue that a client sends work to. Polls are not checked so, as on Temporal: what is in such a queue can finish.
-pub(crate) fn normalise_target(queue: &mut Option<TaskQueue>) -> Answer<()> {
+pub(crate) fn normalise_target(queue: &mut Option<TaskQueue>) -> CallResult<()> {
     normalise(queue)?;
     not_internal(queue.as_ref().map_or("", |queue| &queue.name))
 }
 
 /// The same for a name alone.
-pub(crate) fn target_name(queue: &str) -> Answer<()> {
+pub(crate) fn target_name(queue: &str) -> CallResult<()> {
     name(queue)?;
     unreserved(queue)?;
     not_internal(queue)
 }
 
 /// Refuses the queues of Temporal's own workers.
-pub(crate) fn not_internal(name: &str) -> Answer<()> {
+pub(crate) fn not_internal(name: &str) -> CallResult<()> {
     if name.starts_with(INTERNAL_PREFIX) || name == INTERNAL_CONTROLLER {
         return Err(invalid(format!("cannot use internal per-namespace task queue:{name}")));
     }
@@ -39,12 +39,12 @@ pub(crate) fn not_internal(name: &str) -> Answer<()> {
 }
 
 /// A name that is the server's own.
-pub(crate) fn unreserved(name: &str) -> Answer<()> {
+pub(crate) fn unreserved(name: &str) -> CallResult<()> {
     rules::check_queue(name).map_err(invalid)
 }
 
 /// Whether a name is that of a queue's part (`/_sys/queue/1`); one that begins so and goes on otherwise is refused.
-pub(crate) fn is_partition(name: &str) -> Answer<bool> {
+pub(crate) fn is_partition(name: &str) -> CallResult<bool> {
     let Some(rest) = name.strip_prefix(rules::RESERVED_QUEUE_PREFIX) else { return Ok(false) };
     let number = rest.rsplit_once('/').filter(|(queue, _)| !queue.is_empty()).and_then(|(_, part)| part.parse().ok());
     if number.is_some_and(|part: i64| part > 0) {
@@ -54,7 +54,7 @@ pub(crate) fn is_partition(name: &str) -> Answer<bool> {
 }
 
 /// The same for a queue that is only looked at: names of partitions are names too.
-pub(crate) fn normalise_any(queue: &mut Option<TaskQueue>) -> Answer<()> {
+pub(crate) fn normalise_any(queue: &mut Option<TaskQueue>) -> CallResult<()> {
     let Some(queue) = queue else { return Err(invalid("taskQueue is not set")) };
     name(&queue.name)?;
     if queue.kind() == TaskQueueKind::Unspecified {
@@ -66,7 +66,7 @@ pub(crate) fn normalise_any(queue: &mut Option<TaskQueue>) -> Answer<()> {
     Ok(())
 }
 
-fn name(name: &str) -> Answer<()> {
+fn name(name: &str) -> CallResult<()> {
     if name.is_empty() {
         return Err(invalid("missing task queue name"));
     }

@@ -5,10 +5,10 @@
 use mainstay_api::temporal::enums::v1::ArchivalState;
 use mainstay_api::temporal::workflowservice::v1::RespondWorkflowTaskCompletedRequest;
 
-use crate::status::{Answer, invalid, precondition};
+use crate::status::{CallResult, invalid, precondition};
 
 /// One page of a completion has only some of the task's commands, so it must not complete the task.
-pub(crate) fn completion_pages(request: &RespondWorkflowTaskCompletedRequest, namespace: &str) -> Answer<()> {
+pub(crate) fn completion_pages(request: &RespondWorkflowTaskCompletedRequest, namespace: &str) -> CallResult<()> {
     if request.intermediate_page || request.page_number > 0 {
         let text = format!("workflow task completion pagination is disabled for this namespace {namespace}");
         return Err(precondition(text));
@@ -17,7 +17,7 @@ pub(crate) fn completion_pages(request: &RespondWorkflowTaskCompletedRequest, na
 }
 
 /// Whoever enables Archival counts on histories outliving the retention period.
-pub(crate) fn archival(history: ArchivalState, visibility: ArchivalState) -> Answer<()> {
+pub(crate) fn archival(history: ArchivalState, visibility: ArchivalState) -> CallResult<()> {
     if history == ArchivalState::Enabled || visibility == ArchivalState::Enabled {
         return Err(invalid(
             "Archival is not supported by this server: closed workflows are deleted after the retention period. \

@@ -6,17 +6,17 @@ use mainstay_api::temporal::workflow::v1::versioning_override::{Override, Pinned
 use mainstay_api::temporal::workflowservice::v1::RespondWorkflowTaskCompletedRequest;
 use mainstay_engine::rules;
 
-use crate::status::{Answer, invalid};
+use crate::status::{CallResult, invalid};
 
 const BUILD_ID_LENGTH_MAX: usize = 255;
 
 /// Checks the override with which a workflow begins, or none.
-pub(crate) fn at_start(given: Option<&VersioningOverride>) -> Answer<()> {
+pub(crate) fn at_start(given: Option<&VersioningOverride>) -> CallResult<()> {
     rules::check_versioning_override(given).map_err(invalid)
 }
 
 /// Checks an override of a workflow that runs. A pinned one without a version means the version that the workflow is pinned to.
-pub(crate) fn of_running(given: Option<&VersioningOverride>) -> Answer<()> {
+pub(crate) fn of_running(given: Option<&VersioningOverride>) -> CallResult<()> {
     match given.and_then(|given| given.r#override.as_ref()) {
         Some(Override::Pinned(pinned))
             if pinned.version.is_none() && pinned.behavior() == PinnedOverrideBehavior::Pinned =>
@@ -28,7 +28,7 @@ pub(crate) fn of_running(given: Option<&VersioningOverride>) -> Answer<()> {
 }
 
 /// Checks the build that a worker names in the form that came before deployments.
-pub(crate) fn named_build(build_id: &str, use_versioning: bool) -> Answer<()> {
+pub(crate) fn named_build(build_id: &str, use_versioning: bool) -> CallResult<()> {
     if use_versioning && build_id.is_empty() {
         return Err(invalid("WorkerVersionStamp must be present if UseVersioning is true."));
     }
@@ -40,7 +40,7 @@ pub(crate) fn named_build(build_id: &str, use_versioning: bool) -> Answer<()> {
 
 /// Checks what a worker says of its version with a completed task.
 #[allow(deprecated)]
-pub(crate) fn completed(request: &RespondWorkflowTaskCompletedRequest) -> Answer<()> {
+pub(crate) fn completed(request: &RespondWorkflowTaskCompletedRequest) -> CallResult<()> {
     if let Some(stamp) = &request.worker_version_stamp {
         named_build(&stamp.build_id, stamp.use_versioning)?;
     }

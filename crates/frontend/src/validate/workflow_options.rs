@@ -4,14 +4,14 @@ use mainstay_api::temporal::workflow::v1::post_reset_operation::Variant;
 use mainstay_api::temporal::workflow::v1::{PostResetOperation, WorkflowExecutionOptions};
 use prost_types::FieldMask;
 
-use crate::status::{Answer, invalid};
+use crate::status::{CallResult, invalid};
 use crate::validate::{priority, versioning};
 
 /// The fields of the options; what is under one of them is checked where it is used.
 const FIELDS: [&str; 3] = ["versioning_override", "priority", "time_skipping_config"];
 
 /// Checks options and their mask.
-pub(crate) fn check(options: Option<&WorkflowExecutionOptions>, mask: Option<&FieldMask>) -> Answer<()> {
+pub(crate) fn check(options: Option<&WorkflowExecutionOptions>, mask: Option<&FieldMask>) -> CallResult<()> {
     let options = options.ok_or_else(|| invalid("WorkflowExecutionOptions is required"))?;
     let mask = mask.ok_or_else(|| invalid("UpdateMask is required"))?;
     let known = |path: &str| FIELDS.contains(&path.split('.').next().unwrap_or_default());
@@ -25,7 +25,7 @@ pub(crate) fn check(options: Option<&WorkflowExecutionOptions>, mask: Option<&Fi
 }
 
 /// Checks what is to be done to the new run of a reset. Only its options can be changed.
-pub(crate) fn after_reset(operations: &[PostResetOperation]) -> Answer<()> {
+pub(crate) fn after_reset(operations: &[PostResetOperation]) -> CallResult<()> {
     for operation in operations {
         let Some(Variant::UpdateWorkflowOptions(update)) = &operation.variant else {
             return Err(invalid("unsupported post reset operation: *workflow.PostResetOperation_SignalWorkflow_"));

@@ -19,11 +19,11 @@ use mainstay_runtime::Runtime;
 
 use super::workflow_tasks::activity_with_token;
 use super::{Call, Frontend, unexpected};
-use crate::status::{Answer, invalid, not_found};
+use crate::status::{CallResult, invalid, not_found};
 use crate::validate::{self, sizes, task_queue};
 
 /// The activity that a request means.
-struct Meant {
+struct ActivityAddress {
     namespace: Namespace,
     workflow_id: String,
     target: Option<ActivityTarget>,
@@ -41,7 +41,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn poll_activity_task_queue(
         &self,
         call: Call<PollActivityTaskQueueRequest>,
-    ) -> Answer<PollActivityTaskQueueResponse> {
+    ) -> CallResult<PollActivityTaskQueueResponse> {
         let mut request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         let timeout = self.poll_timeout(call.budget, call.valid_for)?;
@@ -54,14 +54,18 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(task.map(|task| activity_with_token(self.seal(), self.service.released_ns(), task)).unwrap_or_default())
     }
 
-    fn by_token(&self, namespace: &str, sealed: &[u8], identity: &str) -> Answer<Meant> {
+    fn by_token(&self, namespace: &str, sealed: &[u8], identity: &str) -> CallResult<ActivityAddress> {
         let (namespace, token) = self.namespace_of_token(namespace, sealed, Kind::ActivityTask)?;
         validate::length("Identity", identity)?;
         let workflow_id = token.workflow_id.clone();
-        Ok(Meant { namespace, workflow_id, target: Some(ActivityTarget { target: Some(Target::Token(token)) }) })
+        Ok(ActivityAddress {
+            namespace,
+            workflow_id,
+            target: Some(ActivityTarget { target: Some(Target::Token(token)) }),
+        })
     }
 
-    fn by_id(&self, namespace: &str, execution: [&str; 3], identity: &str) -> Answer<Meant> {
+    fn by_id(&self, namespace: &str, execution: [&str; 3], identity: &str) -> CallResult<ActivityAddress> {
         let [workflow_id, run_id, activity_id] = execution;
         let namespace = self.namespace(namespace)?;
         if activity_id.is_empty() {
@@ -79,12 +83,12 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let by_id = ActivityById { run_id: run_id.into(), activity_id: activity_id.into(), is_standalone };
         let target = Some(ActivityTarget { target: Some(Target::ById(by_id)) });
         let workflow_id = if is_standalone { EntityKind::Activity.entity_id(activity_id) } else { workflow_id.into() };
-        Ok(Meant { namespace, workflow_id, target })
+        Ok(ActivityAddress { namespace, workflow_id, target })
     }
 
-    async fn complete_activity(&self, meant: Meant, result: Option<Payloads>, by: Closer) -> Answer<()> {
+    async fn complete_activity(&self, meant: ActivityAddress, result: Option<Payloads>, by: Closer) -> CallResult<()> {
         let Closer { identity, worker } = by;
-        let Meant { namespace, workflow_id, target } = meant;
+        let ActivityAddress { namespace, workflow_id, target } = meant;
         let op = if self.blobs(&namespace).is_too_large(result.as_ref()) {
             let failure = Some(sizes::server_failure("Complete result exceeds size limit.", None));
             Op::FailActivity(FailActivity { target, failure, identity, worker, ..FailActivity::default() })
@@ -97,13 +101,13 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     /// Fails an activity; answers the failures that the worker must know were cut.
     async fn fail_activity(
         &self,
-        meant: Meant,
+        meant: ActivityAddress,
         mut failure: Option<Failure>,
         mut last_heartbeat_details: Option<Payloads>,
         by: Closer,
-    ) -> Answer<Vec<Failure>> {
+    ) -> CallResult<Vec<Failure>> {
         let Closer { identity, worker } = by;
-        let Meant { namespace, workflow_id, target } = meant;
+        let ActivityAddress { namespace, workflow_id, target } = meant;
         let mut cut = Vec::new();
         if self.blobs(&namespace).is_too_large(last_heartbeat_details.as_ref()) {
             last_heartbeat_details = None;
@@ -119,8 +123,13 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(cut)
     }
 
-    async fn cancel_activity(&self, meant: Meant, details: Option<Payloads>, identity: String) -> Answer<()> {
-        let Meant { namespace, workflow_id, target } = meant;
+    async fn cancel_activity(
+        &self,
+        meant: ActivityAddress,
+        details: Option<Payloads>,
+        identity: String,
+    ) -> CallResult<()> {
+        let ActivityAddress { namespace, workflow_id, target } = meant;
         let op = if self.blobs(&namespace).is_too_large(details.as_ref()) {
             let failure = Some(sizes::server_failure("Cancel details exceed size limit.", None));
             Op::FailActivity(FailActivity { target, failure, identity, ..FailActivity::default() })
@@ -132,11 +141,11 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
 
     async fn heartbeat(
         &self,
-        meant: Meant,
+        meant: ActivityAddress,
         details: Option<Payloads>,
         identity: String,
-    ) -> Answer<RecordActivityTaskHeartbeatResponse> {
-        let Meant { namespace, workflow_id, target } = meant;
+    ) -> CallResult<RecordActivityTaskHeartbeatResponse> {
+        let ActivityAddress { namespace, workflow_id, target } = meant;
         if self.blobs(&namespace).is_too_large(details.as_ref()) {
             let failure = Some(sizes::server_failure("Heartbeat details exceed size limit.", None));
             let op = Op::FailActivity(FailActivity { target, failure, identity, ..FailActivity::default() });
@@ -153,7 +162,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn record_activity_task_heartbeat(
         &self,
         call: Call<RecordActivityTaskHeartbeatRequest>,
-    ) -> Answer<RecordActivityTaskHeartbeatResponse> {
+    ) -> CallResult<RecordActivityTaskHeartbeatResponse> {
         let r = call.request;
         let meant = self.by_token(&r.namespace, &r.task_token, &r.identity)?;
         self.heartbeat(meant, r.details, r.identity).await
@@ -162,7 +171,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn record_activity_task_heartbeat_by_id(
         &self,
         call: Call<RecordActivityTaskHeartbeatByIdRequest>,
-    ) -> Answer<RecordActivityTaskHeartbeatByIdResponse> {
+    ) -> CallResult<RecordActivityTaskHeartbeatByIdResponse> {
         let r = call.request;
         let meant = self.by_id(&r.namespace, [&r.workflow_id, &r.run_id, &r.activity_id], &r.identity)?;
         let response = self.heartbeat(meant, r.details, r.identity).await?;
@@ -176,7 +185,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn respond_activity_task_completed(
         &self,
         call: Call<RespondActivityTaskCompletedRequest>,
-    ) -> Answer<RespondActivityTaskCompletedResponse> {
+    ) -> CallResult<RespondActivityTaskCompletedResponse> {
         let r = call.request;
         let meant = self.by_token(&r.namespace, &r.task_token, &r.identity)?;
         #[allow(deprecated)]
@@ -188,7 +197,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn respond_activity_task_completed_by_id(
         &self,
         call: Call<RespondActivityTaskCompletedByIdRequest>,
-    ) -> Answer<RespondActivityTaskCompletedByIdResponse> {
+    ) -> CallResult<RespondActivityTaskCompletedByIdResponse> {
         let r = call.request;
         let meant = self.by_id(&r.namespace, [&r.workflow_id, &r.run_id, &r.activity_id], &r.identity)?;
         self.complete_activity(meant, r.result, Closer { identity: r.identity, worker: None }).await?;
@@ -198,7 +207,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn respond_activity_task_failed(
         &self,
         call: Call<RespondActivityTaskFailedRequest>,
-    ) -> Answer<RespondActivityTaskFailedResponse> {
+    ) -> CallResult<RespondActivityTaskFailedResponse> {
         let r = call.request;
         let meant = self.by_token(&r.namespace, &r.task_token, &r.identity)?;
         let is_application =
@@ -215,7 +224,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn respond_activity_task_failed_by_id(
         &self,
         call: Call<RespondActivityTaskFailedByIdRequest>,
-    ) -> Answer<RespondActivityTaskFailedByIdResponse> {
+    ) -> CallResult<RespondActivityTaskFailedByIdResponse> {
         let r = call.request;
         let meant = self.by_id(&r.namespace, [&r.workflow_id, &r.run_id, &r.activity_id], &r.identity)?;
         let by = Closer { identity: r.identity, worker: None };
@@ -226,7 +235,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn respond_activity_task_canceled(
         &self,
         call: Call<RespondActivityTaskCanceledRequest>,
-    ) -> Answer<RespondActivityTaskCanceledResponse> {
+    ) -> CallResult<RespondActivityTaskCanceledResponse> {
         let r = call.request;
         let meant = self.by_token(&r.namespace, &r.task_token, &r.identity)?;
         self.cancel_activity(meant, r.details, r.identity).await?;
@@ -236,7 +245,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn respond_activity_task_canceled_by_id(
         &self,
         call: Call<RespondActivityTaskCanceledByIdRequest>,
-    ) -> Answer<RespondActivityTaskCanceledByIdResponse> {
+    ) -> CallResult<RespondActivityTaskCanceledByIdResponse> {
         let r = call.request;
         let meant = self.by_id(&r.namespace, [&r.workflow_id, &r.run_id, &r.activity_id], &r.identity)?;
         self.cancel_activity(meant, r.details, r.identity).await?;

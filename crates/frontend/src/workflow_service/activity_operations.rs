@@ -19,11 +19,11 @@ use mainstay_runtime::Runtime;
 use prost_types::Duration;
 
 use super::{Call, Frontend, unexpected};
-use crate::status::{Answer, invalid};
+use crate::status::{CallResult, invalid};
 use crate::validate::{self, activity_options, standalone_activity, times};
 
 /// The activities that a request means.
-struct Meant {
+struct ActivitySelection {
     execution: WorkflowExecution,
     which: Which,
     identity: String,
@@ -31,9 +31,9 @@ struct Meant {
     request_id: Option<String>,
 }
 
-impl Meant {
+impl ActivitySelection {
     /// By the older names: of an execution, one activity, or all of a kind.
-    fn any(execution: Option<&WorkflowExecution>, which: Option<Which>, identity: String) -> Answer<Self> {
+    fn any(execution: Option<&WorkflowExecution>, which: Option<Which>, identity: String) -> CallResult<Self> {
         let execution = execution.cloned().unwrap_or_default();
         validate::workflow_id(&execution.workflow_id)?;
         validate::loaded_run_id(&execution.run_id)?;
@@ -49,7 +49,7 @@ impl Meant {
         activity_id: String,
         identity: String,
         request_id: String,
-    ) -> Answer<Self> {
+    ) -> CallResult<Self> {
         if workflow_id.is_empty() {
             standalone_activity::ids(&activity_id, &run_id)?;
             standalone_activity::change(&request_id, &identity)?;
@@ -67,7 +67,7 @@ impl Meant {
     }
 }
 
-fn jitter(value: Option<Duration>) -> Answer<i64> {
+fn jitter(value: Option<Duration>) -> CallResult<i64> {
     let mut value = value;
     times::normalise(&mut value).map_err(|wrong| invalid(format!("invalid jitter: {wrong}")))?;
     Ok(value.map_or(0, |d| {
@@ -76,9 +76,14 @@ fn jitter(value: Option<Duration>) -> Answer<i64> {
 }
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
-    async fn operate(&self, namespace: &str, meant: Answer<Meant>, operation: Operation) -> Answer<Reply> {
+    async fn operate(
+        &self,
+        namespace: &str,
+        meant: CallResult<ActivitySelection>,
+        operation: Operation,
+    ) -> CallResult<Reply> {
         let namespace = self.namespace(namespace)?;
-        let Meant { execution, which, identity, request_id } = meant?;
+        let ActivitySelection { execution, which, identity, request_id } = meant?;
         if request_id.is_some() {
             self.require_standalone_activities(&namespace)?;
         }
@@ -93,20 +98,25 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         self.execute(&namespace, &execution.workflow_id, Op::OperateActivities(op)).await
     }
 
-    async fn update(&self, namespace: &str, meant: Answer<Meant>, update: UpdateOptions) -> Answer<ActivityOptions> {
+    async fn update(
+        &self,
+        namespace: &str,
+        meant: CallResult<ActivitySelection>,
+        update: UpdateOptions,
+    ) -> CallResult<ActivityOptions> {
         match self.operate(namespace, meant, Operation::UpdateOptions(update)).await?.reply {
             Some(reply::Reply::ActivityOptions(options)) => Ok(options),
             other => unexpected(other),
         }
     }
 
-    pub(super) async fn pause_activity(&self, call: Call<PauseActivityRequest>) -> Answer<PauseActivityResponse> {
+    pub(super) async fn pause_activity(&self, call: Call<PauseActivityRequest>) -> CallResult<PauseActivityResponse> {
         let r = call.request;
         let which = r.activity.map(|which| match which {
             pause_activity_request::Activity::Id(id) => Which::Id(id),
             pause_activity_request::Activity::Type(kind) => Which::Type(kind),
         });
-        let meant = Meant::any(r.execution.as_ref(), which, r.identity);
+        let meant = ActivitySelection::any(r.execution.as_ref(), which, r.identity);
         let pause = Pause { reason: r.reason, request_id: r.request_id };
         self.operate(&r.namespace, meant, Operation::Pause(pause)).await?;
         Ok(PauseActivityResponse::default())
@@ -115,22 +125,25 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn pause_activity_execution(
         &self,
         call: Call<PauseActivityExecutionRequest>,
-    ) -> Answer<PauseActivityExecutionResponse> {
+    ) -> CallResult<PauseActivityExecutionResponse> {
         let r = call.request;
-        let meant = Meant::one(r.workflow_id, r.run_id, r.activity_id, r.identity, r.request_id.clone());
+        let meant = ActivitySelection::one(r.workflow_id, r.run_id, r.activity_id, r.identity, r.request_id.clone());
         let pause = Pause { reason: r.reason, request_id: r.request_id };
         self.operate(&r.namespace, meant, Operation::Pause(pause)).await?;
         Ok(PauseActivityExecutionResponse::default())
     }
 
-    pub(super) async fn unpause_activity(&self, call: Call<UnpauseActivityRequest>) -> Answer<UnpauseActivityResponse> {
+    pub(super) async fn unpause_activity(
+        &self,
+        call: Call<UnpauseActivityRequest>,
+    ) -> CallResult<UnpauseActivityResponse> {
         let r = call.request;
         let which = r.activity.map(|which| match which {
             unpause_activity_request::Activity::Id(id) => Which::Id(id),
             unpause_activity_request::Activity::Type(kind) => Which::Type(kind),
             unpause_activity_request::Activity::UnpauseAll(all) => Which::All(all),
         });
-        let meant = Meant::any(r.execution.as_ref(), which, r.identity);
+        let meant = ActivitySelection::any(r.execution.as_ref(), which, r.identity);
         let unpause = Unpause {
             reset_attempts: r.reset_attempts,
             reset_heartbeat: r.reset_heartbeat,
@@ -143,22 +156,22 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn unpause_activity_execution(
         &self,
         call: Call<UnpauseActivityExecutionRequest>,
-    ) -> Answer<UnpauseActivityExecutionResponse> {
+    ) -> CallResult<UnpauseActivityExecutionResponse> {
         let r = call.request;
-        let meant = Meant::one(r.workflow_id, r.run_id, r.activity_id, r.identity, r.request_id);
+        let meant = ActivitySelection::one(r.workflow_id, r.run_id, r.activity_id, r.identity, r.request_id);
         let unpause = Unpause { jitter_ns: jitter(r.jitter)?, ..Unpause::default() };
         self.operate(&r.namespace, meant, Operation::Unpause(unpause)).await?;
         Ok(UnpauseActivityExecutionResponse::default())
     }
 
-    pub(super) async fn reset_activity(&self, call: Call<ResetActivityRequest>) -> Answer<ResetActivityResponse> {
+    pub(super) async fn reset_activity(&self, call: Call<ResetActivityRequest>) -> CallResult<ResetActivityResponse> {
         let r = call.request;
         let which = r.activity.map(|which| match which {
             reset_activity_request::Activity::Id(id) => Which::Id(id),
             reset_activity_request::Activity::Type(kind) => Which::Type(kind),
             reset_activity_request::Activity::MatchAll(all) => Which::All(all),
         });
-        let meant = Meant::any(r.execution.as_ref(), which, r.identity);
+        let meant = ActivitySelection::any(r.execution.as_ref(), which, r.identity);
         let reset = Reset {
             reset_heartbeat: r.reset_heartbeat,
             keep_paused: r.keep_paused,
@@ -172,9 +185,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn reset_activity_execution(
         &self,
         call: Call<ResetActivityExecutionRequest>,
-    ) -> Answer<ResetActivityExecutionResponse> {
+    ) -> CallResult<ResetActivityExecutionResponse> {
         let r = call.request;
-        let meant = Meant::one(r.workflow_id, r.run_id, r.activity_id, r.identity, r.request_id);
+        let meant = ActivitySelection::one(r.workflow_id, r.run_id, r.activity_id, r.identity, r.request_id);
         let reset = Reset {
             reset_heartbeat: r.reset_heartbeat,
             keep_paused: r.keep_paused,
@@ -188,14 +201,14 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn update_activity_options(
         &self,
         call: Call<UpdateActivityOptionsRequest>,
-    ) -> Answer<UpdateActivityOptionsResponse> {
+    ) -> CallResult<UpdateActivityOptionsResponse> {
         let r = call.request;
         let which = r.activity.map(|which| match which {
             update_activity_options_request::Activity::Id(id) => Which::Id(id),
             update_activity_options_request::Activity::Type(kind) => Which::Type(kind),
             update_activity_options_request::Activity::MatchAll(all) => Which::All(all),
         });
-        let meant = Meant::any(r.execution.as_ref(), which, r.identity);
+        let meant = ActivitySelection::any(r.execution.as_ref(), which, r.identity);
         let update =
             UpdateOptions { options: r.activity_options, mask: r.update_mask, restore_original: r.restore_original };
         let meant = meant.and_then(|meant| activity_options::check(&update).map(|()| meant));
@@ -206,9 +219,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn update_activity_execution_options(
         &self,
         call: Call<UpdateActivityExecutionOptionsRequest>,
-    ) -> Answer<UpdateActivityExecutionOptionsResponse> {
+    ) -> CallResult<UpdateActivityExecutionOptionsResponse> {
         let r = call.request;
-        let meant = Meant::one(r.workflow_id, r.run_id, r.activity_id, r.identity, r.request_id);
+        let meant = ActivitySelection::one(r.workflow_id, r.run_id, r.activity_id, r.identity, r.request_id);
         let update =
             UpdateOptions { options: r.activity_options, mask: r.update_mask, restore_original: r.restore_original };
         let meant =

@@ -11,14 +11,14 @@ use mainstay_runtime::Runtime;
 
 use super::visibility::page_size;
 use super::{Call, Frontend};
-use crate::status::Answer;
+use crate::status::CallResult;
 use crate::validate::{self, batch};
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn start_batch_operation(
         &self,
         call: Call<StartBatchOperationRequest>,
-    ) -> Answer<StartBatchOperationResponse> {
+    ) -> CallResult<StartBatchOperationResponse> {
         let namespace = self.namespace(&call.request.namespace)?;
         batch::start(&call.request, self.blobs(&namespace))?;
         match &call.request.operation {
@@ -40,7 +40,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn stop_batch_operation(
         &self,
         call: Call<StopBatchOperationRequest>,
-    ) -> Answer<StopBatchOperationResponse> {
+    ) -> CallResult<StopBatchOperationResponse> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         validate::required("JobId", &request.job_id)?;
@@ -53,7 +53,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn describe_batch_operation(
         &self,
         call: Call<DescribeBatchOperationRequest>,
-    ) -> Answer<DescribeBatchOperationResponse> {
+    ) -> CallResult<DescribeBatchOperationResponse> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         validate::required("JobId", &request.job_id)?;
@@ -63,7 +63,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn list_batch_operations(
         &self,
         call: Call<ListBatchOperationsRequest>,
-    ) -> Answer<ListBatchOperationsResponse> {
+    ) -> CallResult<ListBatchOperationsResponse> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         let size = page_size(request.page_size);

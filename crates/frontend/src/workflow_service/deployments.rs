@@ -23,7 +23,7 @@ use mainstay_runtime::Runtime;
 
 use super::visibility::page_size;
 use super::{Call, Frontend};
-use crate::status::{Answer, Refusal, invalid, not_found};
+use crate::status::{CallResult, Refusal, invalid, not_found};
 use crate::validate::{self, deployment, versioning};
 
 /// Where a list goes on: behind this deployment.
@@ -42,7 +42,7 @@ fn place(deployment: &DeploymentRecord) -> (i64, &str) {
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
     /// The namespace of a call that needs versions of workers, which operators can switch off.
-    fn namespace_with_versions(&self, name: &str) -> Answer<Namespace> {
+    fn namespace_with_versions(&self, name: &str) -> CallResult<Namespace> {
         let namespace = self.namespace(name)?;
         if self.config.deployments.get().enabled {
             return Ok(namespace);
@@ -51,7 +51,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     }
 
     /// The same of a call that describes deployments, of which there may be too many.
-    fn namespace_to_describe(&self, name: &str) -> Answer<Namespace> {
+    fn namespace_to_describe(&self, name: &str) -> CallResult<Namespace> {
         let namespace = self.namespace_with_versions(name)?;
         let (most, nodes) = (self.config.deployment_reads_of(&namespace.name), self.service.living_nodes());
         if self.auth.may_read_deployments(name, most, nodes, R::wall_clock()) {
@@ -61,7 +61,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Err(Error::ResourceExhausted { cause: ResourceExhaustedCause::RpsLimit, message }.into())
     }
 
-    async fn deployment(&self, namespace: &Namespace, name: &str) -> Answer<Arc<DeploymentRecord>> {
+    async fn deployment(&self, namespace: &Namespace, name: &str) -> CallResult<Arc<DeploymentRecord>> {
         let found = self.service.deployment(namespace, name).await?;
         found.ok_or_else(|| not_found(Refused::NoDeployment(name.into()).to_string()))
     }
@@ -71,7 +71,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         namespace: Namespace,
         change: ChangeDeployment,
         guards_queues: bool,
-    ) -> Answer<DeploymentChanged> {
+    ) -> CallResult<DeploymentChanged> {
         validate::length("Identity", &change.identity)?;
         Ok(self.service.change_deployment(namespace, change, guards_queues).await?)
     }
@@ -79,7 +79,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn describe_worker_deployment(
         &self,
         call: Call<DescribeWorkerDeploymentRequest>,
-    ) -> Answer<DescribeWorkerDeploymentResponse> {
+    ) -> CallResult<DescribeWorkerDeploymentResponse> {
         let namespace = self.namespace_to_describe(&call.request.namespace)?;
         deployment::name(&call.request.deployment_name)?;
         let found = self.deployment(&namespace, &call.request.deployment_name).await?;
@@ -93,7 +93,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn describe_worker_deployment_version(
         &self,
         call: Call<DescribeWorkerDeploymentVersionRequest>,
-    ) -> Answer<DescribeWorkerDeploymentVersionResponse> {
+    ) -> CallResult<DescribeWorkerDeploymentVersionResponse> {
         let request = call.request;
         let namespace = self.namespace_to_describe(&request.namespace)?;
         let named = deployment::version(request.deployment_version.as_ref(), &request.version)?;
@@ -128,7 +128,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn list_worker_deployments(
         &self,
         call: Call<ListWorkerDeploymentsRequest>,
-    ) -> Answer<ListWorkerDeploymentsResponse> {
+    ) -> CallResult<ListWorkerDeploymentsResponse> {
         let request = call.request;
         let namespace = self.namespace_with_versions(&request.namespace)?;
         let mut all = self.service.deployments(&namespace);
@@ -151,7 +151,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn set_worker_deployment_current_version(
         &self,
         call: Call<SetWorkerDeploymentCurrentVersionRequest>,
-    ) -> Answer<SetWorkerDeploymentCurrentVersionResponse> {
+    ) -> CallResult<SetWorkerDeploymentCurrentVersionResponse> {
         let request = call.request;
         let namespace = self.namespace_with_versions(&request.namespace)?;
         if request.deployment_name.is_empty() {
@@ -180,7 +180,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn set_worker_deployment_ramping_version(
         &self,
         call: Call<SetWorkerDeploymentRampingVersionRequest>,
-    ) -> Answer<SetWorkerDeploymentRampingVersionResponse> {
+    ) -> CallResult<SetWorkerDeploymentRampingVersionResponse> {
         let request = call.request;
         let namespace = self.namespace_with_versions(&request.namespace)?;
         let build_id = deployment::routed_build(&request.deployment_name, &request.build_id, &request.version)?;
@@ -217,7 +217,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn set_worker_deployment_manager(
         &self,
         call: Call<SetWorkerDeploymentManagerRequest>,
-    ) -> Answer<SetWorkerDeploymentManagerResponse> {
+    ) -> CallResult<SetWorkerDeploymentManagerResponse> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         deployment::name(&request.deployment_name)?;
@@ -247,7 +247,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn create_worker_deployment(
         &self,
         call: Call<CreateWorkerDeploymentRequest>,
-    ) -> Answer<CreateWorkerDeploymentResponse> {
+    ) -> CallResult<CreateWorkerDeploymentResponse> {
         let mut request = call.request;
         let namespace = self.namespace_for_start(&request.namespace)?;
         deployment::required_name(&request.deployment_name)?;
@@ -267,7 +267,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn create_worker_deployment_version(
         &self,
         call: Call<CreateWorkerDeploymentVersionRequest>,
-    ) -> Answer<CreateWorkerDeploymentVersionResponse> {
+    ) -> CallResult<CreateWorkerDeploymentVersionResponse> {
         let mut request = call.request;
         let namespace = self.namespace_for_start(&request.namespace)?;
         let version = deployment::new_version(request.deployment_version.as_ref())?;
@@ -293,7 +293,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn update_worker_deployment_version_metadata(
         &self,
         call: Call<UpdateWorkerDeploymentVersionMetadataRequest>,
-    ) -> Answer<UpdateWorkerDeploymentVersionMetadataResponse> {
+    ) -> CallResult<UpdateWorkerDeploymentVersionMetadataResponse> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         let version = deployment::version(request.deployment_version.as_ref(), &request.version)?;
@@ -317,7 +317,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn delete_worker_deployment_version(
         &self,
         call: Call<DeleteWorkerDeploymentVersionRequest>,
-    ) -> Answer<DeleteWorkerDeploymentVersionResponse> {
+    ) -> CallResult<DeleteWorkerDeploymentVersionResponse> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         let version = deployment::version(request.deployment_version.as_ref(), &request.version)?;
@@ -335,7 +335,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn delete_worker_deployment(
         &self,
         call: Call<DeleteWorkerDeploymentRequest>,
-    ) -> Answer<DeleteWorkerDeploymentResponse> {
+    ) -> CallResult<DeleteWorkerDeploymentResponse> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         deployment::name(&request.deployment_name)?;
@@ -357,7 +357,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         (options, older): (Option<&WorkerDeploymentOptions>, Option<&WorkerVersionCapabilities>),
         queue: Option<&TaskQueue>,
         queue_type: TaskQueueType,
-    ) -> Answer<()> {
+    ) -> CallResult<()> {
         if let Some(older) = older {
             versioning::named_build(&older.build_id, older.use_versioning)?;
         }
@@ -369,7 +369,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         }
     }
 
-    fn first_deployments_are_gone<T>(&self, namespace: &str) -> Answer<T> {
+    fn first_deployments_are_gone<T>(&self, namespace: &str) -> CallResult<T> {
         self.namespace(namespace)?;
         let text = "Deployments are deprecated and no longer supported, use Worker Deployments instead";
         Err(Error::Unimplemented(text.into()).into())
@@ -378,32 +378,35 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn describe_deployment(
         &self,
         call: Call<DescribeDeploymentRequest>,
-    ) -> Answer<DescribeDeploymentResponse> {
+    ) -> CallResult<DescribeDeploymentResponse> {
         self.first_deployments_are_gone(&call.request.namespace)
     }
 
-    pub(super) async fn list_deployments(&self, call: Call<ListDeploymentsRequest>) -> Answer<ListDeploymentsResponse> {
+    pub(super) async fn list_deployments(
+        &self,
+        call: Call<ListDeploymentsRequest>,
+    ) -> CallResult<ListDeploymentsResponse> {
         self.first_deployments_are_gone(&call.request.namespace)
     }
 
     pub(super) async fn get_deployment_reachability(
         &self,
         call: Call<GetDeploymentReachabilityRequest>,
-    ) -> Answer<GetDeploymentReachabilityResponse> {
+    ) -> CallResult<GetDeploymentReachabilityResponse> {
         self.first_deployments_are_gone(&call.request.namespace)
     }
 
     pub(super) async fn get_current_deployment(
         &self,
         call: Call<GetCurrentDeploymentRequest>,
-    ) -> Answer<GetCurrentDeploymentResponse> {
+    ) -> CallResult<GetCurrentDeploymentResponse> {
         self.first_deployments_are_gone(&call.request.namespace)
     }
 
     pub(super) async fn set_current_deployment(
         &self,
         call: Call<SetCurrentDeploymentRequest>,
-    ) -> Answer<SetCurrentDeploymentResponse> {
+    ) -> CallResult<SetCurrentDeploymentResponse> {
         self.first_deployments_are_gone(&call.request.namespace)
     }
 }

@@ -12,14 +12,14 @@ use mainstay_runtime::Runtime;
 use super::{Call, Frontend, follow};
 use crate::closing::stopping;
 use crate::page_token;
-use crate::status::Answer;
+use crate::status::CallResult;
 use crate::validate;
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn get_workflow_execution_history(
         &self,
         call: Call<GetWorkflowExecutionHistoryRequest>,
-    ) -> Answer<GetWorkflowExecutionHistoryResponse> {
+    ) -> CallResult<GetWorkflowExecutionHistoryResponse> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         let mut execution = validate::execution(request.execution.as_ref())?;
@@ -65,7 +65,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn get_workflow_execution_history_reverse(
         &self,
         call: Call<GetWorkflowExecutionHistoryReverseRequest>,
-    ) -> Answer<GetWorkflowExecutionHistoryReverseResponse> {
+    ) -> CallResult<GetWorkflowExecutionHistoryReverseResponse> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         let mut execution = validate::execution(request.execution.as_ref())?;

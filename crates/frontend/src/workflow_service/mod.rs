@@ -51,11 +51,11 @@ use mainstay_node::service::{Namespace, Service};
 use mainstay_runtime::Runtime;
 
 use crate::auth::AuthState;
-use crate::closing::Closing;
+use crate::closing::ShutdownSignal;
 use crate::deadline::Budget;
 use crate::measure::Calls;
 use crate::method::{self, Method};
-use crate::status::{Answer, Refusal, invalid};
+use crate::status::{CallResult, Refusal, invalid};
 use crate::token::Seal;
 use crate::validate::sizes::Blobs;
 use crate::{Config, Switches};
@@ -80,7 +80,7 @@ pub(crate) struct Common {
     /// Requests on the HTTP routes of Nexus.
     pub(crate) nexus_calls: Calls,
     pub(crate) auth: AuthState,
-    pub(crate) closing: Closing,
+    pub(crate) closing: ShutdownSignal,
     traced: trace::Budget,
 }
 
@@ -93,7 +93,7 @@ impl<R, S> Deref for Frontend<R, S> {
 }
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
-    pub(crate) fn new(service: S, config: Config, closing: Closing) -> Self {
+    pub(crate) fn new(service: S, config: Config, closing: ShutdownSignal) -> Self {
         let traced = trace::Budget::new(config.traced_per_second);
         let auth = AuthState::new(&config, R::random() as u64);
         let nexus_calls = Calls::new(&nexus_http::OPERATIONS, "");
@@ -123,7 +123,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     }
 
     /// Refuses a setting that an earlier release would not obey.
-    pub(crate) fn require_activity_controls(&self, what: &str) -> Answer<()> {
+    pub(crate) fn require_activity_controls(&self, what: &str) -> CallResult<()> {
         if self.service.feature_level() < features::ACTIVITY_CONTROLS {
             return Err(Error::FailedPrecondition(format!(
                 "{what} is available once all nodes of the cluster are upgraded"
@@ -154,16 +154,16 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     }
 
     /// The namespace that a request names, if it exists and is not deleted.
-    pub(crate) fn namespace(&self, name: &str) -> Answer<Namespace> {
+    pub(crate) fn namespace(&self, name: &str) -> CallResult<Namespace> {
         self.namespace_in(name, &[NamespaceState::Registered, NamespaceState::Deprecated])
     }
 
     /// The namespace, if new work may begin in it.
-    pub(crate) fn namespace_for_start(&self, name: &str) -> Answer<Namespace> {
+    pub(crate) fn namespace_for_start(&self, name: &str) -> CallResult<Namespace> {
         self.namespace_in(name, &[NamespaceState::Registered])
     }
 
-    fn namespace_in(&self, name: &str, allowed: &[NamespaceState]) -> Answer<Namespace> {
+    fn namespace_in(&self, name: &str, allowed: &[NamespaceState]) -> CallResult<Namespace> {
         if name.is_empty() {
             return Err(invalid("Namespace is empty."));
         }
@@ -178,7 +178,12 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     }
 
     /// The namespace and token of a request that carries a token; the token alone may name the namespace.
-    pub(crate) fn namespace_of_token(&self, name: &str, sealed: &[u8], kind: Kind) -> Answer<(Namespace, TaskToken)> {
+    pub(crate) fn namespace_of_token(
+        &self,
+        name: &str,
+        sealed: &[u8],
+        kind: Kind,
+    ) -> CallResult<(Namespace, TaskToken)> {
         let named = if name.is_empty() { None } else { Some(self.namespace(name)?) };
         let token = match self.seal().open_task(sealed, kind) {
             // Only with the namespace's name, for which the caller's rights were checked.
@@ -202,7 +207,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     }
 
     /// Sends a command to the entity it concerns.
-    pub(crate) async fn execute(&self, namespace: &Namespace, workflow_id: &str, op: Op) -> Answer<Reply> {
+    pub(crate) async fn execute(&self, namespace: &Namespace, workflow_id: &str, op: Op) -> CallResult<Reply> {
         let command = Command {
             namespace_id: namespace.id.clone(),
             workflow_id: workflow_id.to_string(),
@@ -216,17 +221,17 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(crate) fn poll<T>(
         &self,
         wait: impl Future<Output = Result<Option<T>, Error>>,
-    ) -> impl Future<Output = Answer<Option<T>>> {
+    ) -> impl Future<Output = CallResult<Option<T>>> {
         self.closing.unless(wait).map(|ended| Ok(ended.transpose()?.flatten()))
     }
 
-    pub(crate) fn poll_timeout(&self, budget: Budget, valid_for: Duration) -> Answer<Duration> {
+    pub(crate) fn poll_timeout(&self, budget: Budget, valid_for: Duration) -> CallResult<Duration> {
         budget.for_poll(self.config.poll_timeout.min(valid_for))
     }
 }
 
 /// A reply of a kind that the command does not have.
-pub(crate) fn unexpected<T>(reply: Option<reply::Reply>) -> Answer<T> {
+pub(crate) fn unexpected<T>(reply: Option<reply::Reply>) -> CallResult<T> {
     Err(Error::Internal(format!("unexpected reply: {reply:?}")).into())
 }
 

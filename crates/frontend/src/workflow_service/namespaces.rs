@@ -26,7 +26,7 @@ use prost_types::Duration;
 
 use super::{Call, Frontend};
 use crate::operator::{aliases, update_aliases};
-use crate::status::{Answer, invalid};
+use crate::status::{CallResult, invalid};
 use crate::validate::{self, unsupported};
 
 /// The one cluster's name.
@@ -53,7 +53,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn register_namespace(
         &self,
         call: Call<RegisterNamespaceRequest>,
-    ) -> Answer<RegisterNamespaceResponse> {
+    ) -> CallResult<RegisterNamespaceResponse> {
         let r = call.request;
         name_is_set(&r.namespace)?;
         validate::length("Namespace", &r.namespace)?;
@@ -86,7 +86,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn describe_namespace(
         &self,
         call: Call<DescribeNamespaceRequest>,
-    ) -> Answer<DescribeNamespaceResponse> {
+    ) -> CallResult<DescribeNamespaceResponse> {
         let r = call.request;
         let (found, asked) = match (r.namespace.as_str(), r.id.as_str()) {
             ("", "") => return Err(invalid("Namespace not set on request.")),
@@ -103,7 +103,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     }
 
     /// Those in which the caller has a role, in order of name; a page token is the last name of a page.
-    pub(super) async fn list_namespaces(&self, call: Call<ListNamespacesRequest>) -> Answer<ListNamespacesResponse> {
+    pub(super) async fn list_namespaces(
+        &self,
+        call: Call<ListNamespacesRequest>,
+    ) -> CallResult<ListNamespacesResponse> {
         let r = call.request;
         let all = r.namespace_filter.is_some_and(|filter| filter.include_deleted);
         let mut listed = self.service.namespaces();
@@ -119,7 +122,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let size = size.unwrap_or(PAGE_SIZE_MAX);
         let mut bytes = 0;
         let fits = |namespace: &&Namespace| {
-            bytes += given_size(namespace) + DESCRIPTION_OVERHEAD;
+            bytes += user_data_size(namespace) + DESCRIPTION_OVERHEAD;
             bytes <= LIST_PAGE_SIZE_MAX
         };
         let size = listed.iter().take(size).take_while(fits).count().max(1);
@@ -130,7 +133,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(ListNamespacesResponse { namespaces, next_page_token: next.into() })
     }
 
-    pub(super) async fn update_namespace(&self, call: Call<UpdateNamespaceRequest>) -> Answer<UpdateNamespaceResponse> {
+    pub(super) async fn update_namespace(
+        &self,
+        call: Call<UpdateNamespaceRequest>,
+    ) -> CallResult<UpdateNamespaceResponse> {
         let r = call.request;
         name_is_set(&r.namespace)?;
         let timeout_ns = r.update_info.as_ref().map_or(Ok(None), |info| self.lost_worker_timeout(&info.data))?;
@@ -153,7 +159,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn deprecate_namespace(
         &self,
         call: Call<DeprecateNamespaceRequest>,
-    ) -> Answer<DeprecateNamespaceResponse> {
+    ) -> CallResult<DeprecateNamespaceResponse> {
         let name = call.request.namespace;
         name_is_set(&name)?;
         let deprecate = |record: &mut NamespaceRecord| {
@@ -165,7 +171,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     }
 
     /// The timeout in a namespace's data, if it is there; 0 for off.
-    fn lost_worker_timeout(&self, data: &BTreeMap<String, String>) -> Answer<Option<i64>> {
+    fn lost_worker_timeout(&self, data: &BTreeMap<String, String>) -> CallResult<Option<i64>> {
         let nanos = match data.get(LOST_WORKER_TIMEOUT).map(|text| text.trim()) {
             None => return Ok(None),
             Some("" | "0" | "off") => return Ok(Some(0)),
@@ -181,8 +187,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(crate) async fn change_namespace(
         &self,
         name: &str,
-        change: impl Fn(&mut NamespaceRecord) -> Answer<()>,
-    ) -> Answer<Namespace> {
+        change: impl Fn(&mut NamespaceRecord) -> CallResult<()>,
+    ) -> CallResult<Namespace> {
         // A stale record could look as if the change had been made already.
         self.service.catch_up_on_namespaces().await?;
         let read = self.namespace_by_name(name).ok_or_else(|| self.service.no_namespace(name))?;
@@ -194,8 +200,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(crate) async fn change_read_namespace(
         &self,
         read: &NamespaceRecord,
-        change: impl Fn(&mut NamespaceRecord) -> Answer<()>,
-    ) -> Answer<Namespace> {
+        change: impl Fn(&mut NamespaceRecord) -> CallResult<()>,
+    ) -> CallResult<Namespace> {
         let (mut tries, gone) = (CHANGE_TRIES, || self.service.no_namespace(&read.name));
         loop {
             let found = self.namespace_with_id(&read.id).ok_or_else(gone)?;
@@ -208,7 +214,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 return Err(gone().into());
             }
             // One that an earlier release let grow can still be changed and deleted.
-            if record.state() != NamespaceState::Deleted && given_size(&record) > given_size(&found) {
+            if record.state() != NamespaceState::Deleted && user_data_size(&record) > user_data_size(&found) {
                 check_size(&record)?;
             }
             tries -= 1;
@@ -245,28 +251,28 @@ fn system_namespace() -> Namespace {
 }
 
 /// The encoded size of what users put into a namespace. Limits of task queues and rules have bounds of their own.
-fn given_size(record: &NamespaceRecord) -> usize {
+fn user_data_size(record: &NamespaceRecord) -> usize {
     NamespaceRecord { retention_ns: 0, revision: 0, queue_limits: BTreeMap::new(), rules: Vec::new(), ..record.clone() }
         .encoded_len()
 }
 
-fn check_size(record: &NamespaceRecord) -> Answer<()> {
+fn check_size(record: &NamespaceRecord) -> CallResult<()> {
     let field = "the namespace with its description, data, bad_binaries and search attributes";
-    validate::at_most(field, given_size(record), "bytes", NAMESPACE_SIZE_MAX)
+    validate::at_most(field, user_data_size(record), "bytes", NAMESPACE_SIZE_MAX)
 }
 
-fn name_is_set(name: &str) -> Answer<()> {
+fn name_is_set(name: &str) -> CallResult<()> {
     if name.is_empty() { Err(invalid("Namespace not set on request.")) } else { Ok(()) }
 }
 
-fn retention(period: Option<&Duration>) -> Answer<i64> {
+fn retention(period: Option<&Duration>) -> CallResult<i64> {
     let nanos = |d: &Duration| d.seconds.saturating_mul(SECOND).saturating_add(i64::from(d.nanos));
     let period = period.map(nanos).filter(|period| *period >= RETENTION_MIN.get());
     let period = period.ok_or_else(|| invalid("A valid retention period is not set on request."))?;
     Ok(period.min(RETENTION_MAX))
 }
 
-fn check_clusters(active: &str, clusters: &[ClusterReplicationConfig]) -> Answer<()> {
+fn check_clusters(active: &str, clusters: &[ClusterReplicationConfig]) -> CallResult<()> {
     let named = clusters.iter().map(|cluster| cluster.cluster_name.as_str()).chain([active]);
     match named.filter(|name| !name.is_empty()).find(|name| *name != CLUSTER) {
         Some(name) => Err(invalid(format!("Invalid cluster name: {name}"))),
@@ -274,7 +280,7 @@ fn check_clusters(active: &str, clusters: &[ClusterReplicationConfig]) -> Answer
     }
 }
 
-fn update(record: &mut NamespaceRecord, r: &UpdateNamespaceRequest, now: Timestamp) -> Answer<()> {
+fn update(record: &mut NamespaceRecord, r: &UpdateNamespaceRequest, now: Timestamp) -> CallResult<()> {
     let period = r.config.as_ref().and_then(|config| config.workflow_execution_retention_ttl);
     if period.is_some() {
         record.retention_ns = retention(period.as_ref())?;
@@ -299,7 +305,7 @@ fn update(record: &mut NamespaceRecord, r: &UpdateNamespaceRequest, now: Timesta
 }
 
 /// Given ones replace all others; one can be deleted by its checksum. (Recorded.)
-fn update_bad_binaries(record: &mut NamespaceRecord, r: &UpdateNamespaceRequest, now: Timestamp) -> Answer<()> {
+fn update_bad_binaries(record: &mut NamespaceRecord, r: &UpdateNamespaceRequest, now: Timestamp) -> CallResult<()> {
     if let Some(given) = r.config.as_ref().and_then(|config| config.bad_binaries.as_ref()) {
         let (seconds, nanos) = now.to_parts();
         let mut binaries = given.clone();
@@ -316,7 +322,7 @@ fn update_bad_binaries(record: &mut NamespaceRecord, r: &UpdateNamespaceRequest,
     Ok(())
 }
 
-fn update_info(record: &mut NamespaceRecord, info: &UpdateNamespaceInfo) -> Answer<()> {
+fn update_info(record: &mut NamespaceRecord, info: &UpdateNamespaceInfo) -> CallResult<()> {
     use NamespaceState::{Deleted, Deprecated, Registered, Unspecified};
     if !info.description.is_empty() {
         record.description = info.description.clone();

@@ -17,7 +17,7 @@ use mainstay_runtime::Runtime;
 
 use super::{Call, Frontend, unexpected};
 use crate::deadline::Budget;
-use crate::status::{Answer, Refusal, invalid};
+use crate::status::{CallResult, Refusal, invalid};
 use crate::validate::{self, nexus_operation};
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
@@ -25,7 +25,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         self.service.nexus_settings().has_standalone && self.service.feature_level() >= features::NEXUS
     }
 
-    fn namespace_of_operations(&self, name: &str) -> Answer<Namespace> {
+    fn namespace_of_operations(&self, name: &str) -> CallResult<Namespace> {
         let namespace = self.namespace(name)?;
         if !self.has_standalone_operations() {
             return Err(Error::Unimplemented("Standalone Nexus operation is disabled".into()).into());
@@ -36,7 +36,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn start_nexus_operation_execution(
         &self,
         call: Call<StartNexusOperationExecutionRequest>,
-    ) -> Answer<StartNexusOperationExecutionResponse> {
+    ) -> CallResult<StartNexusOperationExecutionResponse> {
         let mut request = call.request;
         self.namespace_of_operations(&request.namespace)?;
         let namespace = self.namespace_for_start(&request.namespace)?;
@@ -73,7 +73,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         read: ReadNexusOperation,
         budget: Budget,
         valid_for: Duration,
-    ) -> Answer<NexusOperationRead> {
+    ) -> CallResult<NexusOperationRead> {
         let waits = read.awaits_close || read.awaits_start || read.after_transitions > 0;
         let wait = waits.then(|| budget.within(self.config.history_timeout.min(valid_for)));
         self.standalone_read(wait, |timeout| self.service.read_nexus_operation(read, timeout)).await
@@ -83,7 +83,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn describe_nexus_operation_execution(
         &self,
         call: Call<DescribeNexusOperationExecutionRequest>,
-    ) -> Answer<DescribeNexusOperationExecutionResponse> {
+    ) -> CallResult<DescribeNexusOperationExecutionResponse> {
         let request = call.request;
         let namespace_id = self.namespace_of_operations(&request.namespace)?.id.clone();
         nexus_operation::ids(&request.operation_id, &request.run_id)?;
@@ -130,7 +130,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn poll_nexus_operation_execution(
         &self,
         call: Call<PollNexusOperationExecutionRequest>,
-    ) -> Answer<PollNexusOperationExecutionResponse> {
+    ) -> CallResult<PollNexusOperationExecutionResponse> {
         let awaits_start = call.request.wait_stage() == Stage::Started;
         let PollNexusOperationExecutionRequest { namespace, operation_id, run_id, .. } = call.request;
         let namespace_id = self.namespace_of_operations(&namespace)?.id.clone();
@@ -157,7 +157,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn request_cancel_nexus_operation_execution(
         &self,
         call: Call<RequestCancelNexusOperationExecutionRequest>,
-    ) -> Answer<RequestCancelNexusOperationExecutionResponse> {
+    ) -> CallResult<RequestCancelNexusOperationExecutionResponse> {
         let mut r = call.request;
         let namespace = self.namespace_of_operations(&r.namespace)?;
         nexus_operation::ids(&r.operation_id, &r.run_id)?;
@@ -170,7 +170,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn terminate_nexus_operation_execution(
         &self,
         call: Call<TerminateNexusOperationExecutionRequest>,
-    ) -> Answer<TerminateNexusOperationExecutionResponse> {
+    ) -> CallResult<TerminateNexusOperationExecutionResponse> {
         let mut r = call.request;
         let namespace = self.namespace_of_operations(&r.namespace)?;
         nexus_operation::ids(&r.operation_id, &r.run_id)?;
@@ -187,7 +187,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn delete_nexus_operation_execution(
         &self,
         call: Call<DeleteNexusOperationExecutionRequest>,
-    ) -> Answer<DeleteNexusOperationExecutionResponse> {
+    ) -> CallResult<DeleteNexusOperationExecutionResponse> {
         let r = call.request;
         let namespace = self.namespace_of_operations(&r.namespace)?;
         nexus_operation::ids(&r.operation_id, &r.run_id)?;
@@ -199,7 +199,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn list_nexus_operation_executions(
         &self,
         call: Call<ListNexusOperationExecutionsRequest>,
-    ) -> Answer<ListNexusOperationExecutionsResponse> {
+    ) -> CallResult<ListNexusOperationExecutionsResponse> {
         let r = call.request;
         let namespace = self.namespace_of_operations(&r.namespace)?;
         let (rows, next_page_token) = self
@@ -214,7 +214,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn count_nexus_operation_executions(
         &self,
         call: Call<CountNexusOperationExecutionsRequest>,
-    ) -> Answer<CountNexusOperationExecutionsResponse> {
+    ) -> CallResult<CountNexusOperationExecutionsResponse> {
         let namespace = self.namespace_of_operations(&call.request.namespace)?;
         let counted = self.service.count(EntityKind::NexusOperation, namespace, call.request.query).await?;
         let groups =
@@ -224,7 +224,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
 }
 
 /// What a cancellation and a termination have in common.
-fn normalise_stop<R: Runtime>(request_id: &mut String, identity: &str, reason: &str) -> Answer<()> {
+fn normalise_stop<R: Runtime>(request_id: &mut String, identity: &str, reason: &str) -> CallResult<()> {
     for (field, value) in [("request_id", request_id.as_str()), ("identity", identity), ("reason", reason)] {
         nexus_operation::length(field, value)?;
     }

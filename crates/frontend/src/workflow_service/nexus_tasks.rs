@@ -15,7 +15,7 @@ use mainstay_node::service::{NexusTask, Service};
 use mainstay_runtime::Runtime;
 
 use super::{Call, Frontend};
-use crate::status::{Answer, invalid};
+use crate::status::{CallResult, invalid};
 use crate::validate::{self, task_queue};
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
@@ -23,7 +23,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn poll_nexus_task_queue(
         &self,
         call: Call<PollNexusTaskQueueRequest>,
-    ) -> Answer<PollNexusTaskQueueResponse> {
+    ) -> CallResult<PollNexusTaskQueueResponse> {
         let mut request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         let timeout = self.poll_timeout(call.budget, call.valid_for)?;
@@ -46,7 +46,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn respond_nexus_task_completed(
         &self,
         call: Call<RespondNexusTaskCompletedRequest>,
-    ) -> Answer<RespondNexusTaskCompletedResponse> {
+    ) -> CallResult<RespondNexusTaskCompletedResponse> {
         let request = call.request;
         let (_, token) = self.namespace_of_token(&request.namespace, &request.task_token, Kind::NexusTask)?;
         let response = request.response.unwrap_or_default();
@@ -61,7 +61,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn respond_nexus_task_failed(
         &self,
         call: Call<RespondNexusTaskFailedRequest>,
-    ) -> Answer<RespondNexusTaskFailedResponse> {
+    ) -> CallResult<RespondNexusTaskFailedResponse> {
         let request = call.request;
         let (_, token) = self.namespace_of_token(&request.namespace, &request.task_token, Kind::NexusTask)?;
         let reply = match (request.failure, request.error) {
@@ -80,7 +80,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
 }
 
 #[allow(deprecated)]
-fn check_start(started: Option<&Started>) -> Answer<()> {
+fn check_start(started: Option<&Started>) -> CallResult<()> {
     match started {
         // Temporal's spelling.
         Some(Started::AsyncSuccess(begun)) if worker::token_of(begun).is_empty() => {
@@ -92,7 +92,7 @@ fn check_start(started: Option<&Started>) -> Answer<()> {
     }
 }
 
-fn check_details(failure: Option<&nexus::Failure>) -> Answer<()> {
+fn check_details(failure: Option<&nexus::Failure>) -> CallResult<()> {
     if failure.is_none_or(worker::has_json_details) {
         Ok(())
     } else {

@@ -8,14 +8,14 @@ use mainstay_node::Service;
 use mainstay_runtime::Runtime;
 
 use super::{Call, Frontend, unexpected};
-use crate::status::Answer;
+use crate::status::CallResult;
 use crate::validate::{self, workflow_options};
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn update_workflow_execution_options(
         &self,
         call: Call<UpdateWorkflowExecutionOptionsRequest>,
-    ) -> Answer<UpdateWorkflowExecutionOptionsResponse> {
+    ) -> CallResult<UpdateWorkflowExecutionOptionsResponse> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         validate::workflow_id(request.workflow_execution.as_ref().map_or("", |execution| &execution.workflow_id))?;

@@ -11,14 +11,14 @@ use mainstay_node::Service;
 use mainstay_runtime::Runtime;
 
 use super::{Call, Frontend};
-use crate::status::{Answer, invalid};
+use crate::status::{CallResult, invalid};
 use crate::validate;
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn pause_workflow_execution(
         &self,
         call: Call<PauseWorkflowExecutionRequest>,
-    ) -> Answer<PauseWorkflowExecutionResponse> {
+    ) -> CallResult<PauseWorkflowExecutionResponse> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         if !self.config.workflow_pause_of(&namespace.name) {
@@ -34,7 +34,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn unpause_workflow_execution(
         &self,
         call: Call<UnpauseWorkflowExecutionRequest>,
-    ) -> Answer<UnpauseWorkflowExecutionResponse> {
+    ) -> CallResult<UnpauseWorkflowExecutionResponse> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         check(&request.workflow_id, &request.run_id, &request.reason, &request.request_id, &request.identity)?;
@@ -44,7 +44,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     }
 }
 
-fn check(workflow_id: &str, run_id: &str, reason: &str, request_id: &str, identity: &str) -> Answer<()> {
+fn check(workflow_id: &str, run_id: &str, reason: &str, request_id: &str, identity: &str) -> CallResult<()> {
     validate::workflow_id(workflow_id)?;
     validate::run_id(run_id)?;
     for (name, value) in [("reason", reason), ("request id", request_id), ("identity", identity)] {

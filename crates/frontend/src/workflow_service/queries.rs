@@ -10,11 +10,11 @@ use mainstay_runtime::Runtime;
 
 use super::{Call, Frontend};
 use crate::closing::stopping;
-use crate::status::{Answer, invalid};
+use crate::status::{CallResult, invalid};
 use crate::validate::{self, sizes};
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
-    pub(super) async fn query_workflow(&self, call: Call<QueryWorkflowRequest>) -> Answer<QueryWorkflowResponse> {
+    pub(super) async fn query_workflow(&self, call: Call<QueryWorkflowRequest>) -> CallResult<QueryWorkflowResponse> {
         let mut request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         request.execution = Some(validate::execution_by_id(request.execution.as_ref())?);
@@ -33,7 +33,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn respond_query_task_completed(
         &self,
         call: Call<RespondQueryTaskCompletedRequest>,
-    ) -> Answer<RespondQueryTaskCompletedResponse> {
+    ) -> CallResult<RespondQueryTaskCompletedResponse> {
         let mut request = call.request;
         let sealed = std::mem::take(&mut request.task_token);
         let (namespace, token) = self.namespace_of_token(&request.namespace, &sealed, Kind::QueryTask)?;

@@ -6,14 +6,14 @@ use mainstay_node::Service;
 use mainstay_runtime::Runtime;
 
 use super::{Call, Frontend, unexpected};
-use crate::status::{Answer, invalid};
+use crate::status::{CallResult, invalid};
 use crate::validate::{self, sizes, workflow_options};
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn signal_workflow_execution(
         &self,
         call: Call<SignalWorkflowExecutionRequest>,
-    ) -> Answer<SignalWorkflowExecutionResponse> {
+    ) -> CallResult<SignalWorkflowExecutionResponse> {
         let mut request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         let execution = validate::execution_by_id(request.workflow_execution.as_ref())?;
@@ -32,7 +32,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn request_cancel_workflow_execution(
         &self,
         call: Call<RequestCancelWorkflowExecutionRequest>,
-    ) -> Answer<RequestCancelWorkflowExecutionResponse> {
+    ) -> CallResult<RequestCancelWorkflowExecutionResponse> {
         let mut request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         let execution = validate::execution_by_id(request.workflow_execution.as_ref())?;
@@ -47,7 +47,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn terminate_workflow_execution(
         &self,
         call: Call<TerminateWorkflowExecutionRequest>,
-    ) -> Answer<TerminateWorkflowExecutionResponse> {
+    ) -> CallResult<TerminateWorkflowExecutionResponse> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         let execution = validate::execution_by_id(request.workflow_execution.as_ref())?;
@@ -62,7 +62,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn delete_workflow_execution(
         &self,
         call: Call<DeleteWorkflowExecutionRequest>,
-    ) -> Answer<DeleteWorkflowExecutionResponse> {
+    ) -> CallResult<DeleteWorkflowExecutionResponse> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         let execution = validate::execution(request.workflow_execution.as_ref())?;
@@ -73,7 +73,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn reset_workflow_execution(
         &self,
         call: Call<ResetWorkflowExecutionRequest>,
-    ) -> Answer<ResetWorkflowExecutionResponse> {
+    ) -> CallResult<ResetWorkflowExecutionResponse> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         let execution = validate::execution(request.workflow_execution.as_ref())?;
@@ -92,7 +92,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn reset_sticky_task_queue(
         &self,
         call: Call<ResetStickyTaskQueueRequest>,
-    ) -> Answer<ResetStickyTaskQueueResponse> {
+    ) -> CallResult<ResetStickyTaskQueueResponse> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         let execution = validate::execution_by_id(request.execution.as_ref())?;
@@ -104,7 +104,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn describe_workflow_execution(
         &self,
         call: Call<DescribeWorkflowExecutionRequest>,
-    ) -> Answer<DescribeWorkflowExecutionResponse> {
+    ) -> CallResult<DescribeWorkflowExecutionResponse> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         let execution = validate::execution(request.execution.as_ref())?;

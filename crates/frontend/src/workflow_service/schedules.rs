@@ -8,11 +8,14 @@ use mainstay_runtime::Runtime;
 
 use super::visibility::page_size;
 use super::{Call, Frontend, unexpected};
-use crate::status::{Answer, invalid};
+use crate::status::{CallResult, invalid};
 use crate::validate::{self, schedule, search_attributes, sizes};
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
-    pub(super) async fn create_schedule(&self, call: Call<CreateScheduleRequest>) -> Answer<CreateScheduleResponse> {
+    pub(super) async fn create_schedule(
+        &self,
+        call: Call<CreateScheduleRequest>,
+    ) -> CallResult<CreateScheduleResponse> {
         let mut request = call.request;
         let namespace = self.namespace_for_start(&request.namespace)?;
         schedule::id(&request.schedule_id)?;
@@ -33,13 +36,16 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn describe_schedule(
         &self,
         call: Call<DescribeScheduleRequest>,
-    ) -> Answer<DescribeScheduleResponse> {
+    ) -> CallResult<DescribeScheduleResponse> {
         let namespace = self.namespace(&call.request.namespace)?;
         schedule::id(&call.request.schedule_id)?;
         Ok(self.service.describe_schedule(namespace, call.request.schedule_id).await?)
     }
 
-    pub(super) async fn update_schedule(&self, call: Call<UpdateScheduleRequest>) -> Answer<UpdateScheduleResponse> {
+    pub(super) async fn update_schedule(
+        &self,
+        call: Call<UpdateScheduleRequest>,
+    ) -> CallResult<UpdateScheduleResponse> {
         let mut request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         schedule::id(&request.schedule_id)?;
@@ -60,7 +66,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(UpdateScheduleResponse::default())
     }
 
-    pub(super) async fn patch_schedule(&self, call: Call<PatchScheduleRequest>) -> Answer<PatchScheduleResponse> {
+    pub(super) async fn patch_schedule(&self, call: Call<PatchScheduleRequest>) -> CallResult<PatchScheduleResponse> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         schedule::id(&request.schedule_id)?;
@@ -72,7 +78,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(PatchScheduleResponse::default())
     }
 
-    pub(super) async fn delete_schedule(&self, call: Call<DeleteScheduleRequest>) -> Answer<DeleteScheduleResponse> {
+    pub(super) async fn delete_schedule(
+        &self,
+        call: Call<DeleteScheduleRequest>,
+    ) -> CallResult<DeleteScheduleResponse> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         schedule::id(&request.schedule_id)?;
@@ -84,7 +93,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn list_schedule_matching_times(
         &self,
         call: Call<ListScheduleMatchingTimesRequest>,
-    ) -> Answer<ListScheduleMatchingTimesResponse> {
+    ) -> CallResult<ListScheduleMatchingTimesResponse> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         schedule::id(&request.schedule_id)?;
@@ -96,14 +105,17 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(ListScheduleMatchingTimesResponse { start_time })
     }
 
-    pub(super) async fn list_schedules(&self, call: Call<ListSchedulesRequest>) -> Answer<ListSchedulesResponse> {
+    pub(super) async fn list_schedules(&self, call: Call<ListSchedulesRequest>) -> CallResult<ListSchedulesResponse> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         let size = page_size(request.maximum_page_size);
         Ok(self.service.list_schedules(namespace, request.query, size, request.next_page_token.to_vec()).await?)
     }
 
-    pub(super) async fn count_schedules(&self, call: Call<CountSchedulesRequest>) -> Answer<CountSchedulesResponse> {
+    pub(super) async fn count_schedules(
+        &self,
+        call: Call<CountSchedulesRequest>,
+    ) -> CallResult<CountSchedulesResponse> {
         let namespace = self.namespace(&call.request.namespace)?;
         let count = self.service.count(EntityKind::Schedule, namespace, call.request.query).await?.count;
         Ok(CountSchedulesResponse { count, ..CountSchedulesResponse::default() })

@@ -11,7 +11,7 @@ use mainstay_runtime::Runtime;
 
 use super::Frontend;
 use super::visibility::page_size;
-use crate::status::Answer;
+use crate::status::CallResult;
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
     /// Reads a run, as a long poll if there is a `wait`. The result is empty if the time is up or the server shuts down first.
@@ -19,7 +19,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         wait: Option<Duration>,
         read: impl FnOnce(Duration) -> F,
-    ) -> Answer<T> {
+    ) -> CallResult<T> {
         let Some(wait) = wait else { return Ok(read(Duration::ZERO).await?) };
         Ok(self.closing.unless(read(wait)).await.transpose()?.unwrap_or_default())
     }
@@ -32,7 +32,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         filter: String,
         size: i32,
         token: Bytes,
-    ) -> Answer<(Vec<VisibilityRecord>, Bytes)> {
+    ) -> CallResult<(Vec<VisibilityRecord>, Bytes)> {
         let (mut rows, token) = self.service.list_rows(kind, namespace, filter, page_size(size), token.into()).await?;
         for row in &mut rows {
             row.search_attributes = row.search_attributes.take().map(mainstay_visibility::shown);

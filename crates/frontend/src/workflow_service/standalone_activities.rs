@@ -8,17 +8,17 @@ use mainstay_api::temporal::workflowservice::v1::count_activity_executions_respo
 use mainstay_api::temporal::workflowservice::v1::*;
 use mainstay_base::EntityKind;
 use mainstay_engine::Error;
-use mainstay_engine::standalone_activity::{Shown, description};
+use mainstay_engine::standalone_activity::{DescribeOptions, description};
 use mainstay_node::service::{Namespace, Service};
 use mainstay_runtime::Runtime;
 
 use super::{Call, Frontend, unexpected};
 use crate::deadline::Budget;
-use crate::status::{Answer, Refusal, invalid};
+use crate::status::{CallResult, Refusal, invalid};
 use crate::validate::{self, standalone_activity};
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
-    pub(super) fn require_standalone_activities(&self, namespace: &Namespace) -> Answer<()> {
+    pub(super) fn require_standalone_activities(&self, namespace: &Namespace) -> CallResult<()> {
         let why = match (
             self.switches(namespace).standalone_activities,
             self.config.switches_of(&namespace.name).standalone_activities,
@@ -30,7 +30,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Err(Error::Unimplemented(why.into()).into())
     }
 
-    fn namespace_of_activities(&self, name: &str) -> Answer<Namespace> {
+    fn namespace_of_activities(&self, name: &str) -> CallResult<Namespace> {
         let namespace = self.namespace(name)?;
         self.require_standalone_activities(&namespace).map(|()| namespace)
     }
@@ -38,7 +38,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn start_activity_execution(
         &self,
         call: Call<StartActivityExecutionRequest>,
-    ) -> Answer<StartActivityExecutionResponse> {
+    ) -> CallResult<StartActivityExecutionResponse> {
         let mut request = call.request;
         let namespace = self.namespace_for_start(&request.namespace)?;
         self.require_standalone_activities(&namespace)?;
@@ -62,7 +62,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     }
 
     /// Empty if the activity has not come far enough in time.
-    async fn read_activity(&self, read: ReadActivity, budget: Budget, valid_for: Duration) -> Answer<ActivityRead> {
+    async fn read_activity(&self, read: ReadActivity, budget: Budget, valid_for: Duration) -> CallResult<ActivityRead> {
         let waits = read.awaits_close || read.after_transitions > 0;
         let wait = waits.then(|| budget.within(self.config.history_timeout.min(valid_for)));
         self.standalone_read(wait, |timeout| self.service.read_activity(read, timeout)).await
@@ -72,7 +72,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn describe_activity_execution(
         &self,
         call: Call<DescribeActivityExecutionRequest>,
-    ) -> Answer<DescribeActivityExecutionResponse> {
+    ) -> CallResult<DescribeActivityExecutionResponse> {
         let r = call.request;
         let namespace_id = self.namespace_of_activities(&r.namespace)?.id.clone();
         standalone_activity::ids(&r.activity_id, &r.run_id)?;
@@ -103,7 +103,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         };
         let next =
             ReadActivity { run_id: record.run_id.clone(), after_transitions: record.transitions, ..Default::default() };
-        let shown = Shown {
+        let shown = DescribeOptions {
             outcome: r.include_outcome,
             heartbeat_details: r.include_heartbeat_details,
             last_failure: r.include_last_failure,
@@ -116,7 +116,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn poll_activity_execution(
         &self,
         call: Call<PollActivityExecutionRequest>,
-    ) -> Answer<PollActivityExecutionResponse> {
+    ) -> CallResult<PollActivityExecutionResponse> {
         let PollActivityExecutionRequest { namespace, activity_id, run_id } = call.request;
         let namespace_id = self.namespace_of_activities(&namespace)?.id.clone();
         standalone_activity::ids(&activity_id, &run_id)?;
@@ -124,7 +124,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let Some(record) = self.read_activity(read, call.budget, call.valid_for).await?.record else {
             return Ok(PollActivityExecutionResponse::default());
         };
-        let shown = Shown { outcome: true, heartbeat_details: false, last_failure: false, blocked_callbacks: &[] };
+        let shown =
+            DescribeOptions { outcome: true, heartbeat_details: false, last_failure: false, blocked_callbacks: &[] };
         let DescribeActivityExecutionResponse { run_id, outcome, .. } =
             description(record, shown).map_err(unreadable)?;
         Ok(PollActivityExecutionResponse { run_id, outcome })
@@ -133,7 +134,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn request_cancel_activity_execution(
         &self,
         call: Call<RequestCancelActivityExecutionRequest>,
-    ) -> Answer<RequestCancelActivityExecutionResponse> {
+    ) -> CallResult<RequestCancelActivityExecutionResponse> {
         let mut r = call.request;
         let namespace = self.namespace_of_activities(&r.namespace)?;
         standalone_activity::ids(&r.activity_id, &r.run_id)?;
@@ -147,7 +148,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn terminate_activity_execution(
         &self,
         call: Call<TerminateActivityExecutionRequest>,
-    ) -> Answer<TerminateActivityExecutionResponse> {
+    ) -> CallResult<TerminateActivityExecutionResponse> {
         let mut r = call.request;
         let namespace = self.namespace_of_activities(&r.namespace)?;
         standalone_activity::ids(&r.activity_id, &r.run_id)?;
@@ -161,7 +162,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn delete_activity_execution(
         &self,
         call: Call<DeleteActivityExecutionRequest>,
-    ) -> Answer<DeleteActivityExecutionResponse> {
+    ) -> CallResult<DeleteActivityExecutionResponse> {
         let r = call.request;
         let namespace = self.namespace_of_activities(&r.namespace)?;
         standalone_activity::ids(&r.activity_id, &r.run_id)?;
@@ -173,7 +174,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn list_activity_executions(
         &self,
         call: Call<ListActivityExecutionsRequest>,
-    ) -> Answer<ListActivityExecutionsResponse> {
+    ) -> CallResult<ListActivityExecutionsResponse> {
         let r = call.request;
         let namespace = self.namespace_of_activities(&r.namespace)?;
         let (rows, next_page_token) =
@@ -187,7 +188,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn count_activity_executions(
         &self,
         call: Call<CountActivityExecutionsRequest>,
-    ) -> Answer<CountActivityExecutionsResponse> {
+    ) -> CallResult<CountActivityExecutionsResponse> {
         let namespace = self.namespace_of_activities(&call.request.namespace)?;
         let counted = self.service.count(EntityKind::Activity, namespace, call.request.query).await?;
         let groups =

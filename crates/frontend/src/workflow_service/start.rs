@@ -12,7 +12,7 @@ use mainstay_runtime::Runtime;
 
 use super::workflow_tasks::with_token;
 use super::{Call, Frontend, unexpected};
-use crate::status::{Answer, invalid};
+use crate::status::{CallResult, invalid};
 use crate::validate::sizes::{self, Blobs};
 use crate::validate::{self, callbacks, priority, search_attributes, start, task_queue, versioning};
 
@@ -20,7 +20,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn start_workflow_execution(
         &self,
         call: Call<StartWorkflowExecutionRequest>,
-    ) -> Answer<StartWorkflowExecutionResponse> {
+    ) -> CallResult<StartWorkflowExecutionResponse> {
         let mut request = call.request;
         let namespace = self.namespace_for_start(&request.namespace)?;
         normalise_start::<R>(&mut request, &namespace, self.blobs(&namespace), &self.service)?;
@@ -42,7 +42,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn signal_with_start_workflow_execution(
         &self,
         call: Call<SignalWithStartWorkflowExecutionRequest>,
-    ) -> Answer<SignalWithStartWorkflowExecutionResponse> {
+    ) -> CallResult<SignalWithStartWorkflowExecutionResponse> {
         let mut request = call.request;
         let namespace = self.namespace_for_start(&request.namespace)?;
         normalise_signal_with_start::<R>(
@@ -65,7 +65,7 @@ pub(super) fn normalise_start<R: Runtime>(
     namespace: &NamespaceRecord,
     blobs: Blobs,
     service: &impl Service,
-) -> Answer<()> {
+) -> CallResult<()> {
     validate::workflow_id(&r.workflow_id)?;
     start::retry_policy(&mut r.retry_policy)?;
     start::delay(&r.cron_schedule, &mut r.workflow_start_delay)?;
@@ -94,7 +94,7 @@ pub(super) fn normalise_signal_with_start<R: Runtime>(
     namespace: &NamespaceRecord,
     blobs: Blobs,
     level: u32,
-) -> Answer<()> {
+) -> CallResult<()> {
     validate::workflow_id(&r.workflow_id)?;
     if r.signal_name.is_empty() {
         return Err(invalid("signal not set"));

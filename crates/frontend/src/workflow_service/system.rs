@@ -12,7 +12,7 @@ use mainstay_runtime::Runtime;
 use super::{Call, Frontend};
 use crate::SERVER_VERSION;
 use crate::operator::columns;
-use crate::status::Answer;
+use crate::status::CallResult;
 use mainstay_engine::search_attributes::{PREDEFINED, SYSTEM};
 
 /// Clients, and the versions of theirs that work.
@@ -30,7 +30,7 @@ const CLIENTS: [(&str, &str); 10] = [
 ];
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
-    pub(super) async fn get_system_info(&self, _: Call<GetSystemInfoRequest>) -> Answer<GetSystemInfoResponse> {
+    pub(super) async fn get_system_info(&self, _: Call<GetSystemInfoRequest>) -> CallResult<GetSystemInfoResponse> {
         let capabilities = Capabilities {
             signal_and_query_header: true,
             internal_error_differentiation: true,
@@ -49,7 +49,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(GetSystemInfoResponse { server_version: SERVER_VERSION.into(), capabilities: Some(capabilities) })
     }
 
-    pub(super) async fn get_cluster_info(&self, _: Call<GetClusterInfoRequest>) -> Answer<GetClusterInfoResponse> {
+    pub(super) async fn get_cluster_info(&self, _: Call<GetClusterInfoRequest>) -> CallResult<GetClusterInfoResponse> {
         let current = Some(ReleaseInfo { version: SERVER_VERSION.into(), ..ReleaseInfo::default() });
         Ok(GetClusterInfoResponse {
             supported_clients: CLIENTS.map(|(name, versions)| (name.to_string(), versions.to_string())).into(),
@@ -68,7 +68,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn get_search_attributes(
         &self,
         _: Call<GetSearchAttributesRequest>,
-    ) -> Answer<GetSearchAttributesResponse> {
+    ) -> CallResult<GetSearchAttributesResponse> {
         let named = SYSTEM.iter().chain(&PREDEFINED).map(|(name, kind)| (name.to_string(), *kind as i32));
         let columns = columns().map(|(name, kind): (String, Type)| (name, kind as i32));
         Ok(GetSearchAttributesResponse { keys: named.chain(columns).collect() })

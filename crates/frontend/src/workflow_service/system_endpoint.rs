@@ -10,7 +10,7 @@ use mainstay_runtime::Runtime;
 
 use super::Frontend;
 use super::start::normalise_signal_with_start;
-use crate::status::{Answer, status_of};
+use crate::status::{CallResult, status_of};
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
     /// Replaces the inputs by their normal form. Returns the first that is invalid, for which the workflow task fails.
@@ -18,7 +18,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         namespace: &Namespace,
         commands: &mut [Command],
-    ) -> Answer<Vec<InvalidInput>> {
+    ) -> CallResult<Vec<InvalidInput>> {
         for (command, given) in (0..).zip(commands) {
             let Some(Attributes::ScheduleNexusOperationCommandAttributes(scheduled)) = &mut given.attributes else {
                 continue;

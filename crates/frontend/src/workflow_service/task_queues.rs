@@ -11,7 +11,7 @@ use mainstay_node::Service;
 use mainstay_runtime::Runtime;
 
 use super::{Call, Frontend};
-use crate::status::{Answer, invalid};
+use crate::status::{CallResult, invalid};
 use crate::validate::{self, priority, task_queue};
 
 /// Partitions that Temporal names for a queue; tools poll or describe each of them.
@@ -23,7 +23,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn describe_task_queue(
         &self,
         call: Call<DescribeTaskQueueRequest>,
-    ) -> Answer<DescribeTaskQueueResponse> {
+    ) -> CallResult<DescribeTaskQueueResponse> {
         let mut request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         task_queue::normalise_any(&mut request.task_queue)?;
@@ -50,7 +50,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn list_task_queue_partitions(
         &self,
         call: Call<ListTaskQueuePartitionsRequest>,
-    ) -> Answer<ListTaskQueuePartitionsResponse> {
+    ) -> CallResult<ListTaskQueuePartitionsResponse> {
         let mut request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         task_queue::normalise(&mut request.task_queue)?;
@@ -72,7 +72,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn update_task_queue_config(
         &self,
         call: Call<UpdateTaskQueueConfigRequest>,
-    ) -> Answer<UpdateTaskQueueConfigResponse> {
+    ) -> CallResult<UpdateTaskQueueConfigResponse> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         check_config(&request)?;
@@ -80,7 +80,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     }
 }
 
-fn check_config(request: &UpdateTaskQueueConfigRequest) -> Answer<()> {
+fn check_config(request: &UpdateTaskQueueConfigRequest) -> CallResult<()> {
     if request.task_queue_type() == TaskQueueType::Workflow {
         if request.update_queue_rate_limit.is_some() {
             return Err(invalid("Setting rate limit on workflow task queues is not allowed."));
@@ -112,7 +112,7 @@ fn check_config(request: &UpdateTaskQueueConfigRequest) -> Answer<()> {
     request.unset_fairness_weight_overrides.iter().try_for_each(|key| priority::fairness_key(key))
 }
 
-fn check_rate(what: &str, update: Option<&RateLimitUpdate>) -> Answer<()> {
+fn check_rate(what: &str, update: Option<&RateLimitUpdate>) -> CallResult<()> {
     let Some(update) = update else { return Ok(()) };
     let rate = update.rate_limit.as_ref().map_or(0.0, |rate| rate.requests_per_second);
     if rate < 0.0 || rate.is_nan() {

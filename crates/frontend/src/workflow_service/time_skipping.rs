@@ -15,13 +15,13 @@ use mainstay_node::Service;
 use mainstay_runtime::Runtime;
 
 use super::{Call, Frontend};
-use crate::status::{Answer, invalid};
+use crate::status::{CallResult, invalid};
 use crate::validate;
 
 const NO_ID: &str = "Time skipping config invalid: fast_forward_id must be set";
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
-    fn require_time_skipping(&self, namespace: &NamespaceRecord) -> Answer<()> {
+    fn require_time_skipping(&self, namespace: &NamespaceRecord) -> CallResult<()> {
         if self.switches(namespace).time_skipping {
             return Ok(());
         }
@@ -33,7 +33,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         namespace: &NamespaceRecord,
         config: Option<&TimeSkippingConfig>,
-    ) -> Answer<()> {
+    ) -> CallResult<()> {
         let Some(config) = config else { return Ok(()) };
         self.require_time_skipping(namespace)?;
         let Some(forward) = &config.fast_forward_config else { return Ok(()) };
@@ -53,7 +53,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         namespace: &NamespaceRecord,
         options: Option<&WorkflowExecutionOptions>,
-    ) -> Answer<()> {
+    ) -> CallResult<()> {
         self.check_skipping(namespace, options.and_then(|options| options.time_skipping_config.as_ref()))
     }
 
@@ -61,7 +61,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         namespace: &NamespaceRecord,
         operations: &[PostResetOperation],
-    ) -> Answer<()> {
+    ) -> CallResult<()> {
         operations.iter().try_for_each(|operation| match &operation.variant {
             Some(Variant::UpdateWorkflowOptions(it)) => {
                 self.check_skipping_in(namespace, it.workflow_execution_options.as_ref())
@@ -73,7 +73,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn poll_workflow_execution_time_skipping(
         &self,
         call: Call<PollWorkflowExecutionTimeSkippingRequest>,
-    ) -> Answer<PollWorkflowExecutionTimeSkippingResponse> {
+    ) -> CallResult<PollWorkflowExecutionTimeSkippingResponse> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         self.require_time_skipping(&namespace)?;

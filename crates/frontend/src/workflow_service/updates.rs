@@ -25,7 +25,7 @@ use super::start::normalise_start;
 use super::{Call, Frontend};
 use crate::closing::stopping;
 use crate::deadline::Budget;
-use crate::status::{Answer, Operation as Part, Refusal, invalid};
+use crate::status::{CallResult, Operation as Part, Refusal, invalid};
 use crate::validate::sizes::Blobs;
 use crate::validate::{self, times};
 
@@ -41,7 +41,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn update_workflow_execution(
         &self,
         call: Call<UpdateWorkflowExecutionRequest>,
-    ) -> Answer<UpdateWorkflowExecutionResponse> {
+    ) -> CallResult<UpdateWorkflowExecutionResponse> {
         let mut request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         normalise_update::<R>(&mut request)?;
@@ -62,7 +62,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn poll_workflow_execution_update(
         &self,
         call: Call<PollWorkflowExecutionUpdateRequest>,
-    ) -> Answer<PollWorkflowExecutionUpdateResponse> {
+    ) -> CallResult<PollWorkflowExecutionUpdateResponse> {
         let mut request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         let Some(reference) = request.update_ref.as_mut() else {
@@ -78,7 +78,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn execute_multi_operation(
         &self,
         call: Call<ExecuteMultiOperationRequest>,
-    ) -> Answer<ExecuteMultiOperationResponse> {
+    ) -> CallResult<ExecuteMultiOperationResponse> {
         let namespace = self.namespace_for_start(&call.request.namespace)?;
         let (mut start, mut update) = start_and_update(call.request)?;
         start.namespace.clone_from(&namespace.name);
@@ -119,7 +119,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         namespace: &NamespaceRecord,
         update: &mut UpdateWorkflowExecutionRequest,
-    ) -> Answer<Option<Attachment>> {
+    ) -> CallResult<Option<Attachment>> {
         let awaits_outcome = update.wait_policy.is_some_and(|policy| policy.lifecycle_stage() == Stage::Completed);
         let Some(request) = update.request.as_mut().filter(|request| !request.completion_callbacks.is_empty()) else {
             return Ok(None);
@@ -161,7 +161,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         namespace: &Namespace,
         attachment: Option<Attachment>,
         response: &mut UpdateWorkflowExecutionResponse,
-    ) -> Answer<()> {
+    ) -> CallResult<()> {
         let Some(Attachment { callbacks, update_id, request_id, awaits_outcome }) =
             attachment.filter(|_| response.stage() >= Stage::Accepted)
         else {
@@ -197,7 +197,7 @@ fn parts(start: Part, update: Part) -> Refusal {
 /// The one sequence of operations that there is.
 fn start_and_update(
     request: ExecuteMultiOperationRequest,
-) -> Answer<(StartWorkflowExecutionRequest, UpdateWorkflowExecutionRequest)> {
+) -> CallResult<(StartWorkflowExecutionRequest, UpdateWorkflowExecutionRequest)> {
     let mut operations = request.operations.into_iter().map(|operation| operation.operation);
     match (operations.next().flatten(), operations.next().flatten(), operations.next()) {
         (Some(Operation::StartWorkflow(start)), Some(Operation::UpdateWorkflow(update)), None) => {
@@ -220,7 +220,7 @@ fn normalise_start_part<R: Runtime>(
     namespace: &NamespaceRecord,
     blobs: Blobs,
     service: &impl Service,
-) -> Answer<()> {
+) -> CallResult<()> {
     normalise_start::<R>(start, namespace, blobs, service)?;
     if !start.cron_schedule.is_empty() {
         return Err(invalid("CronSchedule is not allowed."));
@@ -238,7 +238,7 @@ fn normalise_start_part<R: Runtime>(
 fn normalise_update_part<R: Runtime>(
     update: &mut UpdateWorkflowExecutionRequest,
     started: Option<&String>,
-) -> Answer<()> {
+) -> CallResult<()> {
     normalise_update::<R>(update)?;
     if !update.first_execution_run_id.is_empty() {
         return Err(invalid("FirstExecutionRunId is not allowed."));
@@ -253,7 +253,7 @@ fn normalise_update_part<R: Runtime>(
     Ok(())
 }
 
-fn normalise_update<R: Runtime>(update: &mut UpdateWorkflowExecutionRequest) -> Answer<()> {
+fn normalise_update<R: Runtime>(update: &mut UpdateWorkflowExecutionRequest) -> CallResult<()> {
     update.workflow_execution = Some(validate::execution_by_id(update.workflow_execution.as_ref())?);
     let request = update.request.get_or_insert_default();
     let Some(meta) = request.meta.as_mut() else { return Err(invalid("Update meta is not set on request.")) };

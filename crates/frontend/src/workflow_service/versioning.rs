@@ -11,13 +11,13 @@ use mainstay_node::Service;
 use mainstay_runtime::Runtime;
 
 use super::{Call, Frontend};
-use crate::status::{Answer, Refusal};
+use crate::status::{CallResult, Refusal};
 
 const SETS: &str = "v0.1 (Version Set-based, deprecated)";
 const RULES: &str = "v0.2 (Rules-based, deprecated)";
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
-    fn versioning_is_off<T>(&self, namespace: &str, which: &str) -> Answer<T> {
+    fn versioning_is_off<T>(&self, namespace: &str, which: &str) -> CallResult<T> {
         self.namespace(namespace)?;
         Err(Refusal::PermissionDenied(format!("Worker versioning {which} is disabled on this namespace.")))
     }
@@ -25,35 +25,35 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn get_worker_build_id_compatibility(
         &self,
         call: Call<GetWorkerBuildIdCompatibilityRequest>,
-    ) -> Answer<GetWorkerBuildIdCompatibilityResponse> {
+    ) -> CallResult<GetWorkerBuildIdCompatibilityResponse> {
         self.versioning_is_off(&call.request.namespace, SETS)
     }
 
     pub(super) async fn update_worker_build_id_compatibility(
         &self,
         call: Call<UpdateWorkerBuildIdCompatibilityRequest>,
-    ) -> Answer<UpdateWorkerBuildIdCompatibilityResponse> {
+    ) -> CallResult<UpdateWorkerBuildIdCompatibilityResponse> {
         self.versioning_is_off(&call.request.namespace, SETS)
     }
 
     pub(super) async fn get_worker_task_reachability(
         &self,
         call: Call<GetWorkerTaskReachabilityRequest>,
-    ) -> Answer<GetWorkerTaskReachabilityResponse> {
+    ) -> CallResult<GetWorkerTaskReachabilityResponse> {
         self.versioning_is_off(&call.request.namespace, RULES)
     }
 
     pub(super) async fn get_worker_versioning_rules(
         &self,
         call: Call<GetWorkerVersioningRulesRequest>,
-    ) -> Answer<GetWorkerVersioningRulesResponse> {
+    ) -> CallResult<GetWorkerVersioningRulesResponse> {
         self.versioning_is_off(&call.request.namespace, RULES)
     }
 
     pub(super) async fn update_worker_versioning_rules(
         &self,
         call: Call<UpdateWorkerVersioningRulesRequest>,
-    ) -> Answer<UpdateWorkerVersioningRulesResponse> {
+    ) -> CallResult<UpdateWorkerVersioningRulesResponse> {
         self.versioning_is_off(&call.request.namespace, RULES)
     }
 }

@@ -13,12 +13,12 @@ use mainstay_node::service::{ListPage, Service};
 use mainstay_runtime::Runtime;
 
 use super::{Call, Frontend};
-use crate::status::{Answer, invalid};
+use crate::status::{CallResult, invalid};
 
 const PAGE_SIZE_MAX: usize = 1_000;
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
-    async fn list(&self, namespace: &str, filter: String, page_size: i32, token: &[u8]) -> Answer<ListPage> {
+    async fn list(&self, namespace: &str, filter: String, page_size: i32, token: &[u8]) -> CallResult<ListPage> {
         let namespace = self.namespace(namespace)?;
         Ok(self.service.list(namespace, filter, self::page_size(page_size), token.to_vec()).await?)
     }
@@ -26,7 +26,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn list_workflow_executions(
         &self,
         call: Call<ListWorkflowExecutionsRequest>,
-    ) -> Answer<ListWorkflowExecutionsResponse> {
+    ) -> CallResult<ListWorkflowExecutionsResponse> {
         let r = call.request;
         let ListPage { executions, next_page_token } =
             self.list(&r.namespace, r.query, r.page_size, &r.next_page_token).await?;
@@ -36,7 +36,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn scan_workflow_executions(
         &self,
         call: Call<ScanWorkflowExecutionsRequest>,
-    ) -> Answer<ScanWorkflowExecutionsResponse> {
+    ) -> CallResult<ScanWorkflowExecutionsResponse> {
         let r = call.request;
         let ListPage { executions, next_page_token } =
             self.list(&r.namespace, r.query, r.page_size, &r.next_page_token).await?;
@@ -46,7 +46,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn list_open_workflow_executions(
         &self,
         call: Call<ListOpenWorkflowExecutionsRequest>,
-    ) -> Answer<ListOpenWorkflowExecutionsResponse> {
+    ) -> CallResult<ListOpenWorkflowExecutionsResponse> {
         let r = call.request;
         self.namespace(&r.namespace)?;
         let mut terms = vec!["ExecutionStatus = 'Running'".to_string()];
@@ -64,7 +64,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn list_closed_workflow_executions(
         &self,
         call: Call<ListClosedWorkflowExecutionsRequest>,
-    ) -> Answer<ListClosedWorkflowExecutionsResponse> {
+    ) -> CallResult<ListClosedWorkflowExecutionsResponse> {
         let r = call.request;
         self.namespace(&r.namespace)?;
         let mut terms = vec!["ExecutionStatus != 'Running'".to_string()];
@@ -89,7 +89,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn list_archived_workflow_executions(
         &self,
         call: Call<ListArchivedWorkflowExecutionsRequest>,
-    ) -> Answer<ListArchivedWorkflowExecutionsResponse> {
+    ) -> CallResult<ListArchivedWorkflowExecutionsResponse> {
         self.namespace(&call.request.namespace)?;
         Err(invalid("Cluster is not configured for visibility archival."))
     }
@@ -97,7 +97,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn count_workflow_executions(
         &self,
         call: Call<CountWorkflowExecutionsRequest>,
-    ) -> Answer<CountWorkflowExecutionsResponse> {
+    ) -> CallResult<CountWorkflowExecutionsResponse> {
         let namespace = self.namespace(&call.request.namespace)?;
         Ok(self.service.count(EntityKind::Workflow, namespace, call.request.query).await?)
     }
@@ -109,7 +109,7 @@ pub(super) fn page_size(asked: i32) -> usize {
 }
 
 /// The bounds of a time filter, as far as they are given.
-fn time_terms(field: &str, filter: Option<&StartTimeFilter>) -> Answer<Vec<String>> {
+fn time_terms(field: &str, filter: Option<&StartTimeFilter>) -> CallResult<Vec<String>> {
     let Some(filter) = filter else { return Ok(Vec::new()) };
     let at = |time: Option<&prost_types::Timestamp>| time.map(|t| Timestamp::from_parts(t.seconds, t.nanos));
     let (earliest, latest) = (at(filter.earliest_time.as_ref()), at(filter.latest_time.as_ref()));

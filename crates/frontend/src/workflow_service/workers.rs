@@ -12,11 +12,14 @@ use mainstay_runtime::Runtime;
 use prost::Message;
 
 use super::{Call, Frontend};
-use crate::status::Answer;
+use crate::status::CallResult;
 use crate::validate;
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
-    pub(super) async fn shutdown_worker(&self, call: Call<ShutdownWorkerRequest>) -> Answer<ShutdownWorkerResponse> {
+    pub(super) async fn shutdown_worker(
+        &self,
+        call: Call<ShutdownWorkerRequest>,
+    ) -> CallResult<ShutdownWorkerResponse> {
         let mut request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         // A refusal would leave the worker's polls waiting. Of its last heartbeat only this much is needed.
@@ -37,7 +40,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         namespace: &Namespace,
         instance_key: &mut String,
         control_queue: &mut String,
-    ) -> Answer<()> {
+    ) -> CallResult<()> {
         if instance_key.len() > ID_LENGTH_MAX {
             instance_key.clear();
         }
@@ -50,7 +53,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn record_worker_heartbeat(
         &self,
         call: Call<RecordWorkerHeartbeatRequest>,
-    ) -> Answer<RecordWorkerHeartbeatResponse> {
+    ) -> CallResult<RecordWorkerHeartbeatResponse> {
         let namespace = self.namespace(&call.request.namespace)?;
         self.record_heartbeats(&namespace, call.request.worker_heartbeat).await?;
         Ok(RecordWorkerHeartbeatResponse::default())
@@ -60,25 +63,28 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         namespace: &Namespace,
         heartbeats: Vec<WorkerHeartbeat>,
-    ) -> Answer<()> {
+    ) -> CallResult<()> {
         for heartbeat in &heartbeats {
             validate::at_most("worker_heartbeat", heartbeat.encoded_len(), "bytes", WORKER_HEARTBEAT_SIZE_MAX)?;
         }
         Ok(self.service.record_workers(namespace.clone(), heartbeats).await?)
     }
 
-    pub(super) async fn describe_worker(&self, call: Call<DescribeWorkerRequest>) -> Answer<DescribeWorkerResponse> {
+    pub(super) async fn describe_worker(
+        &self,
+        call: Call<DescribeWorkerRequest>,
+    ) -> CallResult<DescribeWorkerResponse> {
         let namespace = self.namespace(&call.request.namespace)?;
         let info = self.service.describe_worker(namespace, call.request.worker_instance_key).await?;
         Ok(DescribeWorkerResponse { worker_info: Some(info) })
     }
 
-    pub(super) async fn list_workers(&self, call: Call<ListWorkersRequest>) -> Answer<ListWorkersResponse> {
+    pub(super) async fn list_workers(&self, call: Call<ListWorkersRequest>) -> CallResult<ListWorkersResponse> {
         let namespace = self.namespace(&call.request.namespace)?;
         Ok(self.service.list_workers(namespace, call.request).await?)
     }
 
-    pub(super) async fn count_workers(&self, call: Call<CountWorkersRequest>) -> Answer<CountWorkersResponse> {
+    pub(super) async fn count_workers(&self, call: Call<CountWorkersRequest>) -> CallResult<CountWorkersResponse> {
         let namespace = self.namespace(&call.request.namespace)?;
         let count = self.service.count_workers(namespace, call.request).await?;
         Ok(CountWorkersResponse { count })

@@ -11,11 +11,11 @@ use mainstay_visibility::workflow_rules::condition_of;
 use prost::Message;
 
 use super::{Call, Frontend};
-use crate::status::{Answer, invalid};
+use crate::status::{CallResult, invalid};
 use crate::validate;
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
-    fn namespace_of_rules(&self, name: &str, method: &str) -> Answer<Namespace> {
+    fn namespace_of_rules(&self, name: &str, method: &str) -> CallResult<Namespace> {
         let namespace = self.namespace(name)?;
         if !self.config.switches_of(name).workflow_rules {
             let text = format!("method {method} not supported: set frontend.workflowRulesAPIsEnabled=true");
@@ -24,7 +24,11 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         self.require_activity_controls("a workflow rule").map(|()| namespace)
     }
 
-    async fn change_rules(&self, name: &str, change: impl Fn(&mut NamespaceRecord) -> Answer<()>) -> Answer<()> {
+    async fn change_rules(
+        &self,
+        name: &str,
+        change: impl Fn(&mut NamespaceRecord) -> CallResult<()>,
+    ) -> CallResult<()> {
         let stored = self.change_namespace(name, change).await?;
         // A shard that this does not reach gets the rules with its next command.
         let _confirmed = self.service.put_namespace_into_shards(stored).await;
@@ -34,7 +38,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn create_workflow_rule(
         &self,
         call: Call<CreateWorkflowRuleRequest>,
-    ) -> Answer<CreateWorkflowRuleResponse> {
+    ) -> CallResult<CreateWorkflowRuleResponse> {
         let r = call.request;
         self.namespace_of_rules(&r.namespace, "CreateWorkflowRule")?;
         let spec = r.spec.ok_or_else(|| invalid("Rule Specification is not set."))?;
@@ -71,7 +75,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn describe_workflow_rule(
         &self,
         call: Call<DescribeWorkflowRuleRequest>,
-    ) -> Answer<DescribeWorkflowRuleResponse> {
+    ) -> CallResult<DescribeWorkflowRuleResponse> {
         let namespace = self.namespace_of_rules(&call.request.namespace, "DescribeWorkflowRule")?;
         let at = position(&namespace, &call.request.rule_id)?;
         Ok(DescribeWorkflowRuleResponse { rule: namespace.rules[at].rule.clone() })
@@ -80,7 +84,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn delete_workflow_rule(
         &self,
         call: Call<DeleteWorkflowRuleRequest>,
-    ) -> Answer<DeleteWorkflowRuleResponse> {
+    ) -> CallResult<DeleteWorkflowRuleResponse> {
         let r = call.request;
         self.namespace_of_rules(&r.namespace, "DeleteWorkflowRule")?;
         let remove = |namespace: &mut NamespaceRecord| {
@@ -93,14 +97,14 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn list_workflow_rules(
         &self,
         call: Call<ListWorkflowRulesRequest>,
-    ) -> Answer<ListWorkflowRulesResponse> {
+    ) -> CallResult<ListWorkflowRulesResponse> {
         let namespace = self.namespace_of_rules(&call.request.namespace, "ListWorkflowRules")?;
         let rules = namespace.rules.iter().filter_map(|record| record.rule.clone()).collect();
         Ok(ListWorkflowRulesResponse { rules, ..Default::default() })
     }
 }
 
-fn check_id(id: &str) -> Answer<()> {
+fn check_id(id: &str) -> CallResult<()> {
     match id.len() {
         0 => Err(invalid("Workflow Rule ID is not set.")),
         1..=ID_LENGTH_MAX => Ok(()),
@@ -112,14 +116,14 @@ fn spec_of(record: &RuleRecord) -> Option<&WorkflowRuleSpec> {
     record.rule.as_ref()?.spec.as_ref()
 }
 
-fn position(namespace: &NamespaceRecord, id: &str) -> Answer<usize> {
+fn position(namespace: &NamespaceRecord, id: &str) -> CallResult<usize> {
     check_id(id)?;
     let found = namespace.rules.iter().position(|record| spec_of(record).is_some_and(|spec| spec.id == id));
     found.ok_or_else(|| invalid("Workflow Rule with this ID not Found."))
 }
 
 /// If there is no room, the rule that expires first gives way, even if its time has not come.
-fn add(namespace: &mut NamespaceRecord, new: &RuleRecord) -> Answer<()> {
+fn add(namespace: &mut NamespaceRecord, new: &RuleRecord) -> CallResult<()> {
     // An earlier try has stored it, and its answer was lost.
     if namespace.rules.contains(new) {
         return Ok(());

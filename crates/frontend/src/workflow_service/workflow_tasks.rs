@@ -13,7 +13,7 @@ use mainstay_runtime::Runtime;
 
 use super::{Call, Frontend};
 use crate::page_token;
-use crate::status::Answer;
+use crate::status::CallResult;
 use crate::token::Seal;
 use crate::validate::sizes::{self, Blobs};
 use crate::validate::{self, task_queue, unsupported};
@@ -23,7 +23,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn poll_workflow_task_queue(
         &self,
         call: Call<PollWorkflowTaskQueueRequest>,
-    ) -> Answer<PollWorkflowTaskQueueResponse> {
+    ) -> CallResult<PollWorkflowTaskQueueResponse> {
         let mut request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         let timeout = self.poll_timeout(call.budget, call.valid_for)?;
@@ -38,7 +38,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn respond_workflow_task_completed(
         &self,
         call: Call<RespondWorkflowTaskCompletedRequest>,
-    ) -> Answer<RespondWorkflowTaskCompletedResponse> {
+    ) -> CallResult<RespondWorkflowTaskCompletedResponse> {
         let mut request = call.request;
         let sealed = std::mem::take(&mut request.task_token);
         let (namespace, token) = self.namespace_of_token(&request.namespace, &sealed, Kind::WorkflowTask)?;
@@ -73,7 +73,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn respond_workflow_task_failed(
         &self,
         call: Call<RespondWorkflowTaskFailedRequest>,
-    ) -> Answer<RespondWorkflowTaskFailedResponse> {
+    ) -> CallResult<RespondWorkflowTaskFailedResponse> {
         let mut request = call.request;
         let sealed = std::mem::take(&mut request.task_token);
         let (namespace, token) = self.namespace_of_token(&request.namespace, &sealed, Kind::WorkflowTask)?;

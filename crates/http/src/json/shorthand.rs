@@ -42,14 +42,14 @@ impl Kind {
 }
 
 /// The JSON that can stand for a payload.
-pub(super) enum Held<'a> {
+pub(super) enum InlinePayload<'a> {
     /// The payload's data as it is.
     Text(&'a str),
     /// With the type of its message added.
     Object(Members<'a>, &'a str),
 }
 
-impl Held<'_> {
+impl InlinePayload<'_> {
     pub(super) fn write(&self, out: &mut Vec<u8>) {
         match self {
             Self::Text(text) => out.extend_from_slice(text.as_bytes()),
@@ -66,7 +66,7 @@ impl Held<'_> {
 }
 
 /// What a message of [`Kind::Payload`] holds; none if the shorthand would lose something.
-pub(super) fn held(payload: &DynamicMessage) -> Option<Held<'_>> {
+pub(super) fn inline(payload: &DynamicMessage) -> Option<InlinePayload<'_>> {
     let (mut metadata, mut data): (Option<&Field>, &[u8]) = (None, &[]);
     for (field, value) in payload.fields() {
         match (field.name(), value) {
@@ -78,11 +78,11 @@ pub(super) fn held(payload: &DynamicMessage) -> Option<Held<'_>> {
     let metadata = metadata?.as_map()?;
     let value = |key: &str| metadata.get(&MapKey::String(key.into())).and_then(Field::as_bytes);
     match (value(ENCODING)?.as_ref(), metadata.len()) {
-        (NULL, 1) if data.is_empty() => Some(Held::Text("null")),
-        (PLAIN, 1) => Some(Held::Text(serde_json::from_slice::<&RawValue>(data).ok()?.get())),
+        (NULL, 1) if data.is_empty() => Some(InlinePayload::Text("null")),
+        (PLAIN, 1) => Some(InlinePayload::Text(serde_json::from_slice::<&RawValue>(data).ok()?.get())),
         (PROTOBUF, 2) => {
             let kind = std::str::from_utf8(value(MESSAGE_TYPE)?).ok().filter(|kind| !kind.is_empty())?;
-            Some(Held::Object(serde_json::from_slice(data).ok()?, kind))
+            Some(InlinePayload::Object(serde_json::from_slice(data).ok()?, kind))
         }
         _ => None,
     }

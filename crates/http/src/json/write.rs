@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MapKey, ReflectMessage, Value};
 
 use super::indent::indented;
-use super::shorthand::{self, held};
+use super::shorthand::{self, inline};
 use crate::Dialect;
 
 /// Messages that are nested deeper are left out. None is stored: gRPC's decoder refuses more than 100 levels.
@@ -183,13 +183,13 @@ impl Writer {
     fn shortly(&mut self, message: &DynamicMessage) -> bool {
         match shorthand::Kind::of(&message.descriptor()) {
             Some(shorthand::Kind::Payload) => {
-                let Some(held) = held(message) else { return false };
+                let Some(held) = inline(message) else { return false };
                 held.write(&mut self.out);
             }
             Some(shorthand::Kind::Payloads) => {
                 let payloads = message.get_field_by_number(1);
                 let payloads = payloads.as_deref().and_then(Value::as_list).unwrap_or_default();
-                let held: Option<Vec<_>> = payloads.iter().map(|payload| held(payload.as_message()?)).collect();
+                let held: Option<Vec<_>> = payloads.iter().map(|payload| inline(payload.as_message()?)).collect();
                 let Some(held) = held else { return false };
                 self.out.push(b'[');
                 for (at, held) in held.iter().enumerate() {

@@ -2,7 +2,7 @@
 
 use mainstay_base::{Duration, Timestamp};
 use mainstay_matching::{
-    Deployed, Event, Fairness, Limits, Matching, Output, Poller, QueueKey, QueueKind, Task, version_key,
+    Event, Fairness, Limits, Matching, Output, Poller, QueueKey, QueueKind, Task, WorkerDeployment, version_key,
 };
 
 fn at(millis: i64) -> Timestamp {
@@ -346,10 +346,10 @@ fn a_task_waits_for_workers_of_its_version() {
     let mut m = Matching::new(Limits::default());
     let q = queue("q", QueueKind::Workflow);
     let of = |build: &str, id| {
-        let deployed = Deployed { deployment: "d".into(), build: build.into(), is_versioned: true };
+        let deployed = WorkerDeployment { deployment: "d".into(), build: build.into(), is_versioned: true };
         Poller { deployed: Some(deployed), ..poller(id) }
     };
-    let named = Deployed { deployment: "d".into(), build: "1".into(), is_versioned: false };
+    let named = WorkerDeployment { deployment: "d".into(), build: "1".into(), is_versioned: false };
     m.handle(offer(&q, Task { version: version_key("d", "1"), ..task(1) }), at(1));
     m.handle(offer(&q, task(2)), at(1));
     let backlog = |version| m.describe_version(&q, version, at(3));

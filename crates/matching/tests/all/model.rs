@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use mainstay_base::{Duration, Timestamp};
 use mainstay_matching::{
-    Deployed, Event, Fairness, Limits, Matching, Output, Poller, QueueKey, QueueKind, Task, VersionKey, version_key,
+    Event, Fairness, Limits, Matching, Output, Poller, QueueKey, QueueKind, Task, VersionKey, WorkerDeployment,
+    version_key,
 };
 use proptest::prelude::*;
 
@@ -80,7 +81,8 @@ fn event(step: &Step) -> Event {
         Step::Retract(id) => Event::Retract { task: id as u64 },
         Step::Poll { queue, id, rate, version } => {
             let identity = format!("w{}", id % 7);
-            let deployed = Deployed { deployment: "d".into(), build: version.to_string(), is_versioned: version > 0 };
+            let deployed =
+                WorkerDeployment { deployment: "d".into(), build: version.to_string(), is_versioned: version > 0 };
             let deployed = Some(deployed).filter(|_| id % 2 == 0 || version > 0);
             let poller =
                 Poller { id: id as u64, identity, rate_per_second: rate, build_id: None, deployed, worker: None };

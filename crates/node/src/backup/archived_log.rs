@@ -94,7 +94,7 @@ pub(crate) struct ReadLog {
 
 impl LeaderCall for ReadLog {
     const NAME: &'static str = "ReadLog";
-    type Answer = peer::LogRead;
+    type Response = peer::LogRead;
 
     fn place(&self) -> Place {
         Place::Group(self.group)

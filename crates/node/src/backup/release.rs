@@ -31,7 +31,7 @@ pub(crate) struct CountDue {
 
 impl LeaderCall for CountDue {
     const NAME: &'static str = "CountDue";
-    type Answer = DueWork;
+    type Response = DueWork;
 
     fn place(&self) -> Place {
         Place::Group(self.group)

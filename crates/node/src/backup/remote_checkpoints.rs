@@ -58,7 +58,7 @@ pub(crate) struct CheckpointCall {
 impl LeaderCall for CheckpointCall {
     const NAME: &'static str = "LendView";
     const READS: bool = false;
-    type Answer = ViewLent;
+    type Response = ViewLent;
 
     fn place(&self) -> Place {
         Place::Group(self.group)

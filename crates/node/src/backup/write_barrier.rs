@@ -27,7 +27,7 @@ pub(crate) struct BarrierCall {
 impl LeaderCall for BarrierCall {
     const NAME: &'static str = "StandStill";
     const READS: bool = false;
-    type Answer = StandsStill;
+    type Response = StandsStill;
 
     fn place(&self) -> Place {
         Place::Group(self.group)

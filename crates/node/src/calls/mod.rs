@@ -33,10 +33,10 @@ use crate::routing::reads::CommittedIndex;
 use crate::{groups, nexus, peer_messages};
 
 /// An answer under way. Each call has its own box: one future for all calls would be as large as the largest of them.
-pub(crate) type Answering = Pin<Box<dyn Future<Output = Answer> + Send>>;
+pub(crate) type ResponseFuture = Pin<Box<dyn Future<Output = Answer> + Send>>;
 
 /// Answers a call of another node.
-pub(crate) fn answer<R: Runtime>(node: Node<R>, attempt: Attempt, call: call::Call) -> Answering {
+pub(crate) fn answer<R: Runtime>(node: Node<R>, attempt: Attempt, call: call::Call) -> ResponseFuture {
     use call::Call as C;
     let group = attempt.group;
     match call {
@@ -118,7 +118,7 @@ pub(crate) fn answer<R: Runtime>(node: Node<R>, attempt: Attempt, call: call::Ca
 
 /// Carries out a call as the leader of its group. If this node does not lead the group, the answer names the leader it
 /// knows.
-fn lead<R: Runtime, C: LeaderCall>(node: Node<R>, attempt: Attempt, call: C) -> Answering {
+fn lead<R: Runtime, C: LeaderCall>(node: Node<R>, attempt: Attempt, call: C) -> ResponseFuture {
     Box::pin(async move {
         // The task that reads the connection polls each call once. These need no order, so their work is left to their own tasks.
         mainstay_consensus::let_others_run().await;
@@ -136,7 +136,7 @@ fn own<T: peer_messages::Wire>(result: Result<T, Error>) -> Answer {
     peer_messages::answer(result, None)
 }
 
-fn at_once<T: peer_messages::Wire>(result: Result<T, Error>) -> Answering {
+fn at_once<T: peer_messages::Wire>(result: Result<T, Error>) -> ResponseFuture {
     let answer = own(result);
     Box::pin(async { answer })
 }

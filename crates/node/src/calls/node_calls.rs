@@ -30,8 +30,8 @@ pub(super) async fn poll<R: Runtime>(node: &Node<R>, poll: peer::Poll, within: D
     let peer::Poll { identity, rate_per_second, build_id, .. } = poll;
     let poller = Poller { id: 0, identity, rate_per_second, build_id, deployed, worker: None };
     let mut waiting = node.state().dispatch.poll(queue.clone(), poller, node.time());
-    match node.within(R::Instant::now() + within, waiting.given()).await {
-        Some(Ok(Some(given))) => Ok(Given { offer: Some(given.offer(&queue, false, node.id())) }),
+    match node.within(R::Instant::now() + within, waiting.matched()).await {
+        Some(Ok(Some(matched))) => Ok(Given { offer: Some(matched.offer(&queue, false, node.id())) }),
         Some(Err(moved)) => Err(moved),
         // The poll goes on at the next owner.
         None if node.is_stopped() => Err(Error::Moved),

@@ -18,7 +18,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use mainstay_api::record::MemberRecord;
 use mainstay_base::{Backoff, sometimes};
-use mainstay_consensus::peer::Answer;
+use mainstay_consensus::peer::ResponseFuture;
 use mainstay_consensus::{Handler, Peers};
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::METADATA_GROUP;
@@ -28,7 +28,7 @@ use crate::cluster::status;
 use crate::lock;
 use crate::node::Node;
 
-/// The service number at which nodes ask each other for their [`Agreed`] time. Earlier releases refuse it.
+/// The service number at which nodes ask each other for their [`AgreedTime`] time. Earlier releases refuse it.
 const SERVICE: u16 = 6;
 const ASK_WITHIN: Duration = Duration::from_secs(1);
 
@@ -37,9 +37,9 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
 /// The last time that a majority agreed on, if this process has seen one. The monotonic clock carries it on.
-struct Agreed<R: Runtime>(Mutex<Option<Reading<R>>>);
+struct AgreedTime<R: Runtime>(Mutex<Option<Reading<R>>>);
 
-impl<R: Runtime> Agreed<R> {
+impl<R: Runtime> AgreedTime<R> {
     fn now_ns(&self) -> Option<i64> {
         lock(&self.0).as_ref().map(|reading| reading.ns_at(R::Instant::now()))
     }
@@ -57,8 +57,8 @@ impl<R: Runtime> Agreed<R> {
     }
 }
 
-impl<R: Runtime> Handler for Agreed<R> {
-    fn handle(&self, _from: u64, _body: Bytes) -> Answer {
+impl<R: Runtime> Handler for AgreedTime<R> {
+    fn handle(&self, _from: u64, _body: Bytes) -> ResponseFuture {
         let answer = self.now_ns().map(|ns| Bytes::copy_from_slice(&ns.to_be_bytes())).unwrap_or_default();
         Box::pin(async { Ok(answer) })
     }
@@ -67,7 +67,7 @@ impl<R: Runtime> Handler for Agreed<R> {
 /// Runs until the node stops. While a majority has agreed and the wall clock keeps to that, nobody is asked.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     let (mut was_agreed, mut is_agreed, mut retry) = (false, false, Some(BACKOFF));
-    let agreed = Arc::new(Agreed::<R>(Mutex::default()));
+    let agreed = Arc::new(AgreedTime::<R>(Mutex::default()));
     if let Some(peers) = node.peers() {
         peers.register(SERVICE, agreed.clone());
     }
@@ -86,7 +86,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
 }
 
 /// The median of the clocks that answer, and whether a majority agrees with it. None if fewer answer than could elect this node.
-async fn compare<R: Runtime>(node: &Node<R>, agreed: &Agreed<R>) -> Option<(Reading<R>, bool)> {
+async fn compare<R: Runtime>(node: &Node<R>, agreed: &AgreedTime<R>) -> Option<(Reading<R>, bool)> {
     let voters: Vec<BTreeSet<u64>> = node.groups().map(|group| group.members().voters).collect();
     let needed = voters.iter().filter(|voters| voters.contains(&node.id())).map(|voters| voters.len() / 2 + 1).min();
     // A node without a vote leads nothing, but needs the time for its task queues.

@@ -20,7 +20,7 @@ use futures_util::future::join_all;
 use mainstay_api::peer::{Founding, Greeting};
 use mainstay_api::record::MemberRecord;
 use mainstay_base::{Certificate, RunId, features, sometimes};
-use mainstay_consensus::peer::{Answer, Answered, GREETING_SERVICE, wrong_holder};
+use mainstay_consensus::peer::{GREETING_SERVICE, PeerResponse, ResponseFuture, wrong_holder};
 use mainstay_consensus::{Handler, PeerError, Peers};
 use mainstay_runtime::{Instant, Runtime};
 use prost::Message;
@@ -38,7 +38,7 @@ const TWIN_PATIENCE: Duration = Duration::from_secs(5);
 pub type Keep = Box<dyn Fn(&Founding) -> Result<(), String> + Send + Sync>;
 
 /// A node before and while it is part of a cluster.
-pub struct Forming<R: Runtime> {
+pub struct Bootstrap<R: Runtime> {
     peers: Peers<R>,
     me: MemberRecord,
     expect: u32,
@@ -51,15 +51,17 @@ pub struct Forming<R: Runtime> {
     met: Mutex<BTreeMap<u64, (u64, String)>>,
 }
 
-impl<R: Runtime> Forming<R> {
+impl<R: Runtime> Bootstrap<R> {
     /// Answers greetings from now on. `new`: what a new cluster begins with, if this node founds it. `agreed`: the
     /// cluster that the data directory already names.
     pub fn open(
         peers: Peers<R>,
         me: MemberRecord,
-        (expect, new): (u32, Founding),
+        expect: u32,
+        new: Founding,
         agreed: Option<Founding>,
-        (level, keep): (Arc<FeatureLevel>, Keep),
+        level: Arc<FeatureLevel>,
+        keep: Keep,
     ) -> Arc<Self> {
         let (agreed, met) = (Mutex::new(agreed), Mutex::default());
         let forming = Arc::new(Self { peers, me, expect, new, keep, level, agreed, met });
@@ -173,7 +175,7 @@ impl<R: Runtime> Forming<R> {
         let own = Greeting { proposal, ..self.greeting() };
         let body = own.encode_to_vec().into();
         match self.peers.call_address(address, GREETING_SERVICE, body, GREET_WITHIN).await {
-            Ok(Answered { certificate, body, .. }) => {
+            Ok(PeerResponse { certificate, body, .. }) => {
                 let greeting =
                     Greeting::decode(body).map_err(|error| format!("{address} sent an invalid handshake: {error}"))?;
                 self.meet(&greeting, certificate.as_deref())?;
@@ -333,14 +335,14 @@ fn twin(address: &str) -> String {
 }
 
 /// Answers greetings.
-struct Reception<R: Runtime>(Weak<Forming<R>>);
+struct Reception<R: Runtime>(Weak<Bootstrap<R>>);
 
 impl<R: Runtime> Handler for Reception<R> {
-    fn handle(&self, from: u64, body: Bytes) -> Answer {
+    fn handle(&self, from: u64, body: Bytes) -> ResponseFuture {
         self.handle_proven(from, None, body)
     }
 
-    fn handle_proven(&self, _from: u64, certificate: Option<&Arc<Certificate>>, body: Bytes) -> Answer {
+    fn handle_proven(&self, _from: u64, certificate: Option<&Arc<Certificate>>, body: Bytes) -> ResponseFuture {
         let (forming, certificate) = (self.0.upgrade(), certificate.cloned());
         Box::pin(async move {
             let forming = forming.ok_or("the node is stopping")?;

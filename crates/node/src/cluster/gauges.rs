@@ -78,7 +78,7 @@ fn set_queues<R: Runtime>(node: &Node<R>) {
         Some(((namespace.name.clone(), key.name), limit, usage))
     });
     node.state().meter.queue_limits.report(&limited.collect::<Vec<_>>());
-    let (queues, tasks, pollers) = dispatch.held();
+    let (queues, tasks, pollers) = dispatch.sizes();
     gauge!("loaded_task_queue_count", "service_name" => "matching").set(queues as f64);
     gauge!("mainstay_matching_tasks").set(tasks as f64);
     gauge!("mainstay_matching_pollers").set(pollers as f64);

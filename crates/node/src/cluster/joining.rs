@@ -1,6 +1,6 @@
 //! Cluster bootstrap and rejoin: what a process does between binding its peer port and starting its node.
 //!
-//! A node without a cluster forms or joins one ([`Forming`]). A member greets the others first, since they may refuse
+//! A node without a cluster forms or joins one ([`Bootstrap`]). A member greets the others first, since they may refuse
 //! it. Both go on greeting while a member is silent, which is how nodes find each other at new addresses.
 
 use std::sync::Arc;
@@ -12,9 +12,9 @@ use mainstay_base::sometimes;
 use mainstay_consensus::Peers;
 use mainstay_runtime::{Instant, Runtime};
 
-use crate::cluster::forming::{Forming, Keep, with_address_of};
+use crate::cluster::forming::{Bootstrap, Keep, with_address_of};
 use crate::cluster::watchdog;
-use crate::config::{Clustering, Config, REPLICAS};
+use crate::config::{ClusterContext, Config, REPLICAS};
 
 /// A node that restarts may find that its former process still counts as running. It tries again for so long.
 const RESTART_RETRY: Duration = Duration::from_secs(5);
@@ -23,7 +23,7 @@ const GREET_EVERY: Duration = Duration::from_millis(500);
 const SILENT_AFTER: Duration = Duration::from_secs(2);
 
 /// What a process knows before it has met other nodes: its flags, and the identity in its data directory.
-pub struct Joining {
+pub struct JoinConfig {
     /// The id in its data directory.
     pub node_id: u64,
     /// Its name.
@@ -47,7 +47,7 @@ pub struct Joining {
 #[error("{0}")]
 pub struct JoinError(String);
 
-impl Joining {
+impl JoinConfig {
     /// Answers other nodes at the listener, and waits until this node is part of a cluster. A cluster that it founds
     /// gets the shards and replicas of `config`. Returns the arguments of [`Node::start_in`](crate::Node::start_in).
     ///
@@ -57,7 +57,7 @@ impl Joining {
         self,
         listener: R::Listener,
         config: Config,
-    ) -> Result<(Config, Clustering<R>), JoinError> {
+    ) -> Result<(Config, ClusterContext<R>), JoinError> {
         let Self { node_id, name, peer_address, address, join, expect, agreed, keep } = self;
         let (incarnation, version) = ((R::random() as u64).max(1), config.level.binary());
         let member = MemberRecord {
@@ -76,7 +76,7 @@ impl Joining {
         let new = Founding { shards: config.shards, replicas: config.replicas, ..Founding::default() };
         let keep: Keep = Box::new(move |agreed| keep(&Founding { replicas: replicas_of(agreed), ..agreed.clone() }));
         let level = Arc::clone(&config.level);
-        let forming = Forming::open(peers.clone(), member.clone(), (expect, new), agreed.clone(), (level, keep));
+        let forming = Bootstrap::open(peers.clone(), member.clone(), expect, new, agreed.clone(), level, keep);
         watchdog::report_starting(&peers);
         peers.serve(listener);
         let founding = match agreed {
@@ -93,7 +93,7 @@ impl Joining {
         R::spawn_supervised("join greeting", keep_greeting(peers.clone(), forming, join, ids));
         let replicas = replicas_of(&founding);
         let config = Config { cluster_id: founding.cluster_id, shards: founding.shards, replicas, ..config };
-        Ok((config, Clustering { peers, member, founders: founding.members }))
+        Ok((config, ClusterContext { peers, member, founders: founding.members }))
     }
 }
 
@@ -114,7 +114,7 @@ fn introduce<R: Runtime>(peers: &Peers<R>, founders: &[MemberRecord]) {
 
 /// Introduces this node to the others before it sends them anything else: they may refuse it, or have other addresses
 /// by now.
-async fn greet_patiently<R: Runtime>(forming: &Forming<R>, join: &[String]) -> Result<(), String> {
+async fn greet_patiently<R: Runtime>(forming: &Bootstrap<R>, join: &[String]) -> Result<(), String> {
     let begun = R::Instant::now();
     loop {
         match forming.greet_all(join).await {
@@ -135,7 +135,7 @@ async fn greet_patiently<R: Runtime>(forming: &Forming<R>, join: &[String]) -> R
 /// have another address now. A member that has moved is still heard of, on the connection that it makes itself.
 ///
 /// This task also keeps `forming` alive, which answers the greetings of others.
-async fn keep_greeting<R: Runtime>(peers: Peers<R>, forming: Arc<Forming<R>>, join: Vec<String>, members: Vec<u64>) {
+async fn keep_greeting<R: Runtime>(peers: Peers<R>, forming: Arc<Bootstrap<R>>, join: Vec<String>, members: Vec<u64>) {
     loop {
         R::sleep(SILENT_AFTER).await;
         let silent = |node: &u64| {

@@ -34,7 +34,7 @@ const COMPARE_WITHIN: Knob<Duration> = Knob::new(
 );
 
 /// When a group was last compared, and up to which entry.
-struct Compared<R: Runtime> {
+struct LastComparison<R: Runtime> {
     at: R::Instant,
     index: u64,
     quarantined: bool,
@@ -42,7 +42,7 @@ struct Compared<R: Runtime> {
 
 /// Runs until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
-    let unknown = |_| Compared::<R> { at: R::Instant::now(), index: 0, quarantined: false };
+    let unknown = |_| LastComparison::<R> { at: R::Instant::now(), index: 0, quarantined: false };
     let mut known: Vec<_> = Vec::new();
     while node.every(LOOK_EVERY).await {
         known.extend((known.len() as u32..node.group_count()).map(unknown));
@@ -59,7 +59,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
 }
 
 /// Logs when a replica is quarantined, and when it was rebuilt.
-fn tell<R: Runtime>(node: &Node<R>, number: u32, known: &mut Compared<R>) {
+fn tell<R: Runtime>(node: &Node<R>, number: u32, known: &mut LastComparison<R>) {
     let reason = node.group(number).ok().and_then(mainstay_consensus::Group::fault);
     match &reason {
         Some(reason) if !known.quarantined => {
@@ -78,7 +78,7 @@ fn tell<R: Runtime>(node: &Node<R>, number: u32, known: &mut Compared<R>) {
     known.quarantined = reason.is_some();
 }
 
-fn is_due<R: Runtime>(node: &Node<R>, number: u32, known: &Compared<R>) -> bool {
+fn is_due<R: Runtime>(node: &Node<R>, number: u32, known: &LastComparison<R>) -> bool {
     let since = R::Instant::now() - known.at;
     if since < COMPARE_EVERY.get() || !node.state().leads(number) {
         return false;

@@ -71,7 +71,7 @@ pub(crate) fn own_status<R: Runtime>(node: &Node<R>) -> NodeStatus {
             .collect(),
         knows_level: node.level().newest(),
         release_ran_s: node.level().record().ran().as_secs(),
-        holds_level: node.level().record().is_held(),
+        holds_level: node.level().record().is_upgrade_postponed(),
         archive: lock(&node.config().archive).clone(),
         archive_hindrance: node.state().log_retention.preflight_error().unwrap_or_default(),
     }

@@ -53,15 +53,15 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
 /// Does what an operator wants of the level, and answers the one in force.
 pub(crate) async fn change<R: Runtime>(node: &Node<R>, action: UpgradeAction) -> Result<u32, Error> {
     let status = status::status_of_all(node).await;
-    let hold = |held| hold_everywhere(node, &status, held);
+    let postpone_upgrade = |held| postpone_everywhere(node, &status, held);
     match action {
         UpgradeAction::Finalize => {
             let level = next_level(&status, None).map_err(Error::FailedPrecondition)?;
             raise(node, &status, level).await?;
-            hold(false).await?;
+            postpone_upgrade(false).await?;
         }
-        UpgradeAction::Hold => hold(true).await?,
-        UpgradeAction::Resume => hold(false).await?,
+        UpgradeAction::Hold => postpone_upgrade(true).await?,
+        UpgradeAction::Resume => postpone_upgrade(false).await?,
         UpgradeAction::Unspecified => return Err(Error::invalid("action is not set.")),
     }
     Ok(node.level().now())
@@ -125,7 +125,7 @@ async fn raise<R: Runtime>(node: &Node<R>, status: &GetClusterStatusResponse, le
     Ok(())
 }
 
-async fn hold_everywhere<R: Runtime>(
+async fn postpone_everywhere<R: Runtime>(
     node: &Node<R>,
     status: &GetClusterStatusResponse,
     held: bool,
@@ -156,7 +156,7 @@ pub(crate) async fn obey<R: Runtime>(node: &Node<R>, change: Change) -> Result<(
     let level = node.config().level.clone();
     let done = R::disk(move || match change {
         Change::Lock(to) => level.lock(to),
-        Change::Hold(held) => level.record().hold(held),
+        Change::Hold(held) => level.record().postpone_upgrade(held),
     });
     done.await.map_err(Error::FailedPrecondition)
 }

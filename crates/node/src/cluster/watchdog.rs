@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
 use mainstay_base::sometimes;
-use mainstay_consensus::peer::{Answer, Contact};
+use mainstay_consensus::peer::{Contact, ResponseFuture};
 use mainstay_consensus::{Handler, PeerError, Peers};
 use mainstay_runtime::{Instant, Runtime};
 use prost::Message;
@@ -107,7 +107,7 @@ struct Exchange {
 }
 
 impl Handler for Exchange {
-    fn handle(&self, _from: u64, _body: Bytes) -> Answer {
+    fn handle(&self, _from: u64, _body: Bytes) -> ResponseFuture {
         let vitals = lock(&self.own).encode_to_vec();
         Box::pin(async { Ok(vitals.into()) })
     }

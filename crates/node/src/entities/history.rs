@@ -73,7 +73,7 @@ impl Range {
 }
 
 /// The result of a read.
-pub(crate) struct Read {
+pub(crate) struct EventPage {
     pub(crate) events: Vec<Bytes>,
     /// The next event to read.
     pub(crate) next: i64,
@@ -84,7 +84,7 @@ pub(crate) struct Read {
     bytes: usize,
 }
 
-impl Read {
+impl EventPage {
     /// Adds a batch to the page, or as much of it as fits.
     fn take(&mut self, first: i64, mut batch: Vec<Bytes>, range: &Range) {
         let size = |event: &Bytes| event.len() + FRAME_BYTES;
@@ -179,9 +179,9 @@ pub(crate) fn read_events<R: Runtime>(
     entity: &EntityKey,
     run: RunId,
     range: &Range,
-) -> Result<Read, Error> {
+) -> Result<EventPage, Error> {
     let next = if range.reverse { range.end - 1 } else { range.first };
-    let mut read = Read { events: Vec::new(), next, is_full: false, inside_batch: false, bytes: 0 };
+    let mut read = EventPage { events: Vec::new(), next, is_full: false, inside_batch: false, bytes: 0 };
     let (shard, begun) = (node.shard(group)?, R::Instant::now());
     let mut from = if range.inside_batch && !range.reverse {
         Some(batch_of(shard, entity, run, range.first).map_err(unreadable)?)

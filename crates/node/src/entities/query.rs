@@ -30,7 +30,7 @@ use crate::entities::history;
 use crate::node::Node;
 use crate::routing::{propose, queue_calls};
 use crate::service::Namespace;
-use crate::state::queries::{Answer, OfRun, PendingQuery, QueryEvent};
+use crate::state::queries::{OfRun, PendingQuery, QueryEvent, QueryOutcome};
 use crate::state::slots::Place;
 
 /// A query fails at once if the workflow task has failed this often.
@@ -50,7 +50,7 @@ const TIMED_OUT: &str = "query timed out before a worker could process it";
 const NOT_SCHEDULED: &str = "Workflow task is not scheduled yet.";
 const FAILING: &str = "Unable to query workflow due to Workflow Task in failed state.";
 
-type Heard = mpsc::UnboundedReceiver<QueryEvent>;
+type QueryEvents = mpsc::UnboundedReceiver<QueryEvent>;
 
 pub(crate) async fn ask<R: Runtime>(
     node: &Node<R>,
@@ -76,13 +76,13 @@ pub(crate) async fn ask<R: Runtime>(
     let _registered = node.state().queries.register(Arc::clone(&pending));
     let answer = await_answer(node, group, &pending, &mut heard, deadline).await?;
     match answer {
-        Answer::Answered(query_result) => Ok(api::QueryWorkflowResponse {
+        QueryOutcome::Answered(query_result) => Ok(api::QueryWorkflowResponse {
             query_result,
             query_rejected: None,
             link: link_to(&namespace, &entity, run, "Query processed"),
         }),
-        Answer::Failed { message, failure } => Err(Error::QueryFailed { message, failure }),
-        Answer::Rejected(status) => Ok(rejected(status)),
+        QueryOutcome::Failed { message, failure } => Err(Error::QueryFailed { message, failure }),
+        QueryOutcome::Rejected(status) => Ok(rejected(status)),
     }
 }
 
@@ -90,16 +90,16 @@ async fn await_answer<R: Runtime>(
     node: &Node<R>,
     group: u32,
     pending: &Arc<PendingQuery>,
-    heard: &mut Heard,
+    heard: &mut QueryEvents,
     deadline: R::Instant,
-) -> Result<Answer, Error> {
+) -> Result<QueryOutcome, Error> {
     let wait = node.state().watchers.register(pending.entity.clone(), pending.run);
     let (mut is_early, mut failures) = (false, Failures::default());
     loop {
         let changed = wait.changed();
         let record = history::read_record(node, group, &pending.entity, pending.run)?;
         let mut until = deadline;
-        if !pending.is_held() {
+        if !pending.is_claimed() {
             is_early |= !has_completed_a_task(&record);
             match way_of(&record)? {
                 Way::Direct => {
@@ -108,7 +108,7 @@ async fn await_answer<R: Runtime>(
                 }
                 // A paused run gets no workflow task.
                 Way::FirstTask { .. } if record.status() == Status::Paused => {
-                    return Ok(Answer::Rejected(Status::Paused));
+                    return Ok(QueryOutcome::Rejected(Status::Paused));
                 }
                 Way::FirstTask { due } => {
                     if due > time_at(node, deadline) {
@@ -163,9 +163,9 @@ async fn ask_directly<R: Runtime>(
     node: &Node<R>,
     pending: &Arc<PendingQuery>,
     record: &RunRecord,
-    heard: &mut Heard,
+    heard: &mut QueryEvents,
     deadline: R::Instant,
-) -> Result<Answer, Error> {
+) -> Result<QueryOutcome, Error> {
     let queue = |name: &str| QueueKey {
         namespace_id: pending.entity.namespace_id.clone(),
         name: name.to_string(),
@@ -240,7 +240,7 @@ fn no_workers_of(Version { build, .. }: &Version) -> Error {
 }
 
 /// What becomes of a query that was offered as a task. Before that it may have waited for a workflow task, and that this one ended is no news any more.
-async fn news_of_task(heard: &mut Heard) -> Option<QueryEvent> {
+async fn news_of_task(heard: &mut QueryEvents) -> Option<QueryEvent> {
     loop {
         match heard.recv().await {
             Some(QueryEvent::Released) => {}
@@ -249,7 +249,11 @@ async fn news_of_task(heard: &mut Heard) -> Option<QueryEvent> {
     }
 }
 
-async fn hear_answer<R: Runtime>(node: &Node<R>, heard: &mut Heard, deadline: R::Instant) -> Result<Answer, Error> {
+async fn hear_answer<R: Runtime>(
+    node: &Node<R>,
+    heard: &mut QueryEvents,
+    deadline: R::Instant,
+) -> Result<QueryOutcome, Error> {
     loop {
         match node.within(deadline, heard.recv()).await.flatten() {
             Some(QueryEvent::Answered(answer)) => return Ok(answer),
@@ -277,7 +281,7 @@ pub(crate) fn answer_query<R: Runtime>(
 ) -> Result<(), Error> {
     let answer = match request.completed_type() {
         QueryResultType::Failed => failed(request.error_message, request.failure),
-        _ => Answer::Answered(request.query_result),
+        _ => QueryOutcome::Answered(request.query_result),
     };
     let gone = || Error::not_found("query task not found, or already expired");
     let pending = node.state().queries.find(query_id).ok_or_else(gone)?;
@@ -285,7 +289,7 @@ pub(crate) fn answer_query<R: Runtime>(
 }
 
 /// Whether a poller took the query just before it was taken back.
-fn taken_late(heard: &mut Heard) -> bool {
+fn taken_late(heard: &mut QueryEvents) -> bool {
     while let Ok(news) = heard.try_recv() {
         if matches!(news, QueryEvent::Taken) {
             return true;
@@ -295,15 +299,15 @@ fn taken_late(heard: &mut Heard) -> bool {
 }
 
 /// The result of a query that a workflow task carried.
-pub(crate) fn answer_of(result: WorkflowQueryResult) -> Answer {
+pub(crate) fn answer_of(result: WorkflowQueryResult) -> QueryOutcome {
     match result.result_type() {
         QueryResultType::Failed => failed(result.error_message, result.failure),
-        _ => Answer::Answered(result.answer),
+        _ => QueryOutcome::Answered(result.answer),
     }
 }
 
-fn failed(message: String, failure: Option<Failure>) -> Answer {
-    Answer::Failed { message, failure: Box::new(failure.unwrap_or_default()) }
+fn failed(message: String, failure: Option<Failure>) -> QueryOutcome {
+    QueryOutcome::Failed { message, failure: Box::new(failure.unwrap_or_default()) }
 }
 
 fn is_rejected(record: &RunRecord, condition: QueryRejectCondition) -> bool {
@@ -399,7 +403,7 @@ mod tests {
         let (pending, mut heard) = PendingQuery::new("q".into(), entity.clone(), run, Default::default());
         let queries = PendingQueries::default();
         assert!(queries.buffer(&pending, 1));
-        drop(queries.hold(&entity, run));
+        drop(queries.claim(&entity, run));
         assert!(pending.taken());
         assert!(matches!(news_of_task(&mut heard).now_or_never(), Some(Some(QueryEvent::Taken))));
     }

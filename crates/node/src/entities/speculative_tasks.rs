@@ -83,12 +83,12 @@ pub(crate) fn aborted_by_close<R: Runtime>(
     Ok(if goes_on { mainstay_engine::closing() } else { aborted })
 }
 
-pub(crate) fn hold_updates<'a, R: Runtime>(
+pub(crate) fn lock_updates<'a, R: Runtime>(
     node: &'a Node<R>,
     entity: &'a EntityKey,
     run: RunId,
 ) -> CompletionGuard<'a, R> {
-    node.state().updates.hold(entity, run);
+    node.state().updates.lock_run(entity, run);
     CompletionGuard { node, entity, run }
 }
 

@@ -41,7 +41,7 @@ const FAILING_FROM_ATTEMPT: i32 = 3;
 const REJECTION: &str = "/temporal.api.update.v1.Rejection";
 
 /// An update that a caller waits for.
-pub(crate) struct Followed {
+pub(crate) struct AwaitedUpdate {
     pub(crate) entity: EntityKey,
     pub(crate) run: RunId,
     pub(crate) id: String,
@@ -119,7 +119,7 @@ pub(crate) fn follow_update<R: Runtime>(
     entity: EntityKey,
     run: RunId,
     id: &str,
-) -> Result<Option<Followed>, Error> {
+) -> Result<Option<AwaitedUpdate>, Error> {
     let mut update = node.state().updates.find(&entity, run, id);
     if update.is_none() {
         let Some(known) = update_record(node, &entity, run, id)? else { return Ok(None) };
@@ -132,7 +132,7 @@ pub(crate) fn follow_update<R: Runtime>(
             update = Some(followed);
         }
     }
-    Ok(Some(Followed { entity, run, id: id.to_string(), update }))
+    Ok(Some(AwaitedUpdate { entity, run, id: id.to_string(), update }))
 }
 
 /// Finds an update, or admits it and makes sure that a workflow task carries it.
@@ -141,7 +141,7 @@ pub(crate) async fn admit_update<R: Runtime>(
     entity: EntityKey,
     run: RunId,
     request: Request,
-) -> Result<Followed, Error> {
+) -> Result<AwaitedUpdate, Error> {
     let admitted = find_or_admit(node, &entity, run, Update::new(request));
     if admitted.is_err() {
         if check_open(&history::read_record(node, node.route(&entity), &entity, run)?).is_err() {
@@ -176,7 +176,7 @@ fn find_or_admit<R: Runtime>(
     entity: &EntityKey,
     run: RunId,
     update: Arc<Update>,
-) -> Result<Followed, Error> {
+) -> Result<AwaitedUpdate, Error> {
     let updates = &node.state().updates;
     {
         let _settling = updates.settling(run);
@@ -190,12 +190,12 @@ fn find_or_admit<R: Runtime>(
         updates.admit(group, entity, run, &record, Arc::clone(&update))?;
     }
     speculative_tasks::settle(node, entity, run)?;
-    Ok(Followed { entity: entity.clone(), run, id: update.id.clone(), update: Some(update) })
+    Ok(AwaitedUpdate { entity: entity.clone(), run, id: update.id.clone(), update: Some(update) })
 }
 
 /// The update that was admitted with the start of its run.
-pub(crate) fn follow_started(entity: EntityKey, run: RunId, update: Arc<Update>) -> Followed {
-    Followed { entity, run, id: update.id.clone(), update: Some(update) }
+pub(crate) fn follow_started(entity: EntityKey, run: RunId, update: Arc<Update>) -> AwaitedUpdate {
+    AwaitedUpdate { entity, run, id: update.id.clone(), update: Some(update) }
 }
 
 fn update_record<R: Runtime>(
@@ -208,7 +208,7 @@ fn update_record<R: Runtime>(
 }
 
 /// Whether the history contains an update's outcome.
-pub(crate) fn has_outcome<R: Runtime>(node: &Node<R>, followed: &Followed) -> Result<bool, Error> {
+pub(crate) fn has_outcome<R: Runtime>(node: &Node<R>, followed: &AwaitedUpdate) -> Result<bool, Error> {
     let known = update_record(node, &followed.entity, followed.run, &followed.id)?;
     Ok(known.is_some_and(|known| known.completed_event_id != 0))
 }
@@ -217,7 +217,7 @@ pub(crate) fn has_outcome<R: Runtime>(node: &Node<R>, followed: &Followed) -> Re
 /// reached at once.
 pub(crate) async fn await_update<R: Runtime>(
     node: &Node<R>,
-    followed: &Followed,
+    followed: &AwaitedUpdate,
     stage: Stage,
     deadline: R::Instant,
     is_callers: bool,
@@ -245,7 +245,7 @@ pub(crate) async fn await_update<R: Runtime>(
     }
 }
 
-fn update_progress<R: Runtime>(node: &Node<R>, followed: &Followed) -> Result<Progress, Error> {
+fn update_progress<R: Runtime>(node: &Node<R>, followed: &AwaitedUpdate) -> Result<Progress, Error> {
     let shard = node.shard(node.route(&followed.entity))?;
     // Read the run before the update's row. If the run is still open here, a missing row means that the update is not
     // accepted yet.
@@ -276,11 +276,15 @@ fn update_progress<R: Runtime>(node: &Node<R>, followed: &Followed) -> Result<Pr
     }
 }
 
-fn is_under_way<R: Runtime>(node: &Node<R>, followed: &Followed) -> bool {
+fn is_under_way<R: Runtime>(node: &Node<R>, followed: &AwaitedUpdate) -> bool {
     node.state().updates.find(&followed.entity, followed.run, &followed.id).is_some()
 }
 
-fn outcome<R: Runtime>(node: &Node<R>, followed: &Followed, known: &UpdateRecord) -> Result<Option<Outcome>, Error> {
+fn outcome<R: Runtime>(
+    node: &Node<R>,
+    followed: &AwaitedUpdate,
+    known: &UpdateRecord,
+) -> Result<Option<Outcome>, Error> {
     let (batch, event) = (known.completed_batch_event_id, known.completed_event_id);
     let mut encoded = None;
     let visit = &mut |(first, batch): (i64, mainstay_api::RawHistory)| {
@@ -299,7 +303,7 @@ fn outcome<R: Runtime>(node: &Node<R>, followed: &Followed, known: &UpdateRecord
 
 pub(crate) fn update_response(
     namespace: &Namespace,
-    followed: &Followed,
+    followed: &AwaitedUpdate,
     progress: Progress,
 ) -> api::UpdateWorkflowExecutionResponse {
     let link = match progress.stage {
@@ -426,7 +430,7 @@ fn brought_with(record: &RunRecord) -> Option<i64> {
     record.workflow_task.as_ref().filter(|task| task.started_event_id != 0).map(|task| task.started_ns)
 }
 
-fn reference_to(followed: &Followed) -> UpdateRef {
+fn reference_to(followed: &AwaitedUpdate) -> UpdateRef {
     UpdateRef {
         workflow_execution: Some(WorkflowExecution {
             workflow_id: followed.entity.workflow_id.clone(),
@@ -436,7 +440,7 @@ fn reference_to(followed: &Followed) -> UpdateRef {
     }
 }
 
-fn link_to(namespace: &Namespace, followed: &Followed, progress: &Progress) -> Link {
+fn link_to(namespace: &Namespace, followed: &AwaitedUpdate, progress: &Progress) -> Link {
     let (namespace, workflow_id) = (namespace.name.clone(), followed.entity.workflow_id.clone());
     let run_id = followed.run.to_string();
     let failed = matches!(progress.outcome, Some(Outcome { value: Some(outcome::Value::Failure(_)) }));

@@ -21,7 +21,7 @@ use mainstay_runtime::{Instant, Runtime};
 
 use crate::entities::history;
 use crate::entities::speculative_tasks::aborted_by_closing;
-use crate::entities::update::{self, Followed};
+use crate::entities::update::{self, AwaitedUpdate};
 use crate::node::Node;
 use crate::routing::propose;
 use crate::service::{MultiError, Namespace, UpdatedWithStart, WaitLimit};
@@ -31,26 +31,26 @@ use crate::unreadable;
 /// What the call does, given the current run.
 enum Target {
     /// The update has an outcome already. Its run may be closed.
-    Known(Followed, Box<RunRecord>),
+    Known(AwaitedUpdate, Box<RunRecord>),
     /// The current run is open and gets the update.
     Update(RunId),
     Start,
 }
 
 /// Keeps an update aside until the start of its run is applied. Forgets it when dropped.
-struct Expected<'a> {
+struct UpdateGuard<'a> {
     updates: &'a Updates,
     update: &'a Arc<Update>,
 }
 
-impl Expected<'_> {
+impl UpdateGuard<'_> {
     /// Whether the run was created and has the update.
     fn is_admitted(&self) -> bool {
         !self.updates.forget_start(self.update)
     }
 }
 
-impl Drop for Expected<'_> {
+impl Drop for UpdateGuard<'_> {
     fn drop(&mut self) {
         self.updates.forget_start(self.update);
     }
@@ -172,7 +172,7 @@ async fn update_existing<R: Runtime>(
     entity: &EntityKey,
     run: RunId,
     request: Request,
-) -> Result<(Followed, api::StartWorkflowExecutionResponse), MultiError> {
+) -> Result<(AwaitedUpdate, api::StartWorkflowExecutionResponse), MultiError> {
     let followed = update::admit_update(node, entity.clone(), run, request).await.map_err(MultiError::Update)?;
     let record = history::read_record(node, node.route(entity), entity, run).map_err(MultiError::Whole)?;
     Ok((followed, existing(namespace, entity, run, record.status)))
@@ -184,11 +184,11 @@ async fn start_with<R: Runtime>(
     entity: &EntityKey,
     start: api::StartWorkflowExecutionRequest,
     request: Request,
-) -> Result<(Followed, api::StartWorkflowExecutionResponse), MultiError> {
+) -> Result<(AwaitedUpdate, api::StartWorkflowExecutionResponse), MultiError> {
     let (update, request_id) = (Update::new(request.clone()), start.request_id.clone());
     let updates = &node.state().updates;
     updates.expect_start(entity, &start.request_id, Arc::clone(&update));
-    let expected = Expected { updates, update: &update };
+    let expected = UpdateGuard { updates, update: &update };
     let command = Command {
         namespace_id: entity.namespace_id.clone(),
         workflow_id: entity.workflow_id.clone(),

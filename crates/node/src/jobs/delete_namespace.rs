@@ -24,7 +24,7 @@ use mainstay_shard::{ListPosition, ListSpace};
 use crate::jobs::batches::EVERY_JOB;
 use crate::leader::batch_size::BatchSize;
 use crate::lists::gather;
-use crate::lists::request::{Ask, Listed};
+use crate::lists::request::{ListKind, ListRequest};
 use crate::node::Node;
 use crate::routing::propose;
 use crate::service::Namespace;
@@ -151,14 +151,14 @@ async fn forget_namespace<R: Runtime>(node: &Node<R>, namespace: &Namespace) -> 
         return Ok(());
     }
     // This node may lack replicas of some shards, so it asks all shards.
-    let operations = (node.level().now() >= features::NEXUS).then_some((Listed::NexusOperations, ""));
-    let activities = (node.level().now() >= features::STANDALONE_ACTIVITIES).then_some((Listed::Activities, ""));
-    for (lists, filter) in [(Listed::Workflows, ""), (Listed::Schedules, ""), (Listed::Batches, EVERY_JOB)]
+    let operations = (node.level().now() >= features::NEXUS).then_some((ListKind::NexusOperations, ""));
+    let activities = (node.level().now() >= features::STANDALONE_ACTIVITIES).then_some((ListKind::Activities, ""));
+    for (lists, filter) in [(ListKind::Workflows, ""), (ListKind::Schedules, ""), (ListKind::Batches, EVERY_JOB)]
         .into_iter()
         .chain(operations)
         .chain(activities)
     {
-        let left = gather::gather_rows(node, Ask::new(namespace, lists, filter).page(1, Vec::new())).await?;
+        let left = gather::gather_rows(node, ListRequest::new(namespace, lists, filter).page(1, Vec::new())).await?;
         if !left.rows.is_empty() || !left.token.is_empty() {
             return Err(Error::FailedPrecondition("something is left in another shard".into()));
         }

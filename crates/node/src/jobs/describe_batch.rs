@@ -20,7 +20,7 @@ pub(crate) struct DescribeBatch(pub(crate) peer::Named);
 
 impl LeaderCall for DescribeBatch {
     const NAME: &'static str = SHARED_NAME;
-    type Answer = api::DescribeBatchOperationResponse;
+    type Response = api::DescribeBatchOperationResponse;
 
     fn place(&self) -> Place {
         Place::of_workflow(&self.0.namespace_id, &EntityKind::BatchJob.entity_id(&self.0.id))
@@ -30,7 +30,7 @@ impl LeaderCall for DescribeBatch {
         Call::DescribeBatch(self.0.clone())
     }
 
-    async fn run<R: Runtime>(self, node: &Node<R>, _: Attempt) -> Result<Self::Answer, Error> {
+    async fn run<R: Runtime>(self, node: &Node<R>, _: Attempt) -> Result<Self::Response, Error> {
         let namespace = reads::named_namespace(node, &self.0.namespace_id).await?;
         batches::batch_description(node, &namespace, &self.0.id)
     }

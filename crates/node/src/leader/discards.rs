@@ -63,7 +63,7 @@ async fn settle<R: Runtime>(node: &Node<R>, group: u32) -> Result<bool, Error> {
     // quarantined replica sends no snapshots.
     let consensus = node.group(group)?;
     let is_quarantined = consensus.fault().is_some();
-    consensus.hold_log_after(if is_quarantined { Some(0) } else { indexes.first().copied() });
+    consensus.retain_log_after(if is_quarantined { Some(0) } else { indexes.first().copied() });
     if indexes.is_empty() {
         return Ok(!is_quarantined);
     }

@@ -184,7 +184,7 @@ fn read_shard(shard: &Shard, rows: &mut Rows) -> Result<(), StorageError> {
         rows.has_work = true;
         false
     })?;
-    let holds = shard.holds()?;
+    let holds = shard.isolated_entities()?;
     shard.timers_from(i64::MIN, &mut |row: TimerRow| {
         let deletes = matches!(row.kind(), Kind::Retention | Kind::Batch | Kind::StandaloneRetention);
         if deletes || holds.has(&row.namespace_id, &row.workflow_id) == Ok(true) {

@@ -104,11 +104,11 @@ async fn step<R: Runtime>(
     let now_ns = node.now().as_nanos().max(node.shard(group)?.now().map_err(crate::unreadable)?);
     let retention_ns = node.retention_time().as_nanos();
     let retention_ns = if now_ns.saturating_sub(retention_ns) > AHEAD_MAX_NS { retention_ns } else { now_ns };
-    let mut due = read(node, group, cursors.low_water_ns, (now_ns, retention_ns), batch_size.size())?;
+    let mut due = read(node, group, cursors.low_water_ns, now_ns, retention_ns, batch_size.size())?;
     cursors.low_water_ns = due.next_ns;
     cursors.deferred_ns = cursors.deferred_ns.min(due.deferred_ns);
     if due.rows.is_empty() && cursors.deferred_ns <= retention_ns {
-        due = read(node, group, cursors.deferred_ns, (retention_ns, retention_ns), batch_size.size())?;
+        due = read(node, group, cursors.deferred_ns, retention_ns, retention_ns, batch_size.size())?;
         cursors.deferred_ns = if due.next_ns < cursors.low_water_ns { due.next_ns } else { i64::MAX };
     }
     if due.rows.is_empty() {
@@ -121,11 +121,12 @@ fn read<R: Runtime>(
     node: &Node<R>,
     group: u32,
     from_ns: i64,
-    (now_ns, retention_ns): (i64, i64),
+    now_ns: i64,
+    retention_ns: i64,
     runs_max: usize,
 ) -> Result<DueTimers, Error> {
     let (shard, serving) = (node.shard(group)?, node.state().serving(group));
-    let holds = shard.holds().map_err(crate::unreadable)?;
+    let holds = shard.isolated_entities().map_err(crate::unreadable)?;
     let mut due = DueTimers { rows: Vec::new(), runs: 0, next_ns: i64::MAX, deferred_ns: i64::MAX };
     let mut deferred = 0;
     let visit = &mut |row: TimerRow| {

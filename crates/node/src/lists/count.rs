@@ -12,7 +12,7 @@ use mainstay_visibility::plan::{Access, Point};
 use mainstay_visibility::{Query, Tally};
 
 use crate::lists::merged_rows::Moment;
-use crate::lists::request::Listed;
+use crate::lists::request::ListKind;
 
 /// How many rows a count may read. A count has no pages, so it is refused beyond that.
 pub(crate) const COUNTED_MAX: usize = 5_000_000;
@@ -62,18 +62,18 @@ impl Groups {
 pub(crate) fn count(
     lists: &Moment<'_>,
     query: &Query,
-    listed: Listed,
+    listed: ListKind,
     spaces: &[ListSpace],
 ) -> Result<CountWorkflowExecutionsResponse, Error> {
     let mut groups = Groups::default();
     match query.tally() {
         // While a shard is split, two shards have counters and index entries for some rows.
-        Some(tally) if listed == Listed::Workflows && lists.is_whole() => {
+        Some(tally) if listed == ListKind::Workflows && lists.is_whole() => {
             count_by_status(lists, query, &tally, &mut groups)?;
         }
         _ => {
             // A job needs the number of its targets once, whatever that costs.
-            let max = if listed == Listed::Targets { usize::MAX } else { COUNTED_MAX };
+            let max = if listed == ListKind::Targets { usize::MAX } else { COUNTED_MAX };
             count_each(lists, query, spaces, max, &mut groups)?;
         }
     }

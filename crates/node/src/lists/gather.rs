@@ -24,7 +24,7 @@ use mainstay_visibility::Query;
 use prost::Message;
 
 use crate::groups;
-use crate::lists::request::{self, Ask, Listed, Part, RowPage};
+use crate::lists::request::{self, ListKind, ListRequest, Part, RowPage};
 use crate::lists::{ordered, page, shown};
 use crate::metrics::SHARED_NAME;
 use crate::node::Node;
@@ -42,7 +42,7 @@ struct Reach {
 }
 
 /// Reads a page of rows.
-pub(crate) async fn gather_rows<R: Runtime>(node: &Node<R>, ask: Ask) -> Result<RowsRead, Error> {
+pub(crate) async fn gather_rows<R: Runtime>(node: &Node<R>, ask: ListRequest) -> Result<RowsRead, Error> {
     loop {
         match gather_page(node, ask.clone()).await {
             // This node has just lost a replica that it was reading.
@@ -52,7 +52,7 @@ pub(crate) async fn gather_rows<R: Runtime>(node: &Node<R>, ask: Ask) -> Result<
     }
 }
 
-async fn gather_page<R: Runtime>(node: &Node<R>, mut ask: Ask) -> Result<RowsRead, Error> {
+async fn gather_page<R: Runtime>(node: &Node<R>, mut ask: ListRequest) -> Result<RowsRead, Error> {
     let query = ask.query(false)?;
     let Reach { here, elsewhere } = reach(node).await?;
     if !elsewhere.is_empty() && query.order().is_some() && ask.token.is_empty() {
@@ -91,7 +91,7 @@ async fn latest_time<R: Runtime>(node: &Node<R>, here: &Part, elsewhere: &[u32])
 }
 
 /// Ends a page before the row that takes it past [`LIST_PAGE_SIZE_MAX`].
-fn cut_to_size(query: &Query, ask: &Ask, now_ns: i64, mut page: RowsRead) -> Result<RowsRead, Error> {
+fn cut_to_size(query: &Query, ask: &ListRequest, now_ns: i64, mut page: RowsRead) -> Result<RowsRead, Error> {
     let mut bytes = 0;
     let fits = |read: &&RowRead| {
         bytes += read.encoded_len();
@@ -117,7 +117,7 @@ fn cut_to_size(query: &Query, ask: &Ask, now_ns: i64, mut page: RowsRead) -> Res
 /// Counts rows, by group if the filter asks for that.
 pub(crate) async fn gather_counts<R: Runtime>(
     node: &Node<R>,
-    ask: Ask,
+    ask: ListRequest,
 ) -> Result<CountWorkflowExecutionsResponse, Error> {
     loop {
         match gather_count(node, ask.clone()).await {
@@ -127,7 +127,7 @@ pub(crate) async fn gather_counts<R: Runtime>(
     }
 }
 
-async fn gather_count<R: Runtime>(node: &Node<R>, ask: Ask) -> Result<CountWorkflowExecutionsResponse, Error> {
+async fn gather_count<R: Runtime>(node: &Node<R>, ask: ListRequest) -> Result<CountWorkflowExecutionsResponse, Error> {
     let query = ask.query(true)?;
     let Reach { here, elsewhere } = reach(node).await?;
     let mut asked = Vec::new();
@@ -161,7 +161,7 @@ async fn gather_count<R: Runtime>(node: &Node<R>, ask: Ask) -> Result<CountWorkf
 async fn rows_of<R: Runtime>(
     node: &Node<R>,
     group: u32,
-    ask: &Ask,
+    ask: &ListRequest,
     placement: &Arc<Placement>,
 ) -> Result<RowsRead, Error> {
     leader_calls::at_leader(node, ReadRows { group, asked: ask.to_wire(placement) }, Duration::ZERO).await
@@ -170,7 +170,7 @@ async fn rows_of<R: Runtime>(
 async fn count_of<R: Runtime>(
     node: &Node<R>,
     group: u32,
-    ask: &Ask,
+    ask: &ListRequest,
     placement: &Arc<Placement>,
 ) -> Result<CountWorkflowExecutionsResponse, Error> {
     leader_calls::at_leader(node, CountRows { group, asked: ask.to_wire(placement) }, Duration::ZERO).await
@@ -185,7 +185,7 @@ pub(crate) struct ReadRows {
 
 impl LeaderCall for ReadRows {
     const NAME: &'static str = SHARED_NAME;
-    type Answer = RowsRead;
+    type Response = RowsRead;
 
     fn place(&self) -> Place {
         Place::Group(self.group)
@@ -210,7 +210,7 @@ pub(crate) struct CountRows {
 
 impl LeaderCall for CountRows {
     const NAME: &'static str = SHARED_NAME;
-    type Answer = CountWorkflowExecutionsResponse;
+    type Response = CountWorkflowExecutionsResponse;
 
     fn place(&self) -> Place {
         Place::Group(self.group)
@@ -227,27 +227,27 @@ impl LeaderCall for CountRows {
 }
 
 /// Decodes what another node asks of a shard that this node leads.
-async fn asked_of<R: Runtime>(node: &Node<R>, group: u32, asked: peer::ReadRows) -> Result<(Ask, Part), Error> {
+async fn asked_of<R: Runtime>(node: &Node<R>, group: u32, asked: peer::ReadRows) -> Result<(ListRequest, Part), Error> {
     let namespace = reads::named_namespace(node, &asked.namespace_id).await?;
     let lists = match asked.lists() {
-        read_rows::Lists::Workflows => Listed::Workflows,
-        read_rows::Lists::Targets => Listed::Targets,
-        read_rows::Lists::Schedules => Listed::Schedules,
-        read_rows::Lists::Batches => Listed::Batches,
-        read_rows::Lists::NexusOperations => Listed::NexusOperations,
-        read_rows::Lists::Activities => Listed::Activities,
+        read_rows::Lists::Workflows => ListKind::Workflows,
+        read_rows::Lists::Targets => ListKind::Targets,
+        read_rows::Lists::Schedules => ListKind::Schedules,
+        read_rows::Lists::Batches => ListKind::Batches,
+        read_rows::Lists::NexusOperations => ListKind::NexusOperations,
+        read_rows::Lists::Activities => ListKind::Activities,
     };
     let splits = asked.splits.clone().unwrap_or_default();
     let placement = Arc::new(Placement::of(splits.shards, &splits));
     let peer::ReadRows { filter, token, size, as_of_ns, .. } = asked;
-    let ask = Ask { namespace, lists, filter, token: token.into(), size: size as usize, as_of_ns };
+    let ask = ListRequest { namespace, lists, filter, token: token.into(), size: size as usize, as_of_ns };
     Ok((ask, Part { groups: vec![group], placement }))
 }
 
 /// Reads a page of rows from replicas of this node.
 fn rows_at<R: Runtime>(
     node: &Node<R>,
-    ask: Ask,
+    ask: ListRequest,
     part: Part,
 ) -> impl Future<Output = Result<RowsRead, Error>> + Send + use<R> {
     let (node, begun) = (node.clone(), R::Instant::now());
@@ -260,7 +260,7 @@ fn rows_at<R: Runtime>(
 }
 
 /// The same as [`rows_at`]. Blocks.
-fn read_page<R: Runtime>(node: &Node<R>, ask: &Ask, part: &Part) -> Result<RowsRead, Error> {
+fn read_page<R: Runtime>(node: &Node<R>, ask: &ListRequest, part: &Part) -> Result<RowsRead, Error> {
     let query = ask.query(false)?;
     let page = RowPage {
         namespace_id: &ask.namespace.id,
@@ -277,9 +277,11 @@ fn read_page<R: Runtime>(node: &Node<R>, ask: &Ask, part: &Part) -> Result<RowsR
     let mut read = RowsRead { rows: Vec::with_capacity(rows.len()), token: token.into() };
     for row in rows {
         let shown = match ask.lists {
-            Listed::Workflows | Listed::Targets | Listed::NexusOperations | Listed::Activities => Some(Bytes::new()),
-            Listed::Schedules => shown::shown_schedule(node, &ask.namespace, &row)?,
-            Listed::Batches => shown::shown_batch(node, &ask.namespace, &row),
+            ListKind::Workflows | ListKind::Targets | ListKind::NexusOperations | ListKind::Activities => {
+                Some(Bytes::new())
+            }
+            ListKind::Schedules => shown::shown_schedule(node, &ask.namespace, &row)?,
+            ListKind::Batches => shown::shown_batch(node, &ask.namespace, &row),
         };
         // The schedule or job was deleted after its row was read.
         read.rows.extend(shown.map(|shown| RowRead { row: Some(row), shown }));
@@ -296,7 +298,7 @@ fn are_whole<R: Runtime>(node: &Node<R>, part: &Part) -> Result<(), Error> {
 /// Counts rows in replicas of this node.
 fn count_at<R: Runtime>(
     node: &Node<R>,
-    ask: Ask,
+    ask: ListRequest,
     part: Part,
 ) -> impl Future<Output = Result<CountWorkflowExecutionsResponse, Error>> + Send + use<R> {
     let (node, begun) = (node.clone(), R::Instant::now());
@@ -351,7 +353,7 @@ fn not_asked() -> Error {
 }
 
 /// Merges the first pages of several shards into one page.
-fn merge(query: &Query, ask: &Ask, pages: Vec<RowsRead>) -> Result<RowsRead, Error> {
+fn merge(query: &Query, ask: &ListRequest, pages: Vec<RowsRead>) -> Result<RowsRead, Error> {
     if let Some(order) = query.order() {
         let (rows, token) = ordered::merge(query, order, ask, pages)?;
         let rows = rows.into_iter().map(|row| RowRead { row: Some(row), shown: Bytes::new() }).collect();
@@ -400,8 +402,9 @@ mod tests {
         VisibilityRecord { start_ns, run_id: run.into(), workflow_id: run.into(), ..VisibilityRecord::default() }
     }
 
-    fn ask(filter: &str, size: usize) -> (Query, Ask) {
-        let ask = Ask::new(&Arc::new(NamespaceRecord::default()), Listed::Workflows, filter).page(size, Vec::new());
+    fn ask(filter: &str, size: usize) -> (Query, ListRequest) {
+        let ask =
+            ListRequest::new(&Arc::new(NamespaceRecord::default()), ListKind::Workflows, filter).page(size, Vec::new());
         (ask.query(false).expect("parses"), ask)
     }
 

@@ -8,13 +8,13 @@ use std::collections::{BTreeMap, VecDeque};
 use mainstay_api::record::VisibilityRecord;
 use mainstay_engine::Error;
 use mainstay_shard::{
-    Cursor, ListPosition, ListSpace, Lists, Ordered, OrderedPage, OrderedPosition, PageError, Section, Shard,
+    Cursor, ListPosition, ListSpace, Lists, OrderedPage, OrderedPosition, OrderedRows, PageError, Section, Shard,
 };
 use mainstay_visibility::plan::{Access, Plan, Span};
 use mainstay_visibility::{Order, Query};
 
 use crate::lists::request::RowPage;
-use crate::state::slots::Shown;
+use crate::state::slots::RowOwnership;
 use crate::unreadable;
 
 /// Where the next page of a list begins.
@@ -25,12 +25,12 @@ pub(crate) struct Moment<'a> {
     groups: Vec<u32>,
     /// In the order of the groups.
     lists: Vec<Lists<'a>>,
-    shown: Shown,
+    shown: RowOwnership,
     namespace_id: String,
 }
 
 impl<'a> Moment<'a> {
-    pub(crate) fn of(shards: Vec<(u32, &'a Shard)>, shown: Shown, namespace_id: &str) -> Self {
+    pub(crate) fn of(shards: Vec<(u32, &'a Shard)>, shown: RowOwnership, namespace_id: &str) -> Self {
         let (groups, lists) = shards.into_iter().map(|(group, shard)| (group, shard.lists())).unzip();
         Self { groups, lists, shown, namespace_id: namespace_id.to_string() }
     }
@@ -95,7 +95,7 @@ impl<'a> Moment<'a> {
         plan: &Plan,
         spaces: &[ListSpace],
         position: Option<&OrderedPosition>,
-    ) -> Result<Ordered, PageError> {
+    ) -> Result<OrderedRows, PageError> {
         let page = OrderedPage {
             namespace_id: &self.namespace_id,
             query: page.query,

@@ -25,7 +25,7 @@ use mainstay_visibility::plan::Access;
 use mainstay_visibility::{Query, shown};
 
 use crate::lists::count::COUNTED_MAX;
-use crate::lists::request::{Ask, LOOKED_AT_MAX, spaces_of};
+use crate::lists::request::{LOOKED_AT_MAX, ListRequest, spaces_of};
 use crate::node::Node;
 use crate::routing::admission;
 use crate::service::Namespace;
@@ -40,7 +40,7 @@ pub(crate) async fn list<R: Runtime>(
     page_token: Vec<u8>,
 ) -> Result<RowsRead, Error> {
     let _permit = admission::acquire_for_list(node, &namespace.id).await?;
-    gather::gather_rows(node, Ask::new(&namespace, kind.into(), filter).page(page_size, page_token)).await
+    gather::gather_rows(node, ListRequest::new(&namespace, kind.into(), filter).page(page_size, page_token)).await
 }
 
 pub(crate) fn info(row: VisibilityRecord) -> WorkflowExecutionInfo {
@@ -81,7 +81,7 @@ pub(crate) async fn count_rows<R: Runtime>(
     filter: String,
 ) -> Result<CountWorkflowExecutionsResponse, Error> {
     let _permit = admission::acquire_for_list(node, &namespace.id).await?;
-    gather::gather_counts(node, Ask::new(&namespace, kind.into(), filter)).await
+    gather::gather_counts(node, ListRequest::new(&namespace, kind.into(), filter)).await
 }
 
 /// Explains how the rows of a filter are listed and how they are counted, in one line each.

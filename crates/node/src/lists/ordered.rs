@@ -10,7 +10,7 @@ use mainstay_visibility::{Best, Order, Query};
 use prost::Message;
 
 use crate::lists::page;
-use crate::lists::request::{self, Ask, RowPage};
+use crate::lists::request::{self, ListRequest, RowPage};
 use crate::node::Node;
 use crate::unreadable;
 
@@ -63,7 +63,7 @@ pub(crate) fn read_token(token: &[u8]) -> Result<Option<OrderedPosition>, Error>
 pub(crate) fn merge(
     query: &Query,
     order: &Order,
-    ask: &Ask,
+    ask: &ListRequest,
     pages: Vec<RowsRead>,
 ) -> Result<(Vec<VisibilityRecord>, Vec<u8>), Error> {
     let position = read_token(&ask.token)?;

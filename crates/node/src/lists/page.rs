@@ -17,7 +17,7 @@ use prost::Message;
 use crate::lists::merged_rows::Moment;
 use crate::lists::request::{LOOKED_AT_MAX, Part, RowPage, read_token, write_token};
 use crate::node::Node;
-use crate::state::slots::Shown;
+use crate::state::slots::RowOwnership;
 
 /// Reads a page of rows, and the token of the next one. Blocks.
 pub(crate) fn row_page<R: Runtime>(
@@ -59,5 +59,5 @@ pub(crate) fn row_page<R: Runtime>(
 /// The lists of some shards at this moment.
 pub(crate) fn lists<'a, R: Runtime>(node: &'a Node<R>, namespace_id: &str, part: &Part) -> Result<Moment<'a>, Error> {
     let shards = part.groups.iter().map(|group| Ok((*group, node.shard(*group)?))).collect::<Result<_, Error>>()?;
-    Ok(Moment::of(shards, Shown::by(Arc::clone(&part.placement)), namespace_id))
+    Ok(Moment::of(shards, RowOwnership::by(Arc::clone(&part.placement)), namespace_id))
 }

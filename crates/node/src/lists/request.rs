@@ -14,7 +14,7 @@ use crate::service::Namespace;
 
 /// Which rows a list shows, and how its filter is parsed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Listed {
+pub(crate) enum ListKind {
     Workflows,
     /// The targets of a batch job.
     Targets,
@@ -24,7 +24,7 @@ pub(crate) enum Listed {
     Activities,
 }
 
-impl From<EntityKind> for Listed {
+impl From<EntityKind> for ListKind {
     fn from(kind: EntityKind) -> Self {
         match kind {
             EntityKind::Workflow => Self::Workflows,
@@ -36,7 +36,7 @@ impl From<EntityKind> for Listed {
     }
 }
 
-impl Listed {
+impl ListKind {
     pub(crate) fn spaces(self, query: &Query) -> &'static [ListSpace] {
         match self {
             Self::Workflows => spaces_of(query),
@@ -51,9 +51,9 @@ impl Listed {
 
 /// A request for rows or counts of all shards.
 #[derive(Clone)]
-pub(crate) struct Ask {
+pub(crate) struct ListRequest {
     pub(crate) namespace: Namespace,
-    pub(crate) lists: Listed,
+    pub(crate) lists: ListKind,
     pub(crate) filter: String,
     /// Where the page begins.
     pub(crate) token: Vec<u8>,
@@ -63,8 +63,8 @@ pub(crate) struct Ask {
     pub(crate) as_of_ns: i64,
 }
 
-impl Ask {
-    pub(crate) fn new(namespace: &Namespace, lists: Listed, filter: impl Into<String>) -> Self {
+impl ListRequest {
+    pub(crate) fn new(namespace: &Namespace, lists: ListKind, filter: impl Into<String>) -> Self {
         Self { namespace: Arc::clone(namespace), lists, filter: filter.into(), token: Vec::new(), size: 0, as_of_ns: 0 }
     }
 
@@ -75,25 +75,25 @@ impl Ask {
     pub(crate) fn query(&self, counts: bool) -> Result<Query, Error> {
         let (filter, custom) = (&self.filter, &self.namespace.search_attributes);
         let query = match self.lists {
-            Listed::Workflows if counts => Query::parse(filter, custom),
-            Listed::Workflows => Query::parse_list(filter, custom),
-            Listed::Targets if !self.token.is_empty() => Query::parse_begun(filter, custom),
-            Listed::Targets | Listed::Batches => Query::parse_filter(filter, custom),
-            Listed::Schedules => Query::parse_schedules(filter, custom),
-            Listed::NexusOperations => Query::parse_operations(filter, custom, counts),
-            Listed::Activities => Query::parse_activities(filter, custom, counts),
+            ListKind::Workflows if counts => Query::parse(filter, custom),
+            ListKind::Workflows => Query::parse_list(filter, custom),
+            ListKind::Targets if !self.token.is_empty() => Query::parse_begun(filter, custom),
+            ListKind::Targets | ListKind::Batches => Query::parse_filter(filter, custom),
+            ListKind::Schedules => Query::parse_schedules(filter, custom),
+            ListKind::NexusOperations => Query::parse_operations(filter, custom, counts),
+            ListKind::Activities => Query::parse_activities(filter, custom, counts),
         };
         query.map_err(Error::InvalidArgument)
     }
 
     pub(crate) fn to_wire(&self, placement: &Placement) -> ReadRows {
         let lists = match self.lists {
-            Listed::Workflows => read_rows::Lists::Workflows,
-            Listed::Targets => read_rows::Lists::Targets,
-            Listed::Schedules => read_rows::Lists::Schedules,
-            Listed::Batches => read_rows::Lists::Batches,
-            Listed::NexusOperations => read_rows::Lists::NexusOperations,
-            Listed::Activities => read_rows::Lists::Activities,
+            ListKind::Workflows => read_rows::Lists::Workflows,
+            ListKind::Targets => read_rows::Lists::Targets,
+            ListKind::Schedules => read_rows::Lists::Schedules,
+            ListKind::Batches => read_rows::Lists::Batches,
+            ListKind::NexusOperations => read_rows::Lists::NexusOperations,
+            ListKind::Activities => read_rows::Lists::Activities,
         };
         ReadRows {
             namespace_id: self.namespace.id.clone(),

@@ -103,7 +103,7 @@ impl From<peer::PutAccess> for StoreAccess {
 impl LeaderCall for StoreAccess {
     const NAME: &'static str = "UpdateAccess";
     const READS: bool = false;
-    type Answer = Empty;
+    type Response = Empty;
 
     fn place(&self) -> Place {
         Place::Group(METADATA_GROUP)

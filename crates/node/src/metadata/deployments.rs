@@ -18,7 +18,7 @@ use crate::node::Node;
 use crate::routing::{metadata, reads};
 
 /// A poll of a version that is one too many is held for so long before it is refused: its worker asks again at once.
-const HELD_FOR: Duration = Duration::from_secs(5);
+const REFUSAL_DELAY: Duration = Duration::from_secs(5);
 
 /// Changes a deployment of a namespace.
 pub(crate) async fn change<R: Runtime>(
@@ -115,7 +115,7 @@ pub(crate) async fn register<R: Runtime>(
     match registered.await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(error @ Error::ResourceExhausted { .. })) => {
-            node.sleep(HELD_FOR).await;
+            node.sleep(REFUSAL_DELAY).await;
             Err(error)
         }
         Ok(Err(_)) | Err(_) => Err(Error::Unavailable(

@@ -49,7 +49,7 @@ impl LeaderCall for StoreNamespace {
     const NAME: &'static str = "UpdateNamespace";
     /// It refuses from memory, before it proposes. A deposed leader would deny a namespace that it has not heard of.
     const READS: bool = true;
-    type Answer = NamespaceRecord;
+    type Response = NamespaceRecord;
 
     fn place(&self) -> Place {
         Place::Group(METADATA_GROUP)

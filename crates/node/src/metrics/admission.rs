@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use metrics::{Counter, Histogram, counter, histogram};
 
-use super::Cached;
+use super::HandleCache;
 use super::outcomes::label;
 use crate::namespace_registry::Registry;
 
@@ -13,12 +13,12 @@ const NAMESPACES: usize = 100;
 /// The metrics of all limiters.
 pub(crate) struct Admission {
     waited: Histogram,
-    rejected: Cached<(String, &'static str), Counter>,
+    rejected: HandleCache<(String, &'static str), Counter>,
 }
 
 impl Default for Admission {
     fn default() -> Self {
-        Self { waited: histogram!("mainstay_admission_wait_seconds"), rejected: Cached::new(2 * NAMESPACES) }
+        Self { waited: histogram!("mainstay_admission_wait_seconds"), rejected: HandleCache::new(2 * NAMESPACES) }
     }
 }
 

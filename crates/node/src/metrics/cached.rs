@@ -9,13 +9,13 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 pub const OTHER: &str = "__other__";
 
 /// Handles by key.
-pub struct Cached<K, V> {
+pub struct HandleCache<K, V> {
     known: RwLock<BTreeMap<K, Arc<V>>>,
     other: OnceLock<Arc<V>>,
     most: usize,
 }
 
-impl<K: Ord, V> Cached<K, V> {
+impl<K: Ord, V> HandleCache<K, V> {
     /// Keeps at most this many.
     #[must_use]
     pub fn new(most: usize) -> Self {
@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn handles_are_made_once_and_bounded() {
-        let cached: Cached<String, String> = Cached::new(2);
+        let cached: HandleCache<String, String> = HandleCache::new(2);
         let get = |key: &str| cached.get(key, |key| key.unwrap_or(OTHER).to_owned());
         assert!(Arc::ptr_eq(&get("a"), &get("a")));
         assert_eq!([get("b"), get("c"), get("d"), get("a")].map(|v| v.to_string()), ["b", OTHER, OTHER, "a"]);

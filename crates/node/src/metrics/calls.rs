@@ -5,22 +5,22 @@ use std::time::Duration;
 
 use metrics::{Counter, Histogram, counter, histogram};
 
-use super::{Cached, Role};
+use super::{HandleCache, Role};
 
 /// A name that several older calls share in metrics. New calls get their own names.
 pub(crate) const SHARED_NAME: &str = "Other";
 
 /// Calls by operation.
-pub(crate) struct Calls(Cached<&'static str, Outgoing>);
+pub(crate) struct Calls(HandleCache<&'static str, PeerCallMetrics>);
 
 impl Default for Calls {
     fn default() -> Self {
-        Self(Cached::new(64))
+        Self(HandleCache::new(64))
     }
 }
 
 /// Calls of one operation to other nodes.
-pub(crate) struct Outgoing {
+pub(crate) struct PeerCallMetrics {
     requests: Counter,
     errors: Counter,
     latency: Histogram,
@@ -28,11 +28,11 @@ pub(crate) struct Outgoing {
 
 impl Calls {
     /// Counts a call that begins. Returns the handles for its end.
-    pub(crate) fn begin(&self, operation: &'static str, role: Role) -> Arc<Outgoing> {
+    pub(crate) fn begin(&self, operation: &'static str, role: Role) -> Arc<PeerCallMetrics> {
         let outgoing = self.0.get(&operation, |_| {
             let labels =
                 [("operation", operation), ("service_role", role.name()), ("service_name", Role::Frontend.name())];
-            Outgoing {
+            PeerCallMetrics {
                 requests: counter!("client_requests", &labels),
                 errors: counter!("client_errors", &labels),
                 latency: histogram!("client_latency", &labels),
@@ -43,7 +43,7 @@ impl Calls {
     }
 }
 
-impl Outgoing {
+impl PeerCallMetrics {
     /// The call ended.
     pub(crate) fn ended(&self, took: Duration, failed: bool) {
         self.latency.record(took.as_secs_f64());

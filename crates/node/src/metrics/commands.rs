@@ -7,16 +7,16 @@ use mainstay_api::operations::OpSpec;
 use mainstay_engine::Error;
 use metrics::{Counter, Histogram, counter, histogram};
 
-use super::{Cached, Operation, Role, kind_of};
+use super::{HandleCache, Operation, Role, kind_of};
 
 const ALL: &str = "all";
 
 /// Commands by the name of their operation.
-pub(crate) struct Commands(Cached<&'static str, Command>);
+pub(crate) struct Commands(HandleCache<&'static str, Command>);
 
 impl Default for Commands {
     fn default() -> Self {
-        Self(Cached::new(64))
+        Self(HandleCache::new(64))
     }
 }
 

@@ -18,7 +18,7 @@ mod queues;
 mod service;
 mod tasks;
 
-pub use cached::{Cached, OTHER, Room};
+pub use cached::{HandleCache, OTHER, Room};
 pub use errors::{ErrorKind, kind_of};
 pub use service::{Operation, Role};
 

@@ -6,7 +6,7 @@ use mainstay_api::log::nexus_result::Result as Outcome;
 use mainstay_api::record::{TaskRow, task_row::Kind};
 use metrics::{Counter, Histogram, counter, histogram};
 
-use super::{Cached, OTHER, Room};
+use super::{HandleCache, OTHER, Room};
 
 /// How many combinations of namespace, destination, method and outcome have labels of their own, and how many have histograms.
 const SERIES: usize = 200;
@@ -16,8 +16,8 @@ type Key = (String, String, Kind, &'static str);
 
 /// By kind of call.
 pub(crate) struct Nexus {
-    operations: Cached<Key, Series>,
-    callbacks: Cached<Key, Series>,
+    operations: HandleCache<Key, Series>,
+    callbacks: HandleCache<Key, Series>,
     timed: Room,
 }
 
@@ -28,7 +28,11 @@ struct Series {
 
 impl Default for Nexus {
     fn default() -> Self {
-        Self { operations: Cached::new(SERIES), callbacks: Cached::new(SERIES), timed: Room::new(SERIES_TIMED) }
+        Self {
+            operations: HandleCache::new(SERIES),
+            callbacks: HandleCache::new(SERIES),
+            timed: Room::new(SERIES_TIMED),
+        }
     }
 }
 

@@ -8,7 +8,7 @@ use mainstay_api::temporal::enums::v1::{CommandType, TimeoutType, WorkflowExecut
 use mainstay_engine::{Note, ScheduleNote};
 use metrics::{Counter, Histogram, counter, histogram};
 
-use super::{Cached, OTHER, Room};
+use super::{HandleCache, OTHER, Room};
 use crate::namespace_registry::Registry;
 
 /// How many namespaces and workflow types have labels of their own, and how many have histograms of their own.
@@ -19,9 +19,9 @@ const WORKFLOW_TYPES_TIMED: usize = 50;
 
 /// By namespace, by workflow type, by command.
 pub(crate) struct Outcomes {
-    namespaces: Cached<String, InNamespace>,
-    types: Cached<(String, String), OfType>,
-    commands: Cached<CommandType, Counter>,
+    namespaces: HandleCache<String, InNamespace>,
+    types: HandleCache<(String, String), OfType>,
+    commands: HandleCache<CommandType, Counter>,
     namespaces_timed: Room,
     types_timed: Room,
 }
@@ -29,9 +29,9 @@ pub(crate) struct Outcomes {
 impl Default for Outcomes {
     fn default() -> Self {
         Self {
-            namespaces: Cached::new(NAMESPACES),
-            types: Cached::new(WORKFLOW_TYPES),
-            commands: Cached::new(64),
+            namespaces: HandleCache::new(NAMESPACES),
+            types: HandleCache::new(WORKFLOW_TYPES),
+            commands: HandleCache::new(64),
             namespaces_timed: Room::new(NAMESPACES_TIMED),
             types_timed: Room::new(WORKFLOW_TYPES_TIMED),
         }

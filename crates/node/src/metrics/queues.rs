@@ -7,7 +7,7 @@ use mainstay_matching::{QueueKey, QueueKind};
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 
 use super::outcomes::label;
-use super::{Cached, OTHER, Room};
+use super::{HandleCache, OTHER, Room};
 use crate::namespace_registry::Registry;
 
 /// How many task queues have labels of their own, and how many have histograms of their own.
@@ -19,8 +19,8 @@ const STICKY: &str = "__sticky__";
 /// By task queue.
 pub(crate) struct Queues {
     registry: Arc<Registry>,
-    normal: Cached<QueueKey, Queue>,
-    sticky: Cached<(String, bool), Queue>,
+    normal: HandleCache<QueueKey, Queue>,
+    sticky: HandleCache<(String, bool), Queue>,
     timed: Room,
 }
 
@@ -107,7 +107,12 @@ impl Queue {
 
 impl Queues {
     pub(crate) fn new(registry: Arc<Registry>) -> Self {
-        Self { registry, normal: Cached::new(QUEUES), sticky: Cached::new(QUEUES), timed: Room::new(QUEUES_TIMED) }
+        Self {
+            registry,
+            normal: HandleCache::new(QUEUES),
+            sticky: HandleCache::new(QUEUES),
+            timed: Room::new(QUEUES_TIMED),
+        }
     }
 
     /// A queue's handles.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 
-use super::{Cached, ErrorKind};
+use super::{ErrorKind, HandleCache};
 
 /// How many kinds of errors are counted apart for each operation.
 const KINDS: usize = 64;
@@ -38,7 +38,7 @@ pub struct Operation {
     requests: Counter,
     latency: Histogram,
     pending: Gauge,
-    errors: Cached<ErrorKind, Vec<Counter>>,
+    errors: HandleCache<ErrorKind, Vec<Counter>>,
 }
 
 impl Operation {
@@ -55,7 +55,7 @@ impl Operation {
             requests: counter!("service_requests", &labels),
             latency: histogram!("service_latency", &times),
             pending: gauge!("service_pending_requests", &labels),
-            errors: Cached::new(KINDS),
+            errors: HandleCache::new(KINDS),
             labels,
         }
     }

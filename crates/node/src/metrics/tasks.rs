@@ -7,14 +7,14 @@ use mainstay_api::record::entity_message::Body;
 use mainstay_api::record::timer_row::Kind;
 use metrics::{Counter, Histogram, counter, histogram};
 
-use super::Cached;
+use super::HandleCache;
 
 /// Tasks by operation.
-pub(crate) struct Tasks(Cached<&'static str, Task>);
+pub(crate) struct Tasks(HandleCache<&'static str, Task>);
 
 impl Default for Tasks {
     fn default() -> Self {
-        Self(Cached::new(64))
+        Self(HandleCache::new(64))
     }
 }
 

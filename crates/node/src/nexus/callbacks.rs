@@ -36,7 +36,7 @@ pub(super) async fn deliver<R: Runtime>(
         return completion::undelivered(why);
     }
     sometimes!("nexus: callback sent over HTTP");
-    match completion::write_request((&target.url, &target.header), &completion, close_ns) {
+    match completion::write_request(&target.url, &target.header, &completion, close_ns) {
         Ok(request) => match send(node, request, RESPONSE_SIZE_MAX, CALL_TIMEOUT).await {
             Ok(response) => completion::read_response(&response),
             Err(error) => completion::undelivered(error.to_string()),

@@ -76,7 +76,7 @@ async fn attempt<R: Runtime>(node: &Node<R>, call: &QueuedCall) -> Result<(), Er
 
 /// Nobody is called for an entity whose result could not be stored.
 fn ensure_served<R: Runtime>(node: &Node<R>, QueuedCall { group, row, .. }: &QueuedCall) -> Result<(), Error> {
-    let holds = node.shard(*group)?.holds().map_err(unreadable)?;
+    let holds = node.shard(*group)?.isolated_entities().map_err(unreadable)?;
     if holds.has(&row.namespace_id, &row.workflow_id).map_err(unreadable)? {
         return Err(Error::Unavailable("the workflow is on hold".into()));
     }

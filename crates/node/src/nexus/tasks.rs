@@ -32,13 +32,13 @@ pub(super) fn queue(namespace_id: &str, name: &str) -> QueueKey {
 }
 
 /// Takes a task out of its queue when its caller stops waiting.
-struct Offered<'a, R: Runtime> {
+struct OfferGuard<'a, R: Runtime> {
     node: &'a Node<R>,
     id: &'a str,
     offered: OfferedQuery,
 }
 
-impl<R: Runtime> Drop for Offered<'_, R> {
+impl<R: Runtime> Drop for OfferGuard<'_, R> {
     fn drop(&mut self) {
         if self.node.state().nexus.tasks.is_waiting(self.id) {
             self.node.state().dispatch.retract_query(&self.offered, self.id, self.node.now());
@@ -49,7 +49,8 @@ impl<R: Runtime> Drop for Offered<'_, R> {
 /// Has a worker handle a request of another server. None if no worker replies in time.
 pub(crate) async fn dispatch_inbound<R: Runtime>(
     node: &Node<R>,
-    (namespace, task_queue): (&Namespace, &str),
+    namespace: &Namespace,
+    task_queue: &str,
     request: Request,
     timeout: Duration,
 ) -> Result<Option<Reply>, Error> {
@@ -96,7 +97,7 @@ pub(super) async fn dispatch<R: Runtime>(
     while tasks.is_waiting(&id) {
         let dispatch = &node.state().dispatch;
         let reassigned = node.state().members.queues_assigned_after(dispatch.owners().epoch);
-        let _offered = Offered { node, id: &id, offered: dispatch.offer_nexus_task(offer.clone(), node.now()) };
+        let _offered = OfferGuard { node, id: &id, offered: dispatch.offer_nexus_task(offer.clone(), node.now()) };
         if let Select2::First(reply) = node.within(until, select2(&mut task.reply, reassigned)).await? {
             return reply.ok();
         }

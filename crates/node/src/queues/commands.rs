@@ -81,7 +81,7 @@ fn cancellation<R: Runtime>(key: SealKey, released_ns: i64, tokens: &[Attempt]) 
 async fn send<R: Runtime>(node: Node<R>, (namespace_id, queue): (String, String), request: Request) {
     let Some(namespace) = node.state().registry.by_id(&namespace_id) else { return };
     for _ in 0..TRIES {
-        let sent = tasks::dispatch_inbound(&node, (&namespace, &queue), request.clone(), ANSWER_WITHIN).await;
+        let sent = tasks::dispatch_inbound(&node, &namespace, &queue, request.clone(), ANSWER_WITHIN).await;
         if !matches!(sent, Ok(None)) || node.is_stopped() {
             return;
         }

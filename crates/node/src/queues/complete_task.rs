@@ -13,7 +13,7 @@ use crate::state::slots::Place;
 
 impl LeaderCall for WorkflowTaskStarted {
     const NAME: &'static str = "CompleteEagerTask";
-    type Answer = WorkflowTask;
+    type Response = WorkflowTask;
 
     fn place(&self) -> Place {
         self.token.as_ref().map_or(Place::of_workflow("", ""), Place::of_token)
@@ -23,7 +23,7 @@ impl LeaderCall for WorkflowTaskStarted {
         Call::CompleteTask(self.clone())
     }
 
-    async fn run<R: Runtime>(self, node: &Node<R>, _: Attempt) -> Result<Self::Answer, Error> {
+    async fn run<R: Runtime>(self, node: &Node<R>, _: Attempt) -> Result<Self::Response, Error> {
         workflow_task::task_of(node, self)
     }
 }

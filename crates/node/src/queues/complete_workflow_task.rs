@@ -15,7 +15,7 @@ use crate::state::slots::Place;
 impl LeaderCall for peer::CompleteWorkflowTask {
     const NAME: &'static str = "RespondWorkflowTaskCompleted";
     const READS: bool = false;
-    type Answer = WorkflowTaskCompletion;
+    type Response = WorkflowTaskCompletion;
 
     fn place(&self) -> Place {
         self.token.as_ref().map_or(Place::of_workflow("", ""), Place::of_token)
@@ -25,7 +25,7 @@ impl LeaderCall for peer::CompleteWorkflowTask {
         Call::CompleteWorkflowTask(self.clone())
     }
 
-    async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Self::Answer, Error> {
+    async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Self::Response, Error> {
         let (token, request) = (self.token.unwrap_or_default(), self.request.unwrap_or_default());
         let proposal = Proposal { command_id: self.command_id, may_repeat: attempt.may_repeat };
         workflow_task::complete_workflow(node, token, request, self.invalid_inputs, proposal).await

@@ -32,7 +32,7 @@ const INTERVAL_MAX: Duration = Duration::from_secs(60);
 const TOGETHER: usize = 64;
 
 /// A worker that has attempts in shards that this node leads.
-struct Watched<I> {
+struct WatchedWorker<I> {
     /// Of the last heartbeat that this node has seen.
     number: Option<u64>,
     interval: Duration,
@@ -40,7 +40,7 @@ struct Watched<I> {
 }
 
 /// By namespace id and instance key.
-type Watchlist<I> = BTreeMap<(String, String), Watched<I>>;
+type Watchlist<I> = BTreeMap<(String, String), WatchedWorker<I>>;
 
 /// Runs until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
@@ -83,7 +83,7 @@ fn attempts_by_worker<R: Runtime>(node: &Node<R>, namespace: &Namespace) -> BTre
     for group in (1..node.group_count()).filter(|group| node.state().leads(*group)) {
         let (Ok(shard), serving) = (node.shard(group), node.state().serving(group)) else { continue };
         // The store reports damage by itself, and the next look reads again.
-        let _read = shard.tasks_of((Kind::Worker, &namespace.id, None), &mut |row| {
+        let _read = shard.tasks_of(Kind::Worker, &namespace.id, None, &mut |row| {
             if serving.serves(slot_of_task(&row)) {
                 found.entry(row.task_queue.clone()).or_default().push((group, row));
             }
@@ -96,12 +96,12 @@ fn attempts_by_worker<R: Runtime>(node: &Node<R>, namespace: &Namespace) -> BTre
 fn observe<R: Runtime>(
     node: &Node<R>,
     (namespace_id, key): &(String, String),
-    earlier: Option<Watched<R::Instant>>,
-) -> Watched<R::Instant> {
+    earlier: Option<WatchedWorker<R::Instant>>,
+) -> WatchedWorker<R::Instant> {
     let last = node.state().workers.last_heartbeat(namespace_id, key);
     match earlier {
         Some(earlier) if last.is_none_or(|last| Some(last.number) == earlier.number) => earlier,
-        _ => Watched {
+        _ => WatchedWorker {
             number: last.map(|last| last.number),
             interval: last.and_then(|last| last.interval).map_or(INTERVAL_MAX, |it| it.min(INTERVAL_MAX)),
             silent_since: R::Instant::now(),
@@ -113,7 +113,7 @@ fn observe<R: Runtime>(
 async fn is_lost<R: Runtime>(
     node: &Node<R>,
     (namespace_id, key): &(String, String),
-    worker: &Watched<R::Instant>,
+    worker: &WatchedWorker<R::Instant>,
     timeout: Duration,
 ) -> bool {
     let cluster = node.state().members.now();

@@ -15,13 +15,13 @@ use mainstay_runtime::{Instant, Runtime};
 
 use crate::node::Node;
 use crate::peer_messages::{self, WorkerKey};
-use crate::queues::sticky_polls::{self, Matched};
+use crate::queues::sticky_polls::{self, PollOutcome};
 use crate::queues::task_starts::{start_activity_task, start_nexus_task, start_workflow_task};
 use crate::service::{Namespace, NexusTask, Sdk, WorkflowTask};
-use crate::state::matching::matched_task::Given;
+use crate::state::matching::matched_task::MatchedTask;
 
 /// What all poll requests have.
-pub(crate) struct Polling<'a> {
+pub(crate) struct PollParameters<'a> {
     queue: Option<&'a TaskQueue>,
     identity: &'a str,
     instance_key: &'a str,
@@ -34,7 +34,7 @@ pub(crate) struct Polling<'a> {
 /// The three requests have these fields under the same names.
 macro_rules! polling {
     ($request:expr) => {
-        Polling {
+        PollParameters {
             queue: $request.task_queue.as_ref(),
             identity: &$request.identity,
             instance_key: &$request.worker_instance_key,
@@ -52,13 +52,13 @@ pub(crate) trait PollRequest: Send + Sync {
     const KIND: QueueKind;
     type Task: Send;
 
-    fn polling(&self) -> Polling<'_>;
+    fn polling(&self) -> PollParameters<'_>;
 
     /// None if the task is gone.
     fn start<R: Runtime>(
         &self,
         node: &Node<R>,
-        given: Given,
+        given: MatchedTask,
     ) -> impl Future<Output = Result<Option<Self::Task>, Error>> + Send;
 
     /// The task of a spare poll. Only polls for workflow tasks can be spare.
@@ -85,7 +85,7 @@ pub(crate) async fn poll<R: Runtime, P: PollRequest>(
     if !works_in_time(node, deadline).await || !is_known_in_time(node, P::KIND, deadline).await {
         return Ok(None);
     }
-    let Polling { queue, identity, instance_key, capabilities, deployment, rate_per_second, worker } =
+    let PollParameters { queue, identity, instance_key, capabilities, deployment, rate_per_second, worker } =
         request.polling();
     let is_workflow = P::KIND == QueueKind::Workflow;
     let sticky = queue.filter(|queue| is_workflow && queue.kind() == TaskQueueKind::Sticky);
@@ -112,12 +112,12 @@ pub(crate) async fn poll<R: Runtime, P: PollRequest>(
         R::sleep(pause.min(timeout / 2)).await;
     }
     let mut since = node.now();
-    while let Some(matched) = sticky_polls::next_task(node, (&key, sticky), &poller, &worker, deadline).await {
+    while let Some(matched) = sticky_polls::next_task(node, &key, sticky, &poller, &worker, deadline).await {
         let scaling = scaling(node, &key, &mut since);
         let task = match matched {
             // In a box, so that the polls that only wait are small.
-            Matched::Given(given) => Box::pin(request.start(node, *given)).await?,
-            Matched::Started(task) => {
+            PollOutcome::Given(given) => Box::pin(request.start(node, *given)).await?,
+            PollOutcome::Started(task) => {
                 node.state().dispatch.queues.of(&key, sticky).started_with_its_creation();
                 P::of_spare_poll(*task)
             }
@@ -170,14 +170,14 @@ impl PollRequest for api::PollWorkflowTaskQueueRequest {
     const KIND: QueueKind = QueueKind::Workflow;
     type Task = WorkflowTask;
 
-    fn polling(&self) -> Polling<'_> {
+    fn polling(&self) -> PollParameters<'_> {
         polling!(self)
     }
 
     fn start<R: Runtime>(
         &self,
         node: &Node<R>,
-        given: Given,
+        given: MatchedTask,
     ) -> impl Future<Output = Result<Option<WorkflowTask>, Error>> + Send {
         let sticky = self.task_queue.as_ref().is_some_and(|queue| queue.kind() == TaskQueueKind::Sticky);
         start_workflow_task(node, given, self, sticky)
@@ -202,7 +202,7 @@ impl PollRequest for (api::PollActivityTaskQueueRequest, Sdk) {
     const KIND: QueueKind = QueueKind::Activity;
     type Task = ActivityTaskStarted;
 
-    fn polling(&self) -> Polling<'_> {
+    fn polling(&self) -> PollParameters<'_> {
         let (request, sdk) = self;
         let rate_per_second = request.task_queue_metadata.as_ref().and_then(|metadata| metadata.max_tasks_per_second);
         let worker = WorkerDetails {
@@ -211,15 +211,15 @@ impl PollRequest for (api::PollActivityTaskQueueRequest, Sdk) {
             sdk_name: sdk.name.clone(),
             sdk_version: sdk.version.clone(),
         };
-        Polling { rate_per_second, worker: Some(Box::new(worker)), ..polling!(request) }
+        PollParameters { rate_per_second, worker: Some(Box::new(worker)), ..polling!(request) }
     }
 
     fn start<R: Runtime>(
         &self,
         node: &Node<R>,
-        given: Given,
+        given: MatchedTask,
     ) -> impl Future<Output = Result<Option<ActivityTaskStarted>, Error>> + Send {
-        start_activity_task(node, given, (&self.0, &self.1))
+        start_activity_task(node, given, &self.0, &self.1)
     }
 
     fn scaling(task: &mut ActivityTaskStarted) -> &mut Option<PollerScalingDecision> {
@@ -231,11 +231,11 @@ impl PollRequest for api::PollNexusTaskQueueRequest {
     const KIND: QueueKind = QueueKind::Nexus;
     type Task = NexusTask;
 
-    fn polling(&self) -> Polling<'_> {
+    fn polling(&self) -> PollParameters<'_> {
         polling!(self)
     }
 
-    async fn start<R: Runtime>(&self, node: &Node<R>, given: Given) -> Result<Option<NexusTask>, Error> {
+    async fn start<R: Runtime>(&self, node: &Node<R>, given: MatchedTask) -> Result<Option<NexusTask>, Error> {
         Ok(start_nexus_task(node, given).await)
     }
 

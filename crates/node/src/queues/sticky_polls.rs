@@ -21,7 +21,7 @@ use crate::routing::propose::{self, Execute};
 use crate::routing::{admission, queue_calls, reserved_polls};
 use crate::service::WorkflowTask;
 use crate::state::leaving_workers::PollOf;
-use crate::state::matching::matched_task::Given;
+use crate::state::matching::matched_task::MatchedTask;
 use crate::state::slots::Place;
 use crate::state::spare_polls::Turn;
 
@@ -29,9 +29,9 @@ use crate::state::spare_polls::Turn;
 const EARLY: Duration = Duration::from_millis(100);
 
 /// What a poll for a workflow task has got.
-pub(crate) enum Matched {
+pub(crate) enum PollOutcome {
     /// From its queue.
-    Given(Box<Given>),
+    Given(Box<MatchedTask>),
     /// From the command that reserved it.
     Started(Box<WorkflowTask>),
 }
@@ -46,22 +46,23 @@ fn has_spare_polls<R: Runtime>(node: &Node<R>, namespace_id: &str) -> bool {
 /// Waits for the next task for a poll. None if the time is up, or if the worker shuts down.
 pub(crate) async fn next_task<R: Runtime>(
     node: &Node<R>,
-    (queue, sticky): (&QueueKey, bool),
+    queue: &QueueKey,
+    sticky: bool,
     poller: &Poller,
     worker: &PollOf<'_>,
     deadline: R::Instant,
-) -> Option<Matched> {
+) -> Option<PollOutcome> {
     let is_versioned = poller.deployed.as_ref().is_some_and(|deployed| deployed.is_versioned);
     let may_be_spare = sticky && !is_versioned && has_spare_polls(node, &queue.namespace_id);
     let polls = &node.state().spare_polls;
     loop {
         let mut seat = may_be_spare.then(|| polls.join(queue, || named(node, queue, poller)));
         let Some(turn) = seat.as_mut().and_then(|seat| seat.turn.as_mut()) else {
-            let given = queue_calls::next_given(node, queue, poller, worker, deadline).await;
-            if may_be_spare && given.is_none() && R::Instant::now() + EARLY < deadline {
+            let matched = queue_calls::next_match(node, queue, poller, worker, deadline).await;
+            if may_be_spare && matched.is_none() && R::Instant::now() + EARLY < deadline {
                 polls.end(queue);
             }
-            return given.map(|given| Matched::Given(Box::new(given)));
+            return matched.map(|matched| PollOutcome::Given(Box::new(matched)));
         };
         let turn = match node.within(deadline, select2(worker.ends(), &mut *turn)).await {
             Some(Select2::Second(turn)) => turn.ok()?,
@@ -74,7 +75,7 @@ pub(crate) async fn next_task<R: Runtime>(
         match turn {
             Turn::Reserved(task) => {
                 if let Ok(task) = task.await {
-                    return Some(Matched::Started(Box::new(task)));
+                    return Some(PollOutcome::Started(Box::new(task)));
                 }
                 sometimes!("matching: spare poll released unused");
             }
@@ -135,7 +136,7 @@ impl LeaderCall for ExecuteForPoll {
     const NAME: &'static str = Execute::NAME;
     const READS: bool = false;
     const WAITS: bool = false;
-    type Answer = peer::ExecutedForPoll;
+    type Response = peer::ExecutedForPoll;
 
     fn place(&self) -> Place {
         self.0.place()
@@ -145,7 +146,7 @@ impl LeaderCall for ExecuteForPoll {
         call::Call::ExecuteForPoll(self.0.to_peer())
     }
 
-    async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Self::Answer, Error> {
+    async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Self::Response, Error> {
         let mut reply = self.0.run(node, attempt).await?;
         let task = match reply.started_tasks.pop().and_then(|started| started.task) {
             // The command has succeeded, whatever becomes of the task. One that cannot be read times out.

@@ -18,41 +18,42 @@ use crate::queues::workflow_task;
 use crate::routing::leader_calls::{self, Attempt, LeaderCall};
 use crate::routing::propose::{self, Proposal};
 use crate::service::{NexusTask, Sdk, WorkflowTask};
-use crate::state::matching::matched_task::Given;
+use crate::state::matching::matched_task::MatchedTask;
 use crate::state::slots::Place;
 
 /// Before a poll goes on whose task was not permitted to start.
 const REFUSED_PAUSE: Duration = Duration::from_millis(50);
 
 /// Offers a task again if the poll ends before the task's start was proposed.
-struct Unstarted<'a, R: Runtime> {
+struct ReofferGuard<'a, R: Runtime> {
     node: &'a Node<R>,
-    given: Option<Given>,
+    matched: Option<MatchedTask>,
 }
 
-impl<R: Runtime> Drop for Unstarted<'_, R> {
+impl<R: Runtime> Drop for ReofferGuard<'_, R> {
     fn drop(&mut self) {
-        if let Some(given) = self.given.take() {
-            self.node.state().dispatch.give_back(given, self.node.now());
+        if let Some(matched) = self.matched.take() {
+            self.node.state().dispatch.give_back(matched, self.node.now());
         }
     }
 }
 
 /// Starts a task at its shard's leader. If that fails the task is offered again. The answer is empty if the task is
 /// gone; then the poll goes on.
-async fn start_row<R: Runtime, T, C: LeaderCall<Answer = Maybe<T>>>(
+async fn start_row<R: Runtime, T, C: LeaderCall<Response = Maybe<T>>>(
     node: &Node<R>,
-    (group, row): (u32, TaskRow),
+    group: u32,
+    row: TaskRow,
     op: Op,
     call: impl FnOnce(BeginTask) -> C,
-) -> Result<C::Answer, Error> {
+) -> Result<C::Response, Error> {
     let (namespace_id, workflow_id) = (row.namespace_id.clone(), row.workflow_id.clone());
-    let mut unstarted = Unstarted { node, given: Some(Given::Row { group, row }) };
+    let mut unstarted = ReofferGuard { node, matched: Some(MatchedTask::Row { group, row }) };
     let command = Some(Command { namespace_id, workflow_id, op: Some(op), ..Command::default() });
     // The group that serves the workflow now need not be the one that offered the task.
     let started = leader_calls::at_leader(node, call(BeginTask { command }), Duration::ZERO).await;
     if let Ok(Maybe(task)) = &started
-        && let Some(Given::Row { group, row }) = unstarted.given.take()
+        && let Some(MatchedTask::Row { group, row }) = unstarted.matched.take()
         && task.is_none()
     {
         // The leader's notice that it is gone may have been lost, and the queue's owner would offer it again for ever.
@@ -69,7 +70,7 @@ pub(crate) struct BeginWorkflowTask(pub(crate) BeginTask);
 impl LeaderCall for BeginWorkflowTask {
     const NAME: &'static str = "RecordWorkflowTaskStarted";
     const READS: bool = false;
-    type Answer = Maybe<WorkflowTask>;
+    type Response = Maybe<WorkflowTask>;
 
     fn place(&self) -> Place {
         place_of(&self.0)
@@ -96,7 +97,7 @@ pub(crate) struct BeginActivityTask(pub(crate) BeginTask);
 impl LeaderCall for BeginActivityTask {
     const NAME: &'static str = "RecordActivityTaskStarted";
     const READS: bool = false;
-    type Answer = Maybe<ActivityTaskStarted>;
+    type Response = Maybe<ActivityTaskStarted>;
 
     fn place(&self) -> Place {
         place_of(&self.0)
@@ -134,14 +135,14 @@ async fn begin_here<R: Runtime>(node: &Node<R>, group: u32, begin: BeginTask) ->
 /// None if the task is gone.
 pub(super) async fn start_workflow_task<R: Runtime>(
     node: &Node<R>,
-    given: Given,
+    matched: MatchedTask,
     request: &api::PollWorkflowTaskQueueRequest,
     sticky: bool,
 ) -> Result<Option<WorkflowTask>, Error> {
-    Ok(match given {
-        Given::Query(pending) => workflow_task::query_task(node, &pending, sticky)?,
-        Given::RemoteQuery(query) => workflow_task::take_query(node, query, sticky).await?,
-        Given::Speculative(offer) => {
+    Ok(match matched {
+        MatchedTask::Query(pending) => workflow_task::query_task(node, &pending, sticky)?,
+        MatchedTask::RemoteQuery(query) => workflow_task::take_query(node, query, sticky).await?,
+        MatchedTask::Speculative(offer) => {
             let take = TakeSpeculative {
                 offer: Some(offer),
                 identity: request.identity.clone(),
@@ -150,11 +151,11 @@ pub(super) async fn start_workflow_task<R: Runtime>(
             };
             workflow_task::take_speculative(node, take).await?
         }
-        Given::Started(task) => match *task {
+        MatchedTask::Started(task) => match *task {
             started_task::Task::WorkflowTask(started) => Some(workflow_task::task_of(node, started)?),
             started_task::Task::ActivityTask(_) => None,
         },
-        Given::Row { group, mut row } => {
+        MatchedTask::Row { group, mut row } => {
             let target = row.versioning.as_mut().and_then(|v| v.target.take());
             let start = StartWorkflowTask {
                 run_id: row.run_id.clone(),
@@ -165,7 +166,7 @@ pub(super) async fn start_workflow_task<R: Runtime>(
                 poll: Some(request.clone()),
                 target,
             };
-            start_row(node, (group, row), Op::StartWorkflowTask(start), BeginWorkflowTask).await?.0
+            start_row(node, group, row, Op::StartWorkflowTask(start), BeginWorkflowTask).await?.0
         }
     })
 }
@@ -173,11 +174,12 @@ pub(super) async fn start_workflow_task<R: Runtime>(
 /// None if the task is gone.
 pub(super) async fn start_activity_task<R: Runtime>(
     node: &Node<R>,
-    given: Given,
-    (request, sdk): (&api::PollActivityTaskQueueRequest, &Sdk),
+    matched: MatchedTask,
+    request: &api::PollActivityTaskQueueRequest,
+    sdk: &Sdk,
 ) -> Result<Option<ActivityTaskStarted>, Error> {
-    Ok(match given {
-        Given::Row { group, row } => {
+    Ok(match matched {
+        MatchedTask::Row { group, row } => {
             // Only a standalone activity, which has no events, shows the SDK.
             let Sdk { name: sdk_name, version: sdk_version } =
                 if row.scheduled_event_id == 0 { sdk.clone() } else { Sdk::default() };
@@ -193,7 +195,7 @@ pub(super) async fn start_activity_task<R: Runtime>(
                 sdk_name,
                 sdk_version,
             };
-            match start_row(node, (group, row), Op::StartActivityTask(start), BeginActivityTask).await {
+            match start_row(node, group, row, Op::StartActivityTask(start), BeginActivityTask).await {
                 // The task was given back. The queue's owner is about to learn what the shard knows, or the shard what the owner knows.
                 Err(error) if error == not_permitted() => {
                     R::sleep(REFUSED_PAUSE).await;
@@ -202,20 +204,20 @@ pub(super) async fn start_activity_task<R: Runtime>(
                 started => started?.0,
             }
         }
-        Given::Started(task) => match *task {
+        MatchedTask::Started(task) => match *task {
             started_task::Task::ActivityTask(started) => Some(started),
             started_task::Task::WorkflowTask(_) => None,
         },
-        Given::Query(_) | Given::RemoteQuery(_) | Given::Speculative(_) => None,
+        MatchedTask::Query(_) | MatchedTask::RemoteQuery(_) | MatchedTask::Speculative(_) => None,
     })
 }
 
 /// None if the task is gone.
-pub(super) async fn start_nexus_task<R: Runtime>(node: &Node<R>, given: Given) -> Option<NexusTask> {
-    let mut unstarted = Unstarted { node, given: Some(given) };
-    let Some(Given::RemoteQuery(offer)) = &unstarted.given else { return None };
+pub(super) async fn start_nexus_task<R: Runtime>(node: &Node<R>, matched: MatchedTask) -> Option<NexusTask> {
+    let mut unstarted = ReofferGuard { node, matched: Some(matched) };
+    let Some(MatchedTask::RemoteQuery(offer)) = &unstarted.matched else { return None };
     let taken = nexus::tasks::take(node, offer).await;
-    unstarted.given = None;
+    unstarted.matched = None;
     taken.map(|(token, request)| NexusTask {
         token,
         response: api::PollNexusTaskQueueResponse { request: Some(request), ..Default::default() },

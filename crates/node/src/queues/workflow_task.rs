@@ -198,8 +198,8 @@ pub(crate) async fn complete_workflow<R: Runtime>(
     super::eager_activities::decline_in_limited_queues(node, &entity.namespace_id, &mut request.commands).await;
     let nexus = endpoints::facts(node, &entity.namespace_id, &request.commands, invalid_inputs).await?;
     let results = std::mem::take(&mut request.query_results);
-    let held = node.state().queries.hold(&entity, run);
-    let _updates = speculative_tasks::hold_updates(node, &entity, run);
+    let held = node.state().queries.claim(&entity, run);
+    let _updates = speculative_tasks::lock_updates(node, &entity, run);
     let answers = Answers::of(&token, &request);
     let sent_updates = node.state().updates.sent_with(&entity, run, token.started_ns);
     let sent: BTreeSet<String> = sent_updates.iter().map(id_of_update).collect();

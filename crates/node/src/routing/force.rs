@@ -14,7 +14,7 @@ use crate::routing::propose::{Proposal, first_proposal, propose_as};
 use crate::state::slots::Place;
 
 /// How long a command waits for the replicas to confirm an earlier discard.
-const HOLD_WAIT_MAX: Duration = Duration::from_secs(10);
+const VERDICT_WAIT_MAX: Duration = Duration::from_secs(10);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 
 /// Proposes a command that ends its entity, by force if the usual way fails.
@@ -25,7 +25,7 @@ pub(super) async fn end_entity<R: Runtime>(
 ) -> Result<Reply, Error> {
     // All attempts have one id. A replica that applied an earlier one may outvote the leader, and must not end the next run, too.
     let mut proposal = first_proposal(node, command.op.as_ref());
-    match after_hold(node, place, &command, &mut proposal).await {
+    match after_verdict(node, place, &command, &mut proposal).await {
         Err(Error::Discarded) => {}
         answer => return answer,
     }
@@ -39,12 +39,12 @@ pub(super) async fn end_entity<R: Runtime>(
             ..TerminateWorkflowExecutionRequest::default()
         }));
         let mut own = first_proposal(node, op.as_ref());
-        let _terminated = after_hold(node, place, &Command { op, ..forced.clone() }, &mut own).await;
+        let _terminated = after_verdict(node, place, &Command { op, ..forced.clone() }, &mut own).await;
     }
-    after_hold(node, place, &forced, &mut proposal).await
+    after_verdict(node, place, &forced, &mut proposal).await
 }
 
-async fn after_hold<R: Runtime>(
+async fn after_verdict<R: Runtime>(
     node: &Node<R>,
     place: Place,
     command: &Command,
@@ -55,7 +55,7 @@ async fn after_hold<R: Runtime>(
         let answer = propose_as(node, place, Box::new(command.clone()), proposal.clone()).await;
         proposal.may_repeat = true;
         match answer {
-            Err(Error::DiscardPending) if R::Instant::now() - begun < HOLD_WAIT_MAX => {
+            Err(Error::DiscardPending) if R::Instant::now() - begun < VERDICT_WAIT_MAX => {
                 R::sleep(backoff.advance()).await
             }
             answer => return answer,

@@ -32,9 +32,6 @@ pub(crate) const SERVICE: u16 = 3;
 /// How much longer than its own wait limit a call looks for a leader.
 const SEEK_WITHIN: Duration = Duration::from_secs(10);
 
-/// What a call names that is for a node itself.
-const NO_GROUP: (u32, Place) = (METADATA_GROUP, Place::Group(METADATA_GROUP));
-
 /// This node is cut off if no majority has answered it for the first time, and still has not after the second.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(2);
 const CUT_OFF_FOR: Duration = Duration::from_secs(1);
@@ -62,8 +59,8 @@ pub(crate) trait LeaderCall: Clone + Send + Sync + 'static {
     const READS: bool = true;
     /// Whether it is a long poll, if its caller gives it time to wait.
     const WAITS: bool = true;
-    /// What it is answered with.
-    type Answer: Wire + 'static;
+    /// Its response.
+    type Response: Wire + 'static;
 
     /// The workflow, schedule, job or group that the call is about, and so its leader.
     fn place(&self) -> Place;
@@ -76,10 +73,10 @@ pub(crate) trait LeaderCall: Clone + Send + Sync + 'static {
         self,
         node: &Node<R>,
         attempt: Attempt,
-    ) -> impl Future<Output = Result<Self::Answer, Error>> + Send;
+    ) -> impl Future<Output = Result<Self::Response, Error>> + Send;
 
     /// The answer, if an earlier attempt may have had an effect. One that holds errors passes them through [`of_repetition`].
-    fn answer_of_repetition(answer: Self::Answer) -> Self::Answer {
+    fn response_of_repetition(answer: Self::Response) -> Self::Response {
         answer
     }
 }
@@ -101,7 +98,7 @@ pub(crate) async fn at_leader<R: Runtime, C: LeaderCall>(
     node: &Node<R>,
     call: C,
     within: Duration,
-) -> Result<C::Answer, Error> {
+) -> Result<C::Response, Error> {
     let place = call.place();
     if node.is_single_node() {
         let attempt = Attempt { group: node.group_at(place), time_left: within, may_repeat: false };
@@ -126,8 +123,8 @@ pub(crate) async fn carry_out<R: Runtime, C: LeaderCall>(
     node: &Node<R>,
     call: C,
     attempt: Attempt,
-) -> Result<C::Answer, Error> {
-    let work: Pin<Box<dyn Future<Output = Result<C::Answer, Error>> + Send + '_>> = if C::READS {
+) -> Result<C::Response, Error> {
+    let work: Pin<Box<dyn Future<Output = Result<C::Response, Error>> + Send + '_>> = if C::READS {
         Box::pin(async move {
             confirm(node, attempt.group).await?;
             ensure_served(node, call.place(), attempt.group)?;
@@ -176,7 +173,7 @@ pub(crate) fn is_cut_off<R: Runtime>(node: &Node<R>, group: u32) -> bool {
         || (!voters.is_empty() && 2 * voters.iter().filter(|id| reaches(node, **id)).count() <= voters.len())
 }
 
-async fn seek<R: Runtime, C: LeaderCall>(node: &Node<R>, call: &C, within: Duration) -> Result<C::Answer, Error> {
+async fn seek<R: Runtime, C: LeaderCall>(node: &Node<R>, call: &C, within: Duration) -> Result<C::Response, Error> {
     let place = call.place();
     let (begun, mut hint, mut may_repeat, mut tries) = (R::Instant::now(), None, false, 0);
     let mut before = None;
@@ -206,20 +203,15 @@ async fn seek<R: Runtime, C: LeaderCall>(node: &Node<R>, call: &C, within: Durat
                 result => return outcome::<C>(result, may_repeat),
             }
         } else if let Some(leader) = leader.filter(|leader| *leader != me) {
-            let asked = call_group::<_, C::Answer>(
-                node,
-                leader,
-                (group, place),
-                (C::NAME, C::ROLE),
-                call.message(),
-                (left, left + SEEK_WITHIN),
-                C::WAITS && !left.is_zero(),
-            );
+            let (within, is_long_poll) = (left + SEEK_WITHIN, C::WAITS && !left.is_zero());
+            let options =
+                CallOptions { group, place, within, is_long_poll, ..CallOptions::for_node(C::NAME, C::ROLE, left) };
+            let asked = call_group::<_, C::Response>(node, leader, call.message(), options);
             match select2(asked, groups::another_leader(node, group, leader)).await {
-                Select2::First(Ok(PeerAnswer::Done(result))) => return outcome::<C>(result, may_repeat),
+                Select2::First(Ok(PeerReply::Done(result))) => return outcome::<C>(result, may_repeat),
                 // The asked node may say that it leads itself: it does so in a moment, when it has applied the entries
                 // before its term. A node that lost its leadership may have put the command into the log before.
-                Select2::First(Ok(PeerAnswer::Moved(next))) => {
+                Select2::First(Ok(PeerReply::Moved(next))) => {
                     sometimes!("routing: call redirected to another leader");
                     hint = next.filter(|next| *next != leader);
                     may_repeat = true;
@@ -242,8 +234,8 @@ async fn seek<R: Runtime, C: LeaderCall>(node: &Node<R>, call: &C, within: Durat
 }
 
 /// What the caller is told of the last attempt.
-fn outcome<C: LeaderCall>(result: Result<C::Answer, Error>, may_repeat: bool) -> Result<C::Answer, Error> {
-    if may_repeat { result.map(C::answer_of_repetition).map_err(of_repetition) } else { result }
+fn outcome<C: LeaderCall>(result: Result<C::Response, Error>, may_repeat: bool) -> Result<C::Response, Error> {
+    if may_repeat { result.map(C::response_of_repetition).map_err(of_repetition) } else { result }
 }
 
 /// The error, if an earlier attempt may have had an effect. A leader refuses for overload or a full disk before it looks
@@ -318,8 +310,8 @@ pub(crate) fn call_node<R: Runtime, T: Wire>(
     operation: (&'static str, Role),
     call: call::Call,
     within: Duration,
-) -> impl Future<Output = Result<PeerAnswer<T>, PeerError>> + Send {
-    call_group(node, to, NO_GROUP, operation, call, (within, within), false)
+) -> impl Future<Output = Result<PeerReply<T>, PeerError>> + Send {
+    call_group(node, to, call, CallOptions::for_node(operation.0, operation.1, within))
 }
 
 /// Lets a worker's poll wait at another node until its time is up. Its answer is given more time.
@@ -328,12 +320,13 @@ pub(crate) async fn poll_at_node<R: Runtime>(
     to: u64,
     poll: peer::Poll,
     may_wait: Duration,
-) -> Result<PeerAnswer<peer::Given>, PeerError> {
+) -> Result<PeerReply<peer::Given>, PeerError> {
     let is_short = (LONG_POLLS_PERCENT..SHORT_POLLS_PERCENT).contains(&shared_percent_in_use(node, to));
     let may_wait = if is_short { may_wait.min(SHORT_POLL) } else { may_wait };
-    let (operation, limits) = (("PollTaskQueue", Role::Matching), (may_wait, may_wait + SEEK_WITHIN));
-    match call_group(node, to, NO_GROUP, operation, call::Call::Poll(poll), limits, !is_short).await? {
-        PeerAnswer::Done(Ok(peer::Given { offer: None })) if is_short => Err(hold_back::<R>(CROWDED_PAUSE).await),
+    let options = CallOptions::for_node("PollTaskQueue", Role::Matching, may_wait);
+    let options = CallOptions { within: may_wait + SEEK_WITHIN, is_long_poll: !is_short, ..options };
+    match call_group(node, to, call::Call::Poll(poll), options).await? {
+        PeerReply::Done(Ok(peer::Given { offer: None })) if is_short => Err(delay_long_poll::<R>(CROWDED_PAUSE).await),
         answer => Ok(answer),
     }
 }
@@ -344,22 +337,42 @@ fn shared_percent_in_use<R: Runtime>(node: &Node<R>, to: u64) -> usize {
     peers.map_or(0, |peers| peers.percent_in_use(to))
 }
 
-async fn hold_back<R: Runtime>(pause: Duration) -> PeerError {
+async fn delay_long_poll<R: Runtime>(pause: Duration) -> PeerError {
     sometimes!("routing: long poll held back below feature level 3");
     R::sleep(pause).await;
     PeerError::Unreachable("too many long polls wait at it".into())
 }
 
-/// Calls another node as the leader of the group of a place. It `may_wait` for so long, and must answer `within` the other time.
+/// How another node is called.
+struct CallOptions {
+    /// The group that it is expected to lead, and what the call is about.
+    group: u32,
+    place: Place,
+    /// The labels of the call's metrics.
+    name: &'static str,
+    role: Role,
+    /// How long the other node may wait for something to happen.
+    may_wait: Duration,
+    /// The timeout of the response.
+    within: Duration,
+    is_long_poll: bool,
+}
+
+impl CallOptions {
+    /// For a call to the node itself, whatever it leads.
+    fn for_node(name: &'static str, role: Role, within: Duration) -> Self {
+        let (group, place) = (METADATA_GROUP, Place::Group(METADATA_GROUP));
+        Self { group, place, name, role, may_wait: within, within, is_long_poll: false }
+    }
+}
+
 fn call_group<R: Runtime, T: Wire>(
     node: &Node<R>,
     to: u64,
-    (group, place): (u32, Place),
-    (name, role): (&'static str, Role),
     call: call::Call,
-    (may_wait, within): (Duration, Duration),
-    is_long_poll: bool,
-) -> impl Future<Output = Result<PeerAnswer<T>, PeerError>> + Send {
+    options: CallOptions,
+) -> impl Future<Output = Result<PeerReply<T>, PeerError>> + Send {
+    let CallOptions { group, place, name, role, may_wait, within, is_long_poll } = options;
     // The message is encoded before the future is made, which would be as large as the largest message otherwise.
     let (measured, begun) = (node.state().meter.calls.begin(name, role), R::Instant::now());
     let within_ms = u64::try_from(may_wait.as_millis()).unwrap_or(u64::MAX);
@@ -374,7 +387,7 @@ fn call_group<R: Runtime, T: Wire>(
     async move {
         let Some(peers) = node.peers() else { return Err(PeerError::Unreachable("this node has no cluster".into())) };
         let answer = if is_long_poll && shared_percent_in_use(node, to) >= LONG_POLLS_PERCENT {
-            Err(hold_back::<R>(CROWDED_PAUSE.min(may_wait)).await)
+            Err(delay_long_poll::<R>(CROWDED_PAUSE.min(may_wait)).await)
         } else {
             peers.call(to, service, call, within).await
         };
@@ -384,13 +397,13 @@ fn call_group<R: Runtime, T: Wire>(
 }
 
 /// What a node answered.
-pub(crate) enum PeerAnswer<T> {
+pub(crate) enum PeerReply<T> {
     Done(Result<T, Error>),
     /// The asked node does not lead the group, or does not own the queue. Perhaps it knows who does.
     Moved(Option<u64>),
 }
 
-impl<T> PeerAnswer<T> {
+impl<T> PeerReply<T> {
     /// For calls to a node itself: if it says that another node is responsible, the caller gets `Moved`.
     pub(crate) fn result(self) -> Result<T, Error> {
         match self {
@@ -400,14 +413,14 @@ impl<T> PeerAnswer<T> {
     }
 }
 
-fn read_answer<T: Wire>(bytes: Bytes) -> PeerAnswer<T> {
+fn read_answer<T: Wire>(bytes: Bytes) -> PeerReply<T> {
     let unreadable =
         |error: prost::DecodeError| Error::Internal(format!("a node's response cannot be decoded: {error}"));
     match Answer::decode(bytes).map(|answer| answer.answer) {
-        Ok(Some(answer::Answer::Done(done))) => PeerAnswer::Done(T::of_wire(done).map_err(unreadable)),
-        Ok(Some(answer::Answer::Refused(refusal))) => PeerAnswer::Done(Err(refusal.into())),
-        Ok(Some(answer::Answer::Moved(moved))) => PeerAnswer::Moved(Some(moved.leader).filter(|leader| *leader != 0)),
-        Ok(None) => PeerAnswer::Done(Err(Error::Internal("a node's response is of a newer version".into()))),
-        Err(error) => PeerAnswer::Done(Err(unreadable(error))),
+        Ok(Some(answer::Answer::Done(done))) => PeerReply::Done(T::of_wire(done).map_err(unreadable)),
+        Ok(Some(answer::Answer::Refused(refusal))) => PeerReply::Done(Err(refusal.into())),
+        Ok(Some(answer::Answer::Moved(moved))) => PeerReply::Moved(Some(moved.leader).filter(|leader| *leader != 0)),
+        Ok(None) => PeerReply::Done(Err(Error::Internal("a node's response is of a newer version".into()))),
+        Err(error) => PeerReply::Done(Err(unreadable(error))),
     }
 }

@@ -90,7 +90,7 @@ impl LeaderCall for Execute {
     const NAME: &'static str = "ExecuteCommand";
     const READS: bool = false;
     const WAITS: bool = false;
-    type Answer = Reply;
+    type Response = Reply;
 
     fn place(&self) -> Place {
         self.place

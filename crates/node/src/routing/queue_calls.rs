@@ -16,7 +16,7 @@ use crate::node::Node;
 use crate::peer_messages::{self, WorkerKey};
 use crate::routing::leader_calls;
 use crate::state::leaving_workers::PollOf;
-use crate::state::matching::matched_task::Given;
+use crate::state::matching::matched_task::MatchedTask;
 
 pub(crate) const ASK_WITHIN: Duration = Duration::from_secs(2);
 /// The completion of a workflow task waits for this answer.
@@ -24,13 +24,13 @@ const LIMIT_WITHIN: Duration = Duration::from_millis(250);
 const PAUSE: Duration = Duration::from_millis(25);
 
 /// Waits for the next task for a poll. None if the time is up, or if the worker shuts down.
-pub(crate) async fn next_given<R: Runtime>(
+pub(crate) async fn next_match<R: Runtime>(
     node: &Node<R>,
     queue: &QueueKey,
     poller: &Poller,
     worker: &PollOf<'_>,
     deadline: R::Instant,
-) -> Option<Given> {
+) -> Option<MatchedTask> {
     // It would be described again.
     if worker.ends().now_or_never().is_some() {
         return None;
@@ -41,18 +41,18 @@ pub(crate) async fn next_given<R: Runtime>(
         if owner == node.id() {
             let principal = node.principal().cloned();
             let mut poll = node.state().dispatch.poll_for(principal, queue.clone(), poller.clone(), node.time());
-            let given = match node.within(deadline, select2(poll.given(), worker.ends())).await {
-                Some(Select2::First(given)) => given,
+            let matched = match node.within(deadline, select2(poll.matched(), worker.ends())).await {
+                Some(Select2::First(matched)) => matched,
                 Some(Select2::Second(())) | None => return poll.ended().await.ok().flatten(),
             };
-            if let Ok(given) = given {
-                return given;
+            if let Ok(matched) = matched {
+                return matched;
             }
         } else {
             let asked = poll_at(node, owner, owners.epoch, queue, poller, deadline);
             let assigned_epoch = node.state().members.queues_assigned_after(owners.epoch);
             match node.within(deadline, select2(select2(asked, assigned_epoch), worker.ends())).await? {
-                Select2::First(Select2::First(Ok(given))) => return given,
+                Select2::First(Select2::First(Ok(matched))) => return matched,
                 Select2::First(Select2::First(Err(_))) => R::sleep(PAUSE).await,
                 Select2::First(Select2::Second(())) => {}
                 Select2::Second(()) => return None,
@@ -71,7 +71,7 @@ async fn poll_at<R: Runtime>(
     queue: &QueueKey,
     poller: &Poller,
     deadline: R::Instant,
-) -> Result<Option<Given>, Error> {
+) -> Result<Option<MatchedTask>, Error> {
     let poll = peer::Poll {
         queue: Some(peer_messages::queue(queue)),
         identity: poller.identity.clone(),
@@ -85,9 +85,9 @@ async fn poll_at<R: Runtime>(
     let offer = asked.map_err(|error| Error::Unavailable(error.to_string()))?.result()?.offer;
     let Some(offer) = offer else { return Ok(None) };
     match offer.what {
-        Some(What::Row(row)) => Ok(Some(Given::Row { group: offer.group, row })),
-        Some(What::Query(query)) => Ok(Some(Given::RemoteQuery(query))),
-        Some(What::Speculative(offer)) => Ok(Some(Given::Speculative(offer))),
+        Some(What::Row(row)) => Ok(Some(MatchedTask::Row { group: offer.group, row })),
+        Some(What::Query(query)) => Ok(Some(MatchedTask::RemoteQuery(query))),
+        Some(What::Speculative(offer)) => Ok(Some(MatchedTask::Speculative(offer))),
         _ => Ok(None),
     }
 }

@@ -59,7 +59,7 @@ pub(crate) struct CommittedIndex {
 
 impl LeaderCall for CommittedIndex {
     const NAME: &'static str = "ReadIndex";
-    type Answer = ReadIndex;
+    type Response = ReadIndex;
 
     fn place(&self) -> Place {
         Place::Group(self.group)

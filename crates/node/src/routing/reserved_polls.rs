@@ -24,7 +24,7 @@ use crate::node::Node;
 const POLLS_MAX: usize = 32;
 
 /// The polls that a command reserved, by request id. If this is dropped, they wait again.
-pub(crate) struct Reserved<R: Runtime> {
+pub(crate) struct PollReservations<R: Runtime> {
     node: Node<R>,
     polls: BTreeMap<String, HeldPoll>,
 }
@@ -36,7 +36,7 @@ struct HeldPoll {
     sticky: bool,
 }
 
-impl<R: Runtime> Reserved<R> {
+impl<R: Runtime> PollReservations<R> {
     /// Gives the tasks that apply started to their polls.
     pub(crate) fn settle(mut self, reply: Option<&mut Reply>) {
         let started = reply.map(|reply| std::mem::take(&mut reply.started_tasks)).unwrap_or_default();
@@ -50,7 +50,7 @@ impl<R: Runtime> Reserved<R> {
     }
 }
 
-impl<R: Runtime> Drop for Reserved<R> {
+impl<R: Runtime> Drop for PollReservations<R> {
     fn drop(&mut self) {
         sometimes!(!self.polls.is_empty(), "matching: reserved poll released unused");
         for held in std::mem::take(&mut self.polls).into_values() {
@@ -60,7 +60,7 @@ impl<R: Runtime> Drop for Reserved<R> {
 }
 
 /// Reserves polls for a command and names them in it.
-pub(crate) fn reserve<R: Runtime>(node: &Node<R>, command: &mut Command) -> Option<Reserved<R>> {
+pub(crate) fn reserve<R: Runtime>(node: &Node<R>, command: &mut Command) -> Option<PollReservations<R>> {
     if !node.is_single_node() {
         return None;
     }
@@ -83,7 +83,7 @@ pub(crate) fn reserve<R: Runtime>(node: &Node<R>, command: &mut Command) -> Opti
         command.reserved_polls.push(poll);
         polls.insert(request_id, HeldPoll { reservation, queue, sticky: wanted.sticky });
     }
-    (!polls.is_empty()).then(|| Reserved { node: node.clone(), polls })
+    (!polls.is_empty()).then(|| PollReservations { node: node.clone(), polls })
 }
 
 /// A waiting poll as a command names it.
@@ -109,36 +109,36 @@ fn needed_of<R: Runtime>(node: &Node<R>, command: &Command, worker: &WorkerDetai
 }
 
 /// A queue in which a command may create a task.
-struct Wanted<'a> {
+struct CandidateQueue<'a> {
     queue: &'a str,
     kind: QueueKind,
     sticky: bool,
 }
 
-impl<'a> Wanted<'a> {
+impl<'a> CandidateQueue<'a> {
     fn workflow(queue: &'a str, sticky: bool) -> Self {
         Self { queue, kind: QueueKind::Workflow, sticky }
     }
 }
 
-fn wanted(op: &Op) -> Vec<Wanted<'_>> {
+fn wanted(op: &Op) -> Vec<CandidateQueue<'_>> {
     match op {
         Op::StartWorkflow(start) => {
             let Some(request) = &start.request else { return Vec::new() };
             let later = request.workflow_start_delay.is_some() || !request.cron_schedule.is_empty();
             let queue = request.task_queue.as_ref().filter(|_| !later && !request.request_eager_execution);
-            queue.map(|queue| Wanted::workflow(&queue.name, false)).into_iter().collect()
+            queue.map(|queue| CandidateQueue::workflow(&queue.name, false)).into_iter().collect()
         }
         Op::SignalWithStart(request) => {
             let queue = request.task_queue.as_ref();
-            queue.map(|queue| Wanted::workflow(&queue.name, false)).into_iter().collect()
+            queue.map(|queue| CandidateQueue::workflow(&queue.name, false)).into_iter().collect()
         }
         Op::StartStandaloneActivity(start) => {
             let at_once =
                 start.request.as_ref().filter(|request| request.start_delay.is_none_or(|it| it == Default::default()));
             let queue = at_once.and_then(|request| request.task_queue.as_ref());
             queue
-                .map(|queue| Wanted { queue: &queue.name, kind: QueueKind::Activity, sticky: false })
+                .map(|queue| CandidateQueue { queue: &queue.name, kind: QueueKind::Activity, sticky: false })
                 .into_iter()
                 .collect()
         }
@@ -149,7 +149,7 @@ fn wanted(op: &Op) -> Vec<Wanted<'_>> {
 
 /// The tasks that a completion schedules. An eager activity is not among them: the completing worker gets it in the
 /// answer.
-fn scheduled(request: &RespondWorkflowTaskCompletedRequest) -> Vec<Wanted<'_>> {
+fn scheduled(request: &RespondWorkflowTaskCompletedRequest) -> Vec<CandidateQueue<'_>> {
     let queues = request.commands.iter().filter_map(|command| match command.attributes.as_ref()? {
         Attributes::ScheduleActivityTaskCommandAttributes(schedule) if !schedule.request_eager_execution => {
             Some((schedule.task_queue.as_ref()?, QueueKind::Activity))
@@ -159,11 +159,11 @@ fn scheduled(request: &RespondWorkflowTaskCompletedRequest) -> Vec<Wanted<'_>> {
         }
         _ => None,
     });
-    queues.map(|(queue, kind)| Wanted { queue: &queue.name, kind, sticky: false }).collect()
+    queues.map(|(queue, kind)| CandidateQueue { queue: &queue.name, kind, sticky: false }).collect()
 }
 
 /// The task that follows the end of an activity: its workflow's next one.
-fn after_activity(op: &Op) -> Option<Wanted<'_>> {
+fn after_activity(op: &Op) -> Option<CandidateQueue<'_>> {
     let target = match op {
         Op::CompleteActivity(complete) => &complete.target,
         Op::FailActivity(fail) => &fail.target,
@@ -174,7 +174,7 @@ fn after_activity(op: &Op) -> Option<Wanted<'_>> {
         Target::Token(TaskToken { workflow_task_queue: queue, workflow_task_sticky: sticky, .. })
             if !queue.is_empty() =>
         {
-            Some(Wanted::workflow(queue, *sticky))
+            Some(CandidateQueue::workflow(queue, *sticky))
         }
         _ => None,
     }

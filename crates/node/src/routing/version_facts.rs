@@ -22,12 +22,12 @@ use crate::routing::metadata;
 use crate::state::matching::versions::{self, OfTask};
 
 /// A version to which people pin a workflow.
-pub(crate) struct Pinned {
+pub(crate) struct PinnedVersion {
     namespace_id: String,
     version: Version,
 }
 
-impl Pinned {
+impl PinnedVersion {
     /// The deployment learns of it if the version had no workflows left.
     pub(crate) fn tell<R: Runtime>(self, node: &Node<R>) {
         let deployment = node.state().deployments.get(&self.namespace_id, &self.version.deployment);
@@ -60,7 +60,11 @@ impl Pinned {
 ///
 /// # Errors
 /// The workflow would begin on a version that its task queue is not in.
-pub(crate) fn complete<R: Runtime>(node: &Node<R>, group: u32, command: &mut Command) -> Result<Option<Pinned>, Error> {
+pub(crate) fn complete<R: Runtime>(
+    node: &Node<R>,
+    group: u32,
+    command: &mut Command,
+) -> Result<Option<PinnedVersion>, Error> {
     if node.level().now() < features::WORKFLOW_VERSIONS {
         return Ok(None);
     }
@@ -120,7 +124,7 @@ pub(crate) fn complete<R: Runtime>(node: &Node<R>, group: u32, command: &mut Com
         })
         .collect();
     let version = pinned.as_ref().and_then(Version::of);
-    Ok(version.map(|version| Pinned { namespace_id: entity.namespace_id, version }))
+    Ok(version.map(|version| PinnedVersion { namespace_id: entity.namespace_id, version }))
 }
 
 /// A run's record, if it can be read; an empty id means the current run. What cannot be read the engine reports.

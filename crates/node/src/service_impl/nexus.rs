@@ -56,7 +56,7 @@ impl<R: Runtime> NexusService for Node<R> {
         request: Request,
         timeout: Duration,
     ) -> Result<Option<Reply>, Error> {
-        tasks::dispatch_inbound(self, (&namespace, &task_queue), request, timeout).await
+        tasks::dispatch_inbound(self, &namespace, &task_queue, request, timeout).await
     }
 
     async fn nexus_operation_of(&self, token: String) -> Result<NexusOperationReference, Refusal> {

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use mainstay_shard::Serving;
+use mainstay_shard::ServedSlots;
 use tokio::sync::Notify;
 
 use crate::lock;
@@ -19,7 +19,7 @@ pub(crate) struct GroupState {
     /// Notified whenever the leadership epoch changes.
     pub(crate) leadership_changed: Notify,
     /// Which slots the replica here says that the group serves.
-    serving: Mutex<Arc<Serving>>,
+    serving: Mutex<Arc<ServedSlots>>,
     /// Notified when the group serves other slots than before, while this node leads it.
     pub(crate) serves_other_slots: Notify,
     pub(crate) next_timer: NextTimer,
@@ -45,11 +45,11 @@ impl GroupState {
         led
     }
 
-    pub(crate) fn serving(&self) -> Arc<Serving> {
+    pub(crate) fn serving(&self) -> Arc<ServedSlots> {
         lock(&self.serving).clone()
     }
 
-    pub(super) fn set_serving(&self, serving: Serving) {
+    pub(super) fn set_serving(&self, serving: ServedSlots) {
         *lock(&self.serving) = Arc::new(serving);
     }
 }

@@ -21,9 +21,9 @@ pub(crate) type Worker<'a> = [&'a str; 3];
 
 /// Until when workers get no new workflows. Those that have caught up are soon forgotten.
 #[derive(Default)]
-pub(crate) struct Lagging(Mutex<BTreeMap<[String; 3], Timestamp>>);
+pub(crate) struct LaggingWorkers(Mutex<BTreeMap<[String; 3], Timestamp>>);
 
-impl Lagging {
+impl LaggingWorkers {
     /// A worker got a task of its sticky queue, which had waited for so long.
     pub(crate) fn took(&self, worker: Worker<'_>, waited: Duration, now: Timestamp) {
         if waited <= TOLERATED {
@@ -58,7 +58,7 @@ mod tests {
 
     #[test]
     fn only_who_is_behind_waits_and_not_for_long() {
-        let (lagging, slow, other) = (Lagging::default(), ["n", "q", "slow"], ["n", "q", "other"]);
+        let (lagging, slow, other) = (LaggingWorkers::default(), ["n", "q", "slow"], ["n", "q", "other"]);
         let at = |ms: i64| Timestamp::from_nanos(ms * 1_000_000);
         let pause = |worker, ms| lagging.pause(worker, at(ms)).map(|pause| pause.as_millis());
         lagging.took(other, TOLERATED, at(0));

@@ -21,7 +21,7 @@ const REMEMBERED: mainstay_base::Duration = mainstay_base::Duration::from_secs(7
 const REMEMBERED_MAX: usize = 100_000;
 
 #[derive(Default)]
-struct Known {
+struct WorkerIndex {
     workers: BTreeMap<WorkerKey, Arc<Worker>>,
     /// Workers that announced their shutdown, and when.
     gone: VecDeque<(Timestamp, WorkerKey)>,
@@ -35,16 +35,16 @@ struct Worker {
 
 /// The workers that poll here, and those that shut down lately.
 #[derive(Default)]
-pub(crate) struct Leaving(Mutex<Known>);
+pub(crate) struct LeavingWorkers(Mutex<WorkerIndex>);
 
 /// A worker's poll, for as long as it waits.
 pub(crate) struct PollOf<'a> {
-    leaving: &'a Leaving,
+    leaving: &'a LeavingWorkers,
     /// None for a worker that does not name itself.
     worker: Option<(WorkerKey, Arc<Worker>)>,
 }
 
-impl Leaving {
+impl LeavingWorkers {
     /// Registers a poll of a worker.
     pub(crate) fn poll(&self, key: WorkerKey) -> PollOf<'_> {
         let worker = (!key.instance_key.is_empty()).then(|| {
@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn polls_end_with_their_worker_before_and_after() {
-        let leaving = Leaving::default();
+        let leaving = LeavingWorkers::default();
         let (poll, other, nobodys) = (leaving.poll(key("a")), leaving.poll(key("b")), leaving.poll(key("")));
         let mut ends = Box::pin(poll.ends());
         assert!(ends.as_mut().now_or_never().is_none());
@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn nothing_is_kept_for_long() {
-        let leaving = Leaving::default();
+        let leaving = LeavingWorkers::default();
         let (first, second) = (leaving.poll(key("a")), leaving.poll(key("a")));
         drop(first);
         assert_eq!(lock(&leaving.0).workers.len(), 1);

@@ -49,7 +49,7 @@ use mainstay_engine::{EntityKey, MessageId, Note, Table, is_claim, outbound, tas
 use mainstay_matching::{QueueKey, QueueKind};
 use mainstay_nexus::token::SigningKey;
 use mainstay_shard::METADATA_GROUP;
-use mainstay_shard::{Effect, Placement, Serving, Shard};
+use mainstay_shard::{Effect, Placement, ServedSlots, Shard};
 use mainstay_storage::StorageError;
 use prost::Message;
 use tokio::sync::Notify;
@@ -63,8 +63,8 @@ use crate::state::admission::Limiter;
 use crate::state::cluster::{Members, ReplicaAssignments};
 use crate::state::deployments::KnownDeployments;
 use crate::state::group::GroupState;
-use crate::state::lagging_workers::Lagging;
-use crate::state::leaving_workers::Leaving;
+use crate::state::lagging_workers::LaggingWorkers;
+use crate::state::leaving_workers::LeavingWorkers;
 use crate::state::log_retention::LogRetention;
 use crate::state::matching::Dispatch;
 use crate::state::queries::PendingQueries;
@@ -89,13 +89,13 @@ pub(crate) struct NodeState {
     pub(crate) updates: Updates,
     pub(crate) registry: Arc<Registry>,
     pub(crate) meter: Meter,
-    pub(crate) configured: Configured,
+    pub(crate) configured: QueueConfigs,
     pub(crate) remote_limits: remote_limits::RemoteLimits,
     pub(crate) workers: Workers,
     pub(crate) unwanted_attempts: unwanted_attempts::UnwantedAttempts,
     pub(crate) completion_pages: completion_pages::CompletionPages,
-    pub(crate) lagging: Lagging,
-    pub(crate) leaving: Leaving,
+    pub(crate) lagging: LaggingWorkers,
+    pub(crate) leaving: LeavingWorkers,
     pub(crate) members: Members,
     pub(crate) access: AccessCache,
     pub(crate) deployments: Arc<KnownDeployments>,
@@ -127,7 +127,7 @@ pub(crate) struct NodeState {
 
 impl NodeState {
     /// `groups`: how many can ever exist. `shards`: how many the cluster was founded with.
-    pub(crate) fn new(groups: u32, shards: u32, (me, clustered): (u64, bool), level: Arc<FeatureLevel>) -> Self {
+    pub(crate) fn new(groups: u32, shards: u32, me: u64, clustered: bool, level: Arc<FeatureLevel>) -> Self {
         assert!(shards < groups, "the metadata group and each shard have a place");
         let registry = Arc::<Registry>::default();
         let deployments = Arc::<KnownDeployments>::default();
@@ -145,14 +145,14 @@ impl NodeState {
             updates: Updates::default(),
             registry,
             meter: Meter::default(),
-            configured: Configured::default(),
+            configured: QueueConfigs::default(),
             remote_limits: remote_limits::RemoteLimits::default(),
             workers: Workers::default(),
             unwanted_attempts: unwanted_attempts::UnwantedAttempts::default(),
             completion_pages: completion_pages::CompletionPages::default(),
-            lagging: Lagging::default(),
+            lagging: LaggingWorkers::default(),
             task_windows: task_windows::TaskWindows::default(),
-            leaving: Leaving::default(),
+            leaving: LeavingWorkers::default(),
             batches: Jobs::default(),
             slots: Slots::new(shards),
             replica_assignments: ReplicaAssignments::default(),
@@ -183,7 +183,7 @@ impl NodeState {
     }
 
     /// Which slots a group serves, as the replica here says.
-    pub(crate) fn serving(&self, group: u32) -> Arc<Serving> {
+    pub(crate) fn serving(&self, group: u32) -> Arc<ServedSlots> {
         self.group(group).map(GroupState::serving).unwrap_or_default()
     }
 
@@ -436,9 +436,9 @@ impl NodeState {
 
 /// Configurations of task queues, by namespace id, type and name of the queue.
 #[derive(Default)]
-pub(crate) struct Configured(Mutex<BTreeMap<(String, i32, String), TaskQueueConfig>>);
+pub(crate) struct QueueConfigs(Mutex<BTreeMap<(String, i32, String), TaskQueueConfig>>);
 
-impl Configured {
+impl QueueConfigs {
     pub(crate) fn get(&self, namespace_id: &str, kind: i32, name: &str) -> Option<TaskQueueConfig> {
         lock(&self.0).get(&(namespace_id.to_string(), kind, name.to_string())).cloned()
     }
@@ -505,7 +505,7 @@ mod tests {
 
     use super::*;
 
-    fn with_all_rows() -> Serving {
+    fn with_all_rows() -> ServedSlots {
         let shard = Shard::new(3, Arc::new(MemoryState::default()));
         let ops = [
             Op::BeginArrival(BeginArrival { session: 1 }),
@@ -519,7 +519,7 @@ mod tests {
 
     #[test]
     fn a_snapshot_ends_the_namespaces_that_it_lacks() {
-        let state = NodeState::new(4, 2, (1, true), Arc::default());
+        let state = NodeState::new(4, 2, 1, true, Arc::default());
         let record = NamespaceRecord { id: "id".into(), name: "deleted".into(), ..NamespaceRecord::default() };
         state.registry.applied(METADATA_GROUP, record);
         state.load(METADATA_GROUP, &Shard::new(METADATA_GROUP, Arc::new(MemoryState::default()))).expect("reads");
@@ -528,7 +528,7 @@ mod tests {
 
     #[test]
     fn lists_show_a_new_shard_when_its_replica_here_has_everything() {
-        let state = NodeState::new(4, 2, (1, false), Arc::default());
+        let state = NodeState::new(4, 2, 1, false, Arc::default());
         let split = SplitRecord {
             source: 1,
             target: 3,

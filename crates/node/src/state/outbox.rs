@@ -6,7 +6,7 @@
 //! slot tells it what it may forget: every message below the mark is acknowledged. The destination ignores messages
 //! below the mark, so a mark must never pass a message that still waits here.
 //!
-//! A message whose sender or receiver is on hold (`mainstay_shard::Holds`) is *parked*, so that it holds up no others. Parked messages are
+//! A message whose sender or receiver is isolated (`mainstay_shard::IsolatedEntities`) is *parked*, so that it holds up no others. Parked messages are
 //! tried again with backoff.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,11 +51,11 @@ struct Channel {
     low_water_marks: BTreeMap<u16, u64>,
     /// Whether a task delivers to this group.
     busy: bool,
-    parked: Parked,
+    parked: ParkedMessages,
 }
 
 #[derive(Default)]
-struct Parked {
+struct ParkedMessages {
     /// As `Channel::pending`. They stay in `Channel::slots`, and hold the low-water marks back.
     messages: BTreeSet<(u64, u16)>,
     /// Receivers with a parked message that they have not executed. Their later messages are parked behind it.

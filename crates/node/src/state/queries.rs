@@ -23,7 +23,7 @@ use crate::lock;
 
 /// The result of a query.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Answer {
+pub(crate) enum QueryOutcome {
     Answered(Option<Payloads>),
     Failed {
         message: String,
@@ -36,7 +36,7 @@ pub(crate) enum Answer {
 /// What the waiting caller is told.
 #[derive(Debug)]
 pub(crate) enum QueryEvent {
-    Answered(Answer),
+    Answered(QueryOutcome),
     /// A poller has taken the direct query.
     Taken,
     /// The worker of the sticky queue is gone.
@@ -107,17 +107,17 @@ impl PendingQuery {
         let _gone = self.events.send(QueryEvent::StickyUnavailable);
     }
 
-    pub(crate) fn answer(&self, answer: Answer) -> bool {
+    pub(crate) fn answer(&self, answer: QueryOutcome) -> bool {
         self.events.send(QueryEvent::Answered(answer)).is_ok()
     }
 
-    pub(crate) fn is_held(&self) -> bool {
+    pub(crate) fn is_claimed(&self) -> bool {
         self.held.load(Ordering::Acquire)
     }
 }
 
 #[derive(Default)]
-struct Known {
+struct QueryIndex {
     by_id: HashMap<String, Arc<PendingQuery>>,
     buffered: BTreeMap<(EntityKey, RunId), Vec<Arc<PendingQuery>>>,
 }
@@ -125,16 +125,16 @@ struct Known {
 /// All queries that this node's callers wait for.
 #[derive(Default)]
 pub(crate) struct PendingQueries {
-    known: Mutex<Known>,
+    known: Mutex<QueryIndex>,
 }
 
 /// Keeps a query findable until its caller is gone.
-pub(crate) struct Registered<'a> {
+pub(crate) struct QueryGuard<'a> {
     queries: &'a PendingQueries,
     pending: Arc<PendingQuery>,
 }
 
-impl Drop for Registered<'_> {
+impl Drop for QueryGuard<'_> {
     fn drop(&mut self) {
         let mut known = lock(&self.queries.known);
         known.by_id.remove(&self.pending.id);
@@ -142,7 +142,7 @@ impl Drop for Registered<'_> {
     }
 }
 
-impl Known {
+impl QueryIndex {
     fn unbuffer(&mut self, pending: &PendingQuery) {
         let key = (pending.entity.clone(), pending.run);
         if let Some(waiting) = self.buffered.get_mut(&key) {
@@ -155,9 +155,9 @@ impl Known {
 }
 
 impl PendingQueries {
-    pub(crate) fn register(&self, pending: Arc<PendingQuery>) -> Registered<'_> {
+    pub(crate) fn register(&self, pending: Arc<PendingQuery>) -> QueryGuard<'_> {
         lock(&self.known).by_id.insert(pending.id.clone(), Arc::clone(&pending));
-        Registered { queries: self, pending }
+        QueryGuard { queries: self, pending }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -204,7 +204,7 @@ impl PendingQueries {
 
     /// A completion of the run's workflow task is about to be applied. The queries that the task carried wait for its
     /// result.
-    pub(crate) fn hold(&self, entity: &EntityKey, run: RunId) -> AnsweredByCompletion {
+    pub(crate) fn claim(&self, entity: &EntityKey, run: RunId) -> AnsweredByCompletion {
         let queries = self.waiting(entity, run);
         queries.iter().for_each(|pending| pending.held.store(true, Ordering::Release));
         AnsweredByCompletion { queries }
@@ -218,7 +218,7 @@ pub(crate) struct AnsweredByCompletion {
 
 impl AnsweredByCompletion {
     /// Gives a query's caller the answer.
-    pub(crate) fn answer(&self, id: &str, answer: Answer) {
+    pub(crate) fn answer(&self, id: &str, answer: QueryOutcome) {
         if let Some(pending) = self.queries.iter().find(|pending| pending.id == id) {
             pending.answer(answer);
         }
@@ -254,12 +254,12 @@ mod tests {
         let carried = queries.attach(&first.entity, first.run);
         assert_eq!(carried.keys().collect::<Vec<_>>(), ["a", "b"]);
 
-        let completion = queries.hold(&first.entity, first.run);
-        assert!(first.is_held() && second.is_held(), "neither is sent to another worker meanwhile");
-        completion.answer("a", Answer::Answered(None));
+        let completion = queries.claim(&first.entity, first.run);
+        assert!(first.is_claimed() && second.is_claimed(), "neither is sent to another worker meanwhile");
+        completion.answer("a", QueryOutcome::Answered(None));
         drop(completion);
-        assert!(matches!(first_events.try_recv(), Ok(QueryEvent::Answered(Answer::Answered(None)))));
-        assert!(matches!(second_events.try_recv(), Ok(QueryEvent::Released)) && !second.is_held());
+        assert!(matches!(first_events.try_recv(), Ok(QueryEvent::Answered(QueryOutcome::Answered(None)))));
+        assert!(matches!(second_events.try_recv(), Ok(QueryEvent::Released)) && !second.is_claimed());
     }
 
     #[test]

@@ -14,10 +14,10 @@ use crate::lock;
 /// Runs that somebody waits for.
 #[derive(Default)]
 pub(crate) struct RunWatchers {
-    runs: Mutex<HashMap<(EntityKey, RunId), Waiting>>,
+    runs: Mutex<HashMap<(EntityKey, RunId), Waiters>>,
 }
 
-struct Waiting {
+struct Waiters {
     notify: Arc<Notify>,
     waiters: usize,
     /// How many calls about the run were refused.
@@ -36,7 +36,7 @@ impl RunWatchers {
     pub(crate) fn register(&self, entity: EntityKey, run: RunId) -> Wait<'_> {
         let key = (entity, run);
         let mut runs = lock(&self.runs);
-        let waiting = runs.entry(key.clone()).or_insert_with(|| Waiting {
+        let waiting = runs.entry(key.clone()).or_insert_with(|| Waiters {
             notify: Arc::new(Notify::new()),
             waiters: 0,
             refusals: 0,

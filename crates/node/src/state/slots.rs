@@ -79,12 +79,12 @@ impl Slots {
 
 /// Decides which shard's copy of a row a list shows. While a slot moves, two shards may have the row; only the one that
 /// serves the slot shows it.
-pub(crate) struct Shown {
+pub(crate) struct RowOwnership {
     pub(crate) placement: Arc<Placement>,
     pub(crate) is_whole: bool,
 }
 
-impl Shown {
+impl RowOwnership {
     /// Decides by this table.
     pub(crate) fn by(placement: Arc<Placement>) -> Self {
         Self { is_whole: placement.under_way().is_none(), placement }

@@ -72,7 +72,7 @@ impl Update {
     }
 }
 
-struct Waiting {
+struct QueuedUpdate {
     update: Arc<Update>,
     /// The start time of the task that the update was sent with. 0 if it is only admitted.
     sent_ns: i64,
@@ -82,7 +82,7 @@ struct Waiting {
     in_history: bool,
 }
 
-impl Waiting {
+impl QueuedUpdate {
     fn admitted(update: Arc<Update>) -> Self {
         Self { update, sent_ns: 0, again: false, in_history: false }
     }
@@ -93,7 +93,7 @@ struct OfRun {
     /// Its shard.
     group: u32,
     /// In the order of admission.
-    waiting: Vec<Waiting>,
+    waiting: Vec<QueuedUpdate>,
     task: Option<WorkflowTaskRecord>,
     /// How many completions of this run's task are being applied.
     held: usize,
@@ -109,16 +109,16 @@ impl OfRun {
 type Key = (EntityKey, RunId);
 
 /// An update that is admitted when the start of its run is applied.
-struct Starting {
+struct UpdateAtStart {
     entity: EntityKey,
     request_id: String,
     update: Arc<Update>,
 }
 
 #[derive(Default)]
-struct Tracked {
+struct UpdateIndex {
     runs: BTreeMap<Key, OfRun>,
-    starting: Vec<Starting>,
+    starting: Vec<UpdateAtStart>,
     /// Runs that changed since [`Updates::take_touched`].
     touched: BTreeSet<Key>,
     last_id: u64,
@@ -127,7 +127,7 @@ struct Tracked {
 /// All undecided updates of this node.
 #[derive(Default)]
 pub(crate) struct Updates {
-    tracked: Mutex<Tracked>,
+    tracked: Mutex<UpdateIndex>,
     /// Held from the read of a run until its updates here are changed, so that an older read never overwrites a newer
     /// one. Striped by run.
     settling: [Mutex<()>; 32],
@@ -192,7 +192,7 @@ impl Updates {
         }
         let of_run = tracked.runs.entry(key).or_default();
         of_run.group = group;
-        of_run.waiting.push(Waiting::admitted(update));
+        of_run.waiting.push(QueuedUpdate::admitted(update));
         Ok(())
     }
 
@@ -202,12 +202,12 @@ impl Updates {
         let mut tracked = lock(&self.tracked);
         let of_run = tracked.runs.entry((entity.clone(), run)).or_default();
         of_run.group = group;
-        of_run.waiting.push(Waiting { update, sent_ns, again: false, in_history: true });
+        of_run.waiting.push(QueuedUpdate { update, sent_ns, again: false, in_history: true });
     }
 
     /// Keeps an update until the start with this request id creates its run.
     pub(crate) fn expect_start(&self, entity: &EntityKey, request_id: &str, update: Arc<Update>) {
-        let starting = Starting { entity: entity.clone(), request_id: request_id.to_string(), update };
+        let starting = UpdateAtStart { entity: entity.clone(), request_id: request_id.to_string(), update };
         lock(&self.tracked).starting.push(starting);
     }
 
@@ -245,8 +245,8 @@ impl Updates {
     /// A start was applied. Its update is admitted before the run's first task is offered.
     pub(crate) fn started(&self, group: u32, entity: &EntityKey, run: RunId, request_id: &str) {
         let mut tracked = lock(&self.tracked);
-        let Tracked { runs, starting, .. } = &mut *tracked;
-        let is_of_run = |one: &Starting| one.entity == *entity && one.request_id == request_id;
+        let UpdateIndex { runs, starting, .. } = &mut *tracked;
+        let is_of_run = |one: &UpdateAtStart| one.entity == *entity && one.request_id == request_id;
         if !starting.iter().any(is_of_run) {
             return;
         }
@@ -255,8 +255,8 @@ impl Updates {
         let mut ids: BTreeSet<String> = of_run.waiting.iter().map(|waiting| waiting.update.id.clone()).collect();
         // If a call was repeated while its first attempt was under way, the same update is here twice. A worker gets it
         // once.
-        let is_new = |one: &mut Starting| is_of_run(one) && ids.insert(one.update.id.clone());
-        let begun = starting.extract_if(.., is_new).map(|one| Waiting::admitted(one.update));
+        let is_new = |one: &mut UpdateAtStart| is_of_run(one) && ids.insert(one.update.id.clone());
+        let begun = starting.extract_if(.., is_new).map(|one| QueuedUpdate::admitted(one.update));
         of_run.waiting.extend(begun);
     }
 
@@ -278,7 +278,7 @@ impl Updates {
         for waiting in &mut of_run.waiting {
             (waiting.sent_ns, waiting.again) = (started_ns, false);
         }
-        let is_new = |waiting: &&Waiting| !waiting.in_history && !prolonged.contains(&waiting.update.id);
+        let is_new = |waiting: &&QueuedUpdate| !waiting.in_history && !prolonged.contains(&waiting.update.id);
         let new = of_run.waiting.iter().filter(is_new);
         new.map(|waiting| waiting.update.message(started_event_id - 1)).collect()
     }
@@ -295,7 +295,7 @@ impl Updates {
     pub(crate) fn wait_since(&self, entity: &EntityKey, run: RunId, started_ns: i64) -> bool {
         let tracked = lock(&self.tracked);
         let of_run = tracked.runs.get(&(entity.clone(), run));
-        let waits = |waiting: &Waiting| !waiting.in_history && (waiting.again || waiting.sent_ns != started_ns);
+        let waits = |waiting: &QueuedUpdate| !waiting.in_history && (waiting.again || waiting.sent_ns != started_ns);
         of_run.is_some_and(|of_run| of_run.waiting.iter().any(waits))
     }
 
@@ -306,7 +306,7 @@ impl Updates {
             return Vec::new();
         }
         let of_run = tracked.runs.get(&(entity.clone(), run));
-        let is_sent = |waiting: &&Waiting| !waiting.in_history && waiting.sent_ns == started_ns;
+        let is_sent = |waiting: &&QueuedUpdate| !waiting.in_history && waiting.sent_ns == started_ns;
         let sent = of_run.into_iter().flat_map(|of| &of.waiting).filter(is_sent);
         sent.map(|waiting| waiting.update.request.clone()).collect()
     }
@@ -458,7 +458,7 @@ impl Updates {
     }
 
     /// Marks a run whose completion is being applied. Until [`Updates::release`] nobody else looks after its updates.
-    pub(crate) fn hold(&self, entity: &EntityKey, run: RunId) {
+    pub(crate) fn lock_run(&self, entity: &EntityKey, run: RunId) {
         if let Some(of_run) = lock(&self.tracked).runs.get_mut(&(entity.clone(), run)) {
             of_run.held += 1;
         }
@@ -531,7 +531,7 @@ fn next_id(last: &mut u64, record: Option<&RunRecord>, now: mainstay_base::Times
     *last
 }
 
-fn tasks_of(tracked: &Tracked, entity: &EntityKey) -> Vec<SpeculativeTask> {
+fn tasks_of(tracked: &UpdateIndex, entity: &EntityKey) -> Vec<SpeculativeTask> {
     let first = (entity.clone(), RunId::from_bytes([0; 16]));
     let of_entity = tracked.runs.range(first..).take_while(|((other, _), _)| other == entity);
     of_entity
@@ -542,7 +542,7 @@ fn tasks_of(tracked: &Tracked, entity: &EntityKey) -> Vec<SpeculativeTask> {
         .collect()
 }
 
-fn check_limits(record: &RunRecord, waiting: &[Waiting], update: &Update) -> Result<(), Error> {
+fn check_limits(record: &RunRecord, waiting: &[QueuedUpdate], update: &Update) -> Result<(), Error> {
     let accepted = usize::try_from(record.open_update_count).unwrap_or(0);
     let limited =
         |message: String| Error::ResourceExhausted { cause: ResourceExhaustedCause::ConcurrentLimit, message };

@@ -31,7 +31,7 @@ const TOKEN_VERSION: u8 = 1;
 type Key = (String, String);
 
 #[derive(Default)]
-struct Known {
+struct WorkerIndex {
     /// With the time and the number of the heartbeat.
     workers: BTreeMap<Key, (Timestamp, u64, WorkerHeartbeat)>,
     heartbeats: u64,
@@ -39,7 +39,7 @@ struct Known {
     bytes: usize,
 }
 
-impl Known {
+impl WorkerIndex {
     fn forget(&mut self, key: &Key) {
         if let Some((at, _, heartbeat)) = self.workers.remove(key) {
             self.bytes -= heartbeat.encoded_len();
@@ -70,7 +70,7 @@ pub(crate) struct LastHeartbeat {
 
 /// The workers that reported lately.
 #[derive(Default)]
-pub(crate) struct Workers(Mutex<Known>);
+pub(crate) struct Workers(Mutex<WorkerIndex>);
 
 impl Workers {
     /// Takes a heartbeat. A worker that reports its shutdown is forgotten.
@@ -117,7 +117,7 @@ impl Workers {
         now: Timestamp,
     ) -> Result<i64, Error> {
         let mut count = 0;
-        self.visit(namespace_id, (&request.query, request.include_system_workers), None, now, |_| {
+        self.visit(namespace_id, &request.query, request.include_system_workers, None, now, |_| {
             count += 1;
             true
         })?;
@@ -139,7 +139,7 @@ impl Workers {
             _ => return Err(Error::invalid("invalid next_page_token")),
         };
         let (mut page, mut bytes, mut more) = (Vec::new(), 0, false);
-        self.visit(namespace_id, (&request.query, request.include_system_workers), after, now, |heartbeat| {
+        self.visit(namespace_id, &request.query, request.include_system_workers, after, now, |heartbeat| {
             // The response has each worker in two forms.
             bytes += 2 * heartbeat.encoded_len();
             more = page.len() >= size || (bytes > LIST_PAGE_SIZE_MAX && !page.is_empty());
@@ -158,7 +158,8 @@ impl Workers {
     fn visit(
         &self,
         namespace_id: &str,
-        (filter, with_system): (&str, bool),
+        filter: &str,
+        with_system: bool,
         after: Option<&str>,
         now: Timestamp,
         visit: impl FnMut(&WorkerHeartbeat) -> bool,

@@ -6,15 +6,15 @@ use mainstay_api::peer::Founding;
 use mainstay_api::record::MemberRecord;
 use mainstay_base::features::{FIRST, NEWEST};
 use mainstay_consensus::Peers;
-use mainstay_node::{FeatureLevel, Forming};
+use mainstay_node::{Bootstrap, FeatureLevel};
 use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime;
 
 /// A node with an empty directory, which answers greetings at its address.
-async fn new_node(node_id: u64) -> (Arc<Forming<TokioRuntime>>, String, Arc<FeatureLevel>) {
+async fn new_node(node_id: u64) -> (Arc<Bootstrap<TokioRuntime>>, String, Arc<FeatureLevel>) {
     let listener = TokioRuntime::bind("127.0.0.1:0".parse().expect("an address")).await.expect("binds");
     let address = TokioRuntime::local_address(&listener).expect("is bound").to_string();
-    let level = Arc::new(FeatureLevel::new(("0.1.1", NEWEST), FIRST, Arc::clone(FeatureLevel::default().record())));
+    let level = Arc::new(FeatureLevel::new("0.1.1", NEWEST, FIRST, Arc::clone(FeatureLevel::default().record())));
     let me = MemberRecord {
         node_id,
         name: format!("node-{node_id}"),
@@ -24,7 +24,7 @@ async fn new_node(node_id: u64) -> (Arc<Forming<TokioRuntime>>, String, Arc<Feat
     };
     let peers = Peers::new(node_id, String::new());
     let forming =
-        Forming::open(peers.clone(), me, (2, Founding::default()), None, (Arc::clone(&level), Box::new(|_| Ok(()))));
+        Bootstrap::open(peers.clone(), me, 2, Founding::default(), None, Arc::clone(&level), Box::new(|_| Ok(())));
     peers.serve(listener);
     (forming, address, level)
 }

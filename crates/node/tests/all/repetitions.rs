@@ -39,7 +39,7 @@ impl Overloaded {
 }
 
 impl Handler for Overloaded {
-    fn handle(&self, _: u64, body: Bytes) -> mainstay_consensus::peer::Answer {
+    fn handle(&self, _: u64, body: Bytes) -> mainstay_consensus::peer::ResponseFuture {
         Box::pin(std::future::ready(self.answer(body)))
     }
 }

@@ -14,7 +14,7 @@ use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_consensus::Peers;
 use mainstay_node::service::{HistoryQuery, Namespace, WorkflowTask};
-use mainstay_node::{Clustering, Config, FeatureLevel, Node, REPLICAS, Service, Stores};
+use mainstay_node::{ClusterContext, Config, FeatureLevel, Node, REPLICAS, Service, Stores};
 use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_storage::{MemoryLog, MemoryState, StateStore};
 
@@ -94,7 +94,7 @@ impl Cluster {
         }
         let name = format!("node-{}", at + 1);
         let member = MemberRecord { name, ..member(id, &host.address.to_string(), incarnation) };
-        let clustering = Clustering { peers: peers.clone(), member, founders: self.founders.clone() };
+        let clustering = ClusterContext { peers: peers.clone(), member, founders: self.founders.clone() };
         let state = Faulty { disk: host.state.clone(), damage: host.damage.clone(), row_takes: self.row_takes };
         let stores = Stores { log: host.log.clone(), state: Arc::new(state) };
         let writes_back = self.row_takes.is_zero();

@@ -11,7 +11,7 @@ use hyper_util::rt::TokioIo;
 use mainstay_api::admin::admin_service_client::AdminServiceClient;
 use mainstay_api::temporal::workflowservice::v1::GetSystemInfoRequest;
 use mainstay_api::temporal::workflowservice::v1::workflow_service_client::WorkflowServiceClient;
-use mainstay_load_generator::{Connection, Reach, Reached};
+use mainstay_load_generator::{ConnectFuture, Connection, Reach};
 use mainstay_tls::{HTTP_1, Stream, Verify};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -191,12 +191,12 @@ impl tower_service::Service<Uri> for Dialer {
 
 /// For the load generator.
 impl Reach for Target {
-    fn connect(&self) -> Reached<'_, Connection> {
+    fn connect(&self) -> ConnectFuture<'_, Connection> {
         // Polls wait for long.
         Box::pin(async { Ok(Self::connect(self, None).await?) })
     }
 
-    fn open<'a>(&'a self, address: &'a str) -> Reached<'a, Stream<TcpStream>> {
+    fn open<'a>(&'a self, address: &'a str) -> ConnectFuture<'a, Stream<TcpStream>> {
         Box::pin(async move {
             let broken = |error: io::Error| format!("{address}: {error}");
             let place = Address::parse(address)?;

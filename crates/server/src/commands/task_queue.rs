@@ -85,13 +85,13 @@ pub fn run(global: &Global, command: &TaskQueueCommand) -> Result<(), Failure> {
         TaskQueueCommand::Resume(change) => set(change, paused(false)),
         TaskQueueCommand::Describe { task_queue, place } => describe(place, task_queue.clone()),
     }?;
-    let shown: Vec<Shown> = queues.into_iter().map(Shown::of).collect();
+    let shown: Vec<QueueSummary> = queues.into_iter().map(QueueSummary::of).collect();
     let is_list = matches!(command, TaskQueueCommand::Describe { task_queue: None, .. });
     match shown.as_slice() {
         [one] if is_json && !is_list => say(to_json(one)),
         all if is_json => say(to_json(&all)),
         [] => say("no task queue is limited or paused"),
-        all => say(all.iter().map(Shown::text).collect::<Vec<_>>().join("\n\n")),
+        all => say(all.iter().map(QueueSummary::text).collect::<Vec<_>>().join("\n\n")),
     }
     Ok(())
 }
@@ -139,7 +139,7 @@ fn describe(place: &NamespaceFlags, task_queue: Option<String>) -> Result<Vec<Ta
 /// A task queue as the commands print it. The keys are those of the HTTP API.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Shown {
+struct QueueSummary {
     task_queue: String,
     max_running: Option<i32>,
     max_running_per_key: Option<i32>,
@@ -152,7 +152,7 @@ struct Shown {
     update_time: Option<String>,
 }
 
-impl Shown {
+impl QueueSummary {
     fn of(limits: TaskQueueLimits) -> Self {
         let TaskQueueLimits {
             task_queue,

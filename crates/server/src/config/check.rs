@@ -9,9 +9,9 @@ use clap::error::ErrorKind;
 use super::completed::{complete, settings};
 use super::definitions::{Definitions, Which};
 use super::file::{self, Mistake};
-use super::layers::{Given, Layers, Origin};
+use super::layers::{Layers, Origin, SettingValue};
 use super::named_files;
-use super::sources::Refused;
+use super::sources::CommandLineError;
 use crate::Failure;
 use crate::processes::Variables;
 use crate::serve::addresses;
@@ -73,7 +73,7 @@ fn mistakes(layers: &Layers) -> Vec<Mistake> {
 /// besides, which may come from flags or variables, and what there is to say about the files that it names.
 fn together(cli: &Command, path: &Path, layers: &Layers) -> Result<String, Failure> {
     let definitions = Definitions::of(cli, Which::Start);
-    let which = |given: &Given| definitions.find(&given.name).map(|setting| setting.which);
+    let which = |given: &SettingValue| definitions.find(&given.name).map(|setting| setting.which);
     let is_for_dev = layers.given.values().any(|given| which(given) == Some(Which::Dev));
     let which = if is_for_dev { Which::Dev } else { Which::Start };
     let mut arguments: Vec<OsString> = ["mainstay", "server", which.word(), "--config"].map(OsString::from).into();
@@ -92,7 +92,7 @@ fn together(cli: &Command, path: &Path, layers: &Layers) -> Result<String, Failu
         }
         Err(error) if error.kind() == ErrorKind::MissingRequiredArgument => {
             let places = completed.places(&error.to_string());
-            format!("\n{}", Refused::Usage(error, places).into_sentence())
+            format!("\n{}", CommandLineError::Usage(error, places).into_sentence())
         }
         Err(error) => return Err(completed.located(error.to_string())),
     };

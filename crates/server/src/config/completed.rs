@@ -10,7 +10,7 @@ use clap::{ArgMatches, Command, FromArgMatches};
 
 use super::definitions::{DYNAMIC, Definitions, Setting, Which};
 use super::file;
-use super::layers::{Given, Layers, Origin, Remark, dynamic_slot};
+use super::layers::{Layers, Origin, Remark, SettingValue, dynamic_slot};
 use super::variables;
 use crate::Failure;
 use crate::global_flags::Global;
@@ -19,7 +19,7 @@ use crate::serve::flags::ServerCommand;
 use crate::serve::settings::Settings;
 
 /// What a server would be started with.
-pub struct Completed {
+pub struct EffectiveConfig {
     /// The definition of the command line.
     pub cli: Command,
     pub arguments: Vec<OsString>,
@@ -27,7 +27,7 @@ pub struct Completed {
     /// What the file holds.
     pub content: Vec<u8>,
     /// What file and variables say, without what flags replace; by slot.
-    given: BTreeMap<String, Given>,
+    given: BTreeMap<String, SettingValue>,
     /// What was odd and is no reason not to start.
     pub warnings: Vec<String>,
     /// Unknown names that resemble a security setting. A start goes on: a newer release may know them.
@@ -52,8 +52,8 @@ pub struct Effective {
 }
 
 /// Completes a command line. Those that start no server stay as they are.
-pub fn complete(cli: &Command, arguments: &[OsString], variables: &Variables) -> Result<Completed, Failure> {
-    let unchanged = Completed {
+pub fn complete(cli: &Command, arguments: &[OsString], variables: &Variables) -> Result<EffectiveConfig, Failure> {
+    let unchanged = EffectiveConfig {
         cli: cli.clone(),
         arguments: arguments.to_vec(),
         file: None,
@@ -97,7 +97,7 @@ pub fn complete(cli: &Command, arguments: &[OsString], variables: &Variables) ->
     // What stands behind `--` is no flag.
     let end = arguments.iter().position(|argument| argument == "--").unwrap_or(arguments.len());
     let arguments = [&arguments[..end], &more, &arguments[end..]].concat();
-    Ok(Completed { cli: unchanged.cli, arguments, file, content, given, warnings, insecure, notes })
+    Ok(EffectiveConfig { cli: unchanged.cli, arguments, file, content, given, warnings, insecure, notes })
 }
 
 /// The name that clap has for the flag of the dynamic configuration.
@@ -151,7 +151,7 @@ fn layers(
 }
 
 /// A value as it would be typed.
-fn typed(setting: &Setting, given: &Given) -> Vec<OsString> {
+fn typed(setting: &Setting, given: &SettingValue) -> Vec<OsString> {
     let is_read_elsewhere = matches!(&given.origin, Origin::Variable(name) if name == variables::LOG_FILTER);
     if is_read_elsewhere {
         return Vec::new();
@@ -170,7 +170,7 @@ pub fn settings(matches: &ArgMatches) -> Option<Result<Settings, Failure>> {
     Some(both.map_err(|error| error.to_string()).and_then(|(global, command)| Settings::of(&global, command)))
 }
 
-impl Completed {
+impl EffectiveConfig {
     /// Parses the completed command line.
     pub fn parse(&self) -> Result<ArgMatches, clap::Error> {
         self.cli.clone().try_get_matches_from(&self.arguments)
@@ -196,7 +196,8 @@ impl Completed {
             let flag = format!("--{name}");
             text.match_indices(&flag).any(|(at, _)| !text[at + flag.len()..].starts_with(is_part))
         };
-        let place = |given: &Given| format!("--{} is set in {}", given.name, given.origin.place(self.file.as_deref()));
+        let place =
+            |given: &SettingValue| format!("--{} is set in {}", given.name, given.origin.place(self.file.as_deref()));
         let places: Vec<_> = self.given.values().filter(|given| names(&given.name)).map(place).collect();
         places.join("; ")
     }
@@ -258,13 +259,13 @@ mod tests {
     use super::*;
     use crate::cli::Cli;
 
-    fn completed(line: &str, variables: &[(&str, &str)]) -> Result<Completed, Failure> {
+    fn completed(line: &str, variables: &[(&str, &str)]) -> Result<EffectiveConfig, Failure> {
         let arguments: Vec<OsString> = line.split(' ').map(OsString::from).collect();
         let variables = variables.iter().map(|(name, value)| ((*name).to_owned(), Ok((*value).to_owned()))).collect();
         complete(&Cli::command(), &arguments, &variables)
     }
 
-    fn line(completed: &Completed) -> String {
+    fn line(completed: &EffectiveConfig) -> String {
         completed.arguments.iter().map(|argument| argument.to_string_lossy()).collect::<Vec<_>>().join(" ")
     }
 

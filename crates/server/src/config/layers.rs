@@ -36,13 +36,13 @@ impl Origin {
 
 /// A setting's value. Values of the dynamic configuration are given one by one, as `KEY=VALUE`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Given {
+pub struct SettingValue {
     pub name: String,
     pub values: Vec<String>,
     pub origin: Origin,
 }
 
-impl Given {
+impl SettingValue {
     /// What a later source replaces: the setting, or one value of the dynamic configuration.
     pub fn slot(&self) -> String {
         match self.values.as_slice() {
@@ -78,7 +78,7 @@ impl Remark {
 #[derive(Debug, Default)]
 pub struct Layers {
     /// By slot.
-    pub given: BTreeMap<String, Given>,
+    pub given: BTreeMap<String, SettingValue>,
     /// Values that nobody can start with.
     pub wrong: Vec<Remark>,
     /// Names that mean nothing. A newer release may know them, so a start goes on.
@@ -185,7 +185,7 @@ impl Layers {
             let shown = if setting.is_secret() { "that".into() } else { format!("{value:?}") };
             return self.wrong.push(Remark { origin, what: format!("{called} cannot be {shown}: {why}") });
         }
-        let given = Given { name: setting.name.clone(), values, origin };
+        let given = SettingValue { name: setting.name.clone(), values, origin };
         self.given.insert(given.slot(), given);
     }
 
@@ -204,7 +204,7 @@ impl Layers {
                 self.unknown.push(remark(unknown(&format!("{DYNAMIC_TABLE}.{key}"), nearest.as_deref())));
             }
             Ok(_) => {
-                let given = Given { name: DYNAMIC.into(), values: vec![pair], origin: origin.clone() };
+                let given = SettingValue { name: DYNAMIC.into(), values: vec![pair], origin: origin.clone() };
                 self.given.insert(given.slot(), given);
             }
         }

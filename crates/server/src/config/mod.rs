@@ -25,7 +25,7 @@ use crate::output::{print, tell};
 use crate::processes::Variables;
 use crate::serve::settings::Settings;
 use definitions::Which;
-pub use sources::{Refused, Sources};
+pub use sources::{CommandLineError, Sources};
 pub use variables::of_process;
 
 #[derive(Debug, Subcommand)]
@@ -99,7 +99,7 @@ pub fn look(cli: &Command, typed: &[OsString], variables: &Variables) -> Result<
     let lines = text::lines(&completed.effective(), completed.file.as_deref());
     let settings = match completed.parse() {
         Ok(matches) => completed::settings(&matches).unwrap_or_else(|| Err("this command starts no server".into())),
-        Err(error) => Err(Refused::Usage(error, String::new()).into_sentence()),
+        Err(error) => Err(CommandLineError::Usage(error, String::new()).into_sentence()),
     };
     let settings = settings.map_err(|wrong| completed.located(wrong));
     Ok(Inspection {
@@ -132,7 +132,7 @@ fn show(cli: &Command, typed: &[OsString]) -> Result<(), Failure> {
     print(&if completed.wants_json() { text::json(&settings, file) + "\n" } else { text::lines(&settings, file) });
     completed.insecure.iter().chain(&completed.warnings).for_each(|warning| tell(format_args!("mainstay: {warning}")));
     // What is missing may be on the command line of the real start.
-    let missing = problem.map(|error| completed.located(Refused::Usage(error, String::new()).into_sentence()));
+    let missing = problem.map(|error| completed.located(CommandLineError::Usage(error, String::new()).into_sentence()));
     missing.iter().for_each(|missing| tell(format_args!("mainstay: {missing}")));
     Ok(())
 }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::FromArgMatches;
 
-use super::completed::{Completed, Effective, lenient, start};
+use super::completed::{Effective, EffectiveConfig, lenient, start};
 use super::definitions::{DYNAMIC, Definitions, Which};
 use crate::Failure;
 use crate::serve::auth::{self, AuthFlags};
@@ -17,7 +17,7 @@ use crate::serve::tls::{Ports, TlsFlags};
 const WRITTEN: [&str; 1] = ["audit-log"];
 
 /// Fails for what would stop a start. Returns what else there is to say, each line beginning with a new line.
-pub fn check(completed: &Completed) -> Result<String, Failure> {
+pub fn check(completed: &EffectiveConfig) -> Result<String, Failure> {
     let mut said = String::new();
     let hidden = hidden_files(completed);
     if hidden.is_empty() {
@@ -43,7 +43,7 @@ pub fn check(completed: &Completed) -> Result<String, Failure> {
     Ok(said)
 }
 
-fn check_security(completed: &Completed) -> Result<(), Failure> {
+fn check_security(completed: &EffectiveConfig) -> Result<(), Failure> {
     // Other flags that a start needs may be missing.
     let matches = lenient(&completed.cli, &completed.arguments);
     let Some((_, flags)) = matches.as_ref().and_then(start) else { return Ok(()) };
@@ -66,7 +66,7 @@ pub fn check_callers(callers: AuthFlags) -> Result<(), Failure> {
 }
 
 /// Why files of security settings cannot be judged by this process.
-fn hidden_files(completed: &Completed) -> Vec<String> {
+fn hidden_files(completed: &EffectiveConfig) -> Vec<String> {
     let definitions = Definitions::of(&completed.cli, Which::Start);
     let is_read = |name: &str| {
         !WRITTEN.contains(&name) && definitions.find(name).is_some_and(|it| it.is_path() && it.is_of_security())

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use clap::error::{ContextKind, ContextValue};
 use clap::{ArgMatches, Command};
 
-use super::completed::{Completed, Effective, complete, settings};
+use super::completed::{Effective, EffectiveConfig, complete, settings};
 use super::definitions::DYNAMIC;
 use super::file;
 use super::text::shown;
@@ -25,7 +25,7 @@ const LIVE: [&str; 5] = ["log-level", "log-format", "log-filter", "log-slow-ms",
 pub struct Sources {
     typed: Vec<OsString>,
     variables: Variables,
-    completed: Completed,
+    completed: EffectiveConfig,
     /// What the file held when it was last looked at, or why that could not be read.
     seen: Result<Vec<u8>, Failure>,
     /// What the server works with.
@@ -33,7 +33,7 @@ pub struct Sources {
 }
 
 /// A command line that cannot be obeyed.
-pub enum Refused {
+pub enum CommandLineError {
     /// As clap says it, or a text that was asked for as by `--help`; and where flags were set that nobody typed.
     Usage(clap::Error, String),
     Sentence(Failure),
@@ -41,11 +41,15 @@ pub enum Refused {
 
 impl Sources {
     /// Reads a command line with the file that it names and with variables.
-    pub fn read(cli: &Command, typed: Vec<OsString>, variables: Variables) -> Result<(ArgMatches, Self), Refused> {
-        let completed = complete(cli, &typed, &variables).map_err(Refused::Sentence)?;
+    pub fn read(
+        cli: &Command,
+        typed: Vec<OsString>,
+        variables: Variables,
+    ) -> Result<(ArgMatches, Self), CommandLineError> {
+        let completed = complete(cli, &typed, &variables).map_err(CommandLineError::Sentence)?;
         let matches = completed.parse().map_err(|error| {
             let places = if error.use_stderr() { completed.places(&error.to_string()) } else { String::new() };
-            Refused::Usage(error, places)
+            CommandLineError::Usage(error, places)
         })?;
         let seen = Ok(completed.content.clone());
         let in_use = completed.effective();
@@ -86,7 +90,7 @@ impl SettingsSource for Sources {
         self.seen = now.clone();
         now?;
         let read = Self::read(&self.completed.cli, self.typed.clone(), self.variables.clone());
-        let (matches, new) = read.map_err(Refused::into_sentence)?;
+        let (matches, new) = read.map_err(CommandLineError::into_sentence)?;
         let Some(settings) = settings(&matches) else { return Ok(false) };
         let settings = settings.map_err(|wrong| new.located(wrong))?;
         take_over(&settings);
@@ -100,7 +104,7 @@ impl SettingsSource for Sources {
     }
 }
 
-impl Refused {
+impl CommandLineError {
     /// Prints it; answers how the command ends.
     pub fn print(self, cli: &Command) -> ExitCode {
         match self {

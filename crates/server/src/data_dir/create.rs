@@ -29,7 +29,7 @@ pub fn examine(path: &Path) -> Result<(), Failure> {
 }
 
 /// Why the stores were not filled.
-pub enum Unfilled {
+pub enum FillError {
     /// They are of no use.
     Failed(Failure),
     /// The next restore may be able to resume.
@@ -47,7 +47,7 @@ pub fn make(
     path: &Path,
     beginning: ClusterShape,
     can_resume: impl Fn(&Path) -> bool,
-    fill: impl FnOnce(u64, &Path, &Path) -> Result<(), Unfilled>,
+    fill: impl FnOnce(u64, &Path, &Path) -> Result<(), FillError>,
 ) -> Result<(), Failure> {
     examine(path)?;
     let is_new = !path.exists();
@@ -62,20 +62,20 @@ pub fn make(
     }
     data_dir::resources::size_stores();
     let node_id = if beginning.name.is_empty() { 1 } else { new_node_id() };
-    let unwritten = |error| Unfilled::Failed(data_dir::cannot("write to", path, &error));
+    let unwritten = |error| FillError::Failed(data_dir::cannot("write to", path, &error));
     let made = fs::write(path.join(MARK), "")
         .map_err(unwritten)
         .and_then(|()| fill(node_id, &path.join("log"), &path.join("state")))
         .and_then(|()| data_dir::write_identity(path, &identity(beginning, node_id)).map_err(unwritten));
     let made = match made {
         Ok(()) => Ok(()),
-        Err(Unfilled::Interrupted(failure)) if is_resumable(path, &can_resume) => {
+        Err(FillError::Interrupted(failure)) if is_resumable(path, &can_resume) => {
             let path = path.display();
             return Err(format!(
                 "{failure}; {path} keeps what was restored so far: run the same command again to resume"
             ));
         }
-        Err(Unfilled::Failed(failure) | Unfilled::Interrupted(failure)) => {
+        Err(FillError::Failed(failure) | FillError::Interrupted(failure)) => {
             clear(path);
             Err(failure)
         }
@@ -117,7 +117,7 @@ mod tests {
         beginning: ClusterShape,
         fill: impl FnOnce(u64, &Path, &Path) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        super::make(path, beginning, |_| false, |node, log, state| fill(node, log, state).map_err(Unfilled::Failed))
+        super::make(path, beginning, |_| false, |node, log, state| fill(node, log, state).map_err(FillError::Failed))
     }
 
     fn beginning(name: &str) -> ClusterShape {

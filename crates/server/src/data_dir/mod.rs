@@ -313,7 +313,7 @@ pub fn lock(path: &Path) -> Result<(File, (u128, u128)), Failure> {
 
 /// Keeps servers away from a directory as long as the file is open, and changes nothing; `alone` keeps others away that
 /// only look, too. None if no server was ever there.
-pub fn hold(path: &Path, alone: bool) -> Result<Option<File>, Failure> {
+pub fn lock_directory(path: &Path, alone: bool) -> Result<Option<File>, Failure> {
     let file = match File::open(path.join(LOCK)) {
         Ok(file) => file,
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {

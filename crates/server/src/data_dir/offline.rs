@@ -44,7 +44,7 @@ impl OfflineDirectory {
             return Err(format!("{} does not exist", path.display()));
         }
         data_dir::resources::size_stores();
-        let lock = data_dir::hold(path, alone)?;
+        let lock = data_dir::lock_directory(path, alone)?;
         match data_dir::look(path)? {
             Some(identity) => Ok(Self { path: path.to_path_buf(), identity, _lock: lock }),
             None => Err(format!("{} is empty: no node has run on it", path.display())),

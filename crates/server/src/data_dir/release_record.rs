@@ -78,7 +78,7 @@ impl ReleaseRecord for ReleaseFile {
     }
 
     fn remember(&self) {
-        if let Err(error) = self.write(self.is_held()) {
+        if let Err(error) = self.write(self.is_upgrade_postponed()) {
             tracing::debug!(%error, "how long this release has run is not noted");
         }
     }
@@ -92,11 +92,11 @@ impl ReleaseRecord for ReleaseFile {
         self.remember();
     }
 
-    fn is_held(&self) -> bool {
+    fn is_upgrade_postponed(&self) -> bool {
         self.held.load(Ordering::Acquire)
     }
 
-    fn hold(&self, held: bool) -> Result<(), Failure> {
+    fn postpone_upgrade(&self, held: bool) -> Result<(), Failure> {
         self.write(held).map_err(|error| cannot("write to", &self.directory, &error))?;
         self.held.store(held, Ordering::Release);
         Ok(())

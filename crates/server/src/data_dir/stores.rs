@@ -21,7 +21,7 @@ pub const REJOIN: &str =
 const LEVEL_EVERY: Duration = Duration::from_secs(1);
 
 /// The stores of a starting node.
-pub struct Opened {
+pub struct OpenStores {
     pub stores: Stores,
     /// None for data that is thrown away.
     pair: Option<Pair>,
@@ -33,7 +33,7 @@ pub fn place(data: &Path) -> Place {
 }
 
 /// Opens or creates the stores.
-pub fn open(data: &DataDirectory) -> Result<Opened, Failure> {
+pub fn open(data: &DataDirectory) -> Result<OpenStores, Failure> {
     let limits = resources::size_stores();
     let cpus = std::thread::available_parallelism().map_or(0, usize::from);
     tracing::info!(component = "process", cpus, "the process has {limits}");
@@ -46,7 +46,7 @@ pub fn open(data: &DataDirectory) -> Result<Opened, Failure> {
         // It is not kept after a crash, so its log need not wait for the disk.
         let log = RocksLog::open_unsynced(&data.log()).map_err(failed)?;
         let state = RocksState::open(&data.state()).map_err(failed)?;
-        return Ok(Opened { stores: Stores { log: Arc::new(log), state: Arc::new(state) }, pair: None });
+        return Ok(OpenStores { stores: Stores { log: Arc::new(log), state: Arc::new(state) }, pair: None });
     }
     let place = place(data.path());
     if place.has_damaged_note() {
@@ -56,10 +56,10 @@ pub fn open(data: &DataDirectory) -> Result<Opened, Failure> {
         salvage::replace_damaged_state(&place, data.identity()).map_err(failed)?;
     }
     let pair = Pair::open(place).map_err(failed)?;
-    Ok(Opened { stores: Stores { log: pair.log.clone(), state: pair.state.clone() }, pair: Some(pair) })
+    Ok(OpenStores { stores: Stores { log: pair.log.clone(), state: pair.state.clone() }, pair: Some(pair) })
 }
 
-impl Opened {
+impl OpenStores {
     /// The node has started, so the stores belong together. From now on a lost end of the log is noticed.
     pub fn started(&self, level: Arc<FeatureLevel>) {
         if let Some(pair) = &self.pair {

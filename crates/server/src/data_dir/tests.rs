@@ -117,11 +117,11 @@ fn another_release_in_between_ends_the_count_of_days() {
     let parent = tempfile::tempdir().expect("a directory");
     let note = parent.path().join("release");
     let open = || DataDirectory::open(parent.path(), &new()).expect("opens");
-    open().record().hold(true).expect("holds");
+    open().record().postpone_upgrade(true).expect("holds");
     let day_ago = fs::read_to_string(&note).expect("reads").replace("ran = 0", "ran = 86400");
     fs::write(&note, &day_ago).expect("writes");
     let directory = open();
-    assert!(directory.record().ran() >= Duration::from_hours(24) && directory.record().is_held());
+    assert!(directory.record().ran() >= Duration::from_hours(24) && directory.record().is_upgrade_postponed());
     directory.close();
     // A release that does not know the file takes the lock.
     fs::write(parent.path().join(LOCK), "1\n").expect("writes");

@@ -62,14 +62,14 @@ pub struct AuditLog {
     level: AuditLevel,
     /// None when the log is being closed.
     queue: Option<SyncSender<Entry>>,
-    shared: Arc<Shared>,
+    shared: Arc<WriterState>,
     /// Signals that the last line is written.
     closed: Mutex<Receiver<()>>,
 }
 
 /// State that the producers share with the writer.
 #[derive(Default)]
-struct Shared {
+struct WriterState {
     waiting: AtomicUsize,
     /// Events dropped because the queue was full.
     lost: AtomicU64,
@@ -86,7 +86,7 @@ impl AuditLog {
         let output = Output::open(path)?;
         let (queue, entries) = sync_channel(QUEUE);
         let (close, closed) = sync_channel(1);
-        let shared = Arc::new(Shared::default());
+        let shared = Arc::new(WriterState::default());
         let writer =
             Writer { entries, output, node: node.to_owned(), repeats: Repeats::default(), shared: shared.clone() };
         let thread = mainstay_runtime_tokio::spawn_supervised_thread("audit log", move || {
@@ -134,7 +134,7 @@ struct Writer {
     output: Output,
     node: String,
     repeats: Repeats,
-    shared: Arc<Shared>,
+    shared: Arc<WriterState>,
 }
 
 impl Writer {

@@ -1,4 +1,4 @@
-//! Starts a node of a cluster: binds its peer port, checks its certificate, and gives [`Joining`] its identity file.
+//! Starts a node of a cluster: binds its peer port, checks its certificate, and gives [`JoinConfig`] its identity file.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use mainstay_api::peer::Founding;
 use mainstay_api::record::MemberRecord;
 use mainstay_base::Reason;
 use mainstay_consensus::peer::wrong_holder;
-use mainstay_node::{Config, Joining, Node, Service, Stores};
+use mainstay_node::{Config, JoinConfig, Node, Service, Stores};
 use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_runtime_tokio::TokioRuntime;
 use mainstay_tls::Port;
@@ -41,7 +41,7 @@ pub async fn start(
     let identity = data.identity().clone();
     let config = Config { replicas: identity.replicas, on_removal: Some(exit_removed), ..config };
     let write = data.identity_writer();
-    let joining = Joining {
+    let joining = JoinConfig {
         node_id: identity.node_id,
         name: settings.name.clone(),
         peer_address,

@@ -96,7 +96,7 @@ async fn serve(settings: Settings) -> Result<DataDirectory, Failure> {
 
     let (sockets, listener) = Sockets::bind(&settings, &stop).await?;
     let data = open_data(&settings)?;
-    let (node, listener) = open_node(&settings, &data, (&sockets, listener), &supervisor, &stop).await?;
+    let (node, listener) = open_node(&settings, &data, &sockets, listener, &supervisor, &stop).await?;
     report_ready(&settings, &sockets, &node, &supervisor);
     let services = Services::start(&settings, sockets, &data, node, &stop)?;
 
@@ -113,7 +113,8 @@ async fn serve(settings: Settings) -> Result<DataDirectory, Failure> {
 async fn open_node(
     settings: &Settings,
     data: &DataDirectory,
-    (sockets, listener): (&Sockets, Listener),
+    sockets: &Sockets,
+    listener: Listener,
     supervisor: &Supervisor,
     stop: &watch::Receiver<bool>,
 ) -> Result<(Node, Listener), Failure> {
@@ -206,7 +207,7 @@ impl Services {
         let ui = match ui {
             Some(socket) => {
                 let login = socket.web_login(node.clone(), callers, settings.tls.tls_outside)?;
-                Some(socket.serve((router.clone(), login), limits.ui, stop_requested(stop.clone())))
+                Some(socket.serve(router.clone(), login, limits.ui, stop_requested(stop.clone())))
             }
             None => None,
         };
@@ -305,11 +306,7 @@ fn config(settings: &Settings, data: &DataDirectory, sockets: &Sockets) -> Confi
     let identity = data.identity();
     Config {
         cluster_id: identity.cluster_id.clone(),
-        level: Arc::new(FeatureLevel::new(
-            (env!("CARGO_PKG_VERSION"), features::NEWEST),
-            identity.level,
-            data.record(),
-        )),
+        level: Arc::new(FeatureLevel::new(env!("CARGO_PKG_VERSION"), features::NEWEST, identity.level, data.record())),
         clock_history: Arc::new(ClockFile::new(data.path())),
         shards: identity.shards,
         budget: settings.budget,

@@ -75,7 +75,8 @@ impl Ops {
     pub async fn open(
         listen: SocketAddr,
         connections: usize,
-        (port, requires_auth): (Port, bool),
+        port: Port,
+        requires_auth: bool,
         stop: watch::Receiver<bool>,
     ) -> Result<Self, Failure> {
         let socket = Socket::bind(listen, port).await.map_err(|error| not_bound(listen, &error))?;

@@ -53,7 +53,7 @@ impl Sockets {
         };
         let ops = match settings.ops {
             Some(listen) => {
-                Some(Ops::open(listen, limits.ops, (ports.ops.clone(), settings.requires_auth), stop.clone()).await?)
+                Some(Ops::open(listen, limits.ops, ports.ops.clone(), settings.requires_auth, stop.clone()).await?)
             }
             None => None,
         };

@@ -78,9 +78,8 @@ pub struct Files {
 impl TlsFlags {
     /// Finds the files.
     pub fn files(&self) -> Result<Files, Failure> {
-        let server = self.pair(("--tls-cert", &self.tls_cert, "node.crt"), ("--tls-key", &self.tls_key, "node.key"))?;
-        let peer =
-            self.pair(("--peer-cert", &self.peer_cert, "peer.crt"), ("--peer-key", &self.peer_key, "peer.key"))?;
+        let server = self.pair("--tls-cert", &self.tls_cert, "node.crt", "--tls-key", &self.tls_key, "node.key")?;
+        let peer = self.pair("--peer-cert", &self.peer_cert, "peer.crt", "--peer-key", &self.peer_key, "peer.key")?;
         if let (Some(folder), None, None) = (&self.certs_dir, &server, &peer) {
             let folder = folder.display();
             return Err(format!(
@@ -124,8 +123,12 @@ impl TlsFlags {
     /// A certificate and its key; each by its flag, or else by its name in the directory.
     fn pair(
         &self,
-        (cert_flag, cert, cert_name): (&str, &Option<PathBuf>, &str),
-        (key_flag, key, key_name): (&str, &Option<PathBuf>, &str),
+        cert_flag: &str,
+        cert: &Option<PathBuf>,
+        cert_name: &str,
+        key_flag: &str,
+        key: &Option<PathBuf>,
+        key_name: &str,
     ) -> Result<Option<Pair>, Failure> {
         match (self.find(cert, cert_name)?, self.find(key, key_name)?) {
             (Some(certificate), Some(key)) => Ok(Some(Pair { certificate, key })),

@@ -113,13 +113,14 @@ impl UiSocket {
         callers: AuthConfig,
         tls_outside: bool,
     ) -> Result<WebLogin, Failure> {
-        WebLogin::new(node, callers, self.open_id.clone(), (self.address, tls_outside || self.scheme == "https"))
+        WebLogin::new(node, callers, self.open_id.clone(), self.address, tls_outside || self.scheme == "https")
     }
 
     /// Serves the pages; their calls go to `router`.
     pub fn serve(
         self,
-        (router, login): (Router, WebLogin),
+        router: Router,
+        login: WebLogin,
         connections: usize,
         stop: impl Future<Output = ()> + Send + 'static,
     ) -> JoinHandle<()> {
@@ -133,7 +134,7 @@ impl UiSocket {
 struct InProcess(Router, WebLogin);
 
 impl ui::Server for InProcess {
-    fn call(&self, request: ui::Call) -> ui::Answer {
+    fn call(&self, request: ui::Call) -> ui::ResponseFuture {
         let router = self.0.clone();
         Box::pin(async move { router.handle(request).await })
     }

@@ -87,7 +87,8 @@ impl WebLogin {
         node: Node<TokioRuntime>,
         callers: AuthConfig,
         open_id: Option<Arc<OpenId>>,
-        (listen, encrypted): (SocketAddr, bool),
+        listen: SocketAddr,
+        encrypted: bool,
     ) -> Result<Self, Failure> {
         if open_id.as_ref().is_some_and(|system| system.is_insecure()) {
             tracing::warn!(

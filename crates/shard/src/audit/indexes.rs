@@ -146,7 +146,7 @@ fn is_set(shard: &Shard, row: &TimerRow) -> Result<bool, StorageError> {
 
 /// What lists should have.
 #[derive(Default)]
-struct Listed {
+struct ExpectedLists {
     rows: u64,
     runs: u64,
     postings: u64,
@@ -154,7 +154,7 @@ struct Listed {
 }
 
 fn lists(auditor: &mut Auditor<'_>) {
-    let (shard, mut listed) = (auditor.shard, Listed::default());
+    let (shard, mut listed) = (auditor.shard, ExpectedLists::default());
     let from = shard.keys().lists();
     let read = shard.store().scan(&from, &after(&from), &mut |key, value| {
         auditor.count();
@@ -208,7 +208,12 @@ fn find_damage(auditor: &mut Auditor<'_>, value: &[u8]) {
 }
 
 /// Looks at a row of a list: what is wrong with it.
-fn list_row(shard: &Shard, key: &[u8], value: &[u8], listed: &mut Listed) -> Result<Option<String>, StorageError> {
+fn list_row(
+    shard: &Shard,
+    key: &[u8],
+    value: &[u8],
+    listed: &mut ExpectedLists,
+) -> Result<Option<String>, StorageError> {
     let row: VisibilityRecord = decode("a list row", value)?;
     let keys = shard.keys();
     listed.rows += 1;

@@ -143,7 +143,7 @@ impl Shard {
     pub fn salvage(&self, into: &Arc<dyn StateStore>) -> Result<u64, StorageError> {
         let entities = self.keys().entities();
         let behind = after(&entities);
-        let mut copied = Copied::default();
+        let mut copied = CopyProgress::default();
         for (from, to) in self.keys().originals() {
             self.copy(&from, &to, into.as_ref(), &mut copied)?;
         }
@@ -209,7 +209,13 @@ impl Shard {
         self.store().scan(from, to, &mut |_, _| true).is_ok()
     }
 
-    fn copy(&self, from: &[u8], to: &[u8], into: &dyn StateStore, copied: &mut Copied) -> Result<(), StorageError> {
+    fn copy(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        into: &dyn StateStore,
+        copied: &mut CopyProgress,
+    ) -> Result<(), StorageError> {
         let (mut batch, mut failed) = (StateBatch::new(), None);
         let read = self.store().scan(from, to, &mut |key, value| {
             copied.rows += 1;
@@ -228,7 +234,7 @@ impl Shard {
 
 /// What was copied so far.
 #[derive(Default)]
-struct Copied {
+struct CopyProgress {
     rows: u64,
     last: Vec<u8>,
 }

@@ -6,7 +6,7 @@ use mainstay_api::record::{
     UserTimerRecord, task_row, timer_row,
 };
 use mainstay_api::temporal::history::v1::HistoryEvent;
-use mainstay_api::wire::Known;
+use mainstay_api::wire::NamedMessage;
 use mainstay_base::RunId;
 use mainstay_engine::{EntityKey, Row, Table, ends_run, outbound};
 use mainstay_storage::StorageError;
@@ -294,7 +294,7 @@ impl Run {
 
 impl Shard {
     /// A row of a run, if the run and the row are there.
-    pub(super) fn row_of_run<M: Known>(
+    pub(super) fn row_of_run<M: NamedMessage>(
         &self,
         (namespace_id, workflow_id, run_id): (&str, &str, &str),
         table: Table,

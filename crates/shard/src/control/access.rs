@@ -26,10 +26,10 @@ const KEPT_NS: i64 = 30 * NANOS_PER_DAY;
 const KEYS_MAX: usize = 10_000;
 
 /// What a change does, or why it is refused.
-type Decided = Result<Vec<Effect>, Error>;
+type Decision = Result<Vec<Effect>, Error>;
 
 /// Sets a row, if its revision is the stored one. Nothing is written by a change that is refused.
-pub(crate) fn put(overlay: &mut Overlay<'_>, put: &PutAccess, now_ns: i64) -> Result<Decided, StorageError> {
+pub(crate) fn put(overlay: &mut Overlay<'_>, put: &PutAccess, now_ns: i64) -> Result<Decision, StorageError> {
     match put.row.clone() {
         Some(Row::Key(key)) => put_key(overlay, key, now_ns),
         Some(Row::Access(settings)) => put_settings(overlay, settings),
@@ -37,7 +37,7 @@ pub(crate) fn put(overlay: &mut Overlay<'_>, put: &PutAccess, now_ns: i64) -> Re
     }
 }
 
-fn put_settings(overlay: &mut Overlay<'_>, mut settings: AccessRecord) -> Result<Decided, StorageError> {
+fn put_settings(overlay: &mut Overlay<'_>, mut settings: AccessRecord) -> Result<Decision, StorageError> {
     let row = overlay.keys.access_settings();
     let stored: AccessRecord = decode_or_default(SETTINGS, overlay.value(&row)?)?;
     if stored.revision != settings.revision {
@@ -48,7 +48,7 @@ fn put_settings(overlay: &mut Overlay<'_>, mut settings: AccessRecord) -> Result
     Ok(Ok(vec![Effect::AccessPut(Box::new(settings))]))
 }
 
-fn put_key(overlay: &mut Overlay<'_>, mut key: KeyRecord, now_ns: i64) -> Result<Decided, StorageError> {
+fn put_key(overlay: &mut Overlay<'_>, mut key: KeyRecord, now_ns: i64) -> Result<Decision, StorageError> {
     let row = overlay.keys.access_key(&key.id);
     let stored: Option<KeyRecord> = overlay.value(&row)?.map(|value| decode(KEY, &value)).transpose()?;
     if let Err(refusal) = follows(stored.as_ref(), &key) {

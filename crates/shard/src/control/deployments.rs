@@ -17,7 +17,7 @@ use crate::{Shard, decode};
 const DEPLOYMENT: &str = "a worker deployment";
 
 /// What a change does, or why it is refused.
-type Decided = Result<(Reply, Vec<Effect>), Error>;
+type ChangeResult = Result<(Reply, Vec<Effect>), Error>;
 
 /// Changes a deployment of a namespace. Nothing is written by a change that is refused.
 pub(crate) fn change(
@@ -25,7 +25,7 @@ pub(crate) fn change(
     namespace_id: &str,
     change: &ChangeDeployment,
     now_ns: i64,
-) -> Result<Decided, StorageError> {
+) -> Result<ChangeResult, StorageError> {
     let row = overlay.keys.deployment(namespace_id, &change.name);
     let stored: Option<DeploymentRecord> = overlay.value(&row)?.map(|value| decode(DEPLOYMENT, &value)).transpose()?;
     let mut others = Vec::new();

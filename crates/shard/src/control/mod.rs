@@ -19,12 +19,12 @@ use mainstay_storage::StorageError;
 use crate::apply::Effect;
 use crate::moving;
 use crate::overlay::Overlay;
-use crate::serving::Serving;
+use crate::serving::ServedSlots;
 
 /// Applies an operation whose executor is the shard.
 pub(crate) fn apply(
     overlay: &mut Overlay<'_>,
-    serving: &mut Serving,
+    serving: &mut ServedSlots,
     command: &Command,
     now_ns: i64,
     effects: &mut Vec<Effect>,
@@ -38,7 +38,7 @@ pub(crate) fn apply(
         Some(Op::DropSlots(dropped)) => moving::drop_some(overlay, serving, dropped)?,
         Some(Op::BeginArrival(begin)) => is_serving_changed = serving.begin(begin),
         Some(Op::EndArrival(end)) => is_serving_changed = serving.end(end),
-        Some(Op::HoldSlots(hold)) => is_serving_changed = serving.hold(hold),
+        Some(Op::HoldSlots(hold)) => is_serving_changed = serving.freeze(hold),
         Some(Op::ReleaseCluster(_)) => effects.extend(restored::release(overlay, now_ns)?),
         Some(Op::ReportBackup(backup)) => last_backup::put(overlay, backup)?,
         Some(Op::PutArchive(record)) => archive::put(overlay, record, now_ns)?,

@@ -14,7 +14,7 @@ use prost::Message;
 use crate::isolation::rows_below;
 use crate::keys::after;
 use crate::overlay::Overlay;
-use crate::serving::{Serving, slot_of_task};
+use crate::serving::{ServedSlots, slot_of_task};
 use crate::{Shard, decode};
 
 const WHAT: &str = "the fence of a task queue";
@@ -36,7 +36,7 @@ pub(crate) fn is_void(overlay: &Overlay<'_>, command: &Command) -> Result<bool, 
 
 pub(crate) fn fence(
     overlay: &mut Overlay<'_>,
-    serving: &Serving,
+    serving: &ServedSlots,
     namespace_id: &str,
     command: &FencePermits,
 ) -> Result<Result<Reply, Error>, StorageError> {
@@ -83,7 +83,9 @@ impl Shard {
     /// If the store fails or holds bytes that do not decode.
     pub fn tasks_of(
         &self,
-        (kind, namespace_id, queue): (Kind, &str, Option<&str>),
+        kind: Kind,
+        namespace_id: &str,
+        queue: Option<&str>,
         visit: &mut dyn FnMut(TaskRow) -> bool,
     ) -> Result<(), StorageError> {
         let from = self.keys().tasks_of(kind, namespace_id, queue);

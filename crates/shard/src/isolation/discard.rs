@@ -16,8 +16,8 @@ use mainstay_storage::{StateView, StorageError};
 use prost::Message;
 
 use super::entities::{self, key};
-use super::holds::is_background;
-use crate::apply::{Applied, Effect, Pass};
+use super::isolated::is_background;
+use crate::apply::{Effect, EntryOutcome, Pass};
 use crate::overlay::Overlay;
 use crate::{Shard, corrupt, decode_or_default, outcomes};
 
@@ -93,7 +93,7 @@ impl Shard {
         index: u64,
         entry: Entry,
         reason: Option<&String>,
-    ) -> Result<Applied, StorageError> {
+    ) -> Result<EntryOutcome, StorageError> {
         if let Some(reason) = reason.filter(|_| index <= self.inherited_through) {
             return Err(StorageError::TooNew(format!(
                 "entry {index} of the log fails in this release ({reason:?}), and the release that ran here before may have acknowledged \
@@ -114,7 +114,7 @@ impl Shard {
         outcomes::remember(&mut pass.overlay, &entry.command_id, &reply);
         let reason = reason.map(|reason| reason.chars().take(REASON_LENGTH_MAX).collect());
         let discard = Discard { index, reason, culprits, is_background: is_background(&command) };
-        Ok(Applied { reply, effects: vec![Effect::Discarded(Box::new(discard))] })
+        Ok(EntryOutcome { reply, effects: vec![Effect::Discarded(Box::new(discard))] })
     }
 
     /// Tries each entity's part of an entry by itself, on a copy of the pass.
@@ -152,8 +152,8 @@ fn write(pass: &mut Pass<'_>) {
 /// Applies an entry, and tells the entry's failure (the inner error) from that of the store (the outer one).
 pub(crate) fn guard(
     pass: &mut Pass<'_>,
-    apply: impl FnOnce(&mut Pass<'_>) -> Result<Applied, StorageError>,
-) -> Result<Result<Applied, String>, StorageError> {
+    apply: impl FnOnce(&mut Pass<'_>) -> Result<EntryOutcome, StorageError>,
+) -> Result<Result<EntryOutcome, String>, StorageError> {
     // Whoever is told of a failure drops the pass, so nobody sees what a panic left of it.
     let ended = catch_unwind(AssertUnwindSafe(|| apply(pass)));
     match (ended, pass.overlay.has_store_failed()) {
@@ -172,13 +172,13 @@ pub(crate) fn guard(
 ///
 /// # Errors
 /// If this replica has discarded other entries than the leader.
-pub(crate) fn confirm(pass: &mut Pass<'_>, verdict: &ConfirmDiscards) -> Result<Applied, StorageError> {
+pub(crate) fn confirm(pass: &mut Pass<'_>, verdict: &ConfirmDiscards) -> Result<EntryOutcome, StorageError> {
     let Pass { overlay, discards, serving, now_ns, .. } = pass;
     // A verdict may be logged twice.
     let theirs: Vec<u64> =
         verdict.indexes.iter().copied().filter(|index| *index > discards.confirmed_through).collect();
     let Some(last) = theirs.last().copied() else {
-        return Ok(Applied { reply: Ok(Reply::default()), effects: Vec::new() });
+        return Ok(EntryOutcome { reply: Ok(Reply::default()), effects: Vec::new() });
     };
     let own: Vec<u64> = discards.unconfirmed.iter().map(|entry| entry.index).filter(|index| *index <= last).collect();
     if own != theirs {
@@ -196,5 +196,5 @@ pub(crate) fn confirm(pass: &mut Pass<'_>, verdict: &ConfirmDiscards) -> Result<
         }
     }
     write(pass);
-    Ok(Applied { reply: Ok(Reply::default()), effects: vec![Effect::DiscardsConfirmed(set_aside)] })
+    Ok(EntryOutcome { reply: Ok(Reply::default()), effects: vec![Effect::DiscardsConfirmed(set_aside)] })
 }

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use mainstay_api::log::{Command, command::Op};
 use mainstay_api::record::{ExecutionRecord, TaskRow, TimerRow, VisibilityRecord, task_row, timer_row};
-use mainstay_api::wire::Known;
+use mainstay_api::wire::NamedMessage;
 use mainstay_base::{EntityKind, RunId};
 use mainstay_engine::{EntityKey, Table};
 use mainstay_storage::StorageError;
@@ -143,7 +143,11 @@ fn remove_work(
 }
 
 /// The rows of an index that are wanted.
-fn find<M: Known>(overlay: &Overlay<'_>, prefix: &[u8], wanted: impl Fn(&M) -> bool) -> Result<Vec<M>, StorageError> {
+fn find<M: NamedMessage>(
+    overlay: &Overlay<'_>,
+    prefix: &[u8],
+    wanted: impl Fn(&M) -> bool,
+) -> Result<Vec<M>, StorageError> {
     let mut found = Vec::new();
     overlay.visit(prefix, &after(prefix), &mut |_, value| {
         found.extend(decode("a row of an index", &value).ok().filter(&wanted));

@@ -7,7 +7,7 @@ use mainstay_api::log::{Command, Entry, PutAccess, Reply, command::Op, put_acces
 use mainstay_api::record::{AccessRecord, KeyRecord};
 use mainstay_base::features;
 use mainstay_engine::Error;
-use mainstay_shard::{Applied, Effect, METADATA_GROUP, Shard, command_id};
+use mainstay_shard::{Effect, EntryOutcome, METADATA_GROUP, Shard, command_id};
 use mainstay_storage::{MemoryState, StateBatch, StateStore};
 use prost::Message;
 
@@ -46,7 +46,7 @@ impl Host {
         let entry = Entry { command_id, may_repeat, now_ns, version, command: Some(command), ..Entry::default() };
         let batch = [(self.index, entry.encode_to_vec().into())];
         let mut applied = self.shard.apply(&batch, Bytes::from_static(b"mark")).expect("applies");
-        let Applied { reply, effects } = applied.remove(0);
+        let EntryOutcome { reply, effects } = applied.remove(0);
         (reply, effects)
     }
 

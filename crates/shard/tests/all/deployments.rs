@@ -11,7 +11,7 @@ use mainstay_api::log::{
 use mainstay_api::temporal::enums::v1::{ResourceExhaustedCause, TaskQueueType};
 use mainstay_base::features;
 use mainstay_engine::Error;
-use mainstay_shard::{Applied, Effect, METADATA_GROUP, Shard};
+use mainstay_shard::{Effect, EntryOutcome, METADATA_GROUP, Shard};
 use mainstay_storage::MemoryState;
 use prost::Message;
 
@@ -33,7 +33,7 @@ impl Host {
         let entry = Entry { now_ns, version, command: Some(command), ..Entry::default() };
         let batch = [(self.index, entry.encode_to_vec().into())];
         let mut applied = self.shard.apply(&batch, Bytes::from_static(b"mark")).expect("applies");
-        let Applied { reply, effects } = applied.remove(0);
+        let EntryOutcome { reply, effects } = applied.remove(0);
         (reply, effects)
     }
 

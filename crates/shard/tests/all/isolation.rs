@@ -11,7 +11,7 @@ use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::{Failpoint, features};
 use mainstay_engine::{EntityKey, Error};
-use mainstay_shard::{Applied, Effect, Shard, confirmed_by};
+use mainstay_shard::{Effect, EntryOutcome, Shard, confirmed_by};
 use mainstay_storage::{MemoryState, StateBatch, StateStore, StateView, StorageError};
 use prost::Message;
 
@@ -52,7 +52,7 @@ impl Replica {
         replica
     }
 
-    fn apply_all(&mut self, commands: Vec<Command>) -> Result<Vec<Applied>, StorageError> {
+    fn apply_all(&mut self, commands: Vec<Command>) -> Result<Vec<EntryOutcome>, StorageError> {
         let first = self.log.len();
         for command in commands {
             let index = self.log.len() as u64 + 1;
@@ -68,7 +68,7 @@ impl Replica {
         self.shard.apply(&self.log[first..], Bytes::new())
     }
 
-    fn apply(&mut self, command: Command) -> Applied {
+    fn apply(&mut self, command: Command) -> EntryOutcome {
         self.apply_all(vec![command]).expect("the replica goes on").remove(0)
     }
 
@@ -91,7 +91,7 @@ impl Replica {
     }
 
     /// Fires the timers that are due after an hour.
-    fn fire(&mut self) -> Applied {
+    fn fire(&mut self) -> EntryOutcome {
         let mut rows: Vec<TimerRow> = Vec::new();
         let visit = &mut |row: TimerRow| {
             rows.extend((row.due_ns < HOUR).then_some(row));

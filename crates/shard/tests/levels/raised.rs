@@ -8,7 +8,7 @@ use mainstay_api::record::NamespaceRecord;
 use mainstay_api::temporal::workflowservice::v1::StartWorkflowExecutionRequest;
 use mainstay_base::features;
 use mainstay_engine::Error;
-use mainstay_shard::{Applied, Effect, Shard};
+use mainstay_shard::{Effect, EntryOutcome, Shard};
 use mainstay_storage::{MemoryState, StorageError};
 use prost::Message;
 
@@ -35,7 +35,7 @@ fn raise(version: u32) -> Bytes {
     entry(version, "", Some(Op::RaiseLevel(RaiseLevel::default())))
 }
 
-fn apply(shard: &Shard, entries: &[Bytes]) -> Result<Vec<Applied>, StorageError> {
+fn apply(shard: &Shard, entries: &[Bytes]) -> Result<Vec<EntryOutcome>, StorageError> {
     let entries: Vec<(u64, Bytes)> = (1..).zip(entries.iter().cloned()).collect();
     shard.apply(&entries, Bytes::from_static(b"mark"))
 }

@@ -14,7 +14,7 @@ use prost::Message;
 use serde::Deserialize;
 use tonic::Status;
 
-use super::workflow::{Head, Run, Shown};
+use super::workflow::{Head, Run, RunAddress};
 use super::{IDENTITY, execution, request_id};
 use crate::api::ask;
 use crate::context::RequestContext;
@@ -75,7 +75,7 @@ impl Fields {
     }
 }
 
-fn back(ui: &Ui, shown: &Shown, done: &str) -> Response {
+fn back(ui: &Ui, shown: &RunAddress, done: &str) -> Response {
     Redirect::to(&(shown.address(ui) + &parameters(&[("done", done)]))).into_response()
 }
 
@@ -85,7 +85,7 @@ pub async fn signal(
     context: RequestContext,
     Form(fields): Form<Fields>,
 ) -> Result<Response, Problem> {
-    let shown = Shown::from(run);
+    let shown = RunAddress::from(run);
     let request = SignalWorkflowExecutionRequest {
         namespace: shown.namespace.clone(),
         workflow_execution: Some(execution(&shown.workflow_id, &shown.run_id)),
@@ -104,7 +104,7 @@ pub async fn cancel(
     Path(run): Path<Run>,
     Form(fields): Form<Fields>,
 ) -> Result<Response, Problem> {
-    let shown = Shown::from(run);
+    let shown = RunAddress::from(run);
     let request = RequestCancelWorkflowExecutionRequest {
         namespace: shown.namespace.clone(),
         workflow_execution: Some(execution(&shown.workflow_id, &shown.run_id)),
@@ -122,7 +122,7 @@ pub async fn terminate(
     Path(run): Path<Run>,
     Form(fields): Form<Fields>,
 ) -> Result<Response, Problem> {
-    let shown = Shown::from(run);
+    let shown = RunAddress::from(run);
     let request = TerminateWorkflowExecutionRequest {
         namespace: shown.namespace.clone(),
         workflow_execution: Some(execution(&shown.workflow_id, &shown.run_id)),
@@ -139,7 +139,7 @@ pub async fn reset(
     Path(run): Path<Run>,
     Form(fields): Form<Fields>,
 ) -> Result<Response, Problem> {
-    let mut shown = Shown::from(run);
+    let mut shown = RunAddress::from(run);
     let again = !fields.reapply.is_empty();
     let left_out = [ResetReapplyExcludeType::Signal as i32, ResetReapplyExcludeType::Update as i32];
     let request = ResetWorkflowExecutionRequest {
@@ -162,7 +162,7 @@ pub async fn fork(
     Path(run): Path<Run>,
     Form(fields): Form<Fields>,
 ) -> Result<Response, Problem> {
-    let (shown, namespace) = (Shown::from(run), fields.namespace.trim().to_owned());
+    let (shown, namespace) = (RunAddress::from(run), fields.namespace.trim().to_owned());
     if namespace == shown.namespace {
         return Err(Status::invalid_argument(
             "choose another namespace: here the same workers would run its activities once more",
@@ -184,11 +184,11 @@ pub async fn fork(
         Err(fork::Error::Source(status) | fork::Error::Target { status, .. }) => return Err(status.into()),
     };
     let run_id = forked.into_iter().next().map(|first| first.execution.run_id).unwrap_or_default();
-    Ok(back(&ui, &Shown { namespace, run_id, ..shown }, "fork"))
+    Ok(back(&ui, &RunAddress { namespace, run_id, ..shown }, "fork"))
 }
 
 pub async fn unpause(State(ui): State<Arc<Ui>>, Path(run): Path<Run>) -> Result<Response, Problem> {
-    let shown = Shown::from(run);
+    let shown = RunAddress::from(run);
     let request = UnpauseWorkflowExecutionRequest {
         namespace: shown.namespace.clone(),
         workflow_id: shown.workflow_id.clone(),
@@ -202,7 +202,7 @@ pub async fn unpause(State(ui): State<Arc<Ui>>, Path(run): Path<Run>) -> Result<
 }
 
 pub async fn delete(State(ui): State<Arc<Ui>>, Path(run): Path<Run>) -> Result<Response, Problem> {
-    let shown = Shown::from(run);
+    let shown = RunAddress::from(run);
     let request = DeleteWorkflowExecutionRequest {
         namespace: shown.namespace.clone(),
         workflow_execution: Some(execution(&shown.workflow_id, &shown.run_id)),
@@ -218,7 +218,7 @@ pub async fn update(
     context: RequestContext,
     Form(fields): Form<Fields>,
 ) -> Result<Response, Problem> {
-    let shown = Shown::from(run);
+    let shown = RunAddress::from(run);
     let request = UpdateWorkflowExecutionRequest {
         namespace: shown.namespace.clone(),
         workflow_execution: Some(execution(&shown.workflow_id, &shown.run_id)),

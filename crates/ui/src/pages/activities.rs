@@ -14,7 +14,7 @@ use mainstay_api::temporal::workflowservice::v1::{
 use maud::{Markup, html};
 use serde::Deserialize;
 
-use super::workflow::{Head, Run, Shown};
+use super::workflow::{Head, Run, RunAddress};
 use super::{IDENTITY, csrf_field, request_id};
 use crate::Ui;
 use crate::api::ask;
@@ -122,7 +122,7 @@ pub async fn confirm(
     Query(fields): Query<Fields>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let shown = Shown::from(run);
+    let shown = RunAddress::from(run);
     let act = Act::of(&fields.act)?;
     let described = shown.describe(&ui).await?;
     let found = described.pending_activities.iter().find(|activity| activity.activity_id == fields.id);
@@ -167,7 +167,7 @@ pub async fn act(
     Path(run): Path<Run>,
     Form(fields): Form<Fields>,
 ) -> Result<Response, Problem> {
-    let shown = Shown::from(run);
+    let shown = RunAddress::from(run);
     let act = Act::of(&fields.act)?;
     let (namespace, workflow_id, run_id) = (shown.namespace.clone(), shown.workflow_id.clone(), shown.run_id.clone());
     let (identity, request_id, activity_id) = (IDENTITY.to_owned(), request_id(), fields.id);

@@ -224,7 +224,7 @@ pub async fn page(
 pub async fn events(
     State(ui): State<Arc<Ui>>,
     Path((namespace, id)): Path<(String, String)>,
-    Query(seen): Query<live::Seen>,
+    Query(seen): Query<live::StreamQuery>,
 ) -> Response {
     let (namespace, id) = (unsegment(namespace), unsegment(id));
     live::changes(&seen, move || {

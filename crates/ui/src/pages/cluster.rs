@@ -28,7 +28,7 @@ pub async fn status(ui: &Ui) -> Result<GetClusterStatusResponse, Problem> {
 
 /// The query parameters of the page's address.
 #[derive(Debug, Default, Deserialize)]
-pub struct Asked {
+pub struct PageQuery {
     #[serde(default)]
     done: String,
 }
@@ -36,7 +36,7 @@ pub struct Asked {
 /// The map.
 pub async fn page(
     State(ui): State<Arc<Ui>>,
-    Query(asked): Query<Asked>,
+    Query(asked): Query<PageQuery>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
     let status = status(&ui).await?;
@@ -54,7 +54,7 @@ pub async fn page(
 }
 
 /// The event stream that tells the browser when the map changes.
-pub async fn events(State(ui): State<Arc<Ui>>, Query(seen): Query<live::Seen>) -> Response {
+pub async fn events(State(ui): State<Arc<Ui>>, Query(seen): Query<live::StreamQuery>) -> Response {
     live::changes(&seen, move || {
         let ui = ui.clone();
         async move { live::print(&status(&ui).await.ok()?) }

@@ -202,7 +202,7 @@ fn row(
 pub async fn events(
     State(ui): State<Arc<Ui>>,
     Path((namespace, name)): Path<(String, String)>,
-    Query(seen): Query<live::Seen>,
+    Query(seen): Query<live::StreamQuery>,
 ) -> Response {
     let (namespace, name) = (unsegment(namespace), unsegment(name));
     live::changes(&seen, move || {

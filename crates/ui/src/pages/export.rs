@@ -29,7 +29,7 @@ const HEAD: &str =
 
 /// The query parameters of the page's address.
 #[derive(Debug, Deserialize)]
-pub struct Asked {
+pub struct PageQuery {
     #[serde(default)]
     format: String,
     #[serde(default)]
@@ -46,7 +46,7 @@ enum Format {
 pub async fn export(
     State(ui): State<Arc<Ui>>,
     Path(namespace): Path<String>,
-    Query(asked): Query<Asked>,
+    Query(asked): Query<PageQuery>,
 ) -> Result<Response, Problem> {
     let (format, kind, name) = match asked.format.as_str() {
         "csv" => (Format::Csv, "text/csv; charset=utf-8", "workflows.csv"),

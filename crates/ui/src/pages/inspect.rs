@@ -10,14 +10,14 @@ use mainstay_api::temporal::workflowservice::v1::{ListWorkflowExecutionsRequest,
 use maud::{Markup, html};
 use serde::Deserialize;
 
-use super::workflow::{Head, Run, Shown};
+use super::workflow::{Head, Run, RunAddress};
 use super::{execution, status};
 use crate::api::ask;
 use crate::context::RequestContext;
 use crate::events::Page;
 use crate::format::time_of;
 use crate::input::Input;
-use crate::payload::{self, Shown as Value};
+use crate::payload::{self, PayloadView as Value};
 use crate::problem::Problem;
 use crate::shell::{Section, Shell};
 use crate::{Ui, query};
@@ -30,7 +30,7 @@ const STACK_QUERY: &str = "__stack_trace";
 
 /// The fields of the form for queries.
 #[derive(Debug, Default, Deserialize)]
-pub struct Asked {
+pub struct QueryForm {
     #[serde(default)]
     name: String,
     #[serde(default)]
@@ -45,7 +45,7 @@ pub async fn relations(
     Path(run): Path<Run>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let shown = Shown::from(run);
+    let shown = RunAddress::from(run);
     let described = shown.describe(&ui).await?;
     let info = described.workflow_execution_info.clone().unwrap_or_default();
     let root = info.root_execution.clone().unwrap_or_else(|| execution(&shown.workflow_id, &shown.run_id));
@@ -69,7 +69,7 @@ pub async fn relations(
 
 struct Tree<'a> {
     ui: &'a Ui,
-    shown: &'a Shown,
+    shown: &'a RunAddress,
     runs: &'a [WorkflowExecutionInfo],
 }
 
@@ -110,10 +110,10 @@ impl Tree<'_> {
 pub async fn queries(
     State(ui): State<Arc<Ui>>,
     Path(run): Path<Run>,
-    Query(asked): Query<Asked>,
+    Query(asked): Query<QueryForm>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let shown = Shown::from(run);
+    let shown = RunAddress::from(run);
     let name = asked.name.trim();
     let input = Input { codec: &context.codec, text: &asked.input, encoded: &asked.encoded };
     let answered = if name.is_empty() { None } else { Some(ask_worker(&ui, &shown, name, input).await) };
@@ -140,7 +140,7 @@ pub async fn stack(
     Path(run): Path<Run>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let shown = Shown::from(run);
+    let shown = RunAddress::from(run);
     let body = match ask_worker(&ui, &shown, STACK_QUERY, Input::default()).await {
         Ok(trace) => html! { h2 { "Stack trace" } (trace) },
         Err(problem) => html! { h2 { "Stack trace" } (failed(&problem)) },
@@ -154,7 +154,7 @@ fn failed(problem: &Problem) -> Markup {
     }
 }
 
-async fn ask_worker(ui: &Ui, shown: &Shown, name: &str, input: Input<'_>) -> Result<Markup, Problem> {
+async fn ask_worker(ui: &Ui, shown: &RunAddress, name: &str, input: Input<'_>) -> Result<Markup, Problem> {
     let request = QueryWorkflowRequest {
         namespace: shown.namespace.clone(),
         execution: Some(execution(&shown.workflow_id, &shown.run_id)),
@@ -182,7 +182,7 @@ fn text(value: &Value) -> Markup {
 
 async fn answer(
     ui: &Ui,
-    shown: &Shown,
+    shown: &RunAddress,
     context: &RequestContext,
     tab: &str,
     title: &str,

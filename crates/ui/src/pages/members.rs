@@ -29,29 +29,29 @@ pub struct Fields {
 }
 
 /// Name, change, words on the button, what it means.
-type Known = (&'static str, MemberChange, &'static str, &'static str);
+type MemberAction = (&'static str, MemberChange, &'static str, &'static str);
 
-const DRAIN: Known = (
+const DRAIN: MemberAction = (
     "drain",
     MemberChange::Drain,
     "Drain",
     "Other nodes take over its shard leadership and task queues within seconds; it keeps its replicas and \
      votes. It stays drained until it is resumed. Drain a node before stopping its machine.",
 );
-const RESUME: Known = (
+const RESUME: MemberAction = (
     "resume",
     MemberChange::Resume,
     "Resume",
     "It may lead shards and own task queues again, and will within seconds.",
 );
-const PROMOTE: Known = (
+const PROMOTE: MemberAction = (
     "promote",
     MemberChange::Promote,
     "Promote",
     "Its learner replicas become voters once they have caught up, in groups that have room for another voter.",
 );
 
-fn known(name: &str) -> Result<Known, Problem> {
+fn known(name: &str) -> Result<MemberAction, Problem> {
     let found = [DRAIN, RESUME, PROMOTE].into_iter().find(|(known, ..)| *known == name);
     found.ok_or_else(|| {
         Problem::invalid("A node can be drained, resumed and promoted here; the rest is done by mainstay cluster.")
@@ -63,7 +63,7 @@ pub fn links(base: &str, node: &NodeStatus, lack: &Lack) -> Markup {
     let Some(member) = node.member.as_ref().filter(|member| !member.removed && !member.leaving) else {
         return html! {};
     };
-    let link = |(name, _, words, _): Known| {
+    let link = |(name, _, words, _): MemberAction| {
         let address = format!("{base}/cluster/member{}", parameters(&[("change", name), ("node", &member.name)]));
         button(lack, &address, "small", &html! { (words) span.sr { " " (member.name) } })
     };

@@ -28,7 +28,7 @@ const ROWS: usize = 100;
 
 /// Where a page of endpoints begins.
 #[derive(Debug, Default, Deserialize)]
-pub struct Asked {
+pub struct PageQuery {
     #[serde(default)]
     from: String,
 }
@@ -36,7 +36,7 @@ pub struct Asked {
 /// The list of endpoints.
 pub async fn endpoints(
     State(ui): State<Arc<Ui>>,
-    Query(asked): Query<Asked>,
+    Query(asked): Query<PageQuery>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
     let request =

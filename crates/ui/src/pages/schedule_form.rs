@@ -155,7 +155,7 @@ fn editable(input: Option<&Payloads>) -> Option<String> {
     match payloads {
         [] => Some(String::new()),
         [one] => match payload::of(one) {
-            payload::Shown::Json(text) => Some(text),
+            payload::PayloadView::Json(text) => Some(text),
             _ => None,
         },
         _ => None,
@@ -164,7 +164,7 @@ fn editable(input: Option<&Payloads>) -> Option<String> {
 
 /// Whether the input is one value that a codec server can turn into text.
 fn is_encoded(input: &Payloads) -> bool {
-    matches!(input.payloads.as_slice(), [one] if matches!(payload::of(one), payload::Shown::Encoded(..)))
+    matches!(input.payloads.as_slice(), [one] if matches!(payload::of(one), payload::PayloadView::Encoded(..)))
 }
 
 /// When it starts, one line for each: as cron and `@every` say it.
@@ -206,7 +206,7 @@ fn span(field: &str, text: &str) -> Result<Option<prost_types::Duration>, Proble
 }
 
 /// The form as a page.
-struct Drawn<'a> {
+struct FormView<'a> {
     ui: &'a Ui,
     context: &'a RequestContext,
     links: Links<'a>,
@@ -214,7 +214,7 @@ struct Drawn<'a> {
     changes: Option<&'a str>,
 }
 
-impl Drawn<'_> {
+impl FormView<'_> {
     async fn answer(&self, fields: &Fields, problem: Option<&Problem>) -> Response {
         let title = if self.changes.is_some() { "Edit schedule" } else { "New schedule" };
         let body = html! {
@@ -316,8 +316,8 @@ fn how(fields: &Fields) -> Markup {
     }
 }
 
-fn drawn<'a>(ui: &'a Ui, context: &'a RequestContext, namespace: &'a str, changes: Option<&'a str>) -> Drawn<'a> {
-    Drawn { ui, context, links: Links { base: &ui.config.public_path, namespace }, changes }
+fn drawn<'a>(ui: &'a Ui, context: &'a RequestContext, namespace: &'a str, changes: Option<&'a str>) -> FormView<'a> {
+    FormView { ui, context, links: Links { base: &ui.config.public_path, namespace }, changes }
 }
 
 /// An empty form.

@@ -37,7 +37,7 @@ const LOOK_AHEAD_DAYS: i64 = 400;
 
 /// The query parameters of the page's address.
 #[derive(Debug, Default, Deserialize)]
-pub struct Asked {
+pub struct PageQuery {
     #[serde(default)]
     query: String,
     #[serde(default)]
@@ -50,7 +50,7 @@ pub struct Asked {
 pub async fn list(
     State(ui): State<Arc<Ui>>,
     Path(namespace): Path<String>,
-    Query(asked): Query<Asked>,
+    Query(asked): Query<PageQuery>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
     let namespace = unsegment(namespace);
@@ -189,7 +189,7 @@ fn ranges(ranges: &[Range], none: &str) -> String {
 pub async fn page(
     State(ui): State<Arc<Ui>>,
     Path((namespace, id)): Path<(String, String)>,
-    Query(asked): Query<Asked>,
+    Query(asked): Query<PageQuery>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
     let (namespace, id) = (unsegment(namespace), unsegment(id));
@@ -197,7 +197,7 @@ pub async fn page(
     let request = DescribeScheduleRequest { namespace: namespace.clone(), schedule_id: id.clone() };
     let described = ask(ui.api.workflows().describe_schedule(request)).await?;
     let next = next_times(&ui, &namespace, &id, &described).await;
-    let shown = Shown { links: &links, id: &id, described: &described, context: &context };
+    let shown = ScheduleView { links: &links, id: &id, described: &described, context: &context };
     let body = shown.markup(actions::done(&asked.done), &next);
     let shell = Shell { section: Section::Schedules, namespace: Some(&namespace), title: &id, events: None };
     Ok(shell.answer(&ui, &context, body).await)
@@ -226,14 +226,14 @@ async fn next_times(
     }
 }
 
-struct Shown<'a> {
+struct ScheduleView<'a> {
     links: &'a Links<'a>,
     id: &'a str,
     described: &'a DescribeScheduleResponse,
     context: &'a RequestContext,
 }
 
-impl Shown<'_> {
+impl ScheduleView<'_> {
     fn markup(&self, done: Option<&str>, next: &[prost_types::Timestamp]) -> Markup {
         let schedule = self.described.schedule.clone().unwrap_or_default();
         let info = self.described.info.clone().unwrap_or_default();

@@ -39,7 +39,7 @@ const VIEWS: [(&str, &str); 4] = [
 
 /// The query parameters of the list's address.
 #[derive(Debug, Default, Deserialize)]
-pub struct Asked {
+pub struct PageQuery {
     #[serde(default)]
     query: String,
     #[serde(default)]
@@ -55,7 +55,7 @@ fn status(status: Status) -> Markup {
 pub async fn list(
     State(ui): State<Arc<Ui>>,
     Path(namespace): Path<String>,
-    Query(asked): Query<Asked>,
+    Query(asked): Query<PageQuery>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
     let namespace = unsegment(namespace);
@@ -227,7 +227,11 @@ fn failure(title: &str, failure: &Failure) -> Markup {
 }
 
 /// The event stream that tells the browser when the activity changes.
-pub async fn events(State(ui): State<Arc<Ui>>, Path(ids): Path<Ids>, Query(seen): Query<live::Seen>) -> Response {
+pub async fn events(
+    State(ui): State<Arc<Ui>>,
+    Path(ids): Path<Ids>,
+    Query(seen): Query<live::StreamQuery>,
+) -> Response {
     let ids = plain(ids);
     live::changes(&seen, move || {
         let (ui, ids) = (ui.clone(), ids.clone());

@@ -34,7 +34,7 @@ const TYPES: [(TaskQueueType, &str); 2] =
 
 /// The query parameters of the page's address.
 #[derive(Debug, Default, Deserialize)]
-pub struct Asked {
+pub struct PageQuery {
     #[serde(default)]
     name: String,
 }
@@ -68,7 +68,7 @@ async fn workers(ui: &Ui, namespace: &str, query: String) -> Vec<WorkerListInfo>
 pub async fn list(
     State(ui): State<Arc<Ui>>,
     Path(namespace): Path<String>,
-    Query(asked): Query<Asked>,
+    Query(asked): Query<PageQuery>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
     let namespace = unsegment(namespace);
@@ -243,7 +243,7 @@ fn side(words: &str, side: &DescribeTaskQueueResponse) -> Markup {
 pub async fn events(
     State(ui): State<Arc<Ui>>,
     Path((namespace, name)): Path<(String, String)>,
-    Query(seen): Query<live::Seen>,
+    Query(seen): Query<live::StreamQuery>,
 ) -> Response {
     let (namespace, name) = (unsegment(namespace), unsegment(name));
     live::changes(&seen, move || {

@@ -40,7 +40,7 @@ use unpolled::UnpolledQueues;
 
 /// The query parameters of the page's address.
 #[derive(Clone, Debug, Default, Deserialize)]
-pub struct Asked {
+pub struct PageQuery {
     /// `compact`, `full` or `json`.
     #[serde(default)]
     view: String,
@@ -58,19 +58,19 @@ pub struct Asked {
 pub type Run = (String, String, String);
 
 /// A run and where it is shown.
-pub struct Shown {
+pub struct RunAddress {
     pub namespace: String,
     pub workflow_id: String,
     pub run_id: String,
 }
 
-impl From<Run> for Shown {
+impl From<Run> for RunAddress {
     fn from((namespace, workflow_id, run_id): Run) -> Self {
         Self { namespace: unsegment(namespace), workflow_id: unsegment(workflow_id), run_id: unsegment(run_id) }
     }
 }
 
-impl Shown {
+impl RunAddress {
     pub fn links<'a>(&'a self, ui: &'a Ui) -> Links<'a> {
         Links { base: &ui.config.public_path, namespace: &self.namespace }
     }
@@ -93,7 +93,7 @@ pub async fn latest(
     State(ui): State<Arc<Ui>>,
     Path((namespace, workflow)): Path<(String, String)>,
 ) -> Result<Redirect, Problem> {
-    let mut shown = Shown::from((namespace, workflow, String::new()));
+    let mut shown = RunAddress::from((namespace, workflow, String::new()));
     let info = shown.describe(&ui).await?.workflow_execution_info.unwrap_or_default();
     shown.run_id = info.execution.unwrap_or_default().run_id;
     Ok(Redirect::to(&shown.address(&ui)))
@@ -103,10 +103,10 @@ pub async fn latest(
 pub async fn page(
     State(ui): State<Arc<Ui>>,
     Path(run): Path<Run>,
-    Query(asked): Query<Asked>,
+    Query(asked): Query<PageQuery>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let shown = Shown::from(run);
+    let shown = RunAddress::from(run);
     let described = shown.describe(&ui).await?;
     let token = URL_SAFE_NO_PAD.decode(&asked.token).map_err(|_| Problem::invalid("The page's URL is incomplete."))?;
     let newest = asked.order == "new";
@@ -134,8 +134,12 @@ pub async fn page(
 }
 
 /// The event stream that tells the browser when the run changes.
-pub async fn events(State(ui): State<Arc<Ui>>, Path(run): Path<Run>, Query(seen): Query<live::Seen>) -> Response {
-    let shown = Arc::new(Shown::from(run));
+pub async fn events(
+    State(ui): State<Arc<Ui>>,
+    Path(run): Path<Run>,
+    Query(seen): Query<live::StreamQuery>,
+) -> Response {
+    let shown = Arc::new(RunAddress::from(run));
     live::changes(&seen, move || {
         let (ui, shown) = (ui.clone(), shown.clone());
         async move {
@@ -147,7 +151,7 @@ pub async fn events(State(ui): State<Arc<Ui>>, Path(run): Path<Run>, Query(seen)
 
 /// The whole history as proto JSON, as `temporal workflow show -o json` writes it and replayers read it.
 pub async fn download(State(ui): State<Arc<Ui>>, Path(run): Path<Run>) -> Result<Response, Problem> {
-    let shown = Shown::from(run);
+    let shown = RunAddress::from(run);
     let mut text = String::from("{\"events\":[");
     let (mut token, mut first) = (Bytes::new(), true);
     loop {
@@ -249,8 +253,8 @@ fn pending_row(activity: &PendingActivityInfo, links: &Markup) -> Markup {
 /// The events of a page.
 struct EventList<'a> {
     ui: &'a Ui,
-    shown: &'a Shown,
-    asked: &'a Asked,
+    shown: &'a RunAddress,
+    asked: &'a PageQuery,
     history: &'a Page,
     /// What is missing to reset the run.
     reset: Lack,

@@ -48,7 +48,7 @@ const VIEWS: [(&str, &str); 6] = [
 
 /// The query parameters of the page's address.
 #[derive(Clone, Debug, Default, Deserialize)]
-pub struct Asked {
+pub struct PageQuery {
     #[serde(default)]
     pub query: String,
     /// A column, with `-` before it for descending.
@@ -62,7 +62,7 @@ pub struct Asked {
     queue: Option<String>,
 }
 
-impl Asked {
+impl PageQuery {
     /// The filter with what was clicked, if something was.
     fn clicked(&self) -> Option<String> {
         let clicks = [(STATUS_FIELD, &self.status), ("WorkflowType", &self.r#type), ("TaskQueue", &self.queue)];
@@ -103,7 +103,7 @@ fn took(row: &WorkflowExecutionInfo) -> (i64, bool) {
 }
 
 /// Lists a page.
-pub async fn list(ui: &Ui, namespace: &str, asked: &Asked, size: i32) -> Result<Rows, Problem> {
+pub async fn list(ui: &Ui, namespace: &str, asked: &PageQuery, size: i32) -> Result<Rows, Problem> {
     let token = URL_SAFE_NO_PAD.decode(&asked.token).map_err(|_| Problem::invalid("The page's URL is incomplete."))?;
     let request = |query: String| ListWorkflowExecutionsRequest {
         namespace: namespace.to_owned(),
@@ -150,7 +150,7 @@ async fn counts_of(ui: &Ui, namespace: &str, filter: &str) -> Result<Vec<(String
 pub async fn page(
     State(ui): State<Arc<Ui>>,
     Path(namespace): Path<String>,
-    Query(asked): Query<Asked>,
+    Query(asked): Query<PageQuery>,
     Query(given): Query<columns::Parameters>,
     headers: HeaderMap,
     context: RequestContext,
@@ -211,7 +211,7 @@ async fn attributes(ui: &Ui, namespace: &str) -> (Vec<String>, Vec<String>) {
 pub async fn counts(
     State(ui): State<Arc<Ui>>,
     Path(namespace): Path<String>,
-    Query(asked): Query<Asked>,
+    Query(asked): Query<PageQuery>,
 ) -> Result<Markup, Problem> {
     let namespace = unsegment(namespace);
     let links = Links { base: &ui.config.public_path, namespace: &namespace };
@@ -223,8 +223,8 @@ pub async fn counts(
 pub async fn events(
     State(ui): State<Arc<Ui>>,
     Path(namespace): Path<String>,
-    Query(asked): Query<Asked>,
-    Query(seen): Query<live::Seen>,
+    Query(asked): Query<PageQuery>,
+    Query(seen): Query<live::StreamQuery>,
 ) -> Response {
     let namespace = unsegment(namespace);
     let token: Bytes = URL_SAFE_NO_PAD.decode(&asked.token).unwrap_or_default().into();
@@ -246,7 +246,7 @@ fn print(rows: &[WorkflowExecutionInfo]) -> live::Print {
 /// Everything that the list's markup is made from.
 struct View<'a> {
     links: &'a Links<'a>,
-    asked: &'a Asked,
+    asked: &'a PageQuery,
     columns: &'a Columns,
     /// What a filter may name, for completion.
     words: &'a str,
@@ -450,11 +450,14 @@ mod tests {
 
     #[test]
     fn clicks_change_the_filter() {
-        let asked =
-            Asked { query: "ExecutionStatus = 'Failed'".into(), status: Some("Running".into()), ..Asked::default() };
+        let asked = PageQuery {
+            query: "ExecutionStatus = 'Failed'".into(),
+            status: Some("Running".into()),
+            ..PageQuery::default()
+        };
         assert_eq!(asked.clicked().as_deref(), Some("ExecutionStatus = 'Running'"));
-        let all = Asked { status: Some(String::new()), ..asked.clone() };
+        let all = PageQuery { status: Some(String::new()), ..asked.clone() };
         assert_eq!(all.clicked().as_deref(), Some(""));
-        assert_eq!(Asked::default().clicked(), None);
+        assert_eq!(PageQuery::default().clicked(), None);
     }
 }

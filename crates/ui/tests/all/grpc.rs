@@ -1,6 +1,6 @@
 //! Serves the few methods that a fake server has.
 
-use mainstay_api::wire::{Codec, Known};
+use mainstay_api::wire::{Codec, NamedMessage};
 use tonic::body::Body;
 use tonic::codegen::http;
 use tonic::server::{Grpc, UnaryService};
@@ -17,7 +17,11 @@ impl<Q, A, F: FnMut(Request<Q>) -> R, R: Future<Output = Result<Response<A>, Sta
     }
 }
 
-pub async fn unary<Q: Known + 'static, A: Known + 'static, R: Future<Output = Result<Response<A>, Status>>>(
+pub async fn unary<
+    Q: NamedMessage + 'static,
+    A: NamedMessage + 'static,
+    R: Future<Output = Result<Response<A>, Status>>,
+>(
     request: http::Request<Body>,
     handler: impl FnMut(Request<Q>) -> R,
 ) -> http::Response<Body> {

@@ -14,7 +14,7 @@ use mainstay_api::temporal::namespace::v1::NamespaceInfo;
 use mainstay_api::temporal::workflow::v1::WorkflowExecutionInfo;
 use mainstay_api::temporal::workflowservice::v1::*;
 use mainstay_base::Certificate;
-use mainstay_ui::{Answer, AuthBackend, Call, Config, Server, StoreFuture, router};
+use mainstay_ui::{AuthBackend, Call, Config, ResponseFuture, Server, StoreFuture, router};
 use tonic::Status;
 use tower_service::Service;
 
@@ -138,7 +138,7 @@ impl Fake {
 }
 
 impl Server for Fake {
-    fn call(&self, request: Call) -> Answer {
+    fn call(&self, request: Call) -> ResponseFuture {
         let fake = self.clone();
         Box::pin(async move {
             crate::grpc::serve!(fake, request, [list_namespaces, list_workflow_executions, list_schedules, who_am_i])

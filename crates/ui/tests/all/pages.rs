@@ -13,7 +13,7 @@ use mainstay_api::temporal::failure::v1::Failure;
 use mainstay_api::temporal::history::v1::{self as history, HistoryEvent, history_event::Attributes};
 use mainstay_api::temporal::workflow::v1::{PendingActivityInfo, WorkflowExecutionInfo};
 use mainstay_api::temporal::workflowservice::v1::*;
-use mainstay_ui::{Answer, Call, Config, Server, router};
+use mainstay_ui::{Call, Config, ResponseFuture, Server, router};
 use prost::Message;
 use tonic::Status;
 use tower_service::Service;
@@ -139,7 +139,7 @@ impl Fake {
 }
 
 impl Server for Fake {
-    fn call(&self, request: Call) -> Answer {
+    fn call(&self, request: Call) -> ResponseFuture {
         Box::pin(async move {
             crate::grpc::serve!(
                 Fake,

@@ -19,7 +19,7 @@ use mainstay_chaos::is_nondeterminism;
 use mainstay_histories::{CompletedTask, History};
 
 use crate::payloads::{is_plain, shown};
-use stand_in::Answer;
+use stand_in::ProbeResponse;
 pub use stand_in::{NoAnswer, StandIn};
 
 /// Every SDK answers this query, or says that it is switched off, after it has replayed the history.
@@ -105,8 +105,8 @@ impl StandIn {
                 return Ok(Verdict::Fails(message));
             }
             match self.ask(run, probes::idle_task(run, task)).await? {
-                Answer::Failed(message) => return Ok(Verdict::Fails(message)),
-                Answer::Commands(commands, _) if !commands.is_empty() => {
+                ProbeResponse::Failed(message) => return Ok(Verdict::Fails(message)),
+                ProbeResponse::Commands(commands, _) if !commands.is_empty() => {
                     return Ok(Verdict::Fails(format!(
                         "the code goes on with {} where the history does not",
                         named(&commands)
@@ -118,18 +118,20 @@ impl StandIn {
         let (mut verdict, mut is_covered) = (Verdict::Replays, waiting.is_some_and(|task| task.last == last.last));
         if let Some(probe) = probes::closing_task(run, &tasks).filter(|_| !queries_only) {
             verdict = match self.ask(run, probe).await? {
-                Answer::Failed(message) => Verdict::Fails(message),
-                Answer::Commands(commands, flags) if took_other_branch(&run.history, *last, &commands, &flags) => {
+                ProbeResponse::Failed(message) => Verdict::Fails(message),
+                ProbeResponse::Commands(commands, flags)
+                    if took_other_branch(&run.history, *last, &commands, &flags) =>
+                {
                     Verdict::Replays
                 }
-                Answer::Commands(commands, _) => {
+                ProbeResponse::Commands(commands, _) => {
                     // In a task that only closes the run, a replay has nothing more to compare.
                     let follows_waiting =
                         tasks.iter().rev().nth(1).map(|task| task.last) == waiting.map(|task| task.last);
                     is_covered = follows_waiting && last.last == last.completed + 1 && commands.len() == 1;
                     compare(&run.history, *last, &commands)
                 }
-                Answer::Result(_) => Verdict::Replays,
+                ProbeResponse::Result(_) => Verdict::Replays,
             };
         }
         if is_covered || matches!(verdict, Verdict::Fails(_)) {
@@ -163,9 +165,9 @@ impl StandIn {
         query: WorkflowQuery,
     ) -> Result<Result<Option<Payloads>, String>, NoAnswer> {
         Ok(match self.ask(run, probes::query(run, task, query)).await? {
-            Answer::Result(result) => Ok(result),
-            Answer::Failed(message) => Err(message),
-            Answer::Commands(..) => Err("the worker answered a query with commands".into()),
+            ProbeResponse::Result(result) => Ok(result),
+            ProbeResponse::Failed(message) => Err(message),
+            ProbeResponse::Commands(..) => Err("the worker answered a query with commands".into()),
         })
     }
 }

@@ -15,7 +15,7 @@ use mainstay_api::temporal::sdk::v1::WorkflowTaskCompletedMetadata;
 use mainstay_api::temporal::workflowservice::v1::*;
 use mainstay_base::Backoff;
 use mainstay_base::sync::lock;
-use mainstay_frontend::interceptor::{Answering, Interceptor, Next, RawCall};
+use mainstay_frontend::interceptor::{Interceptor, Next, RawCall, ReplyFuture};
 use prost::Message;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{sleep, timeout};
@@ -30,7 +30,7 @@ const REDELIVER_AFTER: Duration = Duration::from_secs(1);
 
 /// What a worker said to a probe.
 #[derive(Debug)]
-pub(super) enum Answer {
+pub(super) enum ProbeResponse {
     Result(Option<Payloads>),
     /// With the SDK's flags that it has used for the first time in the run.
     Commands(Vec<Command>, WorkflowTaskCompletedMetadata),
@@ -69,7 +69,7 @@ struct Queue {
 #[derive(Debug)]
 struct Probe {
     task: PollWorkflowTaskQueueResponse,
-    answer: oneshot::Sender<Answer>,
+    answer: oneshot::Sender<ProbeResponse>,
 }
 
 impl Queue {
@@ -112,7 +112,11 @@ impl StandIn {
         lock(&self.state).queue(queue).version.clone()
     }
 
-    pub(super) async fn ask(&self, run: &Run, mut task: PollWorkflowTaskQueueResponse) -> Result<Answer, NoAnswer> {
+    pub(super) async fn ask(
+        &self,
+        run: &Run,
+        mut task: PollWorkflowTaskQueueResponse,
+    ) -> Result<ProbeResponse, NoAnswer> {
         let namespace = lock(&self.state).queue(run.task_queue()).namespace.clone();
         if let Some(namespace) = namespace {
             probes::move_to_namespace(&mut task, run, &namespace);
@@ -159,15 +163,18 @@ impl StandIn {
                 (
                     request.task_token,
                     if is_answered {
-                        Answer::Result(request.query_result)
+                        ProbeResponse::Result(request.query_result)
                     } else {
-                        Answer::Failed(request.error_message)
+                        ProbeResponse::Failed(request.error_message)
                     },
                 )
             }
             "RespondWorkflowTaskCompleted" => {
                 let request: RespondWorkflowTaskCompletedRequest = call.request()?;
-                (request.task_token, Answer::Commands(request.commands, request.sdk_metadata.unwrap_or_default()))
+                (
+                    request.task_token,
+                    ProbeResponse::Commands(request.commands, request.sdk_metadata.unwrap_or_default()),
+                )
             }
             "RespondWorkflowTaskFailed" => {
                 let request: RespondWorkflowTaskFailedRequest = call.request()?;
@@ -175,7 +182,7 @@ impl StandIn {
                     std::iter::successors(request.failure.as_ref(), |failure: &&Failure| failure.cause.as_deref());
                 (
                     request.task_token.clone(),
-                    Answer::Failed(causes.map(|it| it.message.as_str()).collect::<Vec<_>>().join(": ")),
+                    ProbeResponse::Failed(causes.map(|it| it.message.as_str()).collect::<Vec<_>>().join(": ")),
                 )
             }
             _ => return next.forward(call).await,
@@ -219,7 +226,7 @@ impl StandIn {
 }
 
 impl Interceptor for StandIn {
-    fn intercept(self: Arc<Self>, call: RawCall, next: Next) -> Answering {
+    fn intercept(self: Arc<Self>, call: RawCall, next: Next) -> ReplyFuture {
         self.answer(call, next).boxed()
     }
 }

@@ -9,7 +9,7 @@ use mainstay_api::temporal::history::v1::history_event::Attributes as Event;
 use super::Run;
 use crate::journal::{Call, Entry};
 use crate::ledger::{Ledger, as_shown, difference};
-use crate::violation::{Invariant, hold, violated};
+use crate::violation::{Invariant, ensure, violated};
 
 /// Holds every promise against the final histories.
 ///
@@ -20,30 +20,30 @@ pub fn check(ledger: &Ledger, entries: &[Entry], runs: &[Run]) {
     let by_id: BTreeMap<&str, &Run> = runs.iter().map(|run| (run.execution.run_id.as_str(), run)).collect();
     let named = promises.seen.keys().chain(&promises.closed).chain(promises.workflow_tasks.iter().map(|(run, _)| run));
     for (run, deleted) in &promises.doomed {
-        hold(!deleted || !by_id.contains_key(run.as_str()), Invariant::AcknowledgedEffects, || {
+        ensure(!deleted || !by_id.contains_key(run.as_str()), Invariant::AcknowledgedEffects, || {
             format!("run {run} was deleted, and is there")
         });
     }
     for run in named.filter(|run| !promises.doomed.contains_key(*run)) {
-        hold(by_id.contains_key(run.as_str()), Invariant::AcknowledgedEffects, || format!("run {run} is gone"));
+        ensure(by_id.contains_key(run.as_str()), Invariant::AcknowledgedEffects, || format!("run {run} is gone"));
     }
     for run in runs {
         let run_id = &run.execution.run_id;
         let seen = promises.seen.get(run_id).map(Vec::as_slice).unwrap_or_default();
         let raw = as_shown(&run.raw);
-        hold(raw.get(..seen.len()) == Some(seen), Invariant::HistoryIsStable, || {
+        ensure(raw.get(..seen.len()) == Some(seen), Invariant::HistoryIsStable, || {
             let differs = difference(seen, &raw);
             format!("a worker saw {} events of {:?}, which are others now: {differs}", seen.len(), run.execution)
         });
         let facts = Facts::of(&run.events);
         for (_, activity) in promises.activities.iter().filter(|(of, _)| of == run_id) {
             let times = facts.activities.get(activity).copied().unwrap_or_default();
-            hold(times == 1, Invariant::AcknowledgedEffects, || {
+            ensure(times == 1, Invariant::AcknowledgedEffects, || {
                 format!("activity {activity} of {:?} was acknowledged and completed {times} times", run.execution)
             });
         }
         for (_, started) in promises.workflow_tasks.iter().filter(|(of, _)| of == run_id) {
-            hold(facts.workflow_tasks.contains(started), Invariant::AcknowledgedEffects, || {
+            ensure(facts.workflow_tasks.contains(started), Invariant::AcknowledgedEffects, || {
                 format!("the completion of task {started} of {:?} was acknowledged and is lost", run.execution)
             });
         }
@@ -85,7 +85,7 @@ fn signals(acknowledged: &BTreeSet<(String, String)>, entries: &[Entry], runs: &
             *times += 1;
             *times <= 1
         });
-        hold(own <= sent && fits, Invariant::AcknowledgedEffects, || {
+        ensure(own <= sent && fits, Invariant::AcknowledgedEffects, || {
             let places: Vec<_> = runs.iter().map(|run| (&run.execution.run_id, &run.starter, &run.reset)).collect();
             format!("{signal} to {workflow} is there {} times: {places:?}", runs.len())
         });

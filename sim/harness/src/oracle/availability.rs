@@ -7,7 +7,7 @@ use std::time::Duration;
 use mainstay_sim_runtime::trace;
 
 use crate::fault::timeline::{Period, Timeline};
-use crate::violation::{Invariant, hold};
+use crate::violation::{Invariant, ensure};
 
 /// A probe's step takes no longer, counted from when the last fault began or ended: 5 s for a failover, and a call that
 /// the fault has swallowed and a task that must time out.
@@ -37,7 +37,7 @@ pub fn check(period: &Period, probes: &[(usize, Observation)]) {
         return;
     }
     let has_majority = period.faults.is_empty() || (probes.len() >= 3 && period.has_majority(8));
-    hold(
+    ensure(
         !has_majority || matches!(stalled[..], [(node, _)] if period.blames(*node)),
         Invariant::MajorityServes,
         || {
@@ -50,7 +50,7 @@ pub fn check(period: &Period, probes: &[(usize, Observation)]) {
     for (node, seen) in stalled.into_iter().filter(|_| !period.is_slow()) {
         let waited = seen.waits.map_or(Duration::ZERO, |(_, since)| since);
         let claims = |since: Option<Duration>| since.is_some_and(|since| lasted(since.max(waited)) > BOUND);
-        hold(!claims(seen.ready_since) && !claims(seen.content_since), Invariant::HealthIsTrue, || {
+        ensure(!claims(seen.ready_since) && !claims(seen.content_since), Invariant::HealthIsTrue, || {
             format!(
                 "under {:?} node {node} serves nothing for {BOUND:?} and reports no problem: {seen:?}",
                 period.faults
@@ -63,7 +63,7 @@ pub fn check(period: &Period, probes: &[(usize, Observation)]) {
 pub fn check_dispatch(timeline: &Timeline, workflow_id: &str, span: &Range<Duration>) {
     let period = timeline.now();
     let is_calm = period.faults.is_empty() && period.since + BOUND < span.start;
-    hold(!is_calm || span.end.saturating_sub(span.start) < DISPATCH_WITHIN, Invariant::PromptDispatch, || {
+    ensure(!is_calm || span.end.saturating_sub(span.start) < DISPATCH_WITHIN, Invariant::PromptDispatch, || {
         format!("the task of {workflow_id} was there during {span:?}, and the poll that waited got nothing")
     });
 }

@@ -12,7 +12,7 @@ use mainstay_api::temporal::history::v1::history_event::Attributes as Event;
 use super::Run;
 use crate::conventions::TRIES_OF_A_RUN;
 use crate::ledger::Ledger;
-use crate::violation::{Invariant, hold};
+use crate::violation::{Invariant, ensure};
 
 /// Holds each run against the one that it follows.
 ///
@@ -43,7 +43,7 @@ pub fn check(ledger: &Ledger, runs: &[Run]) {
 }
 
 fn must(holds: bool, detail: impl FnOnce() -> String) {
-    hold(holds, Invariant::ChainsFollowPolicies, detail);
+    ensure(holds, Invariant::ChainsFollowPolicies, detail);
 }
 
 fn started(run: &Run) -> Option<&Started> {

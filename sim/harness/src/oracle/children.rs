@@ -15,7 +15,7 @@ use mainstay_base::Timestamp;
 
 use super::{Remembered, Run};
 use crate::conventions::text;
-use crate::violation::{Invariant, hold};
+use crate::violation::{Invariant, ensure};
 
 /// A parent's end reaches its children within this time after the last fault.
 const WITHIN: Duration = Duration::from_secs(30);
@@ -98,7 +98,7 @@ pub fn check_recovered(runs: &[Run], left: &Remembered) {
 }
 
 fn must(holds: bool, detail: impl FnOnce() -> String) {
-    hold(holds, Invariant::ChildrenFollowParents, detail);
+    ensure(holds, Invariant::ChildrenFollowParents, detail);
 }
 
 fn first(run: &Run) -> Option<&Event> {

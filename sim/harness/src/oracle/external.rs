@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use mainstay_api::temporal::history::v1::history_event::Attributes as Event;
 
 use super::Run;
-use crate::violation::{Invariant, hold};
+use crate::violation::{Invariant, ensure};
 
 /// What senders are told of a signal.
 #[derive(Default)]
@@ -50,7 +50,7 @@ pub fn check(runs: &[Run]) {
 }
 
 fn must(holds: bool, detail: impl FnOnce() -> String) {
-    hold(holds, Invariant::ExternalRequestsArriveOnce, detail);
+    ensure(holds, Invariant::ExternalRequestsArriveOnce, detail);
 }
 
 fn wishes(runs: &[Run]) -> BTreeMap<String, Wish> {

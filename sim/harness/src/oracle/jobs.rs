@@ -11,7 +11,7 @@ use super::Run;
 use crate::conventions::signal_name;
 use crate::engine_panic::has_struck;
 use crate::ledger::BegunJob;
-use crate::violation::{Invariant, hold};
+use crate::violation::{Invariant, ensure};
 
 /// A batch job at its end.
 pub struct Job {
@@ -72,5 +72,5 @@ fn signals(id: &str, job: &Job, runs: &[Run], told_times: bool) {
 }
 
 fn must(holds: bool, detail: impl FnOnce() -> String) {
-    hold(holds, Invariant::JobsEnd, detail);
+    ensure(holds, Invariant::JobsEnd, detail);
 }

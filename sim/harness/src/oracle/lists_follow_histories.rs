@@ -7,7 +7,7 @@ use mainstay_api::temporal::workflow::v1::WorkflowExecutionInfo;
 
 use super::Run;
 use crate::client::Client;
-use crate::violation::{Invariant, hold};
+use crate::violation::{Invariant, ensure};
 
 /// Workflow ids that are looked for one by one.
 const FILTERED: usize = 12;
@@ -21,7 +21,7 @@ pub async fn check(client: &Client, listed: &[WorkflowExecutionInfo], runs: &[Ru
     let rows: BTreeMap<String, &WorkflowExecutionInfo> =
         listed.iter().map(|row| (row.execution.clone().unwrap_or_default().run_id, row)).collect();
     let ids: BTreeSet<&String> = runs.iter().map(|run| &run.execution.run_id).collect();
-    hold(
+    ensure(
         rows.len() == listed.len() && rows.keys().collect::<BTreeSet<_>>() == ids,
         Invariant::ListsFollowHistories,
         || format!("{} rows are listed of {} runs", listed.len(), ids.len()),
@@ -29,7 +29,7 @@ pub async fn check(client: &Client, listed: &[WorkflowExecutionInfo], runs: &[Ru
     for run in runs {
         let Some(row) = rows.get(&run.execution.run_id) else { continue };
         let same = row.status() == run.fate.status && row.history_length == run.events.len() as i64;
-        hold(same, Invariant::ListsFollowHistories, || {
+        ensure(same, Invariant::ListsFollowHistories, || {
             format!(
                 "{:?} is listed as {:?} with {} events, and is {:?} with {}",
                 run.execution,
@@ -45,7 +45,7 @@ pub async fn check(client: &Client, listed: &[WorkflowExecutionInfo], runs: &[Ru
         let query = format!("ExecutionStatus = '{status}'");
         let counted = client.count(&query).await.unwrap_or_else(|refusal| panic!("{query}: {refusal:?}"));
         let expected = counts.get(status).copied().unwrap_or_default();
-        hold(counted == expected, Invariant::ListsFollowHistories, || {
+        ensure(counted == expected, Invariant::ListsFollowHistories, || {
             format!("{query} counts {counted} of {expected} runs")
         });
     }
@@ -100,11 +100,11 @@ async fn exact(client: &Client, query: &str, runs: &[&Run]) {
     let listed = client.list(query).await.unwrap_or_else(|refusal| panic!("{query}: {refusal:?}"));
     let found: BTreeSet<String> = listed.iter().filter_map(|row| Some(row.execution.clone()?.run_id)).collect();
     let expected: BTreeSet<String> = runs.iter().map(|run| run.execution.run_id.clone()).collect();
-    hold(found == expected && found.len() == listed.len(), Invariant::ListsFollowHistories, || {
+    ensure(found == expected && found.len() == listed.len(), Invariant::ListsFollowHistories, || {
         format!("{query} lists {} rows of {} runs", listed.len(), runs.len())
     });
     let counted = client.count(query).await.unwrap_or_else(|refusal| panic!("{query}: {refusal:?}"));
-    hold(counted == runs.len() as i64, Invariant::ListsFollowHistories, || {
+    ensure(counted == runs.len() as i64, Invariant::ListsFollowHistories, || {
         format!("{query} counts {counted} of {} runs", runs.len())
     });
 }

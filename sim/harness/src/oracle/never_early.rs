@@ -11,7 +11,7 @@ use mainstay_api::temporal::history::v1::history_event::Attributes as Event;
 use mainstay_sim_runtime::trace;
 
 use crate::ledger::Ledger;
-use crate::violation::{Invariant, hold};
+use crate::violation::{Invariant, ensure};
 
 /// What a clock may be ahead of true time.
 pub const TOLERANCE: Duration = Duration::from_millis(500);
@@ -27,7 +27,7 @@ pub fn timers(ledger: &Ledger, execution: &WorkflowExecution, events: &[HistoryE
         let key = (execution.run_id.clone(), fired.timer_id.clone());
         let Some(due) = promises.timers.get(&key) else { continue };
         let early = due.saturating_sub(trace::now() + promises.tolerance);
-        hold(early.is_zero(), Invariant::NeverEarly, || {
+        ensure(early.is_zero(), Invariant::NeverEarly, || {
             format!("timer {} of {execution:?} fired {early:?} before {due:?}, tolerance included", fired.timer_id)
         });
     }

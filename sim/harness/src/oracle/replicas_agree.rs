@@ -8,7 +8,7 @@ use mainstay_shard::{Shard, replicas_of};
 use mainstay_sim_node::SimNode;
 use mainstay_sim_runtime::SimRuntime;
 
-use crate::violation::{Invariant, hold, violated};
+use crate::violation::{Invariant, ensure, violated};
 
 /// How long replicas may differ after the last command.
 const WITHIN: Duration = Duration::from_secs(30);
@@ -22,7 +22,7 @@ pub async fn check(nodes: &[&SimNode], groups: u32) {
     for group in 0..groups {
         let shards = converge(group, nodes).await;
         let digests: Vec<_> = shards.iter().map(Shard::digest).collect();
-        hold(digests.windows(2).all(|pair| pair[0] == pair[1]), Invariant::ReplicasAgree, || {
+        ensure(digests.windows(2).all(|pair| pair[0] == pair[1]), Invariant::ReplicasAgree, || {
             format!("group {group} at one position has the digests {digests:?}")
         });
     }

@@ -14,7 +14,7 @@ use mainstay_sim_node::Archivers;
 use mainstay_sim_runtime::{Disk, SimRuntime, trace};
 
 use super::slots;
-use crate::violation::{Invariant, hold};
+use crate::violation::{Invariant, ensure};
 
 const SAMPLE_EVERY: Duration = Duration::from_millis(250);
 
@@ -52,7 +52,7 @@ impl Committed {
             for (group, applied) in point.groups.iter().zip(&sample.applied) {
                 // Elections and changes of members add entries behind a write barrier, too.
                 let missing = archivers.first_command(group.group, group.applied + 1..=*applied);
-                hold(missing.is_none(), Invariant::RestorePointsAreWhole, || {
+                ensure(missing.is_none(), Invariant::RestorePointsAreWhole, || {
                     format!("{point:?} lacks entry {missing:?} of group {}, applied by {}", group.group, sample.at_ns)
                 });
             }
@@ -74,7 +74,7 @@ pub fn check_part(end: &End, points: &[BackupPoint]) {
         let positions = point.groups.iter().map(|group| (group.group, group.applied));
         positions.eq(end.groups.iter().map(|group| (group.group, group.upto)))
     };
-    hold(!end.is_complete || points.iter().any(is_its_end), Invariant::RestorePointsAreWhole, || {
+    ensure(!end.is_complete || points.iter().any(is_its_end), Invariant::RestorePointsAreWhole, || {
         format!("log part {} completes a restore point that nobody took: {:?}", end.number, end.groups)
     });
 }

@@ -10,7 +10,7 @@ use mainstay_api::temporal::history::v1::HistoryEvent;
 use super::{Remembered, Run};
 use crate::conventions::scheduled_prefix;
 use crate::ledger::{Ledger, MadeSchedule};
-use crate::violation::{Invariant, hold};
+use crate::violation::{Invariant, ensure};
 
 const DAY: i64 = 86_400;
 
@@ -92,7 +92,7 @@ fn one(id: &str, made: MadeSchedule, times: &BTreeMap<&str, usize>) {
 }
 
 fn must(holds: bool, detail: impl FnOnce() -> String) {
-    hold(holds, Invariant::SchedulesActOnce, detail);
+    ensure(holds, Invariant::SchedulesActOnce, detail);
 }
 
 /// An action's run begins no earlier than its time, by the servers' own clocks.

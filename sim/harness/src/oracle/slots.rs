@@ -2,13 +2,13 @@
 //! shard has rows of slots that it does not serve.
 
 use mainstay_base::{SLOT_COUNT, Slot};
-use mainstay_shard::{ListSpace, Placement, Serving, Shard, slot_of_row, slot_of_task, slot_of_timer};
+use mainstay_shard::{ListSpace, Placement, ServedSlots, Shard, slot_of_row, slot_of_task, slot_of_timer};
 use mainstay_sim_node::SimNode;
 use mainstay_sim_runtime::Disk;
 
 use crate::ledger::Ledger;
 use crate::oracle::replicas_agree::holders;
-use crate::violation::{Invariant, hold};
+use crate::violation::{Invariant, ensure};
 
 const LISTS: [ListSpace; 6] = [
     ListSpace::Activities,
@@ -45,7 +45,7 @@ pub fn check(ledger: &Ledger, node: &SimNode, shards: u32) {
     // What has no replica here says nothing here.
     let held = (1..=table.shards()).filter(|number| !holders(*number, &[node]).is_empty());
     let all: Vec<(u32, Shard)> = held.map(|number| (number, Shard::new(number, disk.state()))).collect();
-    let serving: Vec<(u32, Serving)> = all
+    let serving: Vec<(u32, ServedSlots)> = all
         .iter()
         .map(|(number, shard)| (*number, shard.serving().expect("what a shard serves can be read")))
         .collect();
@@ -66,7 +66,7 @@ pub fn check(ledger: &Ledger, node: &SimNode, shards: u32) {
 }
 
 fn must(holds: bool, detail: impl FnOnce() -> String) {
-    hold(holds, Invariant::SlotsHaveOneShard, detail);
+    ensure(holds, Invariant::SlotsHaveOneShard, detail);
 }
 
 /// Every row of a shard is of a slot that the table says it serves.

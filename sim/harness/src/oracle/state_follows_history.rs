@@ -17,7 +17,7 @@ use mainstay_storage::StateStore;
 
 use self::store::{MemStore, message_id, task_key, timer_key};
 use crate::client::NAMESPACE;
-use crate::violation::{Invariant, hold};
+use crate::violation::{Invariant, ensure};
 
 #[path = "../../../../crates/engine/tests/support/activity_rows.rs"]
 mod activity_rows;
@@ -48,7 +48,7 @@ pub fn check(disk: &Disk, group: u32) -> usize {
     // A false alarm of `mainstay data check` makes an operator drop a sound workflow.
     let alarms = shard.audit(&mut |_| {}).problems.into_iter().map(|(_, text)| format!("data check: {text}"));
     let problems: Vec<String> = problems.into_iter().chain(rebuild::check_all(&store)).chain(alarms).collect();
-    hold(problems.is_empty(), Invariant::StateFollowsHistory, || format!("group {group}: {}", problems.join("; ")));
+    ensure(problems.is_empty(), Invariant::StateFollowsHistory, || format!("group {group}: {}", problems.join("; ")));
     let counted = id_of_namespace(disk, NAMESPACE);
     let entities = store.rows.keys().filter(|entity| Some(&entity.namespace_id) == counted.as_ref());
     entities.map(|entity| store.runs(entity).len()).sum()
@@ -92,7 +92,7 @@ pub fn check_restore_point(state: &Arc<dyn StateStore>, table: &Placement) {
     }
     let problems = rebuild::check_all(&all).into_iter();
     let problems: Vec<String> = problems.filter(|problem| ELSEWHERE.iter().any(|end| problem.ends_with(end))).collect();
-    hold(problems.is_empty(), Invariant::ChildrenFollowParents, || format!("in a backup: {}", problems.join("; ")));
+    ensure(problems.is_empty(), Invariant::ChildrenFollowParents, || format!("in a backup: {}", problems.join("; ")));
 }
 
 /// Answers the shards that could be checked.
@@ -108,7 +108,7 @@ fn check_shards(state: &Arc<dyn StateStore>, table: &Placement) -> BTreeMap<u32,
             .into_iter()
             .filter(|problem| !ELSEWHERE.iter().any(|end| problem.ends_with(end)));
         let problems: Vec<String> = problems.into_iter().chain(found).collect();
-        hold(problems.is_empty(), Invariant::StateFollowsHistory, || {
+        ensure(problems.is_empty(), Invariant::StateFollowsHistory, || {
             format!("group {group} of a dead node: {}", problems.join("; "))
         });
         stores.insert(group, (shard, store));
@@ -123,7 +123,7 @@ fn check_shards(state: &Arc<dyn StateStore>, table: &Placement) -> BTreeMap<u32,
                 || rows.outcome(id).is_ok_and(|outcome| outcome.is_some())
         };
         let began = matches!(message.body, Some(Body::StartChild(_))) && has_child_of(store, &entity, message);
-        hold(!began || shard.read(remembers), Invariant::ChildrenFollowParents, || {
+        ensure(!began || shard.read(remembers), Invariant::ChildrenFollowParents, || {
             format!("group {group} has begun the child of {message:?}, and does not remember it")
         });
     }

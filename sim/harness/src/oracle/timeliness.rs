@@ -17,7 +17,7 @@ use super::never_early::TOLERANCE;
 use crate::engine_panic;
 use crate::fault::timeline::Timeline;
 use crate::ledger::{Attempt, Ledger};
-use crate::violation::{Invariant, hold};
+use crate::violation::{Invariant, ensure};
 
 /// Without any fault a timer is no later than this. A split or a restore point holds a shard's writes for less.
 const LATE_MAX: Duration = Duration::from_secs(4);
@@ -51,7 +51,7 @@ pub fn attempt_begins(ledger: &Ledger, execution: &WorkflowExecution, task: &Pol
     if started + TOLERANCE < due && ledger.promises().has_chaos {
         return sometimes!("excuse: chaos has given up an attempt");
     }
-    hold(started + TOLERANCE >= due, Invariant::TimeoutsAreDue, || {
+    ensure(started + TOLERANCE >= due, Invariant::TimeoutsAreDue, || {
         format!("activity {} of {execution:?} was retried {:?} too early: {before:?}", task.activity_id, due - started)
     });
 }
@@ -74,7 +74,7 @@ pub fn check_timeouts(run: &Run) {
             _ => continue,
         };
         let waited = since_epoch(timed_out.event_time).saturating_sub(since_epoch(from.event_time));
-        hold(waited + TOLERANCE >= timeout.unwrap_or_default(), Invariant::TimeoutsAreDue, || {
+        ensure(waited + TOLERANCE >= timeout.unwrap_or_default(), Invariant::TimeoutsAreDue, || {
             format!("event {} of {:?} came after {waited:?} of {timeout:?}", timed_out.event_id, run.execution)
         });
     }
@@ -100,7 +100,7 @@ pub fn check_timers(ledger: &Ledger, timeline: &Timeline, nodes: usize, runs: &[
             let late = due..since_epoch(fired.event_time).saturating_sub(began);
             let with_majority = timeline.longest(&late, |period| period.has_majority(nodes) && !period.is_slow());
             let calm = timeline.longest(&late, |period| period.faults.is_empty() && period.since + BOUND < due);
-            hold(with_majority <= BOUND && calm <= LATE_MAX, Invariant::TimersAreOnTime, || {
+            ensure(with_majority <= BOUND && calm <= LATE_MAX, Invariant::TimersAreOnTime, || {
                 format!("timer {} of {:?} was due and did not fire during {late:?}", it.timer_id, run.execution)
             });
         }

@@ -10,7 +10,7 @@ use mainstay_api::temporal::update::v1::outcome::Value;
 use super::Run;
 use crate::conventions::{text, update_result};
 use crate::ledger::{Ledger, Told};
-use crate::violation::{Invariant, hold};
+use crate::violation::{Invariant, ensure};
 
 /// What a history says of an update.
 #[derive(Default)]
@@ -71,7 +71,7 @@ fn check_aborted(ledger: &Ledger, runs: &[Run]) {
 }
 
 fn must(holds: bool, detail: impl FnOnce() -> String) {
-    hold(holds, Invariant::UpdatesAreKept, detail);
+    ensure(holds, Invariant::UpdatesAreKept, detail);
 }
 
 fn of(run: &Run) -> BTreeMap<String, Kept> {

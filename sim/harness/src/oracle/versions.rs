@@ -9,7 +9,7 @@ use mainstay_deployments::place_in_ramp;
 use super::Run;
 use crate::conventions::BUILDS;
 use crate::ledger::Ledger;
-use crate::violation::{Invariant, hold};
+use crate::violation::{Invariant, ensure};
 
 /// Holds histories against that.
 ///
@@ -35,7 +35,7 @@ pub fn check(runs: &[Run]) {
             };
             if let (Some((before, is_pinned)), Some((now, _))) = (last, next) {
                 let holds = if is_pinned { now == before } else { follows || now >= before };
-                hold(holds, Invariant::VersionsHold, || {
+                ensure(holds, Invariant::VersionsHold, || {
                     let how = if is_pinned { "pinned to" } else { "on" };
                     let (before, now) = (BUILDS[before], BUILDS[now]);
                     format!("{:?} was {how} build {before}, and event {} is of {now}", run.execution, event.event_id)
@@ -74,7 +74,7 @@ pub fn check_ramps(runs: &[Run], ledger: &Ledger) {
             }
             _ => false,
         };
-        hold(!run.events.iter().any(is_early), Invariant::VersionsHold, || {
+        ensure(!run.events.iter().any(is_early), Invariant::VersionsHold, || {
             format!("{:?} is at {place} % of a ramp, and ran on the version before {promotion:?}", run.execution)
         });
     }
@@ -95,7 +95,7 @@ pub fn check_drained(runs: &[Run], ledger: &Ledger) {
         let Some(pinned) = pinned_to(run, version.build) else { continue };
         let closed = run.events.last().and_then(|event| event.event_time).map(time);
         let all_the_time = pinned + apart < version.since && closed.is_none_or(|at| at > version.at + apart);
-        hold(!all_the_time, Invariant::VersionsEnd, || {
+        ensure(!all_the_time, Invariant::VersionsEnd, || {
             format!("{:?} was pinned to build {} while that was said to be drained", run.execution, version.build)
         });
     }

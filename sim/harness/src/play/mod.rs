@@ -26,7 +26,7 @@ use crate::scenario::backup::{self, Source};
 use crate::scenario::versions::{self, retirement};
 use crate::scenario::{access, archive, lost_majority, upgrade};
 use crate::shape::Shape;
-use crate::violation::{Invariant, hold, violated};
+use crate::violation::{Invariant, ensure, violated};
 use crate::worker::plan::Plan;
 use crate::worker::progress::Progress;
 use crate::workload::Performer;
@@ -241,7 +241,7 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
     let mut before: Vec<&Run> = runs.iter().collect();
     before.sort_by(|a, b| a.execution.run_id.cmp(&b.execution.run_id));
     let same = before.len() == again.len() && before.iter().zip(&again).all(|(a, b)| a.raw == b.raw);
-    hold(same, Invariant::NothingForgotten, || {
+    ensure(same, Invariant::NothingForgotten, || {
         let changed = before.iter().find(|run| !again.iter().any(|other| other.raw == run.raw));
         let changed = changed.map(|run| (&run.execution, run.events.len()));
         format!("histories changed over a power loss: {} runs, then {}; {changed:?}", before.len(), again.len())
@@ -382,7 +382,7 @@ async fn verify_stored(shape: &Shape, world: &World, ledger: &Ledger, runs: &[Ru
         // They are equal, as was just shown.
         stored += scanned.first().copied().unwrap_or_default();
     }
-    hold(stored == runs.len(), Invariant::ListsFollowHistories, || {
+    ensure(stored == runs.len(), Invariant::ListsFollowHistories, || {
         format!("{stored} runs are stored and {} listed", runs.len())
     });
     Some(())
@@ -399,7 +399,7 @@ fn result_follows_history(run: &Run) {
     use mainstay_api::temporal::history::v1::history_event::Attributes as Event;
     let progress = Progress::of(&run.events);
     for (id, answer) in progress.answers() {
-        hold(answer == Plan::answer(id), Invariant::ResultFollowsHistory, || {
+        ensure(answer == Plan::answer(id), Invariant::ResultFollowsHistory, || {
             format!("activity {id} of {:?} answered {answer}", run.execution)
         });
     }
@@ -407,7 +407,7 @@ fn result_follows_history(run: &Run) {
         run.events.last().and_then(|event| event.attributes.as_ref())
     {
         let result = crate::conventions::text(it.result.as_ref());
-        hold(result == progress.result(), Invariant::ResultFollowsHistory, || {
+        ensure(result == progress.result(), Invariant::ResultFollowsHistory, || {
             format!("{:?} has the result {result} instead of {}", run.execution, progress.result())
         });
     }

@@ -13,7 +13,7 @@ use mainstay_sim_runtime::{Crash, SimRuntime, draw, trace};
 use crate::fault::timeline::Scope;
 use crate::oracle::availability;
 use crate::shape::Shape;
-use crate::violation::{Invariant, hold};
+use crate::violation::{Invariant, ensure};
 use crate::workload::probe::{self, Probe};
 use crate::world::{World, membership};
 
@@ -96,10 +96,10 @@ async fn check_health(probe: Probe, has_workflows: bool) {
         if is_content && kept == Some(0) {
             return;
         }
-        hold(is_content || waited < CONTENT_WITHIN, Invariant::HealthIsTrue, || {
+        ensure(is_content || waited < CONTENT_WITHIN, Invariant::HealthIsTrue, || {
             format!("{waited:?} after recovery a node is ready: {is_ready}, and has the problems {problems:?}")
         });
-        hold(kept == Some(0) || waited < probe::RETENTION + CONTENT_WITHIN, Invariant::RetentionHolds, || {
+        ensure(kept == Some(0) || waited < probe::RETENTION + CONTENT_WITHIN, Invariant::RetentionHolds, || {
             format!("{kept:?} closed workflows are kept {waited:?} after the last of them closed")
         });
         SimRuntime::sleep(4 * LOOK_EVERY).await;

@@ -26,7 +26,7 @@ use crate::oracle::never_early::TOLERANCE;
 use crate::oracle::restore_points::{self, Committed};
 use crate::oracle::state_follows_history;
 use crate::shape::Shape;
-use crate::violation::{Invariant, hold, violated};
+use crate::violation::{Invariant, ensure, violated};
 use crate::world::World;
 use crate::world::bucket::{ADDRESS, Bucket};
 
@@ -117,7 +117,7 @@ pub async fn begin(operator: Client) {
     let begun = insist!(operator.admin, CALL_TIMEOUT, put_archive, PutArchiveRequest { archive: archive.clone() });
     // If the first answer was lost, the next one says that it does so already.
     let refusal = begun.err().filter(|status| !status.message().contains("archives itself to"));
-    hold(refusal.is_none(), Invariant::ArchiveCanBeRestored, || format!("the archive was refused: {refusal:?}"));
+    ensure(refusal.is_none(), Invariant::ArchiveCanBeRestored, || format!("the archive was refused: {refusal:?}"));
 }
 
 /// What clients had been told at some moments of a run, each with its true time.
@@ -161,7 +161,7 @@ async fn await_copy(bucket: &Arc<Bucket>) -> Archive {
         {
             return archive;
         }
-        hold(trace::now() < until, Invariant::ArchiveCanBeRestored, || {
+        ensure(trace::now() < until, Invariant::ArchiveCanBeRestored, || {
             format!("the archive has no full copy after {COPY_WITHIN:?} without faults")
         });
         SimRuntime::sleep(Duration::from_millis(500)).await;
@@ -181,7 +181,7 @@ pub async fn examine(world: &World, shape: &Shape, observed: &Observed) -> Optio
         restore_points::check_part(&right(alone.end().await).expect("it has a part"), &points);
     }
     let unbroken_since = right(archive.end().await).map_or(1, |end| end.unbroken_since);
-    hold(unbroken_since == 1 || observed.explains_gap(shape), Invariant::NothingForgotten, || {
+    ensure(unbroken_since == 1 || observed.explains_gap(shape), Invariant::NothingForgotten, || {
         format!("the archive has a gap before part {unbroken_since}")
     });
     sometimes!(unbroken_since != 1, "excuse: an archive has a gap");
@@ -208,7 +208,7 @@ pub async fn examine(world: &World, shape: &Shape, observed: &Observed) -> Optio
         right(replay(&archive, &point, first).await);
         let last_ns = (0..=shape.shards).map(|group| Shard::new(group, Arc::clone(&state)).now().expect("it is there"));
         let last_ns = last_ns.max().unwrap_or_default();
-        hold(
+        ensure(
             point.taken_ns <= at_ns && last_ns <= at_ns + clocks_apart_ns(shape),
             Invariant::RestoreEndsInTime,
             || format!("a restore to {at_ns} has the point {} and an entry of {last_ns}", point.taken_ns),

@@ -20,7 +20,7 @@ use crate::conventions::{payloads, text};
 use crate::coverage;
 use crate::ledger::Ledger;
 use crate::oracle::timeliness;
-use crate::violation::{Invariant, hold};
+use crate::violation::{Invariant, ensure};
 
 /// An abandoned activity gives up after this time.
 const ABANDONED: Duration = Duration::from_secs(8);
@@ -81,7 +81,7 @@ async fn handle(client: &Client, habits: Habits, ledger: &Ledger, task: api::Pol
             let is_superseded = ledger.has_later_attempt(&task);
             let completed = complete(client, token.clone(), &result).await;
             if completed.is_ok() {
-                hold(!is_superseded, Invariant::StaleTokensRefused, || {
+                ensure(!is_superseded, Invariant::StaleTokensRefused, || {
                     format!(
                         "attempt {} of {} of {execution:?} was completed after the next began",
                         task.attempt, task.activity_id

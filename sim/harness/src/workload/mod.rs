@@ -32,7 +32,7 @@ use crate::conventions::{TRIES_OF_A_RUN, payloads, signal_name, text, workflow_i
 use crate::coverage;
 use crate::journal::{Call, Journal, Outcome};
 use crate::ledger::Ledger;
-use crate::violation::{Invariant, hold};
+use crate::violation::{Invariant, ensure};
 use crate::worker::plan::Plan;
 use operation::{Action, Follow, Manner, Operation};
 
@@ -349,7 +349,7 @@ impl Performer {
                 let answer = text(answer.query_result.as_ref());
                 let seen: usize = answer.parse().unwrap_or_else(|_| panic!("a query was answered {answer:?}"));
                 if let Some((execution, known)) = known {
-                    hold(seen >= known, Invariant::FreshQueries, || {
+                    ensure(seen >= known, Invariant::FreshQueries, || {
                         format!("{execution:?} answers {seen} signals of {known} that were shown before")
                     });
                 }
@@ -405,7 +405,7 @@ impl Performer {
         let listed = self.client.list("").await.unwrap_or_else(|status| panic!("a list was refused: {status:?}"));
         let listed: BTreeSet<String> = listed.into_iter().filter_map(|row| Some(row.execution?.run_id)).collect();
         let missing: Vec<&String> = begun.iter().filter(|run| !listed.contains(*run)).collect();
-        hold(missing.is_empty(), Invariant::ListsFollowHistories, || format!("a list leaves out {missing:?}"));
+        ensure(missing.is_empty(), Invariant::ListsFollowHistories, || format!("a list leaves out {missing:?}"));
         true
     }
 
@@ -422,7 +422,7 @@ impl Performer {
         match call(CALL_TIMEOUT, request, |it| async move { stub.get_workflow_execution_history(it).await }).await {
             Ok(page) => {
                 let has_events = page.history.is_some_and(|history| !history.events.is_empty());
-                hold(has_events || !page.next_page_token.is_empty(), Invariant::LongPollsGoOn, || {
+                ensure(has_events || !page.next_page_token.is_empty(), Invariant::LongPollsGoOn, || {
                     format!("a wait for the end of {workflow_id} ended without an event and without a token")
                 });
                 true
@@ -457,13 +457,13 @@ impl Performer {
             };
             let events = decode(page.history.as_ref());
             for event in &events {
-                hold(event.event_id == next_id, Invariant::LongPollsGoOn, || {
+                ensure(event.event_id == next_id, Invariant::LongPollsGoOn, || {
                     format!("a long poll of {workflow_id} gave event {} where {next_id} was next", event.event_id)
                 });
                 next_id += 1;
             }
             if page.next_page_token.is_empty() {
-                hold(!events.is_empty(), Invariant::LongPollsGoOn, || {
+                ensure(!events.is_empty(), Invariant::LongPollsGoOn, || {
                     format!("a long poll of {workflow_id} ended without an event and without a token")
                 });
                 break;

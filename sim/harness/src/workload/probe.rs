@@ -20,7 +20,7 @@ use tonic::{Code, Status};
 use crate::client::{Client, call, passing};
 use crate::fault::timeline::Timeline;
 use crate::oracle::availability::{self, Observation};
-use crate::violation::{Invariant, hold};
+use crate::violation::{Invariant, ensure};
 use crate::worker::commands;
 
 /// The namespace of all probes.
@@ -233,7 +233,7 @@ impl Probe {
                 Ok(Err(status)) => {
                     // A clock that has jumped ahead brings retention forward.
                     let is_due = trace::now() - began > RETENTION / 2 || self.timeline.has_permanent();
-                    hold(status.code() == Code::NotFound && is_due, Invariant::RetentionHolds, || {
+                    ensure(status.code() == Code::NotFound && is_due, Invariant::RetentionHolds, || {
                         format!("{workflow_id} was started at {began:?} and is not there: {status:?}")
                     });
                     return true;

@@ -19,7 +19,7 @@ use crate::client::{CALL_TIMEOUT, Client};
 use crate::conventions::workflow_id;
 use crate::engine_panic;
 use crate::fault::timeline::Scope;
-use crate::violation::{Invariant, hold};
+use crate::violation::{Invariant, ensure};
 use crate::world::{SUPERVISOR_WITHIN, World};
 
 const LOOK_EVERY: Duration = Duration::from_secs(2);
@@ -99,7 +99,7 @@ async fn keep_resuming(client: Client) {
 /// Nodes survive a panic in the engine, so the run must look for it: no entry fails but by this bug.
 pub(crate) fn check_no_other(world: &World) {
     for (reason, _) in world.config.discards.reasons() {
-        hold(reason.contains(failpoint::PANIC), Invariant::EntriesApply, || {
+        ensure(reason.contains(failpoint::PANIC), Invariant::EntriesApply, || {
             format!("an entry was discarded: {reason}")
         });
     }

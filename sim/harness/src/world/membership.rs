@@ -17,7 +17,7 @@ use super::World;
 use crate::client::{CALL_TIMEOUT, Client, call, insist};
 use crate::oracle::availability;
 use crate::oracle::voters::{self, Drains};
-use crate::violation::{Invariant, hold, violated};
+use crate::violation::{Invariant, ensure, violated};
 
 /// Without faults, every group has all its voters again within this time.
 const WHOLE_WITHIN: Duration = Duration::from_secs(60);
@@ -46,7 +46,7 @@ pub async fn await_full_voters(world: &World, own: usize) {
         let status = status(world).await.ok_or_else(|| "no node tells its status".to_owned());
         let Err(lack) = status.and_then(|status| voters::check(&status, &ids)) else { return };
         let calm = trace::now() - world.timeline.now().since.max(began);
-        hold(world.timeline.transient() > own || calm < WHOLE_WITHIN, Invariant::GroupsHaveAllVoters, || {
+        ensure(world.timeline.transient() > own || calm < WHOLE_WITHIN, Invariant::GroupsHaveAllVoters, || {
             format!("{WHOLE_WITHIN:?} after the last fault: {lack}")
         });
         SimRuntime::sleep(LOOK_EVERY).await;
@@ -60,7 +60,7 @@ pub async fn await_leaders(world: &World, asked: usize) {
         let status = status_through(world, Client::new(&[world.nodes[asked].address], 0, "operator")).await;
         let status = status.ok_or_else(|| "the node does not tell its status".to_owned());
         let Err(lack) = status.and_then(|status| voters::leaders(&status).map(drop)) else { return };
-        hold(trace::now() - began < availability::BOUND, Invariant::GroupsHaveAllVoters, || {
+        ensure(trace::now() - began < availability::BOUND, Invariant::GroupsHaveAllVoters, || {
             format!("{:?} after a node of an idle cluster died: {lack}", availability::BOUND)
         });
         SimRuntime::sleep(LOOK_EVERY).await;
@@ -138,7 +138,7 @@ pub(super) async fn remove(world: &World, node: usize) {
             break;
         }
         let calm = trace::now() - world.timeline.now().since.max(began);
-        hold(world.timeline.transient() > 1 || calm < WHOLE_WITHIN, Invariant::GroupsHaveAllVoters, || {
+        ensure(world.timeline.transient() > 1 || calm < WHOLE_WITHIN, Invariant::GroupsHaveAllVoters, || {
             format!("{WHOLE_WITHIN:?} after the last fault, node {id} is not removed: {status:?}")
         });
         SimRuntime::sleep(LOOK_EVERY).await;

@@ -17,11 +17,11 @@ pub use shown::{execution_info, list_info};
 
 use crate::nexus::attempts;
 use crate::nexus::operation::{self, End, Operation, Progress};
-use crate::state::convert::{given, nanos};
+use crate::state::convert::{nanos, or_default};
 use crate::state::standalone_runs::{OPERATIONS, allows_reuse};
 use crate::state::store::{EntityKey, Fault, Row, Store};
 use crate::state::transaction::Transaction;
-use crate::{Answer, Context, Error, empty, reply_of};
+use crate::{ApplyResult, Context, Error, empty, reply_of};
 
 /// The row of a run.
 #[must_use]
@@ -47,7 +47,7 @@ pub fn read(
     Ok(find(&tx, run_id)?.ok_or_else(|| OPERATIONS.not_found(&tx)))
 }
 
-fn load(tx: &Transaction<'_>, run_id: &str) -> Answer<StandaloneOperationRecord> {
+fn load(tx: &Transaction<'_>, run_id: &str) -> ApplyResult<StandaloneOperationRecord> {
     Ok(find(tx, run_id)?.ok_or_else(|| OPERATIONS.not_found(tx))?)
 }
 
@@ -59,7 +59,7 @@ fn run_of(record: &StandaloneOperationRecord) -> Result<RunId, Fault> {
     record.run_id.parse().map_err(|_| Fault("a stored operation has no run id".into()))
 }
 
-fn save(tx: &mut Transaction<'_>, mut record: StandaloneOperationRecord) -> Answer<()> {
+fn save(tx: &mut Transaction<'_>, mut record: StandaloneOperationRecord) -> ApplyResult<()> {
     record.transitions += 1;
     if record.transitions == 1 || record.close_ns != 0 {
         tx.put_visibility(shown::visibility(&tx.entity, &record));
@@ -68,8 +68,8 @@ fn save(tx: &mut Transaction<'_>, mut record: StandaloneOperationRecord) -> Answ
     Ok(())
 }
 
-pub(crate) fn start(tx: &mut Transaction<'_>, command: &log::StartNexusOperation) -> Answer<Reply> {
-    let request = given(&command.request);
+pub(crate) fn start(tx: &mut Transaction<'_>, command: &log::StartNexusOperation) -> ApplyResult<Reply> {
+    let request = or_default(&command.request);
     let answer = |run_id: String, started| {
         reply_of(reply::Reply::StartNexusOperation(api::StartNexusOperationExecutionResponse { run_id, started }))
     };
@@ -135,9 +135,9 @@ fn already_started(current: StandaloneOperationRecord) -> Error {
 pub(crate) fn request_cancel(
     tx: &mut Transaction<'_>,
     request: &api::RequestCancelNexusOperationExecutionRequest,
-) -> Answer<Reply> {
+) -> ApplyResult<Reply> {
     let mut record = load(tx, &request.run_id)?;
-    let refusal = match &given(&record.operation).cancellation {
+    let refusal = match &or_default(&record.operation).cancellation {
         Some(earlier) if earlier.request_id == request.request_id => return Ok(empty()),
         _ if record.close_ns != 0 => Some("operation already completed".to_owned()),
         Some(earlier) => Some(format!("cancellation already requested with request ID {}", earlier.request_id)),
@@ -156,7 +156,7 @@ pub(crate) fn request_cancel(
 pub(crate) fn terminate(
     tx: &mut Transaction<'_>,
     request: &api::TerminateNexusOperationExecutionRequest,
-) -> Answer<Reply> {
+) -> ApplyResult<Reply> {
     let mut record = load(tx, &request.run_id)?;
     let refusal = match record.status() {
         Status::Running | Status::Unspecified => None,
@@ -180,7 +180,7 @@ pub(crate) fn terminate(
 }
 
 /// Removes a run without a trace, also one that has not ended.
-pub(crate) fn delete(tx: &mut Transaction<'_>, run_id: &str) -> Answer<Reply> {
+pub(crate) fn delete(tx: &mut Transaction<'_>, run_id: &str) -> ApplyResult<Reply> {
     let mut record = load(tx, run_id)?;
     of(&mut record).stop(tx);
     OPERATIONS.keep_for(tx, &record.run_id, &mut record.retention_timer_ns, 0);
@@ -191,25 +191,25 @@ pub(crate) fn delete(tx: &mut Transaction<'_>, run_id: &str) -> Answer<Reply> {
 }
 
 /// The leader has made a call for it.
-pub(crate) fn end_attempt(tx: &mut Transaction<'_>, report: &log::EndNexusAttempt) -> Answer<()> {
+pub(crate) fn end_attempt(tx: &mut Transaction<'_>, report: &log::EndNexusAttempt) -> ApplyResult<()> {
     let mut record = find(tx, &report.run_id)?.ok_or_else(attempts::not_awaited)?;
     let progress = of(&mut record).end_attempt(tx, report)?;
     record_progress(tx, record, progress)
 }
 
 /// Its handler completes it.
-pub(crate) fn complete(tx: &mut Transaction<'_>, command: &log::CompleteNexusOperation) -> Answer<()> {
-    let mut record = load(tx, &given(&command.operation).run_id)?;
+pub(crate) fn complete(tx: &mut Transaction<'_>, command: &log::CompleteNexusOperation) -> ApplyResult<()> {
+    let mut record = load(tx, &or_default(&command.operation).run_id)?;
     if record.close_ns != 0 {
         // As recorded.
         return Err(Error::invalid("bad request").into());
     }
-    let progress = of(&mut record).complete(tx, &given(&command.completion))?;
+    let progress = of(&mut record).complete(tx, &or_default(&command.completion))?;
     record_progress(tx, record, progress)
 }
 
 /// Its time-out, the end of a backoff, or the end of its retention is due.
-pub(crate) fn timer_fired(tx: &mut Transaction<'_>, row: &TimerRow) -> Answer<()> {
+pub(crate) fn timer_fired(tx: &mut Transaction<'_>, row: &TimerRow) -> ApplyResult<()> {
     if !tx.has_timer(row)? {
         return Ok(());
     }
@@ -226,7 +226,7 @@ fn record_progress(
     tx: &mut Transaction<'_>,
     mut record: StandaloneOperationRecord,
     progress: impl IntoIterator<Item = Progress>,
-) -> Answer<()> {
+) -> ApplyResult<()> {
     for step in progress {
         let (end, links) = match step {
             Progress::Started(links) => (None, links),
@@ -247,7 +247,7 @@ fn record_progress(
     save(tx, record)
 }
 
-fn close(tx: &mut Transaction<'_>, record: &mut StandaloneOperationRecord, status: Status) -> Answer<()> {
+fn close(tx: &mut Transaction<'_>, record: &mut StandaloneOperationRecord, status: Status) -> ApplyResult<()> {
     debug_assert!(record.close_ns == 0, "an operation ends once");
     record.set_status(status);
     record.close_ns = tx.now();

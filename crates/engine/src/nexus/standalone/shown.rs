@@ -12,7 +12,7 @@ use mainstay_base::EntityKind;
 use prost::Message;
 
 use crate::nexus::describe::{cancellation_state, state_of, timeout};
-use crate::state::convert::{deadline, duration, given, time};
+use crate::state::convert::{deadline, duration, or_default, time};
 use crate::state::search_attributes::{DIVISION, put_division};
 use crate::state::store::EntityKey;
 
@@ -28,7 +28,7 @@ const STATUSES: [(Status, Listed); 6] = [
 ];
 
 pub(super) fn visibility(entity: &EntityKey, record: &StandaloneOperationRecord) -> VisibilityRecord {
-    let operation = given(&record.operation);
+    let operation = or_default(&record.operation);
     let mut attributes = record.search_attributes.clone().unwrap_or_default();
     put_division(&mut attributes, OWN_DIVISION);
     let is_closed = record.close_ns != 0;
@@ -80,10 +80,10 @@ fn begun(attempts: &CallAttempts) -> i32 {
 /// What DescribeNexusOperationExecution shows.
 #[must_use]
 pub fn execution_info(operation_id: &str, record: &StandaloneOperationRecord) -> NexusOperationExecutionInfo {
-    let (operation, is_open) = (given(&record.operation), record.close_ns == 0);
-    let start = given(&operation.start);
+    let (operation, is_open) = (or_default(&record.operation), record.close_ns == 0);
+    let start = or_default(&operation.start);
     let cancellation_info = operation.cancellation.as_ref().map(|cancellation| {
-        let attempts = given(&cancellation.attempts);
+        let attempts = or_default(&cancellation.attempts);
         NexusOperationExecutionCancellationInfo {
             state: cancellation_state(&attempts) as i32,
             attempt: begun(&attempts),

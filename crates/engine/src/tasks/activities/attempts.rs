@@ -15,7 +15,7 @@ use mainstay_api::temporal::workflowservice::v1::PollActivityTaskQueueResponse;
 use mainstay_base::time::NANOS_PER_SECOND;
 use mainstay_base::{features, sometimes};
 
-use crate::Answer;
+use crate::ApplyResult;
 use crate::state::convert::{deadline, decoded, duration, least, time};
 use crate::state::transaction::Transaction;
 use crate::tasks::activities::claims;
@@ -29,7 +29,7 @@ pub(crate) trait Home {
     fn run_id(&self) -> &str;
 
     /// Whether none of its activities may be dispatched.
-    fn holds_dispatch(&self) -> bool {
+    fn pauses_dispatch(&self) -> bool {
         false
     }
 
@@ -66,7 +66,7 @@ pub(crate) fn merged_priority(workflow: Option<&Priority>, own: Option<&Priority
 
 /// Makes the activity dispatchable now, or as soon as its workflow is no longer paused.
 pub(crate) fn dispatch(tx: &mut Transaction<'_>, home: &dyn Home, activity: &mut ActivityRecord) {
-    if is_held(home, activity) {
+    if is_dispatch_paused(home, activity) {
         return;
     }
     debug_assert!(activity.started_ns == 0 && activity.task_sequence == 0, "an attempt is offered once");
@@ -100,12 +100,12 @@ fn timer(tx: &Transaction<'_>, home: &dyn Home, activity: &ActivityRecord) -> Ti
 
 /// Whether the activity waits for its next attempt.
 pub(crate) fn is_backing_off(home: &dyn Home, activity: &ActivityRecord) -> bool {
-    activity.started_ns == 0 && activity.task_sequence == 0 && !is_held(home, activity)
+    activity.started_ns == 0 && activity.task_sequence == 0 && !is_dispatch_paused(home, activity)
 }
 
 /// Whether the activity may not be dispatched: it is paused, or its workflow is.
-pub(crate) fn is_held(home: &dyn Home, activity: &ActivityRecord) -> bool {
-    activity.pause.is_some() || home.holds_dispatch()
+pub(crate) fn is_dispatch_paused(home: &dyn Home, activity: &ActivityRecord) -> bool {
+    activity.pause.is_some() || home.pauses_dispatch()
 }
 
 /// When the earliest deadline is acted on, and what it means; 0 if there is none.
@@ -113,7 +113,7 @@ fn next_deadline(tx: &Transaction<'_>, home: &dyn Home, activity: &ActivityRecor
     let close = deadline(activity.scheduled_ns, activity.schedule_to_close_ns);
     let candidates = if activity.started_ns == 0 {
         // A paused activity does not wait for a worker.
-        let waits = if is_held(home, activity) { 0 } else { activity.schedule_to_start_ns };
+        let waits = if is_dispatch_paused(home, activity) { 0 } else { activity.schedule_to_start_ns };
         let start = deadline(activity.attempt_scheduled_ns, waits);
         [(start, TimeoutType::ScheduleToStart), (close, TimeoutType::ScheduleToClose), (0, TimeoutType::Unspecified)]
     } else {
@@ -183,23 +183,23 @@ pub(crate) fn timer_fired(
 
 /// What the start of a polled task finds.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Found {
+pub(crate) enum TaskLookup {
     Offered,
     /// The same poll has started the attempt before.
     Started,
     Gone,
 }
 
-pub(crate) fn found_by(activity: &ActivityRecord, command: &StartActivityTask) -> Found {
+pub(crate) fn found_by(activity: &ActivityRecord, command: &StartActivityTask) -> TaskLookup {
     let same_poll = !command.poll_request_id.is_empty() && activity.poll_request_id == command.poll_request_id;
     if activity.started_ns != 0 && same_poll {
         sometimes!("activity: repeated start answered again");
-        return Found::Started;
+        return TaskLookup::Started;
     }
     if activity.started_ns == 0 && activity.task_sequence == command.task_sequence {
-        Found::Offered
+        TaskLookup::Offered
     } else {
-        Found::Gone
+        TaskLookup::Gone
     }
 }
 
@@ -233,7 +233,7 @@ pub(crate) fn describe_started(
     tx: &Transaction<'_>,
     home: &dyn Home,
     activity: &ActivityRecord,
-) -> Answer<(TaskToken, PollActivityTaskQueueResponse)> {
+) -> ApplyResult<(TaskToken, PollActivityTaskQueueResponse)> {
     debug_assert!(activity.started_ns != 0, "the worker's answer would be refused");
     let token = TaskToken {
         kind: task_token::Kind::ActivityTask as i32,

@@ -10,7 +10,7 @@ use prost::Message;
 
 use crate::state::transaction::Transaction;
 use crate::tasks::activities::attempts::{self, Home};
-use crate::{Answer, Error, Note};
+use crate::{ApplyResult, Error, Note};
 
 const NOT_PERMITTED: &str = "the task queue is paused, or the task has no valid permit";
 
@@ -27,13 +27,13 @@ pub fn is_claim(row: &TaskRow) -> bool {
 }
 
 /// Whether an attempt must pass its task queue, where limits and rules are applied.
-pub(crate) fn needs_queue(tx: &Transaction<'_>, task_queue: &str) -> Answer<bool> {
+pub(crate) fn needs_queue(tx: &Transaction<'_>, task_queue: &str) -> ApplyResult<bool> {
     let namespace = tx.namespace()?;
     Ok(namespace.queue_limits.contains_key(task_queue) || !namespace.rules.is_empty())
 }
 
 /// Refuses a start in a paused queue, or in a limited one without a permit. The shard has checked that a permit is valid.
-pub(crate) fn check(tx: &Transaction<'_>, activity: &ActivityRecord, permit: Option<Permit>) -> Answer<()> {
+pub(crate) fn check(tx: &Transaction<'_>, activity: &ActivityRecord, permit: Option<Permit>) -> ApplyResult<()> {
     let namespace = tx.namespace()?;
     let Some(limit) = namespace.queue_limits.get(&activity.task_queue) else { return Ok(()) };
     if limit.is_paused || (permit.is_none() && limit.running_max.max(limit.running_per_key_max) > 0) {
@@ -57,7 +57,7 @@ pub(crate) fn take(
     activity: &mut ActivityRecord,
     taker: Taker<'_>,
     token: Option<&TaskToken>,
-) -> Answer<()> {
+) -> ApplyResult<()> {
     if !tx.has(features::ACTIVITY_CONTROLS) {
         return Ok(());
     }

@@ -23,7 +23,7 @@ const NO_TIME_FOR_RETRY: &str =
     "Not enough time to schedule next retry before activity ScheduleToClose timeout, giving up retrying";
 
 /// There is no further attempt: the activity's home closes it.
-pub(crate) struct Ending {
+pub(crate) struct FinalFailure {
     pub(crate) failure: Failure,
     pub(crate) state: RetryState,
 }
@@ -42,14 +42,14 @@ pub(crate) fn fail(
     home: &dyn Home,
     activity: &mut ActivityRecord,
     failure: Failure,
-) -> Option<Ending> {
+) -> Option<FinalFailure> {
     match after_attempt(tx, activity, &failure) {
         Decision::Retry(interval) => {
             activity.last_attempt_complete_ns = tx.now();
             retry(tx, home, activity, failure, interval);
             None
         }
-        Decision::Stop(state) => Some(Ending { failure, state }),
+        Decision::Stop(state) => Some(FinalFailure { failure, state }),
     }
 }
 
@@ -59,7 +59,7 @@ pub(crate) fn time_out(
     home: &dyn Home,
     activity: &mut ActivityRecord,
     lapse: Lapse,
-) -> Option<Ending> {
+) -> Option<FinalFailure> {
     let kind = if let Lapse::Deadline(kind) = lapse { kind } else { TimeoutType::Heartbeat };
     debug_assert!(kind != TimeoutType::Unspecified, "the workflow would not learn which time is up");
     sometimes!(kind == TimeoutType::StartToClose, "activity: start-to-close time-out");
@@ -93,7 +93,7 @@ pub(crate) fn time_out(
     }
     failure.cause = cause;
     let is_cancelled = is_standalone(activity) && activity.cancel_requested;
-    Some(Ending { failure, state: if is_cancelled { RetryState::CancelRequested } else { state } })
+    Some(FinalFailure { failure, state: if is_cancelled { RetryState::CancelRequested } else { state } })
 }
 
 /// The answer to a worker that cancels an attempt by itself.

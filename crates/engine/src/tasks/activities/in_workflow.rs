@@ -16,7 +16,7 @@ use mainstay_api::temporal::workflowservice::v1::RecordActivityTaskHeartbeatResp
 use mainstay_base::{features, sometimes};
 
 use crate::rules;
-use crate::state::convert::{encoded, given, nanos};
+use crate::state::convert::{encoded, nanos, or_default};
 use crate::state::early_limits;
 use crate::state::event::Attributes;
 use crate::state::invariants::row_stays;
@@ -24,20 +24,20 @@ use crate::state::run::Run;
 use crate::state::store::{Fault, Table};
 use crate::state::transaction::{Transaction, named, numbered};
 use crate::state::{run_clock, run_version};
-use crate::tasks::activities::attempts::{self, Found, Home, arm, dispatch, remove_rows, withdraw};
+use crate::tasks::activities::attempts::{self, Home, TaskLookup, arm, dispatch, remove_rows, withdraw};
 use crate::tasks::activities::claims::{self, Taker};
-use crate::tasks::activities::endings::{self, Ending, Lapse};
+use crate::tasks::activities::endings::{self, FinalFailure, Lapse};
 use crate::tasks::activities::{failure_count, workflow_rules};
 use crate::tasks::activity_operations::show_paused;
 use crate::tasks::workflow_task;
-use crate::{Answer, Error, empty, reply_of};
+use crate::{ApplyResult, Error, empty, reply_of};
 
 impl Home for Run {
     fn run_id(&self) -> &str {
         &self.record.run_id
     }
 
-    fn holds_dispatch(&self) -> bool {
+    fn pauses_dispatch(&self) -> bool {
         self.is_paused()
     }
 
@@ -68,8 +68,8 @@ pub(crate) fn put(tx: &mut Transaction<'_>, run: &Run, activity: &ActivityRecord
 pub(crate) fn scheduled(now: i64, a: &ActivityTaskScheduledEventAttributes) -> ActivityRecord {
     ActivityRecord {
         activity_id: a.activity_id.clone(),
-        activity_type: given(&a.activity_type).name.clone(),
-        task_queue: given(&a.task_queue).name.clone(),
+        activity_type: or_default(&a.activity_type).name.clone(),
+        task_queue: or_default(&a.task_queue).name.clone(),
         scheduled_ns: now,
         attempt_scheduled_ns: now,
         attempt: 1,
@@ -105,7 +105,7 @@ pub(crate) fn add(tx: &mut Transaction<'_>, run: &mut Run, activity: &ActivityRe
 }
 
 /// The pending activity with this id.
-pub(crate) fn by_id(tx: &Transaction<'_>, run: &Run, activity_id: &str) -> Answer<Option<ActivityRecord>> {
+pub(crate) fn by_id(tx: &Transaction<'_>, run: &Run, activity_id: &str) -> ApplyResult<Option<ActivityRecord>> {
     // Of what nobody has asked for lately, nothing is in memory: also a look-up of what is not there costs.
     if run.record.activity_count == 0 {
         return Ok(None);
@@ -116,20 +116,24 @@ pub(crate) fn by_id(tx: &Transaction<'_>, run: &Run, activity_id: &str) -> Answe
 }
 
 /// The pending activity scheduled by this event.
-pub(crate) fn by_event(tx: &Transaction<'_>, run: &Run, scheduled_event_id: i64) -> Answer<Option<ActivityRecord>> {
+pub(crate) fn by_event(
+    tx: &Transaction<'_>,
+    run: &Run,
+    scheduled_event_id: i64,
+) -> ApplyResult<Option<ActivityRecord>> {
     Ok(tx.get(&numbered(Table::Activity, run.id, scheduled_event_id))?)
 }
 
 /// A poller takes the activity that its row offered.
-pub(crate) fn start_polled(tx: &mut Transaction<'_>, command: &log::StartActivityTask) -> Answer<Reply> {
+pub(crate) fn start_polled(tx: &mut Transaction<'_>, command: &log::StartActivityTask) -> ApplyResult<Reply> {
     let mut run = Run::load_open(tx, &command.run_id)?;
     let mut activity = by_event(tx, &run, command.scheduled_event_id)?.ok_or_else(gone)?;
     match attempts::found_by(&activity, command) {
-        Found::Offered => {}
-        Found::Started => {
+        TaskLookup::Offered => {}
+        TaskLookup::Started => {
             return Ok(reply_of(reply::Reply::ActivityTaskStarted(describe_started(tx, &run, &activity)?)));
         }
-        Found::Gone => return Err(gone().into()),
+        TaskLookup::Gone => return Err(gone().into()),
     }
     claims::check(tx, &activity, command.permit)?;
     if pause_by_rule(tx, &mut run, &mut activity)? {
@@ -137,7 +141,7 @@ pub(crate) fn start_polled(tx: &mut Transaction<'_>, command: &log::StartActivit
         tx.keep();
         return Err(gone().into());
     }
-    let poll = given(&command.poll);
+    let poll = or_default(&command.poll);
     if tx.has(features::WORKFLOW_VERSIONS) {
         let version = run_version::of_worker(poll.deployment_options.as_ref());
         if run_version::is_in_transition(&run) {
@@ -157,7 +161,7 @@ pub(crate) fn start_polled(tx: &mut Transaction<'_>, command: &log::StartActivit
 }
 
 /// Pauses and stores an activity that waits for an attempt, if a workflow rule says so. Answers whether one did.
-fn pause_by_rule(tx: &mut Transaction<'_>, run: &mut Run, activity: &mut ActivityRecord) -> Answer<bool> {
+fn pause_by_rule(tx: &mut Transaction<'_>, run: &mut Run, activity: &mut ActivityRecord) -> ApplyResult<bool> {
     if !tx.has(features::ACTIVITY_CONTROLS) || activity.pause.is_some() {
         return Ok(false);
     }
@@ -183,7 +187,7 @@ fn go_first(
     mut run: Run,
     version: Option<WorkerDeploymentVersion>,
     target: Option<&QueueTarget>,
-) -> Answer<Reply> {
+) -> ApplyResult<Reply> {
     run_version::begin_transition(&mut run, version, target);
     workflow_task::reroute(tx, &mut run);
     workflow_task::wake(tx, &mut run)?;
@@ -211,7 +215,7 @@ pub(crate) fn start(
     activity: &mut ActivityRecord,
     (identity, request_id): (&str, &str),
     taker: Taker<'_>,
-) -> Answer<ActivityTaskStarted> {
+) -> ApplyResult<ActivityTaskStarted> {
     attempts::start(tx, run, activity, identity, request_id);
     let started = describe_started(tx, run, activity)?;
     claims::take(tx, run, activity, taker, started.token.as_ref())?;
@@ -220,7 +224,7 @@ pub(crate) fn start(
 }
 
 /// What a worker is told of the started attempt.
-fn describe_started(tx: &Transaction<'_>, run: &Run, activity: &ActivityRecord) -> Answer<ActivityTaskStarted> {
+fn describe_started(tx: &Transaction<'_>, run: &Run, activity: &ActivityRecord) -> ApplyResult<ActivityTaskStarted> {
     let (mut token, mut response) = attempts::describe_started(tx, run, activity)?;
     token.workflow_task_queue = workflow_task::queue_of_next(&run.record).to_string();
     token.workflow_task_sticky = !run.record.sticky_queue.is_empty();
@@ -238,7 +242,7 @@ fn describe_started(tx: &Transaction<'_>, run: &Run, activity: &ActivityRecord) 
 }
 
 /// Finds the attempt that a worker or client means.
-fn find(tx: &Transaction<'_>, target: Option<&ActivityTarget>) -> Answer<(Run, ActivityRecord)> {
+fn find(tx: &Transaction<'_>, target: Option<&ActivityTarget>) -> ApplyResult<(Run, ActivityRecord)> {
     match target.and_then(|t| t.target.as_ref()) {
         Some(Target::Token(token)) => {
             let run = Run::load_open(tx, &token.run_id)?;
@@ -296,7 +300,7 @@ pub(crate) fn forget(tx: &mut Transaction<'_>, run: &mut Run, mut activity: Acti
     failure_count::changed(tx, run, failure_count::of(&activity), 0);
 }
 
-pub(crate) fn complete(tx: &mut Transaction<'_>, command: &log::CompleteActivity) -> Answer<Reply> {
+pub(crate) fn complete(tx: &mut Transaction<'_>, command: &log::CompleteActivity) -> ApplyResult<Reply> {
     let (mut run, activity) = find(tx, command.target.as_ref())?;
     let started_event_id =
         write_started(tx, &mut run, &activity, Closer { identity: &command.identity, worker: command.worker.as_ref() });
@@ -311,14 +315,14 @@ pub(crate) fn complete(tx: &mut Transaction<'_>, command: &log::CompleteActivity
     closed(tx, run, activity)
 }
 
-fn closed(tx: &mut Transaction<'_>, mut run: Run, activity: ActivityRecord) -> Answer<Reply> {
+fn closed(tx: &mut Transaction<'_>, mut run: Run, activity: ActivityRecord) -> ApplyResult<Reply> {
     forget(tx, &mut run, activity);
     workflow_task::wake(tx, &mut run)?;
     run.save(tx);
     Ok(empty())
 }
 
-pub(crate) fn cancel(tx: &mut Transaction<'_>, command: &log::CancelActivity) -> Answer<Reply> {
+pub(crate) fn cancel(tx: &mut Transaction<'_>, command: &log::CancelActivity) -> ApplyResult<Reply> {
     let (mut run, activity) = find(tx, command.target.as_ref())?;
     if activity.started_ns == 0 {
         return Err(gone().into());
@@ -362,7 +366,7 @@ pub(crate) fn canceled_attributes(
 }
 
 /// An ordinary heartbeat need not write the run.
-pub(crate) fn heartbeat(tx: &mut Transaction<'_>, command: &log::HeartbeatActivity) -> Answer<Reply> {
+pub(crate) fn heartbeat(tx: &mut Transaction<'_>, command: &log::HeartbeatActivity) -> ApplyResult<Reply> {
     let (mut run, mut activity) = find(tx, command.target.as_ref())?;
     if activity.started_ns == 0 {
         return Err(gone().into());
@@ -385,7 +389,7 @@ pub(crate) fn heartbeat(tx: &mut Transaction<'_>, command: &log::HeartbeatActivi
     Ok(reply_of(reply::Reply::Heartbeat(response)))
 }
 
-pub(crate) fn fail(tx: &mut Transaction<'_>, command: &log::FailActivity) -> Answer<Reply> {
+pub(crate) fn fail(tx: &mut Transaction<'_>, command: &log::FailActivity) -> ApplyResult<Reply> {
     let (mut run, mut activity) = find(tx, command.target.as_ref())?;
     if activity.started_ns == 0 {
         return Err(gone().into());
@@ -396,7 +400,7 @@ pub(crate) fn fail(tx: &mut Transaction<'_>, command: &log::FailActivity) -> Ans
         early_limits::count_details(tx, &mut run, &mut activity);
     }
     let (failure, failures) = (command.failure.clone().unwrap_or_default(), failure_count::of(&activity));
-    let Some(Ending { failure, state }) = endings::fail(tx, &run, &mut activity, failure) else {
+    let Some(FinalFailure { failure, state }) = endings::fail(tx, &run, &mut activity, failure) else {
         retried(tx, &mut run, activity, failures)?;
         run.save(tx);
         return Ok(empty());
@@ -416,7 +420,7 @@ pub(crate) fn fail(tx: &mut Transaction<'_>, command: &log::FailActivity) -> Ans
 }
 
 /// Stores an activity that waits for its next attempt. `failures`: its count before the attempt that has ended.
-fn retried(tx: &mut Transaction<'_>, run: &mut Run, mut activity: ActivityRecord, failures: i32) -> Answer<()> {
+fn retried(tx: &mut Transaction<'_>, run: &mut Run, mut activity: ActivityRecord, failures: i32) -> ApplyResult<()> {
     if !pause_by_rule(tx, run, &mut activity)? {
         put(tx, run, &activity);
     }
@@ -425,7 +429,7 @@ fn retried(tx: &mut Transaction<'_>, run: &mut Run, mut activity: ActivityRecord
 }
 
 /// The activity's timer fired. Answers whether the workflow must be told.
-pub(crate) fn timer_fired(tx: &mut Transaction<'_>, run: &mut Run, row: &TimerRow) -> Answer<bool> {
+pub(crate) fn timer_fired(tx: &mut Transaction<'_>, run: &mut Run, row: &TimerRow) -> ApplyResult<bool> {
     let Some(mut activity) = by_event(tx, run, row.id)?.filter(|a| a.timer_ns == row.due_ns) else {
         return Ok(false);
     };
@@ -437,7 +441,7 @@ pub(crate) fn timer_fired(tx: &mut Transaction<'_>, run: &mut Run, row: &TimerRo
 }
 
 /// The worker of a running attempt is lost.
-pub(crate) fn abandon(tx: &mut Transaction<'_>, command: &log::AbandonAttempt) -> Answer<Reply> {
+pub(crate) fn abandon(tx: &mut Transaction<'_>, command: &log::AbandonAttempt) -> ApplyResult<Reply> {
     let mut run = Run::load_open(tx, &command.run_id)?;
     let found = by_event(tx, &run, command.scheduled_event_id)?;
     let activity = found.filter(|activity| activity.worker_sequence == command.sequence).ok_or_else(gone)?;
@@ -449,9 +453,9 @@ pub(crate) fn abandon(tx: &mut Transaction<'_>, command: &log::AbandonAttempt) -
 }
 
 /// An attempt timed out: retried, or the activity closes. Answers whether it closed.
-fn time_out(tx: &mut Transaction<'_>, run: &mut Run, mut activity: ActivityRecord, lapse: Lapse) -> Answer<bool> {
+fn time_out(tx: &mut Transaction<'_>, run: &mut Run, mut activity: ActivityRecord, lapse: Lapse) -> ApplyResult<bool> {
     let failures = failure_count::of(&activity);
-    let Some(Ending { failure, state }) = endings::time_out(tx, run, &mut activity, lapse) else {
+    let Some(FinalFailure { failure, state }) = endings::time_out(tx, run, &mut activity, lapse) else {
         return retried(tx, run, activity, failures).map(|()| false);
     };
     let started_event_id =

@@ -13,5 +13,7 @@ pub(crate) mod failure_count;
 mod in_workflow;
 mod workflow_rules;
 
-pub(crate) use attempts::{Home, arm, dispatch, is_backing_off, is_held, merged_priority, remove_rows, withdraw};
+pub(crate) use attempts::{
+    Home, arm, dispatch, is_backing_off, is_dispatch_paused, merged_priority, remove_rows, withdraw,
+};
 pub(crate) use in_workflow::*;

@@ -5,21 +5,25 @@ use std::cmp::Ordering;
 use mainstay_api::record::rule_comparison::{Field, Operator};
 use mainstay_api::record::{ActivityPause, ActivityRecord, RuleComparison, RuleCondition};
 
-use crate::Answer;
-use crate::state::convert::{given, time_ns};
+use crate::ApplyResult;
+use crate::state::convert::{or_default, time_ns};
 use crate::state::run::Run;
 use crate::state::transaction::Transaction;
 use crate::tasks::retry;
 use mainstay_base::time::NANOS_PER_SECOND;
 
 /// The pause that the first rule in force asks for which matches an activity that waits for an attempt.
-pub(super) fn pause_of(tx: &Transaction<'_>, run: &Run, activity: &ActivityRecord) -> Answer<Option<ActivityPause>> {
+pub(super) fn pause_of(
+    tx: &Transaction<'_>,
+    run: &Run,
+    activity: &ActivityRecord,
+) -> ApplyResult<Option<ActivityPause>> {
     for record in &tx.namespace()?.rules {
-        let rule = given(&record.rule);
-        let spec = given(&rule.spec);
+        let rule = or_default(&record.rule);
+        let spec = or_default(&rule.spec);
         let is_over = spec.expiration_time.as_ref().is_some_and(|end| time_ns(Some(end)) <= tx.context.now.as_nanos());
         let compare = |comparison: &RuleComparison| compare(tx, run, activity, comparison);
-        if !is_over && record.condition.as_ref().is_some_and(|condition| holds(condition, &compare)) {
+        if !is_over && record.condition.as_ref().is_some_and(|condition| evaluate(condition, &compare)) {
             return Ok(Some(ActivityPause {
                 time_ns: tx.now(),
                 identity: rule.created_by_identity.clone(),
@@ -32,7 +36,7 @@ pub(super) fn pause_of(tx: &Transaction<'_>, run: &Run, activity: &ActivityRecor
     Ok(None)
 }
 
-fn holds(condition: &RuleCondition, compare: &dyn Fn(&RuleComparison) -> bool) -> bool {
+fn evaluate(condition: &RuleCondition, compare: &dyn Fn(&RuleComparison) -> bool) -> bool {
     let mut results = Vec::new();
     for step in &condition.steps {
         let operands = results.split_off(results.len().saturating_sub(step.operands as usize));
@@ -64,7 +68,7 @@ fn compare(tx: &Transaction<'_>, run: &Run, activity: &ActivityRecord, compariso
         Field::ActivityState => text("Scheduled"),
         Field::Attempts => number(activity.attempt.into()),
         Field::BackoffInterval if activity.attempt > 1 => {
-            number(retry::interval(&given(&activity.retry_policy), activity.attempt - 1) / NANOS_PER_SECOND)
+            number(retry::interval(&or_default(&activity.retry_policy), activity.attempt - 1) / NANOS_PER_SECOND)
         }
         Field::StartedTime => number(activity.started_ns / 1_000),
         Field::WorkflowType => text(&run.record.workflow_type),

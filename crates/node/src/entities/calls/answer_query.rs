@@ -31,7 +31,7 @@ impl LeaderCall for AnswerQuery {
     const NAME: &'static str = "RespondQueryTaskCompleted";
     const ROLE: Role = Role::Matching;
     const READS: bool = false;
-    type Answer = ();
+    type Response = ();
 
     fn place(&self) -> Place {
         Place::of_token(&self.token)
@@ -44,7 +44,7 @@ impl LeaderCall for AnswerQuery {
         })
     }
 
-    async fn run<R: Runtime>(self, node: &Node<R>, _: Attempt) -> Result<Self::Answer, Error> {
+    async fn run<R: Runtime>(self, node: &Node<R>, _: Attempt) -> Result<Self::Response, Error> {
         query::answer_query(node, &self.token.query_id, self.request)
     }
 }

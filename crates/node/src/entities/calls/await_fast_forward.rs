@@ -14,7 +14,7 @@ use crate::unreadable;
 
 impl LeaderCall for AwaitFastForward {
     const NAME: &'static str = "PollWorkflowExecutionTimeSkipping";
-    type Answer = PollWorkflowExecutionTimeSkippingResponse;
+    type Response = PollWorkflowExecutionTimeSkippingResponse;
 
     fn place(&self) -> Place {
         Place::of_execution(&self.namespace_id, self.execution.as_ref())
@@ -24,7 +24,7 @@ impl LeaderCall for AwaitFastForward {
         Call::AwaitFastForward(self.clone())
     }
 
-    async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Self::Answer, Error> {
+    async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Self::Response, Error> {
         let deadline = R::Instant::now() + attempt.time_left;
         let execution = self.execution.unwrap_or_default();
         let entity = EntityKey { namespace_id: self.namespace_id, workflow_id: execution.workflow_id };
@@ -35,7 +35,7 @@ impl LeaderCall for AwaitFastForward {
                 .map_err(unreadable)?
         };
         let (mut run, mut progress) = read(&execution.run_id)?;
-        let goes_on = |progress: &Self::Answer| progress.fast_forward_polling_result() == Polled::PollTimeout;
+        let goes_on = |progress: &Self::Response| progress.fast_forward_polling_result() == Polled::PollTimeout;
         // Once for each run of the chain.
         while goes_on(&progress) {
             let latest = wait_for_run(node, node.state().watchers.register(entity.clone(), run), deadline, || {

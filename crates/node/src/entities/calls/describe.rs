@@ -13,7 +13,7 @@ use crate::state::slots::Place;
 
 impl LeaderCall for peer::Describe {
     const NAME: &'static str = "DescribeWorkflowExecution";
-    type Answer = api::DescribeWorkflowExecutionResponse;
+    type Response = api::DescribeWorkflowExecutionResponse;
 
     fn place(&self) -> Place {
         Place::of_execution(&self.namespace_id, self.execution.as_ref())
@@ -23,7 +23,7 @@ impl LeaderCall for peer::Describe {
         Call::Describe(self.clone())
     }
 
-    async fn run<R: Runtime>(self, node: &Node<R>, _: Attempt) -> Result<Self::Answer, Error> {
+    async fn run<R: Runtime>(self, node: &Node<R>, _: Attempt) -> Result<Self::Response, Error> {
         let execution = self.execution.unwrap_or_default();
         let entity = EntityKey { namespace_id: self.namespace_id, workflow_id: execution.workflow_id };
         history::describe_here(node, &entity, &execution.run_id)

@@ -20,7 +20,7 @@ pub(crate) struct DescribeSchedule(pub(crate) peer::Named);
 
 impl LeaderCall for DescribeSchedule {
     const NAME: &'static str = SHARED_NAME;
-    type Answer = api::DescribeScheduleResponse;
+    type Response = api::DescribeScheduleResponse;
 
     fn place(&self) -> Place {
         Place::of_workflow(&self.0.namespace_id, &EntityKind::Schedule.entity_id(&self.0.id))
@@ -30,7 +30,7 @@ impl LeaderCall for DescribeSchedule {
         Call::DescribeSchedule(self.0.clone())
     }
 
-    async fn run<R: Runtime>(self, node: &Node<R>, _: Attempt) -> Result<Self::Answer, Error> {
+    async fn run<R: Runtime>(self, node: &Node<R>, _: Attempt) -> Result<Self::Response, Error> {
         let namespace = reads::named_namespace(node, &self.0.namespace_id).await?;
         schedules::schedule_description(node, &namespace, &self.0.id).await
     }

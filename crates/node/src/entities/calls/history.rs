@@ -15,7 +15,7 @@ use crate::state::slots::Place;
 
 impl LeaderCall for peer::HistoryQuery {
     const NAME: &'static str = "GetWorkflowExecutionHistory";
-    type Answer = HistoryPage;
+    type Response = HistoryPage;
 
     fn place(&self) -> Place {
         Place::of_execution(&self.namespace_id, self.execution.as_ref())
@@ -25,7 +25,7 @@ impl LeaderCall for peer::HistoryQuery {
         Call::History(self.clone())
     }
 
-    async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Self::Answer, Error> {
+    async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Self::Response, Error> {
         let namespace = reads::named_namespace(node, &self.namespace_id).await?;
         history::read_history(node, namespace, peer_messages::own_history_query(self, attempt.time_left)).await
     }

@@ -15,7 +15,7 @@ use crate::state::slots::Place;
 
 impl LeaderCall for peer::PollUpdate {
     const NAME: &'static str = "PollWorkflowExecutionUpdate";
-    type Answer = api::PollWorkflowExecutionUpdateResponse;
+    type Response = api::PollWorkflowExecutionUpdateResponse;
 
     fn place(&self) -> Place {
         let update = self.request.as_ref().and_then(|request| request.update_ref.as_ref());
@@ -26,7 +26,7 @@ impl LeaderCall for peer::PollUpdate {
         Call::PollUpdate(self.clone())
     }
 
-    async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Self::Answer, Error> {
+    async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Self::Response, Error> {
         let namespace = reads::named_namespace(node, &self.namespace_id).await?;
         let wait_limit = WaitLimit { timeout: attempt.time_left, is_callers: self.is_callers };
         update::await_known_update(node, namespace, self.request.unwrap_or_default(), wait_limit).await

@@ -14,7 +14,7 @@ use crate::state::slots::Place;
 
 impl LeaderCall for peer::Query {
     const NAME: &'static str = "QueryWorkflow";
-    type Answer = api::QueryWorkflowResponse;
+    type Response = api::QueryWorkflowResponse;
 
     fn place(&self) -> Place {
         let execution = self.request.as_ref().and_then(|request| request.execution.as_ref());
@@ -25,7 +25,7 @@ impl LeaderCall for peer::Query {
         Call::Query(self.clone())
     }
 
-    async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Self::Answer, Error> {
+    async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Self::Response, Error> {
         let namespace = reads::named_namespace(node, &self.namespace_id).await?;
         query::ask(node, namespace, self.request.unwrap_or_default(), attempt.time_left).await
     }

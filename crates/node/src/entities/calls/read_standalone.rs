@@ -15,7 +15,7 @@ use crate::unreadable;
 
 impl LeaderCall for ReadActivity {
     const NAME: &'static str = "DescribeActivityExecution";
-    type Answer = ActivityRead;
+    type Response = ActivityRead;
 
     fn place(&self) -> Place {
         Place::of_workflow(&self.namespace_id, &EntityKind::Activity.entity_id(&self.activity_id))
@@ -49,7 +49,7 @@ impl LeaderCall for ReadActivity {
 
 impl LeaderCall for ReadNexusOperation {
     const NAME: &'static str = "DescribeNexusOperationExecution";
-    type Answer = NexusOperationRead;
+    type Response = NexusOperationRead;
 
     fn place(&self) -> Place {
         Place::of_workflow(&self.namespace_id, &EntityKind::NexusOperation.entity_id(&self.operation_id))

@@ -15,7 +15,7 @@ use crate::state::slots::Place;
 
 impl LeaderCall for peer::ScheduleTimes {
     const NAME: &'static str = SHARED_NAME;
-    type Answer = peer::Times;
+    type Response = peer::Times;
 
     fn place(&self) -> Place {
         let named = self.schedule.clone().unwrap_or_default();
@@ -26,7 +26,7 @@ impl LeaderCall for peer::ScheduleTimes {
         Call::ScheduleTimes(self.clone())
     }
 
-    async fn run<R: Runtime>(self, node: &Node<R>, _: Attempt) -> Result<Self::Answer, Error> {
+    async fn run<R: Runtime>(self, node: &Node<R>, _: Attempt) -> Result<Self::Response, Error> {
         let named = self.schedule.unwrap_or_default();
         let namespace = reads::named_namespace(node, &named.namespace_id).await?;
         let (from, to) = (Timestamp::from_nanos(self.from_ns), Timestamp::from_nanos(self.to_ns));

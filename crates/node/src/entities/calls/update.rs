@@ -15,7 +15,7 @@ use crate::state::slots::Place;
 
 impl LeaderCall for peer::Update {
     const NAME: &'static str = "UpdateWorkflowExecution";
-    type Answer = api::UpdateWorkflowExecutionResponse;
+    type Response = api::UpdateWorkflowExecutionResponse;
 
     fn place(&self) -> Place {
         let execution = self.request.as_ref().and_then(|request| request.workflow_execution.as_ref());
@@ -26,7 +26,7 @@ impl LeaderCall for peer::Update {
         Call::Update(self.clone())
     }
 
-    async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Self::Answer, Error> {
+    async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Self::Response, Error> {
         let namespace = reads::named_namespace(node, &self.namespace_id).await?;
         let wait_limit = WaitLimit { timeout: attempt.time_left, is_callers: self.is_callers };
         update::update_workflow(node, namespace, self.request.unwrap_or_default(), wait_limit).await

@@ -15,7 +15,7 @@ use crate::state::slots::Place;
 
 impl LeaderCall for peer::UpdateWithStart {
     const NAME: &'static str = "ExecuteMultiOperation";
-    type Answer = MultiAnswer;
+    type Response = MultiAnswer;
 
     fn place(&self) -> Place {
         Place::of_execution(
@@ -28,14 +28,14 @@ impl LeaderCall for peer::UpdateWithStart {
         Call::UpdateWithStart(self.clone())
     }
 
-    async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Self::Answer, Error> {
+    async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Self::Response, Error> {
         let namespace = reads::named_namespace(node, &self.namespace_id).await?;
         let wait_limit = WaitLimit { timeout: attempt.time_left, is_callers: self.is_callers };
         let (start, update) = (self.start.unwrap_or_default(), self.update.unwrap_or_default());
         update_with_start::start_and_update_here(node, namespace, start, update, wait_limit).await.map(MultiAnswer)
     }
 
-    fn answer_of_repetition(answer: MultiAnswer) -> MultiAnswer {
+    fn response_of_repetition(answer: MultiAnswer) -> MultiAnswer {
         MultiAnswer(answer.0.map_err(|error| match error {
             MultiError::Start(error) => MultiError::Start(of_repetition(error)),
             MultiError::Update(error) => MultiError::Update(of_repetition(error)),
@@ -54,7 +54,7 @@ mod tests {
     #[test]
     fn a_repeated_start_that_is_shed_has_an_unknown_outcome() {
         let shed = Error::ResourceExhausted { cause: ResourceExhaustedCause::SystemOverloaded, message: "busy".into() };
-        let answer = peer::UpdateWithStart::answer_of_repetition(MultiAnswer(Err(MultiError::Start(shed))));
+        let answer = peer::UpdateWithStart::response_of_repetition(MultiAnswer(Err(MultiError::Start(shed))));
         assert!(matches!(answer.0, Err(MultiError::Start(Error::Unavailable(_)))));
     }
 }

@@ -26,7 +26,7 @@ use mainstay_shard::ListSpace;
 use prost::Message;
 
 use crate::lists::gather;
-use crate::lists::request::{self, Ask, Listed};
+use crate::lists::request::{self, ListKind, ListRequest};
 use crate::lists::shown::{self, job_entity};
 use crate::metadata::namespaces;
 use crate::node::Node;
@@ -208,7 +208,7 @@ async fn begin_batch_now<R: Runtime>(
     request: StartBatchOperationRequest,
 ) -> Result<(), Error> {
     let mut running = 0;
-    let mut ask = Ask::new(&namespace, Listed::Batches, EVERY_JOB).page(JOBS_TOGETHER.get(), Vec::new());
+    let mut ask = ListRequest::new(&namespace, ListKind::Batches, EVERY_JOB).page(JOBS_TOGETHER.get(), Vec::new());
     loop {
         let read = gather::gather_rows(node, ask.clone()).await?;
         ask.token = read.token.to_vec();
@@ -244,7 +244,7 @@ pub(crate) async fn batch_page<R: Runtime>(
     page_size: usize,
     page_token: Vec<u8>,
 ) -> Result<ListBatchOperationsResponse, Error> {
-    let ask = Ask::new(&namespace, Listed::Batches, EVERY_JOB).page(page_size, page_token);
+    let ask = ListRequest::new(&namespace, ListKind::Batches, EVERY_JOB).page(page_size, page_token);
     let read = gather::gather_rows(node, ask).await?;
     let jobs = read.rows.into_iter().map(|row| BatchOperationInfo::decode(row.shown));
     let operation_info = jobs.collect::<Result<_, _>>().map_err(unreadable)?;

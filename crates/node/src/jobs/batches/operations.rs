@@ -168,7 +168,7 @@ pub(crate) struct FindResetPoint(pub(crate) peer::ResetPoint);
 
 impl LeaderCall for FindResetPoint {
     const NAME: &'static str = SHARED_NAME;
-    type Answer = FoundResetPoint;
+    type Response = FoundResetPoint;
 
     fn place(&self) -> Place {
         let workflow_id = self.0.execution.as_ref().map_or("", |execution| execution.workflow_id.as_str());

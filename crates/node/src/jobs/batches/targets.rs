@@ -12,7 +12,7 @@ use mainstay_engine::batch::{Job, target_type};
 use mainstay_runtime::Runtime;
 
 use crate::lists::gather;
-use crate::lists::request::{self, Ask, Listed, write_token};
+use crate::lists::request::{self, ListKind, ListRequest, write_token};
 use crate::node::Node;
 use crate::service::Namespace;
 
@@ -23,7 +23,7 @@ pub(super) struct Target {
 }
 
 /// The next targets.
-pub(super) struct Found {
+pub(super) struct TargetPage {
     pub(super) targets: Vec<Target>,
     /// The number of all targets, if this is the job's first read. Otherwise 0.
     pub(super) total: i64,
@@ -35,13 +35,14 @@ pub(super) async fn targets<R: Runtime>(
     namespace: &Namespace,
     job: &Job,
     size: usize,
-) -> Result<Found, Error> {
+) -> Result<TargetPage, Error> {
     let begins = job.record.position.is_empty();
     if job.request.visibility_query.is_empty() {
         return Ok(named(job, size, begins));
     }
     let are_activities = target_type(job.request.operation.as_ref()) == ExecutionType::Activity;
-    let ask = Ask::new(namespace, if are_activities { Listed::Activities } else { Listed::Targets }, filter(job));
+    let ask =
+        ListRequest::new(namespace, if are_activities { ListKind::Activities } else { ListKind::Targets }, filter(job));
     let id_of =
         |entity_id: String| if are_activities { EntityKind::Activity.id_of(&entity_id).into() } else { entity_id };
     let total = if begins { gather::gather_counts(node, ask.clone()).await?.count } else { 0 };
@@ -58,13 +59,13 @@ pub(super) async fn targets<R: Runtime>(
             })
             .collect();
         if !targets.is_empty() || ask.token.is_empty() {
-            return Ok(Found { targets, total });
+            return Ok(TargetPage { targets, total });
         }
     }
 }
 
 #[allow(deprecated)]
-fn named(job: &Job, size: usize, begins: bool) -> Found {
+fn named(job: &Job, size: usize, begins: bool) -> TargetPage {
     let listed = job.request.executions.iter().cloned();
     let targets = job
         .request
@@ -76,7 +77,7 @@ fn named(job: &Job, size: usize, begins: bool) -> Found {
     let total = if begins { all.len() as i64 } else { 0 };
     let left = all.into_iter().zip(1u64..).skip(usize::try_from(done).unwrap_or(usize::MAX)).take(size);
     let targets = left.map(|(execution, count)| Target { execution, position: count.to_be_bytes().to_vec() }).collect();
-    Found { targets, total }
+    TargetPage { targets, total }
 }
 
 /// A reset closes its target, which moves the target to a later list, and starts a new run, which would match the

@@ -11,7 +11,7 @@ use mainstay_matching::{Event, QueueKey, QueueKind};
 use mainstay_shard::{Placement, slot_of_task};
 
 use crate::state::matching::ledger::{Ledger, Reconciliation};
-use crate::state::matching::matched_task::{Given, fairness_key};
+use crate::state::matching::matched_task::{MatchedTask, fairness_key};
 use crate::state::matching::{Dispatch, Inner};
 use crate::{lock, peer_messages};
 
@@ -27,13 +27,13 @@ pub(crate) struct Tenure {
 
 impl Inner {
     /// A task leaves its queue for a poll. In a limited queue it takes a permit along.
-    pub(super) fn permitted(&mut self, queue: &QueueKey, mut given: Given) -> Given {
-        if let Given::Row { row, .. } = &mut given
+    pub(super) fn permitted(&mut self, queue: &QueueKey, mut matched: MatchedTask) -> MatchedTask {
+        if let MatchedTask::Row { row, .. } = &mut matched
             && let Some(ledger) = self.ledgers.get_mut(queue)
         {
             row.permit = ledger.grant(fairness_key(&row.fairness_key), slot_of_task(row));
         }
-        given
+        matched
     }
 
     fn ledger(&mut self, tenure: &Tenure) -> Option<&mut Ledger> {

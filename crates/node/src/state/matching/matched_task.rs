@@ -21,7 +21,7 @@ const WEIGHT_MAX: f32 = 1_000.0;
 
 /// What a poll is given.
 #[derive(Clone)]
-pub(crate) enum Given {
+pub(crate) enum MatchedTask {
     /// A task row of a shard.
     Row { group: u32, row: TaskRow },
     /// A query whose caller waits at this node.
@@ -34,7 +34,7 @@ pub(crate) enum Given {
     Started(Box<started_task::Task>),
 }
 
-impl Given {
+impl MatchedTask {
     pub(super) fn task(&self, id: TaskId, sticky: bool, weights: Option<&Weights>, now: Timestamp) -> Task {
         match self {
             Self::Row { row, .. } => {

@@ -39,7 +39,7 @@ use crate::state::admission::Workers;
 use crate::state::deployments::KnownDeployments;
 use crate::state::matching::late_tasks::LateTasks;
 use crate::state::matching::ledger::Ledger;
-use crate::state::matching::matched_task::{Given, Weights, is_sticky, queue_of, queue_of_speculative};
+use crate::state::matching::matched_task::{MatchedTask, Weights, is_sticky, queue_of, queue_of_speculative};
 use crate::state::matching::offers::OfferOutbox;
 use crate::state::matching::owners::Owners;
 use crate::state::matching::waiting_poll::WaitingPoll;
@@ -54,8 +54,8 @@ const START_WITHIN: Knob<Duration> = Knob::new(
 );
 
 /// A task that waits in a queue.
-struct Offered {
-    given: Given,
+struct OfferedTask {
+    matched: MatchedTask,
     queue: QueueKey,
     sticky: bool,
     created: Timestamp,
@@ -64,8 +64,8 @@ struct Offered {
 }
 
 #[derive(Default)]
-struct Tracked {
-    offered: HashMap<TaskId, Offered>,
+struct TaskIndex {
+    offered: HashMap<TaskId, OfferedTask>,
     by_row: HashMap<(u32, u64), TaskId>,
     by_speculative: HashMap<SpeculativeKey, TaskId>,
     /// Speculative tasks of this node that wait in queues of other nodes, by id.
@@ -83,7 +83,7 @@ struct Tracked {
 /// A waiting poll.
 struct Waiter {
     /// Gets None if the poll is to end without a task.
-    sender: oneshot::Sender<Option<Given>>,
+    sender: oneshot::Sender<Option<MatchedTask>>,
     /// Whom the events name that its tasks add.
     principal: Option<Principal>,
     queue: QueueKey,
@@ -96,7 +96,7 @@ struct Waiter {
 
 struct Inner {
     matching: Matching,
-    held: Tracked,
+    held: TaskIndex,
     weights: HashMap<QueueKey, Weights>,
     /// The deadline that the last tick returned.
     armed: Option<Timestamp>,
@@ -131,7 +131,7 @@ impl Dispatch {
     pub(crate) fn new(me: u64, clustered: bool, queues: Queues, deployments: Arc<KnownDeployments>) -> Self {
         let inner = Inner {
             matching: Matching::new(Limits::default()),
-            held: Tracked::default(),
+            held: TaskIndex::default(),
             weights: HashMap::new(),
             armed: None,
             owners: Owners::single_node(me),
@@ -218,19 +218,19 @@ impl Dispatch {
                     inner.held.unstarted.remove(&key);
                     if !inner.held.by_row.contains_key(&key) {
                         let sticky = row.sticky && row.task_queue == queue.name;
-                        self.hold_here(&mut inner, Given::Row { group, row }, queue, sticky, now);
+                        self.enqueue_here(&mut inner, MatchedTask::Row { group, row }, queue, sticky, now);
                     }
                 }
                 (Some(What::Query(query)), Some(queue)) => {
                     let sticky = query.sticky;
-                    self.hold_here(&mut inner, Given::RemoteQuery(query), queue, sticky, now);
+                    self.enqueue_here(&mut inner, MatchedTask::RemoteQuery(query), queue, sticky, now);
                 }
                 (Some(What::SpeculativeGone(key)), _) => self.retract_speculative_here(&mut inner, key, now),
                 (Some(What::Speculative(offer)), Some(queue)) => {
                     let key = offer.key.unwrap_or_default();
                     if !inner.held.by_speculative.contains_key(&key) {
                         let sticky = is_sticky(&offer, &queue);
-                        self.hold_here(&mut inner, Given::Speculative(offer), queue, sticky, now);
+                        self.enqueue_here(&mut inner, MatchedTask::Speculative(offer), queue, sticky, now);
                     }
                 }
                 (
@@ -254,22 +254,22 @@ impl Dispatch {
         if !inner.ledgers.contains_key(&queue) {
             inner.late.came(group, row.sequence, now);
         }
-        self.offer_locked(&mut inner, Given::Row { group, row }, queue, now);
+        self.offer_locked(&mut inner, MatchedTask::Row { group, row }, queue, now);
     }
 
     /// Offers a speculative task in its own queue. Does nothing if it waits there already.
     pub(crate) fn offer_speculative(&self, offer: SpeculativeOffer, now: Timestamp) {
         let queue = queue_of_speculative(&offer, &offer.task_queue);
-        self.offer_locked(&mut lock(&self.inner), Given::Speculative(offer), queue, now);
+        self.offer_locked(&mut lock(&self.inner), MatchedTask::Speculative(offer), queue, now);
     }
 
-    fn offer_locked(&self, inner: &mut Inner, given: Given, queue: QueueKey, now: Timestamp) {
-        if let Given::Row { group, row } = &given
+    fn offer_locked(&self, inner: &mut Inner, matched: MatchedTask, queue: QueueKey, now: Timestamp) {
+        if let MatchedTask::Row { group, row } = &matched
             && inner.held.by_row.contains_key(&(*group, row.sequence))
         {
             return;
         }
-        if let Given::Speculative(offer) = &given {
+        if let MatchedTask::Speculative(offer) = &matched {
             let key = offer.key.unwrap_or_default();
             if inner.held.by_speculative.contains_key(&key) {
                 return;
@@ -283,54 +283,76 @@ impl Dispatch {
             }
         }
         // A sticky task that is offered in its normal queue waits there for any worker.
-        let sticky = match &given {
-            Given::Row { row, .. } => row.sticky && row.task_queue == queue.name,
-            Given::Speculative(offer) => is_sticky(offer, &queue),
-            Given::Query(_) | Given::RemoteQuery(_) | Given::Started(_) => false,
+        let sticky = match &matched {
+            MatchedTask::Row { row, .. } => row.sticky && row.task_queue == queue.name,
+            MatchedTask::Speculative(offer) => is_sticky(offer, &queue),
+            MatchedTask::Query(_) | MatchedTask::RemoteQuery(_) | MatchedTask::Started(_) => false,
         };
-        self.hold(inner, given, queue, sticky, now);
+        self.enqueue(inner, matched, queue, sticky, now);
     }
 
     /// Puts a task into a queue of this node, or sends it to the node that owns the queue.
-    fn hold(&self, inner: &mut Inner, given: Given, queue: QueueKey, sticky: bool, now: Timestamp) -> TaskId {
+    fn enqueue(
+        &self,
+        inner: &mut Inner,
+        matched: MatchedTask,
+        queue: QueueKey,
+        sticky: bool,
+        now: Timestamp,
+    ) -> TaskId {
         if inner.clustered && !inner.owners.is_mine(&queue) {
-            self.outbox.push(inner.owners.of(&queue), given.offer(&queue, sticky, inner.owners.me()));
+            self.outbox.push(inner.owners.of(&queue), matched.offer(&queue, sticky, inner.owners.me()));
             return 0;
         }
-        self.hold_here(inner, given, queue, sticky, now)
+        self.enqueue_here(inner, matched, queue, sticky, now)
     }
 
     /// Puts a task into a queue of this node. If a poll waits there, it gets the task.
-    fn hold_here(&self, inner: &mut Inner, given: Given, queue: QueueKey, sticky: bool, now: Timestamp) -> TaskId {
+    fn enqueue_here(
+        &self,
+        inner: &mut Inner,
+        matched: MatchedTask,
+        queue: QueueKey,
+        sticky: bool,
+        now: Timestamp,
+    ) -> TaskId {
         let id = inner.held.next_id();
-        self.hold_as(inner, id, given, queue, sticky, now);
+        self.enqueue_as(inner, id, matched, queue, sticky, now);
         id
     }
 
-    fn hold_as(&self, inner: &mut Inner, id: TaskId, mut given: Given, queue: QueueKey, sticky: bool, now: Timestamp) {
-        let Some(choice) = versions::choose(&self.deployments, &queue, &given, sticky) else {
-            self.leave_sticky(inner, given, now);
+    fn enqueue_as(
+        &self,
+        inner: &mut Inner,
+        id: TaskId,
+        mut matched: MatchedTask,
+        queue: QueueKey,
+        sticky: bool,
+        now: Timestamp,
+    ) {
+        let Some(choice) = versions::choose(&self.deployments, &queue, &matched, sticky) else {
+            self.leave_sticky(inner, matched, now);
             return;
         };
-        given.set_target(choice.target);
-        let mut task = given.task(id, sticky, inner.weights.get(&queue), now);
+        matched.set_target(choice.target);
+        let mut task = matched.task(id, sticky, inner.weights.get(&queue), now);
         task.version = choice.version;
-        let earlier = match &given {
-            Given::Row { group, row } => inner.held.by_row.insert((*group, row.sequence), id),
-            Given::Speculative(offer) => inner.held.by_speculative.insert(offer.key.unwrap_or_default(), id),
-            Given::RemoteQuery(query) => {
+        let earlier = match &matched {
+            MatchedTask::Row { group, row } => inner.held.by_row.insert((*group, row.sequence), id),
+            MatchedTask::Speculative(offer) => inner.held.by_speculative.insert(offer.key.unwrap_or_default(), id),
+            MatchedTask::RemoteQuery(query) => {
                 // A peer may send a query twice. Its caller lets only one poller take it.
                 inner.held.by_query.insert(query.id.clone(), id);
                 None
             }
-            Given::Query(_) | Given::Started(_) => None,
+            MatchedTask::Query(_) | MatchedTask::Started(_) => None,
         };
         debug_assert_eq!(earlier, None, "a task is offered once");
         debug_assert!(!inner.held.offered.contains_key(&id), "an id names one task");
         let measured = self.queues.of(&queue, sticky);
         let has_pollers = inner.matching.has_recent_poller(&queue, now);
         let (created, version) = (task.created, task.version);
-        inner.held.offered.insert(id, Offered { given, queue: queue.clone(), sticky, created, version });
+        inner.held.offered.insert(id, OfferedTask { matched, queue: queue.clone(), sticky, created, version });
         let outputs = inner.matching.handle(Event::Offer { queue, task }, now);
         measured.offered(!outputs.is_empty(), has_pollers);
         inner.offering = Some(id);
@@ -424,19 +446,19 @@ impl Dispatch {
     }
 
     /// Offers a task again that a poller took and could not start.
-    pub(crate) fn give_back(&self, given: Given, now: Timestamp) {
-        match given {
-            Given::Row { group, row } => {
+    pub(crate) fn give_back(&self, matched: MatchedTask, now: Timestamp) {
+        match matched {
+            MatchedTask::Row { group, row } => {
                 sometimes!("matching: task given back unstarted");
                 lock(&self.inner).held.unstarted.remove(&(group, row.sequence));
                 self.offer_row(group, row, now);
             }
-            Given::Speculative(offer) => self.offer_speculative(offer, now),
-            Given::RemoteQuery(offer) if offer.nexus => {
+            MatchedTask::Speculative(offer) => self.offer_speculative(offer, now),
+            MatchedTask::RemoteQuery(offer) if offer.nexus => {
                 self.offer_nexus_task(offer, now);
             }
             // A started task times out instead, since the worker may have it.
-            Given::Query(_) | Given::RemoteQuery(_) | Given::Started(_) => {}
+            MatchedTask::Query(_) | MatchedTask::RemoteQuery(_) | MatchedTask::Started(_) => {}
         }
     }
 
@@ -463,7 +485,7 @@ impl Dispatch {
         inner.matching.fulfil(reservation, now);
         if let Some(waiter) = inner.held.pollers.remove(&reservation.poller().id) {
             // If the poll has just ended, the task times out as if its worker had died.
-            let _ = waiter.sender.send(Some(Given::Started(Box::new(task))));
+            let _ = waiter.sender.send(Some(MatchedTask::Started(Box::new(task))));
         }
     }
 
@@ -531,11 +553,11 @@ impl Dispatch {
             inner.held.unstarted_until.pop_front();
             if let Some((row, queue)) = inner.held.unstarted.remove(&key) {
                 sometimes!("matching: task offered again after no start");
-                self.offer_locked(&mut inner, Given::Row { group: key.0, row }, queue, now);
+                self.offer_locked(&mut inner, MatchedTask::Row { group: key.0, row }, queue, now);
             }
         }
         inner.spilled.expire(now);
-        let Tracked { by_row, by_speculative, by_query, offered, .. } = &inner.held;
+        let TaskIndex { by_row, by_speculative, by_query, offered, .. } = &inner.held;
         let indexed = by_row.len() + by_speculative.len() + by_query.len();
         debug_assert!(indexed <= offered.len(), "a task that leaves its queue leaves the indexes");
         inner.armed = inner.next_deadline();
@@ -559,7 +581,7 @@ impl Dispatch {
     }
 
     /// How many queues, tasks and polls are in memory.
-    pub(crate) fn held(&self) -> (usize, usize, usize) {
+    pub(crate) fn sizes(&self) -> (usize, usize, usize) {
         let inner = lock(&self.inner);
         (inner.matching.queue_count(), inner.matching.task_count(), inner.matching.poller_count())
     }
@@ -579,27 +601,27 @@ impl Dispatch {
                 Output::Match { task, poller } => {
                     let Some(offered) = inner.held.forget(task) else { continue };
                     let waiter = inner.held.pollers.remove(&poller);
-                    let given = Some(inner.permitted(&offered.queue, offered.given.clone()));
+                    let matched = Some(inner.permitted(&offered.queue, offered.matched.clone()));
                     let sent = match waiter {
-                        Some(waiter) => waiter.sender.send(given),
-                        None => Err(given),
+                        Some(waiter) => waiter.sender.send(matched),
+                        None => Err(matched),
                     };
                     if let Err(lost) = sent {
-                        if let Some(Given::Row { group, row }) = &lost {
+                        if let Some(MatchedTask::Row { group, row }) = &lost {
                             self.tell_of_row(inner, *group, row, What::PermitReturned, now);
                         }
-                        self.offer_locked(inner, offered.given, offered.queue, now);
+                        self.offer_locked(inner, offered.matched, offered.queue, now);
                     } else {
                         let at_once = inner.offering == Some(task);
                         self.queues.of(&offered.queue, offered.sticky).matched(now - offered.created, at_once);
                         if inner.clustered {
-                            inner.held.given(offered, now);
+                            inner.held.taken(offered, now);
                         }
                     }
                 }
                 Output::StickyUnavailable { task } => {
                     if let Some(offered) = inner.held.forget(task) {
-                        self.leave_sticky(inner, offered.given, now);
+                        self.leave_sticky(inner, offered.matched, now);
                     }
                 }
             }
@@ -619,10 +641,10 @@ impl Inner {
     }
 }
 
-impl Tracked {
+impl TaskIndex {
     /// A poller took this task.
-    fn given(&mut self, offered: Offered, now: Timestamp) {
-        if let Given::Row { group, row } = offered.given {
+    fn taken(&mut self, offered: OfferedTask, now: Timestamp) {
+        if let MatchedTask::Row { group, row } = offered.matched {
             let key = (group, row.sequence);
             self.unstarted.insert(key, (row, offered.queue));
             self.unstarted_until.push_back((now + START_WITHIN.get(), key));
@@ -651,13 +673,13 @@ impl Tracked {
         true
     }
 
-    fn forget(&mut self, task: TaskId) -> Option<Offered> {
+    fn forget(&mut self, task: TaskId) -> Option<OfferedTask> {
         let offered = self.offered.remove(&task)?;
-        match &offered.given {
-            Given::Row { group, row } => drop(self.by_row.remove(&(*group, row.sequence))),
-            Given::RemoteQuery(query) => drop(self.by_query.remove(&query.id)),
-            Given::Speculative(offer) => drop(self.by_speculative.remove(&offer.key.unwrap_or_default())),
-            Given::Query(_) | Given::Started(_) => {}
+        match &offered.matched {
+            MatchedTask::Row { group, row } => drop(self.by_row.remove(&(*group, row.sequence))),
+            MatchedTask::RemoteQuery(query) => drop(self.by_query.remove(&query.id)),
+            MatchedTask::Speculative(offer) => drop(self.by_speculative.remove(&offer.key.unwrap_or_default())),
+            MatchedTask::Query(_) | MatchedTask::Started(_) => {}
         }
         Some(offered)
     }

@@ -9,7 +9,7 @@ use mainstay_matching::{QueueKey, QueueKind, TaskId};
 
 use crate::lock;
 use crate::state::matching::Dispatch;
-use crate::state::matching::matched_task::Given;
+use crate::state::matching::matched_task::MatchedTask;
 use crate::state::queries::PendingQuery;
 
 /// A query or Nexus task that was offered here or to another node.
@@ -27,24 +27,24 @@ impl Dispatch {
         sticky: bool,
         now: Timestamp,
     ) -> OfferedQuery {
-        self.offer_while_awaited(Given::Query(pending), queue, sticky, now)
+        self.offer_while_awaited(MatchedTask::Query(pending), queue, sticky, now)
     }
 
     /// Offers a Nexus task in its queue.
     pub(crate) fn offer_nexus_task(&self, offer: QueryOffer, now: Timestamp) -> OfferedQuery {
         let (namespace_id, name) = (offer.namespace_id.clone(), offer.normal_queue.clone());
         self.offer_while_awaited(
-            Given::RemoteQuery(offer),
+            MatchedTask::RemoteQuery(offer),
             QueueKey { namespace_id, name, kind: QueueKind::Nexus },
             false,
             now,
         )
     }
 
-    fn offer_while_awaited(&self, given: Given, queue: QueueKey, sticky: bool, now: Timestamp) -> OfferedQuery {
+    fn offer_while_awaited(&self, matched: MatchedTask, queue: QueueKey, sticky: bool, now: Timestamp) -> OfferedQuery {
         let mut inner = lock(&self.inner);
         let owner = inner.owners.of(&queue);
-        OfferedQuery { task: self.hold(&mut inner, given, queue, sticky, now), owner }
+        OfferedQuery { task: self.enqueue(&mut inner, matched, queue, sticky, now), owner }
     }
 
     /// Takes a query or Nexus task back. Returns whether no poller had taken it, as far as this node knows.

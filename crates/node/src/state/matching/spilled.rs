@@ -8,7 +8,7 @@ use mainstay_api::record::TaskRow;
 use mainstay_base::{Duration, Timestamp};
 use mainstay_matching::{QueueInfo, QueueKey, VersionKey, effective_priority};
 
-use crate::state::matching::matched_task::Given;
+use crate::state::matching::matched_task::MatchedTask;
 use crate::state::matching::{Dispatch, versions};
 use crate::state::task_windows::SpillReport;
 use crate::{lock, peer_messages};
@@ -85,7 +85,7 @@ impl Dispatch {
     pub(crate) fn report_spilled(&self, SpillReport { group, queue, classes }: SpillReport, now: Timestamp) {
         let mut sums: BTreeMap<(i32, VersionKey), u64> = BTreeMap::new();
         for (priority, versioning, tasks) in classes {
-            let task = Given::Row { group, row: TaskRow { versioning, ..TaskRow::default() } };
+            let task = MatchedTask::Row { group, row: TaskRow { versioning, ..TaskRow::default() } };
             let version = versions::choose(&self.deployments, &queue, &task, false).map_or(0, |choice| choice.version);
             *sums.entry((priority, version)).or_default() += tasks as u64;
         }

@@ -23,15 +23,15 @@ fn what_is_offered_as_of_a_later_epoch_stays_until_that_is_known() {
         sequence: 7,
         ..TaskRow::default()
     };
-    let offer = Given::Row { group: 1, row }.offer(&queue, false, 1);
+    let offer = MatchedTask::Row { group: 1, row }.offer(&queue, false, 1);
     // The node was down for an epoch. It learns that only after a leader has offered it a task for the next epoch.
     dispatch.set_owners(owners(1, &[1, 4]), now);
     dispatch.receive(Offers { epoch: 3, offers: vec![offer] }, now);
     dispatch.set_owners(owners(2, &[1]), now);
     dispatch.set_owners(all, now);
-    assert_eq!(dispatch.held().1, 1);
+    assert_eq!(dispatch.sizes().1, 1);
     dispatch.set_owners(owners(4, &[1]), now);
-    assert_eq!(dispatch.held().1, 0);
+    assert_eq!(dispatch.sizes().1, 0);
 }
 
 #[tokio::test]
@@ -75,14 +75,14 @@ fn a_task_whose_poll_ended_goes_to_one_other_poll() {
     dispatch.offer_row(1, row(&queue, 7), now);
     dispatch.offer_row(1, row(&queue, 8), now);
     dispatch.offer_row(1, row(&queue, 8), now);
-    assert_eq!(dispatch.held().1, 1, "one has a poll, and the other waits once");
+    assert_eq!(dispatch.sizes().1, 1, "one has a poll, and the other waits once");
     drop(ended);
     let (mut first, mut second, mut third) = (poll(), poll(), poll());
-    let given = |poll: &mut WaitingPoll<'_>| match poll.given().now_or_never() {
-        Some(Ok(Some(Given::Row { row, .. }))) => row.sequence,
+    let matched = |poll: &mut WaitingPoll<'_>| match poll.matched().now_or_never() {
+        Some(Ok(Some(MatchedTask::Row { row, .. }))) => row.sequence,
         _ => 0,
     };
-    let mut sequences = [given(&mut first), given(&mut second), given(&mut third)];
+    let mut sequences = [matched(&mut first), matched(&mut second), matched(&mut third)];
     sequences.sort_unstable();
     assert_eq!(sequences, [0, 7, 8]);
 }
@@ -117,11 +117,11 @@ fn an_owner_offers_a_task_again_unless_its_start_is_reported() {
     for sequence in [7, 8] {
         let mut poll = dispatch.poll(queue.clone(), Poller::default(), Arc::new(move || at(1)));
         dispatch.offer_row(1, row(&queue, sequence), at(1));
-        assert!(matches!(poll.given().now_or_never(), Some(Ok(Some(Given::Row { .. })))));
+        assert!(matches!(poll.matched().now_or_never(), Some(Ok(Some(MatchedTask::Row { .. })))));
     }
     dispatch.retract_row(1, &row(&queue, 7), at(2));
     dispatch.tick(at(5));
-    assert_eq!(dispatch.held().1, 0, "the second may still be started");
+    assert_eq!(dispatch.sizes().1, 0, "the second may still be started");
     dispatch.tick(at(7));
-    assert_eq!(dispatch.held().1, 1, "its poller is gone");
+    assert_eq!(dispatch.sizes().1, 1, "its poller is gone");
 }

@@ -15,8 +15,8 @@ use mainstay_matching::{Event, QueueInfo, QueueKey, QueueKind, TaskId, VersionKe
 
 use crate::lock;
 use crate::state::deployments::{KnownDeployments, RoutedQueue};
-use crate::state::matching::matched_task::{Given, queue_of, queue_of_speculative};
-use crate::state::matching::{Dispatch, Inner, Offered};
+use crate::state::matching::matched_task::{MatchedTask, queue_of, queue_of_speculative};
+use crate::state::matching::{Dispatch, Inner, OfferedTask};
 
 /// What decides about a task.
 #[derive(Clone, Copy)]
@@ -46,8 +46,13 @@ pub(super) fn type_of(queue: &QueueKey) -> TaskQueueType {
 }
 
 /// Chooses who gets a task that waits in this queue. None: not the one worker whose sticky queue that is.
-pub(super) fn choose(known: &KnownDeployments, queue: &QueueKey, given: &Given, sticky: bool) -> Option<Choice> {
-    let Some(task) = given.of_task(queue) else { return Some(Choice::default()) };
+pub(super) fn choose(
+    known: &KnownDeployments,
+    queue: &QueueKey,
+    matched: &MatchedTask,
+    sticky: bool,
+) -> Option<Choice> {
+    let Some(task) = matched.of_task(queue) else { return Some(Choice::default()) };
     if task.versioning.is_none() && !known.exist_in(&queue.namespace_id) {
         return Some(Choice::default());
     }
@@ -107,21 +112,21 @@ impl Dispatch {
     }
 
     /// A task is not for the worker of its sticky queue any more: any worker may have it.
-    pub(super) fn leave_sticky(&self, inner: &mut Inner, given: Given, now: Timestamp) {
-        match given {
-            Given::Row { group, row } => {
+    pub(super) fn leave_sticky(&self, inner: &mut Inner, matched: MatchedTask, now: Timestamp) {
+        match matched {
+            MatchedTask::Row { group, row } => {
                 let queue = queue_of(&row, &row.normal_queue);
-                self.offer_locked(inner, Given::Row { group, row }, queue, now);
+                self.offer_locked(inner, MatchedTask::Row { group, row }, queue, now);
             }
-            Given::Query(pending) => pending.sticky_unavailable(),
-            Given::Started(_) => {}
-            Given::RemoteQuery(query) => {
+            MatchedTask::Query(pending) => pending.sticky_unavailable(),
+            MatchedTask::Started(_) => {}
+            MatchedTask::RemoteQuery(query) => {
                 let what = Some(What::StickyUnavailable(query.id));
                 self.outbox.push(query.node, Offer { group: 0, what, queue: None });
             }
-            Given::Speculative(offer) => {
+            MatchedTask::Speculative(offer) => {
                 let queue = queue_of_speculative(&offer, &offer.normal_queue);
-                self.offer_locked(inner, Given::Speculative(offer), queue, now);
+                self.offer_locked(inner, MatchedTask::Speculative(offer), queue, now);
             }
         }
     }
@@ -138,26 +143,26 @@ impl Dispatch {
         concerned.sort_unstable();
         for id in concerned {
             let Some(offered) = inner.held.offered.get_mut(&id) else { continue };
-            let choice = choose(&self.deployments, &offered.queue, &offered.given, offered.sticky);
+            let choice = choose(&self.deployments, &offered.queue, &offered.matched, offered.sticky);
             if let Some(choice) = choice
                 && choice.version == offered.version
             {
-                offered.given.set_target(choice.target);
+                offered.matched.set_target(choice.target);
                 continue;
             }
-            let Some(Offered { given, queue, sticky, .. }) = inner.held.forget(id) else { continue };
+            let Some(OfferedTask { matched, queue, sticky, .. }) = inner.held.forget(id) else { continue };
             let outputs = inner.matching.handle(Event::Retract { task: id }, now);
             self.carry_out(&mut inner, outputs, now);
-            self.hold_as(&mut inner, id, given, queue, sticky, now);
+            self.enqueue_as(&mut inner, id, matched, queue, sticky, now);
         }
     }
 }
 
-impl Offered {
+impl OfferedTask {
     /// Whether the routing of one of these queues decides who gets the task.
     fn is_routed_by(&self, queues: &[RoutedQueue]) -> bool {
         let queue_type = type_of(&self.queue);
-        let name = self.given.of_task(&self.queue).map(|task| task.task_queue);
+        let name = self.matched.of_task(&self.queue).map(|task| task.task_queue);
         queues.iter().any(|queue| {
             name == Some(queue.name.as_str())
                 && queue.queue_type == queue_type
@@ -174,7 +179,7 @@ mod tests {
     use mainstay_api::record::{
         DeploymentQueue, DeploymentRecord, DeploymentRouting, DeploymentVersionRecord, TaskRow, task_row,
     };
-    use mainstay_matching::{Deployed, Poller};
+    use mainstay_matching::{Poller, WorkerDeployment};
 
     use super::*;
     use crate::metrics::Queues;
@@ -232,8 +237,8 @@ mod tests {
         fn poll(&self, queue: &str, kind: QueueKind, build: &str) -> Option<(u64, String)> {
             let poller = poller_of(build);
             let queue = QueueKey { namespace_id: "n".into(), name: queue.into(), kind };
-            match self.dispatch.poll(queue, poller, Arc::new(now)).given().now_or_never() {
-                Some(Ok(Some(Given::Row { row, .. }))) => {
+            match self.dispatch.poll(queue, poller, Arc::new(now)).matched().now_or_never() {
+                Some(Ok(Some(MatchedTask::Row { row, .. }))) => {
                     let target = row.versioning.and_then(|v| v.target).and_then(|target| target.version);
                     Some((row.sequence, target.map(|version| version.build_id).unwrap_or_default()))
                 }
@@ -243,7 +248,8 @@ mod tests {
     }
 
     fn poller_of(build: &str) -> Poller {
-        let deployed = Deployed { deployment: "d".into(), build: build.into(), is_versioned: !build.is_empty() };
+        let deployed =
+            WorkerDeployment { deployment: "d".into(), build: build.into(), is_versioned: !build.is_empty() };
         Poller { deployed: Some(deployed), ..Poller::default() }
     }
 

@@ -7,13 +7,13 @@ use tokio::sync::oneshot;
 use crate::clock::Now;
 use crate::lock;
 use crate::state::matching::Dispatch;
-use crate::state::matching::matched_task::Given;
+use crate::state::matching::matched_task::MatchedTask;
 
 /// A waiting poll. When it is dropped, the poll ends, and a task that it got but did not take is offered again.
 pub(crate) struct WaitingPoll<'a> {
     pub(super) dispatch: &'a Dispatch,
     pub(super) id: PollerId,
-    pub(super) receiver: oneshot::Receiver<Option<Given>>,
+    pub(super) receiver: oneshot::Receiver<Option<MatchedTask>>,
     pub(super) now: Now,
 }
 
@@ -22,7 +22,7 @@ impl WaitingPoll<'_> {
     ///
     /// # Errors
     /// The queue has another owner now.
-    pub(crate) async fn given(&mut self) -> Result<Option<Given>, Error> {
+    pub(crate) async fn matched(&mut self) -> Result<Option<MatchedTask>, Error> {
         (&mut self.receiver).await.map_err(|_| Error::Moved)
     }
 
@@ -30,9 +30,9 @@ impl WaitingPoll<'_> {
     ///
     /// # Errors
     /// The queue has another owner now.
-    pub(crate) async fn ended(&mut self) -> Result<Option<Given>, Error> {
+    pub(crate) async fn ended(&mut self) -> Result<Option<MatchedTask>, Error> {
         self.dispatch.end_poll(self.id, (self.now)());
-        self.given().await
+        self.matched().await
     }
 }
 
@@ -46,11 +46,11 @@ impl Drop for WaitingPoll<'_> {
         }
         drop(inner);
         self.receiver.close();
-        if let Ok(Some(given)) = self.receiver.try_recv() {
-            if let Given::Row { group, row } = &given {
+        if let Ok(Some(matched)) = self.receiver.try_recv() {
+            if let MatchedTask::Row { group, row } = &matched {
                 self.dispatch.permit_returned(*group, row, now);
             }
-            self.dispatch.give_back(given, now);
+            self.dispatch.give_back(matched, now);
         }
     }
 }

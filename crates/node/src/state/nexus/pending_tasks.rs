@@ -25,7 +25,7 @@ pub(crate) struct PendingRequest {
     pub(crate) deadline: Timestamp,
 }
 
-struct Pending {
+struct PendingTask {
     namespace_id: String,
     /// Until a poller has it.
     request: Option<PendingRequest>,
@@ -34,7 +34,7 @@ struct Pending {
 
 #[derive(Default)]
 struct Inner {
-    by_id: HashMap<String, Pending>,
+    by_id: HashMap<String, PendingTask>,
     bytes_by_queue: HashMap<QueueKey, usize>,
     bytes: usize,
 }
@@ -44,7 +44,7 @@ struct Inner {
 pub(crate) struct PendingTasks(Mutex<Inner>);
 
 /// Keeps a task findable until its caller is gone.
-pub(crate) struct Registered<'a> {
+pub(crate) struct TaskGuard<'a> {
     tasks: &'a PendingTasks,
     id: &'a str,
     pub(crate) reply: oneshot::Receiver<Reply>,
@@ -58,11 +58,11 @@ pub(crate) struct Reservation<'a> {
 }
 
 impl PendingTasks {
-    pub(crate) fn register<'a>(&'a self, id: &'a str, namespace_id: &str, request: PendingRequest) -> Registered<'a> {
+    pub(crate) fn register<'a>(&'a self, id: &'a str, namespace_id: &str, request: PendingRequest) -> TaskGuard<'a> {
         let (sender, reply) = oneshot::channel();
-        let pending = Pending { namespace_id: namespace_id.into(), request: Some(request), reply: sender };
+        let pending = PendingTask { namespace_id: namespace_id.into(), request: Some(request), reply: sender };
         lock(&self.0).by_id.insert(id.into(), pending);
-        Registered { tasks: self, id, reply }
+        TaskGuard { tasks: self, id, reply }
     }
 
     /// The request, for the first poller that asks.
@@ -94,7 +94,7 @@ impl PendingTasks {
     }
 }
 
-impl Drop for Registered<'_> {
+impl Drop for TaskGuard<'_> {
     fn drop(&mut self) {
         lock(&self.tasks.0).by_id.remove(self.id);
     }

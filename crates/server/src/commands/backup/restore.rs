@@ -22,7 +22,7 @@ use mainstay_storage_rocksdb::{RocksLog, RocksState, open_for_reading};
 use super::{describe, key_of, pace};
 use crate::Failure;
 use crate::data_dir::MARK;
-use crate::data_dir::create::{self, ClusterShape, Unfilled};
+use crate::data_dir::create::{self, ClusterShape, FillError};
 use crate::output::{print, say};
 use crate::times;
 
@@ -75,7 +75,7 @@ fn of_backup(flags: &Restore, key: Option<&Key>) -> Result<(), Failure> {
     check_room(manifest.bytes(), &flags.data_dir)?;
     let begun = Instant::now();
     let (level, shards, replicas) = (manifest.level, manifest.shards, manifest.replicas);
-    make(flags, (level, shards, replicas), |_| false, |first| mainstay_backup::restore(directory, key, first))?;
+    make(flags, level, shards, replicas, |_| false, |first| mainstay_backup::restore(directory, key, first))?;
     say(format_args!("{} has {}", flags.data_dir.display(), describe(&manifest)));
     say(format_args!("restored {}", pace(manifest.unpacked(), begun.elapsed())));
     tell_next_steps(flags);
@@ -115,7 +115,7 @@ fn of_archive(flags: &Restore, key: Option<Key>) -> Result<(), Failure> {
     }
     let begun = Instant::now();
     let mut commands = 0;
-    make(flags, (point.level, copy.shards, copy.replicas), can_resume, |first| {
+    make(flags, point.level, copy.shards, copy.replicas, can_resume, |first| {
         let state = with_recent_rows(first.state);
         commands = runtime.block_on(replay(&archive, &point, FirstNode { state, ..first }))?;
         Ok(())
@@ -161,18 +161,20 @@ pub(super) fn with_recent_rows(state: Arc<dyn StateStore>) -> Arc<dyn StateStore
 /// Makes the data directory, with stores that `fill` fills.
 fn make(
     flags: &Restore,
-    (level, shards, replicas): (u32, u32, u32),
+    level: u32,
+    shards: u32,
+    replicas: u32,
     can_resume: impl Fn(&Path) -> bool,
     fill: impl FnOnce(FirstNode<'_>) -> Result<(), Problem>,
 ) -> Result<(), Failure> {
     let beginning = ClusterShape { name: flags.node_name.clone().unwrap_or_default(), level, shards, replicas };
     create::make(&flags.data_dir, beginning, can_resume, |node, log, state| {
-        let unopened = |error: StorageError| Unfilled::Failed(error.to_string());
+        let unopened = |error: StorageError| FillError::Failed(error.to_string());
         let log = RocksLog::open(log).map_err(unopened)?;
         let state: Arc<dyn StateStore> = Arc::new(RocksState::open(state).map_err(unopened)?);
         fill(FirstNode { node, log: &log, state }).map_err(|problem| match problem.is_interruption() {
-            true => Unfilled::Interrupted(problem.to_string()),
-            false => Unfilled::Failed(explain(problem, &flags.data_dir)),
+            true => FillError::Interrupted(problem.to_string()),
+            false => FillError::Failed(explain(problem, &flags.data_dir)),
         })
     })
 }

@@ -34,7 +34,7 @@ const READY_WITHIN: Duration = Duration::from_secs(60);
 const STOP_WITHIN: Duration = Duration::from_secs(10);
 
 /// One node's process.
-struct Running {
+struct NodeProcess {
     name: String,
     process: Child,
 }
@@ -123,7 +123,7 @@ async fn start_all(
     flags: &ClusterDev,
     path: &Path,
     secured: Option<&SecureSetup>,
-    nodes: &mut Vec<Running>,
+    nodes: &mut Vec<NodeProcess>,
 ) -> Result<(), Failure> {
     let binary = std::env::current_exe().map_err(|error| format!("the binary cannot be found: {error}"))?;
     let join: Vec<String> = (1..=flags.nodes).map(|number| peer_address(flags, number)).collect();
@@ -161,7 +161,7 @@ async fn start_all(
             // Read on, or the node would block when the pipe is full.
             let _ = lines.map(|mut lines| io::copy(&mut lines, &mut io::sink()));
         });
-        nodes.push(Running { name: self::name(number), process });
+        nodes.push(NodeProcess { name: self::name(number), process });
     }
     for _ in 0..flags.nodes {
         match TokioRuntime::timeout(READY_WITHIN, waiting.recv()).await {
@@ -200,7 +200,7 @@ fn level(level: LogLevel) -> &'static str {
 }
 
 /// Ends all nodes: their stdin ends, and after a while they are killed.
-fn stop_all(mut nodes: Vec<Running>) {
+fn stop_all(mut nodes: Vec<NodeProcess>) {
     for node in &mut nodes {
         drop(node.process.stdin.take());
     }

@@ -16,9 +16,9 @@ pub enum ClusterCommand {
     /// Shows the nodes of a cluster, their state and how many shards each leads.
     Status(ClientFlags),
     /// Shows the nodes as `cluster status` does; --watch keeps the table up to date.
-    Nodes(Watched),
+    Nodes(WatchFlags),
     /// Shows the shards of a cluster: leader, voters, and the progress of each replica.
-    Shards(Watched),
+    Shards(WatchFlags),
     /// Checks the health of a cluster, and says what to do about each problem. Exits with 1 if there is one.
     Check(ClientFlags),
     /// Waits until a newly started node has caught up on all its replicas.
@@ -129,7 +129,7 @@ pub struct Replace {
 
 /// Flags of `cluster nodes` and `cluster shards`.
 #[derive(Debug, Args)]
-pub struct Watched {
+pub struct WatchFlags {
     /// Refreshes every second until Ctrl-C.
     #[arg(long, short = 'w')]
     pub watch: bool,

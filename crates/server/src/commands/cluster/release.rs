@@ -25,7 +25,7 @@ pub struct Release {
     pub dry_run: bool,
     /// What schedules do about the actions that they missed since the backup.
     #[arg(long, value_name = "WHAT")]
-    pub missed: Option<Missed>,
+    pub missed: Option<MissedPolicy>,
     #[command(flatten)]
     pub split_brain: SplitBrainFlags,
     #[command(flatten)]
@@ -33,7 +33,7 @@ pub struct Release {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Missed {
+pub enum MissedPolicy {
     /// Runs them late, as after any other downtime.
     Run,
     /// Skips them, since the old cluster may have run them.
@@ -44,8 +44,8 @@ pub enum Missed {
 pub fn run(flags: &Release) -> Result<(), Failure> {
     let missed = match flags.missed {
         None => MissedActions::Unspecified,
-        Some(Missed::Run) => MissedActions::Run,
-        Some(Missed::Skip) => MissedActions::Skip,
+        Some(MissedPolicy::Run) => MissedActions::Run,
+        Some(MissedPolicy::Skip) => MissedActions::Skip,
     };
     let target = Target::new(&flags.client.connect, None)?;
     let ask = async |dry_run| {

@@ -98,7 +98,7 @@ impl Advice {
 fn check(path: &Path) -> Result<Findings, Failure> {
     let mut found = Findings { title: path.display().to_string(), ..Findings::default() };
     // A server that runs is no finding.
-    drop(data_dir::hold(path, false)?);
+    drop(data_dir::lock_directory(path, false)?);
     let held = match OfflineDirectory::take(path, false) {
         Ok(held) => held,
         Err(sentence) if path.join("identity").exists() => {

@@ -158,7 +158,7 @@ fn lists(held: &OfflineDirectory) -> Result<Plan, Failure> {
         loses: "Lists, counts and filters are made again from the workflows. Nothing is lost.".into(),
         act: Box::new(move |held| {
             if is_damaged {
-                return rewrite(held, &Dropped::new());
+                return rewrite(held, &DroppedWorkflows::new());
             }
             let state = caught_up(held)?;
             let mut count = 0;
@@ -184,14 +184,14 @@ fn caught_up(held: &OfflineDirectory) -> Result<Arc<dyn StateStore>, Failure> {
 }
 
 /// Workflows with the groups that have them.
-type Dropped = Vec<(u32, EntityKey)>;
+type DroppedWorkflows = Vec<(u32, EntityKey)>;
 
 fn drop_workflows(held: &OfflineDirectory, namespace: &str, workflow_ids: &[String]) -> Result<Plan, Failure> {
     let log = held.log().map_err(failed)?;
     // What the log says about a damaged workflow cannot be applied.
     let rows = held.rows(Some(&log as &dyn LogStore)).map_err(failed)?;
     let namespace_id = rows.namespace(namespace)?.id;
-    let (mut dropped, mut count, mut is_damaged) = (Dropped::new(), 0, !rows.behind.is_empty());
+    let (mut dropped, mut count, mut is_damaged) = (DroppedWorkflows::new(), 0, !rows.behind.is_empty());
     for workflow_id in workflow_ids {
         let entity = EntityKey { namespace_id: namespace_id.clone(), workflow_id: workflow_id.clone() };
         let group = rows.placement.group_of(Slot::of(&namespace_id, workflow_id).get());
@@ -224,7 +224,7 @@ fn drop_workflows(held: &OfflineDirectory, namespace: &str, workflow_ids: &[Stri
     })
 }
 
-fn drop_all(state: &Arc<dyn StateStore>, dropped: &Dropped) -> Result<(), Failure> {
+fn drop_all(state: &Arc<dyn StateStore>, dropped: &DroppedWorkflows) -> Result<(), Failure> {
     dropped
         .iter()
         .try_for_each(|(group, entity)| Shard::new(*group, Arc::clone(state)).drop_entity(entity))
@@ -233,7 +233,7 @@ fn drop_all(state: &Arc<dyn StateStore>, dropped: &Dropped) -> Result<(), Failur
 
 /// Writes a new state without the dropped workflows. In the old one the damage would stay, and stop the node when
 /// RocksDB comes upon it.
-fn rewrite(held: &OfflineDirectory, dropped: &Dropped) -> Result<String, Failure> {
+fn rewrite(held: &OfflineDirectory, dropped: &DroppedWorkflows) -> Result<String, Failure> {
     let place = stores::place(&held.path);
     let new = held.path.join("state.new");
     // Of a repair that was interrupted.
@@ -256,7 +256,7 @@ fn rewrite(held: &OfflineDirectory, dropped: &Dropped) -> Result<String, Failure
 }
 
 /// Fills a new state with what is left. It is as sound as any other, or this fails.
-fn salvage(held: &OfflineDirectory, dropped: &Dropped, new: &Path) -> Result<u64, Failure> {
+fn salvage(held: &OfflineDirectory, dropped: &DroppedWorkflows, new: &Path) -> Result<u64, Failure> {
     let old = held.rows(None).map_err(|error| error.to_string())?;
     let state: Arc<dyn StateStore> = Arc::new(RocksState::open(new).map_err(|error| error.to_string())?);
     let mut count = 0;

@@ -24,7 +24,7 @@ use crate::output::{print, printable, printable_json, wants_json};
 const LARGEST: usize = 10;
 
 #[derive(Default)]
-struct Shown {
+struct DirectorySummary {
     title: String,
     cluster: String,
     node: String,
@@ -75,26 +75,26 @@ pub fn run(global: &Global, path: &Path) -> Result<(), Failure> {
 /// What `data show -o json` prints.
 #[cfg(test)]
 pub fn json_example() -> String {
-    let shown = Shown {
+    let shown = DirectorySummary {
         groups: vec![Group::default()],
         namespaces: vec![Namespace::default()],
         largest: vec![History::default()],
-        ..Shown::default()
+        ..DirectorySummary::default()
     };
     shown.json()
 }
 
-fn look(held: &OfflineDirectory) -> Result<Shown, StorageError> {
+fn look(held: &OfflineDirectory) -> Result<DirectorySummary, StorageError> {
     let log = held.log()?;
     let rows = held.rows(Some(&log as &dyn LogStore))?;
-    let mut shown = Shown {
+    let mut shown = DirectorySummary {
         title: held.title(),
         cluster: held.identity.cluster_id.clone(),
         node: held.identity.name.clone(),
         level: held.identity.level.max(1),
         log_bytes: size_of(&held.path.join("log")),
         state_bytes: size_of(&held.path.join("state")),
-        ..Shown::default()
+        ..DirectorySummary::default()
     };
     let members = rows.shard(METADATA_GROUP).members()?.members;
     let name = |id: u64| {
@@ -132,7 +132,7 @@ fn size_of(directory: &Path) -> u64 {
     files.filter_map(|file| Some(file.metadata().ok()?.len())).sum()
 }
 
-impl Shown {
+impl DirectorySummary {
     fn count(&mut self, rows: &Rows, namespace: &NamespaceRecord) -> Result<(), StorageError> {
         let mut counts: BTreeMap<ListSpace, u64> = BTreeMap::new();
         for group in rows.groups() {

@@ -28,7 +28,7 @@ use crate::client::ClientFlags;
 use crate::output::{printable, printable_json, say, tell};
 use crate::serve::test_server::{TestServer, TestServerFlags};
 use crate::{Failure, durations};
-use sources::{Listed, Source};
+use sources::{RunSource, Source};
 use tally::Tally;
 
 /// Runs that are read or with the worker at one time.
@@ -159,7 +159,7 @@ fn query_of(name: &str, input: &[String]) -> Result<WorkflowQuery, Failure> {
 async fn only_run(flags: &ReplayFlags, source: &Source) -> Result<Run, Failure> {
     const NOT_ONE: &str = "--ask is about one workflow: name it with --workflow-id, or give one file";
     let is_chosen = flags.workflow_id.is_some() || !flags.files.is_empty();
-    let listed: Vec<Listed> = source.list(flags).take(if is_chosen { 2 } else { 0 }).try_collect().await?;
+    let listed: Vec<RunSource> = source.list(flags).take(if is_chosen { 2 } else { 0 }).try_collect().await?;
     let [listed] = &listed[..] else { return Err(NOT_ONE.into()) };
     Ok(source.read(listed, true).await?.ok_or(NOT_ONE)?.1)
 }
@@ -240,7 +240,7 @@ impl Check<'_> {
         let tally = RefCell::new(Tally::new());
         let limit = self.flags.limit.map_or(usize::MAX, |limit| limit as usize);
         let (mut shapes, mut alike) = (BTreeSet::new(), Vec::new());
-        let mut is_first = |listed: &Listed, run: &Run| {
+        let mut is_first = |listed: &RunSource, run: &Run| {
             let is_first =
                 self.flags.limit.is_none() || shapes.insert(xxhash_rust::xxh3::xxh3_64(run.shape().as_bytes()));
             alike.extend((!is_first && alike.len() < limit).then(|| listed.clone()));
@@ -270,12 +270,12 @@ impl Check<'_> {
     /// Checks up to `limit` of the runs that are wanted.
     async fn check(
         &self,
-        listed: LocalBoxStream<'_, Result<Listed, Failure>>,
-        is_wanted: &mut dyn FnMut(&Listed, &Run) -> bool,
+        listed: LocalBoxStream<'_, Result<RunSource, Failure>>,
+        is_wanted: &mut dyn FnMut(&RunSource, &Run) -> bool,
         limit: usize,
         tally: &RefCell<Tally>,
     ) -> Result<(), Stop> {
-        let read = |listed: Listed| async move {
+        let read = |listed: RunSource| async move {
             let Some((name, run)) = self.source.read(&listed, self.flags.workflow_id.is_some()).await? else {
                 return Ok(None);
             };
@@ -286,7 +286,7 @@ impl Check<'_> {
             .map_ok(read)
             .try_buffered(AT_ONCE)
             .try_filter_map(|read| std::future::ready(Ok(read.filter(|(listed, _, run)| is_wanted(listed, run)))));
-        let one = |(_, name, run): (Listed, String, Run)| async move {
+        let one = |(_, name, run): (RunSource, String, Run)| async move {
             while !self.running.borrow_mut().insert(run.execution.run_id.clone()) {
                 sleep(Duration::from_millis(1)).await;
             }

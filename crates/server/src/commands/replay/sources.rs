@@ -25,7 +25,7 @@ const OPEN: &str = "ExecutionStatus = 'Running'";
 
 /// A run before it is read.
 #[derive(Clone)]
-pub enum Listed {
+pub enum RunSource {
     OfServer(WorkflowExecution),
     File(PathBuf),
 }
@@ -53,15 +53,15 @@ impl Source {
         }
     }
 
-    pub fn list<'a>(&'a self, flags: &'a ReplayFlags) -> LocalBoxStream<'a, Result<Listed, Failure>> {
+    pub fn list<'a>(&'a self, flags: &'a ReplayFlags) -> LocalBoxStream<'a, Result<RunSource, Failure>> {
         let Self::Server(target, channel) = self else {
             let files = stream::iter(&flags.files)
-                .map(|path| files_of(path).map(|files| stream::iter(files).map(|it| Ok(Listed::File(it)))));
+                .map(|path| files_of(path).map(|files| stream::iter(files).map(|it| Ok(RunSource::File(it)))));
             return files.try_flatten().boxed_local();
         };
         if let Some(workflow_id) = flags.workflow_id.clone() {
             let run_id = flags.run_id.clone().unwrap_or_default();
-            return stream::iter([Ok(Listed::OfServer(WorkflowExecution { workflow_id, run_id }))]).boxed_local();
+            return stream::iter([Ok(RunSource::OfServer(WorkflowExecution { workflow_id, run_id }))]).boxed_local();
         }
         let query = flags.query.clone().unwrap_or_else(|| OPEN.into());
         let first = ListWorkflowExecutionsRequest { namespace: target.namespace().into(), query, ..Default::default() };
@@ -72,7 +72,7 @@ impl Source {
             let next = (!page.next_page_token.is_empty())
                 .then_some(ListWorkflowExecutionsRequest { next_page_token: page.next_page_token, ..request });
             Ok(Some((
-                stream::iter(page.executions).map(|info| Ok(Listed::OfServer(info.execution.unwrap_or_default()))),
+                stream::iter(page.executions).map(|info| Ok(RunSource::OfServer(info.execution.unwrap_or_default()))),
                 next,
             )))
         });
@@ -80,9 +80,9 @@ impl Source {
     }
 
     /// Answers how the run is called in a report, too. None if it was deleted after it was listed.
-    pub async fn read(&self, listed: &Listed, is_named: bool) -> Result<Option<(String, Run)>, Failure> {
+    pub async fn read(&self, listed: &RunSource, is_named: bool) -> Result<Option<(String, Run)>, Failure> {
         match (self, listed) {
-            (Self::Server(target, channel), Listed::OfServer(execution)) => {
+            (Self::Server(target, channel), RunSource::OfServer(execution)) => {
                 let history = match History::read(channel, target.namespace(), execution).await {
                     Err(status) if status.code() == Code::NotFound && !is_named => return Ok(None),
                     read => read
@@ -93,7 +93,7 @@ impl Source {
                 let execution = WorkflowExecution { run_id, ..execution.clone() };
                 Ok(Some((name, Run { execution, namespace: Some(target.namespace().into()), history })))
             }
-            (Self::Files(events, namespace), Listed::File(path)) => {
+            (Self::Files(events, namespace), RunSource::File(path)) => {
                 let name = path.display().to_string();
                 read_file(events, path, namespace.clone())
                     .map(|run| Some((name.clone(), run)))

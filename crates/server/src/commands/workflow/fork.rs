@@ -8,7 +8,7 @@ use clap::builder::NonEmptyStringValueParser;
 use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::workflowservice::v1::GetClusterInfoRequest;
 use mainstay_histories::Channel;
-use mainstay_histories::fork::{self, Error, Forked, Place, Request};
+use mainstay_histories::fork::{self, Error, ForkOutcome, Place, Request};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 
@@ -131,8 +131,8 @@ fn explained(error: &Error, from: &Target, to: &Target) -> String {
     }
 }
 
-fn report(flags: &ForkFlags, forked: &Forked, to: &Target, namespace: &str) {
-    let Forked { execution: WorkflowExecution { workflow_id, run_id }, event, .. } = forked;
+fn report(flags: &ForkFlags, forked: &ForkOutcome, to: &Target, namespace: &str) {
+    let ForkOutcome { execution: WorkflowExecution { workflow_id, run_id }, event, .. } = forked;
     let state = if flags.run { "" } else { ", paused" };
     say(printable(&format!(
         "{workflow_id} goes on at {to} in namespace {namespace} from event {event}, as run {run_id}{state}"

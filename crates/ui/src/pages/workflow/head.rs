@@ -5,7 +5,7 @@ use mainstay_api::temporal::workflowservice::v1::DescribeWorkflowExecutionRespon
 use maud::{Markup, html};
 use serde_json::Value;
 
-use super::{Shown, is_open};
+use super::{RunAddress, is_open};
 use crate::context::RequestContext;
 use crate::events::Page;
 use crate::format::{self, bytes, count, nanos, span, span_of, time_of};
@@ -29,7 +29,7 @@ const METHODS: [(&str, &str); 7] = [
 /// What the top of a page needs.
 pub struct Head<'a> {
     pub ui: &'a Ui,
-    pub shown: &'a Shown,
+    pub shown: &'a RunAddress,
     pub described: &'a DescribeWorkflowExecutionResponse,
     pub context: &'a RequestContext,
 }

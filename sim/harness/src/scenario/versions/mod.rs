@@ -18,7 +18,7 @@ use crate::coverage;
 use crate::fault::Fault;
 use crate::ledger::{Ledger, Promotion};
 use crate::shape::Shape;
-use crate::violation::{Invariant, hold};
+use crate::violation::{Invariant, ensure};
 use retirement::{call_back, retire};
 
 pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
@@ -81,7 +81,7 @@ async fn promoted_at(client: &Client, build: &str) -> Timestamp {
         let info = described.expect("it has versions").worker_deployment_info.unwrap_or_default();
         let routing = info.routing_config.unwrap_or_default();
         let (current, ramping) = (routing.current_deployment_version, routing.ramping_deployment_version);
-        hold(current != ramping, Invariant::VersionsHold, || format!("{current:?} is current, and ramps up too"));
+        ensure(current != ramping, Invariant::VersionsHold, || format!("{current:?} is current, and ramps up too"));
         // A node that lags shows the change later.
         if current.is_some_and(|current| current.build_id == build) {
             return retirement::time(routing.current_version_changed_time);

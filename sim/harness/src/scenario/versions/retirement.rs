@@ -17,7 +17,7 @@ use crate::client::{CALL_TIMEOUT, Client, NAMESPACE, insist};
 use crate::conventions::{BUILDS, DEPLOYMENT};
 use crate::coverage;
 use crate::ledger::{DrainedVersion, Ledger};
-use crate::violation::{Invariant, hold};
+use crate::violation::{Invariant, ensure};
 
 /// A deployment without workers.
 const PASSING: &str = "passing";
@@ -85,7 +85,7 @@ pub async fn retire(client: &Client, workers: NodeId, ledger: &Ledger, build: &'
         return;
     }
     while let Err(status) = delete_version(client, DEPLOYMENT, build).await {
-        hold(status.message().contains("it has active pollers"), Invariant::VersionsEnd, || {
+        ensure(status.message().contains("it has active pollers"), Invariant::VersionsEnd, || {
             format!("version {build} is drained and cannot be deleted: {status:?}")
         });
         if ledger.promises().ended.off_duty.insert(build) {

@@ -15,7 +15,7 @@ use super::namespace::{Namespace, back_off, named_queue, once, retry, succeed};
 use crate::client::TASK_QUEUE;
 use crate::conventions::workflow_id;
 use crate::coverage;
-use crate::violation::{Invariant, hold};
+use crate::violation::{Invariant, ensure};
 use crate::worker::commands::{ACTIVITY_TYPE, START_TO_CLOSE};
 
 /// Activities are spread over so many workflows, so that they come from several shards.
@@ -151,13 +151,13 @@ impl<'a> Backlog<'a> {
         let (name, run) = (self.namespace.name, task.workflow_execution.as_ref());
         let activity: usize = task.activity_id.parse().unwrap_or(usize::MAX);
         let is_own = activity < self.size && run == self.runs.get(activity % WORKFLOWS);
-        hold(is_own && task.workflow_namespace == name, Invariant::TasksStayInTheirQueue, || {
+        ensure(is_own && task.workflow_namespace == name, Invariant::TasksStayInTheirQueue, || {
             format!(
                 "{} of {name} has activity {} of {run:?} in {}",
                 self.queue, task.activity_id, task.workflow_namespace
             )
         });
-        hold(self.delivered.insert((activity, task.attempt)), Invariant::SingleStart, || {
+        ensure(self.delivered.insert((activity, task.attempt)), Invariant::SingleStart, || {
             format!("attempt {} of activity {activity} of {run:?} in {name} was handed out again", task.attempt)
         });
         self.is_disturbed |= task.attempt > 1;

@@ -23,7 +23,7 @@ use tonic::{Code, Status};
 use super::namespace::{Namespace, nanos, once, retry, succeed};
 use crate::client::{TASK_QUEUE, task_queue};
 use crate::coverage;
-use crate::violation::{Invariant, hold, violated};
+use crate::violation::{Invariant, ensure, violated};
 use crate::worker::commands::ACTIVITY_TYPE;
 
 /// Longer than a clock is ever wrong.
@@ -165,7 +165,7 @@ impl Chain<'_> {
             _ => None,
         });
         let signals: Vec<&String> = signals.collect();
-        hold(signals.iter().copied().eq(&run.signals), Invariant::AcknowledgedEffects, || {
+        ensure(signals.iter().copied().eq(&run.signals), Invariant::AcknowledgedEffects, || {
             format!("{:?} has the signals {signals:?}, and should have {:?}", run.execution, run.signals)
         });
         events
@@ -202,7 +202,7 @@ impl Chain<'_> {
         let execution = WorkflowExecution { run_id: it.new_execution_run_id, ..self.current.execution.clone() };
         self.earlier.push(std::mem::replace(&mut self.current, ModelRun { execution, signals: Vec::new() }));
         let after = self.deadline().await;
-        hold(before.is_some() && after == before, Invariant::ChainsFollowPolicies, || {
+        ensure(before.is_some() && after == before, Invariant::ChainsFollowPolicies, || {
             format!("the workflow was to time out at {before:?}, and after it continued as new at {after:?}")
         });
     }
@@ -250,7 +250,7 @@ impl Chain<'_> {
             self.note("unpause_workflow_execution", unpaused);
         }
         if self.is_certain {
-            hold(self.describe().await.pending_workflow_task.is_some(), Invariant::EverythingCompletes, || {
+            ensure(self.describe().await.pending_workflow_task.is_some(), Invariant::EverythingCompletes, || {
                 format!("{:?} got a signal during its pause, and has no task after it", self.current.execution)
             });
         }
@@ -278,11 +278,11 @@ impl Chain<'_> {
         let known = self.decide(Some((CommandType::ScheduleActivityTask, attributes))).await.len();
         let (namespace, mut stale, mut last_heartbeat_ns) = (self.namespace, None, 0);
         while let Some(task) = self.next_attempt().await {
-            hold(task.attempt <= attempts, Invariant::ChainsFollowPolicies, || {
+            ensure(task.attempt <= attempts, Invariant::ChainsFollowPolicies, || {
                 format!("an activity with {attempts} attempts has attempt {}", task.attempt)
             });
             if let Some(token) = stale.replace(task.task_token.clone()) {
-                hold(!self.complete(token).await, Invariant::StaleTokensRefused, || {
+                ensure(!self.complete(token).await, Invariant::StaleTokensRefused, || {
                     format!("the token of the attempt before {} has completed the activity", task.attempt)
                 });
             }
@@ -302,7 +302,7 @@ impl Chain<'_> {
         let events = namespace.history(&self.current.execution).await;
         for timed_out in events.iter().skip(known).filter(|event| is_heartbeat_timeout(event)) {
             let silence_ns = nanos(timed_out.event_time) - last_heartbeat_ns;
-            hold(silence_ns >= HEARTBEAT_TIMEOUT.as_nanos() as i64, Invariant::TimeoutsAreDue, || {
+            ensure(silence_ns >= HEARTBEAT_TIMEOUT.as_nanos() as i64, Invariant::TimeoutsAreDue, || {
                 format!("an activity timed out {silence_ns} ns after its last heartbeat")
             });
         }

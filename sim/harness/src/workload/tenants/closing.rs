@@ -19,7 +19,7 @@ use super::namespace::{Namespace, retry, succeed};
 use crate::client::TASK_QUEUE;
 use crate::conventions::workflow_id;
 use crate::coverage;
-use crate::violation::{Invariant, hold, violated};
+use crate::violation::{Invariant, ensure, violated};
 use crate::worker::commands;
 
 /// The id of the job, and the name of its signal.
@@ -66,7 +66,7 @@ impl Closing {
             .count();
         // A job gives up a target that stays busy, and says so. An earlier try may have signaled it all the same.
         let is_signaled = signals == 1 || (signals == 0 && job.failure_operation_count > 0);
-        hold(job.state() == BatchOperationState::Completed && is_signaled, Invariant::JobsEnd, || {
+        ensure(job.state() == BatchOperationState::Completed && is_signaled, Invariant::JobsEnd, || {
             format!("{run:?} has {signals} signals of the job {job:?}")
         });
     }

@@ -31,7 +31,7 @@ use super::namespace::{Namespace, named_queue, once};
 use crate::client::WORKFLOW_TYPE;
 use crate::conventions::workflow_id;
 use crate::coverage;
-use crate::violation::{Invariant, hold, violated};
+use crate::violation::{Invariant, ensure, violated};
 use crate::worker::commands;
 
 /// Each sender has a round so often, on average.
@@ -147,7 +147,9 @@ impl Stream {
             Err(status) if namespace.may_retry("describe_workflow_execution", &status) => return,
             Err(status) => namespace.refused("describe_workflow_execution", &status),
         };
-        hold(length >= seen, Invariant::Linearizable, || format!("{execution:?} had {seen} events, and then {length}"));
+        ensure(length >= seen, Invariant::Linearizable, || {
+            format!("{execution:?} had {seen} events, and then {length}")
+        });
         self.lengths[sender].fetch_max(length, Ordering::Relaxed);
     }
 
@@ -206,7 +208,7 @@ fn check(acknowledged: &[String], refused: &[String], histories: &[Vec<HistoryEv
                     *counts.entry(&it.signal_name).or_default() += 1;
                 }
                 Some(Event::SignalExternalWorkflowExecutionInitiatedEventAttributes(it)) => {
-                    hold(!refused.contains(&it.signal_name), Invariant::Linearizable, || {
+                    ensure(!refused.contains(&it.signal_name), Invariant::Linearizable, || {
                         format!("the completion that sent {} was answered with NOT_FOUND", it.signal_name)
                     });
                     sent.insert(event.event_id, &it.signal_name);
@@ -227,11 +229,11 @@ fn check(acknowledged: &[String], refused: &[String], histories: &[Vec<HistoryEv
     }
     arrived.retain(|name| !counts.contains_key(name));
     let repeated: Vec<_> = counts.iter().filter(|(_, count)| **count > 1).collect();
-    hold(arrived.is_empty() && repeated.is_empty(), Invariant::AcknowledgedEffects, || {
+    ensure(arrived.is_empty() && repeated.is_empty(), Invariant::AcknowledgedEffects, || {
         format!("of the signals, {arrived:?} are lost, and {repeated:?} are there more than once")
     });
     failed.retain(|name| counts.contains_key(name));
-    hold(failed.is_empty(), Invariant::ExternalRequestsArriveOnce, || {
+    ensure(failed.is_empty(), Invariant::ExternalRequestsArriveOnce, || {
         format!("{failed:?} are told to have failed, and arrived")
     });
 }

@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 
 use super::namespace::{Namespace, retry, succeed};
 use crate::coverage;
-use crate::violation::{Invariant, hold};
+use crate::violation::{Invariant, ensure};
 
 /// No node, key or namespace has this name.
 const UNKNOWN: &str = "unknown";
@@ -81,7 +81,7 @@ impl InvalidOperations {
             coverage::met("invalid-operation");
             let answer = operation.send(&namespace.reconnected()).await;
             let is_refused = answer.as_ref().is_err_and(|status| status.code() == operation.refusal());
-            hold(is_refused, Invariant::InvalidOperationsAreRefused, || {
+            ensure(is_refused, Invariant::InvalidOperationsAreRefused, || {
                 format!("{operation:?} must get {:?}, and got {answer:?}", operation.refusal())
             });
             SimRuntime::sleep(self.pause).await;

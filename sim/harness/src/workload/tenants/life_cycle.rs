@@ -21,7 +21,7 @@ use super::namespace::{Namespace, back_off, once, succeed};
 use crate::client::{CALL_TIMEOUT, TASK_QUEUE, WORKFLOW_TYPE, insist, task_queue};
 use crate::conventions::workflow_id;
 use crate::coverage;
-use crate::violation::{Invariant, hold};
+use crate::violation::{Invariant, ensure};
 
 const SCHEDULE: &str = "schedule";
 const SCHEDULE_INTERVAL: Duration = Duration::from_secs(2);
@@ -134,7 +134,9 @@ async fn update(namespace: &Namespace) -> String {
         ..Default::default()
     };
     let updated = succeed!(namespace, stub.update_namespace, request).namespace_info.unwrap_or_default();
-    hold(updated.description == DESCRIPTION, Invariant::AcknowledgedEffects, || format!("an update gave {updated:?}"));
+    ensure(updated.description == DESCRIPTION, Invariant::AcknowledgedEffects, || {
+        format!("an update gave {updated:?}")
+    });
     updated.id
 }
 
@@ -179,7 +181,7 @@ async fn register_again(namespace: &Namespace) -> NamespaceInfo {
 }
 
 fn must(holds: bool, detail: impl FnOnce() -> String) {
-    hold(holds, Invariant::DeletedNamespacesLeaveNothing, detail);
+    ensure(holds, Invariant::DeletedNamespacesLeaveNothing, detail);
 }
 
 impl Contents {

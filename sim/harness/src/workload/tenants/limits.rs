@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 
 use super::namespace::{Namespace, json, named_queue, retry, sorted_ids, succeed};
 use crate::coverage;
-use crate::violation::{Invariant, hold, violated};
+use crate::violation::{Invariant, ensure, violated};
 
 const ATTRIBUTE: &str = "Note";
 /// The blob size limit of the namespace in a run that raises it: more than a message holds by default.
@@ -103,9 +103,11 @@ impl Limit {
 
     fn must_refuse<T>(self, answer: Result<T, Status>) {
         let refusal = answer.err();
-        hold(refusal.as_ref().is_some_and(|it| it.code() == Code::InvalidArgument), Invariant::LimitsAreExact, || {
-            format!("{self:?} of {} was refused with {refusal:?}", self.value() + 1)
-        });
+        ensure(
+            refusal.as_ref().is_some_and(|it| it.code() == Code::InvalidArgument),
+            Invariant::LimitsAreExact,
+            || format!("{self:?} of {} was refused with {refusal:?}", self.value() + 1),
+        );
     }
 }
 
@@ -156,7 +158,7 @@ impl Limits {
         }
         accepted.sort();
         let listed = sorted_ids(&namespace.list("", 3).await);
-        hold(listed == accepted, Invariant::RefusalsHaveNoEffect, || {
+        ensure(listed == accepted, Invariant::RefusalsHaveNoEffect, || {
             format!("of the starts at the limits {:?}, lists show {listed:?}", self.tried)
         });
     }
@@ -196,7 +198,7 @@ async fn try_limit(namespace: &Namespace, limit: Limit) -> String {
         && stored.input == sent.input
         && stored.memo == sent.memo
         && signaled.eq(signals);
-    hold(is_whole, Invariant::LimitsAreExact, || {
+    ensure(is_whole, Invariant::LimitsAreExact, || {
         format!("{limit:?} of {} is not read back as it was sent", limit.value())
     });
     namespace.terminate(&run).await;

@@ -32,7 +32,7 @@ use mainstay_base::Prng;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, trace};
 
-use crate::violation::{Invariant, hold};
+use crate::violation::{Invariant, ensure};
 use activities::Activities;
 use chain_model::ChainModel;
 use closing::Closing;
@@ -246,7 +246,7 @@ impl Tenant {
             Kind::TimeSkipping(it) => it.work(&namespace).await,
         }
         let running = namespace.list("ExecutionStatus = 'Running'", 100).await;
-        hold(running.is_empty(), Invariant::AcknowledgedEffects, || {
+        ensure(running.is_empty(), Invariant::AcknowledgedEffects, || {
             format!("tenant {name} has ended all its workflows, and these run: {:?}", namespace::ids(&running))
         });
         trace::event(format!("tenant {name} is done"));

@@ -14,7 +14,7 @@ use mainstay_base::Slot;
 use mainstay_sim_runtime::{draw, marks};
 
 use super::namespace::{Namespace, succeed};
-use crate::violation::{Invariant, hold};
+use crate::violation::{Invariant, ensure};
 
 /// A writer stops after so many signals, since faults may delay a split for long.
 const SIGNALS_MAX: usize = 100;
@@ -65,11 +65,13 @@ impl MovingSlots {
         namespace.terminate(&run).await;
         for event in namespace.history(&run).await {
             if let Some(Event::WorkflowExecutionSignaledEventAttributes(it)) = event.attributes {
-                hold(missing.remove(&it.signal_name), Invariant::AcknowledgedEffects, || {
+                ensure(missing.remove(&it.signal_name), Invariant::AcknowledgedEffects, || {
                     format!("{run:?} has {} more than once after a split", it.signal_name)
                 });
             }
         }
-        hold(missing.is_empty(), Invariant::AcknowledgedEffects, || format!("{run:?} has lost {missing:?} in a split"));
+        ensure(missing.is_empty(), Invariant::AcknowledgedEffects, || {
+            format!("{run:?} has lost {missing:?} in a split")
+        });
     }
 }

@@ -19,7 +19,7 @@ use tonic::{Code, Status};
 
 use crate::client::{Bearer, CALL_TIMEOUT, Client, WORKFLOW_TYPE, decode, insist, passing, task_queue};
 use crate::coverage;
-use crate::violation::{Invariant, hold, violated};
+use crate::violation::{Invariant, ensure, violated};
 
 /// Longer than a clock is ever wrong, so that no closed run expires.
 pub(super) const RETENTION: Duration = Duration::from_hours(30 * 24);
@@ -111,7 +111,7 @@ impl Namespace {
         if String::from_utf8_lossy(status.details()).contains("NamespaceNotFoundFailure") {
             // A node that has not heard of the deletion yet takes the name for the former namespace.
             let is_of_former = self.former_id.as_ref().is_some_and(|id| said.contains(id));
-            hold(is_of_former, Invariant::NamespacesAreKnown, || {
+            ensure(is_of_former, Invariant::NamespacesAreKnown, || {
                 format!("{} is registered, and {method} answered: {said}", self.name)
             });
             coverage::met("stale-namespace-id");

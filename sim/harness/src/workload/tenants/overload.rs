@@ -14,7 +14,7 @@ use tonic::{Code, Request, Status};
 use super::namespace::{Namespace, ids, once, sorted_ids};
 use crate::client::call;
 use crate::coverage;
-use crate::violation::{Invariant, hold};
+use crate::violation::{Invariant, ensure};
 
 /// The workflows that get the signals.
 const TARGETS: [&str; 2] = ["target-0", "target-1"];
@@ -120,7 +120,7 @@ impl Overload {
         let page = once!(namespace, stub.list_workflow_executions, request, self.deadline)?;
         let listed = sorted_ids(&page.executions);
         // A page with a token may be short.
-        hold(listed == TARGETS || !page.next_page_token.is_empty(), Invariant::ListsFollowHistories, || {
+        ensure(listed == TARGETS || !page.next_page_token.is_empty(), Invariant::ListsFollowHistories, || {
             format!("in a burst, a list of {TARGETS:?} is {listed:?}")
         });
         Ok(())
@@ -141,7 +141,7 @@ impl Sent {
             Outcome::Refused => (0..=0, Invariant::RefusalsHaveNoEffect),
             Outcome::Unknown => (0..=1, Invariant::AcknowledgedEffects),
         };
-        hold(allowed.contains(&count), invariant, || {
+        ensure(allowed.contains(&count), invariant, || {
             format!("{:?} {} of a burst is {:?}, and took effect {count} times", self.kind, self.label, self.outcome)
         });
     }

@@ -14,7 +14,7 @@ use super::backlog::Backlog;
 use super::namespace::Namespace;
 use super::topology::Topology;
 use crate::coverage;
-use crate::violation::{Invariant, hold};
+use crate::violation::{Invariant, ensure};
 
 /// The priority of a task that names none.
 const DEFAULT_PRIORITY: i32 = 3;
@@ -97,7 +97,7 @@ impl Priorities {
         if is_checked {
             coverage::met("check-dispatch-order");
             let overtaken = overtaken(&classes, &order);
-            hold(overtaken.is_none(), Invariant::DispatchFollowsPriority, || {
+            ensure(overtaken.is_none(), Invariant::DispatchFollowsPriority, || {
                 format!("{} dispatched {order:?} of {classes:?}: {overtaken:?}", backlog.queue)
             });
         }

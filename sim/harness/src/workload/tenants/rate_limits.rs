@@ -16,7 +16,7 @@ use super::backlog::Backlog;
 use super::namespace::{Namespace, back_off, succeed};
 use super::topology::Topology;
 use crate::coverage;
-use crate::violation::{Invariant, hold};
+use crate::violation::{Invariant, ensure};
 
 /// The backlog is what the limit lets go in so many seconds.
 const SECONDS: usize = 4;
@@ -107,14 +107,14 @@ impl RateLimits {
         let is_checked = matched.len() == received.len() && Topology::is_unchanged(namespace, before).await;
         if is_checked {
             coverage::met("check-dispatch-rate");
-            hold(is_within(self.rate, &matched), Invariant::RateLimitsHold, || {
+            ensure(is_within(self.rate, &matched), Invariant::RateLimitsHold, || {
                 format!("{self:?}: by the owner's clock, tasks were dispatched at {matched:?}")
             });
             // Less exact, but it does not take the server's word.
             let mut counted = (1..).zip(&received);
             let is_slow = counted.all(|(count, (_, after))| allows(self.rate, count, after.mul_f64(FASTEST_CLOCK)));
-            hold(is_slow, Invariant::RateLimitsHold, || format!("{self:?}: tasks were received after {received:?}"));
-            hold(!is_bypassed, Invariant::RateLimitsHold, || format!("{self:?}: an eager activity was handed out"));
+            ensure(is_slow, Invariant::RateLimitsHold, || format!("{self:?}: tasks were received after {received:?}"));
+            ensure(!is_bypassed, Invariant::RateLimitsHold, || format!("{self:?}: an eager activity was handed out"));
         }
         backlog.terminate().await;
         is_checked

@@ -21,7 +21,7 @@ use mainstay_sim_runtime::SimRuntime;
 use super::namespace::{Namespace, back_off, nanos, succeed};
 use crate::client::task_queue;
 use crate::coverage;
-use crate::violation::{Invariant, hold};
+use crate::violation::{Invariant, ensure};
 
 /// As many as a description shows. The limit also bounds what a clock that is a day ahead starts.
 const ACTIONS_MAX: i64 = 10;
@@ -82,7 +82,7 @@ impl ScheduleChanges {
         times.sort_unstable();
         let runs = running(namespace, CHANGED).await;
         let is_right = runs.len() == times.len() && follows(self.interval.as_nanos() as i64, &periods, &times);
-        hold(is_right, Invariant::SchedulesActOnce, || {
+        ensure(is_right, Invariant::SchedulesActOnce, || {
             format!("{self:?} was active in {periods:?}, acted at {times:?}, and has {} workflows", runs.len())
         });
         for run in runs {
@@ -103,13 +103,13 @@ impl ScheduleChanges {
         let (mut seen, mut failures) = (BTreeSet::new(), 0);
         while seen.len() < BACKFILLED as usize {
             let mut runs = running(namespace, BUFFERED).await;
-            hold(runs.len() <= 1, Invariant::SchedulesActOnce, || format!("buffered actions overlap: {runs:?}"));
+            ensure(runs.len() <= 1, Invariant::SchedulesActOnce, || format!("buffered actions overlap: {runs:?}"));
             let Some(run) = runs.pop().and_then(|run| run.execution) else {
                 back_off(&mut failures).await;
                 continue;
             };
             namespace.terminate(&run).await;
-            hold(seen.insert(run.workflow_id), Invariant::SchedulesActOnce, || format!("one of {seen:?} ran twice"));
+            ensure(seen.insert(run.workflow_id), Invariant::SchedulesActOnce, || format!("one of {seen:?} ran twice"));
         }
     }
 

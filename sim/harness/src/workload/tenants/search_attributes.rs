@@ -15,7 +15,7 @@ use mainstay_sim_runtime::draw;
 use super::namespace::{Namespace, ids, json, named_queue, sorted_ids};
 use crate::client::TASK_QUEUE;
 use crate::coverage;
-use crate::violation::{Invariant, hold};
+use crate::violation::{Invariant, ensure};
 use crate::worker::commands::complete;
 
 const ATTRIBUTES: [(&str, IndexedValueType); 4] = [
@@ -253,7 +253,7 @@ impl SearchAttributes {
 }
 
 fn must_equal<T: PartialEq + std::fmt::Debug>(query: &str, shown: &T, model: &T, rows: &[&Row]) {
-    hold(shown == model, Invariant::ListsFollowAttributes, || {
+    ensure(shown == model, Invariant::ListsFollowAttributes, || {
         format!("`{query}` is {shown:?}, not {model:?} of {rows:?}")
     });
 }

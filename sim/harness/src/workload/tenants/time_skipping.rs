@@ -28,7 +28,7 @@ use crate::client::{TASK_QUEUE, task_queue};
 use crate::conventions::{payloads, text};
 use crate::coverage;
 use crate::oracle::never_early::TOLERANCE;
-use crate::violation::{Invariant, hold};
+use crate::violation::{Invariant, ensure};
 use crate::worker::commands;
 use crate::worker::plan::{Habit, Step as PlannedStep};
 
@@ -84,12 +84,12 @@ impl TimeSkipping {
             [EventType::WorkflowTaskCompleted, EventType::WorkflowExecutionTimeSkippingTransitioned].contains(kind)
         };
         let is_kept = kinds(&paused).starts_with(&kinds(&events[..kept]));
-        hold(is_kept && !kinds(&paused[kept..]).iter().any(has_moved), Invariant::ForksFollowOriginals, || {
+        ensure(is_kept && !kinds(&paused[kept..]).iter().any(has_moved), Invariant::ForksFollowOriginals, || {
             format!("a paused fork of {:?} at event {kept} has {:?}", kinds(events), kinds(&paused))
         });
         unpause(namespace, &fork).await;
         self.await_chain(namespace, fork).await;
-        hold(namespace.history(run).await == *events, Invariant::ForksFollowOriginals, || {
+        ensure(namespace.history(run).await == *events, Invariant::ForksFollowOriginals, || {
             format!("the fork has changed {run:?}")
         });
     }
@@ -143,11 +143,13 @@ impl TimeSkipping {
                     }
                     _ => true,
                 };
-                hold(is_right, Invariant::SkipsAreExact, || format!("{run:?}, whose clock was at {now_ns}: {event:?}"));
+                ensure(is_right, Invariant::SkipsAreExact, || {
+                    format!("{run:?}, whose clock was at {now_ns}: {event:?}")
+                });
             }
         }
         let done = chain.last().map(|(_, events)| steps_done(events));
-        hold(done == Some(self.steps.len()), Invariant::ResultFollowsHistory, || {
+        ensure(done == Some(self.steps.len()), Invariant::ResultFollowsHistory, || {
             format!("{done:?} of {:?} were done", self.steps)
         });
     }

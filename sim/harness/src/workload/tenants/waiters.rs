@@ -15,7 +15,7 @@ use mainstay_sim_runtime::{SimRuntime, trace};
 use super::namespace::{Namespace, back_off, once, succeed};
 use crate::client::{POLL_TIMEOUT, decode};
 use crate::coverage;
-use crate::violation::{Invariant, hold};
+use crate::violation::{Invariant, ensure};
 
 /// The server refuses a poll with a shorter deadline.
 const SHORTEST_POLL: Duration = Duration::from_secs(2);
@@ -81,7 +81,7 @@ async fn await_close(namespace: &Namespace, run: &WorkflowExecution, is_closing:
             continue;
         }
         let is_closing = is_closing.load(Ordering::Relaxed);
-        hold(is_closing && events == [EventType::WorkflowExecutionTerminated], Invariant::WaitersSeeTheClose, || {
+        ensure(is_closing && events == [EventType::WorkflowExecutionTerminated], Invariant::WaitersSeeTheClose, || {
             format!("a wait for {run:?} ended with {events:?}; its termination was requested: {is_closing}")
         });
         return;
@@ -93,7 +93,7 @@ async fn poll_in_vain(namespace: &Namespace, number: usize, until: Duration) {
     while let Some(left) = until.checked_sub(trace::now()).filter(|left| *left > SHORTEST_POLL) {
         coverage::met("poll-empty-queue");
         match once!(namespace, stub.poll_workflow_task_queue, namespace.poll_request(&queue), left) {
-            Ok(task) => hold(task.task_token.is_empty(), Invariant::TasksStayInTheirQueue, || {
+            Ok(task) => ensure(task.task_token.is_empty(), Invariant::TasksStayInTheirQueue, || {
                 format!("{queue} of {} has a task of {:?}", namespace.name, task.workflow_execution)
             }),
             Err(status) if namespace.may_retry("poll_workflow_task_queue", &status) => back_off(&mut failures).await,

@@ -3,7 +3,7 @@
 
 use std::net::Ipv4Addr;
 
-use mainstay_node::{Clustering, Config, Node, StartError, Stores};
+use mainstay_node::{ClusterContext, Config, Node, StartError, Stores};
 use mainstay_runtime::AsyncRuntime;
 pub use mainstay_sim_runtime::SimRuntime as Rt;
 use mainstay_sim_runtime::{Attach, Handle, Settings, run};
@@ -14,7 +14,7 @@ pub async fn start(config: Config, stores: Stores) -> Result<Node<Rt>, StartErro
     Box::pin(Node::start(config, stores)).await
 }
 
-pub async fn start_in(config: Config, stores: Stores, clustering: Clustering<Rt>) -> Result<Node<Rt>, StartError> {
+pub async fn start_in(config: Config, stores: Stores, clustering: ClusterContext<Rt>) -> Result<Node<Rt>, StartError> {
     Box::pin(Node::start_in(config, stores, clustering)).await
 }
 

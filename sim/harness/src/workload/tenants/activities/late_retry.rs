@@ -4,7 +4,7 @@ use mainstay_api::temporal::common::v1::ActivityType;
 use mainstay_api::temporal::workflowservice::v1 as api;
 
 use super::{NAMESPACE, START_TO_CLOSE};
-use crate::violation::{Invariant, hold};
+use crate::violation::{Invariant, ensure};
 use crate::workload::tenants::namespace::{Namespace, named_queue, succeed};
 
 const ID: &str = "reused";
@@ -32,7 +32,7 @@ pub(super) async fn run(namespace: &Namespace) {
         succeed!(namespace, stub.terminate_activity_execution, terminate);
         runs.push(run_id);
     }
-    hold(runs[0] != runs[1] && runs[0] == runs[2], Invariant::AttemptsEndOnce, || {
+    ensure(runs[0] != runs[1] && runs[0] == runs[2], Invariant::AttemptsEndOnce, || {
         format!("two starts and a retry of the first got the runs {runs:?}")
     });
 }

@@ -10,7 +10,7 @@ use mainstay_base::sync::lock;
 
 use super::Fate;
 use crate::coverage;
-use crate::violation::{Invariant, hold};
+use crate::violation::{Invariant, ensure};
 
 /// From one moment to another, an attempt was live.
 #[derive(Debug)]
@@ -56,11 +56,11 @@ impl Ledger {
         coverage::met("limited-attempt");
         let mut seen = lock(&self.seen);
         let is_new = seen.given.insert((task.activity_id.clone(), task.attempt));
-        hold(is_new, Invariant::AttemptsEndOnce, || {
+        ensure(is_new, Invariant::AttemptsEndOnce, || {
             format!("attempt {} of {} was given twice", task.attempt, task.activity_id)
         });
         let is_ruled = task.activity_type.as_ref().is_some_and(|kind| kind.name == Fate::Ruled.name());
-        hold(!is_ruled || seen.is_rule_lifted, Invariant::ConcurrencyLimitsHold, || {
+        ensure(!is_ruled || seen.is_rule_lifted, Invariant::ConcurrencyLimitsHold, || {
             format!("{} runs against a rule", task.activity_id)
         });
     }
@@ -81,7 +81,7 @@ impl Ledger {
     pub(super) fn completed(&self, activity_id: &str, result: Payloads) {
         let mut seen = lock(&self.seen);
         let earlier = seen.completed.insert(activity_id.into(), result);
-        hold(earlier.is_none(), Invariant::AttemptsEndOnce, || format!("{activity_id} was completed twice"));
+        ensure(earlier.is_none(), Invariant::AttemptsEndOnce, || format!("{activity_id} was completed twice"));
         seen.check_outcome(activity_id);
     }
 
@@ -105,7 +105,7 @@ impl Ledger {
             let live: Vec<&Span> = seen.live_at(span.from).collect();
             let of_key = live.iter().filter(|other| other.key == span.key).count();
             let holds = live.len() <= self.max_running && self.max_running_per_key.is_none_or(|most| of_key <= most);
-            hold(holds, Invariant::ConcurrencyLimitsHold, || {
+            ensure(holds, Invariant::ConcurrencyLimitsHold, || {
                 format!(
                     "the limits are {} and {:?} per key, and live at once were {live:?}",
                     self.max_running, self.max_running_per_key
@@ -122,7 +122,7 @@ impl Seen {
 
     fn check_outcome(&self, activity_id: &str) {
         if let (Some(acknowledged), Some(outcome)) = (self.completed.get(activity_id), self.closed.get(activity_id)) {
-            hold(outcome.as_ref() == Some(acknowledged), Invariant::AttemptsEndOnce, || {
+            ensure(outcome.as_ref() == Some(acknowledged), Invariant::AttemptsEndOnce, || {
                 format!("{activity_id} was completed with {acknowledged:?}, and its outcome is {outcome:?}")
             });
         }

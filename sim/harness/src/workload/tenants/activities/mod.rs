@@ -23,7 +23,7 @@ use mainstay_sim_runtime::{SimRuntime, draw, trace};
 use super::namespace::{Namespace, json, named_queue, retry, succeed};
 use super::topology::Topology;
 use crate::coverage;
-use crate::violation::{Invariant, hold};
+use crate::violation::{Invariant, ensure};
 use ledger::Ledger;
 
 pub(super) const NAMESPACE: &str = "activities";
@@ -211,7 +211,7 @@ impl Activities {
         let mut expected: Vec<_> = kept.map(|job| (job.id.clone(), true)).collect();
         listed.sort();
         expected.sort();
-        hold(listed == expected, Invariant::AttemptsEndOnce, || {
+        ensure(listed == expected, Invariant::AttemptsEndOnce, || {
             format!("listed are {listed:?}, and closed {expected:?}")
         });
     }
@@ -258,7 +258,7 @@ async fn within_patience<F: Future<Output = bool>>(namespace: &Namespace, otherw
         }
         let shown = usage(namespace).await;
         trace::event(format!("{otherwise}: {shown:?}"));
-        hold(!Topology::is_unchanged(namespace, before).await, Invariant::PermitsAreUsed, || {
+        ensure(!Topology::is_unchanged(namespace, before).await, Invariant::PermitsAreUsed, || {
             format!("{otherwise}: {shown:?}")
         });
     }
@@ -347,7 +347,7 @@ async fn run_standalone(namespace: &Namespace, ledger: &Ledger, job: &Job) {
         Fate::Canceled => matches!(status, Status::Completed | Status::Canceled | Status::Failed | Status::TimedOut),
         _ => status == Status::Completed,
     };
-    hold(fits, Invariant::AttemptsEndOnce, || format!("{job:?} is {status:?} with {value:?}"));
+    ensure(fits, Invariant::AttemptsEndOnce, || format!("{job:?} is {status:?} with {value:?}"));
     ledger.closed(&job.id, if let Value::Result(result) = &value { Some(result) } else { None });
 }
 

@@ -18,7 +18,7 @@ use super::ledger::Ledger;
 use super::{Fate, Job, NAMESPACE, QUEUE, START_TO_CLOSE, retry_policy};
 use crate::client::TASK_QUEUE;
 use crate::coverage;
-use crate::violation::{Invariant, hold};
+use crate::violation::{Invariant, ensure};
 
 /// Never returns.
 pub(super) async fn run(namespace: &Namespace, ledger: &Ledger, pollers: usize) {
@@ -103,7 +103,7 @@ async fn run_workflows(namespace: Namespace) {
                 ..Default::default()
             };
             let Ok(response) = once!(namespace, stub.respond_workflow_task_completed, request) else { continue 'tasks };
-            hold(response.activity_tasks.is_empty(), Invariant::ConcurrencyLimitsHold, || {
+            ensure(response.activity_tasks.is_empty(), Invariant::ConcurrencyLimitsHold, || {
                 format!("{run:?} got an eager activity")
             });
         }
@@ -121,7 +121,7 @@ fn decide(events: &[HistoryEvent]) -> Vec<Command> {
     let jobs: Vec<Job> = serde_json::from_slice(plan).expect("a plan is JSON");
     let count = |kind| events.iter().filter(|event| event.event_type() == kind).count();
     let scheduled = count(EventType::ActivityTaskScheduled);
-    hold(scheduled == 0 || scheduled == jobs.len(), Invariant::AcknowledgedEffects, || {
+    ensure(scheduled == 0 || scheduled == jobs.len(), Invariant::AcknowledgedEffects, || {
         format!("a part of a completion was applied: {events:?}")
     });
     let command = |kind: CommandType, attributes| Command {

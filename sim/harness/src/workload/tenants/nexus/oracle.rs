@@ -18,7 +18,7 @@ use mainstay_sim_runtime::{SimRuntime, trace};
 use super::super::namespace::{Namespace, ids, succeed};
 use super::workers::CALLER;
 use super::{Behaviour, Side};
-use crate::violation::{Invariant, hold};
+use crate::violation::{Invariant, ensure};
 
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
@@ -59,7 +59,7 @@ pub(super) fn ended(event: &HistoryEvent) -> Option<(i64, Outcome)> {
 }
 
 fn must(holds: bool, detail: impl FnOnce() -> String) {
-    hold(holds, Invariant::OperationsEndOnce, detail);
+    ensure(holds, Invariant::OperationsEndOnce, detail);
 }
 
 fn check_outcome(operation: &str, label: &str, outcomes: &[Outcome]) {

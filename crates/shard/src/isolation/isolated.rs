@@ -1,4 +1,4 @@
-//! Entities that are on hold, and what becomes of commands for them.
+//! Entities that are isolated, and what becomes of commands for them.
 //!
 //! | an entity | commands of clients and workers | its timers, messages and tasks |
 //! |---|---|---|
@@ -23,10 +23,10 @@ use crate::{Shard, decode};
 
 const WHAT: &str = "the mark of a workflow that is set aside";
 
-/// What the sender of a message is told whose destination is on hold.
+/// What the sender of a message is told whose destination is isolated.
 pub(crate) const DEFERRED: MessageOutcome = MessageOutcome { outcome: Some(Outcome::Deferred(Done {})) };
 
-/// Whether a message was not executed, because its destination is on hold.
+/// Whether a message was not executed, because its destination is isolated.
 #[must_use]
 pub fn is_deferred(outcome: &MessageOutcome) -> bool {
     *outcome == DEFERRED
@@ -44,29 +44,29 @@ pub(super) fn is_background(command: &Command) -> bool {
 }
 
 /// Tells a leader whose timers, messages and tasks it need not propose.
-pub struct Holds<'a> {
+pub struct IsolatedEntities<'a> {
     overlay: Overlay<'a>,
     discards: DiscardsRecord,
 }
 
-impl Holds<'_> {
-    /// Whether an entity is on hold.
+impl IsolatedEntities<'_> {
+    /// Whether an entity is isolated.
     ///
     /// # Errors
     /// If the store fails.
     pub fn has(&self, namespace_id: &str, workflow_id: &str) -> Result<bool, StorageError> {
-        is_held(&self.overlay, &self.discards, &entities::key(namespace_id, workflow_id))
+        is_isolated(&self.overlay, &self.discards, &entities::key(namespace_id, workflow_id))
     }
 }
 
 impl Shard {
-    /// The entities that are on hold now.
+    /// The entities that are isolated now.
     ///
     /// # Errors
     /// If the store fails or holds bytes that do not decode.
-    pub fn holds(&self) -> Result<Holds<'_>, StorageError> {
+    pub fn isolated_entities(&self) -> Result<IsolatedEntities<'_>, StorageError> {
         let overlay = Overlay::new(self.keys(), self.store());
-        Ok(Holds { discards: discards(&overlay)?, overlay })
+        Ok(IsolatedEntities { discards: discards(&overlay)?, overlay })
     }
 
     /// Visits the entities that are set aside, until `visit` answers false.
@@ -88,11 +88,11 @@ fn is_set_aside(overlay: &Overlay<'_>, entity: &EntityKey) -> Result<bool, Stora
     Ok(overlay.value(&overlay.keys.set_aside(entity))?.is_some())
 }
 
-fn is_held(overlay: &Overlay<'_>, discards: &DiscardsRecord, entity: &EntityKey) -> Result<bool, StorageError> {
+fn is_isolated(overlay: &Overlay<'_>, discards: &DiscardsRecord, entity: &EntityKey) -> Result<bool, StorageError> {
     Ok(is_unconfirmed(discards, entity) || is_set_aside(overlay, entity)?)
 }
 
-/// Takes the parts of entities on hold out of a command, and returns the places that they had. Or refuses the whole command.
+/// Takes the parts of entities isolated out of a command, and returns the places that they had. Or refuses the whole command.
 pub(crate) fn admit(
     pass: &mut Pass<'_>,
     command: &mut Command,
@@ -112,7 +112,8 @@ pub(crate) fn admit(
             }
         }
     }
-    if let Some(removed) = entities::retain(overlay, command, &mut |entity| Ok(!is_held(overlay, discards, &entity)?))?
+    if let Some(removed) =
+        entities::retain(overlay, command, &mut |entity| Ok(!is_isolated(overlay, discards, &entity)?))?
     {
         return Ok(Ok(removed));
     }
