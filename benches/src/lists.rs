@@ -21,7 +21,7 @@ use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::Slot;
 use mainstay_shard::{Cursor, ListSpace, Lists, OrderedPage, Section, Shard};
-use mainstay_storage::{StateBatch, StateStore, StateView, StorageError, Usage};
+use mainstay_storage::{StateBatch, StateStore, StateView, StorageError, Usage, Visit};
 use mainstay_storage_rocksdb::RocksState;
 use mainstay_visibility::plan::{Access, Point, Span};
 use mainstay_visibility::{Openness, Plan, Query};
@@ -52,8 +52,6 @@ struct Counting(RocksState, AtomicU64);
 
 /// One moment of it.
 struct CountingView<'a>(Box<dyn StateView + 'a>, &'a AtomicU64);
-
-type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> bool;
 
 fn counted<'a>(counter: &'a AtomicU64, visit: Visit<'a>) -> impl FnMut(&[u8], &[u8]) -> bool + 'a {
     move |key, value| {

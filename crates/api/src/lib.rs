@@ -9,6 +9,7 @@ mod limits;
 mod names;
 pub mod operations;
 mod raw_history;
+pub mod time;
 pub mod wire;
 
 pub use addressed::NamespaceRequest;

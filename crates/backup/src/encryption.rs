@@ -4,6 +4,7 @@
 //! signs the manifest. The number of a block is its nonce, so blocks cannot change places; the manifest says how many
 //! there must be.
 
+use mainstay_base::text::hex;
 use std::fmt::Write;
 use std::fs;
 use std::path::Path;
@@ -75,13 +76,6 @@ impl Key {
         let cipher = Cipher::of(self, &sealed)?;
         Ok((sealed, cipher))
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        let _infallible = write!(text, "{byte:02x}");
-        text
-    })
 }
 
 /// The keys of one backup.

@@ -1,4 +1,4 @@
-//! Text files as editors and shells save them: Windows editors put a byte order mark first, and PowerShell's `>` writes UTF-16.
+//! Bytes as text. Windows editors put a byte order mark first, and PowerShell's `>` writes UTF-16.
 
 use std::borrow::Cow;
 
@@ -22,6 +22,12 @@ pub fn to_utf8(file: &[u8]) -> Result<Cow<'_, [u8]>, String> {
 pub fn from_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
     let units: Vec<u16> = bytes.as_chunks().0.iter().copied().map(unit).collect();
     String::from_utf16(&units).map_err(|_| String::from_utf16_lossy(&units))
+}
+
+/// Lower-case hexadecimal digits.
+#[must_use]
+pub fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

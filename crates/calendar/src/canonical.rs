@@ -3,6 +3,7 @@
 //! What is stored is the canonical form; what is shown has the defaults of its ranges filled in besides.
 
 use mainstay_api::temporal::schedule::v1::{CalendarSpec, IntervalSpec, Range, ScheduleSpec, StructuredCalendarSpec};
+pub(crate) use mainstay_api::time::nanos;
 use mainstay_base::features;
 use mainstay_base::time::NANOS_PER_SECOND;
 use prost_types::Duration;
@@ -177,11 +178,6 @@ fn check_interval(interval: &IntervalSpec) -> Result<(), SpecError> {
         return Ok(());
     };
     Err(SpecError(wrong.into()))
-}
-
-/// A duration in nanoseconds; none is zero.
-pub(crate) fn nanos(duration: Option<&Duration>) -> i64 {
-    duration.map_or(0, |d| d.seconds.saturating_mul(NANOS_PER_SECOND).saturating_add(i64::from(d.nanos)))
 }
 
 fn proto_duration(nanos: i64) -> Duration {

@@ -17,7 +17,7 @@ use crate::fields::YEARS;
 
 const HOUR: i64 = 3_600;
 const DAY: i64 = 24 * HOUR;
-const ALL_SIXTY: u64 = (1 << 60) - 1;
+pub(crate) const ALL_SIXTY: u64 = (1 << 60) - 1;
 const ALL_HOURS: u64 = (1 << 24) - 1;
 
 /// Bit sets of the values that match; for years, bit 0 is the first of [`YEARS`].
@@ -194,7 +194,7 @@ impl Calendar {
         if is_changed { 1 } else { span }
     }
 
-    fn matches(&self, at: DateTime) -> bool {
+    pub(crate) fn matches(&self, at: DateTime) -> bool {
         has(self.hours.all, at.hour() as u32)
             && has(self.minutes, at.minute() as u32)
             && has(self.seconds, at.second() as u32)
@@ -215,7 +215,7 @@ impl Calendar {
     }
 
     /// The first local time from this one on that matches, with these hours in place of the calendar's.
-    fn next_local(&self, from: DateTime, hours: u64) -> Option<DateTime> {
+    pub(crate) fn next_local(&self, from: DateTime, hours: u64) -> Option<DateTime> {
         if hours == 0 || self.minutes == 0 || self.seconds == 0 {
             return None;
         }

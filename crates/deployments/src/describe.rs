@@ -10,6 +10,7 @@ use mainstay_api::temporal::enums::v1::{
     RoutingConfigUpdateState, VersionDrainageStatus, WorkerDeploymentVersionStatus,
 };
 use mainstay_api::temporal::workflowservice::v1::list_worker_deployments_response::WorkerDeploymentSummary;
+use mainstay_api::time::time;
 use prost_types::Timestamp;
 
 use crate::{Version, old_string};
@@ -20,13 +21,6 @@ const NO_TIME: Timestamp = Timestamp { seconds: -62_135_596_800, nanos: 0 };
 /// What Temporal shows of a current version: times, and no status.
 const NO_DRAINAGE: VersionDrainageInfo =
     VersionDrainageInfo { status: 0, last_changed_time: Some(NO_TIME), last_checked_time: Some(NO_TIME) };
-
-/// A time that there may be none of.
-fn time(nanos: i64) -> Option<Timestamp> {
-    const SECOND: i64 = 1_000_000_000;
-    let time = Timestamp { seconds: nanos.div_euclid(SECOND), nanos: nanos.rem_euclid(SECOND) as i32 };
-    Some(time).filter(|_| nanos != 0)
-}
 
 /// Whether a version is the current one, and how far it ramps.
 fn role(deployment: &DeploymentRecord, version: &DeploymentVersionRecord) -> (bool, Option<f32>) {

@@ -6,7 +6,7 @@ use mainstay_api::record::{NexusCallers, NexusEndpointRecord};
 use mainstay_api::temporal::nexus::v1::endpoint_target::{External, Variant, Worker};
 use mainstay_api::temporal::nexus::v1::{Endpoint, EndpointSpec, EndpointTarget};
 use mainstay_api::temporal::operatorservice::v1::*;
-use mainstay_base::Timestamp;
+use mainstay_api::time::time;
 use mainstay_base::limits::LIST_PAGE_SIZE_MAX;
 use mainstay_nexus::endpoints;
 use mainstay_node::Service;
@@ -142,10 +142,6 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     }
 
     fn shown(&self, record: &NexusEndpointRecord) -> Endpoint {
-        let time = |ns: i64| {
-            let (seconds, nanos) = Timestamp::from_nanos(ns).to_parts();
-            (ns != 0).then_some(prost_types::Timestamp { seconds, nanos })
-        };
         let variant = Some(if record.url.is_empty() {
             let namespace = self.service.namespace_by_id(&record.namespace_id).map(|namespace| namespace.name.clone());
             Variant::Worker(Worker { namespace: namespace.unwrap_or_default(), task_queue: record.task_queue.clone() })

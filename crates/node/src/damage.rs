@@ -6,11 +6,12 @@
 //! start. A member then copies what is whole into a new store at its next start (`salvage`); a single node must be repaired
 //! or restored from a backup.
 
+use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use mainstay_runtime::Runtime;
-use mainstay_storage::{StateBatch, StateStore, StateView, StorageError, StoreFigures, Usage};
+use mainstay_storage::{StateBatch, StateStore, StateView, StorageError, StoreFigures, Usage, Visit};
 
 /// Quarantines the replica of a group, with a reason. Returns whether that is possible.
 type Quarantine = Box<dyn Fn(u32, &str) -> bool + Send + Sync>;
@@ -65,31 +66,27 @@ impl Guard {
     }
 }
 
-struct GuardedStore {
-    store: Arc<dyn StateStore>,
+/// A store, or a view of one.
+struct GuardedStore<S> {
+    store: S,
     guard: Guard,
 }
 
-impl StateView for GuardedStore {
+impl<S: Deref<Target: StateView> + Send + Sync> StateView for GuardedStore<S> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         self.guard.read(key, self.store.get(key))
     }
 
-    fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), StorageError> {
+    fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
         self.guard.read(from, self.store.scan(from, to, visit))
     }
 
-    fn scan_reverse(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StorageError> {
+    fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
         self.guard.read(from, self.store.scan_reverse(from, to, visit))
     }
 }
 
-impl StateStore for GuardedStore {
+impl StateStore for GuardedStore<Arc<dyn StateStore>> {
     fn write(&self, batch: StateBatch) -> Result<(), StorageError> {
         self.guard.checked(self.store.write(batch))
     }
@@ -103,7 +100,7 @@ impl StateStore for GuardedStore {
     }
 
     fn view(&self) -> Box<dyn StateView + '_> {
-        Box::new(WatchedView { view: self.store.view(), guard: self.guard.clone() })
+        Box::new(GuardedStore { store: self.store.view(), guard: self.guard.clone() })
     }
 
     fn reclaim(&self) -> Result<(), StorageError> {
@@ -112,7 +109,7 @@ impl StateStore for GuardedStore {
 
     fn export(&self) -> Result<Box<dyn StateView>, StorageError> {
         let view = self.guard.checked(self.store.export())?;
-        Ok(Box::new(WatchedView { view, guard: self.guard.clone() }))
+        Ok(Box::new(GuardedStore { store: view, guard: self.guard.clone() }))
     }
 
     fn figures(&self) -> StoreFigures {
@@ -121,29 +118,5 @@ impl StateStore for GuardedStore {
 
     fn usage(&self) -> Result<Usage, StorageError> {
         self.store.usage()
-    }
-}
-
-struct WatchedView<'a> {
-    view: Box<dyn StateView + 'a>,
-    guard: Guard,
-}
-
-impl StateView for WatchedView<'_> {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        self.guard.read(key, self.view.get(key))
-    }
-
-    fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), StorageError> {
-        self.guard.read(from, self.view.scan(from, to, visit))
-    }
-
-    fn scan_reverse(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StorageError> {
-        self.guard.read(from, self.view.scan_reverse(from, to, visit))
     }
 }

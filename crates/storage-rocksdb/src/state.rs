@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use mainstay_storage::{StateBatch, StateOp, StateStore, StateView, StorageError, StoreFigures, Usage};
+use mainstay_storage::{StateBatch, StateOp, StateStore, StateView, StorageError, StoreFigures, Usage, Visit};
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{DB, DBRawIteratorWithThreadMode, FlushOptions, ReadOptions, ReadTier, WriteBatch, WriteOptions};
 
@@ -103,8 +103,6 @@ fn read_only(directory: &Path) -> Result<DB, StorageError> {
     options.set_block_based_table_factory(&table(EXPORT_CACHE_BYTES));
     DB::open_for_read_only(&options, directory, false).map_err(failed)
 }
-
-type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> bool;
 
 fn bounded(from: &[u8], to: &[u8]) -> ReadOptions {
     let mut read = ReadOptions::default();

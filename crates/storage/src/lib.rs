@@ -26,7 +26,7 @@ pub use figures::StoreFigures;
 pub use log::{LogBounds, LogOp, LogStore};
 pub use memory_log::MemoryLog;
 pub use memory_state::MemoryState;
-pub use merge::Scan;
+pub use merge::{Scan, Visit};
 pub use row_cache::RowCache;
 pub use scratch::Scratch;
 pub use state::{StateBatch, StateOp, StateStore, StateView};

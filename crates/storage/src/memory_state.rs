@@ -7,10 +7,9 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use mainstay_base::sync::lock;
 
-use crate::{Budget, StateBatch, StateOp, StateStore, StateView, StorageError, Usage};
+use crate::{Budget, StateBatch, StateOp, StateStore, StateView, StorageError, Usage, Visit};
 
 type Rows = BTreeMap<Vec<u8>, Bytes>;
-type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> bool;
 
 #[derive(Debug, Default)]
 struct Inner {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::{StateView, StorageError};
 
 /// Gets each row of a scan, and answers whether it wants more.
-pub(crate) type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> bool;
+pub type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> bool;
 
 /// A key with its new value; none if the row was deleted.
 pub(crate) type RowChange<'a> = (&'a [u8], Option<&'a Bytes>);

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use mainstay_base::sync::lock;
 
-use crate::{StateBatch, StateOp, StateStore, StateView, StorageError, StoreFigures, Usage};
+use crate::{StateBatch, StateOp, StateStore, StateView, StorageError, StoreFigures, Usage, Visit};
 
 /// Keys whose first four bytes are equal share a part, and its lock: they are written together.
 const PARTS: usize = 32;
@@ -197,16 +197,11 @@ impl StateView for RowCache {
         Ok(value)
     }
 
-    fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), StorageError> {
+    fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
         self.store.scan(from, to, visit)
     }
 
-    fn scan_reverse(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StorageError> {
+    fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
         self.store.scan_reverse(from, to, visit)
     }
 }
@@ -275,21 +270,11 @@ mod tests {
             value
         }
 
-        fn scan(
-            &self,
-            from: &[u8],
-            to: &[u8],
-            visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-        ) -> Result<(), StorageError> {
+        fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
             self.store.scan(from, to, visit)
         }
 
-        fn scan_reverse(
-            &self,
-            from: &[u8],
-            to: &[u8],
-            visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-        ) -> Result<(), StorageError> {
+        fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
             self.store.scan_reverse(from, to, visit)
         }
     }

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use crate::{StorageError, StoreFigures, Usage};
+use crate::{StorageError, StoreFigures, Usage, Visit};
 
 /// One change.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,18 +89,13 @@ pub trait StateView: Send + Sync {
     ///
     /// # Errors
     /// If they cannot be read.
-    fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), StorageError>;
+    fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError>;
 
     /// Visits keys in `from..to`, descending, until `visit` answers false. One scan sees one moment.
     ///
     /// # Errors
     /// If they cannot be read.
-    fn scan_reverse(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StorageError>;
+    fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError>;
 }
 
 /// The state of a node.

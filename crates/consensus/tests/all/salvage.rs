@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use mainstay_consensus::{Config, Machine, Salvage};
-use mainstay_storage::{LogOp, LogStore, MemoryState, StateView, StorageError};
+use mainstay_storage::{LogOp, LogStore, MemoryState, StateView, StorageError, Visit};
 
 use crate::common::Rows;
 use crate::common::cluster::{Cluster, Disks, GROUP};
@@ -30,16 +30,11 @@ impl StateView for Damaged<'_> {
         self.check(key, &[key, &[0]].concat()).and_then(|()| self.0.get(key))
     }
 
-    fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), StorageError> {
+    fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
         self.check(from, to).and_then(|()| self.0.scan(from, to, visit))
     }
 
-    fn scan_reverse(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StorageError> {
+    fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
         self.check(from, to).and_then(|()| self.0.scan_reverse(from, to, visit))
     }
 }

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mainstay_storage::{
-    LogBounds, LogOp, LogStore, MemoryLog, MemoryState, StateBatch, StateStore, StateView, StorageError, Usage,
+    LogBounds, LogOp, LogStore, MemoryLog, MemoryState, StateBatch, StateStore, StateView, StorageError, Usage, Visit,
 };
 
 pub use rows::Rows;
@@ -69,8 +69,6 @@ pub struct State {
     pub disk: Arc<MemoryState>,
     pub power: Arc<Power>,
 }
-
-type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> bool;
 
 impl StateView for State {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {

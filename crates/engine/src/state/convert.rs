@@ -4,38 +4,10 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use mainstay_api::temporal::common::v1::{Payload, Payloads};
-use mainstay_base::Timestamp;
-use mainstay_base::time::NANOS_PER_SECOND as NANOS;
+pub(crate) use mainstay_api::time::{duration, nanos, time, time_ns};
 use prost::Message;
-use prost_types::{Duration, Timestamp as ProtoTimestamp};
 
 use crate::state::store::Fault;
-
-/// Nanoseconds of an API duration; absent is 0, out of range saturates.
-pub(crate) fn nanos(duration: Option<&Duration>) -> i64 {
-    duration.map_or(0, |d| d.seconds.saturating_mul(NANOS).saturating_add(i64::from(d.nanos)))
-}
-
-/// An API duration that is always present: SDKs require zero durations on some events.
-pub(crate) fn duration(nanos: i64) -> Option<Duration> {
-    let duration = Some(Duration { seconds: nanos / NANOS, nanos: (nanos % NANOS) as i32 });
-    debug_assert_eq!(self::nanos(duration.as_ref()), nanos, "a duration keeps its length");
-    duration
-}
-
-/// An API time; 0 is absent.
-pub(crate) fn time(ns: i64) -> Option<ProtoTimestamp> {
-    if ns == 0 {
-        return None;
-    }
-    let (seconds, nanos) = Timestamp::from_nanos(ns).to_parts();
-    Some(ProtoTimestamp { seconds, nanos })
-}
-
-/// Nanoseconds of an API time; absent is 0.
-pub(crate) fn time_ns(time: Option<&ProtoTimestamp>) -> i64 {
-    time.map_or(0, |t| Timestamp::from_parts(t.seconds, t.nanos).as_nanos())
-}
 
 /// The smaller of two limits of which 0 means none.
 pub(crate) fn least(a: i64, b: i64) -> i64 {

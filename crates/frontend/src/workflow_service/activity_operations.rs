@@ -67,12 +67,9 @@ impl ActivitySelection {
     }
 }
 
-fn jitter(value: Option<Duration>) -> CallResult<i64> {
-    let mut value = value;
+fn jitter(mut value: Option<Duration>) -> CallResult<i64> {
     times::normalise(&mut value).map_err(|wrong| invalid(format!("invalid jitter: {wrong}")))?;
-    Ok(value.map_or(0, |d| {
-        d.seconds.saturating_mul(mainstay_base::time::NANOS_PER_SECOND).saturating_add(i64::from(d.nanos))
-    }))
+    Ok(mainstay_api::time::nanos(value.as_ref()))
 }
 
 impl<R: Runtime, S: Service> Frontend<R, S> {

@@ -3,6 +3,7 @@
 use mainstay_api::log::{command::Op, reply};
 use mainstay_api::temporal::workflowservice::v1::*;
 use mainstay_base::{EntityKind, Timestamp};
+use mainstay_engine::Error;
 use mainstay_node::Service;
 use mainstay_runtime::Runtime;
 
@@ -109,7 +110,13 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         let size = page_size(request.maximum_page_size);
-        Ok(self.service.list_schedules(namespace, request.query, size, request.next_page_token.to_vec()).await?)
+        let page = self
+            .service
+            .list_rows(EntityKind::Schedule, namespace, request.query, size, request.next_page_token.to_vec())
+            .await?;
+        let schedules: Result<_, _> = page.rows.into_iter().map(|row| prost::Message::decode(row.shown)).collect();
+        let schedules = schedules.map_err(|error| Error::Internal(format!("a schedule cannot be read: {error}")))?;
+        Ok(ListSchedulesResponse { schedules, next_page_token: page.token })
     }
 
     pub(super) async fn count_schedules(

@@ -33,10 +33,11 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         size: i32,
         token: Bytes,
     ) -> CallResult<(Vec<VisibilityRecord>, Bytes)> {
-        let (mut rows, token) = self.service.list_rows(kind, namespace, filter, page_size(size), token.into()).await?;
+        let page = self.service.list_rows(kind, namespace, filter, page_size(size), token.into()).await?;
+        let mut rows: Vec<_> = page.rows.into_iter().filter_map(|read| read.row).collect();
         for row in &mut rows {
             row.search_attributes = row.search_attributes.take().map(mainstay_visibility::shown);
         }
-        Ok((rows, token))
+        Ok((rows, page.token))
     }
 }

@@ -8,14 +8,13 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bytes::Bytes;
 use mainstay_access::ApiKey;
 use mainstay_api::admin::{GetClusterStatusResponse, NodeStatus, ReleaseClusterRequest, ReleaseClusterResponse};
 use mainstay_api::log::put_access::Row;
 use mainstay_api::log::{self, ActivityTaskStarted, Command, Reply, TaskToken, command::Op, reply, task_token::Kind};
+use mainstay_api::peer::RowsRead;
 use mainstay_api::record::{
     ArchiveRecord, BackupRecord, DeploymentRecord, KeyRecord, KeySecret, MemberRecord, NamespaceRecord,
-    VisibilityRecord,
 };
 use mainstay_api::temporal::common::v1::{Principal, WorkflowExecution};
 use mainstay_api::temporal::enums::v1::{NamespaceState, ResourceExhaustedCause, TaskQueueType};
@@ -452,14 +451,7 @@ impl Service for Fake {
         Ok(ListPage::default())
     }
 
-    async fn list_rows(
-        &self,
-        _: EntityKind,
-        _: Namespace,
-        _: String,
-        _: usize,
-        _: Vec<u8>,
-    ) -> Result<(Vec<VisibilityRecord>, Bytes), Error> {
+    async fn list_rows(&self, _: EntityKind, _: Namespace, _: String, _: usize, _: Vec<u8>) -> Result<RowsRead, Error> {
         Ok(Default::default())
     }
 
@@ -504,16 +496,6 @@ impl Service for Fake {
         _: Timestamp,
         _: Timestamp,
     ) -> Result<Vec<prost_types::Timestamp>, Error> {
-        Err(Error::Unimplemented("not faked".into()))
-    }
-
-    async fn list_schedules(
-        &self,
-        _: Namespace,
-        _: String,
-        _: usize,
-        _: Vec<u8>,
-    ) -> Result<api::ListSchedulesResponse, Error> {
         Err(Error::Unimplemented("not faked".into()))
     }
 

@@ -9,15 +9,14 @@ pub(crate) mod merged_rows;
 pub(crate) mod ordered;
 pub(crate) mod page;
 pub(crate) mod request;
-pub(crate) mod schedules;
 pub(crate) mod shown;
 
-use mainstay_api::peer::RowsRead;
 use mainstay_api::record::VisibilityRecord;
 use mainstay_api::temporal::common::v1::{WorkflowExecution, WorkflowType};
 use mainstay_api::temporal::workflow::v1::WorkflowExecutionInfo;
 use mainstay_api::temporal::workflowservice::v1::CountWorkflowExecutionsResponse;
-use mainstay_base::{EntityKind, Timestamp};
+use mainstay_api::time::{duration, time};
+use mainstay_base::EntityKind;
 use mainstay_engine::Error;
 use mainstay_runtime::Runtime;
 use mainstay_shard::SORTED_MAX;
@@ -30,36 +29,17 @@ use crate::node::Node;
 use crate::routing::admission;
 use crate::service::Namespace;
 
-/// One page of the entities of a kind that match a filter.
-pub(crate) async fn list<R: Runtime>(
-    node: &Node<R>,
-    kind: EntityKind,
-    namespace: Namespace,
-    filter: String,
-    page_size: usize,
-    page_token: Vec<u8>,
-) -> Result<RowsRead, Error> {
-    let _permit = admission::acquire_for_list(node, &namespace.id).await?;
-    gather::gather_rows(node, ListRequest::new(&namespace, kind.into(), filter).page(page_size, page_token)).await
-}
-
 pub(crate) fn info(row: VisibilityRecord) -> WorkflowExecutionInfo {
-    let time = |ns: i64| {
-        let (seconds, nanos) = Timestamp::from_nanos(ns).to_parts();
-        (ns != 0).then_some(prost_types::Timestamp { seconds, nanos })
-    };
     let execution = |workflow_id: &str, run_id: &str| {
         let both = WorkflowExecution { workflow_id: workflow_id.to_string(), run_id: run_id.to_string() };
         (!workflow_id.is_empty()).then_some(both)
     };
-    let span = row.close_ns.saturating_sub(row.execution_ns);
-    let duration = prost_types::Duration { seconds: span / 1_000_000_000, nanos: (span % 1_000_000_000) as i32 };
     WorkflowExecutionInfo {
         execution: execution(&row.workflow_id, &row.run_id),
         r#type: Some(WorkflowType { name: row.workflow_type }),
         start_time: time(row.start_ns),
         close_time: time(row.close_ns),
-        execution_duration: (row.close_ns != 0).then_some(duration),
+        execution_duration: duration(row.close_ns.saturating_sub(row.execution_ns)).filter(|_| row.close_ns != 0),
         status: row.status,
         history_length: row.history_length,
         parent_execution: execution(&row.parent_workflow_id, &row.parent_run_id),

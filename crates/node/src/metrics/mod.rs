@@ -29,6 +29,7 @@ pub(crate) use outcomes::Outcomes;
 pub(crate) use queues::Queues;
 pub(crate) use tasks::{Tasks, message_operation, timer_operation};
 
+pub use mainstay_api::camel;
 use mainstay_api::temporal::enums::v1::CommandType;
 use metrics::{Counter, counter};
 
@@ -70,16 +71,6 @@ pub(crate) fn span(nanos: i64) -> Option<std::time::Duration> {
 #[must_use]
 pub fn command_name(kind: CommandType) -> String {
     camel(kind.as_str_name().trim_start_matches("COMMAND_TYPE_"))
-}
-
-/// `SCHEDULE_TIMER` or `schedule_timer` as `ScheduleTimer`.
-#[must_use]
-pub fn camel(name: &str) -> String {
-    let word = |word: &str| {
-        let (first, rest) = word.split_at(word.len().min(1));
-        first.to_ascii_uppercase() + &rest.to_ascii_lowercase()
-    };
-    name.split('_').map(word).collect()
 }
 
 /// Changes of leaderships and of the cluster's members, and entries that failed.

@@ -2,8 +2,6 @@
 
 pub(crate) mod busy_queues;
 pub(crate) mod commands;
-pub(crate) mod complete_task;
-pub(crate) mod complete_workflow_task;
 mod completion_pages;
 mod eager_activities;
 pub(crate) mod fencing;
@@ -15,6 +13,7 @@ pub(crate) mod poll;
 pub(crate) mod send_offers;
 pub(crate) mod stale_caches;
 pub(crate) mod sticky_polls;
+pub(crate) mod task_calls;
 pub(crate) mod task_queues;
 pub(crate) mod task_starts;
 pub(crate) mod task_windows;

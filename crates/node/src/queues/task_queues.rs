@@ -17,6 +17,7 @@ use mainstay_api::temporal::workflowservice::v1::describe_task_queue_response::E
 use mainstay_api::temporal::workflowservice::v1::{
     DescribeTaskQueueRequest, DescribeTaskQueueResponse, UpdateTaskQueueConfigRequest, UpdateTaskQueueConfigResponse,
 };
+use mainstay_api::time::duration;
 use mainstay_base::Timestamp;
 use mainstay_deployments::{QueueRouting, Version, old_string};
 use mainstay_engine::Error;
@@ -174,7 +175,7 @@ fn by_version(
 fn stats(info: &QueueInfo) -> TaskQueueStats {
     TaskQueueStats {
         approximate_backlog_count: info.backlog_count,
-        approximate_backlog_age: Some(proto_duration(info.backlog_age)),
+        approximate_backlog_age: duration(info.backlog_age.as_nanos()),
         tasks_add_rate: info.add_rate as f32,
         tasks_dispatch_rate: info.dispatch_rate as f32,
         rate_limiting_active: info.is_limiting,
@@ -189,14 +190,9 @@ fn by_priority(info: &QueueInfo, all: TaskQueueStats) -> BTreeMap<i32, TaskQueue
     for (priority, count, age) in &info.backlog_by_priority {
         let stats = shown.entry(*priority).or_default();
         stats.approximate_backlog_count = *count;
-        stats.approximate_backlog_age = Some(proto_duration(*age));
+        stats.approximate_backlog_age = duration(age.as_nanos());
     }
     shown
-}
-
-fn proto_duration(span: mainstay_base::Duration) -> Duration {
-    let nanos = span.as_nanos();
-    Duration { seconds: nanos / 1_000_000_000, nanos: (nanos % 1_000_000_000) as i32 }
 }
 
 fn proto_time(at: Timestamp) -> ProtoTimestamp {

@@ -11,15 +11,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use activities::{ActivityService, Sdk};
-use bytes::Bytes;
 use futures_util::Stream;
 use mainstay_api::admin::{BackupPart, ReleaseClusterRequest, ReleaseClusterResponse};
 use mainstay_api::log::{
     ActivityTaskStarted, ChangeDeployment, Command, DeploymentChanged, InvalidInput, PutAccess, Reply, TaskToken,
 };
-use mainstay_api::record::{
-    AccessRecord, ArchiveRecord, BackupRecord, DeploymentRecord, KeyRecord, NamespaceRecord, VisibilityRecord,
-};
+use mainstay_api::peer::RowsRead;
+use mainstay_api::record::{AccessRecord, ArchiveRecord, BackupRecord, DeploymentRecord, KeyRecord, NamespaceRecord};
 use mainstay_api::temporal::common::v1::{Principal, WorkflowExecution};
 use mainstay_api::temporal::enums::v1::TaskQueueType;
 use mainstay_api::temporal::worker::v1::{WorkerHeartbeat, WorkerInfo};
@@ -390,7 +388,7 @@ pub trait Service: ActivityService + NexusService + Clone + Send + Sync + 'stati
         filter: String,
         page_size: usize,
         page_token: Vec<u8>,
-    ) -> impl Future<Output = Result<(Vec<VisibilityRecord>, Bytes), Error>> + Send;
+    ) -> impl Future<Output = Result<RowsRead, Error>> + Send;
 
     /// Counts the entities of a kind that match a filter, by group if the filter asks for that.
     fn count(
@@ -444,15 +442,6 @@ pub trait Service: ActivityService + NexusService + Clone + Send + Sync + 'stati
         from: Timestamp,
         to: Timestamp,
     ) -> impl Future<Output = Result<Vec<prost_types::Timestamp>, Error>> + Send;
-
-    /// Lists schedules that match a filter, newest first.
-    fn list_schedules(
-        &self,
-        namespace: Namespace,
-        filter: String,
-        page_size: usize,
-        page_token: Vec<u8>,
-    ) -> impl Future<Output = Result<api::ListSchedulesResponse, Error>> + Send;
 
     /// Pollers and statistics of a task queue.
     fn describe_task_queue(

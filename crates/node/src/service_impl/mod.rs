@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::Bytes;
 use mainstay_api::admin::{
     ChangeMemberRequest, ChangeMemberResponse, GetClusterStatusResponse, MoveShardRequest, MoveShardResponse,
     ReleaseClusterRequest, ReleaseClusterResponse, SplitShardRequest, SplitShardResponse, UpgradeAction,
@@ -18,7 +17,8 @@ use mainstay_api::log::{
     WorkflowTaskStarted,
 };
 use mainstay_api::peer;
-use mainstay_api::record::{ArchiveRecord, BackupRecord, DeploymentRecord, NamespaceRecord, VisibilityRecord};
+use mainstay_api::peer::RowsRead;
+use mainstay_api::record::{ArchiveRecord, BackupRecord, DeploymentRecord, NamespaceRecord};
 use mainstay_api::temporal::common::v1::{Principal, WorkflowExecution};
 use mainstay_api::temporal::enums::v1::TaskQueueType;
 use mainstay_api::temporal::worker::v1::{WorkerHeartbeat, WorkerInfo};
@@ -32,11 +32,12 @@ use mainstay_shard::METADATA_GROUP;
 
 use crate::backup::{archived_log, release, restore_point};
 use crate::cluster::{check, member_requests, replica_planner, splits, status, upgrade};
-use crate::entities::calls::answer_query::AnswerQuery;
-use crate::entities::calls::describe_schedule::DescribeSchedule;
+use crate::entities::calls::queries::AnswerQuery;
+use crate::entities::calls::schedules::DescribeSchedule;
 use crate::jobs::batches;
 use crate::jobs::describe_batch::DescribeBatch;
-use crate::lists::{self, schedules};
+use crate::lists::request::ListRequest;
+use crate::lists::{self, gather};
 use crate::metadata::{access, deployments, namespaces};
 use crate::node::Node;
 use crate::peer_messages::{self, WorkerKey};
@@ -297,8 +298,11 @@ impl<R: Runtime> Service for Node<R> {
         page_size: usize,
         page_token: Vec<u8>,
     ) -> Result<ListPage, Error> {
-        let (rows, token) = self.list_rows(EntityKind::Workflow, namespace, filter, page_size, page_token).await?;
-        Ok(ListPage { executions: rows.into_iter().map(lists::info).collect(), next_page_token: token.into() })
+        let read = self.list_rows(EntityKind::Workflow, namespace, filter, page_size, page_token).await?;
+        Ok(ListPage {
+            next_page_token: read.token.to_vec(),
+            executions: lists::request::rows(read).map(lists::info).collect(),
+        })
     }
 
     async fn list_rows(
@@ -308,10 +312,9 @@ impl<R: Runtime> Service for Node<R> {
         filter: String,
         page_size: usize,
         page_token: Vec<u8>,
-    ) -> Result<(Vec<VisibilityRecord>, Bytes), Error> {
-        let read = lists::list(self, kind, namespace, filter, page_size, page_token).await?;
-        let token = read.token.clone();
-        Ok((lists::request::rows(read).collect(), token))
+    ) -> Result<RowsRead, Error> {
+        let _permit = admission::acquire_for_list(self, &namespace.id).await?;
+        gather::gather_rows(self, ListRequest::new(&namespace, kind.into(), filter).page(page_size, page_token)).await
     }
 
     async fn count(
@@ -368,16 +371,6 @@ impl<R: Runtime> Service for Node<R> {
         let schedule = Some(peer::Named { namespace_id: namespace.id.clone(), id: schedule_id });
         let call = peer::ScheduleTimes { schedule, from_ns: from.as_nanos(), to_ns: to.as_nanos() };
         Ok(leader_calls::at_leader(self, call, Duration::ZERO).await?.times)
-    }
-
-    async fn list_schedules(
-        &self,
-        namespace: Namespace,
-        filter: String,
-        page_size: usize,
-        page_token: Vec<u8>,
-    ) -> Result<api::ListSchedulesResponse, Error> {
-        schedules::schedule_page(self, namespace, filter, page_size, page_token).await
     }
 
     async fn describe_task_queue(

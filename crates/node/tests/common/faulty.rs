@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mainstay_base::sync::lock;
-use mainstay_storage::{MemoryState, StateBatch, StateOp, StateStore, StateView, StorageError, Usage};
-
-type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> bool;
+use mainstay_storage::{MemoryState, StateBatch, StateOp, StateStore, StateView, StorageError, Usage, Visit};
 
 /// Rows with this prefix of their key are damaged.
 #[derive(Clone, Default)]

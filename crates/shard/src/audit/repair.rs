@@ -251,8 +251,6 @@ mod tests {
 
     use super::*;
 
-    type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> bool;
-
     /// A state in which a scan fails when it comes to a key with this prefix.
     struct DamagedState(Arc<MemoryState>, Vec<u8>);
 

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use mainstay_api::DESCRIPTOR_SET;
 use mainstay_engine::Table;
-use mainstay_storage::{MemoryState, StateBatch, StateOp, StateStore, StateView, StorageError, Usage};
+use mainstay_storage::{MemoryState, StateBatch, StateOp, StateStore, StateView, StorageError, Usage, Visit};
 use prost_reflect::{DescriptorPool, DynamicMessage, Value};
 
 /// The log's records.
@@ -136,16 +136,11 @@ impl StateView for Noting {
         self.store.get(key)
     }
 
-    fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), StorageError> {
+    fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
         self.store.scan(from, to, visit)
     }
 
-    fn scan_reverse(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StorageError> {
+    fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
         self.store.scan_reverse(from, to, visit)
     }
 }

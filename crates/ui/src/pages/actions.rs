@@ -81,11 +81,10 @@ fn back(ui: &Ui, shown: &RunAddress, done: &str) -> Response {
 
 pub async fn signal(
     State(ui): State<Arc<Ui>>,
-    Path(run): Path<Run>,
+    Path(shown): Path<RunAddress>,
     context: RequestContext,
     Form(fields): Form<Fields>,
 ) -> Result<Response, Problem> {
-    let shown = RunAddress::from(run);
     let request = SignalWorkflowExecutionRequest {
         namespace: shown.namespace.clone(),
         workflow_execution: Some(execution(&shown.workflow_id, &shown.run_id)),
@@ -101,10 +100,9 @@ pub async fn signal(
 
 pub async fn cancel(
     State(ui): State<Arc<Ui>>,
-    Path(run): Path<Run>,
+    Path(shown): Path<RunAddress>,
     Form(fields): Form<Fields>,
 ) -> Result<Response, Problem> {
-    let shown = RunAddress::from(run);
     let request = RequestCancelWorkflowExecutionRequest {
         namespace: shown.namespace.clone(),
         workflow_execution: Some(execution(&shown.workflow_id, &shown.run_id)),
@@ -119,10 +117,9 @@ pub async fn cancel(
 
 pub async fn terminate(
     State(ui): State<Arc<Ui>>,
-    Path(run): Path<Run>,
+    Path(shown): Path<RunAddress>,
     Form(fields): Form<Fields>,
 ) -> Result<Response, Problem> {
-    let shown = RunAddress::from(run);
     let request = TerminateWorkflowExecutionRequest {
         namespace: shown.namespace.clone(),
         workflow_execution: Some(execution(&shown.workflow_id, &shown.run_id)),
@@ -136,10 +133,9 @@ pub async fn terminate(
 
 pub async fn reset(
     State(ui): State<Arc<Ui>>,
-    Path(run): Path<Run>,
+    Path(mut shown): Path<RunAddress>,
     Form(fields): Form<Fields>,
 ) -> Result<Response, Problem> {
-    let mut shown = RunAddress::from(run);
     let again = !fields.reapply.is_empty();
     let left_out = [ResetReapplyExcludeType::Signal as i32, ResetReapplyExcludeType::Update as i32];
     let request = ResetWorkflowExecutionRequest {
@@ -187,8 +183,7 @@ pub async fn fork(
     Ok(back(&ui, &RunAddress { namespace, run_id, ..shown }, "fork"))
 }
 
-pub async fn unpause(State(ui): State<Arc<Ui>>, Path(run): Path<Run>) -> Result<Response, Problem> {
-    let shown = RunAddress::from(run);
+pub async fn unpause(State(ui): State<Arc<Ui>>, Path(shown): Path<RunAddress>) -> Result<Response, Problem> {
     let request = UnpauseWorkflowExecutionRequest {
         namespace: shown.namespace.clone(),
         workflow_id: shown.workflow_id.clone(),
@@ -201,8 +196,7 @@ pub async fn unpause(State(ui): State<Arc<Ui>>, Path(run): Path<Run>) -> Result<
     Ok(back(&ui, &shown, "unpause"))
 }
 
-pub async fn delete(State(ui): State<Arc<Ui>>, Path(run): Path<Run>) -> Result<Response, Problem> {
-    let shown = RunAddress::from(run);
+pub async fn delete(State(ui): State<Arc<Ui>>, Path(shown): Path<RunAddress>) -> Result<Response, Problem> {
     let request = DeleteWorkflowExecutionRequest {
         namespace: shown.namespace.clone(),
         workflow_execution: Some(execution(&shown.workflow_id, &shown.run_id)),
@@ -214,11 +208,10 @@ pub async fn delete(State(ui): State<Arc<Ui>>, Path(run): Path<Run>) -> Result<R
 /// An update has a result, so its answer is a page of its own.
 pub async fn update(
     State(ui): State<Arc<Ui>>,
-    Path(run): Path<Run>,
+    Path(shown): Path<RunAddress>,
     context: RequestContext,
     Form(fields): Form<Fields>,
 ) -> Result<Response, Problem> {
-    let shown = RunAddress::from(run);
     let request = UpdateWorkflowExecutionRequest {
         namespace: shown.namespace.clone(),
         workflow_execution: Some(execution(&shown.workflow_id, &shown.run_id)),

@@ -14,7 +14,7 @@ use mainstay_api::temporal::workflowservice::v1::{
 use maud::{Markup, html};
 use serde::Deserialize;
 
-use super::workflow::{Head, Run, RunAddress};
+use super::workflow::{Head, RunAddress};
 use super::{IDENTITY, csrf_field, request_id};
 use crate::Ui;
 use crate::api::ask;
@@ -118,11 +118,10 @@ pub fn links(head: &Head<'_>, activity: &PendingActivityInfo) -> Markup {
 /// A page that explains the action and asks for confirmation.
 pub async fn confirm(
     State(ui): State<Arc<Ui>>,
-    Path(run): Path<Run>,
+    Path(shown): Path<RunAddress>,
     Query(fields): Query<Fields>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let shown = RunAddress::from(run);
     let act = Act::of(&fields.act)?;
     let described = shown.describe(&ui).await?;
     let found = described.pending_activities.iter().find(|activity| activity.activity_id == fields.id);
@@ -164,10 +163,9 @@ fn options(act: Act, activity: &PendingActivityInfo) -> Markup {
 /// Carries out the confirmed action.
 pub async fn act(
     State(ui): State<Arc<Ui>>,
-    Path(run): Path<Run>,
+    Path(shown): Path<RunAddress>,
     Form(fields): Form<Fields>,
 ) -> Result<Response, Problem> {
-    let shown = RunAddress::from(run);
     let act = Act::of(&fields.act)?;
     let (namespace, workflow_id, run_id) = (shown.namespace.clone(), shown.workflow_id.clone(), shown.run_id.clone());
     let (identity, request_id, activity_id) = (IDENTITY.to_owned(), request_id(), fields.id);

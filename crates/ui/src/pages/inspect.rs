@@ -10,7 +10,7 @@ use mainstay_api::temporal::workflowservice::v1::{ListWorkflowExecutionsRequest,
 use maud::{Markup, html};
 use serde::Deserialize;
 
-use super::workflow::{Head, Run, RunAddress};
+use super::workflow::{Head, RunAddress};
 use super::{execution, status};
 use crate::api::ask;
 use crate::context::RequestContext;
@@ -42,10 +42,9 @@ pub struct QueryForm {
 /// The tree of workflows that this run belongs to.
 pub async fn relations(
     State(ui): State<Arc<Ui>>,
-    Path(run): Path<Run>,
+    Path(shown): Path<RunAddress>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let shown = RunAddress::from(run);
     let described = shown.describe(&ui).await?;
     let info = described.workflow_execution_info.clone().unwrap_or_default();
     let root = info.root_execution.clone().unwrap_or_else(|| execution(&shown.workflow_id, &shown.run_id));
@@ -109,11 +108,10 @@ impl Tree<'_> {
 /// A form for queries, and the answer. A query changes nothing, so it can be part of the address.
 pub async fn queries(
     State(ui): State<Arc<Ui>>,
-    Path(run): Path<Run>,
+    Path(shown): Path<RunAddress>,
     Query(asked): Query<QueryForm>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let shown = RunAddress::from(run);
     let name = asked.name.trim();
     let input = Input { codec: &context.codec, text: &asked.input, encoded: &asked.encoded };
     let answered = if name.is_empty() { None } else { Some(ask_worker(&ui, &shown, name, input).await) };
@@ -137,10 +135,9 @@ pub async fn queries(
 /// The run's stack trace: where its code waits.
 pub async fn stack(
     State(ui): State<Arc<Ui>>,
-    Path(run): Path<Run>,
+    Path(shown): Path<RunAddress>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let shown = RunAddress::from(run);
     let body = match ask_worker(&ui, &shown, STACK_QUERY, Input::default()).await {
         Ok(trace) => html! { h2 { "Stack trace" } (trace) },
         Err(problem) => html! { h2 { "Stack trace" } (failed(&problem)) },

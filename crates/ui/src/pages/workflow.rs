@@ -58,6 +58,8 @@ pub struct PageQuery {
 pub type Run = (String, String, String);
 
 /// A run and where it is shown.
+#[derive(serde::Deserialize)]
+#[serde(from = "Run")]
 pub struct RunAddress {
     pub namespace: String,
     pub workflow_id: String,
@@ -102,11 +104,10 @@ pub async fn latest(
 /// The page.
 pub async fn page(
     State(ui): State<Arc<Ui>>,
-    Path(run): Path<Run>,
+    Path(shown): Path<RunAddress>,
     Query(asked): Query<PageQuery>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let shown = RunAddress::from(run);
     let described = shown.describe(&ui).await?;
     let token = URL_SAFE_NO_PAD.decode(&asked.token).map_err(|_| Problem::invalid("The page's URL is incomplete."))?;
     let newest = asked.order == "new";
@@ -150,8 +151,7 @@ pub async fn events(
 }
 
 /// The whole history as proto JSON, as `temporal workflow show -o json` writes it and replayers read it.
-pub async fn download(State(ui): State<Arc<Ui>>, Path(run): Path<Run>) -> Result<Response, Problem> {
-    let shown = RunAddress::from(run);
+pub async fn download(State(ui): State<Arc<Ui>>, Path(shown): Path<RunAddress>) -> Result<Response, Problem> {
     let mut text = String::from("{\"events\":[");
     let (mut token, mut first) = (Bytes::new(), true);
     loop {

@@ -9,7 +9,9 @@ use bytes::Bytes;
 use mainstay_api::record::SlotsRecord;
 use mainstay_base::features;
 use mainstay_engine::Table;
-use mainstay_storage::{LogBounds, LogOp, LogStore, StateBatch, StateOp, StateStore, StateView, StorageError, Usage};
+use mainstay_storage::{
+    LogBounds, LogOp, LogStore, StateBatch, StateOp, StateStore, StateView, StorageError, Usage, Visit,
+};
 
 use mainstay_sim_node::Around;
 use prost::Message;
@@ -274,16 +276,11 @@ impl StateView for State {
         self.inner.get(key)
     }
 
-    fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), StorageError> {
+    fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
         self.inner.scan(from, to, visit)
     }
 
-    fn scan_reverse(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StorageError> {
+    fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
         self.inner.scan_reverse(from, to, visit)
     }
 }
@@ -384,19 +381,14 @@ impl StateView for InTurns {
         self.view.get(key)
     }
 
-    fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), StorageError> {
+    fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
         match self.of(from)? {
             Some(own) => own.scan(from, to, visit),
             None => self.view.scan(from, to, visit),
         }
     }
 
-    fn scan_reverse(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StorageError> {
+    fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
         self.view.scan_reverse(from, to, visit)
     }
 }
@@ -422,16 +414,11 @@ impl StateView for Exported {
         self.view.get(key)
     }
 
-    fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), StorageError> {
+    fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
         self.view.scan(from, to, &mut |key, value| !self.shows(key) || visit(key, value))
     }
 
-    fn scan_reverse(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StorageError> {
+    fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
         self.view.scan_reverse(from, to, &mut |key, value| !self.shows(key) || visit(key, value))
     }
 }

@@ -98,11 +98,11 @@ impl Dispatch {
 
     /// The limited queues of this node whose count nobody keeps yet. The caller does from now on.
     pub(crate) fn new_tenures(&self) -> Vec<Tenure> {
-        let Inner { ledgers, owners, held, .. } = &mut *lock(&self.inner);
+        let Inner { ledgers, owners, tasks, .. } = &mut *lock(&self.inner);
         let vacant =
             ledgers.iter_mut().filter(|(key, it)| it.has_permits() && it.tenure.is_none() && owners.is_mine(key));
         vacant
-            .map(|(key, ledger)| Tenure { queue: key.clone(), number: *ledger.tenure.insert(held.next_id()) })
+            .map(|(key, ledger)| Tenure { queue: key.clone(), number: *ledger.tenure.insert(tasks.next_id()) })
             .collect()
     }
 

@@ -96,7 +96,7 @@ struct Waiter {
 
 struct Inner {
     matching: Matching,
-    held: TaskIndex,
+    tasks: TaskIndex,
     weights: HashMap<QueueKey, Weights>,
     /// The deadline that the last tick returned.
     armed: Option<Timestamp>,
@@ -131,7 +131,7 @@ impl Dispatch {
     pub(crate) fn new(me: u64, clustered: bool, queues: Queues, deployments: Arc<KnownDeployments>) -> Self {
         let inner = Inner {
             matching: Matching::new(Limits::default()),
-            held: TaskIndex::default(),
+            tasks: TaskIndex::default(),
             weights: HashMap::new(),
             armed: None,
             owners: Owners::single_node(me),
@@ -170,23 +170,23 @@ impl Dispatch {
             self.reassign_ledgers(&mut inner, now);
             return;
         }
-        let Inner { matching, held, .. } = &mut *inner;
+        let Inner { matching, tasks, .. } = &mut *inner;
         let gone: Vec<TaskId> =
-            held.offered.iter().filter(|(_, offered)| !owners.is_mine(&offered.queue)).map(|(id, _)| *id).collect();
+            tasks.offered.iter().filter(|(_, offered)| !owners.is_mine(&offered.queue)).map(|(id, _)| *id).collect();
         let mut outputs = Vec::new();
         for task in gone {
             sometimes!("matching: task dropped with its queue's ownership");
-            held.forget(task);
+            tasks.forget(task);
             outputs.extend(matching.handle(Event::Retract { task }, now));
         }
         let gone: Vec<PollerId> =
-            held.pollers.iter().filter(|(_, waiter)| !owners.is_mine(&waiter.queue)).map(|(id, _)| *id).collect();
+            tasks.pollers.iter().filter(|(_, waiter)| !owners.is_mine(&waiter.queue)).map(|(id, _)| *id).collect();
         for poller in gone {
             sometimes!("matching: poll ended with its queue's ownership");
-            held.pollers.remove(&poller);
+            tasks.pollers.remove(&poller);
             outputs.extend(matching.handle(Event::EndPoll { poller }, now));
         }
-        held.unstarted.retain(|_, (_, queue)| owners.is_mine(queue));
+        tasks.unstarted.retain(|_, (_, queue)| owners.is_mine(queue));
         self.outbox.clear(owners.epoch);
         inner.owners = owners;
         self.carry_out(&mut inner, outputs, now);
@@ -203,7 +203,7 @@ impl Dispatch {
             match (offer.what, queue) {
                 (Some(What::Gone(sequence)), _) => self.retract_here(&mut inner, offer.group, sequence, now),
                 (Some(What::QueryGone(id)), _) => {
-                    if let Some(task) = inner.held.by_query.remove(&id) {
+                    if let Some(task) = inner.tasks.by_query.remove(&id) {
                         self.retract(&mut inner, task, now);
                     }
                 }
@@ -215,8 +215,8 @@ impl Dispatch {
                     let (group, key) = (offer.group, (offer.group, row.sequence));
                     // If a poller has the task, it was given back, or a new leader offers it again. If both start it,
                     // the second start is refused.
-                    inner.held.unstarted.remove(&key);
-                    if !inner.held.by_row.contains_key(&key) {
+                    inner.tasks.unstarted.remove(&key);
+                    if !inner.tasks.by_row.contains_key(&key) {
                         let sticky = row.sticky && row.task_queue == queue.name;
                         self.enqueue_here(&mut inner, MatchedTask::Row { group, row }, queue, sticky, now);
                     }
@@ -228,7 +228,7 @@ impl Dispatch {
                 (Some(What::SpeculativeGone(key)), _) => self.retract_speculative_here(&mut inner, key, now),
                 (Some(What::Speculative(offer)), Some(queue)) => {
                     let key = offer.key.unwrap_or_default();
-                    if !inner.held.by_speculative.contains_key(&key) {
+                    if !inner.tasks.by_speculative.contains_key(&key) {
                         let sticky = is_sticky(&offer, &queue);
                         self.enqueue_here(&mut inner, MatchedTask::Speculative(offer), queue, sticky, now);
                     }
@@ -265,20 +265,20 @@ impl Dispatch {
 
     fn offer_locked(&self, inner: &mut Inner, matched: MatchedTask, queue: QueueKey, now: Timestamp) {
         if let MatchedTask::Row { group, row } = &matched
-            && inner.held.by_row.contains_key(&(*group, row.sequence))
+            && inner.tasks.by_row.contains_key(&(*group, row.sequence))
         {
             return;
         }
         if let MatchedTask::Speculative(offer) = &matched {
             let key = offer.key.unwrap_or_default();
-            if inner.held.by_speculative.contains_key(&key) {
+            if inner.tasks.by_speculative.contains_key(&key) {
                 return;
             }
             if key.node == inner.owners.me() {
                 if inner.owners.is_mine(&queue) {
-                    inner.held.lent.remove(&key.id);
+                    inner.tasks.lent.remove(&key.id);
                 } else {
-                    inner.held.lent.insert(key.id, offer.clone());
+                    inner.tasks.lent.insert(key.id, offer.clone());
                 }
             }
         }
@@ -316,7 +316,7 @@ impl Dispatch {
         sticky: bool,
         now: Timestamp,
     ) -> TaskId {
-        let id = inner.held.next_id();
+        let id = inner.tasks.next_id();
         self.enqueue_as(inner, id, matched, queue, sticky, now);
         id
     }
@@ -338,21 +338,21 @@ impl Dispatch {
         let mut task = matched.task(id, sticky, inner.weights.get(&queue), now);
         task.version = choice.version;
         let earlier = match &matched {
-            MatchedTask::Row { group, row } => inner.held.by_row.insert((*group, row.sequence), id),
-            MatchedTask::Speculative(offer) => inner.held.by_speculative.insert(offer.key.unwrap_or_default(), id),
+            MatchedTask::Row { group, row } => inner.tasks.by_row.insert((*group, row.sequence), id),
+            MatchedTask::Speculative(offer) => inner.tasks.by_speculative.insert(offer.key.unwrap_or_default(), id),
             MatchedTask::RemoteQuery(query) => {
                 // A peer may send a query twice. Its caller lets only one poller take it.
-                inner.held.by_query.insert(query.id.clone(), id);
+                inner.tasks.by_query.insert(query.id.clone(), id);
                 None
             }
             MatchedTask::Query(_) | MatchedTask::Started(_) => None,
         };
         debug_assert_eq!(earlier, None, "a task is offered once");
-        debug_assert!(!inner.held.offered.contains_key(&id), "an id names one task");
+        debug_assert!(!inner.tasks.offered.contains_key(&id), "an id names one task");
         let measured = self.queues.of(&queue, sticky);
         let has_pollers = inner.matching.has_recent_poller(&queue, now);
         let (created, version) = (task.created, task.version);
-        inner.held.offered.insert(id, OfferedTask { matched, queue: queue.clone(), sticky, created, version });
+        inner.tasks.offered.insert(id, OfferedTask { matched, queue: queue.clone(), sticky, created, version });
         let outputs = inner.matching.handle(Event::Offer { queue, task }, now);
         measured.offered(!outputs.is_empty(), has_pollers);
         inner.offering = Some(id);
@@ -382,11 +382,11 @@ impl Dispatch {
     }
 
     fn retract_here(&self, inner: &mut Inner, group: u32, sequence: u64, now: Timestamp) {
-        if let Some(task) = inner.held.by_row.remove(&(group, sequence)) {
+        if let Some(task) = inner.tasks.by_row.remove(&(group, sequence)) {
             self.retract(inner, task, now);
         }
         if inner.clustered {
-            inner.held.unstarted.remove(&(group, sequence));
+            inner.tasks.unstarted.remove(&(group, sequence));
         }
     }
 
@@ -395,7 +395,7 @@ impl Dispatch {
         let mut inner = lock(&self.inner);
         let key = SpeculativeKey { node: inner.owners.me(), id };
         self.retract_speculative_here(&mut inner, key, now);
-        if let Some(lent) = inner.held.lent.remove(&id) {
+        if let Some(lent) = inner.tasks.lent.remove(&id) {
             let queues = [&lent.task_queue, &lent.normal_queue].map(|name| queue_of_speculative(&lent, name));
             self.tell_owners(&inner, queues.into_iter(), 0, &What::SpeculativeGone(key));
         }
@@ -403,11 +403,11 @@ impl Dispatch {
 
     /// A poller started a speculative task of this node.
     pub(crate) fn started_speculative(&self, id: u64) {
-        lock(&self.inner).held.lent.remove(&id);
+        lock(&self.inner).tasks.lent.remove(&id);
     }
 
     fn retract_speculative_here(&self, inner: &mut Inner, key: SpeculativeKey, now: Timestamp) {
-        if let Some(task) = inner.held.by_speculative.remove(&key) {
+        if let Some(task) = inner.tasks.by_speculative.remove(&key) {
             self.retract(inner, task, now);
         }
     }
@@ -417,7 +417,7 @@ impl Dispatch {
         // A rate limit that ends just now may still match the task. Its poll and its permit are then dealt with as those of any other.
         let outputs = inner.matching.handle(Event::Retract { task }, now);
         self.carry_out(inner, outputs, now);
-        inner.held.offered.remove(&task).is_some()
+        inner.tasks.offered.remove(&task).is_some()
     }
 
     /// Begins to poll a queue.
@@ -435,10 +435,10 @@ impl Dispatch {
     ) -> WaitingPoll<'_> {
         let (sender, receiver) = oneshot::channel();
         let mut inner = lock(&self.inner);
-        let id = inner.held.next_id();
+        let id = inner.tasks.next_id();
         poller.id = id;
         let waiter = Waiter { sender, principal, queue: queue.clone(), is_reserved: false, is_ending: false };
-        inner.held.pollers.insert(id, waiter);
+        inner.tasks.pollers.insert(id, waiter);
         let outputs = inner.matching.handle(Event::Poll { queue, poller }, now());
         self.carry_out(&mut inner, outputs, now());
         drop(inner);
@@ -450,7 +450,7 @@ impl Dispatch {
         match matched {
             MatchedTask::Row { group, row } => {
                 sometimes!("matching: task given back unstarted");
-                lock(&self.inner).held.unstarted.remove(&(group, row.sequence));
+                lock(&self.inner).tasks.unstarted.remove(&(group, row.sequence));
                 self.offer_row(group, row, now);
             }
             MatchedTask::Speculative(offer) => self.offer_speculative(offer, now),
@@ -470,7 +470,7 @@ impl Dispatch {
         }
         let mut inner = lock(&self.inner);
         let reservation = inner.matching.reserve(queue, now)?;
-        let waiter = inner.held.pollers.get_mut(&reservation.poller().id);
+        let waiter = inner.tasks.pollers.get_mut(&reservation.poller().id);
         let principal = waiter.and_then(|waiter| {
             debug_assert!(!waiter.is_reserved, "a poll is reserved for one command at a time");
             waiter.is_reserved = true;
@@ -483,7 +483,7 @@ impl Dispatch {
     pub(crate) fn fulfil(&self, reservation: &Reservation, task: started_task::Task, now: Timestamp) {
         let mut inner = lock(&self.inner);
         inner.matching.fulfil(reservation, now);
-        if let Some(waiter) = inner.held.pollers.remove(&reservation.poller().id) {
+        if let Some(waiter) = inner.tasks.pollers.remove(&reservation.poller().id) {
             // If the poll has just ended, the task times out as if its worker had died.
             let _ = waiter.sender.send(Some(MatchedTask::Started(Box::new(task))));
         }
@@ -493,11 +493,11 @@ impl Dispatch {
     pub(crate) fn release(&self, reservation: Reservation, now: Timestamp) {
         let mut inner = lock(&self.inner);
         let id = reservation.poller().id;
-        let Some(waiter) = inner.held.pollers.get_mut(&id) else { return };
+        let Some(waiter) = inner.tasks.pollers.get_mut(&id) else { return };
         debug_assert!(waiter.is_reserved, "only a reserved poll is released");
         waiter.is_reserved = false;
         if waiter.is_ending {
-            inner.held.end(id);
+            inner.tasks.end(id);
             return;
         }
         let outputs = inner.matching.release(reservation, now);
@@ -507,7 +507,7 @@ impl Dispatch {
     /// Ends a poll: with the task that is being started for it, or empty.
     fn end_poll(&self, id: PollerId, now: Timestamp) {
         let mut inner = lock(&self.inner);
-        if inner.held.end(id) {
+        if inner.tasks.end(id) {
             let outputs = inner.matching.handle(Event::EndPoll { poller: id }, now);
             self.carry_out(&mut inner, outputs, now);
         }
@@ -516,9 +516,9 @@ impl Dispatch {
     /// The worker of a queue is gone. Its polls end empty.
     pub(crate) fn unload(&self, queue: QueueKey, now: Timestamp) {
         let mut inner = lock(&self.inner);
-        let polls = inner.held.pollers.iter().filter(|(_, waiter)| waiter.queue == queue);
+        let polls = inner.tasks.pollers.iter().filter(|(_, waiter)| waiter.queue == queue);
         for id in polls.map(|(id, _)| *id).collect::<Vec<_>>() {
-            inner.held.end(id);
+            inner.tasks.end(id);
         }
         let outputs = inner.matching.handle(Event::Unload { queue }, now);
         self.carry_out(&mut inner, outputs, now);
@@ -549,15 +549,15 @@ impl Dispatch {
         let mut inner = lock(&self.inner);
         let outputs = inner.matching.handle(Event::Tick, now);
         self.carry_out(&mut inner, outputs, now);
-        while let Some((_, key)) = inner.held.unstarted_until.front().copied().filter(|(until, _)| *until <= now) {
-            inner.held.unstarted_until.pop_front();
-            if let Some((row, queue)) = inner.held.unstarted.remove(&key) {
+        while let Some((_, key)) = inner.tasks.unstarted_until.front().copied().filter(|(until, _)| *until <= now) {
+            inner.tasks.unstarted_until.pop_front();
+            if let Some((row, queue)) = inner.tasks.unstarted.remove(&key) {
                 sometimes!("matching: task offered again after no start");
                 self.offer_locked(&mut inner, MatchedTask::Row { group: key.0, row }, queue, now);
             }
         }
         inner.spilled.expire(now);
-        let TaskIndex { by_row, by_speculative, by_query, offered, .. } = &inner.held;
+        let TaskIndex { by_row, by_speculative, by_query, offered, .. } = &inner.tasks;
         let indexed = by_row.len() + by_speculative.len() + by_query.len();
         debug_assert!(indexed <= offered.len(), "a task that leaves its queue leaves the indexes");
         inner.armed = inner.next_deadline();
@@ -599,8 +599,8 @@ impl Dispatch {
         for output in outputs {
             match output {
                 Output::Match { task, poller } => {
-                    let Some(offered) = inner.held.forget(task) else { continue };
-                    let waiter = inner.held.pollers.remove(&poller);
+                    let Some(offered) = inner.tasks.forget(task) else { continue };
+                    let waiter = inner.tasks.pollers.remove(&poller);
                     let matched = Some(inner.permitted(&offered.queue, offered.matched.clone()));
                     let sent = match waiter {
                         Some(waiter) => waiter.sender.send(matched),
@@ -615,12 +615,12 @@ impl Dispatch {
                         let at_once = inner.offering == Some(task);
                         self.queues.of(&offered.queue, offered.sticky).matched(now - offered.created, at_once);
                         if inner.clustered {
-                            inner.held.taken(offered, now);
+                            inner.tasks.taken(offered, now);
                         }
                     }
                 }
                 Output::StickyUnavailable { task } => {
-                    if let Some(offered) = inner.held.forget(task) {
+                    if let Some(offered) = inner.tasks.forget(task) {
                         self.leave_sticky(inner, offered.matched, now);
                     }
                 }
@@ -636,7 +636,7 @@ impl Dispatch {
 
 impl Inner {
     fn next_deadline(&self) -> Option<Timestamp> {
-        let unstarted = self.held.unstarted_until.front().map(|(until, _)| *until);
+        let unstarted = self.tasks.unstarted_until.front().map(|(until, _)| *until);
         [self.matching.next_deadline(), unstarted].into_iter().flatten().min()
     }
 }

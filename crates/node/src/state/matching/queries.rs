@@ -55,7 +55,7 @@ impl Dispatch {
             return true;
         }
         // A Nexus task that a poller gave back is in its queue under a new number.
-        let task = inner.held.by_query.remove(id).unwrap_or(asked.task);
+        let task = inner.tasks.by_query.remove(id).unwrap_or(asked.task);
         self.retract(&mut inner, task, now)
     }
 }

@@ -137,12 +137,12 @@ impl Dispatch {
             return;
         }
         let mut inner = lock(&self.inner);
-        let offered = inner.held.offered.iter();
+        let offered = inner.tasks.offered.iter();
         let mut concerned: Vec<TaskId> =
             offered.filter(|(_, offered)| offered.is_routed_by(queues)).map(|(id, _)| *id).collect();
         concerned.sort_unstable();
         for id in concerned {
-            let Some(offered) = inner.held.offered.get_mut(&id) else { continue };
+            let Some(offered) = inner.tasks.offered.get_mut(&id) else { continue };
             let choice = choose(&self.deployments, &offered.queue, &offered.matched, offered.sticky);
             if let Some(choice) = choice
                 && choice.version == offered.version
@@ -150,7 +150,7 @@ impl Dispatch {
                 offered.matched.set_target(choice.target);
                 continue;
             }
-            let Some(OfferedTask { matched, queue, sticky, .. }) = inner.held.forget(id) else { continue };
+            let Some(OfferedTask { matched, queue, sticky, .. }) = inner.tasks.forget(id) else { continue };
             let outputs = inner.matching.handle(Event::Retract { task: id }, now);
             self.carry_out(&mut inner, outputs, now);
             self.enqueue_as(&mut inner, id, matched, queue, sticky, now);

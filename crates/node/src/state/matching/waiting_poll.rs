@@ -40,7 +40,7 @@ impl Drop for WaitingPoll<'_> {
     fn drop(&mut self) {
         let now = (self.now)();
         let mut inner = lock(&self.dispatch.inner);
-        if inner.held.pollers.remove(&self.id).is_some() {
+        if inner.tasks.pollers.remove(&self.id).is_some() {
             let outputs = inner.matching.handle(Event::EndPoll { poller: self.id }, now);
             self.dispatch.carry_out(&mut inner, outputs, now);
         }

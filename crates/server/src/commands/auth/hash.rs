@@ -1,10 +1,10 @@
 //! `auth hash`: the hash of a key for a server's configuration, which then never holds the key.
 
-use std::fmt::Write as _;
 use std::io::{self, IsTerminal, Read};
 
 use clap::Args;
 use mainstay_access::ApiKey;
+use mainstay_base::text::hex;
 use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime;
 use serde_json::json;
@@ -51,11 +51,4 @@ fn read() -> Result<ApiKey, Failure> {
     let read = io::stdin().lock().take(INPUT_MAX_BYTES).read_to_string(&mut text);
     read.map_err(|error| format!("stdin cannot be read: {error}"))?;
     ApiKey::parse(text.trim()).map_err(|problem| format!("stdin holds no API key: {problem}; --new makes one"))
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
 }

@@ -1,5 +1,6 @@
-//! RespondWorkflowTaskCompleted.
+//! Calls to the leader that complete a workflow task, or add the history to one that was started eagerly.
 
+use mainstay_api::log::WorkflowTaskStarted;
 use mainstay_api::peer;
 use mainstay_api::peer::call::Call;
 use mainstay_engine::Error;
@@ -9,8 +10,25 @@ use crate::node::Node;
 use crate::queues::workflow_task;
 use crate::routing::leader_calls::{Attempt, LeaderCall};
 use crate::routing::propose::Proposal;
-use crate::service::WorkflowTaskCompletion;
+use crate::service::{WorkflowTask, WorkflowTaskCompletion};
 use crate::state::slots::Place;
+
+impl LeaderCall for WorkflowTaskStarted {
+    const NAME: &'static str = "CompleteEagerTask";
+    type Response = WorkflowTask;
+
+    fn place(&self) -> Place {
+        self.token.as_ref().map_or(Place::of_workflow("", ""), Place::of_token)
+    }
+
+    fn message(&self) -> Call {
+        Call::CompleteTask(self.clone())
+    }
+
+    async fn run<R: Runtime>(self, node: &Node<R>, _: Attempt) -> Result<Self::Response, Error> {
+        workflow_task::task_of(node, self)
+    }
+}
 
 impl LeaderCall for peer::CompleteWorkflowTask {
     const NAME: &'static str = "RespondWorkflowTaskCompleted";

@@ -1,16 +1,59 @@
-//! PollWorkflowExecutionTimeSkipping.
+//! Calls that read a workflow run: its description, its history, and the progress of a fast-forward.
 
-use mainstay_api::peer::{AwaitFastForward, call::Call};
+use mainstay_api::peer;
+use mainstay_api::peer::AwaitFastForward;
+use mainstay_api::peer::call::Call;
 use mainstay_api::temporal::enums::v1::FastForwardPollingResult as Polled;
+use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_api::temporal::workflowservice::v1::PollWorkflowExecutionTimeSkippingResponse;
 use mainstay_engine::{EntityKey, Error};
 use mainstay_runtime::{Instant, Runtime};
 
+use crate::entities::history;
 use crate::entities::run_waits::wait_for_run;
 use crate::node::Node;
 use crate::routing::leader_calls::{Attempt, LeaderCall};
+use crate::routing::reads;
+use crate::service::HistoryPage;
 use crate::state::slots::Place;
-use crate::unreadable;
+use crate::{peer_messages, unreadable};
+
+impl LeaderCall for peer::Describe {
+    const NAME: &'static str = "DescribeWorkflowExecution";
+    type Response = api::DescribeWorkflowExecutionResponse;
+
+    fn place(&self) -> Place {
+        Place::of_execution(&self.namespace_id, self.execution.as_ref())
+    }
+
+    fn message(&self) -> Call {
+        Call::Describe(self.clone())
+    }
+
+    async fn run<R: Runtime>(self, node: &Node<R>, _: Attempt) -> Result<Self::Response, Error> {
+        let execution = self.execution.unwrap_or_default();
+        let entity = EntityKey { namespace_id: self.namespace_id, workflow_id: execution.workflow_id };
+        history::describe_here(node, &entity, &execution.run_id)
+    }
+}
+
+impl LeaderCall for peer::HistoryQuery {
+    const NAME: &'static str = "GetWorkflowExecutionHistory";
+    type Response = HistoryPage;
+
+    fn place(&self) -> Place {
+        Place::of_execution(&self.namespace_id, self.execution.as_ref())
+    }
+
+    fn message(&self) -> Call {
+        Call::History(self.clone())
+    }
+
+    async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<Self::Response, Error> {
+        let namespace = reads::named_namespace(node, &self.namespace_id).await?;
+        history::read_history(node, namespace, peer_messages::own_history_query(self, attempt.time_left)).await
+    }
+}
 
 impl LeaderCall for AwaitFastForward {
     const NAME: &'static str = "PollWorkflowExecutionTimeSkipping";
