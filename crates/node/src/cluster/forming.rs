@@ -357,6 +357,7 @@ mod tests {
 
     #[test]
     fn versions_may_differ_in_the_last_number() {
+        assert!(fits("0.1.2", env!("CARGO_PKG_VERSION")), "released nodes would refuse this one in a rolling upgrade");
         assert!(fits("0.1.0", "0.1.7") && fits("", "0.1.0") && fits("1.2.3-rc1", "1.2.3"));
         assert!(!fits("0.1.0", "0.2.0") && !fits("1.0.0", "2.0.0") && !fits("1.2", "1.3"));
     }
