@@ -34,6 +34,9 @@ const GREET_WITHIN: Duration = Duration::from_secs(2);
 /// How long a node keeps trying although another node runs with its id. That other process may just be ending.
 const TWIN_PATIENCE: Duration = Duration::from_secs(5);
 
+/// How long a node waits for silent addresses before it founds a cluster alone. They may have a cluster, and be starting.
+const ALONE_AFTER: Duration = Duration::from_secs(10);
+
 /// Stores durably what a node agreed to. Blocks.
 pub type Keep = Box<dyn Fn(&Founding) -> Result<(), String> + Send + Sync>;
 
@@ -76,7 +79,7 @@ impl<R: Runtime> Bootstrap<R> {
     pub async fn form(&self, join: &[String]) -> Result<Founding, String> {
         let begun = R::Instant::now();
         loop {
-            match self.round(join).await {
+            match self.round(join, begun).await {
                 Err(reason) if R::Instant::now() - begun > TWIN_PATIENCE => return Err(reason),
                 Err(_) | Ok(()) => {}
             }
@@ -105,10 +108,14 @@ impl<R: Runtime> Bootstrap<R> {
         lock(&self.agreed).clone()
     }
 
-    async fn round(&self, join: &[String]) -> Result<(), String> {
+    async fn round(&self, join: &[String], begun: R::Instant) -> Result<(), String> {
         let mut others: BTreeMap<String, (MemberRecord, String)> = BTreeMap::new();
+        let mut silent = Vec::new();
         for (address, answer) in join.iter().zip(self.greet_each(join).await) {
-            let Some(greeting) = answer? else { continue };
+            let Some(greeting) = answer? else {
+                silent.push(address.as_str());
+                continue;
+            };
             if let Some(cluster) = greeting.cluster {
                 sometimes!(
                     self.agreed().is_none() && cluster.members.iter().any(|one| one.node_id == self.me.node_id),
@@ -129,6 +136,17 @@ impl<R: Runtime> Bootstrap<R> {
         }
         let enough = others.len() + 1 >= self.expect as usize;
         if enough && others.keys().next().is_none_or(|first| self.me.name < *first) && self.agreed().is_none() {
+            if self.expect == 1 && !silent.is_empty() {
+                if begun.elapsed() < ALONE_AFTER {
+                    return Ok(());
+                }
+                tracing::warn!(
+                    component = "members",
+                    "no response from {}, so this node founds a new cluster. To join theirs, start it with an empty data directory \
+                     and --bootstrap-expect 3",
+                    silent.join(", ")
+                );
+            }
             return self.found(others).await;
         }
         Ok(())

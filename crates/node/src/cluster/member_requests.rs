@@ -110,7 +110,7 @@ fn absent(
         let join: Vec<&str> = members.iter().map(|member| member.peer_address.as_str()).collect();
         let remark = format!(
             "{name} is not there yet; start it with an empty directory: mainstay server start --data-dir DIRECTORY \
-             --node-name {name} --listen ADDRESS:PORT --peer-listen ADDRESS:PORT --join {}",
+             --node-name {name} --listen ADDRESS:PORT --peer-listen ADDRESS:PORT --bootstrap-expect 3 --join {}",
             join.join(",")
         );
         return Ok(Decision { remarks: vec![remark], ..Decision::default() });

@@ -1,6 +1,7 @@
 //! Nodes find each other and found a cluster.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use mainstay_api::peer::Founding;
 use mainstay_api::record::MemberRecord;
@@ -12,6 +13,14 @@ use mainstay_runtime_tokio::TokioRuntime;
 
 /// A node with an empty directory, which answers greetings at its address.
 async fn new_node(node_id: u64) -> (Arc<Bootstrap<TokioRuntime>>, String, Arc<FeatureLevel>) {
+    late_node(node_id, 2, Duration::ZERO).await
+}
+
+async fn late_node(
+    node_id: u64,
+    expect: u32,
+    delay: Duration,
+) -> (Arc<Bootstrap<TokioRuntime>>, String, Arc<FeatureLevel>) {
     let listener = TokioRuntime::bind("127.0.0.1:0".parse().expect("an address")).await.expect("binds");
     let address = TokioRuntime::local_address(&listener).expect("is bound").to_string();
     let level = Arc::new(FeatureLevel::new("0.1.1", NEWEST, FIRST, Arc::clone(FeatureLevel::default().record())));
@@ -24,8 +33,11 @@ async fn new_node(node_id: u64) -> (Arc<Bootstrap<TokioRuntime>>, String, Arc<Fe
     };
     let peers = Peers::new(node_id, String::new());
     let forming =
-        Bootstrap::open(peers.clone(), me, 2, Founding::default(), None, Arc::clone(&level), Box::new(|_| Ok(())));
-    peers.serve(listener);
+        Bootstrap::open(peers.clone(), me, expect, Founding::default(), None, Arc::clone(&level), Box::new(|_| Ok(())));
+    tokio::spawn(async move {
+        tokio::time::sleep(delay).await;
+        peers.serve(listener);
+    });
     (forming, address, level)
 }
 
@@ -38,4 +50,13 @@ async fn a_founder_tells_the_level_as_soon_as_it_has_agreed() {
     let joined = third.form(&[address]).await.expect("joins");
     assert_eq!(joined.cluster_id, founded.cluster_id);
     assert_eq!((joined.level, level.now()), (NEWEST, NEWEST));
+}
+
+#[tokio::test]
+async fn form_waits_for_a_cluster_that_is_starting_before_it_founds_one_alone() {
+    // Later than the timeout of the first greeting.
+    let (restored, address, _) = late_node(1, 1, Duration::from_secs(3)).await;
+    let (empty, ..) = late_node(2, 1, Duration::ZERO).await;
+    let existing = restored.form(&[]).await.expect("is founded");
+    assert_eq!(empty.form(&[address]).await.expect("joins").cluster_id, existing.cluster_id);
 }
