@@ -10,7 +10,7 @@ mod peers;
 use std::any::Any;
 use std::cell::RefCell;
 use std::future::Future;
-use std::io;
+use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
@@ -173,7 +173,8 @@ impl Runtime for TokioRuntime {
 
     /// Aborts the process. Not even destructors may write to the disk any more.
     fn fatal(reason: &str) -> ! {
-        eprintln!("mainstay: fatal: {reason}");
+        // `eprintln!` would panic on a closed pipe or a full disk, and the process would go on.
+        let _ = writeln!(io::stderr(), "mainstay: fatal: {reason}");
         std::process::abort()
     }
 }

@@ -119,5 +119,9 @@ fn supervision_ends_the_process_after_a_panic_unless_it_is_of_a_request() {
         let stderr = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.success(), !is_fatal, "{kind}: {stderr}");
         assert_eq!(stderr.contains("fatal: the task `timers` panicked"), is_fatal, "{kind}: {stderr}");
+        let (reader, writer) = std::io::pipe().expect("opens");
+        drop(reader);
+        let status = child.stderr(writer).output().expect("starts").status;
+        assert_eq!(status, output.status, "{kind}, with a closed standard error");
     }
 }
