@@ -119,7 +119,7 @@ async def test_the_attempt_of_a_killed_worker_is_retried_and_that_of_a_live_one_
 
 @pytest.mark.parametrize("text", ["30", "-5s", "5m", "soon"])
 async def test_a_bad_timeout_is_refused(switched: Server, text: str) -> None:
-    with pytest.raises(RPCError, match="is a time from 1s to 4m"):
+    with pytest.raises(RPCError, match="must be between 1s and 4m"):
         await set_timeout(await Client.connect(switched.address), text)
 
 

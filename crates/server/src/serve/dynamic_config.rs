@@ -433,7 +433,7 @@ mod tests {
         assert_eq!((grace("\"1d\""), grace("30 s"), grace("1.5s")), (Ok(86_400_000), Ok(30_000), Ok(1_500)));
         assert_eq!((grace("0"), grace("0.5"), grace("1000000h")), (Ok(0), Ok(500), Ok(3_600_000_000_000)));
         for wrong in ["\"\"", "\"s\"", "\"1mo\"", "-1", "nan", "\"99999999999999999999s\"", "\"0s\""] {
-            assert!(grace(wrong).is_err_and(|text| text.contains("is a time such as")), "{wrong}");
+            assert!(grace(wrong).is_err_and(|text| text.contains("must be a duration such as")), "{wrong}");
         }
     }
 

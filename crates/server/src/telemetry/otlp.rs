@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
-use std::io::Read;
+use std::io::{Read, Write};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -122,7 +122,11 @@ impl Otlp {
         }
         let sampler = settings.sampler;
         if let Err(error) = spawn_supervised_thread("span export", move || export(&settings, &receiver)) {
-            eprintln!("mainstay: spans are not exported, because their thread did not start: {error}");
+            // Logging is not set up yet.
+            let _ = writeln!(
+                std::io::stderr(),
+                "mainstay: spans are not exported, because their thread did not start: {error}"
+            );
         }
         Self { sampler, sender }
     }

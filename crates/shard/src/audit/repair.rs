@@ -259,7 +259,7 @@ mod tests {
             self.0.get(key)
         }
 
-        fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
+        fn scan(&self, from: &[u8], to: &[u8], visit: mainstay_storage::Visit<'_>) -> Result<(), StorageError> {
             let mut is_damaged = false;
             self.0.scan(from, to, &mut |key, value| {
                 is_damaged = key.starts_with(&self.1);
@@ -268,7 +268,7 @@ mod tests {
             if is_damaged { Err(crate::corrupt("a block", "checksum mismatch")) } else { Ok(()) }
         }
 
-        fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
+        fn scan_reverse(&self, from: &[u8], to: &[u8], visit: mainstay_storage::Visit<'_>) -> Result<(), StorageError> {
             self.0.scan_reverse(from, to, visit)
         }
     }

@@ -1,6 +1,5 @@
 //! Tests that are fast enough without optimisation. The others are in `series`.
 
-mod clocks;
 mod connections;
 mod metadata;
 mod nodes;

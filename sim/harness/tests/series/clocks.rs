@@ -46,7 +46,7 @@ fn timers_do_not_fire_early_after_two_nodes_restart_with_one_wrong_clock() {
             for node in &nodes {
                 node.stop().await;
             }
-            sleep(120).await;
+            sleep(90).await;
             nodes[wrong].jump(error_ms);
             nodes[0].restart().await;
             nodes[1].restart().await;
