@@ -158,6 +158,9 @@ pub const FORKS: u32 = 3;
 /// A retried start of a standalone activity gets the run that it started or joined, whichever run is current.
 pub const ACTIVITY_START_REQUESTS: u32 = 4;
 
+/// A command with `force` removes only what it names: no other run, and no entity of another kind with the same entity id.
+pub const NARROW_FORCE: u32 = 4;
+
 /// Which release was the first to know each level.
 const RELEASES: [(u32, &str); 4] = [(1, "0.1.0"), (2, "0.1.1"), (3, "0.1.2"), (4, "0.1.3")];
 

@@ -329,7 +329,7 @@ impl Shard {
         };
         if isolates
             && reply.is_ok()
-            && let Err(refusal) = isolation::finish(overlay, &command, &mut effects)?
+            && let Err(refusal) = isolation::finish(overlay, &command, entry.version, &mut effects)?
         {
             reply = Err(refusal);
         }

@@ -144,6 +144,7 @@ fn polled_task(command: &Command) -> Option<TaskRow> {
 pub(crate) fn finish(
     overlay: &mut Overlay<'_>,
     command: &Command,
+    level: u32,
     effects: &mut Vec<Effect>,
 ) -> Result<Result<(), Error>, StorageError> {
     if let Some(Op::RemoveNamespace(removed)) = &command.op {
@@ -154,7 +155,7 @@ pub(crate) fn finish(
         return Ok(Ok(()));
     }
     let entity = EntityKey::of(command);
-    if command.force && !purge::by_force(overlay, &entity, command, effects)? {
+    if command.force && !purge::by_force(overlay, &entity, command, level, effects)? {
         return Ok(Err(Error::not_found("workflow execution not found")));
     }
     if is_set_aside(overlay, &entity)? {

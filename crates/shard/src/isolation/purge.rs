@@ -7,7 +7,7 @@ use bytes::Bytes;
 use mainstay_api::log::{Command, command::Op};
 use mainstay_api::record::{ExecutionRecord, TaskRow, TimerRow, VisibilityRecord, task_row, timer_row};
 use mainstay_api::wire::NamedMessage;
-use mainstay_base::{EntityKind, RunId};
+use mainstay_base::{EntityKind, RunId, features};
 use mainstay_engine::{EntityKey, Table};
 use mainstay_storage::StorageError;
 
@@ -38,14 +38,19 @@ pub(super) fn by_force(
     overlay: &mut Overlay<'_>,
     entity: &EntityKey,
     command: &Command,
+    level: u32,
     effects: &mut Vec<Effect>,
 ) -> Result<bool, StorageError> {
+    let is_narrow = level >= features::NARROW_FORCE;
     match &command.op {
         // Only the open run had tasks and timers, but for those of retention and of callbacks.
         Some(Op::Terminate(_)) => {
-            let task_goes = |task: &TaskRow| task.kind() != task_row::Kind::Callback;
-            let timer_goes =
-                |timer: &TimerRow| !matches!(timer.kind(), timer_row::Kind::Retention | timer_row::Kind::Callback);
+            let open = current_run(overlay, entity)?.filter(|_| is_narrow);
+            let is_its = |run_id: &String| open.as_ref().is_none_or(|open| open == run_id);
+            let task_goes = |task: &TaskRow| is_its(&task.run_id) && task.kind() != task_row::Kind::Callback;
+            let timer_goes = |timer: &TimerRow| {
+                is_its(&timer.run_id) && !matches!(timer.kind(), timer_row::Kind::Retention | timer_row::Kind::Callback)
+            };
             remove_work(overlay, entity, task_goes, timer_goes, effects)?;
             Ok(true)
         }
@@ -57,7 +62,9 @@ pub(super) fn by_force(
             };
             run(overlay, entity, &run_id, effects)
         }
-        _ => whole(overlay, entity, effects),
+        Some(Op::DeleteStandaloneActivity(it)) if is_narrow => standalone_run(overlay, entity, &it.run_id, effects),
+        Some(Op::DeleteNexusOperation(it)) if is_narrow => standalone_run(overlay, entity, &it.run_id, effects),
+        _ => whole(overlay, entity, is_narrow, effects),
     }
 }
 
@@ -92,13 +99,49 @@ pub(super) fn run(
     Ok(found)
 }
 
-/// Removes a schedule, a batch job, or all runs of a standalone operation or activity. Returns whether it had rows.
-fn whole(overlay: &mut Overlay<'_>, entity: &EntityKey, effects: &mut Vec<Effect>) -> Result<bool, StorageError> {
+/// Removes a run of a standalone activity or operation: the current one if `run_id` is empty. Returns whether it had rows.
+fn standalone_run(
+    overlay: &mut Overlay<'_>,
+    entity: &EntityKey,
+    run_id: &str,
+    effects: &mut Vec<Effect>,
+) -> Result<bool, StorageError> {
+    let pointers = rows_of(overlay, entity, &[Table::StandaloneActivityRun, Table::StandaloneOperationRun])?;
+    let is_current = |key: &[u8]| key.len() == overlay.keys.rows(entity, Table::StandaloneActivityRun, None).len();
+    let current = pointers.iter().find(|(key, _)| is_current(key)).and_then(|(_, id)| id[..].try_into().ok());
+    let Some(id) = (if run_id.is_empty() { current.map(RunId::from_bytes) } else { run_id.parse().ok() }) else {
+        return Ok(false);
+    };
+    let records = rows_of(overlay, entity, &[Table::StandaloneActivity, Table::StandaloneOperation])?;
+    let Some((record, _)) = records.into_iter().find(|(key, _)| key.ends_with(&id.to_bytes())) else {
+        return Ok(false);
+    };
+    overlay.delete(record);
+    pointers.into_iter().filter(|(_, to)| to[..] == id.to_bytes()).for_each(|(key, _)| overlay.delete(key));
+    // Its tasks, timers and list row are found as those of a workflow's run.
+    run(overlay, entity, &id.to_string(), effects)?;
+    Ok(true)
+}
+
+fn rows_of(overlay: &Overlay<'_>, entity: &EntityKey, tables: &[Table]) -> Result<Vec<(Vec<u8>, Bytes)>, StorageError> {
+    let each = tables.iter().map(|table| rows_below(overlay, &overlay.keys.rows(entity, *table, None)));
+    Ok(each.collect::<Result<Vec<_>, _>>()?.concat())
+}
+
+/// Removes a schedule or a batch job, and unless `is_narrow` everything else with its entity id. Returns whether it had rows.
+fn whole(
+    overlay: &mut Overlay<'_>,
+    entity: &EntityKey,
+    is_narrow: bool,
+    effects: &mut Vec<Effect>,
+) -> Result<bool, StorageError> {
     let (keys, id) = (overlay.keys, &entity.workflow_id);
-    let rows = rows_below(overlay, &keys.entity(entity))?;
+    let own = [Table::Schedule, Table::ScheduleDefinition, Table::Batch, Table::BatchRequest];
+    let rows = if is_narrow { rows_of(overlay, entity, &own)? } else { rows_below(overlay, &keys.entity(entity))? };
     let found = !rows.is_empty();
     rows.into_iter().for_each(|(key, _)| overlay.delete(key));
-    remove_work(overlay, entity, |_| true, |_| true, effects)?;
+    let is_own = |timer: &TimerRow| matches!(timer.kind(), timer_row::Kind::Schedule | timer_row::Kind::Batch);
+    remove_work(overlay, entity, |_| !is_narrow, |timer| !is_narrow || is_own(timer), effects)?;
     let list = |space| keys.list_space(&entity.namespace_id, space);
     let mut shown = find(overlay, &list(ListSpace::Schedules), |row: &VisibilityRecord| row.workflow_id == *id)?;
     shown.extend(find(overlay, &list(ListSpace::Batches), |row: &VisibilityRecord| {

@@ -3,9 +3,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mainstay_api::log::{Command, ConfirmDiscards, Empty, Entry, FireTimers, PutNamespace, StartWorkflow, command::Op};
+use mainstay_api::log::reply::Reply;
+use mainstay_api::log::{
+    Command, ConfirmDiscards, Empty, Entry, FireTimers, PutNamespace, StartStandaloneActivity, StartWorkflow,
+    command::Op,
+};
 use mainstay_api::record::{NamespaceRecord, SetAsideRecord, TimerRow};
-use mainstay_api::temporal::common::v1::WorkflowExecution;
+use mainstay_api::temporal::common::v1::{ActivityType, WorkflowExecution};
 use mainstay_api::temporal::enums::v1::WorkflowExecutionStatus as Status;
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1 as api;
@@ -229,4 +233,61 @@ fn an_entry_that_another_release_may_have_acknowledged_is_not_discarded() {
     let upgraded = Shard::new(1, store).inheriting(4).with_failpoint(Replica::with_bug().failpoint);
     assert!(matches!(upgraded.apply(&before.log, Bytes::new()), Err(StorageError::TooNew(_))));
     assert_eq!(upgraded.applied(), Ok(None));
+}
+
+#[test]
+fn force_spares_other_runs_and_other_kinds_with_the_same_entity_id() {
+    const ID: &str = "temporal-sys-activity:x";
+    let task_queue = || Some(TaskQueue { name: "shared".into(), ..TaskQueue::default() });
+    let start_activity = |replica: &mut Replica, request_id: &str| {
+        let request = Some(api::StartActivityExecutionRequest {
+            activity_id: "x".into(),
+            request_id: request_id.into(),
+            activity_type: Some(ActivityType { name: "t".into() }),
+            task_queue: task_queue(),
+            start_to_close_timeout: Some(prost_types::Duration { seconds: 60, nanos: 0 }),
+            ..Default::default()
+        });
+        let start = Op::StartStandaloneActivity(StartStandaloneActivity { request, ..Default::default() });
+        match replica.apply(command(ID, start)).reply.expect("starts").reply {
+            Some(Reply::StartStandaloneActivity(started)) => started.run_id,
+            other => panic!("{other:?}"),
+        }
+    };
+    let tasks_after_force = |replica: &mut Replica, op| {
+        replica.apply(Command { force: true, ..command(ID, op) }).reply.expect("is accepted");
+        let mut count = 0;
+        let visit = &mut |task: mainstay_api::record::TaskRow| {
+            count += usize::from(task.workflow_id == ID);
+            true
+        };
+        replica.shard.tasks(visit).expect("scans");
+        count
+    };
+    let delete_run =
+        |run_id| Op::DeleteStandaloneActivity(api::DeleteActivityExecutionRequest { run_id, ..Default::default() });
+    for level in [features::NARROW_FORCE - 1, features::NARROW_FORCE] {
+        let mut replica = Replica::at(level);
+        let request = api::StartWorkflowExecutionRequest {
+            workflow_id: ID.into(),
+            task_queue: task_queue(),
+            ..Default::default()
+        };
+        replica.done(ID, Op::StartWorkflow(StartWorkflow { request: Some(request) }));
+        let closed = start_activity(&mut replica, "r1");
+        replica.done(ID, Op::TerminateStandaloneActivity(Default::default()));
+        let open = start_activity(&mut replica, "r2");
+        let left = (tasks_after_force(&mut replica, delete_run(closed)), replica.status(ID));
+        if level < features::NARROW_FORCE {
+            assert_eq!(left, (0, None), "released logs are applied as they were");
+            continue;
+        }
+        assert_eq!(left, (2, Some(Status::Running)));
+        assert_eq!(start_activity(&mut replica, "r2"), open);
+        replica.assert_whole();
+        assert_eq!(tasks_after_force(&mut replica, terminate(ID)), 1);
+        assert_eq!(tasks_after_force(&mut replica, delete_run(String::new())), 0);
+        assert_eq!(replica.status(ID), Some(Status::Terminated));
+        replica.assert_whole();
+    }
 }
