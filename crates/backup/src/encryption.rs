@@ -5,7 +5,6 @@
 //! there must be.
 
 use mainstay_base::text::hex;
-use std::fmt::Write;
 use std::fs;
 use std::path::Path;
 

@@ -12,7 +12,7 @@ use mainstay_api::temporal::enums::v1::NamespaceState;
 use mainstay_base::{Knob, features};
 use mainstay_consensus::Log;
 use mainstay_consensus::peer::WAIT_SERVICE;
-use mainstay_runtime::{Instant, Runtime};
+use mainstay_runtime::Runtime;
 use mainstay_shard::METADATA_GROUP;
 use mainstay_shard::{Placement, SPLITS_MAX, Shard};
 use mainstay_storage::{RowCache, StateStore, StorageError, WriteBackCache};

@@ -23,6 +23,15 @@ pub fn unsegment(text: String) -> String {
     }
 }
 
+/// A name in the path of a request, as [`unsegment`] reads it.
+pub struct Segment(pub String);
+
+impl<'de> serde::Deserialize<'de> for Segment {
+    fn deserialize<D: serde::Deserializer<'de>>(text: D) -> Result<Self, D::Error> {
+        String::deserialize(text).map(unsegment).map(Self)
+    }
+}
+
 /// `?a=b&c=d` of those parameters that are not empty.
 pub fn parameters(pairs: &[(&str, &str)]) -> String {
     let given = pairs.iter().filter(|(_, value)| !value.is_empty());

@@ -7,9 +7,10 @@ use mainstay_api::temporal::workflowservice::v1::*;
 use mainstay_base::EntityKind;
 use mainstay_engine::batch::target_type;
 use mainstay_node::Service;
+use mainstay_node::service::EVERY_JOB;
 use mainstay_runtime::Runtime;
 
-use super::visibility::page_size;
+use super::visibility::{entries, page_size};
 use super::{Call, Frontend};
 use crate::status::CallResult;
 use crate::validate::{self, batch};
@@ -67,6 +68,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         let size = page_size(request.page_size);
-        Ok(self.service.list_batches(namespace, size, request.next_page_token.to_vec()).await?)
+        let page = self
+            .service
+            .list_rows(EntityKind::BatchJob, namespace, EVERY_JOB.into(), size, request.next_page_token.into())
+            .await?;
+        Ok(ListBatchOperationsResponse { next_page_token: page.token.clone(), operation_info: entries(page)? })
     }
 }

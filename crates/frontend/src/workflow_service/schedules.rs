@@ -3,11 +3,10 @@
 use mainstay_api::log::{command::Op, reply};
 use mainstay_api::temporal::workflowservice::v1::*;
 use mainstay_base::{EntityKind, Timestamp};
-use mainstay_engine::Error;
 use mainstay_node::Service;
 use mainstay_runtime::Runtime;
 
-use super::visibility::page_size;
+use super::visibility::{entries, page_size};
 use super::{Call, Frontend, unexpected};
 use crate::status::{CallResult, invalid};
 use crate::validate::{self, schedule, search_attributes, sizes};
@@ -114,9 +113,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             .service
             .list_rows(EntityKind::Schedule, namespace, request.query, size, request.next_page_token.to_vec())
             .await?;
-        let schedules: Result<_, _> = page.rows.into_iter().map(|row| prost::Message::decode(row.shown)).collect();
-        let schedules = schedules.map_err(|error| Error::Internal(format!("a schedule cannot be read: {error}")))?;
-        Ok(ListSchedulesResponse { schedules, next_page_token: page.token })
+        Ok(ListSchedulesResponse { next_page_token: page.token.clone(), schedules: entries(page)? })
     }
 
     pub(super) async fn count_schedules(

@@ -1,6 +1,7 @@
 //! Lists and counts. The query language is the node's; the old list calls are written as queries.
 
 use mainstay_api::camel;
+use mainstay_api::peer::RowsRead;
 use mainstay_api::temporal::enums::v1::WorkflowExecutionStatus as RunStatus;
 use mainstay_api::temporal::filter::v1::StartTimeFilter;
 use mainstay_api::temporal::workflowservice::v1::{
@@ -9,6 +10,7 @@ use mainstay_api::temporal::workflowservice::v1::{
 };
 use mainstay_base::{EntityKind, Timestamp};
 use mainstay_calendar::rfc3339_nanos;
+use mainstay_engine::Error;
 use mainstay_node::service::{ListPage, Service};
 use mainstay_runtime::Runtime;
 
@@ -28,9 +30,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         call: Call<ListWorkflowExecutionsRequest>,
     ) -> CallResult<ListWorkflowExecutionsResponse> {
         let r = call.request;
-        let ListPage { executions, next_page_token } =
-            self.list(&r.namespace, r.query, r.page_size, &r.next_page_token).await?;
-        Ok(ListWorkflowExecutionsResponse { executions, next_page_token: next_page_token.into() })
+        self.list(&r.namespace, r.query, r.page_size, &r.next_page_token).await
     }
 
     pub(super) async fn scan_workflow_executions(
@@ -40,7 +40,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let r = call.request;
         let ListPage { executions, next_page_token } =
             self.list(&r.namespace, r.query, r.page_size, &r.next_page_token).await?;
-        Ok(ScanWorkflowExecutionsResponse { executions, next_page_token: next_page_token.into() })
+        Ok(ScanWorkflowExecutionsResponse { executions, next_page_token })
     }
 
     pub(super) async fn list_open_workflow_executions(
@@ -58,7 +58,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         }
         let page = self.list(&r.namespace, terms.join(" AND "), r.maximum_page_size, &r.next_page_token).await?;
         let ListPage { executions, next_page_token } = page;
-        Ok(ListOpenWorkflowExecutionsResponse { executions, next_page_token: next_page_token.into() })
+        Ok(ListOpenWorkflowExecutionsResponse { executions, next_page_token })
     }
 
     pub(super) async fn list_closed_workflow_executions(
@@ -83,7 +83,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         }
         let page = self.list(&r.namespace, terms.join(" AND "), r.maximum_page_size, &r.next_page_token).await?;
         let ListPage { executions, next_page_token } = page;
-        Ok(ListClosedWorkflowExecutionsResponse { executions, next_page_token: next_page_token.into() })
+        Ok(ListClosedWorkflowExecutionsResponse { executions, next_page_token })
     }
 
     pub(super) async fn list_archived_workflow_executions(
@@ -101,6 +101,12 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let namespace = self.namespace(&call.request.namespace)?;
         Ok(self.service.count(EntityKind::Workflow, namespace, call.request.query).await?)
     }
+}
+
+/// The entries of a list whose rows come with what clients see of them.
+pub(super) fn entries<M: prost::Message + Default>(page: RowsRead) -> Result<Vec<M>, Error> {
+    let entries: Result<_, _> = page.rows.into_iter().map(|row| M::decode(row.shown)).collect();
+    entries.map_err(|error| Error::Internal(format!("an entry of the list cannot be read: {error}")))
 }
 
 /// The size of a page: what was asked for, where that makes sense.

@@ -476,15 +476,6 @@ impl Service for Fake {
         Err(Error::Unimplemented("not faked".into()))
     }
 
-    async fn list_batches(
-        &self,
-        _: Namespace,
-        _: usize,
-        _: Vec<u8>,
-    ) -> Result<api::ListBatchOperationsResponse, Error> {
-        Err(Error::Unimplemented("not faked".into()))
-    }
-
     async fn describe_schedule(&self, _: Namespace, _: String) -> Result<api::DescribeScheduleResponse, Error> {
         Err(Error::Unimplemented("not faked".into()))
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use mainstay_api::peer::{self, ViewLent, ViewRows, call};
 use mainstay_consensus::{is_being_replaced, read_part};
 use mainstay_engine::Error;
-use mainstay_runtime::{Instant, Runtime};
+use mainstay_runtime::Runtime;
 use mainstay_storage::StateView;
 
 use crate::groups;

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use mainstay_base::sometimes;
-use mainstay_runtime::{Instant, Runtime};
+use mainstay_runtime::Runtime;
 use mainstay_shard::replicas_of;
 
 use crate::node::Node;

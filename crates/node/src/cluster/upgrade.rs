@@ -18,7 +18,7 @@ use mainstay_api::log::{Command, RaiseLevel};
 use mainstay_api::peer::{ChangeLevel, call, change_level::Change};
 use mainstay_base::features;
 use mainstay_engine::Error;
-use mainstay_runtime::{Instant, Runtime};
+use mainstay_runtime::Runtime;
 use mainstay_shard::METADATA_GROUP;
 
 use crate::cluster::status;

@@ -16,7 +16,7 @@ use mainstay_api::temporal::enums::v1::WorkflowExecutionStatus as Status;
 use mainstay_base::{RunId, Timestamp, sometimes};
 use mainstay_engine::speculative::{self, Taker};
 use mainstay_engine::{EntityKey, Error};
-use mainstay_runtime::{Instant, Runtime};
+use mainstay_runtime::Runtime;
 use mainstay_storage::StorageError;
 
 use crate::entities::history;

@@ -21,13 +21,12 @@ use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::METADATA_GROUP;
 use mainstay_shard::{ListPosition, ListSpace};
 
-use crate::jobs::batches::EVERY_JOB;
 use crate::leader::batch_size::BatchSize;
 use crate::lists::gather;
 use crate::lists::request::{ListKind, ListRequest};
 use crate::node::Node;
 use crate::routing::propose;
-use crate::service::Namespace;
+use crate::service::{EVERY_JOB, Namespace};
 use crate::state::slots::Place;
 use crate::unreadable;
 

@@ -12,7 +12,7 @@ use mainstay_api::record::{TimerRow, timer_row::Kind};
 use mainstay_base::Timestamp;
 use mainstay_base::time::SKIPS_UNTIL_NS;
 use mainstay_engine::{Error, is_claim, is_timer_of_running_task};
-use mainstay_runtime::{Instant, Runtime};
+use mainstay_runtime::Runtime;
 use mainstay_shard::Shard;
 use mainstay_storage::StorageError;
 use tokio::sync::{Notify, oneshot};

@@ -10,7 +10,7 @@ use mainstay_api::log::{Command, FencePermits, FencedPermits, reply};
 use mainstay_api::record::{Permit, SplitsRecord};
 use mainstay_base::{Knob, sometimes};
 use mainstay_engine::Error;
-use mainstay_runtime::{Instant, Runtime};
+use mainstay_runtime::Runtime;
 use mainstay_shard::Placement;
 
 use crate::node::Node;

@@ -21,7 +21,6 @@ use mainstay_api::record::{AccessRecord, ArchiveRecord, BackupRecord, Deployment
 use mainstay_api::temporal::common::v1::{Principal, WorkflowExecution};
 use mainstay_api::temporal::enums::v1::TaskQueueType;
 use mainstay_api::temporal::worker::v1::{WorkerHeartbeat, WorkerInfo};
-use mainstay_api::temporal::workflow::v1::WorkflowExecutionInfo;
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::{EntityKind, RunId, Timestamp};
 use mainstay_deployments::Version;
@@ -151,14 +150,11 @@ pub struct HistoryPage {
     pub next: Option<HistoryPosition>,
 }
 
-/// One page of a list.
-#[derive(Clone, Debug, Default)]
-pub struct ListPage {
-    /// Rows in list order.
-    pub executions: Vec<WorkflowExecutionInfo>,
-    /// Where the next page begins. Empty at the end.
-    pub next_page_token: Vec<u8>,
-}
+/// The filter that lists all jobs.
+pub const EVERY_JOB: &str = "TemporalNamespaceDivision = 'TemporalBatcher'";
+
+/// One page of a list of workflows.
+pub type ListPage = api::ListWorkflowExecutionsResponse;
 
 /// The answer to a workflow-task completion.
 #[derive(Clone, Debug, Default)]
@@ -418,14 +414,6 @@ pub trait Service: ActivityService + NexusService + Clone + Send + Sync + 'stati
         namespace: Namespace,
         job_id: String,
     ) -> impl Future<Output = Result<api::DescribeBatchOperationResponse, Error>> + Send;
-
-    /// Lists batch jobs, newest first.
-    fn list_batches(
-        &self,
-        namespace: Namespace,
-        page_size: usize,
-        page_token: Vec<u8>,
-    ) -> impl Future<Output = Result<api::ListBatchOperationsResponse, Error>> + Send;
 
     /// Describes a schedule.
     fn describe_schedule(

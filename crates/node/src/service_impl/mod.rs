@@ -300,7 +300,7 @@ impl<R: Runtime> Service for Node<R> {
     ) -> Result<ListPage, Error> {
         let read = self.list_rows(EntityKind::Workflow, namespace, filter, page_size, page_token).await?;
         Ok(ListPage {
-            next_page_token: read.token.to_vec(),
+            next_page_token: read.token.clone(),
             executions: lists::request::rows(read).map(lists::info).collect(),
         })
     }
@@ -341,15 +341,6 @@ impl<R: Runtime> Service for Node<R> {
     ) -> Result<api::DescribeBatchOperationResponse, Error> {
         let job = peer::Named { namespace_id: namespace.id.clone(), id: job_id };
         leader_calls::at_leader(self, DescribeBatch(job), Duration::ZERO).await
-    }
-
-    async fn list_batches(
-        &self,
-        namespace: Namespace,
-        page_size: usize,
-        page_token: Vec<u8>,
-    ) -> Result<api::ListBatchOperationsResponse, Error> {
-        batches::batch_page(self, namespace, page_size, page_token).await
     }
 
     async fn describe_schedule(

@@ -107,7 +107,7 @@ async fn listed(node: &Node<TokioRuntime>, filter: &str) -> usize {
             let id = row.execution.expect("has an id").workflow_id;
             assert!(ids.insert(id.clone()), "{id} is listed twice");
         }
-        token = page.next_page_token;
+        token = page.next_page_token.into();
         if token.is_empty() {
             return ids.len();
         }

@@ -19,7 +19,7 @@ use super::{IDENTITY, csrf_field};
 use crate::api::ask;
 use crate::context::{CsrfToken, RequestContext};
 use crate::format::{count, enum_words, time_of};
-use crate::link::{Links, unsegment};
+use crate::link::{Links, Segment};
 use crate::problem::Problem;
 use crate::rights::note;
 use crate::shell::{Section, Shell};
@@ -51,11 +51,10 @@ fn state(state: BatchOperationState) -> Markup {
 /// The list.
 pub async fn list(
     State(ui): State<Arc<Ui>>,
-    Path(namespace): Path<String>,
+    Path(Segment(namespace)): Path<Segment>,
     Query(fields): Query<Fields>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let namespace = unsegment(namespace);
     let links = Links { base: &ui.config.public_path, namespace: &namespace };
     let request = ListBatchOperationsRequest { namespace: namespace.clone(), page_size: PAGE, ..Default::default() };
     let listed = ask(ui.api.workflows().list_batch_operations(request)).await?;
@@ -103,11 +102,10 @@ pub async fn list(
 /// A page that says how many workflows match, and asks for confirmation.
 pub async fn confirm(
     State(ui): State<Arc<Ui>>,
-    Path(namespace): Path<String>,
+    Path(Segment(namespace)): Path<Segment>,
     Query(fields): Query<Fields>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let namespace = unsegment(namespace);
     let links = Links { base: &ui.config.public_path, namespace: &namespace };
     let verb = verb(&fields.operation)?;
     let request = CountWorkflowExecutionsRequest { namespace: namespace.clone(), query: fields.query.clone() };
@@ -142,10 +140,9 @@ fn verb(operation: &str) -> Result<&'static str, Problem> {
 /// Starts a job.
 pub async fn start(
     State(ui): State<Arc<Ui>>,
-    Path(namespace): Path<String>,
+    Path(Segment(namespace)): Path<Segment>,
     Form(fields): Form<Fields>,
 ) -> Result<Response, Problem> {
-    let namespace = unsegment(namespace);
     let links = Links { base: &ui.config.public_path, namespace: &namespace };
     let identity = IDENTITY.to_owned();
     let operation = match fields.operation.as_str() {
@@ -174,10 +171,9 @@ async fn describe(ui: &Ui, namespace: &str, job_id: &str) -> Result<DescribeBatc
 /// One job.
 pub async fn page(
     State(ui): State<Arc<Ui>>,
-    Path((namespace, id)): Path<(String, String)>,
+    Path((Segment(namespace), Segment(id))): Path<(Segment, Segment)>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let (namespace, id) = (unsegment(namespace), unsegment(id));
     let links = Links { base: &ui.config.public_path, namespace: &namespace };
     let job = describe(&ui, &namespace, &id).await?;
     let running = job.state() == BatchOperationState::Running;
@@ -223,10 +219,9 @@ pub async fn page(
 /// The event stream that tells the browser when a job's progress changes.
 pub async fn events(
     State(ui): State<Arc<Ui>>,
-    Path((namespace, id)): Path<(String, String)>,
+    Path((Segment(namespace), Segment(id))): Path<(Segment, Segment)>,
     Query(seen): Query<live::StreamQuery>,
 ) -> Response {
-    let (namespace, id) = (unsegment(namespace), unsegment(id));
     live::changes(&seen, move || {
         let (ui, namespace, id) = (ui.clone(), namespace.clone(), id.clone());
         async move { live::print(&describe(&ui, &namespace, &id).await.ok()?) }
@@ -236,10 +231,9 @@ pub async fn events(
 /// Stops a job.
 pub async fn stop(
     State(ui): State<Arc<Ui>>,
-    Path((namespace, id)): Path<(String, String)>,
+    Path((Segment(namespace), Segment(id))): Path<(Segment, Segment)>,
     Form(fields): Form<Fields>,
 ) -> Result<Response, Problem> {
-    let (namespace, id) = (unsegment(namespace), unsegment(id));
     let links = Links { base: &ui.config.public_path, namespace: &namespace };
     let request = StopBatchOperationRequest {
         namespace: namespace.clone(),

@@ -15,7 +15,7 @@ use percent_encoding::percent_decode_str;
 
 use crate::context::cookie;
 use crate::format::{count, time_of};
-use crate::link::{Links, parameters, unsegment};
+use crate::link::{Links, Segment, parameters};
 use crate::problem::Problem;
 use crate::{Ui, payload};
 
@@ -168,10 +168,9 @@ pub fn cell(links: &Links<'_>, row: &WorkflowExecutionInfo, name: &str) -> Marku
 /// Keeps a choice for this browser and namespace, and leads back to the list. No choice restores the defaults.
 pub async fn choose(
     State(ui): State<Arc<Ui>>,
-    Path(namespace): Path<String>,
+    Path(Segment(namespace)): Path<Segment>,
     Query(given): Query<Parameters>,
 ) -> Result<Response, Problem> {
-    let namespace = unsegment(namespace);
     let links = Links { base: &ui.config.public_path, namespace: &namespace };
     let columns = Columns::given(&given)?;
     let names: Vec<(&str, &str)> = columns.0.iter().map(|name| ("c", name.as_str())).collect();

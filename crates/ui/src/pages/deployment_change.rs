@@ -21,7 +21,7 @@ use crate::Ui;
 use crate::api::ask;
 use crate::context::RequestContext;
 use crate::format::count;
-use crate::link::{Links, parameters, unsegment};
+use crate::link::{Links, Segment, parameters};
 use crate::problem::Problem;
 use crate::rights::{Lack, button, note};
 use crate::shell::{Section, Shell};
@@ -96,11 +96,10 @@ async fn missing_queues(ui: &Ui, namespace: &str, name: &str, from: &str, to: &s
 /// A page that says what will happen, and asks for confirmation.
 pub async fn confirm(
     State(ui): State<Arc<Ui>>,
-    Path((namespace, name)): Path<(String, String)>,
+    Path((Segment(namespace), Segment(name))): Path<(Segment, Segment)>,
     Query(fields): Query<Fields>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let (namespace, name) = (unsegment(namespace), unsegment(name));
     let links = Links { base: &ui.config.public_path, namespace: &namespace };
     let described = describe(&ui, &namespace, &name).await?;
     let info = described.worker_deployment_info.unwrap_or_default();
@@ -202,10 +201,9 @@ fn bytes_of(digits: &str) -> Option<Vec<u8>> {
 /// Does it.
 pub async fn change(
     State(ui): State<Arc<Ui>>,
-    Path((namespace, name)): Path<(String, String)>,
+    Path((Segment(namespace), Segment(name))): Path<(Segment, Segment)>,
     Form(fields): Form<Fields>,
 ) -> Result<Response, Problem> {
-    let (namespace, name) = (unsegment(namespace), unsegment(name));
     let links = Links { base: &ui.config.public_path, namespace: &namespace };
     let token = bytes_of(&fields.token).ok_or_else(|| Problem::invalid("The form data is invalid."))?;
     let (identity, conflict_token) = (IDENTITY.to_owned(), token.into());

@@ -18,7 +18,7 @@ use super::deployment_change;
 use crate::api::ask;
 use crate::context::RequestContext;
 use crate::format::{count, enum_words, time_of};
-use crate::link::{Links, unsegment};
+use crate::link::{Links, Segment};
 use crate::problem::Problem;
 use crate::query::equals;
 use crate::rights::note;
@@ -70,10 +70,9 @@ pub async fn describe(ui: &Ui, namespace: &str, name: &str) -> Result<DescribeWo
 /// The list.
 pub async fn list(
     State(ui): State<Arc<Ui>>,
-    Path(namespace): Path<String>,
+    Path(Segment(namespace)): Path<Segment>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let namespace = unsegment(namespace);
     let links = Links { base: &ui.config.public_path, namespace: &namespace };
     let request = ListWorkerDeploymentsRequest { namespace: namespace.clone(), ..Default::default() };
     let listed = ask(ui.api.workflows().list_worker_deployments(request)).await?;
@@ -116,10 +115,9 @@ fn named(build: &str) -> Markup {
 /// One deployment.
 pub async fn page(
     State(ui): State<Arc<Ui>>,
-    Path((namespace, name)): Path<(String, String)>,
+    Path((Segment(namespace), Segment(name))): Path<(Segment, Segment)>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let (namespace, name) = (unsegment(namespace), unsegment(name));
     let links = Links { base: &ui.config.public_path, namespace: &namespace };
     let described = describe(&ui, &namespace, &name).await?;
     let info = described.worker_deployment_info.clone().unwrap_or_default();
@@ -201,10 +199,9 @@ fn row(
 /// The event stream that tells the browser when a deployment changes.
 pub async fn events(
     State(ui): State<Arc<Ui>>,
-    Path((namespace, name)): Path<(String, String)>,
+    Path((Segment(namespace), Segment(name))): Path<(Segment, Segment)>,
     Query(seen): Query<live::StreamQuery>,
 ) -> Response {
-    let (namespace, name) = (unsegment(namespace), unsegment(name));
     live::changes(&seen, move || {
         let (ui, namespace, name) = (ui.clone(), namespace.clone(), name.clone());
         async move { live::print(&describe(&ui, &namespace, &name).await.ok()?) }

@@ -16,7 +16,7 @@ use crate::api::ask;
 use crate::context::RequestContext;
 use crate::format::{count, enum_words, span_of, words};
 use crate::json;
-use crate::link::{Links, unsegment};
+use crate::link::{Links, Segment};
 use crate::problem::Problem;
 use crate::shell::{Section, Shell};
 
@@ -60,10 +60,9 @@ fn retention(found: &DescribeNamespaceResponse) -> String {
 /// The page of one namespace.
 pub async fn page(
     State(ui): State<Arc<Ui>>,
-    Path(namespace): Path<String>,
+    Path(Segment(namespace)): Path<Segment>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let namespace = unsegment(namespace);
     let request = DescribeNamespaceRequest { namespace: namespace.clone(), ..Default::default() };
     let found = ask(ui.api.workflows().describe_namespace(request)).await?;
     let request = ListSearchAttributesRequest { namespace: namespace.clone() };

@@ -30,7 +30,7 @@ use super::{IDENTITY, csrf_field, line, request_id};
 use crate::api::ask;
 use crate::context::RequestContext;
 use crate::input::{self, Input};
-use crate::link::{Links, parameters, unsegment};
+use crate::link::{Links, Segment, parameters};
 use crate::problem::Problem;
 use crate::rights::note;
 use crate::shell::{Section, Shell};
@@ -321,19 +321,21 @@ fn drawn<'a>(ui: &'a Ui, context: &'a RequestContext, namespace: &'a str, change
 }
 
 /// An empty form.
-pub async fn new(State(ui): State<Arc<Ui>>, Path(namespace): Path<String>, context: RequestContext) -> Response {
-    let namespace = unsegment(namespace);
+pub async fn new(
+    State(ui): State<Arc<Ui>>,
+    Path(Segment(namespace)): Path<Segment>,
+    context: RequestContext,
+) -> Response {
     drawn(&ui, &context, &namespace, None).answer(&Fields::new(), None).await
 }
 
 /// Makes a schedule.
 pub async fn create(
     State(ui): State<Arc<Ui>>,
-    Path(namespace): Path<String>,
+    Path(Segment(namespace)): Path<Segment>,
     context: RequestContext,
     Form(fields): Form<Fields>,
 ) -> Response {
-    let namespace = unsegment(namespace);
     let form = drawn(&ui, &context, &namespace, None);
     let created = async {
         let request = CreateScheduleRequest {
@@ -355,10 +357,9 @@ pub async fn create(
 /// The form of a schedule that there is.
 pub async fn edit(
     State(ui): State<Arc<Ui>>,
-    Path((namespace, id)): Path<(String, String)>,
+    Path((Segment(namespace), Segment(id))): Path<(Segment, Segment)>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let (namespace, id) = (unsegment(namespace), unsegment(id));
     let described = describe(&ui, &namespace, &id).await?;
     Ok(drawn(&ui, &context, &namespace, Some(&id)).answer(&Fields::of(&id, &described), None).await)
 }
@@ -366,11 +367,10 @@ pub async fn edit(
 /// Changes a schedule.
 pub async fn change(
     State(ui): State<Arc<Ui>>,
-    Path((namespace, id)): Path<(String, String)>,
+    Path((Segment(namespace), Segment(id))): Path<(Segment, Segment)>,
     context: RequestContext,
     Form(fields): Form<Fields>,
 ) -> Result<Response, Problem> {
-    let (namespace, id) = (unsegment(namespace), unsegment(id));
     let form = drawn(&ui, &context, &namespace, Some(&id));
     let token = URL_SAFE_NO_PAD.decode(&fields.token).map_err(|_| Problem::invalid("The form is not complete."))?;
     let described = describe(&ui, &namespace, &id).await?;

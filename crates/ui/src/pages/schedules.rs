@@ -24,7 +24,7 @@ use super::{IDENTITY, actions, csrf_field, request_id};
 use crate::api::ask;
 use crate::context::RequestContext;
 use crate::format::{self, enum_words, span_of, time_of};
-use crate::link::{Links, parameters, unsegment};
+use crate::link::{Links, Segment, parameters, unsegment};
 use crate::problem::Problem;
 use crate::rights::{button, note};
 use crate::shell::{Section, Shell};
@@ -49,11 +49,10 @@ pub struct PageQuery {
 /// The list.
 pub async fn list(
     State(ui): State<Arc<Ui>>,
-    Path(namespace): Path<String>,
+    Path(Segment(namespace)): Path<Segment>,
     Query(asked): Query<PageQuery>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let namespace = unsegment(namespace);
     let links = Links { base: &ui.config.public_path, namespace: &namespace };
     let token = URL_SAFE_NO_PAD.decode(&asked.token).map_err(|_| Problem::invalid("The page's URL is incomplete."))?;
     let request = ListSchedulesRequest {
@@ -188,11 +187,10 @@ fn ranges(ranges: &[Range], none: &str) -> String {
 /// One schedule.
 pub async fn page(
     State(ui): State<Arc<Ui>>,
-    Path((namespace, id)): Path<(String, String)>,
+    Path((Segment(namespace), Segment(id))): Path<(Segment, Segment)>,
     Query(asked): Query<PageQuery>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let (namespace, id) = (unsegment(namespace), unsegment(id));
     let links = Links { base: &ui.config.public_path, namespace: &namespace };
     let request = DescribeScheduleRequest { namespace: namespace.clone(), schedule_id: id.clone() };
     let described = ask(ui.api.workflows().describe_schedule(request)).await?;

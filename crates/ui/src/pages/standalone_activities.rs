@@ -23,7 +23,7 @@ use super::{IDENTITY, csrf_field, request_id};
 use crate::api::ask;
 use crate::context::RequestContext;
 use crate::format::{enum_words, time_of};
-use crate::link::{Links, parameters, unsegment};
+use crate::link::{Links, Segment, parameters, unsegment};
 use crate::problem::Problem;
 use crate::rights::note;
 use crate::shell::{Section, Shell};
@@ -54,11 +54,10 @@ fn status(status: Status) -> Markup {
 /// The list.
 pub async fn list(
     State(ui): State<Arc<Ui>>,
-    Path(namespace): Path<String>,
+    Path(Segment(namespace)): Path<Segment>,
     Query(asked): Query<PageQuery>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let namespace = unsegment(namespace);
     let links = Links { base: &ui.config.public_path, namespace: &namespace };
     let token =
         URL_SAFE_NO_PAD.decode(&asked.token).map_err(|_| Problem::invalid("The address of this page is damaged."))?;

@@ -16,7 +16,7 @@ use crate::Ui;
 use crate::api::ask;
 use crate::context::RequestContext;
 use crate::input::Input;
-use crate::link::{Links, parameters, unsegment};
+use crate::link::{Links, Segment, parameters, unsegment};
 use crate::problem::Problem;
 use crate::rights::note;
 use crate::shell::{Section, Shell};
@@ -51,11 +51,10 @@ pub async fn form(State(ui): State<Arc<Ui>>, Path(namespace): Path<String>, cont
 /// Starts the workflow and leads to its page. After a refusal the form is drawn again with what was typed.
 pub async fn start(
     State(ui): State<Arc<Ui>>,
-    Path(namespace): Path<String>,
+    Path(Segment(namespace)): Path<Segment>,
     context: RequestContext,
     Form(mut fields): Form<Fields>,
 ) -> Response {
-    let namespace = unsegment(namespace);
     if fields.request_id.is_empty() {
         fields.request_id = request_id();
     }

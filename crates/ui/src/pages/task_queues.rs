@@ -19,7 +19,7 @@ use super::queue_limits;
 use crate::api::ask;
 use crate::context::RequestContext;
 use crate::format::{count, enum_words, span_of, time_of};
-use crate::link::{Links, unsegment};
+use crate::link::{Links, Segment};
 use crate::problem::Problem;
 use crate::query::equals;
 use crate::shell::{Section, Shell};
@@ -67,11 +67,10 @@ async fn workers(ui: &Ui, namespace: &str, query: String) -> Vec<WorkerListInfo>
 /// The queues that are in use.
 pub async fn list(
     State(ui): State<Arc<Ui>>,
-    Path(namespace): Path<String>,
+    Path(Segment(namespace)): Path<Segment>,
     Query(asked): Query<PageQuery>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let namespace = unsegment(namespace);
     let links = Links { base: &ui.config.public_path, namespace: &namespace };
     if !asked.name.trim().is_empty() {
         return Ok(Redirect::to(&links.task_queue(asked.name.trim())).into_response());
@@ -176,10 +175,9 @@ fn workers_table(links: &Links<'_>, workers: &[WorkerListInfo]) -> Markup {
 /// One queue.
 pub async fn page(
     State(ui): State<Arc<Ui>>,
-    Path((namespace, name)): Path<(String, String)>,
+    Path((Segment(namespace), Segment(name))): Path<(Segment, Segment)>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let (namespace, name) = (unsegment(namespace), unsegment(name));
     let links = Links { base: &ui.config.public_path, namespace: &namespace };
     let [(tasks, tasks_words), (activities, activities_words)] = TYPES;
     let sides = [
@@ -242,10 +240,9 @@ fn side(words: &str, side: &DescribeTaskQueueResponse) -> Markup {
 /// The event stream that tells the browser when a queue changes.
 pub async fn events(
     State(ui): State<Arc<Ui>>,
-    Path((namespace, name)): Path<(String, String)>,
+    Path((Segment(namespace), Segment(name))): Path<(Segment, Segment)>,
     Query(seen): Query<live::StreamQuery>,
 ) -> Response {
-    let (namespace, name) = (unsegment(namespace), unsegment(name));
     live::changes(&seen, move || {
         let (ui, namespace, name) = (ui.clone(), namespace.clone(), name.clone());
         async move {

@@ -24,7 +24,7 @@ use super::{STATUSES, status};
 use crate::api::ask;
 use crate::context::RequestContext;
 use crate::format::{self, count, nanos, span, time_of};
-use crate::link::{Links, parameters, unsegment};
+use crate::link::{Links, Segment, parameters};
 use crate::problem::Problem;
 use crate::rights::{button, note};
 use crate::shell::{Section, Shell};
@@ -149,13 +149,12 @@ async fn counts_of(ui: &Ui, namespace: &str, filter: &str) -> Result<Vec<(String
 /// The page.
 pub async fn page(
     State(ui): State<Arc<Ui>>,
-    Path(namespace): Path<String>,
+    Path(Segment(namespace)): Path<Segment>,
     Query(asked): Query<PageQuery>,
     Query(given): Query<columns::Parameters>,
     headers: HeaderMap,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let namespace = unsegment(namespace);
     let links = Links { base: &ui.config.public_path, namespace: &namespace };
     let columns = Columns::of(&given, &headers)?;
     if let Some(filter) = asked.clicked() {
@@ -210,10 +209,9 @@ async fn attributes(ui: &Ui, namespace: &str) -> (Vec<String>, Vec<String>) {
 /// The chips alone, for a page that came without numbers.
 pub async fn counts(
     State(ui): State<Arc<Ui>>,
-    Path(namespace): Path<String>,
+    Path(Segment(namespace)): Path<Segment>,
     Query(asked): Query<PageQuery>,
 ) -> Result<Markup, Problem> {
-    let namespace = unsegment(namespace);
     let links = Links { base: &ui.config.public_path, namespace: &namespace };
     let counts = counts_of(&ui, &namespace, &asked.query).await?;
     Ok(View { links: &links, asked: &asked, columns: &Columns::default(), words: "" }.chips(Some(&counts)))
@@ -222,11 +220,10 @@ pub async fn counts(
 /// The event stream that tells the browser when the list changes.
 pub async fn events(
     State(ui): State<Arc<Ui>>,
-    Path(namespace): Path<String>,
+    Path(Segment(namespace)): Path<Segment>,
     Query(asked): Query<PageQuery>,
     Query(seen): Query<live::StreamQuery>,
 ) -> Response {
-    let namespace = unsegment(namespace);
     let token: Bytes = URL_SAFE_NO_PAD.decode(&asked.token).unwrap_or_default().into();
     live::changes(&seen, move || {
         let (ui, token) = (ui.clone(), token.clone());

@@ -13,17 +13,13 @@ use bytes::Bytes;
 use mainstay_api::log::command::Op;
 use mainstay_api::log::{AdvanceBatch, Command};
 use mainstay_api::record::VisibilityRecord;
-use mainstay_api::temporal::batch::v1::BatchOperationInfo;
 use mainstay_api::temporal::enums::v1::{BatchOperationState as State, ResourceExhaustedCause};
-use mainstay_api::temporal::workflowservice::v1::{
-    DescribeBatchOperationResponse, ListBatchOperationsResponse, StartBatchOperationRequest,
-};
+use mainstay_api::temporal::workflowservice::v1::{DescribeBatchOperationResponse, StartBatchOperationRequest};
 use mainstay_base::{EntityKind, Knob, sometimes};
 use mainstay_engine::Error;
 use mainstay_engine::batch::Job;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::ListSpace;
-use prost::Message;
 
 use crate::lists::gather;
 use crate::lists::request::{self, ListKind, ListRequest};
@@ -31,14 +27,11 @@ use crate::lists::shown::{self, job_entity};
 use crate::metadata::namespaces;
 use crate::node::Node;
 use crate::routing::propose;
-use crate::service::Namespace;
+use crate::service::{EVERY_JOB, Namespace};
 use crate::{lock, unreadable};
 
 /// How many jobs of a namespace may run at the same time.
 const RUNNING_MAX: usize = 1;
-
-/// The filter that lists all jobs.
-pub(crate) const EVERY_JOB: &str = "TemporalNamespaceDivision = 'TemporalBatcher'";
 
 /// Jobs on one page.
 const JOBS_TOGETHER: Knob<usize> = Knob::new("batch job: jobs on a page", 200, &[1]);
@@ -236,17 +229,4 @@ pub(crate) fn batch_description<R: Runtime>(
     job_id: &str,
 ) -> Result<DescribeBatchOperationResponse, Error> {
     Ok(shown::read_job(node, &job_entity(namespace, job_id))?.description())
-}
-
-pub(crate) async fn batch_page<R: Runtime>(
-    node: &Node<R>,
-    namespace: Namespace,
-    page_size: usize,
-    page_token: Vec<u8>,
-) -> Result<ListBatchOperationsResponse, Error> {
-    let ask = ListRequest::new(&namespace, ListKind::Batches, EVERY_JOB).page(page_size, page_token);
-    let read = gather::gather_rows(node, ask).await?;
-    let jobs = read.rows.into_iter().map(|row| BatchOperationInfo::decode(row.shown));
-    let operation_info = jobs.collect::<Result<_, _>>().map_err(unreadable)?;
-    Ok(ListBatchOperationsResponse { operation_info, next_page_token: read.token })
 }
