@@ -1,7 +1,7 @@
 //! The same cases of ids and request ids, for workflows, standalone activities and standalone Nexus operations.
 
 use mainstay_api::log::{self, command::Op, reply::Reply};
-use mainstay_api::temporal::common::v1::{ActivityType, WorkflowExecution, WorkflowType};
+use mainstay_api::temporal::common::v1::{ActivityType, Callback, WorkflowExecution, WorkflowType};
 use mainstay_api::temporal::enums::v1::{WorkflowIdConflictPolicy as Conflict, WorkflowIdReusePolicy as Reuse};
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1 as api;
@@ -156,4 +156,33 @@ fn activity_start_of_level_3_is_deduplicated_only_by_the_current_run() {
         Start("r1", Ok(2)),
     ];
     play(Activity, &[&before[..], &after].concat());
+}
+
+#[test]
+fn activity_start_that_attached_a_callback_is_applied_once_also_after_the_close() {
+    let (mut machine, entity_id) = (Machine::new(), Activity.entity_id(ID));
+    let start_with_callback = |request_id, attaches| {
+        let mut op = start(Activity, request_id, Reuse::AllowDuplicate, Conflict::UseExisting);
+        if let Op::StartStandaloneActivity(log::StartStandaloneActivity { request: Some(request), .. }) = &mut op {
+            request.completion_callbacks.push(Callback::default());
+            request.on_conflict_options.get_or_insert_default().attach_completion_callbacks = attaches;
+        }
+        op
+    };
+    let attach = || start_with_callback("r3", true);
+    let steps = [
+        start_with_callback("r1", false),
+        start_with_callback("r2", false),
+        attach(),
+        attach(),
+        terminate(Activity),
+        attach(),
+    ];
+    for (op, callbacks) in steps.into_iter().zip([1, 1, 2, 2, 2, 2]) {
+        machine.apply(&entity_id, op).0.unwrap();
+        let current = mainstay_engine::standalone_activity::read(&machine.store, &Machine::entity(&entity_id), "")
+            .unwrap()
+            .unwrap();
+        assert_eq!((current.start_request_id.as_str(), current.callbacks.len()), ("r1", callbacks));
+    }
 }
