@@ -147,10 +147,10 @@ async fn acknowledge<R: Runtime>(
     let mut command = Command { op: Some(acknowledge), ..Command::default() };
     node.state().updates.attach_of(&mut command, &senders);
     propose::propose(node, source, command).await?;
-    // A sender isolated has not taken its outcomes, so its messages are still in the outbox.
-    let holds = node.shard(source)?.isolated_entities().map_err(crate::unreadable)?;
+    // An isolated sender has not taken its outcomes, so its messages are still in the outbox.
+    let isolated = node.shard(source)?.isolated_entities().map_err(crate::unreadable)?;
     for Envelope { id, sender, .. } in envelopes {
-        if holds.has(&sender.namespace_id, &sender.workflow_id).map_err(crate::unreadable)? {
+        if isolated.has(&sender.namespace_id, &sender.workflow_id).map_err(crate::unreadable)? {
             park(node, source, destination, id, None);
         }
     }

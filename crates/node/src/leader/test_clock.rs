@@ -184,10 +184,10 @@ fn read_shard(shard: &Shard, rows: &mut Rows) -> Result<(), StorageError> {
         rows.has_work = true;
         false
     })?;
-    let holds = shard.isolated_entities()?;
+    let isolated = shard.isolated_entities()?;
     shard.timers_from(i64::MIN, &mut |row: TimerRow| {
         let deletes = matches!(row.kind(), Kind::Retention | Kind::Batch | Kind::StandaloneRetention);
-        if deletes || holds.has(&row.namespace_id, &row.workflow_id) == Ok(true) {
+        if deletes || isolated.has(&row.namespace_id, &row.workflow_id) == Ok(true) {
             return true;
         }
         rows.next_timer_ns = Some(rows.next_timer_ns.map_or(row.due_ns, |ns| ns.min(row.due_ns)));

@@ -57,7 +57,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>, group: u32) {
             }
             Err(_) if is_repeated => RETRY_AFTER,
             Err(error) => {
-                tracing::warn!(component = "timers", "shard-id" = group, %error, "timers did not fire, and will be tried again");
+                tracing::warn!(component = "timers", "shard-id" = group, %error, "timers did not fire, and will be retried");
                 RETRY_AFTER
             }
         };
@@ -126,15 +126,15 @@ fn read<R: Runtime>(
     runs_max: usize,
 ) -> Result<DueTimers, Error> {
     let (shard, serving) = (node.shard(group)?, node.state().serving(group));
-    let holds = shard.isolated_entities().map_err(crate::unreadable)?;
+    let isolated = shard.isolated_entities().map_err(crate::unreadable)?;
     let mut due = DueTimers { rows: Vec::new(), runs: 0, next_ns: i64::MAX, deferred_ns: i64::MAX };
     let mut deferred = 0;
     let visit = &mut |row: TimerRow| {
         if !serving.serves_all() && !serving.serves(slot_of_timer(&row)) {
             return true;
         }
-        // The whole index is read again when a hold ends.
-        if row.due_ns <= now_ns && holds.has(&row.namespace_id, &row.workflow_id) == Ok(true) {
+        // The whole index is read again when an entity is no longer isolated.
+        if row.due_ns <= now_ns && isolated.has(&row.namespace_id, &row.workflow_id) == Ok(true) {
             return true;
         }
         // The next read must begin further on than this one.
