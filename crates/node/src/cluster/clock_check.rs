@@ -28,7 +28,7 @@ use crate::cluster::status;
 use crate::lock;
 use crate::node::Node;
 
-/// The service number at which nodes ask each other for their [`AgreedTime`] time. Earlier releases refuse it.
+/// The service number at which nodes ask each other for their [`AgreedTime`]. Earlier releases refuse it.
 const SERVICE: u16 = 6;
 const ASK_WITHIN: Duration = Duration::from_secs(1);
 

@@ -8,7 +8,7 @@ use mainstay_api::log::{Command, command::Op};
 use mainstay_api::record::{ExecutionRecord, TaskRow, TimerRow, VisibilityRecord, task_row, timer_row};
 use mainstay_api::wire::NamedMessage;
 use mainstay_base::{EntityKind, RunId, features};
-use mainstay_engine::{EntityKey, Table};
+use mainstay_engine::{EntityKey, Table, standalone, standalone_activity};
 use mainstay_storage::StorageError;
 
 use crate::apply::Effect;
@@ -112,11 +112,17 @@ fn standalone_run(
     let Some(id) = (if run_id.is_empty() { current.map(RunId::from_bytes) } else { run_id.parse().ok() }) else {
         return Ok(false);
     };
-    let records = rows_of(overlay, entity, &[Table::StandaloneActivity, Table::StandaloneOperation])?;
-    let Some((record, _)) = records.into_iter().find(|(key, _)| key.ends_with(&id.to_bytes())) else {
+    let mut found = false;
+    for row in [standalone_activity::row(id), standalone::row(id)] {
+        let key = overlay.row_key(entity, &row);
+        if overlay.value(&key)?.is_some() {
+            overlay.delete(key);
+            found = true;
+        }
+    }
+    if !found {
         return Ok(false);
-    };
-    overlay.delete(record);
+    }
     pointers.into_iter().filter(|(_, to)| to[..] == id.to_bytes()).for_each(|(key, _)| overlay.delete(key));
     // Its tasks, timers and list row are found as those of a workflow's run.
     run(overlay, entity, &id.to_string(), effects)?;
