@@ -6,12 +6,12 @@ import json
 import threading
 import uuid
 from base64 import b64decode, b64encode
-from datetime import timedelta
 
 import pytest
 from temporalio.api.common.v1 import Payload
 from temporalio.api.workflowservice.v1 import SetWorkerDeploymentCurrentVersionRequest
-from temporalio.client import Schedule, ScheduleActionStartWorkflow, ScheduleIntervalSpec, ScheduleSpec
+from support.schedules import never_due
+from temporalio.client import Schedule, ScheduleActionStartWorkflow
 from temporalio.common import RawValue
 
 from shop import QUEUE, Stocktaking
@@ -28,7 +28,7 @@ def name() -> str:
 
 async def test_a_schedule_is_shown_paused_triggered_and_deleted(ui, page, client, worker, name):
     action = ScheduleActionStartWorkflow(Stocktaking.run, id=name, task_queue=QUEUE)
-    await client.create_schedule(name, Schedule(action=action, spec=ScheduleSpec(intervals=[ScheduleIntervalSpec(every=timedelta(hours=2))])))
+    await client.create_schedule(name, Schedule(action=action, spec=never_due(hours=2)))
 
     def acts():
         page.go(f"{ui}/namespaces/default/schedules")

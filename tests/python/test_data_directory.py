@@ -8,13 +8,13 @@ import shutil
 import subprocess
 import tempfile
 from collections.abc import Callable, Iterator
-from datetime import timedelta
 from pathlib import Path
 
 import pytest
 from conftest import a_worker
 from support import Server, binary
-from temporalio.client import Client, Schedule, ScheduleActionStartWorkflow, ScheduleIntervalSpec, ScheduleSpec, WorkflowHistory
+from support.schedules import never_due
+from temporalio.client import Client, Schedule, ScheduleActionStartWorkflow, WorkflowHistory
 from temporalio.service import RPCError
 from temporalio.worker import Replayer
 from workflows import Greeting
@@ -33,7 +33,7 @@ async def killed(tmp_path_factory: pytest.TempPathFactory) -> Path:
         async with a_worker(client, "greetings"):
             for number in range(3):
                 assert await client.execute_workflow(Greeting.run, "Ada", id=f"closed-{number}", task_queue="greetings") == "Hello, Ada!"
-        every = ScheduleSpec(intervals=[ScheduleIntervalSpec(every=timedelta(hours=1))])
+        every = never_due(hours=1)
         action = ScheduleActionStartWorkflow("Greeting", "Ada", id="scheduled", task_queue="nobody")
         await client.create_schedule("hourly", Schedule(action=action, spec=every))
     server = Server(data_dir=data, log=folder / "log").start()

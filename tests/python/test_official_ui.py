@@ -9,15 +9,15 @@ import contextlib
 import functools
 import json
 import uuid
-from datetime import timedelta
 from urllib.parse import quote
 
 import pytest
-from temporalio.client import Client, Schedule, ScheduleActionStartWorkflow, ScheduleIntervalSpec, ScheduleSpec
+from temporalio.client import Client, Schedule, ScheduleActionStartWorkflow
 from temporalio.service import RPCError
 
 from conftest import a_worker
 from support import Server, eventually, free_port, until
+from support.schedules import never_due
 from test_http_api import PLAIN, Api, payload
 
 OPEN, RETRIES = "Basket", "Retries"
@@ -46,7 +46,7 @@ async def shop(served, task_queue):
             await eventually(started.fetch_history,
                              lambda history: any(e.HasField("workflow_task_completed_event_attributes") for e in history.events))
         action = ScheduleActionStartWorkflow(OPEN, id="by-schedule", task_queue=task_queue)
-        await client.create_schedule(f"s-{basket}", Schedule(action=action, spec=ScheduleSpec(intervals=[ScheduleIntervalSpec(every=timedelta(hours=1))])))
+        await client.create_schedule(f"s-{basket}", Schedule(action=action, spec=never_due(hours=1)))
         yield api, basket, waits, runs
         for name in runs:
             # One that a test cancelled may have ended.

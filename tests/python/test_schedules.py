@@ -75,7 +75,8 @@ async def test_trigger_backfill_update_list_and_delete(client: Client, task_queu
 
     async def to_hours(update: ScheduleUpdateInput) -> ScheduleUpdate:
         changed = update.description.schedule
-        changed.spec = ScheduleSpec(intervals=[ScheduleIntervalSpec(every=timedelta(hours=1))])
+        # It has ended, so only the backfill acts, also if the test spans a full hour.
+        changed.spec = ScheduleSpec(intervals=[ScheduleIntervalSpec(every=timedelta(hours=1))], end_at=datetime(2021, 1, 1, tzinfo=timezone.utc))
         changed.state.note = "second"
         return ScheduleUpdate(changed)
     await handle.update(to_hours)
