@@ -21,10 +21,21 @@ const LOOK_AGAIN: Duration = Duration::from_millis(100);
 pub enum Priority {
     /// It has timeouts to meet, so only a limited number of these run at once.
     Normal,
-    /// It only computes, with the CPU time that the others leave.
+    /// It only computes, and yields to those that have timeouts.
     Low,
-    /// As `Low`, and it is cancelled when nothing else is left to do.
+    /// It uses the CPU time that the others leave, and is cancelled when nothing else is left to do.
     Optional,
+}
+
+impl Priority {
+    fn niceness(self) -> &'static str {
+        match self {
+            Self::Normal => "0",
+            // A third of a normal share. At 19 it is a seventieth, and a build beside another busy program takes hours.
+            Self::Low => "5",
+            Self::Optional => "19",
+        }
+    }
 }
 
 pub struct Job {
@@ -169,7 +180,7 @@ fn spawn(job: &Job) -> std::io::Result<(Child, File)> {
     job.log.parent().map_or(Ok(()), std::fs::create_dir_all)?;
     let (output, reader) = (File::create(&job.log)?, File::open(&job.log)?);
     let mut command = Command::new("nice");
-    command.args(["-n", if job.priority == Priority::Normal { "0" } else { "19" }]).args(&job.words);
+    command.args(["-n", job.priority.niceness()]).args(&job.words);
     command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
     Ok((command.spawn()?, reader))
 }
@@ -234,8 +245,10 @@ mod tests {
     }
 
     #[test]
-    fn a_job_that_only_computes_has_the_lowest_priority() {
-        assert_eq!(run(1, [job("compiler", Priority::Low, &[], "nice")])[0].output, "19\n");
+    fn a_job_that_only_computes_has_a_lower_priority() {
+        let niceness =
+            |priority| run(1, [job("job", priority, &[], "nice")])[0].output.trim().parse::<i32>().expect("a number");
+        assert_eq!(niceness(Priority::Low), (niceness(Priority::Normal) + 5).min(19));
     }
 
     #[test]

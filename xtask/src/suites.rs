@@ -20,7 +20,7 @@ const WITHIN: Duration = Duration::from_secs(1_200);
 const CONFORMANCE_WITHIN: Duration = Duration::from_secs(1_800);
 /// Most of it is the compiler, on a machine that has built nothing yet.
 const RUST_WITHIN: Duration = Duration::from_secs(3_600);
-/// For what has only the CPU time that all other suites leave.
+/// For what yields the CPU to all other suites.
 const LOW_PRIORITY_WITHIN: Duration = Duration::from_secs(7_200);
 
 /// `cargo xtask test --all` runs both.
