@@ -29,7 +29,7 @@ pub use group::archive::LogPart;
 pub use group::compare::Comparison;
 pub use group::members::{Members, Positions};
 pub use group::write_barrier::WriteBarrier;
-pub use group::{Group, Metrics};
+pub use group::{Group, LogPin, Metrics};
 pub use leadership::Leadership;
 pub use log::{DiskReserve, Log, LogFigures};
 pub use peer::{Handler, PeerError, Peers};

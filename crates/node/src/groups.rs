@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use mainstay_consensus::applied_index;
+use mainstay_engine::Error;
 use mainstay_runtime::Runtime;
-use mainstay_storage::StorageError;
+use mainstay_storage::{StateView, StorageError};
 
 use crate::node::Node;
 
@@ -65,4 +66,13 @@ pub(crate) fn has_usable_replica<R: Runtime>(node: &Node<R>, group: u32) -> bool
 /// The leader of a group, as a usable replica here knows.
 pub(crate) fn known_leader<R: Runtime>(node: &Node<R>, group: u32) -> Option<u64> {
     node.group(group).ok().filter(|_| has_usable_replica(node, group))?.leader()
+}
+
+/// Fails while the replica here has discarded an entry without a verdict. Another replica may have applied and acknowledged
+/// that entry, so the rows here must not be read, backed up or moved.
+pub(crate) fn ensure_confirmed<R: Runtime>(node: &Node<R>, group: u32, rows: &dyn StateView) -> Result<(), Error> {
+    if node.shard(group)?.discards_in(rows).map_err(crate::unreadable)?.unconfirmed.is_empty() {
+        return Ok(());
+    }
+    Err(Error::Aborted(format!("the replicas of shard {group} have not agreed on a failed entry yet")))
 }

@@ -173,7 +173,7 @@ impl Archive {
     ///
     /// # Errors
     /// If it cannot be encrypted.
-    pub fn pack(&self, next: Next, (taken_ns, is_complete): (i64, bool), level: u32) -> Result<(Upload, End), Problem> {
+    pub fn pack(&self, next: Next, taken_ns: i64, is_complete: bool, level: u32) -> Result<(Upload, End), Problem> {
         debug_assert!(
             next.blocks.iter().all(|block| next.end.upto(block.group).is_some()),
             "a part records the position of every group that it has commands of"

@@ -115,7 +115,7 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
         let number = self.end.as_ref().map_or(0, |end| end.number);
         let groups = point.groups.iter().map(|group| (group.group, group.applied));
         let first = End::begin(&point.cluster_id, number, groups);
-        self.put(first, (point.taken_ns, true), point.level).await.map(drop)
+        self.put(first, &point, true).await.map(drop)
     }
 
     fn copy(&mut self, rows: FullCopy) {
@@ -194,18 +194,19 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
                 next.add(group.group, part.upto, part.commands)?;
                 if next.is_full() {
                     sometimes!("archive: a restore point has several log parts");
-                    next = self.put(next, (point.taken_ns, false), point.level).await?.next();
+                    next = self.put(next, point, false).await?.next();
                 }
             }
         }
-        self.put(next, (point.taken_ns, true), point.level).await?;
+        self.put(next, point, true).await?;
         Ok(UploadOutcome::Complete)
     }
 
     /// Uploads the next part of the log, retrying for as long as it takes. Returns the new end of the archive.
-    async fn put(&mut self, next: Next, point: (i64, bool), level: u32) -> Result<End, ArchiverError> {
+    async fn put(&mut self, next: Next, point: &BackupPoint, is_complete: bool) -> Result<End, ArchiverError> {
+        let BackupPoint { taken_ns, level, .. } = *point;
         let archive = self.archive.clone();
-        let (packed, end) = R::disk(move || archive.pack(next, point, level)).await?;
+        let (packed, end) = R::disk(move || archive.pack(next, taken_ns, is_complete, level)).await?;
         let mut backoff = Backoff::new(self.archiver.schedule.backoff, self.archiver.schedule.backoff_max());
         loop {
             match self.archive.create(&packed).await {

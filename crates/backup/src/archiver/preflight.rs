@@ -29,7 +29,8 @@ impl Denial {
         known: &mut Option<Self>,
         found: Option<Problem>,
         is_archiver: bool,
-        (now, delay): (Duration, Duration),
+        now: Duration,
+        delay: Duration,
     ) -> Option<String> {
         match found {
             Some(denied @ Problem::Denied { .. }) => {
@@ -58,9 +59,9 @@ pub async fn watch<R: Runtime>(archiver: &Archiver) {
             Some(record) => find(archiver, record).await,
             None => None,
         };
-        let times = (R::Instant::now() - begun, schedule.all_checked_within());
+        let (now, delay) = (R::Instant::now() - begun, schedule.all_checked_within());
         denial = denial.filter(|_| record.is_some());
-        let error = Denial::weigh(&mut denial, found, node.archive_to_write().is_some(), times);
+        let error = Denial::weigh(&mut denial, found, node.archive_to_write().is_some(), now, delay);
         let pause =
             if error.is_some() || denial.is_some() { schedule.reopen_after() } else { schedule.preflight_every };
         node.note_archive_preflight_error(error);
@@ -95,8 +96,8 @@ mod tests {
         let mut known = None;
         checks.map(|(second, is_denied)| {
             let found = is_denied.then(|| Problem::Denied { path: "s3://b".into(), reason: "no".into() });
-            let times = (Duration::from_secs(second), Duration::from_secs(70));
-            Denial::weigh(&mut known, found, is_archiver, times).is_some()
+            let (now, delay) = (Duration::from_secs(second), Duration::from_secs(70));
+            Denial::weigh(&mut known, found, is_archiver, now, delay).is_some()
         })
     }
 

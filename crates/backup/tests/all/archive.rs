@@ -174,7 +174,7 @@ impl Old {
         let (commands, _) =
             read_part(&self.log, &from, &(self.last + 1).to_be_bytes()).expect("reads").expect("has some");
         next.add(1, self.last, commands).expect("reads");
-        let (upload, end) = archive.pack(next, (taken_ns, true), 2).expect("packs");
+        let (upload, end) = archive.pack(next, taken_ns, true, 2).expect("packs");
         assert!(archive.create(&upload).await.expect("stores"));
         assert!(archive.create(&upload).await.expect("stores"), "an answer that was lost can be asked for again");
         end
@@ -183,7 +183,7 @@ impl Old {
     /// Begins an unbroken log, and with it a full copy.
     async fn begin(&self, archive: &Archive, number: u64, taken_ns: i64) -> End {
         let (upload, end) =
-            archive.pack(End::begin(CLUSTER, number, [(1, self.last)]), (taken_ns, true), 2).expect("packs");
+            archive.pack(End::begin(CLUSTER, number, [(1, self.last)]), taken_ns, true, 2).expect("packs");
         assert!(archive.create(&upload).await.expect("stores"));
         self.copy(archive, &end, taken_ns).await;
         end
@@ -292,7 +292,7 @@ async fn a_restore_that_is_interrupted_at_any_object_resumes_to_the_same_rows() 
     let (store, mut old) = (Arc::<Fake>::default(), Old::new());
     let (archive, _) = open(&store, None).await.expect("opens");
     old.grow(10);
-    let (upload, mut end) = archive.pack(End::begin(CLUSTER, 0, [(1, 10)]), (100, true), 2).expect("packs");
+    let (upload, mut end) = archive.pack(End::begin(CLUSTER, 0, [(1, 10)]), 100, true, 2).expect("packs");
     archive.create(&upload).await.expect("stores");
     // A copy of two objects.
     let mut writer = CopyWriter::new(&old.point(100), &end, 1);
@@ -353,7 +353,7 @@ async fn a_gap_is_reported_and_never_crossed() {
     let end = old.deliver(&archive, &end, 200).await;
     old.grow(9);
     // This one was killed before its copy was complete.
-    let (upload, lost) = archive.pack(End::begin(CLUSTER, end.number, [(1, 9)]), (300, true), 2).expect("packs");
+    let (upload, lost) = archive.pack(End::begin(CLUSTER, end.number, [(1, 9)]), 300, true, 2).expect("packs");
     assert!(archive.create(&upload).await.expect("stores"));
     old.grow(11);
     let lost = old.deliver(&archive, &lost, 350).await;
@@ -378,7 +378,7 @@ async fn of_two_writers_one_succeeds() {
     let other = end.clone();
     old.grow(4);
     old.deliver(&archive, &end, 200).await;
-    let (upload, _) = archive.pack(other.next(), (201, true), 2).expect("packs");
+    let (upload, _) = archive.pack(other.next(), 201, true, 2).expect("packs");
     assert!(!archive.create(&upload).await.expect("answers"));
     assert_eq!(restored(&archive, None).await.expect("restores"), 4);
 }
@@ -391,7 +391,7 @@ async fn faulty_object_stores_are_detected() {
     assert!(store.objects().expect("is there").is_empty(), "nothing stays");
     store.replaces.store(false, Ordering::Relaxed);
     let (archive, _) = open(&store, None).await.expect("opens");
-    let (upload, _) = archive.pack(End::begin(CLUSTER, 0, [(1, 9)]), (300, true), 2).expect("packs");
+    let (upload, _) = archive.pack(End::begin(CLUSTER, 0, [(1, 9)]), 300, true, 2).expect("packs");
     store.loses.store(true, Ordering::Relaxed);
     assert!(matches!(archive.create(&upload).await, Err(Problem::Lost(_))));
     store.loses.store(false, Ordering::Relaxed);
@@ -426,7 +426,7 @@ async fn a_lost_marker_is_written_again_only_beside_what_can_be_restored() {
     let end = old.deliver(&archive, &end, 200).await;
     lose(MARK);
     lose("old/log/000000/000000001");
-    let (upload, _) = archive.pack(end.next(), (300, true), 2).expect("packs");
+    let (upload, _) = archive.pack(end.next(), 300, true, 2).expect("packs");
     assert!(matches!(archive.create(&upload).await, Err(Problem::NoArchive(_))));
     assert!(matches!(open(&store, None).await, Err(Problem::NoArchive(_))));
 }
@@ -615,7 +615,7 @@ async fn an_archive_of_a_later_release_is_refused_and_left_alone() {
     let (archive, _) = open(&store, None).await.expect("opens");
     old.grow(1);
     let end = old.begin(&archive, 0, 10).await;
-    archive.create(&archive.pack(end.next(), (20, true), u32::MAX).expect("packs").0).await.expect("stores");
+    archive.create(&archive.pack(end.next(), 20, true, u32::MAX).expect("packs").0).await.expect("stores");
     let before = store.objects().expect("is there").clone();
     assert!(matches!(restored(&archive, None).await, Err(Problem::TooNew { .. })));
     assert!(matches!(archive.verify().await, Err(Problem::TooNew { .. })));

@@ -1,7 +1,5 @@
 //! What a group's log gives to an archive: its commands, for as long as the log has them.
 
-use std::sync::atomic::Ordering;
-
 use bytes::{Bytes, BytesMut};
 use mainstay_runtime::Runtime;
 use mainstay_storage::StorageError;
@@ -16,8 +14,6 @@ use crate::{Group, Machine};
 const CHUNK: u64 = 64;
 /// Entries that are kept for an archive at most.
 pub(super) const KEPT_MAX: u64 = 1_000_000;
-/// Stands for no index.
-pub(crate) const NOTHING: u64 = u64::MAX;
 
 /// Commands of a log, in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -29,16 +25,6 @@ pub struct LogPart {
 }
 
 impl<R: Runtime, M: Machine> Group<R, M> {
-    /// From now on the log keeps what comes after this entry, though nobody else needs it, within a limit. None: it keeps nothing for that.
-    pub fn keep_log_after(&self, index: Option<u64>) {
-        self.0.archived.store(index.unwrap_or(NOTHING), Ordering::Relaxed);
-    }
-
-    /// Up to where the log may be purged as far as archives are concerned, if its last entry is this one.
-    pub(crate) fn archived(&self, last: u64) -> u64 {
-        self.0.archived.load(Ordering::Relaxed).max(last.saturating_sub(KEPT_MAX))
-    }
-
     /// The commands behind an entry and up to another one, about a megabyte of them, as far as they are applied here. Without an entry, from
     /// the beginning of the log. None if the log does not reach back so far any more.
     ///

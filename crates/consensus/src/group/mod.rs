@@ -92,10 +92,8 @@ pub(crate) struct Inner<R: Runtime, M: Machine> {
     pub readers: Readers,
     pub quiescence: Arc<Quiescence<R>>,
     pub barrier: BarrierState<R>,
-    /// What comes after this entry is kept for an archive.
-    archived: AtomicU64,
-    /// See [`Group::retain_log_after`].
-    retained_after: AtomicU64,
+    /// By [`LogPin`], the entry after which the log is kept.
+    pins: [AtomicU64; 2],
     meter: GroupMeter,
     pending: AtomicUsize,
     pending_bytes: AtomicUsize,
@@ -103,6 +101,15 @@ pub(crate) struct Inner<R: Runtime, M: Machine> {
     compacting: Mutex<()>,
     /// Closed when nothing is applied any more.
     applier: Arc<Semaphore>,
+}
+
+/// Why a log is kept for longer than replication needs it.
+#[derive(Clone, Copy, Debug)]
+pub enum LogPin {
+    /// The archive may lack the entries.
+    Archive,
+    /// The replica may have to apply the entries again, after the verdict on one that it discarded.
+    Discard,
 }
 
 /// How a group stands.
@@ -217,8 +224,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             readers: Readers::default(),
             quiescence: Arc::new(Quiescence::new()),
             barrier: BarrierState::new(),
-            archived: AtomicU64::new(archive::NOTHING),
-            retained_after: AtomicU64::new(u64::MAX),
+            pins: [const { AtomicU64::new(u64::MAX) }; 2],
             meter: GroupMeter::new(),
             pending: AtomicUsize::new(0),
             pending_bytes: AtomicUsize::new(0),
@@ -380,10 +386,9 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         self.compact_keeping(1, self.0.config.keep_entries, self.0.config.keep_entries).await
     }
 
-    /// From now on the log keeps what comes after this entry: as much as for an archive, unless the disk is full. None: no
-    /// longer.
-    pub fn retain_log_after(&self, index: Option<u64>) {
-        self.0.retained_after.store(index.unwrap_or(u64::MAX), Ordering::Relaxed);
+    /// From now on the log keeps what comes after this entry, within a limit. None: no longer.
+    pub fn pin_log_after(&self, pin: LogPin, index: Option<u64>) {
+        self.0.pins[pin as usize].store(index.unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
     async fn compact_keeping(&self, keep_entries: u64, hold_entries: u64, retained_max: u64) -> Result<(), Error> {
@@ -409,7 +414,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
 
     /// The last index that nobody needs any more, if something can be purged.
     fn not_needed(&self, keep_entries: u64, hold_entries: u64, retained_max: u64) -> Option<u64> {
-        let Inner { raft, transfers, node, retained_after, .. } = &*self.0;
+        let Inner { raft, transfers, node, pins, .. } = &*self.0;
         let receiver = raft.metrics();
         let metrics = receiver.borrow_watched();
         let snapshot = metrics.snapshot?.index;
@@ -417,8 +422,9 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         let matched = metrics.replication.iter().flatten().filter(|(id, _)| *id != node);
         let matched = matched.map(|(_, matched)| matched.map_or(0, |matched| matched.index));
         let wanted = matched.chain(transfers.low_water_mark()).min().unwrap_or(u64::MAX);
-        let held = retained_after.load(Ordering::Relaxed).max(kept.saturating_sub(retained_max));
-        let upto = kept.min(wanted.max(kept.saturating_sub(hold_entries))).min(self.archived(snapshot)).min(held);
+        let pinned = pins.iter().map(|pin| pin.load(Ordering::Relaxed)).min().unwrap_or(u64::MAX);
+        let held = pinned.max(kept.saturating_sub(retained_max));
+        let upto = kept.min(wanted.max(kept.saturating_sub(hold_entries))).min(held);
         assert!(upto <= snapshot, "the log was to be purged up to {upto}, and the state has {snapshot} durably");
         sometimes!(wanted < kept && upto == wanted, "log: purge held back for a follower");
         (metrics.purged.is_none_or(|purged| purged.index < upto)).then_some(upto)

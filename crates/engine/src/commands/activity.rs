@@ -90,7 +90,7 @@ pub(super) fn start_eager(
     for scheduled_event_id in scheduled {
         let Some(mut activity) = activities::by_event(tx, run, scheduled_event_id)? else { continue };
         let request_id = tx.prng.request_id().to_string();
-        let mut started = activities::start(tx, run, &mut activity, (&request.identity, &request_id), taker)?;
+        let mut started = activities::start(tx, run, &mut activity, &request.identity, &request_id, taker)?;
         // What is not dispatched has no use for the workflow's priority. (Recorded.)
         started.response.get_or_insert_default().priority.clone_from(&activity.priority);
         all.push(started);

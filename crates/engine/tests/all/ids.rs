@@ -125,7 +125,9 @@ fn play(kind: EntityKind, steps: &[Step]) {
 #[test]
 fn id_policies_and_retries_are_the_same_for_all_kinds() {
     let (first, second) = (Start("r1", Ok(0)), Start("r2", Ok(1)));
-    let cases: [&[Step]; 9] = [
+    let cases: [&[Step]; 10] = [
+        // A start that found a run and attached nothing has had no effect, so its retry is a new start.
+        &[first, StartWith(Reuse::AllowDuplicate, Conflict::UseExisting, "r2", Ok(0)), Terminate, second],
         &[first, first, Terminate, first],
         &[first, Start("r2", Err(0))],
         &[first, StartWith(Reuse::AllowDuplicate, Conflict::UseExisting, "r2", Ok(0))],

@@ -40,10 +40,7 @@ pub(crate) fn position_in<R: Runtime>(
         return Err(Error::Aborted(format!("the replica of shard {group} is being replaced")));
     }
     let shard = node.shard(group)?;
-    // Another replica may have applied that entry. Then these rows are not what the log leads to.
-    if !shard.discards_in(checkpoint).map_err(unreadable)?.unconfirmed.is_empty() {
-        return Err(Error::Aborted(format!("the replicas of shard {group} have not agreed on a failed entry yet")));
-    }
+    groups::ensure_confirmed(node, group, checkpoint)?;
     let (.., mark) = shard.range();
     Ok((groups::applied_position(checkpoint.get(&mark)).map_err(unreadable)?, shard.now().map_err(unreadable)?))
 }

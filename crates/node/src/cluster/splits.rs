@@ -198,7 +198,7 @@ async fn move_slots<R: Runtime>(node: &Node<R>, split: &SplitRecord) -> Result<(
         }
     }
     // Also before the freeze, since a verdict may have to wait for a node that is down.
-    ensure_confirmed(node, split.source)?;
+    groups::ensure_confirmed(node, split.source, &*node.0.stores.state)?;
     let frozen = R::Instant::now();
     let slots = SlotsLeft { target: split.target, from: split.from, to: split.to, ..SlotsLeft::default() };
     propose::propose(node, split.source, command(Op::HoldSlots(HoldSlots { slots: Some(slots) }))).await?;
@@ -207,7 +207,7 @@ async fn move_slots<R: Runtime>(node: &Node<R>, split: &SplitRecord) -> Result<(
         return Err(Error::Moved);
     }
     sometimes!("split: slots frozen");
-    ensure_confirmed(node, split.source)?;
+    groups::ensure_confirmed(node, split.source, &*node.0.stores.state)?;
     while copy(node, split, &mut session).await? > 0 {}
     let source = node.shard(split.source)?;
     let serving = source.serving().map_err(unreadable)?;
@@ -224,18 +224,6 @@ async fn move_slots<R: Runtime>(node: &Node<R>, split: &SplitRecord) -> Result<(
     let frozen_ms = (R::Instant::now() - frozen).as_millis() as u64;
     tracing::info!(component = "splits", "shard-id" = split.target, frozen_ms, "all rows are imported");
     Ok(())
-}
-
-/// Fails while the replica here has discarded an entry without a verdict. Another replica may have applied and acknowledged
-/// that entry, and the rows here would become those of every replica of the target.
-fn ensure_confirmed<R: Runtime>(node: &Node<R>, source: u32) -> Result<(), Error> {
-    match node.shard(source)?.discards().map_err(unreadable)?.unconfirmed.first() {
-        None => Ok(()),
-        Some(entry) => Err(Error::Unavailable(format!(
-            "entry {} of shard {source} failed, and the replicas have not confirmed that yet",
-            entry.index
-        ))),
-    }
 }
 
 async fn has_imported_all<R: Runtime>(node: &Node<R>, split: &SplitRecord) -> Result<bool, Error> {

@@ -10,7 +10,7 @@ use mainstay_api::log::{Command, ConfirmDiscards};
 use mainstay_api::peer::{ReadDiscards, ReplicaDiscards, call};
 use mainstay_api::record::DiscardsRecord;
 use mainstay_base::Backoff;
-use mainstay_consensus::is_being_replaced;
+use mainstay_consensus::{LogPin, is_being_replaced};
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime, select2};
 use mainstay_storage::StorageError;
@@ -63,7 +63,7 @@ async fn settle<R: Runtime>(node: &Node<R>, group: u32) -> Result<bool, Error> {
     // quarantined replica sends no snapshots.
     let consensus = node.group(group)?;
     let is_quarantined = consensus.fault().is_some();
-    consensus.retain_log_after(if is_quarantined { Some(0) } else { indexes.first().copied() });
+    consensus.pin_log_after(LogPin::Discard, if is_quarantined { Some(0) } else { indexes.first().copied() });
     if indexes.is_empty() {
         return Ok(!is_quarantined);
     }

@@ -100,9 +100,10 @@ pub(crate) fn run_command<R: Runtime>(
     let reserved = reserve(node, &mut command);
     let command = Box::new(command);
     async move {
-        let Some(poll) = reserved else { return propose::run_boxed(node, command).await };
         propose::admit(node, &command)?;
-        let (call, node) = (ExecuteForPoll(Execute::new(node, command)), node.clone());
+        let call = Execute::of_entity(node, command);
+        let Some(poll) = reserved else { return call.submit(node).await };
+        let (call, node) = (ExecuteForPoll(call), node.clone());
         // The worker waits for the result too, so this must go on if its caller goes away.
         propose::uncancellable::<R, _>(async move {
             let executed = leader_calls::at_leader(&node, call, admission::queue_timeout(&node)).await?;

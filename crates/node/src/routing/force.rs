@@ -10,27 +10,21 @@ use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
 
 use crate::node::Node;
-use crate::routing::propose::{Proposal, first_proposal, propose_as};
-use crate::state::slots::Place;
+use crate::routing::propose::Execute;
 
 /// How long a command waits for the replicas to confirm an earlier discard.
 const VERDICT_WAIT_MAX: Duration = Duration::from_secs(10);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 
 /// Proposes a command that ends its entity, by force if the usual way fails.
-pub(super) async fn end_entity<R: Runtime>(
-    node: &Node<R>,
-    place: Place,
-    command: Box<Command>,
-) -> Result<Reply, Error> {
+pub(super) async fn end_entity<R: Runtime>(node: &Node<R>, mut call: Execute) -> Result<Reply, Error> {
     // All attempts have one id. A replica that applied an earlier one may outvote the leader, and must not end the next run, too.
-    let mut proposal = first_proposal(node, command.op.as_ref());
-    match after_verdict(node, place, &command, &mut proposal).await {
+    match after_verdict(node, &mut call).await {
         Err(Error::Discarded) => {}
         answer => return answer,
     }
-    let forced = Command { force: true, ..*command };
-    if let Some(Op::Delete(delete)) = &forced.op {
+    call.command.force = true;
+    if let Some(Op::Delete(delete)) = &call.command.op {
         // So that its parent and its children are told. The run may be closed already, or too damaged for it.
         let op = Some(Op::Terminate(TerminateWorkflowExecutionRequest {
             namespace: delete.namespace.clone(),
@@ -38,22 +32,17 @@ pub(super) async fn end_entity<R: Runtime>(
             reason: "Delete workflow execution".into(),
             ..TerminateWorkflowExecutionRequest::default()
         }));
-        let mut own = first_proposal(node, op.as_ref());
-        let _terminated = after_verdict(node, place, &Command { op, ..forced.clone() }, &mut own).await;
+        let mut own = Execute::new(node, call.place, Box::new(Command { op, ..*call.command.clone() }));
+        let _terminated = after_verdict(node, &mut own).await;
     }
-    after_verdict(node, place, &forced, &mut proposal).await
+    after_verdict(node, &mut call).await
 }
 
-async fn after_verdict<R: Runtime>(
-    node: &Node<R>,
-    place: Place,
-    command: &Command,
-    proposal: &mut Proposal,
-) -> Result<Reply, Error> {
+async fn after_verdict<R: Runtime>(node: &Node<R>, call: &mut Execute) -> Result<Reply, Error> {
     let (begun, mut backoff) = (R::Instant::now(), BACKOFF);
     loop {
-        let answer = propose_as(node, place, Box::new(command.clone()), proposal.clone()).await;
-        proposal.may_repeat = true;
+        let answer = call.clone().submit_once(node).await;
+        call.proposal.may_repeat = true;
         match answer {
             Err(Error::DiscardPending) if R::Instant::now() - begun < VERDICT_WAIT_MAX => {
                 R::sleep(backoff.advance()).await

@@ -58,16 +58,36 @@ pub(crate) struct Proposal {
 /// A command on its way to the leader who proposes it.
 #[derive(Clone)]
 pub(crate) struct Execute {
-    place: Place,
-    command: Box<Command>,
-    proposal: Proposal,
+    pub(super) place: Place,
+    pub(super) command: Box<Command>,
+    pub(super) proposal: Proposal,
 }
 
 impl Execute {
-    /// A new command for the shard of its workflow.
-    pub(crate) fn new<R: Runtime>(node: &Node<R>, command: Box<Command>) -> Self {
-        let proposal = first_proposal(node, command.op.as_ref());
-        Self { place: Place::of(&EntityKey::of(&command)), command, proposal }
+    pub(super) fn new<R: Runtime>(node: &Node<R>, place: Place, command: Box<Command>) -> Self {
+        Self { place, proposal: first_proposal(node, command.op.as_ref()), command }
+    }
+
+    /// A new command for the shard of its entity.
+    pub(crate) fn of_entity<R: Runtime>(node: &Node<R>, command: Box<Command>) -> Self {
+        Self::new(node, Place::of(&EntityKey::of(&command)), command)
+    }
+
+    /// Proposes the command wherever its leader is: again by force, if it ends an entity and is discarded.
+    pub(crate) async fn submit<R: Runtime>(self, node: &Node<R>) -> Result<Reply, Error> {
+        if mainstay_shard::takes_force(&self.command) && node.level().now() >= features::FAULT_ISOLATION {
+            return Box::pin(force::end_entity(node, self)).await;
+        }
+        self.submit_once(node).await
+    }
+
+    pub(super) async fn submit_once<R: Runtime>(self, node: &Node<R>) -> Result<Reply, Error> {
+        let queue_timeout = admission::queue_timeout(node);
+        if node.is_single_node() {
+            return propose_as_leader(node, node.group_at(self.place), self.command, self.proposal, queue_timeout)
+                .await;
+        }
+        leader_calls::at_leader(node, self, queue_timeout).await
     }
 
     pub(crate) fn to_peer(&self) -> peer::Execute {
@@ -111,12 +131,11 @@ pub(crate) fn run_command<R: Runtime>(
     node: &Node<R>,
     command: Command,
 ) -> impl Future<Output = Result<Reply, Error>> + Send {
-    run_boxed(node, Box::new(command))
-}
-
-pub(crate) async fn run_boxed<R: Runtime>(node: &Node<R>, command: Box<Command>) -> Result<Reply, Error> {
-    admit(node, &command)?;
-    propose_at(node, Place::of(&EntityKey::of(&command)), command).await
+    let command = Box::new(command);
+    async move {
+        admit(node, &command)?;
+        Execute::of_entity(node, command).submit(node).await
+    }
 }
 
 /// A new command's proposal.
@@ -188,28 +207,7 @@ pub(crate) fn propose<R: Runtime>(
     place: impl Into<Place> + Send,
     command: Command,
 ) -> impl Future<Output = Result<Reply, Error>> + Send {
-    propose_at(node, place.into(), Box::new(command))
-}
-
-async fn propose_at<R: Runtime>(node: &Node<R>, place: Place, command: Box<Command>) -> Result<Reply, Error> {
-    if mainstay_shard::takes_force(&command) && node.level().now() >= features::FAULT_ISOLATION {
-        return Box::pin(force::end_entity(node, place, command)).await;
-    }
-    let first = first_proposal(node, command.op.as_ref());
-    propose_as(node, place, command, first).await
-}
-
-pub(super) async fn propose_as<R: Runtime>(
-    node: &Node<R>,
-    place: Place,
-    command: Box<Command>,
-    proposal: Proposal,
-) -> Result<Reply, Error> {
-    let queue_timeout = admission::queue_timeout(node);
-    if node.is_single_node() {
-        return propose_as_leader(node, node.group_at(place), command, proposal, queue_timeout).await;
-    }
-    leader_calls::at_leader(node, Execute { place, command, proposal }, queue_timeout).await
+    Execute::new(node, place.into(), Box::new(command)).submit(node)
 }
 
 /// Stamps a command and proposes it to a group that this node leads.

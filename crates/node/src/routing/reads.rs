@@ -103,9 +103,7 @@ pub(crate) async fn is_at_hand<R: Runtime>(node: &Node<R>, group: u32) -> Result
         sometimes!("lists: local replica too far behind to be read");
         return Ok(false);
     }
-    // Until a discard is confirmed, the leader may have applied what this replica has not.
-    let agrees = |shard: &mainstay_shard::Shard| shard.discards().is_ok_and(|discards| discards.unconfirmed.is_empty());
-    Ok(await_applied(node, group, index).await? && node.shard(group).is_ok_and(agrees))
+    Ok(await_applied(node, group, index).await? && groups::ensure_confirmed(node, group, &*node.0.stores.state).is_ok())
 }
 
 /// Finds a namespace that another node or a stored record names. This node may have started a moment ago and know less,

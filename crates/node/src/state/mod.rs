@@ -260,7 +260,8 @@ impl NodeState {
             self.access.loaded(shard.access_keys()?, shard.access_settings()?);
             let rerouted = self.deployments.loaded(shard.deployments()?);
             self.dispatch.reroute(&rerouted, Timestamp::from_nanos(shard.now()?));
-            self.nexus.loaded(shard.nexus_endpoints()?);
+            let (endpoints, key) = shard.nexus_endpoints()?;
+            self.nexus.loaded(endpoints, &key);
             self.slots.applied(&shard.splits()?);
             // A new group has applied who its members are, and no entry yet.
             if shard.now()? > 0 {

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use mainstay_base::{Knob, sometimes};
+use mainstay_consensus::LogPin;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_storage::StorageError;
 
@@ -135,7 +136,7 @@ fn keep_log<R: Runtime>(node: &Node<R>) {
     let is_writer = node.archive_to_write().is_some();
     let after = node.state().log_retention.keep_after(node.now(), node.log_ends(), is_writer);
     for (number, group) in node.groups().enumerate() {
-        group.keep_log_after(is_kept.then(|| after.get(number).copied().unwrap_or_default()));
+        group.pin_log_after(LogPin::Archive, is_kept.then(|| after.get(number).copied().unwrap_or_default()));
     }
 }
 

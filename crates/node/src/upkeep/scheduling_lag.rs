@@ -39,7 +39,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
             let late = nanos(R::Instant::now().saturating_duration_since(due));
             lag.record(late);
             if are_workers_behind {
-                node.state().command_limiter.record_lag(late);
+                node.state().command_limiter.set_cpu_saturated(lag.is_cpu_saturated());
             }
         }
     }

@@ -27,7 +27,8 @@ pub async fn start(
     address: String,
     data: &DataDirectory,
     stores: Stores,
-    (config, port): (Config, Port),
+    config: Config,
+    port: Port,
 ) -> Result<Node<TokioRuntime>, Failure> {
     let listener = TokioRuntime::bind(settings.peer_listen).await;
     let listener =

@@ -137,7 +137,7 @@ async fn open_node(
             // Others may be started only after this one, by somebody who waits for it.
             supervisor.ready("looks for the other nodes");
             let address = advertised(cluster, sockets.address);
-            let joined = join_cluster::start(cluster, address, data, stores, (config, sockets.ports.peers.clone()));
+            let joined = join_cluster::start(cluster, address, data, stores, config, sockets.ports.peers.clone());
             let node = tokio::select! {
                 biased;
                 () = stop_requested(stop.clone()) => return Err("stopped before the node was part of its cluster".into()),

@@ -1,9 +1,6 @@
 //! Abbreviated keys: most comparisons in a map are decided by the first bytes, which are in its node. The rest is a cache miss away.
 
 use std::borrow::Cow;
-use std::ops::Range;
-
-use crate::merge::Scan;
 
 /// Sorts as its bytes do. A map owns its keys; a lookup borrows one.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,11 +15,6 @@ impl<'a> Key<'a> {
         let (bytes, mut head) = (bytes.into(), [0; size_of::<u128>()]);
         head.iter_mut().zip(bytes.iter()).for_each(|(to, byte)| *to = *byte);
         Self { head: u128::from_be_bytes(head), bytes }
-    }
-
-    /// The keys of a scan. A `BTreeMap` panics if the end is before the beginning.
-    pub fn range(scan: Scan<'a>) -> Range<Self> {
-        Self::new(scan.from)..Self::new(scan.to.max(scan.from))
     }
 
     pub fn bytes(&self) -> &[u8] {

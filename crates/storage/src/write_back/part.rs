@@ -38,7 +38,8 @@ pub(super) type DirtyRows = BTreeMap<Key<'static>, DirtyRow>;
 
 /// The dirty rows that a scan covers.
 pub(super) fn within<'a>(rows: &'a BTreeMap<Key<'a>, DirtyRow>, scan: Scan<'a>) -> Range<'a, Key<'a>, DirtyRow> {
-    rows.range(Key::range(scan))
+    let (from, to) = scan.bounds();
+    rows.range((from.map(Key::new), to.map(Key::new)))
 }
 
 /// Clones are snapshots: the maps are copied on write.

@@ -155,7 +155,7 @@ pub(crate) fn start_polled(tx: &mut Transaction<'_>, command: &log::StartActivit
     }
     let (instance_key, control_queue) = (&poll.worker_instance_key, &poll.worker_control_task_queue);
     let taker = Taker { permit: command.permit, instance_key, control_queue };
-    let started = start(tx, &run, &mut activity, (&poll.identity, &command.poll_request_id), taker)?;
+    let started = start(tx, &run, &mut activity, &poll.identity, &command.poll_request_id, taker)?;
     run.save(tx);
     Ok(reply_of(reply::Reply::ActivityTaskStarted(started)))
 }
@@ -213,7 +213,8 @@ pub(crate) fn start(
     tx: &mut Transaction<'_>,
     run: &Run,
     activity: &mut ActivityRecord,
-    (identity, request_id): (&str, &str),
+    identity: &str,
+    request_id: &str,
     taker: Taker<'_>,
 ) -> ApplyResult<ActivityTaskStarted> {
     attempts::start(tx, run, activity, identity, request_id);

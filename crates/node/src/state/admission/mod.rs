@@ -146,9 +146,8 @@ impl Limiter {
         }
     }
 
-    /// Records that a task ran this long after it was due.
-    pub(crate) fn record_lag(&self, after: Duration) {
-        lock(&self.0).window.record_lag(after);
+    pub(crate) fn set_cpu_saturated(&self, is_saturated: bool) {
+        lock(&self.0).window.is_cpu_saturated = is_saturated;
     }
 
     /// The number of queued calls, and the concurrency limit.

@@ -13,8 +13,6 @@
 
 use mainstay_base::{Duration, Knob, Timestamp};
 
-use crate::state::admission::lag::Lag;
-
 /// A command is slow if it takes longer than this queueing delay plus a multiple of the unloaded latency.
 const QUEUEING_MAX: Duration = Duration::from_millis(5);
 const SLOW_FACTOR: i64 = 2;
@@ -46,7 +44,7 @@ pub(super) struct Window {
     pace: Option<Duration>,
     /// The moving average of the latency of commands that were alone in flight.
     unloaded_latency: Option<Duration>,
-    lag: Lag,
+    pub(super) is_cpu_saturated: bool,
     sample: Sample,
 }
 
@@ -105,7 +103,7 @@ impl Default for Window {
             size: SIZE_INITIAL.get(),
             pace: None,
             unloaded_latency: None,
-            lag: Lag::default(),
+            is_cpu_saturated: false,
             sample: Sample::default(),
         }
     }
@@ -129,11 +127,6 @@ impl Window {
     /// Records that so many new commands are in flight.
     pub(super) fn record_in_flight(&mut self, in_flight: usize) {
         self.sample.peak = self.sample.peak.max(in_flight);
-    }
-
-    /// Records that a task ran this long after it was due.
-    pub(super) fn record_lag(&mut self, after: Duration) {
-        self.lag.record(after);
     }
 
     pub(super) fn record_completion(
@@ -177,7 +170,7 @@ impl Window {
         let share = others_in_flight / if workers == Workers::Wait { OTHERS } else { OTHERS_WHILE_TASKS_WAIT };
         self.size = if others.are_slow() {
             share.clamp(least, SIZE_MAX)
-        } else if are_behind && self.lag.is_cpu_saturated() {
+        } else if are_behind && self.is_cpu_saturated {
             share.clamp(backed_off, SIZE_MAX)
         } else if new_work.are_slow() {
             // New work waits for new work. Others would have to wait behind it.
@@ -205,7 +198,7 @@ impl Window {
                 ?pace,
                 ?workers,
                 ?slow_from,
-                lag = ?self.lag,
+                is_cpu_saturated = self.is_cpu_saturated,
                 ?new_work,
                 ?others,
                 "new work is limited"
@@ -217,6 +210,7 @@ impl Window {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::admission::lag::Lag;
 
     /// A model of a server that executes so many commands a second, serially. Each has a minimum latency, for disk and
     /// network.
@@ -225,6 +219,7 @@ mod tests {
         alone: f64,
         now: Timestamp,
         window: Window,
+        lag: Lag,
         workers: Workers,
         /// The latency of a new command, as a fraction of that of another.
         new_part: f64,
@@ -238,6 +233,7 @@ mod tests {
                 per_second,
                 alone,
                 now: Timestamp::from_nanos(1 << 60),
+                lag: Lag::default(),
                 window: Window::default(),
                 workers: Workers::Wait,
                 new_part: 1.0,
@@ -271,7 +267,8 @@ mod tests {
                 new_done += new_rate * STEP;
                 others_done += others_rate * STEP;
                 let is_full = self.follows + (new_rate + others_rate) / self.per_second > 0.9;
-                self.window.record_lag(Duration::from_millis(if is_full { 5 } else { 1 }));
+                self.lag.record(Duration::from_millis(if is_full { 5 } else { 1 }));
+                self.window.is_cpu_saturated = self.lag.is_cpu_saturated();
                 self.now = self.now + Duration::from_nanos((STEP * 1e9) as i64);
                 self.complete(new_done as usize - before.0, new_takes, true, false);
                 self.complete(others_done as usize - before.1, takes, false, false);

@@ -32,9 +32,9 @@ impl NexusState {
     }
 
     /// Replaces all endpoints and the signing key by those of the rows.
-    pub(super) fn loaded(&self, (records, key): (Vec<NexusEndpointRecord>, bytes::Bytes)) {
+    pub(super) fn loaded(&self, records: Vec<NexusEndpointRecord>, key: &[u8]) {
         let mut endpoints = Endpoints::default();
-        endpoints.key = SigningKey::new(&key);
+        endpoints.key = SigningKey::new(key);
         records.into_iter().for_each(|record| endpoints.put(record));
         *lock(&self.endpoints) = Arc::new(endpoints);
     }
