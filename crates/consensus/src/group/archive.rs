@@ -10,8 +10,6 @@ use crate::state::snapshot::{PART_BYTES, put_row};
 use crate::wire::types::Payload;
 use crate::{Group, Machine};
 
-/// Entries read at once: each may be large.
-const CHUNK: u64 = 64;
 /// Entries that are kept for an archive at most.
 pub(super) const KEPT_MAX: u64 = 1_000_000;
 
@@ -42,7 +40,7 @@ fn read(log: &GroupLog, after: Option<u64>, upto: u64) -> Result<Option<LogPart>
     // The first entry of all, 0, says who the members are.
     let (mut out, mut next) = (BytesMut::new(), after.unwrap_or_default() + 1);
     while next <= upto && out.len() < PART_BYTES.get() {
-        let entries = log.read(next..next.saturating_add(CHUNK).min(upto + 1))?;
+        let entries = log.read_chunk(next..upto + 1)?;
         // What is purged is left out.
         if entries.first().is_none_or(|first| first.log_id.index != next) {
             return Ok(None);

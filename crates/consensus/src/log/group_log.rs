@@ -29,10 +29,10 @@ use crate::log::tail::Tail;
 use crate::wire::codec::{self, AppliedPosition};
 use crate::wire::types::{Address, LeaderId, LogEntry, LogId, Membership, Payload, Types, Vote, size};
 
-/// Entries read at once for apply.
+/// Entries read at once.
 const CHUNK: Knob<u64> = Knob::new("log: entries read at once", 256, &[3, 16]);
-/// Bytes read at once for a peer.
-const MESSAGE_BYTES: Knob<u64> = Knob::new("replication: bytes of an append", 1 << 20, &[1_024, 8_192]);
+/// A read ends with the entry that reaches so many bytes.
+const CHUNK_BYTES: Knob<usize> = Knob::new("replication: bytes of an append", 1 << 20, &[1_024, 8_192]);
 
 /// The log of one group, shared by the parts of openraft that use it.
 pub(crate) struct GroupLog {
@@ -64,7 +64,7 @@ impl GroupLog {
             )));
         }
         let last = match (bounds.first, bounds.last) {
-            (Some(_), Some(last)) => read_stored(&*store, id, last..last + 1)?.pop().map(|entry| entry.log_id),
+            (Some(_), Some(last)) => read_stored(&*store, id, last..last + 1, 0)?.pop().map(|entry| entry.log_id),
             _ => None,
         };
         let vote = store.vote(id)?.map(codec::read_vote).transpose()?;
@@ -102,23 +102,38 @@ impl GroupLog {
         }
     }
 
-    /// The entries of a range that the log has.
-    pub fn read(&self, range: Range<u64>) -> Result<Vec<LogEntry>, StorageError> {
+    /// The first entries of a range that the log has: few enough to hold in memory, and at least one. May block.
+    pub fn read_chunk(&self, range: Range<u64>) -> Result<Vec<LogEntry>, StorageError> {
+        self.read(first_chunk(range), CHUNK_BYTES.get())
+    }
+
+    /// The same for a task: only what is in memory is read on its thread.
+    pub async fn load_chunk<R: Runtime>(self: Arc<Self>, range: Range<u64>) -> Result<Vec<LogEntry>, StorageError> {
+        let parts = self.tail().read(first_chunk(range.clone()));
+        if parts.stored.is_empty() {
+            return Ok(within(parts.held, CHUNK_BYTES.get()));
+        }
+        R::disk(move || self.read_chunk(range)).await
+    }
+
+    /// The entries of a range that the log has, up to the one that reaches `bytes_max`.
+    fn read(&self, range: Range<u64>, bytes_max: usize) -> Result<Vec<LogEntry>, StorageError> {
         loop {
             let parts = self.tail().read(range.clone());
             if parts.stored.is_empty() {
-                return Ok(parts.held);
+                return Ok(within(parts.held, bytes_max));
             }
             sometimes!("log: entries read from the store behind the tail cache");
             let wanted = parts.stored.end - parts.stored.start;
-            match read_stored(&*self.store, self.id, parts.stored) {
+            match read_stored(&*self.store, self.id, parts.stored, bytes_max) {
+                Ok(entries) if entries.iter().map(size).sum::<usize>() >= bytes_max => return Ok(entries),
                 Ok(mut entries) if entries.len() as u64 == wanted => {
                     entries.extend(parts.held);
                     debug_assert!(
                         entries.is_sorted_by(|one, next| one.log_id.index + 1 == next.log_id.index),
                         "what is read has no gap between store and memory"
                     );
-                    return Ok(entries);
+                    return Ok(within(entries, bytes_max));
                 }
                 // Removed meanwhile, so look again.
                 _ if self.tail().removals() != parts.removals => {}
@@ -222,9 +237,30 @@ impl GroupLog {
     }
 }
 
-/// Entries of the store, checked to be where they say they are.
-fn read_stored(store: &dyn LogStore, group: u32, range: Range<u64>) -> Result<Vec<LogEntry>, StorageError> {
-    let mut entries = Vec::new();
+fn first_chunk(range: Range<u64>) -> Range<u64> {
+    range.start..range.end.min(range.start.saturating_add(CHUNK.get()))
+}
+
+fn within(mut entries: Vec<LogEntry>, bytes_max: usize) -> Vec<LogEntry> {
+    let mut bytes = 0;
+    if let Some(last) = entries.iter().position(|entry| {
+        bytes += size(entry);
+        bytes >= bytes_max
+    }) {
+        sometimes!(last + 1 < entries.len(), "replication: append cut at its byte limit");
+        entries.truncate(last + 1);
+    }
+    entries
+}
+
+/// Entries of the store up to the one that reaches `bytes_max`, checked to be where they say they are.
+fn read_stored(
+    store: &dyn LogStore,
+    group: u32,
+    range: Range<u64>,
+    bytes_max: usize,
+) -> Result<Vec<LogEntry>, StorageError> {
+    let (mut entries, mut bytes) = (Vec::new(), 0);
     let mut first_error = None;
     let mut expected = range.start;
     store.scan(group, range, &mut |index, stored: Bytes| {
@@ -235,11 +271,12 @@ fn read_stored(store: &dyn LogStore, group: u32, range: Range<u64>) -> Result<Ve
             }
         });
         expected += 1;
+        bytes += entry.as_ref().map_or(0, size);
         match entry {
             Ok(entry) => entries.push(entry),
             Err(error) => first_error = Some(error),
         }
-        first_error.is_none()
+        first_error.is_none() && bytes < bytes_max
     })?;
     first_error.map_or(Ok(entries), Err)
 }
@@ -279,7 +316,7 @@ impl<R: Runtime, P: Send + Sync + 'static> RaftLogReader<Types<R, P>> for Adapte
         &mut self,
         range: B,
     ) -> Result<Vec<LogEntry>, io::Error> {
-        self.checked(self.log.read(bounds(&range)))
+        self.checked(self.log.read(bounds(&range), usize::MAX))
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
@@ -296,9 +333,9 @@ impl<R: Runtime, P: Send + Sync + 'static> RaftLogReader<Types<R, P>> for Adapte
             let log = log.clone();
             async move {
                 if ready.is_empty() && !range.is_empty() {
-                    let end = range.start.saturating_add(CHUNK.get()).min(range.end);
-                    ready = log.read(range.start..end).map_err(|error| log.health().failed(error))?.into();
-                    range.start = if ready.is_empty() { range.end } else { end };
+                    let loaded = log.clone().load_chunk::<R>(range.clone()).await;
+                    ready = loaded.map_err(|error| log.health().failed(error))?.into();
+                    range.start = ready.back().map_or(range.end, |last| last.log_id.index + 1);
                 }
                 Ok(ready.pop_front().map(|entry| (entry, (range, ready))))
             }
@@ -306,20 +343,12 @@ impl<R: Runtime, P: Send + Sync + 'static> RaftLogReader<Types<R, P>> for Adapte
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<LogEntry>, io::Error> {
-        let mut entries = self.checked(self.log.read(start..end.min(start.saturating_add(CHUNK.get()))))?;
+        let entries = self.checked(self.log.clone().load_chunk::<R>(start..end).await)?;
         // When a follower turns out to lack entries, openraft may purge what its old stream is still about to send. It
         // takes an empty result for a heartbeat, and `group::network` ends the stream.
         if entries.first().is_some_and(|first| first.log_id.index != start) {
             return Ok(Vec::new());
         }
-        let mut bytes = 0;
-        let fit = entries.iter().take_while(|entry| {
-            bytes += size(entry) as u64;
-            bytes <= MESSAGE_BYTES.get()
-        });
-        let fit = fit.count().max(1);
-        sometimes!(fit < entries.len(), "replication: append cut at its byte limit");
-        entries.truncate(fit);
         Ok(entries)
     }
 }

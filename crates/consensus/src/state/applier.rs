@@ -184,10 +184,12 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
         self.changes.applied(self.position.applied.map_or(0, |applied| applied.leader_id.term));
         let mut next = from + 1;
         while next <= upto {
-            let end = next.saturating_add(BATCH_ENTRIES.get() as u64).min(upto + 1);
+            let entries = self.log.clone().load_chunk::<R>(next..upto + 1).await?;
+            let lacks = || StorageError::Io(format!("the log no longer has entry {next}"));
+            entries.first().filter(|first| first.log_id.index == next).ok_or_else(lacks)?;
+            next += entries.len() as u64;
             sometimes!("quarantine: skipped entries applied after a rebuild");
-            self.apply_batch(self.log.read(next..end)?, Vec::new()).await?;
-            next = end;
+            self.apply_batch(entries, Vec::new()).await?;
         }
         debug_assert!(
             self.position.applied.is_some_and(|applied| applied.index >= upto),
