@@ -24,8 +24,8 @@ impl Machine for Nothing {
         Ok(None)
     }
 
-    fn apply(&self, entries: Vec<Entry>, _: Bytes) -> Result<Vec<()>, StorageError> {
-        Ok(entries.iter().filter(|entry| entry.data.is_some()).map(|_| ()).collect())
+    fn apply(&self, entries: &[Entry], _: &dyn Fn(usize) -> Bytes) -> Result<Vec<Option<Self::Reply>>, StorageError> {
+        Ok(entries.iter().map(|entry| entry.data.as_ref().map(|_| ())).collect())
     }
 
     fn flush(&self) -> Result<(), StorageError> {

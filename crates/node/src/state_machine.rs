@@ -19,6 +19,8 @@ use crate::state::NodeState;
 
 /// The state is flushed after this many applied bytes, so that a start has little of the log to apply again.
 const FLUSH_AFTER_BYTES: Knob<u64> = Knob::new("flush: applied bytes that cause one", 64 << 20, &[16 << 10, 256 << 10]);
+/// A batch ends with the entry at which it has looked up and written so many bytes of rows.
+const BATCH_BYTES: Knob<usize> = Knob::new("apply: bytes of rows of a batch", 8 << 20, &[1, 4_096]);
 
 /// The shard as openraft's state machine for its group.
 pub(crate) struct ShardMachine {
@@ -76,24 +78,32 @@ impl Machine for ShardMachine {
         self.shard.durable()
     }
 
-    fn apply(&self, entries: Vec<Entry>, mark: Bytes) -> Result<Vec<Self::Reply>, StorageError> {
+    fn apply(
+        &self,
+        entries: &[Entry],
+        position_after: &dyn Fn(usize) -> Bytes,
+    ) -> Result<Vec<Option<Self::Reply>>, StorageError> {
         let batch: Vec<(u64, Bytes)> =
-            entries.into_iter().filter_map(|entry| Some((entry.index, entry.data?))).collect();
-        let bytes: usize = batch.iter().map(|(_, data)| data.len()).sum();
-        let applied = self.shard.apply(&batch, mark)?;
+            entries.iter().filter_map(|entry| Some((entry.index, entry.data.clone()?))).collect();
+        // Entries without data go with the commands before them.
+        let entries_with = |commands: usize| {
+            batch.get(commands).map_or(entries.len(), |(next, _)| entries.partition_point(|entry| entry.index < *next))
+        };
+        let applied =
+            self.shard.apply_first(&batch, BATCH_BYTES.get(), &|commands| position_after(entries_with(commands)))?;
+        let bytes: usize = batch[..applied.len()].iter().map(|(_, data)| data.len()).sum();
         // The first entries of a new group only say who its members are: then the rows may still be on their way.
         if self.group == METADATA_GROUP && !batch.is_empty() && !self.state.restored.is_known() {
             self.state.learn_restored(self.shard.restored()?);
         }
-        assert_eq!(applied.len(), batch.len(), "each command has its own answer");
-        let now = (self.clock)();
-        let mut replies = Vec::with_capacity(applied.len());
-        for one in applied {
+        let (now, count) = ((self.clock)(), entries_with(applied.len()));
+        let mut replies = applied.into_iter().map(|one| {
             self.report_discard(&one.effects);
             self.admit_started(&one.effects);
             self.state.carry_out(self.group, one.effects, now);
-            replies.push(one.reply);
-        }
+            one.reply
+        });
+        let replies = entries[..count].iter().map(|entry| entry.data.as_ref().and_then(|_| replies.next())).collect();
         let unflushed = self.state.unflushed_bytes.fetch_add(bytes as u64, Ordering::Relaxed) + bytes as u64;
         if unflushed > FLUSH_AFTER_BYTES.get() {
             self.state.flush_wanted.notify_one();

@@ -209,6 +209,20 @@ impl Shard {
     /// # Errors
     /// If the store fails, or this replica has diverged from the others. Then nothing was written, and the replica must stop.
     pub fn apply(&self, entries: &[(u64, Bytes)], mark: Bytes) -> Result<Vec<EntryOutcome>, StorageError> {
+        self.apply_first(entries, usize::MAX, &|_| mark.clone())
+    }
+
+    /// The same up to the entry at which `bytes_max` of rows were looked up or written. A small entry may do both with a large row,
+    /// and its changes and its reply stay in memory until the batch ends. `mark_after` gets the number of applied entries.
+    ///
+    /// # Errors
+    /// As [`Self::apply`].
+    pub fn apply_first(
+        &self,
+        entries: &[(u64, Bytes)],
+        bytes_max: usize,
+        mark_after: &dyn Fn(usize) -> Bytes,
+    ) -> Result<Vec<EntryOutcome>, StorageError> {
         // Positions between them hold what concerns the group alone, such as a change of its members.
         assert!(
             entries.is_sorted_by(|(one, _), (next, _)| one < next),
@@ -219,6 +233,10 @@ impl Shard {
             let mut pass = self.begin_pass()?;
             let mut applied = Vec::with_capacity(entries.len());
             for (log_index, bytes) in entries {
+                if !applied.is_empty() && pass.overlay.bytes.get() >= bytes_max {
+                    sometimes!("apply: batch cut at its byte limit");
+                    break;
+                }
                 match self.apply_or_discard(&mut pass, *log_index, bytes, failed.get(log_index))? {
                     Ok(done) => applied.push(done),
                     Err(reason) => {
@@ -231,7 +249,7 @@ impl Shard {
             let Pass { mut overlay, now_ns, .. } = pass;
             debug_assert!(now_ns >= self.now()?, "the shard's time never goes back");
             overlay.put(self.keys.now(), Bytes::copy_from_slice(&now_ns.to_be_bytes()));
-            overlay.put(self.keys.applied(), mark);
+            overlay.put(self.keys.applied(), mark_after(applied.len()));
             self.store.write(overlay.into_batch())?;
             return Ok(applied);
         }

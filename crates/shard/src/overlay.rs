@@ -21,6 +21,8 @@ pub(crate) struct Overlay<'a> {
     pub(crate) keys: Keys,
     view: &'a dyn StateView,
     written: BTreeMap<Vec<u8>, Option<Bytes>>,
+    /// Of the values that were looked up in the store, or written. Assertions add to it, so no row may depend on it.
+    pub(crate) bytes: Cell<usize>,
     /// The entity that was met last, and how its keys begin.
     entity: RefCell<(EntityKey, Vec<u8>)>,
     /// Those that this batch has looked at.
@@ -38,6 +40,7 @@ impl<'a> Overlay<'a> {
             keys,
             view,
             written: BTreeMap::new(),
+            bytes: Cell::new(0),
             entity: RefCell::new((nobody, Vec::new())),
             namespaces: RefCell::default(),
             store_failed: Cell::new(false),
@@ -47,6 +50,10 @@ impl<'a> Overlay<'a> {
 
     pub(crate) fn has_store_failed(&self) -> bool {
         self.store_failed.get()
+    }
+
+    fn count(&self, value: &Bytes) {
+        self.bytes.set(self.bytes.get() + value.len());
     }
 
     /// Reads the store. The flag is set first, so that it stays set after a panic.
@@ -75,6 +82,7 @@ impl<'a> Overlay<'a> {
     pub(crate) fn put(&mut self, key: Vec<u8>, value: Bytes) {
         debug_assert!(!self.remembers(&key), "the entries behind this one would not obey a change of their namespace");
         debug_assert!(self.keys.owns(&key), "a shard writes below its own number");
+        self.count(&value);
         self.written.insert(key, Some(value));
     }
 
@@ -87,7 +95,7 @@ impl<'a> Overlay<'a> {
         debug_assert!(self.keys.owns(key), "a shard reads below its own number");
         match self.written.get(key) {
             Some(value) => Ok(value.clone()),
-            None => self.read(|| self.view.get(key)),
+            None => Ok(self.read(|| self.view.get(key))?.inspect(|value| self.count(value))),
         }
     }
 

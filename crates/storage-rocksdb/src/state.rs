@@ -218,7 +218,8 @@ impl Drop for Export {
 
 impl StateStore for RocksState {
     fn write(&self, batch: StateBatch) -> Result<(), StorageError> {
-        let mut ops = WriteBatch::default();
+        // Growing it would copy it. The extra is for the lengths, and for the keys of deletions.
+        let mut ops = WriteBatch::with_capacity_bytes(batch.size() as usize + 128 * batch.ops().len());
         for op in batch.into_ops() {
             match op {
                 StateOp::Put(key, value) => ops.put(key, value),

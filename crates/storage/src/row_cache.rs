@@ -120,7 +120,7 @@ impl RowCache {
                 pending.push((at, part.writes));
             }
         };
-        let mut held = None;
+        let (mut held, mut kept) = (None, 0);
         for op in batch.ops() {
             let (key, value) = match op {
                 StateOp::Put(key, value) => (key, Some(value)),
@@ -151,7 +151,13 @@ impl RowCache {
             };
             begin(at, part);
             part.forget(key);
-            changed.push((key.clone(), value.cloned()));
+            // The store frees a large batch while it copies it.
+            kept += value.map_or(0, Bytes::len);
+            if kept <= 8 * self.limit {
+                changed.push((key.clone(), value.cloned()));
+            } else {
+                changed.clear();
+            }
         }
         (pending, changed)
     }

@@ -22,6 +22,7 @@ use crate::leadership::Changes;
 use crate::log::group_log::GroupLog;
 use crate::log::{Log, spans};
 use crate::metrics::ApplyMeter;
+use crate::scheduling::let_others_run;
 use crate::state::digests::{self, Digests};
 use crate::state::install;
 use crate::state::machine::read_position;
@@ -34,7 +35,7 @@ use crate::{Entry, Machine};
 
 /// Entries, and bytes of them, applied as one batch.
 const BATCH_ENTRIES: Knob<usize> = Knob::new("apply: entries of a batch", 256, &[1, 3]);
-const BATCH_BYTES: usize = 4 << 20;
+pub(crate) const BATCH_BYTES: usize = 4 << 20;
 
 type Responder<R, M> = Option<ApplyResponder<Types<R, <M as Machine>::Reply>>>;
 
@@ -108,36 +109,48 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
         debug_assert!(waiting.is_empty() || waiting.len() == entries.len(), "each entry has its place for a reply");
         self.log.durable(last.index).await;
         debug_assert!(self.log.tail().last() >= Some(last), "after a power loss the state would be ahead of the log");
-        let spans = spans::applies(&entries);
-        let mut position = AppliedPosition { applied: Some(last), membership: self.position.membership.clone() };
-        let entries: Vec<Entry> = entries.into_iter().map(|entry| to_machine(entry, &mut position)).collect();
-        let with_data: Vec<bool> = entries.iter().map(|entry| entry.data.is_some()).collect();
-        let (count, begun) = (entries.len(), R::Instant::now());
-        sometimes!("apply: about to apply committed entries");
-        let replies = match self.machine.apply(entries, codec::position(&position)) {
-            Ok(replies) => replies,
-            Err(error) => {
-                waiting.into_iter().flatten().for_each(|waiting| waiting.send(None));
-                return Err(error);
+        let _spans = spans::applies(&entries);
+        let (mut rest, mut waiting) = (&entries[..], waiting.into_iter());
+        loop {
+            match self.apply_first(rest, &mut waiting) {
+                Ok(count) if count == rest.len() => return Ok(()),
+                Ok(count) => rest = &rest[count..],
+                Err(error) => {
+                    waiting.flatten().for_each(|waiting| waiting.send(None));
+                    return Err(error);
+                }
             }
-        };
-        self.meter.applied(count, R::Instant::now() - begun);
-        drop(spans);
-        if replies.len() != with_data.iter().filter(|has| **has).count() {
-            self.log.health().fatal("the machine gave another number of replies than there were commands");
+            let_others_run().await;
         }
-        debug_assert!(self.position.applied < position.applied, "what is applied grows");
-        self.position = position;
-        self.changes.applied(last.leader_id.term);
+    }
+
+    /// Applies as many entries as the machine takes at once, sends their replies, and returns their number.
+    fn apply_first(
+        &mut self,
+        entries: &[LogEntry],
+        waiting: &mut impl Iterator<Item = Responder<R, M>>,
+    ) -> Result<usize, StorageError> {
+        let (commands, begun) = (entries.iter().map(to_machine).collect::<Vec<_>>(), R::Instant::now());
+        let position_after = |count: usize| {
+            let mut position = self.position.clone();
+            entries[..count].iter().for_each(|entry| advance(&mut position, entry));
+            position
+        };
+        sometimes!("apply: about to apply committed entries");
+        let replies = self.machine.apply(&commands, &|count| codec::position(&position_after(count)))?;
+        let count = replies.len();
+        assert!((1..=entries.len()).contains(&count), "the machine applied {count} of {} entries", entries.len());
+        self.meter.applied(count, R::Instant::now() - begun);
+        self.position = position_after(count);
+        self.changes.applied(commands[count - 1].term);
         sometimes!("apply: applied but not yet answered");
-        let mut replies = replies.into_iter();
-        for (has_data, waiting) in with_data.into_iter().zip(waiting) {
-            let reply = if has_data { replies.next() } else { None };
-            if let Some(waiting) = waiting {
+        for (command, reply) in commands.iter().zip(replies) {
+            assert_eq!(command.data.is_some(), reply.is_some(), "exactly the commands have replies");
+            if let Some(waiting) = waiting.next().flatten() {
                 waiting.send(reply);
             }
         }
-        Ok(())
+        Ok(count)
     }
 
     /// The durable applied position, if anything is durable.
@@ -288,18 +301,22 @@ impl<R: Runtime, M: Machine> RaftStateMachine<Types<R, M::Reply>> for Applier<R,
     }
 }
 
-/// An entry as the machine gets it. A change of members goes into the applied position instead.
-pub(crate) fn to_machine(entry: LogEntry, position: &mut AppliedPosition) -> Entry {
-    let data = match entry.payload {
-        EntryPayload::Blank => None,
-        EntryPayload::Normal(command) => Some(command.0).filter(|data| !digests::is_checkpoint(data)),
-        EntryPayload::Membership(members) => {
-            sometimes!(members.get_joint_config().len() > 1, "membership: joint configuration committed");
-            position.membership = StoredMembership::new(Some(entry.log_id), members);
-            None
-        }
+/// An entry as the machine gets it.
+pub(crate) fn to_machine(entry: &LogEntry) -> Entry {
+    let data = match &entry.payload {
+        EntryPayload::Normal(command) => Some(command.0.clone()).filter(|data| !digests::is_checkpoint(data)),
+        EntryPayload::Blank | EntryPayload::Membership(_) => None,
     };
     Entry { index: entry.log_id.index, term: entry.log_id.leader_id.term, data }
+}
+
+/// Moves an applied position past an entry, which may change the members.
+pub(crate) fn advance(position: &mut AppliedPosition, entry: &LogEntry) {
+    position.applied = Some(entry.log_id);
+    if let EntryPayload::Membership(members) = &entry.payload {
+        sometimes!(members.get_joint_config().len() > 1, "membership: joint configuration committed");
+        position.membership = StoredMembership::new(Some(entry.log_id), members.clone());
+    }
 }
 
 /// Answers the snapshot that was there when openraft asked for one to be made.

@@ -52,12 +52,17 @@ pub trait Machine: Send + Sync + 'static {
     /// If it cannot be read.
     fn durable(&self) -> Result<Option<Bytes>, StorageError>;
 
-    /// Applies entries in order. Stores `position` together with what they changed, in one batch, which survives a
-    /// crash as a whole or not at all. Answers one reply for each entry that has data, in order.
+    /// Applies the first entries in order: at least one, and no more than the machine can hold the changes of. Stores the
+    /// `position_after` their number together with the changes, in one batch, which survives a crash as a whole or not at
+    /// all. Returns an element for each applied entry: its reply, if it has data.
     ///
     /// # Errors
     /// If the state cannot be kept; the node stops then. A refused command is a reply, not an error.
-    fn apply(&self, entries: Vec<Entry>, position: Bytes) -> Result<Vec<Self::Reply>, StorageError>;
+    fn apply(
+        &self,
+        entries: &[Entry],
+        position_after: &dyn Fn(usize) -> Bytes,
+    ) -> Result<Vec<Option<Self::Reply>>, StorageError>;
 
     /// Makes everything applied so far durable. Blocks.
     ///

@@ -48,16 +48,18 @@ impl Machine for Rows {
         self.store.get_persisted(&self.key(POSITION, 0))
     }
 
-    fn apply(&self, entries: Vec<Entry>, position: Bytes) -> Result<Vec<u64>, StorageError> {
-        let mut batch = StateBatch::new();
-        let mut replies = Vec::new();
-        for Entry { index, data, .. } in entries {
-            if let Some(data) = data {
-                batch.put(self.key(ROW, index), data);
-                replies.push(index);
-            }
+    fn apply(
+        &self,
+        entries: &[Entry],
+        position_after: &dyn Fn(usize) -> Bytes,
+    ) -> Result<Vec<Option<Self::Reply>>, StorageError> {
+        let (mut batch, mut replies) = (StateBatch::new(), Vec::new());
+        // Not all of them, as a machine does whose entries write much.
+        for Entry { index, data, .. } in entries.iter().take(7) {
+            data.iter().for_each(|data| batch.put(self.key(ROW, *index), data.clone()));
+            replies.push(data.as_ref().map(|_| *index));
         }
-        batch.put(self.key(POSITION, 0), position);
+        batch.put(self.key(POSITION, 0), position_after(replies.len()));
         self.store.write(batch)?;
         Ok(replies)
     }

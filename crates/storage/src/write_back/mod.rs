@@ -160,7 +160,8 @@ impl StateView for WriteBackCache {
 
 impl StateStore for WriteBackCache {
     fn write(&self, batch: StateBatch) -> Result<(), StorageError> {
-        let Some(at) = part_of(&batch).filter(|_| self.dirty.limit > 0) else {
+        // A batch that is larger than the cache would only be held in memory once more.
+        let Some(at) = part_of(&batch).filter(|_| batch.size() < self.dirty.limit as u64) else {
             let writer = lock(&self.dirty.writer);
             self.write_back_as(&writer)?;
             return self.write_through(batch, &writer);
