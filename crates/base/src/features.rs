@@ -160,6 +160,14 @@ pub const ACTIVITY_START_REQUESTS: u32 = 4;
 
 /// A command with `force` removes only what it names: no other run, and no entity of another kind with the same entity id.
 pub const NARROW_FORCE: u32 = 4;
+/// A schedule has a window of unanswered starts, and an entry fires timers only up to a number of written bytes.
+pub const PACED_WORK: u32 = 4;
+/// A large input of an activity has a row of its own.
+pub const ACTIVITY_INPUT_ROWS: u32 = 4;
+/// A shard forgets the fence of a task queue whose limit was cleared.
+pub const FENCES_END_WITH_LIMITS: u32 = 4;
+/// The deletion of a namespace waits for undelivered callbacks, as that of a workflow does.
+pub const CALLBACKS_OUTLIVE_NAMESPACES: u32 = 4;
 
 /// Which release was the first to know each level.
 const RELEASES: [(u32, &str); 4] = [(1, "0.1.0"), (2, "0.1.1"), (3, "0.1.2"), (4, "0.1.3")];

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use mainstay_api::log::{self, Reply};
 use mainstay_api::record::{ActivityRecord, TimerRow, timer_row::Kind};
-use mainstay_base::sometimes;
+use mainstay_base::{features, sometimes};
 
 use crate::nexus::{callbacks, in_workflow, standalone};
 use crate::state::run::Run;
@@ -19,6 +19,9 @@ use crate::tasks::{activities, speculative, timers, workflow_task};
 use crate::workflow::{early_limits, lifecycle, time_skipping};
 use crate::{ApplyResult, Context, batch, empty, schedule, standalone_activity};
 
+/// After so many written bytes the other rows stay, and the leader proposes them again. Frozen, since rows depend on it.
+const WRITTEN_BYTES_MAX: usize = 4 << 20;
+
 /// Fires the listed rows that are due.
 pub(crate) fn fire(tx: &mut Transaction<'_>, command: &log::FireTimers) -> ApplyResult<Reply> {
     let mut by_run: BTreeMap<(EntityKey, String), Vec<TimerRow>> = BTreeMap::new();
@@ -28,8 +31,14 @@ pub(crate) fn fire(tx: &mut Transaction<'_>, command: &log::FireTimers) -> Apply
             by_run.entry((entity, row.run_id.clone())).or_default().push(row.clone());
         }
     }
+    // The release of a restored cluster proposes its rows only once.
+    let is_bounded = tx.has(features::PACED_WORK) && command.missed_until_ns == 0;
     for ((entity, run_id), rows) in by_run {
         tx.switch(entity);
+        // The oldest timer always fires, wherever its entity sorts.
+        if is_bounded && tx.written_bytes >= WRITTEN_BYTES_MAX && rows.first() != command.rows.first() {
+            continue;
+        }
         match rows.first() {
             Some(row) if row.kind() == Kind::Schedule => drop(schedule::fire(tx, row, command.missed_until_ns)?),
             Some(row) if row.kind() == Kind::Batch => batch::forget(tx, row)?,

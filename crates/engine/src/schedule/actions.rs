@@ -10,8 +10,9 @@ use mainstay_api::record::{
 use mainstay_api::temporal::enums::v1::{WorkflowExecutionStatus as Status, WorkflowIdReusePolicy as Reuse};
 use mainstay_api::temporal::workflow::v1::NewWorkflowExecutionInfo;
 use mainstay_api::temporal::workflowservice::v1::StartWorkflowExecutionRequest;
-use mainstay_base::{Timestamp, features, limits};
+use mainstay_base::{Timestamp, features, limits, sometimes};
 use mainstay_calendar::{rfc3339, rfc3339_millis};
+use prost::Message;
 
 use crate::state::search_attributes::{quote, typed_json};
 use crate::state::transaction::Transaction;
@@ -20,6 +21,9 @@ use crate::{ApplyResult, ScheduleNote};
 use super::{SECOND, Schedule, overlap};
 
 const RECENT_MAX: usize = 10;
+/// The window of starts that are sent and not answered. Each has a copy of the input. Frozen, since rows depend on them.
+const STARTING_MAX: usize = 32;
+const STARTING_BYTES_MAX: usize = 4 << 20;
 const MILLI: i64 = 1_000_000;
 /// How far ahead of the clock the times of triggers may run that all come at once.
 const AHEAD_MAX_MILLIS: i64 = 60_000;
@@ -32,8 +36,11 @@ impl Schedule {
         }
         loop {
             let buffered = std::mem::take(&mut self.record.buffered);
-            let decision = overlap::decide(buffered, self.is_running(), self.overlap_policy());
+            let mut decision = overlap::decide(buffered, self.is_running(), self.overlap_policy());
             self.record.buffered = decision.kept;
+            let room = self.room_for_starts(tx).min(decision.beside.len());
+            sometimes!(room < decision.beside.len(), "schedule: action waits for the window of starts");
+            self.record.buffered.extend(decision.beside.drain(room..));
             self.record.overlap_skipped += decision.skipped;
             let mut refused = false;
             let alone = decision.alone.into_iter().map(|action| (action, true));
@@ -47,11 +54,22 @@ impl Schedule {
             self.stop_running(tx, decision.stop)?;
             // What was refused has left the buffer: another may take its place.
             if !refused {
-                let waits_for_none = !self.record.buffered.is_empty() && !self.is_running();
+                let waits_for_none =
+                    !self.record.buffered.is_empty() && !self.is_running() && self.room_for_starts(tx) > 0;
                 debug_assert!(!waits_for_none, "an action would wait for the end of a workflow that does not run");
                 return Ok(());
             }
         }
+    }
+
+    /// How many more workflows may be asked to start side by side. Each answer makes room, so a backfill advances as fast as the
+    /// shards start its workflows, in entries that are small enough for other commands to get their turn.
+    pub(super) fn room_for_starts(&self, tx: &Transaction<'_>) -> usize {
+        if !tx.has(features::PACED_WORK) {
+            return usize::MAX;
+        }
+        let bytes = self.workflow().map_or(0, Message::encoded_len);
+        (STARTING_BYTES_MAX / bytes.max(1)).clamp(1, STARTING_MAX).saturating_sub(self.record.starting.len())
     }
 
     /// Whether a workflow runs that others may have to wait for, or is about to.

@@ -16,6 +16,8 @@ use super::{NANOS_PER_DAY, SECOND, Schedule, definition_row, requests, state_row
 const BUFFER_MAX: usize = 1_000;
 /// Backfills fill the buffer only so far, to leave room for what comes by the clock.
 const BACKFILL_ROOM: usize = BUFFER_MAX / 2;
+/// Times that the clock has passed fill it only so far while they wait for the window of starts, to leave room for triggers.
+const CATCH_UP_ROOM: usize = BUFFER_MAX - 100;
 /// Times looked at in one transition; the rest follows in the next.
 const TIMES_MAX: usize = 2_000;
 /// A schedule that never acts again is deleted after so long.
@@ -57,7 +59,7 @@ impl Schedule {
         (missed..self.record.missed_catchup_window).for_each(|_| tx.note_schedule(ScheduleNote::MissedCatchupWindow));
         (dropped..self.record.buffer_dropped).for_each(|_| tx.note_schedule(ScheduleNote::BufferOverrun));
         self.work_off(tx)?;
-        let due = self.next_look(now);
+        let due = self.next_look(tx);
         let hears = !self.record.starting.is_empty() || !self.record.running.is_empty();
         debug_assert!(due != 0 || hears || self.state().paused, "nothing would ever wake the schedule");
         self.arm(tx, due);
@@ -109,7 +111,7 @@ impl Schedule {
     fn pass_time(&mut self, tx: &Transaction<'_>, times_left: &mut usize) {
         let now = tx.now();
         let catchup = self.catchup_ns();
-        while *times_left > 0 && self.may_act() {
+        while *times_left > 0 && self.may_act() && !self.is_catching_up(tx) {
             let next = self.next_after(self.record.processed_ns).filter(|next| next.actual.as_nanos() <= now);
             let Some(next) = next else { break };
             *times_left -= 1;
@@ -124,6 +126,16 @@ impl Schedule {
         if !self.may_act() || (*times_left > 0 && !tx.has(features::EVERY_SCHEDULED_TIME)) {
             self.skip_until(tx, now);
         }
+    }
+
+    /// Whether further times must wait outside the buffer. It would drop them, although the policy lets all of them start.
+    fn is_catching_up(&self, tx: &Transaction<'_>) -> bool {
+        let allows_all =
+            |action: &BufferedAction| matches!(action.overlap_policy(), Overlap::AllowAll | Overlap::Unspecified);
+        self.record.buffered.len() >= CATCH_UP_ROOM
+            && tx.has(features::PACED_WORK)
+            && self.overlap_policy() == Overlap::AllowAll
+            && self.record.buffered.iter().any(allows_all)
     }
 
     /// Passes over the actions that were due by then.
@@ -193,8 +205,13 @@ impl Schedule {
     }
 
     /// When there is something to do without a command or a message; 0 if never.
-    fn next_look(&self, now: i64) -> i64 {
-        let has_room = self.record.buffered.len() < BACKFILL_ROOM;
+    fn next_look(&self, tx: &Transaction<'_>) -> i64 {
+        let (now, awaits_answers) = (tx.now(), self.room_for_starts(tx) == 0);
+        if awaits_answers && self.next_after(self.record.processed_ns).is_some_and(|next| next.actual.as_nanos() <= now)
+        {
+            return 0;
+        }
+        let has_room = self.record.buffered.len() < BACKFILL_ROOM && !awaits_answers;
         if !self.record.backfills.is_empty() && has_room {
             return now.saturating_add(1);
         }

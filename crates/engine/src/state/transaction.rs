@@ -51,6 +51,8 @@ pub(crate) struct Transaction<'a> {
     pub(crate) queue_versions: &'a [QueueVersion],
     /// Whom the events name that are added now, if callers are known.
     pub(crate) principal: Option<&'a Principal>,
+    /// Of all messages, and of the rows of the entities before the one at hand.
+    pub(crate) written_bytes: usize,
     tasks: u64,
     messages: u64,
     events: Cell<u64>,
@@ -80,6 +82,7 @@ impl<'a> Transaction<'a> {
             speculative: &[],
             queue_versions: &[],
             principal: None,
+            written_bytes: 0,
             tasks: 0,
             messages: 0,
             events: Cell::new(0),
@@ -206,6 +209,7 @@ impl<'a> Transaction<'a> {
 
     fn flush_rows(&mut self) {
         for (row, value) in std::mem::take(&mut self.rows) {
+            self.written_bytes += value.as_ref().map_or(0, Bytes::len);
             let entity = Arc::clone(&self.entity);
             self.changes.push(match value {
                 Some(value) => Change::Put { entity, row, value },
@@ -418,6 +422,7 @@ impl<'a> Transaction<'a> {
             self.is_at_hand(&message.source_namespace_id, &message.source_workflow_id),
             "another entity would hear what came of the message"
         );
+        self.written_bytes += message.encoded_len();
         self.changes.push(Change::PutMessage(Box::new(message)));
     }
 
