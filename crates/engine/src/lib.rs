@@ -47,6 +47,7 @@ pub use state::store::{Change, EntityKey, Fault, MessageId, Row, Store, Table};
 pub use state::transaction::details_row;
 pub use state::updates::{closed_before_completion, row as update_row};
 pub use tasks::activities::claims::{is_claim, not_permitted};
+pub use tasks::activities::inputs::row as activity_input_row;
 pub use tasks::speculative;
 pub use tasks::workflow_task::{is_gone as is_task_gone, unwritten};
 pub use workflow::close_attempt::{Call, closing, remembers, subject};

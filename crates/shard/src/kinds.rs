@@ -33,6 +33,7 @@ fn kind_of(table: Table) -> &'static str {
         Table::Activity | Table::ActivityId | Table::StandaloneActivity | Table::StandaloneActivityRun => "an activity",
         Table::UserTimer | Table::UserTimerEvent => "a workflow's timer",
         Table::RequestId | Table::SignalRequest | Table::Request => "a request that is remembered",
+        Table::ActivityInput | Table::StandaloneActivityInput => "the input of an activity",
         Table::Child => "a child workflow",
         Table::External => "a request to another workflow",
         Table::Update => "an update",

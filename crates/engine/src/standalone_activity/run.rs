@@ -12,7 +12,7 @@ use crate::standalone_activity::shown;
 use crate::state::standalone_runs::ACTIVITIES;
 use crate::state::store::{EntityKey, Fault, Row, Store};
 use crate::state::transaction::Transaction;
-use crate::tasks::activities::{self, Home, failure_count};
+use crate::tasks::activities::{self, Home, failure_count, inputs};
 use crate::{ApplyResult, Context, Error};
 
 /// The row of a run.
@@ -39,10 +39,15 @@ pub fn read(
     run_id: &str,
 ) -> Result<Result<StandaloneActivityRecord, Error>, Fault> {
     let tx = Transaction::new(Context::of_reader(), store, entity.clone().into());
-    Ok(ActivityRun::find(&tx, run_id)?
-        .filter(|run| !run.record.is_deleted)
-        .map(ActivityRun::into_record)
-        .ok_or_else(|| ACTIVITIES.not_found(&tx)))
+    let Some(mut run) = ActivityRun::find(&tx, run_id)?.filter(|run| !run.record.is_deleted) else {
+        return Ok(Err(ACTIVITIES.not_found(&tx)));
+    };
+    match inputs::read(&tx, &run.record.run_id, &run.activity) {
+        // A reader has no snapshot, so the run may have been erased between its two rows.
+        Err(_) if tx.get_bytes(&row(run.id))?.is_none() => return Ok(Err(ACTIVITIES.not_found(&tx))),
+        input => (run.activity.input, run.activity.has_input_row) = (input?, false),
+    }
+    Ok(Ok(run.into_record()))
 }
 
 /// As error texts name it.
@@ -141,6 +146,9 @@ impl ActivityRun {
         if self.listed != Some(self.to_list()) && !self.record.is_deleted {
             tx.put_visibility(shown::visibility(&tx.entity, &self.record, &self.activity));
         }
+        if let Some(detached) = inputs::detach(tx, self.id, &self.activity) {
+            self.activity = detached;
+        }
         tx.put(row(self.id), &self.into_record());
     }
 
@@ -190,6 +198,7 @@ impl ActivityRun {
         for callback in self.record.callbacks {
             callbacks::withdraw(tx, &self.record.run_id, callback);
         }
+        inputs::remove(tx, self.id, &self.activity);
         tx.delete(row(self.id));
         Ok(())
     }

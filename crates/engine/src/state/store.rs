@@ -109,6 +109,10 @@ tables! {
     StandaloneActivity = 32,
     /// As `StandaloneOperationRun`, for standalone activities. Requests have rows from feature level 4 on.
     StandaloneActivityRun = 33,
+    /// The large input (`Payloads`) of the `Activity` with the same id.
+    ActivityInput = 34,
+    /// The large input of the `StandaloneActivity` with the same id; no run.
+    StandaloneActivityInput = 35,
 }
 
 impl Table {
@@ -117,10 +121,10 @@ impl Table {
     pub fn is_of_run(self) -> bool {
         match self {
             Self::Run | Self::RunDetails | Self::History | Self::Buffered => true,
-            Self::Activity | Self::ActivityId | Self::UserTimer | Self::UserTimerEvent => true,
+            Self::Activity | Self::ActivityId | Self::ActivityInput | Self::UserTimer | Self::UserTimerEvent => true,
             Self::Child | Self::External | Self::Update | Self::NexusOperation | Self::Callback => true,
             Self::StandaloneOperation | Self::StandaloneOperationRun => false,
-            Self::StandaloneActivity | Self::StandaloneActivityRun => false,
+            Self::StandaloneActivity | Self::StandaloneActivityRun | Self::StandaloneActivityInput => false,
             Self::RequestId | Self::SignalRequest => true,
             Self::Execution | Self::Request | Self::TaskQueueConfig => false,
             Self::Schedule | Self::ScheduleDefinition | Self::Batch | Self::BatchRequest => false,

@@ -2,17 +2,17 @@
 
 use mainstay_api::RawHistory;
 use mainstay_api::record::{
-    ActivityRecord, CallbackRecord, NexusOperationRecord, RunRecord, ScheduleRecord, TaskRow, TimerRow,
-    UserTimerRecord, task_row, timer_row,
+    ActivityRecord, CallbackRecord, NexusOperationRecord, RunRecord, ScheduleRecord, StandaloneActivityRecord, TaskRow,
+    TimerRow, UserTimerRecord, task_row, timer_row,
 };
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::wire::NamedMessage;
 use mainstay_base::RunId;
-use mainstay_engine::{EntityKey, Row, Table, ends_run, outbound};
+use mainstay_engine::{EntityKey, Row, Table, activity_input_row, ends_run, outbound};
 use mainstay_storage::StorageError;
 
 use super::{About, Auditor};
-use crate::{Shard, decode};
+use crate::{Shard, corrupt, decode};
 
 /// The run whose rows are being read.
 struct Run {
@@ -37,6 +37,8 @@ pub(super) fn check(auditor: &mut Auditor<'_>) {
         let Some(id) = row.run else {
             if row.is_schedule() {
                 check_schedule(auditor, &entity, &value);
+            } else if row.table == Table::StandaloneActivity {
+                check_standalone_activity(auditor, entity, &value);
             }
             return;
         };
@@ -52,6 +54,20 @@ pub(super) fn check(auditor: &mut Auditor<'_>) {
     finish(auditor, current);
     auditor.damaged_slots = slots;
     failures.into_iter().for_each(|error| auditor.read(Err(error)));
+}
+
+fn check_standalone_activity(auditor: &mut Auditor<'_>, entity: EntityKey, value: &[u8]) {
+    let checked = decode::<StandaloneActivityRecord>("an activity", value).and_then(|record| {
+        let id = record.run_id.parse().map_err(|_| corrupt("an activity", "its run id is invalid"))?;
+        let mut run = Run::new(entity, id);
+        run.check_activity(auditor.shard, &record.activity.unwrap_or_default())?;
+        record.callbacks.iter().try_for_each(|callback| run.check_callback(auditor.shard, callback))?;
+        run.problems
+            .into_iter()
+            .for_each(|(about, text)| auditor.found.add(about, format!("standalone run {id}: {text}")));
+        Ok(())
+    });
+    auditor.read(checked);
 }
 
 /// A schedule without its timer would never act again.
@@ -205,6 +221,10 @@ impl Run {
 
     fn check_activity(&mut self, shard: &Shard, activity: &ActivityRecord) -> Result<(), StorageError> {
         let what = format!("activity {}", activity.activity_id);
+        let input = || shard.keys().row(&self.entity, &activity_input_row(self.id, activity.scheduled_event_id));
+        if activity.has_input_row && shard.store().get(&input())?.is_none() {
+            self.problems.push((About::Rows, format!("the input of {what} is missing")));
+        }
         if activity.task_sequence != 0 {
             let kind = task_row::Kind::Activity;
             self.expect_task(shard, kind, &activity.task_queue, activity.task_sequence, &what)?;

@@ -8,7 +8,7 @@ use mainstay_api::log::{Command, command::Op};
 use mainstay_api::record::{ExecutionRecord, TaskRow, TimerRow, VisibilityRecord, task_row, timer_row};
 use mainstay_api::wire::NamedMessage;
 use mainstay_base::{EntityKind, RunId, features};
-use mainstay_engine::{EntityKey, Table, standalone, standalone_activity};
+use mainstay_engine::{EntityKey, Table, activity_input_row, standalone, standalone_activity};
 use mainstay_storage::StorageError;
 
 use crate::apply::Effect;
@@ -113,7 +113,7 @@ fn standalone_run(
         return Ok(false);
     };
     let mut found = false;
-    for row in [standalone_activity::row(id), standalone::row(id)] {
+    for row in [standalone_activity::row(id), activity_input_row(id, 0), standalone::row(id)] {
         let key = overlay.row_key(entity, &row);
         if overlay.value(&key)?.is_some() {
             overlay.delete(key);

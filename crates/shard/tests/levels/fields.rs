@@ -91,6 +91,7 @@ fn message_of_entity(key: &[u8]) -> Option<&'static str> {
         Table::History => "temporal.api.history.v1.History",
         Table::Buffered => "temporal.api.history.v1.HistoryEvent",
         Table::Activity => "mainstay.record.v1.ActivityRecord",
+        Table::ActivityInput | Table::StandaloneActivityInput => "temporal.api.common.v1.Payloads",
         Table::UserTimer => "mainstay.record.v1.UserTimerRecord",
         Table::RequestId | Table::SignalRequest => "mainstay.record.v1.RequestIdRecord",
         Table::Child => "mainstay.record.v1.ChildRecord",

@@ -18,7 +18,7 @@ use mainstay_base::{features, sometimes};
 use crate::ApplyResult;
 use crate::state::convert::{deadline, decoded, duration, least, time};
 use crate::state::transaction::Transaction;
-use crate::tasks::activities::claims;
+use crate::tasks::activities::{claims, inputs};
 
 /// A started attempt is not timed out sooner, however short its start-to-close or heartbeat time-out, in nanoseconds. Its
 /// schedule-to-close time-out comes at its time.
@@ -251,7 +251,7 @@ pub(crate) fn describe_started(
         activity_type: Some(ActivityType { name: activity.activity_type.clone() }),
         activity_id: activity.activity_id.clone(),
         header: decoded(activity.header.as_ref())?,
-        input: decoded(activity.input.as_ref())?,
+        input: decoded(inputs::read(tx, home.run_id(), activity)?.as_ref())?,
         heartbeat_details: activity.heartbeat_details.clone(),
         scheduled_time: time(activity.scheduled_ns),
         current_attempt_scheduled_time: time(activity.attempt_scheduled_ns),

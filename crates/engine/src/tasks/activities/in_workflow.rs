@@ -27,7 +27,7 @@ use crate::state::{run_clock, run_version};
 use crate::tasks::activities::attempts::{self, Home, TaskLookup, arm, dispatch, remove_rows, withdraw};
 use crate::tasks::activities::claims::{self, Taker};
 use crate::tasks::activities::endings::{self, FinalFailure, Lapse};
-use crate::tasks::activities::{failure_count, workflow_rules};
+use crate::tasks::activities::{failure_count, inputs, workflow_rules};
 use crate::tasks::activity_operations::show_paused;
 use crate::tasks::workflow_task;
 use crate::{ApplyResult, Error, empty, reply_of};
@@ -61,7 +61,8 @@ pub(crate) fn put(tx: &mut Transaction<'_>, run: &Run, activity: &ActivityRecord
     debug_assert!(stays(|a| a.attempt > 0), "the first attempt is 1");
     debug_assert!(stays(|a| a.started_ns == 0 || a.task_sequence == 0), "a second worker would get the attempt");
     debug_assert!(stays(|a| a.pause.is_none() || a.task_sequence == 0), "a worker would get a paused activity");
-    tx.put(row, activity);
+    let detached = inputs::detach(tx, run.id, activity);
+    tx.put(row, detached.as_ref().unwrap_or(activity));
 }
 
 /// The activity that a Scheduled event describes; its event id is yet to be set.
@@ -294,6 +295,7 @@ fn write_started(tx: &mut Transaction<'_>, run: &mut Run, activity: &ActivityRec
 /// Forgets a closed activity.
 pub(crate) fn forget(tx: &mut Transaction<'_>, run: &mut Run, mut activity: ActivityRecord) {
     remove_rows(tx, run, &mut activity);
+    inputs::remove(tx, run.id, &activity);
     tx.delete(numbered(Table::Activity, run.id, activity.scheduled_event_id));
     tx.delete(named(Table::ActivityId, run.id, &activity.activity_id));
     run.record.activity_count -= 1;

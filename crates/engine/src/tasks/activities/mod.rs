@@ -11,6 +11,7 @@ pub(crate) mod claims;
 pub(crate) mod endings;
 pub(crate) mod failure_count;
 mod in_workflow;
+pub(crate) mod inputs;
 mod workflow_rules;
 
 pub(crate) use attempts::{
