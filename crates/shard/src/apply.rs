@@ -462,13 +462,18 @@ fn apply_in_engine(
             check_size(&change)?;
         }
         index::write(overlay, &change)?;
+        if let Change::PutNamespace(namespace) = &change
+            && context.version >= features::FENCES_END_WITH_LIMITS
+        {
+            permits::remove_fences(overlay, &namespace.id, namespace.queue_limits.keys())?;
+        }
         effects.extend(effect(change));
     }
     effects.extend(outcome.notes.into_iter().map(Effect::Noted));
     if let Some(Op::RemoveNamespace(removed)) = &command.op {
         sometimes!("namespace deletion: removed from a shard");
         effects.extend(deployments::remove_all(overlay, &removed.namespace_id)?);
-        permits::remove_fences(overlay, &removed.namespace_id)?;
+        permits::remove_fences(overlay, &removed.namespace_id, [])?;
     }
     Ok(outcome.reply)
 }

@@ -68,11 +68,7 @@ fn set_groups<R: Runtime>(node: &Node<R>) {
 
 fn set_queues<R: Runtime>(node: &Node<R>) {
     let dispatch = &node.state().dispatch;
-    for (key, queue) in dispatch.queues.normal() {
-        let (count, age) = dispatch.backlog(&key, node.now());
-        queue.backlog.set(count as f64);
-        queue.backlog_age.set(age.as_nanos() as f64 / 1e9);
-    }
+    dispatch.queues.report(dispatch.backlogs(node.now()));
     let limited = dispatch.own_limits().into_iter().filter_map(|(key, limit)| {
         let (namespace, usage) = (node.state().registry.by_id(&key.namespace_id)?, dispatch.permit_usage(&key));
         Some(((namespace.name.clone(), key.name), limit, usage))

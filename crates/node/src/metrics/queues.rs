@@ -1,5 +1,6 @@
 //! Task queues: who waits for whom, and how long. The operations of Temporal's `matching` service.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use mainstay_base::Duration;
@@ -34,8 +35,8 @@ pub(crate) struct Queue {
     polled_at_once: Counter,
     timeouts: Counter,
     no_poller: Counter,
-    pub(crate) backlog: Gauge,
-    pub(crate) backlog_age: Gauge,
+    backlog: Gauge,
+    backlog_age: Gauge,
 }
 
 impl Queue {
@@ -103,6 +104,13 @@ impl Queue {
     pub(crate) fn timed_out(&self) {
         self.timeouts.increment(1);
     }
+
+    fn set_backlog(&self, parts: impl IntoIterator<Item = (usize, Duration)>) {
+        let (count, age) =
+            parts.into_iter().fold((0, Duration::ZERO), |all, (count, age)| (all.0 + count, all.1.max(age)));
+        self.backlog.set(count as f64);
+        self.backlog_age.set(age.as_nanos() as f64 / 1e9);
+    }
 }
 
 impl Queues {
@@ -132,8 +140,17 @@ impl Queues {
         })
     }
 
-    /// The queues that are not sticky.
-    pub(crate) fn normal(&self) -> Vec<(QueueKey, Arc<Queue>)> {
-        self.normal.all()
+    /// Sets the backlog gauges from the count and age of each backlog. Queues without labels of their own add up in [`OTHER`].
+    pub(crate) fn report(&self, mut backlogs: BTreeMap<QueueKey, (usize, Duration)>) {
+        let own = self.normal.all();
+        for (key, queue) in &own {
+            queue.set_backlog(backlogs.remove(key));
+        }
+        if own.len() >= QUEUES {
+            for kind in [QueueKind::Workflow, QueueKind::Activity] {
+                let of_kind = backlogs.iter().filter(|(key, _)| key.kind == kind).map(|(_, backlog)| *backlog);
+                Queue::new(OTHER.to_owned(), OTHER, OTHER, kind).set_backlog(of_kind);
+            }
+        }
     }
 }

@@ -18,6 +18,10 @@ use crate::state::matching::matched_task::{fairness_key, queue_of};
 
 /// So many tasks of a shard's queue are offered whatever their classes. Beyond that the classes share this number.
 const WINDOW: Knob<usize> = Knob::new("matching: tasks of a window", 512, &[1, 4]);
+/// The queues of a shard share so many tasks, about 2 MB: a window is at most a quarter of what is left of them.
+const SHARD_TASKS: Knob<usize> = Knob::new("matching: tasks of all windows of a shard", 2_560, &[16]);
+/// Enough that a queue whose workers keep up does not spill beside the backlogs of others.
+const WINDOW_MIN: usize = 16;
 /// With one more than its first task, a class has none to wait for while that is started.
 const SHARE_MIN: usize = 2;
 /// With more classes than this, the keys of further ones are hashed into [`SHARED_CLASSES`].
@@ -60,8 +64,8 @@ struct Window {
 }
 
 impl Window {
-    fn share(&self) -> usize {
-        (WINDOW.get() / self.classes.len().max(1)).max(SHARE_MIN)
+    fn share(&self, size: usize) -> usize {
+        (size / self.classes.len().max(1)).max(SHARE_MIN)
     }
 
     /// Where a spilled task is. A removed row need not say its class, so all are looked at if it is not in the likely ones.
@@ -83,10 +87,15 @@ struct OfGroup {
 }
 
 impl OfGroup {
+    fn window_size(&self) -> usize {
+        (SHARD_TASKS.get().saturating_sub(self.offered.len()) / 4).max(WINDOW_MIN).min(WINDOW.get())
+    }
+
     /// Notes what a class needs after it has lost a task.
     fn settle(&mut self, queue: Arc<QueueKey>, id: ClassId) -> bool {
+        let size = self.window_size();
         let Some(window) = self.windows.get_mut(&queue) else { return false };
-        let share = window.share();
+        let share = window.share(size);
         let Some(class) = window.classes.get(&id) else { return false };
         if !class.spilled.is_empty() {
             return class.offered <= share - share.div_ceil(4) && self.hungry.insert((queue, id));
@@ -146,15 +155,16 @@ impl TaskWindows {
         let queue = queue_of(row, &row.task_queue);
         let queue =
             own.windows.get_key_value(&queue).map_or_else(|| Arc::new(queue.clone()), |(key, _)| Arc::clone(key));
+        let size = own.window_size();
         let window = own.windows.entry(Arc::clone(&queue)).or_default();
         if window.spilled > 0 && window.find(row, false).is_some() {
             return false;
         }
         let id = ClassId::of(row);
         let id = if window.classes.len() < CLASSES_MAX || window.classes.contains_key(&id) { id } else { id.shared() };
-        let share = window.share();
+        let share = window.share(size);
         let class = window.classes.entry(id).or_default();
-        let has_room = class.spilled.is_empty() && (window.offered < WINDOW.get() || class.offered < share);
+        let has_room = class.spilled.is_empty() && (window.offered < size || class.offered < share);
         if has_room || !may_spill(&queue) {
             (class.offered, window.offered) = (class.offered + 1, window.offered + 1);
             own.offered.insert(row.sequence, (queue, id));
@@ -200,7 +210,7 @@ impl TaskWindows {
                 let room = own
                     .windows
                     .get(&queue)
-                    .and_then(|it| Some(it.share().saturating_sub(it.classes.get(&id)?.offered)));
+                    .and_then(|it| Some(it.share(own.window_size()).saturating_sub(it.classes.get(&id)?.offered)));
                 let sequences = own.take(&queue, id, room.unwrap_or(0));
                 all.push(Sequences { group: *group, queue, sequences });
             }
@@ -308,5 +318,14 @@ mod tests {
         let first = admitted(&windows, (0..600).map(|sequence| row(sequence, "a", 0)));
         (550..600).for_each(|sequence| windows.remove(1, &row(sequence, "renamed", 2)));
         assert_eq!((spilled(&windows), drained(&windows, first).len()), (38, 550));
+    }
+
+    #[test]
+    fn windows_of_many_queues_share_the_tasks_of_their_shard() {
+        let rows =
+            (0..12_500).map(|sequence| TaskRow { task_queue: format!("q{}", sequence / 500), ..row(sequence, "", 0) });
+        let offered = admitted(&TaskWindows::default(), rows);
+        assert!(offered.len() <= 2_560 + 25 * WINDOW_MIN, "{}", offered.len());
+        assert!((0..25).all(|queue| offered.contains(&(queue * 500))), "each queue offers its first task");
     }
 }

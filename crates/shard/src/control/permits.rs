@@ -4,6 +4,8 @@
 //! afterwards. A shard that a split has made has no fence, and accepts no permit until an owner has begun a session there.
 //! (Design: docs/internals/activities.md.)
 
+use std::collections::BTreeSet;
+
 use mainstay_api::log::{Command, FencePermits, FencedPermits, HeldPermit, Reply, command::Op, reply};
 use mainstay_api::record::{Permit, TaskRow, task_row::Kind};
 use mainstay_base::sometimes;
@@ -68,11 +70,15 @@ pub(crate) fn fence(
     Ok(Ok(Reply { reply: Some(reply::Reply::FencedPermits(fenced)), ..Reply::default() }))
 }
 
-/// A namespace is gone.
-pub(crate) fn remove_fences(overlay: &mut Overlay<'_>, namespace_id: &str) -> Result<(), StorageError> {
-    rows_below(overlay, &overlay.keys.permit_fences(namespace_id))?
-        .into_iter()
-        .for_each(|(key, _)| overlay.delete(key));
+/// Removes a namespace's fences, except those of the queues that are still `limited`. Without its fence no permit is valid.
+pub(crate) fn remove_fences<'a>(
+    overlay: &mut Overlay<'_>,
+    namespace_id: &str,
+    limited: impl IntoIterator<Item = &'a String>,
+) -> Result<(), StorageError> {
+    let kept: BTreeSet<_> = limited.into_iter().map(|queue| overlay.keys.permit_fence(namespace_id, queue)).collect();
+    let fences = rows_below(overlay, &overlay.keys.permit_fences(namespace_id))?;
+    fences.into_iter().filter(|(key, _)| !kept.contains(key)).for_each(|(key, _)| overlay.delete(key));
     Ok(())
 }
 

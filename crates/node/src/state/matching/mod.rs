@@ -570,6 +570,18 @@ impl Dispatch {
         (inner.matching.backlog_count(queue) + inner.spilled.count(queue, now), inner.matching.backlog_age(queue, now))
     }
 
+    /// The same of every queue that is in use.
+    pub(crate) fn backlogs(&self, now: Timestamp) -> BTreeMap<QueueKey, (usize, Duration)> {
+        let queues: Vec<QueueKey> = lock(&self.inner).matching.queue_keys().cloned().collect();
+        queues
+            .into_iter()
+            .map(|queue| {
+                let backlog = self.backlog(&queue, now);
+                (queue, backlog)
+            })
+            .collect()
+    }
+
     /// Whether workers have enough to do without new work.
     pub(crate) fn workers(&self, now: Timestamp) -> Workers {
         let inner = lock(&self.inner);
