@@ -9,6 +9,7 @@ use mainstay_api::temporal::history::v1::WorkflowExecutionCancelRequestedEventAt
 use mainstay_api::temporal::workflowservice::v1::{
     DeleteWorkflowExecutionRequest, RequestCancelWorkflowExecutionRequest, TerminateWorkflowExecutionRequest,
 };
+use mainstay_base::features;
 
 use crate::state::convert::or_default;
 use crate::state::event::HISTORY_SERVICE;
@@ -146,8 +147,14 @@ pub(crate) fn delete(tx: &mut Transaction<'_>, request: &DeleteWorkflowExecution
     end(tx, &mut run)?;
     if run.record.undelivered_callback_count == 0 || run.record.is_deleted {
         erase(tx, &run)?;
-        return Ok(empty());
+    } else {
+        erase_after_callbacks(tx, &run)?;
     }
+    Ok(empty())
+}
+
+/// Keeps a closed run until its callbacks are delivered, for a limited time.
+fn erase_after_callbacks(tx: &mut Transaction<'_>, run: &Run) -> ApplyResult<()> {
     let mut run = Run::load(tx, &run.record.run_id)?;
     if run.record.retention_timer_ns != 0 {
         tx.remove_timer(timer(tx, &run, timer_row::Kind::Retention, run.record.retention_timer_ns));
@@ -156,7 +163,7 @@ pub(crate) fn delete(tx: &mut Transaction<'_>, request: &DeleteWorkflowExecution
     run.record.retention_timer_ns = tx.now().saturating_add(crate::nexus::callbacks::AFTER_DELETION_NS);
     tx.add_timer(timer(tx, &run, timer_row::Kind::Retention, run.record.retention_timer_ns));
     run.save_uncounted(tx);
-    Ok(empty())
+    Ok(())
 }
 
 /// Removes runs of a namespace that is being deleted. Those that are gone are skipped.
@@ -168,7 +175,11 @@ pub(crate) fn erase_runs(tx: &mut Transaction<'_>, command: &log::EraseRuns) -> 
         if let Some(record) = id.map(|id| tx.run_record(id)).transpose()?.flatten() {
             let mut run = Run::load(tx, &record.run_id)?;
             end(tx, &mut run)?;
-            erase(tx, &run)?;
+            if run.record.undelivered_callback_count == 0 || !tx.has(features::CALLBACKS_OUTLIVE_NAMESPACES) {
+                erase(tx, &run)?;
+            } else if !run.record.is_deleted {
+                erase_after_callbacks(tx, &run)?;
+            }
         }
     }
     Ok(empty())

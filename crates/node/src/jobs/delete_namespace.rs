@@ -57,6 +57,7 @@ struct Pass {
 #[derive(Default)]
 struct Progress {
     empty_passes: u32,
+    has_started_over: bool,
     /// Up to which row this node has deleted each list of each group.
     positions: BTreeMap<(u32, ListSpace), ListPosition>,
 }
@@ -77,7 +78,8 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
                 // A row may have come behind a position meanwhile, as of a run that a schedule has started.
                 Ok(Pass { removed: 0, .. }) if !progress.positions.is_empty() => {
                     progress.positions.clear();
-                    more = true;
+                    // Runs that wait for their callbacks are found again and again.
+                    more |= !std::mem::replace(&mut progress.has_started_over, true);
                 }
                 Ok(Pass { found: 0, .. }) => {
                     progress.empty_passes += 1;
