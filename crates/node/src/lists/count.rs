@@ -11,6 +11,7 @@ use mainstay_shard::ListSpace;
 use mainstay_visibility::plan::{Access, Point};
 use mainstay_visibility::{Query, Tally};
 
+use crate::lists::cancellation::Cancellation;
 use crate::lists::merged_rows::Moment;
 use crate::lists::request::ListKind;
 
@@ -64,6 +65,7 @@ pub(crate) fn count(
     query: &Query,
     listed: ListKind,
     spaces: &[ListSpace],
+    cancellation: &Cancellation,
 ) -> Result<CountWorkflowExecutionsResponse, Error> {
     let mut groups = Groups::default();
     match query.tally() {
@@ -74,7 +76,8 @@ pub(crate) fn count(
         _ => {
             // A job needs the number of its targets once, whatever that costs.
             let max = if listed == ListKind::Targets { usize::MAX } else { COUNTED_MAX };
-            count_each(lists, query, spaces, max, &mut groups)?;
+            visit_matching(lists, query, spaces, cancellation, max, &mut |row| groups.add(query, row))?;
+            groups.check()?;
         }
     }
     Ok(CountWorkflowExecutionsResponse { count: groups.count, groups: groups.by_value.into_values().collect() })
@@ -103,17 +106,6 @@ fn count_by_status(lists: &Moment<'_>, query: &Query, tally: &Tally, groups: &mu
     Ok(())
 }
 
-fn count_each(
-    lists: &Moment<'_>,
-    query: &Query,
-    spaces: &[ListSpace],
-    max: usize,
-    groups: &mut Groups,
-) -> Result<(), Error> {
-    visit_matching(lists, query, spaces, max, &mut |row| groups.add(query, row))?;
-    groups.check()
-}
-
 /// Refuses a count with an error that clients do not retry. They would retry RESOURCE_EXHAUSTED for seconds, in vain.
 fn too_much(message: String) -> Error {
     Error::InvalidArgument(message)
@@ -124,6 +116,7 @@ fn visit_matching(
     lists: &Moment<'_>,
     query: &Query,
     spaces: &[ListSpace],
+    cancellation: &Cancellation,
     max: usize,
     visit: &mut dyn FnMut(&VisibilityRecord) -> bool,
 ) -> Result<(), Error> {
@@ -131,6 +124,7 @@ fn visit_matching(
     let mut rows = lists.rows(&plan, spaces, None);
     let mut looked_at = 0;
     while let Some(row) = rows.next()? {
+        cancellation.check()?;
         looked_at += 1;
         if looked_at > max {
             let why = format!("the count would look at more than {max} rows: no index helps with this filter");

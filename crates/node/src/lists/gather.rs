@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::try_join_all;
+use futures_util::future::{try_join, try_join_all};
 use mainstay_api::peer::{self, RowRead, RowsRead, call, read_rows};
 use mainstay_api::temporal::workflowservice::v1::CountWorkflowExecutionsResponse;
 use mainstay_base::limits::LIST_PAGE_SIZE_MAX;
@@ -24,6 +24,7 @@ use mainstay_visibility::Query;
 use prost::Message;
 
 use crate::groups;
+use crate::lists::cancellation::{self, Cancellation};
 use crate::lists::request::{self, ListKind, ListRequest, Part, RowPage};
 use crate::lists::{ordered, page, shown};
 use crate::metrics::SHARED_NAME;
@@ -130,17 +131,13 @@ pub(crate) async fn gather_counts<R: Runtime>(
 async fn gather_count<R: Runtime>(node: &Node<R>, ask: ListRequest) -> Result<CountWorkflowExecutionsResponse, Error> {
     let query = ask.query(true)?;
     let Reach { here, elsewhere } = reach(node).await?;
-    let mut asked = Vec::new();
-    for group in elsewhere {
-        let (node, ask, placement) = (node.clone(), ask.clone(), Arc::clone(&here.placement));
-        asked.push(R::spawn_for_request(async move { count_of(&node, group, &ask, &placement).await }));
-    }
-    let mut all = CountWorkflowExecutionsResponse::default();
-    if !here.groups.is_empty() {
-        all = count_at(node, ask.clone(), here).await?;
-    }
-    for one in asked {
-        let part = one.await.unwrap_or_else(|_| Err(not_asked()))?;
+    // No tasks, so that all parts end with the caller.
+    let remote = try_join_all(elsewhere.into_iter().map(|group| count_of(node, group, &ask, &here.placement)));
+    let local = async {
+        if here.groups.is_empty() { Ok(Default::default()) } else { count_at(node, ask.clone(), here.clone()).await }
+    };
+    let (parts, mut all) = try_join(remote, local).await?;
+    for part in parts {
         all.count += part.count;
         all.groups.extend(part.groups);
     }
@@ -253,14 +250,19 @@ fn rows_at<R: Runtime>(
     let (node, begun) = (node.clone(), R::Instant::now());
     let reading = node.clone();
     async move {
-        let page = R::disk(move || read_page(&reading, &ask, &part)).await;
+        let page = cancellation::scan::<R, _>(move |cancellation| read_page(&reading, &ask, &part, cancellation)).await;
         node.state().meter.reads.list.ended(R::Instant::now() - begun, page.is_err());
         page
     }
 }
 
 /// The same as [`rows_at`]. Blocks.
-fn read_page<R: Runtime>(node: &Node<R>, ask: &ListRequest, part: &Part) -> Result<RowsRead, Error> {
+fn read_page<R: Runtime>(
+    node: &Node<R>,
+    ask: &ListRequest,
+    part: &Part,
+    cancellation: &Cancellation,
+) -> Result<RowsRead, Error> {
     let query = ask.query(false)?;
     let page = RowPage {
         namespace_id: &ask.namespace.id,
@@ -272,7 +274,7 @@ fn read_page<R: Runtime>(node: &Node<R>, ask: &ListRequest, part: &Part) -> Resu
     };
     let (rows, token) = match query.order() {
         Some(order) => ordered::ordered_page(node, &page, order, ask.lists.spaces(&query))?,
-        None => page::row_page(node, &page, ask.lists.spaces(&query))?,
+        None => page::row_page(node, &page, ask.lists.spaces(&query), cancellation)?,
     };
     let mut read = RowsRead { rows: Vec::with_capacity(rows.len()), token: token.into() };
     for row in rows {
@@ -304,10 +306,11 @@ fn count_at<R: Runtime>(
     let (node, begun) = (node.clone(), R::Instant::now());
     let reading = node.clone();
     async move {
-        let counted = R::disk(move || {
+        let counted = cancellation::scan::<R, _>(move |cancellation| {
             let query = ask.query(true)?;
             let lists = page::lists(&reading, &ask.namespace.id, &part)?;
-            let counted = crate::lists::count::count(&lists, &query, ask.lists, ask.lists.spaces(&query))?;
+            let counted =
+                crate::lists::count::count(&lists, &query, ask.lists, ask.lists.spaces(&query), cancellation)?;
             are_whole(&reading, &part)?;
             Ok(counted)
         })

@@ -3,6 +3,7 @@
 //! `gather` asks every shard, here or at its leader. `page`, `ordered` and `count` read the shards that have a replica here, through
 //! `merged_rows`.
 
+mod cancellation;
 pub(crate) mod count;
 pub(crate) mod gather;
 pub(crate) mod merged_rows;

@@ -14,6 +14,7 @@ use mainstay_runtime::Runtime;
 use mainstay_shard::ListSpace;
 use prost::Message;
 
+use crate::lists::cancellation::Cancellation;
 use crate::lists::merged_rows::Moment;
 use crate::lists::request::{LOOKED_AT_MAX, Part, RowPage, read_token, write_token};
 use crate::node::Node;
@@ -24,6 +25,7 @@ pub(crate) fn row_page<R: Runtime>(
     node: &Node<R>,
     page: &RowPage<'_>,
     spaces: &[ListSpace],
+    cancellation: &Cancellation,
 ) -> Result<(Vec<VisibilityRecord>, Vec<u8>), Error> {
     let position = read_token(page.token)?;
     let size = page.size.max(1);
@@ -34,6 +36,7 @@ pub(crate) fn row_page<R: Runtime>(
     let (mut looked_at, mut bytes) = (0, 0);
     let mut end = Vec::new();
     while let Some(row) = rows.next()? {
+        cancellation.check()?;
         looked_at += 1;
         let matches = page.query.matches(&row);
         bytes += if matches { row.encoded_len() } else { 0 };
