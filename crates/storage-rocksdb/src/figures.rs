@@ -12,6 +12,8 @@ pub fn of(db: &DB) -> StoreFigures {
     StoreFigures {
         live_bytes: number(properties::ESTIMATE_LIVE_DATA_SIZE),
         table_bytes: number(properties::TOTAL_SST_FILES_SIZE),
+        blob_bytes: blob_bytes(db),
+        tombstones: db.live_files().unwrap_or_default().iter().map(|table| table.num_deletions).sum(),
         buffer_bytes: number(properties::CUR_SIZE_ALL_MEM_TABLES),
         cache_bytes: number(properties::BLOCK_CACHE_USAGE),
         cache_pinned_bytes: number(properties::BLOCK_CACHE_PINNED_USAGE),
@@ -26,4 +28,8 @@ pub fn of(db: &DB) -> StoreFigures {
         delayed_write_rate: number(properties::ACTUAL_DELAYED_WRITE_RATE),
         background_errors: number(properties::BACKGROUND_ERRORS),
     }
+}
+
+pub fn blob_bytes(db: &DB) -> u64 {
+    db.property_int_value("rocksdb.total-blob-file-size").ok().flatten().unwrap_or_default()
 }

@@ -40,7 +40,7 @@ fn has_data(directory: &Path) -> io::Result<bool> {
     for entry in entries {
         let entry = entry?;
         let name = entry.file_name();
-        let is_data = [".sst", ".log"].iter().any(|end| name.to_string_lossy().ends_with(end));
+        let is_data = [".sst", ".blob", ".log"].iter().any(|end| name.to_string_lossy().ends_with(end));
         if is_data && entry.metadata()?.len() > 0 {
             return Ok(true);
         }
@@ -51,6 +51,10 @@ fn has_data(directory: &Path) -> io::Result<bool> {
 fn failed(error: rocksdb::Error) -> StorageError {
     match error.kind() {
         rocksdb::ErrorKind::Corruption => StorageError::Corrupt(error.into_string()),
+        // RocksDB looks for a blob file only when its value is read.
+        _ if [".blob", "No such file"].iter().all(|part| error.as_ref().contains(part)) => {
+            StorageError::Corrupt(error.into_string())
+        }
         _ => StorageError::Io(error.into_string()),
     }
 }
@@ -90,12 +94,20 @@ fn within_memory(full_bytes: usize) -> usize {
 /// place in the write buffer begins there. The bindings have no setter for this.
 const INSERT_HINTS: &str = "memtable_insert_with_hint_prefix_extractor=capped:5";
 
+/// A value of this size has a blob file of its own. Reads of its neighbours and compactions do not touch it, and the file is removed when a
+/// compaction drops the key. Shared files would need garbage collection, whose disk space RocksDB does not bound.
+const BLOB_BYTES_MIN: u64 = 512 << 10;
+
 /// Options that both databases share: small in memory, quiet on disk.
 fn options(write_buffer_bytes: usize) -> Result<rocksdb::Options, StorageError> {
     let mut options = rocksdb::Options::default().get_options_from_string(INSERT_HINTS).map_err(failed)?;
     options.create_if_missing(true);
     options.set_compression_type(rocksdb::DBCompressionType::Lz4);
     options.set_write_buffer_size(within_memory(write_buffer_bytes));
+    options.set_enable_blob_files(true);
+    options.set_min_blob_size(BLOB_BYTES_MIN);
+    options.set_blob_file_size(1);
+    options.set_blob_compression_type(rocksdb::DBCompressionType::Lz4);
     options.set_keep_log_file_num(2);
     options.set_max_log_file_size(INFO_LOG_BYTES);
     options.set_log_level(rocksdb::LogLevel::Warn);
@@ -121,7 +133,11 @@ fn table(cache_bytes: usize) -> rocksdb::BlockBasedOptions {
     let mut table = rocksdb::BlockBasedOptions::default();
     table.set_format_version(TABLE_FORMAT);
     table.set_checksum_type(rocksdb::ChecksumType::XXH3);
-    table.set_block_cache(&rocksdb::Cache::new_lru_cache(within_memory(cache_bytes)));
+    let (mut cache, capacity) = (rocksdb::LruCacheOptions::default(), within_memory(cache_bytes));
+    cache.set_capacity(capacity);
+    // A shard has room for several of the largest blocks.
+    cache.set_num_shard_bits((capacity as u64 / (4 * BLOB_BYTES_MIN)).max(1).ilog2() as i32);
+    table.set_block_cache(&rocksdb::Cache::new_lru_cache_opts(&cache));
     table.set_cache_index_and_filter_blocks(true);
     table.set_index_type(rocksdb::BlockBasedIndexType::TwoLevelIndexSearch);
     table.set_partition_filters(true);

@@ -20,6 +20,8 @@ use crate::{OPEN_FILES_OF_EXPORT, failed, figures, options, table, usage};
 const WRITE_BUFFER_BYTES: usize = 16 << 20;
 const CACHE_BYTES: usize = 32 << 20;
 const BLOOM_BITS: f64 = 10.0;
+/// A row that does not fit into a block begins the next one, so a large row shares its block with no other. The bindings have no setter.
+const OWN_BLOCKS: &str = "block_based_table_factory={block_size_deviation=99}";
 /// The share of a write buffer that its Bloom filter takes. A write-back asks for many keys that are not there.
 const BUFFER_BLOOM_SHARE: f64 = 0.02;
 
@@ -56,6 +58,7 @@ impl RocksState {
         options.set_memtable_prefix_bloom_ratio(BUFFER_BLOOM_SHARE);
         options.set_memtable_whole_key_filtering(true);
         options.set_block_based_table_factory(&table);
+        let options = options.get_options_from_string(OWN_BLOCKS).map_err(failed)?;
         let db = crate::open(&options, directory)?;
         // Exports of an earlier process that was killed.
         match fs::remove_dir_all(directory.join(EXPORTS)) {

@@ -7,6 +7,10 @@ pub struct StoreFigures {
     pub live_bytes: u64,
     /// Bytes of table files.
     pub table_bytes: u64,
+    /// Bytes of the large values that have files of their own.
+    pub blob_bytes: u64,
+    /// Deletions in tables, whose rows may still take space.
+    pub tombstones: u64,
     /// Bytes in write buffers.
     pub buffer_bytes: u64,
     /// Bytes in the cache of blocks.

@@ -39,7 +39,7 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
             if is_of_file_system(&name) { Ok(()) } else { copy(&from.join(&name), &to.join(&name)) }
         });
     }
-    let is_table = from.extension().is_some_and(|ending| ending == "sst");
+    let is_table = from.extension().is_some_and(|ending| ending == "sst" || ending == "blob");
     if is_table && fs::hard_link(from, to).is_ok() {
         return Ok(());
     }
