@@ -9,7 +9,7 @@ use mainstay_storage::{LogBounds, LogOp, LogStore, StorageError};
 use crate::state::applier::{BATCH_BYTES, advance, to_machine};
 use crate::state::digests;
 use crate::wire::codec::{self, AppliedPosition};
-use crate::wire::types::{size, Address, LeaderId, LogEntry, Payload, Vote};
+use crate::wire::types::{Address, LeaderId, LogEntry, Payload, Vote, size};
 use crate::{Entry, state::machine::StateRange};
 
 /// Entries read at once.
@@ -139,14 +139,14 @@ pub fn replay(
     let next = position.applied.map_or(0, |applied| applied.index + 1);
     let Some(last) = bounds.last.filter(|last| *last >= next) else { return Ok(()) };
     let (mut batch, mut bytes) = (Vec::new(), 0);
-visit(log, group, next..last + 1, &mut |entry| {
+    visit(log, group, next..last + 1, &mut |entry| {
         let log_id = entry.log_id;
         let is_checkpoint = matches!(&entry.payload, Payload::Normal(data) if digests::is_checkpoint(&data.0));
         batch.push(to_machine(&entry));
-advance(&mut position, &entry);
-bytes += size(&entry);
+        advance(&mut position, &entry);
+        bytes += size(&entry);
         if batch.len() as u64 == CHUNK || bytes >= BATCH_BYTES || log_id.index == last || is_checkpoint {
-bytes = 0;
+            bytes = 0;
             apply(std::mem::take(&mut batch), codec::position(&position))?;
         }
         Ok(())

@@ -3,7 +3,7 @@
 //! This module does nothing by itself. `start` creates the handle, and the other modules work with it.
 
 use std::future::Future;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
@@ -26,6 +26,7 @@ use crate::config::{ClusterContext, Config, Stores};
 use crate::feature_level::FeatureLevel;
 use crate::group_opener::{GroupOpener, voters_max};
 use crate::state::NodeState;
+use crate::state::disk_space::DiskSpace;
 use crate::state::full_disks::FullDisks;
 use crate::state::slots::{Place, RowOwnership};
 use crate::state_machine::ShardMachine;
@@ -57,15 +58,8 @@ pub(crate) struct Inner<R: Runtime> {
     pub(crate) retention_clock: RetentionClock<R>,
     pub(crate) namespace_changes: tokio::sync::Mutex<()>,
     pub(crate) access_lease: AccessLease<R>,
-    /// How many bytes the stores may still grow, as far as is known. At 0 or below, new work is refused.
-    pub(crate) room: AtomicI64,
-    /// See [`mainstay_storage::Budget::is_exhausted`].
-    pub(crate) is_disk_exhausted: AtomicBool,
+    pub(crate) disk: DiskSpace,
     pub(crate) full_disks: FullDisks<R::Instant>,
-    /// The size of the stores when it was last read.
-    pub(crate) used: AtomicU64,
-    /// What the log takes of that.
-    pub(crate) log_bytes: AtomicU64,
     pub(crate) stopped: AtomicBool,
     pub(crate) stopping: Notify,
 }

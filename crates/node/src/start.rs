@@ -38,8 +38,9 @@ use crate::peer_server::PeerServer;
 use crate::queues::{commands, lost_workers, permits, send_offers, task_windows};
 use crate::routing::leader_calls;
 use crate::state::NodeState;
+use crate::state::disk_space::DiskSpace;
 use crate::state::full_disks::FullDisks;
-use crate::upkeep::{clock_history, flush, scheduling_lag};
+use crate::upkeep::{clock_history, disk_space, flush, scheduling_lag};
 
 /// How long a starting node waits until it has heard of its cluster. After that it serves anyway.
 const MEET_WITHIN: Duration = Duration::from_secs(20);
@@ -237,11 +238,8 @@ async fn open<R: Runtime>(
         retention_clock,
         namespace_changes: tokio::sync::Mutex::new(()),
         access_lease: AccessLease { renewed_at: Mutex::default(), renewing: tokio::sync::Mutex::default() },
-        room: AtomicI64::new(i64::MAX),
-        is_disk_exhausted: AtomicBool::new(false),
+        disk: DiskSpace::new(),
         full_disks: FullDisks::default(),
-        used: AtomicU64::new(0),
-        log_bytes: AtomicU64::new(0),
         stopped: AtomicBool::new(false),
         stopping: Notify::new(),
     };
@@ -251,6 +249,8 @@ async fn open<R: Runtime>(
     guard.serves(Box::new(move |group, reason| {
         weak.upgrade().is_some_and(|node| groups::quarantine(&node, group, reason))
     }));
+    // Before any timer fires or any message is delivered.
+    disk_space::sample(&node).await;
     Ok(node)
 }
 
@@ -260,6 +260,8 @@ fn begin<R: Runtime>(node: &Node<R>) {
     R::spawn_supervised("discards", discards::run(node.clone(), METADATA_GROUP));
     R::spawn_supervised("matching timers", timers::run_matching(node.clone()));
     R::spawn_supervised("speculative tasks", speculative_tasks::run(node.clone()));
+    R::spawn_supervised("disk space", disk_space::watch(node.clone()));
+    R::spawn_supervised("disk reclamation", disk_space::reclaim(node.clone()));
     R::spawn_supervised("flush", flush::run(node.clone()));
     R::spawn_supervised("scheduling lag", scheduling_lag::run(node.clone()));
     R::spawn_supervised("API key use", access::note_use(node.clone()));

@@ -108,6 +108,7 @@ fn options(write_buffer_bytes: usize) -> Result<rocksdb::Options, StorageError> 
     options.set_min_blob_size(BLOB_BYTES_MIN);
     options.set_blob_file_size(1);
     options.set_blob_compression_type(rocksdb::DBCompressionType::Lz4);
+    options.set_max_compaction_bytes(usage::COMPACTION_BYTES / 2);
     options.set_keep_log_file_num(2);
     options.set_max_log_file_size(INFO_LOG_BYTES);
     options.set_log_level(rocksdb::LogLevel::Warn);

@@ -289,6 +289,6 @@ impl LogStore for RocksLog {
     }
 
     fn usage(&self) -> Result<Usage, StorageError> {
-        usage::of(&self.directory, 0)
+        usage::of(&self.db, &self.directory, 0)
     }
 }

@@ -274,6 +274,6 @@ impl StateStore for RocksState {
 
     fn usage(&self) -> Result<Usage, StorageError> {
         let buffered = self.db.property_int_value(rocksdb::properties::CUR_SIZE_ALL_MEM_TABLES).map_err(failed)?;
-        usage::of(&self.directory, buffered.unwrap_or(0))
+        usage::of(&self.db, &self.directory, buffered.unwrap_or(0))
     }
 }

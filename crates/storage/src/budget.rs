@@ -13,6 +13,24 @@ pub struct Usage {
     pub used: u64,
     /// Bytes that are free on the disk; `u64::MAX` if there is no limit.
     pub available: u64,
+    /// Free bytes that compactions may need before they free any.
+    pub for_compaction: u64,
+}
+
+impl Usage {
+    /// Of two stores on one disk.
+    #[must_use]
+    pub fn with(self, other: Self) -> Self {
+        Self {
+            used: self.used.saturating_add(other.used),
+            available: self.available.min(other.available),
+            for_compaction: self.for_compaction + other.for_compaction,
+        }
+    }
+
+    fn free_beyond(self, kept: u64) -> u64 {
+        self.available.saturating_sub(self.for_compaction).saturating_sub(kept)
+    }
 }
 
 /// How far stores may grow.
@@ -20,7 +38,7 @@ pub struct Usage {
 pub struct Budget {
     /// How many bytes may be in use at most. None: as many as the disk holds.
     pub max_bytes: Option<u64>,
-    /// Bytes of the disk that are kept free.
+    /// Bytes of the disk that are kept free, besides those for compactions.
     pub reserve_bytes: u64,
 }
 
@@ -29,13 +47,19 @@ impl Budget {
     #[must_use]
     pub fn room(&self, usage: Usage) -> u64 {
         let own = self.max_bytes.map_or(u64::MAX, |max| max.saturating_sub(usage.used));
-        own.min(usage.available.saturating_sub(self.reserve_bytes))
+        own.min(usage.free_beyond(self.reserve_bytes))
+    }
+
+    /// Bytes that results of tasks may still take: less of the reserve than replicas take, so that deletions still reach those afterwards.
+    #[must_use]
+    pub fn room_for_results(&self, usage: Usage) -> u64 {
+        usage.free_beyond(self.reserve_bytes / 8 * 5)
     }
 
     /// Bytes that a replica may still take from its leader: also half of the reserve, so that deletions reach it while no new work is accepted.
     #[must_use]
     pub fn room_for_replication(&self, usage: Usage) -> u64 {
-        usage.available.saturating_sub(self.reserve_bytes / 2)
+        usage.free_beyond(self.reserve_bytes / 2)
     }
 
     /// Whether something else has used up the reserve, so that not even deletions and flushes can be written.
@@ -60,7 +84,7 @@ mod tests {
 
     #[test]
     fn both_the_own_limit_and_the_reserve_bound_the_room() {
-        let usage = Usage { used: 60, available: 50 };
+        let usage = Usage { used: 60, available: 50, for_compaction: 0 };
         assert_eq!(Budget::default().room(usage), 50);
         assert_eq!(Budget { max_bytes: Some(100), reserve_bytes: 0 }.room(usage), 40);
         let tight = Budget { max_bytes: Some(100), reserve_bytes: 30 };
@@ -71,7 +95,17 @@ mod tests {
 
     #[test]
     fn an_overdrawn_budget_has_no_room() {
-        let usage = Usage { used: 200, available: u64::MAX };
+        let usage = Usage { used: 200, available: u64::MAX, for_compaction: 0 };
         assert_eq!(Budget { max_bytes: Some(100), reserve_bytes: 1 }.room(usage), 0);
+    }
+
+    #[test]
+    fn new_work_stops_before_results_and_results_before_replication() {
+        let (budget, usage) =
+            (Budget { max_bytes: None, reserve_bytes: 80 }, Usage { used: 0, available: 300, for_compaction: 200 });
+        assert_eq!(
+            [budget.room(usage), budget.room_for_results(usage), budget.room_for_replication(usage)],
+            [20, 50, 60]
+        );
     }
 }

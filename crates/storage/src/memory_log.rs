@@ -107,7 +107,7 @@ impl MemoryLog {
 
 fn usage(groups: &Groups, budget: &Budget) -> Usage {
     let used = groups.values().map(GroupLog::size).sum();
-    Usage { used, available: budget.max_bytes.map_or(u64::MAX, |max| max.saturating_sub(used)) }
+    Usage { used, available: budget.max_bytes.map_or(u64::MAX, |max| max.saturating_sub(used)), for_compaction: 0 }
 }
 
 impl LogStore for MemoryLog {

@@ -155,7 +155,7 @@ impl StateStore for MemoryState {
         let mut inner = lock(&self.inner);
         let inner = &mut *inner;
         if self.budget.max_bytes.is_some() {
-            self.budget.admit(Usage { used: inner.used, available: u64::MAX }, batch.size())?;
+            self.budget.admit(Usage { used: inner.used, available: u64::MAX, for_compaction: 0 }, batch.size())?;
         }
         let rows = Arc::make_mut(&mut inner.written);
         batch.ops().iter().for_each(|op| apply(rows, &mut inner.used, op.clone()));
@@ -182,7 +182,11 @@ impl StateStore for MemoryState {
 
     fn usage(&self) -> Result<Usage, StorageError> {
         let used = lock(&self.inner).used;
-        Ok(Usage { used, available: self.budget.max_bytes.map_or(u64::MAX, |max| max.saturating_sub(used)) })
+        Ok(Usage {
+            used,
+            available: self.budget.max_bytes.map_or(u64::MAX, |max| max.saturating_sub(used)),
+            for_compaction: 0,
+        })
     }
 }
 
@@ -221,7 +225,7 @@ mod tests {
     fn a_full_state_refuses_and_a_delete_makes_room() {
         let state = MemoryState::with_limit(10);
         state.write(put("k", "12345678")).expect("fits");
-        assert_eq!(state.usage().expect("tells"), Usage { used: 9, available: 1 });
+        assert_eq!(state.usage().expect("tells"), Usage { used: 9, available: 1, for_compaction: 0 });
         assert!(matches!(state.write(put("l", "1")), Err(StorageError::Full { .. })));
         let mut batch = StateBatch::new();
         batch.delete_range("a", "z");

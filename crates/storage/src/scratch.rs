@@ -127,7 +127,7 @@ impl StateStore for Scratch {
     }
 
     fn usage(&self) -> Result<Usage, StorageError> {
-        Ok(Usage { used: 0, available: u64::MAX })
+        Ok(Usage { used: 0, available: u64::MAX, for_compaction: 0 })
     }
 }
 

@@ -122,7 +122,7 @@ pub trait StateStore: StateView + 'static {
     fn view(&self) -> Box<dyn StateView + '_>;
 
     /// Frees the space of deleted rows, if that does not happen by itself. Blocks, and may rewrite all data, so it is
-    /// only for a full store.
+    /// only for a store that is full or idle.
     ///
     /// # Errors
     /// If the medium failed.

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use mainstay_consensus::{Config, Error, Log, Peers};
+use mainstay_consensus::{Config, Error, Log, LogLimits, Peers};
 use mainstay_runtime::{AsyncRuntime, Instant, Runtime};
 use mainstay_sim_runtime::net::{self, Effect, Rule, RuleId};
 use mainstay_sim_runtime::{
@@ -309,7 +309,7 @@ impl Cluster {
     pub async fn compact(&self) {
         for group in self.running.values() {
             group.machine().store.flush().expect("flushes");
-            group.compact().await.expect("compacts");
+            group.compact(LogLimits::NONE).await.expect("compacts");
         }
     }
 }

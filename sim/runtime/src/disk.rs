@@ -331,7 +331,7 @@ impl Fence {
     fn usage(&self, own: Usage) -> Usage {
         let Some(capacity) = self.disk.inner().capacity else { return own };
         let (log, state) = self.disk.used();
-        Usage { used: own.used, available: capacity.saturating_sub(log + state) }
+        Usage { used: own.used, available: capacity.saturating_sub(log + state), for_compaction: 0 }
     }
 
     /// The keys that a scan visits must be whole.

@@ -10,9 +10,6 @@ use crate::state::snapshot::{PART_BYTES, put_row};
 use crate::wire::types::Payload;
 use crate::{Group, Machine};
 
-/// Entries that are kept for an archive at most.
-pub(super) const KEPT_MAX: u64 = 1_000_000;
-
 /// Commands of a log, in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogPart {

@@ -1,4 +1,4 @@
-//! One Raft group on this node: start, propose, compact, stop. Other things that a [`Group`] does are in the files
+//! One Raft group on this node: start, propose, stop. Other things that a [`Group`] does are in the files
 //! beside this one.
 
 pub(crate) mod archive;
@@ -11,6 +11,7 @@ mod lazy_apply;
 pub(crate) mod members;
 mod network;
 mod peer_calls;
+pub(crate) mod purge;
 mod reads;
 mod rebuild;
 pub(crate) mod write_barrier;
@@ -92,7 +93,7 @@ pub(crate) struct Inner<R: Runtime, M: Machine> {
     pub readers: Readers,
     pub quiescence: Arc<Quiescence<R>>,
     pub barrier: BarrierState<R>,
-    /// By [`LogPin`], the entry after which the log is kept.
+    /// By [`purge::LogPin`], the entry after which the log is kept.
     pins: [AtomicU64; 2],
     meter: GroupMeter,
     pending: AtomicUsize,
@@ -101,15 +102,6 @@ pub(crate) struct Inner<R: Runtime, M: Machine> {
     compacting: Mutex<()>,
     /// Closed when nothing is applied any more.
     applier: Arc<Semaphore>,
-}
-
-/// Why a log is kept for longer than replication needs it.
-#[derive(Clone, Copy, Debug)]
-pub enum LogPin {
-    /// The archive may lack the entries.
-    Archive,
-    /// The replica may have to apply the entries again, after the verdict on one that it discarded.
-    Discard,
 }
 
 /// How a group stands.
@@ -365,69 +357,6 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             quiescence.touch();
         }
         Ok(())
-    }
-
-    /// Makes a snapshot at the machine's durable position and purges the log before it. Some entries stay: those that
-    /// are always kept, and those that a peer still needs. Returns when the snapshot is made and the purge is queued. A
-    /// purge may have to wait for entries that are being sent, but not longer than until the next call.
-    ///
-    /// # Errors
-    /// [`Error::Stopped`], or if the durable position cannot be read.
-    pub async fn compact(&self) -> Result<(), Error> {
-        self.compact_keeping(self.0.config.keep_entries, self.0.config.hold_entries, archive::KEPT_MAX).await
-    }
-
-    /// The same for a disk that is full: only the last entry stays, and those that a peer needs which is a little behind.
-    ///
-    /// # Errors
-    /// As above.
-    pub async fn compact_tightly(&self) -> Result<(), Error> {
-        sometimes!("log: purged tightly on a full disk");
-        self.compact_keeping(1, self.0.config.keep_entries, self.0.config.keep_entries).await
-    }
-
-    /// From now on the log keeps what comes after this entry, within a limit. None: no longer.
-    pub fn pin_log_after(&self, pin: LogPin, index: Option<u64>) {
-        self.0.pins[pin as usize].store(index.unwrap_or(u64::MAX), Ordering::Relaxed);
-    }
-
-    async fn compact_keeping(&self, keep_entries: u64, hold_entries: u64, retained_max: u64) -> Result<(), Error> {
-        let Inner { raft, machine, compacting, .. } = &*self.0;
-        let _one = compacting.lock().await;
-        let before = raft.metrics().borrow_watched().snapshot;
-        if read_position(machine.durable())?.applied > before {
-            raft.trigger().snapshot().await.map_err(|_| Error::Stopped)?;
-            let made =
-                |metrics: &RaftMetrics<Types<R, M::Reply>>| metrics.running_state.is_err() || metrics.snapshot > before;
-            raft.wait(None).metrics(made, "a snapshot").await.map_err(|_| Error::Stopped)?;
-        }
-        if let Some(upto) = self.not_needed(keep_entries, hold_entries, retained_max) {
-            let purged = raft.metrics().borrow_watched().purged.map_or(0, |purged| purged.index);
-            self.0.cut.ask(purged, upto);
-            raft.trigger().purge_log(upto).await.map_err(|_| Error::Stopped)?;
-            // openraft answers in order. So when it answers this, the purge is in the log's queue, unless it must wait
-            // for a peer.
-            raft.with_raft_state(|_| ()).await.map_err(|_| Error::Stopped)?;
-        }
-        Ok(())
-    }
-
-    /// The last index that nobody needs any more, if something can be purged.
-    fn not_needed(&self, keep_entries: u64, hold_entries: u64, retained_max: u64) -> Option<u64> {
-        let Inner { raft, transfers, node, pins, .. } = &*self.0;
-        let receiver = raft.metrics();
-        let metrics = receiver.borrow_watched();
-        let snapshot = metrics.snapshot?.index;
-        let kept = snapshot.checked_sub(keep_entries)?;
-        let matched = metrics.replication.iter().flatten().filter(|(id, _)| *id != node);
-        let matched = matched.map(|(_, matched)| matched.map_or(0, |matched| matched.index));
-        let wanted = matched.chain(transfers.low_water_mark()).min().unwrap_or(u64::MAX);
-        let pinned = pins.iter().map(|pin| pin.load(Ordering::Relaxed)).min().unwrap_or(u64::MAX);
-        let held = pinned.max(kept.saturating_sub(retained_max));
-        let upto = kept.min(wanted.max(kept.saturating_sub(hold_entries))).min(held);
-        assert!(upto <= snapshot, "the log was to be purged up to {upto}, and the state has {snapshot} durably");
-        sometimes!(wanted < kept && upto == wanted, "log: purge held back for a follower");
-        (metrics.purged.is_none_or(|purged| purged.index < upto)).then_some(upto)
     }
 
     /// Stops the group. When this returns nothing is applied any more, and what was queued for the log is written.

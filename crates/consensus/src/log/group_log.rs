@@ -24,6 +24,7 @@ use tokio::sync::{Notify, oneshot};
 
 use crate::log::health::Health;
 use crate::log::queue::{Item, Queue, SyncWaiter};
+use crate::log::sizes::EntrySizes;
 use crate::log::spans;
 use crate::log::tail::Tail;
 use crate::wire::codec::{self, AppliedPosition};
@@ -114,6 +115,24 @@ impl GroupLog {
             return Ok(within(parts.held, CHUNK_BYTES.get()));
         }
         R::disk(move || self.read_chunk(range)).await
+    }
+
+    /// Reads the sizes of the entries that an earlier process has left. That is not done at the start, which it would delay.
+    pub async fn measure<R: Runtime>(self: Arc<Self>) {
+        let range = self.tail().unmeasured();
+        if range.is_empty() {
+            return;
+        }
+        R::disk(move || {
+            let mut sizes = EntrySizes::default();
+            // Entries that cannot be read count as empty, and are purged by their number.
+            let _read = self.store.scan(self.id, range, &mut |index, entry| {
+                sizes.push(index, entry.len() as u64);
+                true
+            });
+            self.tail().measured(sizes);
+        })
+        .await;
     }
 
     /// The entries of a range that the log has, up to the one that reaches `bytes_max`.

@@ -11,6 +11,7 @@ mod disk_reserve;
 pub(crate) mod group_log;
 pub(crate) mod health;
 mod queue;
+mod sizes;
 pub(crate) mod spans;
 mod tail;
 

@@ -10,6 +10,7 @@ use std::ops::Range;
 
 use mainstay_base::Knob;
 
+use crate::log::sizes::EntrySizes;
 use crate::wire::types::{LogEntry, LogId, Vote, size};
 
 /// Entries kept though they are durable, and bytes of them. They serve apply and followers that are a moment behind; whoever is
@@ -43,6 +44,8 @@ pub(crate) struct Tail {
     /// The last entries, without gaps.
     held: VecDeque<CachedEntry>,
     bytes: usize,
+    /// Of the whole log.
+    sizes: EntrySizes,
     /// The number of the last operation.
     accepted: u64,
     /// The last operation that is durable, and with it all before.
@@ -62,6 +65,7 @@ impl Tail {
             committed,
             held: VecDeque::new(),
             bytes: 0,
+            sizes: EntrySizes::default(),
             accepted: 0,
             done: 0,
             removals: 0,
@@ -116,6 +120,7 @@ impl Tail {
             );
             self.last = Some(entry.log_id);
             self.bytes += size(&entry);
+            self.sizes.push(next, size(&entry) as u64);
             self.held.push_back(CachedEntry { number, entry });
         }
         self.check();
@@ -135,6 +140,7 @@ impl Tail {
             self.forget_last();
         }
         self.last = last.max(self.purged);
+        self.sizes.truncate(from);
         self.removals += 1;
         self.check();
         self.accept()
@@ -145,6 +151,7 @@ impl Tail {
         while self.held.front().is_some_and(|held| held.entry.log_id.index <= upto.index) {
             self.forget_first();
         }
+        self.sizes.purge(upto.index);
         self.purged = self.purged.max(Some(upto));
         self.last = self.last.max(Some(upto));
         self.removals += 1;
@@ -215,6 +222,21 @@ impl Tail {
 
     pub fn removals(&self) -> u64 {
         self.removals
+    }
+
+    pub fn sizes(&self) -> &EntrySizes {
+        &self.sizes
+    }
+
+    /// The entries of an earlier process, until they are [`Self::measured`].
+    pub fn unmeasured(&self) -> Range<u64> {
+        let after = |id: Option<LogId>| id.map_or(0, |id| id.index + 1);
+        after(self.purged)..self.sizes.first().unwrap_or(after(self.last))
+    }
+
+    pub fn measured(&mut self, sizes: EntrySizes) {
+        self.sizes.prepend(sizes, self.unmeasured().end);
+        self.purged.iter().for_each(|purged| self.sizes.purge(purged.index));
     }
 
     fn accept(&mut self) -> u64 {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use common::{Log, Power, Rows, State};
 use mainstay_base::Prng;
-use mainstay_consensus::{Config, Group};
+use mainstay_consensus::{Config, Group, LogLimits};
 use mainstay_runtime_tokio::TokioRuntime;
 use mainstay_storage::{MemoryLog, MemoryState, StateStore};
 
@@ -97,7 +97,7 @@ async fn housekeeping(groups: &[Group<TokioRuntime, Rows>], disks: &Disks, power
             1 => disks.state.flush().expect("memory can be flushed"),
             _ => {
                 let group = usize::try_from(random.below(GROUPS.into())).expect("small");
-                groups[group].compact().await.expect("compacts");
+                groups[group].compact(LogLimits::NONE).await.expect("compacts");
             }
         }
         tokio::time::sleep(Duration::from_micros(random.below(800))).await;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use common::Rows;
-use mainstay_consensus::{Config, Error, Group, Log, applied_index};
+use mainstay_consensus::{Config, Error, Group, Log, LogLimits, applied_index};
 use mainstay_runtime_tokio::TokioRuntime;
 use mainstay_storage::{LogOp, LogStore, MemoryLog, MemoryState, StateStore, StorageError};
 
@@ -74,7 +74,7 @@ async fn a_compaction_purges_behind_what_is_durable_and_no_further() {
     let config = Config { keep_entries: 10, ..Config::default() };
     let group = disks.start(config.clone()).await.expect("starts");
     propose(&group, 300).await;
-    group.compact().await.expect("compacts");
+    group.compact(LogLimits::NONE).await.expect("compacts");
     assert_eq!(group.metrics().snapshot, None, "nothing is durable yet");
     disks.state.flush().expect("flushes");
     let durable = group.durable().expect("reads").expect("is there");
@@ -84,7 +84,7 @@ async fn a_compaction_purges_behind_what_is_durable_and_no_further() {
             .expect("is a position")
     );
     propose(&group, 100).await;
-    group.compact().await.expect("compacts");
+    group.compact(LogLimits::NONE).await.expect("compacts");
     assert_eq!(group.metrics().snapshot, Some(durable));
     for _ in 0..1000 {
         if group.metrics().purged.is_some() {
@@ -143,7 +143,7 @@ async fn stores_that_do_not_belong_together_are_refused() {
     let group = disks.start(config.clone()).await.expect("starts");
     propose(&group, 200).await;
     disks.state.flush().expect("flushes");
-    group.compact().await.expect("compacts");
+    group.compact(LogLimits::NONE).await.expect("compacts");
     group.stop().await;
 
     let without_log = Disks { log: Arc::default(), state: disks.state.clone() };

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use mainstay_consensus::{Config, Error, Group, Log as NodeLog, Peers};
+use mainstay_consensus::{Config, Error, Group, Log as NodeLog, LogLimits, Peers};
 use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime as Rt;
 use mainstay_storage::{MemoryLog, MemoryState};
@@ -180,7 +180,7 @@ impl Cluster {
     pub async fn compact(&self) {
         for (id, node) in &self.running {
             mainstay_storage::StateStore::flush(&*self.disks[id].state).expect("memory can be flushed");
-            node.group.compact().await.expect("compacts");
+            node.group.compact(LogLimits::NONE).await.expect("compacts");
         }
     }
 

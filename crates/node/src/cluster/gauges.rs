@@ -84,9 +84,9 @@ fn set_stores<R: Runtime>(node: &Node<R>) {
     for (store, figures) in [("log", node.0.stores.log.figures()), ("state", node.0.stores.state.figures())] {
         set_store(store, &figures);
     }
-    let room = node.0.room.load(Ordering::Relaxed);
+    let room = node.0.disk.room();
     gauge!("mainstay_disk_room_bytes").set(if room == i64::MAX { f64::INFINITY } else { room as f64 });
-    gauge!("mainstay_disk_used_bytes").set(node.0.used.load(Ordering::Relaxed) as f64);
+    gauge!("mainstay_disk_used_bytes").set(node.0.disk.usage().both().used as f64);
     gauge!("mainstay_state_unflushed_bytes").set(node.state().unflushed_bytes.load(Ordering::Relaxed) as f64);
 }
 

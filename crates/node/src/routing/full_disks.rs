@@ -22,12 +22,12 @@ const TELL_EVERY: Duration = Duration::from_secs(1);
 
 /// Whether this node's own stores may not grow.
 pub(crate) fn is_full<R: Runtime>(node: &Node<R>) -> bool {
-    node.0.room.load(Ordering::Relaxed) <= 0
+    node.0.disk.room() <= 0
 }
 
 /// Whether this node can write nothing at all, not even a deletion.
 pub(crate) fn is_exhausted<R: Runtime>(node: &Node<R>) -> bool {
-    node.0.is_disk_exhausted.load(Ordering::Relaxed)
+    node.0.disk.is_exhausted()
 }
 
 /// What operators are told of it.

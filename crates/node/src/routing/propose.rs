@@ -313,8 +313,7 @@ pub(crate) fn stamp_and_propose<R: Runtime>(
     let measured = node.state().meter.commands.begin(command.op.as_ref());
     let (begun, is_new_work) = (R::Instant::now(), OpSpec::of(command.op.as_ref()).is_new_work);
     let entry = stamped(node, command, proposal);
-    // The bytes are written twice: to the log and to the state.
-    node.0.room.fetch_sub(2 * entry.len() as i64, Ordering::Relaxed);
+    node.0.disk.proposed(entry.len());
     // Only calls that are traced get this span.
     let is_traced = Span::current().metadata().is_some_and(|metadata| metadata.target() == TRACE);
     let span = match is_traced {

@@ -12,6 +12,7 @@ pub(crate) mod cluster;
 pub(crate) mod completion_pages;
 pub(crate) mod deployments;
 pub(crate) mod discards;
+pub(crate) mod disk_space;
 pub(crate) mod full_disks;
 pub(crate) mod group;
 pub(crate) mod health;

@@ -1,5 +1,6 @@
 //! Periodic work of a node for its own disk, clock and CPU.
 
 pub(crate) mod clock_history;
+pub(crate) mod disk_space;
 pub(crate) mod flush;
 pub(crate) mod scheduling_lag;

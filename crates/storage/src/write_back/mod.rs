@@ -216,6 +216,10 @@ impl StateStore for WriteBackCache {
 
     fn usage(&self) -> Result<Usage, StorageError> {
         let (stored, dirty) = (self.store.usage()?, self.dirty.bytes.load(Ordering::Relaxed) as u64);
-        Ok(Usage { used: stored.used.saturating_add(dirty), available: stored.available.saturating_sub(dirty) })
+        Ok(Usage {
+            used: stored.used.saturating_add(dirty),
+            available: stored.available.saturating_sub(dirty),
+            ..stored
+        })
     }
 }

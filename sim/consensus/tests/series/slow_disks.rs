@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mainstay_consensus::Config;
+use mainstay_consensus::{Config, LogLimits};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_consensus::ledger::Ledger;
 use mainstay_sim_consensus::{Client, Cluster, play, sleep};
@@ -98,7 +98,7 @@ fn a_follower_that_is_always_slower_does_not_keep_the_log() {
             // The slow node takes its time for that, and the leader does not wait for it.
             let group = cluster.group(leader);
             group.machine().store.flush().expect("flushes");
-            group.compact().await.expect("compacts");
+            group.compact(LogLimits::NONE).await.expect("compacts");
             let metrics = group.metrics();
             most = most.max(metrics.last.unwrap_or_default() - metrics.purged.unwrap_or_default());
         }

@@ -1,0 +1,104 @@
+//! Log compaction: how much of a log stays behind the durable state, in entries and in bytes.
+
+use std::sync::atomic::Ordering;
+
+use mainstay_base::sometimes;
+use mainstay_runtime::Runtime;
+use openraft::RaftMetrics;
+use openraft::async_runtime::watch::WatchReceiver;
+
+use crate::error::Error;
+use crate::group::{Group, Inner};
+use crate::state::machine::{Machine, read_position};
+use crate::wire::types::Types;
+
+/// Entries that stay for a [`LogPin`] at most.
+const PINNED_MAX: u64 = 1_000_000;
+
+/// Why a log is kept for longer than replication needs it.
+#[derive(Clone, Copy, Debug)]
+pub enum LogPin {
+    /// The archive may lack the entries.
+    Archive,
+    /// The replica may have to apply the entries again, after the verdict on one that it discarded.
+    Discard,
+}
+
+/// How many bytes of a log stay at most although the state has them. [`crate::Config`] limits the number of entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogLimits {
+    /// In case that a peer turns out to be behind.
+    pub always: u64,
+    /// For a peer that is known to need them. One that is further behind gets the whole state.
+    pub for_peers: u64,
+    /// For a [`LogPin`].
+    pub for_pins: u64,
+}
+
+impl LogLimits {
+    /// Only the number of entries counts.
+    pub const NONE: Self = Self { always: u64::MAX, for_peers: u64::MAX, for_pins: u64::MAX };
+}
+
+impl<R: Runtime, M: Machine> Group<R, M> {
+    /// From now on the log keeps what comes after this entry, within a limit. None: no longer.
+    pub fn pin_log_after(&self, pin: LogPin, index: Option<u64>) {
+        self.0.pins[pin as usize].store(index.unwrap_or(u64::MAX), Ordering::Relaxed);
+    }
+
+    /// About how many bytes the log's entries have. Those of an earlier process count from the first compaction on.
+    #[must_use]
+    pub fn log_bytes(&self) -> u64 {
+        self.0.log.tail().sizes().total()
+    }
+
+    /// Makes a snapshot at the machine's durable position and purges the log before it. Returns when the snapshot is made and the purge is
+    /// queued. A purge may have to wait for entries that are being sent, but not longer than until the next call.
+    ///
+    /// # Errors
+    /// [`Error::Stopped`], or if the durable position cannot be read.
+    pub async fn compact(&self, limits: LogLimits) -> Result<(), Error> {
+        let Inner { raft, machine, compacting, log, .. } = &*self.0;
+        let _one = compacting.lock().await;
+        log.clone().measure::<R>().await;
+        let before = raft.metrics().borrow_watched().snapshot;
+        if read_position(machine.durable())?.applied > before {
+            raft.trigger().snapshot().await.map_err(|_| Error::Stopped)?;
+            let made =
+                |metrics: &RaftMetrics<Types<R, M::Reply>>| metrics.running_state.is_err() || metrics.snapshot > before;
+            raft.wait(None).metrics(made, "a snapshot").await.map_err(|_| Error::Stopped)?;
+        }
+        if let Some(upto) = self.not_needed(limits, before.map_or(0, |before| before.index)) {
+            let purged = raft.metrics().borrow_watched().purged.map_or(0, |purged| purged.index);
+            self.0.cut.ask(purged, upto);
+            raft.trigger().purge_log(upto).await.map_err(|_| Error::Stopped)?;
+            // openraft answers in order. So when it answers this, the purge is in the log's queue, unless it must wait
+            // for a peer.
+            raft.with_raft_state(|_| ()).await.map_err(|_| Error::Stopped)?;
+        }
+        Ok(())
+    }
+
+    /// The last index that nobody needs any more, if something can be purged. `previous`: the snapshot of the last compaction.
+    fn not_needed(&self, limits: LogLimits, previous: u64) -> Option<u64> {
+        let Inner { raft, transfers, node, pins, config, log, .. } = &*self.0;
+        let receiver = raft.metrics();
+        let metrics = receiver.borrow_watched();
+        let snapshot = metrics.snapshot?.index;
+        let by_entries = |more: u64| snapshot.saturating_sub(config.keep_entries).saturating_sub(more);
+        let by_bytes = |last: u64, bytes: u64| log.tail().sizes().cut_to(last, bytes);
+        let kept = by_entries(0).max(by_bytes(snapshot, limits.always));
+        let matched = metrics.replication.iter().flatten().filter(|(id, _)| *id != node);
+        let matched = matched.map(|(_, matched)| matched.map_or(0, |matched| matched.index));
+        let wanted = matched.chain(transfers.low_water_mark()).min().unwrap_or(u64::MAX);
+        // However large the newest entries are, a peer has the time between two compactions to get them.
+        let for_peers = wanted.max(by_entries(config.hold_entries)).max(by_bytes(previous, limits.for_peers));
+        let pinned = pins.iter().map(|pin| pin.load(Ordering::Relaxed)).min().unwrap_or(u64::MAX);
+        let for_pins = pinned.max(by_entries(PINNED_MAX)).max(by_bytes(previous, limits.for_pins));
+        let upto = kept.min(for_peers).min(for_pins);
+        assert!(upto <= snapshot, "the log was to be purged up to {upto}, and the state has {snapshot} durably");
+        sometimes!(wanted < kept && upto == wanted, "log: purge held back for a follower");
+        sometimes!(upto > by_entries(0), "log: purged for its bytes");
+        (metrics.purged.map_or(0, |purged| purged.index) < upto).then_some(upto)
+    }
+}

@@ -1,0 +1,77 @@
+//! What a node knows of its own disk: the last sample, less what it has proposed since.
+
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+
+use mainstay_base::sync::lock;
+use mainstay_storage::{Budget, Usage};
+use tokio::sync::Notify;
+
+/// One sample.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct StoreUsage {
+    pub(crate) log: Usage,
+    pub(crate) state: Usage,
+}
+
+impl StoreUsage {
+    pub(crate) fn both(self) -> Usage {
+        self.log.with(self.state)
+    }
+}
+
+pub(crate) struct DiskSpace {
+    usage: Mutex<StoreUsage>,
+    room: AtomicI64,
+    room_for_results: AtomicI64,
+    is_exhausted: AtomicBool,
+    /// The next sample should not wait for its time.
+    pub(crate) changed: Notify,
+    /// The stores may hold deleted data, and the node is full or idle.
+    pub(crate) reclaim_wanted: Notify,
+}
+
+impl DiskSpace {
+    pub(crate) fn new() -> Self {
+        Self {
+            usage: Mutex::default(),
+            room: AtomicI64::new(i64::MAX),
+            room_for_results: AtomicI64::new(i64::MAX),
+            is_exhausted: AtomicBool::new(false),
+            changed: Notify::new(),
+            reclaim_wanted: Notify::new(),
+        }
+    }
+
+    pub(crate) fn sampled(&self, budget: &Budget, usage: StoreUsage) {
+        let signed = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
+        *lock(&self.usage) = usage;
+        self.room.store(signed(budget.room(usage.both())), Ordering::Relaxed);
+        self.room_for_results.store(signed(budget.room_for_results(usage.both())), Ordering::Relaxed);
+        self.is_exhausted.store(budget.is_exhausted(usage.both()), Ordering::Relaxed);
+    }
+
+    /// Counts an entry twice: for the log and for the state.
+    pub(crate) fn proposed(&self, bytes: usize) {
+        self.room.fetch_sub(2 * bytes as i64, Ordering::Relaxed);
+        self.room_for_results.fetch_sub(2 * bytes as i64, Ordering::Relaxed);
+    }
+
+    pub(crate) fn usage(&self) -> StoreUsage {
+        *lock(&self.usage)
+    }
+
+    /// How many bytes the stores may still grow. At 0 or below, new work is refused.
+    pub(crate) fn room(&self) -> i64 {
+        self.room.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn has_room_for_results(&self) -> bool {
+        self.room_for_results.load(Ordering::Relaxed) > 0
+    }
+
+    /// See [`Budget::is_exhausted`].
+    pub(crate) fn is_exhausted(&self) -> bool {
+        self.is_exhausted.load(Ordering::Relaxed)
+    }
+}

@@ -1,0 +1,118 @@
+//! Samples the size of the stores, and compacts them while the node is full or idle. The databases compact by themselves only
+//! while they are written to.
+
+use std::time::Duration;
+
+use mainstay_consensus::Group;
+use mainstay_runtime::{Instant, Runtime, select2};
+use mainstay_storage::{StorageError, StoreFigures};
+
+use crate::config::Stores;
+use crate::node::Node;
+use crate::routing::full_disks;
+use crate::state::disk_space::StoreUsage;
+
+const SAMPLE_EVERY: Duration = Duration::from_secs(1);
+/// An idle node does not compact a store for less.
+const GARBAGE_BYTES_MIN: u64 = 8 << 20;
+/// After a compaction, a node with room pauses so many times as long as it took.
+const PAUSE_FACTOR: u32 = 20;
+
+/// Samples until the node stops.
+pub(crate) async fn watch<R: Runtime>(node: Node<R>) {
+    let mut was_full = false;
+    while !node.is_stopped() {
+        let is_full = full_disks::is_full(&node);
+        if std::mem::replace(&mut was_full, is_full) != is_full {
+            report(&node, is_full);
+        }
+        node.sleep_or_wake(SAMPLE_EVERY, node.0.disk.changed.notified()).await;
+        sample(&node).await;
+    }
+}
+
+/// Reads how much the stores may still grow.
+pub(crate) async fn sample<R: Runtime>(node: &Node<R>) {
+    let (stores, budget) = (node.0.stores.clone(), node.config().budget);
+    match R::disk(move || usage(&stores)).await {
+        Ok(usage) => {
+            node.0.disk.sampled(&budget, usage);
+            node.0.opening.log.disk_reserve().set(budget.room_for_replication(usage.both()));
+        }
+        // For example when too many files are open for a moment. If the disk is gone for good, the next write fails.
+        Err(error) => {
+            tracing::warn!(component = "storage", %error, "the size of the stores cannot be read; using the last known size")
+        }
+    }
+}
+
+fn usage(stores: &Stores) -> Result<StoreUsage, StorageError> {
+    Ok(StoreUsage { log: stores.log.usage()?, state: stores.state.usage()? })
+}
+
+fn report<R: Runtime>(node: &Node<R>, is_full: bool) {
+    if !is_full {
+        return tracing::info!(
+            component = "storage",
+            room_bytes = node.0.disk.room(),
+            "there is room on the disk again"
+        );
+    }
+    let usage = node.0.disk.usage().both();
+    let consequence = if node.is_single_node() { "is refused" } else { "needs a majority of nodes with room" };
+    tracing::warn!(
+        component = "storage",
+        used_bytes = usage.used,
+        free_bytes = usage.available,
+        reserved_bytes = node.config().budget.reserve_bytes + usage.for_compaction,
+        "the disk is full: new work {consequence}"
+    );
+    R::spawn_supervised("full disk notice", full_disks::tell(node.clone()));
+}
+
+/// The bytes of the entries that are not purged.
+pub(crate) fn log_bytes<R: Runtime>(node: &Node<R>) -> u64 {
+    node.groups().map(Group::log_bytes).sum()
+}
+
+/// Compacts when that is asked for, until the node stops.
+pub(crate) async fn reclaim<R: Runtime>(node: Node<R>) {
+    loop {
+        select2(node.0.disk.reclaim_wanted.notified(), node.stopping()).await;
+        // The purges are still in the log's queue.
+        if node.is_stopped() || node.0.opening.log.barrier().await.is_err() {
+            return;
+        }
+        let (stores, live_log_bytes, is_full) = (node.0.stores.clone(), log_bytes(&node), full_disks::is_full(&node));
+        let begun = R::Instant::now();
+        if let Err(error) = R::disk(move || compact(&stores, live_log_bytes, is_full)).await {
+            R::fatal(&format!("the stores cannot be compacted: {error}"));
+        }
+        node.0.disk.changed.notify_one();
+        let next = R::Instant::now() + begun.elapsed() * PAUSE_FACTOR;
+        while R::Instant::now() < next && !full_disks::is_full(&node) && node.every(SAMPLE_EVERY).await {}
+    }
+}
+
+/// Leaves out a store whose compaction may not fit, since another program has taken the space that was kept for it.
+fn compact(stores: &Stores, live_log_bytes: u64, is_full: bool) -> Result<(), StorageError> {
+    if let Ok(log) = stores.log.usage()
+        && (is_full || log.used > 2 * live_log_bytes + GARBAGE_BYTES_MIN)
+        && log.for_compaction.min(live_log_bytes) < log.available
+    {
+        stores.log.reclaim()?;
+    }
+    if let Ok(state) = stores.state.usage()
+        && (is_full || is_worth_compacting(&stores.state.figures()))
+        && state.for_compaction < state.available
+    {
+        stores.state.reclaim()?;
+    }
+    Ok(())
+}
+
+/// Whether what may be freed is large against the tables that are written again.
+fn is_worth_compacting(state: &StoreFigures) -> bool {
+    let frees_blobs = state.tombstones > 0 && state.blob_bytes > state.table_bytes.max(GARBAGE_BYTES_MIN);
+    frees_blobs || state.table_bytes > GARBAGE_BYTES_MIN && 2 * state.tombstones > state.keys
+}
