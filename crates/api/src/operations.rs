@@ -10,6 +10,7 @@ use mainstay_base::features::{
 
 use crate::log::command::Op;
 use crate::temporal::schedule::v1::SchedulePatch;
+use crate::temporal::workflowservice::v1::start_batch_operation_request::Operation as BatchOperation;
 
 /// The crate that has an operation's handler.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,8 +39,8 @@ pub struct OpSpec {
     pub is_idempotent: bool,
     /// Clients may send it to a restored cluster that is still held, to stop what must not resume.
     pub allowed_while_held: bool,
-    /// Clients may send it while the disk is full: it frees space, or stops what would use more.
-    pub frees_space: bool,
+    /// Clients may send it while the disk is full: it frees space, stops what would use more, or reports on work that was handed out.
+    pub allowed_while_full: bool,
 }
 
 impl OpSpec {
@@ -61,12 +62,12 @@ impl OpSpec {
         Self { allowed_while_held: true, ..self }
     }
 
-    fn freeing(self) -> Self {
-        Self { frees_space: true, ..self }
+    fn while_full(self) -> Self {
+        Self { allowed_while_full: true, ..self }
     }
 
     fn stopping(self) -> Self {
-        self.while_held().freeing()
+        self.while_held().while_full()
     }
 }
 
@@ -79,7 +80,7 @@ fn engine(level: u32, metric: &'static str, store_metric: &'static str) -> OpSpe
         is_new_work: false,
         is_idempotent: false,
         allowed_while_held: false,
-        frees_space: false,
+        allowed_while_full: false,
     }
 }
 
@@ -106,18 +107,18 @@ fn row(op: &Op) -> OpSpec {
         Op::Reset(_) => engine(FIRST, "ResetWorkflowExecution", "ConflictResolveWorkflowExecution").new_work().while_held(),
         Op::ImportWorkflow(_) => engine(OPERATION_IMPORT_WORKFLOW, "ImportWorkflow", CREATE).new_work(),
         Op::StartWorkflowTask(_) => engine(FIRST, "RecordWorkflowTaskStarted", UPDATE).idempotent(),
-        Op::CompleteWorkflowTask(_) => engine(FIRST, "RespondWorkflowTaskCompleted", UPDATE),
-        Op::FailWorkflowTask(_) => engine(FIRST, "RespondWorkflowTaskFailed", UPDATE),
+        Op::CompleteWorkflowTask(_) => engine(FIRST, "RespondWorkflowTaskCompleted", UPDATE).while_full(),
+        Op::FailWorkflowTask(_) => engine(FIRST, "RespondWorkflowTaskFailed", UPDATE).while_full(),
         // A held cluster dispatches no task, so there it would change nothing that a worker could notice.
-        Op::ResetSticky(_) => engine(FIRST, "ResetStickyTaskQueue", UPDATE).freeing(),
+        Op::ResetSticky(_) => engine(FIRST, "ResetStickyTaskQueue", UPDATE).while_full(),
         Op::StartActivityTask(_) => engine(FIRST, "RecordActivityTaskStarted", UPDATE).idempotent(),
-        Op::CompleteActivity(_) => engine(FIRST, "RespondActivityTaskCompleted", UPDATE),
-        Op::FailActivity(_) => engine(FIRST, "RespondActivityTaskFailed", UPDATE),
-        Op::CancelActivity(_) => engine(FIRST, "RespondActivityTaskCanceled", UPDATE),
-        Op::HeartbeatActivity(_) => engine(FIRST, "RecordActivityTaskHeartbeat", UPDATE),
+        Op::CompleteActivity(_) => engine(FIRST, "RespondActivityTaskCompleted", UPDATE).while_full(),
+        Op::FailActivity(_) => engine(FIRST, "RespondActivityTaskFailed", UPDATE).while_full(),
+        Op::CancelActivity(_) => engine(FIRST, "RespondActivityTaskCanceled", UPDATE).while_full(),
+        Op::HeartbeatActivity(_) => engine(FIRST, "RecordActivityTaskHeartbeat", UPDATE).while_full(),
         Op::OperateActivities(_) => engine(FIRST, "OperateActivities", UPDATE).while_held(),
         Op::UpdateOptions(_) => engine(FIRST, "UpdateWorkflowExecutionOptions", UPDATE).while_held(),
-        Op::PauseWorkflow(_) => engine(FIRST, "PauseWorkflowExecution", UPDATE).while_held(),
+        Op::PauseWorkflow(_) => engine(FIRST, "PauseWorkflowExecution", UPDATE).stopping(),
         Op::UnpauseWorkflow(_) => engine(FIRST, "UnpauseWorkflowExecution", UPDATE).while_held(),
         Op::FireTimers(_) => engine(FIRST, "FireTimers", UPDATE).idempotent(),
         Op::TimeOutSpeculativeTask(_) => engine(FIRST, "TimeOutSpeculativeTask", UPDATE),
@@ -129,14 +130,15 @@ fn row(op: &Op) -> OpSpec {
         Op::PatchSchedule(request) if request.patch.as_ref().is_some_and(only_pauses) => engine(FIRST, "PatchSchedule", SCHEDULE).new_work().stopping(),
         Op::PatchSchedule(_) => engine(FIRST, "PatchSchedule", SCHEDULE).new_work(),
         Op::DeleteSchedule(_) => engine(FIRST, "DeleteSchedule", SCHEDULE).stopping(),
+        Op::StartBatch(job) if job.operation.as_ref().is_some_and(ends_its_targets) => engine(FIRST, "BatchOperation", "UpdateBatchOperation").new_work().while_full(),
         Op::StartBatch(_) => engine(FIRST, "BatchOperation", "UpdateBatchOperation").new_work(),
         Op::StopBatch(_) => engine(FIRST, "BatchOperation", "UpdateBatchOperation").stopping(),
-        Op::AdvanceBatch(_) => engine(FIRST, "BatchOperation", "UpdateBatchOperation"),
+        Op::AdvanceBatch(_) => engine(FIRST, "BatchOperation", "UpdateBatchOperation").while_full(),
         Op::PutNamespace(_) => engine(FIRST, "UpdateNamespace", "UpdateNamespace").idempotent(),
         Op::RemoveNamespace(_) => engine(FIRST, "UpdateNamespace", "UpdateNamespace"),
         Op::UpdateTaskQueueConfig(_) => engine(FIRST, "UpdateTaskQueueConfig", "UpdateTaskQueueUserData"),
         Op::EndNexusAttempt(_) => engine(NEXUS, "EndNexusAttempt", UPDATE).idempotent(),
-        Op::CompleteNexusOperation(_) => engine(NEXUS, "CompleteNexusOperation", UPDATE),
+        Op::CompleteNexusOperation(_) => engine(NEXUS, "CompleteNexusOperation", UPDATE).while_full(),
         Op::StartNexusOperation(_) => engine(NEXUS, "StartNexusOperationExecution", CREATE).new_work(),
         Op::CancelNexusOperation(_) => engine(NEXUS, "RequestCancelNexusOperationExecution", UPDATE).while_held(),
         Op::TerminateNexusOperation(_) => engine(NEXUS, "TerminateNexusOperationExecution", UPDATE).stopping(),
@@ -175,6 +177,17 @@ fn row(op: &Op) -> OpSpec {
 fn only_pauses(patch: &SchedulePatch) -> bool {
     let acts = patch.trigger_immediately.is_some() || !patch.backfill_request.is_empty();
     !patch.pause.is_empty() && patch.unpause.is_empty() && !acts
+}
+
+fn ends_its_targets(operation: &BatchOperation) -> bool {
+    use BatchOperation as B;
+    matches!(
+        operation,
+        B::DeletionOperation(_)
+            | B::TerminationOperation(_)
+            | B::DeleteActivitiesOperation(_)
+            | B::TerminateActivitiesOperation(_)
+    )
 }
 
 #[cfg(test)]

@@ -30,7 +30,7 @@ use prost::Message;
 use crate::entities::history;
 use crate::entities::speculative_tasks::{self, aborted_by_closing};
 use crate::node::Node;
-use crate::routing::propose;
+use crate::routing::{full_disks, propose};
 use crate::service::{Namespace, WaitLimit};
 use crate::state::slots::Place;
 use crate::state::updates::{Fate, Update};
@@ -187,6 +187,7 @@ fn find_or_admit<R: Runtime>(
         let group = node.route(entity);
         let record = history::read_record(node, group, entity, run)?;
         check_open(&record)?;
+        full_disks::ensure_room(node, || group)?;
         updates.admit(group, entity, run, &record, Arc::clone(&update))?;
     }
     speculative_tasks::settle(node, entity, run)?;

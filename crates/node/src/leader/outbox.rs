@@ -12,8 +12,9 @@ use std::time::Duration;
 
 use mainstay_api::log::command::Op;
 use mainstay_api::log::{AcknowledgeMessages, AcknowledgedMessage, Command, DeliverMessages, reply};
+use mainstay_api::record::entity_message::Body;
 use mainstay_api::record::{EntityMessage, MessageOutcome};
-use mainstay_base::{Backoff, Knob, sometimes};
+use mainstay_base::{Backoff, Knob, features, sometimes};
 use mainstay_engine::{EntityKey, Error, MessageId};
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::is_deferred;
@@ -21,7 +22,7 @@ use prost::Message;
 
 use crate::metrics::message_operation;
 use crate::node::Node;
-use crate::routing::propose;
+use crate::routing::{full_disks, propose};
 use crate::state::outbox::Batch;
 
 const BATCH_BYTES: Knob<usize> = Knob::new("outbox: bytes of a batch", 1 << 20, &[64, 1_024]);
@@ -90,6 +91,17 @@ async fn drain<R: Runtime>(node: Node<R>, source: u32, destination: u32, tell_lo
 async fn exchange<R: Runtime>(node: &Node<R>, source: u32, destination: u32, batch: Batch) -> Result<(), Error> {
     let (envelopes, messages) = read(node, source, destination, &batch.ids)?;
     if envelopes.is_empty() && batch.floors.is_empty() {
+        return Ok(());
+    }
+    let starts_run =
+        |message: &EntityMessage| matches!(message.body, Some(Body::StartScheduled(_) | Body::StartChild(_)));
+    // The source needs room too, since a schedule sends its next start when one is answered.
+    if messages.iter().any(starts_run)
+        && ![source, destination].iter().all(|group| full_disks::has_room(node, || *group))
+    {
+        sometimes!("outbox: start waits for room on the disk");
+        drop(messages);
+        node.sleep(full_disks::RETRY_AFTER).await;
         return Ok(());
     }
     let operations: Vec<_> = messages.iter().map(|message| message_operation(message.body.as_ref())).collect();
@@ -198,8 +210,14 @@ fn read<R: Runtime>(
             sometimes!("outbox: batch cut at its byte limit");
             break;
         }
+        // At earlier levels each answer to a backfill's start makes up to 500 more, so an entry must have only one.
+        let is_last = matches!(&message.body, Some(Body::StartScheduled(start)) if start.by.is_none())
+            && node.level().now() < features::PACED_WORK;
         envelopes.push(envelope);
         messages.push(message);
+        if is_last {
+            break;
+        }
     }
     Ok((envelopes, messages))
 }

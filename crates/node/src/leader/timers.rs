@@ -5,7 +5,8 @@
 //! ended; applying entries reports every timer that was added before that point. Only the leader's task fires timers.
 //!
 //! Timers that delete go by the retention clock. While that is behind the log's time they are passed over, and a second cursor
-//! follows it through the index.
+//! follows it through the index. While the disk is full, a third cursor fires only deletions and callbacks: no task is handed out then, so
+//! time-outs and schedules wait.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -22,13 +23,13 @@ use crate::clock::AHEAD_MAX_NS;
 use crate::leader::batch_size::BatchSize;
 use crate::metrics::{self, timer_operation};
 use crate::node::Node;
-use crate::routing::propose;
+use crate::routing::{admission, full_disks, propose};
 
 /// How many runs one entry fires timers for: at least and at most.
 const RUNS: Knob<[usize; 2]> = Knob::new("timers: runs of a batch", [32, 256], &[[1, 4], [2, 2]]);
 /// A batch takes a round trip. The smallest still fires 300 timers of one instant within two seconds over a slow link.
 const ROWS_MAX: Knob<usize> = Knob::new("timers: rows of a batch", 1_024, &[16, 64]);
-/// Bounds one read of the index when it passes over deletions.
+/// Bounds one read of the index when it passes over timers.
 const DEFERRED_MAX: usize = 4_096;
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
@@ -37,7 +38,7 @@ const SLEEP_MAX: Duration = Duration::from_secs(10);
 
 /// Fires the timers of a shard until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>, group: u32) {
-    let mut cursors = Cursors { low_water_ns: i64::MIN, deferred_ns: i64::MAX };
+    let mut cursors = Cursors { low_water_ns: i64::MIN, deferred_ns: i64::MAX, while_full_ns: i64::MIN };
     let [least, most] = RUNS.get();
     let mut batch_size = BatchSize::from_most(least, most);
     let mut has_failed = false;
@@ -46,7 +47,9 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>, group: u32) {
         let timer = &state.next_timer;
         // Reset before the index is read: from here on applying entries reports every added timer.
         timer.armed_ns.store(i64::MAX, Ordering::Release);
-        cursors.low_water_ns = cursors.low_water_ns.min(timer.lowest_ns.swap(i64::MAX, Ordering::AcqRel));
+        let added_ns = timer.lowest_ns.swap(i64::MAX, Ordering::AcqRel);
+        cursors.low_water_ns = cursors.low_water_ns.min(added_ns);
+        cursors.while_full_ns = cursors.while_full_ns.min(added_ns);
         let stepped = step(&node, group, &mut cursors, &mut batch_size).await;
         let is_repeated = std::mem::replace(&mut has_failed, stepped.is_err());
         let wait = match stepped {
@@ -79,6 +82,8 @@ struct Cursors {
     low_water_ns: i64,
     /// No deletion before this was passed over.
     deferred_ns: i64,
+    /// Nothing before this may fire on a full disk.
+    while_full_ns: i64,
 }
 
 /// What one read of the index found.
@@ -88,7 +93,7 @@ struct DueTimers {
     runs: usize,
     /// Where the next read begins.
     next_ns: i64,
-    /// The first deletion that was passed over.
+    /// The first timer that was passed over.
     deferred_ns: i64,
 }
 
@@ -104,11 +109,22 @@ async fn step<R: Runtime>(
     let now_ns = node.now().as_nanos().max(node.shard(group)?.now().map_err(crate::unreadable)?);
     let retention_ns = node.retention_time().as_nanos();
     let retention_ns = if now_ns.saturating_sub(retention_ns) > AHEAD_MAX_NS { retention_ns } else { now_ns };
-    let mut due = read(node, group, cursors.low_water_ns, now_ns, retention_ns, batch_size.size())?;
+    if !full_disks::has_room(node, || group) {
+        let waits = |row: &TimerRow| !deletes(row) && row.kind() != Kind::Callback;
+        let due = read(node, group, cursors.while_full_ns, retention_ns, &waits, batch_size.size())?;
+        sometimes!(due.deferred_ns != i64::MAX, "timers: due timer waits for room on the disk");
+        cursors.while_full_ns = due.next_ns;
+        if due.rows.is_empty() {
+            return Ok(Step::Idle((node.now() + admission::nanos(full_disks::RETRY_AFTER)).as_nanos()));
+        }
+        return fire(node, group, due, batch_size).await.map(|()| Step::Fired);
+    }
+    let waits = |row: &TimerRow| row.due_ns > retention_ns && deletes(row);
+    let mut due = read(node, group, cursors.low_water_ns, now_ns, &waits, batch_size.size())?;
     cursors.low_water_ns = due.next_ns;
     cursors.deferred_ns = cursors.deferred_ns.min(due.deferred_ns);
     if due.rows.is_empty() && cursors.deferred_ns <= retention_ns {
-        due = read(node, group, cursors.deferred_ns, retention_ns, retention_ns, batch_size.size())?;
+        due = read(node, group, cursors.deferred_ns, retention_ns, &waits, batch_size.size())?;
         cursors.deferred_ns = if due.next_ns < cursors.low_water_ns { due.next_ns } else { i64::MAX };
     }
     if due.rows.is_empty() {
@@ -117,12 +133,17 @@ async fn step<R: Runtime>(
     fire(node, group, due, batch_size).await.map(|()| Step::Fired)
 }
 
+fn deletes(row: &TimerRow) -> bool {
+    matches!(row.kind(), Kind::Retention | Kind::Batch | Kind::StandaloneRetention)
+}
+
+/// `waits`: whether a timer that is due is passed over.
 fn read<R: Runtime>(
     node: &Node<R>,
     group: u32,
     from_ns: i64,
     now_ns: i64,
-    retention_ns: i64,
+    waits: &dyn Fn(&TimerRow) -> bool,
     runs_max: usize,
 ) -> Result<DueTimers, Error> {
     let (shard, serving) = (node.shard(group)?, node.state().serving(group));
@@ -144,8 +165,7 @@ fn read<R: Runtime>(
             due.next_ns = row.due_ns;
             return false;
         }
-        if row.due_ns > retention_ns && matches!(row.kind(), Kind::Retention | Kind::Batch | Kind::StandaloneRetention)
-        {
+        if waits(&row) {
             due.deferred_ns = due.deferred_ns.min(row.due_ns);
             deferred += 1;
             return true;

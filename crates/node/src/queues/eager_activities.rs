@@ -1,5 +1,5 @@
 //! An eager activity goes to the completing worker without passing its task queue, and so past the queue's rate limit.
-//! Where there is one, the request for eager execution is declined, as SDKs expect that a server may.
+//! Where there is one, or the disk is full, the request for eager execution is declined, as SDKs expect that a server may.
 
 use mainstay_api::temporal::command::v1::{Command, command::Attributes};
 use mainstay_base::sometimes;
@@ -9,15 +9,17 @@ use mainstay_runtime::Runtime;
 use crate::node::Node;
 use crate::routing::queue_calls;
 
-pub(super) async fn decline_in_limited_queues<R: Runtime>(
+pub(super) async fn decline_where_limited<R: Runtime>(
     node: &Node<R>,
     namespace_id: &str,
+    has_room: bool,
     commands: &mut [Command],
 ) {
     for command in commands {
         let Some(Attributes::ScheduleActivityTaskCommandAttributes(activity)) = &mut command.attributes else {
             continue;
         };
+        activity.request_eager_execution &= has_room;
         let Some(queue) = activity.task_queue.as_ref().filter(|_| activity.request_eager_execution) else { continue };
         let queue = QueueKey { namespace_id: namespace_id.into(), name: queue.name.clone(), kind: QueueKind::Activity };
         if Box::pin(queue_calls::is_rate_limited(node, queue)).await {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use mainstay_api::log::ActivityTaskStarted;
 use mainstay_api::temporal::common::v1::WorkerVersionCapabilities;
 use mainstay_api::temporal::deployment::v1::WorkerDeploymentOptions;
+use mainstay_api::temporal::enums::v1::ResourceExhaustedCause::PersistenceStorageLimit;
 use mainstay_api::temporal::enums::v1::TaskQueueKind;
 use mainstay_api::temporal::taskqueue::v1::{PollerScalingDecision, TaskQueue};
 use mainstay_api::temporal::workflowservice::v1 as api;
@@ -17,6 +18,7 @@ use crate::node::Node;
 use crate::peer_messages::{self, WorkerKey};
 use crate::queues::sticky_polls::{self, PollOutcome};
 use crate::queues::task_starts::{start_activity_task, start_nexus_task, start_workflow_task};
+use crate::routing::full_disks;
 use crate::service::{Namespace, NexusTask, Sdk, WorkflowTask};
 use crate::state::matching::matched_task::MatchedTask;
 
@@ -116,7 +118,17 @@ pub(crate) async fn poll<R: Runtime, P: PollRequest>(
         let scaling = scaling(node, &key, &mut since);
         let task = match matched {
             // In a box, so that the polls that only wait are small.
-            PollOutcome::Given(given) => Box::pin(request.start(node, *given)).await?,
+            PollOutcome::Given(given) => match Box::pin(request.start(node, *given)).await {
+                // The task was given back. To its worker the queue looks empty until there is room for the result.
+                Err(Error::ResourceExhausted { cause: PersistenceStorageLimit, .. }) => {
+                    node.sleep_until(deadline.min(R::Instant::now() + full_disks::RETRY_AFTER)).await;
+                    if node.is_stopped() || R::Instant::now() >= deadline {
+                        break;
+                    }
+                    None
+                }
+                started => started?,
+            },
             PollOutcome::Started(task) => {
                 node.state().dispatch.queues.of(&key, sticky).started_with_its_creation();
                 P::of_spare_poll(*task)

@@ -9,7 +9,7 @@ use mainstay_api::log::started_task::Task;
 use mainstay_api::log::{Command, Reply, ReservedPoll};
 use mainstay_api::peer::{self, call};
 use mainstay_base::{RunId, features, sometimes};
-use mainstay_engine::Error;
+use mainstay_engine::{EntityKey, Error};
 use mainstay_matching::{Poller, QueueKey, QueueKind};
 use mainstay_runtime::{Instant, Runtime, Select2, select2};
 use tokio::sync::oneshot;
@@ -18,7 +18,7 @@ use crate::node::Node;
 use crate::queues::workflow_task;
 use crate::routing::leader_calls::{self, Attempt, LeaderCall};
 use crate::routing::propose::{self, Execute};
-use crate::routing::{admission, queue_calls, reserved_polls};
+use crate::routing::{admission, full_disks, queue_calls, reserved_polls};
 use crate::service::WorkflowTask;
 use crate::state::leaving_workers::PollOf;
 use crate::state::matching::matched_task::MatchedTask;
@@ -120,7 +120,9 @@ pub(crate) fn run_command<R: Runtime>(
 
 fn reserve<R: Runtime>(node: &Node<R>, command: &mut Command) -> Option<oneshot::Sender<WorkflowTask>> {
     let name = reserved_polls::sticky_queue_after(command.op.as_ref()?)?;
-    if !has_spare_polls(node, &command.namespace_id) {
+    if !has_spare_polls(node, &command.namespace_id)
+        || !full_disks::has_room(node, || node.route(&EntityKey::of(command)))
+    {
         return None;
     }
     let queue = QueueKey { namespace_id: command.namespace_id.clone(), name: name.into(), kind: QueueKind::Workflow };

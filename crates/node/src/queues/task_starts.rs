@@ -15,6 +15,7 @@ use crate::nexus;
 use crate::node::Node;
 use crate::peer_messages::Maybe;
 use crate::queues::workflow_task;
+use crate::routing::full_disks;
 use crate::routing::leader_calls::{self, Attempt, LeaderCall};
 use crate::routing::propose::{self, Proposal};
 use crate::service::{NexusTask, Sdk, WorkflowTask};
@@ -49,6 +50,8 @@ async fn start_row<R: Runtime, T, C: LeaderCall<Response = Maybe<T>>>(
 ) -> Result<C::Response, Error> {
     let (namespace_id, workflow_id) = (row.namespace_id.clone(), row.workflow_id.clone());
     let mut unstarted = ReofferGuard { node, matched: Some(MatchedTask::Row { group, row }) };
+    // Not at the leader, which cannot tell a new start from the repetition of one that must still reach its worker.
+    full_disks::ensure_room(node, || group)?;
     let command = Some(Command { namespace_id, workflow_id, op: Some(op), ..Command::default() });
     // The group that serves the workflow now need not be the one that offered the task.
     let started = leader_calls::at_leader(node, call(BeginTask { command }), Duration::ZERO).await;

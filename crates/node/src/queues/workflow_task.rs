@@ -28,10 +28,10 @@ use crate::metrics::{Role, SHARED_NAME};
 use crate::node::Node;
 use crate::peer_messages::Maybe;
 use crate::queues::stale_caches;
-use crate::routing::leader_calls;
 use crate::routing::limits::admit_completion;
 use crate::routing::propose::{self, Proposal};
 use crate::routing::queue_calls::ASK_WITHIN;
+use crate::routing::{full_disks, leader_calls};
 use crate::service::{WorkflowTask, WorkflowTaskCompletion};
 use crate::state::completion_pages::Page;
 use crate::state::queries::PendingQuery;
@@ -195,7 +195,10 @@ pub(crate) async fn complete_workflow<R: Runtime>(
     if node.state().restored.record().is_some() {
         Box::pin(stale_caches::reject_first_response(node, group, &token, &request)).await?;
     }
-    super::eager_activities::decline_in_limited_queues(node, &entity.namespace_id, &mut request.commands).await;
+    let has_room = full_disks::has_room(node, || group);
+    // A forced task keeps a local activity alive, which would run again without it.
+    request.return_new_workflow_task &= has_room || request.force_create_new_workflow_task;
+    super::eager_activities::decline_where_limited(node, &entity.namespace_id, has_room, &mut request.commands).await;
     let nexus = endpoints::facts(node, &entity.namespace_id, &request.commands, invalid_inputs).await?;
     let results = std::mem::take(&mut request.query_results);
     let held = node.state().queries.claim(&entity, run);

@@ -5,13 +5,17 @@
 //!
 //! A full node says so to the others every second. Nothing is stored, since it may be the log that is full, and nothing is sent while all have room.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use mainstay_api::log::Command;
+use mainstay_api::operations::OpSpec;
 use mainstay_api::peer::{DiskFull, call};
-use mainstay_base::features;
+use mainstay_api::temporal::enums::v1::ResourceExhaustedCause;
+use mainstay_base::{features, sometimes};
+use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::{live, replicas_of};
+use prost::Message;
 
 use crate::groups;
 use crate::metrics::{Role, SHARED_NAME};
@@ -19,6 +23,10 @@ use crate::node::Node;
 use crate::routing::leader_calls;
 
 const TELL_EVERY: Duration = Duration::from_secs(1);
+/// How often work that waits for room looks again.
+pub(crate) const RETRY_AFTER: Duration = Duration::from_millis(500);
+/// Thousands of such commands fit into the reserve.
+const SMALL_COMMAND_BYTES: usize = 4 << 10;
 
 /// Whether this node's own stores may not grow.
 pub(crate) fn is_full<R: Runtime>(node: &Node<R>) -> bool {
@@ -73,6 +81,37 @@ pub(crate) fn has_room<R: Runtime>(node: &Node<R>, group: impl FnOnce() -> u32) 
     let group = group();
     let alive: Vec<u64> = live(&node.state().members.now()).map(|member| member.node_id).collect();
     can_go_on(&voters(node, group), groups::known_leader(node, group), &alive, &full)
+}
+
+/// Refuses new work for a group that cannot take it.
+pub(crate) fn ensure_room<R: Runtime>(node: &Node<R>, group: impl FnOnce() -> u32) -> Result<(), Error> {
+    if has_room(node, group) {
+        return Ok(());
+    }
+    sometimes!("proposal: refused on a full disk");
+    Err(refusal())
+}
+
+/// The leader's last check. Commands that were admitted together may have filled the disk since, and results must leave some of the
+/// reserve for deletions.
+pub(crate) fn ensure_room_for<R: Runtime>(node: &Node<R>, command: &Command) -> Result<(), Error> {
+    if !is_full(node) || command.encoded_len() <= SMALL_COMMAND_BYTES {
+        return Ok(());
+    }
+    let spec = OpSpec::of(command.op.as_ref());
+    let fits = if spec.allowed_while_full {
+        spec.is_new_work || node.0.disk.has_room_for_results()
+    } else {
+        !spec.is_new_work
+    };
+    if fits { Ok(()) } else { Err(refusal()) }
+}
+
+pub(crate) fn refusal() -> Error {
+    Error::ResourceExhausted {
+        cause: ResourceExhaustedCause::PersistenceStorageLimit,
+        message: "the server's disk is full: no new work is accepted until there is room".into(),
+    }
 }
 
 fn voters<R: Runtime>(node: &Node<R>, group: u32) -> Vec<u64> {

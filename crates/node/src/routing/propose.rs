@@ -6,7 +6,6 @@
 
 use std::collections::BTreeSet;
 use std::future::Future;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -183,22 +182,13 @@ pub(crate) fn admit_work<R: Runtime>(node: &Node<R>, op: Option<&Op>) -> Result<
     ))
 }
 
-/// Refuses commands that would let a full store grow. Commands that free space are still accepted.
+/// Refuses a client's command that a held cluster or a full disk does not allow.
 pub(crate) fn admit<R: Runtime>(node: &Node<R>, command: &Command) -> Result<(), Error> {
     admit_work(node, command.op.as_ref())?;
-    if OpSpec::of(command.op.as_ref()).frees_space || full_disks::has_room(node, || node.route(&EntityKey::of(command)))
-    {
+    if OpSpec::of(command.op.as_ref()).allowed_while_full {
         return Ok(());
     }
-    sometimes!("proposal: refused on a full disk");
-    Err(disk_is_full())
-}
-
-fn disk_is_full() -> Error {
-    Error::ResourceExhausted {
-        cause: ResourceExhaustedCause::PersistenceStorageLimit,
-        message: "the server's disk is full: no new work is accepted until there is room".into(),
-    }
+    full_disks::ensure_room(node, || node.route(&EntityKey::of(command)))
 }
 
 /// Proposes a command to the group of a place, wherever its leader is.
@@ -229,7 +219,7 @@ async fn propose_as_leader<R: Runtime>(
     queue_timeout: Duration,
 ) -> Result<Reply, Error> {
     if full_disks::is_exhausted(node) {
-        return Err(disk_is_full());
+        return Err(full_disks::refusal());
     }
     let mut _registration = None;
     if group == METADATA_GROUP {
@@ -259,6 +249,7 @@ async fn propose_as_leader<R: Runtime>(
         }
     }
     let _permit = admission::acquire_for_command(node, group, &command, queue_timeout).await?;
+    full_disks::ensure_room_for(node, &command)?;
     let pinned = version_facts::complete(node, group, &mut command)?;
     let reply = stamp_and_propose(node, group, *command, proposal).await;
     if let (Some(pinned), Ok(_)) = (pinned, &reply) {

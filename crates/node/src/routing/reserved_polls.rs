@@ -19,6 +19,7 @@ use mainstay_matching::{Poller, QueueKey, QueueKind, Reservation, WorkerDetails}
 use mainstay_runtime::Runtime;
 
 use crate::node::Node;
+use crate::routing::full_disks;
 
 /// Polls that one command may reserve.
 const POLLS_MAX: usize = 32;
@@ -61,7 +62,7 @@ impl<R: Runtime> Drop for PollReservations<R> {
 
 /// Reserves polls for a command and names them in it.
 pub(crate) fn reserve<R: Runtime>(node: &Node<R>, command: &mut Command) -> Option<PollReservations<R>> {
-    if !node.is_single_node() {
+    if !node.is_single_node() || full_disks::is_full(node) {
         return None;
     }
     // The first task of a run that begins with an update must carry it, so it is offered as usual: that is when the update is admitted.
