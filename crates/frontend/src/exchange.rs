@@ -21,6 +21,8 @@ use tonic::server::{Grpc, ServerStreamingService, UnaryService};
 
 use crate::compression;
 use crate::message::{self, ReceivedRequest};
+use crate::request_memory::RequestMemory;
+use crate::status::status_of;
 
 /// A request whose message is read, and not yet decoded.
 pub(crate) type EncodedRequest = tonic::Request<Bytes>;
@@ -35,13 +37,16 @@ pub(crate) struct Exchange {
     pub(crate) size_max: usize,
     /// Whether a large response is compressed.
     pub(crate) compress: bool,
+    pub(crate) memory: RequestMemory,
 }
 
 impl Exchange {
     /// Answers with one message.
-    pub(crate) async fn unary(self, handler: Handler<'_, Frame>) -> Response<Body> {
+    pub(crate) async fn unary(mut self, handler: Handler<'_, Frame>) -> Response<Body> {
         let (mut tonic, compress) = (self.tonic(), self.compress);
-        let reply = match message::receive(self.request, self.size_max).await {
+        let mut reserve =
+            |headers: &HeaderMap, bytes| self.memory.reserve(headers, bytes).map_err(|error| status_of(&error.into()));
+        let reply = match message::receive(self.request, self.size_max, &mut reserve).await {
             ReceivedRequest::Whole(head, framed) if !compress => {
                 let metadata = MetadataMap::from_headers(head.headers);
                 handler(tonic::Request::from_parts(metadata, head.extensions, framed.slice(HEADER_BYTES..)))

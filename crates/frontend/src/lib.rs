@@ -30,6 +30,7 @@ mod overrides;
 mod page_token;
 mod pre_decode;
 mod reflection;
+mod request_memory;
 mod router;
 mod serve;
 mod status;
@@ -72,6 +73,8 @@ pub struct Config {
     pub shutdown_timeout: Duration,
     /// Streams that one connection may have open.
     pub streams_max: u32,
+    /// The node's share of memory for large requests.
+    pub request_memory: mainstay_runtime::Quota,
     /// Whether large answers are compressed for clients that compress their requests.
     pub compress_responses: bool,
     /// Name of the store that GetClusterInfo shows. The web UI offers lists by query only for stores whose names it knows.
@@ -131,6 +134,7 @@ impl Default for Config {
             update_timeout: Duration::from_secs(20),
             shutdown_timeout: Duration::from_secs(3),
             streams_max: 10_000,
+            request_memory: mainstay_node::Resources::default().requests,
             compress_responses: false,
             store_name: "sqlite".into(),
             address: String::new(),

@@ -42,8 +42,9 @@ impl ReceivedRequest {
     }
 }
 
-/// Reads a body, but no further than one message of at most `size_max` bytes.
-pub(crate) async fn receive(request: Request<Body>, size_max: usize) -> ReceivedRequest {
+/// Reads a body, but no further than one message of at most `size_max` bytes. A request for which `reserve` finds no
+/// memory ends in that error.
+pub(crate) async fn receive(request: Request<Body>, size_max: usize, reserve: Reserve<'_>) -> ReceivedRequest {
     let (head, mut rest) = request.into_parts();
     let is_gzip = match head.headers.get("grpc-encoding").map(http::HeaderValue::as_bytes) {
         Some(b"gzip") => true,
@@ -58,8 +59,15 @@ pub(crate) async fn receive(request: Request<Body>, size_max: usize) -> Received
             Ok(Err(trailers)) => return ReceivedRequest::Odd(replayed(head, [data(read), Ok(trailers)], rest)),
             Err(error) => return ReceivedRequest::Odd(replayed(head, [data(read), Err(error)], rest)),
         };
-        if read.is_empty() {
-            read.reserve(declared_length(&piece).filter(|length| *length <= size_max).map_or(0, |n| HEADER_BYTES + n));
+        if read.len() < HEADER_BYTES {
+            let mut header = [0; HEADER_BYTES];
+            let known = header.iter_mut().zip(read.iter().chain(&piece)).map(|(to, byte)| *to = *byte).count();
+            if let Some(length) = declared_length(&header[..known]).filter(|length| *length <= size_max) {
+                if let Err(refusal) = reserve(&head.headers, length) {
+                    return refused(head, refusal, rest).await;
+                }
+                read.reserve(HEADER_BYTES + length - read.len());
+            }
         }
         read.extend_from_slice(&piece);
         if declared_length(&read).is_some_and(|length| length > size_max || read.len() > HEADER_BYTES + length) {
@@ -68,13 +76,25 @@ pub(crate) async fn receive(request: Request<Body>, size_max: usize) -> Received
     }
     let plain = match one_message(&read) {
         Some((0, _)) => return ReceivedRequest::Whole(head, read.freeze()),
-        Some((1, packed)) if is_gzip => decompressed(packed, size_max),
+        Some((1, packed)) if is_gzip => {
+            let size = packed.last_chunk().map_or(0, |size| u32::from_le_bytes(*size) as usize);
+            if let Err(refusal) = reserve(&head.headers, size.min(size_max)) {
+                return refused(head, refusal, Body::empty()).await;
+            }
+            decompressed(packed, size_max)
+        }
         _ => None,
     };
     match plain {
         Some(plain) => ReceivedRequest::Whole(head, plain),
         None => ReceivedRequest::Odd(replayed(head, [data(read)], Body::empty())),
     }
+}
+
+/// Discards the rest of the body first. A client whose stream is reset while it sends may report that instead of the status.
+async fn refused(head: Parts, refusal: Status, mut rest: Body) -> ReceivedRequest {
+    while let Some(Ok(_)) = rest.frame().await {}
+    ReceivedRequest::Odd(replayed(head, [Err(refusal)], Body::empty()))
 }
 
 /// The same request, with the first piece of its body read and changed.
@@ -89,6 +109,8 @@ pub(crate) async fn with_first_piece(request: Request<Body>, change: impl FnOnce
     replayed(head, first, rest)
 }
 
+/// Gets the headers of a request, and the size of the buffer that it needs.
+type Reserve<'a> = &'a mut (dyn FnMut(&http::HeaderMap, usize) -> Result<(), Status> + Send);
 type Piece = Result<Frame<Bytes>, Status>;
 
 fn data(read: BytesMut) -> Piece {
@@ -147,7 +169,7 @@ mod tests {
     /// The whole message. If there is none, the library must get the body as it was, however it was cut.
     fn whole(encoding: &str, body: &[u8]) -> Option<Bytes> {
         let [first, second] = [3, usize::MAX].map(|size| {
-            match receive(request(encoding, pieces(body, size)), SIZE_MAX).now_or_never().unwrap() {
+            match receive(request(encoding, pieces(body, size)), SIZE_MAX, &mut |_, _| Ok(())).now_or_never().unwrap() {
                 ReceivedRequest::Whole(_, framed) => Some(framed),
                 ReceivedRequest::Odd(left) => {
                     assert_eq!(left.into_body().collect().now_or_never().unwrap().unwrap().to_bytes(), body);
@@ -193,13 +215,13 @@ mod tests {
     fn a_message_that_is_too_large_is_not_waited_for() {
         let header = &framed(0, &[7; SIZE_MAX + 1])[..HEADER_BYTES];
         let endless = request("gzip", pieces(header, 2).chain(stream::pending()));
-        assert!(matches!(receive(endless, SIZE_MAX).now_or_never(), Some(ReceivedRequest::Odd(_))));
+        assert!(matches!(receive(endless, SIZE_MAX, &mut |_, _| Ok(())).now_or_never(), Some(ReceivedRequest::Odd(_))));
     }
 
     #[test]
     fn a_stream_that_breaks_after_its_message_is_no_request() {
         let broken = pieces(&framed(0, b"a request"), 99).chain(stream::iter([Err(Status::cancelled("reset"))]));
-        let received = receive(request("gzip", broken), SIZE_MAX).now_or_never().unwrap();
+        let received = receive(request("gzip", broken), SIZE_MAX, &mut |_, _| Ok(())).now_or_never().unwrap();
         assert!(received.into_request().into_body().collect().now_or_never().unwrap().is_err());
     }
 }

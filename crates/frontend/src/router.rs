@@ -30,6 +30,7 @@ use crate::method::find;
 use crate::nexus_http::LazyBody;
 use crate::operator::Operator;
 use crate::reflection::Reflection;
+use crate::request_memory::RequestMemory;
 use crate::status::{response, status_of};
 use crate::validate::message_size;
 use crate::workflow_service::Frontend;
@@ -165,9 +166,10 @@ impl<R: Runtime, S: Service> Router<R, S> {
         let gzip = request.headers().get("grpc-encoding").is_some_and(|encoding| encoding == "gzip");
         // As grpc-go: an answer is compressed only for who sends compressed requests.
         let compress = gzip && self.config().compress_responses;
+        let memory = RequestMemory::new(&self.config().request_memory, method);
         let Some(found) = find(Frontend::METHODS, method).filter(|_| service == WORKFLOW_SERVICE) else {
             // Boxed, so that the calls of workflows have no room for these.
-            return self.call_other(service, method, Exchange { request, size_max, compress }).boxed().await;
+            return self.call_other(service, method, Exchange { request, size_max, compress, memory }).boxed().await;
         };
         let frontend = match pre_decode::with_deadline(&self.frontend.service, method, budget) {
             Some(service) => Arc::new(self.frontend.with_service(service)),
@@ -179,7 +181,7 @@ impl<R: Runtime, S: Service> Router<R, S> {
                 Err(refusal) => return status_of(&refusal).into_http(),
             }
         }
-        Exchange { request, size_max, compress }.unary(&|request| frontend.call(found, request).boxed()).await
+        Exchange { request, size_max, compress, memory }.unary(&|request| frontend.call(found, request).boxed()).await
     }
 
     /// Answers a call that has no handler in WorkflowService.

@@ -19,6 +19,7 @@ use mainstay_storage::{Budget, LogStore, StateStore, StorageError};
 use crate::clock::jumps::{ClockHistory, ClockHistoryStore};
 use crate::discard_log::DiscardLog;
 use crate::feature_level::FeatureLevel;
+use crate::resources::Resources;
 
 /// The default number of replicas of a shard. All of them vote.
 pub const REPLICAS: u32 = 3;
@@ -94,8 +95,8 @@ pub struct Config {
     pub discards: DiscardLog,
     /// Ends the process when the node finds that it was removed from its cluster. Without it that is a fatal error.
     pub on_removal: Option<fn() -> !>,
-    /// How many bytes of memory the process may use, if that is limited.
-    pub memory_limit: Option<u64>,
+    /// Memory and open files.
+    pub resources: Resources,
     /// Fault injection for tests.
     pub failpoint: Failpoint,
 }
@@ -126,7 +127,7 @@ impl Default for Config {
             hold_entries: log.hold_entries,
             discards: DiscardLog::default(),
             on_removal: None,
-            memory_limit: None,
+            resources: Resources::default(),
             failpoint: Failpoint::default(),
         }
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -182,10 +182,8 @@ async fn open<R: Runtime>(
     let clustered = clustering.is_some();
     let id = clustering.as_ref().map_or(NODE_ID, |clustering| clustering.member.node_id);
     let state = Arc::new(NodeState::new(most, config.shards, id, clustered, Arc::clone(&config.level)));
-    if let Some(bytes) = config.memory_limit {
-        state.command_limiter.limit_memory(bytes);
-        state.list_limiter.limit_memory(bytes);
-    }
+    state.command_limiter.limit_memory(config.resources.memory);
+    state.list_limiter.limit_memory(config.resources.memory);
     let clock = Arc::new(Clock::<R>::new(clustered));
     let opening = GroupOpener {
         id,

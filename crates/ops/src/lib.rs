@@ -3,6 +3,7 @@
 //! It owns the recorder behind the `metrics` facade, the list of all metrics ([`registry`]), and a few routes. It does not know what a
 //! node is (the caller implements [`Host`]), nor does it serve connections (the caller passes requests to [`answers`]).
 
+mod metric;
 pub mod page;
 mod process;
 mod recorder;

@@ -1,136 +1,8 @@
 //! Metric registry: name, type, labels and help text of every metric. `docs/using/metrics.md` is generated from it, the
 //! recorder takes buckets and help texts from it, and a test compares it with what a server exports.
 
-/// A metric.
-#[derive(Clone, Copy, Debug)]
-pub struct Metric {
-    /// As it is shown.
-    pub name: &'static str,
-    /// What it is, and in which unit.
-    pub kind: Kind,
-    /// Names of labels.
-    pub labels: &'static [&'static str],
-    /// When a server shows it.
-    pub when: When,
-    /// What it means.
-    pub help: &'static str,
-}
-
-/// What a metric is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
-    /// Only rises.
-    Counter,
-    /// As it is now.
-    Gauge,
-    /// A histogram of times, in seconds.
-    Seconds,
-    /// A histogram of sizes, in bytes.
-    Sizes,
-    /// A histogram of numbers of things.
-    Counts,
-}
-
-/// When a metric is shown.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum When {
-    /// From the start.
-    Always,
-    /// From the first time on.
-    Once,
-    /// If there are other nodes.
-    Cluster,
-    /// From the first failure on.
-    Fault,
-    /// If the server has certificates.
-    Certificates,
-}
-
-/// Whose name it is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Origin {
-    /// Temporal's server has it, too.
-    Temporal,
-    /// Ours.
-    Own,
-    /// Of any process.
-    Process,
-}
-
-const SECONDS: [f64; 19] = [
-    0.0001, 0.000_25, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 25.0, 60.0,
-    300.0,
-];
-const SIZES: [f64; 11] = [
-    256.0,
-    1_024.0,
-    4_096.0,
-    16_384.0,
-    65_536.0,
-    262_144.0,
-    1_048_576.0,
-    4_194_304.0,
-    16_777_216.0,
-    67_108_864.0,
-    268_435_456.0,
-];
-const COUNTS: [f64; 13] = [1.0, 2.0, 5.0, 10.0, 20.0, 50.0, 100.0, 200.0, 500.0, 1_000.0, 5_000.0, 10_000.0, 50_000.0];
-
-impl Kind {
-    /// The upper bounds of a histogram's buckets.
-    pub(crate) fn buckets(self) -> Option<&'static [f64]> {
-        match self {
-            Self::Counter | Self::Gauge => None,
-            Self::Seconds => Some(&SECONDS),
-            Self::Sizes => Some(&SIZES),
-            Self::Counts => Some(&COUNTS),
-        }
-    }
-
-    pub(crate) fn words(self) -> &'static str {
-        match self {
-            Self::Counter => "counter",
-            Self::Gauge => "gauge",
-            Self::Seconds => "histogram, seconds",
-            Self::Sizes => "histogram, bytes",
-            Self::Counts => "histogram",
-        }
-    }
-}
-
-impl When {
-    pub(crate) fn words(self) -> &'static str {
-        match self {
-            Self::Always => "always",
-            Self::Once => "when it happens",
-            Self::Cluster => "in a cluster",
-            Self::Fault => "when something fails",
-            Self::Certificates => "with TLS",
-        }
-    }
-}
-
-impl Metric {
-    /// Whose name it is.
-    #[must_use]
-    pub fn origin(&self) -> Origin {
-        match self.name {
-            name if name.starts_with("mainstay_") => Origin::Own,
-            name if name.starts_with("process_") => Origin::Process,
-            _ => Origin::Temporal,
-        }
-    }
-}
-
-const fn metric(
-    name: &'static str,
-    kind: Kind,
-    labels: &'static [&'static str],
-    when: When,
-    help: &'static str,
-) -> Metric {
-    Metric { name, kind, labels, when, help }
-}
+use crate::metric::metric;
+pub use crate::metric::{Kind, Metric, Origin, When};
 
 const SERVICE: &[&str] = &["operation", "service_name", "namespace"];
 const STORE: &[&str] = &["operation", "service_name"];
@@ -660,6 +532,34 @@ pub const METRICS: &[Metric] = &[
         &["namespace", "taskqueue"],
         When::Once,
         "1 while a task queue is paused.",
+    ),
+    metric(
+        "mainstay_rocksdb_blob_bytes",
+        Kind::Gauge,
+        ROCKS,
+        When::Always,
+        "Size of the values that have files of their own.",
+    ),
+    metric(
+        "mainstay_memory_used_bytes",
+        Kind::Gauge,
+        &["part"],
+        When::Always,
+        "Bytes of large requests, outbound calls or waiting Nexus requests in memory.",
+    ),
+    metric(
+        "mainstay_memory_share_bytes",
+        Kind::Gauge,
+        &["part"],
+        When::Always,
+        "The share of the memory budget that this part may use.",
+    ),
+    metric(
+        "mainstay_outbound_connections",
+        Kind::Gauge,
+        &[],
+        When::Always,
+        "Connections in use for Nexus calls and callbacks to other servers.",
     ),
     metric("mainstay_disk_used_bytes", Kind::Gauge, &[], When::Always, "Disk space used by the log and state stores."),
     metric(

@@ -5,11 +5,13 @@
 //! own, so that simulated clocks can drift.
 
 pub mod http_client;
+mod quota;
 mod replayed;
 mod select;
 mod supervision;
 
 pub use openraft_rt::{AsyncRuntime, Instant, OptionalSend, Select2};
+pub use quota::{Quota, Reservation};
 pub use replayed::PrefixedStream;
 pub use select::{Selecting, select2};
 pub use supervision::panic_message;

@@ -160,6 +160,8 @@ impl Machine {
             clock_history: self.directory.clock_history.clone(),
             archive: Arc::default(),
             nexus: self.nexus(),
+            // Not those of the template, which all processes would share.
+            resources: mainstay_node::Resources::default(),
             budget: Budget { max_bytes: None, reserve_bytes: RESERVE_BYTES },
             ..self.cluster.config.clone()
         }

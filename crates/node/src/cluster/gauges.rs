@@ -12,6 +12,7 @@ use crate::backup::restore_point::last_backup;
 use crate::cluster::readiness::GroupReadiness;
 use crate::cluster::set_aside;
 use crate::node::Node;
+use crate::resources::Resources;
 
 impl<R: Runtime> Node<R> {
     /// Sets every gauge to what is true now. Takes milliseconds; for whoever is about to read them.
@@ -19,6 +20,7 @@ impl<R: Runtime> Node<R> {
         set_groups(self);
         set_queues(self);
         set_stores(self);
+        set_resources(&self.config().resources);
         let members = self.state().members.now();
         let alive = members.members.iter().filter(|member| member.alive && !member.removed).count();
         gauge!("mainstay_cluster_members_alive").set(if self.is_single_node() { 1.0 } else { alive as f64 });
@@ -94,6 +96,7 @@ fn set_store(store: &'static str, figures: &StoreFigures) {
     let values = [
         ("mainstay_rocksdb_live_data_bytes", figures.live_bytes),
         ("mainstay_rocksdb_sst_bytes", figures.table_bytes),
+        ("mainstay_rocksdb_blob_bytes", figures.blob_bytes),
         ("mainstay_rocksdb_memtable_bytes", figures.buffer_bytes),
         ("mainstay_rocksdb_block_cache_bytes", figures.cache_bytes),
         ("mainstay_rocksdb_block_cache_pinned_bytes", figures.cache_pinned_bytes),
@@ -111,4 +114,12 @@ fn set_store(store: &'static str, figures: &StoreFigures) {
     for (name, value) in values {
         gauge!(name, "store" => store).set(value as f64);
     }
+}
+
+fn set_resources(resources: &Resources) {
+    for (part, quota) in resources.memory_shares() {
+        gauge!("mainstay_memory_used_bytes", "part" => part).set(quota.used() as f64);
+        gauge!("mainstay_memory_share_bytes", "part" => part).set(quota.capacity() as f64);
+    }
+    gauge!("mainstay_outbound_connections").set(resources.outbound_connections.used() as f64);
 }

@@ -21,6 +21,8 @@ use crate::routing::limits;
 
 /// The time for one call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The memory of a call besides its message: a connection, and a task.
+const CALL_OVERHEAD_BYTES: usize = 16 << 10;
 
 /// The largest result or failure that a namespace's operations may get.
 fn result_size_max<R: Runtime>(node: &Node<R>, namespace_id: &str) -> usize {

@@ -35,6 +35,17 @@ struct Target {
     timeout: Duration,
 }
 
+/// A new endpoint of the same name takes over.
+fn endpoint_of<R: Runtime>(node: &Node<R>, record: &NexusOperationRecord) -> Option<Endpoint> {
+    let all = node.state().nexus.endpoints();
+    all.by_id(&record.endpoint_id).or_else(|| all.by_name(&record.endpoint)).cloned()
+}
+
+/// Whether a call may need a connection to another server. A node that has just started may not know the endpoint yet.
+pub(super) fn is_external<R: Runtime>(node: &Node<R>, record: &NexusOperationRecord) -> bool {
+    record.endpoint != system::ENDPOINT && endpoint_of(node, record).is_none_or(|endpoint| !endpoint.url.is_empty())
+}
+
 /// The inner error is the result of an attempt in which nobody is called.
 async fn target_of<R: Runtime>(
     node: &Node<R>,
@@ -42,11 +53,7 @@ async fn target_of<R: Runtime>(
     record: &NexusOperationRecord,
 ) -> Result<Result<Target, Outcome>, Error> {
     let is_usable = |endpoint: &Endpoint| allows(endpoint, &caller.id);
-    // A new endpoint of the same name takes over.
-    let find = || {
-        let all = node.state().nexus.endpoints();
-        all.by_id(&record.endpoint_id).or_else(|| all.by_name(&record.endpoint)).cloned()
-    };
+    let find = || endpoint_of(node, record);
     let found = match find().filter(is_usable) {
         Some(endpoint) => Some(endpoint),
         None => endpoints::catch_up(node).await.map(|()| find())?,

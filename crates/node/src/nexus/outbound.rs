@@ -11,13 +11,16 @@ use mainstay_api::log::{Command, EndNexusAttempt, NexusResult};
 use mainstay_base::{Backoff, sometimes};
 use mainstay_engine::Error;
 use mainstay_engine::outbound::{self, Call};
+use mainstay_nexus::address::SYSTEM_CALLBACK;
 use mainstay_nexus::failure::final_call_error;
-use mainstay_runtime::{Instant, Runtime, Select2, select2};
+use mainstay_runtime::{Instant, Reservation, Runtime, Select2, select2};
+use prost::Message;
 
 use crate::nexus::{callbacks, operations};
 use crate::node::Node;
+use crate::resources::Resources;
 use crate::routing::propose::{self, Proposal};
-use crate::routing::{leader_calls, reads};
+use crate::routing::{full_disks, leader_calls, reads};
 use crate::state::nexus::call_queues::QueuedCall;
 use crate::unreadable;
 
@@ -53,9 +56,7 @@ async fn carry_out<R: Runtime>(node: Node<R>, call: QueuedCall) {
 
 /// An error if the row is to be looked at again.
 async fn attempt<R: Runtime>(node: &Node<R>, call: &QueuedCall) -> Result<(), Error> {
-    ensure_served(node, call)?;
-    let read = node.shard(call.group)?.read(|store| outbound::read(store, &call.row));
-    let Some(due) = read.map_err(unreadable)? else { return Ok(()) };
+    let Some((due, _reservations)) = read_in_turn(node, call).await? else { return Ok(()) };
     let namespace = match reads::named_namespace(node, &call.row.namespace_id).await {
         Err(Error::NamespaceNotFound(_)) => return Ok(()),
         found => found?,
@@ -72,6 +73,38 @@ async fn attempt<R: Runtime>(node: &Node<R>, call: &QueuedCall) -> Result<(), Er
     note_response(node, call, &namespace.name, &result);
     sometimes!("nexus: call made but its result not yet proposed");
     propose_result(node, call, result).await
+}
+
+/// Reads a call once the node has memory and a connection for it, and room for its result. It is not held in memory while it waits.
+async fn read_in_turn<R: Runtime>(
+    node: &Node<R>,
+    call: &QueuedCall,
+) -> Result<Option<(Call, [Reservation; 2])>, Error> {
+    while !call.is_callback() && !full_disks::has_room(node, || call.group) {
+        R::sleep(full_disks::RETRY_AFTER).await;
+    }
+    let read = || {
+        ensure_served(node, call)?;
+        node.shard(call.group)?.read(|store| outbound::read(store, &call.row)).map_err(unreadable)
+    };
+    let Some(due) = read()? else { return Ok(None) };
+    let (bytes, is_external) = match &due {
+        Call::Start(record, _) | Call::Cancel(record) => (record.encoded_len(), operations::is_external(node, record)),
+        Call::Callback(target, completion, _) => (completion.encoded_len(), target.url != SYSTEM_CALLBACK),
+    };
+    let (bytes, connections) = (bytes + super::CALL_OVERHEAD_BYTES, usize::from(is_external));
+    let Resources { outbound_calls: memory, outbound_connections: files, .. } = &node.config().resources;
+    let tenant = format!("{}/{}", call.row.namespace_id, call.row.task_queue);
+    if let Some(both) = files.try_reserve(&tenant, connections).zip(memory.try_reserve(&tenant, bytes)) {
+        return Ok(Some((due, both.into())));
+    }
+    drop(due);
+    sometimes!("nexus: call waits for memory or a connection");
+    let reservations = [files.reserve(&tenant, connections).await, memory.reserve(&tenant, bytes).await];
+    if node.state().nexus.calls.is_blocked(&call.destination(), node.now()) {
+        return Err(Error::Unavailable("the circuit breaker has opened meanwhile".into()));
+    }
+    Ok(read()?.map(|due| (due, reservations)))
 }
 
 /// Nobody is called for an entity whose result could not be stored.

@@ -13,6 +13,7 @@ use mainstay_engine::Error;
 use mainstay_matching::{QueueKey, QueueKind};
 use mainstay_nexus::header;
 use mainstay_runtime::{Instant, Runtime, Select2, select2};
+use prost::Message;
 
 use crate::metrics::{Role, SHARED_NAME, span};
 use crate::node::Node;
@@ -59,10 +60,13 @@ pub(crate) async fn dispatch_inbound<R: Runtime>(
         return Err(Error::Unavailable("Nexus is available once all nodes of the cluster are upgraded".into()));
     }
     let queue = queue(&namespace.id, task_queue);
-    let _reservation = node.state().nexus.tasks.reserve(&queue, &request).ok_or_else(|| Error::ResourceExhausted {
-        cause: ResourceExhaustedCause::ConcurrentLimit,
-        message: format!("too many Nexus requests wait for workers, in task queue {task_queue:?} or in others"),
-    })?;
+    let (tenant, bytes) =
+        (format!("{}/{task_queue}", namespace.id), request.encoded_len() + super::CALL_OVERHEAD_BYTES);
+    let _reservation =
+        node.config().resources.nexus_requests.try_reserve(&tenant, bytes).ok_or_else(|| Error::ResourceExhausted {
+            cause: ResourceExhaustedCause::ConcurrentLimit,
+            message: format!("too many Nexus requests wait for workers, in task queue {task_queue:?} or in others"),
+        })?;
     Ok(dispatch(node, queue, request, timeout).await)
 }
 

@@ -32,9 +32,12 @@ pub fn place(data: &Path) -> Place {
     Place { log: data.join("log"), state: data.join("state"), pair: data.join("stores") }
 }
 
-/// Opens or creates the stores.
-pub fn open(data: &DataDirectory) -> Result<OpenStores, Failure> {
+/// Opens or creates the stores, with caches for so many bytes of memory.
+pub fn open(data: &DataDirectory, memory: Option<u64>) -> Result<OpenStores, Failure> {
     let limits = resources::size_stores();
+    if let Some(bytes) = memory {
+        mainstay_storage_rocksdb::limit_memory(bytes);
+    }
     let cpus = std::thread::available_parallelism().map_or(0, usize::from);
     tracing::info!(component = "process", cpus, "the process has {limits}");
     if let Some(problem) = limits.problem() {

@@ -58,7 +58,7 @@ pub struct StartDev {
     #[command(flatten)]
     pub nexus: NexusFlags,
     #[command(flatten)]
-    pub disk: Disk,
+    pub budgets: Budgets,
     #[command(flatten)]
     pub ops: OpsFlags,
     /// Disables the web interface.
@@ -173,7 +173,7 @@ pub struct Start {
     #[command(flatten)]
     pub nexus: NexusFlags,
     #[command(flatten)]
-    pub disk: Disk,
+    pub budgets: Budgets,
     #[command(flatten)]
     pub ui: Ui,
     #[command(flatten)]
@@ -205,13 +205,17 @@ pub struct NewCluster {
     pub replicas: u32,
 }
 
-/// How much of the disk a server may take.
+/// How much disk space and memory a server may take.
 #[derive(Debug, Default, Args)]
-pub struct Disk {
+pub struct Budgets {
     /// The disk space that the data may use, such as 500MiB or 20GB. Beyond it new work is rejected; reads and deletes
     /// still work. Default: the whole disk minus a reserve.
     #[arg(long, value_name = "SIZE")]
     pub disk_budget: Option<ByteSize>,
+    /// The memory that caches, large requests and outbound calls are sized for, such as 1GiB. Default: the memory limit of
+    /// the container or systemd unit, or else 2GiB.
+    #[arg(long, value_name = "SIZE")]
+    pub memory_budget: Option<ByteSize>,
 }
 
 /// The flag that names a file with settings.

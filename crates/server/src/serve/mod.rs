@@ -47,7 +47,6 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::data_dir::clock_file::ClockFile;
-use crate::data_dir::resources::ResourceLimits;
 use crate::data_dir::{DataDirectory, Identity, new_cluster_id, new_node_id, stores};
 use crate::{Failure, output, processes, telemetry};
 use admin_socket::AdminSocket;
@@ -118,7 +117,7 @@ async fn open_node(
     supervisor: &Supervisor,
     stop: &watch::Receiver<bool>,
 ) -> Result<(Node, Listener), Failure> {
-    let opened = stores::open(data)?;
+    let opened = stores::open(data, settings.memory)?;
     let stores = opened.stores.clone();
     let config = config(settings, data, sockets);
     let level = Arc::clone(&config.level);
@@ -233,6 +232,7 @@ impl Services {
 fn frontend_config(settings: &Settings, sockets: &Sockets) -> frontend::Config {
     let (address, callers) = (sockets.address, &sockets.callers);
     frontend::Config {
+        request_memory: sockets.resources.requests.clone(),
         shutdown_timeout: DRAIN_WITHIN,
         address: settings.cluster.as_ref().map_or_else(|| address.to_string(), |own| advertised(own, address)),
         ui_address: sockets.ui.as_ref().map(|socket| socket.address()).unwrap_or_default(),
@@ -320,7 +320,7 @@ fn config(settings: &Settings, data: &DataDirectory, sockets: &Sockets) -> Confi
             http_client: Some(settings.nexus_client.clone()),
             own_origin: http_origin(settings, sockets),
         },
-        memory_limit: ResourceLimits::of(std::process::id()).memory,
+        resources: sockets.resources.clone(),
         failpoint: failpoint(),
         ..Config::default()
     }

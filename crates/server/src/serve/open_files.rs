@@ -6,7 +6,7 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Kept for the stores, for states on their way to other nodes, and for connections between nodes.
+/// Kept for the stores, for states on their way to other nodes, and for connections to other nodes and servers.
 const RESERVE: u64 = 2_048;
 /// Enough for any server; some systems would allow a thousand million.
 const ENOUGH: u64 = 1 << 20;
@@ -14,6 +14,7 @@ const ENOUGH: u64 = 1 << 20;
 const HTTP_MAX: u64 = 1_024;
 const UI_MAX: u64 = 512;
 const OPS_MAX: u64 = 64;
+const OUTBOUND_MAX: u64 = RESERVE / 2;
 
 /// The connection limit of each port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,6 +23,8 @@ pub struct ConnectionLimits {
     pub http: usize,
     pub ui: usize,
     pub ops: usize,
+    /// For Nexus calls and callbacks. They come out of the reserve.
+    pub outbound: usize,
 }
 
 /// Raises the limit of open files as far as the system allows, and divides it. The usual soft limit of 1,024 is there
@@ -43,7 +46,13 @@ impl ConnectionLimits {
         let (http, ui, ops) = (part(has_http, HTTP_MAX, 4), part(has_ui, UI_MAX, 8), part(true, OPS_MAX, 16));
         let count = |limits: u64| usize::try_from(limits).unwrap_or(usize::MAX);
         let grpc = all.saturating_sub(http + ui + ops).max(1);
-        Self { grpc: count(grpc), http: count(http), ui: count(ui), ops: count(ops) }
+        Self {
+            grpc: count(grpc),
+            http: count(http),
+            ui: count(ui),
+            ops: count(ops),
+            outbound: count((files / 10).clamp(1, OUTBOUND_MAX)),
+        }
     }
 }
 
@@ -55,11 +64,14 @@ mod tests {
     fn the_stores_always_have_some_left() {
         assert_eq!(
             ConnectionLimits::of(20_000, true, true),
-            ConnectionLimits { grpc: 16_352, http: 1_024, ui: 512, ops: 64 }
+            ConnectionLimits { grpc: 16_352, http: 1_024, ui: 512, ops: 64, outbound: 1_024 }
         );
-        assert_eq!(ConnectionLimits::of(1_024, true, false), ConnectionLimits { grpc: 352, http: 128, ui: 0, ops: 32 });
+        assert_eq!(
+            ConnectionLimits::of(1_024, true, false),
+            ConnectionLimits { grpc: 352, http: 128, ui: 0, ops: 32, outbound: 102 }
+        );
         for files in [16, 100, 256, 4_096, 1 << 20] {
-            let ConnectionLimits { grpc, http, ui, ops } = ConnectionLimits::of(files, true, true);
+            let ConnectionLimits { grpc, http, ui, ops, .. } = ConnectionLimits::of(files, true, true);
             assert!(((grpc + http + ui + ops) as u64) <= files - files.min(2 * RESERVE) / 2 + 3, "{files}");
         }
     }

@@ -14,12 +14,13 @@ use super::addresses;
 pub use super::addresses::resolve;
 use super::auth::AuthFlags;
 use super::dynamic_config::{DynamicConfig, with_time_skipping};
-use super::flags::{Disk, ServerCommand, Start, StartDev};
+use super::flags::{Budgets, ServerCommand, Start, StartDev};
 use super::http::HttpSettings;
 use super::reload::Reload;
 use super::tls::{ExposurePolicy, TlsFlags};
 use super::ui::UiSettings;
 use crate::Failure;
+use crate::data_dir::resources::ResourceLimits;
 use crate::global_flags::Global;
 use crate::telemetry::{LogLevel, LogSettings};
 
@@ -41,6 +42,8 @@ pub struct Settings {
     /// Of each shard of a new cluster.
     pub replicas: u32,
     pub budget: Budget,
+    /// In bytes, if a flag or the cgroup limits it.
+    pub memory: Option<u64>,
     pub namespaces: Vec<String>,
     /// Of the namespaces above.
     pub search_attributes: BTreeMap<String, IndexedValueType>,
@@ -125,7 +128,8 @@ impl Settings {
             data: flags.db_filename,
             shards: DEV_SHARDS,
             replicas: REPLICAS,
-            budget: budget(&flags.disk)?,
+            budget: budget(&flags.budgets)?,
+            memory: memory(&flags.budgets)?,
             namespaces: namespaces(flags.namespace),
             search_attributes: search_attributes(&flags.search_attribute)?,
             cluster: None,
@@ -183,7 +187,8 @@ impl Settings {
             data: Some(flags.data_dir),
             shards: flags.new.shards,
             replicas: replicas(flags.new.replicas)?,
-            budget: budget(&flags.disk)?,
+            budget: budget(&flags.budgets)?,
+            memory: memory(&flags.budgets)?,
             namespaces: namespaces(Vec::new()),
             search_attributes: BTreeMap::new(),
             cluster,
@@ -212,13 +217,21 @@ fn replicas(count: u32) -> Result<u32, Failure> {
     }
 }
 
-fn budget(disk: &Disk) -> Result<Budget, Failure> {
-    let max_bytes = disk.disk_budget.map(|size| size.as_u64());
-    match disk.disk_budget {
+fn budget(flags: &Budgets) -> Result<Budget, Failure> {
+    let max_bytes = flags.disk_budget.map(|size| size.as_u64());
+    match flags.disk_budget {
         Some(size) if size.as_u64() < BUDGET_LEAST_BYTES => {
             Err(format!("--disk-budget {size} is too small; give at least {}", ByteSize(BUDGET_LEAST_BYTES)))
         }
         _ => Ok(Budget { max_bytes, reserve_bytes: RESERVE_BYTES }),
+    }
+}
+
+fn memory(flags: &Budgets) -> Result<Option<u64>, Failure> {
+    const LEAST: ByteSize = ByteSize::mib(256);
+    match flags.memory_budget {
+        Some(size) if size < LEAST => Err(format!("--memory-budget must be at least {LEAST}, got {size}")),
+        size => Ok(size.map(|size| size.as_u64()).or(ResourceLimits::of(std::process::id()).memory)),
     }
 }
 

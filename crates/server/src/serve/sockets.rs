@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 
 use mainstay_frontend::auth::AuthConfig;
+use mainstay_node::Resources;
 use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime;
 use mainstay_tls::Port;
@@ -26,6 +27,8 @@ pub struct Sockets {
     /// Of the gRPC API.
     pub address: SocketAddr,
     pub ports: Ports,
+    /// Shared by the frontend and the node.
+    pub resources: Resources,
     pub limits: ConnectionLimits,
     pub callers: AuthConfig,
     pub http: Option<Http>,
@@ -57,7 +60,8 @@ impl Sockets {
             }
             None => None,
         };
-        Ok((Self { address, ports, limits, callers, http, ui, ops }, listener))
+        let resources = Resources::new(settings.memory, limits.outbound);
+        Ok((Self { address, ports, resources, limits, callers, http, ui, ops }, listener))
     }
 
     /// Binds the same port again after its listener was dropped.
