@@ -8,16 +8,51 @@ use std::sync::Arc;
 
 use mainstay_consensus::Salvage;
 use mainstay_node::salvage_state;
-use mainstay_storage::{StateStore, StorageError};
-use mainstay_storage_rocksdb::{Place, RocksLog, RocksState, open_for_reading};
+use mainstay_storage::{StateStore, StateView, StorageError, Visit};
+use mainstay_storage_rocksdb::{Pair, Place, RocksLog, RocksState, open_for_reading};
+use prost::bytes::Bytes;
 
 use super::Identity;
 
-/// Does nothing unless damage was found. A crash at any point leaves what the next call completes.
-pub fn replace_damaged_state(place: &Place, identity: &Identity) -> Result<(), StorageError> {
+/// Opens the stores of a member, with a new state if the old one is known to be damaged or does not open.
+pub fn open(place: &Place, identity: &Identity) -> Result<Pair, StorageError> {
+    replace_state(place, identity, RocksState::was_found_damaged(&place.state))?;
+    match Pair::open(place.clone()) {
+        // RocksDB reads the footers and indexes of tables when it opens. Without `CURRENT` it has not got so far.
+        Err(StorageError::Corrupt(_))
+            if place.state.join("CURRENT").exists()
+                && RocksLog::open_for_reading(&place.log).is_ok()
+                && matches!(RocksState::open(&place.state), Err(StorageError::Corrupt(_))) =>
+        {
+            replace_state(place, identity, true)?;
+            Pair::open(place.clone())
+        }
+        opened => opened,
+    }
+}
+
+/// A state that does not open, so that each replica is rebuilt from its peers.
+struct UnreadableState(StorageError);
+
+impl StateView for UnreadableState {
+    fn get(&self, _: &[u8]) -> Result<Option<Bytes>, StorageError> {
+        Err(self.0.clone())
+    }
+
+    fn scan(&self, _: &[u8], _: &[u8], _: Visit<'_>) -> Result<(), StorageError> {
+        Err(self.0.clone())
+    }
+
+    fn scan_reverse(&self, _: &[u8], _: &[u8], _: Visit<'_>) -> Result<(), StorageError> {
+        Err(self.0.clone())
+    }
+}
+
+/// A crash at any point leaves what the next call completes.
+fn replace_state(place: &Place, identity: &Identity, is_damaged: bool) -> Result<(), StorageError> {
     let (new, damaged) = (place.state.with_extension("salvaged"), place.state.with_extension("damaged"));
     let io_error = |error: io::Error| StorageError::Io(format!("{}: {error}", place.state.display()));
-    if RocksState::was_found_damaged(&place.state) {
+    if is_damaged {
         // The file that tells of a lost end of the log is removed below.
         place.check()?;
         absent(fs::remove_dir_all(&new)).map_err(io_error)?;
@@ -40,7 +75,11 @@ pub fn replace_damaged_state(place: &Place, identity: &Identity) -> Result<(), S
 
 /// Returns the groups that were quarantined.
 fn copy(from: &Place, to: &Path, identity: &Identity) -> Result<Vec<u32>, StorageError> {
-    let (log, old) = (RocksLog::open_for_reading(&from.log)?, open_for_reading(&from.state)?);
+    let log = RocksLog::open_for_reading(&from.log)?;
+    let old = match open_for_reading(&from.state) {
+        Err(damage @ StorageError::Corrupt(_)) => Box::new(UnreadableState(damage)),
+        opened => opened?,
+    };
     let new: Arc<dyn StateStore> = Arc::new(RocksState::open(to)?);
     salvage_state(&Salvage { node: identity.node_id, log: &log, old: old.as_ref() }, &new, identity.shards)
 }

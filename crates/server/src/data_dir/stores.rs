@@ -55,10 +55,7 @@ pub fn open(data: &DataDirectory, memory: Option<u64>) -> Result<OpenStores, Fai
     if place.has_damaged_note() {
         tracing::warn!(path = %place.pair.display(), "the file is damaged, so nobody knows whether the log has lost its end; it is written anew");
     }
-    if is_member {
-        salvage::replace_damaged_state(&place, data.identity()).map_err(failed)?;
-    }
-    let pair = Pair::open(place).map_err(failed)?;
+    let pair = if is_member { salvage::open(&place, data.identity()) } else { Pair::open(place) }.map_err(failed)?;
     Ok(OpenStores { stores: Stores { log: pair.log.clone(), state: pair.state.clone() }, pair: Some(pair) })
 }
 
