@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use mainstay_api::RawHistory;
 use mainstay_api::admin::ImportWorkflowRequest;
-use mainstay_api::record::NamespaceRecord;
-use mainstay_api::temporal::common::v1::WorkflowExecution;
+use mainstay_api::record::{NamespaceRecord, StandaloneActivityRecord};
+use mainstay_api::temporal::common::v1::{ActivityType, WorkflowExecution};
 use mainstay_api::temporal::history::v1::{HistoryEvent, history_event::Attributes};
 use mainstay_api::temporal::operatorservice::v1::AddSearchAttributesRequest;
 use mainstay_api::temporal::operatorservice::v1::operator_service_client::OperatorServiceClient;
+use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_api::temporal::workflowservice::v1::workflow_service_client::WorkflowServiceClient;
 use mainstay_base::{RunId, Timestamp};
@@ -74,6 +75,45 @@ impl Destination {
     pub async fn has_schedule(&self, id: &str) -> Result<bool, Status> {
         let request = api::DescribeScheduleRequest { namespace: self.name.clone(), schedule_id: id.to_owned() };
         is_found(self.workflows().describe_schedule(request).await)
+    }
+
+    pub async fn has_activity(&self, id: &str) -> Result<bool, Status> {
+        let request = api::DescribeActivityExecutionRequest {
+            namespace: self.name.clone(),
+            activity_id: id.to_owned(),
+            ..Default::default()
+        };
+        is_found(self.workflows().describe_activity_execution(request).await)
+    }
+
+    /// Starts a standalone activity again, with what is left of its start delay. Attempts and time-outs start over.
+    pub async fn import_activity(&self, record: StandaloneActivityRecord) -> Result<(), Status> {
+        let activity = record.activity.unwrap_or_default();
+        let damaged = |error| Status::invalid_argument(format!("its input or header is damaged: {error}"));
+        let positive = |nanos: i64| span(nanos).filter(|_| nanos > 0);
+        let request = api::StartActivityExecutionRequest {
+            namespace: self.name.clone(),
+            identity: IDENTITY.into(),
+            request_id: request_id(),
+            activity_id: activity.activity_id,
+            activity_type: Some(ActivityType { name: activity.activity_type }),
+            task_queue: Some(TaskQueue { name: activity.task_queue, ..Default::default() }),
+            schedule_to_close_timeout: positive(activity.schedule_to_close_ns),
+            schedule_to_start_timeout: positive(activity.schedule_to_start_ns),
+            start_to_close_timeout: positive(activity.start_to_close_ns),
+            heartbeat_timeout: positive(activity.heartbeat_ns),
+            start_delay: positive(activity.scheduled_ns.saturating_sub(TokioRuntime::wall_clock().as_nanos())),
+            retry_policy: activity.retry_policy,
+            priority: activity.priority,
+            input: activity.input.map(Message::decode).transpose().map_err(damaged)?,
+            header: activity.header.map(Message::decode).transpose().map_err(damaged)?,
+            search_attributes: record.search_attributes,
+            user_metadata: record.user_metadata,
+            links: record.links,
+            completion_callbacks: record.callbacks.into_iter().filter_map(|it| it.callback).collect(),
+            ..Default::default()
+        };
+        self.workflows().start_activity_execution(request).await.map(drop)
     }
 
     pub async fn import_workflow(

@@ -6,8 +6,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use mainstay_base::EntityKind;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
+use mainstay_shard::ListSpace;
 use tonic::{Code, Status};
 
 use super::destination::Destination;
@@ -38,7 +40,7 @@ pub struct ImportFlags {
     pub client: ClientFlags,
 }
 
-/// What became of all workflows, or all schedules.
+/// What became of all workflows, schedules or activities.
 #[derive(Default)]
 struct Counts {
     missing: usize,
@@ -68,17 +70,34 @@ async fn import(flags: &ImportFlags, target: &Target, source: &Source) -> Result
         destination.add_search_attributes(&source.record).await.map_err(explain)?;
     }
     let importer = Importer { target, dry_run: flags.dry_run };
-    let take =
-        async |id: &str| Ok(destination.import_workflow(id, source.history(id)?, flags.accept_lost_children).await);
+    let take = async |id: &str| {
+        let imported = destination.import_workflow(id, source.history(id)?, flags.accept_lost_children).await;
+        if imported.is_ok() {
+            warn_of_operations(source, id)?;
+        }
+        Ok(imported)
+    };
     let workflows =
         importer.import_all("workflow", &workflows, async |id| destination.has_workflow(id).await, take).await?;
     let take = async |id: &str| Ok(destination.import_schedule(id, source.schedule(id)?).await);
     let schedules =
         importer.import_all("schedule", &schedules, async |id| destination.has_schedule(id).await, take).await?;
+    let take = async |id: &str| Ok(destination.import_activity(source.activity(id)?).await);
+    let ids = activities_to_start(source)?;
+    let activities = importer.import_all("activity", &ids, async |id| destination.has_activity(id).await, take).await?;
+    for id in source.open_runs(EntityKind::NexusOperation, ListSpace::NexusOperations)? {
+        say(format_args!("standalone Nexus operation {} is not imported", printable(&id)));
+    }
     let (went, came) = if flags.dry_run { ("are missing", "are missing") } else { ("go on", "are back, paused") };
     say(format_args!("open workflows: {} {went}, {} are there already", workflows.missing, workflows.there));
     say(format_args!("schedules: {} {came}, {} are there already", schedules.missing, schedules.there));
-    match workflows.refused + schedules.refused {
+    if !ids.is_empty() {
+        say(format_args!(
+            "standalone activities: {} {went}, {} are there already",
+            activities.missing, activities.there
+        ));
+    }
+    match workflows.refused + schedules.refused + activities.refused {
         0 => Ok(()),
         refused => {
             Err(format!("{refused} did not come back, for the reasons above; run this again when these are fixed"))
@@ -86,7 +105,35 @@ async fn import(flags: &ImportFlags, target: &Target, source: &Source) -> Result
     }
 }
 
-/// Goes through workflows, or schedules.
+/// A handler calls back once, to the namespace id that the workflow had.
+fn warn_of_operations(source: &Source, workflow_id: &str) -> Result<(), Failure> {
+    for started in source.started_operations(workflow_id)? {
+        say(format_args!(
+            "workflow {} waits for Nexus operation {} of endpoint {}. No result will come if its handler has ended or this namespace was \
+             deleted: then reset the workflow to before event {}, or terminate it",
+            printable(workflow_id),
+            printable(&started.operation),
+            printable(&started.endpoint),
+            started.scheduled_event_id
+        ));
+    }
+    Ok(())
+}
+
+/// The open standalone activities. Those that an operator has stopped are named instead, since a start would run them.
+fn activities_to_start(source: &Source) -> Result<Vec<String>, Failure> {
+    let mut ids = Vec::new();
+    for id in source.open_runs(EntityKind::Activity, ListSpace::Activities)? {
+        if source.activity(&id)?.activity.is_some_and(|it| it.pause.is_some() || it.cancel_requested) {
+            say(format_args!("activity {} is not imported: it was paused or asked to cancel", printable(&id)));
+        } else {
+            ids.push(id);
+        }
+    }
+    Ok(ids)
+}
+
+/// Goes through workflows, schedules or activities.
 struct Importer<'a> {
     target: &'a Target,
     dry_run: bool,
@@ -103,7 +150,7 @@ impl Importer<'_> {
     ) -> Result<Counts, Failure> {
         let (mut counts, mut progress) = (Counts::default(), Progress::new());
         for (done, id) in ids.iter().enumerate() {
-            progress.tell(|| format!("{done} of {} {kind}s", ids.len()));
+            progress.tell(|| format!("{kind} {done} of {}", ids.len()));
             let shown = printable(id);
             let ended =
                 |status| format!("at {kind} {shown}: {}; run this again to go on", self.target.explain(&status));

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use mainstay_api::RawHistory;
-use mainstay_api::record::{NamespaceRecord, VisibilityRecord};
+use mainstay_api::record::{NamespaceRecord, NexusOperationRecord, StandaloneActivityRecord, VisibilityRecord};
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::temporal::workflowservice::v1::DescribeScheduleResponse;
 use mainstay_base::{EntityKind, Slot, Timestamp};
-use mainstay_engine::{EntityKey, Table, schedule};
+use mainstay_engine::{EntityKey, Table, schedule, standalone_activity};
 use mainstay_shard::{ListSpace, METADATA_GROUP, Shard};
 use mainstay_storage::LogStore;
 use prost::Message;
@@ -80,6 +80,28 @@ impl Source {
         let then = Timestamp::from_nanos(shard.now().map_err(|error| self.held.unreadable(error))?);
         let read = shard.read(|store| schedule::describe(store, &entity, then));
         read.map_err(|fault| self.held.unreadable(fault))?.map_err(|error| self.held.unreadable(error))
+    }
+
+    /// The ids of the open standalone runs of a kind, from its list.
+    pub fn open_runs(&self, kind: EntityKind, space: ListSpace) -> Result<Vec<String>, Failure> {
+        let mut ids = Vec::new();
+        self.list(space, |row| ids.extend((row.close_ns == 0).then(|| kind.id_of(&row.workflow_id).to_owned())))?;
+        Ok(ids)
+    }
+
+    pub fn activity(&self, id: &str) -> Result<StandaloneActivityRecord, Failure> {
+        let (shard, entity) = self.home(&EntityKind::Activity.entity_id(id));
+        let read = shard.read(|store| standalone_activity::read(store, &entity, ""));
+        read.map_err(|fault| self.held.unreadable(fault))?.map_err(|error| self.held.unreadable(error))
+    }
+
+    /// The pending Nexus operations of a workflow whose handlers were given a callback to it.
+    pub fn started_operations(&self, workflow_id: &str) -> Result<Vec<NexusOperationRecord>, Failure> {
+        let (shard, entity) = self.home(workflow_id);
+        let failed = |error| self.held.unreadable(error);
+        let run = shard.execution(&entity).map_err(failed)?.and_then(|found| found.current_run_id.parse().ok());
+        let all = shard.records_of::<NexusOperationRecord>(&entity, Table::NexusOperation, run).map_err(failed)?;
+        Ok(all.into_iter().map(|(_, operation)| operation).filter(|operation| operation.started_ns != 0).collect())
     }
 
     fn list(&self, space: ListSpace, mut take: impl FnMut(VisibilityRecord)) -> Result<(), Failure> {
