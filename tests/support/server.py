@@ -100,6 +100,20 @@ class Server:
         times = Path(f"/proc/{self.process.pid}/stat").read_text().rsplit(")", 1)[1].split()[11:13]
         return sum(map(int, times)) / os.sysconf("SC_CLK_TCK")
 
+    def peak_memory_mib(self) -> int:
+        """The most resident memory that the process has had."""
+        return self._counter("status", "VmHWM") >> 10
+
+    def read_mib(self) -> float:
+        """What the process has read from files, also from the page cache."""
+        return self._counter("io", "rchar") / (1 << 20)
+
+    def open_files(self) -> int:
+        return len(os.listdir(f"/proc/{self.process.pid}/fd"))
+
+    def _counter(self, file: str, name: str) -> int:
+        return int(Path(f"/proc/{self.process.pid}/{file}").read_text().split(f"{name}:")[1].split()[0])
+
     def kill(self) -> None:
         """SIGKILL, as a crash does it, and waits for the end."""
         atexit.unregister(self.kill)

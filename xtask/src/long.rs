@@ -24,6 +24,7 @@ pub fn run_all() -> Result<(), Failure> {
     run(partial.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), WITHIN)?;
     let mut deployed = in_venv(&PYTEST);
     deployed.args(["tests/packages/test_kubernetes.py", "tests/packages/test_manual.py::test_cluster"]);
+    deployed.arg("tests/python/cluster/test_disk_space.py");
     deployed.args(["tests/python/test_archive_stores.py", "tests/python/cluster/test_large_payloads.py"]);
     run(deployed.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), WITHIN)?;
     let examples = ["python", "go", "typescript", "java", "rust"].map(|language| format!("an_example and {language}"));

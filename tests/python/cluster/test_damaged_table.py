@@ -29,7 +29,7 @@ def flip_within(directory: Path, texts: list[bytes]) -> None:
     table.write_bytes(content)
 
 
-@pytest.mark.parametrize("damaged", ["payload", "applied position"])
+@pytest.mark.parametrize("damaged", ["payload", "applied position", "footer"])
 def test_a_damaged_table_is_replaced_and_its_shard_rebuilt(tmp_path: Path, damaged: str) -> None:
     nodes, accepted = Nodes(3, tmp_path), {}
     victim, directory = nodes.servers[2], nodes.directory("node-3")
@@ -46,9 +46,13 @@ def test_a_damaged_table_is_replaced_and_its_shard_rebuilt(tmp_path: Path, damag
             stub = WorkflowServiceStub(channel)
             write(stub, 100)
             victim.stop()
-            # In the rows of a shard, only the members of its applied position have addresses.
-            flip_within(directory, list(accepted.values()) if damaged == "payload" else [b"127.0.0.1:"])
-            assert "--rebuild-shard" in mainstay("data", "check", directory).stdout
+            if damaged == "footer":
+                table = max(directory.glob("state/*.sst"))
+                table.write_bytes(table.read_bytes()[:-8] + bytes(8))
+            else:
+                # In the rows of a shard, only the members of its applied position have addresses.
+                flip_within(directory, list(accepted.values()) if damaged == "payload" else [b"127.0.0.1:"])
+                assert "--rebuild-shard" in mainstay("data", "check", directory).stdout
             for _ in range(RESTARTS_MAX):
                 victim.spawn()
                 write(stub, 10)

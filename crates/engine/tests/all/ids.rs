@@ -25,7 +25,7 @@ enum Step {
 }
 
 /// The policies have the same numbers for all kinds.
-fn start(kind: EntityKind, request_id: &str, reuse: Reuse, conflict: Conflict) -> Op {
+pub fn start(kind: EntityKind, request_id: &str, reuse: Reuse, conflict: Conflict) -> Op {
     let (request_id, id_reuse_policy, id_conflict_policy) = (request_id.to_owned(), reuse as i32, conflict as i32);
     let task_queue = Some(TaskQueue { name: "q".into(), ..Default::default() });
     match kind {

@@ -73,7 +73,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     })
 }
 
-fn definition(policy: Overlap, limit: Option<i64>, pauses: bool) -> Schedule {
+pub fn definition(policy: Overlap, limit: Option<i64>, pauses: bool) -> Schedule {
     let interval = Some(prost_types::Duration { seconds: 10, nanos: 0 });
     let workflow = NewWorkflowExecutionInfo {
         workflow_id: "wf".into(),

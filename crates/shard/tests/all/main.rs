@@ -1,6 +1,7 @@
 //! One binary for these tests, since each one more would be compiled and linked with everything below it.
 
 mod access;
+mod bounded;
 mod deployments;
 mod isolation;
 mod retries;

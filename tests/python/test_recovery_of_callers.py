@@ -1,0 +1,57 @@
+"""Nobody is left waiting without a word when a namespace is deleted or imported."""
+
+import asyncio
+
+import billing
+import pytest
+from billing import Bill, create_endpoint, purchase, until_started
+from plain_client import PlainClient, payloads
+from support import Server
+from temporalio.api.operatorservice.v1 import DeleteNamespaceRequest, DeleteNexusEndpointRequest, ListNexusEndpointsRequest
+from temporalio.client import WorkflowFailureError
+from temporalio.exceptions import NexusOperationError
+from test_backups import done, mainstay
+from test_namespace_import import back_up, register
+
+
+@pytest.fixture
+async def waiting(tmp_path):
+    """A server, the client of `shop`, and its workflow that waits for a handler in `money`."""
+    with Server(data_dir=tmp_path / "data", log=tmp_path / "log") as server:
+        shop, money = await register(server, "shop"), await register(server, "money")
+        await create_endpoint(shop, "billing", namespace="money")
+        async with billing.caller(shop), billing.handler(money):
+            handle = await purchase(shop, "billing", Bill("open", 1, waits=True))
+            await until_started(handle)
+        yield server, shop, handle
+
+
+async def test_deletion_of_a_handlers_namespace_fails_its_callers(waiting):
+    _, shop, handle = waiting
+    operator = shop.operator_service
+    [endpoint] = (await operator.list_nexus_endpoints(ListNexusEndpointsRequest())).endpoints
+    await operator.delete_nexus_endpoint(DeleteNexusEndpointRequest(id=endpoint.id, version=endpoint.version))
+    await operator.delete_namespace(DeleteNamespaceRequest(namespace="money"))
+    async with billing.caller(shop):
+        with pytest.raises(WorkflowFailureError) as failed:
+            await asyncio.wait_for(handle.result(), 60)
+    assert isinstance(failed.value.cause, NexusOperationError)
+
+
+async def test_import_brings_standalone_activities_and_names_nexus_callers(waiting, tmp_path):
+    server, shop, handle = waiting
+    client, given = PlainClient(server, "shop"), payloads(1_000_000)
+    for name in ("open", "closed", "canceled"):
+        client.schedule_activity(name, given, standalone=True)
+    client.call("TerminateActivityExecution", activity_id="closed")
+    client.poll_activity("canceled")
+    client.call("RequestCancelActivityExecution", activity_id="canceled")
+    then = back_up(server, tmp_path)
+    done(mainstay("data", "check", then))
+    await shop.operator_service.delete_namespace(DeleteNamespaceRequest(namespace="shop"))
+    command = ("namespace", "import", then, "-n", "shop", "--address", server.address)
+    said = done(mainstay(*command))
+    assert f"workflow {handle.id} waits for Nexus operation charge of endpoint billing" in said
+    assert "standalone activities: 1 go on, 0 are there already" in said and "activity canceled is not imported" in said
+    assert client.poll_activity("open").input.payloads[0].data == given["payloads"][0]["data"]
+    assert "standalone activities: 0 go on, 1 are there already" in done(mainstay(*command))
