@@ -71,7 +71,7 @@ pub enum Invariant {
     EntriesApply,
     /// A node stops itself only for a reason that the disk gave.
     NoNeedlessStop,
-    /// A full disk refuses commands; it does not stop the node.
+    /// A full disk refuses new work. It accepts results, and does not stop the node.
     FullDiskRefuses,
     /// Replicas are equal at equal positions.
     ReplicasAgree,

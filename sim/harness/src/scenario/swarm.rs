@@ -87,6 +87,7 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
         shape.tenants.extend(one_in(own, 3).then(|| Tenant::draw_activities(own, span, shape.level)));
     }
     add_workflow_testing(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 2), span);
+    add_large_inputs(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 9), span);
 
     if shape.archives {
         archive::add_faults(&mut shape, prng, span);
@@ -149,6 +150,12 @@ fn add_workflow_testing(shape: &mut Shape, prng: &mut Prng, span: Duration) {
         shape.tenants.clear();
     } else if shape.level == features::NEWEST && !has_engine_bug(shape) && one_in(prng, 5) {
         shape.tenants.push(Tenant::draw_time_skipping(prng, span));
+    }
+}
+
+fn add_large_inputs(shape: &mut Shape, prng: &mut Prng, span: Duration) {
+    if shape.level >= features::STANDALONE_ACTIVITIES && !shape.has_chaos && !has_engine_bug(shape) && one_in(prng, 8) {
+        shape.tenants.push(Tenant::draw_large_inputs(prng, span));
     }
 }
 

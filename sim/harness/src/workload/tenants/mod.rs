@@ -10,6 +10,7 @@ mod chain_model;
 mod closing;
 mod exactly_once;
 mod invalid_operations;
+mod large_inputs;
 mod life_cycle;
 mod limits;
 pub(super) mod moving_slots;
@@ -38,6 +39,7 @@ use chain_model::ChainModel;
 use closing::Closing;
 use exactly_once::ExactlyOnce;
 use invalid_operations::InvalidOperations;
+use large_inputs::LargeInputs;
 use life_cycle::LifeCycle;
 use limits::Limits;
 use namespace::Namespace;
@@ -94,6 +96,8 @@ pub enum Kind {
 
     /// A workflow that skips days, and a fork of it.
     TimeSkipping(TimeSkipping),
+    /// A long backfill and a retried activity, with inputs of a drawn size.
+    LargeInputs(LargeInputs),
 }
 
 impl Kind {
@@ -125,6 +129,7 @@ impl Kind {
             Self::Activities(_) => activities::NAMESPACE,
 
             Self::TimeSkipping(_) => "time-skipping",
+            Self::LargeInputs(_) => "large-inputs",
         }
     }
 }
@@ -177,6 +182,14 @@ impl Tenant {
         }
     }
 
+    /// The tenant of large inputs.
+    pub fn draw_large_inputs(prng: &mut Prng, span: Duration) -> Self {
+        Self {
+            at: Duration::from_micros(prng.below(span.as_micros() as u64)),
+            kind: Kind::LargeInputs(LargeInputs::draw(prng)),
+        }
+    }
+
     /// Whether it needs a second cluster.
     #[must_use]
     pub fn has_partner(&self) -> bool {
@@ -214,7 +227,7 @@ impl Tenant {
     pub fn needs_level_3(&self) -> bool {
         match &self.kind {
             Kind::RateLimits(limits) => limits.has_eager_activity,
-            Kind::ScheduleChanges(_) | Kind::TimeSkipping(_) => true,
+            Kind::ScheduleChanges(_) | Kind::TimeSkipping(_) | Kind::LargeInputs(_) => true,
             Kind::Limits(limits) => limits.blob_size().is_some(),
             _ => false,
         }
@@ -243,6 +256,7 @@ impl Tenant {
             Kind::Nexus(it) => it.work(&namespace).await,
             Kind::Activities(it) => it.work(&namespace).await,
 
+            Kind::LargeInputs(it) => it.work(&namespace).await,
             Kind::TimeSkipping(it) => it.work(&namespace).await,
         }
         let running = namespace.list("ExecutionStatus = 'Running'", 100).await;

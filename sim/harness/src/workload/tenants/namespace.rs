@@ -108,6 +108,10 @@ impl Namespace {
     /// Whether a call in this namespace, which is registered, may be repeated after this answer.
     pub(super) fn may_retry(&self, method: &str, status: &Status) -> bool {
         let said = status.message();
+        let is_result = method.contains("respond_activity_task") || method.contains("record_activity_task");
+        ensure(!is_result || !said.contains("disk is full"), Invariant::FullDiskRefuses, || {
+            format!("an attempt was handed out, and {method} was refused: {said}")
+        });
         if String::from_utf8_lossy(status.details()).contains("NamespaceNotFoundFailure") {
             // A node that has not heard of the deletion yet takes the name for the former namespace.
             let is_of_former = self.former_id.as_ref().is_some_and(|id| said.contains(id));

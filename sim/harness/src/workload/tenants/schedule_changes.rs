@@ -114,7 +114,7 @@ impl ScheduleChanges {
     }
 
     /// Its workflows have the schedule's id as their type. No worker takes them.
-    fn definition(&self, id: &str, overlap: Overlap, paused: bool) -> Schedule {
+    pub(super) fn definition(&self, id: &str, overlap: Overlap, paused: bool) -> Schedule {
         let interval = self.interval.try_into().ok();
         let workflow = NewWorkflowExecutionInfo {
             workflow_id: id.into(),
@@ -140,7 +140,7 @@ impl ScheduleChanges {
     }
 }
 
-async fn create(namespace: &Namespace, id: &str, schedule: Schedule, initial_patch: Option<SchedulePatch>) {
+pub(super) async fn create(namespace: &Namespace, id: &str, schedule: Schedule, initial_patch: Option<SchedulePatch>) {
     let request = api::CreateScheduleRequest {
         namespace: namespace.name.into(),
         schedule_id: id.into(),
@@ -152,7 +152,7 @@ async fn create(namespace: &Namespace, id: &str, schedule: Schedule, initial_pat
     succeed!(namespace, stub.create_schedule, request);
 }
 
-async fn describe(namespace: &Namespace, id: &str) -> api::DescribeScheduleResponse {
+pub(super) async fn describe(namespace: &Namespace, id: &str) -> api::DescribeScheduleResponse {
     let request = api::DescribeScheduleRequest { namespace: namespace.name.into(), schedule_id: id.into() };
     succeed!(namespace, stub.describe_schedule, request)
 }
