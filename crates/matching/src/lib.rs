@@ -242,8 +242,10 @@ impl Matching {
         self.slots.len()
     }
 
-/// Their keys.
-pub fn queue_keys(&self) -> impl Iterator<Item = &QueueKey> { self.numbers.keys() }
+    /// Their keys.
+    pub fn queue_keys(&self) -> impl Iterator<Item = &QueueKey> {
+        self.numbers.keys()
+    }
 
     fn find(&self, key: &QueueKey) -> Option<&Slot> {
         self.numbers.get(key).and_then(|number| self.slots.get(number))
