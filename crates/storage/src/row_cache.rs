@@ -55,6 +55,9 @@ impl Part {
     }
 
     fn put(&mut self, key: Vec<u8>, value: Option<Bytes>, limit: usize) {
+        if bytes(&key, value.as_ref()) > limit {
+            return self.forget(&key);
+        }
         self.young_bytes += bytes(&key, value.as_ref());
         if self.young_bytes > limit {
             swap(&mut self.young, &mut self.old);
@@ -333,5 +336,13 @@ mod tests {
         let part = lock(&rows.parts[rows.part(b"row used")]);
         assert!(part.young.len() + part.old.len() <= 22, "{} and {} rows", part.young.len(), part.old.len());
         assert!(part.young.contains_key(&b"row used"[..]) || part.old.contains_key(&b"row used"[..]));
+    }
+
+    #[test]
+    fn row_that_is_larger_than_a_generation_is_not_kept() {
+        let mut part = Part::default();
+        part.put(b"k".to_vec(), Some(vec![0; 10].into()), 1_000);
+        part.put(b"k".to_vec(), Some(vec![0; 1_000].into()), 1_000);
+        assert!(part.young.is_empty() && part.old.is_empty());
     }
 }
