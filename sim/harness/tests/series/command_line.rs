@@ -132,11 +132,14 @@ fn a_failure_gets_smaller_and_stays_the_same() {
     let ran = sim(&["minimize", "1", "--scenario", "smallest"]);
     assert_eq!(code(&ran), 0, "{}", said(&ran));
     assert!(said(&ran).contains("seed 1 does not fail"), "{}", said(&ran));
-    let ran = sim(&["minimize", "8", "--scenario", "calm", "--mutant", "drop-timer-row"]);
+    // The mutant spoils every twentieth batch, so any change of timing changes the seeds in which that has a timer.
+    let minimize =
+        |seed: u64| (seed, sim(&["minimize", &seed.to_string(), "--scenario", "calm", "--mutant", "drop-timer-row"]));
+    let (seed, ran) = (3..=10).map(minimize).find(|(_, ran)| code(ran) != 0).expect("a seed fails");
     let text = said(&ran);
     assert_eq!(code(&ran), 1, "{text}");
     let operations = |line: &str| line.split(", ").nth(1)?.strip_suffix(" operations")?.parse::<u32>().ok();
     let counts: Vec<u32> = text.lines().filter_map(operations).collect();
     assert!(counts.len() > 1 && counts.last() < counts.first(), "{counts:?}");
-    assert!(text.contains("what is left of seed 8"), "{text}");
+    assert!(text.contains(&format!("what is left of seed {seed}")), "{text}");
 }
