@@ -3,10 +3,11 @@
 import os
 import urllib.request
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 import grpc
+from google.protobuf.message import Message
 from support import Server
 from temporalio.api.workflowservice.v1 import request_response_pb2 as api
 from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceStub
@@ -45,7 +46,7 @@ class PlainClient:
     def __init__(self, server: Server, namespace: str = "default") -> None:
         self.stub, self.namespace = WorkflowServiceStub(grpc.insecure_channel(server.address, OPTIONS)), namespace
 
-    def call(self, method: str, timeout_s: float = 60, **fields: object):
+    def call(self, method: str, timeout_s: float = 60, **fields: object) -> Message:
         request = getattr(api, f"{method}Request")(namespace=self.namespace, **fields)
         if hasattr(request, "request_id"):
             request.request_id = str(uuid.uuid4())
@@ -55,7 +56,7 @@ class PlainClient:
         self.call("StartWorkflowExecution", workflow_id=workflow_id or str(uuid.uuid4()), workflow_type={"name": kind}, task_queue={"name": queue},
                   input=payloads(size))
 
-    def history(self, workflow_id: str):
+    def history(self, workflow_id: str) -> Sequence[Message]:
         return self.call("GetWorkflowExecutionHistory", execution={"workflow_id": workflow_id}).history.events
 
     def delete(self, workflow_id: str) -> None:
@@ -75,7 +76,7 @@ class PlainClient:
         command = {"command_type": "COMMAND_TYPE_SCHEDULE_ACTIVITY_TASK", "schedule_activity_task_command_attributes": activity}
         self.call("RespondWorkflowTaskCompleted", task_token=token, commands=[command])
 
-    def poll_activity(self, name: str, timeout_s: float = 60):
+    def poll_activity(self, name: str, timeout_s: float = 60) -> Message:
         return self.call("PollActivityTaskQueue", timeout_s, task_queue={"name": name})
 
     def create_schedule(self, name: str, size: int, backfilled: int = 0) -> None:

@@ -1,6 +1,8 @@
 """Nobody is left waiting without a word when a namespace is deleted or imported."""
 
 import asyncio
+from collections.abc import AsyncIterator
+from pathlib import Path
 
 import billing
 import pytest
@@ -8,14 +10,16 @@ from billing import Bill, create_endpoint, purchase, until_started
 from plain_client import PlainClient, payloads
 from support import Server
 from temporalio.api.operatorservice.v1 import DeleteNamespaceRequest, DeleteNexusEndpointRequest, ListNexusEndpointsRequest
-from temporalio.client import WorkflowFailureError
+from temporalio.client import Client, WorkflowFailureError, WorkflowHandle
 from temporalio.exceptions import NexusOperationError
 from test_backups import done, mainstay
 from test_namespace_import import back_up, register
 
+Waiting = tuple[Server, Client, WorkflowHandle]
+
 
 @pytest.fixture
-async def waiting(tmp_path):
+async def waiting(tmp_path: Path) -> AsyncIterator[Waiting]:
     """A server, the client of `shop`, and its workflow that waits for a handler in `money`."""
     with Server(data_dir=tmp_path / "data", log=tmp_path / "log") as server:
         shop, money = await register(server, "shop"), await register(server, "money")
@@ -26,7 +30,7 @@ async def waiting(tmp_path):
         yield server, shop, handle
 
 
-async def test_deletion_of_a_handlers_namespace_fails_its_callers(waiting):
+async def test_deletion_of_a_handlers_namespace_fails_its_callers(waiting: Waiting) -> None:
     _, shop, handle = waiting
     operator = shop.operator_service
     [endpoint] = (await operator.list_nexus_endpoints(ListNexusEndpointsRequest())).endpoints
@@ -38,7 +42,7 @@ async def test_deletion_of_a_handlers_namespace_fails_its_callers(waiting):
     assert isinstance(failed.value.cause, NexusOperationError)
 
 
-async def test_import_brings_standalone_activities_and_names_nexus_callers(waiting, tmp_path):
+async def test_import_brings_standalone_activities_and_names_nexus_callers(waiting: Waiting, tmp_path: Path) -> None:
     server, shop, handle = waiting
     client, given = PlainClient(server, "shop"), payloads(1_000_000)
     for name in ("open", "closed", "canceled"):

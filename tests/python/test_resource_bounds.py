@@ -1,5 +1,6 @@
 """Ordinary use does not exhaust a node's memory, files or CPU. These tests count bytes and CPU time, so a busy machine does not change them."""
 
+import asyncio
 import contextlib
 import socket
 import time
@@ -23,7 +24,7 @@ def server_in(scratch: Path, *flags: str) -> Server:
 
 
 @pytest.mark.parametrize(("size", "times"), [(1_500_000, 720), (1, 525_600)])
-def test_backfill_is_paced_also_after_a_kill(tmp_path, size, times):
+def test_backfill_is_paced_also_after_a_kill(tmp_path: Path, size: int, times: int) -> None:
     with server_in(tmp_path, "--namespace", "other") as server:
         client = PlainClient(server)
         client.create_schedule("filled", size, times)
@@ -38,7 +39,7 @@ def test_backfill_is_paced_also_after_a_kill(tmp_path, size, times):
         client.call("DeleteSchedule", schedule_id="filled")
 
 
-def test_large_payloads_are_not_read_with_small_workflows_and_an_idle_node_frees_them(tmp_path):
+def test_large_payloads_are_not_read_with_small_workflows_and_an_idle_node_frees_them(tmp_path: Path) -> None:
     with server_in(tmp_path, "--namespace", "large", *RAISED) as server:
         small, large = PlainClient(server), PlainClient(server, "large")
         for number in range(30):
@@ -57,7 +58,7 @@ def test_large_payloads_are_not_read_with_small_workflows_and_an_idle_node_frees
 
 
 @pytest.mark.parametrize("standalone", [False, True])
-def test_heartbeat_does_not_write_the_input_again(tmp_path, standalone):
+def test_heartbeat_does_not_write_the_input_again(tmp_path: Path, standalone: bool) -> None:
     with server_in(tmp_path) as server:
         client, given = PlainClient(server), payloads(1_000_000)
         client.schedule_activity("a", given, standalone=standalone)
@@ -77,7 +78,7 @@ def start_operations(client: PlainClient, endpoint: str, count: int, size: int) 
                     input=payloads(size)["payloads"][0], schedule_to_close_timeout=HOUR)
 
 
-async def test_hung_endpoints_share_the_files_of_the_node_also_after_a_start(tmp_path):
+async def test_hung_endpoints_share_the_files_of_the_node_also_after_a_start(tmp_path: Path) -> None:
     server = server_in(tmp_path, "--http-port", str(free_port()), *OPERATIONS)
     server._command[:0] = ["prlimit", "--nofile=256"]
     with socket.create_server(("127.0.0.1", 0), backlog=1_024) as hung, socket.create_server(("127.0.0.1", 0)) as healthy, server:
@@ -95,7 +96,7 @@ async def test_hung_endpoints_share_the_files_of_the_node_also_after_a_start(tmp
         assert server.open_files() < 100
 
 
-async def test_calls_to_an_endpoint_without_workers_stay_within_their_memory_after_a_start(tmp_path):
+async def test_calls_to_an_endpoint_without_workers_stay_within_their_memory_after_a_start(tmp_path: Path) -> None:
     with server_in(tmp_path, *OPERATIONS) as server:
         client = PlainClient(server)
         await create_endpoint(await Client.connect(server.address), "unserved", queue="q")
@@ -103,12 +104,12 @@ async def test_calls_to_an_endpoint_without_workers_stay_within_their_memory_aft
         server.stop()
         server.start()
         # The calls of a start would all be made within this time.
-        time.sleep(3)
+        await asyncio.sleep(3)
         assert len(client.call("PollNexusTaskQueue", task_queue={"name": "q"}).request.start_operation.payload.data) == 2_000_000
         assert server.peak_memory_mib() < 256
 
 
-def test_large_requests_beyond_their_share_are_shed_before_they_are_read(tmp_path):
+def test_large_requests_beyond_their_share_are_shed_before_they_are_read(tmp_path: Path) -> None:
     port = free_port()
     with server_in(tmp_path, "--memory-budget", "256MiB", "--metrics-port", str(port), "--namespace", "other", *RAISED) as server:
         client = PlainClient(server)
@@ -128,11 +129,11 @@ def test_large_requests_beyond_their_share_are_shed_before_they_are_read(tmp_pat
         client.start(size=8_000_000)
 
 
-def test_memory_budget_that_is_too_small_is_refused():
+def test_memory_budget_that_is_too_small_is_refused() -> None:
     assert "--memory-budget must be at least 256" in refused(mainstay("server", "start-dev", "--memory-budget", "1MiB"))
 
 
-def test_backlog_of_queues_without_labels_is_reported_as_other(tmp_path):
+def test_backlog_of_queues_without_labels_is_reported_as_other(tmp_path: Path) -> None:
     port = free_port()
     with Server("--metrics-port", str(port), log=tmp_path / "log") as server:
         client = PlainClient(server)
@@ -142,7 +143,7 @@ def test_backlog_of_queues_without_labels_is_reported_as_other(tmp_path):
         assert metric(port, "approximate_backlog_age_seconds", "__other__") > 0
 
 
-def test_count_ends_when_its_caller_has_gone(tmp_path):
+def test_count_ends_when_its_caller_has_gone(tmp_path: Path) -> None:
     query = " OR ".join(f"WorkflowId BETWEEN 'x{number}' AND 'y'" for number in range(2_400))
     with Server(log=tmp_path / "log") as server:
         client = PlainClient(server)

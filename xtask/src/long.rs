@@ -27,6 +27,9 @@ pub fn run_all() -> Result<(), Failure> {
     deployed.arg("tests/python/cluster/test_disk_space.py");
     deployed.args(["tests/python/test_archive_stores.py", "tests/python/cluster/test_large_payloads.py"]);
     run(deployed.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), WITHIN)?;
+    let mut soak = in_venv(&PYTEST);
+    soak.args(["-s", "tests/python/cluster/resource_soak.py"]);
+    run(soak.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), 2 * WITHIN)?;
     let examples = ["python", "go", "typescript", "java", "rust"].map(|language| format!("an_example and {language}"));
     for part in ["planted_bug", "twins", "test_replay"].into_iter().chain(examples.iter().map(String::as_str)) {
         let mut testing = in_venv(&PYTEST);
@@ -44,7 +47,7 @@ pub fn run_all() -> Result<(), Failure> {
         let mut turns = Command::new("tests/venv");
         turns.args(["python", "-m", "pytest", "-q", "-s"]).args(WITH_RELEASED_SERVER);
         turns.env("MAINSTAY_BIN", &binary).env("MAINSTAY_RELEASED_BIN", old).env("MAINSTAY_RELEASED_TURNS", "101");
-        run(&mut turns, WITHIN)?;
+        run(turns.env("MAINSTAY_CLUSTER_LONG", "1"), WITHIN)?;
     }
     run(command(&["test", "--workspace", "--test", "round_trip"])?.env("PROPTEST_CASES", "20"), WITHIN)?;
     run(without_rocksdb(&sim::SERIES_TESTS).args(["--", "--ignored"]), WITHIN)?;

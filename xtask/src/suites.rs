@@ -169,8 +169,11 @@ pub const SUITES: [Suite; 25] = [
 ];
 
 pub const PYTEST: [&str; 5] = ["python", "-m", "pytest", "-q", "-rfEs"];
-pub const WITH_RELEASED_SERVER: [&str; 2] =
-    ["tests/released/test_there_and_back.py", "tests/released/test_deep_entries.py"];
+pub const WITH_RELEASED_SERVER: [&str; 3] = [
+    "tests/released/test_there_and_back.py",
+    "tests/released/test_deep_entries.py",
+    "tests/released/test_large_values.py",
+];
 
 /// Fixed seeds of each scenario.
 fn simulator(counts: &mut Counts) -> Outcome {

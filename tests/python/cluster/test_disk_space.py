@@ -2,7 +2,7 @@
 
 import contextlib
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -16,7 +16,7 @@ from .test_full_disk import applied, filled, groups_of
 
 
 @contextlib.contextmanager
-def on_small_disks(scratch: Path, count: int, mib: int) -> Iterator[tuple[list[Server], list[Path]]]:
+def on_small_disks(scratch: Path, count: int, mib: int, command: Callable[[list[str]], list[str]] = list) -> Iterator[tuple[list[Server], list[Path]]]:
     with contextlib.ExitStack() as stack:
         disks = [stack.enter_context(small_disk(scratch / f"disk-{number}", mib)) for number in range(count)]
         nodes = Nodes(count, scratch)
@@ -25,6 +25,8 @@ def on_small_disks(scratch: Path, count: int, mib: int) -> Iterator[tuple[list[S
         for number, disk in enumerate(disks, 1):
             (disk / "data").mkdir()
             nodes.directory(f"node-{number}").symlink_to(disk / "data")
+        for server in nodes.servers:
+            server._command = command(server._command)
         stack.callback(nodes.kill)
         nodes.start()
         yield nodes.servers, disks
@@ -48,7 +50,7 @@ def one_shard(scratch: Path, *flags: str) -> Iterator[tuple[Nodes, Server, str]]
 
 
 @pytest.mark.parametrize("count", [1, 3])
-def test_full_disk_accepts_results_and_holds_tasks_and_schedules(tmp_path, count):
+def test_full_disk_accepts_results_and_holds_tasks_and_schedules(tmp_path: Path, count: int) -> None:
     with on_small_disks(tmp_path, count, 300) as (servers, disks):
         client = PlainClient(servers[0])
         for name in ("handed-out", "waiting"):
@@ -74,7 +76,7 @@ def test_full_disk_accepts_results_and_holds_tasks_and_schedules(tmp_path, count
 
 @pytest.mark.parametrize(("count", "mib", "size"), [
     (1, 400, 200_000), (3, 330, 1_000_000), *(pytest.param(count, 1_200, size, marks=long) for count in (1, 3) for size in (200_000, 1_000_000))])
-def test_disk_that_clients_fill_is_freed_by_a_bulk_delete(tmp_path, count, mib, size):
+def test_disk_that_clients_fill_is_freed_by_a_bulk_delete(tmp_path: Path, count: int, mib: int, size: int) -> None:
     with on_small_disks(tmp_path, count, mib) as (servers, disks):
         client, accepted, last_accepted = PlainClient(servers[0]), 0, time.monotonic()
         # Longer than a full node needs to purge and compact twice.
@@ -91,7 +93,7 @@ def test_disk_that_clients_fill_is_freed_by_a_bulk_delete(tmp_path, count, mib, 
         until(lambda: max(map(size_mib, disks)), lambda used: used < 32, within_s=120, ignoring=FileNotFoundError)
 
 
-def test_log_that_is_kept_for_a_dead_peer_does_not_fill_the_disk(tmp_path):
+def test_log_that_is_kept_for_a_dead_peer_does_not_fill_the_disk(tmp_path: Path) -> None:
     with one_shard(tmp_path, "--disk-budget", "48MiB") as (nodes, away, name):
         client = PlainClient(nodes.servers[0])
         for _ in range(300):
@@ -101,7 +103,7 @@ def test_log_that_is_kept_for_a_dead_peer_does_not_fill_the_disk(tmp_path):
         until(lambda: applied(nodes, name) == applied(nodes, "node-1"))
 
 
-def test_follower_catches_up_with_reads_in_proportion_to_its_backlog(tmp_path):
+def test_follower_catches_up_with_reads_in_proportion_to_its_backlog(tmp_path: Path) -> None:
     with one_shard(tmp_path) as (nodes, away, name):
         client, others = PlainClient(nodes.servers[0]), [server for server in nodes.servers if server is not away]
         for _ in range(60):

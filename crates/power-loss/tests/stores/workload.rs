@@ -19,10 +19,11 @@ impl Workload {
         self.random.below(count) == 0
     }
 
-    /// Mostly within a sector; sometimes over pages, or over the 32 KiB blocks of the write-ahead log.
+    /// Mostly within a sector; sometimes over pages, over the 32 KiB blocks of the write-ahead log, or in a blob file.
     fn value(&mut self) -> Bytes {
         let size_max = match self.random.below(32) {
             0..8 if self.is_heavy => 4 << 20,
+            8 => 1 << 20,
             0 => 80_000,
             1..5 => 6000,
             _ => 200,

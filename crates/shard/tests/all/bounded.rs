@@ -28,7 +28,7 @@ fn limit(queues: &[&str]) -> Op {
 fn batch_ends_with_the_entry_that_reaches_its_bytes_and_stores_that_position() {
     let (shard, name) = (Shard::new(1, Arc::new(MemoryState::default())), "q".repeat(1_000));
     let applied = shard.apply_first(&entries(4, vec![limit(&[&name]); 9]), 2_500, &|count| count.to_string().into());
-    assert_eq!((applied.unwrap().len(), shard.applied().unwrap()), (3, Some("3".into())));
+    assert_eq!((applied.expect("applies").len(), shard.applied().expect("reads")), (3, Some("3".into())));
 }
 
 #[test]
@@ -43,13 +43,13 @@ fn fence_of_a_cleared_limit_is_removed_from_level_4_on() {
     for (level, expected) in [(3, 2), (4, 1)] {
         let (store, mut fences) = (Arc::new(MemoryState::default()), 0);
         let ops = [limit(&["kept", "cleared"]), fence("kept"), fence("cleared"), limit(&["kept"])];
-        Shard::new(1, store.clone()).apply(&entries(level, ops), Bytes::new()).unwrap();
+        Shard::new(1, store.clone()).apply(&entries(level, ops), Bytes::new()).expect("applies");
         store
             .scan(&[0], &[1], &mut |key, _| {
                 fences += usize::from(kind_of_row(key) == "the fence of a task queue");
                 true
             })
-            .unwrap();
+            .expect("scans");
         assert_eq!(fences, expected);
     }
 }
