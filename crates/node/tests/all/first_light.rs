@@ -141,12 +141,13 @@ async fn a_workflow_outlives_crashes_at_every_step() {
     let task = host.workflow_task().await;
     assert_eq!(task.response.history.as_ref().map(|history| history.events.len()), Some(3));
     host = host.crash().await;
-    host.complete(task, vec![activity(), timer()]).await;
+    host.complete(task, vec![activity()]).await;
     host = host.crash().await;
     host.do_activity().await;
     host = host.crash().await;
     let task = host.workflow_task().await;
-    host.complete(task, vec![]).await;
+    // Not beside the activity: if both ended before a task began, there would be one task fewer.
+    host.complete(task, vec![timer()]).await;
     host = host.crash().await;
     let task = host.workflow_task().await;
     host.complete(task, vec![completion()]).await;
