@@ -132,6 +132,10 @@ impl Namespace {
             coverage::met("stale-nexus-endpoints");
             return true;
         }
+        // As with Temporal, from a workflow task's third attempt until it completes. A restore alone takes two.
+        if said.contains("update due to Workflow Task in failed state") && self.name == super::nexus::HANDLERS {
+            return true;
+        }
         // These tenants begin before an upgrade is finalized, and a node that lags learns of that later still.
         let is_too_new =
             ["are upgraded", "are not enabled", "pagination is disabled"].iter().any(|text| said.contains(text));
