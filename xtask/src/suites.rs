@@ -131,7 +131,6 @@ pub const SUITES: [Suite; 25] = [
         .after(&["compile rust"])
         .quick(),
     Suite::of_workspace("simulator sample", |counts| Ok(rust_tests::run(Packages::Simulator, counts)))
-        .low_priority()
         .after(&["compile rust"])
         .quick(),
     Suite::of_workspace("code size", |_| Ok(code_size::check())).after(&["compile tools"]),
