@@ -71,6 +71,8 @@ pub struct Config {
     pub update_timeout: Duration,
     /// How long open calls may take after the stop signal.
     pub shutdown_timeout: Duration,
+    /// The age at which a connection is asked to end, if not the default. Zero: never.
+    pub connection_age: Live<Option<Duration>>,
     /// Streams that one connection may have open.
     pub streams_max: u32,
     /// The node's share of memory for large requests.
@@ -133,6 +135,7 @@ impl Default for Config {
             query_timeout: Duration::from_secs(10),
             update_timeout: Duration::from_secs(20),
             shutdown_timeout: Duration::from_secs(3),
+            connection_age: Live::default(),
             streams_max: 10_000,
             request_memory: mainstay_node::Resources::default().requests,
             compress_responses: false,

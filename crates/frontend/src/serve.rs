@@ -25,10 +25,11 @@ use crate::transport::expect_http2;
 
 /// A client that does not finish HTTP/2's preface in this time is dropped.
 const PREFACE_TIMEOUT: Duration = Duration::from_secs(20);
-/// A connection of this age, and up to a minute more, is asked to end, as Temporal does after five minutes: the client opens another one and
-/// chooses its node anew. Otherwise all clients would stay where they went while other nodes were restarted.
-const AGE_MAX: Duration = Duration::from_secs(270);
-const AGE_SPREAD: Duration = Duration::from_secs(60);
+/// A connection of about this age is asked to end, as in Temporal: the client opens another one and chooses its node anew. Otherwise all
+/// clients would stay where they went while other nodes were restarted.
+const AGE_DEFAULT: Duration = Duration::from_secs(300);
+/// Stands for no limit.
+const AGE_MAX: Duration = Duration::from_secs(365 * 86_400);
 /// How long the calls on it may go on; longer than any poll.
 const AGE_GRACE: Duration = Duration::from_secs(70);
 /// Calls that were cancelled before they were looked at, on one connection. After a moment in which nothing was read (a busy machine) they
@@ -111,7 +112,7 @@ async fn converse<R: Runtime, S: Service>(stream: R::Stream, connections: Connec
     let preface = either(expect_http2(stream), R::sleep(PREFACE_TIMEOUT));
     let Some(Some(Ok(Some(stream)))) = closing.unless(preface).await else { return };
     let certificate = R::certificate(stream.get_ref());
-    let age = age_max::<R>(certificate.as_deref());
+    let age = age_max::<R>(router.config().connection_age.get(), certificate.as_deref());
     let (host, stream) = (Host::<R>::new(), CorkedStream::new(stream));
     let connection = http2::Builder::new(host.clone())
         .timer(host)
@@ -142,8 +143,9 @@ async fn converse<R: Runtime, S: Service>(stream: R::Stream, connections: Connec
 
 /// The maximum age of a connection. With a client certificate it is short enough for calls to drain before the
 /// certificate expires.
-fn age_max<R: Runtime>(certificate: Option<&Certificate>) -> Duration {
-    let age = AGE_MAX + Duration::from_nanos((R::random() % AGE_SPREAD.as_nanos()) as u64);
+fn age_max<R: Runtime>(configured: Option<Duration>, certificate: Option<&Certificate>) -> Duration {
+    let mean = configured.map_or(AGE_DEFAULT, |age| if age.is_zero() { AGE_MAX } else { age.min(AGE_MAX) });
+    let age = mean / 10 * 9 + Duration::from_nanos((R::random() % (mean / 5).as_nanos().max(1)) as u64);
     let Some(certificate) = certificate else { return age };
     let left = certificate.not_after.as_nanos().saturating_sub(R::wall_clock().as_nanos());
     let left = Duration::from_nanos(u64::try_from(left).unwrap_or_default());

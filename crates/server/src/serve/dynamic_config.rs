@@ -26,7 +26,7 @@ type Set = fn(&mut DynamicConfig, &str, &str) -> Result<(), Failure>;
 const TIME_SKIPPING: &str = "frontend.WorkflowTimeSkippingEnabled";
 
 /// The keys that are known here, and what each of them sets. Any case will do, as in Temporal.
-pub const KEYS: [(&str, Set); 32] = [
+pub const KEYS: [(&str, Set); 33] = [
     ("frontend.WorkflowPauseEnabled", |config, key, value| {
         config.workflow_pause = truth(key, value)?;
         Ok(())
@@ -39,6 +39,12 @@ pub const KEYS: [(&str, Set); 32] = [
     // The same, and it comes first unless it is 0, as in Temporal.
     ("frontend.globalNamespaceRPS", |config, key, value| {
         config.global_namespace_rps = parsed(key, value, "a number of calls a second")?;
+        Ok(())
+    }),
+    ("frontend.keepAliveMaxConnectionAge", |config, key, value| {
+        // Earlier releases start with any value of this key.
+        config.connection_age =
+            duration(key, value).inspect_err(|_| config.ignored.push(format!("{key}={value}"))).ok();
         Ok(())
     }),
     // Events and bytes of a history from which its worker is told to continue as new.
@@ -231,6 +237,7 @@ pub struct DynamicConfig {
     pub switches: Switches,
     pub namespace_rps: u32,
     pub global_namespace_rps: u32,
+    pub connection_age: Option<Duration>,
     pub limits: Limits,
     pub deployments: Deployments,
     pub nexus: Nexus,
@@ -250,6 +257,7 @@ pub struct Tuning {
     pub workflow_pause: Live<bool>,
     pub switches: Live<Switches>,
     pub namespace_rps: Live<u32>,
+    pub connection_age: Live<Option<Duration>>,
     pub limits: Live<Limits>,
     pub deployments: Live<Deployments>,
     pub nexus: Live<Arc<Nexus>>,
@@ -261,6 +269,7 @@ impl Tuning {
         self.workflow_pause.set(config.workflow_pause);
         self.switches.set(config.switches);
         self.namespace_rps.set(config.of_namespace().rps);
+        self.connection_age.set(config.connection_age);
         self.limits.set(config.limits);
         self.overrides.limits.set(config.namespace_limits.clone());
         self.deployments.set(config.deployments);
@@ -278,6 +287,7 @@ impl Tuning {
             limits,
             deployments,
             overrides,
+            connection_age: self.connection_age.clone(),
             ..Default::default()
         }
     }
