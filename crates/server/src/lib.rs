@@ -48,6 +48,7 @@ const USAGE: u8 = 2;
 
 /// Does what the command line says.
 pub fn main() -> ExitCode {
+    mainstay_storage_rocksdb::tune_allocator();
     let mut typed: Vec<OsString> = std::env::args_os().collect();
     // How the SDKs start their time-skipping server.
     if typed.get(1).and_then(|word| word.to_str()).is_some_and(|word| word.parse::<u16>().is_ok()) {

@@ -6,12 +6,14 @@
 
 mod figures;
 mod log;
+mod malloc;
 mod pair;
 mod state;
 mod tail;
 mod usage;
 
 pub use log::RocksLog;
+pub use malloc::tune_allocator;
 pub use pair::{Pair, Place};
 pub use state::{RocksState, open_for_reading};
 
