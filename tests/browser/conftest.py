@@ -9,6 +9,7 @@ from temporalio.worker import Worker
 from chromium import Chromium, executable
 from shop import ACTIVITIES, QUEUE, WORKFLOWS
 from support import Server, free_port
+from support.server import KEEPS_CONNECTIONS
 
 
 @pytest.fixture(scope="session")
@@ -19,7 +20,7 @@ def ui_port() -> int:
 @pytest.fixture(scope="session")
 def server(tmp_path_factory, ui_port):
     scratch = tmp_path_factory.mktemp("server")
-    with Server("--ui-port", str(ui_port), "--search-attribute", "Colour=Keyword", data_dir=scratch / "data",
+    with Server(*KEEPS_CONNECTIONS, "--ui-port", str(ui_port), "--search-attribute", "Colour=Keyword", data_dir=scratch / "data",
                 log=scratch / "server.log", headless=False) as s:
         yield s
 

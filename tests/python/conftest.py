@@ -13,13 +13,14 @@ from temporalio.client import Client
 from temporalio.worker import Worker
 
 from support import Server
+from support.server import KEEPS_CONNECTIONS
 from workflows import ACTIVITIES, WORKFLOWS
 
 
 @pytest.fixture(scope="session")
 def server(tmp_path_factory):
     scratch = tmp_path_factory.mktemp("server")
-    with Server("--search-attribute", "CustomKeywordField=Keyword", data_dir=scratch / "data",
+    with Server(*KEEPS_CONNECTIONS, "--search-attribute", "CustomKeywordField=Keyword", data_dir=scratch / "data",
                 log=scratch / "server.log") as s:
         yield s
 

@@ -24,6 +24,10 @@ STOP_WITHIN_S = 10.0
 """How long a server may take to end after SIGTERM."""
 
 
+KEEPS_CONNECTIONS = ["--dynamic-config-value", "frontend.keepAliveMaxConnectionAge=0"]
+"""For a server that a whole session shares. After a GOAWAY the SDK fails the next call of `client.workflow_service`, which it does not retry."""
+
+
 def binary(*profiles: str) -> str:
     """The server's binary: MAINSTAY_BIN, or cargo's build in the cache that `cargo xtask` uses.
 

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 import pytest
 from programs import Programs
 from support import Server
+from support.server import KEEPS_CONNECTIONS
 
 
 @pytest.fixture(scope="session")
@@ -14,5 +15,5 @@ def programs(tmp_path_factory: pytest.TempPathFactory) -> Programs:
 
 @pytest.fixture(scope="module")
 def source(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    with Server("--namespace", "forks", log=tmp_path_factory.mktemp("source") / "server.log") as server:
+    with Server(*KEEPS_CONNECTIONS, "--namespace", "forks", log=tmp_path_factory.mktemp("source") / "server.log") as server:
         yield server
