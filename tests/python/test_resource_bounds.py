@@ -125,7 +125,7 @@ def test_large_requests_beyond_their_share_are_shed_before_they_are_read(tmp_pat
             PlainClient(server, "other").start(size=8_000_000)
             client.call("RespondActivityTaskCompleted", task_token=token, result=payloads(8_000_000))
             client.delete("a")
-        until(lambda: metric(port, "mainstay_memory_used_bytes") == 0)
+        until(lambda: metric(port, "mainstay_memory_used_bytes", 'part="re') == 0)
         client.start(size=8_000_000)
 
 
@@ -143,7 +143,8 @@ def test_backlog_of_queues_without_labels_is_reported_as_other(tmp_path: Path) -
         assert metric(port, "approximate_backlog_age_seconds", "__other__") > 0
 
 
-def test_count_ends_when_its_caller_has_gone(tmp_path: Path) -> None:
+@pytest.mark.parametrize(("method", "order"), [("CountWorkflowExecutions", ""), ("ListWorkflowExecutions", " ORDER BY HistoryLength")])
+def test_scan_ends_when_its_caller_has_gone(tmp_path: Path, method: str, order: str) -> None:
     query = " OR ".join(f"WorkflowId BETWEEN 'x{number}' AND 'y'" for number in range(2_400))
     with Server(log=tmp_path / "log") as server:
         client = PlainClient(server)
@@ -160,10 +161,11 @@ def test_count_ends_when_its_caller_has_gone(tmp_path: Path) -> None:
             before = server.cpu_s()
             for _ in range(calls):
                 with contextlib.suppress(grpc.RpcError):
-                    client.call("CountWorkflowExecutions", timeout_s, query=query)
+                    client.call(method, timeout_s, query=query + order)
             until(is_idle)
             return (server.cpu_s() - before) / calls
 
         assert client.call("CountWorkflowExecutions", query=query).count == 0
+        client.call(method, query=query + order)
         whole_s = cost_s(2, 60)
         assert cost_s(8, whole_s / 4) < 0.65 * whole_s

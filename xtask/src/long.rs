@@ -28,7 +28,7 @@ pub fn run_all() -> Result<(), Failure> {
     deployed.args(["tests/python/test_archive_stores.py", "tests/python/cluster/test_large_payloads.py"]);
     run(deployed.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), WITHIN)?;
     let mut soak = in_venv(&PYTEST);
-    soak.args(["-s", "tests/python/cluster/resource_soak.py"]);
+    soak.args(["-s", "tests/python/cluster/test_resource_soak.py", "tests/python/cluster/test_backlog.py"]);
     run(soak.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), 2 * WITHIN)?;
     let examples = ["python", "go", "typescript", "java", "rust"].map(|language| format!("an_example and {language}"));
     for part in ["planted_bug", "twins", "test_replay"].into_iter().chain(examples.iter().map(String::as_str)) {

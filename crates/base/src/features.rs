@@ -160,7 +160,7 @@ pub const ACTIVITY_START_REQUESTS: u32 = 4;
 
 /// A command with `force` removes only what it names: no other run, and no entity of another kind with the same entity id.
 pub const NARROW_FORCE: u32 = 4;
-/// A schedule has a window of unanswered starts, and an entry fires timers only up to a number of written bytes.
+/// A schedule has a window of unanswered starts, an entry fires timers only up to a number of written bytes, and large tasks say their size.
 pub const PACED_WORK: u32 = 4;
 /// A large input of an activity has a row of its own.
 pub const ACTIVITY_INPUT_ROWS: u32 = 4;

@@ -29,8 +29,26 @@ macro_rules! sometimes {
     }};
 }
 
+/// Tells the simulator's oracles the bytes of one piece of work.
+#[cfg(not(feature = "simulation"))]
+#[macro_export]
+macro_rules! measure {
+    ($name:literal, $bytes:expr) => {{
+        let _ = || -> usize { $bytes };
+    }};
+}
+
+/// Tells the simulator's oracles the bytes of one piece of work.
 #[cfg(feature = "simulation")]
-pub use simulated::{Mark, all, observe, reach, submit};
+#[macro_export]
+macro_rules! measure {
+    ($name:literal, $bytes:expr) => {
+        $crate::mark::record($name, $bytes)
+    };
+}
+
+#[cfg(feature = "simulation")]
+pub use simulated::{Mark, all, observe, observe_bytes, reach, record, submit};
 
 #[cfg(feature = "simulation")]
 mod simulated {
@@ -54,6 +72,7 @@ mod simulated {
 
     thread_local! {
         static OBSERVER: Cell<fn(&'static str)> = const { Cell::new(|_| ()) };
+        static BYTES_OBSERVER: Cell<fn(&'static str, usize)> = const { Cell::new(|_, _| ()) };
     }
 
     /// All marks of this program, reached or not, by name.
@@ -67,6 +86,16 @@ mod simulated {
     /// Sets who is told of the marks that this thread reaches.
     pub fn observe(observer: fn(&'static str)) {
         OBSERVER.set(observer);
+    }
+
+    /// Sets who is told what this thread [measures](crate::measure).
+    pub fn observe_bytes(observer: fn(&'static str, usize)) {
+        BYTES_OBSERVER.set(observer);
+    }
+
+    #[doc(hidden)]
+    pub fn record(name: &'static str, bytes: usize) {
+        BYTES_OBSERVER.get()(name, bytes);
     }
 
     #[doc(hidden)]

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use mainstay_runtime::Quota;
 use openraft::SnapshotPolicy;
 
 use crate::Error;
 use crate::wire::vote_limit::{HEARTBEAT_MARKER, VOTE_MARKER};
 
 /// Settings of a group.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct Config {
     /// Where peers reach this node.
     pub address: String,
@@ -43,6 +44,10 @@ pub struct Config {
     pub apply_interval: Duration,
     /// Whether a replica that starts asks the other voters what is committed, before it votes.
     pub asks_for_commits: bool,
+    /// Bytes of durable entries that stay in memory at most.
+    pub cache_bytes: usize,
+    /// The memory of large appends that are not answered yet. All groups of a node share it.
+    pub appends: Quota,
 }
 
 impl Default for Config {
@@ -62,6 +67,8 @@ impl Default for Config {
             tell_commits_within: Duration::from_millis(50),
             apply_interval: Duration::ZERO,
             asks_for_commits: true,
+            cache_bytes: usize::MAX,
+            appends: Quota::new(128 << 20, 2),
         }
     }
 }

@@ -14,13 +14,10 @@ use crate::state::run::Run;
 use crate::state::run_clock;
 use crate::state::run_timers::end_backoff;
 use crate::state::store::{EntityKey, Fault, Store, Table};
-use crate::state::transaction::{Transaction, numbered};
+use crate::state::transaction::{PACED_BYTES, Transaction, numbered};
 use crate::tasks::{activities, speculative, timers, workflow_task};
 use crate::workflow::{early_limits, lifecycle, time_skipping};
 use crate::{ApplyResult, Context, batch, empty, schedule, standalone_activity};
-
-/// After so many written bytes the other rows stay, and the leader proposes them again. Frozen, since rows depend on it.
-const WRITTEN_BYTES_MAX: usize = 4 << 20;
 
 /// Fires the listed rows that are due.
 pub(crate) fn fire(tx: &mut Transaction<'_>, command: &log::FireTimers) -> ApplyResult<Reply> {
@@ -35,8 +32,8 @@ pub(crate) fn fire(tx: &mut Transaction<'_>, command: &log::FireTimers) -> Apply
     let is_bounded = tx.has(features::PACED_WORK) && command.missed_until_ns == 0;
     for ((entity, run_id), rows) in by_run {
         tx.switch(entity);
-        // The oldest timer always fires, wherever its entity sorts.
-        if is_bounded && tx.written_bytes >= WRITTEN_BYTES_MAX && rows.first() != command.rows.first() {
+        // The oldest timer always fires, wherever its entity sorts. The leader proposes the others again.
+        if is_bounded && tx.written_bytes >= PACED_BYTES.get() && rows.first() != command.rows.first() {
             continue;
         }
         match rows.first() {

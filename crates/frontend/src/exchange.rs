@@ -19,10 +19,9 @@ use tonic::codegen::BoxStream;
 use tonic::metadata::{GRPC_CONTENT_TYPE, MetadataMap};
 use tonic::server::{Grpc, ServerStreamingService, UnaryService};
 
+use crate::call_memory::CallMemory;
 use crate::compression;
 use crate::message::{self, ReceivedRequest};
-use crate::request_memory::RequestMemory;
-use crate::status::status_of;
 
 /// A request whose message is read, and not yet decoded.
 pub(crate) type EncodedRequest = tonic::Request<Bytes>;
@@ -31,21 +30,20 @@ type Reply<'a, T> = BoxFuture<'a, Result<T, Status>>;
 type Handler<'a, T> = &'a (dyn Fn(EncodedRequest) -> Reply<'a, T> + Sync);
 
 /// A call whose body is not read yet.
-pub(crate) struct Exchange {
+pub(crate) struct Exchange<'a> {
     pub(crate) request: Request<Body>,
     /// The largest message that is read.
     pub(crate) size_max: usize,
     /// Whether a large response is compressed.
     pub(crate) compress: bool,
-    pub(crate) memory: RequestMemory,
+    pub(crate) memory: CallMemory<'a>,
 }
 
-impl Exchange {
+impl<'a> Exchange<'a> {
     /// Answers with one message.
     pub(crate) async fn unary(mut self, handler: Handler<'_, Frame>) -> Response<Body> {
         let (mut tonic, compress) = (self.tonic(), self.compress);
-        let mut reserve =
-            |headers: &HeaderMap, bytes| self.memory.reserve(headers, bytes).map_err(|error| status_of(&error.into()));
+        let mut reserve = |bytes| self.memory.reserve_request(bytes);
         let reply = match message::receive(self.request, self.size_max, &mut reserve).await {
             ReceivedRequest::Whole(head, framed) if !compress => {
                 let metadata = MetadataMap::from_headers(head.headers);
@@ -54,11 +52,14 @@ impl Exchange {
             // Boxed, since it is rare and large.
             received => return tonic.unary(Adapter(handler), received.into_request()).boxed().await,
         };
-        reply.await.and_then(success).unwrap_or_else(Status::into_http)
+        reply
+            .await
+            .and_then(|message| self.memory.count_response(message.into_bytes()?))
+            .map_or_else(Status::into_http, success)
     }
 
     /// Answers with a stream of messages.
-    pub(crate) fn server_streaming(self, handler: Handler<'_, BoxStream<Frame>>) -> BoxFuture<'_, Response<Body>> {
+    pub(crate) fn server_streaming(self, handler: Handler<'a, BoxStream<Frame>>) -> BoxFuture<'a, Response<Body>> {
         async move { self.tonic().server_streaming(Adapter(handler), self.request).await }.boxed()
     }
 
@@ -69,13 +70,13 @@ impl Exchange {
 }
 
 /// The response with one uncompressed message.
-pub(crate) fn success(message: Frame) -> Result<Response<Body>, Status> {
+pub(crate) fn success(framed: Bytes) -> Response<Body> {
     let mut trailers = HeaderMap::with_capacity(1);
     trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"));
-    let frames = [hyper::body::Frame::data(message.into_bytes()?), hyper::body::Frame::trailers(trailers)];
+    let frames = [hyper::body::Frame::data(framed), hyper::body::Frame::trailers(trailers)];
     let mut response = Response::new(Body::new(StreamBody::new(stream::iter(frames.map(Ok::<_, Infallible>)))));
     response.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
-    Ok(response)
+    response
 }
 
 /// The reply of a handler that does not wait.

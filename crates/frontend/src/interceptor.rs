@@ -134,12 +134,12 @@ pub(crate) async fn intercept(
     request: Request<Body>,
     size_max: usize,
 ) -> Response<Body> {
-    let (mut head, message) = match message::receive(request, size_max, &mut |_, _| Ok(())).await {
+    let (mut head, message) = match message::receive(request, size_max, &mut |_| Ok(())).await {
         ReceivedRequest::Whole(head, framed) => (head, framed.slice(HEADER_BYTES..)),
         ReceivedRequest::Odd(request) => return server(request).await,
     };
     head.headers.remove("grpc-encoding");
     let next = Next { interceptors, head: Arc::new(head), server };
     let answer = next.forward(RawCall { service, method, message }).await;
-    answer.and_then(|message| success(Frame::of_encoded(&message))).unwrap_or_else(response)
+    answer.and_then(|message| Frame::of_encoded(&message).into_bytes()).map_or_else(response, success)
 }

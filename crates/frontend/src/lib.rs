@@ -11,6 +11,7 @@
 
 mod admin;
 pub mod auth;
+mod call_memory;
 mod closing;
 mod compression;
 mod cork;
@@ -30,7 +31,6 @@ mod overrides;
 mod page_token;
 mod pre_decode;
 mod reflection;
-mod request_memory;
 mod router;
 mod serve;
 mod status;
@@ -75,8 +75,8 @@ pub struct Config {
     pub connection_age: Live<Option<Duration>>,
     /// Streams that one connection may have open.
     pub streams_max: u32,
-    /// The node's share of memory for large requests.
-    pub request_memory: mainstay_runtime::Quota,
+    /// The node's shares of memory.
+    pub resources: mainstay_node::Resources,
     /// Whether large answers are compressed for clients that compress their requests.
     pub compress_responses: bool,
     /// Name of the store that GetClusterInfo shows. The web UI offers lists by query only for stores whose names it knows.
@@ -137,7 +137,7 @@ impl Default for Config {
             shutdown_timeout: Duration::from_secs(3),
             connection_age: Live::default(),
             streams_max: 10_000,
-            request_memory: mainstay_node::Resources::default().requests,
+            resources: mainstay_node::Resources::default(),
             compress_responses: false,
             store_name: "sqlite".into(),
             address: String::new(),

@@ -11,7 +11,7 @@ use mainstay_access::methods;
 use mainstay_base::features;
 use mainstay_base::limits::{ANONYMOUS_MESSAGE_SIZE_MAX, GRPC_MESSAGE_SIZE_MAX, IMPORT_SIZE_MAX};
 use mainstay_nexus::server::Route;
-use mainstay_node::Service;
+use mainstay_node::{Resources, Service};
 use mainstay_runtime::Runtime;
 use tonic::body::Body;
 use tonic::{Code, Status};
@@ -22,6 +22,7 @@ use tower_service::Service as _;
 use crate::Config;
 use crate::admin::Admin;
 use crate::auth::ConnectionCache;
+use crate::call_memory::CallMemory;
 use crate::closing::{ShutdownSignal, either};
 use crate::deadline::Budget;
 use crate::exchange::{Exchange, at_once};
@@ -30,7 +31,6 @@ use crate::method::find;
 use crate::nexus_http::LazyBody;
 use crate::operator::Operator;
 use crate::reflection::Reflection;
-use crate::request_memory::RequestMemory;
 use crate::status::{response, status_of};
 use crate::validate::message_size;
 use crate::workflow_service::Frontend;
@@ -81,6 +81,12 @@ impl<R: Runtime, S: Service> Router<R, S> {
     #[must_use]
     pub fn of_connection(&self, client: SocketAddr) -> Self {
         Self { connection: Some(Arc::new(ConnectionCache::new(client))), ..self.clone() }
+    }
+
+    /// The node's shares of memory.
+    #[must_use]
+    pub fn resources(&self) -> &Resources {
+        &self.config().resources
     }
 
     pub(crate) fn config(&self) -> &Config {
@@ -166,8 +172,10 @@ impl<R: Runtime, S: Service> Router<R, S> {
         let gzip = request.headers().get("grpc-encoding").is_some_and(|encoding| encoding == "gzip");
         // As grpc-go: an answer is compressed only for who sends compressed requests.
         let compress = gzip && self.config().compress_responses;
-        let memory = RequestMemory::new(&self.config().request_memory, method);
-        let Some(found) = find(Frontend::METHODS, method).filter(|_| service == WORKFLOW_SERVICE) else {
+
+        let found = find(Frontend::METHODS, method).filter(|_| service == WORKFLOW_SERVICE);
+        let memory = CallMemory::new(self.resources(), found.map(|found| &found.policy), request.headers());
+        let Some(found) = found else {
             // Boxed, so that the calls of workflows have no room for these.
             return self.call_other(service, method, Exchange { request, size_max, compress, memory }).boxed().await;
         };
@@ -185,7 +193,7 @@ impl<R: Runtime, S: Service> Router<R, S> {
     }
 
     /// Answers a call that has no handler in WorkflowService.
-    async fn call_other(&self, service: &str, method: &str, exchange: Exchange) -> Response<Body> {
+    async fn call_other(&self, service: &str, method: &str, exchange: Exchange<'_>) -> Response<Body> {
         let admin = Admin(self.frontend.clone());
         match (service, method) {
             (OPERATOR_SERVICE, _) => match find(Operator::METHODS, method) {
@@ -233,7 +241,7 @@ fn reflect(service: &str, reflection: Reflection, request: Request<Body>) -> Res
     call.map(|Ok(response)| response).boxed()
 }
 
-async fn not_served(service: &str, method: &str, exchange: Exchange) -> Response<Body> {
+async fn not_served(service: &str, method: &str, exchange: Exchange<'_>) -> Response<Body> {
     if methods::needs(service, method).is_none() {
         return response(Status::unimplemented(format!("unknown method {method} for service {service}")));
     }

@@ -2,6 +2,7 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod idle;
 mod tokens;
 
 use std::collections::BTreeMap;
@@ -13,7 +14,8 @@ use bytes::Bytes;
 use http::header::AUTHORIZATION;
 use http::{Request, Response};
 use mainstay_nexus::address::Origin;
-use mainstay_runtime::http_client::{HttpClient, HttpError, ResponseFuture, WithCredentials};
+use mainstay_runtime::Quota;
+use mainstay_runtime::http_client::{CallShares, HttpClient, HttpError, ResponseFuture, WithCredentials};
 use reqwest::redirect::Policy;
 use rustls::{ClientConfig, RootCertStore};
 
@@ -29,8 +31,6 @@ pub struct Options {
     pub ca_file: Option<PathBuf>,
     /// The file with the bearer token for each origin.
     pub token_files: BTreeMap<Origin, PathBuf>,
-    /// Whether connections are reused.
-    pub keeps_connections: bool,
     /// Whether it connects directly, whatever proxy the environment names.
     pub ignores_proxy: bool,
 }
@@ -50,6 +50,10 @@ struct Pools {
     remote: reqwest::Client,
     /// For loopback, which is another machine to a proxy.
     local: reqwest::Client,
+    /// The same two without idle connections.
+    remote_once: reqwest::Client,
+    local_once: reqwest::Client,
+    kept: idle::KeptOrigins,
 }
 
 impl Client {
@@ -67,7 +71,7 @@ impl Client {
         Self { options: Options { ignores_proxy: true, ..Options::default() }, own_roots: None, pools: OnceLock::new() }
     }
 
-    fn pools(&self) -> Result<Pools, String> {
+    fn pools(&self, idle_connections: usize) -> Result<Pools, String> {
         // A system without any CA can still use plain HTTP.
         let roots = self.own_roots.clone().unwrap_or_else(|| {
             let mut roots = RootCertStore::empty();
@@ -77,8 +81,8 @@ impl Client {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let tls = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let tls = tls.map_err(|error| error.to_string())?.with_root_certificates(roots).with_no_client_auth();
-        let idle_max = if self.options.keeps_connections { usize::MAX } else { 0 };
-        let builder = || {
+        let idle_max = idle_connections / idle::ORIGINS;
+        let builder = |idle_max| {
             let builder = reqwest::Client::builder().pool_max_idle_per_host(idle_max).pool_idle_timeout(IDLE_TIMEOUT);
             // Some servers compare header names with their case, as Go writes them.
             builder
@@ -87,7 +91,15 @@ impl Client {
                 .user_agent(USER_AGENT)
                 .tls_backend_preconfigured(tls.clone())
         };
-        Ok(Pools { remote: builder().build().map_err(causes)?, local: builder().no_proxy().build().map_err(causes)? })
+        let [remote, remote_once] = [idle_max, 0].map(|idle_max| builder(idle_max).build().map_err(causes));
+        let [local, local_once] = [idle_max, 0].map(|idle_max| builder(idle_max).no_proxy().build().map_err(causes));
+        Ok(Pools {
+            remote: remote?,
+            local: local?,
+            remote_once: remote_once?,
+            local_once: local_once?,
+            kept: idle::KeptOrigins::default(),
+        })
     }
 
     async fn exchange(&self, mut request: Request<Bytes>, body_size_max: usize) -> Result<Response<Bytes>, HttpError> {
@@ -97,19 +109,38 @@ impl Client {
         if let Some(path) = token_file.filter(|_| request.extensions().get::<WithCredentials>().is_some()) {
             request.headers_mut().insert(AUTHORIZATION, tokens::read(path).map_err(HttpError::Transport)?);
         }
-        let pools =
-            self.pools.get_or_init(|| self.pools()).as_ref().map_err(|why| HttpError::Transport(why.clone()))?;
-        let is_direct = self.options.ignores_proxy || origin.is_some_and(|origin| origin.is_loopback());
-        let pool = if is_direct { &pools.local } else { &pools.remote };
+        let shares = request.extensions_mut().remove::<CallShares>();
+        let idle_connections = shares.as_ref().map_or(0, |shares| shares.idle_connections);
+        let pools = self
+            .pools
+            .get_or_init(|| self.pools(idle_connections))
+            .as_ref()
+            .map_err(|why| HttpError::Transport(why.clone()))?;
+        let is_direct = self.options.ignores_proxy || origin.as_ref().is_some_and(|origin| origin.is_loopback());
+        let origin = origin.map(|origin| origin.to_string()).unwrap_or_default();
+        let pool = match (is_direct, pools.kept.admit(&origin)) {
+            (true, true) => &pools.local,
+            (true, false) => &pools.local_once,
+            (false, true) => &pools.remote,
+            (false, false) => &pools.remote_once,
+        };
         let mut response = pool.execute(request.try_into().map_err(failed)?).await.map_err(failed)?;
-        let mut content = Vec::new();
+        let expected =
+            response.content_length().map_or(body_size_max, |declared| declared.min(body_size_max as u64) as usize);
+        let (mut content, mut reservation) = (Vec::new(), None);
         while let Some(chunk) = response.chunk().await.map_err(failed)? {
             if content.len() + chunk.len() > body_size_max {
                 return Err(HttpError::TooLarge);
             }
             content.extend_from_slice(&chunk);
+            if let Some(shares) = shares.as_ref().filter(|_| reservation.is_none() && Quota::counts(content.len())) {
+                reservation = Some(shares.responses.reserve(&origin, expected).await);
+            }
         }
-        let mut whole = Response::new(Bytes::from(content));
+        let mut whole = Response::new(match reservation {
+            Some(reservation) => reservation.attach(content.into()),
+            None => content.into(),
+        });
         *whole.status_mut() = response.status();
         *whole.headers_mut() = std::mem::take(response.headers_mut());
         Ok(whole)

@@ -19,7 +19,7 @@ use mainstay_frontend::LazyBody;
 use mainstay_frontend::{Router, SERVER_VERSION};
 use mainstay_nexus::failure::{NOT_FOUND, handler_error};
 use mainstay_nexus::server::{Route, write_refusal};
-use mainstay_node::Service;
+use mainstay_node::{Resources, Service};
 use mainstay_runtime::Runtime;
 use prost::Message;
 use prost_reflect::MethodDescriptor;
@@ -61,6 +61,11 @@ pub trait Backend: Clone + Send + Sync + 'static {
         async { write_refusal(&handler_error(NOT_FOUND, "not found")) }
     }
 
+    /// Where large bodies are counted.
+    fn resources(&self) -> Option<&Resources> {
+        None
+    }
+
     /// Most bytes that the body of a request may have.
     fn body_size_max(&self) -> usize {
         BODY_SIZE_MAX
@@ -74,6 +79,10 @@ impl<R: Runtime, S: Service> Backend for Router<R, S> {
 
     async fn nexus(&self, route: Route, head: Parts, body: impl LazyBody) -> Response<Bytes> {
         self.handle_nexus(route, head, body).await
+    }
+
+    fn resources(&self) -> Option<&Resources> {
+        Some(Self::resources(self))
     }
 
     fn body_size_max(&self) -> usize {

@@ -11,6 +11,8 @@ use http_body_util::{BodyExt, Either, Full};
 use mainstay_frontend::LazyBody;
 use mainstay_nexus::failure::{UNAUTHORIZED, handler_error};
 use mainstay_nexus::server::{ROUTES, Route, write_refusal};
+use mainstay_node::Resources;
+use mainstay_runtime::Quota;
 use prost_reflect::{DescriptorPool, DynamicMessage};
 use tokio::time::timeout;
 use tonic::Code;
@@ -27,6 +29,9 @@ use crate::{BODY_SIZE_MAX, Config, Dialect, json, query, routes};
 
 /// How much of a body that is too large is still read: many clients do not read the answer before they have sent everything.
 const BODY_SIZE_DRAINED: usize = 4 * BODY_SIZE_MAX;
+
+/// All callers of this port have one share of memory.
+const TENANT: &str = "/http";
 
 /// A client that has not sent its body in this time is refused.
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -126,7 +131,7 @@ impl<B: Backend> Handler<B> {
             }
             Err(reason) => {
                 tracing::error!(reason, "the HTTP API has no routes");
-                let mut answer = json_answer(b"{\"code\":13,\"message\":\"no routes\"}".to_vec());
+                let mut answer = json_answer(b"{\"code\":13,\"message\":\"no routes\"}"[..].into());
                 *answer.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
                 answer
             }
@@ -156,15 +161,19 @@ impl<B: Backend> Handler<B> {
         if let Some(found) = api.routes.find(&verb, path)? {
             let (rpc, mut body) = (found.route.rpc.clone(), Some(body));
             let query = head.uri.query().unwrap_or_default();
-            let size_max = self.backend.body_size_max();
-            let message = async { request_message(found, query, &head.headers, body.take(), size_max, dialect).await };
+            let limits = BodyLimits { size_max: self.backend.body_size_max(), resources: self.backend.resources() };
+            let message = async { request_message(found, query, &head.headers, body.take(), limits, dialect).await };
             let answer = call::call_lazily(&backend, &rpc, message, call::headers(&head.headers)).await;
             if let Some(unread) = body {
-                let _drained = timeout(DRAIN_TIMEOUT, collect(unread, 0)).await;
+                let _drained = timeout(DRAIN_TIMEOUT, collect(unread, BodyLimits::default())).await;
             }
             let answer = DynamicMessage::decode(rpc.output(), answer?)
                 .map_err(|error| Problem::new(Code::Internal, error.to_string()))?;
-            return Ok(json_answer(json::write(&answer, dialect)));
+            let mut text = Bytes::from(json::write(&answer, dialect));
+            if let Some(resources) = limits.resources {
+                text = resources.responses.count(TENANT, text, verb == Method::GET).ok_or_else(|| shed("responses"))?;
+            }
+            return Ok(json_answer(text));
         }
         if let Some(run) = history::asked(path)? {
             only(&verb, &Method::GET)?;
@@ -176,7 +185,7 @@ impl<B: Backend> Handler<B> {
                 only(&verb, &Method::GET)?;
                 Ok(match document {
                     Document::OpenApi(kind) => self.openapi(api, kind),
-                    _ => json_answer(settings(&self.shared.config.codec_endpoint).to_string().into_bytes()),
+                    _ => json_answer(settings(&self.shared.config.codec_endpoint).to_string().into()),
                 })
             }
             None => match interface {
@@ -199,9 +208,9 @@ impl<B: Backend> Handler<B> {
             return write_refusal(&handler_error(UNAUTHORIZED, problem.message()));
         }
         let mut body = Some(body);
-        let response = self.backend.nexus(route, head, Unread(&mut body)).await;
+        let response = self.backend.nexus(route, head, Unread(&mut body, self.backend.resources())).await;
         if let Some(unread) = body {
-            let _drained = timeout(DRAIN_TIMEOUT, collect(unread, 0)).await;
+            let _drained = timeout(DRAIN_TIMEOUT, collect(unread, BodyLimits::default())).await;
         }
         response
     }
@@ -235,7 +244,7 @@ async fn request_message<T>(
     query: &str,
     headers: &HeaderMap,
     body: Option<T>,
-    size_max: usize,
+    limits: BodyLimits<'_>,
     dialect: Dialect,
 ) -> Result<DynamicMessage, Problem>
 where
@@ -247,7 +256,7 @@ where
     let mut message = match &route.body {
         Body::None => DynamicMessage::new(route.rpc.input()),
         Body::Whole => {
-            let text = read_body(headers, body, size_max).await?;
+            let text = read_body(headers, body, limits).await?;
             if text.is_empty() {
                 DynamicMessage::new(route.rpc.input())
             } else {
@@ -255,7 +264,7 @@ where
             }
         }
         Body::Field(field) => {
-            let text = read_body(headers, body, size_max).await?;
+            let text = read_body(headers, body, limits).await?;
             let mut message = DynamicMessage::new(route.rpc.input());
             if let (prost_reflect::Kind::Message(kind), false) = (field.kind(), text.is_empty()) {
                 let value = json::read(kind, &text, eager).map_err(Problem::invalid)?;
@@ -274,15 +283,15 @@ where
     Ok(message)
 }
 
-async fn read_body<T>(headers: &HeaderMap, body: Option<T>, size_max: usize) -> Result<Bytes, Problem>
+async fn read_body<T>(headers: &HeaderMap, body: Option<T>, limits: BodyLimits<'_>) -> Result<Bytes, Problem>
 where
     T: http_body::Body<Data = Bytes> + Send,
     T::Error: std::error::Error + Send + Sync + 'static,
 {
     let Some(body) = body else { return Ok(Bytes::new()) };
     let late = || Problem::invalid(BODY_IS_LATE).with(StatusCode::REQUEST_TIMEOUT);
-    let text = timeout(BODY_TIMEOUT, collect(body, size_max)).await.map_err(|_| late())?.map_err(Problem::invalid)?;
-    let too_large = || Problem::invalid(format!("the request body is larger than {size_max} bytes"));
+    let text = timeout(BODY_TIMEOUT, collect(body, limits)).await.map_err(|_| late())??;
+    let too_large = || Problem::invalid(format!("the request body is larger than {} bytes", limits.size_max));
     let text = text.ok_or_else(|| too_large().with(StatusCode::PAYLOAD_TOO_LARGE))?;
     if !text.is_empty() {
         expect_json(headers)?;
@@ -291,7 +300,7 @@ where
 }
 
 /// A body that is taken when it is read.
-struct Unread<'a, T>(&'a mut Option<T>);
+struct Unread<'a, T>(&'a mut Option<T>, Option<&'a Resources>);
 
 impl<T> LazyBody for Unread<'_, T>
 where
@@ -300,33 +309,53 @@ where
 {
     async fn read(self, size_max: usize) -> Result<Option<Bytes>, String> {
         let Some(body) = self.0.take() else { return Ok(Some(Bytes::new())) };
-        timeout(BODY_TIMEOUT, collect(body, size_max)).await.map_err(|_| BODY_IS_LATE)?
+        let read = timeout(BODY_TIMEOUT, collect(body, BodyLimits { size_max, resources: self.1 })).await;
+        read.map_err(|_| BODY_IS_LATE)?.map_err(|problem| problem.message().to_owned())
     }
 }
 
-/// Reads a body, and keeps it if it has at most `size_max` bytes.
-async fn collect<T>(body: T, size_max: usize) -> Result<Option<Bytes>, String>
+#[derive(Clone, Copy, Default)]
+struct BodyLimits<'a> {
+    size_max: usize,
+    resources: Option<&'a Resources>,
+}
+
+fn shed(part: &str) -> Problem {
+    mainstay_frontend::status_of(&Resources::refusal(part).into()).into()
+}
+
+/// Reads a body, and keeps it if it has at most `size_max` bytes and the node has memory for it.
+async fn collect<T>(body: T, BodyLimits { size_max, resources }: BodyLimits<'_>) -> Result<Option<Bytes>, Problem>
 where
     T: http_body::Body<Data = Bytes> + Send,
     T::Error: std::error::Error + Send + Sync + 'static,
 {
+    let expected = body.size_hint().upper().map_or(size_max, |declared| declared.min(size_max as u64) as usize);
     let mut body = pin!(body);
-    let (mut text, mut length) = (Vec::new(), 0);
+    let (mut text, mut length, mut reserved) = (Vec::new(), 0, None);
     while let Some(frame) = body.as_mut().frame().await {
-        let frame = frame.map_err(|error| format!("the request body: {error}"))?;
+        let frame = frame.map_err(|error| Problem::invalid(format!("the request body: {error}")))?;
         let Ok(data) = frame.into_data() else { continue };
         length += data.len();
-        if length <= size_max {
+        if reserved.is_none() && Quota::counts(length.min(size_max)) {
+            reserved = resources
+                .map(|resources| resources.requests.try_reserve(TENANT, expected).ok_or_else(|| shed("requests")));
+        }
+        if length <= size_max && reserved.as_ref().is_none_or(Result::is_ok) {
             text.extend_from_slice(&data);
         } else if length > BODY_SIZE_DRAINED.max(2 * size_max) {
             break;
         }
     }
-    Ok((length <= size_max).then(|| text.into()))
+    Ok(match reserved {
+        _ if length > size_max => None,
+        Some(reservation) => Some(reservation?.attach(text.into())),
+        None => Some(text.into()),
+    })
 }
 
-fn json_answer(text: Vec<u8>) -> HttpResponse {
-    let mut answer = Response::new(Either::Left(Full::new(Bytes::from(text))));
+fn json_answer(text: Bytes) -> HttpResponse {
+    let mut answer = Response::new(Either::Left(Full::new(text)));
     answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     answer
 }

@@ -125,7 +125,7 @@ impl Fetcher {
     /// If the file cannot be used.
     pub fn new(ca_file: Option<&Path>) -> Result<Self, Problem> {
         // Requests are minutes apart.
-        let options = Options { ca_file: ca_file.map(Path::to_owned), keeps_connections: false, ..Options::default() };
+        let options = Options { ca_file: ca_file.map(Path::to_owned), ..Options::default() };
         Ok(Self(Arc::new(Client::new(options)?)))
     }
 

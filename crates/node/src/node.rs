@@ -17,7 +17,7 @@ use mainstay_engine::{EntityKey, Error};
 use mainstay_runtime::{Instant, Runtime, Select2, select2};
 use mainstay_shard::METADATA_GROUP;
 use mainstay_shard::{Shard, replicas_of};
-use mainstay_storage::{StateStore, WriteBackCache};
+use mainstay_storage::{RowCache, StateStore, WriteBackCache};
 use tokio::sync::Notify;
 
 use crate::clock::retention::RetentionClock;
@@ -25,6 +25,7 @@ use crate::clock::{Clock, Now};
 use crate::config::{ClusterContext, Config, Stores};
 use crate::feature_level::FeatureLevel;
 use crate::group_opener::{GroupOpener, voters_max};
+use crate::resources::Resources;
 use crate::state::NodeState;
 use crate::state::disk_space::DiskSpace;
 use crate::state::full_disks::FullDisks;
@@ -54,6 +55,7 @@ pub(crate) struct Inner<R: Runtime> {
     pub(crate) stores: Stores,
     /// A layer of the state in `stores`.
     pub(crate) write_back: Arc<WriteBackCache>,
+    pub(crate) row_cache: Arc<RowCache>,
     pub(crate) clock: Arc<Clock<R>>,
     pub(crate) retention_clock: RetentionClock<R>,
     pub(crate) namespace_changes: tokio::sync::Mutex<()>,
@@ -205,6 +207,12 @@ impl<R: Runtime> Node<R> {
     /// How many replicas a shard has, if the cluster has enough nodes.
     pub(crate) fn replicas(&self) -> usize {
         self.config().replicas as usize
+    }
+
+    /// Its shares of memory, for its frontend.
+    #[must_use]
+    pub fn resources(&self) -> &Resources {
+        &self.0.config.resources
     }
 
     pub(crate) fn config(&self) -> &Config {

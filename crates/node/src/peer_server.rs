@@ -11,29 +11,36 @@ use mainstay_base::features;
 use mainstay_consensus::Handler;
 use mainstay_consensus::peer::EARLIER_BODY_BYTES_MAX;
 use mainstay_engine::Error;
-use mainstay_runtime::Runtime;
+use mainstay_runtime::{Quota, Runtime};
 use prost::Message;
 
 use crate::calls::{self, ResponseFuture};
 use crate::node::{Node, WeakNode};
 use crate::peer_messages;
+use crate::resources::Resources;
 use crate::routing::leader_calls::Attempt;
 
 /// Answers calls for as long as the node is there.
 pub(crate) struct PeerServer<R: Runtime>(pub(crate) WeakNode<R>);
 
 impl<R: Runtime> Handler for PeerServer<R> {
-    fn handle(&self, _from: u64, body: Bytes) -> Pin<Box<dyn Future<Output = Result<Bytes, String>> + Send>> {
+    fn handle(&self, from: u64, body: Bytes) -> Pin<Box<dyn Future<Output = Result<Bytes, String>> + Send>> {
         let node = self.0.upgrade();
         Box::pin(async move {
             let node = node.filter(|node| !node.is_stopped()).ok_or("the node is stopping")?;
             let call = decode_stored::<Call>(body).map_err(|error| format!("a call that cannot be read: {error}"))?;
             let is_earlier = node.level().now() < features::LARGE_PAYLOADS;
-            let answer = answer(node, call).await.encode_to_vec();
+            let is_read = call.call.as_ref().is_some_and(calls::is_read);
+            let answer = answer(node.clone(), call).await.encode_to_vec();
             if is_earlier && answer.len() > EARLIER_BODY_BYTES_MAX {
                 return Err("the answer is too large".into());
             }
-            Ok(answer.into())
+            if !Quota::counts(answer.len()) {
+                return Ok(answer.into());
+            }
+            let shed =
+                || peer_messages::answer::<()>(Err(Resources::refusal("responses")), None).encode_to_vec().into();
+            Ok(node.resources().responses.count(&format!("/{from}"), answer.into(), is_read).unwrap_or_else(shed))
         })
     }
 }

@@ -1,22 +1,39 @@
 //! How a node shares out its memory and its outbound connections.
 
-use mainstay_base::Knob;
+use mainstay_api::temporal::enums::v1::ResourceExhaustedCause;
+use mainstay_base::limits::TRANSACTION_SIZE_CEILING;
+use mainstay_base::{Knob, sometimes};
+use mainstay_engine::Error;
 use mainstay_runtime::Quota;
 
 /// What is assumed where nothing limits the process.
-const DEFAULT_MEMORY: u64 = 2 << 30;
+const DEFAULT_MEMORY: Knob<u64> = Knob::new("memory: budget of a node", 2 << 30, &[2 << 20, 16 << 20]);
+/// A batch ends with the entry at which it has looked up and written so many bytes of rows.
+pub(crate) const APPLY_BATCH_BYTES: Knob<usize> = Knob::new("apply: bytes of rows of a batch", 8 << 20, &[1, 4_096]);
+/// What a scan is assumed to hold: a page, and what its cursors have read ahead.
+pub(crate) const SCAN_BYTES: usize = 4 << 20;
 const CALL_BYTES_MAX: Knob<usize> = Knob::new("nexus: bytes of outbound calls", usize::MAX, &[256 << 10]);
 const CONNECTIONS_MAX: Knob<usize> = Knob::new("nexus: outbound connections", usize::MAX, &[16]);
 
 /// The shares of a node. Clones count together.
 ///
-/// A share counts each payload once. It is copied a few times on its way, so the shares add up to much less than the memory.
+/// A share counts each payload once. The shares of the stages that copy it several times are the smallest.
 #[derive(Clone, Debug)]
 pub struct Resources {
     /// The bytes that the process may use.
     pub memory: u64,
-    /// Large gRPC requests from their first byte to their response, by namespace.
+    /// Large requests from their first byte to their response, by namespace.
     pub requests: Quota,
+    /// The same for results and heartbeats of tasks, which new work must not crowd out.
+    pub results: Quota,
+    /// Large responses until they are sent, by namespace or peer.
+    pub responses: Quota,
+    /// Large commands from their proposal to their outcome, by group.
+    pub(crate) proposals: Quota,
+    /// Large appends until their follower has answered, by follower.
+    pub(crate) replication: Quota,
+    /// Lists and counts, by namespace.
+    pub(crate) scans: Quota,
     /// Nexus calls and callbacks that are under way, by destination.
     pub(crate) outbound_calls: Quota,
     /// Nexus requests of other servers that wait for a worker, by task queue.
@@ -25,25 +42,66 @@ pub struct Resources {
     pub(crate) outbound_connections: Quota,
 }
 
+/// In bytes. The first three are divided among the groups.
+#[derive(Clone, Copy)]
+pub(crate) struct CacheShares {
+    pub(crate) log: usize,
+    pub(crate) rows: usize,
+    pub(crate) tasks: usize,
+    pub(crate) workers: usize,
+    pub(crate) completion_pages: usize,
+}
+
 impl Resources {
+    /// The error for a call that is shed. `part` is the share's name.
+    #[must_use]
+    pub fn refusal(part: &str) -> Error {
+        sometimes!("memory: large message shed");
+        let message =
+            format!("the server is overloaded: large {part} have used their share of --memory-budget; try again later");
+        Error::ResourceExhausted { cause: ResourceExhaustedCause::SystemOverloaded, message }
+    }
+
     /// `memory`: in bytes, if it is limited.
     #[must_use]
     pub fn new(memory: Option<u64>, outbound_connections: usize) -> Self {
-        let memory = memory.unwrap_or(DEFAULT_MEMORY);
+        let memory = memory.unwrap_or(DEFAULT_MEMORY.get());
         let part = |divisor: u64| usize::try_from(memory / divisor).unwrap_or(usize::MAX);
         Self {
             memory,
             requests: Quota::new(part(8), 1),
+            results: Quota::new(part(8), 1),
+            responses: Quota::new(part(8), 1),
+            proposals: Quota::new(part(32), 1),
+            replication: Quota::new(part(16), 2),
+            scans: Quota::new(part(16).max(4 * SCAN_BYTES), 1),
             outbound_calls: Quota::new(part(16).min(CALL_BYTES_MAX.get()), 3),
             nexus_requests: Quota::new(part(16), 3),
             outbound_connections: Quota::new(outbound_connections.min(CONNECTIONS_MAX.get()), 7),
         }
     }
 
+    /// The shares of what is evicted, and so makes nobody wait.
+    pub(crate) fn caches(&self) -> CacheShares {
+        let part = |divisor: u64| usize::try_from(self.memory / divisor).unwrap_or(usize::MAX);
+        CacheShares {
+            log: part(16),
+            rows: part(16),
+            tasks: part(32),
+            workers: part(32).max(8 << 20),
+            completion_pages: part(16).max(TRANSACTION_SIZE_CEILING + (2 << 20)),
+        }
+    }
+
     /// With the label that each has in metrics.
-    pub(crate) fn memory_shares(&self) -> [(&'static str, &Quota); 3] {
+    pub(crate) fn memory_shares(&self) -> [(&'static str, &Quota); 8] {
         [
             ("requests", &self.requests),
+            ("results", &self.results),
+            ("responses", &self.responses),
+            ("proposals", &self.proposals),
+            ("replication", &self.replication),
+            ("scans", &self.scans),
             ("outbound_calls", &self.outbound_calls),
             ("nexus_requests", &self.nexus_requests),
         ]

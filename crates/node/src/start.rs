@@ -15,7 +15,7 @@ use mainstay_consensus::peer::WAIT_SERVICE;
 use mainstay_runtime::Runtime;
 use mainstay_shard::METADATA_GROUP;
 use mainstay_shard::{Placement, SPLITS_MAX, Shard};
-use mainstay_storage::{RowCache, StateStore, StorageError, WriteBackCache};
+use mainstay_storage::{RowCache, StorageError, WriteBackCache};
 use tokio::sync::Notify;
 
 use crate::clock::Clock;
@@ -159,12 +159,10 @@ async fn meet<R: Runtime>(node: &Node<R>) {
     }
 }
 
-/// A state store below its row cache and its write-back cache.
-fn cached(store: Arc<dyn StateStore>, dirty_bytes: usize) -> WriteBackCache {
-    let rows = RowCache::new(store, mainstay_shard::is_looked_up, RECENT_BYTES.get());
+fn write_back_cache(rows: Arc<RowCache>, dirty_bytes: usize) -> WriteBackCache {
     let row_changes = metrics::counter!("mainstay_state_row_changes_total");
     let count = move |changes: usize| row_changes.increment(changes as u64);
-    WriteBackCache::new(Arc::new(rows), dirty_bytes, Box::new(count))
+    WriteBackCache::new(rows, dirty_bytes, Box::new(count))
 }
 
 /// Opens the groups and fills the memory that every replica has.
@@ -174,14 +172,20 @@ async fn open<R: Runtime>(
     clustering: Option<ClusterContext<R>>,
 ) -> Result<Node<R>, StartError> {
     let guard = Guard::new::<R>();
-    let write_back = Arc::new(cached(stores.state, if config.writes_back { DIRTY_BYTES.get() } else { 0 }));
+    let caches = config.resources.caches();
+    let generation = (caches.rows / 2 / RowCache::parts_for(config.shards as usize + 1)).min(RECENT_BYTES.get());
+    let row_cache = Arc::new(RowCache::new(stores.state, mainstay_shard::is_looked_up, generation));
+    let write_back =
+        Arc::new(write_back_cache(Arc::clone(&row_cache), if config.writes_back { DIRTY_BYTES.get() } else { 0 }));
     let stores = Stores { state: guard.watch(write_back.clone()), ..stores };
     let most = config.shards + 1 + SPLITS_MAX;
     let splits = Shard::new(METADATA_GROUP, Arc::clone(&stores.state)).splits()?;
     let count = Placement::of(config.shards, &splits).shards() + 1;
     let clustered = clustering.is_some();
     let id = clustering.as_ref().map_or(NODE_ID, |clustering| clustering.member.node_id);
-    let state = Arc::new(NodeState::new(most, config.shards, id, clustered, Arc::clone(&config.level)));
+    let mut state = NodeState::new(most, config.shards, id, clustered, Arc::clone(&config.level));
+    state.limit_caches(caches, count as usize);
+    let state = Arc::new(state);
     state.command_limiter.limit_memory(config.resources.memory);
     state.list_limiter.limit_memory(config.resources.memory);
     let clock = Arc::new(Clock::<R>::new(clustered));
@@ -191,6 +195,8 @@ async fn open<R: Runtime>(
             address: clustering.as_ref().map(|one| one.member.peer_address.clone()).unwrap_or_default(),
             keep_entries: config.keep_entries,
             hold_entries: config.hold_entries,
+            cache_bytes: caches.log / count as usize,
+            appends: config.resources.replication.clone(),
             asks_for_commits: config.level.required() >= features::COMMIT_QUERIES,
             ..Default::default()
         },
@@ -232,6 +238,7 @@ async fn open<R: Runtime>(
         opening,
         stores,
         write_back,
+        row_cache,
         clock,
         retention_clock,
         namespace_changes: tokio::sync::Mutex::new(()),

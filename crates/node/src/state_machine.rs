@@ -15,12 +15,11 @@ use mainstay_storage::StorageError;
 
 use crate::clock::Now;
 use crate::discard_log::DiscardLog;
+use crate::resources::APPLY_BATCH_BYTES;
 use crate::state::NodeState;
 
 /// The state is flushed after this many applied bytes, so that a start has little of the log to apply again.
 const FLUSH_AFTER_BYTES: Knob<u64> = Knob::new("flush: applied bytes that cause one", 64 << 20, &[16 << 10, 256 << 10]);
-/// A batch ends with the entry at which it has looked up and written so many bytes of rows.
-const BATCH_BYTES: Knob<usize> = Knob::new("apply: bytes of rows of a batch", 8 << 20, &[1, 4_096]);
 
 /// The shard as openraft's state machine for its group.
 pub(crate) struct ShardMachine {
@@ -89,8 +88,10 @@ impl Machine for ShardMachine {
         let entries_with = |commands: usize| {
             batch.get(commands).map_or(entries.len(), |(next, _)| entries.partition_point(|entry| entry.index < *next))
         };
-        let applied =
-            self.shard.apply_first(&batch, BATCH_BYTES.get(), &|commands| position_after(entries_with(commands)))?;
+        let _applying = self.state.applying.clone();
+        let applied = self
+            .shard
+            .apply_first(&batch, APPLY_BATCH_BYTES.get(), &|commands| position_after(entries_with(commands)))?;
         let bytes: usize = batch[..applied.len()].iter().map(|(_, data)| data.len()).sum();
         // The first entries of a new group only say who its members are: then the rows may still be on their way.
         if self.group == METADATA_GROUP && !batch.is_empty() && !self.state.restored.is_known() {

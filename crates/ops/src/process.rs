@@ -26,6 +26,7 @@ pub(crate) fn measure() {
         gauge!("memory_heapinuse").set(status.anonymous);
         gauge!("memory_stack").set(status.stack);
         gauge!("process_resident_memory_bytes").set(status.resident);
+        gauge!("mainstay_memory_used_bytes", "part" => "code").set(status.resident - status.anonymous);
         gauge!("process_threads").set(status.threads);
     }
     if let Some(seconds) = cpu_seconds() {

@@ -545,7 +545,7 @@ pub const METRICS: &[Metric] = &[
         Kind::Gauge,
         &["part"],
         When::Always,
-        "Bytes of large requests, outbound calls or waiting Nexus requests in memory.",
+        "The memory that this part of the node uses.",
     ),
     metric(
         "mainstay_memory_share_bytes",

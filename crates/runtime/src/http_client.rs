@@ -26,6 +26,15 @@ pub type ResponseFuture<'a> = Pin<Box<dyn Future<Output = Result<Response<Bytes>
 #[derive(Clone, Copy, Debug)]
 pub struct WithCredentials;
 
+/// An extension of a request: the shares of the node that sends it.
+#[derive(Clone, Debug)]
+pub struct CallShares {
+    /// A large response waits unread until its origin has a reservation here.
+    pub responses: crate::Quota,
+    /// How many connections the client may keep between calls. Without this extension it keeps none.
+    pub idle_connections: usize,
+}
+
 /// An HTTP client.
 pub trait HttpClient: Debug + Send + Sync + 'static {
     /// Sends a request once, and reads the response whatever its status. Redirects are not followed. There is no timeout: the caller drops

@@ -18,7 +18,7 @@ use mainstay_api::record::{
 };
 use mainstay_api::wire::decode_stored;
 use mainstay_base::limits::ROW_SIZE_MAX;
-use mainstay_base::{Failpoint, RunId, Slot, Timestamp, features, sometimes};
+use mainstay_base::{Failpoint, RunId, Slot, Timestamp, features, measure, sometimes};
 use mainstay_engine::{self as engine, Change, Context, EntityKey, Error, MessageId, Note, Table};
 use mainstay_storage::{StateStore, StateView, StorageError};
 
@@ -237,6 +237,7 @@ impl Shard {
                     sometimes!("apply: batch cut at its byte limit");
                     break;
                 }
+                let before = pass.overlay.bytes.get();
                 match self.apply_or_discard(&mut pass, *log_index, bytes, failed.get(log_index))? {
                     Ok(done) => applied.push(done),
                     Err(reason) => {
@@ -245,7 +246,10 @@ impl Shard {
                         continue 'pass;
                     }
                 }
+                measure!("entry", bytes.len());
+                measure!("rows of an entry", pass.overlay.bytes.get() - before);
             }
+            measure!("rows of a batch", pass.overlay.bytes.get());
             let Pass { mut overlay, now_ns, .. } = pass;
             debug_assert!(now_ns >= self.now()?, "the shard's time never goes back");
             overlay.put(self.keys.now(), Bytes::copy_from_slice(&now_ns.to_be_bytes()));

@@ -66,6 +66,8 @@ pub struct OrderedPage<'a> {
     pub size: usize,
     /// Whether a row counts that the shard with this number among the lists brings.
     pub has: &'a dyn Fn(usize, &VisibilityRecord) -> bool,
+    /// Asked at each row.
+    pub is_cancelled: &'a dyn Fn() -> bool,
 }
 
 /// Why there is no page.
@@ -77,6 +79,8 @@ pub enum PageError {
     Position,
     /// More rows than may be sorted.
     TooMany(String),
+    /// Nobody waits for the page any more.
+    Cancelled,
 }
 
 impl From<StorageError> for PageError {
@@ -120,6 +124,9 @@ impl OrderedPage<'_> {
                 while cursor.peek().is_some() {
                     let Some(row) = cursor.take()? else { continue };
                     looked_at += 1;
+                    if (self.is_cancelled)() {
+                        return Err(PageError::Cancelled);
+                    }
                     if looked_at > SORTED_MAX {
                         let name = self.order.first_name();
                         return Err(PageError::TooMany(format!(
@@ -163,6 +170,9 @@ impl OrderedPage<'_> {
             }
             in_group = if is_new { 1 } else { in_group + 1 };
             looked_at += 1;
+            if (self.is_cancelled)() {
+                return Err(PageError::Cancelled);
+            }
             if !is_exact && in_group > SORTED_MAX {
                 return Err(self.too_many_alike());
             }

@@ -38,6 +38,8 @@ struct Part {
     young: Rows,
     old: Rows,
     young_bytes: usize,
+    /// When it became the old one.
+    old_bytes: usize,
     /// Writes that have pending and not ended.
     writing: usize,
     /// Writes that have pending.
@@ -63,6 +65,7 @@ impl Part {
             swap(&mut self.young, &mut self.old);
             // Its room is used again.
             self.young.clear();
+            self.old_bytes = self.young_bytes - bytes(&key, value.as_ref());
             self.young_bytes = bytes(&key, value.as_ref());
         }
         let length = key.len();
@@ -79,7 +82,7 @@ impl Part {
     }
 
     fn forget_all(&mut self) {
-        self.young_bytes = 0;
+        (self.young_bytes, self.old_bytes) = (0, 0);
         self.young.clear();
         self.old.clear();
     }
@@ -106,6 +109,18 @@ impl RowCache {
     pub fn new(store: Arc<dyn StateStore>, is_looked_up: fn(&[u8]) -> bool, limit: usize) -> Self {
         let parts = (0..PARTS).map(|_| Mutex::default()).collect();
         Self { store, is_looked_up, parts, limit }
+    }
+
+    /// How many parts so many prefixes use.
+    #[must_use]
+    pub fn parts_for(prefixes: usize) -> usize {
+        prefixes.clamp(1, PARTS)
+    }
+
+    /// About how much memory it takes.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.parts.iter().map(lock).map(|part| part.young_bytes + part.old_bytes).sum()
     }
 
     fn part(&self, key: &[u8]) -> usize {

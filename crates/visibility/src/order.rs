@@ -13,6 +13,8 @@ use std::fmt;
 
 use mainstay_api::record::VisibilityRecord;
 use mainstay_api::temporal::enums::v1::{IndexedValueType as Kind, WorkflowExecutionStatus as Status};
+use mainstay_base::limits::LIST_PAGE_SIZE_MAX;
+use prost::Message;
 
 use crate::attributes::Attribute;
 use crate::condition::END_OF_TIME;
@@ -137,13 +139,14 @@ pub struct Best<'a> {
     behind: &'a [u8],
     size: usize,
     rows: BTreeMap<Vec<u8>, VisibilityRecord>,
+    bytes: usize,
 }
 
 impl<'a> Best<'a> {
     /// The first `size` rows, at least one, whose keys as of a time are greater than `behind`.
     #[must_use]
     pub fn new(order: &'a Order, as_of_ns: i64, behind: &'a [u8], size: usize) -> Self {
-        Self { order, as_of_ns, behind, size: size.max(1), rows: BTreeMap::new() }
+        Self { order, as_of_ns, behind, size: size.max(1), rows: BTreeMap::new(), bytes: 0 }
     }
 
     /// Takes a row into account.
@@ -153,16 +156,21 @@ impl<'a> Best<'a> {
         if key.as_slice() <= self.behind || is_beyond {
             return;
         }
-        self.rows.insert(key, row);
-        if self.rows.len() > self.size {
+        self.bytes += row.encoded_len();
+        self.bytes -= self.rows.insert(key, row).map_or(0, |replaced| replaced.encoded_len());
+        // A page that has dropped a row stays full, so it takes none from behind that row.
+        while let Some(last) = self.rows.last_key_value().map(|(_, row)| row.encoded_len())
+            && (self.rows.len() > self.size || self.bytes - last > LIST_PAGE_SIZE_MAX)
+        {
             self.rows.pop_last();
+            self.bytes -= last;
         }
     }
 
-    /// Whether it has as many rows as a page.
+    /// Whether it has as many rows or bytes as a page.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.rows.len() >= self.size
+        self.rows.len() >= self.size || self.bytes > LIST_PAGE_SIZE_MAX
     }
 
     /// The rows in order.

@@ -24,6 +24,8 @@ mod workload;
 mod world;
 
 pub use mutants::Mutant;
+pub use play::byte_bounds::ByteLimits;
 pub use play::{Kept, Report, play, play_with};
 pub use scenario::Scenario;
 pub use shape::Shape;
+pub use workload::tenants::Tenant;

@@ -73,6 +73,8 @@ pub enum Invariant {
     NoNeedlessStop,
     /// A full disk refuses new work. It accepts results, and does not stop the node.
     FullDiskRefuses,
+    /// Entries, batches, logs and reads of logs stay within their limits in bytes.
+    WorkIsBounded,
     /// Replicas are equal at equal positions.
     ReplicasAgree,
     /// A child starts once, ends as its parent is told, and its parent's end does to it what was agreed.

@@ -69,6 +69,7 @@ pub(crate) async fn run(machine: Arc<Machine>, termination: Arc<Termination>) {
         None => Box::pin(pending()),
     };
     let mut settings = mainstay_frontend::Config {
+        resources: node.resources().clone(),
         shutdown_timeout: DRAIN_WITHIN,
         workflow_pause: true.into(),
         switches: mainstay_frontend::Switches::ALL.into(),

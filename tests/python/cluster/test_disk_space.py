@@ -112,3 +112,18 @@ def test_follower_catches_up_with_reads_in_proportion_to_its_backlog(tmp_path: P
         away.start()
         until(lambda: applied(nodes, name) == applied(nodes, "node-1"))
         assert sum(server.read_mib() for server in others) - before < 4 * 60
+
+
+def test_result_that_a_full_disk_has_refused_is_awaited_before_its_timeout(tmp_path: Path) -> None:
+    with on_small_disks(tmp_path, 1, 300) as ([server], [disk]):
+        client = PlainClient(server)
+        client.call("StartActivityExecution", activity_id="a", activity_type={"name": "Any"}, task_queue={"name": "a"}, start_to_close_timeout={"seconds": 12})
+        result = {"task_token": client.poll_activity("a").task_token, "result": payloads(100_000)}
+        (disk / "filler").write_bytes(bytes(180 << 20))
+        time.sleep(12)
+        assert is_refused(lambda: client.call("RespondActivityTaskCompleted", **result))
+        (disk / "filler").unlink()
+        until(lambda: not is_refused(client.start))
+        # The worker's pause between two tries.
+        time.sleep(1)
+        client.call("RespondActivityTaskCompleted", **result)

@@ -160,6 +160,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     ) -> Result<Self, Error> {
         let health = Arc::new(Health::new::<R>(id));
         let group_log = log.open(id, health.clone()).await?;
+        group_log.tail().limit_bytes(config.cache_bytes);
         let position = recover(&group_log, &log, &machine).await?;
         check(&group_log, &position)?;
         if peers.is_some() && group_log.is_new() && position.applied.is_none() {
@@ -194,6 +195,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             cut: cut.clone(),
             sent: sent.clone(),
             acknowledged: BTreeMap::new(),
+            appends: config.appends.clone(),
         };
         let settings = Arc::new(config.for_openraft(id)?);
         let raft = Raft::new(node_id, settings, network, Adapter::new(group_log.clone()), applier).await;

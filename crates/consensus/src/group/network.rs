@@ -13,9 +13,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt, stream};
-use mainstay_base::{Knob, sometimes};
-use mainstay_runtime::{Instant, Runtime, Select2, select2};
+use futures_util::{FutureExt, Stream, StreamExt, stream};
+use mainstay_base::{Knob, measure, sometimes};
+use mainstay_runtime::{Instant, Quota, Runtime, Select2, select2};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
@@ -33,7 +33,7 @@ use crate::peer::{LARGE_FRAME_BYTES, PeerError, Peers, RAFT_SERVICE};
 use crate::state::quarantine::Quarantine;
 use crate::state::snapshot::{OutgoingSnapshot, Transfers};
 use crate::wire::rpc::{self, Append, AppendReply, Method};
-use crate::wire::types::{Address, Data, LeaderId, LogId, Snapshot, Types, Vote};
+use crate::wire::types::{Address, Data, LeaderId, LogId, Snapshot, Types, Vote, size};
 use crate::wire::vote_limit::VOTE_WITHIN;
 
 /// Appends on their way to one peer.
@@ -65,6 +65,7 @@ pub(crate) struct Network<R: Runtime, M> {
     pub sent: Arc<LastSendTimes<R>>,
     /// By node.
     pub acknowledged: BTreeMap<u64, Arc<LastAck>>,
+    pub appends: Quota,
 }
 
 /// Lets the log be purged though a slow peer still needs the entries.
@@ -170,6 +171,7 @@ pub(crate) struct Peer<R: Runtime, M> {
     cut: Arc<PendingPurge>,
     sent: Arc<LastSendTimes<R>>,
     acknowledged: Arc<LastAck>,
+    appends: Quota,
 }
 
 /// What came of an append.
@@ -199,6 +201,7 @@ impl<R: Runtime, M: Machine> RaftNetworkFactory<T<R, M>> for Network<R, M> {
             cut: self.cut.clone(),
             sent: self.sent.clone(),
             acknowledged: self.acknowledged.entry(id).or_default().clone(),
+            appends: self.appends.clone(),
         }
     }
 }
@@ -251,7 +254,7 @@ impl<R: Runtime, M: Machine> Peer<R, M> {
         let (peers, node, group) = (self.peers.clone(), self.id, self.group);
         let (acknowledged, cut, sent) = (self.acknowledged.clone(), self.cut.clone(), self.sent.clone());
         async move {
-            let append = Append::from(request);
+            let mut append = Append::from(request);
             if append.entries.first().is_some_and(|first| cut.is_due(first.log_id.index)) {
                 sometimes!("replication: follower too far behind for the log");
                 let behind = format!("node {node} is too far behind and must take the whole state");
@@ -262,6 +265,8 @@ impl<R: Runtime, M: Machine> Peer<R, M> {
             // Asked before it is sent: an acknowledgement that comes meanwhile may be newer than the answer.
             let must_match = append.prev.is_some_and(|prev| acknowledged.has(append.vote.leader_id, prev));
             let message = append.encode(group);
+            measure!("append", message.len());
+            drop(std::mem::take(&mut append.entries));
             let within = append_within(message.len());
             let answer = call(peers.clone(), node, message, within).await;
             let answer = answer.map_err(|error| {
@@ -335,7 +340,13 @@ impl<R: Runtime, M: Machine> RaftNetworkV2<T<R, M>> for Peer<R, M> {
         }));
         let input =
             commit_notices::thinned::<R, _>(input, |request| request.entries.is_empty(), peer.tell_commits_within);
-        let answers = input.map(move |request| peer.append(request)).buffered(PIPELINE.get());
+        // One after the other, so that they stay in order and nothing more is read while one waits.
+        let input = input.then(move |request| async move {
+            let bytes = request.entries.iter().map(size).sum();
+            (peer.appends.reserve_if_large(peer.id, bytes).await, request)
+        });
+        let send = move |(memory, request)| peer.append(request).inspect(move |_| drop(memory));
+        let answers = input.map(send).buffered(PIPELINE.get());
         Box::pin(async move { Ok(Box::pin(answers) as BoxStream<'s, _>) })
     }
 

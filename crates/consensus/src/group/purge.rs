@@ -52,6 +52,12 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         self.0.log.tail().sizes().total()
     }
 
+    /// The bytes of those that are in memory.
+    #[must_use]
+    pub fn cached_log_bytes(&self) -> usize {
+        self.0.log.tail().bytes()
+    }
+
     /// Makes a snapshot at the machine's durable position and purges the log before it. Returns when the snapshot is made and the purge is
     /// queued. A purge may have to wait for entries that are being sent, but not longer than until the next call.
     ///

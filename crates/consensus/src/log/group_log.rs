@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use futures_util::{Stream, stream};
 use mainstay_base::sync::lock;
-use mainstay_base::{Knob, sometimes};
+use mainstay_base::{Knob, measure, sometimes};
 use mainstay_runtime::Runtime;
 use mainstay_storage::{LogOp, LogStore, StorageError};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
@@ -297,6 +297,7 @@ fn read_stored(
         }
         first_error.is_none() && bytes < bytes_max
     })?;
+    measure!("log read", bytes);
     first_error.map_or(Ok(entries), Err)
 }
 

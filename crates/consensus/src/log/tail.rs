@@ -74,6 +74,15 @@ impl Tail {
         }
     }
 
+    pub fn limit_bytes(&mut self, bytes: usize) {
+        self.keep_bytes = bytes.min(KEEP_BYTES);
+    }
+
+    /// Of the entries in memory.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     pub fn purged(&self) -> Option<LogId> {
         self.purged
     }

@@ -15,15 +15,14 @@ use mainstay_calendar::{rfc3339, rfc3339_millis};
 use prost::Message;
 
 use crate::state::search_attributes::{quote, typed_json};
-use crate::state::transaction::Transaction;
+use crate::state::transaction::{PACED_BYTES, Transaction};
 use crate::{ApplyResult, ScheduleNote};
 
 use super::{SECOND, Schedule, overlap};
 
 const RECENT_MAX: usize = 10;
-/// The window of starts that are sent and not answered. Each has a copy of the input. Frozen, since rows depend on them.
+/// The window of starts that are sent and not answered. Each has a copy of the input. Frozen, since rows depend on it.
 const STARTING_MAX: usize = 32;
-const STARTING_BYTES_MAX: usize = 4 << 20;
 const MILLI: i64 = 1_000_000;
 /// How far ahead of the clock the times of triggers may run that all come at once.
 const AHEAD_MAX_MILLIS: i64 = 60_000;
@@ -69,7 +68,7 @@ impl Schedule {
             return usize::MAX;
         }
         let bytes = self.workflow().map_or(0, Message::encoded_len);
-        (STARTING_BYTES_MAX / bytes.max(1)).clamp(1, STARTING_MAX).saturating_sub(self.record.starting.len())
+        (PACED_BYTES.get() / bytes.max(1)).clamp(1, STARTING_MAX).saturating_sub(self.record.starting.len())
     }
 
     /// Whether a workflow runs that others may have to wait for, or is about to.

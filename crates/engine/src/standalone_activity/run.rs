@@ -45,7 +45,7 @@ pub fn read(
     match inputs::read(&tx, &run.record.run_id, &run.activity) {
         // A reader has no snapshot, so the run may have been erased between its two rows.
         Err(_) if tx.get_bytes(&row(run.id))?.is_none() => return Ok(Err(ACTIVITIES.not_found(&tx))),
-        input => (run.activity.input, run.activity.has_input_row) = (input?, false),
+        input => (run.activity.input, run.activity.input_row_bytes) = (input?, 0),
     }
     Ok(Ok(run.into_record()))
 }

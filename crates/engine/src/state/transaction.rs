@@ -13,7 +13,7 @@ use mainstay_api::record::{
 use mainstay_api::temporal::common::v1::Principal;
 use mainstay_api::temporal::deployment::v1::WorkerDeploymentVersion;
 use mainstay_api::wire::{NamedMessage, decode_stored};
-use mainstay_base::{Prng, RunId, Slot, failpoint, limits};
+use mainstay_base::{Knob, Prng, RunId, Slot, failpoint, limits};
 use prost::Message;
 
 use crate::state::store::{Change, EntityKey, Fault, MessageId, Row, Store, Table};
@@ -21,6 +21,8 @@ use crate::{Context, Error, Note, ScheduleNote, Stop};
 
 /// Sequences of tasks and messages are the entry's log index and a count within the entry.
 const SEQUENCE_BITS: u32 = 20;
+/// What one entry writes of work that the server makes for itself. Frozen, since rows depend on it.
+pub(crate) const PACED_BYTES: Knob<usize> = Knob::new("apply: bytes of paced work of an entry", 4 << 20, &[32 << 10]);
 
 const _: () =
     assert!(2 * limits::PENDING_MAX < 1 << SEQUENCE_BITS, "a run that closes could have too many children to tell");

@@ -37,6 +37,9 @@ use crate::state::{search_attributes, updates};
 use crate::tasks::{speculative, worker_build};
 use crate::{ApplyResult, Error, Note, empty, reply_of};
 
+/// Beyond this a task says the size of its history. Frozen, since rows depend on it.
+const LARGE_HISTORY_BYTES: u64 = 64 << 10;
+
 /// From this attempt on the time-out handed out grows: the only back-off of failing tasks.
 const GROWING_FROM_ATTEMPT: i32 = 4;
 /// From so many failures without a success in between on they are shown in the list of runs.
@@ -200,7 +203,11 @@ pub(crate) fn dispatch(tx: &mut Transaction<'_>, run: &mut Run) {
 
 fn task_row(tx: &Transaction<'_>, run: &Run, task: &WorkflowTaskRecord) -> TaskRow {
     let priority = or_default(&run.record.priority);
+    // A page of history is little more than one payload. A sticky task has only the newest events.
+    let history = run.record.history_size_bytes.unsigned_abs().min(tx.context.limits.blob_size);
+    let is_large = history > LARGE_HISTORY_BYTES && !task.sticky && tx.has(features::PACED_WORK);
     TaskRow {
+        payload_bytes: if is_large { history as u32 } else { 0 },
         permit: None,
         kind: task_row::Kind::Workflow as i32,
         namespace_id: tx.entity.namespace_id.clone(),

@@ -37,7 +37,7 @@ pub(crate) struct Policy {
     pub(crate) needs: Needs,
     pub(crate) kind: MethodKind,
     /// Whether a rate limit may reject it.
-    pub(super) is_limited: bool,
+    pub(crate) is_limited: bool,
 }
 
 impl Policy {

@@ -17,7 +17,7 @@ use crate::routing::propose::{self, Proposal};
 use crate::state::slots::Place;
 use crate::unreadable;
 
-/// How many schedules skip their missed actions in one entry.
+/// How many schedules skip their missed actions at once. Each has an entry of its own, since its record may have megabytes.
 const SKIP_BATCH: usize = 256;
 /// The metadata group's leader knows of the release before this node may.
 const HEARD_WITHIN: Duration = Duration::from_secs(2);
@@ -45,9 +45,12 @@ impl LeaderCall for CountDue {
         let (due, schedules) = due_now(node, attempt.group)?;
         if self.request.pass_over {
             for rows in schedules.chunks(SKIP_BATCH) {
-                let fire = FireTimers { rows: rows.to_vec(), missed_until_ns: node.now().as_nanos() };
-                let command = Command { op: Some(Op::FireTimers(fire)), ..Command::default() };
-                propose::propose_here(node, attempt.group, command, Proposal::default()).await?;
+                let skip = |row: &TimerRow| {
+                    let fire = FireTimers { rows: vec![row.clone()], missed_until_ns: node.now().as_nanos() };
+                    let command = Command { op: Some(Op::FireTimers(fire)), ..Command::default() };
+                    propose::propose_here(node, attempt.group, command, Proposal::default())
+                };
+                futures_util::future::try_join_all(rows.iter().map(skip).collect::<Vec<_>>()).await?;
             }
         }
         Ok(due)

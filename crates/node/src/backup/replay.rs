@@ -3,6 +3,7 @@
 //! The log can be replayed only on the rows as they were. So they are written unchanged, the commands are applied, and
 //! only then are the rows converted for a new cluster.
 
+use crate::resources::APPLY_BATCH_BYTES;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -41,16 +42,25 @@ impl FirstNode<'_> {
     ///
     /// # Errors
     /// If one of them or a row does not decode, or the store fails.
-    pub fn apply(&self, group: u32, commands: &[(u64, Bytes)], discarded: BTreeSet<u64>) -> Result<(), StorageError> {
+    pub fn apply(
+        &self,
+        group: u32,
+        mut commands: &[(u64, Bytes)],
+        discarded: BTreeSet<u64>,
+    ) -> Result<(), StorageError> {
         let shard = Shard::new(group, Arc::clone(&self.state)).discarding(discarded);
-        // The position is written when the group begins.
-        let applied = shard.apply(commands, Bytes::new())?;
-        // The cluster may have applied and acknowledged what fails here.
-        let failure = applied.into_iter().flat_map(|applied| applied.effects).find_map(|effect| match effect {
-            Effect::Discarded(discard) => discard.reason,
-            _ => None,
-        });
-        failure.map_or(Ok(()), |reason| Err(StorageError::Corrupt(reason)))
+        while !commands.is_empty() {
+            // The position is written when the group begins.
+            let applied = shard.apply_first(commands, APPLY_BATCH_BYTES.get(), &|_| Bytes::new())?;
+            commands = &commands[applied.len()..];
+            // The cluster may have applied and acknowledged what fails here.
+            let failure = applied.into_iter().flat_map(|applied| applied.effects).find_map(|effect| match effect {
+                Effect::Discarded(discard) => discard.reason,
+                _ => None,
+            });
+            failure.map_or(Ok(()), |reason| Err(StorageError::Corrupt(reason)))?;
+        }
+        Ok(())
     }
 
     /// Converts the rows of a group for a new cluster, after which the group can begin. Returns the group's time.

@@ -116,6 +116,20 @@ pub(crate) fn answer<R: Runtime>(node: Node<R>, attempt: Attempt, call: call::Ca
     }
 }
 
+/// Whether it reads payloads for a client, who can ask again if the response is shed.
+pub(crate) fn is_read(call: &call::Call) -> bool {
+    use call::Call as C;
+    matches!(
+        call,
+        C::History(_)
+            | C::Describe(_)
+            | C::DescribeSchedule(_)
+            | C::PollUpdate(_)
+            | C::ReadActivity(_)
+            | C::ReadNexusOperation(_)
+    )
+}
+
 /// Carries out a call as the leader of its group. If this node does not lead the group, the answer names the leader it
 /// knows.
 fn lead<R: Runtime, C: LeaderCall>(node: Node<R>, attempt: Attempt, call: C) -> ResponseFuture {

@@ -1,7 +1,9 @@
 //! Gauges that are set only when somebody is about to read them: groups, task queues, stores and the disk budget.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use mainstay_consensus::Group;
 use mainstay_runtime::Runtime;
 use mainstay_shard::METADATA_GROUP;
 use mainstay_storage::StoreFigures;
@@ -12,7 +14,7 @@ use crate::backup::restore_point::last_backup;
 use crate::cluster::readiness::GroupReadiness;
 use crate::cluster::set_aside;
 use crate::node::Node;
-use crate::resources::Resources;
+use crate::resources::APPLY_BATCH_BYTES;
 
 impl<R: Runtime> Node<R> {
     /// Sets every gauge to what is true now. Takes milliseconds; for whoever is about to read them.
@@ -20,7 +22,6 @@ impl<R: Runtime> Node<R> {
         set_groups(self);
         set_queues(self);
         set_stores(self);
-        set_resources(&self.config().resources);
         let members = self.state().members.now();
         let alive = members.members.iter().filter(|member| member.alive && !member.removed).count();
         gauge!("mainstay_cluster_members_alive").set(if self.is_single_node() { 1.0 } else { alive as f64 });
@@ -83,9 +84,9 @@ fn set_queues<R: Runtime>(node: &Node<R>) {
 }
 
 fn set_stores<R: Runtime>(node: &Node<R>) {
-    for (store, figures) in [("log", node.0.stores.log.figures()), ("state", node.0.stores.state.figures())] {
-        set_store(store, &figures);
-    }
+    let figures = [node.0.stores.log.figures(), node.0.stores.state.figures()];
+    ["log", "state"].into_iter().zip(&figures).for_each(|(store, figures)| set_store(store, figures));
+    set_resources(node, &figures);
     let room = node.0.disk.room();
     gauge!("mainstay_disk_room_bytes").set(if room == i64::MAX { f64::INFINITY } else { room as f64 });
     gauge!("mainstay_disk_used_bytes").set(node.0.disk.usage().both().used as f64);
@@ -116,10 +117,30 @@ fn set_store(store: &'static str, figures: &StoreFigures) {
     }
 }
 
-fn set_resources(resources: &Resources) {
-    for (part, quota) in resources.memory_shares() {
-        gauge!("mainstay_memory_used_bytes", "part" => part).set(quota.used() as f64);
-        gauge!("mainstay_memory_share_bytes", "part" => part).set(quota.capacity() as f64);
+/// `stores`: the figures of the log and of the state.
+fn set_resources<R: Runtime>(node: &Node<R>, stores: &[StoreFigures; 2]) {
+    let (resources, state, caches) = (node.resources(), node.state(), node.resources().caches());
+    let of_stores = |figure: fn(&StoreFigures) -> u64| stores.iter().map(figure).sum::<u64>() as usize;
+    let (dirty, dirty_max) = node.0.write_back.bytes_and_limit();
+    let quotas = resources.memory_shares().map(|(part, quota)| (part, quota.used(), Some(quota.capacity())));
+    let others = [
+        ("log_cache", node.groups().map(Group::cached_log_bytes).sum(), Some(caches.log)),
+        ("row_cache", node.0.row_cache.bytes(), Some(caches.rows)),
+        ("task_windows", state.task_windows.bytes(), Some(caches.tasks)),
+        ("workers", state.workers.bytes(), Some(caches.workers)),
+        ("completion_pages", state.completion_pages.bytes(), Some(caches.completion_pages)),
+        ("dirty_rows", dirty, Some(dirty_max)),
+        ("apply_batches", (Arc::strong_count(&state.applying) - 1) * APPLY_BATCH_BYTES.get(), None),
+        (
+            "block_cache",
+            of_stores(|it| it.cache_bytes + it.readers_bytes),
+            Some(of_stores(|it| it.cache_capacity_bytes)),
+        ),
+        ("write_buffers", of_stores(|it| it.buffer_bytes), None),
+    ];
+    for (part, used, share) in quotas.into_iter().chain(others) {
+        gauge!("mainstay_memory_used_bytes", "part" => part).set(used as f64);
+        share.inspect(|share| gauge!("mainstay_memory_share_bytes", "part" => part).set(*share as f64));
     }
     gauge!("mainstay_outbound_connections").set(resources.outbound_connections.used() as f64);
 }

@@ -109,7 +109,7 @@ async fn step<R: Runtime>(
     let now_ns = node.now().as_nanos().max(node.shard(group)?.now().map_err(crate::unreadable)?);
     let retention_ns = node.retention_time().as_nanos();
     let retention_ns = if now_ns.saturating_sub(retention_ns) > AHEAD_MAX_NS { retention_ns } else { now_ns };
-    if !full_disks::has_room(node, || group) {
+    if !full_disks::has_room(node, || group) || node.0.disk.expects_result() {
         let waits = |row: &TimerRow| !deletes(row) && row.kind() != Kind::Callback;
         let due = read(node, group, cursors.while_full_ns, retention_ns, &waits, batch_size.size())?;
         sometimes!(due.deferred_ns != i64::MAX, "timers: due timer waits for room on the disk");

@@ -5,20 +5,34 @@ use std::sync::{Arc, Weak};
 use mainstay_engine::Error;
 use mainstay_runtime::Runtime;
 
+use crate::node::Node;
+use crate::resources::SCAN_BYTES;
+
 /// What a scan checks at each row.
 pub(crate) struct Cancellation(Weak<()>);
 
 impl Cancellation {
     pub(crate) fn check(&self) -> Result<(), Error> {
-        if self.0.strong_count() == 0 { Err(Error::Unavailable("the caller has gone".into())) } else { Ok(()) }
+        if self.0.strong_count() == 0 { Err(Self::error()) } else { Ok(()) }
+    }
+
+    pub(crate) fn error() -> Error {
+        Error::Unavailable("the caller has gone".into())
     }
 }
 
-/// Runs a scan off the runtime's threads. Dropping the future cancels it.
+/// Runs a scan off the runtime's threads, once the namespace has memory for it. Dropping the future cancels it.
 pub(crate) async fn scan<R: Runtime, T: Send + 'static>(
+    node: &Node<R>,
+    namespace_id: String,
     scan: impl FnOnce(&Cancellation) -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
+    let memory = node.config().resources.scans.reserve(&namespace_id, SCAN_BYTES).await;
     let caller = Arc::new(());
     let cancellation = Cancellation(Arc::downgrade(&caller));
-    R::disk(move || cancellation.check().and_then(|()| scan(&cancellation))).await
+    R::disk(move || {
+        let _memory = memory;
+        cancellation.check().and_then(|()| scan(&cancellation))
+    })
+    .await
 }

@@ -250,7 +250,10 @@ fn rows_at<R: Runtime>(
     let (node, begun) = (node.clone(), R::Instant::now());
     let reading = node.clone();
     async move {
-        let page = cancellation::scan::<R, _>(move |cancellation| read_page(&reading, &ask, &part, cancellation)).await;
+        let page = cancellation::scan(&node, ask.namespace.id.clone(), move |cancellation| {
+            read_page(&reading, &ask, &part, cancellation)
+        })
+        .await;
         node.state().meter.reads.list.ended(R::Instant::now() - begun, page.is_err());
         page
     }
@@ -273,7 +276,7 @@ fn read_page<R: Runtime>(
         size: ask.size,
     };
     let (rows, token) = match query.order() {
-        Some(order) => ordered::ordered_page(node, &page, order, ask.lists.spaces(&query))?,
+        Some(order) => ordered::ordered_page(node, &page, order, ask.lists.spaces(&query), cancellation)?,
         None => page::row_page(node, &page, ask.lists.spaces(&query), cancellation)?,
     };
     let mut read = RowsRead { rows: Vec::with_capacity(rows.len()), token: token.into() };
@@ -306,7 +309,7 @@ fn count_at<R: Runtime>(
     let (node, begun) = (node.clone(), R::Instant::now());
     let reading = node.clone();
     async move {
-        let counted = cancellation::scan::<R, _>(move |cancellation| {
+        let counted = cancellation::scan(&node, ask.namespace.id.clone(), move |cancellation| {
             let query = ask.query(true)?;
             let lists = page::lists(&reading, &ask.namespace.id, &part)?;
             let counted =

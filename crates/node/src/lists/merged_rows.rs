@@ -13,6 +13,7 @@ use mainstay_shard::{
 use mainstay_visibility::plan::{Access, Plan, Span};
 use mainstay_visibility::{Order, Query};
 
+use crate::lists::cancellation::Cancellation;
 use crate::lists::request::RowPage;
 use crate::state::slots::RowOwnership;
 use crate::unreadable;
@@ -95,6 +96,7 @@ impl<'a> Moment<'a> {
         plan: &Plan,
         spaces: &[ListSpace],
         position: Option<&OrderedPosition>,
+        cancellation: &Cancellation,
     ) -> Result<OrderedRows, PageError> {
         let page = OrderedPage {
             namespace_id: &self.namespace_id,
@@ -106,6 +108,7 @@ impl<'a> Moment<'a> {
             as_of_ns: page.as_of_ns,
             size: page.size,
             has: &|number, row| self.has(number, row),
+            is_cancelled: &|| cancellation.check().is_err(),
         };
         page.read(&self.lists)
     }

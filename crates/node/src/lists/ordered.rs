@@ -9,6 +9,7 @@ use mainstay_shard::{ListSpace, OrderedPosition, PageError};
 use mainstay_visibility::{Best, Order, Query};
 use prost::Message;
 
+use crate::lists::cancellation::Cancellation;
 use crate::lists::page;
 use crate::lists::request::{self, ListRequest, RowPage};
 use crate::node::Node;
@@ -22,17 +23,19 @@ pub(crate) fn ordered_page<R: Runtime>(
     page: &RowPage<'_>,
     order: &Order,
     spaces: &[ListSpace],
+    cancellation: &Cancellation,
 ) -> Result<(Vec<VisibilityRecord>, Vec<u8>), Error> {
     let position = read_token(page.token)?;
     let lists = page::lists(node, page.namespace_id, page.part)?;
     let plan = lists.plan(page.query, spaces)?;
-    let (rows, end) = lists.ordered(page, order, &plan, spaces, position.as_ref()).map_err(refusal)?;
+    let (rows, end) = lists.ordered(page, order, &plan, spaces, position.as_ref(), cancellation).map_err(refusal)?;
     Ok((rows, end.map(|end| write_token(&end)).unwrap_or_default()))
 }
 
 fn refusal(error: PageError) -> Error {
     match error {
         PageError::Storage(error) => unreadable(error),
+        PageError::Cancelled => Cancellation::error(),
         PageError::Position => invalid_token(),
         // Clients retry RESOURCE_EXHAUSTED for seconds, but this filter is refused every time. Temporal refuses every
         // order this way.

@@ -9,10 +9,15 @@ use metrics::gauge;
 
 use crate::lock;
 
+use super::cached::OTHER;
+
 /// The names of a namespace and of a task queue.
 type Names = (String, String);
 
-/// The queues that were reported last. A series cannot be removed, so it is set to 0 when its queue is gone.
+/// So many queues get labels of their own. Later ones add up in [`OTHER`].
+const QUEUES_MAX: usize = 2_000;
+
+/// The queues that were ever reported. A series cannot be removed, so it is set to 0 when its queue is gone.
 #[derive(Default)]
 pub(crate) struct QueueLimits(Mutex<BTreeSet<Names>>);
 
@@ -21,8 +26,21 @@ impl QueueLimits {
         let current: BTreeSet<Names> = queues.iter().map(|(names, ..)| names.clone()).collect();
         let mut reported = lock(&self.0);
         reported.difference(&current).for_each(|gone| set(gone, &QueueLimit::default(), &PermitUsage::default()));
-        queues.iter().for_each(|(names, limit, usage)| set(names, limit, usage));
-        *reported = current;
+        let (mut other_limit, mut other_usage) = (QueueLimit::default(), PermitUsage::default());
+        for (names, limit, usage) in queues {
+            if reported.len() < QUEUES_MAX || reported.contains(names) {
+                reported.insert(names.clone());
+                set(names, limit, usage);
+            } else {
+                other_limit.running_max = other_limit.running_max.saturating_add(limit.running_max);
+                other_limit.is_paused |= limit.is_paused;
+                other_usage.in_use += usage.in_use;
+                other_usage.full_keys += usage.full_keys;
+            }
+        }
+        if reported.len() == QUEUES_MAX {
+            set(&(OTHER.into(), OTHER.into()), &other_limit, &other_usage);
+        }
     }
 }
 

@@ -13,10 +13,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use mainstay_api::log::nexus_result::Result as Outcome;
 use mainstay_runtime::Runtime;
-use mainstay_runtime::http_client::HttpError;
+use mainstay_runtime::http_client::{CallShares, HttpError};
 use prost::Message;
 
 use crate::node::Node;
+use crate::resources::Resources;
 use crate::routing::limits;
 
 /// The time for one call.
@@ -42,13 +43,17 @@ fn size_of(outcome: Option<&Outcome>) -> usize {
 /// Sends a request to another server.
 async fn send<R: Runtime>(
     node: &Node<R>,
-    request: http::Request<Bytes>,
+    mut request: http::Request<Bytes>,
     body_size_max: usize,
     timeout: Duration,
 ) -> Result<http::Response<Bytes>, HttpError> {
     let Some(client) = &node.config().nexus.http_client else {
         return Err(HttpError::Transport("this node has no HTTP client".into()));
     };
+    let Resources { results, outbound_connections, .. } = node.resources();
+    request
+        .extensions_mut()
+        .insert(CallShares { responses: results.clone(), idle_connections: outbound_connections.capacity() });
     let sent = R::timeout(timeout, client.send(request, body_size_max)).await;
     sent.unwrap_or_else(|_| Err(HttpError::Transport("request timed out".into())))
 }

@@ -17,7 +17,7 @@ use mainstay_runtime::{Instant, Runtime};
 use crate::node::Node;
 use crate::peer_messages::{self, WorkerKey};
 use crate::queues::sticky_polls::{self, PollOutcome};
-use crate::queues::task_starts::{start_activity_task, start_nexus_task, start_workflow_task};
+use crate::queues::task_starts::{await_memory, start_activity_task, start_nexus_task, start_workflow_task};
 use crate::routing::full_disks;
 use crate::service::{Namespace, NexusTask, Sdk, WorkflowTask};
 use crate::state::matching::matched_task::MatchedTask;
@@ -118,7 +118,7 @@ pub(crate) async fn poll<R: Runtime, P: PollRequest>(
         let scaling = scaling(node, &key, &mut since);
         let task = match matched {
             // In a box, so that the polls that only wait are small.
-            PollOutcome::Given(given) => match Box::pin(request.start(node, *given)).await {
+            PollOutcome::Given(given) => match Box::pin(start(node, &namespace, &request, *given, deadline)).await {
                 // The task was given back. To its worker the queue looks empty until there is room for the result.
                 Err(Error::ResourceExhausted { cause: PersistenceStorageLimit, .. }) => {
                     node.sleep_until(deadline.min(R::Instant::now() + full_disks::RETRY_AFTER)).await;
@@ -127,6 +127,7 @@ pub(crate) async fn poll<R: Runtime, P: PollRequest>(
                     }
                     None
                 }
+                Ok(None) if node.is_stopped() || R::Instant::now() >= deadline => break,
                 started => started?,
             },
             PollOutcome::Started(task) => {
@@ -144,6 +145,20 @@ pub(crate) async fn poll<R: Runtime, P: PollRequest>(
     }
     node.state().dispatch.queues.of(&key, sticky).timed_out();
     Ok(None)
+}
+
+/// None if the task is gone, or the poll has ended before the node had memory for it.
+async fn start<R: Runtime, P: PollRequest>(
+    node: &Node<R>,
+    namespace: &Namespace,
+    request: &P,
+    matched: MatchedTask,
+    deadline: R::Instant,
+) -> Result<Option<P::Task>, Error> {
+    let Some((matched, _memory)) = await_memory(node, &namespace.name, matched, deadline).await else {
+        return Ok(None);
+    };
+    request.start(node, matched).await
 }
 
 /// The advice that a worker gets with a task: to use more or fewer pollers. `since`: when the poll began to wait for

@@ -9,7 +9,7 @@ use mainstay_api::record::TaskRow;
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::{RunId, sometimes};
 use mainstay_engine::{EntityKey, Error, not_permitted};
-use mainstay_runtime::Runtime;
+use mainstay_runtime::{Quota, Reservation, Runtime};
 
 use crate::nexus;
 use crate::node::Node;
@@ -37,6 +37,23 @@ impl<R: Runtime> Drop for ReofferGuard<'_, R> {
             self.node.state().dispatch.give_back(matched, self.node.now());
         }
     }
+}
+
+/// Reserves the memory of a large task's response. At the deadline the task is offered again.
+pub(super) async fn await_memory<R: Runtime>(
+    node: &Node<R>,
+    namespace: &str,
+    matched: MatchedTask,
+    deadline: R::Instant,
+) -> Option<(MatchedTask, Option<Reservation>)> {
+    let bytes = match &matched {
+        MatchedTask::Row { row, .. } if Quota::counts(row.payload_bytes as usize) => row.payload_bytes as usize,
+        _ => return Some((matched, None)),
+    };
+    sometimes!("memory: large task reserves its response");
+    let mut waiting = ReofferGuard { node, matched: Some(matched) };
+    let memory = node.within(deadline, Box::pin(node.resources().responses.reserve(namespace, bytes))).await?;
+    Some((waiting.matched.take()?, Some(memory)))
 }
 
 /// Starts a task at its shard's leader. If that fails the task is offered again. The answer is empty if the task is

@@ -12,7 +12,6 @@ use mainstay_base::{Duration as Nanos, Timestamp, sometimes};
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::METADATA_GROUP;
-use prost::Message;
 
 use crate::node::Node;
 use crate::service::{Namespace, PreDecodeWait};
@@ -61,12 +60,13 @@ pub(crate) async fn acquire_for_command<R: Runtime>(
     node: &Node<R>,
     group: u32,
     command: &Command,
+    bytes: usize,
     queue_timeout: Duration,
 ) -> Result<Option<Arc<Permit>>, Error> {
     if group == METADATA_GROUP || !OpSpec::of(command.op.as_ref()).is_new_work {
         return Ok(None);
     }
-    let acquisition = node.state().command_limiter.acquire(&command.namespace_id, command.encoded_len());
+    let acquisition = node.state().command_limiter.acquire(&command.namespace_id, bytes);
     let timeout = if queue_timeout.is_zero() { QUEUE_TIMEOUT } else { queue_timeout.min(QUEUE_TIMEOUT) };
     let permit = Arc::new(await_permit(node, &command.namespace_id, acquisition, timeout).await?);
     if let Some(pace) = permit.pace() {

@@ -104,6 +104,9 @@ pub(crate) fn ensure_room_for<R: Runtime>(node: &Node<R>, command: &Command) -> 
     } else {
         !spec.is_new_work
     };
+    if !fits && spec.allowed_while_full {
+        node.0.disk.refused_result();
+    }
     if fits { Ok(()) } else { Err(refusal()) }
 }
 

@@ -248,7 +248,10 @@ async fn propose_as_leader<R: Runtime>(
             }
         }
     }
-    let _permit = admission::acquire_for_command(node, group, &command, queue_timeout).await?;
+    let bytes = command.encoded_len();
+    // Before the permit, so that small calls do not queue behind large ones that wait here.
+    let _memory = node.resources().proposals.reserve_if_large(group, bytes).await;
+    let _permit = admission::acquire_for_command(node, group, &command, bytes, queue_timeout).await?;
     full_disks::ensure_room_for(node, &command)?;
     let pinned = version_facts::complete(node, group, &mut command)?;
     let reply = stamp_and_propose(node, group, *command, proposal).await;

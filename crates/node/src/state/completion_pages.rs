@@ -10,8 +10,7 @@ use prost::Message;
 
 use crate::lock;
 
-/// Beyond either, the completion that has waited longest for a page is dropped.
-const BYTES_MAX: usize = 128 << 20;
+/// How long a completion waits for its next page.
 const KEPT: Duration = Duration::from_secs(120);
 /// What a page counts beside its content, so that empty ones are bounded too.
 const PAGE_OVERHEAD: usize = 1 << 10;
@@ -33,16 +32,24 @@ struct Completion {
     last_page_at: Timestamp,
 }
 
-/// By encoded task token.
 #[derive(Default)]
-pub(crate) struct CompletionPages(Mutex<BTreeMap<Vec<u8>, Completion>>);
+pub(crate) struct CompletionPages {
+    by_token: Mutex<BTreeMap<Vec<u8>, Completion>>,
+    /// Beyond this, the completion that has waited longest for a page is dropped.
+    pub(super) bytes_max: Option<usize>,
+}
 
 impl CompletionPages {
+    pub(crate) fn bytes(&self) -> usize {
+        lock(&self.by_token).values().map(|completion| completion.bytes).sum()
+    }
+
     /// Keeps a page. Returns the size of its completion so far.
     pub(crate) fn add(&self, token: Vec<u8>, page: Page, now: Timestamp) -> usize {
-        let mut all = lock(&self.0);
+        let mut all = lock(&self.by_token);
         all.retain(|_, completion| completion.last_page_at + KEPT >= now);
-        while all.values().map(|completion| completion.bytes).sum::<usize>() + page.size() > BYTES_MAX
+        while all.values().map(|completion| completion.bytes).sum::<usize>() + page.size()
+            > self.bytes_max.unwrap_or(usize::MAX)
             && let Some(oldest) = all.iter().min_by_key(|(_, it)| it.last_page_at).map(|(token, _)| token.clone())
         {
             all.remove(&oldest);
@@ -57,7 +64,7 @@ impl CompletionPages {
 
     /// Removes the pages of a completion, and returns the first `count` of them. None if one is missing.
     pub(crate) fn take(&self, token: &[u8], count: i32) -> Option<Vec<Page>> {
-        let mut pages = lock(&self.0).remove(token)?.pages;
+        let mut pages = lock(&self.by_token).remove(token)?.pages;
         (0..count).map(|number| pages.remove(&number)).collect()
     }
 }
@@ -86,7 +93,8 @@ mod tests {
 
     #[test]
     fn the_oldest_completion_makes_room() {
-        let pages = CompletionPages::default();
+        const BYTES_MAX: usize = 1 << 20;
+        let pages = CompletionPages { bytes_max: Some(BYTES_MAX), ..CompletionPages::default() };
         for token in 0..3u8 {
             pages.add(vec![token], page(0, BYTES_MAX * 2 / 5), Timestamp::from_nanos(token.into()));
         }

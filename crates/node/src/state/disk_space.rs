@@ -1,11 +1,14 @@
 //! What a node knows of its own disk: the last sample, less what it has proposed since.
 
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, Ordering};
 
 use mainstay_base::sync::lock;
 use mainstay_storage::{Budget, Usage};
 use tokio::sync::Notify;
+
+/// There are one or two samples a second, and SDKs retry within 10 s.
+const RESULT_RETRY_SAMPLES: u32 = 20;
 
 /// One sample.
 #[derive(Clone, Copy, Default)]
@@ -25,6 +28,8 @@ pub(crate) struct DiskSpace {
     room: AtomicI64,
     room_for_results: AtomicI64,
     is_exhausted: AtomicBool,
+    /// For so many more samples, a worker whose result was refused may still be retrying.
+    result_retries: AtomicU32,
     /// The next sample should not wait for its time.
     pub(crate) changed: Notify,
     /// The stores may hold deleted data, and the node is full or idle.
@@ -38,6 +43,7 @@ impl DiskSpace {
             room: AtomicI64::new(i64::MAX),
             room_for_results: AtomicI64::new(i64::MAX),
             is_exhausted: AtomicBool::new(false),
+            result_retries: AtomicU32::new(0),
             changed: Notify::new(),
             reclaim_wanted: Notify::new(),
         }
@@ -46,6 +52,7 @@ impl DiskSpace {
     pub(crate) fn sampled(&self, budget: &Budget, usage: StoreUsage) {
         let signed = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
         *lock(&self.usage) = usage;
+        let _none = self.result_retries.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
         self.room.store(signed(budget.room(usage.both())), Ordering::Relaxed);
         self.room_for_results.store(signed(budget.room_for_results(usage.both())), Ordering::Relaxed);
         self.is_exhausted.store(budget.is_exhausted(usage.both()), Ordering::Relaxed);
@@ -68,6 +75,15 @@ impl DiskSpace {
 
     pub(crate) fn has_room_for_results(&self) -> bool {
         self.room_for_results.load(Ordering::Relaxed) > 0
+    }
+
+    pub(crate) fn refused_result(&self) {
+        self.result_retries.store(RESULT_RETRY_SAMPLES, Ordering::Relaxed);
+    }
+
+    /// Whether timeouts should wait for a result that was refused.
+    pub(crate) fn expects_result(&self) -> bool {
+        self.result_retries.load(Ordering::Relaxed) > 0
     }
 
     /// See [`Budget::is_exhausted`].

@@ -59,6 +59,7 @@ use crate::feature_level::FeatureLevel;
 use crate::lock;
 use crate::metrics::{Meter, Queues};
 use crate::namespace_registry::Registry;
+use crate::resources::CacheShares;
 use crate::state::access::AccessCache;
 use crate::state::admission::Limiter;
 use crate::state::cluster::{Members, ReplicaAssignments};
@@ -117,6 +118,8 @@ pub(crate) struct NodeState {
     pub(crate) list_limiter: Arc<Limiter>,
     /// Commands that were proposed and have not completed yet.
     pub(crate) in_flight: AtomicUsize,
+    /// Has one more handle for each batch that is being applied.
+    pub(crate) applying: Arc<()>,
     /// Bytes applied since the last flush.
     pub(crate) unflushed_bytes: AtomicU64,
     pub(crate) flush_wanted: Notify,
@@ -166,11 +169,18 @@ impl NodeState {
             command_limiter: Limiter::for_commands(),
             list_limiter: Limiter::for_lists(),
             in_flight: AtomicUsize::new(0),
+            applying: Arc::default(),
             unflushed_bytes: AtomicU64::new(0),
             flush_wanted: Notify::new(),
             level,
             has_met: AtomicBool::new(false),
         }
+    }
+
+    pub(crate) fn limit_caches(&mut self, shares: CacheShares, groups: usize) {
+        self.task_windows.shard_bytes_max = Some(shares.tasks / groups);
+        self.completion_pages.bytes_max = Some(shares.completion_pages);
+        self.workers.limit_bytes(shares.workers);
     }
 
     /// The memory of a group. None if no group can have this number.

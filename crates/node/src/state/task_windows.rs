@@ -18,8 +18,10 @@ use crate::state::matching::matched_task::{fairness_key, queue_of};
 
 /// So many tasks of a shard's queue are offered whatever their classes. Beyond that the classes share this number.
 const WINDOW: Knob<usize> = Knob::new("matching: tasks of a window", 512, &[1, 4]);
-/// The queues of a shard share so many tasks, about 2 MB: a window is at most a quarter of what is left of them.
+/// The queues of a shard share so many tasks at most: a window is at most a quarter of what is left of them.
 const SHARD_TASKS: Knob<usize> = Knob::new("matching: tasks of all windows of a shard", 2_560, &[16]);
+/// About what an offered task takes in all structures together.
+const TASK_BYTES: usize = 800;
 /// Enough that a queue whose workers keep up does not spill beside the backlogs of others.
 const WINDOW_MIN: usize = 16;
 /// With one more than its first task, a class has none to wait for while that is started.
@@ -78,6 +80,7 @@ impl Window {
 
 #[derive(Default)]
 struct OfGroup {
+    tasks_max: usize,
     windows: BTreeMap<Arc<QueueKey>, Window>,
     offered: BTreeMap<u64, (Arc<QueueKey>, ClassId)>,
     /// Queues that have spilled tasks, or had at their last report.
@@ -88,7 +91,7 @@ struct OfGroup {
 
 impl OfGroup {
     fn window_size(&self) -> usize {
-        (SHARD_TASKS.get().saturating_sub(self.offered.len()) / 4).max(WINDOW_MIN).min(WINDOW.get())
+        (self.tasks_max.saturating_sub(self.offered.len()) / 4).max(WINDOW_MIN).min(WINDOW.get())
     }
 
     /// Notes what a class needs after it has lost a task.
@@ -142,13 +145,21 @@ pub(crate) struct TaskWindows {
     groups: Mutex<BTreeMap<u32, OfGroup>>,
     /// A class has room for spilled tasks, or a queue has begun to spill.
     pub(crate) changed: Notify,
+    pub(super) shard_bytes_max: Option<usize>,
 }
 
 impl TaskWindows {
+    /// An estimate.
+    pub(crate) fn bytes(&self) -> usize {
+        let of_window = |window: &Window| window.offered * TASK_BYTES + window.spilled * size_of::<u64>();
+        lock(&self.groups).values().flat_map(|own| own.windows.values()).map(of_window).sum()
+    }
+
     /// Whether a task is to be offered now. If not, it comes with [`Self::refills`]. Both may be asked again about a task.
     pub(crate) fn admit(&self, group: u32, row: &TaskRow, may_spill: impl FnOnce(&QueueKey) -> bool) -> bool {
         let mut groups = lock(&self.groups);
-        let own = groups.entry(group).or_default();
+        let tasks_max = || (self.shard_bytes_max.unwrap_or(usize::MAX) / TASK_BYTES).min(SHARD_TASKS.get());
+        let own = groups.entry(group).or_insert_with(|| OfGroup { tasks_max: tasks_max(), ..OfGroup::default() });
         if own.offered.contains_key(&row.sequence) {
             return true;
         }

@@ -20,8 +20,7 @@ const KEPT: Duration = Duration::from_secs(300);
 
 /// Workers remembered. The one that has been silent the longest is forgotten first.
 const WORKERS_MAX: usize = 100_000;
-/// The same for the encoded size of their heartbeats.
-const BYTES_MAX: usize = 64 << 20;
+
 /// Task queues of Temporal's own workers begin so.
 const SYSTEM_QUEUES: &str = "temporal-sys-";
 /// Before the key in a page token.
@@ -36,7 +35,9 @@ struct WorkerIndex {
     workers: BTreeMap<Key, (Timestamp, u64, WorkerHeartbeat)>,
     heartbeats: u64,
     by_age: BTreeMap<(Timestamp, Key), ()>,
+    /// The encoded size of the heartbeats.
     bytes: usize,
+    bytes_max: Option<usize>,
 }
 
 impl WorkerIndex {
@@ -49,7 +50,10 @@ impl WorkerIndex {
 
     fn forget_old(&mut self, now: Timestamp) {
         while let Some(((at, key), ())) = self.by_age.first_key_value() {
-            if *at + KEPT >= now && self.workers.len() <= WORKERS_MAX && self.bytes <= BYTES_MAX {
+            if *at + KEPT >= now
+                && self.workers.len() <= WORKERS_MAX
+                && self.bytes_max.is_none_or(|most| self.bytes <= most)
+            {
                 break;
             }
             let key = key.clone();
@@ -73,6 +77,14 @@ pub(crate) struct LastHeartbeat {
 pub(crate) struct Workers(Mutex<WorkerIndex>);
 
 impl Workers {
+    pub(crate) fn limit_bytes(&self, bytes: usize) {
+        lock(&self.0).bytes_max = Some(bytes);
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        lock(&self.0).bytes
+    }
+
     /// Takes a heartbeat. A worker that reports its shutdown is forgotten.
     pub(crate) fn record(&self, namespace_id: &str, heartbeat: WorkerHeartbeat, now: Timestamp) {
         let key = (namespace_id.to_string(), heartbeat.worker_instance_key.clone());

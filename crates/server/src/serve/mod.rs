@@ -232,7 +232,7 @@ impl Services {
 fn frontend_config(settings: &Settings, sockets: &Sockets) -> frontend::Config {
     let (address, callers) = (sockets.address, &sockets.callers);
     frontend::Config {
-        request_memory: sockets.resources.requests.clone(),
+        resources: sockets.resources.clone(),
         shutdown_timeout: DRAIN_WITHIN,
         address: settings.cluster.as_ref().map_or_else(|| address.to_string(), |own| advertised(own, address)),
         ui_address: sockets.ui.as_ref().map(|socket| socket.address()).unwrap_or_default(),

@@ -34,7 +34,7 @@ fn credentials(text: &str) -> Result<(Origin, PathBuf), &'static str> {
 impl NexusFlags {
     /// Reads the files once, so that a mistake stops the start.
     pub fn client(self) -> Result<Arc<Client>, Failure> {
-        let mut options = Options { ca_file: self.nexus_ca, keeps_connections: true, ..Options::default() };
+        let mut options = Options { ca_file: self.nexus_ca, ..Options::default() };
         for (origin, file) in self.nexus_credentials {
             if options.token_files.insert(origin.clone(), file).is_some() {
                 return Err(format!("--nexus-credentials names {origin} twice"));

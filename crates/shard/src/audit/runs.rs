@@ -222,7 +222,7 @@ impl Run {
     fn check_activity(&mut self, shard: &Shard, activity: &ActivityRecord) -> Result<(), StorageError> {
         let what = format!("activity {}", activity.activity_id);
         let input = || shard.keys().row(&self.entity, &activity_input_row(self.id, activity.scheduled_event_id));
-        if activity.has_input_row && shard.store().get(&input())?.is_none() {
+        if activity.input_row_bytes > 0 && shard.store().get(&input())?.is_none() {
             self.problems.push((About::Rows, format!("the input of {what} is missing")));
         }
         if activity.task_sequence != 0 {

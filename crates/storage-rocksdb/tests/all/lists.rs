@@ -324,8 +324,18 @@ impl Model {
     ) -> (Vec<VisibilityRecord>, Option<OrderedPosition>) {
         let order = query.order().expect("an order");
         let (namespace_id, spaces) = (NAMESPACE, &SPACES);
-        let page =
-            OrderedPage { namespace_id, query, order, plan, spaces, position, as_of_ns: None, size, has: &|_, _| true };
+        let page = OrderedPage {
+            namespace_id,
+            query,
+            order,
+            plan,
+            spaces,
+            position,
+            as_of_ns: None,
+            size,
+            has: &|_, _| true,
+            is_cancelled: &|| false,
+        };
         page.read(&[self.shard.lists()]).expect("reads")
     }
 
@@ -488,6 +498,7 @@ fn what_no_index_orders_is_sorted_up_to_a_limit() {
             as_of_ns: None,
             size: 10,
             has: &|_, _| true,
+            is_cancelled: &|| false,
         };
         match page.read(&[model.shard.lists()]) {
             Err(PageError::TooMany(text)) => text,

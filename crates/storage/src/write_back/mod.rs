@@ -61,6 +61,12 @@ impl WriteBackCache {
         self.dirty.bytes.load(Ordering::Relaxed) > 0
     }
 
+    /// The bytes of dirty rows, and their limit.
+    #[must_use]
+    pub fn bytes_and_limit(&self) -> (usize, usize) {
+        (self.dirty.bytes.load(Ordering::Relaxed), self.dirty.limit)
+    }
+
     /// Gives the store all that was written so far. That does not make it durable. Blocks.
     ///
     /// # Errors

@@ -1,5 +1,6 @@
 //! One run from its boot to its verdict.
 
+pub mod byte_bounds;
 mod probing;
 mod recorded_log;
 mod settle;
@@ -62,6 +63,8 @@ pub struct Report {
     /// Which faults met which capabilities.
     #[serde(with = "coverage::as_pairs")]
     pub coverage: coverage::Table,
+    /// The sizes of its entries, batches and logs.
+    pub bytes: byte_bounds::Measurements,
     /// The log of each group, if it was asked for.
     pub logs: Vec<(u32, Vec<u8>)>,
 }
@@ -129,6 +132,7 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
     let Shape { shards, clients, .. } = &shape;
     trace::event(format!("{} operations, {} faults, {shards} shards", shape.operations.len(), shape.faults.len()));
     access::forget();
+    byte_bounds::begin();
     let ledger = Arc::new(Ledger::default());
     ledger.promises().tolerance = oracle::never_early::TOLERANCE + shape.trusted_jump();
     ledger.promises().has_chaos = shape.has_chaos;
@@ -227,6 +231,9 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
     }
     if verify(&shape, &world, &ledger, &journal, &end).await.is_none() {
         return report.stopped();
+    }
+    if !shape.beyond {
+        report.bytes = byte_bounds::check(&shape, &world).await;
     }
     // What was shown is still there after another power loss.
     for node in world.nodes.iter().filter(|node| node.is_up()) {

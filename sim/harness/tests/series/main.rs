@@ -1,5 +1,6 @@
 //! Hundreds of seeds, which need an optimised build: `cargo xtask test simulator`.
 
+mod byte_bounds;
 mod clocks;
 mod command_line;
 mod fixed_seeds;

@@ -287,5 +287,6 @@ pub(super) fn task(tx: &Transaction<'_>, home: &dyn Home, activity: &ActivityRec
         fairness_weight: priority.fairness_weight,
         versioning: home.versioning(),
         permit: None,
+        payload_bytes: super::inputs::large_bytes(tx, activity),
     }
 }

@@ -23,16 +23,21 @@ fn large<'a>(tx: &Transaction<'_>, activity: &'a ActivityRecord) -> Option<&'a B
     activity.input.as_ref().filter(|input| input.len() > INLINE_BYTES_MAX && tx.has(features::ACTIVITY_INPUT_ROWS))
 }
 
+/// The size of a large input, whether it is in its row yet or not. 0 for a small one.
+pub(crate) fn large_bytes(tx: &Transaction<'_>, activity: &ActivityRecord) -> u32 {
+    large(tx, activity).map_or(activity.input_row_bytes, |input| input.len() as u32)
+}
+
 /// Moves a large input to its row, and returns the record without it. Records of earlier levels lose theirs when they are next stored.
 pub(crate) fn detach(tx: &mut Transaction<'_>, run: RunId, activity: &ActivityRecord) -> Option<ActivityRecord> {
     tx.put_bytes(row(run, activity.scheduled_event_id), large(tx, activity)?.clone());
     sometimes!("activity: input stored in a row of its own");
-    Some(ActivityRecord { input: None, has_input_row: true, ..activity.clone() })
+    Some(ActivityRecord { input: None, input_row_bytes: large_bytes(tx, activity), ..activity.clone() })
 }
 
 /// The encoded input, wherever it is.
 pub(crate) fn read(tx: &Transaction<'_>, run_id: &str, activity: &ActivityRecord) -> Result<Option<Bytes>, Fault> {
-    if !activity.has_input_row {
+    if activity.input_row_bytes == 0 {
         return Ok(activity.input.clone());
     }
     let missing = || Fault(format!("the input of an activity of run {run_id} is missing"));
@@ -42,7 +47,7 @@ pub(crate) fn read(tx: &Transaction<'_>, run_id: &str, activity: &ActivityRecord
 
 pub(crate) fn remove(tx: &mut Transaction<'_>, run: RunId, activity: &ActivityRecord) {
     // The caller may have a record from before this entry detached its input.
-    if activity.has_input_row || large(tx, activity).is_some() {
+    if large_bytes(tx, activity) > 0 {
         tx.delete(row(run, activity.scheduled_event_id));
     }
 }

@@ -20,7 +20,7 @@ const ATTEMPTS: usize = 2;
 /// The parameters of this tenant.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct LargeInputs {
-    /// Of the activity's input. That of each workflow is an eighth.
+    /// Of the activity's input. That of each workflow is half of it.
     pub bytes: usize,
     /// How many times are backfilled.
     pub times: i64,
@@ -44,7 +44,7 @@ impl LargeInputs {
         let each_second = ScheduleChanges { interval: Duration::from_secs(1), has_jitter: false, updates: Vec::new() };
         let mut schedule = each_second.definition(ID, AllowAll, true);
         if let Some(Action::StartWorkflow(workflow)) = &mut schedule.action.get_or_insert_default().action {
-            workflow.input = input(self.bytes / 8);
+            workflow.input = input(self.bytes / 2);
         }
         let [start_time, end_time] =
             [1, self.times].map(|times| Some(prost_types::Timestamp { seconds: 1_000_000 + times, nanos: 0 }));

@@ -1,0 +1,137 @@
+"""Callers that are slow to send or to read hold no more than their share of a node's memory."""
+
+import contextlib
+import socket
+import struct
+import threading
+import urllib.error
+import urllib.request
+from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+import pytest
+from billing import create_endpoint
+from google.protobuf.message import Message
+from plain_client import PlainClient, api, is_refused, metric, payloads
+from support import Server, free_port, until
+from temporalio.client import Client
+from test_connections import DATA, END_HEADERS, END_STREAM, HEADERS, PREFACE, frame, head, text
+from test_resource_bounds import OPERATIONS, server_in, start_operations
+
+SIZE, CALLS = 2_000_000, 24
+SHARE = 16 << 20
+"""Of one namespace, at the smallest budget."""
+
+
+@pytest.fixture
+def ports() -> dict[str, int]:
+    return {"metrics": free_port(), "http": free_port()}
+
+
+@pytest.fixture
+def small(tmp_path: Path, ports: dict[str, int]) -> Iterator[Server]:
+    flags = [f"--{name}-port={port}" for name, port in ports.items()]
+    with server_in(tmp_path, "--memory-budget", "256MiB", "--namespace", "other", *flags, *OPERATIONS) as server:
+        yield server
+
+
+def await_share(ports: dict[str, int], part: str) -> None:
+    until(lambda: metric(ports["metrics"], "mainstay_memory_used_bytes", f'"{part}"'), lambda used: SHARE - SIZE < used <= SHARE + 2 * SIZE)
+
+
+def stalled_calls(server: Server, method: str, request: Message | None) -> socket.socket:
+    """Their responses are not read. Without a request, a large one is announced and not sent."""
+    connection = socket.create_connection(("127.0.0.1", server.port))
+    headers = head(method.encode(), b"300S") + b"\x00" + text(b"temporal-namespace") + text(b"default")
+    body = struct.pack(">BI", 0, request.ByteSize()) + request.SerializeToString() if request else struct.pack(">BI", 0, SIZE)
+    calls = (frame(HEADERS, END_HEADERS, stream, headers) + frame(DATA, END_STREAM if request else 0, stream, body) for stream in range(1, 2 * CALLS, 2))
+    connection.sendall(PREFACE + b"".join(calls))
+    return connection
+
+
+def test_large_reads_beyond_their_share_are_shed(small: Server, ports: dict[str, int]) -> None:
+    client, other = PlainClient(small), PlainClient(small, "other")
+    for owner, name, size in [(client, "large", SIZE), (client, "small", 1), (other, "large", SIZE)]:
+        owner.start(name, size)
+    with stalled_calls(small, "GetWorkflowExecutionHistory", api.GetWorkflowExecutionHistoryRequest(namespace="default", execution={"workflow_id": "large"})):
+        await_share(ports, "responses")
+        assert is_refused(lambda: client.history("large"), "large responses")
+        assert client.history("small") and other.history("large")
+    until(lambda: not is_refused(lambda: client.history("large"), "large responses"))
+
+
+@pytest.mark.parametrize("kind", ["Activity", "Workflow"])
+def test_large_tasks_wait_in_their_queue_until_there_is_memory(small: Server, ports: dict[str, int], kind: str) -> None:
+    client, method, queue = PlainClient(small), f"Poll{kind}TaskQueue", {"name": "q"}
+    for number in range(CALLS + 1):
+        if kind == "Workflow":
+            client.start(size=SIZE, queue="q")
+        else:
+            client.call("StartActivityExecution", activity_id=str(number), activity_type={"name": "Any"}, task_queue=queue, input=payloads(SIZE),
+                        start_to_close_timeout={"seconds": 3_600})
+    with stalled_calls(small, method, getattr(api, f"{method}Request")(namespace="default", task_queue=queue)):
+        await_share(ports, "responses")
+        assert not client.call(method, 5, task_queue=queue).task_token
+    assert all(client.call(method, task_queue=queue).task_token for _ in range(CALLS // 2))
+
+
+def test_results_beyond_their_share_are_shed_and_can_be_sent_again(small: Server, ports: dict[str, int]) -> None:
+    client = PlainClient(small)
+    client.schedule_activity("a", payloads(1))
+    result = {"task_token": client.poll_activity("a").task_token, "result": payloads(SIZE)}
+    with stalled_calls(small, "RespondActivityTaskCompleted", None):
+        await_share(ports, "results")
+        assert is_refused(lambda: client.call("RespondActivityTaskCompleted", **result), "large results")
+        client.start(size=SIZE)
+    until(lambda: not is_refused(lambda: client.call("RespondActivityTaskCompleted", **result), "large results"))
+
+
+@pytest.mark.usefixtures("small")
+def test_http_bodies_beyond_their_share_are_shed(ports: dict[str, int]) -> None:
+    path = "/api/v1/namespaces/default/workflows/w"
+    begun = f"POST {path} HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Type: application/json\r\nContent-Length: {SIZE}\r\n\r\n" + " " * 100_000
+    with contextlib.ExitStack() as stack:
+        for _ in range(CALLS):
+            stack.enter_context(socket.create_connection(("127.0.0.1", ports["http"]))).sendall(begun.encode())
+        await_share(ports, "requests")
+        with pytest.raises(urllib.error.HTTPError, match="429"):
+            urllib.request.urlopen(f"http://127.0.0.1:{ports['http']}{path}", b" " * SIZE, timeout=60)
+
+
+def test_ordered_list_of_large_memos_holds_one_page(small: Server) -> None:
+    client, names = PlainClient(small), [f"w{number:03}" for number in range(100)]
+    for name in names:
+        client.call("StartWorkflowExecution", workflow_id=name, workflow_type={"name": "Any"}, task_queue={"name": "q"},
+                    memo={"fields": {"m": payloads(1_400_000)["payloads"][0]}})
+    small.stop()
+    small.start()
+    before, listed, token = small.peak_memory_mib(), [], b""
+    for _ in range(3):
+        page = client.call("ListWorkflowExecutions", query="ORDER BY HistoryLength, WorkflowId", next_page_token=token)
+        listed, token = listed + [it.execution.workflow_id for it in page.executions], page.next_page_token
+    assert listed == names[:6]
+    assert small.peak_memory_mib() - before < 130
+
+
+async def test_results_of_an_external_endpoint_wait_unread_beyond_their_share(small: Server, ports: dict[str, int]) -> None:
+    goes_on = threading.Event()
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            self.rfile.read(int(self.headers["Content-Length"]))
+            with contextlib.suppress(OSError):
+                self.wfile.write(f"HTTP/1.0 200 OK\r\nContent-Type: application/octet-stream\r\nContent-Length: {SIZE}\r\n\r\n".encode() + bytes(SIZE - 1))
+                goes_on.wait(120)
+                self.wfile.write(bytes(1))
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as endpoint, contextlib.ExitStack() as stack:
+        threading.Thread(target=endpoint.serve_forever).start()
+        stack.callback(endpoint.shutdown)
+        stack.callback(goes_on.set)
+        client = PlainClient(small)
+        await create_endpoint(await Client.connect(small.address), "slow", url=f"http://127.0.0.1:{endpoint.server_port}")
+        start_operations(client, "slow", CALLS, 1)
+        await_share(ports, "results")
+        goes_on.set()
+        until(lambda: client.call("CountNexusOperationExecutions", query="ExecutionStatus = 'Completed'").count == CALLS, within_s=120)
