@@ -54,9 +54,9 @@ impl Process {
         Some(Self { id, name })
     }
 
-    /// Whether it is one of ours.
+    /// Whether it is one of ours, also if the binary was renamed.
     pub fn is_server(&self) -> bool {
-        self.name == NAME
+        self.name == NAME || fs::read_to_string("/proc/self/comm").is_ok_and(|own| own.trim_end() == self.name)
     }
 
     /// A file or link that the system has about it.

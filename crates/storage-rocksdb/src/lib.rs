@@ -13,7 +13,7 @@ mod tail;
 mod usage;
 
 pub use log::RocksLog;
-pub use malloc::tune_allocator;
+pub use malloc::{allocator_free_bytes, tune_allocator};
 pub use pair::{Pair, Place};
 pub use state::{RocksState, open_for_reading};
 

@@ -1,4 +1,25 @@
-//! Settings of the C library's allocator, which only RocksDB uses much.
+//! The C library's allocator, which only RocksDB uses much.
+
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+mod glibc {
+    use std::ffi::{c_int, c_uint};
+
+    pub const M_TRIM_THRESHOLD: c_int = -1;
+    pub const M_MMAP_THRESHOLD: c_int = -3;
+
+    #[repr(C)]
+    pub struct Mallinfo {
+        before: [c_int; 8],
+        pub fordblks: c_uint,
+        keepcost: c_int,
+    }
+
+    #[expect(unsafe_code, reason = "these functions take and return only numbers")]
+    unsafe extern "C" {
+        pub safe fn mallopt(parameter: c_int, value: c_int) -> c_int;
+        pub safe fn mallinfo() -> Mallinfo;
+    }
+}
 
 /// Has large buffers returned to the system when they are freed. By default glibc raises that threshold to the largest buffer that it
 /// has seen, and then keeps hundreds of megabytes in the arenas of its threads.
@@ -7,15 +28,16 @@
 pub fn tune_allocator() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     {
-        use std::ffi::c_int;
-
-        const M_TRIM_THRESHOLD: c_int = -1;
-        const M_MMAP_THRESHOLD: c_int = -3;
-        #[expect(unsafe_code, reason = "the function takes two numbers, and checks them")]
-        unsafe extern "C" {
-            safe fn mallopt(parameter: c_int, value: c_int) -> c_int;
-        }
-        mallopt(M_MMAP_THRESHOLD, 512 << 10);
-        mallopt(M_TRIM_THRESHOLD, 1 << 20);
+        glibc::mallopt(glibc::M_MMAP_THRESHOLD, 512 << 10);
+        glibc::mallopt(glibc::M_TRIM_THRESHOLD, 1 << 20);
     }
+}
+
+/// The bytes that were freed and that the allocator keeps. 0 where that is not known.
+#[must_use]
+pub fn allocator_free_bytes() -> u32 {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    return glibc::mallinfo().fordblks;
+    #[cfg(not(all(target_os = "linux", target_env = "gnu")))]
+    0
 }

@@ -64,7 +64,8 @@ class Soak:
             while not self.over.wait(pause_s):
                 step = random.choice(steps)
                 try:
-                    self.done[step.__name__] += step() is not False
+                    has_worked = step() is not False
+                    self.done[step.__name__] += has_worked
                 except grpc.RpcError as error:
                     code, is_full = error.code().name, "disk is full" in error.details()
                     self.is_full |= is_full

@@ -169,7 +169,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         let (alive, changes) = (Arc::new(Semaphore::new(0)), Arc::<Changes>::default());
         changes.applied(position.applied.map_or(0, |applied| applied.leader_id.term));
         let (quarantine, digests) = (stored_quarantine(id, &machine)?, Arc::<Digests>::default());
-        let applier = Applier {
+        let mut applier = Applier {
             machine: machine.clone(),
             log: group_log.clone(),
             node_log: log.clone(),
@@ -181,6 +181,10 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             skipped: None,
             _alive: Alive(alive.clone()),
         };
+        applier
+            .replay_committed()
+            .await
+            .map_err(|error| health.first().unwrap_or_else(|| StorageError::Corrupt(error.to_string())))?;
         let (transfers, cut, sent) =
             (Arc::<Transfers>::default(), Arc::<PendingPurge>::default(), Arc::<LastSendTimes<R>>::default());
         let network = Network {
@@ -198,7 +202,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             appends: config.appends.clone(),
         };
         let settings = Arc::new(config.for_openraft(id)?);
-        let raft = Raft::new(node_id, settings, network, Adapter::new(group_log.clone()), applier).await;
+        let raft = Raft::new(node_id, settings, network, Adapter::after_replay(group_log.clone()), applier).await;
         let raft = raft.map_err(|fatal| start_failure(&health, &fatal))?;
         let inner = Inner {
             node: node_id,

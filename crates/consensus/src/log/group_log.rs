@@ -304,12 +304,19 @@ fn read_stored(
 /// A group's log as openraft wants it.
 pub(crate) struct Adapter<R, P> {
     log: Arc<GroupLog>,
+    has_replayed: bool,
     types: PhantomData<fn() -> (R, P)>,
 }
 
 impl<R, P> Adapter<R, P> {
     pub fn new(log: Arc<GroupLog>) -> Self {
-        Self { log, types: PhantomData }
+        Self { log, has_replayed: false, types: PhantomData }
+    }
+
+    /// For a log whose committed entries are applied, or are to be skipped in a quarantine. Then openraft reads whole ranges only for their
+    /// ids and members, and gets them without their commands. Apply and replication read in chunks.
+    pub fn after_replay(log: Arc<GroupLog>) -> Self {
+        Self { has_replayed: true, ..Self::new(log) }
     }
 
     fn checked<T>(&self, result: Result<T, StorageError>) -> Result<T, io::Error> {
@@ -336,7 +343,16 @@ impl<R: Runtime, P: Send + Sync + 'static> RaftLogReader<Types<R, P>> for Adapte
         &mut self,
         range: B,
     ) -> Result<Vec<LogEntry>, io::Error> {
-        self.checked(self.log.read(bounds(&range), usize::MAX))
+        let (mut range, mut entries) = (bounds(&range), Vec::new());
+        loop {
+            let chunk = self.checked(self.log.read(range.clone(), CHUNK_BYTES.get()))?;
+            let Some(last) = chunk.last() else { return Ok(entries) };
+            range.start = last.log_id.index + 1;
+            entries.extend(chunk.into_iter().map(|entry| match entry.payload {
+                Payload::Normal(_) if self.has_replayed => LogEntry { payload: Payload::Blank, ..entry },
+                _ => entry,
+            }));
+        }
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
@@ -382,7 +398,7 @@ impl<R: Runtime, P: Send + Sync + 'static> RaftLogStorage<Types<R, P>> for Adapt
     }
 
     async fn get_log_reader(&mut self) -> Self {
-        Self::new(self.log.clone())
+        Self { log: self.log.clone(), ..*self }
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {

@@ -66,6 +66,30 @@ pub(crate) struct Applier<R: Runtime, M: Machine> {
 }
 
 impl<R: Runtime, M: Machine> Applier<R, M> {
+    /// Applies what an earlier process has committed and the state lacks. openraft would read that 64 entries at a time, whatever their size.
+    pub async fn replay_committed(&mut self) -> Result<(), io::Error> {
+        let after = |id: Option<LogId>| id.map_or(0, |id| id.index + 1);
+        let end = after(self.log.tail().committed());
+        while after(self.position.applied) < end && !self.quarantine.is_active() {
+            let next = after(self.position.applied);
+            let entries =
+                self.log.clone().load_chunk::<R>(next..end).await.map_err(|error| self.log.health().failed(error))?;
+            if entries.first().is_none_or(|first| first.log_id.index != next) {
+                return Err(io::Error::other(format!(
+                    "the log of group {} lacks the committed entry {next}",
+                    self.log.id()
+                )));
+            }
+            self.apply(futures_util::stream::iter(
+                entries.into_iter().map(|entry| Ok((entry, None))).collect::<Vec<_>>(),
+            ))
+            .await?;
+        }
+        // After a quarantine has begun, openraft passes the remaining entries once more.
+        self.skipped = None;
+        Ok(())
+    }
+
     /// Applies entries. A replica in quarantine skips them, and applies them from its log when it is rebuilt.
     async fn take(&mut self, entries: Vec<LogEntry>, waiting: Vec<Responder<R, M>>) -> Result<(), io::Error> {
         let Some(last) = entries.last().map(|entry| entry.log_id.index) else {

@@ -146,6 +146,8 @@ impl Host for Probes {
     fn measure(&self) {
         if let Some(node) = self.node.get() {
             node.set_gauges();
+            metrics::gauge!("mainstay_memory_used_bytes", "part" => "malloc_free")
+                .set(mainstay_storage_rocksdb::allocator_free_bytes());
         }
     }
 
