@@ -48,6 +48,8 @@ pub struct Config {
     pub cache_bytes: usize,
     /// The memory of large appends that are not answered yet. All groups of a node share it.
     pub appends: Quota,
+    /// The same for snapshots that are being sent.
+    pub snapshots: Quota,
 }
 
 impl Default for Config {
@@ -69,6 +71,7 @@ impl Default for Config {
             asks_for_commits: true,
             cache_bytes: usize::MAX,
             appends: Quota::new(128 << 20, 2),
+            snapshots: Quota::new(128 << 20, 1),
         }
     }
 }

@@ -32,6 +32,8 @@ pub struct Resources {
     pub(crate) proposals: Quota,
     /// Large appends until their follower has answered, by follower.
     pub(crate) replication: Quota,
+    /// Snapshots that are being sent, by follower.
+    pub(crate) snapshots: Quota,
     /// Lists and counts, by namespace.
     pub(crate) scans: Quota,
     /// Nexus calls and callbacks that are under way, by destination.
@@ -74,6 +76,7 @@ impl Resources {
             responses: Quota::new(part(8), 1),
             proposals: Quota::new(part(32), 1),
             replication: Quota::new(part(16), 2),
+            snapshots: Quota::new(part(16).max(64 << 20), 1),
             scans: Quota::new(part(16).max(4 * SCAN_BYTES), 1),
             outbound_calls: Quota::new(part(16).min(CALL_BYTES_MAX.get()), 3),
             nexus_requests: Quota::new(part(16), 3),
@@ -94,13 +97,14 @@ impl Resources {
     }
 
     /// With the label that each has in metrics.
-    pub(crate) fn memory_shares(&self) -> [(&'static str, &Quota); 8] {
+    pub(crate) fn memory_shares(&self) -> [(&'static str, &Quota); 9] {
         [
             ("requests", &self.requests),
             ("results", &self.results),
             ("responses", &self.responses),
             ("proposals", &self.proposals),
             ("replication", &self.replication),
+            ("snapshots", &self.snapshots),
             ("scans", &self.scans),
             ("outbound_calls", &self.outbound_calls),
             ("nexus_requests", &self.nexus_requests),

@@ -197,6 +197,7 @@ async fn open<R: Runtime>(
             hold_entries: config.hold_entries,
             cache_bytes: caches.log / count as usize,
             appends: config.resources.replication.clone(),
+            snapshots: config.resources.snapshots.clone(),
             asks_for_commits: config.level.required() >= features::COMMIT_QUERIES,
             ..Default::default()
         },

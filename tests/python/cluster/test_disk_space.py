@@ -5,6 +5,7 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
+import grpc
 import pytest
 from plain_client import PlainClient, is_refused, payloads, size_mib
 from support import Server, until
@@ -127,3 +128,25 @@ def test_result_that_a_full_disk_has_refused_is_awaited_before_its_timeout(tmp_p
         # The worker's pause between two tries.
         time.sleep(1)
         client.call("RespondActivityTaskCompleted", **result)
+
+
+def test_follower_that_is_full_of_deleted_workflows_makes_room_for_its_snapshot(tmp_path: Path) -> None:
+    with on_small_disks(tmp_path, 3, 400, lambda command: [*command, "--shards", "1", "--disk-budget", "64MiB"]) as (servers, disks):
+        client, away = PlainClient(servers[0]), servers[2]
+        for number in range(20):
+            until(lambda number=number: not is_refused(lambda: client.start(f"w{number}", 1_000_000)))
+        until(lambda: PlainClient(away).count("Any") == 20)
+        away.stop()
+        # More than the log keeps for a peer.
+        for number in range(20, 130):
+            client.delete(f"w{number - 20}")
+            until(lambda number=number: not is_refused(lambda: client.start(f"w{number}", 1_000_000)))
+        for number in range(110, 127):
+            client.delete(f"w{number}")
+        # Even without its log, it has less than the 128 MiB that replication leaves free.
+        (disks[2] / "filler").write_bytes(bytes(int(400 - size_mib(disks[2] / "data" / "state") - 124) << 20))
+        away.start()
+        servers[1].kill()
+        until(lambda: client.history("w129"), ignoring=grpc.RpcError, within_s=90)
+        client.delete("w129")
+        servers[1].start()

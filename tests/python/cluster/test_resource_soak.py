@@ -5,6 +5,8 @@ It runs for a minute, or for an hour in the long suite. MAINSTAY_SOAK_SECONDS se
 
 import asyncio
 import contextlib
+import json
+import operator
 import os
 import random
 import shutil
@@ -15,12 +17,13 @@ from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from itertools import zip_longest
 from pathlib import Path
 
 import grpc
 from billing import create_endpoint
 from plain_client import PlainClient
-from support import Server
+from support import Server, until
 from support.long_suite import LONG
 from temporalio.client import Client
 from test_backups import mainstay
@@ -99,7 +102,8 @@ class Soak:
 
     def archive(self) -> bool:
         shutil.rmtree(self.scratch / "archives", ignore_errors=True)
-        has_begun = self.command("backup", "start", self.scratch / "archives" / new_id())
+        (archive := self.scratch / "archives" / new_id()).mkdir(parents=True)
+        has_begun = self.command("backup", "start", archive)
         self.over.wait(40)
         return self.command("backup", "stop") and has_begun
 
@@ -109,7 +113,18 @@ class Soak:
     def split_shard(self) -> bool:
         return self.command("cluster", "split-shard", random.randint(1, 16))
 
+    def applied(self) -> list[list[int]]:
+        """By node and group."""
+        status = json.loads(mainstay("cluster", "status", "-o", "json", "--address", self.server().address).stdout)
+        return [[group["applied"] for group in node["groups"]] for node in status["nodes"]]
+
+    def await_replicas(self) -> None:
+        """A node that has not caught up is the one failure that three nodes tolerate."""
+        wanted = [max(group) for group in zip_longest(*self.applied(), fillvalue=0)]
+        until(self.applied, lambda nodes: self.over.is_set() or all(node and all(map(operator.ge, node, wanted)) for node in nodes), within_s=300)
+
     def kill_a_node(self) -> None:
+        self.await_replicas()
         self.away = random.choice(self.servers)
         # So that its calls end, as behind a load balancer that retries.
         time.sleep(2)
@@ -143,9 +158,9 @@ class Soak:
 
 
 async def create_endpoints(server: Server, hung_url: str) -> None:
-    operator = await Client.connect(server.address)
-    await create_endpoint(operator, "hung", url=hung_url)
-    await create_endpoint(operator, "unserved")
+    admin = await Client.connect(server.address)
+    await create_endpoint(admin, "hung", url=hung_url)
+    await create_endpoint(admin, "unserved")
 
 
 def test_small_nodes_stay_within_their_resources_and_lose_nothing(tmp_path: Path) -> None:

@@ -22,6 +22,8 @@ type ChangeResult<C> = Result<ClientWriteResponse<C>, RaftError<C, ClientWriteEr
 
 /// How many entries the next leader may lack when the hand-over begins.
 const TRANSFER_LAG_MAX: Knob<u64> = Knob::new("leader transfer: entries that the target may lack", 1000, &[8]);
+/// The group takes no proposals while these are sent.
+const TRANSFER_LAG_BYTES_MAX: u64 = 2 << 20;
 
 /// Who belongs to a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -255,7 +257,11 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             let positions = self.positions()?;
             let matched = positions.peers.get(&node).copied().flatten();
             let last = positions.last.unwrap_or(0);
-            if matched.is_some_and(|matched| last.saturating_sub(matched) <= TRANSFER_LAG_MAX.get()) {
+            let least = {
+                let tail = self.0.log.tail();
+                tail.sizes().cut_to(last, TRANSFER_LAG_BYTES_MAX).max(tail.purged().map_or(0, |purged| purged.index))
+            };
+            if matched >= Some(least.max(last.saturating_sub(TRANSFER_LAG_MAX.get()))) {
                 return Ok(());
             }
             if R::Instant::now() >= deadline {

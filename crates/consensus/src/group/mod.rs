@@ -185,8 +185,11 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             .replay_committed()
             .await
             .map_err(|error| health.first().unwrap_or_else(|| StorageError::Corrupt(error.to_string())))?;
-        let (transfers, cut, sent) =
-            (Arc::<Transfers>::default(), Arc::<PendingPurge>::default(), Arc::<LastSendTimes<R>>::default());
+        let (transfers, cut, sent) = (
+            Arc::new(Transfers::new(config.snapshots.clone())),
+            Arc::<PendingPurge>::default(),
+            Arc::<LastSendTimes<R>>::default(),
+        );
         let network = Network {
             group: id,
             log: group_log.clone(),

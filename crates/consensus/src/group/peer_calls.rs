@@ -25,7 +25,7 @@ use crate::group::members::is_only_member;
 use crate::group::network::{LastAck, LastSendTimes};
 use crate::leadership::Changes;
 use crate::log::group_log::GroupLog;
-use crate::log::{DiskReserve, SYNC_MAX, Syncs};
+use crate::log::{DiskReserve, SYNC_MAX, StagedBytes, Syncs};
 use crate::peer::{Peers, ResponseFuture, WeakPeers};
 use crate::state::applier::Applier;
 use crate::state::digests::{self, Digests};
@@ -43,6 +43,8 @@ use crate::wire::types::{Data, LeaderId, LogId, Snapshot, SnapshotMeta, StagedSn
 const COMMITTED_WITHIN: Duration = Duration::from_secs(10);
 /// How long large messages of a leader's node excuse its silence. A node that sends them may still have stopped leading.
 const HEARTBEAT_DELAY_MAX: Duration = Duration::from_secs(30);
+/// Before a snapshot that did not fit begins again, so that those of other groups get its space.
+const NO_ROOM_PAUSE: Duration = Duration::from_secs(3);
 /// How long the next leader waits for its own disk before it takes over.
 const DURABLE_WITHIN: Duration = Duration::from_millis(2500);
 
@@ -70,7 +72,7 @@ pub(crate) struct PeerCalls<R: Runtime, M: Machine> {
     quiesce_after: Option<Duration>,
     timeout: ElectionTimeout,
     timer: Arc<HeartbeatTimer<R>>,
-    incoming: Arc<Mutex<Option<IncomingSnapshot>>>,
+    incoming: Arc<Mutex<Option<(IncomingSnapshot, StagedBytes)>>>,
     quarantine: Arc<Quarantine>,
     digests: Arc<Digests>,
     /// Weak, since the peers' router holds this replica.
@@ -504,28 +506,55 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         sometimes!(incoming.is_some(), "snapshot: unfinished transfer replaced by another");
         *incoming = None;
         self.write(install::discard(self.group)).await.map_err(said)?;
-        self.disk_reserve.take(0)?;
-        *incoming = Some(IncomingSnapshot::new(from, transfer, position).map_err(said)?);
+        let snapshot = IncomingSnapshot::new(from, transfer, position).map_err(said)?;
+        if let Err(full) = self.disk_reserve.take(0) {
+            return self.delete_stale_rows(&snapshot).await.and(Err(full));
+        }
+        *incoming = Some((snapshot, StagedBytes::new(self.disk_reserve.clone())));
         Ok(snapshot::answer(&vote))
     }
 
     async fn part(self, from: u64, body: Bytes) -> Result<Bytes, String> {
-        self.disk_reserve.take(body.len())?;
         let part = Part::decode(body).map_err(said)?;
         sometimes!(part.number == 1, "snapshot: second part received");
         let mut incoming = self.incoming.lock().await;
-        let known = incoming.as_mut().filter(|known| (known.from, known.transfer) == (from, part.transfer));
-        let known = known.ok_or_else(|| "a part of another transfer".to_owned())?;
+        let known = incoming.as_mut().filter(|(known, _)| (known.from, known.transfer) == (from, part.transfer));
+        let (known, staged) = known.ok_or_else(|| "a part of another transfer".to_owned())?;
+        if let Err(full) = staged.add(part.rows.len()) {
+            self.delete_stale_rows(known).await?;
+            if incoming.take().is_some_and(|(_, staged)| !staged.is_empty()) {
+                self.write(install::discard(self.group)).await.map_err(said)?;
+                self.disk_reserve.note_garbage();
+            }
+            R::sleep(NO_ROOM_PAUSE).await;
+            return Err(full);
+        }
         let batch = known.part(self.group, &self.machine.range(), part).map_err(said)?;
         self.write(batch).await.map_err(said)?;
         Ok(snapshot::answer(&self.current_vote()))
     }
 
+    /// Makes room for a snapshot by deleting the rows that it replaces. Otherwise a node that is full of stale rows would never hear that
+    /// they were deleted. The log here ends before the snapshot, so a majority has committed that without this replica.
+    async fn delete_stale_rows(&self, snapshot: &IncomingSnapshot) -> Result<(), String> {
+        let last = self.log.tail().last();
+        if self.quarantine.is_active() || last.is_none() || last >= snapshot.position.applied {
+            return Ok(());
+        }
+        sometimes!("snapshot: stale rows deleted to make room");
+        self.quarantine.make_dormant();
+        self.changes.notify();
+        let deleted = self.raft.with_state_machine(|applier| Box::pin(applier.make_dormant())).await;
+        self.quarantine.end_dormancy();
+        self.disk_reserve.note_garbage();
+        deleted.map_err(said)?.map_err(said)
+    }
+
     async fn end(self, from: u64, body: Bytes) -> Result<Bytes, String> {
         let end = End::decode(body).map_err(said)?;
         let mut incoming = self.incoming.lock().await;
-        let known = incoming.take().filter(|known| (known.from, known.transfer) == (from, end.transfer));
-        let known = known.ok_or_else(|| "the end of another transfer".to_owned())?;
+        let known = incoming.take().filter(|(known, _)| (known.from, known.transfer) == (from, end.transfer));
+        let (known, _staged) = known.ok_or_else(|| "the end of another transfer".to_owned())?;
         let staged = known.end(&end).map_err(said)?;
         let position = known.position;
         if position.applied.is_none_or(|applied| applied.leader_id > end.vote.leader_id) {
@@ -558,6 +587,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         let answer = self.raft.install_full_snapshot(end.vote, accepted).await.map_err(said)?;
         // If the state was not newer than the own one, openraft did not install it, and its parts are still there.
         self.write(install::discard(self.group)).await.map_err(said)?;
+        self.disk_reserve.note_garbage();
         Ok(snapshot::answer(&answer.vote))
     }
 

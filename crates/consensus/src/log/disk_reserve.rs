@@ -4,25 +4,74 @@
 //! for as long as they have a majority. So a replica refuses their entries in time, and falls behind as one does that
 //! is cut off.
 
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 /// What a leader is told.
 const FULL: &str = "this node's disk is full";
 
 /// Guards the reserve of a node's disk: counts the bytes that all its replicas may still fill.
 #[derive(Debug)]
-pub struct DiskReserve(AtomicI64);
+pub struct DiskReserve {
+    left: AtomicI64,
+    staged: AtomicU64,
+    has_garbage: AtomicBool,
+}
+
+/// The parts of one snapshot that are stored, until it is installed or discarded.
+pub(crate) struct StagedBytes {
+    reserve: Arc<DiskReserve>,
+    bytes: u64,
+}
+
+impl StagedBytes {
+    pub fn new(reserve: Arc<DiskReserve>) -> Self {
+        Self { reserve, bytes: 0 }
+    }
+
+    /// Counts a part, or refuses it.
+    pub fn add(&mut self, bytes: usize) -> Result<(), String> {
+        self.reserve.take(bytes)?;
+        self.reserve.staged.fetch_add(bytes as u64, Ordering::Relaxed);
+        self.bytes += bytes as u64;
+        Ok(())
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.bytes == 0
+    }
+}
+
+impl Drop for StagedBytes {
+    fn drop(&mut self) {
+        self.reserve.staged.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
 
 impl Default for DiskReserve {
     fn default() -> Self {
-        Self(AtomicI64::new(i64::MAX))
+        Self { left: AtomicI64::new(i64::MAX), staged: AtomicU64::new(0), has_garbage: AtomicBool::new(false) }
     }
 }
 
 impl DiskReserve {
     /// Sets the bytes that are left, after the disk was sampled.
     pub fn set(&self, bytes: u64) {
-        self.0.store(i64::try_from(bytes).unwrap_or(i64::MAX), Ordering::Relaxed);
+        self.left.store(i64::try_from(bytes).unwrap_or(i64::MAX), Ordering::Relaxed);
+    }
+
+    /// What the snapshots that are arriving will write when they are installed. That must stay free.
+    pub fn staged_bytes(&self) -> u64 {
+        self.staged.load(Ordering::Relaxed)
+    }
+
+    /// Whether snapshots have deleted rows or parts since the last call.
+    pub fn take_garbage(&self) -> bool {
+        self.has_garbage.swap(false, Ordering::Relaxed)
+    }
+
+    pub(crate) fn note_garbage(&self) {
+        self.has_garbage.store(true, Ordering::Relaxed);
     }
 
     /// Counts bytes that are about to be stored, or refuses them. Each is written twice: entries to the log and the
@@ -30,7 +79,7 @@ impl DiskReserve {
     pub(crate) fn take(&self, bytes: usize) -> Result<(), String> {
         let wanted = i64::try_from(bytes.saturating_mul(2)).unwrap_or(i64::MAX);
         let less = |left: i64| (left > 0 && left >= wanted).then(|| left - wanted);
-        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less).map(drop).map_err(|_| FULL.to_owned())
+        self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less).map(drop).map_err(|_| FULL.to_owned())
     }
 }
 

@@ -31,6 +31,7 @@ use crate::metrics::LogMeter;
 use crate::scheduling::let_others_run;
 use crate::wire::vote_limit::VOTE_WITHIN;
 pub use disk_reserve::DiskReserve;
+pub(crate) use disk_reserve::StagedBytes;
 use group_log::GroupLog;
 use health::Health;
 use queue::{Item, Queue, QueuedItem};

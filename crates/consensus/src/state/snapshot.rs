@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use mainstay_base::Knob;
-use mainstay_runtime::{Instant, Runtime};
+use mainstay_runtime::{Instant, Quota, Runtime};
 use mainstay_storage::{StateView, StorageError};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -28,6 +28,8 @@ pub(crate) const PART_BYTES: Knob<usize> = Knob::new("snapshot: bytes of a part"
 const PART_BYTES_MAX: usize = 1 << 20;
 
 const _: () = assert!(PART_BYTES_MAX < BODY_BYTES_MAX / 2, "a call could not hold a part that ends with a large row");
+/// What a transfer is assumed to hold: a view with its cache, and copies of a part.
+const TRANSFER_BYTES: usize = 16 << 20;
 /// A part that is not answered in this time has failed, and the transfer with it.
 const PART_WITHIN: Duration = Duration::from_secs(20);
 /// The receiver installs all parts before it answers the last call.
@@ -157,12 +159,19 @@ pub fn read_part(view: &dyn StateView, from: &[u8], to: &[u8]) -> Result<Option<
 }
 
 /// The transfers that a group has under way, by receiver and number: the index after which each receiver will need the log.
-#[derive(Debug, Default)]
-pub(crate) struct Transfers(Mutex<BTreeMap<(u64, u64), u64>>);
+#[derive(Debug)]
+pub(crate) struct Transfers {
+    under_way: Mutex<BTreeMap<(u64, u64), u64>>,
+    memory: Quota,
+}
 
 impl Transfers {
+    pub fn new(memory: Quota) -> Self {
+        Self { under_way: Mutex::default(), memory }
+    }
+
     fn lock(&self) -> MutexGuard<'_, BTreeMap<(u64, u64), u64>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.under_way.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Adds a transfer, until what this answers is dropped. A node may get two at a time: one that openraft sends, and one that it asked for.
@@ -221,6 +230,8 @@ pub(crate) enum TransferError {
 impl<R: Runtime, M: Machine> OutgoingSnapshot<R, M> {
     /// Sends the state as it is now. Answers the vote that the receiver holds in the end.
     pub async fn send(self, vote: Vote) -> Result<Vote, TransferError> {
+        // Few at a time also need less of the receiver's disk, and each ends before the log has passed it.
+        let _memory = self.transfers.memory.reserve(&self.node.to_string(), TRANSFER_BYTES).await;
         let range = self.machine.range();
         self.ensure_sound()?;
         let (view, position) = export::<R>(range.clone()).await?;
@@ -304,7 +315,7 @@ mod tests {
 
     #[test]
     fn of_two_transfers_to_a_node_the_end_of_one_leaves_the_other() {
-        let transfers = Arc::<Transfers>::default();
+        let transfers = Arc::new(Transfers::new(Quota::new(1, 1)));
         let sent = transfers.register(2, 10, 100);
         let asked = transfers.register(2, 11, 90);
         drop(asked);

@@ -22,7 +22,13 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
         let record = node.state().replica_assignments.now();
         let mut rest = IDLE_FOR;
         for (number, group) in (0..).zip(node.groups()) {
-            let Some(known) = replicas_of(&record, number) else { continue };
+            let Some(known) = replicas_of(&record, number) else {
+                // An earlier process may have deleted its rows to make room for a snapshot.
+                if group.members().voters.contains(&node.id()) {
+                    group.end_dormancy();
+                }
+                continue;
+            };
             if known.nodes.contains(&node.id()) {
                 group.end_dormancy();
             } else if known.placed && !group.is_dormant() {

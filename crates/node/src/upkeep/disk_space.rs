@@ -35,7 +35,8 @@ pub(crate) async fn watch<R: Runtime>(node: Node<R>) {
 pub(crate) async fn sample<R: Runtime>(node: &Node<R>) {
     let (stores, budget) = (node.0.stores.clone(), node.config().budget);
     match R::disk(move || usage(&stores)).await {
-        Ok(usage) => {
+        Ok(mut usage) => {
+            usage.state.for_compaction += node.0.opening.log.disk_reserve().staged_bytes();
             node.0.disk.sampled(&budget, usage);
             node.0.opening.log.disk_reserve().set(budget.room_for_replication(usage.both()));
         }

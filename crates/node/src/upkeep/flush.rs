@@ -54,7 +54,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
         let gives_back = is_full || !is_wanted && applied_bytes < IDLE_BYTES;
         purge(&node, gives_back).await;
         let before = std::mem::replace(&mut log_bytes, disk_space::log_bytes(&node));
-        may_have_garbage |= applied_bytes > 0 || log_bytes < before;
+        may_have_garbage |= node.0.opening.log.disk_reserve().take_garbage() || applied_bytes > 0 || log_bytes < before;
         if gives_back && std::mem::take(&mut may_have_garbage) {
             node.0.disk.reclaim_wanted.notify_one();
         }
