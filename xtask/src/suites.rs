@@ -15,7 +15,7 @@ use crate::scheduler::Priority;
 use crate::{Failure, code_size, demo, fuzz, lint, released, setup, sim};
 
 /// Twice what the longest one takes on a slow machine whose compilers are at work.
-const WITHIN: Duration = Duration::from_secs(1_200);
+const WITHIN: Duration = Duration::from_secs(2_400);
 /// On a slow machine; on a fast one it takes three minutes.
 const CONFORMANCE_WITHIN: Duration = Duration::from_secs(1_800);
 /// Most of it is the compiler, on a machine that has built nothing yet.

@@ -91,6 +91,8 @@ class Soak:
             assert not LONG or "disk is full" in error.details(), error
             raise
         self.start_seconds.append((round(time.monotonic() - began, 2), time.strftime("%T")))
+        if LONG and self.start_seconds[-1][0] >= 2:
+            print("a slow start:", self.start_seconds[-1])
 
     def command(self, *words: object) -> bool:
         return mainstay(*words, "--address", self.server().address, within_s=600).returncode == 0

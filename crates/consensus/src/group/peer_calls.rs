@@ -429,6 +429,8 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         if let Some(last) = request.last_log_id().filter(|_| *request.to_node_id() == me) {
             // openraft waits for this, too, but too short a time for a slow disk.
             let _late = R::timeout(DURABLE_WITHIN, self.log.durable(last.index)).await;
+            // Its election gets a whole timeout.
+            self.timer.hear();
         }
         let taken = self.raft.handle_transfer_leader(request).await.map_err(said)?;
         sometimes!(taken.is_err(), "leader transfer: refused by the target");

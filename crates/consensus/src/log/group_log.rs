@@ -180,7 +180,7 @@ impl GroupLog {
         Ok(())
     }
 
-    async fn append(self: Arc<Self>, entries: Vec<LogEntry>, done: SyncWaiter) -> Result<(), StorageError> {
+    async fn append(self: Arc<Self>, mut entries: Vec<LogEntry>, done: SyncWaiter) -> Result<(), StorageError> {
         sometimes!(
             entries.iter().any(
                 |entry| matches!(&entry.payload, Payload::Membership(members) if members.get_joint_config().len() > 1)
@@ -192,7 +192,7 @@ impl GroupLog {
             return Ok(());
         };
         let bytes = entries.iter().map(size).sum();
-        let encoded = entries.iter().map(codec::entry).collect();
+        let encoded = entries.iter_mut().map(encode_and_share).collect();
         let op = LogOp::Append { group: self.id, first, entries: encoded };
         self.submit(bytes, done, |tail| (tail.append(entries), op)).await
     }
@@ -258,6 +258,16 @@ impl GroupLog {
 
 fn first_chunk(range: Range<u64>) -> Range<u64> {
     range.start..range.end.min(range.start.saturating_add(CHUNK.get()))
+}
+
+/// The stored form of an entry, of which its command becomes a slice. As a slice of the buffer in which it arrived, a cached entry would
+/// keep all of that in memory.
+fn encode_and_share(entry: &mut LogEntry) -> Bytes {
+    let stored = codec::entry(entry);
+    if let Payload::Normal(command) = &mut entry.payload {
+        command.0 = stored.slice(stored.len() - command.0.len()..);
+    }
+    stored
 }
 
 fn within(mut entries: Vec<LogEntry>, bytes_max: usize) -> Vec<LogEntry> {
@@ -436,5 +446,23 @@ impl<R: Runtime, P: Send + Sync + 'static> RaftLogStorage<Types<R, P>> for Adapt
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
         self.checked(self.log.clone().purge(upto).await)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cached_entry_does_not_keep_the_buffer_in_which_it_arrived() {
+        let (buffer, store) = (Bytes::from(vec![7; 1 << 20]), Arc::new(mainstay_storage::MemoryLog::default()));
+        let ((queue, _writer), health) =
+            (Queue::new(), Arc::new(Health::new::<mainstay_runtime_tokio::TokioRuntime>(1)));
+        let log = GroupLog::open(1, store, queue, health).expect("opens");
+        let payload = Payload::Normal(crate::wire::types::Command(buffer.slice(..9), Default::default()));
+        let entry = LogEntry { log_id: LogId::new(LeaderId::new(0, 1).to_committed(), 0), payload };
+        let appended = futures_util::FutureExt::now_or_never(log.clone().append(vec![entry], SyncWaiter::Nobody));
+        assert!(matches!(appended, Some(Ok(()))) && log.tail().bytes() >= 9);
+        assert!(buffer.is_unique());
     }
 }

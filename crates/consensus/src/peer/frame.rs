@@ -184,6 +184,10 @@ fn take(read: &mut BytesMut, limit: usize) -> io::Result<Option<Frame>> {
         return Ok(None);
     }
     let payload = read.split_to(PREFIX + length).freeze().slice(PREFIX..);
+    if length > READ_BYTES.get() {
+        // Otherwise later frames, and the idle connection, would keep the large buffer.
+        *read = BytesMut::from(&read[..]);
+    }
     if xxh3_64(&payload) as u32 != checksum {
         return Err(bad("a frame with a wrong checksum"));
     }
@@ -222,7 +226,10 @@ impl<S: AsyncRead + Unpin> FrameReader<S> {
             if self.read.first_chunk().is_some_and(|length| u32::from_be_bytes(*length) as usize > LARGE_FRAME_BYTES) {
                 progress();
             }
-            self.read.reserve(READ_BYTES.get());
+            // A frame whose length is known has its room. More would double its buffer.
+            if self.read.len() < PREFIX && self.read.capacity() < READ_BYTES.get() / 4 {
+                self.read.reserve(READ_BYTES.get());
+            }
             if self.stream.read_buf(&mut self.read).await? == 0 {
                 return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the other side closed the connection"));
             }
