@@ -199,10 +199,10 @@ def test_settings_for_all_containers_do_not_stop_the_start(name: str, value: str
 
 
 def test_connection_is_asked_to_end_at_the_configured_age() -> None:
-    with Server("--dynamic-config-value", 'frontend.keepAliveMaxConnectionAge="1s"') as server:
-        with socket.create_connection(("127.0.0.1", server.port), timeout=50) as connection, connection.makefile("rb") as received:
-            began = time.monotonic()
-            connection.sendall(PREFACE)
-            while (header := received.read(9))[3] != GOAWAY:
-                received.read(int.from_bytes(header[:3], "big"))
-            assert time.monotonic() - began >= 0.9
+    server = Server("--dynamic-config-value", 'frontend.keepAliveMaxConnectionAge="1s"')
+    with server, socket.create_connection(("127.0.0.1", server.port), timeout=50) as connection, connection.makefile("rb") as received:
+        began = time.monotonic()
+        connection.sendall(PREFACE)
+        while (header := received.read(9))[3] != GOAWAY:
+            received.read(int.from_bytes(header[:3], "big"))
+        assert time.monotonic() - began >= 0.9
