@@ -50,6 +50,7 @@ pub fn run_all() -> Result<(), Failure> {
         run(turns.env("MAINSTAY_CLUSTER_LONG", "1"), WITHIN)?;
     }
     run(command(&["test", "--workspace", "--test", "round_trip"])?.env("PROPTEST_CASES", "20"), WITHIN)?;
-    run(without_rocksdb(&sim::SERIES_TESTS).args(["--", "--ignored"]), WITHIN)?;
+    let mut series = without_rocksdb(&sim::SERIES_TESTS);
+    run(series.args(["--", "--include-ignored"]).env("MAINSTAY_CLUSTER_LONG", "1"), WITHIN)?;
     libfuzzer::command(&[])
 }

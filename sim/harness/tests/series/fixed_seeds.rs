@@ -1,11 +1,19 @@
 //! The seeds that every change must pass, and the property that makes a failing one worth anything.
 
+use std::ops::RangeInclusive;
+
 use mainstay_sim::{Mutant, Scenario, Shape, play};
 
 fn passes(scenario: Scenario, seed: u64) -> u128 {
     let outcome = play(&Shape::draw(scenario, seed), false);
     assert!(outcome.result.is_ok(), "{scenario:?} seed {seed}: {:?}", outcome.result);
     outcome.trace.hash
+}
+
+/// The gate plays every fourth seed, and `cargo xtask test --long` all.
+fn all_pass(scenario: Scenario, seeds: RangeInclusive<u64>) {
+    let step = if std::env::var_os("MAINSTAY_CLUSTER_LONG").is_some() { 1 } else { 4 };
+    seeds.step_by(step).for_each(|seed| _ = passes(scenario, seed));
 }
 
 #[test]
@@ -30,55 +38,55 @@ fn another_process_gives_the_same_trace() {
 
 #[test]
 fn the_smallest_scenario_passes() {
-    (1..=5).for_each(|seed| _ = passes(Scenario::Smallest, seed));
+    all_pass(Scenario::Smallest, 1..=5);
 }
 
 #[test]
 fn work_with_crashes_passes() {
-    (1..=15).for_each(|seed| _ = passes(Scenario::Crashes, seed));
+    all_pass(Scenario::Crashes, 1..=15);
 }
 
 /// The test of traces plays the first five.
 #[test]
 fn work_with_every_fault_passes() {
-    (6..=30).for_each(|seed| _ = passes(Scenario::Faults, seed));
+    all_pass(Scenario::Faults, 6..=30);
 }
 
 #[test]
 fn work_without_faults_passes() {
-    (1..=5).for_each(|seed| _ = passes(Scenario::Calm, seed));
+    all_pass(Scenario::Calm, 1..=5);
 }
 
 #[test]
 fn three_nodes_and_more_pass() {
-    (1..=2).for_each(|seed| _ = passes(Scenario::CalmCluster, seed));
-    (1..=6).for_each(|seed| _ = passes(Scenario::Cluster, seed));
-    (1..=2).for_each(|seed| _ = passes(Scenario::LongCluster, seed));
+    all_pass(Scenario::CalmCluster, 1..=2);
+    all_pass(Scenario::Cluster, 1..=6);
+    all_pass(Scenario::LongCluster, 1..=2);
 }
 
 #[test]
 fn nodes_may_be_restarted_one_after_the_other() {
-    (1..=4).for_each(|seed| _ = passes(Scenario::RollingRestart, seed));
+    all_pass(Scenario::RollingRestart, 1..=4);
 }
 
 #[test]
 fn a_backup_is_one_moment_of_the_cluster() {
-    (1..=4).for_each(|seed| _ = passes(Scenario::Backup, seed));
+    all_pass(Scenario::Backup, 1..=4);
 }
 
 #[test]
 fn every_archived_moment_is_one_of_the_cluster() {
-    (1..=4).for_each(|seed| _ = passes(Scenario::Archive, seed));
+    all_pass(Scenario::Archive, 1..=4);
 }
 
 #[test]
 fn what_is_left_of_a_lost_majority_completes() {
-    (1..=4).for_each(|seed| _ = passes(Scenario::LostMajority, seed));
+    all_pass(Scenario::LostMajority, 1..=4);
 }
 
 #[test]
 fn workflows_stay_on_the_versions_where_they_belong() {
-    (1..=6).for_each(|seed| _ = passes(Scenario::Versions, seed));
+    all_pass(Scenario::Versions, 1..=6);
 }
 
 #[test]
@@ -93,17 +101,17 @@ fn a_bug_in_the_engine_costs_one_workflow_until_it_is_fixed() {
 
 #[test]
 fn a_cluster_is_upgraded_from_each_earlier_level() {
-    (1..=4).for_each(|seed| _ = passes(Scenario::Upgrade, seed));
+    all_pass(Scenario::Upgrade, 1..=4);
 }
 
 #[test]
 fn one_wrong_clock_fires_nothing_early() {
-    (1..=6).for_each(|seed| _ = passes(Scenario::WrongClock, seed));
+    all_pass(Scenario::WrongClock, 1..=6);
 }
 
 #[test]
 fn leaders_are_found_on_slow_disks() {
-    (1..=4).for_each(|seed| _ = passes(Scenario::SlowDisks, seed));
+    all_pass(Scenario::SlowDisks, 1..=4);
 }
 
 /// Seeds that once failed, and what was wrong then. What a seed draws changes when the scenarios change, so each of them is now one more run
@@ -148,6 +156,7 @@ const ONCE_FAILED: &[(Scenario, u64, &str)] = &[
 ];
 
 #[test]
+#[ignore = "takes a minute: cargo xtask test --long"]
 fn what_was_mended_stays_mended() {
     for (scenario, seed, was) in ONCE_FAILED {
         println!("{scenario:?} {seed}: {was}");
