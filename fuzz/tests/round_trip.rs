@@ -1,15 +1,17 @@
 //! What is logged can be read. Requests of every RPC, with values at and around each limit, go through propose, apply, restart, snapshot,
 //! backup and restore, and every history is read back as a client would.
 //!
-//! Each case takes every failure and a sample of the other fields. `PROPTEST_CASES` asks for more cases.
+//! Each case takes every failure and a sample of the other fields. `PROPTEST_CASES` asks for more cases, `MAINSTAY_SEED` repeats one.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test")]
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
+use mainstay_api::temporal::enums::v1::BatchOperationState;
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_api::wire::readable_event;
@@ -104,10 +106,34 @@ fn restored(server: &Server) -> Server {
     Server::on(stores).unwrap()
 }
 
+/// One may be deleting workflows.
+fn await_batch_jobs(server: &Server) {
+    let list = api::ListBatchOperationsRequest { namespace: "default".into(), ..Default::default() };
+    for _ in 0..1_200 {
+        let jobs = server.ask::<api::ListBatchOperationsResponse>("ListBatchOperations", &list).unwrap().operation_info;
+        if jobs.iter().all(|job| job.state() != BatchOperationState::Running) {
+            return;
+        }
+        server.runtime.block_on(async { tokio::time::sleep(Duration::from_millis(50)).await });
+    }
+    panic!("a batch job does not end");
+}
+
 /// Timers may have added events meanwhile.
-fn assert_kept(before: &BTreeMap<String, Vec<Bytes>>, server: &Server) {
+fn assert_kept(path: &str, before: &BTreeMap<String, Vec<Bytes>>, server: &Server) {
     let after = histories(server);
-    assert!(before.iter().all(|(run_id, events)| after.get(run_id).is_some_and(|now| now.starts_with(events))));
+    let types = |events: &Vec<Bytes>| {
+        Vec::from_iter(events.iter().map(|it| HistoryEvent::decode(it.clone()).unwrap().event_type()))
+    };
+    for (run_id, events) in before {
+        let now = after.get(run_id);
+        assert!(
+            now.is_some_and(|now| now.starts_with(events)),
+            "{path}: {:?}, then {:?}",
+            types(events),
+            now.map(types)
+        );
+    }
 }
 
 /// Returns how many requests were accepted.
@@ -122,11 +148,12 @@ fn round_trip(prng: &mut Prng, path: &str, kind: &MessageDescriptor) -> usize {
         let (status, _) = server.call(path, &request, true).unwrap_or_else(|problem| panic!("{names:?}: {problem}"));
         accepted += usize::from(status.code() == Code::Ok);
     }
+    await_batch_jobs(&server);
     let before = histories(&server);
     let server = server.restart().unwrap_or_else(|problem| panic!("{path}: {problem}"));
-    assert_kept(&before, &server);
+    assert_kept(path, &before, &server);
     check_snapshots(&server);
-    assert_kept(&before, &restored(&server));
+    assert_kept(path, &before, &restored(&server));
     accepted
 }
 
@@ -140,7 +167,7 @@ proptest! {
 
     #[test]
     fn what_is_logged_can_be_read(seed: u128) {
-        let mut prng = Prng::new(seed);
+        let mut prng = Prng::new(std::env::var("MAINSTAY_SEED").map_or(seed, |given| given.parse().unwrap()));
         let accepted: usize = Generator::new().methods().iter().map(|(path, kind)| round_trip(&mut prng, path, kind)).sum();
         prop_assert!(accepted > 50, "only {accepted} requests got as far as being accepted");
     }
