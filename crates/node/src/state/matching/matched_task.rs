@@ -129,5 +129,10 @@ pub(super) fn queue_of_speculative(offer: &SpeculativeOffer, name: &str) -> Queu
 
 /// Whether a speculative task waits in this queue for the one worker that has the run in its cache.
 pub(super) fn is_sticky(offer: &SpeculativeOffer, queue: &QueueKey) -> bool {
-    offer.sticky && offer.task_queue == queue.name
+    offer.sticky && offer.task_queue == queue.name && offer.normal_queue != queue.name
+}
+
+/// A worker may name its normal queue as its sticky one. The task would then leave that queue for itself, without end.
+pub(super) fn is_sticky_row(row: &TaskRow, queue: &QueueKey) -> bool {
+    row.sticky && row.task_queue == queue.name && row.normal_queue != queue.name
 }

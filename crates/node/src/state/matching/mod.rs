@@ -39,7 +39,9 @@ use crate::state::admission::Workers;
 use crate::state::deployments::KnownDeployments;
 use crate::state::matching::late_tasks::LateTasks;
 use crate::state::matching::ledger::Ledger;
-use crate::state::matching::matched_task::{MatchedTask, Weights, is_sticky, queue_of, queue_of_speculative};
+use crate::state::matching::matched_task::{
+    MatchedTask, Weights, is_sticky, is_sticky_row, queue_of, queue_of_speculative,
+};
 use crate::state::matching::offers::OfferOutbox;
 use crate::state::matching::owners::Owners;
 use crate::state::matching::waiting_poll::WaitingPoll;
@@ -217,7 +219,7 @@ impl Dispatch {
                     // the second start is refused.
                     inner.tasks.unstarted.remove(&key);
                     if !inner.tasks.by_row.contains_key(&key) {
-                        let sticky = row.sticky && row.task_queue == queue.name;
+                        let sticky = is_sticky_row(&row, &queue);
                         self.enqueue_here(&mut inner, MatchedTask::Row { group, row }, queue, sticky, now);
                     }
                 }
@@ -284,7 +286,7 @@ impl Dispatch {
         }
         // A sticky task that is offered in its normal queue waits there for any worker.
         let sticky = match &matched {
-            MatchedTask::Row { row, .. } => row.sticky && row.task_queue == queue.name,
+            MatchedTask::Row { row, .. } => is_sticky_row(row, &queue),
             MatchedTask::Speculative(offer) => is_sticky(offer, &queue),
             MatchedTask::Query(_) | MatchedTask::RemoteQuery(_) | MatchedTask::Started(_) => false,
         };

@@ -299,6 +299,14 @@ mod tests {
     }
 
     #[test]
+    fn sticky_queue_with_the_normal_name_keeps_its_task() {
+        let place = Place::new();
+        let row = TaskRow { normal_queue: "q".into(), sticky: true, ..row(task_row::Kind::Workflow, 1, None) };
+        place.dispatch.offer_row(1, row, now());
+        assert_eq!(place.poll("q", QueueKind::Workflow, ""), Some((1, String::new())));
+    }
+
+    #[test]
     fn a_task_leaves_its_sticky_queue_when_its_workflow_moves() {
         let place = Place::new();
         place.route("1", 1);
