@@ -152,6 +152,10 @@ impl<R: Runtime, S: Service> Operator<R, S> {
                 endpoint.name
             )));
         }
+        // A retry must not lengthen the name again.
+        if found.state() == NamespaceState::Deleted && found.name.contains("-deleted-") {
+            return Ok(DeleteNamespaceResponse { deleted_namespace: found.name.clone() });
+        }
         let short_id: String = found.id.chars().take(DELETED_ID_LENGTH).collect();
         let deleted_namespace = format!("{}-deleted-{short_id}", found.name);
         let delete = |record: &mut NamespaceRecord| {
