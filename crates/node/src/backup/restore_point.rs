@@ -128,10 +128,10 @@ async fn try_checkpoints<R: Runtime>(node: &Node<R>) -> Result<(Checkpoints<R>, 
     let begun = R::Instant::now();
     let (barriers, failure) = write_barrier::raise(node).await;
     let taken = match failure {
-        None => take_checkpoints(node, &barriers, begun + CATCH_UP_WITHIN).await,
+        None => take_checkpoints(node, &barriers.raised, begun + CATCH_UP_WITHIN).await,
         Some(error) => Err(error),
     };
-    let held = write_barrier::lift(node, &barriers).await;
+    let held = barriers.lift().await;
     let paused = R::Instant::now() - begun;
     let (checkpoints, point) = taken?;
     held?;
@@ -146,10 +146,10 @@ pub(crate) async fn log_positions<R: Runtime>(node: &Node<R>) -> Result<BackupPo
     let begun = R::Instant::now();
     let (barriers, failure) = write_barrier::raise(node).await;
     let taken_ns = node.now().as_nanos();
-    let held = write_barrier::lift(node, &barriers).await;
+    let held = barriers.lift().await;
     let paused = R::Instant::now() - begun;
     failure.map_or(Ok(()), Err)?;
-    held?;
+    let barriers = held?;
     check(node)?;
     let placement = node.state().slots.placement();
     if placement.shards() as usize + 1 != barriers.len() {

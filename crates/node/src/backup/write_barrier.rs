@@ -9,6 +9,7 @@ use mainstay_base::sometimes;
 use mainstay_consensus::{Error as GroupError, WriteBarrier};
 use mainstay_engine::Error;
 use mainstay_runtime::Runtime;
+use tokio::sync::oneshot;
 
 use crate::node::Node;
 use crate::routing::leader_calls::{self, Attempt, LeaderCall};
@@ -57,42 +58,64 @@ impl LeaderCall for BarrierCall {
     }
 }
 
+/// Barriers that are up. They are also lifted when this is dropped, or writes would wait for a backup that was given up.
+pub(super) struct Barriers<R: Runtime> {
+    pub(super) raised: Vec<(u32, StandsStill)>,
+    /// A task for each, which lifts it when its sender is dropped.
+    holders: Vec<R::JoinHandle<Result<(), Error>>>,
+    keep: Vec<oneshot::Sender<()>>,
+}
+
+fn stopping<T>(_: impl Sized) -> Result<T, Error> {
+    Err(Error::Unavailable("the server is shutting down".into()))
+}
+
 /// Raises the barriers of all groups. Returns those that are up, and the first error of the others.
-pub(super) async fn raise<R: Runtime>(node: &Node<R>) -> (Vec<(u32, StandsStill)>, Option<Error>) {
-    let for_ms = u64::try_from(EXPIRES_AFTER.as_millis()).unwrap_or_default();
-    let first = |group| (group, peer::StandStill { token: 0, for_ms });
-    let responses = call_leaders(node, (0..node.group_count()).map(first).collect()).await;
-    let barriers = responses.iter().filter_map(|(group, response)| Some((*group, *response.as_ref().ok()?))).collect();
-    (barriers, responses.into_iter().find_map(|(_, response)| response.err()))
+pub(super) async fn raise<R: Runtime>(node: &Node<R>) -> (Barriers<R>, Option<Error>) {
+    let spawn = |group| {
+        let ((tell, told), (keep, kept)) = (oneshot::channel(), oneshot::channel());
+        (told, keep, R::spawn_for_request(hold(node.clone(), group, tell, kept)))
+    };
+    let (responses, keep, holders): (Vec<_>, _, _) = (0..node.group_count()).map(spawn).collect();
+    let (mut raised, mut failure) = (Vec::new(), None);
+    for (group, response) in (0..).zip(responses) {
+        match response.await.unwrap_or_else(stopping) {
+            Ok(barrier) => raised.push((group, barrier)),
+            Err(error) => failure = failure.or(Some(error)),
+        }
+    }
+    (Barriers { raised, holders, keep }, failure)
 }
 
-/// Lifts all these barriers, even if some calls fail. Fails if one of them did not hold until now.
-pub(super) async fn lift<R: Runtime>(node: &Node<R>, barriers: &[(u32, StandsStill)]) -> Result<(), Error> {
-    let confirm =
-        |(group, barrier): &(u32, StandsStill)| (*group, peer::StandStill { token: barrier.token, for_ms: 0 });
-    let confirmations = call_leaders(node, barriers.iter().map(confirm).collect()).await;
-    confirmations.into_iter().try_for_each(|(_, response)| response.map(drop))
-}
-
-/// Calls the leaders of groups concurrently.
-async fn call_leaders<R: Runtime>(
-    node: &Node<R>,
-    calls: Vec<(u32, peer::StandStill)>,
-) -> Vec<(u32, Result<StandsStill, Error>)> {
-    let spawn_call = |(group, request): (u32, peer::StandStill)| {
-        let node = node.clone();
-        (
-            group,
-            R::spawn_for_request(async move {
-                leader_calls::at_leader(&node, BarrierCall { group, request }, Duration::ZERO).await
-            }),
+async fn hold<R: Runtime>(
+    node: Node<R>,
+    group: u32,
+    tell: oneshot::Sender<Result<StandsStill, Error>>,
+    kept: oneshot::Receiver<()>,
+) -> Result<(), Error> {
+    let call = |token, for_ms| {
+        leader_calls::at_leader(
+            &node,
+            BarrierCall { group, request: peer::StandStill { token, for_ms } },
+            Duration::ZERO,
         )
     };
-    let tasks: Vec<_> = calls.into_iter().map(spawn_call).collect();
-    let mut responses = Vec::with_capacity(tasks.len());
-    for (group, response) in tasks {
-        let stopping = |_| Err(Error::Unavailable("the server is shutting down".into()));
-        responses.push((group, response.await.unwrap_or_else(stopping)));
+    let raised = call(0, u64::try_from(EXPIRES_AFTER.as_millis()).unwrap_or_default()).await;
+    let token = raised.as_ref().ok().map(|barrier| barrier.token);
+    let _ = tell.send(raised);
+    let Some(token) = token else { return Ok(()) };
+    let _closed = kept.await;
+    call(token, 0).await.map(drop)
+}
+
+impl<R: Runtime> Barriers<R> {
+    /// Lifts all, even if some calls fail. Fails if one of them did not hold until now.
+    pub(super) async fn lift(self) -> Result<Vec<(u32, StandsStill)>, Error> {
+        drop(self.keep);
+        let mut held = Ok(());
+        for holder in self.holders {
+            held = held.and(holder.await.unwrap_or_else(stopping));
+        }
+        held.map(|()| self.raised)
     }
-    responses
 }

@@ -10,6 +10,7 @@ mod faulty;
 mod host;
 
 mod access;
+mod backups;
 mod deployments;
 mod failover;
 mod namespaces;
