@@ -25,3 +25,17 @@ jobs:
         with:
           name: swarm-junit
           path: ${{ runner.temp }}/junit.xml
+
+  mutants:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: cargo xtask sim production-mutants --sample "$RUNNER_TEMP/sample.toml" --draw "$GITHUB_RUN_ID"
+      - if: always()
+        uses: actions/upload-artifact@v4
+        with:
+          name: mutant-sample
+          path: ${{ runner.temp }}/sample.toml

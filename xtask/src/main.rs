@@ -58,7 +58,8 @@ const USAGE: &str = "usage: cargo xtask demo | build | test | lint | ci | fix | 
   released  build the server of the latest release, which some tests play against today's
   sim    build and run the simulator: cargo xtask sim run --seeds 20
          production-mutants [NAME…] [--cpu-seconds 120] [--jobs N] [--first-seed N] plays seeds until each
-         mutant of sim/mutants is found, and fails below 90 %; with --check it only sees that they compile
+         mutant of sim/mutants is found, and fails below 90 %; with --check it only sees that they compile;
+         with --sample FILE --draw TEXT it draws 100 machine-made mutants instead, and scores them
   fuzz   fuzz every parser of bytes from outside: cargo xtask fuzz [TARGET…] [--seconds N]; --libfuzzer [SECONDS] is coverage-guided
   cargo  any command of cargo's with this project's build cache: cargo xtask cargo test --workspace --test all golden";
 

@@ -1,4 +1,4 @@
-//! The mutants as data: each file in `sim/mutants` has a table for each, in a subset of TOML with literal strings
+//! The mutants as data: each file in `sim/mutants` has a table for each, in a subset of TOML with strings
 //! of one line.
 //!
 //! ```toml
@@ -10,6 +10,7 @@
 //! ```
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::fs;
 use std::path::Path;
 
@@ -19,16 +20,31 @@ const FOLDER: &str = "sim/mutants";
 const KEYS: [&str; 4] = ["description", "file", "original", "replacement"];
 
 /// A deliberate mistake in production code.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Mutant {
     pub name: String,
     pub description: String,
     /// From the top of the repository.
     pub file: String,
-    /// A whole expression, or a statement with its `;` that binds no name. It occurs once in the file.
+    /// A whole expression, or a statement with its `;` that binds no name.
     pub original: String,
     /// Empty for a statement that is forgotten.
     pub replacement: String,
+    /// Which occurrence of the original is meant, from 1. Without it there must be one.
+    pub occurrence: Option<usize>,
+    /// In a sample that was played: its class, perhaps with a colon and a reason.
+    pub result: String,
+}
+
+impl fmt::Display for Mutant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "[{}]", self.name)?;
+        for (key, value) in KEYS.iter().zip([&self.description, &self.file, &self.original, &self.replacement]) {
+            writeln!(f, "{key} = {value:?}")?;
+        }
+        self.occurrence.iter().try_for_each(|occurrence| writeln!(f, "occurrence = \"{occurrence}\""))?;
+        writeln!(f, "result = {:?}", self.result)
+    }
 }
 
 /// All mutants of a checkout, in the order of their files' names.
@@ -48,22 +64,38 @@ pub fn read(top: &Path) -> Result<Vec<Mutant>, Failure> {
     }
 }
 
-fn parse(text: &str) -> Result<Vec<Mutant>, Failure> {
-    let mut lines = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+/// Of `key = 'literal'` or `key = "escaped"`.
+fn value(line: &str, key: &str) -> Option<String> {
+    let quoted = line.strip_prefix(key)?.strip_prefix(" = ")?;
+    let inside = |quote| quoted.strip_prefix(quote)?.strip_suffix(quote);
+    let unescape = |text: &str| {
+        let parts = text.split("\\\\").map(|part| part.replace("\\n", "\n").replace("\\\"", "\""));
+        parts.collect::<Vec<_>>().join("\\")
+    };
+    inside('\'').map(str::to_owned).or_else(|| inside('"').map(unescape))
+}
+
+pub fn parse(text: &str) -> Result<Vec<Mutant>, Failure> {
+    let mut lines = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).peekable();
     let mut mutants = Vec::new();
     while let Some(line) = lines.next() {
         let name = line.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
         let name = name.filter(|name| !name.is_empty()).ok_or_else(|| format!("expected [NAME], found {line}"))?;
         let [description, file, original, replacement] = KEYS.map(|key| {
-            let value = lines.next().and_then(|line| line.strip_prefix(key)?.strip_prefix(" = '")?.strip_suffix('\''));
-            value.map(str::to_owned).ok_or_else(|| format!("{name}: expected {key} = '…'"))
+            lines.next().and_then(|line| value(line, key)).ok_or_else(|| format!("{name}: expected {key} = '…'"))
         });
+        let [occurrence, result] = ["occurrence", "result"]
+            .map(|key| lines.next_if(|line| value(line, key).is_some()).and_then(|line| value(line, key)));
+        let occurrence =
+            occurrence.map(|text| text.parse().map_err(|_| format!("{name}: occurrence must be a number")));
         mutants.push(Mutant {
             name: name.to_owned(),
             description: description?,
             file: file?,
             original: original?,
             replacement: replacement?,
+            occurrence: occurrence.transpose()?,
+            result: result.unwrap_or_default(),
         });
     }
     Ok(mutants)
@@ -82,6 +114,14 @@ mod tests {
         let [first, second] = &mutants[..] else { panic!("{mutants:?}") };
         assert_eq!([&first.name, &first.description, &first.file], ["a", "Lost.", "a.rs"]);
         assert_eq!([&second.name, &second.original, &second.replacement], ["b", "x = \"y\";", ""]);
+    }
+
+    #[test]
+    fn tables_are_read_as_they_were_written() {
+        let original = "f('\\n',\n  \"\\\\\")".into();
+        let mutant =
+            Mutant { name: "a".into(), original, occurrence: Some(2), result: "found".into(), ..Mutant::default() };
+        assert_eq!(parse(&mutant.to_string()), Ok(vec![mutant]));
     }
 
     #[test]

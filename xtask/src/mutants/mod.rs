@@ -1,10 +1,11 @@
 //! `cargo xtask sim production-mutants`: mutation testing of the simulator, with one-line mistakes in production code.
 //!
-//! The mutants are data ([`catalog`]). They are written into a copy of the sources ([`mirror`]), all at once
+//! The mutants are data ([`catalog`]), written by hand or drawn ([`sample`]). They are written into a copy of the sources ([`mirror`]), all at once
 //! ([`schemata`]), so one build serves them all. Then seeds are played for each ([`search`]).
 
 mod catalog;
 mod mirror;
+mod sample;
 mod schemata;
 mod search;
 mod simulator;
@@ -22,11 +23,13 @@ use search::{Search, Verdict};
 
 /// The word behind `cargo xtask sim`.
 pub const TASK: &str = "production-mutants";
-const USAGE: &str =
-    "usage: cargo xtask sim production-mutants [NAME…] [--cpu-seconds 120] [--jobs N] [--first-seed N] [--check]";
+const USAGE: &str = "usage: cargo xtask sim production-mutants [NAME…] [--cpu-seconds 120] [--jobs N] [--first-seed N] [--seeds 500] [--check]
+       [--sample FILE [--draw TEXT [--count 100] | --score]]";
+/// Among so many mutants one is hardly ever reached, so that all seeds are needed.
+const MANY: usize = 20;
 const FOUND_PERCENT_MIN: usize = 90;
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq)]
 struct Options {
     /// Empty for all.
     names: Vec<String>,
@@ -35,12 +38,21 @@ struct Options {
     first_seed: u64,
     /// Only see that the mutants compile.
     check: bool,
+    /// Among how many seeds those that reach a mutant are sought.
+    seeds: u64,
+    /// Its mutants take the place of those in `sim/mutants`.
+    sample: Option<PathBuf>,
+    /// The seed from which that file is made, with so many mutants and their results.
+    draw: Option<String>,
+    count: u64,
+    /// Only count the results in that file.
+    score: bool,
 }
 
 impl Options {
     fn parse(words: &[String]) -> Result<Self, Failure> {
         let jobs = thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
-        let mut options = Self { names: Vec::new(), cpu_seconds: 120, jobs, first_seed: 1, check: false };
+        let mut options = Self { cpu_seconds: 120, jobs, first_seed: 1, seeds: 500, count: 100, ..Self::default() };
         let mut words = words.iter();
         while let Some(word) = words.next() {
             let mut number = || {
@@ -51,10 +63,18 @@ impl Options {
                 "--cpu-seconds" => options.cpu_seconds = number()?,
                 "--jobs" => options.jobs = number()?,
                 "--first-seed" => options.first_seed = number()?,
+                "--seeds" => options.seeds = number()?,
+                "--count" => options.count = number()?,
+                "--sample" => options.sample = Some(words.next().ok_or(USAGE)?.into()),
+                "--draw" => options.draw = Some(words.next().ok_or(USAGE)?.clone()),
+                "--score" => options.score = true,
                 "--check" => options.check = true,
                 flag if flag.starts_with('-') => return Err(USAGE.into()),
                 name => options.names.push(name.to_owned()),
             }
+        }
+        if options.sample.is_none() && (options.draw.is_some() || options.score) {
+            return Err(format!("--draw and --score need --sample FILE\n{USAGE}"));
         }
         Ok(options)
     }
@@ -68,25 +88,56 @@ pub fn check_sites(top: &Path) -> Result<(), Failure> {
 /// Fails if too few mutants are found.
 pub fn command(words: &[String]) -> Result<(), Failure> {
     let (options, top) = (Options::parse(words)?, Path::new("."));
-    let mut mutants = catalog::read(top)?;
-    if let Some(unknown) = options.names.iter().find(|name| mutants.iter().all(|mutant| mutant.name != **name)) {
-        return Err(format!("there is no mutant {unknown} in sim/mutants"));
+    let show_score = |mutants: &[Mutant]| sample::score(mutants).map(|line| println!("{line}"));
+    if let Some(file) = options.sample.as_ref().filter(|_| options.score) {
+        return show_score(&sample::read(file)?);
     }
-    let rewritten = schemata::rewrite_all(top, &mutants)?;
     let target = target_directory()?;
     let failed = |error| format!("{}: {error}", target.display());
-    let _lock = lock(&target).map_err(failed)?;
-    let sources = target.join("mutated-sources");
-    mirror::update(top, &sources, &rewritten).map_err(failed)?;
-    let mut cargo = Command::new("cargo");
-    cargo.args([if options.check { "check" } else { "build" }, "--profile=series", "--package", "mainstay-sim"]);
-    run(cargo.current_dir(&sources).env("CARGO_TARGET_DIR", &target))?;
+    let (_lock, sources) = (lock(&target).map_err(failed)?, target.join("mutated-sources"));
+    let cargo = |task: &str, mutants: &[Mutant]| {
+        mirror::update(top, &sources, &schemata::rewrite_all(top, mutants)?).map_err(failed)?;
+        let mut cargo = Command::new("cargo");
+        cargo.args([task, "--profile=series", "--package=mainstay-sim", "--message-format=short", "--keep-going"]);
+        cargo.current_dir(&sources).env("CARGO_TARGET_DIR", &target);
+        Ok::<_, Failure>(cargo)
+    };
+    let mut mutants = match (&options.sample, &options.draw) {
+        (Some(file), Some(_)) if file.exists() => {
+            return Err(format!("{} exists: a sample is scored once", file.display()));
+        }
+        (Some(_), Some(seed)) => sample::draw(options.count as usize, seed, |mutants| {
+            let checked = cargo("check", mutants)?.output().map_err(failed)?;
+            Ok((!checked.status.success()).then(|| String::from_utf8_lossy(&checked.stderr).into_owned()))
+        })?,
+        (Some(file), None) => sample::read(file)?.into_iter().filter(sample::still_fits).collect(),
+        (None, _) => catalog::read(top)?,
+    };
+    if let Some(unknown) = options.names.iter().find(|name| mutants.iter().all(|mutant| mutant.name != **name)) {
+        return Err(format!("there is no mutant {unknown}"));
+    }
+    // A sample's first results are its score, so they are never replaced.
+    let unscored = options.sample.as_ref().filter(|_| mutants.iter().any(|mutant| mutant.result.is_empty()));
+    unscored.map_or(Ok(()), |file| sample::write(file, &mutants))?;
+    run(&mut cargo(if options.check { "check" } else { "build" }, &mutants)?)?;
     if options.check {
         println!("{} mutants compile", mutants.len());
         return Ok(());
     }
-    mutants.retain(|mutant| options.names.is_empty() || options.names.contains(&mutant.name));
-    score(play_all(&target.join("series/mainstay-sim"), &mutants, &options)?, mutants.len())
+    let is_played = |mutant: &&Mutant| match &options.names[..] {
+        [] => mutant.result.is_empty() || (unscored.is_none() && mutant.result.starts_with(sample::FOUND)),
+        names => names.contains(&mutant.name),
+    };
+    let (played, mut found): (Vec<Mutant>, _) = (mutants.iter().filter(is_played).cloned().collect(), 0);
+    play_all(&target.join("series/mainstay-sim"), &played, &options, |name, verdict| {
+        found += usize::from(verdict.found.is_some());
+        mutants
+            .iter_mut()
+            .filter(|it| it.name == name && it.result.is_empty())
+            .for_each(|it| it.result = result(verdict));
+        unscored.map_or(Ok(()), |file| sample::write(file, &mutants))
+    })?;
+    if unscored.is_some() && options.names.is_empty() { show_score(&mutants) } else { score(found, played.len()) }
 }
 
 /// Never the simulator's own, even below CARGO_TARGET_DIR: a binary with mutants must not be taken for it.
@@ -109,34 +160,45 @@ fn lock(target: &Path) -> std::io::Result<File> {
     Ok(lock)
 }
 
-/// Prints each verdict when it is known, and returns how many mutants were found.
-fn play_all(binary: &Path, mutants: &[Mutant], options: &Options) -> Result<usize, Failure> {
+/// Prints and tells each verdict when it is known.
+fn play_all(
+    binary: &Path,
+    mutants: &[Mutant],
+    options: &Options,
+    tell: impl FnMut(&str, &Verdict) -> Result<(), Failure> + Send,
+) -> Result<(), Failure> {
     let play = |mutant: Option<&str>, seed, limit| simulator::play(binary, mutant, seed, limit);
-    let search = Search::new(&play, options.first_seed, Duration::from_secs(options.cpu_seconds));
-    let waiting = Mutex::new(mutants.iter());
-    let next = || waiting.lock().unwrap_or_else(PoisonError::into_inner).next();
-    let work = || {
-        let mut found = 0;
-        while let Some(mutant) = next() {
-            let verdict = search.decide(&mutant.name)?;
-            println!("{}", line(mutant, &verdict));
-            found += usize::from(verdict.found.is_some());
-        }
-        Ok(found)
-    };
+    let (seeds, tell) = (options.first_seed..options.first_seed.saturating_add(options.seeds), Mutex::new(tell));
+    let search = Search::new(&play, seeds.clone(), Duration::from_secs(options.cpu_seconds));
+    if mutants.len() >= MANY {
+        println!("playing {} seeds without a mutant, to see which reach each", options.seeds);
+        in_parallel(options.jobs, seeds, |seed| search.control(seed).map(drop))?;
+    }
     println!("to see a failure: {}=NAME {} replay SEED", schemata::VARIABLE, binary.display());
-    println!("{:<32}{:<10}{:>12}  {:<28}{:>7}", "mutant", "result", "seed", "violated", "CPU s");
-    thread::scope(|scope| {
-        let jobs: Vec<_> = (0..options.jobs).take(mutants.len()).map(|_| scope.spawn(work)).collect();
-        jobs.into_iter().map(|job| job.join().unwrap_or_else(|_| Err("a search panicked".to_owned()))).sum()
+    in_parallel(options.jobs, mutants.iter(), |Mutant { name, description, .. }| {
+        let verdict = search.decide(name)?;
+        println!("{name:<32}{:>6.1} CPU s  {:<48}{description}", verdict.cpu.as_secs_f64(), result(&verdict));
+        tell.lock().unwrap_or_else(PoisonError::into_inner)(name, &verdict)
     })
 }
 
-fn line(Mutant { name, description, .. }: &Mutant, verdict: &Verdict) -> String {
-    let cpu = verdict.cpu.as_secs_f64();
-    match &verdict.found {
-        Some((seed, invariant)) => format!("{name:<32}{:<10}{seed:>12}  {invariant:<28}{cpu:>7.1}", "found"),
-        None => format!("{name:<32}{:<10}{:>12}  {:<28}{cpu:>7.1}  {description}", "SURVIVED", "-", "-"),
+fn in_parallel<T>(
+    jobs: u64,
+    items: impl Iterator<Item = T> + Send,
+    work: impl Fn(T) -> Result<(), Failure> + Sync,
+) -> Result<(), Failure> {
+    let waiting = Mutex::new(items);
+    let next = || waiting.lock().unwrap_or_else(PoisonError::into_inner).next();
+    thread::scope(|scope| {
+        let jobs: Vec<_> = (0..jobs).map(|_| scope.spawn(|| std::iter::from_fn(next).try_for_each(&work))).collect();
+        jobs.into_iter().try_for_each(|job| job.join().unwrap_or_else(|_| Err("a search panicked".to_owned())))
+    })
+}
+
+fn result(Verdict { found, clean, changed, .. }: &Verdict) -> String {
+    match found {
+        Some((seed, invariant)) => format!("{}: seed {seed}, {invariant}", sample::FOUND),
+        None => format!("{}: {changed} of {clean} traces changed", sample::SURVIVED),
     }
 }
 
@@ -163,9 +225,18 @@ mod tests {
     fn names_and_flags_come_in_any_order() {
         let parse = |line: &str| Options::parse(&line.split(' ').map(str::to_owned).collect::<Vec<_>>());
         let names = vec!["a".to_owned(), "b".to_owned()];
-        let expected = Options { names, cpu_seconds: 5, jobs: 3, first_seed: 7, check: true };
+        let expected = Options {
+            names,
+            cpu_seconds: 5,
+            jobs: 3,
+            first_seed: 7,
+            check: true,
+            seeds: 500,
+            count: 100,
+            ..Options::default()
+        };
         assert_eq!(parse("a --jobs 3 b --check --first-seed 7 --cpu-seconds 5"), Ok(expected));
-        for wrong in ["--jobs", "--jobs 0", "--cpu-seconds many", "--seeds 3"] {
+        for wrong in ["--jobs", "--jobs 0", "--cpu-seconds many", "--seed 3", "--draw a"] {
             assert!(parse(wrong).is_err_and(|problem| problem.contains("usage")), "{wrong}");
         }
     }

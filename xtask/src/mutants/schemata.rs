@@ -9,6 +9,8 @@ use crate::Failure;
 
 /// Names the mutant that is on.
 pub const VARIABLE: &str = "MAINSTAY_MUTANT";
+/// Begins the line that a process prints when it first reaches a mutant, whether that is on or not.
+pub const REACHED: &str = "reached mutant ";
 
 /// The text of each file that has mutants, with all of them in it. The failure lists those that no longer fit the code.
 pub fn rewrite_all(top: &Path, mutants: &[Mutant]) -> Result<BTreeMap<String, String>, Failure> {
@@ -38,18 +40,23 @@ fn rewrite(source: &str, mutants: &[&Mutant]) -> Result<String, Failure> {
     Ok(text + &source[done..])
 }
 
-fn site(source: &str, Mutant { name, original, .. }: &Mutant) -> Result<usize, Failure> {
-    match source.match_indices(original).collect::<Vec<_>>()[..] {
-        [(at, _)] => Ok(at),
-        ref found => Err(format!("`{original}` of the mutant {name} occurs {} times, not once", found.len())),
-    }
+/// The offset of a mutant's original.
+pub fn site(source: &str, Mutant { name, original, occurrence, .. }: &Mutant) -> Result<usize, Failure> {
+    let after = |at: &usize| Some(at + 1 + source.get(at + 1..)?.find(original)?);
+    let found: Vec<usize> = std::iter::successors(source.find(original), after).collect();
+    let site = occurrence.or((found.len() == 1).then_some(1)).and_then(|nth| found.get(nth.checked_sub(1)?));
+    site.copied().ok_or_else(|| {
+        format!("`{original}` of the mutant {name} occurs {} times, not {}", found.len(), occurrence.unwrap_or(1))
+    })
 }
 
-/// On one line, so that a panic names the line that it has in the checkout.
+/// It adds no line, so that a panic names the line that it has in the checkout.
 fn switch(Mutant { name, original, replacement, .. }: &Mutant) -> String {
     let is_named = format!("::std::env::var_os({VARIABLE:?}).is_some_and(|name| name == {name:?})");
-    let is_on =
-        format!("{{ static ON: ::std::sync::LazyLock<bool> = ::std::sync::LazyLock::new(|| {is_named}); *ON }}");
+    let tell = format!("::std::println!(\"{REACHED}{name}\")");
+    let is_on = format!(
+        "{{ static ON: ::std::sync::LazyLock<bool> = ::std::sync::LazyLock::new(|| {{ {tell}; {is_named} }}); *ON }}"
+    );
     let choice = format!("if {is_on} {{ {replacement} }} else {{ {original} }}");
     // A call binds as tightly as parentheses, and is not warned of where they would be needless.
     if original.ends_with(';') { choice } else { format!("::std::convert::identity({choice})") }
@@ -63,7 +70,7 @@ mod tests {
 
     fn mutant(name: &str, original: &str, replacement: &str) -> Mutant {
         let [name, original, replacement] = [name, original, replacement].map(str::to_owned);
-        Mutant { name, description: String::new(), file: String::new(), original, replacement }
+        Mutant { name, original, replacement, ..Mutant::default() }
     }
 
     #[test]
@@ -82,7 +89,7 @@ mod tests {
         });
         fs::remove_dir_all(scratch).expect("removed");
         assert!(compiled.expect("rustc starts").success());
-        assert_eq!(printed, ["22", "24", "2"]);
+        assert_eq!(printed, ["22", "24", "2"].map(|sum| format!("{REACHED}forgotten\n{REACHED}wrong\n{sum}")));
     }
 
     #[test]

@@ -1,7 +1,8 @@
-//! Plays seeds with a mutant until one fails that is clean without it, or the budget is used.
+//! Plays the seeds that reach a mutant until one fails that is clean without it, or the budget is used.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::ops::Range;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use super::simulator::{Ending, OVER_TIME};
@@ -15,96 +16,117 @@ const NEVER_ENDS: &str = "never-ends";
 pub type Play<'a> = dyn Fn(Option<&str>, u64, Duration) -> Result<(Ending, Duration), Failure> + Sync + 'a;
 
 /// What came of the search for one mutant.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub struct Verdict {
     /// The seed and what it violated; none if the mutant survived.
     pub found: Option<(u64, String)>,
-    /// Of the runs with the mutant. Those that only confirm a failure are not charged.
+    /// Of the runs with the mutant. Those without it serve all mutants, and are not charged.
     pub cpu: Duration,
+    /// The clean runs with it, and those of them whose trace it has changed.
+    pub clean: usize,
+    pub changed: usize,
 }
 
 /// The searches of one binary, which share what is known of seeds without a mutant.
 pub struct Search<'a> {
     play: &'a Play<'a>,
-    first_seed: u64,
     budget: Duration,
-    clean: Mutex<BTreeMap<u64, bool>>,
+    controls: BTreeMap<u64, OnceLock<Result<Ending, Failure>>>,
 }
 
 impl<'a> Search<'a> {
-    pub fn new(play: &'a Play<'a>, first_seed: u64, budget: Duration) -> Self {
-        Self { play, first_seed, budget, clean: Mutex::default() }
+    pub fn new(play: &'a Play<'a>, seeds: Range<u64>, budget: Duration) -> Self {
+        Self { play, budget, controls: seeds.map(|seed| (seed, OnceLock::new())).collect() }
     }
 
     pub fn decide(&self, mutant: &str) -> Result<Verdict, Failure> {
-        let mut cpu = Duration::ZERO;
-        for seed in (self.first_seed..u64::MAX).filter(|seed| self.known(*seed) != Some(false)) {
-            if cpu >= self.budget {
+        let mut verdict = Verdict::default();
+        for &seed in self.controls.keys() {
+            if verdict.cpu >= self.budget {
                 break;
             }
-            let limit = RUN_MAX.min(self.budget - cpu);
+            let Ending::Clean(control) = self.control(seed)? else { continue };
+            if !control.reached.iter().any(|reached| reached == mutant) {
+                continue;
+            }
+            let limit = RUN_MAX.min(self.budget - verdict.cpu);
             let (ending, took) = (self.play)(Some(mutant), seed, limit)?;
-            cpu += took;
+            verdict.cpu += took;
             let invariant = match ending {
-                Ending::Clean => continue,
+                Ending::Clean(trace) => {
+                    verdict.clean += 1;
+                    verdict.changed += usize::from(trace.hash != control.hash);
+                    continue;
+                }
                 // The end of the budget says nothing of the run.
                 Ending::Killed if limit < RUN_MAX => break,
                 Ending::Killed => NEVER_ENDS.to_owned(),
                 Ending::Failed(invariant) => invariant,
             };
             // A busy machine may have held it up.
-            if invariant == OVER_TIME && (self.play)(Some(mutant), seed, RUN_MAX)?.0 == Ending::Clean {
-                continue;
-            }
-            if self.is_clean(seed)? {
-                return Ok(Verdict { found: Some((seed, invariant)), cpu });
+            if invariant != OVER_TIME || !matches!((self.play)(Some(mutant), seed, RUN_MAX)?.0, Ending::Clean(_)) {
+                return Ok(Verdict { found: Some((seed, invariant)), ..verdict });
             }
         }
-        Ok(Verdict { found: None, cpu })
+        Ok(verdict)
     }
 
-    fn known(&self, seed: u64) -> Option<bool> {
-        self.clean.lock().unwrap_or_else(PoisonError::into_inner).get(&seed).copied()
-    }
-
-    fn is_clean(&self, seed: u64) -> Result<bool, Failure> {
-        if let Some(is_clean) = self.known(seed) {
-            return Ok(is_clean);
-        }
-        // With half the limit, a seed that is merely slow cannot pass for one that the mutant keeps from ending.
-        let is_clean = (self.play)(None, seed, RUN_MAX / 2)?.0 == Ending::Clean;
-        self.clean.lock().unwrap_or_else(PoisonError::into_inner).insert(seed, is_clean);
-        Ok(is_clean)
+    /// How one of the seeds ends without a mutant.
+    pub fn control(&self, seed: u64) -> Result<&Ending, Failure> {
+        let play = || {
+            // With half the limit, a seed that is merely slow cannot pass for one that the mutant keeps from ending.
+            let (ending, _) = (self.play)(None, seed, RUN_MAX / 2)?;
+            if let Ending::Failed(invariant) = &ending {
+                println!("seed {seed} fails without a mutant: {invariant}");
+            }
+            Ok(ending)
+        };
+        self.controls[&seed].get_or_init(play).as_ref().map_err(Clone::clone)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Mutex;
+
+    use super::super::simulator::Trace;
     use super::*;
 
     const RUN: Duration = Duration::from_secs(2);
 
+    fn reaching(mutants: &[&str]) -> Ending {
+        Ending::Clean(Trace { reached: mutants.iter().map(|name| (*name).into()).collect(), ..Trace::default() })
+    }
+
     #[test]
-    fn a_seed_counts_only_if_it_is_clean_without_the_mutant() {
+    fn a_seed_counts_only_if_it_is_clean_without_the_mutant_and_reaches_it() {
         let controls = Mutex::new(Vec::new());
         let play = |mutant: Option<&str>, seed: u64, _: Duration| {
             controls.lock().expect("locked").extend(mutant.is_none().then_some(seed));
-            let fails = seed == 2 || (seed == 4 && mutant == Some("bug"));
-            Ok((if fails { Ending::Failed("lost".into()) } else { Ending::Clean }, RUN))
+            let ending = match (seed, mutant) {
+                (2, _) | (4, Some("bug")) => Ending::Failed("lost".into()),
+                (3, None) => reaching(&["harmless"]),
+                (3, _) => Ending::Clean(Trace { hash: "another".into(), ..Trace::default() }),
+                _ => reaching(&["bug", "harmless"]),
+            };
+            Ok((ending, RUN))
         };
-        let search = Search::new(&play, 1, 10 * RUN);
-        assert_eq!(search.decide("bug"), Ok(Verdict { found: Some((4, "lost".into())), cpu: 4 * RUN }));
-        assert_eq!(search.decide("bug"), Ok(Verdict { found: Some((4, "lost".into())), cpu: 3 * RUN }));
-        assert_eq!(search.decide("harmless"), Ok(Verdict { found: None, cpu: 10 * RUN }));
-        assert_eq!(*controls.lock().expect("locked"), [2, 4], "only failing seeds, and each once");
+        let search = Search::new(&play, 1..20, 10 * RUN);
+        assert_eq!(
+            search.decide("bug"),
+            Ok(Verdict { found: Some((4, "lost".into())), cpu: 2 * RUN, clean: 1, changed: 0 })
+        );
+        assert_eq!(search.decide("harmless"), Ok(Verdict { found: None, cpu: 10 * RUN, clean: 10, changed: 1 }));
+        assert_eq!(search.decide("unreached"), Ok(Verdict::default()));
+        assert_eq!(*controls.lock().expect("locked"), Vec::from_iter(1..20), "each once");
     }
 
     #[test]
     fn a_run_that_never_ends_counts_and_one_that_the_budget_ends_does_not() {
         let play = |mutant: Option<&str>, _: u64, limit: Duration| {
-            Ok(if mutant.is_some() { (Ending::Killed, limit) } else { (Ending::Clean, RUN) })
+            Ok(if mutant.is_some() { (Ending::Killed, limit) } else { (reaching(&["spins"]), RUN) })
         };
-        let found = |budget| Search::new(&play, 1, budget).decide("spins").expect("decided").found;
+        let found = |budget| Search::new(&play, 1..20, budget).decide("spins").expect("decided").found;
         assert_eq!(found(2 * RUN_MAX), Some((1, NEVER_ENDS.into())));
         assert_eq!(found(RUN_MAX / 2), None);
     }

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::schemata::VARIABLE;
+use super::schemata::{REACHED, VARIABLE};
 use crate::{Failure, processes};
 
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
@@ -16,10 +16,18 @@ const USAGE_ERROR: i32 = 2;
 /// The simulator's word for a run that took too long.
 pub const OVER_TIME: &str = "over-time";
 
+/// What a clean run did.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Trace {
+    pub hash: String,
+    /// Names of mutants.
+    pub reached: Vec<String>,
+}
+
 /// How a run ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ending {
-    Clean,
+    Clean(Trace),
     /// With the invariant's name, or `panic`.
     Failed(String),
     /// It was ended at its limit.
@@ -59,7 +67,10 @@ fn ending(code: Option<i32>, printed: &str) -> Result<Ending, Failure> {
     let reason = printed.lines().find_map(|line| line.split_once(" FAILED at ")?.1.split_once(" s: "));
     let invariant = reason.and_then(|(_, reason)| reason.strip_prefix('[')?.split_once(']')).map(|(name, _)| name);
     match code {
-        Some(0) => Ok(Ending::Clean),
+        Some(0) => {
+            let after = |start| printed.lines().filter_map(move |line| line.strip_prefix(start)).map(str::to_owned);
+            Ok(Ending::Clean(Trace { hash: after("trace ").collect(), reached: after(REACHED).collect() }))
+        }
         Some(USAGE_ERROR) => Err("the simulator refuses the arguments that play one seed".into()),
         Some(4) => Ok(Ending::Failed(OVER_TIME.into())),
         Some(_) => Ok(Ending::Failed(invariant.unwrap_or("panic").into())),
@@ -74,7 +85,8 @@ mod tests {
     #[test]
     fn the_exit_code_and_the_failing_line_say_how_a_run_ended() {
         let failed = |name: &str| Ok(Ending::Failed(name.into()));
-        assert_eq!(ending(Some(0), "swarm: 1 seeds, 0 failed"), Ok(Ending::Clean));
+        let trace = Trace { hash: "1f".into(), reached: vec!["a".into()] };
+        assert_eq!(ending(Some(0), "reached mutant a\ntrace 1f\nseed 7 ok"), Ok(Ending::Clean(trace)));
         assert_eq!(ending(Some(1), "seed 7 FAILED at 1.500 s: [never-early] a [timer]"), failed("never-early"));
         assert_eq!(ending(Some(1), "seed 7 FAILED at 1.500 s: index [3] out of bounds"), failed("panic"));
         assert_eq!(ending(Some(4), ""), failed(OVER_TIME));

@@ -3,7 +3,7 @@
 
 mod documents;
 mod imports;
-mod layers;
+pub mod layers;
 mod limits;
 mod markdown;
 mod modules;
