@@ -51,3 +51,10 @@ pub fn scheduled_prefix(schedule_id: &str) -> String {
 pub fn update_result(id: &str) -> String {
     format!("updated-{id}")
 }
+
+/// A seed of up to 12 digits for a text (FNV-1a).
+#[must_use]
+pub fn seed_of(text: &str) -> u64 {
+    let step = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
+    text.bytes().fold(0xcbf2_9ce4_8422_2325, step) % 1_000_000_000_000
+}

@@ -26,9 +26,10 @@ pub struct Promises {
     pub attempts: BTreeMap<(String, String), Attempt>,
     /// By workflow: the fencing tokens that workers were given, and when, in true time.
     pub fencing_tokens: BTreeMap<String, Vec<(Duration, Bytes)>>,
-    /// Whether the servers give up attempts by themselves, as under `mainstay test`.
-    pub has_chaos: bool,
-
+    /// Tokens of the attempts that were reported as failed in a run with the faults of `mainstay test`.
+    pub given_up: BTreeSet<Bytes>,
+    /// By the id of a workflow or schedule: how many of its pauses are not known to be over.
+    pub open_pauses: BTreeMap<String, u32>,
     /// Run and activity whose completion was acknowledged.
     pub activities: BTreeSet<(String, String)>,
     /// Run and started event of workflow tasks whose completion was acknowledged.
@@ -70,8 +71,10 @@ pub struct Promises {
 }
 
 /// An attempt of an activity, and what decides when it may time out.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Attempt {
+    /// Its task token.
+    pub token: Bytes,
     /// Counted from 1.
     pub number: i32,
     /// Since 1970, in the servers' time.
@@ -239,7 +242,7 @@ impl Ledger {
 
         // Also those given out after the restore point: their workers may still run.
         own.fencing_tokens.clone_from(&old.fencing_tokens);
-        own.has_chaos = old.has_chaos;
+        own.open_pauses = old.open_pauses.keys().map(|id| (id.clone(), 1)).collect();
     }
 
     /// A worker was given this history.
@@ -325,6 +328,16 @@ impl Ledger {
         let promises = self.promises();
         let tokens = if activity { &promises.spent_activities } else { &promises.spent_tasks };
         (!tokens.is_empty()).then(|| tokens[draw(0..tokens.len() as u64) as usize].clone())
+    }
+
+    /// A pause of this workflow, its activities or this schedule is about to be sent.
+    pub fn pause_begins(&self, id: &str) {
+        *self.promises().open_pauses.entry(id.into()).or_default() += 1;
+    }
+
+    /// That pause was refused, or it was acknowledged at its first try and so was its end.
+    pub fn pause_ends(&self, id: &str) {
+        *self.promises().open_pauses.entry(id.into()).or_default() -= 1;
     }
 
     /// A signal was acknowledged.

@@ -7,6 +7,7 @@
 pub mod client;
 mod conventions;
 pub mod coverage;
+mod descriptors;
 mod engine_panic;
 pub mod fault;
 mod journal;
@@ -18,6 +19,7 @@ pub mod runner;
 pub mod scale_out;
 mod scenario;
 mod shape;
+pub mod usage;
 pub mod violation;
 mod worker;
 mod workload;

@@ -9,7 +9,8 @@ use clap::{Parser, Subcommand};
 use mainstay_sim::runner::batch::{self, Batch, Code};
 use mainstay_sim::runner::report::{self, Line};
 use mainstay_sim::runner::{
-    Seeds, What, marks, minimize, mutation_test, name, output, page, scale_out, shape, stored, subprocess,
+    Seeds, What, api_coverage, marks, minimize, mutation_test, name, output, page, scale_out, search, shape, stored,
+    subprocess,
 };
 use mainstay_sim::{Kept, Mutant, Shape, coverage, fault, play, play_with, say};
 use tracing_subscriber::EnvFilter;
@@ -17,7 +18,7 @@ use tracing_subscriber::EnvFilter;
 /// A Mainstay cluster in a simulated world, where one seed decides everything.
 ///
 /// Exit codes: 0 clean, 1 an invariant was violated, 2 wrong usage, 3 not deterministic, 4 a run did not end in time,
-/// 5 a long series left a coverage mark unreached.
+/// 5 a long series left a coverage mark, a method or a request field unused.
 #[derive(Parser)]
 #[command(name = "mainstay-sim", version)]
 struct Arguments {
@@ -39,9 +40,21 @@ enum Task {
         /// Show how often each coverage mark was reached.
         #[arg(long)]
         marks: bool,
+        /// Show how often each method and request field was used.
+        #[arg(long)]
+        api: bool,
         /// Write a JUnit report to this file, with the replay command of each failure.
         #[arg(long, value_name = "FILE")]
         junit: Option<PathBuf>,
+    },
+    /// Keep the shapes that reach new coverage, and play mutations of them beside fresh seeds.
+    Search {
+        /// The directory of the shapes. Those that fail go to `failed` in it.
+        corpus: PathBuf,
+        #[command(flatten)]
+        what: What,
+        #[command(flatten)]
+        seeds: Seeds,
     },
     /// Play one seed again and show what happens.
     Replay {
@@ -92,8 +105,6 @@ enum Task {
     /// The child process of a series.
     #[command(name = subprocess::COMMAND, hide = true)]
     Subprocess {
-        #[command(flatten)]
-        what: What,
         #[arg(long)]
         twice: bool,
     },
@@ -130,7 +141,9 @@ fn refuse(error: impl std::fmt::Display) -> Code {
 
 fn main() -> ExitCode {
     let code = match Arguments::parse().task {
-        Task::Run { what, seeds, coverage, marks, junit } => run(what, seeds, (coverage, marks), junit.as_deref()),
+        Task::Run { what, seeds, coverage, marks, api, junit } => {
+            run(what, seeds, [coverage, marks, api], junit.as_deref())
+        }
         Task::Replay { case, quiet, page, logs, log } => {
             if let Some(filter) = log {
                 tracing_subscriber::fmt()
@@ -141,16 +154,17 @@ fn main() -> ExitCode {
             }
             replay(&case, quiet, (page.as_deref(), logs.as_deref()))
         }
+        Task::Search { corpus, what, seeds } => search::run(what, seeds, &corpus).unwrap_or_else(refuse),
         Task::Minimize { case, save } => smaller(&case, save.as_deref()).unwrap_or_else(refuse),
         Task::Report { what, seeds, to } => written(what, seeds, &to),
         Task::Mutants { seeds, only } => mutation_test::hunt(seeds, only),
         Task::ScaleOut(sizes) => scale_out::run(&sizes),
-        Task::Subprocess { what, twice } => subprocess::serve(what, twice).map_or_else(refuse, |()| Code::Clean),
+        Task::Subprocess { twice } => subprocess::serve(twice).map_or_else(refuse, |()| Code::Clean),
     };
     ExitCode::from(code as u8)
 }
 
-fn run(what: What, seeds: Seeds, (coverage, reached): (bool, bool), junit: Option<&Path>) -> Code {
+fn run(what: What, seeds: Seeds, [coverage, reached, api]: [bool; 3], junit: Option<&Path>) -> Code {
     let write = |text: &str| {
         let failed = |file: &Path, error| refuse(format!("{} cannot be written: {error}", file.display()));
         junit.and_then(|file| std::fs::write(file, text).err().map(|error| failed(file, error)))
@@ -165,6 +179,9 @@ fn run(what: What, seeds: Seeds, (coverage, reached): (bool, bool), junit: Optio
     }
     if reached {
         output::print(marks::table(&marks::of(&batch.lines)));
+    }
+    if api {
+        output::print(api_coverage::table(&api_coverage::of(&batch.lines)));
     }
     write(&report::junit(&name(&what.scenario), &batch.lines)).unwrap_or_else(|| batch.code())
 }

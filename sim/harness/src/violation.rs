@@ -67,6 +67,8 @@ pub enum Invariant {
     NothingForgotten,
     /// The server never answers what tells of a fault inside it.
     NoInternalErrors,
+    /// Without a fault, no call fails with a retryable error.
+    CalmCallsSucceed,
     /// No entry fails in apply, unless a fault makes it.
     EntriesApply,
     /// A node stops itself only for a reason that the disk gave.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use mainstay_backup::archive::Store;
 use mainstay_base::features;
+use mainstay_frontend::interceptor::Interceptor;
 use mainstay_node::Config;
 use mainstay_storage::{LogStore, StateStore};
 
@@ -37,8 +38,8 @@ pub struct Cluster {
     /// A deliberate bug: nodes do not lock out older releases.
     pub forgets_locks: bool,
 
-    /// The seed of the faults that the nodes inject into workflows, as under `mainstay test`.
-    pub chaos: Option<u64>,
+    /// The seed of the faults that the nodes inject into workflows, as under `mainstay test`, and who sees its calls.
+    pub chaos: Option<(u64, Arc<dyn Interceptor>)>,
     /// What stands between them and their stores, if anything does.
     pub around: Option<Arc<dyn Around>>,
     /// Where the cluster can archive itself.

@@ -77,11 +77,12 @@ pub(crate) async fn run(machine: Arc<Machine>, termination: Arc<Termination>) {
     };
     settings.overrides.limits = machine.cluster.config.namespace_limits.clone();
 
-    if let Some(seed) = machine.cluster.chaos {
+    if let Some((seed, observer)) = machine.cluster.chaos.clone() {
         let mut plan = Plan::of_seed(seed);
         // Only one process knows where it has suggested continue-as-new.
         plan.kinds.remove(&Kind::Suggest);
         settings.interceptors.push(Arc::new(Chaos::<SimRuntime>::new(plan, None)));
+        settings.interceptors.push(observer);
     }
     let stop = termination.asked.notified();
     let router = mainstay_frontend::Router::new(node.clone(), settings);

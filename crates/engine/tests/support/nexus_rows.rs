@@ -175,8 +175,9 @@ impl Check<'_> {
 
     pub fn own_timer(&mut self, run_id: &str, kind: timer_row::Kind, id: i64, due_ns: i64) {
         let EntityKey { namespace_id, workflow_id } = self.entity.clone();
+        let run = run_id.parse().ok().and_then(|run| self.store.record(self.entity, Table::Run, Some(run), &[]));
         let row = mainstay_api::record::TimerRow {
-            due_ns,
+            due_ns: due_ns - run.map_or(0, |run| mainstay_engine::skipped_ns(&run)),
             namespace_id,
             workflow_id,
             run_id: run_id.into(),

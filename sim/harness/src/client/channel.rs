@@ -7,21 +7,26 @@
 use std::future::Future;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use bytes::Bytes;
 use http_body_util::BodyExt;
+use hyper::body::Frame;
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::TokioIo;
+use mainstay_api::grpc::HEADER_BYTES;
 use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_sim_runtime::{HyperExecutor, HyperTimer, SimRuntime, trace};
 use tokio::sync::Mutex;
-use tonic::Status;
 use tonic::body::Body;
+use tonic::{Code, Status};
 
-use super::Bearer;
+use super::credentials::MayBeDenied;
+use super::{Bearer, errors};
+use crate::usage::{self, Use};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
@@ -76,10 +81,27 @@ impl Channel {
     pub(crate) async fn send(self, mut request: http::Request<Body>) -> Result<http::Response<Body>, Status> {
         self.bearer.sign(request.headers_mut());
         let path = request.uri().path().to_string();
+        let may_be_denied = request.extensions().get::<MayBeDenied>().is_some();
         let mut sender = self.sender().await?;
         sender.ready().await.map_err(|e| unavailable("connection", e))?;
+        let framed = Arc::new(OnceLock::new());
+        let seen = Arc::clone(&framed);
+        // tonic puts a whole message into one frame.
+        let keep = move |frame: Frame<Bytes>| {
+            frame.data_ref().map(|data| seen.set(data.clone()));
+            frame
+        };
+        let request = request.map(|body| Body::new(body.map_frame(keep)));
+        let began = trace::now();
         let response = sender.send_request(request).await.map_err(|e| unavailable("call", e))?;
-        self.bearer.check(&path, response.headers());
+        let method = path.rsplit('/').next().unwrap_or_default();
+        let refusal = Status::from_header_map(response.headers()).filter(|status| status.code() != Code::Ok);
+        let message = framed.get().and_then(|framed| framed.get(HEADER_BYTES..)).unwrap_or_default();
+        usage::record(method, message, if refusal.is_some() { Use::Refused } else { Use::Accepted });
+        refusal.iter().for_each(|status| errors::check_retryable(method, status, began));
+        if !may_be_denied {
+            self.bearer.check(&path, response.headers());
+        }
         Ok(response.map(|body| Body::new(body.map_err(|e| unavailable("answer", e)))))
     }
 }

@@ -19,6 +19,10 @@ pub(crate) enum Bearer {
     Nobody,
 }
 
+/// On a generated request. Deprecated and disabled features refuse every key with PERMISSION_DENIED.
+#[derive(Clone)]
+pub(crate) struct MayBeDenied;
+
 thread_local! {
     static KEYS: RefCell<BTreeMap<Bearer, HeaderValue>> = const { RefCell::new(BTreeMap::new()) };
 }

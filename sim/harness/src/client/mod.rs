@@ -3,6 +3,7 @@
 
 mod channel;
 pub(crate) mod credentials;
+mod errors;
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -23,12 +24,14 @@ use mainstay_api::temporal::workflowservice::v1::workflow_service_client::Workfl
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, draw};
 use prost::Message;
-use tonic::{Code, Request, Response, Status};
+use tonic::client::Grpc;
+use tonic::{Request, Response, Status};
 
-use crate::violation::{Invariant, violated};
 use channel::Channel;
 
 pub(crate) use credentials::Bearer;
+pub(crate) use errors::is_calm_since;
+pub use errors::passing;
 
 /// The namespace of all scenarios.
 pub const NAMESPACE: &str = "default";
@@ -56,6 +59,8 @@ pub struct Client {
     pub health: HealthClient<Channel>,
     /// For search attributes and the deletion of namespaces, over the same connection.
     pub operator: OperatorServiceClient<Channel>,
+    /// For any method, with encoded messages.
+    pub raw: Grpc<Channel>,
     /// Its name in the server's eyes.
     pub identity: String,
 }
@@ -74,30 +79,6 @@ pub fn task_queue() -> Option<TaskQueue> {
 pub fn decode(history: Option<&RawHistory>) -> Vec<HistoryEvent> {
     let events = history.map(|history| history.events.as_slice()).unwrap_or_default();
     events.iter().map(|event| HistoryEvent::decode(event.clone()).expect("an event decodes")).collect()
-}
-
-/// Whether a call may be repeated after this answer.
-///
-/// # Panics
-/// If the answer tells of a fault inside the server.
-#[must_use]
-pub fn passing(name: &str, status: &Status) -> bool {
-    match status.code() {
-        Code::Internal if is_of_failing_disk(status) || crate::engine_panic::explains(status) => true,
-        Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::ResourceExhausted | Code::Aborted => true,
-        Code::Internal | Code::Unknown | Code::DataLoss | Code::Unimplemented => {
-            let what = format!("{name} answered {:?}: {}", status.code(), status.message());
-            violated(Invariant::NoInternalErrors, what)
-        }
-        _ => false,
-    }
-}
-
-/// What a failing disk makes of a read; of one of several operations, the details say it.
-fn is_of_failing_disk(status: &Status) -> bool {
-    let said = "cannot be read";
-    let is_unreadable = status.message().contains(said) || String::from_utf8_lossy(status.details()).contains(said);
-    is_unreadable && mainstay_sim_runtime::has_any_disk_failed()
 }
 
 /// One call with a deadline on both sides.
@@ -167,7 +148,8 @@ impl Client {
         let admin = AdminServiceClient::with_origin(channel.clone(), origin.clone());
         let health = HealthClient::with_origin(channel.clone(), origin.clone());
         let operator = OperatorServiceClient::with_origin(channel.clone(), origin.clone());
-        Self { stub: Stub::with_origin(channel, origin), admin, health, operator, identity: identity.into() }
+        let raw = Grpc::with_origin(channel.clone(), origin.clone());
+        Self { raw, stub: Stub::with_origin(channel, origin), admin, health, operator, identity: identity.into() }
     }
 
     /// A run's whole history, encoded, in pages of a drawn size.

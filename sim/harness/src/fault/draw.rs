@@ -6,6 +6,7 @@ use mainstay_base::Prng;
 use mainstay_sim_runtime::Crash;
 
 use super::{Blow, Fault, Kind};
+use crate::conventions::seed_of;
 
 impl Kind {
     fn crash(prng: &mut Prng) -> Crash {
@@ -68,6 +69,11 @@ impl Kind {
     pub fn aimed_at_first(prng: &mut Prng, targets: std::ops::Range<usize>) -> Self {
         let (target, blow) = Self::aim(prng, targets);
         Self::AimedAtFirst(target, blow)
+    }
+
+    /// A fault that is aimed at the mark of this name.
+    pub fn aimed_at_mark(prng: &mut Prng, mark: &str) -> Self {
+        Self::AimedAtMark(seed_of(mark), Self::aim(prng, 0..1).1)
     }
 
     fn aim(prng: &mut Prng, targets: std::ops::Range<usize>) -> (usize, Blow) {

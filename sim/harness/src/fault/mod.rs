@@ -2,6 +2,7 @@
 //! run can be repeated with fewer of them.
 
 mod draw;
+pub mod recent;
 pub mod timeline;
 
 use std::time::Duration;
@@ -86,6 +87,8 @@ pub enum Kind {
     Aimed(usize, Blow),
     /// The same, but only when another node reaches that mark, too: a leader whose entry has just arrived at a follower.
     AimedAtFirst(usize, Blow),
+    /// As `Aimed`, at any mark: the one whose name has this `seed_of`.
+    AimedAtMark(u64, Blow),
     /// A node's directory is copied. In the end the node dies, and starts from the copy.
     OldCopy,
     /// As `OldCopy`, while the next node is behind, and the others, which have all entries, answer but call nobody.
@@ -236,7 +239,7 @@ impl Kind {
             Self::ClosedPort { .. } => "closed-port",
             Self::DistantNode(_) | Self::SlowLink(..) => "slow-link",
             Self::Graph(_) => "graph",
-            Self::Aimed(..) | Self::AimedAtFirst(..) => "aimed",
+            Self::Aimed(..) | Self::AimedAtFirst(..) | Self::AimedAtMark(..) => "aimed",
             Self::OldCopy | Self::OldCopyBesideLaggard | Self::OldCopyDuringRestarts => "old-copy",
             Self::NewAddress => "new-address",
             Self::Drain => "drain",

@@ -3,8 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mainstay_api::temporal::enums::v1::WorkflowExecutionStatus;
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::temporal::history::v1::history_event::Attributes as Event;
+use mainstay_base::sometimes;
 
 use super::Run;
 use crate::journal::{Call, Entry};
@@ -85,7 +87,12 @@ fn signals(acknowledged: &BTreeSet<(String, String)>, entries: &[Entry], runs: &
             *times += 1;
             *times <= 1
         });
-        ensure(own <= sent && fits, Invariant::AcknowledgedEffects, || {
+        // A run remembers the request ids of the one that continued as it.
+        let continued = runs.iter().filter(|run| run.fate.status == WorkflowExecutionStatus::ContinuedAsNew);
+        let is_repeated =
+            continued.filter_map(|run| run.fate.successor.as_deref()).any(|next| times.contains_key(next));
+        sometimes!(own > 1, "excuse: a retried signal has found another workflow of its id");
+        ensure(own <= sent && fits && !is_repeated, Invariant::AcknowledgedEffects, || {
             let places: Vec<_> = runs.iter().map(|run| (&run.execution.run_id, &run.starter, &run.reset)).collect();
             format!("{signal} to {workflow} is there {} times: {places:?}", runs.len())
         });

@@ -4,6 +4,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use mainstay_base::sometimes;
 use mainstay_sim_runtime::trace;
 
 use crate::fault::timeline::{Period, Timeline};
@@ -37,6 +38,7 @@ pub fn check(period: &Period, probes: &[(usize, Observation)]) {
         return;
     }
     let has_majority = period.faults.is_empty() || (probes.len() >= 3 && period.has_majority(8));
+    sometimes!(!has_majority, "excuse: a probe waits while faults cannot be blamed on one node");
     ensure(
         !has_majority || matches!(stalled[..], [(node, _)] if period.blames(*node)),
         Invariant::MajorityServes,

@@ -46,6 +46,15 @@ fn comes_at_any_time(kind: EventType) -> bool {
             | EventType::ExternalWorkflowExecutionCancelRequested
             | EventType::RequestCancelExternalWorkflowExecutionFailed
             | EventType::WorkflowExecutionUpdateAdmitted
+            | EventType::WorkflowExecutionOptionsUpdated
+            | EventType::WorkflowExecutionTimeSkippingTransitioned
+            | EventType::NexusOperationStarted
+            | EventType::NexusOperationCompleted
+            | EventType::NexusOperationFailed
+            | EventType::NexusOperationCanceled
+            | EventType::NexusOperationTimedOut
+            | EventType::NexusOperationCancelRequestCompleted
+            | EventType::NexusOperationCancelRequestFailed
     )
 }
 
@@ -72,6 +81,16 @@ pub fn check(events: &[HistoryEvent]) -> Result<(), String> {
             return Err(format!("event {expected} ({:?}) comes after the end", event.event_type()));
         }
         walk.at = time(event);
+        // An id is free when its holder ends, which may be written after the commands of a task that was running then.
+        if event.event_type() == EventType::WorkflowTaskScheduled
+            || walk.at > walk.completed_at
+            || expected == events.len() as i64
+        {
+            walk.check_ids().map_err(|offence| format!("before event {expected}: {offence}"))?;
+        }
+        if event.event_type() == EventType::WorkflowTaskCompleted {
+            walk.completed_at = walk.at;
+        }
         walk.take(event).map_err(|offence| format!("event {expected} ({:?}): {offence}", event.event_type()))?;
     }
     if walk.closed { Ok(()) } else { Err("the last event closes nothing".into()) }
@@ -83,13 +102,15 @@ struct Walk<'a> {
     now: i64,
     /// Time of the event at hand.
     at: i64,
+    /// Time of the last completion of a workflow task.
+    completed_at: i64,
     closed: bool,
     events: BTreeMap<i64, &'a HistoryEvent>,
     /// Scheduled events of activities that are not over, with their activity ids.
     activities: BTreeMap<i64, &'a str>,
     started_activities: BTreeSet<i64>,
-    /// Open timers, by id: due, and the event that began it.
-    timers: BTreeMap<&'a str, (i64, i64)>,
+    /// Open timers, by the event that began them: their id, and when they are due.
+    timers: BTreeMap<i64, (&'a str, i64)>,
     /// Initiated events of children that did not end, with their started events.
     children: BTreeMap<i64, Option<i64>>,
     /// Initiated events of signals and cancel requests to other workflows that were not answered.
@@ -107,6 +128,15 @@ fn expect(holds: bool, offence: &str) -> Result<(), String> {
 }
 
 impl<'a> Walk<'a> {
+    fn check_ids(&self) -> Result<(), String> {
+        let timers: BTreeSet<&str> = self.timers.values().map(|(id, _)| *id).collect();
+        expect(timers.len() == self.timers.len(), "two open timers have one id")?;
+        expect(
+            BTreeSet::from_iter(self.activities.values()).len() == self.activities.len(),
+            "two open activities have one id",
+        )
+    }
+
     fn take(&mut self, event: &'a HistoryEvent) -> Result<(), String> {
         let id = event.event_id;
         let attributes = event.attributes.as_ref().ok_or("no attributes")?;
@@ -200,17 +230,18 @@ impl<'a> Walk<'a> {
             Event::TimerStartedEventAttributes(it) => {
                 self.is(it.workflow_task_completed_event_id, EventType::WorkflowTaskCompleted)?;
                 let span = it.start_to_fire_timeout.as_ref().map_or(0, |span| nanos(span.seconds, span.nanos));
-                let old = self.timers.insert(&it.timer_id, (self.at + span, id));
-                expect(old.is_none(), "such a timer is open already")
+                self.timers.insert(id, (&it.timer_id, self.at + span));
+                Ok(())
             }
             Event::TimerFiredEventAttributes(it) => {
-                let (due, started) = self.timers.remove(it.timer_id.as_str()).ok_or("no such timer is open")?;
-                expect(started == it.started_event_id, "it names another event as its start")?;
+                let (timer_id, due) = self.timers.remove(&it.started_event_id).ok_or("no such timer is open")?;
+                expect(timer_id == it.timer_id, "it names another event as its start")?;
                 expect(self.at >= due, &format!("it fires {} ns early", due - self.at))
             }
-            Event::TimerCanceledEventAttributes(it) => {
-                self.timers.remove(it.timer_id.as_str()).map(drop).ok_or_else(|| "no such timer is open".into())
-            }
+            Event::TimerCanceledEventAttributes(it) => expect(
+                self.timers.remove(&it.started_event_id).is_some_and(|(id, _)| id == it.timer_id),
+                "no such timer is open",
+            ),
             _ => Ok(()),
         }
     }
@@ -297,9 +328,7 @@ impl<'a> Walk<'a> {
         };
         match attributes {
             Event::ActivityTaskScheduledEventAttributes(it) => {
-                let twice = self.activities.values().any(|open| *open == it.activity_id);
                 self.activities.insert(id, &it.activity_id);
-                expect(!twice, "such an activity is open already")?;
                 self.is(it.workflow_task_completed_event_id, EventType::WorkflowTaskCompleted)
             }
             Event::ActivityTaskCancelRequestedEventAttributes(it) => {

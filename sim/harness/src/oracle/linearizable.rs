@@ -13,6 +13,7 @@ use mainstay_api::temporal::enums::v1::{
 };
 
 use super::Run;
+use crate::engine_panic;
 use crate::journal::{Call, Entry, Outcome};
 use crate::violation::{Invariant, violated};
 
@@ -139,7 +140,16 @@ impl<'a> Search<'a> {
         let is_current =
             |run_id: &String| state.current.is_some() && state.current == self.index.get(run_id.as_str()).copied();
         match (&entry.call, &entry.outcome) {
-            (_, Outcome::Refused(_)) => true,
+            (_, Outcome::Refused(reason)) if reason.contains("set aside") => {
+                engine_panic::has_struck(&entry.workflow_id)
+            }
+            (Call::Start { conflict, reuse, .. }, Outcome::Refused(_)) => {
+                (*conflict, *reuse) == (Conflict::TerminateExisting, Reuse::RejectDuplicate)
+            }
+            // The event is not there yet, or ends no workflow task.
+            (Call::Reset, Outcome::Refused(reason)) => {
+                state.current.is_some() && reason.starts_with("InvalidArgument") && reason.contains("event ID")
+            }
             (Call::Start { conflict, reuse, signal }, outcome) => match outcome {
                 // The same request again finds its run, open or closed; another one uses an open run.
                 Outcome::Run { run_id, .. } if is_current(run_id) => {
@@ -161,7 +171,7 @@ impl<'a> Search<'a> {
             (Call::Reset, Outcome::Run { run_id, .. }) => {
                 is_current(run_id) || self.follows(state, run_id, |run| self.is_reset_by(run, entry))
             }
-            (Call::Reset, Outcome::NotFound) => true,
+            (Call::Reset, Outcome::NotFound) => state.current.is_none(),
             (Call::Signal { .. }, Outcome::Done) => state.open || self.tried_before(entry),
             // A run that is over needs no cancelling.
             (Call::Cancel, Outcome::Done) => state.current.is_some(),

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::enums::v1::{EventType, TimeoutType};
+use mainstay_api::temporal::failure::v1::failure::FailureInfo;
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::temporal::history::v1::history_event::Attributes as Event;
 use mainstay_api::temporal::workflowservice::v1::PollActivityTaskQueueResponse;
@@ -34,6 +35,7 @@ fn span(span: Option<prost_types::Duration>) -> Option<Duration> {
 pub fn attempt_begins(ledger: &Ledger, execution: &WorkflowExecution, task: &PollActivityTaskQueueResponse) {
     let started = since_epoch(task.started_time);
     let attempt = Attempt {
+        token: task.task_token.clone(),
         number: task.attempt,
         started,
         received: trace::now(),
@@ -48,7 +50,7 @@ pub fn attempt_begins(ledger: &Ledger, execution: &WorkflowExecution, task: &Pol
     // The servers' time may run a tenth slower while it goes back to a corrected clock.
     let silent = before.heartbeat_timeout.map(|timeout| before.heartbeat_after * 9 / 10 + timeout);
     let due = before.started + silent.map_or(before.start_to_close, |silent| silent.min(before.start_to_close));
-    if started + TOLERANCE < due && ledger.promises().has_chaos {
+    if started + TOLERANCE < due && ledger.promises().given_up.contains(&before.token) {
         return sometimes!("excuse: chaos has given up an attempt");
     }
     ensure(started + TOLERANCE >= due, Invariant::TimeoutsAreDue, || {
@@ -67,6 +69,25 @@ pub fn check_timeouts(run: &Run) {
                     continue;
                 };
                 (event(it.started_event_id), span(task.start_to_close_timeout))
+            }
+            Some(Event::ActivityTaskTimedOutEventAttributes(it)) => {
+                let (scheduled, info) =
+                    (event(it.scheduled_event_id), it.failure.as_ref().and_then(|it| it.failure_info.as_ref()));
+                let (
+                    Some(Event::ActivityTaskScheduledEventAttributes(task)),
+                    Some(FailureInfo::TimeoutFailureInfo(info)),
+                ) = (&scheduled.attributes, info)
+                else {
+                    continue;
+                };
+                let limits = [task.start_to_close_timeout, task.heartbeat_timeout, task.schedule_to_close_timeout];
+                match info.timeout_type() {
+                    TimeoutType::StartToClose => (event(it.started_event_id), span(task.start_to_close_timeout)),
+                    TimeoutType::Heartbeat => (event(it.started_event_id), span(task.heartbeat_timeout)),
+                    TimeoutType::ScheduleToStart => (scheduled, span(task.schedule_to_start_timeout)),
+                    // Also when an attempt has timed out, and no time is left for another.
+                    _ => (scheduled, limits.into_iter().filter_map(span).min()),
+                }
             }
             Some(Event::TimerFiredEventAttributes(it)) => {
                 (event(it.started_event_id), timer(event(it.started_event_id)))
@@ -87,9 +108,8 @@ fn timer(started: &HistoryEvent) -> Option<Duration> {
 
 /// Holds the time at which each timer fired against the faults that were active when it was due.
 pub fn check_timers(ledger: &Ledger, timeline: &Timeline, nodes: usize, runs: &[Run]) {
-    if ledger.promises().tolerance != TOLERANCE {
-        return sometimes!("excuse: late timers are not judged after a clock jump");
-    }
+    // How far the times in histories may be from the true ones of the timeline.
+    let jumps = ledger.promises().tolerance - TOLERANCE;
     let began = Duration::from_nanos(SimRuntime::wall_clock().as_nanos() as u64) - trace::now();
     for run in runs.iter().filter(|run| !engine_panic::has_struck(&run.execution.workflow_id)) {
         let was_paused = run.events.iter().any(|event| event.event_type() == EventType::WorkflowExecutionPaused);
@@ -97,7 +117,12 @@ pub fn check_timers(ledger: &Ledger, timeline: &Timeline, nodes: usize, runs: &[
             let Some(Event::TimerFiredEventAttributes(it)) = &fired.attributes else { continue };
             let started = &run.events[(it.started_event_id - 1) as usize];
             let due = (since_epoch(started.event_time) + timer(started).unwrap_or_default()).saturating_sub(began);
-            let late = due..since_epoch(fired.event_time).saturating_sub(began);
+            let fired = since_epoch(fired.event_time).saturating_sub(began);
+            let late = due + jumps..fired.saturating_sub(jumps);
+            sometimes!(
+                fired > due + LATE_MAX && !jumps.is_zero(),
+                "excuse: a timer may be later by the jumps of clocks"
+            );
             let with_majority = timeline.longest(&late, |period| period.has_majority(nodes) && !period.is_slow());
             let calm = timeline.longest(&late, |period| period.faults.is_empty() && period.since + BOUND < due);
             ensure(with_majority <= BOUND && calm <= LATE_MAX, Invariant::TimersAreOnTime, || {

@@ -10,16 +10,16 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::{Either, join, join_all, select};
-use mainstay_base::{failpoint, sometimes};
+use mainstay_base::{failpoint, features, sometimes};
 use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_sim_node::SimNode;
 use mainstay_sim_runtime::{Crash, Outcome, Settings, SimRuntime, draw, fatals, run, trace};
 
 use crate::client::Client;
 use crate::conventions::BUILDS;
-use crate::coverage;
-use crate::fault::Kind;
+use crate::fault::{Kind, recent};
 use crate::journal::Journal;
 use crate::ledger::Ledger;
 use crate::oracle::{self, Remembered, Run};
@@ -33,6 +33,7 @@ use crate::worker::progress::Progress;
 use crate::workload::Performer;
 use crate::workload::operation::Operation;
 use crate::world::{World, engine_bug, partner};
+use crate::{coverage, usage};
 use settle::{End, go_on, listed, settle};
 
 /// After the last fault, everything completes within this time; later by as much as a clock was ahead, since what was
@@ -63,6 +64,8 @@ pub struct Report {
     /// Which faults met which capabilities.
     #[serde(with = "coverage::as_pairs")]
     pub coverage: coverage::Table,
+    /// Which methods and request fields were used.
+    pub usage: usage::Usage,
     /// The sizes of its entries, batches and logs.
     pub bytes: byte_bounds::Measurements,
     /// The log of each group, if it was asked for.
@@ -94,6 +97,8 @@ pub fn play(shape: &Shape, print: bool) -> Outcome<Report> {
 /// Plays a shape, and keeps what it is told to.
 #[must_use]
 pub fn play_with(shape: &Shape, print: bool, kept: Kept) -> Outcome<Report> {
+    // Outside the run, as `descriptors` demands.
+    let _ = usage::names();
     let shape = shape.clone();
     let settings = Settings { messages: kept.messages, ..shape.settings(print) };
     run(&settings, move || judge(shape, kept))
@@ -121,11 +126,12 @@ fn needless(shape: &Shape, reason: &str) -> Option<String> {
 
 /// Plays the run, and looks whether each node that stopped itself had a reason.
 async fn judge(shape: Shape, kept: Kept) -> Report {
+    usage::begin();
     let report = cluster(shape.clone(), kept).await;
     if let Some(needless) = fatals().iter().find_map(|fatal| needless(&shape, &fatal.reason)) {
         panic!("{needless}");
     }
-    report
+    Report { usage: usage::take(), ..report }
 }
 
 async fn cluster(shape: Shape, kept: Kept) -> Report {
@@ -135,7 +141,10 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
     byte_bounds::begin();
     let ledger = Arc::new(Ledger::default());
     ledger.promises().tolerance = oracle::never_early::TOLERANCE + shape.trusted_jump();
-    ledger.promises().has_chaos = shape.has_chaos;
+    recent::watch();
+    let _damage = shape.beyond.then(|| recent::begin("damage"));
+    let _slow_disks = shape.disks.is_some().then(|| recent::begin("slow-disk"));
+    let _loss = (shape.loss > 0).then(|| recent::begin("loss"));
 
     let journal = Arc::new(Journal::default());
     let world = World::boot(&shape, &ledger);
@@ -162,9 +171,13 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
     let observed = archive::Observed::default();
     if shape.archives {
         drop(world.clients.spawn(archive::begin(operator())));
-        observed.begin(&world, &ledger);
+        observed.begin(&world, &shape, &ledger);
     }
-    let upgraded = shape.upgrades.then(|| world.clients.spawn(upgrade::finalize(operator())));
+    let mut old_level = (shape.level < features::NEWEST).then(|| recent::begin("old-level"));
+    let upgraded = shape.upgrades.then(|| {
+        let old_level = old_level.take();
+        world.clients.spawn(upgrade::finalize(operator()).map(move |()| drop(old_level)))
+    });
     let promoted = shape.habits.versioned.then(|| {
         let promoting = versions::promote(operator(), world.workers.id(), Arc::clone(&ledger));
         [world.clients.spawn(promoting), world.clients.spawn(retirement::come_and_go(operator()))]
@@ -195,6 +208,7 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
         world.nodes.iter().for_each(|node| node.slow(STILL_SLOW));
     }
     if shape.loses_majority {
+        let _loss = recent::begin("lost-disk");
         let (copy, left) = lost_majority::lose(&world, &shape).await;
         let runs = go_on_in_another(&shape, &world, &ledger, &journal, &Source::Copy(&copy), Some(left)).await;
         return Report { runs, faults: shape.faults.len(), tries: journal.all().len(), ..Report::default() };
@@ -217,6 +231,10 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
             operated.await.expect("the operator lives");
         }
         trace::event("all clients are done");
+        for tenant in shape.tenants.iter().filter(|tenant| tenant.leaves_work()) {
+            world.nodes.iter().filter(|node| node.is_up()).for_each(|node| world.check_rows(node));
+            world.clients.spawn(tenant.clone().go_on(world.addresses())).await.expect("the tenant lives");
+        }
         if shape.access {
             access::check_polls_cancelled(&world).await;
         }
@@ -236,6 +254,7 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
         report.bytes = byte_bounds::check(&shape, &world).await;
     }
     // What was shown is still there after another power loss.
+    drop(recent::begin("crash"));
     for node in world.nodes.iter().filter(|node| node.is_up()) {
         node.crash(Crash::Power);
         node.restart().await;
@@ -256,7 +275,7 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
     let archived = archive::examine(&world, &shape, &observed).await;
     // One new cluster takes the place of the old one.
     if let Some(copying) = copying
-        && let Some(copy) = copying.await.expect("the keeper lives")
+        && let Some(copy) = patiently(&shape, copying).await.map(|copy| copy.expect("the keeper lives"))
         && (archived.is_none() || draw(0..2) == 0)
     {
         go_on_in_another(&shape, &world, &ledger, &journal, &Source::Copy(&copy), None).await;
@@ -291,11 +310,12 @@ async fn go_on_in_another(
     // How early timers fire is seen in the old cluster; here, clocks change with the machines.
     ledger.promises().tolerance = PATIENCE;
     ledger.allow(told);
+    drop(recent::begin("restore"));
     let world = backup::restore(old, shape, source, &ledger).await;
     engine_bug::resume_in(&world);
     lost_majority::end_orphans(&world, left.iter().flat_map(|left| left.orphans.clone()).collect());
     // After the loss of a majority, shards are at different points, and a handler may have told a caller that has forgotten it.
-    for tenant in shape.tenants.iter().filter(|_| left.is_none()) {
+    for tenant in shape.tenants.iter().filter(|tenant| left.is_none() || tenant.leaves_work()) {
         patiently(shape, world.clients.spawn(tenant.clone().go_on(world.addresses()))).await;
     }
     let Some(End { runs, jobs }) = patiently(shape, settle(&world, &ledger)).await else { return 0 };
@@ -337,6 +357,7 @@ async fn verify(shape: &Shape, world: &World, ledger: &Arc<Ledger>, journal: &Ar
     // Servers whose clocks jumped tell other times.
     let quiet_since = ledger.promises().quiet_since;
     let told = ledger.promises().tolerance == oracle::never_early::TOLERANCE;
+    sometimes!(!told, "excuse: parent close policies and the targets of batch jobs are not judged after a clock jump");
     oracle::children::check(runs, told.then_some(quiet_since));
     oracle::external::check(runs);
     if shape.habits.versioned {

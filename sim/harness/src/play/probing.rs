@@ -10,6 +10,7 @@ use mainstay_base::sometimes;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{Crash, SimRuntime, draw, trace};
 
+use crate::fault::recent;
 use crate::fault::timeline::Scope;
 use crate::oracle::availability;
 use crate::shape::Shape;
@@ -66,16 +67,19 @@ pub async fn during<T>(world: &World, workflows: u64, work: impl Future<Output =
 pub async fn check_recovery(shape: &Shape, world: &World) {
     world.bucket.iter().for_each(|bucket| bucket.stop_failing());
     membership::await_full_voters(world, 0).await;
-    if world.timeline.has_permanent() {
-        return sometimes!("excuse: health is not judged while a clock stays wrong");
+    let (members, period) = (world.members(), world.timeline.now());
+    if !period.has_majority(members.len()) {
+        return sometimes!("excuse: recovery is not judged without a majority of right clocks");
     }
-    let members = world.members();
-    let victim = members[draw(0..members.len() as u64) as usize];
-    let probe = Probe::new(victim, world.nodes[victim].address, &world.timeline);
+    // A node whose clock stays wrong is the one failure that the others tolerate.
+    let (wrong, right): (Vec<usize>, Vec<usize>) = members.iter().partition(|node| period.blames(**node));
+    let asked = right[draw(0..right.len() as u64) as usize];
+    let (victim, probe) =
+        (*wrong.first().unwrap_or(&asked), Probe::new(asked, world.nodes[asked].address, &world.timeline));
     world.clients.spawn(check_health(probe, shape.probes)).await.expect("the probe lives");
     if members.len() >= 3 {
         trace::event("the next failure");
-        let _impairment = world.timeline.begin(Scope::Node(victim));
+        let _impairment = (world.timeline.begin(Scope::Node(victim)), recent::begin("crash"));
         world.kill(&world.nodes[victim], Crash::Power);
         if let Some(survivor) = members.iter().find(|node| **node != victim).filter(|_| draw(0..2) == 0) {
             membership::await_leaders(world, *survivor).await;
@@ -88,7 +92,7 @@ pub async fn check_recovery(shape: &Shape, world: &World) {
 async fn check_health(probe: Probe, has_workflows: bool) {
     let began = trace::now();
     loop {
-        // The faults have left these as they are: the number of nodes, and clocks that are less than a second off.
+        // The faults have left these as they are: the number of nodes, and clocks.
         let is_true = |problem: &String| problem.contains("nodes survive no more") || problem.contains("the clock of");
         let problems = probe.problems().await.map(|all| all.into_iter().filter(|it| !is_true(it)).collect::<Vec<_>>());
         let (is_ready, kept) = (probe.is_ready().await, if has_workflows { probe.kept().await } else { Some(0) });

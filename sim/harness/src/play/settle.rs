@@ -68,7 +68,7 @@ pub async fn settle(world: &World, ledger: &Arc<Ledger>) -> End {
                 }
             }
             if resume_at.take_if(|at| trace::now() >= *at).is_some() {
-                resume(&client, open.into_iter().filter_map(|it| it.execution), &schedules).await;
+                resume(&client, &ledger, open.into_iter().filter_map(|it| it.execution), &schedules).await;
             }
             SimRuntime::sleep(LOOK_EVERY).await;
         };
@@ -90,7 +90,7 @@ pub async fn go_on(world: &World, ledger: &Arc<Ledger>) {
     let ledger = ledger.clone();
     let asking = world.clients.spawn(async move {
         let open = open_runs(&client).await.into_iter().filter_map(|it| it.execution);
-        resume(&client, open, &open_schedules(&client, &ledger).await).await;
+        resume(&client, &ledger, open, &open_schedules(&client, &ledger).await).await;
     });
     asking.await.expect("the reader lives");
 }
@@ -145,10 +145,14 @@ async fn jobs(client: &Client, ledger: &Ledger) -> BTreeMap<String, Job> {
     jobs
 }
 
-async fn resume(client: &Client, open: impl Iterator<Item = WorkflowExecution>, schedules: &[String]) {
+async fn resume(client: &Client, ledger: &Ledger, open: impl Iterator<Item = WorkflowExecution>, schedules: &[String]) {
     trace::event("what is paused goes on");
-    mainstay_base::sometimes!("excuse: the harness unpauses what may have been left paused");
-    for execution in open {
+    let may_be_paused = |id: &String| {
+        let is_open = ledger.promises().open_pauses.get(id).is_some_and(|open| *open > 0);
+        mainstay_base::sometimes!(is_open, "excuse: the harness ends a pause of unknown outcome");
+        is_open
+    };
+    for execution in open.filter(|execution| may_be_paused(&execution.workflow_id)) {
         let request = api::UnpauseWorkflowExecutionRequest {
             namespace: NAMESPACE.into(),
             workflow_id: execution.workflow_id.clone(),
@@ -165,7 +169,7 @@ async fn resume(client: &Client, open: impl Iterator<Item = WorkflowExecution>, 
         };
         let _ = insist!(client.stub, CALL_TIMEOUT, unpause_activity, request.clone());
     }
-    for id in schedules {
+    for id in schedules.iter().filter(|id| may_be_paused(id)) {
         let request = api::PatchScheduleRequest {
             namespace: NAMESPACE.into(),
             schedule_id: id.clone(),

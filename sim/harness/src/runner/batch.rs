@@ -8,7 +8,7 @@ use mainstay_base::sync::lock;
 
 use super::report::{self, Line};
 use super::subprocess::{NOT_DETERMINISTIC, Player};
-use super::{Seeds, What, marks, name, output};
+use super::{Seeds, What, api_coverage, marks, name, output, shape};
 use crate::play::Report;
 use crate::scenario::Scenario;
 use crate::{coverage, say};
@@ -52,9 +52,9 @@ impl Batch {
         std::thread::scope(|scope| {
             for _ in 0..seeds.jobs.max(1) {
                 scope.spawn(|| {
-                    let mut player = Player::new(what, seeds.twice);
+                    let mut player = Player::new(seeds.twice);
                     while let Some(seed) = next() {
-                        let mut line = player.play(seed);
+                        let mut line = player.play(&shape(what, seed));
                         coverage::add(&mut lock(&table), &std::mem::take(&mut line.report.coverage));
                         lock(&progress).note(what, &line);
                         lock(&lines).push(line);
@@ -93,17 +93,22 @@ impl Batch {
         let reached = marks::of(&self.lines);
         let unreached: Vec<_> = reached.iter().filter(|reach| reach.runs == 0).collect();
         say!("{} of {} coverage marks reached", reached.len() - unreached.len(), reached.len());
+        let used = api_coverage::of(&self.lines);
+        say!("{}", api_coverage::summary(&used));
         if self.has_gaps() {
-            say!("a series this long must reach all:\n{}", marks::table(unreached));
+            let unused = api_coverage::table(used.iter().filter(|row| row.is_gap()));
+            say!("a series this long must reach all:\n{}{unused}", marks::table(unreached));
         }
     }
 
     fn has_gaps(&self) -> bool {
         let is_long = self.what.scenario == Scenario::Swarm && self.lines.len() >= marks::LONG_SERIES;
-        is_long && marks::of(&self.lines).iter().any(|reach| reach.runs == 0)
+        is_long
+            && (marks::of(&self.lines).iter().any(|reach| reach.runs == 0)
+                || api_coverage::of(&self.lines).iter().any(api_coverage::Row::is_gap))
     }
 
-    /// The worst of all lines. If they are clean: whether a long series has reached every mark.
+    /// The worst of all lines. If they are clean: whether a long series has reached every mark, method and field.
     pub fn code(&self) -> Code {
         match self.lines.iter().map(Code::of).max().unwrap_or(Code::Clean) {
             Code::Clean if self.has_gaps() => Code::MarkUnreached,

@@ -1,5 +1,6 @@
 //! What the command line does with runs: batches of seeds, minimization, mutation testing and reports.
 
+pub mod api_coverage;
 pub mod batch;
 pub mod marks;
 pub mod minimize;
@@ -8,6 +9,7 @@ pub mod output;
 pub mod page;
 pub mod report;
 pub mod scale_out;
+pub mod search;
 pub mod stored;
 pub mod subprocess;
 
@@ -16,6 +18,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 
+pub use crate::conventions::seed_of;
 use crate::mutants::Mutant;
 use crate::scenario::Scenario;
 use crate::shape::Shape;
@@ -73,13 +76,6 @@ impl Seeds {
         let (first, usual) = (self.seed_from.unwrap_or(self.seed), if self.minutes.is_some() { u64::MAX } else { 20 });
         first..first.saturating_add(self.seeds.unwrap_or(usual))
     }
-}
-
-/// A seed of up to 12 digits for a text (FNV-1a).
-#[must_use]
-pub fn seed_of(text: &str) -> u64 {
-    let step = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-    text.bytes().fold(0xcbf2_9ce4_8422_2325, step) % 1_000_000_000_000
 }
 
 fn minutes(text: &str) -> Result<Duration, String> {

@@ -3,7 +3,7 @@
 //! A simulated crash drops tasks in the middle of their work, and what they held in reference cycles is never freed:
 //! megabytes a run, which a long series cannot afford. A run that aborts its process also fails only its own seed.
 //!
-//! The parent writes a seed on a line, and the child answers with a [`Line`] as JSON.
+//! The parent writes a [`Shape`] and the child answers with a [`Line`], each as one line of JSON.
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::path::PathBuf;
@@ -11,11 +11,11 @@ use std::process::{Child, ChildStderr, ChildStdout, Command, Stdio};
 use std::time::Instant;
 
 use super::report::Line;
-use super::{What, name, shape};
 use crate::play::play;
+use crate::shape::Shape;
 
 /// The hidden command of the child.
-pub const COMMAND: &str = "play-seeds-from-stdin";
+pub const COMMAND: &str = "play-shapes-from-stdin";
 /// The invariant of a seed whose two runs differ.
 pub const NOT_DETERMINISTIC: &str = "not-deterministic";
 
@@ -26,13 +26,12 @@ const PANIC_CONTEXT: &str = "context: node=";
 /// The child's side.
 ///
 /// # Errors
-/// If the parent is gone, or sends something else than a seed.
-pub fn serve(what: What, twice: bool) -> io::Result<()> {
-    for seed in io::stdin().lines() {
-        let (seed, began) = (seed?.parse().map_err(io::Error::other)?, Instant::now());
-        let shape = shape(what, seed);
+/// If the parent is gone, or sends something else than a shape.
+pub fn serve(twice: bool) -> io::Result<()> {
+    for shape in io::stdin().lines() {
+        let (shape, began): (Shape, _) = (serde_json::from_str(&shape?)?, Instant::now());
         let outcome = play(&shape, false);
-        let mut line = Line::of(seed, &outcome, began.elapsed());
+        let mut line = Line::of(shape.seed, &outcome, began.elapsed());
         if twice && play(&shape, false).trace.hash != outcome.trace.hash {
             line.failure = Some((NOT_DETERMINISTIC.into(), "a second run has another trace".into()));
         }
@@ -43,32 +42,31 @@ pub fn serve(what: What, twice: bool) -> io::Result<()> {
 
 /// The parent's side: plays one seed at a time.
 pub struct Player {
-    what: What,
     twice: bool,
     process: Option<Process>,
 }
 
 impl Player {
-    pub fn new(what: What, twice: bool) -> Self {
-        Self { what, twice, process: None }
+    pub fn new(twice: bool) -> Self {
+        Self { twice, process: None }
     }
 
-    pub fn play(&mut self, seed: u64) -> Line {
+    pub fn play(&mut self, shape: &Shape) -> Line {
         let began = Instant::now();
-        self.try_play(seed).unwrap_or_else(|error| Line {
-            seed,
+        self.try_play(shape).unwrap_or_else(|error| Line {
+            seed: shape.seed,
             failure: Some(("aborted".into(), format!("[aborted] the process of this run has failed: {error}"))),
             real: began.elapsed(),
             ..Line::default()
         })
     }
 
-    fn try_play(&mut self, seed: u64) -> io::Result<Line> {
+    fn try_play(&mut self, shape: &Shape) -> io::Result<Line> {
         let mut process = match self.process.take() {
             Some(process) => process,
-            None => Process::start(self.what, self.twice)?,
+            None => Process::start(self.twice)?,
         };
-        let line = process.play(seed)?;
+        let line = process.play(shape)?;
         self.process = Some(process).filter(|process| process.runs < RUNS_OF_A_PROCESS);
         Ok(line)
     }
@@ -81,21 +79,18 @@ struct Process {
 }
 
 impl Process {
-    fn start(what: What, twice: bool) -> io::Result<Self> {
+    fn start(twice: bool) -> io::Result<Self> {
         let mut command = Command::new(own_program()?);
-        command.args([COMMAND, "--scenario", &name(&what.scenario)]);
-        command.args(what.mutant.iter().flat_map(|mutant| ["--mutant".into(), name(mutant)]));
-        command.args(what.level.iter().flat_map(|level| ["--level".into(), level.to_string()]));
-        command.args(twice.then_some("--twice"));
+        command.arg(COMMAND).args(twice.then_some("--twice"));
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
         let (answers, errors) = child.stdout.take().zip(child.stderr.take()).ok_or(io::ErrorKind::BrokenPipe)?;
         std::thread::spawn(move || forward(errors));
         Ok(Self { child, answers: BufReader::new(answers), runs: 0 })
     }
 
-    fn play(&mut self, seed: u64) -> io::Result<Line> {
+    fn play(&mut self, shape: &Shape) -> io::Result<Line> {
         self.runs += 1;
-        writeln!(self.child.stdin.as_mut().ok_or(io::ErrorKind::BrokenPipe)?, "{seed}")?;
+        writeln!(self.child.stdin.as_mut().ok_or(io::ErrorKind::BrokenPipe)?, "{}", serde_json::to_string(shape)?)?;
         let mut answer = String::new();
         if self.answers.read_line(&mut answer)? == 0 {
             return Err(io::Error::other(self.child.wait()?.to_string()));

@@ -2,7 +2,8 @@
 //! archive must be intact, each full copy must be what the log makes of the one before, and any restore point must be a
 //! consistent state of the whole cluster. One of them becomes a new cluster.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::cell::RefCell;
+use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -70,39 +71,47 @@ pub struct Observed {
     /// What clients were told.
     pub acknowledged: Acknowledged,
     committed: Committed,
-    /// Whether a replica has come to lack a part of the log without a full disk.
-    may_lack_log: Arc<AtomicBool>,
+    /// For each time that an archiver missed a part of the log: whether there was a cause.
+    gaps: Arc<Mutex<Vec<bool>>>,
 }
 
 impl Observed {
     /// Observes until the run ends.
-    pub fn begin(&self, world: &World, ledger: &Arc<Ledger>) {
+    pub fn begin(&self, world: &World, shape: &Shape, ledger: &Arc<Ledger>) {
         let disks: Vec<_> = world.nodes.iter().map(|node| Arc::clone(&node.disk)).collect();
         drop(world.clients.spawn(self.acknowledged.clone().record(Arc::clone(ledger))));
         drop(world.clients.spawn(self.committed.clone().record(disks.clone(), world.shards)));
+        let machines: Vec<_> = world.nodes.iter().map(|node| node.handle.id()).collect();
+        // Since when each node may lack a part of the log. It gives way on a full disk.
+        let full = shape.faults.iter().filter(|fault| fault.kind == Kind::FullDisk);
+        let lacking = Rc::new(RefCell::new(Vec::from_iter(full.map(|fault| (machines[fault.node], fault.at)))));
         // A replica that is sent the state never gets the log before it.
-        let may_lack_log = Arc::clone(&self.may_lack_log);
-        marks::break_at("snapshot: install begins", move |_| {
-            may_lack_log.store(true, Ordering::Relaxed);
-            true
+        let own = Rc::clone(&lacking);
+        marks::break_at("snapshot: install begins", move |machine| {
+            own.borrow_mut().push((machine, trace::now()));
+            false
         });
         // A node that has not heard of the archive yet keeps no log for it.
-        let may_lack_log = Arc::clone(&self.may_lack_log);
-        let machines: Vec<_> = world.nodes.iter().map(|node| node.handle.id()).collect();
+        let own = Rc::clone(&lacking);
         marks::break_at("flush: state flushed but log not yet purged", move |machine| {
             let Some(node) = machines.iter().position(|id| *id == machine) else { return false };
             let is_behind = !knows_archive(&disks[node]) && disks.iter().any(|disk| knows_archive(disk));
-            may_lack_log.fetch_or(is_behind, Ordering::Relaxed);
-            is_behind
+            own.borrow_mut().extend(is_behind.then(|| (machine, trace::now())));
+            false
+        });
+        // Of more than three nodes, the archiver reads some logs from others.
+        let (gaps, nodes, has_jumped) =
+            (Arc::clone(&self.gaps), shape.clocks.len(), shape.trusted_jump() >= LOG_KEPT_FOR);
+        marks::break_at("archive: the log was purged before it was archived", move |archiver| {
+            let lacks =
+                lacking.borrow().iter().any(|(node, since)| (*node == archiver || nodes > 3) && *since <= trace::now());
+            lock(&gaps).push(lacks || (nodes > 1 && has_jumped));
+            false
         });
     }
 
-    /// Whether the run had a cause for a gap in the archive.
-    fn explains_gap(&self, shape: &Shape) -> bool {
-        // The log gives way on a full disk.
-        shape.faults.iter().any(|fault| fault.kind == Kind::FullDisk)
-            || (shape.clocks.len() > 1 && shape.trusted_jump() >= LOG_KEPT_FOR)
-            || self.may_lack_log.load(Ordering::Relaxed)
+    fn explains_gaps(&self) -> bool {
+        lock(&self.gaps).iter().min() == Some(&true)
     }
 }
 
@@ -181,7 +190,7 @@ pub async fn examine(world: &World, shape: &Shape, observed: &Observed) -> Optio
         restore_points::check_part(&right(alone.end().await).expect("it has a part"), &points);
     }
     let unbroken_since = right(archive.end().await).map_or(1, |end| end.unbroken_since);
-    ensure(unbroken_since == 1 || observed.explains_gap(shape), Invariant::NothingForgotten, || {
+    ensure(unbroken_since == 1 || observed.explains_gaps(), Invariant::NothingForgotten, || {
         format!("the archive has a gap before part {unbroken_since}")
     });
     sometimes!(unbroken_since != 1, "excuse: an archive has a gap");

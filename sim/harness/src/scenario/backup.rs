@@ -62,10 +62,10 @@ pub enum Source<'a> {
     Archive(&'a Archive, &'a RestorePoint, Arc<Ledger>),
 }
 
-/// Makes backups for so long; answers the last one.
-pub async fn keep_making(client: Client, ledger: Arc<Ledger>, shards: u32, span: Duration) -> Option<Copy> {
+/// Makes backups for so long, and until one has succeeded; answers the last one.
+pub async fn keep_making(client: Client, ledger: Arc<Ledger>, shards: u32, span: Duration) -> Copy {
     let (until, mut last, mut made) = (SimInstant::now() + span, None, 0);
-    while SimInstant::now() < until {
+    while SimInstant::now() < until || last.is_none() {
         SimRuntime::sleep(Duration::from_millis(draw(50..3_000))).await;
         let Some(copy) = make(&client, Arc::new(ledger.lasting())).await else { continue };
         let splits = Shard::new(0, Arc::clone(&copy.state)).splits().expect("the splits can be read");
@@ -74,7 +74,7 @@ pub async fn keep_making(client: Client, ledger: Arc<Ledger>, shards: u32, span:
         last = Some(copy);
     }
     trace::event(format!("{made} backups were made"));
-    last
+    last.expect("one has succeeded")
 }
 
 /// None if it was refused, or the node died on the way.
@@ -85,7 +85,8 @@ async fn make(client: &Client, promised: Arc<Ledger>) -> Option<Copy> {
     let mut parts = asked.inspect_err(|status| _ = passing("create_backup", status)).ok()?.into_inner();
     let (mut point, state) = (None, MemoryState::default());
     loop {
-        let part = SimRuntime::timeout(CALL_TIMEOUT, parts.message()).await.ok()?.ok()??;
+        let part = SimRuntime::timeout(CALL_TIMEOUT, parts.message()).await.ok()?;
+        let part = part.inspect_err(|status| _ = passing("create_backup", status)).ok()??;
         if part.point.is_some() {
             point = part.point;
             continue;

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use mainstay_base::{Prng, features};
+use mainstay_base::{Prng, features, mark};
 use mainstay_sim_runtime::Crash;
 
 use super::{access, archive, engine_bug, lost_majority, members, upgrade, wrong_clock};
@@ -88,6 +88,8 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     }
     add_workflow_testing(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 2), span);
     add_large_inputs(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 9), span);
+    add_generated_calls(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 10), span);
+    add_aimed_faults(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 11), span);
 
     if shape.archives {
         archive::add_faults(&mut shape, prng, span);
@@ -156,6 +158,21 @@ fn add_workflow_testing(shape: &mut Shape, prng: &mut Prng, span: Duration) {
 fn add_large_inputs(shape: &mut Shape, prng: &mut Prng, span: Duration) {
     if shape.level >= features::STANDALONE_ACTIVITIES && !shape.has_chaos && !has_engine_bug(shape) && one_in(prng, 8) {
         shape.tenants.push(Tenant::draw_large_inputs(prng, span));
+    }
+}
+
+fn add_generated_calls(shape: &mut Shape, prng: &mut Prng, span: Duration) {
+    if shape.level > features::FIRST && one_in(prng, 4) {
+        shape.tenants.push(Tenant::draw_generated(prng, span));
+    }
+}
+
+/// At several marks, since a run reaches few of them.
+fn add_aimed_faults(shape: &mut Shape, prng: &mut Prng, span: Duration) {
+    let marks = mark::all();
+    for _ in 0..pick(prng, &[0, 0, 0, 0, 6]) {
+        let mark = pick(prng, &marks).name;
+        shape.faults.push(Fault { kind: Kind::aimed_at_mark(prng, mark), ..Fault::crash(prng, span / 2) });
     }
 }
 

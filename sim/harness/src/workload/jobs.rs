@@ -55,14 +55,20 @@ impl Performer {
             made.acknowledged = true;
         }
         if let Some(pause) = pause {
-            self.patch(&id, SchedulePatch { pause: "for a while".into(), ..SchedulePatch::default() }).await;
+            self.ledger.pause_begins(&id);
+            let is_certain =
+                self.patch(&id, SchedulePatch { pause: "for a while".into(), ..SchedulePatch::default() }).await;
             SimRuntime::sleep(pause).await;
             self.patch(&id, SchedulePatch { unpause: "go on".into(), ..SchedulePatch::default() }).await;
+            if is_certain {
+                self.ledger.pause_ends(&id);
+            }
         }
         true
     }
 
-    async fn patch(&self, schedule_id: &str, patch: SchedulePatch) {
+    /// False if a try got no answer, and so may take effect later.
+    async fn patch(&self, schedule_id: &str, patch: SchedulePatch) -> bool {
         let request = api::PatchScheduleRequest {
             namespace: NAMESPACE.into(),
             schedule_id: schedule_id.into(),
@@ -70,11 +76,15 @@ impl Performer {
             identity: self.client.identity.clone(),
             ..Default::default()
         };
-        let answer = insist!(self.client.stub, CALL_TIMEOUT, patch_schedule, request.clone());
+        let mut stub = self.client.stub.clone();
+        let first = call(CALL_TIMEOUT, request.clone(), |it| async move { stub.patch_schedule(it).await }).await;
+        let is_certain = !first.as_ref().is_err_and(|status| passing("PatchSchedule", status));
+        let answer = if is_certain { first } else { insist!(self.client.stub, CALL_TIMEOUT, patch_schedule, request) };
         // It may have done its last action.
         if let Err(status) = answer.map(drop).or_else(unless_gone) {
             panic!("a patch of {schedule_id} was refused: {status:?}");
         }
+        is_certain
     }
 
     /// Begins a batch job on one workflow of the pool or on all open ones.

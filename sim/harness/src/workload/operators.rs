@@ -24,13 +24,18 @@ impl Performer {
             request_id: label.into(),
             activity: Some(pause_activity_request::Activity::Type(ACTIVITY_TYPE.into())),
         };
+        self.ledger.pause_begins(workflow_id);
         let mut stub = self.client.stub.clone();
         let answer = call(CALL_TIMEOUT, request, |it| async move { stub.pause_activity(it).await }).await;
+        let is_paused = answer.is_ok();
         let wait = match answer {
             Ok(_) => pause,
             // It may be done until the server gives it up.
             Err(status) if passing("PauseActivity", &status) => CALL_TIMEOUT + pause,
-            Err(status) => return expected(&status),
+            Err(status) => {
+                self.ledger.pause_ends(workflow_id);
+                return expected(&status);
+            }
         };
         SimRuntime::sleep(wait).await;
         let request = api::UnpauseActivityRequest {
@@ -41,6 +46,9 @@ impl Performer {
             ..Default::default()
         };
         let answer = insist!(self.client.stub, CALL_TIMEOUT, unpause_activity, request.clone());
+        if is_paused && answer.is_ok() {
+            self.ledger.pause_ends(workflow_id);
+        }
         answer.map_or_else(|status| expected(&status), |_| true)
     }
 }
@@ -56,13 +64,18 @@ impl Performer {
             request_id: label.into(),
             ..Default::default()
         };
+        self.ledger.pause_begins(workflow_id);
         let mut stub = self.client.stub.clone();
         let answer = call(CALL_TIMEOUT, request, |it| async move { stub.pause_workflow_execution(it).await }).await;
         tell(label, "pause", workflow_id, &answer);
+        let is_paused = answer.is_ok();
         let wait = match answer {
             Ok(_) => pause,
             Err(status) if passing("PauseWorkflowExecution", &status) => CALL_TIMEOUT + pause,
-            Err(status) => return expected(&status),
+            Err(status) => {
+                self.ledger.pause_ends(workflow_id);
+                return expected(&status);
+            }
         };
         SimRuntime::sleep(wait).await;
         let request = api::UnpauseWorkflowExecutionRequest {
@@ -75,6 +88,9 @@ impl Performer {
         };
         let answer = insist!(self.client.stub, CALL_TIMEOUT, unpause_workflow_execution, request.clone());
         tell(label, "unpause", workflow_id, &answer);
+        if is_paused && answer.is_ok() {
+            self.ledger.pause_ends(workflow_id);
+        }
         answer.map_or_else(|status| expected(&status), |_| true)
     }
 }

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::join;
-use mainstay_base::features;
+use mainstay_base::{features, mark};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_shard::Shard;
 use mainstay_sim_node::{RESERVE_BYTES, SimNode, USUAL_DISK};
@@ -14,9 +14,10 @@ use mainstay_sim_runtime::{Crash, Handle, NodeId, SimRuntime, draw, fatals, hang
 use tokio::sync::oneshot;
 
 use super::{SUPERVISOR_WITHIN, World, engine_bug, membership};
+use crate::conventions::seed_of;
 use crate::coverage;
 use crate::fault::timeline::Scope;
-use crate::fault::{Blow, Fault, Kind, TARGETS};
+use crate::fault::{Blow, Fault, Kind, TARGETS, recent};
 
 /// How long a fault waits for a node to reach its mark.
 const AIM_FOR: Duration = Duration::from_secs(20);
@@ -56,10 +57,12 @@ impl Fault {
         }
         trace::event(format!("fault: {:?} at node {} for {:?}", self.kind, self.node, self.lasts));
         coverage::begins(self.kind.name());
+        let _disturbance = recent::begin(self.kind.name());
         let impairment = self.scope(world).map(|scope| world.timeline.begin(scope));
         self.inject(world).await;
         if let (Kind::ClockJump(_), Some(impairment)) = (self.kind, impairment) {
             impairment.keep();
+            std::mem::forget(recent::begin(self.kind.name()));
         }
         coverage::ends(self.kind.name());
         trace::event(format!("fault over: {:?}", self.kind));
@@ -103,6 +106,7 @@ impl Fault {
             // These find their victim, or their moment, later.
             Kind::Aimed(..)
             | Kind::AimedAtFirst(..)
+            | Kind::AimedAtMark(..)
             | Kind::OldCopy
             | Kind::OldCopyBesideLaggard
             | Kind::OldCopyDuringRestarts => None,
@@ -233,6 +237,11 @@ impl Fault {
             Kind::EngineBug(workflow) => engine_bug::inject(world, workflow, self.lasts).await,
             Kind::Aimed(target, blow) | Kind::AimedAtFirst(target, blow) => {
                 self.aim(world, TARGETS[target % TARGETS.len()], blow).await;
+            }
+            Kind::AimedAtMark(hash, blow) => {
+                if let Some(mark) = mark::all().into_iter().find(|mark| seed_of(mark.name) == hash) {
+                    self.aim(world, mark.name, blow).await;
+                }
             }
             Kind::OldCopy | Kind::OldCopyBesideLaggard | Kind::OldCopyDuringRestarts => self.go_back(world).await,
             Kind::Drain => membership::drain(world, self.node, self.lasts).await,

@@ -1,6 +1,7 @@
 //! The simulated cluster of a run: nodes, the workers' machine, the clients' machine, and the links between them.
 
 pub mod bucket;
+mod chaos;
 pub mod engine_bug;
 mod injection;
 pub mod membership;
@@ -100,7 +101,7 @@ impl World {
             level,
             forgets_locks,
 
-            chaos: shape.has_chaos.then_some(shape.seed),
+            chaos: shape.has_chaos.then(|| (shape.seed, Arc::new(chaos::Observer(Arc::clone(ledger))) as _)),
             around,
             archive,
             archivist_bug,
@@ -187,16 +188,17 @@ impl World {
     /// A node dies, and what it leaves must be sound.
     pub fn kill(&self, node: &SimNode, crash: Crash) {
         node.crash(crash);
-        self.check_dead(node);
+        self.check_rows(node);
     }
 
     /// A node is stopped in order, and what it leaves must be sound, too.
     pub async fn stop(&self, node: &SimNode) {
         node.stop().await;
-        self.check_dead(node);
+        self.check_rows(node);
     }
 
-    fn check_dead(&self, node: &SimNode) {
+    /// Holds the rows of a node against its histories, at whatever entry each shard is.
+    pub fn check_rows(&self, node: &SimNode) {
         if !self.beyond {
             state_follows_history::check_dead(&node.disk, &slots::table(&node.disk, self.shards));
         }

@@ -7,6 +7,7 @@ use mainstay_sim_node::{Cluster, Config, SimNode};
 use mainstay_sim_runtime::{Crash, SimRuntime, draw};
 
 use crate::conventions::PARTNER;
+use crate::fault::recent;
 use crate::oracle::{slots, state_follows_history};
 
 const SHARDS: u32 = 2;
@@ -19,6 +20,7 @@ pub async fn run(from: Duration) -> SimNode {
     SimRuntime::sleep(from).await;
     for _ in 0..draw(0..4) {
         SimRuntime::sleep(Duration::from_millis(draw(100..5_000))).await;
+        let _crash = recent::begin("crash");
         node.crash(if draw(0..2) == 0 { Crash::Power } else { Crash::Process });
         state_follows_history::check_dead(&node.disk, &slots::table(&node.disk, SHARDS));
         SimRuntime::sleep(Duration::from_millis(draw(1..3_000))).await;

@@ -143,3 +143,18 @@ fn a_failure_gets_smaller_and_stays_the_same() {
     assert!(counts.len() > 1 && counts.last() < counts.first(), "{counts:?}");
     assert!(text.contains(&format!("what is left of seed {seed}")), "{text}");
 }
+
+#[test]
+fn search_resumes_its_corpus_and_stores_failures() {
+    let to = directory("search");
+    let search = |more: &[&str]| sim(&[&["search", to.to_str().expect("plain text")], more].concat());
+    assert_eq!(code(&search(&["--scenario", "smallest", "--seeds", "6"])), 0);
+    let kept = std::fs::read_dir(&to).expect("the corpus").count() - 1;
+    assert!(kept > 1 && said(&search(&["--seeds", "0"])).starts_with(&format!("{kept} runs; {kept} shapes")));
+    std::fs::remove_dir_all(&to).expect("removes");
+    let ran = search(&["--scenario", "crashes", "--mutant", "skip-log-sync", "--seeds", "4"]);
+    let text = said(&ran);
+    let replay = text.lines().find(|line| line.contains("replay --shape")).expect("a failure");
+    assert_eq!([code(&ran), code(&sim(&replay.split_whitespace().collect::<Vec<_>>()))], [1, 1]);
+    std::fs::remove_dir_all(to).expect("removes");
+}

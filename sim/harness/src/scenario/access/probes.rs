@@ -15,7 +15,7 @@ use tonic::{Code, Request, Status};
 
 use super::bootstrap::make_key;
 use super::key_registry::{Credential, KeyRegistry};
-use crate::client::{Bearer, CALL_TIMEOUT, Client, NAMESPACE, POLL_TIMEOUT, call, insist};
+use crate::client::{Bearer, CALL_TIMEOUT, Client, NAMESPACE, POLL_TIMEOUT, call, insist, passing};
 use crate::coverage;
 use crate::fault::timeline::Timeline;
 use crate::oracle::access::{Outcome, Probe, judge};
@@ -102,11 +102,9 @@ fn signed<T>(mut request: Request<T>, key: &str) -> Request<T> {
 }
 
 async fn outcome<T>(asked: impl Future<Output = Result<T, Status>>) -> Outcome {
-    match asked.await.map_err(|status| status.code()) {
-        Err(Code::PermissionDenied | Code::Unauthenticated) => Outcome::Denied,
-        Err(
-            Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::ResourceExhausted | Code::Internal,
-        ) => Outcome::Unknown,
+    match asked.await {
+        Err(status) if matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated) => Outcome::Denied,
+        Err(status) if passing("a probe of access", &status) => Outcome::Unknown,
         // Whoever may not make a call does not hear what it would have come to.
         Ok(_) | Err(_) => Outcome::Allowed,
     }

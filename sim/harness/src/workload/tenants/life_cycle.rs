@@ -141,7 +141,7 @@ async fn update(namespace: &Namespace) -> String {
 }
 
 /// None if the node that is asked does not know it.
-async fn describe(namespace: &Namespace, request: api::DescribeNamespaceRequest) -> Option<NamespaceInfo> {
+pub(super) async fn describe(namespace: &Namespace, request: api::DescribeNamespaceRequest) -> Option<NamespaceInfo> {
     match insist!(namespace.client.stub, CALL_TIMEOUT, describe_namespace, request) {
         Ok(described) => described.namespace_info,
         Err(status) if status.code() == Code::NotFound => None,

@@ -9,6 +9,7 @@ mod backlog;
 mod chain_model;
 mod closing;
 mod exactly_once;
+mod generated;
 mod invalid_operations;
 mod large_inputs;
 mod life_cycle;
@@ -38,6 +39,7 @@ use activities::Activities;
 use chain_model::ChainModel;
 use closing::Closing;
 use exactly_once::ExactlyOnce;
+use generated::Generated;
 use invalid_operations::InvalidOperations;
 use large_inputs::LargeInputs;
 use life_cycle::LifeCycle;
@@ -98,6 +100,8 @@ pub enum Kind {
     TimeSkipping(TimeSkipping),
     /// A long backfill and a retried activity, with inputs of a drawn size.
     LargeInputs(LargeInputs),
+    /// Calls of all methods, generated from their descriptors.
+    Generated(Generated),
 }
 
 impl Kind {
@@ -130,6 +134,7 @@ impl Kind {
 
             Self::TimeSkipping(_) => "time-skipping",
             Self::LargeInputs(_) => "large-inputs",
+            Self::Generated(_) => generated::NAMESPACE,
         }
     }
 }
@@ -190,16 +195,34 @@ impl Tenant {
         }
     }
 
+    /// The tenant of generated calls.
+    pub fn draw_generated(prng: &mut Prng, span: Duration) -> Self {
+        Self {
+            at: Duration::from_micros(prng.below(span.as_micros() as u64 / 2)),
+            kind: Kind::Generated(Generated::draw(prng)),
+        }
+    }
+
+    /// Whether its workflows stay open until [`Self::go_on`], so that their rows can be checked before.
+    #[must_use]
+    pub fn leaves_work(&self) -> bool {
+        matches!(self.kind, Kind::Generated(_))
+    }
+
     /// Whether it needs a second cluster.
     #[must_use]
     pub fn has_partner(&self) -> bool {
         matches!(&self.kind, Kind::Nexus(it) if it.has_partner())
     }
 
-    /// Finishes its work in a cluster that was restored from a backup, if it can.
+    /// Finishes the work that it has left, or that a restored cluster has of it, if it can.
     pub async fn go_on(self, addresses: Vec<SocketAddr>) {
-        if let Kind::Nexus(it) = self.kind {
-            it.go_on(addresses).await;
+        match self.kind {
+            Kind::Nexus(it) => it.go_on(addresses).await,
+            Kind::Generated(it) => {
+                generated::delete_namespace(&Namespace::new(generated::NAMESPACE, addresses), it.has_callbacks).await
+            }
+            _ => {}
         }
     }
 
@@ -258,6 +281,7 @@ impl Tenant {
 
             Kind::LargeInputs(it) => it.work(&namespace).await,
             Kind::TimeSkipping(it) => it.work(&namespace).await,
+            Kind::Generated(it) => return it.work(&namespace).await,
         }
         let running = namespace.list("ExecutionStatus = 'Running'", 100).await;
         ensure(running.is_empty(), Invariant::AcknowledgedEffects, || {

@@ -13,12 +13,14 @@ use mainstay_api::temporal::operatorservice::v1::AddSearchAttributesRequest;
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflow::v1::WorkflowExecutionInfo;
 use mainstay_api::temporal::workflowservice::v1 as api;
+use mainstay_base::sometimes;
 use mainstay_runtime::AsyncRuntime;
-use mainstay_sim_runtime::{SimRuntime, draw};
+use mainstay_sim_runtime::{SimRuntime, draw, trace};
 use tonic::{Code, Status};
 
-use crate::client::{Bearer, CALL_TIMEOUT, Client, WORKFLOW_TYPE, decode, insist, passing, task_queue};
+use crate::client::{Bearer, CALL_TIMEOUT, Client, WORKFLOW_TYPE, decode, insist, is_calm_since, passing, task_queue};
 use crate::coverage;
+use crate::fault::recent;
 use crate::violation::{Invariant, ensure, violated};
 
 /// Longer than a clock is ever wrong, so that no closed run expires.
@@ -121,16 +123,18 @@ impl Namespace {
             coverage::met("stale-namespace-id");
             return true;
         }
+        let may_lag = !is_calm_since(trace::now().saturating_sub(CALL_TIMEOUT));
         // A change of a namespace reaches a node that lags only later. Tenants name no attribute that they did not add.
         if said.contains("no mapping defined for search attribute") || said.contains("is not a valid search attribute")
         {
             coverage::met("stale-search-attributes");
-            return true;
+            sometimes!("excuse: a node that lags does not know a search attribute");
+            return may_lag;
         }
         // A node that lags does not know yet of the endpoint that allows a callback.
         if said.contains("configured callback address") && self.name == super::nexus::HANDLERS {
             coverage::met("stale-nexus-endpoints");
-            return true;
+            return may_lag;
         }
         // As with Temporal, from a workflow task's third attempt until it completes. A restore alone takes two.
         if said.contains("update due to Workflow Task in failed state") && self.name == super::nexus::HANDLERS {
@@ -140,7 +144,8 @@ impl Namespace {
         let is_too_new =
             ["are upgraded", "are not enabled", "pagination is disabled"].iter().any(|text| said.contains(text));
         if is_too_new && [super::activities::NAMESPACE, super::nexus::HANDLERS].contains(&self.name) {
-            return true;
+            sometimes!("excuse: a feature waits for an upgrade");
+            return may_lag && recent::any_since(Duration::ZERO, |fault| fault == "old-level");
         }
         passing(method, status)
     }

@@ -1,0 +1,82 @@
+//! Which errors a server may answer with, and when.
+
+use std::time::Duration;
+
+use mainstay_base::sometimes;
+use mainstay_sim_runtime::{has_any_disk_failed, trace};
+use tonic::{Code, Status};
+
+use crate::engine_panic;
+use crate::fault::recent;
+use crate::violation::{Invariant, violated};
+
+/// So long after a fault, leaders are elected and nodes have caught up.
+const RECOVERY: Duration = Duration::from_secs(10);
+
+/// Whether a call may be repeated after this answer.
+///
+/// # Panics
+/// If the answer tells of a fault inside the server.
+#[must_use]
+pub fn passing(name: &str, status: &Status) -> bool {
+    match status.code() {
+        Code::Internal if is_of_failing_disk(status) || engine_panic::explains(status) => true,
+        Code::Internal | Code::Unknown | Code::DataLoss | Code::Unimplemented => {
+            let what = format!("{name} answered {:?}: {}", status.code(), status.message());
+            violated(Invariant::NoInternalErrors, what)
+        }
+        code => is_retryable(code),
+    }
+}
+
+fn is_retryable(code: Code) -> bool {
+    matches!(
+        code,
+        Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::ResourceExhausted | Code::Aborted
+    )
+}
+
+/// Of one of several operations, the details say it.
+fn says(status: &Status, text: &str) -> bool {
+    status.message().contains(text) || String::from_utf8_lossy(status.details()).contains(text)
+}
+
+fn is_of_failing_disk(status: &Status) -> bool {
+    let is_recent =
+        recent::any_since(trace::now().saturating_sub(RECOVERY), |fault| ["damage", "disk-error"].contains(&fault));
+    let is_explained = says(status, "cannot be read") && has_any_disk_failed() && is_recent;
+    sometimes!(is_explained, "excuse: a read fails while a disk does");
+    is_explained
+}
+
+/// Whether the cluster had recovered from all faults by then, and has had none since.
+pub(crate) fn is_calm_since(time: Duration) -> bool {
+    !recent::any_since(time.saturating_sub(RECOVERY), |_| true)
+}
+
+/// A calm cluster asks for no retry, unless the caller's own load or workflow is the reason.
+pub(super) fn check_retryable(method: &str, status: &Status, began: Duration) {
+    if !is_retryable(status.code()) || !is_calm_since(began) {
+        return;
+    }
+    let awaits_worker =
+        ["QueryWorkflow", "UpdateWorkflowExecution", "PollWorkflowExecutionUpdate", "ExecuteMultiOperation"]
+            .contains(&method);
+    let says_any = |texts: &[&str]| texts.iter().any(|text| says(status, text));
+    match status.code() {
+        Code::DeadlineExceeded if awaits_worker => sometimes!("excuse: no worker answers a query or an update in time"),
+        Code::ResourceExhausted
+            if says_any(&["query buffer is full", "Max concurrent batch", "admission queue is full"]) =>
+        {
+            sometimes!("excuse: callers exceed a limit of concurrent work");
+        }
+        _ if says_any(&["workflow is closing", "aborted by closing workflow"]) => {
+            sometimes!("excuse: a call meets a closing workflow")
+        }
+        Code::Aborted if says(status, "earlier pages") => sometimes!("excuse: a worker has left out a page"),
+        Code::Unavailable if says(status, "a fault injected by the server") => {
+            sometimes!("excuse: chaos has refused a call")
+        }
+        _ => violated(Invariant::CalmCallsSucceed, format!("{method} answered {status:?}")),
+    }
+}

@@ -1,0 +1,159 @@
+//! Random requests that are mostly valid: with all required fields, a few optional ones, and tokens from earlier responses.
+//!
+//! They are written as bytes, since the maps of a `DynamicMessage` have no order.
+
+use std::collections::BTreeMap;
+
+use mainstay_api::temporal::workflowservice::v1::PollActivityTaskQueueResponse;
+use mainstay_runtime::Runtime;
+use mainstay_sim_runtime::{SimRuntime, draw};
+use prost::Message;
+use prost::encoding::{double, float, sfixed64, uint64};
+use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, ReflectMessage, Value};
+
+use super::Generated;
+use super::vocabulary::{self, NEVER, REQUIRED, has};
+use crate::workload::tenants::namespace::json;
+
+const DEPTH_MAX: u32 = 7;
+const REMEMBERED: [&str; 5] = ["run_id", "task_token", "conflict_token", "next_page_token", "long_poll_token"];
+
+pub(super) fn pick<T: Copy>(values: &[T]) -> T {
+    values[draw(0..values.len() as u64) as usize]
+}
+
+/// The last values that responses had.
+#[derive(Default)]
+pub(super) struct Memory(BTreeMap<String, Value>);
+
+impl Memory {
+    fn key(method: &str, field: &str) -> String {
+        let is_of_activity = method.contains("Activity") && !method.starts_with("Start");
+        match field {
+            "next_page_token" | "long_poll_token" => format!("{method}.{field}"),
+            "id" | "version" if method.contains("NexusEndpoint") => format!("endpoint.{field}"),
+            "task_token" => format!("{:?}.{field}", ["Activity", "Nexus"].map(|kind| method.contains(kind))),
+            "id" | "activity_id" if is_of_activity => "activity.id".into(),
+            "workflow_id" if is_of_activity => "activity.workflow_id".into(),
+            "first_execution_run_id" => "run_id".into(),
+            _ => field.into(),
+        }
+    }
+
+    pub(super) fn learn(&mut self, method: &str, response: &DynamicMessage) {
+        if method == "PollActivityTaskQueue" && response.has_field_by_name("activity_id") {
+            let task: PollActivityTaskQueueResponse = response.transcode_to().expect("it is one");
+            self.0.insert(Self::key(method, "activity_id"), Value::String(task.activity_id));
+            self.0.insert(
+                Self::key(method, "workflow_id"),
+                Value::String(task.workflow_execution.unwrap_or_default().workflow_id),
+            );
+        }
+        for (field, value) in response.fields() {
+            // Not those in lists, which other tenants own.
+            if let (Value::Message(endpoint), "endpoint") = (value, field.name()) {
+                self.learn(method, endpoint);
+            } else if REMEMBERED.contains(&field.name()) || response.descriptor().name() == "Endpoint" {
+                self.0.insert(Self::key(method, field.name()), value.clone());
+            }
+        }
+    }
+}
+
+pub(super) struct Generator<'a> {
+    memory: &'a Memory,
+    method: &'a str,
+    tenant: &'a Generated,
+}
+
+impl<'a> Generator<'a> {
+    pub(super) fn new(memory: &'a Memory, method: &'a str, tenant: &'a Generated) -> Self {
+        Self { memory, method, tenant }
+    }
+
+    pub(super) fn message(&self, kind: &MessageDescriptor, depth: u32) -> Vec<u8> {
+        let oneofs = kind.oneofs().filter(|oneof| !oneof.is_synthetic());
+        let chosen = oneofs.map(|oneof| {
+            pick(
+                &oneof
+                    .fields()
+                    .flat_map(|it| vec![it.number(); vocabulary::weight(self.method, &it)])
+                    .collect::<Vec<_>>(),
+            )
+        });
+        let (chosen, mut encoded): (Vec<u32>, _) = (chosen.collect(), Vec::new());
+        // Otherwise a field deep inside would hardly ever be set.
+        let percent = if depth == 0 || kind.fields().len() > 8 {
+            self.tenant.optional_percent
+        } else {
+            15 + self.tenant.optional_percent
+        };
+        for field in kind.fields().filter(|field| depth < DEPTH_MAX && !has(&NEVER, field)) {
+            let is_set = match field.containing_oneof().filter(|oneof| !oneof.is_synthetic()) {
+                Some(_) => chosen.contains(&field.number()),
+                None if field.name() == "completion_callbacks" => self.tenant.has_callbacks && draw(0..3) == 0,
+                None => {
+                    kind.is_map_entry() || has(&REQUIRED, &field) || draw(0..100) < percent / vocabulary::rarity(&field)
+                }
+            };
+            if let (Kind::Message(operation), "operations") = (field.kind(), field.name()) {
+                // Update-with-start takes each kind once, in order.
+                for alternative in operation.fields() {
+                    let mut content = Vec::new();
+                    self.field(&alternative, depth, &mut content);
+                    prost::encoding::bytes::encode(field.number(), &content, &mut encoded);
+                }
+            } else if is_set {
+                let count = if field.is_list() || field.is_map() { pick(&[1, 1, 2]) } else { 1 };
+                (0..count).for_each(|_| self.field(&field, depth, &mut encoded));
+                name_command(&field, &mut encoded);
+            }
+        }
+        encoded
+    }
+
+    fn field(&self, field: &FieldDescriptor, depth: u32, encoded: &mut Vec<u8>) {
+        let (number, remembered) = (field.number(), self.memory.0.get(&Memory::key(self.method, field.name())));
+        let content = match (field.kind(), remembered) {
+            (Kind::Message(kind), _) => self.nested(field, &kind, depth + 1),
+            (Kind::String, Some(Value::String(text))) if draw(0..5) > 0 => text.clone().into_bytes(),
+            (Kind::Bytes, Some(Value::Bytes(bytes))) => bytes.to_vec(),
+            (Kind::String | Kind::Bytes, _) if REMEMBERED.contains(&field.name()) && draw(0..5) > 0 => return,
+            (Kind::String | Kind::Bytes, _) => vocabulary::text(self.method, field).into_bytes(),
+            (Kind::Double, _) => return double::encode(number, &pick(&[1.0, 2.0, 50.0]), encoded),
+            (Kind::Float, _) => return float::encode(number, &pick(&[1.0, 2.0, 50.0]), encoded),
+            (Kind::Enum(kind), _) => {
+                let values: Vec<u64> = kind
+                    .values()
+                    .filter(|value| !value.name().ends_with("STAGE_ADMITTED"))
+                    .map(|value| value.number() as u64)
+                    .collect();
+                return uint64::encode(number, &pick(&values[1.min(values.len() - 1)..]), encoded);
+            }
+            (Kind::Sfixed64 | Kind::Fixed64, _) => return sfixed64::encode(number, &1, encoded),
+            (Kind::Bool, _) => return uint64::encode(number, &1, encoded),
+            (_, Some(Value::I64(value))) => return uint64::encode(number, &(*value as u64), encoded),
+            _ => return uint64::encode(number, &vocabulary::number(field), encoded),
+        };
+        prost::encoding::bytes::encode(number, &content, encoded);
+    }
+
+    fn nested(&self, field: &FieldDescriptor, kind: &MessageDescriptor, depth: u32) -> Vec<u8> {
+        let seconds = match kind.name() {
+            "Duration" => vocabulary::seconds(field),
+            "Timestamp" => SimRuntime::wall_clock().as_nanos() / 1_000_000_000 + vocabulary::seconds_from_now(field),
+            "Payload" if draw(0..10) > 0 => return json(pick(&["\"a\"", "\"b\""]).into()).encode_to_vec(),
+            _ => return self.message(kind, depth),
+        };
+        prost_types::Duration { seconds, nanos: 0 }.encode_to_vec()
+    }
+}
+
+/// A command says twice what it is.
+fn name_command(attributes: &FieldDescriptor, encoded: &mut Vec<u8>) -> Option<()> {
+    let name = attributes.name().strip_suffix("_command_attributes")?.to_uppercase();
+    let field = attributes.parent_message().get_field_by_name("command_type")?;
+    let value = field.kind().as_enum()?.get_value_by_name(&format!("COMMAND_TYPE_{name}"))?;
+    uint64::encode(field.number(), &(value.number() as u64), encoded);
+    Some(())
+}

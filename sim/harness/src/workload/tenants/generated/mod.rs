@@ -1,0 +1,233 @@
+//! Calls of all methods that concern one namespace, generated from their descriptors, and workers that answer in the same way.
+//!
+//! No model says what they must return. But none may fail inside the server, rows must follow histories, closed histories
+//! must obey the grammar, replicas must agree, and the namespace can be deleted whatever is in it.
+
+mod messages;
+mod vocabulary;
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use futures_util::future::{join_all, select};
+use mainstay_api::grpc::{BytesCodec, Frame};
+use mainstay_api::temporal::enums::v1::IndexedValueType;
+use mainstay_api::temporal::operatorservice::v1 as operator;
+use mainstay_api::temporal::workflowservice::v1 as api;
+use mainstay_base::Prng;
+use mainstay_base::sync::lock;
+use mainstay_runtime::AsyncRuntime;
+use mainstay_sim_runtime::{SimRuntime, draw, trace};
+use prost::Message;
+use prost_reflect::DynamicMessage;
+use tonic::{Code, Request};
+
+use super::life_cycle::describe;
+use super::namespace::{Namespace, retry, succeed};
+use crate::client::credentials::MayBeDenied;
+use crate::client::{CALL_TIMEOUT, call, decode, insist, passing};
+use crate::descriptors::METHODS;
+use crate::oracle::event_grammar;
+use crate::violation::{Invariant, ensure, violated};
+use crate::worker::progress::Progress;
+use crate::worker::updates::Answers;
+use messages::{Generator, Memory, pick};
+
+/// Also the name of its Nexus endpoint.
+pub(super) const NAMESPACE: &str = "generated";
+const CALLERS: usize = 4;
+/// Short, since many calls wait for what never happens.
+const DEADLINE: Duration = Duration::from_millis(2_500);
+
+/// Parts of the names of methods. A run prefers those of one line, so that its calls meet each other's entities.
+const TOPICS: &[&[&str]] = &[
+    &["WorkflowExecution", "QueryWorkflow", "MultiOperation", "Sticky"],
+    &["Activity", "StartWorkflow", "WorkflowRule"],
+    &["Schedule"],
+    &["Nexus", "StartWorkflow"],
+    &["WorkerDeployment", "StartWorkflow", "WorkflowExecutionOptions"],
+    &["Batch", "StartWorkflow", "StartActivity"],
+    &["TaskQueue", "Workers", "WorkerHeartbeat", "DescribeWorker", "Shutdown", "StartWorkflow"],
+];
+
+/// These change the whole cluster or end the namespace. Scenarios with oracles for them call them.
+const LEFT_OUT: &str = "ChangeMember CreateBackup CreateKey DeleteNamespace DeprecateNamespace EnforceAccess MoveShard PutArchive \
+    ReleaseCluster RevokeKey RotateKey SplitShard UpgradeCluster";
+
+/// Each poll, and the answers to its task by their frequency.
+const WORKERS: [(&str, &[&str]); 3] = [
+    (
+        "PollWorkflowTaskQueue",
+        &[COMPLETION, COMPLETION, COMPLETION, COMPLETION, COMPLETION, "RespondWorkflowTaskFailed"],
+    ),
+    (
+        "PollActivityTaskQueue",
+        &[
+            "RecordActivityTaskHeartbeat",
+            "RecordActivityTaskHeartbeat",
+            "RespondActivityTaskCompleted",
+            "RespondActivityTaskFailed",
+            "RespondActivityTaskCanceled",
+        ],
+    ),
+    ("PollNexusTaskQueue", &["RespondNexusTaskCompleted", "RespondNexusTaskCompleted", "RespondNexusTaskFailed"]),
+];
+const COMPLETION: &str = "RespondWorkflowTaskCompleted";
+
+/// The parameters of this tenant.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct Generated {
+    /// For how long it calls.
+    pub lasts: Duration,
+    /// A place in `TOPICS`.
+    pub topic: usize,
+    /// How many of a hundred optional fields are set.
+    pub optional_percent: u64,
+    /// Whether requests have callbacks, which nobody answers.
+    #[serde(default)]
+    pub has_callbacks: bool,
+}
+
+struct Caller<'a> {
+    namespace: Namespace,
+    memory: &'a Mutex<Memory>,
+    tenant: &'a Generated,
+}
+
+impl Generated {
+    pub(super) fn draw(prng: &mut Prng) -> Self {
+        let (lasts, topic) = (Duration::from_secs(8 + prng.below(12)), prng.below(TOPICS.len() as u64) as usize);
+        Self { lasts, topic, optional_percent: 5 + prng.below(25), has_callbacks: prng.below(3) == 0 }
+    }
+
+    pub(super) async fn work(&self, namespace: &Namespace) {
+        namespace.add_search_attributes(&[("a", IndexedValueType::Keyword), ("b", IndexedValueType::Text)]).await;
+        let (memory, methods, until) = (&Mutex::default(), &self.methods(), trace::now() + self.lasts);
+        let caller = || Caller { namespace: namespace.reconnected(), memory, tenant: self };
+        caller().call("CreateNexusEndpoint", &[]).await;
+        let callers = (0..CALLERS).map(|_| caller()).map(|caller| async move {
+            while trace::now() < until {
+                caller.call(pick(methods), &[]).await;
+                SimRuntime::sleep(Duration::from_millis(draw(1..150))).await;
+            }
+        });
+        select(join_all(callers), join_all(WORKERS.map(|(poll, answers)| caller().serve(poll, answers)))).await;
+        check_histories(namespace).await;
+    }
+
+    /// Each as often as its weight.
+    fn methods(&self) -> Vec<&'static str> {
+        let has = |name: &str, parts: &[&str]| parts.iter().any(|part| name.contains(part));
+        let weight = |name: &str| match has(name, TOPICS[self.topic % TOPICS.len()]) {
+            _ if has(name, &["Compute", "Trigger", "Archived", "NexusCallers", "DeleteNexusEndpoint"]) => 1,
+            true if has(name, &["Start", "CreateSchedule"]) => 40,
+            true if has(name, &["Delete", "Terminate", "List", "Count", "Poll", "Create"]) => 5,
+            true => 15,
+            false => 1,
+        };
+        let names = METHODS.keys().filter(|name| !LEFT_OUT.split(' ').any(|it| it == *name));
+        names.flat_map(|name| vec![name.as_str(); weight(name)]).collect()
+    }
+}
+
+impl Caller<'_> {
+    /// `given`: encoded fields that are merged into the generated ones.
+    async fn call(&self, name: &str, given: &[u8]) -> Option<DynamicMessage> {
+        let method = &METHODS[name];
+        let request = Generator::new(&lock(self.memory), name, self.tenant).message(&method.input(), 0);
+        let path = format!("/{}/{name}", method.parent_service().full_name()).parse().expect("a valid path");
+        let (mut grpc, frame) = (self.namespace.client.raw.clone(), Frame::of_encoded(&[&request, given].concat()));
+        tracing::debug!(
+            "{name}: {}",
+            DynamicMessage::decode(method.input(), frame.message()).expect("it was generated")
+        );
+        let send = |mut request: Request<Frame>| async move {
+            request.extensions_mut().insert(MayBeDenied);
+            grpc.unary(request, path, BytesCodec).await
+        };
+        match call(DEADLINE, frame, send).await {
+            Ok(response) => {
+                trace::event(format!("generated {name}: ok"));
+                let response = DynamicMessage::decode(method.output(), response).expect("a response decodes");
+                lock(self.memory).learn(name, &response);
+                Some(response)
+            }
+            Err(status) => {
+                trace::event(format!("generated {name}: {:?} {}", status.code(), status.message()));
+                let _ = status.code() == Code::Unimplemented || passing(name, &status);
+                None
+            }
+        }
+    }
+
+    async fn serve(self, poll: &str, answers: &[&str]) {
+        loop {
+            SimRuntime::sleep(Duration::from_millis(draw(10..100))).await;
+            let Some(task) = self.call(poll, &[]).await.filter(|task| task.has_field_by_name("task_token")) else {
+                continue;
+            };
+            SimRuntime::sleep(Duration::from_millis(pick(&[1, 1, 30, 500]))).await;
+            let answer = if task.has_field_by_name("query") { "RespondQueryTaskCompleted" } else { pick(answers) };
+            let mut given = DynamicMessage::new(METHODS[answer].input());
+            given.set_field_by_name(
+                "task_token",
+                task.get_field_by_name("task_token").expect("it has one").into_owned(),
+            );
+            let mut given = given.encode_to_vec();
+            if answer == COMPLETION {
+                let task: api::PollWorkflowTaskQueueResponse = task.transcode_to().expect("it is one");
+                let Answers { commands, messages } = Answers::of(&Progress::default(), &task.messages);
+                given.extend(
+                    api::RespondWorkflowTaskCompletedRequest { commands, messages, ..Default::default() }
+                        .encode_to_vec(),
+                );
+            }
+            self.call(answer, &given).await;
+        }
+    }
+}
+
+async fn check_histories(namespace: &Namespace) {
+    let closed = namespace.list_request("ExecutionStatus != 'Running' AND ExecutionStatus != 'Paused'", 20);
+    for run in succeed!(namespace, stub.list_workflow_executions, closed).executions {
+        let (name, execution) = (NAMESPACE.into(), run.execution.clone());
+        let request = api::GetWorkflowExecutionHistoryRequest { namespace: name, execution, ..Default::default() };
+        // A batch job may delete it.
+        let page = retry!(namespace, stub.get_workflow_execution_history, request).ok();
+        let Some(page) = page.filter(|page| page.next_page_token.is_empty()) else { continue };
+        let events = decode(page.history.as_ref());
+        if let Err(offence) = event_grammar::check(&events) {
+            events.iter().for_each(|event| trace::event(format!("{event:?}")));
+            violated(Invariant::EventGrammar, format!("{:?}: {offence}", run.execution));
+        }
+    }
+}
+
+/// Returns when its record is gone, which is deleted last. Undelivered callbacks would delay that by ten minutes.
+pub(super) async fn delete_namespace(namespace: &Namespace, has_callbacks: bool) {
+    let by_name = api::DescribeNamespaceRequest { namespace: NAMESPACE.into(), ..Default::default() };
+    let Some(info) = describe(namespace, by_name).await else { return };
+    let by_id = api::DescribeNamespaceRequest { id: info.id.clone(), ..Default::default() };
+    let mut looks = 0..if has_callbacks { 10 } else { u32::MAX };
+    while let Some(left) =
+        describe(namespace, by_id.clone()).await.filter(|left| left.name == NAMESPACE || looks.next().is_some())
+    {
+        ensure(left.name.matches("-deleted-").count() <= 1, Invariant::AcknowledgedEffects, || {
+            format!("a repeated deletion has renamed a namespace again: {}", left.name)
+        });
+        // The target of an endpoint cannot be deleted.
+        let endpoints = operator::ListNexusEndpointsRequest { name: NAMESPACE.into(), ..Default::default() };
+        for endpoint in succeed!(namespace, operator.list_nexus_endpoints, endpoints).endpoints {
+            let request = operator::DeleteNexusEndpointRequest { id: endpoint.id, version: endpoint.version };
+            let _ = insist!(namespace.client.operator, CALL_TIMEOUT, delete_nexus_endpoint, request);
+        }
+        if left.name == NAMESPACE && draw(0..2) == 0 {
+            let request =
+                api::DeprecateNamespaceRequest { namespace: NAMESPACE.into(), security_token: "unused".into() };
+            let _ = insist!(namespace.client.stub, CALL_TIMEOUT, deprecate_namespace, request);
+        }
+        let request = operator::DeleteNamespaceRequest { namespace_id: info.id.clone(), ..Default::default() };
+        let _ = insist!(namespace.client.operator, CALL_TIMEOUT, delete_namespace, request);
+        SimRuntime::sleep(Duration::from_secs(2)).await;
+    }
+}
