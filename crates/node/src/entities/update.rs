@@ -368,7 +368,9 @@ pub(crate) fn end_updates<R: Runtime>(
             None
         }
         // No task has failed: the worker sends its answer again, or the task times out.
-        Some(Error::Discarded | Error::DiscardPending) => None,
+        Some(Error::Discarded | Error::DiscardPending | Error::ResourceExhausted { .. }) => None,
+        // The next leader may even have applied it.
+        Some(Error::Moved | Error::Unavailable(_) | Error::DeadlineExceeded(_) | Error::Aborted(_)) => None,
         Some(_) => {
             let text = "Unable to perform workflow execution update due to unexpected workflow task failure.";
             open.then(|| Fate::Aborted(Error::WorkflowNotReady(text.into())))
