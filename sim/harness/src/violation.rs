@@ -69,6 +69,8 @@ pub enum Invariant {
     NoInternalErrors,
     /// Without a fault, no call fails with a retryable error.
     CalmCallsSucceed,
+    /// Responses are those of a reference model, and what it says must happen does.
+    ModelsHold,
     /// No entry fails in apply, unless a fault makes it.
     EntriesApply,
     /// A node stops itself only for a reason that the disk gave.

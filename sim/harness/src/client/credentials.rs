@@ -19,7 +19,7 @@ pub(crate) enum Bearer {
     Nobody,
 }
 
-/// On a generated request. Deprecated and disabled features refuse every key with PERMISSION_DENIED.
+/// On a request whose caller judges a denial itself. Deprecated and disabled features refuse every key with PERMISSION_DENIED.
 #[derive(Clone)]
 pub(crate) struct MayBeDenied;
 

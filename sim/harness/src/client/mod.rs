@@ -13,6 +13,7 @@ use bytes::Bytes;
 use http::Uri;
 use mainstay_api::RawHistory;
 use mainstay_api::admin::admin_service_client::AdminServiceClient;
+use mainstay_api::grpc::{BytesCodec, Frame};
 use mainstay_api::pb::grpc::health::v1::health_client::HealthClient;
 use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::history::v1::HistoryEvent;
@@ -24,6 +25,7 @@ use mainstay_api::temporal::workflowservice::v1::workflow_service_client::Workfl
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, draw};
 use prost::Message;
+use prost_reflect::{DynamicMessage, MethodDescriptor};
 use tonic::client::Grpc;
 use tonic::{Request, Response, Status};
 
@@ -59,8 +61,7 @@ pub struct Client {
     pub health: HealthClient<Channel>,
     /// For search attributes and the deletion of namespaces, over the same connection.
     pub operator: OperatorServiceClient<Channel>,
-    /// For any method, with encoded messages.
-    pub raw: Grpc<Channel>,
+    raw: Grpc<Channel>,
     /// Its name in the server's eyes.
     pub identity: String,
 }
@@ -150,6 +151,23 @@ impl Client {
         let operator = OperatorServiceClient::with_origin(channel.clone(), origin.clone());
         let raw = Grpc::with_origin(channel.clone(), origin.clone());
         Self { raw, stub: Stub::with_origin(channel, origin), admin, health, operator, identity: identity.into() }
+    }
+
+    /// One call of any method.
+    pub(crate) async fn call_encoded(
+        &self,
+        method: &MethodDescriptor,
+        request: &[u8],
+        deadline: Duration,
+    ) -> Result<DynamicMessage, Status> {
+        let path = format!("/{}/{}", method.parent_service().full_name(), method.name()).parse().expect("a valid path");
+        let mut grpc = self.raw.clone();
+        let send = |mut request: Request<Frame>| async move {
+            request.extensions_mut().insert(credentials::MayBeDenied);
+            grpc.unary(request, path, BytesCodec).await
+        };
+        let response = call(deadline, Frame::of_encoded(request), send).await?;
+        Ok(DynamicMessage::decode(method.output(), response).expect("a response decodes"))
     }
 
     /// A run's whole history, encoded, in pages of a drawn size.

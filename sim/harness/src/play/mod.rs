@@ -231,10 +231,11 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
             operated.await.expect("the operator lives");
         }
         trace::event("all clients are done");
-        for tenant in shape.tenants.iter().filter(|tenant| tenant.leaves_work()) {
+        let untidy = shape.tenants.iter().filter(|tenant| tenant.leaves_work());
+        if untidy.clone().next().is_some() {
             world.nodes.iter().filter(|node| node.is_up()).for_each(|node| world.check_rows(node));
-            world.clients.spawn(tenant.clone().go_on(world.addresses())).await.expect("the tenant lives");
         }
+        join_all(untidy.map(|tenant| world.clients.spawn(tenant.clone().go_on(world.addresses())))).await;
         if shape.access {
             access::check_polls_cancelled(&world).await;
         }

@@ -89,6 +89,10 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     add_workflow_testing(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 2), span);
     add_large_inputs(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 9), span);
     add_generated_calls(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 10), span);
+    // Models know the newest behaviour, and count attempts.
+    if shape.level == features::NEWEST && !shape.has_chaos {
+        shape.tenants.extend(Tenant::draw_models(&mut Prng::new(u128::from(seed) << 64 | 12), span));
+    }
     add_aimed_faults(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 11), span);
 
     if shape.archives {

@@ -8,12 +8,14 @@ mod activities;
 mod backlog;
 mod chain_model;
 mod closing;
+mod deletion;
 mod exactly_once;
 mod generated;
 mod invalid_operations;
 mod large_inputs;
 mod life_cycle;
 mod limits;
+mod models;
 pub(super) mod moving_slots;
 mod namespace;
 mod nexus;
@@ -44,6 +46,7 @@ use invalid_operations::InvalidOperations;
 use large_inputs::LargeInputs;
 use life_cycle::LifeCycle;
 use limits::Limits;
+use models::Model;
 use namespace::Namespace;
 use nexus::Nexus;
 use overload::Overload;
@@ -102,6 +105,8 @@ pub enum Kind {
     LargeInputs(LargeInputs),
     /// Calls of all methods, generated from their descriptors.
     Generated(Generated),
+    /// Random steps on one kind of entity, each compared with a reference model.
+    Model(Model),
 }
 
 impl Kind {
@@ -135,6 +140,7 @@ impl Kind {
             Self::TimeSkipping(_) => "time-skipping",
             Self::LargeInputs(_) => "large-inputs",
             Self::Generated(_) => generated::NAMESPACE,
+            Self::Model(model) => model.name(),
         }
     }
 }
@@ -203,10 +209,19 @@ impl Tenant {
         }
     }
 
+    /// The tenants of some reference models.
+    pub fn draw_models(prng: &mut Prng, span: Duration) -> Vec<Self> {
+        let drawn = Model::ALL.into_iter().filter_map(|model| {
+            let at = Duration::from_micros(prng.below(span.as_micros() as u64));
+            (prng.below(7) == 0).then_some(Self { at, kind: Kind::Model(model) })
+        });
+        drawn.collect()
+    }
+
     /// Whether its workflows stay open until [`Self::go_on`], so that their rows can be checked before.
     #[must_use]
     pub fn leaves_work(&self) -> bool {
-        matches!(self.kind, Kind::Generated(_))
+        matches!(self.kind, Kind::Generated(_) | Kind::Model(_))
     }
 
     /// Whether it needs a second cluster.
@@ -220,8 +235,9 @@ impl Tenant {
         match self.kind {
             Kind::Nexus(it) => it.go_on(addresses).await,
             Kind::Generated(it) => {
-                generated::delete_namespace(&Namespace::new(generated::NAMESPACE, addresses), it.has_callbacks).await
+                deletion::delete_namespace(&Namespace::new(generated::NAMESPACE, addresses), it.has_callbacks).await
             }
+            Kind::Model(it) => deletion::delete_namespace(&Namespace::new(it.name(), addresses), false).await,
             _ => {}
         }
     }
@@ -282,6 +298,7 @@ impl Tenant {
             Kind::LargeInputs(it) => it.work(&namespace).await,
             Kind::TimeSkipping(it) => it.work(&namespace).await,
             Kind::Generated(it) => return it.work(&namespace).await,
+            Kind::Model(it) => return it.work(&namespace).await,
         }
         let running = namespace.list("ExecutionStatus = 'Running'", 100).await;
         ensure(running.is_empty(), Invariant::AcknowledgedEffects, || {

@@ -319,6 +319,10 @@ pub(super) async fn back_off(failures: &mut u32) {
     SimRuntime::sleep(Duration::from_millis(draw(most / 4..most))).await;
 }
 
+pub(super) fn pick<T: Copy>(values: &[T]) -> T {
+    values[draw(0..values.len() as u64) as usize]
+}
+
 pub(super) fn named_queue(name: &str) -> Option<TaskQueue> {
     Some(TaskQueue { name: name.into(), ..TaskQueue::default() })
 }

@@ -13,14 +13,10 @@ use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, Re
 
 use super::Generated;
 use super::vocabulary::{self, NEVER, REQUIRED, has};
-use crate::workload::tenants::namespace::json;
+use crate::workload::tenants::namespace::{json, pick};
 
 const DEPTH_MAX: u32 = 7;
 const REMEMBERED: [&str; 5] = ["run_id", "task_token", "conflict_token", "next_page_token", "long_poll_token"];
-
-pub(super) fn pick<T: Copy>(values: &[T]) -> T {
-    values[draw(0..values.len() as u64) as usize]
-}
 
 /// The last values that responses had.
 #[derive(Default)]

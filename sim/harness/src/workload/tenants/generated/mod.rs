@@ -10,9 +10,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use futures_util::future::{join_all, select};
-use mainstay_api::grpc::{BytesCodec, Frame};
 use mainstay_api::temporal::enums::v1::IndexedValueType;
-use mainstay_api::temporal::operatorservice::v1 as operator;
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::Prng;
 use mainstay_base::sync::lock;
@@ -20,18 +18,16 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, draw, trace};
 use prost::Message;
 use prost_reflect::DynamicMessage;
-use tonic::{Code, Request};
+use tonic::Code;
 
-use super::life_cycle::describe;
-use super::namespace::{Namespace, retry, succeed};
-use crate::client::credentials::MayBeDenied;
-use crate::client::{CALL_TIMEOUT, call, decode, insist, passing};
+use super::namespace::{Namespace, pick, retry, succeed};
+use crate::client::{decode, passing};
 use crate::descriptors::METHODS;
 use crate::oracle::event_grammar;
-use crate::violation::{Invariant, ensure, violated};
+use crate::violation::{Invariant, violated};
 use crate::worker::progress::Progress;
 use crate::worker::updates::Answers;
-use messages::{Generator, Memory, pick};
+use messages::{Generator, Memory};
 
 /// Also the name of its Nexus endpoint.
 pub(super) const NAMESPACE: &str = "generated";
@@ -135,20 +131,11 @@ impl Caller<'_> {
     async fn call(&self, name: &str, given: &[u8]) -> Option<DynamicMessage> {
         let method = &METHODS[name];
         let request = Generator::new(&lock(self.memory), name, self.tenant).message(&method.input(), 0);
-        let path = format!("/{}/{name}", method.parent_service().full_name()).parse().expect("a valid path");
-        let (mut grpc, frame) = (self.namespace.client.raw.clone(), Frame::of_encoded(&[&request, given].concat()));
-        tracing::debug!(
-            "{name}: {}",
-            DynamicMessage::decode(method.input(), frame.message()).expect("it was generated")
-        );
-        let send = |mut request: Request<Frame>| async move {
-            request.extensions_mut().insert(MayBeDenied);
-            grpc.unary(request, path, BytesCodec).await
-        };
-        match call(DEADLINE, frame, send).await {
+        let request = [&request, given].concat();
+        tracing::debug!("{name}: {}", DynamicMessage::decode(method.input(), &request[..]).expect("it was generated"));
+        match self.namespace.client.call_encoded(method, &request, DEADLINE).await {
             Ok(response) => {
                 trace::event(format!("generated {name}: ok"));
-                let response = DynamicMessage::decode(method.output(), response).expect("a response decodes");
                 lock(self.memory).learn(name, &response);
                 Some(response)
             }
@@ -200,34 +187,5 @@ async fn check_histories(namespace: &Namespace) {
             events.iter().for_each(|event| trace::event(format!("{event:?}")));
             violated(Invariant::EventGrammar, format!("{:?}: {offence}", run.execution));
         }
-    }
-}
-
-/// Returns when its record is gone, which is deleted last. Undelivered callbacks would delay that by ten minutes.
-pub(super) async fn delete_namespace(namespace: &Namespace, has_callbacks: bool) {
-    let by_name = api::DescribeNamespaceRequest { namespace: NAMESPACE.into(), ..Default::default() };
-    let Some(info) = describe(namespace, by_name).await else { return };
-    let by_id = api::DescribeNamespaceRequest { id: info.id.clone(), ..Default::default() };
-    let mut looks = 0..if has_callbacks { 10 } else { u32::MAX };
-    while let Some(left) =
-        describe(namespace, by_id.clone()).await.filter(|left| left.name == NAMESPACE || looks.next().is_some())
-    {
-        ensure(left.name.matches("-deleted-").count() <= 1, Invariant::AcknowledgedEffects, || {
-            format!("a repeated deletion has renamed a namespace again: {}", left.name)
-        });
-        // The target of an endpoint cannot be deleted.
-        let endpoints = operator::ListNexusEndpointsRequest { name: NAMESPACE.into(), ..Default::default() };
-        for endpoint in succeed!(namespace, operator.list_nexus_endpoints, endpoints).endpoints {
-            let request = operator::DeleteNexusEndpointRequest { id: endpoint.id, version: endpoint.version };
-            let _ = insist!(namespace.client.operator, CALL_TIMEOUT, delete_nexus_endpoint, request);
-        }
-        if left.name == NAMESPACE && draw(0..2) == 0 {
-            let request =
-                api::DeprecateNamespaceRequest { namespace: NAMESPACE.into(), security_token: "unused".into() };
-            let _ = insist!(namespace.client.stub, CALL_TIMEOUT, deprecate_namespace, request);
-        }
-        let request = operator::DeleteNamespaceRequest { namespace_id: info.id.clone(), ..Default::default() };
-        let _ = insist!(namespace.client.operator, CALL_TIMEOUT, delete_namespace, request);
-        SimRuntime::sleep(Duration::from_secs(2)).await;
     }
 }

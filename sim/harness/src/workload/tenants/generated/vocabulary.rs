@@ -7,8 +7,7 @@ use mainstay_sim_runtime::draw;
 use prost_reflect::FieldDescriptor;
 
 use super::NAMESPACE;
-use super::messages::pick;
-use crate::workload::tenants::namespace::RETENTION;
+use crate::workload::tenants::namespace::{RETENTION, pick};
 
 /// Each is `field`, or `Message.field`.
 type Fields = LazyLock<BTreeSet<&'static str>>;

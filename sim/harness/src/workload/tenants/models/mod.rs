@@ -1,0 +1,84 @@
+//! Reference models. Each is the only client and worker of its entities, takes random steps, and knows after each what the server must show.
+//!
+//! They use only the public API, as JSON. A change that gets no answer may take effect at any later time, so it ends an episode, and
+//! the next one has new entities. `None` means that throughout.
+
+mod activity;
+mod batch;
+mod episode;
+mod nexus;
+mod schedule;
+mod settings;
+mod workflow;
+
+use std::time::Duration;
+
+use mainstay_base::sometimes;
+use mainstay_sim_runtime::trace;
+
+use super::namespace::Namespace;
+use episode::Episode;
+
+/// No episode begins later.
+const WORKS_FOR: Duration = Duration::from_secs(15);
+const EPISODES_MAX: u32 = 5;
+
+/// What is modelled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub enum Model {
+    /// An activity of a workflow.
+    Activity,
+    StandaloneActivity,
+    /// Updates, signals, timers, memos and resets.
+    Workflow,
+    Schedule,
+    /// Batch jobs, and the lists that they act on.
+    Batch,
+    Nexus,
+    /// Those of a namespace and a task queue.
+    Settings,
+}
+
+impl Model {
+    pub(super) const ALL: [Self; 7] = [
+        Self::Activity,
+        Self::StandaloneActivity,
+        Self::Workflow,
+        Self::Schedule,
+        Self::Batch,
+        Self::Nexus,
+        Self::Settings,
+    ];
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Activity => "activity-model",
+            Self::StandaloneActivity => "standalone-activity-model",
+            Self::Workflow => "workflow-model",
+            Self::Schedule => "schedule-model",
+            Self::Batch => "batch-model",
+            Self::Nexus => "nexus-model",
+            Self::Settings => "settings-model",
+        }
+    }
+
+    pub(super) async fn work(self, namespace: &Namespace) {
+        let (until, connections) = (trace::now() + WORKS_FOR, [(); 3].map(|()| namespace.reconnected()));
+        // These have one namespace, or one endpoint.
+        let episodes = if matches!(self, Self::Settings | Self::Nexus) { 1 } else { EPISODES_MAX };
+        for number in (0..episodes).take_while(|_| trace::now() < until) {
+            let episode = &Episode::new(&connections, number);
+            let ended = match self {
+                Self::Activity => activity::play(episode, false).await,
+                Self::StandaloneActivity => activity::play(episode, true).await,
+                Self::Workflow => workflow::play(episode).await,
+                Self::Schedule => schedule::play(episode).await,
+                Self::Batch => batch::play(episode).await,
+                Self::Nexus => nexus::play(episode).await,
+                Self::Settings => settings::play(episode).await,
+            };
+            sometimes!(ended.is_some(), "model: episode completed");
+            sometimes!(ended.is_none(), "excuse: a model gives up after a call of unknown outcome");
+        }
+    }
+}
