@@ -10,6 +10,7 @@ import billing
 import pytest
 from billing import Bill, Charge, create_endpoint, outcomes, purchase, until_started
 from support import Server, eventually, free_port
+from support.long_suite import long
 from temporalio.client import Client, WorkflowExecutionStatus, WorkflowFailureError
 from temporalio.exceptions import ApplicationError, CancelledError, NexusOperationError
 from test_backups import done, mainstay, refused
@@ -114,6 +115,7 @@ async def test_a_backup_carries_pending_operations(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(not (shutil.which("java") and shutil.which("mvn")), reason="there is no Java or no Maven here")
+@long
 async def test_a_java_handler_serves_a_python_caller(teams: Server, clients: tuple[Client, Client], tmp_path: Path) -> None:
     # Not in the folder's own `target`, which the security suite may be writing.
     project, classpath = shutil.copytree(JAVA, tmp_path / "java", ignore=shutil.ignore_patterns("target")), tmp_path / "classpath"

@@ -16,6 +16,7 @@ from kill import judge
 from kill.ledger import Attempt, Ledger
 from kill.load import Book, insist
 from support import eventually
+from support.long_suite import long
 from temporalio.client import Client
 
 from .go_worker import build, is_possible
@@ -80,7 +81,7 @@ async def of_promises(client: Client, told: Book, later: Book, ran: Counter, rep
     return breaches + judge.of_results(now) + await judge.of_server(client, now, ran, replays)
 
 
-@pytest.mark.parametrize("size", [1, 5])
+@pytest.mark.parametrize("size", [pytest.param(1, marks=long), 5])
 async def test_what_was_acknowledged_goes_on_in_a_cluster_of_another_size(tmp_path: Path, size: int) -> None:
     for name in ("old", "new", "archive"):
         (tmp_path / name).mkdir()
