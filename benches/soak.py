@@ -7,8 +7,10 @@ before anybody asks for anything.
 """
 
 import argparse
+import re
 import tempfile
 import time
+import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -22,6 +24,12 @@ SETTLES_S = 5
 def disk_mib(data: Path) -> float:
     """What the files of the data directory take."""
     return sum(file.stat().st_blocks for file in data.rglob("*") if file.is_file()) / 2**11
+
+
+def memory_by_part(subject: Subject) -> str:
+    with urllib.request.urlopen(f"http://127.0.0.1:{subject.metrics_ports[0]}/metrics", timeout=30) as answer:
+        parts = re.findall(r'^mainstay_memory_used_bytes{.*part="(\w+)".*} (\S+)$', answer.read().decode(), re.M)
+    return "MiB by part: " + ", ".join(f"{part} {float(used) / 2**20:.0f}" for part, used in parts if float(used) >= 2**19)
 
 
 def with_timers(server: Path, subject: Subject, count: int) -> float:
@@ -50,13 +58,14 @@ def main() -> None:
     print(machine(), flush=True)
     with tempfile.TemporaryDirectory(prefix="mainstay-soak-") as scratch:
         data = Path(scratch)
-        with mainstay(given.server, 1, data) as subject:
+        with mainstay(given.server, 1, data, with_metrics=True) as subject:
             if given.timers:
                 took = with_timers(given.server, subject, given.timers)
                 memory = cpu_and_memory([subject.processes[0].pid])[1]
                 print(f"{given.timers:,} workflows with timers began in {took:.0f} s; {memory:.0f} MiB of memory, {disk_mib(data):.0f} MiB of disk", flush=True)
             for line in minutes(subject, load, data, given):
                 print(line, flush=True)
+            print(memory_by_part(subject))
             subject.processes[0].kill()
             subject.processes[0].wait()
         began = time.monotonic()
