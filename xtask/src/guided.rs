@@ -17,7 +17,7 @@ pub fn build() -> Result<PathBuf, Failure> {
     let directory = cargo::build_directory().join("guided");
     // The compiler runs in other directories.
     let directory = std::path::absolute(&directory).map_err(|error| format!("{}: {error}", directory.display()))?;
-    let (merger, profile) = (merger()?, directory.join("server.profdata"));
+    let (merger, profile) = (llvm_tool("llvm-profdata")?, directory.join("server.profdata"));
     eprintln!("xtask: building a server that counts");
     let counting = compile(&directory, "-Cprofile-generate")?;
     let changed = |file: &Path| fs::metadata(file).and_then(|file| file.modified()).ok();
@@ -51,14 +51,15 @@ fn train(counting: &Path, merger: &Path, profile: &Path) -> Result<(), Failure> 
 }
 
 /// The program that makes a profile of counts. It must be of the compiler's own LLVM.
-fn merger() -> Result<PathBuf, Failure> {
-    if let Some(named) = env::var_os("LLVM_PROFDATA") {
+pub fn llvm_tool(name: &str) -> Result<PathBuf, Failure> {
+    let variable = name.to_uppercase().replace('-', "_");
+    if let Some(named) = env::var_os(&variable) {
         return Ok(named.into());
     }
-    let own = Path::new(&rustc_says("target-libdir")?).with_file_name("bin").join("llvm-profdata");
+    let own = Path::new(&rustc_says("target-libdir")?).with_file_name("bin").join(name);
     if !own.exists() {
         run(Command::new("rustup").args(["component", "add", "llvm-tools"])).map_err(|why| {
-            format!("llvm-profdata is missing, and {why}; name one of the LLVM that `rustc -vV` shows in LLVM_PROFDATA")
+            format!("{name} is missing, and {why}; name one of the LLVM that `rustc -vV` shows in {variable}")
         })?;
     }
     Ok(own)

@@ -24,7 +24,8 @@ pub fn run_all() -> Result<(), Failure> {
     run(partial.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), WITHIN)?;
     let mut deployed = in_venv(&PYTEST);
     deployed.args(["tests/packages/test_kubernetes.py", "tests/packages/test_manual.py::test_cluster"]);
-    deployed.arg("tests/python/cluster/test_disk_space.py");
+    deployed.args(["tests/python/cluster/test_disk_space.py", "tests/python/cluster/test_disaster.py"]);
+    deployed.arg("tests/python/test_nexus.py::test_a_java_handler_serves_a_python_caller");
     deployed.args(["tests/python/test_archive_stores.py", "tests/python/cluster/test_large_payloads.py"]);
     run(deployed.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), WITHIN)?;
     let mut soak = in_venv(&PYTEST);
@@ -52,5 +53,6 @@ pub fn run_all() -> Result<(), Failure> {
     run(command(&["test", "--workspace", "--test", "round_trip"])?.env("PROPTEST_CASES", "20"), WITHIN)?;
     let mut series = without_rocksdb(&sim::SERIES_TESTS);
     run(series.args(["--", "--include-ignored"]).env("MAINSTAY_CLUSTER_LONG", "1"), WITHIN)?;
+    sim::old_releases::compare(sim::old_releases::SEEDS)?;
     libfuzzer::command(&[])
 }

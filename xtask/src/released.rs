@@ -28,16 +28,27 @@ pub const LATEST: Release =
     Release { version: "0.1.2", commit: "1ea8f0be1f37d5564089e27d655408c282e4a8c3", package: "mainstay" };
 pub const ALL: [Release; 3] = [FIRST, SECOND, LATEST];
 
+pub const LOG_DIGESTS: &str = "log_digests";
+
 /// About how much longer its build takes than that of RocksDB: eight processor minutes, most of them one after the other.
 const TO_ROCKSDB: f64 = 1.8;
 
 /// Where the server is, after it was built if need be. Building needs the release's commit, which a shallow clone
 /// or a source tarball lacks.
 pub fn server(release: &Release) -> Result<Result<PathBuf, Failure>, Missing> {
+    program(release, "mainstay")
+}
+
+/// The same for today's example of this name, with the release's state machine.
+pub fn log_digests(release: &Release) -> Result<Result<PathBuf, Failure>, Missing> {
+    program(release, LOG_DIGESTS)
+}
+
+fn program(release: &Release, name: &str) -> Result<Result<PathBuf, Failure>, Missing> {
     let cache =
         setup::cache().ok_or(Missing("there is no cache directory: neither XDG_CACHE_HOME nor HOME is set".into()))?;
     let directory = cache.join("released").join(&release.commit[..7]);
-    let binary = directory.join("mainstay");
+    let binary = directory.join(name);
     if !binary.exists() {
         look_for_commit(release)?;
         if let Err(failure) = build(release, &directory, &binary) {
@@ -82,18 +93,21 @@ fn build(release: &Release, directory: &Path, binary: &Path) -> Result<(), Failu
     // What cannot be shared is compiled.
     let _ = share_libraries(&Profile::Dev.directory(), &target.join("debug"));
     let mut cargo = Command::new("cargo");
-    cargo.args(["build", "--locked", "--package", release.package, "--bin", "mainstay"]);
+    let built = if binary.ends_with(LOG_DIGESTS) {
+        let example = Path::new("crates/shard/examples/log_digests.rs");
+        let copy = source.join(example);
+        fs::create_dir_all(copy.with_file_name("")).and_then(|()| fs::copy(example, copy)).map_err(failed)?;
+        cargo.args(["build", "--locked", "--workspace", "--example", LOG_DIGESTS]);
+        target.join("debug/examples").join(LOG_DIGESTS)
+    } else {
+        cargo.args(["build", "--locked", "--package", release.package, "--bin", "mainstay"]);
+        target.join("debug/mainstay")
+    };
     cargo.current_dir(&source).env("CARGO_TARGET_DIR", &target);
     // It is built once, so the state of incremental compilation would only cost time.
     cargo.env("CARGO_INCREMENTAL", "0");
     rocksdb::link_into(&mut cargo)?;
-    first_build(
-        &mut cargo,
-        "compiling the server of an earlier release, once for this machine",
-        "released",
-        Some(TO_ROCKSDB),
-    )?;
-    let built = target.join("debug/mainstay");
+    first_build(&mut cargo, "compiling an earlier release, once for this machine", "released", Some(TO_ROCKSDB))?;
     // Two thirds of the file are for debuggers.
     let _ = Command::new("strip").arg("--strip-debug").arg(&built).status();
     fs::rename(&built, binary).and_then(|()| clean()).map_err(failed)

@@ -9,6 +9,8 @@ use prost_reflect::MessageDescriptor;
 
 use crate::descriptors::METHODS;
 
+/// Counts as a method whose requests are the entries of logs. Operations are fields of `mainstay.log.Command`.
+pub const ENTRY: &str = "mainstay.log.Entry";
 /// Only chains of causes are deeper, and they repeat their fields.
 const DEPTH_MAX: usize = 12;
 
@@ -42,6 +44,10 @@ static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
         let item = schema.add_item(name.clone(), Some(&method.input()));
         schema.methods.insert(name.clone(), item);
     }
+    let entry =
+        METHODS["WhoAmI"].parent_pool().get_message_by_name("mainstay.log.v1.Entry").expect("entries are described");
+    let item = schema.add_item(ENTRY.into(), Some(&entry));
+    schema.methods.insert(ENTRY.into(), item);
     schema
 });
 
@@ -63,7 +69,9 @@ impl Schema {
             self.messages.push(BTreeMap::new());
             for field in message.fields() {
                 let name = field.full_name().trim_start_matches("temporal.api.").replace(".v1.", ".");
-                let item = self.add_item(name, field.kind().as_message());
+                // What is inside operations is a test of the recorded logs.
+                let is_leaf = name.starts_with("mainstay.log.") && field.name() != "command";
+                let item = self.add_item(name, field.kind().as_message().filter(|_| !is_leaf));
                 self.messages[place].insert(field.number(), item);
             }
         }

@@ -1,5 +1,8 @@
 //! Builds and runs the optimised simulator.
 
+mod coverage;
+pub mod old_releases;
+
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -15,11 +18,18 @@ const GATE_SEEDS: &str = "300";
 
 /// Builds and runs `mainstay-sim` with the arguments given after `cargo xtask sim`, and ends with its exit code, which says what it met.
 /// `--release` before them builds it for long runs.
-/// `production-mutants` is a task of its own, since it builds another simulator.
+/// `production-mutants`, `regions` and `old-releases` are tasks of their own, since they build other programs.
 pub fn command() -> Result<(), Failure> {
     let mut words = std::env::args().skip(2).peekable();
     if words.next_if_eq(mutants::TASK).is_some() {
         return mutants::command(&words.collect::<Vec<_>>());
+    }
+    if words.next_if_eq("regions").is_some() {
+        return coverage::measure(&words.collect::<Vec<_>>());
+    }
+    if words.next_if_eq("old-releases").is_some() {
+        let seeds = words.next().map_or(Ok(old_releases::SEEDS), |count| count.parse());
+        return old_releases::compare(seeds.map_err(|_| "usage: cargo xtask sim old-releases [NUMBER_OF_SEEDS]")?);
     }
     let simulator = if words.next_if_eq("--release").is_some() { build_release() } else { build() }?;
     let status = Command::new(simulator).args(words).status();

@@ -12,6 +12,7 @@ use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_shard::Shard;
 use mainstay_sim_node::Archivers;
 use mainstay_sim_runtime::{Disk, SimRuntime, trace};
+use mainstay_storage::StateStore;
 
 use super::slots;
 use crate::violation::{Invariant, ensure};
@@ -34,9 +35,7 @@ impl Committed {
     pub async fn record(self, disks: Vec<Arc<Disk>>, shards: u32) {
         loop {
             SimRuntime::sleep(SAMPLE_EVERY.max(trace::now() / 100)).await;
-            let shards = disks.iter().map(|disk| slots::table(disk, shards).shards()).max().unwrap_or(shards);
-            let furthest = |group| disks.iter().filter_map(|disk| applied(disk, group)).max().unwrap_or_default();
-            let applied = (0..=shards).map(furthest).collect();
+            let applied = furthest(&disks, shards);
             lock(&self.0).push(Sample { at_ns: SimRuntime::wall_clock().as_nanos(), applied });
         }
     }
@@ -60,8 +59,29 @@ impl Committed {
     }
 }
 
-fn applied(disk: &Disk, group: u32) -> Option<u64> {
-    applied_index(Shard::new(group, disk.state()).applied().ok()??).ok()?
+fn applied(rows: Arc<dyn StateStore>, group: u32) -> Option<u64> {
+    applied_index(Shard::new(group, rows).applied().ok()??).ok()?
+}
+
+/// By group: the last index that any replica has applied, in a cluster with so many first shards.
+pub fn furthest(disks: &[Arc<Disk>], shards: u32) -> Vec<u64> {
+    let shards = disks.iter().map(|disk| slots::table(disk, shards).shards()).max().unwrap_or(shards);
+    (0..=shards)
+        .map(|group| disks.iter().filter_map(|disk| applied(disk.state(), group)).max().unwrap_or_default())
+        .collect()
+}
+
+/// A backup is of no replica that lagged behind what any had applied when it was requested.
+///
+/// # Panics
+/// If it is.
+pub fn check_backup(rows: &Arc<dyn StateStore>, furthest: &[u64]) {
+    for (group, least) in (0..).zip(furthest) {
+        let held = applied(Arc::clone(rows), group).unwrap_or_default();
+        ensure(held >= *least, Invariant::RestorePointsAreWhole, || {
+            format!("a backup has group {group} at entry {held}, and a replica was at {least} before")
+        });
+    }
 }
 
 /// A log part that completes a restore point ends where one of these does. A restore stops at such a part if the

@@ -165,8 +165,9 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
     }
     working.extend(shape.tenants.iter().map(|tenant| world.clients.spawn(tenant.clone().work(addresses.clone()))));
     let keeper = Client::new(&addresses, 0, "keeper");
-    let copying =
-        shape.backups.map(|span| world.clients.spawn(backup::keep_making(keeper, Arc::clone(&ledger), *shards, span)));
+    let copying = shape.backups.map(|span| {
+        world.clients.spawn(backup::keep_making(keeper, Arc::clone(&ledger), world.disks(), *shards, span))
+    });
     let operator = || Client::new(&addresses, 0, "operator");
     let observed = archive::Observed::default();
     if shape.archives {
@@ -393,6 +394,7 @@ fn verify_histories(ledger: &Ledger, journal: &Journal, runs: &[Run]) {
 /// Holds lists and rows against the histories. None as for [`verify`].
 async fn verify_stored(shape: &Shape, world: &World, ledger: &Ledger, runs: &[Run]) -> Option<()> {
     engine_bug::check_no_other(world);
+    recorded_log::record_usage(world);
     let client = Client::new(&world.addresses(), 0, "reader");
     let copies = runs.to_vec();
     let checking = world.clients.spawn(async move {

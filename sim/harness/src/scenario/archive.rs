@@ -78,7 +78,7 @@ pub struct Observed {
 impl Observed {
     /// Observes until the run ends.
     pub fn begin(&self, world: &World, shape: &Shape, ledger: &Arc<Ledger>) {
-        let disks: Vec<_> = world.nodes.iter().map(|node| Arc::clone(&node.disk)).collect();
+        let disks = world.disks();
         drop(world.clients.spawn(self.acknowledged.clone().record(Arc::clone(ledger))));
         drop(world.clients.spawn(self.committed.clone().record(disks.clone(), world.shards)));
         let machines: Vec<_> = world.nodes.iter().map(|node| node.handle.id()).collect();

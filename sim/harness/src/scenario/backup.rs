@@ -14,13 +14,13 @@ use mainstay_node::FirstNode;
 use mainstay_runtime::{AsyncRuntime, Instant};
 use mainstay_shard::{Placement, Shard};
 use mainstay_sim_node::{Cluster, Config, SimNode};
-use mainstay_sim_runtime::{Attach, Crash, Handle, SimInstant, SimRuntime, draw, trace};
+use mainstay_sim_runtime::{Attach, Crash, Disk, Handle, SimInstant, SimRuntime, draw, trace};
 use mainstay_storage::{MemoryState, StateBatch, StateStore};
 
 use crate::client::{CALL_TIMEOUT, Client, insist, passing};
 use crate::fault::Fault;
 use crate::ledger::Ledger;
-use crate::oracle::state_follows_history;
+use crate::oracle::{restore_points, state_follows_history};
 use crate::shape::Shape;
 use crate::worker;
 use crate::world::World;
@@ -63,13 +63,21 @@ pub enum Source<'a> {
 }
 
 /// Makes backups for so long, and until one has succeeded; answers the last one.
-pub async fn keep_making(client: Client, ledger: Arc<Ledger>, shards: u32, span: Duration) -> Copy {
+pub async fn keep_making(
+    client: Client,
+    ledger: Arc<Ledger>,
+    disks: Vec<Arc<Disk>>,
+    shards: u32,
+    span: Duration,
+) -> Copy {
     let (until, mut last, mut made) = (SimInstant::now() + span, None, 0);
     while SimInstant::now() < until || last.is_none() {
         SimRuntime::sleep(Duration::from_millis(draw(50..3_000))).await;
+        let furthest = restore_points::furthest(&disks, shards);
         let Some(copy) = make(&client, Arc::new(ledger.lasting())).await else { continue };
         let splits = Shard::new(0, Arc::clone(&copy.state)).splits().expect("the splits can be read");
         state_follows_history::check_restore_point(&copy.state, &Placement::of(shards, &splits));
+        restore_points::check_backup(&copy.state, &furthest);
         made += 1;
         last = Some(copy);
     }

@@ -7,6 +7,7 @@ mod cluster;
 mod engine_bug;
 pub mod lost_majority;
 mod members;
+mod old_level;
 mod single_node;
 mod swarm;
 pub mod upgrade;
@@ -59,6 +60,8 @@ pub enum Scenario {
     Archive,
     /// Three nodes, of which two lose their disks for good amid work. What is left completes in a new cluster.
     LostMajority,
+    /// All kinds of work on one node at a released feature level.
+    OldLevel,
     /// As `faults`, on one or three nodes, with workers of three versions that are ramped up and made current one after
     /// the other.
     Versions,
@@ -92,6 +95,7 @@ impl Shape {
             Scenario::Backup => backup::draw_shape,
             Scenario::Archive => archive::draw_shape,
             Scenario::LostMajority => lost_majority::draw_shape,
+            Scenario::OldLevel => old_level::draw_shape,
             Scenario::Versions => versions::draw_shape,
             Scenario::EngineBug => engine_bug::draw_shape,
             Scenario::WrongClock => wrong_clock::draw_shape,

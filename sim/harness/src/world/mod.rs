@@ -18,7 +18,7 @@ use mainstay_deployments::Settings;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_shard::Placement;
 use mainstay_sim_node::{Archivers, ArchivistBug, Cluster, Config, SimNode};
-use mainstay_sim_runtime::{Attach, Crash, Handle, NodeHandle, SimRuntime, trace};
+use mainstay_sim_runtime::{Attach, Crash, Disk, Handle, NodeHandle, SimRuntime, trace};
 
 use crate::fault::timeline::Timeline;
 use crate::ledger::Ledger;
@@ -161,6 +161,12 @@ impl World {
     #[must_use]
     pub fn addresses(&self) -> Vec<SocketAddr> {
         self.nodes.iter().map(|node| node.address).collect()
+    }
+
+    /// Of all nodes.
+    #[must_use]
+    pub fn disks(&self) -> Vec<Arc<Disk>> {
+        self.nodes.iter().map(|node| Arc::clone(&node.disk)).collect()
     }
 
     /// Where those of the cluster's members listen.
