@@ -26,6 +26,8 @@ pub enum Kind {
     DiskError(u64),
     /// A disk has so little room left that no command is admitted.
     FullDisk,
+    /// A node is cut off, and comes back with no room for what its leaders send.
+    FullLaggard,
     /// A bit of a stored entry changes. A single node cannot repair that.
     DamagedLog,
     /// A bit of a stored row changes. A single node cannot repair that.
@@ -209,6 +211,12 @@ impl Kind {
     /// The last one, which only runs with Nexus reach: a handler has responded, and no log has that yet.
     pub const AT_NEXUS_RESULT: usize = 16;
 
+    /// Whether a disk is full during it.
+    #[must_use]
+    pub fn fills_disk(self) -> bool {
+        matches!(self, Self::FullDisk | Self::FullLaggard)
+    }
+
     /// As the coverage table names it.
     #[must_use]
     pub fn name(self) -> &'static str {
@@ -219,7 +227,7 @@ impl Kind {
             Self::StalledDisk => "stalled-disk",
             Self::SlowDisk => "slow-disk",
             Self::DiskError(_) => "disk-error",
-            Self::FullDisk => "full-disk",
+            Self::FullDisk | Self::FullLaggard => "full-disk",
             Self::DamagedLog | Self::DamagedState | Self::FailingDisk(_) | Self::DamagedBlock => "damage",
             Self::Partition { .. } => "partition",
             Self::NodeLink(_) => "node-link",

@@ -83,7 +83,7 @@ impl Observed {
         drop(world.clients.spawn(self.committed.clone().record(disks.clone(), world.shards)));
         let machines: Vec<_> = world.nodes.iter().map(|node| node.handle.id()).collect();
         // Since when each node may lack a part of the log. It gives way on a full disk.
-        let full = shape.faults.iter().filter(|fault| fault.kind == Kind::FullDisk);
+        let full = shape.faults.iter().filter(|fault| fault.kind.fills_disk());
         let lacking = Rc::new(RefCell::new(Vec::from_iter(full.map(|fault| (machines[fault.node], fault.at)))));
         // A replica that is sent the state never gets the log before it.
         let own = Rc::clone(&lacking);

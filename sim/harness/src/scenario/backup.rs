@@ -127,6 +127,7 @@ pub async fn restore(old: &World, shape: &Shape, source: &Source<'_>, ledger: &A
     let clients = Handle::current().create_node().name("clients again").build_at([10, 0, 1, 4].into());
     let released = clients.spawn(async move {
         let request = ReleaseClusterRequest { dry_run: false, missed: MissedActions::Run as i32 };
+        insist!(operator.admin, CALL_TIMEOUT, release_cluster, ReleaseClusterRequest { dry_run: true, ..request })?;
         insist!(operator.admin, CALL_TIMEOUT, release_cluster, request)
     });
     let released = released.await.expect("the operator lives").expect("the cluster is released");

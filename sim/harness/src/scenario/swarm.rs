@@ -118,7 +118,8 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
         lost_majority::add(&mut shape, prng);
     }
     add_damaged_block(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 3), span);
-    if shape.faults.iter().any(|fault| fault.kind == Kind::FullDisk) {
+    add_full_laggard(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 13), span);
+    if shape.faults.iter().any(|fault| fault.kind.fills_disk()) {
         // The simulated reserve is a megabyte, where a real one holds a second of the largest commands.
         shape.tenants.retain(|tenant| !tenant.writes_megabytes());
     }
@@ -145,6 +146,21 @@ fn add_damaged_block(shape: &mut Shape, prng: &mut Prng, span: Duration) {
     if founders > 1 && !has_engine_bug(shape) && !shape.loses_majority && one_in(prng, 8) {
         let node = prng.below(founders as u64) as usize;
         shape.faults.push(Fault { kind: Kind::DamagedBlock, node, ..Fault::crash(prng, span) });
+    }
+}
+
+/// It deletes its rows for a snapshot, so it is kept apart from the same as a damaged block.
+fn add_full_laggard(shape: &mut Shape, prng: &mut Prng, span: Duration) {
+    let founders = shape.clocks.len() - shape.joiners;
+    if founders > 1
+        && shape.purges.is_some()
+        && !shape.probes
+        && !has_engine_bug(shape)
+        && !shape.loses_majority
+        && one_in(prng, 4)
+    {
+        let (node, lasts) = (prng.below(founders as u64) as usize, Duration::from_secs(4));
+        shape.faults.push(Fault { kind: Kind::FullLaggard, node, lasts, ..Fault::crash(prng, span / 2) });
     }
 }
 

@@ -98,7 +98,7 @@ impl Fault {
             Kind::SlowLink(further, _) => other(further).map(|other| Scope::SlowLink(self.node, other)),
             Kind::Graph(bits) => Some(edges(bits, world)).filter(|edges| !edges.is_empty()).map(Scope::Links),
             // Leaders refuse commands while any replica's disk is full.
-            Kind::FullDisk | Kind::Loss(_) | Kind::SlowNetwork => Some(Scope::Cluster),
+            Kind::FullDisk | Kind::FullLaggard | Kind::Loss(_) | Kind::SlowNetwork => Some(Scope::Cluster),
             Kind::WorkerLink | Kind::WorkersDie | Kind::EngineBug(_) | Kind::Drain | Kind::Move(_) => None,
             // The write barrier holds all proposals back until it expires.
             Kind::StalledArchiver => Some(Scope::Cluster),
@@ -154,6 +154,14 @@ impl Fault {
             Kind::FullDisk => {
                 // The node notices within a second. What it writes until then fits into the reserve.
                 node.disk.set_room(Some(RESERVE_BYTES));
+                lasting().await;
+                node.disk.set_room(None);
+            }
+            Kind::FullLaggard => {
+                let cut_off = isolation(node.handle.id(), true, true);
+                self.apply(cut_off.clone()).await;
+                node.disk.set_room(Some(RESERVE_BYTES / 2));
+                self.apply(cut_off).await;
                 lasting().await;
                 node.disk.set_room(None);
             }

@@ -41,8 +41,10 @@ pub(super) async fn begin(addresses: &[SocketAddr]) {
     }
     credentials::install(keys);
     SimRuntime::sleep(DRAIN_TIME).await;
-    let enforce = EnforceAccessRequest { enforce: true, dry_run: false };
-    let enforced = insist!(client.admin, CALL_TIMEOUT, enforce_access, enforce);
-    enforced.unwrap_or_else(|status| panic!("the operator would not be locked out: {status:?}"));
+    for dry_run in [true, false] {
+        let enforce = EnforceAccessRequest { enforce: true, dry_run };
+        let enforced = insist!(client.admin, CALL_TIMEOUT, enforce_access, enforce);
+        enforced.unwrap_or_else(|status| panic!("the operator would not be locked out: {status:?}"));
+    }
     trace::event("credentials are asked for");
 }

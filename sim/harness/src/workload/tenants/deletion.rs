@@ -35,7 +35,11 @@ pub(super) async fn delete_namespace(namespace: &Namespace, has_callbacks: bool)
                 api::DeprecateNamespaceRequest { namespace: namespace.name.into(), security_token: "unused".into() };
             let _ = insist!(namespace.client.stub, CALL_TIMEOUT, deprecate_namespace, request);
         }
-        let request = operator::DeleteNamespaceRequest { namespace_id: info.id.clone(), ..Default::default() };
+        let request = operator::DeleteNamespaceRequest {
+            namespace_id: info.id.clone(),
+            namespace_delete_delay: Some(Default::default()),
+            ..Default::default()
+        };
         let _ = insist!(namespace.client.operator, CALL_TIMEOUT, delete_namespace, request);
         SimRuntime::sleep(Duration::from_secs(2)).await;
     }

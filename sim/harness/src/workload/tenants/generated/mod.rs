@@ -40,6 +40,7 @@ const TOPICS: &[&[&str]] = &[
     &["WorkflowExecution", "QueryWorkflow", "MultiOperation", "Sticky"],
     &["Activity", "StartWorkflow", "WorkflowRule"],
     &["Schedule"],
+    &["Namespace", "SearchAttributes", "StartWorkflow"],
     &["Nexus", "StartWorkflow"],
     &["WorkerDeployment", "StartWorkflow", "WorkflowExecutionOptions"],
     &["Batch", "StartWorkflow", "StartActivity"],

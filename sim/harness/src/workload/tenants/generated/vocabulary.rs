@@ -34,7 +34,7 @@ pub(super) static NEVER: Fields = LazyLock::new(|| ["UpdateNamespaceInfo.state",
 
 /// They mostly make a request invalid.
 static RARE: Fields = LazyLock::new(|| {
-    "run_id first_execution_run_id links versioning_override on_conflict_options eager_worker_deployment_options \
+    "first_execution_run_id links versioning_override on_conflict_options eager_worker_deployment_options \
     worker_version_capabilities worker_version_stamp messages deployment versioning_behavior page_number intermediate_page \
     sticky_attributes kind normal_name version executions target_executions deployment_options event_group_markers \
     timezone_data structured_calendar exclude_structured_calendar compute_config cron_schedule restore_original"
