@@ -37,7 +37,8 @@ async def work(stub: WorkflowServiceStub, done: set[str]) -> None:
                 assert task.activity_id not in done, "it runs again after its worker has reported success"
                 await stub.RespondActivityTaskCompleted(api.RespondActivityTaskCompletedRequest(task_token=task.task_token), timeout=20, wait_for_ready=True)
         except grpc.RpcError as error:
-            assert error.code().name in ("UNAVAILABLE", "DEADLINE_EXCEEDED", "NOT_FOUND"), error
+            # A poll that has waited for its node may arrive with little of its deadline left.
+            assert error.code().name in ("UNAVAILABLE", "DEADLINE_EXCEEDED", "NOT_FOUND") or "timeout is too short" in error.details(), error
             # The kill has taken the response to an earlier try.
             if error.code().name != "NOT_FOUND":
                 continue
