@@ -76,13 +76,16 @@ fn value(line: &str, key: &str) -> Option<String> {
 }
 
 pub fn parse(text: &str) -> Result<Vec<Mutant>, Failure> {
-    let mut lines = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).peekable();
+    let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')).peekable();
     let mut mutants = Vec::new();
     while let Some(line) = lines.next() {
         let name = line.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
         let name = name.filter(|name| !name.is_empty()).ok_or_else(|| format!("expected [NAME], found {line}"))?;
         let [description, file, original, replacement] = KEYS.map(|key| {
-            lines.next().and_then(|line| value(line, key)).ok_or_else(|| format!("{name}: expected {key} = '…'"))
+            lines
+                .next()
+                .and_then(|line| value(line, key))
+                .ok_or_else(|| format!("{name}: expected {key} = '…', alone on its line"))
         });
         let [occurrence, result] = ["occurrence", "result"]
             .map(|key| lines.next_if(|line| value(line, key).is_some()).and_then(|line| value(line, key)));
