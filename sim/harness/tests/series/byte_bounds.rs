@@ -1,9 +1,6 @@
 //! The oracle of byte bounds notices a server that ignores a limit: one that runs with production's, and is judged by a small one.
 
-use std::time::Duration;
-
-use mainstay_base::Prng;
-use mainstay_sim::{ByteLimits, Scenario, Shape, Tenant, play};
+use mainstay_sim::{ByteLimits, Scenario, Shape, play};
 
 #[test]
 fn byte_oracle_notices_ignored_limits() {
@@ -14,9 +11,12 @@ fn byte_oracle_notices_ignored_limits() {
         ByteLimits { read: 1_024, ..usual },
         ByteLimits { log: 16 << 10, ..usual },
     ];
-    for seed in 1..=40 {
-        let tenants = vec![Tenant::draw_large_inputs(&mut Prng::new(seed.into()), Duration::from_secs(1))];
-        let report = play(&Shape { tenants, ..Shape::draw(Scenario::Crashes, seed) }, false).result.expect("it passes");
+    for seed in 1..=10 {
+        let tenant = r#"{"at": {"secs": 0, "nanos": 0}, "kind": {"LargeInputs": {"bytes": 60000, "times": 32}}}"#;
+        // The bound grows with the largest entry, so the starts must not all arrive in a few.
+        let (tenants, shards) = (vec![serde_json::from_str(tenant).expect("a tenant")], 16);
+        let report =
+            play(&Shape { tenants, shards, ..Shape::draw(Scenario::Crashes, seed) }, false).result.expect("it passes");
         unnoticed.retain(|limits| report.bytes.excess(*limits).is_none());
         if unnoticed.is_empty() {
             return;

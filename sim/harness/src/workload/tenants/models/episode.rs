@@ -89,11 +89,13 @@ impl<'a> Episode<'a> {
         json!({"name": self.id})
     }
 
+    pub(super) fn is_calm(&self) -> bool {
+        is_calm_since(self.began)
+    }
+
     /// Ends the episode for a reason that only a fault explains.
     pub(super) fn give_up<T>(&self, reason: &str) -> Option<T> {
-        ensure(!is_calm_since(self.began), Invariant::ModelsHold, || {
-            format!("{} {}: {reason}", self.namespace(), self.id)
-        });
+        ensure(!self.is_calm(), Invariant::ModelsHold, || format!("{} {}: {reason}", self.namespace(), self.id));
         None
     }
 
