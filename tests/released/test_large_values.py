@@ -41,6 +41,7 @@ def test_backfill_that_killed_a_released_server_is_finished(tmp_path: Path) -> N
         server.start(120)
         done(mainstay("cluster", "upgrade", "--finalize", "--address", server.address))
         until(lambda: PlainClient(server).count("filled"), lambda count: count == 720, within_s=600)
+        print(f"peak of memory {server.peak_memory_mib()} MiB")
         assert server.peak_memory_mib() < 2_048
     finally:
         server.kill()

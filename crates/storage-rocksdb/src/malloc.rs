@@ -1,4 +1,16 @@
-//! The C library's allocator, which only RocksDB uses much.
+//! The C library's allocator, which only RocksDB uses much, and mimalloc, which the rest of the server uses.
+
+use mimalloc as _;
+
+#[expect(unsafe_code, reason = "this function takes only a flag")]
+unsafe extern "C" {
+    safe fn mi_collect(force: bool);
+}
+
+/// Returns what Rust code has freed to the system now, and not after mimalloc's delay. RocksDB cannot reuse that memory.
+pub(crate) fn release_freed_memory() {
+    mi_collect(true);
+}
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 mod glibc {

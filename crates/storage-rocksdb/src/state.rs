@@ -231,6 +231,10 @@ impl StateStore for RocksState {
                 StateOp::DeleteRange(..) => {}
             }
         }
+        // Entries below feature level 4 can write so much, and the memtable would be the third copy.
+        if ops.size_in_bytes() > 128 << 20 {
+            crate::malloc::release_freed_memory();
+        }
         let mut options = WriteOptions::default();
         options.disable_wal(true);
         self.noting_damage(self.db.write_opt(ops, &options).map_err(failed))
