@@ -138,18 +138,10 @@ pub fn replay(
     let bounds = log.bounds(group)?;
     let next = position.applied.map_or(0, |applied| applied.index + 1);
     let Some(last) = bounds.last.filter(|last| *last >= next) else { return Ok(()) };
-    let (mut batch, mut bytes) = (Vec::new(), 0);
+    // One at a time, since a small entry may write megabytes.
     visit(log, group, next..last + 1, &mut |entry| {
-        let log_id = entry.log_id;
-        let is_checkpoint = matches!(&entry.payload, Payload::Normal(data) if digests::is_checkpoint(&data.0));
-        batch.push(to_machine(&entry));
         advance(&mut position, &entry);
-        bytes += size(&entry);
-        if batch.len() as u64 == CHUNK || bytes >= BATCH_BYTES || log_id.index == last || is_checkpoint {
-            bytes = 0;
-            apply(std::mem::take(&mut batch), codec::position(&position))?;
-        }
-        Ok(())
+        apply(vec![to_machine(&entry)], codec::position(&position))
     })
 }
 

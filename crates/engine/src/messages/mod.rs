@@ -26,12 +26,12 @@ use std::collections::BTreeMap;
 
 use mainstay_api::log::{self, Reply, reply};
 use mainstay_api::record::{EntityMessage, MessageOutcome, entity_message::Body};
-use mainstay_base::sometimes;
+use mainstay_base::{features, sometimes};
 
 use crate::relations::{self, children};
 use crate::state::outbox::done;
 use crate::state::store::{EntityKey, MessageId};
-use crate::state::transaction::Transaction;
+use crate::state::transaction::{PACED_BYTES, Transaction};
 use crate::workflow::{early_limits, time_skipping};
 use crate::{ApplyResult, Error, Stop, empty, reply_of, schedule};
 
@@ -57,8 +57,16 @@ pub(crate) fn deliver(tx: &mut Transaction<'_>, command: &log::DeliverMessages) 
             new.entry(entity).or_default().insert(id, at);
         }
     }
+    let oldest = new.values().flat_map(BTreeMap::values).min().copied();
     for (entity, messages) in new {
         tx.switch(entity);
+        // A small message can make a schedule copy its input. Those without an outcome are sent again.
+        let has_oldest = messages.values().any(|at| Some(*at) == oldest);
+        if tx.has(features::PACED_WORK) && tx.written_bytes >= PACED_BYTES.get() && !has_oldest {
+            sometimes!("messages: delivery cut at its byte limit");
+            messages.into_values().for_each(|at| outcomes[at] = MessageOutcome::default());
+            continue;
+        }
         for (id, at) in messages {
             let outcome = receive(tx, &command.messages[at])?;
             tx.put_outcome(id, outcome.clone());

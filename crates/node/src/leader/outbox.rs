@@ -120,9 +120,9 @@ async fn exchange<R: Runtime>(node: &Node<R>, source: u32, destination: u32, bat
     let Some(reply::Reply::MessageOutcomes(answered)) = reply.reply else {
         return Err(Error::Internal("unexpected response to a delivery".into()));
     };
-    // A message without an outcome belongs to another shard now, or soon. The table of slots tells where to send it
-    // next.
-    let moved = answered.outcomes.iter().any(|outcome| outcome.outcome.is_none());
+    // A message without an outcome did not fit into the entry, which the first one always does. Or it belongs to another shard now, or
+    // soon. The table of slots tells where to send it next.
+    let moved = answered.outcomes.first().is_some_and(|outcome| outcome.outcome.is_none());
     let mut executed = Vec::new();
     for (envelope, outcome) in envelopes.into_iter().zip(answered.outcomes) {
         if is_deferred(&outcome) {
