@@ -15,6 +15,7 @@ mod commands;
 mod due_timers;
 mod error;
 mod error_codec;
+pub mod failures;
 mod messages;
 mod nexus;
 mod note;

@@ -3,19 +3,22 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod idle;
+mod no_proxy;
 mod tokens;
 
 use std::collections::BTreeMap;
+use std::io::Read;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::AUTHORIZATION;
+use http::header::{AUTHORIZATION, CONTENT_ENCODING};
 use http::{Request, Response};
 use mainstay_nexus::address::Origin;
 use mainstay_runtime::Quota;
 use mainstay_runtime::http_client::{CallShares, HttpClient, HttpError, ResponseFuture, WithCredentials};
+use mainstay_tls::{ClientPair, Pair};
 use reqwest::redirect::Policy;
 use rustls::{ClientConfig, RootCertStore};
 
@@ -30,18 +33,24 @@ pub struct Options {
     /// A PEM bundle of the CAs to trust instead of the system's.
     pub ca_file: Option<PathBuf>,
     /// The file with the bearer token for each origin.
-    pub token_files: BTreeMap<Origin, PathBuf>,
+    pub token_files: BTreeMap<(Origin, WithCredentials), PathBuf>,
+    /// The certificate that requests [`WithCredentials`] present.
+    pub pair: Option<Pair>,
     /// Whether it connects directly, whatever proxy the environment names.
     pub ignores_proxy: bool,
 }
 
 /// An [`HttpClient`] on real sockets.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Client {
     options: Options,
     own_roots: Option<RootCertStore>,
     /// Made at the first request, since reading the system's CAs would slow down every start.
-    pools: OnceLock<Result<Pools, String>>,
+    /// Without the certificate, and with it.
+    pools: [OnceLock<Result<Pools, String>>; 2],
+    certificate: Option<Arc<ClientPair>>,
+    kept: idle::KeptOrigins,
+    no_proxy: String,
 }
 
 #[derive(Debug)]
@@ -53,7 +62,6 @@ struct Pools {
     /// The same two without idle connections.
     remote_once: reqwest::Client,
     local_once: reqwest::Client,
-    kept: idle::KeptOrigins,
 }
 
 impl Client {
@@ -62,16 +70,18 @@ impl Client {
     pub fn new(options: Options) -> Result<Self, String> {
         options.token_files.values().try_for_each(|path| tokens::read(path).map(drop))?;
         let own_roots = options.ca_file.as_deref().map(mainstay_tls::trust_store).transpose()?;
-        Ok(Self { options, own_roots, pools: OnceLock::new() })
+        let certificate = options.pair.clone().map(ClientPair::open).transpose()?;
+        let no_proxy = std::env::var("NO_PROXY").or_else(|_| std::env::var("no_proxy")).unwrap_or_default();
+        Ok(Self { options, own_roots, certificate, no_proxy, ..Self::default() })
     }
 
     /// A client for a neighbour of this process: no proxy, no credentials, and a new connection for each request.
     #[must_use]
     pub fn direct() -> Self {
-        Self { options: Options { ignores_proxy: true, ..Options::default() }, own_roots: None, pools: OnceLock::new() }
+        Self { options: Options { ignores_proxy: true, ..Options::default() }, ..Self::default() }
     }
 
-    fn pools(&self, idle_connections: usize) -> Result<Pools, String> {
+    fn pools(&self, idle_connections: usize, certificate: Option<&Arc<ClientPair>>) -> Result<Pools, String> {
         // A system without any CA can still use plain HTTP.
         let roots = self.own_roots.clone().unwrap_or_else(|| {
             let mut roots = RootCertStore::empty();
@@ -80,7 +90,11 @@ impl Client {
         });
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let tls = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-        let tls = tls.map_err(|error| error.to_string())?.with_root_certificates(roots).with_no_client_auth();
+        let tls = tls.map_err(|error| error.to_string())?.with_root_certificates(roots);
+        let tls = match certificate {
+            Some(pair) => tls.with_client_cert_resolver(pair.clone()),
+            None => tls.with_no_client_auth(),
+        };
         let idle_max = idle_connections / idle::ORIGINS;
         let builder = |idle_max| {
             let builder = reqwest::Client::builder().pool_max_idle_per_host(idle_max).pool_idle_timeout(IDLE_TIMEOUT);
@@ -93,32 +107,27 @@ impl Client {
         };
         let [remote, remote_once] = [idle_max, 0].map(|idle_max| builder(idle_max).build().map_err(causes));
         let [local, local_once] = [idle_max, 0].map(|idle_max| builder(idle_max).no_proxy().build().map_err(causes));
-        Ok(Pools {
-            remote: remote?,
-            local: local?,
-            remote_once: remote_once?,
-            local_once: local_once?,
-            kept: idle::KeptOrigins::default(),
-        })
+        Ok(Pools { remote: remote?, local: local?, remote_once: remote_once?, local_once: local_once? })
     }
 
     async fn exchange(&self, mut request: Request<Bytes>, body_size_max: usize) -> Result<Response<Bytes>, HttpError> {
         let failed = |error| HttpError::Transport(causes(error));
         let origin = Origin::of(&request.uri().to_string());
-        let token_file = origin.as_ref().and_then(|origin| self.options.token_files.get(origin));
-        if let Some(path) = token_file.filter(|_| request.extensions().get::<WithCredentials>().is_some()) {
+        let purpose = request.extensions().get::<WithCredentials>().copied();
+        let certificate = purpose.and(self.certificate.as_ref());
+        if let Some(path) = origin.clone().zip(purpose).and_then(|key| self.options.token_files.get(&key)) {
             request.headers_mut().insert(AUTHORIZATION, tokens::read(path).map_err(HttpError::Transport)?);
         }
         let shares = request.extensions_mut().remove::<CallShares>();
         let idle_connections = shares.as_ref().map_or(0, |shares| shares.idle_connections);
-        let pools = self
-            .pools
-            .get_or_init(|| self.pools(idle_connections))
+        let pools = self.pools[usize::from(certificate.is_some())]
+            .get_or_init(|| self.pools(idle_connections, certificate))
             .as_ref()
             .map_err(|why| HttpError::Transport(why.clone()))?;
         let is_direct = self.options.ignores_proxy || origin.as_ref().is_some_and(|origin| origin.is_loopback());
         let origin = origin.map(|origin| origin.to_string()).unwrap_or_default();
-        let pool = match (is_direct, pools.kept.admit(&origin)) {
+        let is_direct = is_direct || no_proxy::covers(&self.no_proxy, &origin);
+        let pool = match (is_direct, self.kept.admit(&format!("{origin} {}", certificate.is_some()))) {
             (true, true) => &pools.local,
             (true, false) => &pools.local_once,
             (false, true) => &pools.remote,
@@ -137,6 +146,17 @@ impl Client {
                 reservation = Some(shares.responses.reserve(&origin, expected).await);
             }
         }
+        let is_gzip =
+            response.headers().get(CONTENT_ENCODING).is_some_and(|name| name.as_bytes().eq_ignore_ascii_case(b"gzip"));
+        // Go asks for it, so some servers have never sent anything else.
+        if is_gzip && !content.is_empty() {
+            if let Some(shares) = &shares {
+                drop(reservation.take());
+                reservation = Some(shares.responses.reserve(&origin, body_size_max).await);
+            }
+            content = decompressed(&content, body_size_max)?;
+            response.headers_mut().remove(CONTENT_ENCODING);
+        }
         let mut whole = Response::new(match reservation {
             Some(reservation) => reservation.attach(content.into()),
             None => content.into(),
@@ -151,6 +171,14 @@ impl HttpClient for Client {
     fn send(&self, request: Request<Bytes>, body_size_max: usize) -> ResponseFuture<'_> {
         Box::pin(self.exchange(request, body_size_max))
     }
+}
+
+fn decompressed(gzip: &[u8], size_max: usize) -> Result<Vec<u8>, HttpError> {
+    let mut plain = Vec::new();
+    let read =
+        flate2::read::MultiGzDecoder::new(gzip).take((size_max as u64).saturating_add(1)).read_to_end(&mut plain);
+    read.map_err(|error| HttpError::Transport(format!("the response is not valid gzip: {error}")))?;
+    if plain.len() > size_max { Err(HttpError::TooLarge) } else { Ok(plain) }
 }
 
 /// An error with its chain of sources, and without its URL, which may hold a secret.
@@ -195,18 +223,22 @@ mod tests {
     async fn a_token_goes_only_to_its_origin_and_only_with_requests_that_may_carry_it() {
         let (url, other, file) = (echo().await, echo().await, tempfile::NamedTempFile::new().unwrap());
         std::fs::write(&file, "first\n").unwrap();
-        let token_files = [(Origin::of(&url).unwrap(), file.path().to_owned())].into();
+        let token_files = [((Origin::of(&url).unwrap(), WithCredentials::Endpoint), file.path().to_owned())].into();
         let client = Client::new(Options { token_files, ..Options::default() }).unwrap();
         let sent = async |request: http::request::Builder| {
             let response = client.send(request.body(Bytes::new()).unwrap(), 1_000).await.unwrap();
             assert_eq!(response.status(), 307, "a redirect is not followed");
             String::from_utf8(response.into_body().into()).unwrap()
         };
-        assert!(sent(Request::get(&url).extension(WithCredentials)).await.contains("Authorization: Bearer first\r\n"));
+        assert!(
+            sent(Request::get(&url).extension(WithCredentials::Endpoint))
+                .await
+                .contains("Authorization: Bearer first\r\n")
+        );
         assert!(!sent(Request::get(&url)).await.contains("first"));
-        assert!(!sent(Request::get(&other).extension(WithCredentials)).await.contains("first"));
+        assert!(!sent(Request::get(&other).extension(WithCredentials::Endpoint)).await.contains("first"));
         std::fs::write(&file, "second").unwrap();
-        assert!(sent(Request::get(&url).extension(WithCredentials)).await.contains("Bearer second"));
+        assert!(sent(Request::get(&url).extension(WithCredentials::Endpoint)).await.contains("Bearer second"));
         let small = client.send(Request::get(&url).body(Bytes::new()).unwrap(), 10).await;
         assert_eq!(small.unwrap_err(), HttpError::TooLarge);
     }

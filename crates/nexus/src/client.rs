@@ -9,16 +9,16 @@ use mainstay_api::temporal::failure::v1::failure::FailureInfo;
 use mainstay_api::temporal::nexus::v1::{Request, request::Variant};
 use mainstay_base::limits::NEXUS_TOKEN_SIZE_MAX;
 use percent_encoding::utf8_percent_encode;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use crate::failure::{self, HANDLER_ERROR, JsonFailure, call_error, final_call_error};
 use crate::header::{self, CALLBACK_PREFIX, FAILURE_SUPPORT, OPERATION_STATE, OPERATION_TOKEN, RETRYABLE};
+use crate::lenient_json::{self, field, text};
 use crate::link::{self, SEGMENT};
 use crate::{content, result};
 
 /// The body of a 201.
-#[derive(Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Serialize)]
 pub(crate) struct OperationInfo {
     pub(crate) token: String,
     pub(crate) state: String,
@@ -94,12 +94,17 @@ fn started(response: &Response<Bytes>) -> Outcome {
     if !header::is_json(response.headers()) {
         return not_json(response);
     }
-    match serde_json::from_slice(response.body()) {
-        Err(error) => call_error(format!("failed to decode operation info from response body: {error}")),
-        Ok(OperationInfo { state, .. }) if state != "running" => {
+    let info = lenient_json::parse(response.body()).and_then(|json| {
+        Some(OperationInfo { token: text(field(&json, "token"))?, state: text(field(&json, "state"))? })
+    });
+    match info {
+        None => {
+            call_error("failed to decode operation info from response body: expected an object with token and state")
+        }
+        Some(OperationInfo { state, .. }) if state != "running" => {
             call_error(format!("invalid operation state in response info: {state:?}"))
         }
-        Ok(OperationInfo { token, .. }) => match token.len() {
+        Some(OperationInfo { token, .. }) => match token.len() {
             0 => call_error("empty operation token in response"),
             1..=NEXUS_TOKEN_SIZE_MAX => Outcome::Started(token),
             length => final_call_error(format!(

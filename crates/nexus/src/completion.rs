@@ -89,10 +89,7 @@ pub fn token_of(headers: &HeaderMap) -> String {
 pub fn read_request(headers: &HeaderMap, body: Option<Bytes>) -> Result<NexusCompletion, Refusal> {
     let started = match header::text(headers, START_TIME).as_ref() {
         "" => Timestamp::UNIX_EPOCH,
-        text => {
-            let parsed = DateTimeParser::new().parse_timestamp(text);
-            parsed.map_err(|_| bad_request("failed to parse operation start time header"))?
-        }
+        text => http_date(text).ok_or_else(|| bad_request("failed to parse operation start time header"))?,
     };
     let closed = header::text(headers, CLOSE_TIME);
     if !closed.is_empty() && closed.parse::<Timestamp>().is_err() {
@@ -105,6 +102,16 @@ pub fn read_request(headers: &HeaderMap, body: Option<Bytes>) -> Result<NexusCom
     let outcome = NexusResult { result: Some(read_outcome(headers, body)?), links: link::of_urls(&links) };
     let started_ns = i64::try_from(started.as_nanosecond()).unwrap_or_default().max(0);
     Ok(NexusCompletion { outcome: Some(outcome), token, started_ns })
+}
+
+/// In any of the three forms that HTTP has. The weekday is not compared with the date.
+fn http_date(text: &str) -> Option<Timestamp> {
+    let obsolete = |form: &&str| {
+        let time = jiff::civil::DateTime::strptime(form, text.split_once(' ')?.1).ok()?;
+        jiff::tz::Offset::UTC.to_timestamp(time).ok()
+    };
+    let usual = DateTimeParser::new().relaxed_weekday(true).parse_timestamp(text).ok();
+    usual.or_else(|| ["%d-%b-%y %T GMT", "%b %e %T %Y"].iter().find_map(obsolete))
 }
 
 fn read_outcome(headers: &HeaderMap, body: Option<Bytes>) -> Result<Outcome, Refusal> {

@@ -76,14 +76,15 @@ fn content_headers(payload: &Payload) -> Option<HeaderMap> {
 pub(crate) fn read(headers: &HeaderMap, body: Bytes) -> Option<Payload> {
     let named = headers.iter().filter_map(|(name, value)| Some((name.as_str().strip_prefix(CONTENT_PREFIX)?, value)));
     let content: BTreeMap<String, Bytes> = named
-        .filter(|(key, _)| *key != "length")
+        .filter(|(key, _)| !["length", ENCODING].contains(key))
         .map(|(key, value)| (key.to_owned(), Bytes::copy_from_slice(value.as_bytes())))
         .collect();
     let kind = header::text(headers, "content-type");
     let mut parts = kind.split(';').map(str::trim);
     let media_type = parts.next().unwrap_or_default().to_ascii_lowercase();
-    let parameters: BTreeMap<&str, &str> =
-        parts.map(|part| part.split_once('=').unwrap_or((part, ""))).map(|(k, v)| (k, v.trim_matches('"'))).collect();
+    let parameters = parts.filter(|part| !part.is_empty()).map(|part| part.split_once('=').unwrap_or((part, "")));
+    let parameters: BTreeMap<String, &str> =
+        parameters.map(|(key, value)| (key.trim().to_ascii_lowercase(), value.trim().trim_matches('"'))).collect();
     let (format, message_type) = (parameters.get("format").copied(), parameters.get("message-type").copied());
     Some(match (media_type.as_str(), content.len(), parameters.len(), message_type) {
         (_, 0, ..) if body.is_empty() => null(),
@@ -94,7 +95,7 @@ pub(crate) fn read(headers: &HeaderMap, body: Bytes) -> Option<Payload> {
         (PROTOBUF, 1, 1, Some(name)) => payload("binary/protobuf", name, body),
         _ => {
             let mut unknown = payload(UNKNOWN, "", body);
-            unknown.metadata.extend(content.into_iter().filter(|(key, _)| key != ENCODING));
+            unknown.metadata.extend(content);
             unknown
         }
     })

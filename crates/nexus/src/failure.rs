@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::StatusCode;
 use mainstay_api::log::nexus_result::Result as Outcome;
 use mainstay_api::temporal::common::v1::Payloads;
@@ -13,9 +15,10 @@ use mainstay_api::temporal::failure::v1::{
 use mainstay_api::temporal::nexus::v1 as nexus;
 use mainstay_base::limits::FAILURE_DEPTH_MAX;
 use prost::Message;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::{Value, json};
 
+use crate::lenient_json::{self, field, text};
 use crate::{content, protojson};
 
 pub const BAD_REQUEST: &str = "BAD_REQUEST";
@@ -51,12 +54,10 @@ const TEMPORAL_FAILURE: &str = "temporal.api.failure.v1.Failure";
 const UNWRAP: &str = "unwrap-error";
 /// Temporal repeats a failure's causes in its details, at every level. Larger failures are sent without that, or they would grow quadratically.
 const REPEATED_SIZE_MAX: usize = 16 << 10;
-/// Elements of the JSON of a failure. Each takes far more memory parsed than written.
-const JSON_ELEMENTS_MAX: usize = mainstay_base::limits::JSON_ELEMENTS_MAX;
 
 /// A failure as the specification has it.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub(crate) struct JsonFailure {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) message: String,
@@ -72,7 +73,22 @@ pub(crate) struct JsonFailure {
 
 impl JsonFailure {
     pub(crate) fn parse(body: &[u8]) -> Option<Self> {
-        has_few_elements(body).then(|| serde_json::from_slice(body).ok()).flatten()
+        Self::of_json(&lenient_json::parse(body)?)
+    }
+
+    fn of_json(json: &Value) -> Option<Self> {
+        let entry = |(key, value): (&String, &Value)| Some((key.clone(), text(value)?));
+        let metadata = match field(json, "metadata") {
+            Value::Null => None,
+            all => Some(all.as_object()?.iter().map(entry).collect::<Option<_>>()?),
+        };
+        let cause = match field(json, "cause") {
+            Value::Null => None,
+            cause => Some(Box::new(Self::of_json(cause)?)),
+        };
+        let (message, stack_trace) = (text(field(json, "message"))?, text(field(json, "stackTrace"))?);
+        let details = field(json, "details").clone();
+        (json.is_object() || json.is_null()).then_some(Self { message, stack_trace, metadata, details, cause })
     }
 
     pub(crate) fn to_bytes(&self) -> bytes::Bytes {
@@ -95,17 +111,16 @@ impl JsonFailure {
 
     /// The state that an operation error names.
     pub(crate) fn operation_state(&self) -> Option<&str> {
-        self.details["state"].as_str().filter(|_| self.kind() == OPERATION_ERROR)
+        field(&self.details, "state").as_str().filter(|_| self.kind() == OPERATION_ERROR)
     }
 
     /// What older SDKs answer.
     pub(crate) fn of_older(failure: &nexus::Failure) -> Self {
-        let details = has_few_elements(&failure.details).then(|| serde_json::from_slice(&failure.details).ok());
         Self {
             message: failure.message.clone(),
             stack_trace: failure.stack_trace.clone(),
             metadata: Some(failure.metadata.clone()).filter(|all| !all.is_empty()),
-            details: details.flatten().unwrap_or_default(),
+            details: lenient_json::parse(&failure.details).unwrap_or_default(),
             cause: failure.cause.as_deref().map(|cause| Box::new(Self::of_older(cause))),
         }
     }
@@ -116,7 +131,7 @@ impl JsonFailure {
             Some(FailureInfo::NexusHandlerFailureInfo(info)) => {
                 let mut own = Self::handler_error(info, &failure.message, cause);
                 if let Some(encoded) = failure.encoded_attributes.as_ref().and_then(protojson::write) {
-                    own.details["encodedAttributes"] = encoded.to_string().into();
+                    own.details["encodedAttributes"] = URL_SAFE_NO_PAD.encode(encoded.to_string()).into();
                 }
                 own
             }
@@ -178,11 +193,13 @@ impl JsonFailure {
         match self.kind() {
             TEMPORAL_FAILURE => protojson::read(&self.details).unwrap_or_else(|_| with(self.foreign())),
             HANDLER_ERROR => {
-                let kind = self.details["type"].as_str().unwrap_or_default();
-                let encoded =
-                    self.details["encodedAttributes"].as_str().filter(|text| has_few_elements(text.as_bytes()));
-                let encoded = encoded.and_then(|text| protojson::read(&serde_json::from_str(text).ok()?).ok());
-                let info = handler_info(kind, self.details["retryableOverride"].as_bool());
+                let kind = field(&self.details, "type").as_str().unwrap_or_default();
+                let encoded = field(&self.details, "encodedAttributes").as_str().and_then(|text| {
+                    // Release 0.1.2 sends the JSON itself.
+                    let json = URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).unwrap_or_else(|_| text.into());
+                    protojson::read(&lenient_json::parse(&json)?).ok()
+                });
+                let info = handler_info(kind, field(&self.details, "retryableOverride").as_bool());
                 Failure { encoded_attributes: encoded, ..with(FailureInfo::NexusHandlerFailureInfo(info)) }
             }
             OPERATION_ERROR if self.operation_state() == Some("canceled") => {
@@ -201,21 +218,6 @@ impl JsonFailure {
         let info = ApplicationFailureInfo { r#type: "NexusFailure".into(), details, ..Default::default() };
         FailureInfo::ApplicationFailureInfo(info)
     }
-}
-
-/// Counts the separators outside of strings.
-pub(crate) fn has_few_elements(json: &[u8]) -> bool {
-    let (mut is_text, mut is_escaped, mut count) = (false, false, 0);
-    for byte in json {
-        match byte {
-            _ if is_escaped => is_escaped = false,
-            b'\\' => is_escaped = is_text,
-            b'"' => is_text = !is_text,
-            b',' | b'[' | b'{' if !is_text => count += 1,
-            _ => {}
-        }
-    }
-    count <= JSON_ELEMENTS_MAX
 }
 
 pub(crate) fn handler_info(kind: &str, retry_override: Option<bool>) -> NexusHandlerFailureInfo {

@@ -14,6 +14,7 @@ pub mod content;
 pub mod endpoints;
 pub mod failure;
 pub mod header;
+mod lenient_json;
 pub mod link;
 mod protojson;
 pub mod server;

@@ -129,12 +129,14 @@ pub(crate) fn write_header(headers: &mut HeaderMap, links: &[NexusLink]) {
 pub(crate) fn read_headers(headers: &HeaderMap) -> Option<Vec<NexusLink>> {
     let mut links = Vec::new();
     for value in headers.get_all(LINK) {
-        let mut rest = value.to_str().ok()?.trim();
+        let mut rest = str::from_utf8(value.as_bytes()).ok()?.trim();
         while !rest.is_empty() {
             let (url, behind) = rest.strip_prefix('<')?.split_once('>')?;
             let (parameters, behind) = behind.split_once(',').unwrap_or((behind, ""));
-            let kind = parameters.split(';').find_map(|parameter| parameter.trim().strip_prefix("type="))?;
-            links.push(NexusLink { url: url.into(), r#type: kind.trim_matches('"').into() });
+            let kind = parameters
+                .split(';')
+                .find_map(|parameter| parameter.trim().strip_prefix("type")?.trim().strip_prefix('='))?;
+            links.push(NexusLink { url: url.trim().into(), r#type: kind.trim().trim_matches('"').into() });
             rest = behind.trim_start();
         }
     }

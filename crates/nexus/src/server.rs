@@ -116,7 +116,7 @@ pub fn read_request(head: &Parts, rest: &[String], body: Option<Bytes>) -> Resul
     if percent_decode_str(head.uri.path()).decode_utf8().is_err() {
         return Err(bad_request("the path is not UTF-8"));
     }
-    if rest.iter().any(|name| name.len() > ID_LENGTH_MAX) {
+    if rest.iter().take(2).any(|name| name.len() > ID_LENGTH_MAX) {
         return Err(bad_request(format!("the service or operation name exceeds length limit of {ID_LENGTH_MAX}")));
     }
     let mut shown = BTreeMap::new();
@@ -130,6 +130,11 @@ pub fn read_request(head: &Parts, rest: &[String], body: Option<Bytes>) -> Resul
         [service, operation, verb] if verb == "cancel" => {
             shown.remove(OPERATION_TOKEN);
             (read_cancel(head, service, operation)?, false)
+        }
+        // The form of older SDKs.
+        [service, operation, token, verb] if verb == "cancel" => {
+            check_token(token).map_err(bad_request)?;
+            (cancel_request(service, operation, token), false)
         }
         _ => return Err(handler_error(NOT_FOUND, "not found").into()),
     };

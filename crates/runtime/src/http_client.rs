@@ -23,8 +23,13 @@ pub type ResponseFuture<'a> = Pin<Box<dyn Future<Output = Result<Response<Bytes>
 
 /// An extension of a request: it may carry the credentials that the operator has configured for its origin. Users choose the URLs of other
 /// requests, and must not act with those credentials.
-#[derive(Clone, Copy, Debug)]
-pub struct WithCredentials;
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum WithCredentials {
+    /// A call to a Nexus endpoint.
+    Endpoint,
+    /// A callback to the completion route of another server.
+    Completion,
+}
 
 /// An extension of a request: the shares of the node that sends it.
 #[derive(Clone, Debug)]

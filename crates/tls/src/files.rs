@@ -85,3 +85,36 @@ impl Pair {
         })?))
     }
 }
+
+/// Reads a client's pair for each handshake, so that it can be renewed without a restart.
+#[derive(Debug)]
+pub struct ClientPair {
+    pair: Pair,
+    provider: CryptoProvider,
+    /// Used while only one of the two files is replaced.
+    last: std::sync::Mutex<Arc<CertifiedKey>>,
+}
+
+impl ClientPair {
+    /// # Errors
+    /// If the files cannot be used.
+    pub fn open(pair: Pair) -> Result<Arc<Self>, Problem> {
+        let provider = rustls::crypto::aws_lc_rs::default_provider();
+        Ok(Arc::new(Self { last: pair.load(&provider)?.into(), pair, provider }))
+    }
+}
+
+impl rustls::client::ResolvesClientCert for ClientPair {
+    fn resolve(&self, _: &[&[u8]], _: &[rustls::SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        let mut last = mainstay_base::sync::lock(&self.last);
+        match self.pair.load(&self.provider) {
+            Ok(loaded) => *last = loaded,
+            Err(problem) => tracing::warn!(component = "tls", "{problem}; the last good client certificate is used"),
+        }
+        Some(Arc::clone(&last))
+    }
+
+    fn has_certs(&self) -> bool {
+        true
+    }
+}

@@ -21,7 +21,7 @@ mod stream;
 
 pub use certificate::{CertificateInfo, read_certificates};
 pub use client::{Client, ClientOptions, Verify, is_without_tls};
-pub use files::{Pair, trust_store};
+pub use files::{ClientPair, Pair, trust_store};
 pub use port::Port;
 pub use server::{ClientCertificates, RefreshOutcome, Server, ServerFiles};
 pub use stream::Stream;

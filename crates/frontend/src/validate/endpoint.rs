@@ -70,6 +70,9 @@ fn problem_of_url(url: &str) -> Option<String> {
         _ if Origin::of(url).is_some() => return None,
         // Not quoted: it may hold a password, and every user may read endpoints.
         (_, "http" | "https") => "invalid target URL: it is malformed, or contains a user name".into(),
+        (_, scheme) if scheme.starts_with(|c: char| !c.is_ascii_alphabetic()) => {
+            format!("invalid target URL: parse {scheme:?}: a scheme must begin with a letter")
+        }
         (_, scheme) => format!("invalid target URL scheme: {scheme:?}, expected http or https"),
     })
 }

@@ -5,12 +5,13 @@ use mainstay_api::log::nexus_result::Result as Outcome;
 use mainstay_api::temporal::common::v1::{Payload, callback};
 use mainstay_base::sometimes;
 use mainstay_nexus::address::SYSTEM_CALLBACK;
-use mainstay_nexus::failure::{BAD_REQUEST, final_call_error, handler_error};
-use mainstay_nexus::server::{Refusal, bad_request, check_token};
+use mainstay_nexus::failure::{BAD_REQUEST, handler_error};
+use mainstay_nexus::server::{Refusal, Route, bad_request, check_token};
 use mainstay_nexus::{completion, content, header};
 use mainstay_runtime::Runtime;
+use mainstay_runtime::http_client::WithCredentials;
 
-use crate::nexus::{CALL_TIMEOUT, completions, result_size_max, send, size_of};
+use crate::nexus::{CALL_TIMEOUT, completions, limit_size, result_size_max, send};
 use crate::node::Node;
 
 /// A response says at most why it refuses.
@@ -37,12 +38,22 @@ pub(super) async fn deliver<R: Runtime>(
     }
     sometimes!("nexus: callback sent over HTTP");
     match completion::write_request(&target.url, &target.header, &completion, close_ns) {
-        Ok(request) => match send(node, request, RESPONSE_SIZE_MAX, CALL_TIMEOUT).await {
+        Ok(request) => match send(node, with_credentials(request), RESPONSE_SIZE_MAX, CALL_TIMEOUT).await {
             Ok(response) => completion::read_response(&response),
             Err(error) => completion::undelivered(error.to_string()),
         },
         Err(why) => completion::refused(&handler_error(BAD_REQUEST, why)),
     }
+}
+
+/// Users choose the URL. On another route of that server they could act with this server's identity.
+fn with_credentials(mut request: http::Request<bytes::Bytes>) -> http::Request<bytes::Bytes> {
+    let path = request.uri().path();
+    // The client reads a backslash as a slash.
+    if matches!(Route::of(path), Some(Route::Callback(_))) && !path.contains('\\') {
+        request.extensions_mut().insert(WithCredentials::Completion);
+    }
+    request
 }
 
 async fn deliver_here<R: Runtime>(
@@ -55,11 +66,8 @@ async fn deliver_here<R: Runtime>(
     completion.token = value(header::OPERATION_TOKEN);
     check_token(&completion.token).map_err(bad_request)?;
     let outcome = &mut completion.outcome.get_or_insert_default().result;
-    let (size, max) = (size_of(outcome.as_ref()), result_size_max(node, &operation.namespace_id));
-    // The handler's namespace has a higher limit. If the completion were refused, the caller would wait for ever.
-    if size > max {
-        *outcome =
-            Some(final_call_error(format!("the result has {size} bytes, and the limit of this namespace is {max}")));
-    }
+
+    // The handler's namespace may have a higher limit. If the completion were refused, the caller would wait for ever.
+    limit_size(outcome, result_size_max(node, &operation.namespace_id));
     completions::complete(node, operation, completion).await.map_err(completions::refusal_of)
 }

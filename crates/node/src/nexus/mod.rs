@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mainstay_api::log::nexus_result::Result as Outcome;
+use mainstay_nexus::failure::final_call_error;
 use mainstay_runtime::Runtime;
 use mainstay_runtime::http_client::{CallShares, HttpError};
 use prost::Message;
@@ -30,13 +31,21 @@ fn result_size_max<R: Runtime>(node: &Node<R>, namespace_id: &str) -> usize {
     usize::try_from(limits::of_namespace(node, namespace_id, node.level().now()).blob_size).unwrap_or(usize::MAX)
 }
 
-fn size_of(outcome: Option<&Outcome>) -> usize {
+/// A result that is too large fails its operation, and a failure is truncated.
+fn limit_size(outcome: &mut Option<Outcome>, max: usize) {
     match outcome {
-        Some(Outcome::Completed(payload)) => payload.encoded_len(),
-        Some(Outcome::Failed(failure) | Outcome::Canceled(failure) | Outcome::Retryable(failure)) => {
-            failure.encoded_len()
+        Some(Outcome::Completed(payload)) if payload.encoded_len() > max => {
+            let size = payload.encoded_len();
+            *outcome = Some(final_call_error(format!(
+                "the result has {size} bytes, and the limit of this namespace is {max}"
+            )));
         }
-        Some(Outcome::Started(_) | Outcome::Accepted(_) | Outcome::TimedOut(_)) | None => 0,
+        Some(Outcome::Failed(failure) | Outcome::Canceled(failure) | Outcome::Retryable(failure))
+            if failure.encoded_len() > max =>
+        {
+            *failure = mainstay_engine::failures::truncated(failure);
+        }
+        _ => {}
     }
 }
 

@@ -12,14 +12,14 @@ use mainstay_base::sometimes;
 use mainstay_engine::{Error, outbound};
 use mainstay_nexus::address::SYSTEM_CALLBACK;
 use mainstay_nexus::endpoints::{Endpoint, allows};
-use mainstay_nexus::failure::{NOT_FOUND, UNAUTHORIZED, call_error, final_call_error, handler_error};
+use mainstay_nexus::failure::{BAD_REQUEST, NOT_FOUND, UNAUTHORIZED, call_error, final_call_error, handler_error};
 use mainstay_nexus::{client, content, header, link, result, server, system, worker};
 use mainstay_runtime::Runtime;
 use mainstay_runtime::http_client::{HttpError, WithCredentials};
 
 use crate::metadata::endpoints;
 use crate::metrics::span;
-use crate::nexus::{CALL_TIMEOUT, result_size_max, send, size_of, system_endpoint, tasks};
+use crate::nexus::{CALL_TIMEOUT, limit_size, result_size_max, send, system_endpoint, tasks};
 use crate::node::Node;
 use crate::service::Namespace;
 
@@ -158,7 +158,18 @@ async fn call<R: Runtime>(
     header.insert(header::USER_AGENT.into(), header::SERVER_AGENT.into());
     header.insert(header::REQUEST_TIMEOUT.into(), header::write_timeout(*timeout));
     let mut request = Request { header, variant: Some(variant), ..Request::default() };
-    let outcome = if endpoint.url.is_empty() {
+    let mut outcome = if endpoint.url.is_empty() {
+        if let Some(request::Variant::StartOperation(StartOperationRequest { payload: Some(input), .. })) =
+            &request.variant
+        {
+            let (size, max) = (prost::Message::encoded_len(input), result_size_max(node, &endpoint.namespace_id));
+            if size > max {
+                let text = format!(
+                    "input exceeds size limit: it has {size} bytes, and the limit of the handler's namespace is {max}"
+                );
+                return result(Outcome::Failed(handler_error(BAD_REQUEST, text)));
+            }
+        }
         // What a worker would see if the request had come over HTTP.
         request.capabilities = Some(request::Capabilities { temporal_failure_responses: is_start });
         request.header.extend((!is_start).then(|| ("content-length".into(), "0".into())));
@@ -171,15 +182,13 @@ async fn call<R: Runtime>(
             Ok(sent) => sent,
             Err(why) => return result(final_call_error(why)),
         };
-        sent.extensions_mut().insert(WithCredentials);
+        sent.extensions_mut().insert(WithCredentials::Endpoint);
         match send(node, sent, size_max, *timeout).await {
             Ok(response) => client::read_response(&response, is_start),
             Err(HttpError::Transport(why)) => return result(call_error(why)),
             Err(error @ HttpError::TooLarge) => return result(final_call_error(error.to_string())),
         }
     };
-    if size_of(outcome.result.as_ref()) > size_max {
-        return result(final_call_error(HttpError::TooLarge.to_string()));
-    }
+    limit_size(&mut outcome.result, size_max);
     outcome
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use clap::Args;
 use mainstay_http_client::{Client, Options};
 use mainstay_nexus::address::Origin;
+use mainstay_runtime::http_client::WithCredentials;
 
 use crate::Failure;
 
@@ -20,6 +21,15 @@ pub struct NexusFlags {
     /// https://billing.example.com:7243=/etc/mainstay/billing.key. Repeatable. The file is read for each call.
     #[arg(long, value_name = "ORIGIN=FILE", value_parser = credentials)]
     pub nexus_credentials: Vec<(Origin, PathBuf)>,
+    /// The same for callbacks to the Nexus completion routes at this origin. A Temporal with an authorizer needs it.
+    #[arg(long, value_name = "ORIGIN=FILE", value_parser = credentials)]
+    pub nexus_callback_credentials: Vec<(Origin, PathBuf)>,
+    /// The client certificate for external Nexus endpoints and Nexus completion routes, as PEM. It is read for each connection.
+    #[arg(long, value_name = "FILE", requires = "nexus_key")]
+    pub nexus_cert: Option<PathBuf>,
+    /// The private key of --nexus-cert.
+    #[arg(long, value_name = "FILE", requires = "nexus_cert")]
+    pub nexus_key: Option<PathBuf>,
 }
 
 fn credentials(text: &str) -> Result<(Origin, PathBuf), &'static str> {
@@ -34,13 +44,20 @@ fn credentials(text: &str) -> Result<(Origin, PathBuf), &'static str> {
 impl NexusFlags {
     /// Reads the files once, so that a mistake stops the start.
     pub fn client(self) -> Result<Arc<Client>, Failure> {
-        let mut options = Options { ca_file: self.nexus_ca, ..Options::default() };
-        for (origin, file) in self.nexus_credentials {
-            if options.token_files.insert(origin.clone(), file).is_some() {
-                return Err(format!("--nexus-credentials names {origin} twice"));
+        let pair =
+            self.nexus_cert.zip(self.nexus_key).map(|(certificate, key)| mainstay_tls::Pair { certificate, key });
+        let mut options = Options { ca_file: self.nexus_ca, pair, ..Options::default() };
+        for (flag, purpose, files) in [
+            ("--nexus-credentials", WithCredentials::Endpoint, self.nexus_credentials),
+            ("--nexus-callback-credentials", WithCredentials::Completion, self.nexus_callback_credentials),
+        ] {
+            for (origin, file) in files {
+                if options.token_files.insert((origin.clone(), purpose), file).is_some() {
+                    return Err(format!("{flag} names {origin} twice"));
+                }
             }
         }
-        Client::new(options).map(Arc::new).map_err(|why| format!("--nexus-ca or --nexus-credentials: {why}"))
+        Client::new(options).map(Arc::new).map_err(|why| format!("a file of the --nexus flags: {why}"))
     }
 }
 
