@@ -28,6 +28,9 @@ pub use pb::mainstay::peer::v1 as peer;
 pub use pb::mainstay::record::v1 as record;
 pub use pb::temporal::api as temporal;
 
+/// The key in the metadata of a search attribute that has its registered type, if its client has named another as `type`.
+pub const INDEXED_TYPE: &str = "mainstayIndexedType";
+
 /// The encoded `FileDescriptorSet` of everything served, for gRPC reflection and for tables made from descriptors.
 pub const DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/reflection.bin"));
 

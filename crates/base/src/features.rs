@@ -168,6 +168,16 @@ pub const ACTIVITY_INPUT_ROWS: u32 = 4;
 pub const FENCES_END_WITH_LIMITS: u32 = 4;
 /// The deletion of a namespace waits for undelivered callbacks, as that of a workflow does.
 pub const CALLBACKS_OUTLIVE_NAMESPACES: u32 = 4;
+/// Callbacks are attached by the entry that accepts their update, and fail if a reset drops it or has it rejected.
+pub const CALLBACKS_COME_WITH_UPDATES: u32 = 4;
+/// A search attribute keeps the type that its client has named.
+pub const CLIENT_ATTRIBUTE_TYPES: u32 = 4;
+/// A large failure that is kept for a retry keeps its causes, its encoded attributes and the beginning of its stack trace.
+pub const TRUNCATED_FAILURES: u32 = 4;
+/// As on Temporal: the retry state of an activity that times out, a start delay after a reset, a second for each workflow task, no empty memo.
+pub const FAITHFUL_TIMEOUTS: u32 = 4;
+/// An imported history may have unknown events that workers may ignore.
+pub const IGNORABLE_EVENTS: u32 = 4;
 
 /// Which release was the first to know each level.
 const RELEASES: [(u32, &str); 4] = [(1, "0.1.0"), (2, "0.1.1"), (3, "0.1.2"), (4, "0.1.3")];

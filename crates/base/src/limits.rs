@@ -189,6 +189,8 @@ pub const HISTORY_SIZE_SUGGEST: i64 = 4 << 20;
 pub const HISTORY_PAGE_MAX: usize = 256;
 /// Pending activities, children, external signals or external cancels of one run, each.
 pub const PENDING_MAX: usize = 2_000;
+/// A started task is not timed out sooner, however short its start-to-close or heartbeat timeout, in nanoseconds.
+pub const ATTEMPT_TIME_MIN_NS: i64 = crate::time::NANOS_PER_SECOND;
 /// Signals that one run accepts.
 pub const SIGNALS_MAX: i64 = 10_000;
 /// Events buffered behind a started workflow task.

@@ -24,6 +24,12 @@ impl SealKey {
         [&[VERSION][..], &xxh3_64_with_seed(body, self.0).to_be_bytes(), body].concat()
     }
 
+    /// The body, whichever cluster has sealed it.
+    #[must_use]
+    pub fn peek(sealed: &[u8]) -> Option<&[u8]> {
+        sealed.strip_prefix(&[VERSION])?.get(size_of::<u64>()..)
+    }
+
     /// The body, if the bytes are this cluster's.
     #[must_use]
     pub fn open(self, sealed: &[u8]) -> Option<&[u8]> {

@@ -53,6 +53,7 @@ pub use tasks::speculative;
 pub use tasks::workflow_task::{is_gone as is_task_gone, unwritten};
 pub use workflow::close_attempt::{Call, closing, remembers, subject};
 pub use workflow::describe::describe;
+pub use workflow::describe::signal_request_ids;
 pub use workflow::past::check as check_past;
 pub use workflow::reset::RESETTER;
 pub use workflow::time_skipping::fast_forward;

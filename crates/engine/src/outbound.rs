@@ -100,6 +100,8 @@ fn callback_of(tx: &Transaction<'_>, run: &Run, record: CallbackRecord, namespac
             request_id => request_reference(request_id, EventType::WorkflowExecutionOptionsUpdated),
         };
         (outcome, reference, [run.record.start_ns, run.record.close_ns])
+    } else if let Some(failure) = record.update_failure.clone() {
+        (Outcome::Failed(failure), event_reference(1, EventType::WorkflowExecutionStarted), [record.registered_ns; 2])
     } else {
         let update = updates::find(tx, run, &record.update_id)?.unwrap_or_default();
         let (outcome, close_ns) = outcome_of_update(tx, run, update.completed_event_id)?;

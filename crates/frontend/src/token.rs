@@ -1,6 +1,6 @@
 //! Task tokens as workers see them: the encoded [`TaskToken`] under the seal of the cluster.
 //!
-//! A token that Temporal's own server gave out is known by its first fields: what it stands for is not here, which is another answer
+//! A token that Temporal or another cluster gave out is known by its first fields: what it stands for is not here, which is another answer
 //! than that to garbage. Activities that are completed from outside may hold one for days after their team changed servers.
 
 use bytes::Bytes;
@@ -50,13 +50,13 @@ impl Seal {
     /// Reads a token of a kind.
     ///
     /// # Errors
-    /// If there is none, or it is not ours: that its task is gone if it is one of Temporal's own server.
+    /// If there is none, or it is not ours: that its task is gone if it is one of another server.
     pub(crate) fn open_task(self, sealed: &[u8], kind: Kind) -> CallResult<TaskToken> {
         if sealed.is_empty() {
             return Err(invalid("Task token not set on request."));
         }
         let token = self.open::<TaskToken>(sealed).filter(|token| token.kind() == kind);
-        token.ok_or_else(|| match TemporalTaskToken::of(sealed) {
+        token.ok_or_else(|| match TemporalTaskToken::of(sealed, kind) {
             Some(TemporalTaskToken { workflow_id, run_id, .. }) => not_found(format!(
                 "workflow execution not found for workflow ID \"{workflow_id}\" and run ID \"{run_id}\""
             )),
@@ -77,10 +77,17 @@ struct TemporalTaskToken {
 }
 
 impl TemporalTaskToken {
-    fn of(token: &[u8]) -> Option<Self> {
+    fn of(token: &[u8], kind: Kind) -> Option<Self> {
         let is_id = |text: &str| text.parse::<RunId>().is_ok();
         let whole = |read: &Self| is_id(&read.namespace_id) && is_id(&read.run_id) && !read.workflow_id.is_empty();
-        Self::decode(token).ok().filter(whole)
+        let of_mainstay =
+            SealKey::peek(token).and_then(|body| TaskToken::decode(body).ok()).filter(|it| it.kind() == kind);
+        let of_mainstay = of_mainstay.map(|TaskToken { namespace_id, workflow_id, run_id, .. }| Self {
+            namespace_id,
+            workflow_id,
+            run_id,
+        });
+        of_mainstay.or_else(|| Self::decode(token).ok()).filter(whole)
     }
 }
 

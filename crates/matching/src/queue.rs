@@ -264,8 +264,11 @@ impl Queue {
 
     pub fn advise(&mut self, waited: Duration, now: Timestamp) -> i32 {
         let rates = self.flows.rates(now);
-        let pressure =
-            Pressure { backlog_age: self.backlog_age(now), add_rate: rates.added, dispatch_rate: rates.dispatched };
+        // Nexus tasks have no rows, so they are no part of the backlog.
+        let firsts =
+            self.lanes.iter().filter(|_| self.kind == QueueKind::Nexus).filter_map(|lane| lane.tasks.keys().next());
+        let backlog_age = firsts.map(|first| now - first.created).fold(self.backlog_age(now), Duration::max);
+        let pressure = Pressure { backlog_age, add_rate: rates.added, dispatch_rate: rates.dispatched };
         self.advisor.advise(waited, &pressure, now)
     }
 

@@ -60,7 +60,8 @@ pub fn postings(row: &VisibilityRecord) -> BTreeSet<Vec<u8>> {
     }
     let fields = row.search_attributes.iter().flat_map(|all| &all.indexed_fields);
     for (name, payload) in fields {
-        let kind = payload.metadata.get("type").and_then(|kind| std::str::from_utf8(kind).ok());
+        let kind = payload.metadata.get(mainstay_api::INDEXED_TYPE).or_else(|| payload.metadata.get("type"));
+        let kind = kind.and_then(|kind| std::str::from_utf8(kind).ok());
         match kind.and_then(kind_of) {
             Some(kind) => of_attribute(row, name, kind, &mut found),
             // The payload does not name its type, so it is indexed as every type as which it can be read.

@@ -77,6 +77,9 @@ fn read_attribute(row: &VisibilityRecord, name: &str, kind: Kind) -> Cell<'stati
 /// Search attributes as a list shows them: a list of one stands for its element, unless the attribute is a list.
 pub fn shown(mut attributes: SearchAttributes) -> SearchAttributes {
     for payload in attributes.indexed_fields.values_mut() {
+        if let Some(registered) = payload.metadata.remove(mainstay_api::INDEXED_TYPE) {
+            payload.metadata.insert("type".into(), registered);
+        }
         if payload.data.first() != Some(&b'[') || payload.metadata.get("type").is_some_and(|kind| kind == "KeywordList")
         {
             continue;

@@ -47,7 +47,7 @@ pub(super) fn start(c: &mut Completion<'_, '_>, command: &Command, a: &ChildAttr
 fn initiated(c: &Completion<'_, '_>, a: &ChildAttributes, namespace: String) -> CommandResult<InitiatedAttributes> {
     let search_attributes = match &a.search_attributes {
         Some(fields) => {
-            let typed = search_attributes::typed(fields, &*c.tx.namespace()?);
+            let typed = search_attributes::typed(fields, &*c.tx.namespace()?, c.tx.context.version);
             Some(typed.map_err(|text| Rejection::Bad(Cause::BadSearchAttributes, text))?)
         }
         None => None,

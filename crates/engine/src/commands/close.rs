@@ -120,7 +120,7 @@ pub(super) fn continue_as_new(
     let search_attributes = match &a.search_attributes {
         Some(fields) => {
             let namespace = c.tx.namespace()?;
-            let typed = search_attributes::typed(fields, &namespace);
+            let typed = search_attributes::typed(fields, &namespace, c.tx.context.version);
             Some(typed.map_err(|text| Rejection::Bad(Cause::BadSearchAttributes, text))?)
         }
         None => None,

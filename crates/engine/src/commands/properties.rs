@@ -26,7 +26,7 @@ pub(super) fn upsert_search_attributes(
         return Err(bad(text.into()));
     }
     let namespace = c.tx.namespace()?;
-    let typed = search_attributes::typed(&fields, &namespace).map_err(bad)?;
+    let typed = search_attributes::typed(&fields, &namespace, c.tx.context.version).map_err(bad)?;
     search_attributes::merge(c.tx, c.run, &typed);
     let attributes = UpsertWorkflowSearchAttributesEventAttributes {
         workflow_task_completed_event_id: c.completed_event_id,

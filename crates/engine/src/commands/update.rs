@@ -119,7 +119,10 @@ fn take(c: &mut Completion<'_, '_>, message: &Message) -> CommandResult<()> {
             complete(c, id, response, record);
             update_callbacks::completed(c.tx, c.run, id)?;
         }
-        (Body::Rejection(_), State::Sent(_)) => {
+        (Body::Rejection(rejection), State::Sent(record)) => {
+            if record.admitted_event_id != 0 {
+                update_callbacks::fail(c.tx, c.run, id, &rejection.failure.unwrap_or_default())?;
+            }
             c.rejected.insert(id.to_string());
         }
         (Body::Rejection(rejection), State::Unknown) if rejection.rejected_request.is_some() => {
@@ -186,6 +189,7 @@ fn accept(
     mut record: UpdateRecord,
 ) {
     debug_assert!(record.accepted_event_id == 0, "the worker would run the update twice when it replays");
+    accepted_request.iter().for_each(|request| update_callbacks::accepted(c.tx, c.run, id, request));
     // They lead back to the Nexus operation that has sent the update.
     let links = accepted_request.iter().filter(|_| c.tx.has(features::NEXUS)).flat_map(|request| &request.links);
     let links =

@@ -70,7 +70,12 @@ pub(crate) fn add(tx: &mut Transaction<'_>, run: &mut Run, records: Vec<Callback
 /// The same for callbacks of other runs, of which several may have the same one.
 pub(crate) fn add_distinct(tx: &mut Transaction<'_>, run: &mut Run, mut records: Vec<CallbackRecord>) {
     let mut seen = BTreeSet::new();
-    records.retain(|record| seen.insert((record.update_id.clone(), or_default(&record.callback).encode_to_vec())));
+    records.retain(|record| {
+        let is_by_request =
+            !record.update_id.is_empty() && tx.has(mainstay_base::features::CALLBACKS_COME_WITH_UPDATES);
+        let request_id = is_by_request.then(|| record.attached_request_id.clone());
+        seen.insert((record.update_id.clone(), request_id, or_default(&record.callback).encode_to_vec()))
+    });
     add(tx, run, records);
 }
 
@@ -82,7 +87,7 @@ pub(crate) fn find(tx: &Transaction<'_>, run: &Run, id: i64) -> Result<Option<Ca
     tx.get(&numbered(Table::Callback, run.id, id))
 }
 
-fn put(tx: &mut Transaction<'_>, run: &Run, record: &CallbackRecord) {
+pub(super) fn put(tx: &mut Transaction<'_>, run: &Run, record: &CallbackRecord) {
     tx.put(numbered(Table::Callback, run.id, record.id), record);
 }
 

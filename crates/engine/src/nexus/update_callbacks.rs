@@ -1,17 +1,22 @@
 //! Completion callbacks of updates. They are attached once the update is accepted, and are due when it completes or its run closes.
 //!
-//! No event records them. A reset takes those that still stand by along to the new run, which has their updates again.
+//! Only those of the first request are in an event. A reset takes those that still stand by along to the new run, which has their updates again.
+
+use std::collections::BTreeSet;
 
 use mainstay_api::log::{AttachUpdateCallbacks, Reply};
 use mainstay_api::record::CallbackRecord;
-use mainstay_base::sometimes;
+use mainstay_api::temporal::common::v1::Callback;
+use mainstay_api::temporal::failure::v1::Failure;
+use mainstay_api::temporal::update::v1::Request;
+use mainstay_base::{features, sometimes};
 
 use crate::nexus::callbacks;
 use crate::state::run::Run;
 use crate::state::store::Fault;
 use crate::state::transaction::Transaction;
 use crate::state::updates;
-use crate::{ApplyResult, Error, empty};
+use crate::{ApplyResult, Error, empty, failures};
 
 /// A callback that the update has already is not added again, so a repeated request changes nothing.
 pub(crate) fn attach(tx: &mut Transaction<'_>, command: &AttachUpdateCallbacks) -> ApplyResult<Reply> {
@@ -19,7 +24,8 @@ pub(crate) fn attach(tx: &mut Transaction<'_>, command: &AttachUpdateCallbacks) 
     let id = &command.update_id;
     let update = updates::find(tx, &run, id)?.filter(|update| update.accepted_event_id != 0);
     let update = update.ok_or_else(|| Error::not_found(format!("update {id} was not accepted")))?;
-    let known = callbacks::all(tx, &run)?;
+    let mut known = callbacks::all(tx, &run)?;
+    known.retain(|it| it.attached_request_id == command.request_id || !tx.has(features::CALLBACKS_COME_WITH_UPDATES));
     let mut new = command.callbacks.clone();
     new.retain(|callback| !known.iter().any(|it| it.update_id == *id && it.callback.as_ref() == Some(callback)));
     if new.is_empty() {
@@ -30,13 +36,51 @@ pub(crate) fn attach(tx: &mut Transaction<'_>, command: &AttachUpdateCallbacks) 
     }
     sometimes!("nexus: callback attached to an update");
     callbacks::check_room(&run, &new)?;
-    let records = callbacks::records(&new, &command.request_id, tx.now()).into_iter();
-    callbacks::add(tx, &mut run, records.map(|record| CallbackRecord { update_id: id.clone(), ..record }).collect());
+    add(tx, &mut run, id, &command.request_id, &new);
     if update.completed_event_id != 0 || !run.is_open() {
         completed(tx, &mut run, id)?;
     }
     run.save_uncounted(tx);
     Ok(empty())
+}
+
+fn add(tx: &mut Transaction<'_>, run: &mut Run, update_id: &str, request_id: &str, new: &[Callback]) {
+    let records = callbacks::records(new, request_id, tx.now()).into_iter();
+    callbacks::add(tx, run, records.map(|record| CallbackRecord { update_id: update_id.into(), ..record }).collect());
+}
+
+/// A worker accepts an update, whose caller may be gone. If there is no room, [`attach`] tells the caller so.
+pub(crate) fn accepted(tx: &mut Transaction<'_>, run: &mut Run, update_id: &str, request: &Request) {
+    if tx.has(features::CALLBACKS_COME_WITH_UPDATES)
+        && callbacks::check_room(run, &request.completion_callbacks).is_ok()
+    {
+        add(tx, run, update_id, &request.request_id, &request.completion_callbacks);
+    }
+}
+
+/// An update that was accepted before a reset ends without an event.
+pub(crate) fn fail(tx: &mut Transaction<'_>, run: &mut Run, update_id: &str, failure: &Failure) -> Result<(), Fault> {
+    if !tx.has(features::CALLBACKS_COME_WITH_UPDATES) || update_id.is_empty() {
+        return Ok(());
+    }
+    let is_small = prost::Message::encoded_len(failure) <= failures::KEPT_SIZE_MAX;
+    for record in callbacks::all(tx, run)?.into_iter().filter(|it| it.update_id == update_id && it.attempts.is_none()) {
+        let update_failure = Some(if is_small { failure.clone() } else { failures::truncated(failure) });
+        callbacks::put(tx, run, &CallbackRecord { update_failure, ..record });
+    }
+    completed(tx, run, update_id)
+}
+
+/// A reset has reapplied its events. Nothing would ever end the updates that it left out.
+pub(crate) fn fail_dropped(tx: &mut Transaction<'_>, run: &mut Run) -> Result<(), Fault> {
+    let ids: BTreeSet<String> = callbacks::all(tx, run)?.into_iter().map(|record| record.update_id).collect();
+    for id in ids {
+        if updates::find(tx, run, &id)?.is_none() {
+            let message = "Workflow Update failed because the Workflow was reset without reapplying it.".into();
+            fail(tx, run, &id, &Failure { message, ..updates::closed_before_completion() })?;
+        }
+    }
+    Ok(())
 }
 
 /// An update has its outcome.

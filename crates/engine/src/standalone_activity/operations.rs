@@ -154,7 +154,9 @@ fn set_delay(run: &mut ActivityRun, options: &ActivityOptions) {
 }
 
 fn restore_delay(tx: &Transaction<'_>, run: &mut ActivityRun) {
-    if let Some(original) = run.activity.original_options.clone().filter(|_| may_change_delay(tx, run)) {
+    let may_restore = may_change_delay(tx, run)
+        || (run.record.last_started_ns == 0 && tx.has(mainstay_base::features::FAITHFUL_TIMEOUTS));
+    if let Some(original) = run.activity.original_options.clone().filter(|_| may_restore) {
         set_delay(run, &original);
     }
 }

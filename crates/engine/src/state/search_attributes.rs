@@ -103,12 +103,21 @@ fn type_of(name: &str, namespace: &NamespaceRecord) -> Result<Type, String> {
 ///
 /// # Errors
 /// Temporal's text of the refusal.
-pub fn add_type(name: &str, value: &mut Payload, namespace: &NamespaceRecord) -> Result<bool, String> {
+pub fn add_type(name: &str, value: &mut Payload, namespace: &NamespaceRecord, level: u32) -> Result<bool, String> {
     let kind = type_of(name, namespace)?;
-    let type_name = type_name(kind);
+    let registered = type_name(kind);
     let is_set = value::check(kind, value)
-        .map_err(|shown| format!("invalid value for search attribute {name} of type {type_name}: {shown}"))?;
-    value.metadata.insert(TYPE.into(), Bytes::from_static(type_name.as_bytes()));
+        .map_err(|shown| format!("invalid value for search attribute {name} of type {registered}: {shown}"))?;
+    let mut key = TYPE;
+    if level >= features::CLIENT_ATTRIBUTE_TYPES {
+        value.metadata.remove(mainstay_api::INDEXED_TYPE);
+        let mut others = (1..).map_while(|number| Type::try_from(number).ok()).filter(|other| *other != kind);
+        // Workflow code finds a value only under the type with which it was set.
+        if value.metadata.get(TYPE).is_some_and(|named| others.any(|other| named == type_name(other))) {
+            key = mainstay_api::INDEXED_TYPE;
+        }
+    }
+    value.metadata.insert(key.into(), Bytes::from_static(registered.as_bytes()));
     Ok(is_set)
 }
 
@@ -116,10 +125,14 @@ pub fn add_type(name: &str, value: &mut Payload, namespace: &NamespaceRecord) ->
 ///
 /// # Errors
 /// The text of the refusal.
-pub(crate) fn typed(fields: &SearchAttributes, namespace: &NamespaceRecord) -> Result<SearchAttributes, String> {
+pub(crate) fn typed(
+    fields: &SearchAttributes,
+    namespace: &NamespaceRecord,
+    level: u32,
+) -> Result<SearchAttributes, String> {
     let mut typed = fields.clone();
     for (name, value) in &mut typed.indexed_fields {
-        add_type(name, value, namespace)?;
+        add_type(name, value, namespace, level)?;
     }
     Ok(typed)
 }
@@ -169,7 +182,7 @@ pub(crate) fn merge_memo(into: &mut Option<Memo>, upserted: &Memo) {
 
 /// The memo with which a run begins: a null field is none.
 pub(crate) fn first_memo(tx: &Transaction<'_>, memo: Option<Memo>) -> Option<Memo> {
-    let mut memo = memo?;
+    let mut memo = memo.filter(|memo| !memo.fields.is_empty() || !tx.has(features::FAITHFUL_TIMEOUTS))?;
     if !tx.has(features::FAITHFUL_DETAILS) || !memo.fields.values().any(is_null) {
         return Some(memo);
     }

@@ -385,7 +385,8 @@ pub(crate) fn note_start(
 pub(crate) fn arm_started(tx: &mut Transaction<'_>, run: &mut Run) {
     let Some(task) = run.record.workflow_task.as_mut() else { return };
     debug_assert!(task.started_event_id != 0, "a task that nobody has would count as not answered in time");
-    task.timer_ns = task.started_ns.saturating_add(task.timeout_ns);
+    let shortest = if tx.has(features::FAITHFUL_TIMEOUTS) { limits::ATTEMPT_TIME_MIN_NS } else { 0 };
+    task.timer_ns = task.started_ns.saturating_add(task.timeout_ns.max(shortest));
     let task = task.clone();
     tx.add_timer(timer_row(tx, run, &task));
 }

@@ -261,7 +261,10 @@ fn extended(tx: &Transaction<'_>, run: &Run) -> Result<WorkflowExecutionExtended
         last_reset_time: time(r.last_reset_ns),
         original_start_time: time(r.start_ns),
         reset_run_id: run.details(tx).reset_run_id.clone(),
-        request_id_infos: request_ids(tx, run.id)?,
+        request_id_infos: update_request_ids(tx, run)?
+            .into_iter()
+            .chain(request_ids(tx, Table::RequestId, run.id)?)
+            .collect(),
         pause_info: r.pause.as_ref().map(|pause| WorkflowExecutionPauseInfo {
             identity: pause.identity.clone(),
             paused_time: time(pause.time_ns),
@@ -271,12 +274,39 @@ fn extended(tx: &Transaction<'_>, run: &Run) -> Result<WorkflowExecutionExtended
     })
 }
 
-/// The request ids that started the run or were attached to it; those of signals are not shown.
-fn request_ids(tx: &Transaction<'_>, run: RunId) -> Result<BTreeMap<String, RequestIdInfo>, Fault> {
+/// The request ids of a run's signals, by which links name their events.
+///
+/// # Errors
+/// If the store fails.
+pub fn signal_request_ids(
+    store: &dyn Store,
+    entity: &EntityKey,
+    run: RunId,
+) -> Result<BTreeMap<String, RequestIdInfo>, Fault> {
+    request_ids(&Transaction::new(Context::of_reader(), store, Arc::new(entity.clone())), Table::SignalRequest, run)
+}
+
+/// The request ids that brought callbacks for updates.
+fn update_request_ids(tx: &Transaction<'_>, run: &Run) -> Result<BTreeMap<String, RequestIdInfo>, Fault> {
     let mut infos = BTreeMap::new();
-    for (id, value) in tx.scan(Table::RequestId, run)? {
-        let seen: RequestIdRecord = decode(Table::RequestId, value)?;
-        if seen.event_type() == EventType::WorkflowExecutionSignaled {
+    for record in callbacks::all(tx, run)?.into_iter().filter(|it| !it.attached_request_id.is_empty()) {
+        let (kind, event_id) = match crate::state::updates::find(tx, run, &record.update_id)? {
+            Some(update) if update.admitted_event_id != 0 => {
+                (EventType::WorkflowExecutionUpdateAdmitted, update.admitted_event_id)
+            }
+            Some(update) => (EventType::WorkflowExecutionUpdateAccepted, update.accepted_event_id),
+            None => continue,
+        };
+        infos.insert(record.attached_request_id, RequestIdInfo { event_type: kind as i32, event_id, buffered: false });
+    }
+    Ok(infos)
+}
+
+fn request_ids(tx: &Transaction<'_>, table: Table, run: RunId) -> Result<BTreeMap<String, RequestIdInfo>, Fault> {
+    let mut infos = BTreeMap::new();
+    for (id, value) in tx.scan(table, run)? {
+        let seen: RequestIdRecord = decode(table, value)?;
+        if table == Table::RequestId && seen.event_type() == EventType::WorkflowExecutionSignaled {
             continue;
         }
         let buffered = seen.event_id == 0;

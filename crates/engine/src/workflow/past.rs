@@ -79,13 +79,14 @@ pub(crate) fn read(workflow_id: &str, events: &[Bytes], level: u32) -> Result<Pa
             Attributes::WorkflowExecutionTimeSkippingTransitionedEventAttributes(_) => level >= features::TIME_SKIPPING,
             _ => level >= features::NEXUS || event::event_type_of_nexus(a) == EventType::Unspecified,
         };
-        let Some(mut attributes) = event.attributes.filter(|a| event::event_type(a) as i32 == kind && is_known(a))
-        else {
+        let is_ignorable = event.worker_may_ignore && event.attributes.is_none() && level >= features::IGNORABLE_EVENTS;
+        let mut attributes = event.attributes.filter(|a| event::event_type(a) as i32 == kind && is_known(a));
+        if attributes.is_none() && !is_ignorable {
             let name = EventType::try_from(kind).map_or("unknown", |kind| kind.as_str_name());
             return Err(refused(format!("this server cannot go on from event {next} of the history, which is {name}")));
-        };
-        past.note_pending(id, &mut attributes);
-        if id == 0 && next > 1 && event::is_buffered(&attributes) {
+        }
+        attributes.iter_mut().for_each(|attributes| past.note_pending(id, attributes));
+        if id == 0 && next > 1 && attributes.as_ref().is_some_and(event::is_buffered) {
             past.waiting.push(encoded.clone());
             continue;
         }
@@ -96,16 +97,16 @@ pub(crate) fn read(workflow_id: &str, events: &[Bytes], level: u32) -> Result<Pa
             return Err(refused(format!("the history is not whole: it has event {id} where {next} should be")));
         }
         match attributes {
-            Attributes::WorkflowExecutionStartedEventAttributes(a) if id == 1 => {
+            Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) if id == 1 => {
                 check_workflow(workflow_id, &a)?;
                 past.run_id = a.original_execution_run_id;
                 past.user_metadata = event.user_metadata;
             }
             _ if id == 1 => return Err(refused("the history is not whole: it does not begin with a workflow's start")),
-            Attributes::WorkflowTaskFailedEventAttributes(a) if a.cause() == Cause::ResetWorkflow => {
+            Some(Attributes::WorkflowTaskFailedEventAttributes(a)) if a.cause() == Cause::ResetWorkflow => {
                 past.run_id = a.new_run_id;
             }
-            ended if event::ends_run(&ended) => {
+            Some(ended) if event::ends_run(&ended) => {
                 let text = format!("the workflow had ended by then, with event {id}: only one that was open can go on");
                 return Err(refused(text));
             }

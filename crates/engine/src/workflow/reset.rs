@@ -83,6 +83,7 @@ pub(crate) fn reset(tx: &mut Transaction<'_>, request: &ResetWorkflowExecutionRe
     }
     let mut run = store(tx, replayed)?;
     reapply(tx, &mut run, base_id, request)?;
+    update_callbacks::fail_dropped(tx, &mut run)?;
     operate(tx, &mut run, request)?;
     run.make_current(tx);
     workflow_task::wake(tx, &mut run)?;

@@ -78,5 +78,5 @@ pub(crate) fn normalise_start(
         return Err(Error::Unimplemented(text.into()).into());
     }
     callbacks::links(&r.links)?;
-    search_attributes::normalise(&mut r.search_attributes, namespace)
+    search_attributes::normalise(&mut r.search_attributes, namespace, blobs)
 }

@@ -91,7 +91,7 @@ fn action(workflow: &mut NewWorkflowExecutionInfo, namespace: &NamespaceRecord, 
     blobs.check(workflow.input.as_ref())?;
     blobs.check(workflow.header.as_ref())?;
     sizes::memo(workflow.memo.as_ref())?;
-    search_attributes::normalise(&mut workflow.search_attributes, namespace)
+    search_attributes::normalise(&mut workflow.search_attributes, namespace, blobs)
 }
 
 #[cfg(test)]
@@ -104,7 +104,9 @@ mod tests {
     use super::*;
     use crate::status::status_of;
 
-    const BLOBS: Blobs = Blobs { size_max: 1 << 20, needs_level: false };
+    fn blobs() -> Blobs {
+        Blobs::new(mainstay_base::Limits { blob_size: 1 << 20, ..Default::default() }, mainstay_base::features::NEWEST)
+    }
 
     fn text(answer: CallResult<()>) -> String {
         answer.err().map(|refusal| status_of(&refusal).message().to_string()).unwrap_or_default()
@@ -120,7 +122,7 @@ mod tests {
         change(&mut workflow);
         let action = Some(ScheduleAction { action: Some(Action::StartWorkflow(workflow)) });
         let mut schedule = Schedule { action, ..Schedule::default() };
-        text(definition(&mut schedule, &NamespaceRecord::default(), BLOBS, features::NEWEST))
+        text(definition(&mut schedule, &NamespaceRecord::default(), blobs(), features::NEWEST))
     }
 
     #[test]
@@ -150,7 +152,7 @@ mod tests {
     fn a_negative_limit_is_refused() {
         let state = ScheduleState { limited_actions: true, remaining_actions: -1, ..ScheduleState::default() };
         let mut schedule = Schedule { state: Some(state), ..Schedule::default() };
-        let answer = definition(&mut schedule, &NamespaceRecord::default(), BLOBS, features::NEWEST);
+        let answer = definition(&mut schedule, &NamespaceRecord::default(), blobs(), features::NEWEST);
         assert_eq!(text(answer), "Invalid schedule state: RemainingActions is negative");
     }
 }

@@ -8,13 +8,18 @@ use mainstay_engine::search_attributes::add_type;
 use prost::Message;
 
 use crate::status::{CallResult, invalid};
+use crate::validate::sizes::Blobs;
 
 const KEYS_MAX: usize = 100;
 const VALUE_SIZE_MAX: usize = 2 << 10;
 const TOTAL_SIZE_MAX: usize = 40 << 10;
 
 /// Checks what a client sets and adds each value's type; null and empty lists mean "not set".
-pub(crate) fn normalise(attributes: &mut Option<SearchAttributes>, namespace: &NamespaceRecord) -> CallResult<()> {
+pub(crate) fn normalise(
+    attributes: &mut Option<SearchAttributes>,
+    namespace: &NamespaceRecord,
+    blobs: Blobs,
+) -> CallResult<()> {
     let Some(all) = attributes else { return Ok(()) };
     let count = all.indexed_fields.len();
     if count > KEYS_MAX {
@@ -22,7 +27,7 @@ pub(crate) fn normalise(attributes: &mut Option<SearchAttributes>, namespace: &N
     }
     let mut kept = BTreeMap::new();
     for (name, mut value) in std::mem::take(&mut all.indexed_fields) {
-        if add_type(&name, &mut value, namespace).map_err(invalid)? {
+        if add_type(&name, &mut value, namespace, blobs.level).map_err(invalid)? {
             kept.insert(name, value);
         }
     }
@@ -60,7 +65,7 @@ mod tests {
         let metadata = [("encoding".to_string(), Bytes::from_static(b"json/plain"))].into();
         let value = Payload { metadata, data: json.as_bytes().to_vec().into(), ..Payload::default() };
         let mut all = Some(SearchAttributes { indexed_fields: [(name.to_string(), value)].into() });
-        match normalise(&mut all, &namespace) {
+        match normalise(&mut all, &namespace, Blobs::new(Default::default(), mainstay_base::features::NEWEST)) {
             Ok(()) => Ok(all),
             Err(refusal) => Err(status_of(&refusal).message().to_string()),
         }

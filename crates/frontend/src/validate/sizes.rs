@@ -12,8 +12,6 @@ use crate::validate::message_size;
 
 /// Text of a blob over its limit, also used where the refusal is not a status.
 pub(crate) const BLOB_TOO_LARGE: &str = "Blob data size exceeds limit.";
-/// Bytes kept of the message of a failure that is too large.
-const KEPT_MESSAGE_MAX: usize = 2 << 10;
 
 /// How large payloads, headers and failures may be, in bytes.
 #[derive(Clone, Copy, Debug)]
@@ -21,9 +19,17 @@ pub(crate) struct Blobs {
     pub size_max: usize,
     /// Whether a higher limit is set, which the feature level does not allow yet.
     pub needs_level: bool,
+    /// The namespace's other limits.
+    pub limits: mainstay_base::Limits,
+    pub level: u32,
 }
 
 impl Blobs {
+    pub fn new(set: mainstay_base::Limits, level: u32) -> Self {
+        let limits = set.at_level(level);
+        Self { size_max: limits.blob_size as usize, needs_level: limits.blob_size < set.blob_size, limits, level }
+    }
+
     /// Whether a blob is over the limit.
     pub fn is_too_large<M: Message>(self, value: Option<&M>) -> bool {
         value.is_some_and(|value| value.encoded_len() > self.size_max)
@@ -71,22 +77,6 @@ pub(crate) fn links(value: &[Link]) -> CallResult<()> {
         }
         None => Ok(()),
     }
-}
-
-/// What people need of a failure that is too large to store: its message, shortened, and its kind.
-pub(crate) fn without_details(mut failure: Failure) -> Failure {
-    failure.stack_trace.clear();
-    failure.encoded_attributes = None;
-    failure.cause = None;
-    if let Some(FailureInfo::ApplicationFailureInfo(info)) = &mut failure.failure_info {
-        info.details = None;
-    }
-    let mut end = failure.message.len().min(KEPT_MESSAGE_MAX);
-    while !failure.message.is_char_boundary(end) {
-        end -= 1;
-    }
-    failure.message.truncate(end);
-    failure
 }
 
 /// The server's own failure in place of something that it cannot store.

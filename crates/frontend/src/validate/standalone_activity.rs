@@ -58,7 +58,7 @@ pub(crate) fn normalise_start(
     blobs.check(r.header.as_ref())?;
     user_metadata(r.user_metadata.as_ref())?;
     let mut listed = r.search_attributes.clone();
-    search_attributes::normalise(&mut listed, namespace)?;
+    search_attributes::normalise(&mut listed, namespace, blobs)?;
     // Those that mean "not set" have no limit of their own.
     blobs.check(r.search_attributes.as_ref())?;
     ActivityIdReusePolicy::try_from(r.id_reuse_policy)

@@ -114,7 +114,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             cut.push(sizes::server_failure("Heartbeat details exceed size limit.", None));
         }
         if self.blobs(&namespace).is_too_large(failure.as_ref()) {
-            let cause = failure.take().map(sizes::without_details);
+            let cause = failure.take().as_ref().map(mainstay_engine::failures::truncated);
             failure = Some(sizes::server_failure("Failure exceeds size limit.", cause));
             cut.extend(failure.clone());
         }

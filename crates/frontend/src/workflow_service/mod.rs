@@ -108,9 +108,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
 
     /// How large payloads, headers and failures may be in a namespace.
     pub(crate) fn blobs(&self, namespace: &NamespaceRecord) -> Blobs {
-        let set = self.config.limits_of(&namespace.name);
-        let in_force = set.at_level(self.service.feature_level());
-        Blobs { size_max: in_force.blob_size as usize, needs_level: in_force.blob_size < set.blob_size }
+        Blobs::new(self.config.limits_of(&namespace.name), self.service.feature_level())
     }
 
     /// The features that are on in a namespace, and that all nodes know.

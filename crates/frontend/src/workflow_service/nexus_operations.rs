@@ -108,6 +108,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             return Ok(DescribeNexusOperationExecutionResponse::default());
         };
         let mut info = standalone::execution_info(&operation_id, &record);
+        if let (None, Some(began)) = (info.execution_duration, info.schedule_time) {
+            let running = R::wall_clock() - mainstay_base::Timestamp::from_parts(began.seconds, began.nanos);
+            info.execution_duration = std::time::Duration::from_nanos(running.as_nanos().max(0) as u64).try_into().ok();
+        }
         if is_blocked {
             outbound::show_blocked_standalone(&mut info);
         }

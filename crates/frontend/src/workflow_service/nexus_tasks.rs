@@ -2,6 +2,7 @@
 
 use mainstay_api::log::task_token::Kind;
 use mainstay_api::peer::handler_reply::Reply;
+use mainstay_api::temporal::enums::v1::TaskQueueKind;
 use mainstay_api::temporal::enums::v1::TaskQueueType;
 use mainstay_api::temporal::failure::v1::failure::FailureInfo;
 use mainstay_api::temporal::nexus::v1::start_operation_response::Variant as Started;
@@ -33,6 +34,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         }
         task_queue::normalise(&mut request.task_queue)?;
         self.record_heartbeats(&namespace, std::mem::take(&mut request.worker_heartbeat)).await?;
+        // A control queue belongs to one worker, whatever its version.
+        if request.task_queue.as_ref().is_some_and(|queue| queue.kind() == TaskQueueKind::WorkerCommands) {
+            request.deployment_options = None;
+        }
         let worker = (request.deployment_options.as_ref(), request.worker_version_capabilities.as_ref());
         self.register_worker(&namespace, worker, request.task_queue.as_ref(), TaskQueueType::Nexus).await?;
         let task = self.poll(self.service.poll_nexus_task(namespace, request, timeout)).await?;

@@ -25,7 +25,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         schedule::definition(asked, &namespace, self.blobs(&namespace), level)?;
         request.initial_patch.as_ref().map_or(Ok(()), schedule::backfills)?;
         sizes::memo(request.memo.as_ref())?;
-        search_attributes::normalise(&mut request.search_attributes, &namespace)?;
+        search_attributes::normalise(&mut request.search_attributes, &namespace, self.blobs(&namespace))?;
         let entity = EntityKind::Schedule.entity_id(&request.schedule_id);
         match self.execute(&namespace, &entity, Op::CreateSchedule(request)).await?.reply {
             Some(reply::Reply::CreateSchedule(response)) => Ok(response),
@@ -57,7 +57,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         sizes::memo(request.memo.as_ref())?;
         // Given and empty is more than not given: it clears them.
         let given = request.search_attributes.is_some();
-        search_attributes::normalise(&mut request.search_attributes, &namespace)?;
+        search_attributes::normalise(&mut request.search_attributes, &namespace, self.blobs(&namespace))?;
         if given {
             request.search_attributes.get_or_insert_default();
         }

@@ -86,7 +86,7 @@ pub(super) fn normalise_start<R: Runtime>(
     sizes::memo(r.memo.as_ref())?;
     priority::check(r.priority.as_ref())?;
     versioning::at_start(r.versioning_override.as_ref())?;
-    search_attributes::normalise(&mut r.search_attributes, namespace)
+    search_attributes::normalise(&mut r.search_attributes, namespace, blobs)
 }
 
 pub(super) fn normalise_signal_with_start<R: Runtime>(
@@ -123,5 +123,5 @@ pub(super) fn normalise_signal_with_start<R: Runtime>(
     sizes::memo(r.memo.as_ref())?;
     priority::check(r.priority.as_ref())?;
     versioning::at_start(r.versioning_override.as_ref())?;
-    search_attributes::normalise(&mut r.search_attributes, namespace)
+    search_attributes::normalise(&mut r.search_attributes, namespace, blobs)
 }

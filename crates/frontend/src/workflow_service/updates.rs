@@ -15,7 +15,7 @@ use mainstay_api::temporal::workflowservice::v1::{
     PollWorkflowExecutionUpdateResponse, StartWorkflowExecutionRequest, UpdateWorkflowExecutionRequest,
     UpdateWorkflowExecutionResponse,
 };
-use mainstay_base::RunId;
+use mainstay_base::{RunId, features};
 use mainstay_engine::Error;
 use mainstay_node::Service;
 use mainstay_node::service::{MultiError, Namespace, WaitLimit};
@@ -52,11 +52,19 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let update_id = meta.map(|meta| meta.update_id.clone()).unwrap_or_default();
         let update_ref = Some(UpdateRef { workflow_execution: request.workflow_execution.clone(), update_id });
         // Without a stage, which tells the caller to send the update again.
-        let empty = || UpdateWorkflowExecutionResponse { update_ref, ..Default::default() };
-        let mut response =
-            self.closing.long_poll(self.service.update(namespace.clone(), request, patience), empty).await?;
+        let empty = || UpdateWorkflowExecutionResponse { update_ref: update_ref.clone(), ..Default::default() };
+        let send = |request| self.closing.long_poll(self.service.update(namespace.clone(), request, patience), empty);
+        // Callbacks are attached before the wait for the outcome, which the caller may give up.
+        let second = attachment.as_ref().is_some_and(|it| it.awaits_outcome).then(|| request.clone());
+        if second.is_some() {
+            request.wait_policy = Some(WaitPolicy { lifecycle_stage: Stage::Accepted as i32 });
+        }
+        let mut response = send(request).await?;
         self.attach(&namespace, attachment, &mut response).await?;
-        Ok(response)
+        let Some(second) = second.filter(|_| response.stage() == Stage::Accepted) else { return Ok(response) };
+        let workflow_execution = response.update_ref.and_then(|it| it.workflow_execution);
+        let outcome = Box::pin(send(UpdateWorkflowExecutionRequest { workflow_execution, ..second })).await?;
+        Ok(outcome)
     }
 
     pub(super) async fn poll_workflow_execution_update(
@@ -114,7 +122,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(ExecuteMultiOperationResponse { responses })
     }
 
-    /// Takes the completion callbacks out of an update, since no worker is to see them.
+    /// Checks the completion callbacks of an update. Those of a request that joins an earlier one need an entry of their own.
     fn callbacks_of(
         &self,
         namespace: &NamespaceRecord,
@@ -133,6 +141,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let mut callbacks = std::mem::take(&mut request.completion_callbacks);
         validate::length("RequestId", &request.request_id)?;
         validate::callbacks::normalise_all(&mut callbacks, &self.service)?;
+        if self.service.feature_level() >= features::CALLBACKS_COME_WITH_UPDATES {
+            request.completion_callbacks.clone_from(&callbacks);
+        }
         let update_id = request.meta.as_ref().map(|meta| meta.update_id.clone()).unwrap_or_default();
         Ok(Some(Attachment { callbacks, update_id, request_id: request.request_id.clone(), awaits_outcome }))
     }
@@ -184,7 +195,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     fn patience(&self, budget: Budget, valid_for: Duration) -> WaitLimit {
         let longest = self.config.update_timeout.min(valid_for);
         match budget.0 {
-            Some(given) if given <= longest => WaitLimit::of_caller(budget.or(longest)),
+            Some(given) if given <= longest => WaitLimit::of_caller(given),
             _ => WaitLimit::of_server(longest),
         }
     }

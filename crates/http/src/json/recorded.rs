@@ -11,7 +11,7 @@ use super::{shorthand, tree};
 /// How many unknown names are kept, and how many characters of each.
 const NAMES_MAX: usize = 20;
 const NAME_LENGTH_MAX: usize = 100;
-/// An event of an unknown type cannot be left out: the events after it count on it.
+/// An event of an unknown type cannot be left out: the events after it count on it. One that workers may ignore stays, empty.
 const EVENT_TYPE: &str = "temporal.api.history.v1.HistoryEvent.event_type";
 
 /// The fields and enum values that were left out, as `Message.field` and `Message.field = Value`.
@@ -57,6 +57,8 @@ fn normalise_message(message: &MessageDescriptor, value: &mut Value, unknown: &m
     if message.full_name().starts_with("google.protobuf.") {
         return Ok(());
     }
+    let may_ignore =
+        ["workerMayIgnore", "worker_may_ignore"].iter().any(|key| object.get(*key) == Some(&Value::Bool(true)));
     for (key, mut value) in std::mem::take(object) {
         let Some(field) = message.get_field_by_json_name(&key).or_else(|| message.get_field_by_name(&key)) else {
             unknown.add(&format!("{}.{key}", message.name()));
@@ -69,6 +71,12 @@ fn normalise_message(message: &MessageDescriptor, value: &mut Value, unknown: &m
             }
             (_, Value::Array(list)) if field.is_list() => {
                 list.iter_mut().try_for_each(|value| normalise_value(&field, value, unknown))?;
+            }
+            (_, value) if may_ignore && field.full_name() == EVENT_TYPE => {
+                if normalise_value(&field, value, unknown).is_err() {
+                    unknown.add(&format!("HistoryEvent.eventType = {}", value.as_str().unwrap_or_default()));
+                    continue;
+                }
             }
             (_, value) => normalise_value(&field, value, unknown)?,
         }

@@ -222,7 +222,13 @@ pub(crate) fn start_speculative<R: Runtime>(
     let Some(mut task) = task else { return Ok(None) };
     let limits = crate::routing::limits::of_namespace(node, &entity.namespace_id, node.level().now());
     let started = speculative::start(entity, &record, &mut task, taker, event_time(node, entity)?, &limits);
-    expire(node, entity, run, &task, Duration::from_nanos(task.timeout_ns.max(0).unsigned_abs()));
+    expire(
+        node,
+        entity,
+        run,
+        &task,
+        Duration::from_nanos(task.timeout_ns.max(mainstay_base::limits::ATTEMPT_TIME_MIN_NS).unsigned_abs()),
+    );
     updates.replace_task(entity, run, task);
     node.state().dispatch.started_speculative(id);
     Ok(Some(started))

@@ -59,7 +59,11 @@ fn queue_info<R: Runtime>(
     kind: TaskQueueType,
 ) -> QueueInfo {
     let name = request.task_queue.as_ref().map(|queue| queue.name.as_str()).unwrap_or_default();
-    node.state().dispatch.describe(&key_of(namespace, name, kind), node.now())
+    let mut info = node.state().dispatch.describe(&key_of(namespace, name, kind), node.now());
+    let kept = node.config().deployments.get().pollers_kept;
+    info.pollers
+        .retain(|seen| crate::metrics::span((node.now() - seen.last_access).as_nanos()).is_none_or(|age| age <= kept));
+    info
 }
 
 #[allow(deprecated)]
@@ -69,7 +73,7 @@ pub(crate) fn queue_description<R: Runtime>(
     request: &DescribeTaskQueueRequest,
 ) -> DescribeTaskQueueResponse {
     if request.api_mode() == DescribeTaskQueueMode::Enhanced {
-        return by_version(request, &|kind| queue_info(node, namespace, request, kind));
+        return by_version(node, namespace, request);
     }
     let queue = request.task_queue.clone().unwrap_or_default();
     let info = queue_info(node, namespace, request, request.task_queue_type());
@@ -133,12 +137,19 @@ fn configured_rate(config: Option<&TaskQueueConfig>) -> Option<f32> {
     limit.rate_limit.as_ref().map(|rate| rate.requests_per_second)
 }
 
-/// The older form of the answer, by version. There are no versions here, so everything belongs to the unversioned one.
+/// The older form of the answer, by version. It names a version `DEPLOYMENT:BUILD`, and unversioned workers by the empty text.
 #[allow(deprecated)]
-fn by_version(
+fn by_version<R: Runtime>(
+    node: &Node<R>,
+    namespace: &Namespace,
     request: &DescribeTaskQueueRequest,
-    queue: &dyn Fn(TaskQueueType) -> QueueInfo,
 ) -> DescribeTaskQueueResponse {
+    let name = request.task_queue.as_ref().map_or("", |queue| &queue.name);
+    let version_of = |seen: &mainstay_matching::PollerInfo| {
+        let deployed = seen.deployed.as_ref().filter(|it| it.is_versioned);
+        deployed.map(|it| format!("{}:{}", it.deployment, it.build)).unwrap_or_default()
+    };
+    let pollers = |kind: i32| queue_info(node, namespace, request, kind.try_into().unwrap_or_default()).pollers;
     let asked = request.versions.clone();
     let mut versions = asked.as_ref().map(|asked| asked.build_ids.clone()).unwrap_or_default();
     if asked.as_ref().is_none_or(|asked| asked.unversioned || asked.all_active) {
@@ -149,12 +160,22 @@ fn by_version(
     } else {
         request.task_queue_types.clone()
     };
+    if asked.is_some_and(|asked| asked.all_active) {
+        versions.extend(types.iter().flat_map(|kind| pollers(*kind)).map(|seen| version_of(&seen)));
+    }
+    versions.sort_unstable();
+    versions.dedup();
     let of_type = |version: &str, kind: i32| {
-        let info = queue(TaskQueueType::try_from(kind).unwrap_or_default());
-        let is_shown = version.is_empty();
+        let (key, parsed) = (key_of(namespace, name, kind.try_into().unwrap_or_default()), Version::of_string(version));
+        let backlog = (parsed.is_some() || version.is_empty())
+            .then(|| node.state().dispatch.describe_version(&key, parsed.as_ref(), node.now()));
         TaskQueueTypeInfo {
-            pollers: info.pollers.iter().filter(|_| request.report_pollers && is_shown).map(poller).collect(),
-            stats: request.report_stats.then(|| if is_shown { stats(&info) } else { stats(&QueueInfo::default()) }),
+            pollers: pollers(kind)
+                .iter()
+                .filter(|seen| request.report_pollers && version_of(seen) == version)
+                .map(poller)
+                .collect(),
+            stats: request.report_stats.then(|| stats(&backlog.unwrap_or_default())),
         }
     };
     let info = |version: &str| {
@@ -222,7 +243,7 @@ fn version_backlog<R: Runtime>(
 ) -> DescribeTaskQueueResponse {
     let name = request.task_queue.as_ref().map_or("", |queue| &queue.name);
     let key = key_of(namespace, name, request.task_queue_type());
-    let info = node.state().dispatch.describe_version(&key, version, node.now());
+    let info = node.state().dispatch.describe_version(&key, Some(version), node.now());
     let stats = stats(&info);
     DescribeTaskQueueResponse {
         stats: Some(stats),

@@ -64,6 +64,8 @@ pub(crate) struct PendingQuery {
     is_taken: AtomicBool,
     /// Whether a completion that may answer the query is being applied.
     held: AtomicBool,
+    /// It stays in the buffer until its caller wakes, which may be after the next task has started.
+    is_answered: AtomicBool,
 }
 
 impl PendingQuery {
@@ -76,7 +78,7 @@ impl PendingQuery {
         let (events, receiver) = mpsc::unbounded_channel();
         let of_run = OnceLock::new();
         let (is_taken, held) = (AtomicBool::new(false), AtomicBool::new(false));
-        (Arc::new(Self { id, entity, run, query, of_run, events, is_taken, held }), receiver)
+        (Arc::new(Self { id, entity, run, query, of_run, events, is_taken, held, is_answered: false.into() }), receiver)
     }
 
     /// The query as it is offered to the node that owns the task queue.
@@ -108,6 +110,7 @@ impl PendingQuery {
     }
 
     pub(crate) fn answer(&self, answer: QueryOutcome) -> bool {
+        self.is_answered.store(true, Ordering::Release);
         self.events.send(QueryEvent::Answered(answer)).is_ok()
     }
 
@@ -191,7 +194,8 @@ impl PendingQueries {
     /// The queries that a starting workflow task carries.
     pub(crate) fn attach(&self, entity: &EntityKey, run: RunId) -> BTreeMap<String, WorkflowQuery> {
         let waiting = self.waiting(entity, run);
-        waiting.into_iter().map(|pending| (pending.id.clone(), pending.query.clone())).collect()
+        let open = waiting.into_iter().filter(|pending| !pending.is_answered.load(Ordering::Acquire));
+        open.map(|pending| (pending.id.clone(), pending.query.clone())).collect()
     }
 
     fn waiting(&self, entity: &EntityKey, run: RunId) -> Vec<Arc<PendingQuery>> {

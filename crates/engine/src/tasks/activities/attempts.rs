@@ -12,6 +12,7 @@ use mainstay_api::record::{ActivityRecord, TaskRow, TaskVersioning, TimerRow, ta
 use mainstay_api::temporal::common::v1::{ActivityType, Priority};
 use mainstay_api::temporal::enums::v1::TimeoutType;
 use mainstay_api::temporal::workflowservice::v1::PollActivityTaskQueueResponse;
+use mainstay_base::limits::ATTEMPT_TIME_MIN_NS;
 use mainstay_base::time::NANOS_PER_SECOND;
 use mainstay_base::{features, sometimes};
 
@@ -19,10 +20,6 @@ use crate::ApplyResult;
 use crate::state::convert::{deadline, decoded, duration, least, time};
 use crate::state::transaction::Transaction;
 use crate::tasks::activities::{claims, inputs};
-
-/// A started attempt is not timed out sooner, however short its start-to-close or heartbeat time-out, in nanoseconds. Its
-/// schedule-to-close time-out comes at its time.
-const ATTEMPT_TIME_MIN_NS: i64 = NANOS_PER_SECOND;
 
 /// What an activity belongs to: a workflow's run, or a standalone run of its own.
 pub(crate) trait Home {

@@ -7,9 +7,10 @@ use mainstay_api::temporal::enums::v1::{RetryState, TimeoutType};
 use mainstay_api::temporal::failure::v1::{
     ApplicationFailureInfo, Failure, ServerFailureInfo, TimeoutFailureInfo, failure::FailureInfo,
 };
-use mainstay_base::sometimes;
+use mainstay_base::{features, sometimes};
 use prost::Message;
 
+use crate::failures::{self, KEPT_SIZE_MAX};
 use crate::state::convert::deadline;
 use crate::state::transaction::Transaction;
 use crate::tasks::activities::attempts::{Home, arm, dispatch, is_standalone};
@@ -17,8 +18,6 @@ use crate::tasks::activities::claims;
 use crate::tasks::retry::{self, Decision};
 use crate::{Error, Note};
 
-/// A failure kept between attempts is cut to about this many bytes.
-const KEPT_FAILURE_SIZE_MAX: usize = 4 << 10;
 const NO_TIME_FOR_RETRY: &str =
     "Not enough time to schedule next retry before activity ScheduleToClose timeout, giving up retrying";
 
@@ -49,8 +48,18 @@ pub(crate) fn fail(
             retry(tx, home, activity, failure, interval);
             None
         }
+        Decision::Stop(RetryState::NonRetryableFailure)
+            if is_schedule_timeout(&failure) && !is_standalone(activity) && tx.has(features::FAITHFUL_TIMEOUTS) =>
+        {
+            Some(FinalFailure { failure, state: RetryState::Timeout })
+        }
         Decision::Stop(state) => Some(FinalFailure { failure, state }),
     }
+}
+
+fn is_schedule_timeout(failure: &Failure) -> bool {
+    let Some(FailureInfo::TimeoutFailureInfo(info)) = &failure.failure_info else { return false };
+    matches!(info.timeout_type(), TimeoutType::ScheduleToStart | TimeoutType::ScheduleToClose)
 }
 
 /// The time of an attempt or of the whole activity is up. None if there will be another attempt.
@@ -75,6 +84,7 @@ pub(crate) fn time_out(
         activity.last_attempt_complete_ns = tx.now();
     }
     let state = match is_of_attempt.then(|| after_attempt(tx, activity, &failure)) {
+        None if activity.cancel_requested && tx.has(features::FAITHFUL_TIMEOUTS) => RetryState::CancelRequested,
         None => RetryState::Timeout,
         Some(Decision::Stop(state)) => state,
         Some(Decision::Retry(interval)) => {
@@ -130,7 +140,12 @@ fn retry(tx: &mut Transaction<'_>, home: &dyn Home, activity: &mut ActivityRecor
     activity.attempt = if is_reset { 1 } else { activity.attempt.saturating_add(1) };
     end_attempt(tx, activity);
     activity.attempt_scheduled_ns = tx.now().saturating_add(interval);
-    activity.last_failure = Some(if is_standalone(activity) { wrapped(failure) } else { cut(failure) });
+    activity.last_failure = Some(match failure.encoded_len() {
+        ..=KEPT_SIZE_MAX => failure,
+        _ if tx.has(features::TRUNCATED_FAILURES) => exceeding(failures::truncated(&failure)),
+        _ if is_standalone(activity) => exceeding(cut_standalone(&failure)),
+        _ => cut(failure),
+    });
     if is_reset {
         dispatch(tx, home, activity);
     }
@@ -154,19 +169,15 @@ pub(crate) fn forget_heartbeat(activity: &mut ActivityRecord) {
     activity.last_heartbeat_ns = 0;
 }
 
-/// Keeps of a large failure what people need to see it.
+/// What earlier levels keep of a large failure.
 fn cut(mut failure: Failure) -> Failure {
-    if failure.encoded_len() <= KEPT_FAILURE_SIZE_MAX {
-        return failure;
-    }
-    sometimes!("activity: large failure truncated");
     failure.stack_trace.clear();
     failure.cause = None;
     failure.encoded_attributes = None;
     if let Some(FailureInfo::ApplicationFailureInfo(info)) = &mut failure.failure_info {
         info.details = None;
     }
-    let mut end = failure.message.len().min(KEPT_FAILURE_SIZE_MAX / 2);
+    let mut end = failure.message.len().min(KEPT_SIZE_MAX / 2);
     while !failure.message.is_char_boundary(end) {
         end -= 1;
     }
@@ -174,13 +185,10 @@ fn cut(mut failure: Failure) -> Failure {
     failure
 }
 
-/// The same in the form that Temporal has for standalone activities: the server's failure, with the beginnings of the texts as its cause.
-fn wrapped(failure: Failure) -> Failure {
-    if failure.encoded_len() <= KEPT_FAILURE_SIZE_MAX {
-        return failure;
-    }
+/// The same for a standalone activity.
+fn cut_standalone(failure: &Failure) -> Failure {
     // Temporal counts 8 bytes for the kind, and 4 for the tag and length of each text.
-    let mut room = KEPT_FAILURE_SIZE_MAX - 8;
+    let mut room = KEPT_SIZE_MAX - 8;
     let mut kept = |text: &str| {
         let kept = &text[..text.floor_char_boundary(room)];
         room = room.saturating_sub(if kept.is_empty() { 0 } else { kept.len() + 4 });
@@ -200,9 +208,14 @@ fn wrapped(failure: Failure) -> Failure {
         _ => None,
     };
     let (source, message, stack_trace) = (kept(&failure.source), kept(&failure.message), kept(&failure.stack_trace));
+    Failure { message, source, stack_trace, failure_info, ..Failure::default() }
+}
+
+fn exceeding(truncated: Failure) -> Failure {
+    sometimes!("activity: large failure truncated");
     Failure {
         message: "Failure exceeds size limit.".into(),
-        cause: Some(Box::new(Failure { message, source, stack_trace, failure_info, ..Failure::default() })),
+        cause: Some(Box::new(truncated)),
         failure_info: Some(FailureInfo::ServerFailureInfo(ServerFailureInfo::default())),
         ..Failure::default()
     }

@@ -96,8 +96,8 @@ pub(crate) fn target(
 
 impl Dispatch {
     /// The backlog that waits for workers of one version.
-    pub(crate) fn describe_version(&self, queue: &QueueKey, version: &Version, now: Timestamp) -> QueueInfo {
-        let version = version_key(&version.deployment, &version.build);
+    pub(crate) fn describe_version(&self, queue: &QueueKey, version: Option<&Version>, now: Timestamp) -> QueueInfo {
+        let version = version.map_or(0, |version| version_key(&version.deployment, &version.build));
         let inner = lock(&self.inner);
         inner.spilled.add_to(inner.matching.describe_version(queue, version, now), queue, Some(version), now)
     }
