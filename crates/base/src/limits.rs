@@ -19,6 +19,8 @@ pub struct Limits {
     pub history_count_suggest: i64,
     /// Bytes of history from which a worker is told to continue as new.
     pub history_size_suggest: i64,
+    /// Priorities of tasks.
+    pub priority_levels: i32,
 }
 
 impl Default for Limits {
@@ -29,6 +31,7 @@ impl Default for Limits {
             history_size: HISTORY_SIZE_MAX,
             history_count_suggest: HISTORY_COUNT_SUGGEST,
             history_size_suggest: HISTORY_SIZE_SUGGEST,
+            priority_levels: PRIORITY_LEVELS,
         }
     }
 }
@@ -191,6 +194,10 @@ pub const HISTORY_PAGE_MAX: usize = 256;
 pub const PENDING_MAX: usize = 2_000;
 /// A started task is not timed out sooner, however short its start-to-close or heartbeat timeout, in nanoseconds.
 pub const ATTEMPT_TIME_MIN_NS: i64 = crate::time::NANOS_PER_SECOND;
+/// Priorities of tasks.
+pub const PRIORITY_LEVELS: i32 = 5;
+/// The most that an operator can set instead.
+pub const PRIORITY_LEVELS_CEILING: i32 = 60;
 /// Signals that one run accepts.
 pub const SIGNALS_MAX: i64 = 10_000;
 /// Events buffered behind a started workflow task.

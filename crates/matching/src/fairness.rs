@@ -1,7 +1,7 @@
 //! Fairness between the tasks of one priority, by stride scheduling: each fairness key is served in proportion to its weight, however many
 //! tasks it has.
 //!
-//! A task gets a number when it is added, its *pass*, and the task with the lowest pass is handed out first. The pass is the last one of the
+//! A task gets a number when it is added, its *pass*, and the key with the lowest pass has its turn first. The pass is the last one of the
 //! same key plus a stride, and a key with twice the weight has half the stride. A key that had no tasks for a while starts at the pass that
 //! was handed out last, so it cannot save up turns. As long as no task of a queue names a key, every pass is 0, and age decides.
 

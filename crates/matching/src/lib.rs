@@ -35,7 +35,7 @@ use mainstay_base::{Duration, Timestamp, sometimes};
 
 use lanes::Place;
 use limiter::Token;
-use queue::{Order, Queue};
+use queue::{Match, Order, Queue};
 
 /// A queue's number: short where its key would be copied into every index.
 type QueueNumber = u64;
@@ -372,7 +372,8 @@ impl Matching {
     /// the queue has to be looked at next.
     fn settle(&mut self, number: QueueNumber, now: Timestamp, out: &mut Vec<Output>) {
         let Some(slot) = self.slots.get_mut(&number) else { return };
-        while let Some((task, poller)) = slot.queue.take_match(&self.limits, now) {
+        while let Some(Match { task, poller, postponed }) = slot.queue.take_match(&self.limits, now) {
+            self.tasks.extend(postponed.map(|order| (order.id, (number, order))));
             let (queued, waiting) = (self.tasks.remove(&task), self.pollers.remove(&poller));
             assert!(queued.is_some(), "a task is handed out once");
             debug_assert!(waiting.is_some(), "a poller is given one task");

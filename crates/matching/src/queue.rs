@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mainstay_base::limits::{PRIORITY_LEVELS, PRIORITY_LEVELS_CEILING};
 use mainstay_base::{Duration, Timestamp, sometimes};
 
 use crate::fairness::Turns;
@@ -19,19 +20,15 @@ use crate::pollers::PollerHistory;
 use crate::scaling::{Advisor, Pressure};
 use crate::types::{Concurrency, Fairness, Limits, Poller, PollerId, QueueInfo, QueueKind, Task, TaskId, VersionKey};
 
-const PRIORITY_FIRST: i32 = 1;
-const PRIORITY_LAST: i32 = 5;
-const PRIORITY_DEFAULT: i32 = 3;
-const PRIORITIES: usize = (PRIORITY_LAST - PRIORITY_FIRST + 1) as usize;
 /// As long as the window of the rates beside it.
 const LIMITING_SHOWN: Duration = Duration::from_secs(30);
 /// The rate that workers of Go's SDK ask for if their user has set none.
 const UNLIMITED_RATE: f64 = 100_000.0;
 
-/// The priority of a task that asks for this one; 0 asks for none.
+/// The priority of a task that asks for this one, where there are so many levels. 0 asks for the middle one.
 #[must_use]
-pub fn effective_priority(asked: i32) -> i32 {
-    if asked == 0 { PRIORITY_DEFAULT } else { asked.clamp(PRIORITY_FIRST, PRIORITY_LAST) }
+pub fn effective_priority(asked: i32, levels: i32) -> i32 {
+    if asked == 0 { (levels + 1) / 2 } else { asked.min(levels).max(1) }
 }
 
 /// A task's place in its queue: priority, then turn, then age, then id. Its lane decides nothing, since ids are unique.
@@ -40,17 +37,32 @@ pub struct Order {
     priority: u8,
     pass: u64,
     created: Timestamp,
-    id: TaskId,
+    sequence: u64,
+    pub id: TaskId,
     pub lane: LaneNumber,
 }
 
 impl Order {
-    fn of(task: &Task, lane: LaneNumber, turns: &mut [Turns; PRIORITIES]) -> Self {
-        let priority = effective_priority(task.priority) as u8;
-        let turns = turns.get_mut(usize::from(priority) - 1);
-        let pass = turns.map_or(0, |turns| turns.next(task.fairness));
-        Self { priority, pass, created: task.created, id: task.id, lane }
+    fn of(task: &Task, lane: LaneNumber, turns: &mut BTreeMap<u8, Turns>) -> Self {
+        let levels = if task.priority == 0 { PRIORITY_LEVELS } else { PRIORITY_LEVELS_CEILING };
+        let priority = effective_priority(task.priority, levels) as u8;
+        let pass = turns.entry(priority).or_default().next(task.fairness);
+        Self { priority, pass, created: task.created, sequence: task.sequence, id: task.id, lane }
     }
+
+    fn in_key(&self, key: u64) -> KeyOrder {
+        (key, self.lane, Self { pass: 0, ..*self })
+    }
+}
+
+/// A task's place among those of its fairness key and lane: priority, then age.
+type KeyOrder = (u64, LaneNumber, Order);
+
+pub struct Match {
+    pub task: TaskId,
+    pub poller: PollerId,
+    /// The new place of a task that has given its turn to an older one of its key.
+    pub postponed: Option<Order>,
 }
 
 /// What a queue must know of a task beyond its place.
@@ -64,11 +76,13 @@ pub struct TaskTraits {
 pub struct Queue {
     kind: QueueKind,
     lanes: Lanes,
-    turns: [Turns; PRIORITIES],
+    turns: BTreeMap<u8, Turns>,
+    /// The pass of each task.
+    by_key: BTreeMap<KeyOrder, u64>,
     /// The tasks that may become unavailable.
     sticky: BTreeSet<Order>,
     /// Tasks of each priority that are no queries, oldest first.
-    backlog: [BTreeSet<(Timestamp, TaskId)>; PRIORITIES],
+    backlog: BTreeMap<u8, BTreeSet<(Timestamp, TaskId)>>,
     history: PollerHistory,
     last_poller: Option<Timestamp>,
     last_used: Timestamp,
@@ -91,7 +105,8 @@ impl Queue {
         Self {
             kind,
             lanes: Lanes::new(),
-            turns: Default::default(),
+            turns: BTreeMap::new(),
+            by_key: BTreeMap::new(),
             sticky: BTreeSet::new(),
             backlog: Default::default(),
             history: PollerHistory::default(),
@@ -112,22 +127,32 @@ impl Queue {
     pub fn add_task(&mut self, task: Task, now: Timestamp) -> Order {
         let lane = self.lanes.open(task.version);
         let order = Order::of(&task, lane, &mut self.turns);
-        if let Some(lane) = self.lanes.get_mut(lane) {
-            let replaced = lane
-                .tasks
-                .insert(order, TaskTraits { sticky: task.sticky, query: task.query, fairness: task.fairness });
-            assert!(replaced.is_none(), "a task is queued once");
+        self.insert_task(order, TaskTraits { sticky: task.sticky, query: task.query, fairness: task.fairness });
+        if !task.query {
+            self.flows.add(task.version, now);
         }
+        self.last_used = now;
+        order
+    }
+
+    fn insert_task(&mut self, order: Order, task: TaskTraits) {
+        let replaced = self.lanes.get_mut(order.lane).and_then(|lane| lane.tasks.insert(order, task));
+        assert!(replaced.is_none(), "a task is queued once");
         if task.sticky {
             self.sticky.insert(order);
         }
         if !task.query {
-            self.flows.add(task.version, now);
-            self.backlog[level(&order)].insert((order.created, order.id));
+            self.backlog.entry(order.priority).or_default().insert((order.created, order.id));
         }
+        self.by_key.insert(order.in_key(task.fairness.key), order.pass);
         self.heads.iter_mut().for_each(|heads| heads.add(order, task.fairness.key));
-        self.last_used = now;
-        order
+    }
+
+    /// Passes are given in the order of offers, and shards offer their tasks one after the other. So a turn is for a key, not for a task.
+    fn older_of_key(&self, turn: &Order, key: u64) -> Option<Order> {
+        let first = Order { created: Timestamp::from_nanos(i64::MIN), sequence: 0, id: 0, ..*turn };
+        let ((.., oldest), pass) = self.by_key.range(first.in_key(key)..turn.in_key(key)).next()?;
+        Some(Order { pass: *pass, ..*oldest })
     }
 
     pub fn remove_task(&mut self, order: &Order, now: Timestamp) {
@@ -138,12 +163,13 @@ impl Queue {
 
     fn drop_task(&mut self, order: &Order) -> Option<TaskTraits> {
         let held = self.lanes.get_mut(order.lane)?.tasks.remove(order)?;
+        self.by_key.remove(&order.in_key(held.fairness.key));
         if held.sticky {
             let was_listed = self.sticky.remove(order);
             assert!(was_listed, "every sticky task is in the sticky set");
         }
         if !held.query {
-            let was_counted = self.backlog[level(order)].remove(&(order.created, order.id));
+            let was_counted = self.backlog.entry(order.priority).or_default().remove(&(order.created, order.id));
             assert!(was_counted, "the backlog counts every task that is not a query");
         }
         self.heads.iter_mut().for_each(|heads| heads.remove(order, held.fairness.key));
@@ -319,21 +345,28 @@ impl Queue {
     }
 
     /// The next pair, if there is one and the rate allows it.
-    pub fn take_match(&mut self, limits: &Limits, now: Timestamp) -> Option<(TaskId, PollerId)> {
+    pub fn take_match(&mut self, limits: &Limits, now: Timestamp) -> Option<Match> {
         let Ok(order) = self.next_match(now)? else {
             sometimes!("matching: task held back by the rate limit");
             self.last_limited = Some(now);
             return None;
         };
         sometimes!(
-            self.backlog.iter().skip(level(&order) + 1).any(|tasks| !tasks.is_empty()),
+            self.backlog.range(order.priority + 1..).any(|(_, tasks)| !tasks.is_empty()),
             "matching: task overtakes a lower priority"
         );
         let lane = self.lanes.get_mut(order.lane)?;
         let (version, (_, poller)) = (lane.version, lane.waiting.pop_first()?);
         debug_assert_eq!(poller.version(), version, "a task only goes to a poller of its version");
-        let held = self.drop_task(&order)?;
-        if let Some(turns) = self.turns.get_mut(level(&order)) {
+        let mut held = self.drop_task(&order)?;
+        let older = self.older_of_key(&order, held.fairness.key);
+        let postponed = older.map(|older| Order { pass: older.pass, ..order });
+        if let Some((older, postponed)) = older.zip(postponed) {
+            sometimes!("fairness: turn given to an older task of its key");
+            self.insert_task(postponed, held);
+            held = self.drop_task(&older)?;
+        }
+        if let Some(turns) = self.turns.get_mut(&order.priority) {
             turns.reach(order.pass);
         }
         if !held.query {
@@ -343,7 +376,7 @@ impl Queue {
         self.key_limits.iter_mut().for_each(|limits| limits.spend(held.fairness, now));
         self.change_permits(held.fairness.key, |permits| permits.take(held.fairness.key));
         self.note(&poller, limits, now);
-        Some((order.id, poller.id))
+        Some(Match { task: older.unwrap_or(order).id, poller: poller.id, postponed })
     }
 
     /// The next sticky task whose worker is gone.
@@ -387,7 +420,7 @@ impl Queue {
     }
 
     pub fn backlog_count(&self) -> usize {
-        self.backlog.iter().map(BTreeSet::len).sum()
+        self.backlog.values().map(BTreeSet::len).sum()
     }
 
     pub fn describe(&self, limits: &Limits, now: Timestamp) -> QueueInfo {
@@ -430,21 +463,16 @@ impl Queue {
     }
 
     pub fn backlog_age(&self, now: Timestamp) -> Duration {
-        self.backlog.iter().map(|tasks| age(tasks, now)).max().unwrap_or_default()
+        self.backlog.values().map(|tasks| age(tasks, now)).max().unwrap_or_default()
     }
 
     fn backlog_by_priority(&self, now: Timestamp) -> Vec<(i32, i64, Duration)> {
-        let levels = (PRIORITY_FIRST..=PRIORITY_LAST).zip(&self.backlog).filter(|(_, tasks)| !tasks.is_empty());
-        levels.map(|(priority, tasks)| (priority, tasks.len() as i64, age(tasks, now))).collect()
+        let levels = self.backlog.iter().filter(|(_, tasks)| !tasks.is_empty());
+        levels.map(|(priority, tasks)| (i32::from(*priority), tasks.len() as i64, age(tasks, now))).collect()
     }
 }
 
 /// Of the oldest task.
 fn age(tasks: &BTreeSet<(Timestamp, TaskId)>, now: Timestamp) -> Duration {
     tasks.first().map_or(Duration::ZERO, |(created, _)| (now - *created).max(Duration::ZERO))
-}
-
-/// The place of an order's priority in an array of them.
-fn level(order: &Order) -> usize {
-    usize::from(order.priority) - 1
 }

@@ -47,10 +47,12 @@ pub struct QueueKey {
 pub struct Task {
     /// The task's number.
     pub id: TaskId,
-    /// 1 is first, 5 is last, 0 means the default of 3.
+    /// 1 is first, and 0 means the default of 3.
     pub priority: i32,
     /// When it was created: its place among tasks of one priority.
     pub created: Timestamp,
+    /// Its place among tasks that were created together. Unlike the id, it is the same when the task is offered again.
+    pub sequence: u64,
     /// Its queue is one worker's sticky queue: it must not wait for a worker that is gone.
     pub sticky: bool,
     /// A query: it has no row, so it is no part of the backlog.

@@ -43,7 +43,7 @@ fn without_lone_surrogates(mut rest: &str) -> String {
 }
 
 /// Counts the separators outside of strings. An element takes far more memory parsed than written.
-fn has_few_elements(json: &[u8]) -> bool {
+pub(crate) fn has_few_elements(json: &[u8]) -> bool {
     let (mut is_text, mut is_escaped, mut count) = (false, false, 0);
     for byte in json {
         match byte {

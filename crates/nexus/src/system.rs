@@ -4,7 +4,7 @@ use mainstay_api::temporal::common::v1::Payload;
 use mainstay_api::temporal::workflowservice::v1::SignalWithStartWorkflowExecutionRequest;
 use mainstay_api::wire::{NamedMessage, decode_request};
 
-use crate::failure::has_few_elements;
+use crate::lenient_json::has_few_elements;
 use crate::{content, protojson};
 
 /// Its name. No other endpoint can have it.

@@ -185,6 +185,8 @@ async fn open<R: Runtime>(
     let id = clustering.as_ref().map_or(NODE_ID, |clustering| clustering.member.node_id);
     let mut state = NodeState::new(most, config.shards, id, clustered, Arc::clone(&config.level));
     state.limit_caches(caches, count as usize);
+    state.dispatch.limits = config.limits.clone();
+    state.dispatch.order_takeovers(Arc::clone(&config.level));
     let state = Arc::new(state);
     state.command_limiter.limit_memory(config.resources.memory);
     state.list_limiter.limit_memory(config.resources.memory);

@@ -80,7 +80,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         validate::length("Identity", &request.identity)?;
         request.namespace = namespace.name.clone();
         if self.blobs(&namespace).is_too_large(request.failure.as_ref()) {
-            request.failure = request.failure.take().map(sizes::without_details);
+            request.failure = request.failure.as_ref().map(mainstay_engine::failures::truncated);
         }
         let workflow_id = token.workflow_id.clone();
         let op = Op::FailWorkflowTask(FailWorkflowTask { token: Some(token), request: Some(request) });

@@ -15,7 +15,7 @@ fn queue(name: &str, kind: QueueKind) -> QueueKey {
 
 fn task(id: u64) -> Task {
     let fairness = Fairness::default();
-    Task { id, priority: 0, created: at(id as i64), sticky: false, query: false, fairness, version: 0 }
+    Task { id, sequence: 0, priority: 0, created: at(id as i64), sticky: false, query: false, fairness, version: 0 }
 }
 
 fn poller(id: u64) -> Poller {

@@ -16,7 +16,7 @@ fn offer(id: u64, key: u64, priority: i32) -> Event {
     let fairness = Fairness { key, weight_thousandths: 1_000 };
     Event::Offer {
         queue: queue(),
-        task: Task { id, priority, created: NOW, sticky: false, query: false, fairness, version: 0 },
+        task: Task { id, sequence: 0, priority, created: NOW, sticky: false, query: false, fairness, version: 0 },
     }
 }
 

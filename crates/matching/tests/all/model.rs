@@ -69,6 +69,7 @@ fn event(step: &Step) -> Event {
                 queue: key(queue),
                 task: Task {
                     id: id as u64,
+                    sequence: 0,
                     priority,
                     created,
                     sticky,

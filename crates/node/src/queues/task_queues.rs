@@ -37,7 +37,6 @@ const POLLER_RATE: f64 = 100_000.0;
 
 /// The rate that is shown for a queue without a limit.
 const SYSTEM_RATE: f32 = 4_000.0;
-const DEFAULT_PRIORITY: i32 = 3;
 
 pub(crate) async fn update_queue_configuration<R: Runtime>(
     node: &Node<R>,
@@ -86,7 +85,11 @@ pub(crate) fn queue_description<R: Runtime>(
     DescribeTaskQueueResponse {
         pollers: info.pollers.iter().map(poller).collect(),
         stats: request.report_stats.then_some(stats),
-        stats_by_priority_key: if request.report_stats { by_priority(&info, stats) } else { BTreeMap::new() },
+        stats_by_priority_key: if request.report_stats {
+            by_priority(&info, stats, node.state().dispatch.priority(0))
+        } else {
+            BTreeMap::new()
+        },
         versioning_info: routed.then(|| {
             let deployments = &node.state().deployments;
             versioning_info(&deployments.routing(&namespace.id, &queue.name, request.task_queue_type()))
@@ -204,10 +207,10 @@ fn stats(info: &QueueInfo) -> TaskQueueStats {
 }
 
 /// The default priority is always shown. Rates are not counted by priority, so it gets all of them.
-fn by_priority(info: &QueueInfo, all: TaskQueueStats) -> BTreeMap<i32, TaskQueueStats> {
+fn by_priority(info: &QueueInfo, all: TaskQueueStats, default: i32) -> BTreeMap<i32, TaskQueueStats> {
     let rates =
         TaskQueueStats { approximate_backlog_count: 0, approximate_backlog_age: Some(Duration::default()), ..all };
-    let mut shown = BTreeMap::from([(DEFAULT_PRIORITY, rates)]);
+    let mut shown = BTreeMap::from([(default, rates)]);
     for (priority, count, age) in &info.backlog_by_priority {
         let stats = shown.entry(*priority).or_default();
         stats.approximate_backlog_count = *count;
@@ -247,7 +250,7 @@ fn version_backlog<R: Runtime>(
     let stats = stats(&info);
     DescribeTaskQueueResponse {
         stats: Some(stats),
-        stats_by_priority_key: by_priority(&info, stats),
+        stats_by_priority_key: by_priority(&info, stats, node.state().dispatch.priority(0)),
         ..DescribeTaskQueueResponse::default()
     }
 }

@@ -10,10 +10,12 @@ use mainstay_runtime::{Instant, Runtime};
 
 use crate::groups;
 use crate::node::Node;
-use crate::state::task_windows::Sequences;
+use crate::state::task_windows::{CLASSIFIED_MAX, Sequences};
 
 const REPORT_EVERY: Duration = Duration::from_millis(500);
 const IDLE_FOR: Duration = Duration::from_secs(60);
+/// Lets other tasks run while a long overflow is read.
+const CLASSIFY_PAUSE: Duration = Duration::from_millis(1);
 /// Offered tasks of a group that are compared with their rows at each report.
 const VERIFIED_MAX: usize = 128;
 /// Tasks of a class that are offered at each report if their queue may no longer spill.
@@ -29,6 +31,11 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
             let spilling = report(&node);
             spilling.iter().for_each(|group| verify(&node, *group, verified_until.entry(*group).or_default()));
             next_report = (!spilling.is_empty()).then(|| R::Instant::now() + REPORT_EVERY);
+        }
+        let classified: usize = windows.unclassified().into_iter().map(|tasks| classify(&node, tasks)).sum();
+        if classified >= CLASSIFIED_MAX {
+            node.sleep(CLASSIFY_PAUSE).await;
+            continue;
         }
         let until = next_report.unwrap_or_else(|| R::Instant::now() + IDLE_FOR);
         let _woken = node.within(until, windows.changed.notified()).await;
@@ -53,6 +60,18 @@ fn offer<R: Runtime>(node: &Node<R>, Sequences { group, queue, sequences }: Sequ
         sometimes!("matching: spilled task offered from its row");
         node.state().dispatch.offer_row(group, row, node.now());
     }
+}
+
+/// Answers how many tasks have left the overflow.
+fn classify<R: Runtime>(node: &Node<R>, Sequences { group, queue, sequences }: Sequences) -> usize {
+    let rows = sequences.into_iter().filter_map(|sequence| read(node, group, &queue, sequence));
+    let classified = rows.map_while(|row| {
+        if node.state().task_windows.classify(group, &queue, &row)? {
+            node.state().dispatch.offer_row(group, row, node.now());
+        }
+        Some(())
+    });
+    classified.count()
 }
 
 /// A new leader reads its rows while entries are applied, so it may count a task as offered that has just gone. That would take its room

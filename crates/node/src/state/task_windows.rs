@@ -9,8 +9,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
 
 use mainstay_api::record::{TaskRow, TaskVersioning};
+use mainstay_base::limits::PRIORITY_LEVELS_CEILING;
 use mainstay_base::{Knob, sometimes};
-use mainstay_matching::{QueueKey, effective_priority, version_key};
+use mainstay_matching::{QueueKey, version_key};
 use tokio::sync::Notify;
 
 use crate::lock;
@@ -26,26 +27,33 @@ const TASK_BYTES: usize = 800;
 const WINDOW_MIN: usize = 16;
 /// With one more than its first task, a class has none to wait for while that is started.
 const SHARE_MIN: usize = 2;
-/// With more classes than this, the keys of further ones are hashed into [`SHARED_CLASSES`].
+/// With more classes than this, further tasks wait in the overflow of their priority and version until they can be classified.
 const CLASSES_MAX: usize = 1_024;
-const SHARED_CLASSES: u64 = 64;
+/// So many classes of one priority and version exist whatever the others take.
+const CLASSES_MIN: usize = 64;
+/// Tasks of an overflow that are classified at a time.
+pub(crate) const CLASSIFIED_MAX: usize = 256;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct ClassId {
     priority: i32,
-    key: u64,
     version: u64,
+    key: u64,
 }
 
 impl ClassId {
     fn of(row: &TaskRow) -> Self {
         let pinned = row.versioning.as_ref().filter(|it| it.pinned).and_then(|it| it.version.as_ref());
         let version = pinned.map_or(0, |version| version_key(&version.deployment_name, &version.build_id));
-        Self { priority: effective_priority(row.priority), key: fairness_key(&row.fairness_key), version }
+        Self {
+            priority: row.priority.clamp(-1, PRIORITY_LEVELS_CEILING),
+            key: fairness_key(&row.fairness_key),
+            version,
+        }
     }
 
-    fn shared(self) -> Self {
-        Self { key: 1 + self.key % SHARED_CLASSES, ..self }
+    fn overflow(self) -> Self {
+        Self { key: u64::MAX, ..self }
     }
 }
 
@@ -61,6 +69,8 @@ struct Class {
 #[derive(Default)]
 struct Window {
     classes: BTreeMap<ClassId, Class>,
+    /// Those of them that may be overflows with tasks.
+    overflows: BTreeSet<ClassId>,
     offered: usize,
     spilled: usize,
 }
@@ -70,9 +80,14 @@ impl Window {
         (size / self.classes.len().max(1)).max(SHARE_MIN)
     }
 
+    fn has_room_for_class(&self, id: ClassId) -> bool {
+        self.classes.len() < CLASSES_MAX
+            || self.classes.range(ClassId { key: 0, ..id }..id.overflow()).nth(CLASSES_MIN - 1).is_none()
+    }
+
     /// Where a spilled task is. A removed row need not say its class, so all are looked at if it is not in the likely ones.
     fn find(&self, row: &TaskRow, everywhere: bool) -> Option<(ClassId, usize)> {
-        let likely = [ClassId::of(row), ClassId::of(row).shared()];
+        let likely = [ClassId::of(row), ClassId::of(row).overflow()];
         let mut ids = likely.iter().chain(self.classes.keys().take_while(|_| everywhere));
         ids.find_map(|id| Some((*id, self.classes.get(id)?.spilled.binary_search(&row.sequence).ok()?)))
     }
@@ -101,14 +116,43 @@ impl OfGroup {
         let share = window.share(size);
         let Some(class) = window.classes.get(&id) else { return false };
         if !class.spilled.is_empty() {
-            return class.offered <= share - share.div_ceil(4) && self.hungry.insert((queue, id));
+            return id != id.overflow()
+                && class.offered <= share - share.div_ceil(4)
+                && self.hungry.insert((queue, id));
         }
+        let makes_room = class.offered == 0 && !window.overflows.is_empty();
         if class.offered == 0 {
             window.classes.remove(&id);
         }
         if window.classes.is_empty() {
             self.windows.remove(&queue);
         }
+        makes_room
+    }
+
+    /// Puts a task into a class, and answers whether it counts as offered.
+    fn add(
+        &mut self,
+        queue: &Arc<QueueKey>,
+        id: ClassId,
+        row: &TaskRow,
+        may_spill: impl FnOnce(&QueueKey) -> bool,
+    ) -> bool {
+        let size = self.window_size();
+        let window = self.windows.entry(Arc::clone(queue)).or_default();
+        let share = window.share(size);
+        let class = window.classes.entry(id).or_default();
+        let has_room = class.spilled.is_empty() && (window.offered < size || class.offered < share);
+        if (has_room && id != id.overflow()) || !may_spill(queue) {
+            (class.offered, window.offered) = (class.offered + 1, window.offered + 1);
+            self.offered.insert(row.sequence, (Arc::clone(queue), id));
+            return true;
+        }
+        sometimes!("matching: task left in its row behind a full window");
+        class.spilled.insert(class.spilled.partition_point(|known| *known < row.sequence), row.sequence);
+        class.versioning.clone_from(&row.versioning);
+        window.spilled += 1;
+        window.overflows.extend((id == id.overflow()).then_some(id));
         false
     }
 
@@ -166,29 +210,49 @@ impl TaskWindows {
         let queue = queue_of(row, &row.task_queue);
         let queue =
             own.windows.get_key_value(&queue).map_or_else(|| Arc::new(queue.clone()), |(key, _)| Arc::clone(key));
-        let size = own.window_size();
+
         let window = own.windows.entry(Arc::clone(&queue)).or_default();
         if window.spilled > 0 && window.find(row, false).is_some() {
             return false;
         }
         let id = ClassId::of(row);
-        let id = if window.classes.len() < CLASSES_MAX || window.classes.contains_key(&id) { id } else { id.shared() };
-        let share = window.share(size);
-        let class = window.classes.entry(id).or_default();
-        let has_room = class.spilled.is_empty() && (window.offered < size || class.offered < share);
-        if has_room || !may_spill(&queue) {
-            (class.offered, window.offered) = (class.offered + 1, window.offered + 1);
-            own.offered.insert(row.sequence, (queue, id));
-            return true;
-        }
-        sometimes!("matching: task left in its row behind a full window");
-        class.spilled.insert(class.spilled.partition_point(|known| *known < row.sequence), row.sequence);
-        class.versioning.clone_from(&row.versioning);
-        window.spilled += 1;
-        if own.spilling.insert(queue) {
+        // The overflow may have older tasks of the same key.
+        let fits = !window.overflows.contains(&id.overflow())
+            && (window.classes.contains_key(&id) || window.has_room_for_class(id));
+        let is_offered = own.add(&queue, if fits { id } else { id.overflow() }, row, may_spill);
+        if !is_offered && (own.spilling.insert(queue) || !fits) {
             self.changed.notify_one();
         }
-        false
+        is_offered
+    }
+
+    /// The first tasks of each overflow beside which there is room for another class.
+    pub(crate) fn unclassified(&self) -> Vec<Sequences> {
+        let mut all = Vec::new();
+        for (group, own) in lock(&self.groups).iter_mut() {
+            for queue in &own.spilling {
+                let Some(window) = own.windows.get_mut(queue) else { continue };
+                window.overflows.retain(|id| window.classes.get(id).is_some_and(|class| !class.spilled.is_empty()));
+                for id in window.overflows.iter().filter(|id| window.has_room_for_class(**id)) {
+                    let sequences = window.classes[id].spilled.iter().copied().take(CLASSIFIED_MAX).collect();
+                    all.push(Sequences { group: *group, queue: Arc::clone(queue), sequences });
+                }
+            }
+        }
+        all
+    }
+
+    /// Moves a task from its overflow to its class, and answers whether it is to be offered now. None if it stays.
+    pub(crate) fn classify(&self, group: u32, queue: &Arc<QueueKey>, row: &TaskRow) -> Option<bool> {
+        let mut groups = lock(&self.groups);
+        let (own, id) = (groups.get_mut(&group)?, ClassId::of(row));
+        let window = own.windows.get_mut(queue).filter(|window| window.has_room_for_class(id))?;
+        let (overflow, at) = window.find(row, true)?;
+        window.classes.get_mut(&overflow)?.spilled.remove(at);
+        window.spilled -= 1;
+        let is_offered = own.add(queue, id, row, |_| true);
+        own.settle(Arc::clone(queue), overflow);
+        Some(is_offered)
     }
 
     /// A task's row is gone.
@@ -286,9 +350,32 @@ mod tests {
         while let Some(sequence) = offered.get(next) {
             windows.remove(1, &row(*sequence, "", 0));
             offered.extend(windows.refills().into_iter().flat_map(|refill| refill.sequences));
+            offered.extend(classified(windows, |sequence| row(sequence, &sequence.to_string(), 0)));
             next += 1;
         }
         offered
+    }
+
+    fn classified(windows: &TaskWindows, row: impl Fn(u64) -> TaskRow) -> Vec<u64> {
+        let Some(Sequences { queue, sequences, .. }) = windows.unclassified().pop() else { return Vec::new() };
+        sequences
+            .into_iter()
+            .map_while(|at| Some(windows.classify(1, &queue, &row(at))?.then_some(at)))
+            .flatten()
+            .collect()
+    }
+
+    #[test]
+    fn blocked_key_in_the_overflow_hides_no_other_key() {
+        let (windows, is_hog) = (TaskWindows::default(), |at: &u64| (1_024..1_324).contains(at));
+        let row = |at: u64| row(at, &if is_hog(&at) { "hog".into() } else { at.to_string() }, 0);
+        let (mut offered, mut started) = (admitted(&windows, (0..1_724).map(row)), 0);
+        while let Some(at) = offered.pop() {
+            windows.remove(1, &row(at));
+            offered.extend(classified(&windows, row).into_iter().filter(|at| !is_hog(at)));
+            started += 1;
+        }
+        assert_eq!(started, 1_424);
     }
 
     fn spilled(windows: &TaskWindows) -> usize {
@@ -319,7 +406,7 @@ mod tests {
     fn distinct_keys_have_a_bounded_window() {
         let windows = TaskWindows::default();
         let first = admitted(&windows, (0..50_000).map(|sequence| row(sequence, &sequence.to_string(), 0)));
-        assert!(first.len() <= CLASSES_MAX + SHARE_MIN * SHARED_CLASSES as usize, "{}", first.len());
+        assert!(first.len() <= CLASSES_MAX, "{}", first.len());
         assert_eq!(drained(&windows, first).into_iter().collect::<BTreeSet<_>>().len(), 50_000);
     }
 

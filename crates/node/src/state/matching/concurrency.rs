@@ -139,6 +139,13 @@ impl Dispatch {
     ) -> bool {
         let mut inner = lock(&self.inner);
         let Some(keys) = inner.ledger(tenure).and_then(|ledger| ledger.reconciled(asked, fenced)) else { return false };
+        // A task whose start is overdue has lost its permit. Back in its queue, it stays ahead of the younger ones.
+        let is_voided = |(group, _): &(u32, u64), (row, queue): &mut (TaskRow, QueueKey)| {
+            *group == asked.group && *queue == tenure.queue && keys.contains(&fairness_key(&row.fairness_key))
+        };
+        for ((group, _), (row, queue)) in inner.tasks.unstarted.extract_if(is_voided).collect::<BTreeMap<_, _>>() {
+            self.offer_locked(&mut inner, MatchedTask::Row { group, row }, queue, now);
+        }
         keys.into_iter().for_each(|key| self.free(&mut inner, &tenure.queue, key, now));
         true
     }

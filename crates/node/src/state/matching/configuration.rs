@@ -25,6 +25,11 @@ impl Dispatch {
         }
     }
 
+    /// The priority of a task that asks for this one.
+    pub(crate) fn priority(&self, asked: i32) -> i32 {
+        mainstay_matching::effective_priority(asked, self.limits.get().priority_levels)
+    }
+
     /// Every node knows the limits of operators, and only the queue's owner that of its workers.
     pub(crate) fn is_rate_limited(&self, queue: &QueueKey) -> bool {
         lock(&self.inner).matching.is_rate_limited(queue)

@@ -40,14 +40,37 @@ impl MatchedTask {
             Self::Row { row, .. } => {
                 let created = Timestamp::from_nanos(row.created_ns);
                 let fairness = fairness(row, weights);
-                Task { id, priority: row.priority, created, sticky, query: false, fairness, version: 0 }
+                Task {
+                    id,
+                    priority: row.priority,
+                    created,
+                    sequence: row.sequence,
+                    sticky,
+                    query: false,
+                    fairness,
+                    version: 0,
+                }
             }
-            Self::Query(_) | Self::RemoteQuery(_) => {
-                Task { id, priority: 0, created: now, sticky, query: true, fairness: Fairness::default(), version: 0 }
-            }
-            Self::Speculative(_) | Self::Started(_) => {
-                Task { id, priority: 0, created: now, sticky, query: false, fairness: Fairness::default(), version: 0 }
-            }
+            Self::Query(_) | Self::RemoteQuery(_) => Task {
+                id,
+                priority: 0,
+                created: now,
+                sequence: 0,
+                sticky,
+                query: true,
+                fairness: Fairness::default(),
+                version: 0,
+            },
+            Self::Speculative(_) | Self::Started(_) => Task {
+                id,
+                priority: 0,
+                created: now,
+                sequence: 0,
+                sticky,
+                query: false,
+                fairness: Fairness::default(),
+                version: 0,
+            },
         }
     }
 

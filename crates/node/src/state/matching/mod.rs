@@ -16,6 +16,7 @@ pub(crate) mod offers;
 pub(crate) mod owners;
 pub(crate) mod queries;
 mod spilled;
+mod takeover;
 pub(crate) mod versions;
 mod waiting_poll;
 
@@ -113,6 +114,7 @@ struct Inner {
     /// Of all queues that are limited or paused. Only those of this node are counted.
     ledgers: BTreeMap<QueueKey, Ledger>,
     spilled: spilled::SpilledTasks,
+    takeover: takeover::Takeover,
 }
 
 /// The task queues of this node, and the tasks that it offers to other nodes.
@@ -126,6 +128,8 @@ pub(crate) struct Dispatch {
     pub(crate) deadline_moved: Notify,
     /// Notified when this node may have another limited queue.
     pub(crate) limits_changed: Notify,
+    /// For the number of priority levels.
+    pub(crate) limits: mainstay_base::Live<mainstay_base::Limits>,
 }
 
 impl Dispatch {
@@ -143,6 +147,7 @@ impl Dispatch {
             late: LateTasks::default(),
             ledgers: BTreeMap::new(),
             spilled: spilled::SpilledTasks::default(),
+            takeover: takeover::Takeover::default(),
         };
         Self {
             inner: Mutex::new(inner),
@@ -151,6 +156,7 @@ impl Dispatch {
             deployments,
             deadline_moved: Notify::new(),
             limits_changed: Notify::new(),
+            limits: Default::default(),
         }
     }
 
@@ -166,6 +172,7 @@ impl Dispatch {
     /// that it has heard of.
     pub(crate) fn set_owners(&self, owners: Owners, now: Timestamp) {
         let mut inner = lock(&self.inner);
+        inner.takeover.note_epoch(owners.epoch);
         if owners.epoch < inner.heard_epoch {
             self.outbox.clear(owners.epoch);
             inner.owners = owners;
@@ -200,10 +207,14 @@ impl Dispatch {
         let mut inner = lock(&self.inner);
         let old = offers.epoch < inner.owners.epoch;
         inner.heard_epoch = inner.heard_epoch.max(offers.epoch);
+        inner.takeover.note_epoch(offers.epoch);
         for offer in offers.offers {
             let queue = offer.queue.map(peer_messages::own_queue);
             match (offer.what, queue) {
                 (Some(What::Gone(sequence)), _) => self.retract_here(&mut inner, offer.group, sequence, now),
+                (Some(What::AllOffered(shards)), _) => {
+                    self.note_all_offered(&mut inner, (offer.group, offers.epoch), shards, now)
+                }
                 (Some(What::QueryGone(id)), _) => {
                     if let Some(task) = inner.tasks.by_query.remove(&id) {
                         self.retract(&mut inner, task, now);
@@ -338,7 +349,7 @@ impl Dispatch {
         };
         matched.set_target(choice.target);
         let mut task = matched.task(id, sticky, inner.weights.get(&queue), now);
-        task.version = choice.version;
+        (task.version, task.priority) = (choice.version, self.priority(task.priority));
         let earlier = match &matched {
             MatchedTask::Row { group, row } => inner.tasks.by_row.insert((*group, row.sequence), id),
             MatchedTask::Speculative(offer) => inner.tasks.by_speculative.insert(offer.key.unwrap_or_default(), id),
@@ -355,7 +366,9 @@ impl Dispatch {
         let has_pollers = inner.matching.has_recent_poller(&queue, now);
         let (created, version) = (task.created, task.version);
         inner.tasks.offered.insert(id, OfferedTask { matched, queue: queue.clone(), sticky, created, version });
-        let outputs = inner.matching.handle(Event::Offer { queue, task }, now);
+        let is_ordered = !sticky && (task.fairness.key != 0 || inner.ledgers.contains_key(&queue));
+        let is_held = is_ordered && inner.takeover.hold(task, now);
+        let outputs = if is_held { Vec::new() } else { inner.matching.handle(Event::Offer { queue, task }, now) };
         measured.offered(!outputs.is_empty(), has_pollers);
         inner.offering = Some(id);
         self.carry_out(inner, outputs, now);
@@ -559,6 +572,10 @@ impl Dispatch {
             }
         }
         inner.spilled.expire(now);
+        if inner.takeover.until.is_some_and(|until| until <= now) {
+            sometimes!("matching: takeover ends without a shard");
+            self.release_held(&mut inner, now);
+        }
         let TaskIndex { by_row, by_speculative, by_query, offered, .. } = &inner.tasks;
         let indexed = by_row.len() + by_speculative.len() + by_query.len();
         debug_assert!(indexed <= offered.len(), "a task that leaves its queue leaves the indexes");
@@ -651,7 +668,7 @@ impl Dispatch {
 impl Inner {
     fn next_deadline(&self) -> Option<Timestamp> {
         let unstarted = self.tasks.unstarted_until.front().map(|(until, _)| *until);
-        [self.matching.next_deadline(), unstarted].into_iter().flatten().min()
+        [self.matching.next_deadline(), unstarted, self.takeover.until].into_iter().flatten().min()
     }
 }
 

@@ -41,6 +41,10 @@ impl Owners {
         self.of(queue) == self.me
     }
 
+    pub(crate) fn others(&self) -> impl Iterator<Item = u64> {
+        self.live.iter().copied().filter(|node| *node != self.me)
+    }
+
     pub(crate) fn me(&self) -> u64 {
         self.me
     }

@@ -6,7 +6,7 @@ use mainstay_api::peer::offer::What;
 use mainstay_api::peer::{Offer, Spilled, spilled::Count};
 use mainstay_api::record::TaskRow;
 use mainstay_base::{Duration, Timestamp};
-use mainstay_matching::{QueueInfo, QueueKey, VersionKey, effective_priority};
+use mainstay_matching::{QueueInfo, QueueKey, VersionKey};
 
 use crate::state::matching::matched_task::MatchedTask;
 use crate::state::matching::{Dispatch, versions};
@@ -67,7 +67,7 @@ impl SpilledTasks {
         for report in self.of(queue, now) {
             for count in report.counts.iter().filter(|count| version.is_none_or(|version| version == count.version)) {
                 let tasks = i64::try_from(count.tasks).unwrap_or(0);
-                let priority = effective_priority(count.priority);
+                let priority = count.priority;
                 info.backlog_count += tasks;
                 info.add_rate += report.growth * count.tasks as f64 / total(&report.counts).max(1) as f64;
                 match info.backlog_by_priority.iter_mut().find(|(known, ..)| *known == priority) {
@@ -87,7 +87,7 @@ impl Dispatch {
         for (priority, versioning, tasks) in classes {
             let task = MatchedTask::Row { group, row: TaskRow { versioning, ..TaskRow::default() } };
             let version = versions::choose(&self.deployments, &queue, &task, false).map_or(0, |choice| choice.version);
-            *sums.entry((priority, version)).or_default() += tasks as u64;
+            *sums.entry((self.priority(priority), version)).or_default() += tasks as u64;
         }
         let counts = sums.into_iter().map(|((priority, version), tasks)| Count { priority, version, tasks }).collect();
         let mut inner = lock(&self.inner);
