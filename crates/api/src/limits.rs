@@ -28,6 +28,9 @@ impl Entry {
             blob_size: or_default(self.blob_size_max, suggest.blob_size),
             transaction_size: self.transaction_size_max,
             history_size: or_default(self.history_size_max, suggest.history_size),
+            task_timeout_ns: self.task_timeout_ns,
+            operation_timeout_ns: self.operation_timeout_ns,
+            session_skips: self.session_skips,
             ..suggest
         }
     }
@@ -44,6 +47,9 @@ impl Entry {
         self.suggest_from = (suggest != SuggestFrom::default()).then_some(suggest);
         self.blob_size_max = if limits.blob_size == default.blob_size { 0 } else { limits.blob_size };
         self.transaction_size_max = limits.transaction_size;
+        self.task_timeout_ns = limits.task_timeout_ns;
+        self.operation_timeout_ns = limits.operation_timeout_ns;
+        self.session_skips = limits.session_skips;
         self.history_size_max = unless(limits.history_size, default.history_size);
         self
     }

@@ -180,6 +180,8 @@ pub const FAITHFUL_TIMEOUTS: u32 = 4;
 pub const IGNORABLE_EVENTS: u32 = 4;
 /// A leader tells the owners of task queues when it has offered all its tasks.
 pub const ORDERED_TAKEOVER: u32 = 4;
+/// Entries carry the defaults that operators have set for timeouts and for time skipping.
+pub const CONFIGURED_DEFAULTS: u32 = 4;
 
 /// Which release was the first to know each level.
 const RELEASES: [(u32, &str); 4] = [(1, "0.1.0"), (2, "0.1.1"), (3, "0.1.2"), (4, "0.1.3")];

@@ -21,6 +21,26 @@ pub struct Limits {
     pub history_size_suggest: i64,
     /// Priorities of tasks.
     pub priority_levels: i32,
+    /// Search attributes of a request.
+    pub attribute_count: u32,
+    /// Bytes of one of them.
+    pub attribute_size: u32,
+    /// Bytes of all of them.
+    pub attributes_size: u32,
+    /// Bytes of the summary of a standalone activity or operation.
+    pub summary_size: u32,
+    /// Bytes of its details.
+    pub details_size: u32,
+    /// Batch jobs that run at once.
+    pub batch_jobs: u32,
+    /// Bytes of the request ids of signals in the description of a run.
+    pub signal_backlinks_size: u32,
+    /// The timeout of workflow tasks where a start has none, in nanoseconds. 0 for the default, as in the next two.
+    pub task_timeout_ns: i64,
+    /// The longest schedule-to-close timeout of a Nexus operation.
+    pub operation_timeout_ns: i64,
+    /// Skips of a session of time skipping that names no number.
+    pub session_skips: i32,
 }
 
 impl Default for Limits {
@@ -32,6 +52,16 @@ impl Default for Limits {
             history_count_suggest: HISTORY_COUNT_SUGGEST,
             history_size_suggest: HISTORY_SIZE_SUGGEST,
             priority_levels: PRIORITY_LEVELS,
+            attribute_count: ATTRIBUTE_COUNT_MAX,
+            attribute_size: ATTRIBUTE_SIZE_MAX,
+            attributes_size: ATTRIBUTES_SIZE_MAX,
+            summary_size: SUMMARY_SIZE_MAX,
+            details_size: DETAILS_SIZE_MAX,
+            batch_jobs: BATCH_JOBS_MAX,
+            signal_backlinks_size: 0,
+            task_timeout_ns: 0,
+            operation_timeout_ns: 0,
+            session_skips: 0,
         }
     }
 }
@@ -39,7 +69,10 @@ impl Default for Limits {
 impl Limits {
     /// Those that are in force at a feature level.
     #[must_use]
-    pub fn at_level(self, level: u32) -> Self {
+    pub fn at_level(mut self, level: u32) -> Self {
+        if level < features::CONFIGURED_DEFAULTS {
+            (self.task_timeout_ns, self.operation_timeout_ns, self.session_skips) = (0, 0, 0);
+        }
         if level >= features::LARGE_PAYLOADS {
             return self;
         }
@@ -198,6 +231,12 @@ pub const ATTEMPT_TIME_MIN_NS: i64 = crate::time::NANOS_PER_SECOND;
 pub const PRIORITY_LEVELS: i32 = 5;
 /// The most that an operator can set instead.
 pub const PRIORITY_LEVELS_CEILING: i32 = 60;
+const ATTRIBUTE_COUNT_MAX: u32 = 100;
+const ATTRIBUTE_SIZE_MAX: u32 = 2 << 10;
+const ATTRIBUTES_SIZE_MAX: u32 = 40 << 10;
+const SUMMARY_SIZE_MAX: u32 = 400;
+const DETAILS_SIZE_MAX: u32 = 20_000;
+const BATCH_JOBS_MAX: u32 = 1;
 /// Signals that one run accepts.
 pub const SIGNALS_MAX: i64 = 10_000;
 /// Events buffered behind a started workflow task.

@@ -48,7 +48,7 @@ pub use overrides::{NamespaceOverrides, NamespaceSettings};
 pub use router::Router;
 pub use serve::{serve, serve_router};
 pub use status::{Refusal, UNAUTHORIZED, status_of};
-pub use switches::Switches;
+pub use switches::{Disabled, Switches};
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -93,6 +93,8 @@ pub struct Config {
     pub workflow_pause: Live<bool>,
     /// The other features that can be switched.
     pub switches: Live<Switches>,
+    /// Namespaces that cannot be deleted.
+    pub protected_namespaces: Live<Vec<String>>,
     /// Calls traced in a second besides those that their callers trace, if traces are exported.
     pub traced_per_second: u32,
     /// Calls that take longer are logged, but for those that wait for something.
@@ -146,6 +148,7 @@ impl Default for Config {
             limits: Live::default(),
             workflow_pause: Live::default(),
             switches: Live::default(),
+            protected_namespaces: Live::default(),
             traced_per_second: 100,
             slow_call: Live::default(),
             shard_count: 1,

@@ -71,7 +71,7 @@ pub struct AllowedAddress {
     #[serde(alias = "pattern")]
     pub pattern: String,
     /// Whether plain HTTP is allowed, too.
-    #[serde(default, alias = "allowInsecure")]
+    #[serde(default, alias = "allowInsecure", alias = "allowinsecure")]
     pub allow_insecure: bool,
 }
 

@@ -22,6 +22,8 @@ pub struct Settings {
     pub has_standalone: bool,
     /// Whether workflows may call the system endpoint.
     pub has_system_endpoint: bool,
+    /// Patterns of the headers that no handler is shown, in lower case.
+    pub hidden_headers: Vec<String>,
 }
 
 impl Default for Settings {
@@ -33,6 +35,7 @@ impl Default for Settings {
             operations_max: NEXUS_OPERATIONS_MAX,
             has_standalone: false,
             has_system_endpoint: false,
+            hidden_headers: Vec::new(),
         }
     }
 }

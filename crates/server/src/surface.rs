@@ -98,7 +98,8 @@ fn flag(argument: &Arg, path: &str, lines: &mut Lines) {
 
 #[test]
 fn settings_stay() {
-    let mut lines: Lines = serve::dynamic_config::KEYS.iter().map(|(key, _)| format!("dynamic config {key}")).collect();
+    let mut lines: Lines =
+        serve::dynamic_config::KEYS.iter().map(|key| format!("dynamic config {}", key.name)).collect();
     let of_clients = profile::VARIABLES.iter().map(|(name, _)| *name);
     let of_clients = of_clients.chain([profile::PROFILE, profile::CONFIG_FILE, profile::DATA_DIR]);
     let asked = RefCell::new(of_clients.map(str::to_owned).collect::<Vec<_>>());

@@ -55,7 +55,7 @@ fn initiated(c: &Completion<'_, '_>, a: &ChildAttributes, namespace: String) -> 
     let queue = a.task_queue.as_ref().map(|q| q.name.as_str()).filter(|name| !name.is_empty());
     let execution_timeout = nanos(a.workflow_execution_timeout.as_ref());
     let run_timeout = least(nanos(a.workflow_run_timeout.as_ref()), execution_timeout);
-    let task_timeout = start::task_timeout(nanos(a.workflow_task_timeout.as_ref()), run_timeout);
+    let task_timeout = start::task_timeout(c.tx, nanos(a.workflow_task_timeout.as_ref()), run_timeout);
     let policy = match a.parent_close_policy() {
         Policy::Unspecified => Policy::Terminate,
         given => given,

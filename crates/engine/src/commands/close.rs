@@ -227,8 +227,8 @@ fn new_attributes(
     };
     let task_timeout = match nanos(a.workflow_task_timeout.as_ref()) {
         0 if !c.tx.has(features::FAITHFUL_SUCCESSORS) => c.run.record.task_timeout_ns,
-        0 => start::task_timeout(c.run.record.task_timeout_ns, run_timeout),
-        given => start::task_timeout(given, run_timeout),
+        0 => start::task_timeout(c.tx, c.run.record.task_timeout_ns, run_timeout),
+        given => start::task_timeout(c.tx, given, run_timeout),
     };
     Ok(StartedAttributes {
         workflow_type: Some(mainstay_api::temporal::common::v1::WorkflowType { name: kind.to_string() }),

@@ -28,7 +28,10 @@ pub(super) fn schedule(
 ) -> CommandResult<()> {
     let endpoint_id = endpoint_id(c, &a.endpoint)?;
     let mut capped = NexusOperationRecord {
-        schedule_to_close_ns: least(nanos(a.schedule_to_close_timeout.as_ref()), c.run.record.run_timeout_ns),
+        schedule_to_close_ns: least(
+            nanos(a.schedule_to_close_timeout.as_ref()),
+            least(c.run.record.run_timeout_ns, c.tx.context.limits.operation_timeout_ns),
+        ),
         schedule_to_start_ns: nanos(a.schedule_to_start_timeout.as_ref()),
         start_to_close_ns: nanos(a.start_to_close_timeout.as_ref()),
         ..NexusOperationRecord::default()

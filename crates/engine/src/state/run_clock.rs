@@ -36,10 +36,11 @@ pub(crate) fn is_enabled(clock: &RunClock) -> bool {
     clock.config.as_ref().is_some_and(|config| config.enabled)
 }
 
-pub(crate) fn with_defaults(config: Option<&TimeSkippingConfig>) -> Option<TimeSkippingConfig> {
+pub(crate) fn with_defaults(tx: &Transaction<'_>, config: Option<&TimeSkippingConfig>) -> Option<TimeSkippingConfig> {
     let mut config = config?.clone();
     if config.max_session_skip_count <= 0 {
-        config.max_session_skip_count = SKIPS_DEFAULT;
+        config.max_session_skip_count =
+            Some(tx.context.limits.session_skips).filter(|set| *set > 0).unwrap_or(SKIPS_DEFAULT);
     }
     Some(config)
 }

@@ -62,7 +62,7 @@ pub(crate) fn apply(
             let text = "error applying update_options: time_skipping_config doesn't support partial update";
             return Err(Error::invalid(text).into());
         }
-        merged.time_skipping_config = run_clock::with_defaults(wanted.time_skipping_config.as_ref());
+        merged.time_skipping_config = run_clock::with_defaults(tx, wanted.time_skipping_config.as_ref());
     }
     // Temporal compares the request as it came with what it stored without the deprecated fields, which the CLI sends too.
     let is_restated = mask.has("versioning_override")

@@ -192,7 +192,7 @@ pub(crate) fn attributes(
         input: request.input.clone(),
         workflow_execution_timeout: request.workflow_execution_timeout,
         workflow_run_timeout: if run_timeout == 0 { request.workflow_run_timeout } else { duration(run_timeout) },
-        workflow_task_timeout: duration(task_timeout(nanos(request.workflow_task_timeout.as_ref()), run_timeout)),
+        workflow_task_timeout: duration(task_timeout(tx, nanos(request.workflow_task_timeout.as_ref()), run_timeout)),
         identity: request.identity.clone(),
         retry_policy: request.retry_policy.as_ref().map(|policy| retry::with_defaults(Some(policy))),
         cron_schedule: request.cron_schedule.clone(),
@@ -207,7 +207,7 @@ pub(crate) fn attributes(
         versioning_override: request.versioning_override.as_ref().map(versioning::newest),
         priority: request.priority.clone(),
         eager_execution_accepted: eager,
-        time_skipping_config: run_clock::with_defaults(skipping),
+        time_skipping_config: run_clock::with_defaults(tx, skipping),
         ..StartedAttributes::default()
     }
 }
@@ -232,7 +232,8 @@ pub(crate) fn create(
 }
 
 /// The time-out of workflow tasks: 10 s by default, at most 120 s, never longer than the run.
-pub(crate) fn task_timeout(asked: i64, run_timeout: i64) -> i64 {
+pub(crate) fn task_timeout(tx: &Transaction<'_>, asked: i64, run_timeout: i64) -> i64 {
+    let asked = if asked == 0 { tx.context.limits.task_timeout_ns } else { asked };
     let timeout = if asked == 0 { TASK_TIMEOUT_DEFAULT } else { asked.min(TASK_TIMEOUT_MAX) };
     crate::state::convert::least(timeout, run_timeout)
 }

@@ -13,9 +13,6 @@ use crate::status::{CallResult, invalid};
 use crate::validate::sizes::Blobs;
 use crate::validate::{self, callbacks, search_attributes, times};
 
-const SUMMARY_SIZE_MAX: usize = 400;
-const DETAILS_SIZE_MAX: usize = 20_000;
-
 /// A field that may be empty.
 pub(crate) fn length(field: &str, value: &str) -> CallResult<()> {
     match value.len() {
@@ -35,10 +32,10 @@ fn size(field: &str, payload: Option<&Payload>, limit: usize) -> CallResult<()> 
     }
 }
 
-pub(crate) fn user_metadata(metadata: Option<&UserMetadata>) -> CallResult<()> {
+pub(crate) fn user_metadata(metadata: Option<&UserMetadata>, blobs: Blobs) -> CallResult<()> {
     let Some(metadata) = metadata else { return Ok(()) };
-    size("user_metadata.summary", metadata.summary.as_ref(), SUMMARY_SIZE_MAX)?;
-    size("user_metadata.details", metadata.details.as_ref(), DETAILS_SIZE_MAX)
+    size("user_metadata.summary", metadata.summary.as_ref(), blobs.limits.summary_size as usize)?;
+    size("user_metadata.details", metadata.details.as_ref(), blobs.limits.details_size as usize)
 }
 
 /// Which run of which operation a request means.
@@ -65,12 +62,17 @@ pub(crate) fn normalise_start(
     ] {
         times::normalise(timeout).map_err(|why| invalid(format!("{field} is invalid: {why}")))?;
     }
+    let longest = std::time::Duration::from_nanos(blobs.limits.operation_timeout_ns.unsigned_abs());
+    let asked: std::time::Duration = r.schedule_to_close_timeout.and_then(|it| it.try_into().ok()).unwrap_or_default();
+    if !longest.is_zero() && (asked.is_zero() || asked > longest) {
+        r.schedule_to_close_timeout = longest.try_into().ok();
+    }
     size("input", r.input.as_ref(), blobs.size_max)?;
     r.nexus_header = rules::nexus_header(&r.nexus_header).map_err(|problem| match problem {
         HeaderProblem::Disallowed(key) => invalid(format!("nexus_header contains a disallowed key: {key:?}")),
         HeaderProblem::TooLarge => invalid("nexus_header exceeds size limit"),
     })?;
-    user_metadata(r.user_metadata.as_ref())?;
+    user_metadata(r.user_metadata.as_ref(), blobs)?;
     if !r.completion_callbacks.is_empty()
         || r.on_conflict_options.as_ref().is_some_and(|options| options.encoded_len() > 0)
     {

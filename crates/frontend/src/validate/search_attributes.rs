@@ -10,10 +10,6 @@ use prost::Message;
 use crate::status::{CallResult, invalid};
 use crate::validate::sizes::Blobs;
 
-const KEYS_MAX: usize = 100;
-const VALUE_SIZE_MAX: usize = 2 << 10;
-const TOTAL_SIZE_MAX: usize = 40 << 10;
-
 /// Checks what a client sets and adds each value's type; null and empty lists mean "not set".
 pub(crate) fn normalise(
     attributes: &mut Option<SearchAttributes>,
@@ -21,9 +17,12 @@ pub(crate) fn normalise(
     blobs: Blobs,
 ) -> CallResult<()> {
     let Some(all) = attributes else { return Ok(()) };
+    let [count_max, size_max, total_max] =
+        [blobs.limits.attribute_count, blobs.limits.attribute_size, blobs.limits.attributes_size]
+            .map(|max| max as usize);
     let count = all.indexed_fields.len();
-    if count > KEYS_MAX {
-        return Err(invalid(format!("number of search attributes {count} exceeds limit {KEYS_MAX}")));
+    if count > count_max {
+        return Err(invalid(format!("number of search attributes {count} exceeds limit {count_max}")));
     }
     let mut kept = BTreeMap::new();
     for (name, mut value) in std::mem::take(&mut all.indexed_fields) {
@@ -32,13 +31,13 @@ pub(crate) fn normalise(
         }
     }
     all.indexed_fields = kept;
-    if let Some((name, value)) = all.indexed_fields.iter().find(|(_, value)| value.data.len() > VALUE_SIZE_MAX) {
+    if let Some((name, value)) = all.indexed_fields.iter().find(|(_, value)| value.data.len() > size_max) {
         let size = value.data.len();
-        return Err(invalid(format!("search attribute {name} value size {size} exceeds size limit {VALUE_SIZE_MAX}")));
+        return Err(invalid(format!("search attribute {name} value size {size} exceeds size limit {size_max}")));
     }
     let total = all.encoded_len();
-    if total > TOTAL_SIZE_MAX {
-        return Err(invalid(format!("total size of search attributes {total} exceeds size limit {TOTAL_SIZE_MAX}")));
+    if total > total_max {
+        return Err(invalid(format!("total size of search attributes {total} exceeds size limit {total_max}")));
     }
     if all.indexed_fields.is_empty() {
         *attributes = None;

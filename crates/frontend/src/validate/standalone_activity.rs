@@ -56,7 +56,7 @@ pub(crate) fn normalise_start(
         return Err(invalid("input exceeds length limit"));
     }
     blobs.check(r.header.as_ref())?;
-    user_metadata(r.user_metadata.as_ref())?;
+    user_metadata(r.user_metadata.as_ref(), blobs)?;
     let mut listed = r.search_attributes.clone();
     search_attributes::normalise(&mut listed, namespace, blobs)?;
     // Those that mean "not set" have no limit of their own.

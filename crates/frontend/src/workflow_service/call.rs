@@ -82,7 +82,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let measured = self.calls.begin::<R, S>(&self.service, method.number, request.namespace(), call.budget);
         let about = self.about(&*request);
         let authorized = self.authorize(policy, &origin, &*request);
-        let answer = match authorized.and_then(|()| message_size::check(&self.config, policy.method, &*request)) {
+        let enabled =
+            authorized.and_then(|()| self.config.switches_of(request.namespace()).disabled.check(policy.method));
+        let answer = match enabled.and_then(|()| message_size::check(&self.config, policy.method, &*request)) {
             Ok(()) => {
                 let signed = self.with_principal(policy, &origin);
                 let handler = (method.handle)(signed.as_ref().unwrap_or(self), call, request);

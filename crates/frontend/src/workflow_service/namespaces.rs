@@ -213,6 +213,12 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             if found.name != read.name {
                 return Err(gone().into());
             }
+            if record.state() == NamespaceState::Deleted && self.config.protected_namespaces.get().contains(&found.name)
+            {
+                return Err(
+                    Error::FailedPrecondition(format!("namespace {} is protected from deletion", found.name)).into()
+                );
+            }
             // One that an earlier release let grow can still be changed and deleted.
             if record.state() != NamespaceState::Deleted && user_data_size(&record) > user_data_size(&found) {
                 check_size(&record)?;

@@ -26,6 +26,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         normalise_start::<R>(&mut request, &namespace, self.blobs(&namespace), &self.service)?;
         self.check_skipping(&namespace, request.time_skipping_config.as_ref())?;
         let workflow_id = request.workflow_id.clone();
+        request.request_eager_execution &= !self.config.switches_of(&namespace.name).disabled.eager_starts;
         let op = Op::StartWorkflow(StartWorkflow { request: Some(request) });
         let reply = self.execute(&namespace, &workflow_id, op).await?;
         let mut response = match reply.reply {

@@ -1,6 +1,7 @@
 //! A worker's side of workflow tasks: poll, complete, fail.
 
 use mainstay_api::log::{ActivityTaskStarted, FailWorkflowTask, TaskToken, command::Op, task_token::Kind};
+use mainstay_api::temporal::command::v1::command::Attributes;
 use mainstay_api::temporal::enums::v1::{QueryResultType, TaskQueueType};
 use mainstay_api::temporal::query::v1::WorkflowQueryResult;
 use mainstay_api::temporal::workflowservice::v1::{
@@ -50,6 +51,13 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             return Err(crate::status::invalid("page_number must not be negative"));
         }
         sizes::commands(&request.commands)?;
+        if self.config.switches_of(&namespace.name).disabled.eager_activities {
+            for command in &mut request.commands {
+                if let Some(Attributes::ScheduleActivityTaskCommandAttributes(activity)) = &mut command.attributes {
+                    activity.request_eager_execution = false;
+                }
+            }
+        }
         self.normalise_worker(&namespace, &mut request.worker_instance_key, &mut request.worker_control_task_queue)?;
         let invalid_inputs = self.normalise_system_commands(&namespace, &mut request.commands)?;
         request.namespace = namespace.name.clone();

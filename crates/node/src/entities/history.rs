@@ -376,6 +376,24 @@ fn page_size(asked: usize) -> usize {
     if asked == 0 { limits::HISTORY_PAGE_MAX } else { asked.min(limits::HISTORY_PAGE_MAX) }
 }
 
+fn add_signal_backlinks<R: Runtime>(
+    node: &Node<R>,
+    entity: &EntityKey,
+    described: &mut api::DescribeWorkflowExecutionResponse,
+) -> Result<(), Error> {
+    let mut room = crate::routing::limits::of_namespace(node, &entity.namespace_id, node.level().now())
+        .signal_backlinks_size as usize;
+    let run = described.workflow_execution_info.as_ref().and_then(|info| info.execution.as_ref()?.run_id.parse().ok());
+    let Some(run) = run.filter(|_| room > 0) else { return Ok(()) };
+    let signals = node.shard(node.route(entity))?.read(|store| mainstay_engine::signal_request_ids(store, entity, run));
+    for (id, info) in signals.map_err(unreadable)? {
+        let Some(left) = room.checked_sub(id.len()) else { break };
+        room = left;
+        described.workflow_extended_info.get_or_insert_default().request_id_infos.insert(id, info);
+    }
+    Ok(())
+}
+
 /// Describes a workflow that this node leads.
 pub(crate) fn describe_here<R: Runtime>(
     node: &Node<R>,
@@ -389,6 +407,7 @@ pub(crate) fn describe_here<R: Runtime>(
     let is_blocked =
         |name: &str| node.state().nexus.calls.is_blocked(&Destination::new(&entity.namespace_id, name), node.now());
     outbound::show_blocked(&mut described, is_blocked);
+    add_signal_backlinks(node, entity, &mut described)?;
     // A few activities with large heartbeats would make a description that no message can hold.
     let mut bytes = 0;
     for activity in &mut described.pending_activities {

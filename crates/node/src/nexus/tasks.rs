@@ -77,6 +77,9 @@ pub(super) async fn dispatch<R: Runtime>(
     mut request: Request,
     timeout: Duration,
 ) -> Option<Reply> {
+    for pattern in &node.config().nexus.settings.get().hidden_headers {
+        request.header.retain(|name, _| !mainstay_base::wildcard::matches(pattern, name));
+    }
     let wait = timeout - RESPONSE_TIME.min(timeout / 2);
     let (since, until) = (node.now(), R::Instant::now() + wait);
     let (seconds, nanos) = since.to_parts();

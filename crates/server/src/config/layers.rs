@@ -198,7 +198,7 @@ impl Layers {
         match DynamicConfig::parse(std::slice::from_ref(&pair)) {
             Err(what) => self.wrong.push(remark(what)),
             Ok(config) if !config.ignored.is_empty() => {
-                let alike = KEYS.iter().map(|(known, _)| (strsim::jaro(known, key), known));
+                let alike = KEYS.iter().map(|known| (strsim::jaro(known.name, key), known.name));
                 let nearest = alike.filter(|(likeness, _)| *likeness > 0.9).max_by(|(a, _), (b, _)| a.total_cmp(b));
                 let nearest = nearest.map(|(_, known)| format!("{DYNAMIC_TABLE}.{known}"));
                 self.unknown.push(remark(unknown(&format!("{DYNAMIC_TABLE}.{key}"), nearest.as_deref())));

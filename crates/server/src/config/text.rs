@@ -110,7 +110,7 @@ pub fn example(cli: &Command, which: Which) -> String {
             .for_each(|(setting, (_, key))| text += &described(setting, key));
     }
     text += "\n# Values of Temporal's dynamic configuration, by their names there.\n[dynamic]\n";
-    KEYS.iter().for_each(|(key, _)| text += &format!("#{key} = …\n"));
+    KEYS.iter().for_each(|key| text += &format!("#{} = …\n", key.name));
     text
 }
 

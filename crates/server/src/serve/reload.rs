@@ -58,6 +58,7 @@ struct Inner {
 struct DynamicSources {
     /// KEY=JSON, from flags, variables and the configuration file.
     pairs: Vec<String>,
+    defaults: Vec<String>,
     /// The last good content of the dynamic configuration file.
     file: DynamicFile,
     /// That file, and what it held when it was last looked at or why that could not be read.
@@ -113,7 +114,8 @@ impl Reload {
     fn tune(&self, settings: &Settings) -> Result<(), Failure> {
         self.slow_call.set(settings.log.slow);
         let mut dynamic = lock(&self.dynamic);
-        self.tuning.set(&dynamic.file.config(&settings.dynamic_values)?);
+        self.tuning.set(&dynamic.file.config(&settings.dynamic_defaults, &settings.dynamic_values)?);
+        dynamic.defaults.clone_from(&settings.dynamic_defaults);
         dynamic.pairs.clone_from(&settings.dynamic_values);
         Ok(())
     }
@@ -129,7 +131,7 @@ impl Reload {
         let file = now.as_ref().map_err(Clone::clone).and_then(|content| DynamicFile::of(path, content));
         dynamic.seen = Some((path.to_owned(), now));
         let file = file?;
-        self.tuning.set(&file.config(&dynamic.pairs)?);
+        self.tuning.set(&file.config(&dynamic.defaults, &dynamic.pairs)?);
         if is_new {
             file.report(&dynamic.pairs).log(path);
         }

@@ -13,7 +13,7 @@ use mainstay_storage::Budget;
 use super::addresses;
 pub use super::addresses::resolve;
 use super::auth::AuthFlags;
-use super::dynamic_config::{DynamicConfig, with_time_skipping};
+use super::dynamic_config::{DynamicConfig, development_defaults};
 use super::flags::{Budgets, ServerCommand, Start, StartDev};
 use super::http::HttpSettings;
 use super::reload::Reload;
@@ -49,6 +49,8 @@ pub struct Settings {
     pub search_attributes: BTreeMap<String, IndexedValueType>,
     /// Values of the dynamic configuration as KEY=JSON, each of them valid.
     pub dynamic_values: Vec<String>,
+    /// Pairs that the file replaces.
+    pub dynamic_defaults: Vec<String>,
     /// It is not read here, so that a mistake in it does not hold up a reload of the other settings.
     pub dynamic_file: Option<PathBuf>,
     /// None for no HTTP API.
@@ -136,7 +138,8 @@ impl Settings {
             stop_with_stdin: false,
             chaos: flags.chaos,
             test_run: flags.test_run,
-            dynamic_values: with_time_skipping(flags.dynamic_config_value),
+            dynamic_values: flags.dynamic_config_value,
+            dynamic_defaults: development_defaults(),
             dynamic_file: flags.dynamic_config_file,
             log: global.log.settings(LogLevel::Warn)?,
             requires_auth: flags.tls.tls_outside,
@@ -204,6 +207,7 @@ impl Settings {
             remarks: dynamic.remarks(),
             warnings,
             dynamic_values: flags.dynamic_config_value,
+            dynamic_defaults: Vec::new(),
             dynamic_file: flags.dynamic_config_file,
             reload: Reload::default(),
         })

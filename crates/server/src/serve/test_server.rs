@@ -18,7 +18,7 @@ use mainstay_workflow_testing::{AnyNamespace, TestService};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use super::dynamic_config::{DynamicConfig, Tuning, with_time_skipping};
+use super::dynamic_config::{DynamicConfig, Tuning, development_defaults};
 use super::settings::search_attributes;
 use super::signals::{stop_requested, stop_signal};
 use super::{announce, not_bound, workers};
@@ -94,7 +94,9 @@ impl TestServer {
         own: Option<Arc<dyn Interceptor>>,
     ) -> Result<Self, Failure> {
         let tuning = Tuning::default();
-        tuning.set(&DynamicConfig::parse(&with_time_skipping(flags.dynamic_config_value.clone()))?);
+        let dynamic = DynamicConfig::parse(&[development_defaults(), flags.dynamic_config_value.clone()].concat())?;
+        dynamic.remarks().iter().for_each(|remark| tracing::warn!(component = "settings", "{remark}"));
+        tuning.set(&dynamic);
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let listener = TokioRuntime::bind(address).await.map_err(|error| not_bound(address, &error))?;
         let address = TokioRuntime::local_address(&listener).map_err(|error| error.to_string())?;

@@ -26,12 +26,10 @@ use crate::lists::request::{self, ListKind, ListRequest};
 use crate::lists::shown::{self, job_entity};
 use crate::metadata::namespaces;
 use crate::node::Node;
+use crate::routing::limits;
 use crate::routing::propose;
 use crate::service::{EVERY_JOB, Namespace};
 use crate::{lock, unreadable};
-
-/// How many jobs of a namespace may run at the same time.
-const RUNNING_MAX: usize = 1;
 
 /// Jobs on one page.
 const JOBS_TOGETHER: Knob<usize> = Knob::new("batch job: jobs on a page", 200, &[1]);
@@ -210,7 +208,7 @@ async fn begin_batch_now<R: Runtime>(
             break;
         }
     }
-    if running >= RUNNING_MAX {
+    if running >= limits::of_namespace(node, &namespace.id, node.level().now()).batch_jobs as usize {
         return Err(Error::ResourceExhausted {
             cause: ResourceExhaustedCause::ConcurrentLimit,
             message: "Max concurrent batch operations is reached".into(),

@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
 
+use super::keys::{Scope, key_of, setting_of, takes_list};
+use super::values::truth;
 use super::yaml::{self, Content, Node};
-use super::{DynamicConfig, KEYS, Scope, at_most, key_of, others, scope, size, takes_list, truth};
+use super::{DynamicConfig, Verdict, at_most, others};
 use crate::Failure;
 use crate::serve::settings_file::{self, Mistake};
 
@@ -15,8 +17,8 @@ const ITEMS_MAX: usize = 50_000;
 const TEXT_MAX: usize = 1_000;
 /// Items of a value that is a list.
 const RULES_MAX: usize = 1_000;
-/// Edits within which an unknown key is taken for a typo of a known one.
-const TYPO_EDITS: usize = 2;
+/// A wrong value is an error only for keys that are obeyed since this level, whose release was the first to read the file.
+const FILE_SINCE: u32 = 3;
 const SHAPE: &str =
     "each key takes a list, as in: frontend.namespaceRPS: [{value: 500, constraints: {namespace: billing}}]";
 
@@ -36,17 +38,6 @@ struct Value {
     constraints: Vec<(String, String)>,
     /// None for a list, a map or nothing.
     text: Option<String>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Verdict {
-    Obeyed,
-    /// With what is not.
-    Partly(String),
-    /// With the reason.
-    NotObeyed(String),
-    /// It tunes a part of Temporal that does not exist here, or switches on what is always on.
-    Meaningless,
 }
 
 /// What becomes of the values of a file, a line for each.
@@ -87,7 +78,22 @@ impl DynamicFile {
                 return Err(vec![mistake(key, format!("the file has more than {ITEMS_MAX} values and constraints"))]);
             }
         }
+        reader.file.drop_replaced();
         if reader.mistakes.is_empty() { Ok(reader.file) } else { Err(reader.mistakes) }
+    }
+
+    /// Of the two names of a setting, the later one counts.
+    fn drop_replaced(&mut self) {
+        let mut lines = BTreeMap::new();
+        for (value, verdict) in
+            self.values.iter_mut().rev().filter(|(_, verdict)| !matches!(verdict, Verdict::NotObeyed(_)))
+        {
+            if let Some(later) =
+                setting_of(&value.key).and_then(|name| lines.insert((name, value.namespace.clone()), value.line))
+            {
+                *verdict = Verdict::NotObeyed(format!("line {later} replaces it, under another name"));
+            }
+        }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -95,8 +101,8 @@ impl DynamicFile {
     }
 
     /// The settings that follow from the file and from pairs KEY=JSON, which replace its values without constraints.
-    pub fn config(&self, pairs: &[String]) -> Result<DynamicConfig, Failure> {
-        let (mut for_all, mut own) = (Vec::new(), BTreeMap::<&str, Vec<String>>::new());
+    pub fn config(&self, defaults: &[String], pairs: &[String]) -> Result<DynamicConfig, Failure> {
+        let (mut for_all, mut own) = (defaults.to_vec(), BTreeMap::<&str, Vec<String>>::new());
         for (value, verdict) in &self.values {
             if let (Verdict::Obeyed | Verdict::Partly(_), Some(text)) = (verdict, &value.text) {
                 let list = value.namespace.as_deref().map_or(&mut for_all, |name| own.entry(name).or_default());
@@ -122,7 +128,7 @@ impl DynamicFile {
         let mut report = Report::default();
         for (value, verdict) in &self.values {
             let is_same =
-                |pair: &String| pair.split_once('=').is_some_and(|(key, _)| key.eq_ignore_ascii_case(&value.key));
+                |pair: &String| pair.split_once('=').is_some_and(|(key, _)| setting_of(key) == setting_of(&value.key));
             let is_replaced = value.namespace.is_none() && key_of(&value.key).is_some() && pairs.iter().any(is_same);
             let shown = value.shown();
             match verdict {
@@ -228,9 +234,7 @@ impl Reader {
             match (called, &*field.content) {
                 ("value", Content::List(rules)) if takes_list(key) => {
                     self.items += rules.len();
-                    value.text = Some(list_as_json(rules).ok_or_else(|| {
-                        mistake(field, format!("{shown} takes at most {RULES_MAX} items of Pattern and AllowInsecure"))
-                    })?);
+                    value.text = list_as_json(rules);
                 }
                 ("value", _) => value.text = short_text(field).map(str::to_owned),
                 ("constraints", Content::Null) => {}
@@ -242,11 +246,15 @@ impl Reader {
                     return Err(mistake(name, format!("the constraints of {shown} are no map: {SHAPE}")));
                 }
                 // Temporal passes over it, and so a misplaced constraint makes the value count for everybody.
-                _ if key_of(key).is_some() => {
-                    let called = called.escape_debug();
-                    let what =
-                        format!("{shown} takes value and constraints, not {called}; check spelling and indentation");
-                    return Err(mistake(name, what));
+                _ if is_constraint(called) => {
+                    let what = format!(
+                        "{shown} takes value and constraints, not {}; check spelling and indentation",
+                        called.escape_debug()
+                    );
+                    if key_of(key).is_some_and(|key| key.since <= FILE_SINCE) {
+                        return Err(mistake(name, what));
+                    }
+                    value.constraints.push((called.into(), "(outside of constraints)".into()));
                 }
                 _ => continue,
             }
@@ -275,8 +283,8 @@ impl Value {
 
     /// An error is a value that would be obeyed, and is wrong.
     fn judge(&self, firsts: &mut BTreeMap<Option<String>, usize>) -> Result<Verdict, Failure> {
-        let Some(key) = key_of(&self.key) else { return Ok(self.judge_unknown()) };
-        match (self.constraints.first(), &self.namespace, scope(key)) {
+        let Some(known) = key_of(&self.key) else { return Ok(others::judge(&self.key, self.text.as_deref())) };
+        match (self.constraints.first(), &self.namespace, known.scope) {
             (Some((name, _)), ..) => {
                 return Ok(Verdict::NotObeyed(format!("this key takes no constraint {}", name.escape_debug())));
             }
@@ -291,32 +299,26 @@ impl Value {
             )));
         }
         firsts.insert(self.namespace.clone(), self.line);
-        let text = self.text.as_ref().ok_or_else(|| format!("{key} needs a single value"))?;
-        let config = DynamicConfig::parse(&[format!("{key}={text}")]).map_err(|wrong| printable(&wrong))?;
-        Ok(config.capped.first().map_or(Verdict::Obeyed, |(_, ceiling)| Verdict::Partly(at_most(*ceiling))))
+        match self.judge_text(known.name).map_err(|wrong| printable(&wrong)) {
+            Err(wrong) if known.since > FILE_SINCE => Ok(Verdict::NotObeyed(wrong)),
+            verdict => verdict,
+        }
     }
 
-    fn judge_unknown(&self) -> Verdict {
-        if let Some(fixed) = others::fixed(&self.key) {
-            let is_same = self.text.as_deref().and_then(size) == Some(fixed);
-            return if is_same {
-                Verdict::Obeyed
+    fn judge_text(&self, key: &str) -> Result<Verdict, Failure> {
+        let text = self.text.as_ref().ok_or_else(|| {
+            if takes_list(key) {
+                format!("{key} needs a list of at most {RULES_MAX} plain items")
             } else {
-                Verdict::NotObeyed(format!("this limit is fixed at {fixed}"))
-            };
+                format!("{key} needs a single value")
+            }
+        })?;
+        let mut config = DynamicConfig::parse(&[format!("{key}={text}")])?;
+        config.invalid.pop().map_or(Ok(()), Err)?;
+        if key == "frontend.namespaceRPS" && config.namespace_rps == 0 {
+            return Ok(Verdict::Partly("0 means no limit here, where Temporal refuses every call".into()));
         }
-        if let Some(advice) = others::alternative(&self.key) {
-            return Verdict::NotObeyed(advice.into());
-        }
-        let key = self.key.to_ascii_lowercase();
-        let is_near = |known: &&str| {
-            known.len().abs_diff(key.len()) <= TYPO_EDITS
-                && strsim::osa_distance(&known.to_ascii_lowercase(), &key) <= TYPO_EDITS
-        };
-        match KEYS.iter().map(|(known, _)| *known).find(is_near) {
-            Some(known) => Verdict::NotObeyed(format!("did you mean {known}?")),
-            None => Verdict::Meaningless,
-        }
+        Ok(config.capped.first().map_or(Verdict::Obeyed, |(_, ceiling)| Verdict::Partly(at_most(*ceiling))))
     }
 
     /// As `line 3: frontend.namespaceRPS = 5 for namespace billing`.
@@ -334,18 +336,25 @@ impl Value {
     }
 }
 
-/// A list of flat maps, as `--dynamic-config-value` takes it.
+/// Whether a field beside `value` is a misplaced or misspelt constraint.
+fn is_constraint(field: &str) -> bool {
+    ["constraints", "namespace", "taskqueuename", "tasktype"].iter().any(|known| others::is_typo(field, known))
+}
+
+/// A list of texts or flat maps, as `--dynamic-config-value` takes it.
 fn list_as_json(items: &[Node]) -> Option<String> {
     let field = |(name, value): &(Node, Node)| {
         let (name, text) = (short_text(name)?, short_text(value)?);
         let as_truth = truth(name, text).ok().filter(|_| name.eq_ignore_ascii_case("AllowInsecure"));
+        let name =
+            ["Pattern", "AllowInsecure"].into_iter().find(|known| known.eq_ignore_ascii_case(name)).unwrap_or(name);
         Some((name.to_owned(), as_truth.map_or_else(|| text.into(), serde_json::Value::from)))
     };
     let item = |item: &Node| match &*item.content {
         Content::Map(fields) if fields.len() <= 2 => {
-            fields.iter().map(field).collect::<Option<serde_json::Map<_, _>>>()
+            fields.iter().map(field).collect::<Option<serde_json::Map<_, _>>>().map(serde_json::Value::from)
         }
-        _ => None,
+        _ => short_text(item).map(serde_json::Value::from),
     };
     let items: Vec<_> = (items.len() <= RULES_MAX).then(|| items.iter().map(item).collect::<Option<_>>())??;
     serde_json::to_string(&items).ok()

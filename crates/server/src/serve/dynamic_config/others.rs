@@ -1,8 +1,12 @@
-//! Keys of Temporal's dynamic configuration that cannot be set here, but that somebody who relied on them must hear of.
+//! Keys of Temporal's dynamic configuration that cannot be set here. Only those that are known to be harmless are called so.
 
 use mainstay_base::limits::{
     HISTORY_COUNT_MAX, ID_LENGTH_MAX, MEMO_SIZE_MAX, PENDING_MAX, SIGNALS_MAX, UPDATES_IN_FLIGHT_MAX, UPDATES_MAX,
 };
+use mainstay_base::wildcard;
+
+use super::values::{size, truth};
+use super::{KEYS, Verdict};
 
 /// Limits that are constants here.
 const FIXED: [(&str, u64); 10] = [
@@ -18,38 +22,59 @@ const FIXED: [(&str, u64); 10] = [
     ("history.maxTotalUpdates", UPDATES_MAX as u64),
 ];
 
-const QUEUE_RATE: &str = "limit a task queue with: temporal task-queue config set --queue-rps-limit";
-const NAMESPACE_RATE: &str =
-    "rates are limited for each namespace, by frontend.globalNamespaceRPS, and for each API key";
-const RETRY_POLICY: &str = "the default retry policy is fixed; set one in the code that needs another";
+/// Edits within which an unknown name is taken for a typo of a known one.
+const TYPO_EDITS: usize = 2;
 
-/// What is done in another way here.
-const ALTERNATIVES: [(&str, &str); 11] = [
-    ("history.maximumBufferedEventsSizeInBytes", "this size follows limit.blobSize.error"),
-    ("frontend.httpAllowedHosts", "set --http-allowed-hosts instead, which needs a restart"),
-    ("rpc.slowRequestLoggingThreshold", "set --log-slow-ms instead"),
-    ("admin.matchingNamespaceToPartitionDispatchRate", QUEUE_RATE),
-    ("admin.matchingNamespaceTaskqueueToPartitionDispatchRate", QUEUE_RATE),
-    ("frontend.rps", NAMESPACE_RATE),
-    ("frontend.globalRPS", NAMESPACE_RATE),
-    ("history.defaultActivityRetryPolicy", RETRY_POLICY),
-    ("history.defaultWorkflowRetryPolicy", RETRY_POLICY),
-    (
-        "history.outboundQueue.circuitBreakerSettings",
-        "a circuit breaker opens after six failures in a row, for 5 to 60 seconds",
-    ),
-    (
-        "component.nexusoperations.request.timeout",
-        "a call to a Nexus handler has 10 seconds; make longer operations asynchronous",
-    ),
-];
-
-/// The value of a limit that cannot be changed.
-pub fn fixed(key: &str) -> Option<u64> {
-    FIXED.iter().find(|(known, _)| key.eq_ignore_ascii_case(known)).map(|(_, value)| *value)
+fn temporal_keys() -> impl Iterator<Item = &'static str> {
+    include_str!("temporal-keys.txt").lines().skip(1)
 }
 
-/// What to do instead of setting a key.
-pub fn alternative(key: &str) -> Option<&'static str> {
-    ALTERNATIVES.iter().find(|(known, _)| key.eq_ignore_ascii_case(known)).map(|(_, advice)| *advice)
+/// The kind of the decision for a key, and its text.
+fn decision(key: &str) -> Option<(&'static str, &'static str)> {
+    let listed = temporal_keys().find(|known| key.eq_ignore_ascii_case(known));
+    let is_meant =
+        |pattern: &str| listed.map_or(key.eq_ignore_ascii_case(pattern), |name| wildcard::matches(pattern, name));
+    let mut sections = include_str!("decisions.txt").split("\n\n").filter_map(|section| section.split_once('\n'));
+    sections.find(|(_, patterns)| patterns.split_whitespace().any(is_meant))?.0.split_once(": ")
+}
+
+pub(super) fn is_typo(written: &str, known: &str) -> bool {
+    known.len().abs_diff(written.len()) <= TYPO_EDITS
+        && strsim::osa_distance(&known.to_ascii_lowercase(), &written.to_ascii_lowercase()) <= TYPO_EDITS
+}
+
+/// `value`: none for a list or a map.
+pub(super) fn judge(key: &str, value: Option<&str>) -> Verdict {
+    if let Some((_, fixed)) = FIXED.iter().find(|(known, _)| key.eq_ignore_ascii_case(known)) {
+        return if value.and_then(size) == Some(*fixed) {
+            Verdict::Obeyed
+        } else {
+            Verdict::NotObeyed(format!("this limit is fixed at {fixed}"))
+        };
+    }
+    Verdict::NotObeyed(match decision(key) {
+        Some(("harmless", _)) => return Verdict::Meaningless,
+        Some(("fixed", fixed)) if value.map(|value| truth(key, value)) == Some(truth(key, fixed)) => {
+            return Verdict::Obeyed;
+        }
+        Some(("fixed", fixed)) => format!("this switch is fixed at {fixed}"),
+        Some((_, why)) => why.into(),
+        None => match KEYS.iter().find(|known| is_typo(key, known.name)) {
+            Some(known) => format!("did you mean {}?", known.name),
+            None => "this is no key of Temporal 1.32, and it is not known here".into(),
+        },
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_key_of_temporal_has_a_decision() {
+        let is_known =
+            |key: &str| KEYS.iter().any(|known| known.name == key) || FIXED.iter().any(|(name, _)| *name == key);
+        let undecided: Vec<_> = temporal_keys().filter(|key| !is_known(key) && decision(key).is_none()).collect();
+        assert_eq!((temporal_keys().count(), undecided), (695, Vec::new()));
+    }
 }

@@ -1,6 +1,6 @@
 //! A YAML document as a tree whose nodes know their lines. Scalars stay text: each setting reads its own type.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use saphyr_parser::{Event, Parser, ScalarStyle};
@@ -9,6 +9,8 @@ use crate::serve::settings_file::Mistake;
 
 /// Temporal's settings nest five levels deep. The bound keeps the recursion of dropping a tree short.
 const DEPTH_MAX: usize = 64;
+/// Unlike an alias, a merge copies.
+const MERGED_MAX: usize = 50_000;
 
 #[derive(Clone, Debug)]
 pub struct Node {
@@ -42,6 +44,7 @@ struct Collection {
 /// None if the text has nothing but comments.
 pub fn parse(text: &str) -> Result<Option<Node>, Mistake> {
     check_pasted(text)?;
+    let mut merges_left = MERGED_MAX;
     let (mut open, mut anchors, mut root) = (Vec::<Collection>::new(), BTreeMap::<usize, Node>::new(), None);
     for event in Parser::new_from_str(text) {
         let (event, span) = event.map_err(|error| not_yaml(text, error.marker().line(), error.info()))?;
@@ -58,12 +61,13 @@ pub fn parse(text: &str) -> Result<Option<Node>, Mistake> {
                 if depth > DEPTH_MAX {
                     return Err(Mistake { line, what: format!("values are nested more than {DEPTH_MAX} levels deep") });
                 }
-                let content = match event {
-                    Event::SequenceEnd => Content::List(children),
-                    _ => {
-                        Content::Map(children.as_chunks().0.iter().cloned().map(|[key, value]| (key, value)).collect())
-                    }
-                };
+                let content =
+                    match event {
+                        Event::SequenceEnd => Content::List(children),
+                        _ => Content::Map(merged(&children, &mut merges_left).ok_or_else(|| {
+                            wrong(&format!("<< takes maps, with at most {MERGED_MAX} keys in the file"))
+                        })?),
+                    };
                 (Node { line, content: Rc::new(content), depth }, anchor)
             }
             Event::Scalar(text, style, anchor, _) => {
@@ -91,6 +95,23 @@ pub fn parse(text: &str) -> Result<Option<Node>, Mistake> {
         }
     }
     Ok(root)
+}
+
+/// The pairs of a map, and then those of its merge keys that it lacks.
+fn merged(children: &[Node], left: &mut usize) -> Option<Vec<(Node, Node)>> {
+    let (merges, own): (Vec<_>, Vec<_>) =
+        children.as_chunks::<2>().0.iter().partition(|[key, _]| key.text() == Some("<<"));
+    let mut names: BTreeSet<_> = own.iter().map(|[key, _]| key.text()).collect();
+    let mut pairs: Vec<_> = own.iter().map(|[key, value]| (key.clone(), value.clone())).collect();
+    for [_, merge] in merges {
+        let maps = if let Content::List(maps) = &*merge.content { maps } else { std::slice::from_ref(merge) };
+        for map in maps {
+            let Content::Map(more) = &*map.content else { return None };
+            *left = left.checked_sub(more.len().max(1))?;
+            pairs.extend(more.iter().filter(|(key, _)| names.insert(key.text())).cloned());
+        }
+    }
+    Some(pairs)
 }
 
 /// What a copy from a web page brings along. The parser would blame another line, or take it for a part of a name.

@@ -33,7 +33,7 @@ fn wrong(text: &str) -> Failure {
 
 #[test]
 fn a_namespace_has_its_own_values_and_the_others_of_the_server() {
-    let config = file(FILE).config(&[]).expect("is fine");
+    let config = file(FILE).config(&[], &[]).expect("is fine");
     assert_eq!((config.limits.blob_size, config.workflow_pause), (1 << 20, false));
     let blob_size = |name: &str| config.namespace_limits.get(name).unwrap_or(&config.limits).blob_size;
     let of = |name: &str| config.namespaces.get(name).map(|own| (blob_size(name), own.workflow_pause));
@@ -63,7 +63,7 @@ without a meaning here:
 #[test]
 fn a_flag_replaces_the_value_without_constraints() {
     let pairs = ["LIMIT.blobSize.error=99".to_owned()];
-    let config = file(FILE).config(&pairs).expect("is fine");
+    let config = file(FILE).config(&[], &pairs).expect("is fine");
     let sizes =
         ["default", "ops", "small"].map(|name| config.namespace_limits.get(name).unwrap_or(&config.limits).blob_size);
     assert_eq!(sizes, [99, 99, 10_240]);
@@ -78,11 +78,11 @@ fn files_are_read_as_they_are_saved() {
     let json = r#"{"limit.blobSize.error": [{"value": 9, "constraints": {"namespace": ""}}]}"#;
     let texts = [format!("\u{feff}{text}"), text.replace('\n', "\r\n"), format!("---\n{text}---\n"), json.into()];
     for content in texts.map(String::into_bytes).into_iter().chain([wide]) {
-        let config = DynamicFile::parse(&content).expect("is fine").config(&[]).expect("is fine");
+        let config = DynamicFile::parse(&content).expect("is fine").config(&[], &[]).expect("is fine");
         assert_eq!(config.limits.blob_size, 9);
     }
     for empty in ["", "# nothing\n", "{}", "---\n", "limit.blobSize.error:\n"] {
-        assert_eq!(file(empty).config(&[]), Ok(DynamicConfig::default()), "{empty}");
+        assert_eq!(file(empty).config(&[], &[]), Ok(DynamicConfig::default()), "{empty}");
     }
 }
 
@@ -127,4 +127,30 @@ fn aliases_and_nesting_are_bounded() {
     let many = format!("a: &all [{}]\n{}", "{value: 1},".repeat(300), keys.join("\n"));
     assert!(wrong(&many).contains("more than 50000 values"));
     assert!(wrong(&format!("a:\n{}1", "- ".repeat(200))).contains("nested more than 64 levels"));
+}
+
+#[test]
+fn merge_keys_and_other_yaml_that_temporal_takes_are_read() {
+    let text = "a: [&own {value: 1, constraints: {namespace: n}}]\nlimit.blobSize.error: [{<<: *own, value: 0x20, owner: us}]\n\
+                callback.allowedAddresses: [{value: [{PATTERN: h, allowinsecure: true}]}]";
+    let config = file(text).config(&[], &[]).expect("is fine");
+    assert_eq!((config.namespace_limits["n"].blob_size, config.nexus.allowed_addresses[0].allow_insecure), (32, true));
+}
+
+#[test]
+fn values_that_would_change_what_users_see_are_not_called_meaningless() {
+    for (text, why) in [
+        ("system.enableCrossNamespaceCommands: [{value: true}]", "fixed at false"),
+        ("system.historyArchivalState: [{value: enabled}]", "Archival"),
+        ("frontend.namespaceRPS: [{value: 0}]", "no limit here"),
+        ("worker.protectedNamespaces: [{value: shop}]", "must be a list"),
+        ("history.persistenceOfTomorrow: [{value: 1}]", "no key of Temporal"),
+        (
+            "callback.allowedAddresses: [{value: []}]\ncomponent.callbacks.allowedAddresses: [{value: []}]",
+            "line 2 replaces it",
+        ),
+    ] {
+        let report = file(text).report(&[]);
+        assert!(report.not_obeyed.concat().contains(why), "{report:?}");
+    }
 }
