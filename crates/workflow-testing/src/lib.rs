@@ -3,6 +3,7 @@
 //! It starts no processes and prints nothing. (Rules: docs/internals/testing-workflows.md.)
 
 mod any_namespace;
+mod default_timeout;
 pub mod journal;
 pub mod junit;
 mod payloads;
@@ -11,6 +12,7 @@ pub mod shrink;
 mod test_service;
 pub mod verdict;
 
-pub use any_namespace::AnyNamespace;
+pub use any_namespace::{AnyNamespace, BUILT_IN_ATTRIBUTES};
+pub use default_timeout::DefaultTimeout;
 pub use payloads::shown;
 pub use test_service::TestService;

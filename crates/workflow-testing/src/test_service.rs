@@ -33,7 +33,7 @@ impl TestService {
     async fn answer(self: Arc<Self>, call: RawCall) -> Result<Bytes, Status> {
         match call.method.as_str() {
             "LockTimeSkipping" => self.0.lock(),
-            "UnlockTimeSkipping" => self.0.unlock().map_err(refused)?,
+            "UnlockTimeSkipping" => self.0.unlock(),
             "Sleep" => self.sleep_until(self.end_of(call.request()?)?, false).await?,
             "UnlockTimeSkippingWithSleep" => self.sleep_until(self.end_of(call.request()?)?, true).await?,
             "SleepUntil" => {

@@ -14,7 +14,7 @@ use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_runtime_tokio::TokioRuntime;
 use mainstay_storage::{MemoryLog, MemoryState};
 use mainstay_workflow_testing::journal::FileJournal;
-use mainstay_workflow_testing::{AnyNamespace, TestService};
+use mainstay_workflow_testing::{AnyNamespace, BUILT_IN_ATTRIBUTES, DefaultTimeout, TestService};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
@@ -90,8 +90,8 @@ impl TestServer {
     pub async fn start(
         port: u16,
         flags: &TestServerFlags,
-        locks: u32,
-        own: Option<Arc<dyn Interceptor>>,
+        locks: i32,
+        own: impl IntoIterator<Item = Arc<dyn Interceptor>>,
     ) -> Result<Self, Failure> {
         let tuning = Tuning::default();
         let dynamic = DynamicConfig::parse(&[development_defaults(), flags.dynamic_config_value.clone()].concat())?;
@@ -103,11 +103,19 @@ impl TestServer {
         let config = Config {
             cluster_id: new_cluster_id(),
             shards: 1,
-            search_attributes: search_attributes(&flags.search_attribute)?,
+            search_attributes: BUILT_IN_ATTRIBUTES
+                .into_iter()
+                .map(|(name, kind)| (name.into(), kind))
+                .chain(search_attributes(&flags.search_attribute)?)
+                .collect(),
             limits: tuning.limits.clone(),
             namespace_limits: tuning.overrides.limits.clone(),
             deployments: tuning.deployments.clone(),
-            nexus: NexusConfig { settings: tuning.nexus.clone(), ..NexusConfig::default() },
+            nexus: NexusConfig {
+                settings: tuning.nexus.clone(),
+                http_client: Some(super::nexus::NexusFlags::default().client()?),
+                own_origin: None,
+            },
             ..Config::default()
         };
         let stores = Stores { log: Arc::new(MemoryLog::default()), state: Arc::new(MemoryState::default()) };
@@ -115,7 +123,7 @@ impl TestServer {
             .await
             .map_err(|error| format!("the server does not start: {error}"))?;
         let services: [Arc<dyn Interceptor>; 2] =
-            [Arc::new(TestService(TestClock::start(&node, locks))), Arc::new(AnyNamespace)];
+            [Arc::new(TestService(TestClock::start(&node, locks))), Arc::new(AnyNamespace::default())];
         let frontend = mainstay_frontend::Config {
             shutdown_timeout: Duration::from_millis(20),
             address: address.to_string(),
@@ -146,10 +154,10 @@ pub fn run(global: &Global, flags: &StartTest) -> Result<(), Failure> {
     let of_variable =
         of_variable.map(|seed| seed.ok_or(format!("{CHAOS_VARIABLE} must be a whole number"))).transpose()?;
     let chaos = chaos(flags.chaos.or(of_variable), variable(RUN_VARIABLE).map(PathBuf::from).as_deref(), false)?;
+    let own = chaos.into_iter().chain([Arc::new(DefaultTimeout) as _]);
     TokioRuntime::new(workers()).block_on(async {
         let stop = stop_signal(false).map_err(|error| format!("signals cannot be handled: {error}"))?;
-        let server =
-            TestServer::start(flags.port, &flags.server, u32::from(!flags.enable_time_skipping), chaos).await?;
+        let server = TestServer::start(flags.port, &flags.server, i32::from(!flags.enable_time_skipping), own).await?;
         announce("Temporal Server: ", server.address);
         stop_requested(stop).await;
         server.stop().await;

@@ -96,7 +96,7 @@ pub fn run(flags: &ReplayFlags) -> ExitCode {
         };
         let stand_in = Arc::new(StandIn::new(Duration::from_secs(flags.timeout)));
         let server =
-            TestServer::start(flags.port.unwrap_or(0), &TestServerFlags::default(), 1, Some(stand_in.clone())).await?;
+            TestServer::start(flags.port.unwrap_or(0), &TestServerFlags::default(), 1, [stand_in.clone() as _]).await?;
         let mut command = child::command(&flags.command, server.address);
         command.envs(source.namespace().map(|name| ("TEMPORAL_NAMESPACE", name)));
         let mut worker = Child::spawn(&mut command, unnamed_file()?)?;
