@@ -75,6 +75,8 @@ tests:
   - name: a task queue without workers
     interval: 15s
     input_series:
+      - series: up{job="mainstay", instance="a:9233"}
+        values: 1x80
       - series: approximate_backlog_age_seconds{job="mainstay", namespace="default", taskqueue="orders", task_type="Workflow", instance="a:9233"}
         values: 0+15x80
     alert_rule_test:
@@ -177,3 +179,31 @@ tests:
             exp_annotations:
               summary: The certificate node of older expires in 10d 0h 0m 0s
               description: Renew it with `mainstay certs create-node NAME --renew`, or check why your issuer has not. The server reloads certificates without a restart.
+
+  - name: a pod that is Pending, in a job of another name
+    interval: 1m
+    input_series:
+      - { series: 'up{job="flows", instance="a"}', values: 1x40 }
+      - { series: 'up{job="flows", instance="no-node"}', values: 0x40 }
+      - { series: 'mainstay_cluster_epoch{job="flows", instance="a"}', values: 1x40 }
+      - { series: 'mainstay_cluster_members{job="flows", instance="a"}', values: 3x40 }
+      - { series: 'mainstay_cluster_members_alive{job="flows", instance="a"}', values: 3 2x39 }
+    alert_rule_test:
+      - { eval_time: 5m, alertname: MainstayAllNodesDown }
+      - { eval_time: 5m, alertname: MainstayNodeDown }
+      - eval_time: 5m
+        alertname: MainstayNodeMissing
+        exp_alerts:
+          - exp_labels: { severity: warning, job: flows }
+            exp_annotations:
+              summary: "Members that the cluster cannot reach: 1"
+              description: "`mainstay cluster check` names them. On Kubernetes, look for pods that are Pending."
+
+  - name: lost writes before the first scrape, and a store that has recovered
+    interval: 1m
+    input_series:
+      - { series: 'mainstay_raft_divergences_total{job="mainstay", instance="a"}', values: 1x40 }
+      - { series: 'mainstay_rocksdb_background_errors{job="mainstay", instance="a"}', values: 0 1x39 }
+    promql_expr_test:
+      - { eval_time: 5m, expr: 'count(ALERTS{alertname=~"MainstayWrites.*"})', exp_samples: [{ value: 2 }] }
+      - { eval_time: 30m, expr: 'count(ALERTS{alertname="MainstayWritesStopped"})' }

@@ -1,10 +1,23 @@
-# Alerting rules for servers and clusters. Each is scraped by a job of its own, named `mainstay` or `mainstay/NAME`.
-# Each description says what to do.
+# Alerting rules for servers and clusters. Each is scraped by a job of its own.
+# Each description says what to do. The chart replaces the matchers of `job` by its own.
 groups:
   - name: mainstay
     rules:
+      # The nodes: all targets of a job named `mainstay` or `mainstay/NAME`, and others that were nodes in the last day.
+      - record: mainstay:up
+        expr: up{job=~"mainstay(/.*)?"} or (up{job=~".*"} and on (job, instance) last_over_time(mainstay_cluster_epoch{job=~".*"}[1d]))
+
+      # A pod that is Pending has no address, so it is no target.
+      - alert: MainstayNodeMissing
+        expr: max by (job) (mainstay_cluster_members{job=~".*"} - mainstay_cluster_members_alive{job=~".*"}) > 0
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: "Members that the cluster cannot reach: {{ $value }}"
+          description: "`mainstay cluster check` names them. On Kubernetes, look for pods that are Pending."
+
       - alert: MainstayNodeDown
-        expr: up{job=~"mainstay(/.*)?"} == 0
+        expr: mainstay:up{job=~".*"} == 0
         for: 1m
         labels: { severity: warning }
         annotations:
@@ -13,7 +26,7 @@ groups:
 
       # The other rules need a node that reports. `absent` covers service discovery that lists no node any more.
       - alert: MainstayAllNodesDown
-        expr: sum by (job) (up{job=~"mainstay(/.*)?"}) == 0 or absent(up{job=~"mainstay(/.*)?"})
+        expr: sum by (job) (mainstay:up{job=~".*"}) == 0 or absent(mainstay:up{job=~".*"})
         for: 30s
         labels: { severity: critical }
         annotations:
@@ -22,7 +35,7 @@ groups:
 
       # This needs no metric of the nodes, so it also fires if the survivor's are wrong or missing.
       - alert: MainstayMajorityDown
-        expr: (sum by (job) (up{job=~"mainstay(/.*)?"}) > 0) <= count by (job) (up{job=~"mainstay(/.*)?"}) / 2
+        expr: (sum by (job) (mainstay:up{job=~".*"}) > 0) <= count by (job) (mainstay:up{job=~".*"}) / 2
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -30,7 +43,7 @@ groups:
           description: Without a quorum, workflows make no progress. Start the nodes that are down, or check their logs for why they exit.
 
       - alert: MainstayNoLeader
-        expr: max by (job, group) (mainstay_raft_has_leader{job=~"mainstay(/.*)?"}) == 0
+        expr: max by (job, group) (mainstay_raft_has_leader{job=~".*"}) == 0
         for: 30s
         labels: { severity: critical }
         annotations:
@@ -38,14 +51,14 @@ groups:
           description: The group has lost quorum, because most of its nodes are down or cannot reach each other. `mainstay cluster check` lists them.
 
       - alert: MainstayWritesLost
-        expr: increase(mainstay_raft_divergences_total{job=~"mainstay(/.*)?"}[1h]) > 0
+        expr: max_over_time(mainstay_raft_divergences_total{job=~".*"}[1h]) > 0
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} has found that acknowledged writes were lost"
           description: A node was started from an old copy of its data directory. Keep the directory of the node that has exited, since it has the lost writes. Its log says what to do.
 
       - alert: MainstayWorkflowsSetAside
-        expr: sum by (job) (mainstay_workflows_set_aside{job=~"mainstay(/.*)?"}) > 0
+        expr: sum by (job) (mainstay_workflows_set_aside{job=~".*"}) > 0
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -53,14 +66,14 @@ groups:
           description: "`mainstay cluster check` lists them. Terminate them, or upgrade and run `mainstay workflow resume`."
 
       - alert: MainstayCommandsDiscarded
-        expr: increase(mainstay_apply_failures_total{job=~"mainstay(/.*)?"}[15m]) > 0
+        expr: increase(mainstay_apply_failures_total{job=~".*"}[15m]) > 0
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} failed to apply a command and discarded it"
           description: This is a bug in the server. Its log names the workflow and the reason; please report both.
 
       - alert: MainstayErrors
-        expr: sum by (job) (rate(service_errors{job=~"mainstay(/.*)?", service_name="frontend"}[5m])) / sum by (job) (rate(service_requests{job=~"mainstay(/.*)?", service_name="frontend"}[5m])) > 0.01
+        expr: sum by (job) (rate(service_errors{job=~".*", service_name="frontend"}[5m]) and on (job, instance) mainstay:up{job=~".*"}) / sum by (job) (rate(service_requests{job=~".*", service_name="frontend"}[5m]) and on (job, instance) mainstay:up{job=~".*"}) > 0.01
         for: 5m
         labels: { severity: critical }
         annotations:
@@ -68,7 +81,7 @@ groups:
           description: Run `mainstay cluster check`, and check the server log.
 
       - alert: MainstayDiskFillsUp
-        expr: mainstay_disk_room_bytes{job=~"mainstay(/.*)?"} / (mainstay_disk_room_bytes{job=~"mainstay(/.*)?"} + mainstay_disk_used_bytes{job=~"mainstay(/.*)?"}) < 0.15
+        expr: mainstay_disk_room_bytes{job=~".*"} / (mainstay_disk_room_bytes{job=~".*"} + mainstay_disk_used_bytes{job=~".*"}) < 0.15
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -77,7 +90,7 @@ groups:
 
       # A full disk, unless all other nodes are up and have room. Any two nodes may be the quorum of a shard with three replicas.
       - alert: MainstayDisksFull
-        expr: count by (job) (mainstay_disk_room_bytes{job=~"mainstay(/.*)?"} <= 0) unless count by (job) (mainstay_disk_room_bytes{job=~"mainstay(/.*)?"} > 0) >= count by (job) (up{job=~"mainstay(/.*)?"}) - 1
+        expr: count by (job) (mainstay_disk_room_bytes{job=~".*"} <= 0) unless count by (job) (mainstay_disk_room_bytes{job=~".*"} > 0) >= count by (job) (mainstay:up{job=~".*"}) - 1
         for: 30s
         labels: { severity: critical }
         annotations:
@@ -85,7 +98,7 @@ groups:
           description: Free space, enlarge the disks or raise --disk-budget, and start any node that is down. `mainstay cluster check` names the nodes.
 
       - alert: MainstayDiskSlow
-        expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(mainstay_log_sync_latency_seconds_bucket{job=~"mainstay(/.*)?"}[5m]))) > 0.25
+        expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(mainstay_log_sync_latency_seconds_bucket{job=~".*"}[5m]))) > 0.25
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -93,7 +106,7 @@ groups:
           description: Every write waits for an fsync. Give the server a dedicated low-latency disk.
 
       - alert: MainstayWritesStopped
-        expr: mainstay_rocksdb_write_stopped{job=~"mainstay(/.*)?"} > 0 or mainstay_rocksdb_background_errors{job=~"mainstay(/.*)?"} > 0
+        expr: mainstay_rocksdb_write_stopped{job=~".*"} > 0 or delta(mainstay_rocksdb_background_errors{job=~".*"}[15m]) > 0
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -101,7 +114,7 @@ groups:
           description: Its disk is too slow, full or failing. The server log has the error.
 
       - alert: MainstayNoWorkers
-        expr: max by (job, namespace, taskqueue, task_type) (approximate_backlog_age_seconds{job=~"mainstay(/.*)?"}) > 300
+        expr: max by (job, namespace, taskqueue, task_type) (approximate_backlog_age_seconds{job=~".*"} and on (job, instance) mainstay:up{job=~".*"}) > 300
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -110,14 +123,14 @@ groups:
 
       # A certificate with a short lifetime is renewed automatically, and is overdue only in the last tenth of it.
       - alert: MainstayCertificateExpires
-        expr: mainstay_certificate_seconds_left{job=~"mainstay(/.*)?"} < 14 * 86400 unless mainstay_certificate_seconds_left{job=~"mainstay(/.*)?"} >= mainstay_certificate_lifetime_seconds{job=~"mainstay(/.*)?"} / 10
+        expr: mainstay_certificate_seconds_left{job=~".*"} < 14 * 86400 unless mainstay_certificate_seconds_left{job=~".*"} >= mainstay_certificate_lifetime_seconds{job=~".*"} / 10
         labels: { severity: warning }
         annotations:
           summary: "The certificate {{ $labels.certificate }} of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           description: Renew it with `mainstay certs create-node NAME --renew`, or check why your issuer has not. The server reloads certificates without a restart.
 
       - alert: MainstayBackupOld
-        expr: (time() - (max by (job) (mainstay_last_backup_timestamp_seconds{job=~"mainstay(/.*)?"}) > 0) > 2 * 86400) unless max by (job) (mainstay_archive_timestamp_seconds{job=~"mainstay(/.*)?"}) > 0
+        expr: (time() - (max by (job) (mainstay_last_backup_timestamp_seconds{job=~".*"}) > 0) > 2 * 86400) unless max by (job) (mainstay_archive_timestamp_seconds{job=~".*"}) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -125,7 +138,7 @@ groups:
           description: Backups have stopped. Check `systemctl status mainstay-backup`, or the log of the last backup job.
 
       - alert: MainstayBackupMissing
-        expr: max by (job) (mainstay_last_backup_timestamp_seconds{job=~"mainstay(/.*)?"}) == 0 unless max by (job) (mainstay_archive_timestamp_seconds{job=~"mainstay(/.*)?"}) > 0
+        expr: max by (job) (mainstay_last_backup_timestamp_seconds{job=~".*"}) == 0 unless max by (job) (mainstay_archive_timestamp_seconds{job=~".*"}) > 0
         for: 2d
         labels: { severity: warning }
         annotations:
@@ -133,7 +146,7 @@ groups:
           description: Run `mainstay backup start`, or schedule nightly backups. If you have, check `systemctl status mainstay-backup`, or the log of the last backup job.
 
       - alert: MainstayArchiveBehind
-        expr: time() - (max by (job) (mainstay_archive_timestamp_seconds{job=~"mainstay(/.*)?"}) > 0) > 600
+        expr: time() - (max by (job) (mainstay_archive_timestamp_seconds{job=~".*"}) > 0) > 600
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -141,7 +154,7 @@ groups:
           description: "Run `mainstay backup status` to see why the archive is not being written."
 
       - alert: MainstayClockInDoubt
-        expr: mainstay_retention_delay_seconds{job=~"mainstay(/.*)?"} > 0
+        expr: mainstay_retention_delay_seconds{job=~".*"} > 0
         for: 1m
         labels: { severity: warning }
         annotations:
@@ -149,7 +162,7 @@ groups:
           description: "Check its clock before histories are deleted early. `mainstay cluster check` has the details."
 
       - alert: MainstayRestarts
-        expr: changes(process_start_time_seconds{job=~"mainstay(/.*)?"}[15m]) > 2
+        expr: changes(process_start_time_seconds{job=~".*"}[15m]) > 2 and on (job, instance) mainstay:up{job=~".*"}
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has restarted {{ $value }} times in 15 minutes"

@@ -13,7 +13,11 @@ CHART = TOP / "deploy/helm/mainstay"
 Object = dict[str, Any]
 
 EVERYTHING: Object = {
-    "image": {"repository": "registry.example/mainstay", "tag": "1.0", "pullSecrets": ["registry"]},
+    "fullnameOverride": "flows",
+    "enabled": False,
+    "http": {"enabled": True},
+    "podLabels": {"azure.workload.identity/use": "yes"},
+    "image": {"repository": "registry.example/mainstay", "tag": "1.0", "digest": "sha256:" + "a" * 64, "pullSecrets": ["registry"]},
     "replicas": 5,
     "resources": {"requests": {"cpu": "2"}, "limits": {"memory": "8Gi"}},
     "storage": {"size": "100Gi", "className": "fast"},
@@ -25,9 +29,9 @@ EVERYTHING: Object = {
     "serviceAccountName": "archiver",
     "ipv6": True,
     "clusterDomain": "corp.internal",
-    "hosts": ["flows.example"],
+    "hosts": ["flows.example", "192.0.2.7"],
     "service": {"type": "LoadBalancer", "annotations": {"internal": "true"}},
-    "settings": 'shards = 2\n[log]\nlevel = "warn"\n',
+    "settings": 'shards = 2\n[log]\nlevel = "warn"\nformat = "text"\n',
     "env": [{"name": "AWS_REGION", "value": "eu-central-1"}],
     "volumes": [{"name": "rules", "configMap": {"name": "rules"}}],
     "volumeMounts": [{"name": "rules", "mountPath": "/rules"}],

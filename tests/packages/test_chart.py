@@ -3,6 +3,7 @@
 import json
 import re
 import runpy
+import shutil
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -95,6 +96,7 @@ def test_the_rules_of_a_release_see_only_its_own_nodes(everything: dict[str, Obj
 
 @pytest.mark.parametrize(("values", "named"), [
     ({"replica": 5}, "replica"),
+    ({"settings": "metrics-port = 1"}, "must not have metrics-port"),
     ({"replicas": 2}, "replicas"),
     ({"storage": {"size": "20 GB"}}, "size"),
     ({"image": {"tag": 1.1}}, "tag"),
@@ -111,3 +113,30 @@ def test_a_wrong_value_is_named(values: Object, named: str) -> None:
 
 def test_a_release_name_that_kubernetes_would_refuse() -> None:
     assert "at most 45" in helm("template", "a" * 46, CHART, values={}).stderr
+
+
+def test_http_port_and_ip_addresses_reach_their_objects(everything: dict[str, Object]) -> None:
+    assert 7243 in [port["port"] for port in everything["Service/flows"]["spec"]["ports"]]
+    certificate = everything["Certificate/flows-server"]["spec"]
+    assert certificate["ipAddresses"] == ["192.0.2.7"] and "192.0.2.7" not in certificate["dnsNames"]
+
+
+def test_settings_replace_those_of_the_chart() -> None:
+    text = render({"settings": 'log-format = "text"'})["ConfigMap/mainstay"]["data"]["mainstay.toml"]
+    assert re.findall("log-format.*", text) == ['log-format = "text"']
+
+
+def test_dependency_of_another_chart_has_its_own_names_and_pods(tmp_path: Path) -> None:
+    subprocess.run([tool("helm"), "create", shop := tmp_path / "shop"], check=True)
+    shutil.copytree(CHART, shop / "charts/mainstay")
+    with (shop / "Chart.yaml").open("a") as about:
+        about.write('dependencies: [{name: mainstay, version: "*", condition: mainstay.enabled}]\n')
+
+    def objects(**values: object) -> list[Object]:
+        done = helm("template", "shop", shop, values={"mainstay": values})
+        assert done.returncode == 0, done.stderr
+        return list(filter(None, yaml.safe_load_all(done.stdout)))
+
+    own = objects(enabled=False)
+    added = [it for it in objects(enabled=True, fullnameOverride="flows") if it not in own]
+    assert len(added) == 5 and "shop" not in json.dumps(added)

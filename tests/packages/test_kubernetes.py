@@ -55,6 +55,16 @@ def roll_out(namespace: Namespace, order: list[str]) -> None:
             script.kill()
 
 
+def data(namespace: Namespace) -> list[tuple[str, str]]:
+    """The identity of each pod's claim, and where it is mounted."""
+    claims, found = namespace.all("persistentvolumeclaims"), []
+    for pod in namespace.all("pods").values():
+        (volume,) = (it for it in pod["spec"]["volumes"] if "persistentVolumeClaim" in it)
+        (mount,) = (it for it in pod["spec"]["containers"][0]["volumeMounts"] if it["name"] == volume["name"])
+        found.append((claims[volume["persistentVolumeClaim"]["claimName"]]["metadata"]["uid"], json.dumps(mount)))
+    return found
+
+
 def test_each_pod_has_a_machine_of_its_own(plane: ControlPlane) -> None:
     namespace = with_machines(plane, "apart", 2)
     plane.run(PLAIN / "certificates.sh", namespace.name)
@@ -76,35 +86,41 @@ def test_the_released_manifests_are_upgraded_with_their_volumes(plane: ControlPl
             pytest.skip(f"this checkout lacks the commit {RELEASED}")
         (tmp_path / name).write_bytes(shown.stdout)
     namespace = with_machines(plane, "released")
-
-    def data() -> list[tuple[str, str]]:
-        """The identity of each pod's claim, and where it is mounted."""
-        claims, found = namespace.all("persistentvolumeclaims"), []
-        for pod in namespace.all("pods").values():
-            (volume,) = (it for it in pod["spec"]["volumes"] if "persistentVolumeClaim" in it)
-            (mount,) = (it for it in pod["spec"]["containers"][0]["volumeMounts"] if it["name"] == volume["name"])
-            found.append((claims[volume["persistentVolumeClaim"]["claimName"]]["metadata"]["uid"], json.dumps(mount)))
-        return found
-
     namespace.kubectl("apply", "--kustomize", tmp_path)
     start_pods(namespace)
-    before = data()
+    before = data(namespace)
     namespace.set_ready("mainstay-0", False)
     namespace.kubectl("apply", "--kustomize", PLAIN)
     until(lambda: namespace.all("statefulsets")["mainstay"]["status"]["observedGeneration"], lambda seen: seen == 2,
           what="the controller has seen the change", within_s=WITHIN_S)
     assert namespace.terminating() == []
     roll_out(namespace, ["mainstay-0", "mainstay-2", "mainstay-1"])
-    assert data() == before
+    assert data(namespace) == before
     assert all("affinity" in pod["spec"] for pod in namespace.all("pods").values())
 
     # Helm takes the installation over, as the manual says.
     plane.run("helm", "install", "mainstay", CHART, f"--namespace={namespace.name}", "--take-ownership")
     roll_out(namespace, PODS[::-1])
-    assert data() == before
+    assert data(namespace) == before
     for pod in namespace.all("pods").values():
         assert pod["spec"]["containers"][0]["image"] != "mainstay:latest"
         assert [it["configMap"]["name"] for it in pod["spec"]["volumes"] if "configMap" in it] == ["mainstay"]
+
+
+def test_released_chart_is_upgraded_with_its_volumes(plane: ControlPlane, tmp_path: Path) -> None:
+    archive = subprocess.run(["git", "archive", "1ea8f0be:deploy/helm/mainstay"], cwd=TOP, capture_output=True, check=False)
+    if archive.returncode:
+        pytest.skip("this checkout lacks the commit 1ea8f0be")
+    subprocess.run(["tar", "x"], cwd=tmp_path, input=archive.stdout, check=True)
+    namespace = with_machines(plane, "chart")
+    plane.run("helm", "install", "mainstay", tmp_path, f"--namespace={namespace.name}")
+    start_pods(namespace)
+    before = data(namespace)
+    # With --reuse-values the new values have no defaults.
+    plane.run("helm", "upgrade", "mainstay", CHART, f"--namespace={namespace.name}", "--reuse-values")
+    plane.run("helm", "upgrade", "mainstay", CHART, f"--namespace={namespace.name}", "--set=http.enabled=true,podLabels.team=a")
+    roll_out(namespace, PODS[::-1])
+    assert data(namespace) == before and len(before) == 3
 
 
 def test_a_rollout_stops_rather_than_take_a_second_node_down(plane: ControlPlane) -> None:

@@ -474,6 +474,7 @@ pub const METRICS: &[Metric] = &[
         When::Cluster,
         "Bytes sent to other nodes, without the overhead of TLS and TCP.",
     ),
+    metric("mainstay_cluster_members", Kind::Gauge, &[], When::Always, "Cluster members, alive or not."),
     metric(
         "mainstay_cluster_members_alive",
         Kind::Gauge,

@@ -1,10 +1,16 @@
 # All objects are named after the release: `helm install mainstay …` gives the Service mainstay and the pods mainstay-0, …
+# As a dependency of another chart, give them a name of their own. Never change it afterwards: the volumes are found by it.
+fullnameOverride: ""
+# For the `condition` of such a dependency.
+enabled: true
 
 image:
   # The registry path to which you pushed the image.
   repository: mainstay
   # Default: the chart's appVersion.
   tag: ""
+  # Such as sha256:…; it counts instead of the tag.
+  digest: ""
   # Names of Secrets.
   pullSecrets: []
 
@@ -26,19 +32,23 @@ nodeSelector: {}
 tolerations: []
 priorityClassName: ""
 podAnnotations: {}
+podLabels: {}
 # An existing ServiceAccount, such as one with an IAM role for the archive's bucket.
 serviceAccountName: ""
 
 # Listens on IPv6 as well as IPv4. Needed where pods have IPv6 addresses.
 ipv6: false
 clusterDomain: cluster.local
-# Further names under which clients and browsers reach the cluster, such as that of a load balancer.
+# Further names or IPv4 addresses under which clients and browsers reach the cluster, such as that of a load balancer.
 hosts: []
 service:
   type: ClusterIP
   annotations: {}
+# Port 7243, for the HTTP API and for Nexus between clusters.
+http:
+  enabled: false
 
-# TOML that is appended to mainstay.toml. `mainstay config example` prints all settings.
+# TOML that is merged into mainstay.toml. `mainstay config example` prints all settings.
 settings: ""
 # Additions to the nodes' pods, in Kubernetes' own formats.
 env: []

@@ -25,6 +25,8 @@ impl<R: Runtime> Node<R> {
         let members = self.state().members.now();
         let alive = members.members.iter().filter(|member| member.alive && !member.removed).count();
         gauge!("mainstay_cluster_members_alive").set(if self.is_single_node() { 1.0 } else { alive as f64 });
+        gauge!("mainstay_cluster_members")
+            .set(members.members.iter().filter(|member| !member.removed).count().max(1) as f64);
         gauge!("mainstay_cluster_epoch").set(members.epoch as f64);
         let last_backup = last_backup(self).map_or(0, |backup| backup.taken_ns / 1_000_000_000);
         gauge!("mainstay_last_backup_timestamp_seconds").set(last_backup as f64);

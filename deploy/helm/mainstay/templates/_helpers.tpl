@@ -1,13 +1,14 @@
 {{/* Kubernetes limits the name of a CronJob, RELEASE-backup, to 52 characters. */}}
 {{- define "mainstay.name" -}}
-{{- if not (regexMatch "^[a-z]([a-z0-9-]{0,43}[a-z0-9])?$" .Release.Name) -}}
-{{- fail (printf "the release name %q must begin with a letter, and have at most 45 letters, digits and hyphens" .Release.Name) -}}
+{{- $name := .Values.fullnameOverride | default .Release.Name -}}
+{{- if not (regexMatch "^[a-z]([a-z0-9-]{0,43}[a-z0-9])?$" $name) -}}
+{{- fail (printf "the release name or fullnameOverride %q must begin with a letter, and have at most 45 letters, digits and hyphens" $name) -}}
 {{- end -}}
-{{- .Release.Name -}}
+{{- $name -}}
 {{- end -}}
 
 {{- define "mainstay.image" -}}
-{{- printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote -}}
+{{- printf "%s:%s@%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) (.Values.image.digest | default "") | trimSuffix "@" | quote -}}
 {{- end -}}
 
 {{/* The `job` label of this cluster's metrics. */}}
@@ -60,7 +61,7 @@ resources:
     storage: {{ .size }}
 {{- end -}}
 
-{{- define "mainstay.settings" -}}
+{{- define "mainstay.ownSettings" -}}
 {{- $name := include "mainstay.name" . -}}
 {{- $any := ternary "[::]" "0.0.0.0" .Values.ipv6 -}}
 # Configuration shared by all nodes. `mainstay config example` prints all settings.
@@ -73,10 +74,31 @@ log-format = "json"
 {{- with .Values.hosts }}
 ui-allowed-host = {{ toJson . }}
 {{- end }}
+{{- if (.Values.http).enabled }}
+{{- $service := printf "%s.%s" $name .Release.Namespace }}
+http-port = 7243
+http-allowed-hosts = {{ concat (list $name $service (print $service ".svc") (print $service ".svc." .Values.clusterDomain)) .Values.hosts | toJson }}
+{{- end }}
 
 # Bootstraps a new cluster. Scaling up needs no change here: additional nodes join through these addresses.
 join = [{{ range $n := until 3 }}{{ if $n }}, {{ end }}"{{ $name }}-{{ $n }}.{{ $name }}-nodes:7333"{{ end }}]
 bootstrap-expect = 3
+{{- end -}}
+
+{{/* Without the keys that `settings` has, as `log-format` or as `format` in the table `[log]`. */}}
+{{- define "mainstay.settings" -}}
+{{- $kept := list -}}
+{{- range splitList "\n" (include "mainstay.ownSettings" .) -}}
+{{- $key := regexFind "^[a-z-]+" . -}}
+{{- $parts := splitn "-" 2 $key -}}
+{{- $given := printf `(?m)^\s*%s\s*=|^\[%s\].*\n(([^\[\n].*)?\n)*\s*%s\s*=` $key $parts._0 ($parts._1 | default "") -}}
+{{- if not (and $key (regexMatch $given $.Values.settings)) -}}
+{{- $kept = append $kept . -}}
+{{- else if regexMatch "(listen|port)$" $key -}}
+{{- fail (printf "settings must not have %s: the Services and probes depend on the chart's value" $key) -}}
+{{- end -}}
+{{- end -}}
+{{- join "\n" $kept -}}
 {{- with .Values.settings }}
 
 {{ trim . }}

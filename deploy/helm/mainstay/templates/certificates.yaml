@@ -53,9 +53,17 @@ spec:
     {{- end }}
     # For kubectl port-forward.
     - localhost
+    {{- $addresses := list }}
     {{- range .Values.hosts }}
+    {{- if regexMatch `^[0-9.]+$` . }}
+    {{- $addresses = append $addresses . }}
+    {{- else }}
     - {{ quote . }}
     {{- end }}
+    {{- end }}
+  {{- with $addresses }}
+  ipAddresses: {{ toJson . }}
+  {{- end }}
   issuerRef: {{- .Values.certManager.issuerRef | default (dict "name" (printf "%s-server-ca" $name)) | toYaml | nindent 4 }}
 ---
 # All nodes share it, since the pods of a StatefulSet mount the same Secrets.

@@ -38,7 +38,7 @@ metadata:
   labels: {{- toYaml .Values.serviceMonitor.labels | nindent 4 }}
 spec:
   {{- $own := printf "job=%q" (include "mainstay.job" .) }}
-  {{- .Files.Get "files/alerts.yml" | replace `job=~"mainstay(/.*)?"` $own | nindent 2 }}
+  {{- .Files.Get "files/alerts.yml" | replace `job=~"mainstay(/.*)?"` $own | replace `job=~".*"` $own | nindent 2 }}
 {{- end }}
 {{- else if .Values.alerts.enabled }}
 {{- fail "alerts.enabled needs serviceMonitor.enabled" }}

@@ -22,6 +22,12 @@ spec:
     metadata:
       labels:
         app.kubernetes.io/name: {{ $name }}
+        {{- if hasKey (.Values.podLabels | default dict) "app.kubernetes.io/name" }}
+        {{- fail "podLabels must not have app.kubernetes.io/name, by which the pods are selected" }}
+        {{- end }}
+        {{- with .Values.podLabels }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
       annotations:
         checksum/settings: {{ include "mainstay.settings" . | sha256sum | quote }}
         {{- with .Values.podAnnotations }}
@@ -101,6 +107,10 @@ spec:
               containerPort: 8233
             - name: metrics
               containerPort: 9233
+            {{- if (.Values.http).enabled }}
+            - name: http
+              containerPort: 7243
+            {{- end }}
           # /livez succeeds from the start, even while the node replays its log after a crash. /readyz succeeds once
           # the node has caught up, and only then can the next pod be evicted.
           startupProbe:

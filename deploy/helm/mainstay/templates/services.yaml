@@ -18,6 +18,9 @@ spec:
   ports:
     - { name: grpc, port: 7233, targetPort: grpc }
     - { name: web, port: 8233, targetPort: web }
+    {{- if (.Values.http).enabled }}
+    - { name: http, port: 7243, targetPort: http }
+    {{- end }}
 ---
 # Headless Service for traffic between nodes. Each pod has a DNS name even while it is not ready; otherwise the nodes
 # could not find each other after a full outage.
