@@ -32,7 +32,7 @@ PREPARATIONS = {"typescript": ["npm", "install", "--no-audit", "--no-fund"], "ru
 
 def test_every_language_has_every_program() -> None:
     folders = {path.name for path in EXAMPLES.iterdir() if path.is_dir()}
-    assert folders == set(COMMANDS)
+    assert folders == {*COMMANDS, "php", "dotnet"}
     assert len(OUTPUTS) == 8
     assert all(len(lines) == {"python": 8, "go": 7}.get(language, 6) for language, lines in COMMANDS.items())
 

@@ -159,7 +159,8 @@ def test_a_modulus_with_a_sign_byte_and_padding_is_read(tmp_path: Path, issuer: 
 
 
 # 127.1 leads to loopback too, but is not recognised as such, so it stands for a remote host.
-@pytest.mark.parametrize(("host", "no_proxy", "is_proxied"), [("127.1", "", True), ("127.1", "127.0.0.0/8", False), ("127.0.0.1", "", False)])
+@pytest.mark.parametrize(("host", "no_proxy", "is_proxied"), [("127.1", "", True), ("127.1", "127.0.0.0/8", False), ("127.0.0.1", "", False),
+                                                              ("127.1", "refusing", False)])
 def test_the_proxy_of_the_environment_is_used(
     tmp_path: Path, site: Site, issuer: Issuer, monkeypatch: pytest.MonkeyPatch, host: str, no_proxy: str, is_proxied: bool
 ) -> None:
@@ -170,7 +171,7 @@ def test_the_proxy_of_the_environment_is_used(
             with monkeypatch.context() as environment:
                 for name in [name for name in os.environ if name.lower().endswith("_proxy")]:
                     environment.delenv(name)
-                environment.setenv("HTTPS_PROXY", f"http://me:hush@127.0.0.1:{proxy.server_port}")
+                environment.setenv("HTTPS_PROXY", f"http://me:hush@127.0.0.1:{free_port() if no_proxy == 'refusing' else proxy.server_port}")
                 environment.setenv("NO_PROXY", no_proxy)
                 server.spawn()
             server.await_ready()

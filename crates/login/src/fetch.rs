@@ -116,7 +116,11 @@ impl std::fmt::Display for Web {
 
 /// Fetches URLs. Clones share the TLS configuration.
 #[derive(Clone)]
-pub struct Fetcher(Arc<dyn HttpClient>);
+pub struct Fetcher {
+    client: Arc<dyn HttpClient>,
+    /// Without the proxy, if the environment names one.
+    direct: Option<Arc<dyn HttpClient>>,
+}
 
 impl Fetcher {
     /// A client that trusts the CAs in `ca_file`, or else the system's trust store.
@@ -126,7 +130,10 @@ impl Fetcher {
     pub fn new(ca_file: Option<&Path>) -> Result<Self, Problem> {
         // Requests are minutes apart.
         let options = Options { ca_file: ca_file.map(Path::to_owned), ..Options::default() };
-        Ok(Self(Arc::new(Client::new(options)?)))
+        let names = ["HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy", "ALL_PROXY", "all_proxy"];
+        let has_proxy = names.iter().any(|name| std::env::var_os(name).is_some());
+        let direct = has_proxy.then(|| Client::new(Options { ignores_proxy: true, ..options.clone() })).transpose()?;
+        Ok(Self { client: Arc::new(Client::new(options)?), direct: direct.map(|client| Arc::new(client) as _) })
     }
 
     /// Reads a file or sends a GET request, following redirects.
@@ -164,7 +171,18 @@ impl Fetcher {
     async fn exchange(&self, web: &Web, request: Builder, body: Bytes) -> Result<Response<Bytes>, Problem> {
         let request = request.uri(web.uri.clone()).header(ACCEPT, "application/json").body(body);
         let request = request.map_err(|error| format!("the request for {web} is invalid: {error}"))?;
-        self.0.send(request, SIZE_MAX).await.map_err(|error| match error {
+        let mut response = self.client.send(request.clone(), SIZE_MAX).await;
+        // Release 0.1.1 used no proxy, and that of its environment may not reach the provider.
+        if let (Err(HttpError::Transport(why)), Some(direct), false) = (&response, &self.direct, web.is_loopback())
+            && let Ok(answer) = direct.send(request, SIZE_MAX).await
+        {
+            tracing::warn!(
+                component = "auth",
+                "{web} is reached only without the proxy ({why}); add its host to NO_PROXY"
+            );
+            response = Ok(answer);
+        }
+        response.map_err(|error| match error {
             HttpError::TooLarge => format!("{web} sent an invalid response: it is larger than {} MiB", SIZE_MAX >> 20),
             HttpError::Transport(why) if why.contains("UnknownIssuer") => {
                 format!("{web} is unreachable: {why}; pass the CA that signed its certificate with --jwt-ca")

@@ -32,7 +32,7 @@ const PATHS: [&str; 15] = [
 /// Checks what is asked for by an older name.
 pub(crate) fn check(update: &UpdateOptions) -> CallResult<()> {
     let Some((options, paths)) = change(update)? else { return Ok(()) };
-    no_start_delay(options, update.mask.as_ref())?;
+    warn_of_start_delay(options, update.mask.as_ref());
     if paths.iter().any(|path| path == "task_queue.name" || path == "task_queue") {
         // Where there is none at all, it is the activity's that says so.
         options.task_queue.clone().map_or(Ok(()), |queue| task_queue::normalise_target(&mut Some(queue)))?;
@@ -44,7 +44,7 @@ pub(crate) fn check(update: &UpdateOptions) -> CallResult<()> {
 pub(crate) fn check_one(update: &UpdateOptions, is_standalone: bool) -> CallResult<()> {
     let Some((options, paths)) = change(update)? else { return Ok(()) };
     if !is_standalone {
-        no_start_delay(options, update.mask.as_ref())?;
+        warn_of_start_delay(options, update.mask.as_ref());
     }
     if paths.is_empty() {
         return Err(invalid("UpdateMask must specify at least one path"));
@@ -94,13 +94,12 @@ fn change(update: &UpdateOptions) -> CallResult<Option<(&ActivityOptions, Vec<St
     Ok(Some((options, paths)))
 }
 
-/// Only standalone activities have a start delay.
-pub(crate) fn no_start_delay(options: &ActivityOptions, mask: Option<&FieldMask>) -> CallResult<()> {
+/// Only standalone activities have a start delay. Temporal and release 0.1.1 accept one for the others too.
+pub(crate) fn warn_of_start_delay(options: &ActivityOptions, mask: Option<&FieldMask>) {
     let is_named = mask.is_some_and(|mask| mask.paths.iter().any(|path| snake(path) == "start_delay"));
     if is_named && times::is_set(options.start_delay.as_ref()) {
-        return Err(invalid("start_delay is not supported for the activities of a workflow"));
+        tracing::warn!(component = "frontend", "start_delay is ignored for the activities of a workflow");
     }
-    Ok(())
 }
 
 /// A path in the spelling of the proto files; that of JSON means the same.

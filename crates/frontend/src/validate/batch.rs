@@ -122,7 +122,7 @@ fn check_operation(operation: &Operation, blobs: Blobs) -> CallResult<()> {
                 return Err(invalid(text));
             }
             let Some(options) = options else { return Ok(()) };
-            activity_options::no_start_delay(options, o.update_mask.as_ref())?;
+            activity_options::warn_of_start_delay(options, o.update_mask.as_ref());
             let queue = options.task_queue.as_ref().map_or("", |queue| &queue.name);
             task_queue::unreserved(queue)?;
             task_queue::not_internal(queue)
