@@ -3,12 +3,34 @@
 //! Production's pages, batches and windows are far larger than a simulated load, so a second page would never be read.
 //! A [`Knob`] lists other values with which the code must be just as correct.
 
+use std::time::Duration;
+
 /// A constant with alternatives for simulation.
 #[derive(Debug)]
 pub struct Knob<T: 'static> {
     name: &'static str,
     production: T,
-    alternatives: &'static [T],
+    alternatives: Alternatives<T>,
+}
+
+#[derive(Debug)]
+enum Alternatives<T: 'static> {
+    Listed(&'static [T]),
+    Near([T; 2]),
+}
+
+impl Knob<Duration> {
+    /// A duration that may be a tenth shorter or longer, so that nothing depends on two periods being equal or in step. One that is longer than
+    /// a simulated run needs short alternatives instead.
+    #[must_use]
+    pub const fn near(name: &'static str, production: Duration) -> Self {
+        let tenth = Duration::from_nanos(production.as_nanos() as u64 / 10);
+        Self {
+            name,
+            production,
+            alternatives: Alternatives::Near([production.saturating_sub(tenth), production.saturating_add(tenth)]),
+        }
+    }
 }
 
 impl<T: Copy + std::fmt::Debug> Knob<T> {
@@ -16,14 +38,24 @@ impl<T: Copy + std::fmt::Debug> Knob<T> {
     #[must_use]
     pub const fn new(name: &'static str, production: T, alternatives: &'static [T]) -> Self {
         assert!(!alternatives.is_empty(), "a knob without alternatives is a constant");
-        Self { name, production, alternatives }
+        Self { name, production, alternatives: Alternatives::Listed(alternatives) }
+    }
+
+    /// For assertions at compile time.
+    #[must_use]
+    pub const fn production(&self) -> T {
+        self.production
     }
 
     /// Production's value. In a simulated run perhaps an alternative: the same one on all nodes, for the whole run.
     #[inline]
     #[must_use]
     pub fn get(&self) -> T {
-        drawn(self.name, self.alternatives).unwrap_or(self.production)
+        let alternatives = match &self.alternatives {
+            Alternatives::Listed(all) => *all,
+            Alternatives::Near(both) => both,
+        };
+        drawn(self.name, alternatives).unwrap_or(self.production)
     }
 }
 

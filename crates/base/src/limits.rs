@@ -226,7 +226,7 @@ pub const HISTORY_PAGE_MAX: usize = 256;
 /// Pending activities, children, external signals or external cancels of one run, each.
 pub const PENDING_MAX: usize = 2_000;
 /// A started task is not timed out sooner, however short its start-to-close or heartbeat timeout, in nanoseconds.
-pub const ATTEMPT_TIME_MIN_NS: i64 = crate::time::NANOS_PER_SECOND;
+pub const ATTEMPT_TIME_MIN_NS: i64 = 1_000_000_000;
 /// Priorities of tasks.
 pub const PRIORITY_LEVELS: i32 = 5;
 /// The most that an operator can set instead.

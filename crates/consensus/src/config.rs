@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use mainstay_base::Knob;
 use mainstay_runtime::Quota;
 use openraft::SnapshotPolicy;
 
@@ -60,13 +61,13 @@ impl Default for Config {
             keep_entries: 1000,
             max_pending: 4096,
             max_pending_bytes: 64 << 20,
-            heartbeat: Duration::from_millis(200),
+            heartbeat: Knob::near("consensus config: heartbeat", Duration::from_millis(200)).get(),
             election: (Duration::from_millis(400), Duration::from_millis(700)),
             quiesce_after: Some(Duration::from_secs(2)),
             snapshot_bytes_per_second: 64 << 20,
             hold_entries: 100_000,
             ignores_disk_reserve: false,
-            tell_commits_within: Duration::from_millis(50),
+            tell_commits_within: Knob::near("consensus config: tell commits within", Duration::from_millis(50)).get(),
             apply_interval: Duration::ZERO,
             asks_for_commits: true,
             cache_bytes: usize::MAX,

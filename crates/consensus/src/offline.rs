@@ -6,10 +6,10 @@ use std::ops::Range;
 use bytes::Bytes;
 use mainstay_storage::{LogBounds, LogOp, LogStore, StorageError};
 
-use crate::state::applier::{BATCH_BYTES, advance, to_machine};
-use crate::state::digests;
+use crate::state::applier::{advance, to_machine};
+
 use crate::wire::codec::{self, AppliedPosition};
-use crate::wire::types::{Address, LeaderId, LogEntry, Payload, Vote, size};
+use crate::wire::types::{Address, LeaderId, LogEntry, Vote};
 use crate::{Entry, state::machine::StateRange};
 
 /// Entries read at once.
@@ -215,7 +215,7 @@ mod tests {
 
     use super::*;
     use crate::wire::trace::Trace;
-    use crate::wire::types::{Command, LogId, StoredMembership};
+    use crate::wire::types::{Command, LogId, Payload, StoredMembership};
 
     fn log_id(index: u64) -> LogId {
         LogId::new(openraft::vote::RaftLeaderId::to_committed(&LeaderId { term: 3, node_id: 1 }), index)

@@ -8,6 +8,7 @@ use std::time::Duration;
 use mainstay_api::grpc::{Frame, RpcMessage};
 use mainstay_api::pb::grpc::health::v1::health_check_response::ServingStatus;
 use mainstay_api::pb::grpc::health::v1::{HealthCheckRequest, HealthCheckResponse};
+use mainstay_base::Knob;
 use mainstay_node::Service;
 use mainstay_runtime::Runtime;
 use tonic::Status;
@@ -26,7 +27,7 @@ const KNOWN: [&str; 4] = [
     "temporal.api.adminservice.v1.AdminService",
 ];
 /// How often a watcher's answer is looked at again.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const LOOK_EVERY: Knob<Duration> = Knob::near("frontend health: look every", Duration::from_millis(500));
 
 /// The health service.
 pub(crate) struct Health<R, S> {
@@ -58,7 +59,7 @@ impl<R: Runtime, S: Service> Health<R, S> {
                     return Next::Changed(if known { status_now(&frontend) } else { ServingStatus::ServiceUnknown });
                 };
                 loop {
-                    if closing.unless(R::sleep(LOOK_EVERY)).await.is_none() {
+                    if closing.unless(R::sleep(LOOK_EVERY.get())).await.is_none() {
                         return Next::Closing;
                     }
                     let now = status_now(&frontend);

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::Request;
+use mainstay_base::Knob;
 use mainstay_node::Service;
 use mainstay_node::service::PreDecodeWait;
 use tonic::body::Body;
@@ -23,7 +24,7 @@ const METHODS: [&str; 3] = ["StartWorkflowExecution", "SignalWithStartWorkflowEx
 const MESSAGE_MAX: usize = 4 << 10;
 /// The SDKs' deadline for a call including its retries. A call with a longer one is rejected after this time, and
 /// retried.
-const TIMEOUT_MAX: Duration = Duration::from_secs(10);
+const TIMEOUT_MAX: Knob<Duration> = Knob::near("frontend pre decode: timeout max", Duration::from_secs(10));
 
 /// A handle to the node that sheds new work before the caller's deadline. `None` for other methods and for calls
 /// without a deadline.
@@ -42,7 +43,7 @@ pub(crate) fn wait_of<'a>(
         return None;
     }
     let namespace = service.namespace(named_namespace(request.headers()))?;
-    service.pre_decode_wait(namespace, timeout.map_or(TIMEOUT_MAX, |given| given.min(TIMEOUT_MAX)))
+    service.pre_decode_wait(namespace, timeout.map_or(TIMEOUT_MAX.get(), |given| given.min(TIMEOUT_MAX.get())))
 }
 
 /// Returns the request once it is admitted.

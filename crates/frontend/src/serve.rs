@@ -10,7 +10,7 @@ use std::time::Duration;
 use hyper::body::Incoming;
 use hyper::server::conn::http2;
 use hyper_util::rt::TokioIo;
-use mainstay_base::Certificate;
+use mainstay_base::{Certificate, Knob};
 use mainstay_node::Service;
 use mainstay_runtime::{Runtime, Select2, select2};
 use tokio::sync::mpsc;
@@ -24,21 +24,22 @@ use crate::timer::Host;
 use crate::transport::expect_http2;
 
 /// A client that does not finish HTTP/2's preface in this time is dropped.
-const PREFACE_TIMEOUT: Duration = Duration::from_secs(20);
+const PREFACE_TIMEOUT: Knob<Duration> = Knob::near("frontend serve: preface timeout", Duration::from_secs(20));
 /// A connection of about this age is asked to end, as in Temporal: the client opens another one and chooses its node anew. Otherwise all
 /// clients would stay where they went while other nodes were restarted.
-const AGE_DEFAULT: Duration = Duration::from_secs(300);
+const AGE_DEFAULT: Knob<Duration> = Knob::near("frontend serve: age default", Duration::from_secs(300));
 /// Stands for no limit.
 const AGE_MAX: Duration = Duration::from_secs(365 * 86_400);
 /// How long the calls on it may go on; longer than any poll.
-const AGE_GRACE: Duration = Duration::from_secs(70);
+const AGE_GRACE: Knob<Duration> = Knob::near("frontend serve: age grace", Duration::from_secs(70));
 /// Calls that were cancelled before they were looked at, on one connection. After a moment in which nothing was read (a busy machine) they
 /// come all at once; beyond the limit the connection is closed, with all other calls on it. The library's own limit is 20.
 const CANCELLED_MAX: usize = 64 << 10;
 /// After a failed accept (too many open files) the loop rests this long.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(60);
-const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
+const ACCEPT_PAUSE: Knob<Duration> = Knob::near("frontend serve: accept pause", Duration::from_millis(50));
+const KEEP_ALIVE_INTERVAL: Knob<Duration> =
+    Knob::new("frontend serve: keep alive interval", Duration::from_secs(60), &[Duration::from_secs(10)]);
+const KEEP_ALIVE_TIMEOUT: Knob<Duration> = Knob::near("frontend serve: keep alive timeout", Duration::from_secs(20));
 const HEADER_LIST_SIZE_MAX: u32 = 64 << 10;
 const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 4 << 20;
@@ -95,7 +96,7 @@ impl<R: Runtime, S: Service> Clone for Connections<R, S> {
 async fn accept_all<R: Runtime, S: Service>(mut listener: R::Listener, connections: Connections<R, S>) {
     loop {
         let Ok((stream, client)) = R::accept(&mut listener).await else {
-            R::sleep(ACCEPT_PAUSE).await;
+            R::sleep(ACCEPT_PAUSE.get()).await;
             continue;
         };
         let mut connections = connections.clone();
@@ -109,7 +110,7 @@ async fn accept_all<R: Runtime, S: Service>(mut listener: R::Listener, connectio
 
 async fn converse<R: Runtime, S: Service>(stream: R::Stream, connections: Connections<R, S>) {
     let Connections { router, closing, streams_max, open, .. } = connections;
-    let preface = either(expect_http2(stream), R::sleep(PREFACE_TIMEOUT));
+    let preface = either(expect_http2(stream), R::sleep(PREFACE_TIMEOUT.get()));
     let Some(Some(Ok(Some(stream)))) = closing.unless(preface).await else { return };
     let certificate = R::certificate(stream.get_ref());
     let age = age_max::<R>(router.config().connection_age.get(), certificate.as_deref());
@@ -117,8 +118,8 @@ async fn converse<R: Runtime, S: Service>(stream: R::Stream, connections: Connec
     let connection = http2::Builder::new(host.clone())
         .timer(host)
         .auto_date_header(false)
-        .keep_alive_interval(Some(KEEP_ALIVE_INTERVAL))
-        .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
+        .keep_alive_interval(Some(KEEP_ALIVE_INTERVAL.get()))
+        .keep_alive_timeout(KEEP_ALIVE_TIMEOUT.get())
         .max_concurrent_streams(streams_max)
         .max_pending_accept_reset_streams(CANCELLED_MAX)
         .max_header_list_size(HEADER_LIST_SIZE_MAX)
@@ -135,7 +136,7 @@ async fn converse<R: Runtime, S: Service>(stream: R::Stream, connections: Connec
         }
         Select2::Second(Select2::Second(())) => {
             connection.as_mut().graceful_shutdown();
-            let _ = either(stream.drive(connection), R::sleep(AGE_GRACE)).await;
+            let _ = either(stream.drive(connection), R::sleep(AGE_GRACE.get())).await;
         }
     }
     drop(open);
@@ -144,12 +145,12 @@ async fn converse<R: Runtime, S: Service>(stream: R::Stream, connections: Connec
 /// The maximum age of a connection. With a client certificate it is short enough for calls to drain before the
 /// certificate expires.
 fn age_max<R: Runtime>(configured: Option<Duration>, certificate: Option<&Certificate>) -> Duration {
-    let mean = configured.map_or(AGE_DEFAULT, |age| if age.is_zero() { AGE_MAX } else { age.min(AGE_MAX) });
+    let mean = configured.map_or(AGE_DEFAULT.get(), |age| if age.is_zero() { AGE_MAX } else { age.min(AGE_MAX) });
     let age = mean / 10 * 9 + Duration::from_nanos((R::random() % (mean / 5).as_nanos().max(1)) as u64);
     let Some(certificate) = certificate else { return age };
     let left = certificate.not_after.as_nanos().saturating_sub(R::wall_clock().as_nanos());
     let left = Duration::from_nanos(u64::try_from(left).unwrap_or_default());
-    age.min(left.saturating_sub(AGE_GRACE).max(left / 2))
+    age.min(left.saturating_sub(AGE_GRACE.get()).max(left / 2))
 }
 
 /// One connection's requests.

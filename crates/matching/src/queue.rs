@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mainstay_base::limits::{PRIORITY_LEVELS, PRIORITY_LEVELS_CEILING};
-use mainstay_base::{Duration, Timestamp, sometimes};
+use mainstay_base::{Duration, Knob, Timestamp, sometimes};
 
 use crate::fairness::Turns;
 use crate::flow::Flows;
@@ -21,7 +21,8 @@ use crate::scaling::{Advisor, Pressure};
 use crate::types::{Concurrency, Fairness, Limits, Poller, PollerId, QueueInfo, QueueKind, Task, TaskId, VersionKey};
 
 /// As long as the window of the rates beside it.
-const LIMITING_SHOWN: Duration = Duration::from_secs(30);
+const LIMITING_SHOWN: Knob<Duration> =
+    Knob::new("matching queue: limiting shown", Duration::from_secs(30), &[Duration::from_secs(5)]);
 /// The rate that workers of Go's SDK ask for if their user has set none.
 const UNLIMITED_RATE: f64 = 100_000.0;
 
@@ -459,7 +460,8 @@ impl Queue {
     }
 
     fn is_limiting(&self, now: Timestamp) -> bool {
-        self.last_limited.is_some_and(|at| now - at < LIMITING_SHOWN) || matches!(self.next_match(now), Some(Err(_)))
+        self.last_limited.is_some_and(|at| now - at < LIMITING_SHOWN.get())
+            || matches!(self.next_match(now), Some(Err(_)))
     }
 
     pub fn backlog_age(&self, now: Timestamp) -> Duration {

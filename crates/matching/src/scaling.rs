@@ -1,13 +1,15 @@
 //! Advice to workers that scale their polls: one fewer after a long wait, one more while tasks wait or come faster than they go.
 
-use mainstay_base::{Duration, Timestamp};
+use mainstay_base::{Duration, Knob, Timestamp};
 
 use crate::limiter::{Limiter, Ready};
 
 /// If a poll waited this long for its task, the worker is told to poll less.
-const IDLE: Duration = Duration::from_nanos(1_000_000_000);
+const IDLE: Knob<Duration> =
+    Knob::new("matching scaling: idle", Duration::from_nanos(1_000_000_000), &[Duration::from_millis(100)]);
 /// If the oldest task waits for longer than this, the worker is told to poll more.
-const BACKLOG_AGE: Duration = Duration::from_nanos(200_000_000);
+const BACKLOG_AGE: Knob<Duration> =
+    Knob::new("matching scaling: backlog age", Duration::from_nanos(200_000_000), &[Duration::from_millis(20)]);
 /// The same if tasks come faster than they are handed out by this factor.
 const ADD_FACTOR: f64 = 1.2;
 /// Advice to poll more is given at most this often.
@@ -32,11 +34,11 @@ impl Advisor {
 
     /// By how many polls a worker should change what it does: −1, 0 or 1.
     pub fn advise(&mut self, waited: Duration, pressure: &Pressure, now: Timestamp) -> i32 {
-        if waited >= IDLE {
+        if waited >= IDLE.get() {
             return -1;
         }
         let growing = pressure.dispatch_rate > 0.0 && pressure.add_rate > ADD_FACTOR * pressure.dispatch_rate;
-        if !(pressure.backlog_age > BACKLOG_AGE || growing) || self.0.ready(now) != Ready::Now {
+        if !(pressure.backlog_age > BACKLOG_AGE.get() || growing) || self.0.ready(now) != Ready::Now {
             return 0;
         }
         self.0.spend(now);
@@ -57,7 +59,7 @@ mod tests {
         let now = Timestamp::from_nanos(0);
         let mut advisor = Advisor::new(now);
         let brief = Duration::from_nanos(1);
-        assert_eq!(advisor.advise(IDLE, &pressure(999, 9.0, 1.0), now), -1);
+        assert_eq!(advisor.advise(IDLE.get(), &pressure(999, 9.0, 1.0), now), -1);
         assert_eq!(advisor.advise(brief, &pressure(200, 1.0, 1.0), now), 0);
         assert_eq!(advisor.advise(brief, &pressure(201, 1.0, 1.0), now), 1);
         assert_eq!(advisor.advise(brief, &pressure(0, 1.3, 1.0), now), 1);

@@ -3,19 +3,20 @@
 
 use std::time::Duration;
 
+use mainstay_base::Knob;
 use mainstay_runtime::Runtime;
 
 use crate::node::Node;
 
 /// How long calls in progress may go on after a stop was asked for.
-pub const DRAIN_WITHIN: Duration = Duration::from_secs(2);
+pub const DRAIN_WITHIN: Knob<Duration> = Knob::near("shutdown: drain within", Duration::from_secs(2));
 /// How long the node may take to stop after them.
-const STOP_WITHIN: Duration = Duration::from_secs(2);
+const STOP_WITHIN: Knob<Duration> = Knob::near("shutdown: stop within", Duration::from_secs(2));
 
 impl<R: Runtime> Node<R> {
     /// [`Node::stop`] with a time limit, for a process that is about to exit.
     pub async fn shut_down(&self) {
-        if R::timeout(STOP_WITHIN, self.stop()).await.is_err() {
+        if R::timeout(STOP_WITHIN.get(), self.stop()).await.is_err() {
             tracing::warn!("the node did not stop in time; the next start recovers");
         }
     }

@@ -43,7 +43,7 @@ use crate::state::full_disks::FullDisks;
 use crate::upkeep::{clock_history, disk_space, flush, scheduling_lag};
 
 /// How long a starting node waits until it has heard of its cluster. After that it serves anyway.
-const MEET_WITHIN: Duration = Duration::from_secs(20);
+const MEET_WITHIN: Knob<Duration> = Knob::near("start: meet within", Duration::from_secs(20));
 /// Rows of a shard that stay in memory, at most twice as many bytes. A running workflow has a few kilobytes of them.
 const RECENT_BYTES: Knob<usize> = Knob::new("row cache: bytes of a generation", 2 << 20, &[512, 16_384]);
 /// Dirty rows of all shards at which apply waits for their write-back. Below it, [`flush`] writes them back.
@@ -99,7 +99,8 @@ impl<R: Runtime> Node<R> {
         let meeting = node.clone();
         // If it takes longer, it goes on while the node serves.
         let _met =
-            R::timeout(MEET_WITHIN, R::spawn_joinable("first contact", async move { meet(&meeting).await })).await;
+            R::timeout(MEET_WITHIN.get(), R::spawn_joinable("first contact", async move { meet(&meeting).await }))
+                .await;
         Ok(node)
     }
 
@@ -155,7 +156,7 @@ async fn meet<R: Runtime>(node: &Node<R>) {
             node.state().has_met.store(true, Ordering::Release);
             return;
         }
-        R::sleep(Duration::from_millis(50)).await;
+        R::sleep(Knob::near("start: wait in meet", Duration::from_millis(50)).get()).await;
     }
 }
 
@@ -365,6 +366,6 @@ pub(crate) async fn follow<R: Runtime>(node: Node<R>) {
         if std::mem::replace(&mut known, served) != served {
             splits::reload_outboxes(&node);
         }
-        node.sleep_or_wake(IDLE_FOR, changed).await;
+        node.sleep_or_wake(IDLE_FOR.get(), changed).await;
     }
 }

@@ -70,7 +70,7 @@ pub(crate) async fn run(machine: Arc<Machine>, termination: Arc<Termination>) {
     };
     let mut settings = mainstay_frontend::Config {
         resources: node.resources().clone(),
-        shutdown_timeout: DRAIN_WITHIN,
+        shutdown_timeout: DRAIN_WITHIN.get(),
         workflow_pause: true.into(),
         switches: mainstay_frontend::Switches::ALL.into(),
         ..mainstay_frontend::Config::default()

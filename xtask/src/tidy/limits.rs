@@ -5,7 +5,7 @@ use super::tree::Tree;
 
 const PAGE: &str = "docs/using/limits.md";
 const SHARED: &str = "base/src/limits.rs";
-const SETTINGS: &str = "crates/server/src/serve/dynamic_config.rs";
+const SETTINGS: &str = "crates/server/src/serve/dynamic_config/keys.rs";
 
 pub fn check(tree: &Tree, offences: &mut Vec<String>) {
     let page = tree.text(PAGE).unwrap_or_default();

@@ -2,6 +2,7 @@
 //! documents name, how long a file may be, whether the mutants still fit the code.
 
 mod documents;
+mod durations;
 mod imports;
 pub mod layers;
 mod limits;
@@ -23,6 +24,7 @@ pub fn check() -> Result<(), Failure> {
     let mut offences = Vec::new();
     words::check(&tree, &mut offences);
     spawns::check(&tree, &mut offences);
+    durations::check(&tree, &mut offences);
     layers::check(&tree, &mut offences);
     modules::CRATES.iter().for_each(|rules| imports::check(rules, &tree, &mut offences));
     documents::check(&tree, &mut offences);

@@ -18,7 +18,7 @@ use crate::archive::{Archive, Copy, End, ExpiryStats, Next};
 /// A shorter log replays quickly, and is no reason for a full copy.
 const LOG_BYTES_MIN: Knob<u64> = Knob::new("archive: bytes of log that make a full copy due", 64 << 20, &[32 << 10]);
 /// How long this node may take to apply what others have.
-const APPLY_WITHIN: Duration = Duration::from_secs(30);
+const APPLY_WITHIN: Knob<Duration> = Knob::near("backup archiver log upload: apply within", Duration::from_secs(30));
 
 /// How the upload of a restore point ended.
 enum UploadOutcome {
@@ -177,7 +177,7 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
         for group in &point.groups {
             let mut after = self.end.as_ref().and_then(|end| end.upto(group.group));
             sometimes!(after.is_none(), "archive: the log of a new shard began");
-            let mut until = R::Instant::now() + APPLY_WITHIN;
+            let mut until = R::Instant::now() + APPLY_WITHIN.get();
             while after.is_none_or(|after| after < group.applied) {
                 let part = self.archiver.node.log_part(group.group, after, group.applied).await?;
                 let Some(part) = part else { return Ok(UploadOutcome::LogPurged) };
@@ -186,10 +186,11 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
                     if R::Instant::now() > until {
                         return Err(ArchiverError::ReplicaBehind(group.group));
                     }
-                    R::sleep(Duration::from_millis(20)).await;
+                    R::sleep(Knob::near("backup archiver log upload: wait in upload", Duration::from_millis(20)).get())
+                        .await;
                     continue;
                 }
-                until = R::Instant::now() + APPLY_WITHIN;
+                until = R::Instant::now() + APPLY_WITHIN.get();
                 after = Some(part.upto);
                 next.add(group.group, part.upto, part.commands)?;
                 if next.is_full() {

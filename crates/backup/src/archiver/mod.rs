@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use futures_util::future::join;
 use mainstay_api::record::ArchiveRecord;
-use mainstay_base::sometimes;
+use mainstay_base::{Knob, sometimes};
 use mainstay_runtime::{Instant, Runtime, Select2, select2};
 
 pub use schedule::Schedule;
@@ -36,7 +36,7 @@ use restore_points::RestorePoints;
 use status::StatusReporter;
 
 /// How long a replica may take to have what the archive has.
-const CATCH_UP_WITHIN: Duration = Duration::from_secs(10);
+const CATCH_UP_WITHIN: Knob<Duration> = Knob::near("backup archiver: catch up within", Duration::from_secs(10));
 
 /// Opens the object store at an address, without a request to it.
 pub type OpenStore = Arc<dyn Fn(&str) -> Result<Arc<dyn Store>, Problem> + Send + Sync>;
@@ -127,7 +127,7 @@ impl Archiver {
     /// Checks that the archived log has not diverged from the cluster's. It has if the machines were rolled back to a
     /// snapshot, or if a clone of them runs elsewhere; continuing would mix two histories.
     async fn check_not_diverged<R: Runtime>(&self, end: &End) -> Result<(), ArchiverError> {
-        let until = R::Instant::now() + CATCH_UP_WITHIN;
+        let until = R::Instant::now() + CATCH_UP_WITHIN.get();
         let is_behind = |ends: &[u64]| {
             let place = |group: u32| ends.get(group as usize).copied().unwrap_or_default();
             end.groups.iter().find(|known| place(known.group) < known.upto).map(|known| known.group)

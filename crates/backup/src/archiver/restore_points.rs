@@ -15,7 +15,8 @@ use super::status::StatusReporter;
 use super::{ArchiveSource, Archiver};
 
 /// The pause after the first restore point of a log has failed.
-const FIRST_AGAIN_AFTER: Duration = Duration::from_millis(200);
+const FIRST_AGAIN_AFTER: Knob<Duration> =
+    Knob::near("backup archiver restore points: first again after", Duration::from_millis(200));
 /// This many failures in a row are reported.
 const TRIES: u32 = 5;
 /// A day of restore points. If the store is unreachable for longer, every second one is dropped.
@@ -41,7 +42,7 @@ pub async fn first<R: Runtime>(node: &dyn ArchiveSource) -> Result<BackupPoint, 
         match node.archive_restore_point().await {
             Err(error) if tries == TRIES => return Err(ArchiverError::NoRestorePoint(error)),
             // Another write barrier may have been in place.
-            Err(_) => R::sleep(FIRST_AGAIN_AFTER * tries).await,
+            Err(_) => R::sleep(FIRST_AGAIN_AFTER.get() * tries).await,
             Ok(point) => return Ok(point),
         }
         tries += 1;

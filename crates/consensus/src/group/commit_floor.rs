@@ -18,8 +18,8 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::future::join_all;
-use mainstay_base::sometimes;
 use mainstay_base::sync::lock;
+use mainstay_base::{Knob, sometimes};
 use mainstay_runtime::{Instant, Runtime};
 use tokio::sync::Notify;
 
@@ -30,14 +30,16 @@ use crate::wire::types::{LeaderId, LogId};
 use crate::wire::vote_limit::VOTE_WITHIN;
 
 /// Votes wait so long for a node that is silent: about as long as a replica that starts waits for a leader anyway.
-const ASK_WITHIN: Duration = Duration::from_millis(1_500);
-const PASS_ON_WITHIN: Duration = Duration::from_millis(700);
+const ASK_WITHIN: Knob<Duration> = Knob::near("consensus group commit floor: ask within", Duration::from_millis(1_500));
+const PASS_ON_WITHIN: Knob<Duration> =
+    Knob::near("consensus group commit floor: pass on within", Duration::from_millis(700));
 /// How long a replica waits, over all rounds, for nodes that run and do not answer. One may hang in its start for ever.
-const WAIT_MAX: Duration = Duration::from_millis(3_500);
-const RETRY_AFTER: Duration = Duration::from_millis(100);
+const WAIT_MAX: Knob<Duration> = Knob::near("consensus group commit floor: wait max", Duration::from_millis(3_500));
+const RETRY_AFTER: Knob<Duration> = Knob::near("consensus group commit floor: retry after", Duration::from_millis(100));
 
 const _: () = assert!(
-    WAIT_MAX.as_millis() + RETRY_AFTER.as_millis() + ASK_WITHIN.as_millis() < VOTE_WITHIN.as_millis(),
+    WAIT_MAX.production().as_millis() + RETRY_AFTER.production().as_millis() + ASK_WITHIN.production().as_millis()
+        < VOTE_WITHIN.production().as_millis(),
     "a candidate would give up a vote that waits for a round"
 );
 
@@ -107,7 +109,7 @@ impl CommitFloor {
         let (mut answered, mut has_waited) = (BTreeSet::new(), false);
         loop {
             let mut starting = BTreeSet::new();
-            for (node, outcome) in self.learn(peers, nodes, question(group, true), ASK_WITHIN).await {
+            for (node, outcome) in self.learn(peers, nodes, question(group, true), ASK_WITHIN.get()).await {
                 match outcome {
                     Ok(()) => _ = answered.insert(node),
                     // A node listens before it has opened its groups, and a restart breaks its connections.
@@ -122,7 +124,7 @@ impl CommitFloor {
                 nodes.retain(|node| {
                     !answered.contains(node) && (starting.contains(node) || inquiry.awaited.contains(node))
                 });
-                if nodes.is_empty() || inquiry.waited + begun.elapsed() >= WAIT_MAX {
+                if nodes.is_empty() || inquiry.waited + begun.elapsed() >= WAIT_MAX.get() {
                     if has_waited {
                         inquiry.waited += begun.elapsed();
                     }
@@ -134,7 +136,7 @@ impl CommitFloor {
             }
             sometimes!(!starting.is_empty(), "election: commits of a starting node awaited");
             has_waited = true;
-            R::sleep(RETRY_AFTER).await;
+            R::sleep(RETRY_AFTER.get()).await;
         }
     }
 
@@ -146,7 +148,7 @@ impl CommitFloor {
     pub async fn pass_on<R: Runtime>(&self, peers: &Peers<R>, group: u32, from: u64, asked: Bytes) {
         if Input::raw(asked, "question for the committed entry").flag().unwrap_or_default() {
             let others = peers.nodes().into_iter().filter(|node| *node != from).collect();
-            self.learn(peers, others, question(group, false), PASS_ON_WITHIN).await;
+            self.learn(peers, others, question(group, false), PASS_ON_WITHIN.get()).await;
         }
     }
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use mainstay_base::sometimes;
+use mainstay_base::{Knob, sometimes};
 use mainstay_runtime::{Instant, Runtime};
 use openraft::errors::{ClientWriteError, RaftError};
 
@@ -17,8 +17,8 @@ use crate::wire::trace::Trace;
 use crate::wire::types::Command;
 use crate::{Error, Group, Machine};
 
-const ASK_WITHIN: Duration = Duration::from_secs(2);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const ASK_WITHIN: Knob<Duration> = Knob::near("consensus group compare: ask within", Duration::from_secs(2));
+const LOOK_EVERY: Knob<Duration> = Knob::near("consensus group compare: look every", Duration::from_millis(100));
 
 /// What a comparison of a group's replicas found.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -104,8 +104,9 @@ impl<R: Runtime, M: Machine> Group<R, M> {
                 let digest = if *node == self.0.node {
                     self.0.digests.at(index)
                 } else if let Some(peers) = &self.0.peers {
-                    let asked =
-                        peers.call(*node, RAFT_SERVICE, digests::question(self.0.log.id(), index), ASK_WITHIN).await;
+                    let asked = peers
+                        .call(*node, RAFT_SERVICE, digests::question(self.0.log.id(), index), ASK_WITHIN.get())
+                        .await;
                     asked.ok().and_then(|answer| digests::read_answer(&answer))
                 } else {
                     None
@@ -116,7 +117,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             if known.len() == nodes.len() || time_is_up || self.quarantined().is_some() {
                 return known;
             }
-            R::sleep(LOOK_EVERY).await;
+            R::sleep(LOOK_EVERY.get()).await;
         }
     }
 
@@ -127,7 +128,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         } else if let Some(peers) = &self.0.peers {
             // If it does not arrive, the next comparison finds the same.
             let _told =
-                peers.call(node, RAFT_SERVICE, digests::mismatch(self.0.log.id(), index, most), ASK_WITHIN).await;
+                peers.call(node, RAFT_SERVICE, digests::mismatch(self.0.log.id(), index, most), ASK_WITHIN.get()).await;
         }
     }
 }

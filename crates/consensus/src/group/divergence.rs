@@ -12,8 +12,8 @@ use std::cmp::Ordering;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use mainstay_base::Reason;
 use mainstay_base::sync::lock;
+use mainstay_base::{Knob, Reason};
 use mainstay_runtime::{Instant, Runtime};
 
 use crate::log::group_log::GroupLog;
@@ -24,10 +24,10 @@ use crate::wire::types::{LeaderId, LogId};
 /// How the refusal of a diverged replica begins.
 const LOST: &str = Reason::WritesLost.text();
 /// A majority that refuses a leader has elected another by then. So a replica that still hears of it is in the minority.
-const STOP_AFTER: Duration = Duration::from_secs(6);
+const STOP_AFTER: Knob<Duration> = Knob::near("consensus group divergence: stop after", Duration::from_secs(6));
 
 /// After a longer silence of that leader the time begins again: the network may have kept the majority from electing.
-const SILENCE_MAX: Duration = Duration::from_secs(2);
+const SILENCE_MAX: Knob<Duration> = Knob::near("consensus group divergence: silence max", Duration::from_secs(2));
 
 /// The leader whose log contradicts an entry that is committed here.
 pub(crate) struct Divergence<R: Runtime>(Mutex<Option<RefusalStreak<R>>>);
@@ -61,7 +61,7 @@ impl<R: Runtime> Divergence<R> {
         let since = {
             let (mut known, now) = (lock(&self.0), R::Instant::now());
             let since = match known.as_ref().filter(|refused| refused.leader == leader) {
-                Some(refused) if now - refused.last <= SILENCE_MAX => refused.since,
+                Some(refused) if now - refused.last <= SILENCE_MAX.get() => refused.since,
                 None if named.all(|theirs| fit_one_log(committed, theirs)) => return Ok(()),
                 _ => now,
             };
@@ -76,7 +76,7 @@ impl<R: Runtime> Divergence<R> {
             log.id(),
             committed.index
         );
-        if since.elapsed() > STOP_AFTER {
+        if since.elapsed() > STOP_AFTER.get() {
             R::fatal(&reason);
         }
         Err(reason)

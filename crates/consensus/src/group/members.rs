@@ -268,7 +268,8 @@ impl<R: Runtime, M: Machine> Group<R, M> {
                 sometimes!("leader transfer: target too far behind");
                 return Err(Error::Members(format!("node {node} is at {matched:?}, and the log at {last}")));
             }
-            R::sleep(Duration::from_millis(20)).await;
+            R::sleep(Knob::near("consensus group members: wait in wait for lag", Duration::from_millis(20)).get())
+                .await;
         }
     }
 

@@ -22,7 +22,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use mainstay_base::sometimes;
+use mainstay_base::{Knob, sometimes};
 use mainstay_runtime::{Instant, Runtime, Select2, select2};
 use mainstay_storage::StorageError;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -57,7 +57,7 @@ use write_barrier::BarrierState;
 type Handle<R, M> = Raft<Types<R, <M as Machine>::Reply>, Applier<R, M>>;
 
 /// How long a replica that lacks commits and knows no other member waits for a leader.
-const ALONE_AFTER: Duration = Duration::from_secs(30);
+const ALONE_AFTER: Knob<Duration> = Knob::near("consensus group: alone after", Duration::from_secs(30));
 
 /// Bytes of one proposal: a message must hold it, and others of its kind.
 const PROPOSAL_BYTES_MAX: usize = 60 << 20;
@@ -422,7 +422,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
 /// of a group with one replica, and cannot send them.
 async fn lead_if_left_alone<R: Runtime, M: Machine>(group: Weak<Inner<R, M>>) {
     let Some(vote) = group.upgrade().map(|group| group.log.tail().vote()) else { return };
-    R::sleep(ALONE_AFTER).await;
+    R::sleep(ALONE_AFTER.get()).await;
     let Some(group) = group.upgrade().map(Group) else { return };
     if group.is_single_node() && group.0.log.tail().vote() == vote {
         group.0.floor.stop_asking();

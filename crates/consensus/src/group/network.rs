@@ -41,13 +41,16 @@ const PIPELINE: Knob<usize> = Knob::new("replication: appends in flight", 8, &[2
 /// An append that is not answered in this time counts as lost, and its entries are sent again. A slow disk needs less,
 /// also if it has to store a new leader's vote before. Peers that are gone are noticed sooner, since their connection
 /// is silent.
-const APPEND_WITHIN: Duration = Duration::from_secs(6);
+const APPEND_WITHIN: Knob<Duration> = Knob::near("consensus group network: append within", Duration::from_secs(6));
 
-const _: () = assert!(3 * SYNC_MAX.as_millis() < APPEND_WITHIN.as_millis(), "a slow disk would get all entries again");
+const _: () = assert!(
+    3 * SYNC_MAX.production().as_millis() < APPEND_WITHIN.production().as_millis(),
+    "a slow disk would get all entries again"
+);
 
 /// A large append gets a second more for each MiB. Otherwise a slow link would be sent it again and again.
 fn append_within(bytes: usize) -> Duration {
-    APPEND_WITHIN + Duration::from_secs((bytes.saturating_sub(LARGE_FRAME_BYTES) >> 20) as u64)
+    APPEND_WITHIN.get() + Duration::from_secs((bytes.saturating_sub(LARGE_FRAME_BYTES) >> 20) as u64)
 }
 
 /// Makes openraft's clients for the other members.
@@ -305,7 +308,8 @@ impl<R: Runtime, M: Machine> Peer<R, M> {
         request: VoteRequest<T<R, M>>,
     ) -> Result<VoteResponse<T<R, M>>, RPCError<T<R, M>>> {
         let message = rpc::vote(self.group, method, &request);
-        let answer = call(self.peers.clone(), self.id, message, VOTE_WITHIN).await.map_err(|error| failed(&error))?;
+        let answer =
+            call(self.peers.clone(), self.id, message, VOTE_WITHIN.get()).await.map_err(|error| failed(&error))?;
         rpc::read_vote_answer(answer).map_err(garbled)
     }
 }
@@ -403,7 +407,8 @@ impl<R: Runtime, M: Machine> RaftNetworkV2<T<R, M>> for Peer<R, M> {
         _: RPCOption,
     ) -> Result<TransferLeaderResponse<T<R, M>>, RPCError<T<R, M>>> {
         let message = rpc::transfer(self.group, &request);
-        let answer = call(self.peers.clone(), self.id, message, APPEND_WITHIN).await.map_err(|error| failed(&error))?;
+        let answer =
+            call(self.peers.clone(), self.id, message, APPEND_WITHIN.get()).await.map_err(|error| failed(&error))?;
         match answer.first() {
             Some(&rpc::TRANSFER_BEGUN) => Ok(Ok(())),
             Some(_) => {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mainstay_base::sometimes;
+use mainstay_base::{Knob, sometimes};
 use mainstay_runtime::{Instant, Runtime, Select2, select2};
 use mainstay_storage::{StateBatch, StorageError};
 use openraft::Raft;
@@ -40,15 +40,21 @@ use crate::wire::rpc::{self, Append, AppendReply, Method};
 use crate::wire::types::{Data, LeaderId, LogId, Snapshot, SnapshotMeta, StagedSnapshot, Types, Vote};
 
 /// How long a replica in quarantine waits until it knows that the state it was sent is committed.
-const COMMITTED_WITHIN: Duration = Duration::from_secs(10);
+const COMMITTED_WITHIN: Knob<Duration> =
+    Knob::near("consensus group peer calls: committed within", Duration::from_secs(10));
 /// How long large messages of a leader's node excuse its silence. A node that sends them may still have stopped leading.
-const HEARTBEAT_DELAY_MAX: Duration = Duration::from_secs(30);
+const HEARTBEAT_DELAY_MAX: Knob<Duration> =
+    Knob::near("consensus group peer calls: heartbeat delay max", Duration::from_secs(30));
 /// Before a snapshot that did not fit begins again, so that those of other groups get its space.
-const NO_ROOM_PAUSE: Duration = Duration::from_secs(3);
+const NO_ROOM_PAUSE: Knob<Duration> = Knob::near("consensus group peer calls: no room pause", Duration::from_secs(3));
 /// How long the next leader waits for its own disk before it takes over.
-const DURABLE_WITHIN: Duration = Duration::from_millis(2500);
+const DURABLE_WITHIN: Knob<Duration> =
+    Knob::near("consensus group peer calls: durable within", Duration::from_millis(2500));
 
-const _: () = assert!(SYNC_MAX.as_millis() < DURABLE_WITHIN.as_millis(), "nobody with a slow disk could take over");
+const _: () = assert!(
+    SYNC_MAX.production().as_millis() < DURABLE_WITHIN.production().as_millis(),
+    "nobody with a slow disk could take over"
+);
 
 type Handle<R, M> = Raft<Types<R, <M as Machine>::Reply>, Applier<R, M>>;
 
@@ -298,7 +304,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
     fn heartbeat_delay(&self, vote: &Vote) -> Duration {
         let peers = self.peers.as_ref().and_then(WeakPeers::upgrade);
         match peers.is_some_and(|peers| peers.receives_large_call(vote.leader_id.node_id, self.timeout.lease)) {
-            true => HEARTBEAT_DELAY_MAX,
+            true => HEARTBEAT_DELAY_MAX.get(),
             false => Duration::ZERO,
         }
     }
@@ -428,7 +434,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         let me = self.raft.metrics().borrow_watched().id;
         if let Some(last) = request.last_log_id().filter(|_| *request.to_node_id() == me) {
             // openraft waits for this, too, but too short a time for a slow disk.
-            let _late = R::timeout(DURABLE_WITHIN, self.log.durable(last.index)).await;
+            let _late = R::timeout(DURABLE_WITHIN.get(), self.log.durable(last.index)).await;
             // Its election gets a whole timeout.
             self.timer.hear();
         }
@@ -528,7 +534,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
                 self.write(install::discard(self.group)).await.map_err(said)?;
                 self.disk_reserve.note_garbage();
             }
-            R::sleep(NO_ROOM_PAUSE).await;
+            R::sleep(NO_ROOM_PAUSE.get()).await;
             return Err(full);
         }
         let batch = known.part(self.group, &self.machine.range(), part).map_err(said)?;
@@ -637,13 +643,13 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
     /// Replaces the state of this replica by the one that it asked for.
     async fn rebuild(&self, staged: StagedSnapshot, position: AppliedPosition) -> Result<(), String> {
         let wanted = position.applied.map(|applied| applied.index);
-        let deadline = R::Instant::now() + COMMITTED_WITHIN;
+        let deadline = R::Instant::now() + COMMITTED_WITHIN.get();
         // A state must not be ahead of what this replica knows to be committed.
         while self.raft.metrics().borrow_watched().last_applied.map(|applied| applied.index) < wanted {
             if R::Instant::now() >= deadline {
                 return Err("the log here is behind the state".into());
             }
-            R::sleep(Duration::from_millis(20)).await;
+            R::sleep(Knob::near("consensus group peer calls: wait in rebuild", Duration::from_millis(20)).get()).await;
         }
         let rebuilt = self.raft.with_state_machine(move |applier| Box::pin(applier.rebuild(staged, position))).await;
         rebuilt.map_err(said)?.map_err(said)

@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
-use mainstay_base::sometimes;
+use mainstay_base::{Knob, sometimes};
 use mainstay_runtime::Runtime;
 
 use crate::group::Inner;
@@ -26,12 +26,15 @@ use crate::wire::rpc::{self, Method};
 use crate::{Group, Machine};
 
 /// A failed attempt is repeated after this.
-const RETRY_AFTER: Duration = Duration::from_millis(500);
+const RETRY_AFTER: Knob<Duration> = Knob::near("consensus group rebuild: retry after", Duration::from_millis(500));
 /// The leader answers a request for its state when the state is in place.
-const REBUILD_WITHIN: Duration = Duration::from_secs(600);
+const REBUILD_WITHIN: Knob<Duration> =
+    Knob::new("consensus group rebuild: rebuild within", Duration::from_secs(600), &[Duration::from_secs(660)]);
 
-const _: () =
-    assert!(REBUILD_WITHIN.as_secs() >= INSTALL_WITHIN.as_secs(), "a state would be asked for while one comes");
+const _: () = assert!(
+    REBUILD_WITHIN.production().as_secs() >= INSTALL_WITHIN.production().as_secs(),
+    "a state would be asked for while one comes"
+);
 
 /// Asks the leader to send its state, under this number.
 fn request(group: u32, transfer: u64) -> Bytes {
@@ -95,9 +98,9 @@ pub(crate) async fn run<R: Runtime, M: Machine>(group: Weak<Inner<R, M>>) {
             let message = request(group.0.log.id(), transfer);
             drop(group);
             // If it fails it is tried again.
-            let _rebuilt = peers.call(leader, RAFT_SERVICE, message, REBUILD_WITHIN).await;
+            let _rebuilt = peers.call(leader, RAFT_SERVICE, message, REBUILD_WITHIN.get()).await;
         }
-        R::sleep(RETRY_AFTER).await;
+        R::sleep(RETRY_AFTER.get()).await;
     }
 }
 

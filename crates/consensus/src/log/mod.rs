@@ -40,14 +40,16 @@ use queue::{Item, Queue, QueuedItem};
 const BATCH_OPERATIONS: Knob<usize> = Knob::new("log: operations of a batch", 1024, &[16, 64]);
 const BATCH_BYTES: u64 = 16 << 20;
 /// The least time from one sync to the next while the CPUs are saturated, and otherwise.
-const COMMIT_DELAY: Duration = Duration::from_millis(4);
-const USUAL_COMMIT_DELAY: Knob<Duration> = Knob::new("log: commit delay", Duration::ZERO, &[COMMIT_DELAY]);
+const COMMIT_DELAY: Knob<Duration> = Knob::near("consensus log: commit delay", Duration::from_millis(4));
+const USUAL_COMMIT_DELAY: Knob<Duration> = Knob::new("log: commit delay", Duration::ZERO, &[COMMIT_DELAY.production()]);
 /// A disk that needs longer than this counts as stopped, not as slow: elections do not wait longer for it.
-pub(crate) const SYNC_MAX: Duration = Duration::from_millis(1500);
+pub(crate) const SYNC_MAX: Knob<Duration> = Knob::near("consensus log: sync max", Duration::from_millis(1500));
 
 // A voter may wait for a sync that is under way, for that of another vote, and for its own.
-const _: () =
-    assert!(3 * SYNC_MAX.as_millis() < VOTE_WITHIN.as_millis(), "with slow disks no group would get a leader");
+const _: () = assert!(
+    3 * SYNC_MAX.production().as_millis() < VOTE_WITHIN.production().as_millis(),
+    "with slow disks no group would get a leader"
+);
 
 /// The log of a node. Clones are handles of the same one; its writer ends with the last of them.
 pub struct Log<R: Runtime> {
@@ -191,7 +193,7 @@ impl<R: Runtime> Syncs<R> {
     pub fn take(&self) -> Duration {
         self.with(|recent| {
             let under_way = recent.begun.map(|begun| R::Instant::now() - begun);
-            recent.longest.max(under_way.unwrap_or_default()).min(SYNC_MAX)
+            recent.longest.max(under_way.unwrap_or_default()).min(SYNC_MAX.get())
         })
     }
 }
@@ -235,7 +237,7 @@ impl<R: Runtime> Writer<R> {
 
     async fn delay_next_commit(&self, last: R::Instant) {
         let is_saturated = self.shared.is_cpu_saturated.load(Ordering::Relaxed);
-        let delay = if is_saturated { COMMIT_DELAY } else { USUAL_COMMIT_DELAY.get() };
+        let delay = if is_saturated { COMMIT_DELAY.get() } else { USUAL_COMMIT_DELAY.get() };
         if last.elapsed() < delay {
             sometimes!("log: commit delayed");
             R::sleep_until(last + delay).await;

@@ -111,8 +111,8 @@ pub(crate) async fn write_one<W: AsyncWrite + Unpin>(stream: &mut W, frame: &Fra
 /// Resolves when a connection was silent for too long; meanwhile asks for signs of life, if there is where to ask.
 pub(crate) async fn watch_silence<R: Runtime>(heard: &Mutex<R::Instant>, outbox: Option<&Outbox>) {
     loop {
-        R::sleep(PING_EVERY).await;
-        if R::Instant::now() - *lock(heard) > SILENCE_MAX {
+        R::sleep(PING_EVERY.get()).await;
+        if R::Instant::now() - *lock(heard) > SILENCE_MAX.get() {
             sometimes!("peer: silent connection closed");
             return;
         }
@@ -195,12 +195,12 @@ impl<R: Runtime> Link<R> {
 
     /// Whether it works, or is still connecting and has not taken long.
     pub fn may_work(&self) -> bool {
-        !self.is_down() && lock(&self.heard).elapsed() <= SILENT_AFTER
+        !self.is_down() && lock(&self.heard).elapsed() <= SILENT_AFTER.get()
     }
 
     /// Whether a call would probably get no answer.
     pub fn is_silent(&self) -> bool {
-        !matches!(&*lock(&self.state), State::Connected) || lock(&self.heard).elapsed() > SILENT_AFTER
+        !matches!(&*lock(&self.state), State::Connected) || lock(&self.heard).elapsed() > SILENT_AFTER.get()
     }
 
     /// Without the long polls that have a limit of their own.
@@ -252,7 +252,7 @@ impl<R: Runtime> Link<R> {
     }
 
     async fn run(self: Arc<Self>, peers: Weak<Inner<R>>, mut queue: mpsc::Receiver<QueuedFrame>) {
-        let mut backoff = Backoff::new(BACKOFF_FIRST, BACKOFF_LAST);
+        let mut backoff = Backoff::new(BACKOFF_FIRST.get(), BACKOFF_LAST.get());
         while !self.closed.is_closed() {
             let attempt = connect(&peers, &self.address, self.node);
             let connected = match select2(self.closed.closed(), attempt).await {
@@ -266,7 +266,7 @@ impl<R: Runtime> Link<R> {
                     let reason = self.converse(&peers, reader, writer, &mut queue).await;
                     *lock(&self.state) = State::Connecting;
                     self.fail(&reason, &mut queue);
-                    backoff = Backoff::new(BACKOFF_FIRST, BACKOFF_LAST);
+                    backoff = Backoff::new(BACKOFF_FIRST.get(), BACKOFF_LAST.get());
                 }
                 Err(error) => {
                     let reason = error.to_string();
@@ -379,7 +379,7 @@ async fn connect<R: Runtime>(peers: &Weak<Inner<R>>, address: &str, node: u64) -
             _ => Err(io::Error::other("it does not greet")),
         }
     };
-    let (mut reader, node) = match R::timeout(CONNECT_WITHIN, greeted).await {
+    let (mut reader, node) = match R::timeout(CONNECT_WITHIN.get(), greeted).await {
         Ok(Ok(Ok(greeted))) => greeted,
         Ok(Ok(Err(reason))) => return Err(PeerError::Refused(reason)),
         Ok(Err(error)) => return Err(PeerError::Unreachable(format!("{address}: {error}"))),

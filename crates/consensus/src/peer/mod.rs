@@ -62,22 +62,25 @@ const WAITS_MAX: usize = 1 << 17;
 /// Connections to this node; more are closed at once. Other nodes make one each, and files are few.
 const CONNECTIONS_MAX: usize = 256;
 /// A connection must be made and greeted within this time.
-const CONNECT_WITHIN: Duration = Duration::from_secs(2);
+const CONNECT_WITHIN: Knob<Duration> = Knob::near("consensus peer: connect within", Duration::from_secs(2));
 /// Waits between attempts to connect.
-const BACKOFF_FIRST: Duration = Duration::from_millis(20);
-const BACKOFF_LAST: Duration = Duration::from_millis(500);
+const BACKOFF_FIRST: Knob<Duration> = Knob::near("consensus peer: backoff first", Duration::from_millis(20));
+const BACKOFF_LAST: Knob<Duration> = Knob::near("consensus peer: backoff last", Duration::from_millis(500));
 /// How often each side of a connection gives a sign of life.
-const PING_EVERY: Duration = Duration::from_millis(500);
+const PING_EVERY: Knob<Duration> = Knob::near("consensus peer: ping every", Duration::from_millis(500));
 /// How long a notice is shown.
-const NOTICE_FOR: Duration = Duration::from_secs(60);
+const NOTICE_FOR: Knob<Duration> =
+    Knob::new("consensus peer: notice for", Duration::from_secs(60), &[Duration::from_secs(10)]);
 const NOTICES_MAX: usize = 64;
 /// A link on which nothing was heard for so long has missed a sign of life, and a relay is looked for.
-const SILENT_AFTER: Duration = Duration::from_secs(1);
+const SILENT_AFTER: Knob<Duration> = Knob::near("consensus peer: silent after", Duration::from_secs(1));
 /// A connection on which nothing was heard for so long is closed.
-const SILENCE_MAX: Duration = Duration::from_secs(3);
+const SILENCE_MAX: Knob<Duration> = Knob::near("consensus peer: silence max", Duration::from_secs(3));
 
-const _: () =
-    assert!(3 * PING_EVERY.as_millis() <= SILENCE_MAX.as_millis(), "a late sign of life would end a connection");
+const _: () = assert!(
+    3 * PING_EVERY.production().as_millis() <= SILENCE_MAX.production().as_millis(),
+    "a late sign of life would end a connection"
+);
 
 fn is_wait(service: u16) -> bool {
     service & !relay::RELAYED == WAIT_SERVICE
@@ -389,7 +392,7 @@ impl<R: Runtime> Peers<R> {
     pub fn note(&self, sentence: String) {
         let mut notices = lock(&self.0.notices);
         let now = R::Instant::now();
-        notices.retain(|_, at| now - *at < NOTICE_FOR);
+        notices.retain(|_, at| now - *at < NOTICE_FOR.get());
         if notices.len() < NOTICES_MAX {
             notices.insert(sentence, now);
         }
@@ -399,7 +402,11 @@ impl<R: Runtime> Peers<R> {
     #[must_use]
     pub fn notices(&self) -> Vec<String> {
         let now = R::Instant::now();
-        lock(&self.0.notices).iter().filter(|(_, at)| now - **at < NOTICE_FOR).map(|(said, _)| said.clone()).collect()
+        lock(&self.0.notices)
+            .iter()
+            .filter(|(_, at)| now - **at < NOTICE_FOR.get())
+            .map(|(said, _)| said.clone())
+            .collect()
     }
 
     /// Answers peers that connect to this listener, until it is stopped.

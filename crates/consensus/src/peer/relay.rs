@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::future::join_all;
-use mainstay_base::sometimes;
+use mainstay_base::{Knob, sometimes};
 use mainstay_runtime::Runtime;
 
 use super::link::Link;
@@ -26,8 +26,8 @@ const PROBE: u16 = 0;
 /// How many relays a call may pass. It also ends a call that circles while routes change.
 const RELAYS_MAX: u8 = 3;
 
-const PROBE_EVERY: Duration = Duration::from_millis(300);
-const PROBE_WITHIN: Duration = Duration::from_secs(1);
+const PROBE_EVERY: Knob<Duration> = Knob::near("consensus peer relay: probe every", Duration::from_millis(300));
+const PROBE_WITHIN: Knob<Duration> = Knob::near("consensus peer relay: probe within", Duration::from_secs(1));
 
 /// The first byte of a relay's answer: what came of its own call. The answer or the reason follows.
 const ANSWERED: u8 = 0;
@@ -133,7 +133,7 @@ pub(super) fn handle<R: Runtime>(inner: &Arc<Inner<R>>, sender: u64, service: u1
 /// Keeps a relay for each silent link that has one, until the peers are stopped.
 pub(crate) async fn run<R: Runtime>(peers: WeakPeers<R>) {
     loop {
-        R::sleep(PROBE_EVERY).await;
+        R::sleep(PROBE_EVERY.get()).await;
         let Some(peers) = peers.upgrade() else { return };
         let links = lock(&peers.0.links).clone();
         let (silent, working): (Vec<_>, Vec<_>) = links.into_iter().partition(|(_, link)| link.is_silent());
@@ -145,7 +145,7 @@ pub(crate) async fn run<R: Runtime>(peers: WeakPeers<R>) {
 
 /// The node and its relay: the first of the candidates that reaches it.
 async fn find<R: Runtime>(inner: &Inner<R>, to: u64, candidates: &[(u64, Arc<Link<R>>)]) -> Option<(u64, u64)> {
-    let probes = candidates.iter().map(|(_, link)| call(inner, link, to, PROBE, &[], PROBE_WITHIN));
+    let probes = candidates.iter().map(|(_, link)| call(inner, link, to, PROBE, &[], PROBE_WITHIN.get()));
     let works = join_all(probes).await.iter().position(Result::is_ok)?;
     candidates.get(works).map(|(relay, _)| (to, *relay))
 }

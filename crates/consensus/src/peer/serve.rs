@@ -42,7 +42,7 @@ pub(super) async fn accept<R: Runtime>(peers: Peers<R>, mut listener: R::Listene
 
 async fn serve<R: Runtime>(peers: Peers<R>, stream: R::Stream, _place: OwnedSemaphorePermit) {
     let mut reader = FrameReader::new(stream);
-    let Ok(Ok(Frame::Hello(hello))) = R::timeout(CONNECT_WITHIN, reader.next()).await else {
+    let Ok(Ok(Frame::Hello(hello))) = R::timeout(CONNECT_WITHIN.get(), reader.next()).await else {
         return;
     };
     let certificate = R::certificate(reader.stream());
@@ -57,7 +57,7 @@ async fn serve<R: Runtime>(peers: Peers<R>, stream: R::Stream, _place: OwnedSema
     }
     let inner = peers.0;
     if let Err(reason) = admitted {
-        let _gone = R::timeout(CONNECT_WITHIN, write_one(&mut writer, &Frame::Unwelcome { reason })).await;
+        let _gone = R::timeout(CONNECT_WITHIN.get(), write_one(&mut writer, &Frame::Unwelcome { reason })).await;
         return;
     }
     if write_one(&mut writer, &Frame::Welcome { node: inner.me }).await.is_err() {
@@ -116,7 +116,7 @@ async fn answer_calls<R: Runtime>(
             *lock(heard) = now;
             inner.called_by(from);
             lock(&inner.large_calls).insert(from, now);
-            if now - ponged >= PING_EVERY {
+            if now - ponged >= PING_EVERY.get() {
                 ponged = now;
                 outbox.offer(Frame::Pong);
             }

@@ -31,9 +31,10 @@ const _: () = assert!(PART_BYTES_MAX < BODY_BYTES_MAX / 2, "a call could not hol
 /// What a transfer is assumed to hold: a view with its cache, and copies of a part.
 const TRANSFER_BYTES: usize = 16 << 20;
 /// A part that is not answered in this time has failed, and the transfer with it.
-const PART_WITHIN: Duration = Duration::from_secs(20);
+const PART_WITHIN: Knob<Duration> = Knob::near("consensus state snapshot: part within", Duration::from_secs(20));
 /// The receiver installs all parts before it answers the last call.
-pub(crate) const INSTALL_WITHIN: Duration = Duration::from_secs(600);
+pub(crate) const INSTALL_WITHIN: Knob<Duration> =
+    Knob::new("consensus state snapshot: install within", Duration::from_secs(600), &[Duration::from_secs(40)]);
 
 /// Begins a transfer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -243,14 +244,14 @@ impl<R: Runtime, M: Machine> OutgoingSnapshot<R, M> {
         };
         let transfer = self.transfer;
         let _registered = self.transfers.register(self.node, transfer, applied.index);
-        let held = self.call(Begin { vote, transfer, position }.encode(self.group), PART_WITHIN).await?;
+        let held = self.call(Begin { vote, transfer, position }.encode(self.group), PART_WITHIN.get()).await?;
         if held > vote {
             return Ok(held);
         }
         let (parts, digest) = self.send_rows(transfer, view, range).await?;
         debug_assert!(parts > 0, "the applied position is a row of the state, so there is one");
         self.ensure_sound()?;
-        self.call(End { vote, transfer, parts, digest }.encode(self.group), INSTALL_WITHIN).await
+        self.call(End { vote, transfer, parts, digest }.encode(self.group), INSTALL_WITHIN.get()).await
     }
 
     /// A leader in quarantine only passes its log on. With its state, two replicas would be wrong and outvote the sound one.
@@ -288,7 +289,7 @@ impl<R: Runtime, M: Machine> OutgoingSnapshot<R, M> {
             from = next;
             digest.update(&rows);
             sent += rows.len() as u64;
-            self.call(Part { transfer, number, rows }.encode(self.group), PART_WITHIN).await?;
+            self.call(Part { transfer, number, rows }.encode(self.group), PART_WITHIN.get()).await?;
             let due = Duration::from_secs_f64(sent as f64 / self.bytes_per_second.max(1) as f64);
             let elapsed = R::Instant::now() - begun;
             if due > elapsed {

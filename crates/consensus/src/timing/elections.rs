@@ -16,27 +16,32 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use mainstay_base::Knob;
 use mainstay_runtime::{Instant, Runtime, Select2, select2};
 
 use crate::peer::WeakPeers;
 use crate::timing::router::{Router, SilentNode};
 
 /// How often the groups are looked at while one of them is awake.
-const TICK: Duration = Duration::from_millis(40);
+const TICK: Knob<Duration> = Knob::near("consensus timing elections: tick", Duration::from_millis(40));
 /// The same while all are quiesced. Shorter than a lease, so that a group which wakes meanwhile sends its heartbeat in
 /// time.
-const TICK_QUIESCED: Duration = Duration::from_millis(300);
+const TICK_QUIESCED: Knob<Duration> =
+    Knob::near("consensus timing elections: tick quiesced", Duration::from_millis(300));
 /// Time for one follower to be elected, before the next one stands.
-const TURN: Duration = Duration::from_millis(200);
+const TURN: Knob<Duration> = Knob::near("consensus timing elections: turn", Duration::from_millis(200));
 
-const _: () = assert!(TICK.as_millis() < TURN.as_millis(), "a follower's turn could pass between two looks");
+const _: () = assert!(
+    TICK.production().as_millis() < TURN.production().as_millis(),
+    "a follower's turn could pass between two looks"
+);
 
 /// How many syncs of a disk the longest silence of an election takes: the other voters store their votes, which may
 /// have to wait for a sync that is under way; the winner then stores that it leads, and may have to wait, too; and one
 /// to spare. Who voted stands no earlier again, or no election would end on slow disks.
 pub(crate) const ELECTION_SYNCS: u32 = 5;
 /// A node that cannot be reached for longer than this gets no early election any more: there may be no majority.
-const GIVE_UP_AFTER: Duration = Duration::from_secs(3);
+const GIVE_UP_AFTER: Knob<Duration> = Knob::near("consensus timing elections: give up after", Duration::from_secs(3));
 
 /// The times of a group's heartbeats and elections.
 #[derive(Clone, Copy, Debug)]
@@ -98,7 +103,7 @@ impl<R: Runtime> HeartbeatTimer<R> {
     pub fn may_stand(&self, timeout: ElectionTimeout) -> bool {
         self.with(|times| {
             let now = R::Instant::now();
-            let rested = times.stood.is_none_or(|stood| now - stood >= TURN);
+            let rested = times.stood.is_none_or(|stood| now - stood >= TURN.get());
             if rested {
                 times.stand(now, timeout);
             }
@@ -115,8 +120,11 @@ impl<R: Runtime> HeartbeatTimer<R> {
                 timeout.heartbeat < timeout.lease && least <= most,
                 "a leader is heard of before voters give it up"
             );
-            debug_assert!(TICK_QUIESCED < timeout.lease, "a group that wakes would send its heartbeat too late");
-            debug_assert!(timeout.lease + TURN < GIVE_UP_AFTER, "nobody would stand early for a node that has ended");
+            debug_assert!(TICK_QUIESCED.get() < timeout.lease, "a group that wakes would send its heartbeat too late");
+            debug_assert!(
+                timeout.lease + TURN.get() < GIVE_UP_AFTER.get(),
+                "nobody would stand early for a node that has ended"
+            );
             let spread = (most.saturating_sub(least)).as_nanos().max(1);
             let draw = || least + Duration::from_nanos((R::random() % spread) as u64);
             let wait = *times.wait.get_or_insert_with(draw);
@@ -145,13 +153,13 @@ pub(crate) async fn run<R: Runtime>(weak: WeakPeers<R>) {
         let Some(peers) = weak.upgrade() else { return };
         let (broken, stopped) = (peers.broken(), peers.stopping());
         let lost: Vec<SilentNode> =
-            peers.unreachable().into_iter().filter(|(_, silent)| *silent < GIVE_UP_AFTER).collect();
+            peers.unreachable().into_iter().filter(|(_, silent)| *silent < GIVE_UP_AFTER.get()).collect();
         let mut awake = !lost.is_empty();
         for replica in Router::of(&peers).replicas() {
             awake |= replica.tick(&lost);
         }
         drop(peers);
-        let rest = R::sleep(if awake { TICK } else { TICK_QUIESCED });
+        let rest = R::sleep(if awake { TICK.get() } else { TICK_QUIESCED.get() });
         if let Select2::First(()) = select2(stopped.closed(), select2(broken.notified(), rest)).await {
             return;
         }
@@ -169,7 +177,7 @@ pub(crate) fn is_turn(
     let able: Vec<u64> = voters.filter(|id| *id != leader).collect();
     let Some(mine) = able.iter().position(|id| *id == me) else { return false };
     let turn = (mine + able.len() - group as usize % able.len()) % able.len();
-    (past_lease.as_millis() / TURN.as_millis()) as usize % able.len() == turn
+    (past_lease.as_millis() / TURN.get().as_millis()) as usize % able.len() == turn
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
+use mainstay_base::Knob;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_storage::StorageError;
 
@@ -27,16 +28,17 @@ use crate::wire::codec::{self, Input};
 use crate::wire::rpc::{self, Method};
 
 /// How often offers are made.
-const OFFER_EVERY: Duration = Duration::from_millis(300);
+const OFFER_EVERY: Knob<Duration> = Knob::near("consensus timing quiescence: offer every", Duration::from_millis(300));
 /// An offer that is not answered in this time counts as refused.
-const OFFER_WITHIN: Duration = Duration::from_millis(400);
+const OFFER_WITHIN: Knob<Duration> =
+    Knob::near("consensus timing quiescence: offer within", Duration::from_millis(400));
 /// A member wakes when no offer came for this time and up to [`WAKE_SPREAD`] longer. The spread keeps groups and
 /// members from standing for election all at one moment.
-const WAKE_AFTER: Duration = Duration::from_millis(1000);
-const WAKE_SPREAD: Duration = Duration::from_millis(300);
+const WAKE_AFTER: Knob<Duration> = Knob::near("consensus timing quiescence: wake after", Duration::from_millis(1000));
+const WAKE_SPREAD: Knob<Duration> = Knob::near("consensus timing quiescence: wake spread", Duration::from_millis(300));
 
 const _: () = assert!(
-    OFFER_EVERY.as_millis() + OFFER_WITHIN.as_millis() < WAKE_AFTER.as_millis(),
+    OFFER_EVERY.production().as_millis() + OFFER_WITHIN.production().as_millis() < WAKE_AFTER.production().as_millis(),
     "members would wake between two offers"
 );
 
@@ -80,8 +82,8 @@ impl<R: Runtime> Quiescence<R> {
 
     /// Quiesces the replica, or prolongs that after a further offer.
     pub fn begin(&self) {
-        let spread = Duration::from_nanos((R::random() % WAKE_SPREAD.as_nanos()) as u64);
-        let until = R::Instant::now() + WAKE_AFTER + spread;
+        let spread = Duration::from_nanos((R::random() % WAKE_SPREAD.get().as_nanos()) as u64);
+        let until = R::Instant::now() + WAKE_AFTER.get() + spread;
         self.state(|state| {
             state.until = Some(until);
             state.quiesced = true;
@@ -120,7 +122,7 @@ impl<R: Runtime> Quiescence<R> {
 /// Makes offers for all groups that this node leads, and checks those of other leaders, until the peers are stopped.
 pub(crate) async fn run<R: Runtime>(peers: WeakPeers<R>) {
     loop {
-        R::sleep(OFFER_EVERY).await;
+        R::sleep(OFFER_EVERY.get()).await;
         let Some(peers) = peers.upgrade() else { return };
         let mut by_node: BTreeMap<u64, Vec<Offer>> = BTreeMap::new();
         let mut made = Vec::new();
@@ -137,7 +139,7 @@ pub(crate) async fn run<R: Runtime>(peers: WeakPeers<R>) {
             async move {
                 let answer = match peers.is_withdrawn() {
                     true => None,
-                    false => peers.call(node, RAFT_SERVICE, message, OFFER_WITHIN).await.ok(),
+                    false => peers.call(node, RAFT_SERVICE, message, OFFER_WITHIN.get()).await.ok(),
                 };
                 let accepted = answer.and_then(|answer| decode_answer(answer).ok()).unwrap_or_default();
                 (node, offers.into_iter().zip(accepted).filter(|(_, accepted)| *accepted).map(|(offer, _)| offer.group))

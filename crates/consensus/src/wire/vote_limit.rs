@@ -13,6 +13,7 @@ use std::future::Future;
 use std::io;
 use std::time::Duration;
 
+use mainstay_base::Knob;
 use mainstay_runtime::{AsyncRuntime, OptionalSend, Runtime};
 
 /// What openraft takes for its shortest election timeout. Since its ticks are off, it uses it only as the limit of
@@ -20,14 +21,17 @@ use mainstay_runtime::{AsyncRuntime, OptionalSend, Runtime};
 pub(crate) const VOTE_MARKER: Duration = Duration::from_millis(397);
 /// How long a vote may take: a voter may have to wait for a sync that is under way, for another vote, and then for this
 /// one.
-pub(crate) const VOTE_WITHIN: Duration = Duration::from_secs(6);
+pub(crate) const VOTE_WITHIN: Knob<Duration> =
+    Knob::new("consensus wire vote limit: vote within", Duration::from_secs(6), &[Duration::from_secs(7)]);
 
 /// What openraft takes for its heartbeat interval. Since its ticks are off, it uses it only as a time limit.
 pub(crate) const HEARTBEAT_MARKER: Duration = Duration::from_millis(199);
 /// The next heartbeat to a peer waits for this one, and must come before that peer's election timeout.
-const HEARTBEAT_WITHIN: Duration = Duration::from_millis(700);
+const HEARTBEAT_WITHIN: Knob<Duration> =
+    Knob::near("consensus wire vote limit: heartbeat within", Duration::from_millis(700));
 
-const _: () = assert!(VOTE_MARKER.as_millis() < VOTE_WITHIN.as_millis(), "votes would get less time, not more");
+const _: () =
+    assert!(VOTE_MARKER.as_millis() < VOTE_WITHIN.production().as_millis(), "votes would get less time, not more");
 
 /// The runtime `R` with the longer limit.
 #[derive(Debug)]
@@ -64,8 +68,8 @@ impl<Rt: Runtime> AsyncRuntime for LongVotes<Rt> {
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
         let limit = match duration {
-            VOTE_MARKER => VOTE_WITHIN,
-            HEARTBEAT_MARKER => HEARTBEAT_WITHIN,
+            VOTE_MARKER => VOTE_WITHIN.get(),
+            HEARTBEAT_MARKER => HEARTBEAT_WITHIN.get(),
             other => other,
         };
         Rt::timeout(limit, future)

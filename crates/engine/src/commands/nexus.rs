@@ -27,11 +27,10 @@ pub(super) fn schedule(
     a: &ScheduleNexusOperationCommandAttributes,
 ) -> CommandResult<()> {
     let endpoint_id = endpoint_id(c, &a.endpoint)?;
+    let asked = least(nanos(a.schedule_to_close_timeout.as_ref()), c.run.record.run_timeout_ns);
     let mut capped = NexusOperationRecord {
-        schedule_to_close_ns: least(
-            nanos(a.schedule_to_close_timeout.as_ref()),
-            least(c.run.record.run_timeout_ns, c.tx.context.limits.operation_timeout_ns),
-        ),
+        // As in Temporal, the namespace's limit gives no timeout to an operation that has none.
+        schedule_to_close_ns: asked.min(least(asked, c.tx.context.limits.operation_timeout_ns)),
         schedule_to_start_ns: nanos(a.schedule_to_start_timeout.as_ref()),
         start_to_close_ns: nanos(a.start_to_close_timeout.as_ref()),
         ..NexusOperationRecord::default()

@@ -39,10 +39,10 @@ pub(crate) fn cancellation_state(attempts: &CallAttempts) -> NexusOperationCance
 pub(crate) fn operation_info(record: NexusOperationRecord) -> PendingNexusOperationInfo {
     let state = state_of(&record);
     let start = record.start.unwrap_or_default();
-    let cancellation_info = record.cancellation.filter(|_| record.started_ns != 0).map(|cancellation| {
+    let cancellation_info = record.cancellation.map(|cancellation| {
         let attempts = cancellation.attempts.unwrap_or_default();
         NexusOperationCancellationInfo {
-            requested_time: time(cancellation.requested_ns),
+            requested_time: time(cancellation.requested_ns).filter(|_| record.started_ns != 0),
             state: cancellation_state(&attempts) as i32,
             attempt: attempts.ended,
             last_attempt_complete_time: time(attempts.last_ended_ns),

@@ -11,6 +11,7 @@ use mainstay_api::temporal::history::v1::{
 };
 
 use crate::state::convert::{duration, nanos, time, time_ns};
+use crate::state::transaction::Transaction;
 
 /// Temporal's limit, which ends the endless retries of an activity that always fails.
 const SKIPS_DEFAULT: i32 = 200;

@@ -20,6 +20,7 @@ use mainstay_api::temporal::history::v1::{
 };
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1::PollWorkflowTaskQueueResponse;
+use mainstay_base::limits;
 use mainstay_base::time::NANOS_PER_SECOND as SECOND;
 use mainstay_base::{Limits, features, sometimes};
 use prost::Message;

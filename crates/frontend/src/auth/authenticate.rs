@@ -10,7 +10,7 @@ use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderValue, Request};
 use mainstay_access::{ApiKey, AuthError, Caller, Needs, methods};
 use mainstay_base::sync::lock;
-use mainstay_base::{Certificate, Live, Timestamp};
+use mainstay_base::{Certificate, Knob, Live, Timestamp};
 use mainstay_engine::Error;
 use mainstay_node::Service;
 use mainstay_node::metrics::HandleCache;
@@ -33,7 +33,7 @@ use crate::workflow_service::Frontend;
 /// Brute-force throttling: failed authentications per second and address, with a burst of twice that. Further failures
 /// are delayed by `FAILURE_DELAY`.
 const FAILURES_PER_SECOND: u32 = 5;
-const FAILURE_DELAY: Duration = Duration::from_secs(1);
+const FAILURE_DELAY: Knob<Duration> = Knob::near("frontend auth authenticate: failure delay", Duration::from_secs(1));
 /// Operators call these to preview enforcement, so they are not reported as anonymous traffic.
 const PREVIEW_METHODS: [&str; 2] = ["EnforceAccess", "WhoAmI"];
 /// Rate limit for asking the cluster about keys that this node does not know.
@@ -189,7 +189,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 let refusal = self.reject(service, method, request, client, &reason);
                 let address = client.map(|client| client.ip());
                 if !self.auth.failures.get(&address, |_| RateLimiter::new(FAILURES_PER_SECOND)).take(now) {
-                    R::sleep(FAILURE_DELAY).await;
+                    R::sleep(FAILURE_DELAY.get()).await;
                 }
                 Err(refusal)
             }

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use mainstay_access::Caller;
 use mainstay_base::sync::lock;
-use mainstay_base::{Certificate, Duration, Timestamp};
+use mainstay_base::{Certificate, Duration, Knob, Timestamp};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::rate_limiter::RateLimiter;
@@ -23,9 +23,11 @@ const VALUE_BYTES_MAX: usize = 8 << 10;
 /// Lock stripes of each cache.
 const STRIPES: usize = 16;
 /// TTL of a successful authentication.
-pub(super) const ACCEPTED_TTL: Duration = Duration::from_secs(300);
+pub(super) const ACCEPTED_TTL: Knob<Duration> =
+    Knob::new("frontend auth cache: accepted ttl", Duration::from_secs(300), &[Duration::from_secs(2)]);
 /// TTL of a rejection: short, so that a new key works at once.
-pub(super) const REJECTED_TTL: Duration = Duration::from_secs(1);
+pub(super) const REJECTED_TTL: Knob<Duration> =
+    Knob::new("frontend auth cache: rejected ttl", Duration::from_secs(1), &[Duration::from_millis(100)]);
 
 /// The epoch of API keys and that of the authenticator.
 pub(super) type Epochs = (u64, u64);
@@ -59,9 +61,9 @@ impl CacheEntry {
             Ok(identity) => identity
                 .caller
                 .until
-                .map_or(now + ACCEPTED_TTL, |until| until.max(now + REJECTED_TTL))
-                .min(now + ACCEPTED_TTL),
-            Err(_) => now + REJECTED_TTL,
+                .map_or(now + ACCEPTED_TTL.get(), |until| until.max(now + REJECTED_TTL.get()))
+                .min(now + ACCEPTED_TTL.get()),
+            Err(_) => now + REJECTED_TTL.get(),
         };
         Self { value: value.into(), epochs, since: now, until, identity }
     }

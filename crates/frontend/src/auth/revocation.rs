@@ -5,7 +5,7 @@ use std::future::pending;
 use std::time::Duration;
 
 use mainstay_access::AuthError;
-use mainstay_base::Timestamp;
+use mainstay_base::{Knob, Timestamp};
 use mainstay_node::Service;
 use mainstay_runtime::{Runtime, select2};
 
@@ -16,11 +16,13 @@ use crate::log::About;
 use crate::workflow_service::Frontend;
 
 /// Retry interval while authentication is unavailable.
-const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Knob<Duration> =
+    Knob::near("frontend auth revocation: retry interval", Duration::from_millis(500));
 /// Delay after expiry, so that long polls return empty first instead of failing; see `request::valid_for`.
-const GRACE: Duration = Duration::from_secs(1);
+const GRACE: Knob<Duration> = Knob::near("frontend auth revocation: grace", Duration::from_secs(1));
 /// No call waits this long, so later expiry needs no timer.
-const WAIT_MAX: Duration = Duration::from_secs(3_600);
+const WAIT_MAX: Knob<Duration> =
+    Knob::new("frontend auth revocation: wait max", Duration::from_secs(3_600), &[Duration::from_secs(2)]);
 
 /// The caller is no longer authorized for its call.
 struct Revocation;
@@ -51,8 +53,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             }
         };
         let end = async {
-            match until.map(|until| span(R::wall_clock(), until)).filter(|left| *left < WAIT_MAX) {
-                Some(left) => R::sleep(left + GRACE).await,
+            match until.map(|until| span(R::wall_clock(), until)).filter(|left| *left < WAIT_MAX.get()) {
+                Some(left) => R::sleep(left + GRACE.get()).await,
                 None => pending().await,
             }
         };
@@ -78,7 +80,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 // A certificate that no longer matches a rule counts as no credentials.
                 Ok(None) if !self.requires_auth() => return Ok(None),
                 Ok(None) | Err(AuthError::Rejected(_)) => return Err(Revocation),
-                Err(AuthError::Unavailable(_)) => R::sleep(RETRY_INTERVAL).await,
+                Err(AuthError::Unavailable(_)) => R::sleep(RETRY_INTERVAL.get()).await,
             }
         }
     }

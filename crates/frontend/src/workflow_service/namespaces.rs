@@ -45,7 +45,8 @@ const PAGE_SIZE_MAX: usize = 1_000;
 const DESCRIPTION_OVERHEAD: usize = 256;
 /// How often a change is tried when others change the same namespace, and how long it rests between.
 const CHANGE_TRIES: u32 = 20;
-const CHANGE_PAUSE: std::time::Duration = std::time::Duration::from_millis(20);
+const CHANGE_PAUSE: Knob<std::time::Duration> =
+    Knob::near("frontend workflow service namespaces: change pause", std::time::Duration::from_millis(20));
 /// What Temporal says all pages of a completion may weigh, where there are no pages.
 const COMPLETION_SIZE_MAX: i64 = 40 << 20;
 
@@ -225,7 +226,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             }
             tries -= 1;
             match self.service.put_namespace(record).await {
-                Err(Error::Unavailable(_) | Error::DiscardPending) if tries > 0 => R::sleep(CHANGE_PAUSE).await,
+                Err(Error::Unavailable(_) | Error::DiscardPending) if tries > 0 => R::sleep(CHANGE_PAUSE.get()).await,
                 answer => return Ok(answer?),
             }
         }

@@ -9,6 +9,7 @@ use futures_util::{StreamExt, stream};
 use mainstay_api::admin::{BackupGroup, BackupPart, BackupPoint};
 use mainstay_api::peer::{KeepView, ReadView, ViewRows, call};
 use mainstay_api::temporal::enums::v1::ResourceExhaustedCause;
+use mainstay_base::Knob;
 use mainstay_consensus::{PeerError, read_part};
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
@@ -24,10 +25,14 @@ use crate::state::remote_checkpoints::LEASE;
 use crate::unreadable;
 
 /// How often the leases of remote checkpoints are renewed, so that none expires while other rows are read.
-const RENEW_EVERY: Duration = Duration::from_secs(30);
-const _: () = assert!(3 * RENEW_EVERY.as_nanos() < LEASE.as_nanos() as u128, "a lease would expire in a short pause");
+const RENEW_EVERY: Knob<Duration> =
+    Knob::new("backup backup rows: renew every", Duration::from_secs(30), &[Duration::from_secs(1)]);
+const _: () = assert!(
+    3 * RENEW_EVERY.production().as_nanos() < LEASE.production().as_nanos() as u128,
+    "a lease would expire in a short pause"
+);
 /// The timeout of calls to other nodes.
-const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+const CALL_TIMEOUT: Knob<Duration> = Knob::near("backup backup rows: call timeout", Duration::from_secs(30));
 
 /// The node that has the checkpoint of a group without a usable replica here.
 pub(crate) struct RemoteSource {
@@ -103,7 +108,7 @@ async fn next_part<R: Runtime>(mut cursor: Cursor<R>) -> Result<Option<(BackupPa
                 part.map_err(unreadable)?
             }
         };
-        if checkpoints.renewed + RENEW_EVERY < R::Instant::now() {
+        if checkpoints.renewed + RENEW_EVERY.get() < R::Instant::now() {
             renew_remote(&cursor.node, &checkpoints, false).await?;
             checkpoints.renewed = R::Instant::now();
         }
@@ -155,5 +160,5 @@ async fn call_source<R: Runtime, T: Wire>(
     let lost = |error: PeerError| {
         Error::Unavailable(format!("a node that took part in the backup no longer responds ({error}); try again"))
     };
-    leader_calls::call_node(node, source, (name, Role::History), call, CALL_TIMEOUT).await.map_err(lost)?.result()
+    leader_calls::call_node(node, source, (name, Role::History), call, CALL_TIMEOUT.get()).await.map_err(lost)?.result()
 }

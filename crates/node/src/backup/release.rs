@@ -7,6 +7,7 @@ use mainstay_api::log::command::Op;
 use mainstay_api::log::{Command, Empty, FireTimers};
 use mainstay_api::peer::{self, call};
 use mainstay_api::record::{TimerRow, timer_row::Kind};
+use mainstay_base::Knob;
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::{METADATA_GROUP, slot_of_timer};
@@ -20,7 +21,7 @@ use crate::unreadable;
 /// How many schedules skip their missed actions at once. Each has an entry of its own, since its record may have megabytes.
 const SKIP_BATCH: usize = 256;
 /// The metadata group's leader knows of the release before this node may.
-const HEARD_WITHIN: Duration = Duration::from_secs(2);
+const HEARD_WITHIN: Knob<Duration> = Knob::near("backup release: heard within", Duration::from_secs(2));
 
 /// Counts what is due in a group and, if requested, has schedules skip their missed actions.
 #[derive(Clone)]
@@ -127,6 +128,6 @@ pub(crate) async fn release<R: Runtime>(
     }
     let command = Command { op: Some(Op::ReleaseCluster(Empty {})), ..Command::default() };
     propose::propose(node, METADATA_GROUP, command).await?;
-    let _heard = node.within(R::Instant::now() + HEARD_WITHIN, node.state().restored.released()).await;
+    let _heard = node.within(R::Instant::now() + HEARD_WITHIN.get(), node.state().restored.released()).await;
     Ok(ReleaseClusterResponse { restored: restored(), due: Some(due) })
 }

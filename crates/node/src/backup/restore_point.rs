@@ -18,7 +18,7 @@ use mainstay_api::admin::{BackupGroup, BackupPoint};
 use mainstay_api::log::{Command, command::Op};
 use mainstay_api::peer::{self, StandsStill};
 use mainstay_api::record::BackupRecord;
-use mainstay_base::features;
+use mainstay_base::{Knob, features};
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::{METADATA_GROUP, Placement};
@@ -35,11 +35,11 @@ use crate::unreadable;
 
 /// How long the barrier waits for the replicas on the node that takes the backup. A group whose replica still lags then
 /// is read from its leader.
-const CATCH_UP_WITHIN: Duration = Duration::from_millis(500);
+const CATCH_UP_WITHIN: Knob<Duration> = Knob::near("backup restore point: catch up within", Duration::from_millis(500));
 /// Attempts to take a restore point. A change of leaders fails one.
 const TRIES: u64 = 5;
-const RETRY_AFTER: Duration = Duration::from_millis(300);
-const POLL_EVERY: Duration = Duration::from_millis(2);
+const RETRY_AFTER: Knob<Duration> = Knob::near("backup restore point: retry after", Duration::from_millis(300));
+const POLL_EVERY: Knob<Duration> = Knob::near("backup restore point: poll every", Duration::from_millis(2));
 /// The clock skew between two nodes that is tolerated.
 const CLOCK_SKEW_MAX_NS: i64 = 300_000_000_000;
 
@@ -71,7 +71,7 @@ pub(crate) async fn back_up<R: Runtime>(node: &Node<R>) -> Result<BackupParts, E
             Err(error) => reason = error.to_string(),
         }
         // Jitter: two backups that began together would collide again.
-        let pause = RETRY_AFTER.mul_f64(1.0 + (R::random() % 100) as f64 / 50.0);
+        let pause = RETRY_AFTER.get().mul_f64(1.0 + (R::random() % 100) as f64 / 50.0);
         node.sleep(pause * u32::try_from(attempt).unwrap_or(1)).await;
     }
     Err(Error::Unavailable(format!("the write barrier for a backup failed: {reason}; try again")))
@@ -89,7 +89,7 @@ async fn catches_up<R: Runtime>(node: &Node<R>, group: u32, applied: u64, until:
         if R::Instant::now() >= until || node.is_stopped() {
             return Ok(false);
         }
-        R::sleep(POLL_EVERY).await;
+        R::sleep(POLL_EVERY.get()).await;
     }
     Ok(true)
 }
@@ -128,7 +128,7 @@ async fn try_checkpoints<R: Runtime>(node: &Node<R>) -> Result<(Checkpoints<R>, 
     let begun = R::Instant::now();
     let (barriers, failure) = write_barrier::raise(node).await;
     let taken = match failure {
-        None => take_checkpoints(node, &barriers.raised, begun + CATCH_UP_WITHIN).await,
+        None => take_checkpoints(node, &barriers.raised, begun + CATCH_UP_WITHIN.get()).await,
         Some(error) => Err(error),
     };
     let held = barriers.lift().await;

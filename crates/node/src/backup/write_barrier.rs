@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use mainstay_api::peer::{self, StandsStill, call};
-use mainstay_base::sometimes;
+use mainstay_base::{Knob, sometimes};
 use mainstay_consensus::{Error as GroupError, WriteBarrier};
 use mainstay_engine::Error;
 use mainstay_runtime::Runtime;
@@ -16,7 +16,7 @@ use crate::routing::leader_calls::{self, Attempt, LeaderCall};
 use crate::state::slots::Place;
 
 /// A barrier expires after this time, even if the node that asked for it has died.
-const EXPIRES_AFTER: Duration = Duration::from_secs(3);
+const EXPIRES_AFTER: Knob<Duration> = Knob::near("backup write barrier: expires after", Duration::from_secs(3));
 
 /// Raises the write barrier of a group or, with a token, confirms that it held and lifts it.
 #[derive(Clone)]
@@ -100,7 +100,7 @@ async fn hold<R: Runtime>(
             Duration::ZERO,
         )
     };
-    let raised = call(0, u64::try_from(EXPIRES_AFTER.as_millis()).unwrap_or_default()).await;
+    let raised = call(0, u64::try_from(EXPIRES_AFTER.get().as_millis()).unwrap_or_default()).await;
     let token = raised.as_ref().ok().map(|barrier| barrier.token);
     let _ = tell.send(raised);
     let Some(token) = token else { return Ok(()) };

@@ -3,6 +3,7 @@
 //! Such a node cannot tell downtime from a wrong clock. It must serve after either, so timers fire. Deleting cannot be undone, so it waits
 //! for a grace period, counted in uptime and kept across restarts, in which an operator or NTP can correct the clock.
 
+use mainstay_base::Knob;
 use std::fmt::Debug;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -15,11 +16,12 @@ pub const RETENTION_GRACE: Duration = Duration::from_hours(24);
 /// A step of the clock beyond this is a jump. It is below the smallest offset of a time zone.
 const JUMP_MIN: Duration = Duration::from_mins(15);
 /// How often the history is saved while the clock runs normally.
-pub(crate) const SAVE_EVERY: Duration = Duration::from_mins(5);
+pub(crate) const SAVE_EVERY: Knob<Duration> =
+    Knob::new("clock jumps: save every", Duration::from_mins(5), &[Duration::from_secs(5)]);
 /// Bounds the history of a machine that runs for minutes a day.
 const JUMPS_MAX: usize = 64;
 
-const _: () = assert!(SAVE_EVERY.as_secs() < JUMP_MIN.as_secs(), "a quick restart would look like a jump");
+const _: () = assert!(SAVE_EVERY.production().as_secs() < JUMP_MIN.as_secs(), "a quick restart would look like a jump");
 
 /// What a node remembers about its wall clock from one start to the next.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use mainstay_api::admin::{GetClusterStatusResponse, GroupStatus, NodeStatus};
 use mainstay_api::record::MemberRecord;
-use mainstay_base::features;
+use mainstay_base::{Knob, features};
 use mainstay_runtime::Runtime;
 use mainstay_shard::METADATA_GROUP;
 
@@ -20,7 +20,7 @@ use crate::routing::full_disks;
 const CLOCKS_APART_NS: i64 = 500_000_000;
 
 /// How long a group may have no leader while one hands over to the next.
-const HAND_OVER: Duration = Duration::from_millis(1_500);
+const HAND_OVER: Knob<Duration> = Knob::near("cluster check: hand over", Duration::from_millis(1_500));
 
 const HELD: &str = "this cluster was restored from a backup and is held: no task, timer or schedule runs; mainstay cluster release --dry-run \
                     shows what is overdue, and mainstay cluster release resumes the work";
@@ -47,7 +47,7 @@ pub(crate) async fn check<R: Runtime>(node: &Node<R>) -> Vec<String> {
     let mut status = status::status_of_all(node).await;
     if !has_leaders(&status) {
         // A leader may just be handing over.
-        R::sleep(HAND_OVER).await;
+        R::sleep(HAND_OVER.get()).await;
         status = status::status_of_all(node).await;
     }
     found.extend(problems(&status));

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use mainstay_api::record::MemberRecord;
-use mainstay_base::{Backoff, sometimes};
+use mainstay_base::{Backoff, Knob, sometimes};
 use mainstay_consensus::peer::ResponseFuture;
 use mainstay_consensus::{Handler, Peers};
 use mainstay_runtime::{Instant, Runtime};
@@ -30,11 +30,15 @@ use crate::node::Node;
 
 /// The service number at which nodes ask each other for their [`AgreedTime`]. Earlier releases refuse it.
 const SERVICE: u16 = 6;
-const ASK_WITHIN: Duration = Duration::from_secs(1);
+const ASK_WITHIN: Knob<Duration> = Knob::near("cluster clock check: ask within", Duration::from_secs(1));
 
 /// A shard has no leader for up to its maximum after a majority is back.
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(200));
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const BACKOFF: Knob<Backoff> = Knob::new(
+    "cluster clock check: backoff",
+    Backoff::new(Duration::from_millis(10), Duration::from_millis(200)),
+    &[Backoff::new(Duration::from_millis(5), Duration::from_millis(100))],
+);
+const LOOK_EVERY: Knob<Duration> = Knob::near("cluster clock check: look every", Duration::from_secs(2));
 
 /// The last time that a majority agreed on, if this process has seen one. The monotonic clock carries it on.
 struct AgreedTime<R: Runtime>(Mutex<Option<Reading<R>>>);
@@ -49,7 +53,7 @@ impl<R: Runtime> AgreedTime<R> {
         let mut ns = self.now_ns();
         for id in others {
             if ns.is_none() {
-                let answer = node.peers()?.call(*id, SERVICE, Bytes::new(), ASK_WITHIN).await;
+                let answer = node.peers()?.call(*id, SERVICE, Bytes::new(), ASK_WITHIN.get()).await;
                 ns = answer.ok().and_then(|answer| answer.as_ref().try_into().ok()).map(i64::from_be_bytes);
             }
         }
@@ -66,7 +70,7 @@ impl<R: Runtime> Handler for AgreedTime<R> {
 
 /// Runs until the node stops. While a majority has agreed and the wall clock keeps to that, nobody is asked.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
-    let (mut was_agreed, mut is_agreed, mut retry) = (false, false, Some(BACKOFF));
+    let (mut was_agreed, mut is_agreed, mut retry) = (false, false, Some(BACKOFF.get()));
     let agreed = Arc::new(AgreedTime::<R>(Mutex::default()));
     if let Some(peers) = node.peers() {
         peers.register(SERVICE, agreed.clone());
@@ -81,7 +85,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
             node.state().dispatch.clock_stepped(node.0.clock.set_cluster_time(time, !was_agreed));
             (was_agreed, is_agreed, retry) = (was_agreed || has_majority, has_majority, None);
         }
-        node.sleep(retry.as_mut().map_or(LOOK_EVERY, Backoff::advance)).await;
+        node.sleep(retry.as_mut().map_or(LOOK_EVERY.get(), Backoff::advance)).await;
     }
 }
 

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use mainstay_api::peer::{Founding, Greeting};
 use mainstay_api::record::MemberRecord;
-use mainstay_base::{Certificate, RunId, features, sometimes};
+use mainstay_base::{Certificate, Knob, RunId, features, sometimes};
 use mainstay_consensus::peer::{GREETING_SERVICE, PeerResponse, ResponseFuture, wrong_holder};
 use mainstay_consensus::{Handler, PeerError, Peers};
 use mainstay_runtime::{Instant, Runtime};
@@ -28,14 +28,14 @@ use prost::Message;
 use crate::feature_level::FeatureLevel;
 use crate::lock;
 
-const GREET_EVERY: Duration = Duration::from_millis(150);
-const GREET_WITHIN: Duration = Duration::from_secs(2);
+const GREET_EVERY: Knob<Duration> = Knob::near("cluster forming: greet every", Duration::from_millis(150));
+const GREET_WITHIN: Knob<Duration> = Knob::near("cluster forming: greet within", Duration::from_secs(2));
 
 /// How long a node keeps trying although another node runs with its id. That other process may just be ending.
-const TWIN_PATIENCE: Duration = Duration::from_secs(5);
+const TWIN_PATIENCE: Knob<Duration> = Knob::near("cluster forming: twin patience", Duration::from_secs(5));
 
 /// How long a node waits for silent addresses before it founds a cluster alone. They may have a cluster, and be starting.
-const ALONE_AFTER: Duration = Duration::from_secs(10);
+const ALONE_AFTER: Knob<Duration> = Knob::near("cluster forming: alone after", Duration::from_secs(10));
 
 /// Stores durably what a node agreed to. Blocks.
 pub type Keep = Box<dyn Fn(&Founding) -> Result<(), String> + Send + Sync>;
@@ -80,13 +80,13 @@ impl<R: Runtime> Bootstrap<R> {
         let begun = R::Instant::now();
         loop {
             match self.round(join, begun).await {
-                Err(reason) if R::Instant::now() - begun > TWIN_PATIENCE => return Err(reason),
+                Err(reason) if R::Instant::now() - begun > TWIN_PATIENCE.get() => return Err(reason),
                 Err(_) | Ok(()) => {}
             }
             if let Some(agreed) = self.agreed() {
                 return Ok(agreed);
             }
-            R::sleep(GREET_EVERY).await;
+            R::sleep(GREET_EVERY.get()).await;
         }
     }
 
@@ -137,7 +137,7 @@ impl<R: Runtime> Bootstrap<R> {
         let enough = others.len() + 1 >= self.expect as usize;
         if enough && others.keys().next().is_none_or(|first| self.me.name < *first) && self.agreed().is_none() {
             if self.expect == 1 && !silent.is_empty() {
-                if begun.elapsed() < ALONE_AFTER {
+                if begun.elapsed() < ALONE_AFTER.get() {
                     return Ok(());
                 }
                 tracing::warn!(
@@ -192,7 +192,7 @@ impl<R: Runtime> Bootstrap<R> {
     async fn greet(&self, address: &str, proposal: Option<Founding>) -> Result<Option<Greeting>, String> {
         let own = Greeting { proposal, ..self.greeting() };
         let body = own.encode_to_vec().into();
-        match self.peers.call_address(address, GREETING_SERVICE, body, GREET_WITHIN).await {
+        match self.peers.call_address(address, GREETING_SERVICE, body, GREET_WITHIN.get()).await {
             Ok(PeerResponse { certificate, body, .. }) => {
                 let greeting =
                     Greeting::decode(body).map_err(|error| format!("{address} sent an invalid handshake: {error}"))?;

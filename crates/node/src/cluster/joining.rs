@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use mainstay_api::peer::Founding;
 use mainstay_api::record::MemberRecord;
-use mainstay_base::sometimes;
+use mainstay_base::{Knob, sometimes};
 use mainstay_consensus::Peers;
 use mainstay_runtime::{Instant, Runtime};
 
@@ -17,10 +17,10 @@ use crate::cluster::watchdog;
 use crate::config::{ClusterContext, Config, REPLICAS};
 
 /// A node that restarts may find that its former process still counts as running. It tries again for so long.
-const RESTART_RETRY: Duration = Duration::from_secs(5);
-const GREET_EVERY: Duration = Duration::from_millis(500);
+const RESTART_RETRY: Knob<Duration> = Knob::near("cluster joining: restart retry", Duration::from_secs(5));
+const GREET_EVERY: Knob<Duration> = Knob::near("cluster joining: greet every", Duration::from_millis(500));
 /// If a member is not heard of for so long, this node looks for it at the addresses of `--join`.
-const SILENT_AFTER: Duration = Duration::from_secs(2);
+const SILENT_AFTER: Knob<Duration> = Knob::near("cluster joining: silent after", Duration::from_secs(2));
 
 /// What a process knows before it has met other nodes: its flags, and the identity in its data directory.
 pub struct JoinConfig {
@@ -122,10 +122,10 @@ async fn greet_patiently<R: Runtime>(forming: &Bootstrap<R>, join: &[String]) ->
                 sometimes!(met <= 1, "joining: a member restarted and met no other");
                 return Ok(());
             }
-            Err(reason) if begun.elapsed() > RESTART_RETRY => return Err(reason),
+            Err(reason) if begun.elapsed() > RESTART_RETRY.get() => return Err(reason),
             Err(_) => {
                 sometimes!("joining: a restarted member was refused and greeted again");
-                R::sleep(GREET_EVERY).await;
+                R::sleep(GREET_EVERY.get()).await;
             }
         }
     }
@@ -137,11 +137,11 @@ async fn greet_patiently<R: Runtime>(forming: &Bootstrap<R>, join: &[String]) ->
 /// This task also keeps `forming` alive, which answers the greetings of others.
 async fn keep_greeting<R: Runtime>(peers: Peers<R>, forming: Arc<Bootstrap<R>>, join: Vec<String>, members: Vec<u64>) {
     loop {
-        R::sleep(SILENT_AFTER).await;
+        R::sleep(SILENT_AFTER.get()).await;
         let silent = |node: &u64| {
             let heard = peers.last_heard(*node);
             // A founder that was removed has no address.
-            peers.address(*node).is_some() && heard.is_none_or(|heard| heard.elapsed() > SILENT_AFTER)
+            peers.address(*node).is_some() && heard.is_none_or(|heard| heard.elapsed() > SILENT_AFTER.get())
         };
         if members.iter().any(silent) || peers.is_any_unreachable() {
             // Who refuses it logs the reason.

@@ -5,22 +5,23 @@
 
 use std::time::Duration;
 
-use mainstay_base::sometimes;
+use mainstay_base::{Knob, sometimes};
 use mainstay_runtime::Runtime;
 use mainstay_shard::replicas_of;
 
 use crate::node::Node;
 
 /// How long to wait after a replica could not be deleted.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
-const IDLE_FOR: Duration = Duration::from_secs(60);
+const RETRY_AFTER: Knob<Duration> = Knob::near("cluster local replicas: retry after", Duration::from_secs(1));
+const IDLE_FOR: Knob<Duration> =
+    Knob::new("cluster local replicas: idle for", Duration::from_secs(60), &[Duration::from_secs(5)]);
 
 /// Runs until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     while !node.is_stopped() {
         let changed = node.state().replica_assignments.changed.notified();
         let record = node.state().replica_assignments.now();
-        let mut rest = IDLE_FOR;
+        let mut rest = IDLE_FOR.get();
         for (number, group) in (0..).zip(node.groups()) {
             let Some(known) = replicas_of(&record, number) else {
                 // An earlier process may have deleted its rows to make room for a snapshot.
@@ -40,7 +41,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
                     }
                     Err(error) => {
                         tracing::warn!(component = "replicas", "shard-id" = number, %error, "a replica is removed later");
-                        rest = RETRY_AFTER;
+                        rest = RETRY_AFTER.get();
                     }
                 }
             }

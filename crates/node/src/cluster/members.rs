@@ -10,7 +10,7 @@ use std::time::Duration;
 use mainstay_api::log::command::Op;
 use mainstay_api::log::{Command, PutMember};
 use mainstay_api::record::{ClusterRecord, MemberRecord};
-use mainstay_base::{Reason, sometimes};
+use mainstay_base::{Knob, Reason, sometimes};
 use mainstay_consensus::Peers;
 use mainstay_consensus::peer::Contact;
 use mainstay_runtime::{Instant, Runtime, select2};
@@ -26,23 +26,24 @@ use crate::service::Service;
 use crate::state::matching::owners::Owners;
 
 /// A member that was silent for this long counts as dead. The shorter time applies if its address refuses connections.
-const DEAD_AFTER: Duration = Duration::from_millis(1_500);
-const GONE_AFTER: Duration = Duration::from_millis(800);
+const DEAD_AFTER: Knob<Duration> = Knob::near("cluster members: dead after", Duration::from_millis(1_500));
+const GONE_AFTER: Knob<Duration> = Knob::near("cluster members: gone after", Duration::from_millis(800));
 /// The same for a member that is heard of in one direction only. Longer than it takes itself to withdraw, so that it
 /// does not undo the verdict.
-pub(crate) const ONE_WAY_AFTER: Duration = Duration::from_millis(2_500);
+pub(crate) const ONE_WAY_AFTER: Knob<Duration> =
+    Knob::near("cluster members: one way after", Duration::from_millis(2_500));
 
 /// How often the leader looks for dead members.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const LOOK_EVERY: Knob<Duration> = Knob::near("cluster members: look every", Duration::from_millis(200));
 
 /// How often a node looks for groups that another node should lead.
-const BALANCE_EVERY: Duration = Duration::from_secs(1);
+const BALANCE_EVERY: Knob<Duration> = Knob::near("cluster members: balance every", Duration::from_secs(1));
 
 /// How long the members must stay the same before leaderships are moved.
-const SETTLED_AFTER: Duration = Duration::from_secs(3);
+const SETTLED_AFTER: Knob<Duration> = Knob::near("cluster members: settled after", Duration::from_secs(3));
 
 /// How long a planned stop may take to hand over leaderships.
-const HAND_OVER_WITHIN: Duration = Duration::from_millis(1_500);
+const HAND_OVER_WITHIN: Knob<Duration> = Knob::near("cluster members: hand over within", Duration::from_millis(1_500));
 
 fn end_removed<R: Runtime>(node: &Node<R>) -> ! {
     match node.config().on_removal {
@@ -65,7 +66,13 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
             known = cluster;
         }
         let epoch = known.epoch;
-        if node.within(R::Instant::now() + Duration::from_secs(60), node.state().members.newer(epoch)).await.is_none()
+        if node
+            .within(
+                R::Instant::now() + Knob::near("cluster members: wait in run", Duration::from_secs(60)).get(),
+                node.state().members.newer(epoch),
+            )
+            .await
+            .is_none()
             && node.is_stopped()
         {
             return;
@@ -143,17 +150,17 @@ pub(crate) async fn register<R: Runtime>(node: Node<R>) {
         }
         // The first time it tells its address, which may be why nobody reaches it.
         if has_registered && node.state().health.impairment().is_some() {
-            R::sleep(LOOK_EVERY).await;
+            R::sleep(LOOK_EVERY.get()).await;
             continue;
         }
         let put = PutMember { member: Some(me.clone()), ..PutMember::default() };
         let command = Command { op: Some(Op::PutMember(put)), ..Command::default() };
         if propose::propose(&node, METADATA_GROUP, command).await.is_err() {
-            R::sleep(LOOK_EVERY).await;
+            R::sleep(LOOK_EVERY.get()).await;
         } else {
             has_registered = true;
             // The change was applied at the leader. It is applied here in a moment.
-            let _applied = R::timeout(LOOK_EVERY, node.state().members.newer(cluster.epoch)).await;
+            let _applied = R::timeout(LOOK_EVERY.get(), node.state().members.newer(cluster.epoch)).await;
         }
     }
 }
@@ -163,9 +170,9 @@ pub(crate) async fn watch<R: Runtime>(node: Node<R>) {
     // If this node was paused itself, it cannot tell whether others were silent.
     let (mut runs_since, mut looked) = (R::Instant::now(), R::Instant::now());
     let mut alive_since = BTreeMap::new();
-    while node.every(LOOK_EVERY).await {
+    while node.every(LOOK_EVERY.get()).await {
         let now = R::Instant::now();
-        if now - looked > 2 * LOOK_EVERY {
+        if now - looked > 2 * LOOK_EVERY.get() {
             runs_since = now;
         }
         looked = now;
@@ -200,7 +207,7 @@ pub(crate) async fn watch<R: Runtime>(node: Node<R>) {
 fn is_dead<R: Runtime>(node: &Node<R>, member: &MemberRecord, since: R::Instant) -> bool {
     let Some(peers) = node.peers().filter(|_| member.node_id != node.id()) else { return false };
     let heard = peers.last_heard(member.node_id).map_or(since, |heard| heard.max(since));
-    let after = if peers.is_unreachable(member.node_id) { GONE_AFTER } else { DEAD_AFTER };
+    let after = if peers.is_unreachable(member.node_id) { GONE_AFTER.get() } else { DEAD_AFTER.get() };
     R::Instant::now() - heard > after
 }
 
@@ -211,13 +218,13 @@ fn is_impaired<R: Runtime>(node: &Node<R>, member: &MemberRecord, since: R::Inst
     let Contact { answered, called } = peers.contact(member.node_id);
     let both_ways = answered.min(called).map_or(since, |heard| heard.max(since));
     let has_withdrawn = node.state().health.now().withdrawn.contains(&member.node_id);
-    both_ways.elapsed() > ONE_WAY_AFTER || (has_withdrawn && since.elapsed() > DEAD_AFTER)
+    both_ways.elapsed() > ONE_WAY_AFTER.get() || (has_withdrawn && since.elapsed() > DEAD_AFTER.get())
 }
 
 /// Hands groups over to the nodes that should lead them, so that leaderships are spread over the live voters.
 pub(crate) async fn balance<R: Runtime>(node: Node<R>) {
     let mut settled = (0, R::Instant::now());
-    while node.every(BALANCE_EVERY).await {
+    while node.every(BALANCE_EVERY.get()).await {
         let cluster = node.state().members.now();
         if settled.0 != cluster.epoch {
             settled = (cluster.epoch, R::Instant::now());
@@ -235,7 +242,7 @@ pub(crate) async fn balance<R: Runtime>(node: Node<R>) {
             let with_room = |group| Some(able(&node, &cluster, group)).filter(|able| !able.contains(&node.id()));
             hand_over_to(&node, |group| with_room(group).unwrap_or_default()).await;
         }
-        if R::Instant::now() - settled.1 < SETTLED_AFTER {
+        if R::Instant::now() - settled.1 < SETTLED_AFTER.get() {
             continue;
         }
         let archiver = archiver(&node, &cluster).await;
@@ -310,7 +317,7 @@ pub(crate) async fn hand_over<R: Runtime>(node: &Node<R>) {
         let _told = propose::propose(node, METADATA_GROUP, command).await;
         hand_over_to(node, |_| others.clone()).await;
     };
-    let _in_time = R::timeout(HAND_OVER_WITHIN, handing).await;
+    let _in_time = R::timeout(HAND_OVER_WITHIN.get(), handing).await;
 }
 
 /// Hands every group that this node leads to one of the nodes that are named for it, all at once.

@@ -141,7 +141,7 @@ pub(crate) fn notices<R: Runtime>(node: &Node<R>) -> Vec<String> {
     });
     let is_one_way = |id: &u64| {
         let called = node.peers().and_then(|peers| peers.contact(*id).called);
-        reaches(node, *id) && called.is_none_or(|called| called.elapsed() > ONE_WAY_AFTER)
+        reaches(node, *id) && called.is_none_or(|called| called.elapsed() > ONE_WAY_AFTER.get())
     };
     let dead = cluster.members.iter().filter(|member| !member.alive && !member.removed && member.node_id != node.id());
     let one_way = dead

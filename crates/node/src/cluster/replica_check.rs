@@ -11,7 +11,7 @@ use mainstay_runtime::{Instant, Runtime};
 
 use crate::node::Node;
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const LOOK_EVERY: Knob<Duration> = Knob::near("cluster replica check: look every", Duration::from_secs(1));
 
 /// How often a group's replicas are compared if it has changed. The longer time applies if it has not, since disks
 /// decay.
@@ -44,7 +44,7 @@ struct LastComparison<R: Runtime> {
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     let unknown = |_| LastComparison::<R> { at: R::Instant::now(), index: 0, quarantined: false };
     let mut known: Vec<_> = Vec::new();
-    while node.every(LOOK_EVERY).await {
+    while node.every(LOOK_EVERY.get()).await {
         known.extend((known.len() as u32..node.group_count()).map(unknown));
         for (number, known) in (0..).zip(&mut known) {
             tell(&node, number, known);

@@ -17,7 +17,7 @@ use mainstay_api::admin::{MoveShardRequest, MoveShardResponse};
 use mainstay_api::log::command::Op;
 use mainstay_api::log::{Command, PutReplicas};
 use mainstay_api::record::{ClusterRecord, MemberRecord, ReplicasRecord, ShardReplicas};
-use mainstay_base::sometimes;
+use mainstay_base::{Knob, sometimes};
 use mainstay_consensus::Members;
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
@@ -29,20 +29,20 @@ use crate::node::Node;
 use crate::routing::{propose, reads};
 use crate::state::cluster::is_replaced;
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const LOOK_EVERY: Knob<Duration> = Knob::near("cluster replica planner: look every", Duration::from_secs(1));
 
 /// How long the members must stay the same before anything is decided.
-const SETTLED_AFTER: Duration = Duration::from_secs(3);
+const SETTLED_AFTER: Knob<Duration> = Knob::near("cluster replica planner: settled after", Duration::from_secs(3));
 
 /// Runs until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     let mut settled = (0, R::Instant::now());
-    while node.every(LOOK_EVERY).await {
+    while node.every(LOOK_EVERY.get()).await {
         let epoch = node.state().members.now().epoch;
         if settled.0 != epoch {
             settled = (epoch, R::Instant::now());
         }
-        if !node.state().leads(METADATA_GROUP) || R::Instant::now() - settled.1 < SETTLED_AFTER {
+        if !node.state().leads(METADATA_GROUP) || R::Instant::now() - settled.1 < SETTLED_AFTER.get() {
             continue;
         }
         let Some(replicas) = next_decision(&node) else { continue };

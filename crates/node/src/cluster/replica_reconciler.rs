@@ -24,7 +24,7 @@ use crate::node::Node;
 use crate::routing::propose;
 use crate::state::cluster::is_replaced;
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const LOOK_EVERY: Knob<Duration> = Knob::near("cluster replica reconciler: look every", Duration::from_secs(1));
 
 /// A learner may vote if it misses no more entries than this.
 const LAG_MAX: Knob<u64> = Knob::new("membership: entries that a new voter may lack", 1_000, &[16]);
@@ -39,7 +39,7 @@ enum Step {
 
 /// Runs until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
-    while node.every(LOOK_EVERY).await {
+    while node.every(LOOK_EVERY.get()).await {
         let cluster = node.state().members.now();
         for number in 0..node.group_count() {
             // A node that is to leave hands over its groups first.

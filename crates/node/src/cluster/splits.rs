@@ -32,9 +32,10 @@ use crate::routing::{leader_calls, propose, reads};
 use crate::{groups, unreadable};
 
 /// How often nodes look for work if nothing wakes them: while a split is under way, and otherwise.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
-pub(crate) const IDLE_FOR: Duration = Duration::from_secs(60);
-const RETRY_AFTER: Duration = Duration::from_secs(1);
+const LOOK_EVERY: Knob<Duration> = Knob::near("cluster splits: look every", Duration::from_millis(250));
+pub(crate) const IDLE_FOR: Knob<Duration> =
+    Knob::new("cluster splits: idle for", Duration::from_secs(60), &[Duration::from_secs(5)]);
+const RETRY_AFTER: Knob<Duration> = Knob::near("cluster splits: retry after", Duration::from_secs(1));
 
 /// The slots are frozen when no more rows than this differed at the last comparison, or after this many comparisons.
 const ROWS_LEFT: Knob<usize> = Knob::new("split: rows left when slots are frozen", 100, &[0, 100_000]);
@@ -52,17 +53,17 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     while !node.is_stopped() {
         let changed = node.state().slots.changed.notified();
         let Some(split) = node.state().slots.placement().under_way().cloned() else {
-            node.sleep_or_wake(IDLE_FOR, changed).await;
+            node.sleep_or_wake(IDLE_FOR.get(), changed).await;
             continue;
         };
-        let mut rest = LOOK_EVERY;
+        let mut rest = LOOK_EVERY.get();
         if node.state().leads(split.source)
             && let Err(error) = go_on_with(&node, &split).await
         {
             let (shard, target) = (split.source, split.target);
             tracing::warn!(component = "splits", "shard-id" = shard, target, %error, "the split failed and will be retried");
             sometimes!("split: attempt failed");
-            rest = RETRY_AFTER;
+            rest = RETRY_AFTER.get();
         }
         node.sleep(rest).await;
     }

@@ -6,6 +6,7 @@ use futures_util::future::join_all;
 use mainstay_api::admin::{GetClusterStatusResponse, GroupStatus, NodeStatus};
 use mainstay_api::peer::{Empty, call};
 use mainstay_api::record::MemberRecord;
+use mainstay_base::Knob;
 use mainstay_consensus::Peers;
 use mainstay_runtime::{Instant, Runtime};
 
@@ -17,7 +18,7 @@ use crate::metrics::{Role, SHARED_NAME};
 use crate::node::Node;
 use crate::routing::{full_disks, leader_calls};
 
-const ASK_WITHIN: Duration = Duration::from_secs(1);
+const ASK_WITHIN: Knob<Duration> = Knob::near("cluster status: ask within", Duration::from_secs(1));
 
 pub(crate) fn own_status<R: Runtime>(node: &Node<R>) -> NodeStatus {
     let cluster = node.state().members.now();
@@ -85,7 +86,7 @@ pub(super) async fn status_of<R: Runtime>(node: &Node<R>, member: &MemberRecord)
         member.node_id,
         (SHARED_NAME, Role::History),
         call::Call::Status(Empty {}),
-        ASK_WITHIN,
+        ASK_WITHIN.get(),
     )
     .await;
     let Some(mut status) = asked.ok().and_then(|asked| asked.result().ok()) else {

@@ -16,7 +16,7 @@ use mainstay_api::admin::{GetClusterStatusResponse, NodeStatus, UpgradeAction};
 use mainstay_api::log::command::Op;
 use mainstay_api::log::{Command, RaiseLevel};
 use mainstay_api::peer::{ChangeLevel, call, change_level::Change};
-use mainstay_base::features;
+use mainstay_base::{Knob, features};
 use mainstay_engine::Error;
 use mainstay_runtime::Runtime;
 use mainstay_shard::METADATA_GROUP;
@@ -30,12 +30,13 @@ use crate::routing::{leader_calls, propose};
 pub const LEVEL_RISES_AFTER: Duration = Duration::from_hours(24);
 
 /// How often the leader of the metadata group looks whether it is time, and each node notes how long it has run.
-const LOOK_EVERY: Duration = Duration::from_secs(300);
-const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
+const LOOK_EVERY: Knob<Duration> =
+    Knob::new("cluster upgrade: look every", Duration::from_secs(300), &[Duration::from_secs(5)]);
+const ANSWERS_WITHIN: Knob<Duration> = Knob::near("cluster upgrade: answers within", Duration::from_secs(5));
 
 /// Raises the level by itself when it is time.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
-    while node.every(LOOK_EVERY).await {
+    while node.every(LOOK_EVERY.get()).await {
         let record = node.level().record().clone();
         R::disk(move || record.remember()).await;
         if node.is_stopped() || !node.state().leads(METADATA_GROUP) || node.level().now() >= node.level().newest() {
@@ -145,9 +146,14 @@ async fn tell<R: Runtime>(node: &Node<R>, member: u64, change: Change) -> Result
         return obey(node, change).await;
     }
     let call = call::Call::ChangeLevel(ChangeLevel { change: Some(change) });
-    let asked =
-        leader_calls::call_node::<_, ()>(node, member, ("ChangeFeatureLevel", Role::History), call, ANSWERS_WITHIN)
-            .await;
+    let asked = leader_calls::call_node::<_, ()>(
+        node,
+        member,
+        ("ChangeFeatureLevel", Role::History),
+        call,
+        ANSWERS_WITHIN.get(),
+    )
+    .await;
     asked.map_err(|error| Error::Unavailable(error.to_string()))?.result()
 }
 
@@ -174,7 +180,7 @@ pub(crate) async fn apply_inherited<R: Runtime>(node: Node<R>) {
         if (0..).zip(&ends).all(is_applied) {
             return record.end_inheritance();
         }
-        node.sleep(Duration::from_millis(100)).await;
+        node.sleep(Knob::near("cluster upgrade: wait in apply inherited", Duration::from_millis(100)).get()).await;
     }
 }
 

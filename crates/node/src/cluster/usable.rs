@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use mainstay_api::admin::GetClusterStatusResponse;
+use mainstay_base::Knob;
 use mainstay_runtime::Runtime;
 
 use crate::cluster::status;
 use crate::node::Node;
 use crate::{groups, lock};
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const LOOK_EVERY: Knob<Duration> = Knob::near("cluster usable: look every", Duration::from_secs(1));
 /// A node that only lacks a replica of some shard asks at every so many looks.
 const LOOKS_WITHOUT_REPLICA: u64 = 10;
 
@@ -26,7 +27,7 @@ pub fn without_usable_replica(status: &GetClusterStatusResponse) -> BTreeSet<u32
 /// Keeps `NodeState::unusable` current until the node stops. Other nodes are asked only while a replica here is quarantined or missing.
 pub(crate) async fn watch<R: Runtime>(node: Node<R>) {
     let mut looks = 0_u64;
-    while node.every(LOOK_EVERY).await {
+    while node.every(LOOK_EVERY.get()).await {
         looks += 1;
         let is_in_doubt = |group: u32| match node.has_replica(group) {
             true => groups::is_quarantined(&node, group),

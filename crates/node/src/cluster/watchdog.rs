@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
-use mainstay_base::sometimes;
+use mainstay_base::{Knob, sometimes};
 use mainstay_consensus::peer::{Contact, ResponseFuture};
 use mainstay_consensus::{Handler, PeerError, Peers};
 use mainstay_runtime::{Instant, Runtime};
@@ -26,32 +26,36 @@ use crate::{groups, lock};
 /// The service number at which nodes ask each other for their [`Vitals`].
 const SERVICE: u16 = 5;
 
-const LOOK_EVERY: Duration = Duration::from_millis(250);
-const ASK_EVERY: Duration = Duration::from_secs(1);
-const ASK_WITHIN: Duration = Duration::from_secs(1);
+const LOOK_EVERY: Knob<Duration> = Knob::near("cluster watchdog: look every", Duration::from_millis(250));
+const ASK_EVERY: Knob<Duration> = Knob::near("cluster watchdog: ask every", Duration::from_secs(1));
+const ASK_WITHIN: Knob<Duration> = Knob::near("cluster watchdog: ask within", Duration::from_secs(1));
 
 /// A sync that takes longer is overdue: elections wait no longer for one either.
-const SYNC_OVERDUE: Duration = Duration::from_millis(1_500);
+const SYNC_OVERDUE: Knob<Duration> = Knob::near("cluster watchdog: sync overdue", Duration::from_millis(1_500));
 /// Another node's disk is better if its slowest sync is so many times faster.
 const FASTER: u32 = 3;
 /// How long a slow sync is remembered, so that a disk that hangs again and again does not get its shards back between.
-const SYNC_REMEMBERED: Duration = Duration::from_secs(10);
+const SYNC_REMEMBERED: Knob<Duration> = Knob::near("cluster watchdog: sync remembered", Duration::from_secs(10));
 /// A disk whose sync takes longer is not slow but stuck. It is worse than any that has recovered, however long that had hung.
-const SYNC_STUCK: Duration = Duration::from_secs(5);
+const SYNC_STUCK: Knob<Duration> = Knob::near("cluster watchdog: sync stuck", Duration::from_secs(5));
 /// Another node's disk has recovered if its slowest sync has not grown in so many answers.
 const RECOVERED_AFTER: u32 = 3;
 /// Nodes that reach each other give a sign of life within this time. An unreachable node withdraws after twice as long.
-const CALLED_WITHIN: Duration = Duration::from_millis(900);
+const CALLED_WITHIN: Knob<Duration> = Knob::near("cluster watchdog: called within", Duration::from_millis(900));
 /// A node withdraws above the first round trip, and comes back below the second.
-const DISTANT: (Duration, Duration) = (Duration::from_millis(150), Duration::from_millis(100));
+const DISTANT: Knob<(Duration, Duration)> = Knob::new(
+    "cluster watchdog: distant",
+    (Duration::from_millis(150), Duration::from_millis(100)),
+    &[(Duration::from_millis(135), Duration::from_millis(110))],
+);
 /// The shortest of so many round trips counts: load lengthens some, and distance all.
 const ROUND_TRIPS: usize = 3;
 /// A node withdraws at so many resets with each other node in [`RESETS_REMEMBERED`], and comes back at none. A restart
 /// of the other causes two.
 const RESETS_MAX: u64 = 5;
-const RESETS_REMEMBERED: Duration = Duration::from_secs(10);
+const RESETS_REMEMBERED: Knob<Duration> = Knob::near("cluster watchdog: resets remembered", Duration::from_secs(10));
 /// A replica with entries that it has not applied for so long is stalled.
-const STALLED_AFTER: Duration = Duration::from_secs(5);
+const STALLED_AFTER: Knob<Duration> = Knob::near("cluster watchdog: stalled after", Duration::from_secs(5));
 
 /// What a node tells the others of itself.
 #[derive(Clone, PartialEq, Message)]
@@ -95,7 +99,7 @@ impl Other {
     /// Its vitals, for a node whose own sync has taken `current_sync` so far.
     fn vitals_beside(&self, current_sync: Duration) -> Option<Vitals> {
         let vitals = self.vitals.clone()?;
-        let is_better = current_sync > SYNC_STUCK && self.steady_answers >= RECOVERED_AFTER;
+        let is_better = current_sync > SYNC_STUCK.get() && self.steady_answers >= RECOVERED_AFTER;
         Some(if is_better { Vitals { slowest_sync_us: 0, ..vitals } } else { vitals })
     }
 }
@@ -135,7 +139,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
         let mut watchdog = Watchdog::<R>::default();
         while !node.is_stopped() {
             // A single node has nobody to leave its work to, and only reports.
-            R::sleep(if node.is_single_node() { ASK_EVERY } else { LOOK_EVERY }).await;
+            R::sleep(if node.is_single_node() { ASK_EVERY.get() } else { LOOK_EVERY.get() }).await;
             watchdog.look(&node, &exchange);
         }
     };
@@ -146,8 +150,10 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
 async fn pause<R: Runtime>(node: &Node<R>) {
     let began = R::Instant::now();
     loop {
-        R::sleep(2 * LOOK_EVERY).await;
-        if began.elapsed() >= ASK_EVERY || node.0.opening.log.sync_under_way().is_some_and(|sync| sync > LOOK_EVERY) {
+        R::sleep(2 * LOOK_EVERY.get()).await;
+        if began.elapsed() >= ASK_EVERY.get()
+            || node.0.opening.log.sync_under_way().is_some_and(|sync| sync > LOOK_EVERY.get())
+        {
             return;
         }
     }
@@ -155,7 +161,7 @@ async fn pause<R: Runtime>(node: &Node<R>) {
 
 async fn ask<R: Runtime>(peers: &Peers<R>, id: u64, exchange: &Exchange) {
     let began = R::Instant::now();
-    let answer = peers.call(id, SERVICE, Bytes::new(), ASK_WITHIN).await;
+    let answer = peers.call(id, SERVICE, Bytes::new(), ASK_WITHIN.get()).await;
     let (known, mut others) = (peers.nodes(), lock(&exchange.others));
     let has_answered = matches!(answer, Ok(_) | Err(PeerError::Refused(_)));
     let other = others.entry(id).or_default();
@@ -198,7 +204,7 @@ impl<R: Runtime> Default for Watchdog<R> {
 impl<R: Runtime> Watchdog<R> {
     fn look(&mut self, node: &Node<R>, exchange: &Exchange) {
         let (now, health) = (R::Instant::now(), &node.state().health);
-        self.syncs.retain(|(at, _)| now - *at < SYNC_REMEMBERED);
+        self.syncs.retain(|(at, _)| now - *at < SYNC_REMEMBERED.get());
         let under_way = node.0.opening.log.sync_under_way();
         self.syncs.extend(under_way.map(|sync| (now, sync)));
         let current_sync = under_way.unwrap_or_default();
@@ -239,7 +245,7 @@ impl<R: Runtime> Watchdog<R> {
     }
 
     fn is_one_way(&mut self, peers: &Peers<R>) -> bool {
-        let is_recent = |at: Option<R::Instant>| at.is_some_and(|at| at.elapsed() < CALLED_WITHIN);
+        let is_recent = |at: Option<R::Instant>| at.is_some_and(|at| at.elapsed() < CALLED_WITHIN.get());
         let contacts = peers.nodes().into_iter().map(|id| peers.contact(id));
         let reached: Vec<Contact<_>> = contacts.filter(|contact| is_recent(contact.answered)).collect();
         let called = reached.iter().filter_map(|contact| contact.called).max();
@@ -248,16 +254,16 @@ impl<R: Runtime> Watchdog<R> {
             return false;
         }
         // After a start, a pause or a partition, one direction works a moment before the other.
-        self.one_way_since.get_or_insert_with(R::Instant::now).elapsed() > CALLED_WITHIN
+        self.one_way_since.get_or_insert_with(R::Instant::now).elapsed() > CALLED_WITHIN.get()
     }
 
     /// See [`Vitals::fewest_resets`]. Nodes that are down do not count.
     fn fewest_resets(&mut self, peers: &Peers<R>) -> u64 {
-        self.resets.retain(|(at, _)| at.elapsed() < RESETS_REMEMBERED);
+        self.resets.retain(|(at, _)| at.elapsed() < RESETS_REMEMBERED.get());
         let now: BTreeMap<u64, u64> = peers.nodes().into_iter().map(|id| (id, peers.resets(id))).collect();
         let before = |id: &u64| self.resets.front().and_then(|(_, before)| before.get(id).copied());
         let running =
-            now.iter().filter(|(id, _)| peers.last_heard(**id).is_some_and(|at| at.elapsed() < ONE_WAY_AFTER));
+            now.iter().filter(|(id, _)| peers.last_heard(**id).is_some_and(|at| at.elapsed() < ONE_WAY_AFTER.get()));
         let fewest = running.map(|(id, now)| now.saturating_sub(before(id).unwrap_or(*now))).min();
         self.resets.push_back((R::Instant::now(), now));
         fewest.unwrap_or_default()
@@ -277,7 +283,7 @@ impl<R: Runtime> Watchdog<R> {
         let unled = (0..node.group_count()).filter(|group| !is_led(*group));
         self.unled =
             unled.map(|group| (group, self.unled.get(&group).copied().unwrap_or_else(R::Instant::now))).collect();
-        self.unled.iter().filter(|(_, since)| since.elapsed() > 2 * ASK_EVERY).map(|(group, _)| *group).collect()
+        self.unled.iter().filter(|(_, since)| since.elapsed() > 2 * ASK_EVERY.get()).map(|(group, _)| *group).collect()
     }
 
     fn stalled(&mut self, node: &Node<R>) -> BTreeSet<u32> {
@@ -289,7 +295,11 @@ impl<R: Runtime> Watchdog<R> {
                 self.waiting.insert(number, (metrics.applied, R::Instant::now()));
             }
         }
-        self.waiting.iter().filter(|(_, (_, since))| since.elapsed() > STALLED_AFTER).map(|(group, _)| *group).collect()
+        self.waiting
+            .iter()
+            .filter(|(_, (_, since))| since.elapsed() > STALLED_AFTER.get())
+            .map(|(group, _)| *group)
+            .collect()
     }
 }
 
@@ -332,12 +342,12 @@ impl Symptoms {
         };
         let is_faster = |other: &Vitals| {
             let slowest = Duration::from_micros(other.slowest_sync_us);
-            FASTER * slowest < self.slowest_sync && slowest < SYNC_STUCK
+            FASTER * slowest < self.slowest_sync && slowest < SYNC_STUCK.get()
         };
         let is_spare_in = |voters: &BTreeSet<u64>| has_majority(voters, &is_faster);
         // While the disk hangs, a group that has no majority without this node has none with it either. Afterwards it has.
-        let hangs = self.current_sync > SYNC_OVERDUE && voters().iter().any(is_spare_in);
-        let has_hung = before == Some(Impairment::HungDisk) && self.slowest_sync > SYNC_OVERDUE;
+        let hangs = self.current_sync > SYNC_OVERDUE.get() && voters().iter().any(is_spare_in);
+        let has_hung = before == Some(Impairment::HungDisk) && self.slowest_sync > SYNC_OVERDUE.get();
         if hangs || (has_hung && voters().iter().all(is_spare_in)) {
             return Some(Impairment::HungDisk);
         }
@@ -352,7 +362,7 @@ impl Symptoms {
         if flaps && is_spare(&|other| 2 * other.fewest_resets < self.fewest_resets) {
             return Some(Impairment::Flapping);
         }
-        let limit = if before == Some(Impairment::Distant) { DISTANT.1 } else { DISTANT.0 };
+        let limit = if before == Some(Impairment::Distant) { DISTANT.get().1 } else { DISTANT.get().0 };
         let nearest = self.nearest.filter(|nearest| *nearest > limit)?;
         let is_near = |other: &Vitals| other.nearest_us > 0 && 2 * Duration::from_micros(other.nearest_us) < nearest;
         is_spare(&is_near).then_some(Impairment::Distant)
@@ -393,8 +403,11 @@ mod tests {
 
     #[test]
     fn a_node_withdraws_only_if_a_majority_is_better_off() {
-        let overdue =
-            Symptoms { current_sync: 2 * SYNC_OVERDUE, slowest_sync: 2 * SYNC_OVERDUE, ..Symptoms::default() };
+        let overdue = Symptoms {
+            current_sync: 2 * SYNC_OVERDUE.get(),
+            slowest_sync: 2 * SYNC_OVERDUE.get(),
+            ..Symptoms::default()
+        };
         assert_eq!(decide(overdue, &[FIT, FIT]), Some(Impairment::HungDisk));
         assert_eq!(decide(overdue, &[FIT, Vitals { slowest_sync_us: 1_200_000, ..FIT }]), None);
         assert_eq!(decide(overdue, &[FIT]), None);

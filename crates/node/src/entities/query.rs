@@ -19,7 +19,7 @@ use mainstay_api::temporal::enums::v1::{
 use mainstay_api::temporal::failure::v1::Failure;
 use mainstay_api::temporal::query::v1::{QueryRejected, WorkflowQueryResult};
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_base::{RunId, Timestamp, sometimes};
+use mainstay_base::{Knob, RunId, Timestamp, sometimes};
 use mainstay_deployments::{Version, status_of};
 use mainstay_engine::{EntityKey, Error};
 use mainstay_matching::{QueueKey, QueueKind};
@@ -42,9 +42,13 @@ const FAILURES_MAX: i32 = 2;
 
 /// SDKs report only the first failure of a workflow task, and let later attempts time out. So after a failure, a worker
 /// that has had the task for this long counts as failed.
-const SILENT_FAILURE: mainstay_base::Duration = mainstay_base::Duration::from_secs(3);
+const SILENT_FAILURE: Knob<mainstay_base::Duration> = Knob::new(
+    "entities query: silent failure",
+    mainstay_base::Duration::from_secs(3),
+    &[mainstay_base::Duration::from_secs(4)],
+);
 /// A drained version counts as without workers if none takes a query in this time.
-const DRAINED_WITHIN: Duration = Duration::from_secs(3);
+const DRAINED_WITHIN: Knob<Duration> = Knob::near("entities query: drained within", Duration::from_secs(3));
 const BUFFER_FULL: &str = "consistent query buffer is full, this may be caused by too many queries and workflow not able to process query fast enough";
 const TIMED_OUT: &str = "query timed out before a worker could process it";
 const NOT_SCHEDULED: &str = "Workflow task is not scheduled yet.";
@@ -201,7 +205,7 @@ async fn ask_directly<R: Runtime>(
         let task = node.state().dispatch.offer_query(Arc::clone(pending), normal.clone(), false, node.now());
         let answered = async {
             if let Some(version) = drained_version(node, pending).filter(|_| !pending.is_taken()) {
-                match node.within(deadline.min(R::Instant::now() + DRAINED_WITHIN), news_of_task(heard)).await {
+                match node.within(deadline.min(R::Instant::now() + DRAINED_WITHIN.get()), news_of_task(heard)).await {
                     Some(Some(QueryEvent::Answered(answer))) => return Ok(answer),
                     None if !node.is_stopped() => return Err(no_workers_of(&version)),
                     _ => {}
@@ -371,7 +375,7 @@ impl Failures {
             return Some(Timestamp::default());
         }
         let task = record.workflow_task.as_ref().filter(|task| task.started_ns != 0 && failed > 0)?;
-        Some(shard_time(record, task.started_ns) + SILENT_FAILURE)
+        Some(shard_time(record, task.started_ns) + SILENT_FAILURE.get())
     }
 }
 

@@ -13,7 +13,7 @@ use mainstay_api::log::{Command, TimeOutSpeculativeTask, WorkflowTaskStarted};
 use mainstay_api::peer::{SpeculativeKey, SpeculativeOffer};
 use mainstay_api::record::{RunRecord, UpdateRecord, WorkflowTaskRecord};
 use mainstay_api::temporal::enums::v1::WorkflowExecutionStatus as Status;
-use mainstay_base::{RunId, Timestamp, sometimes};
+use mainstay_base::{Knob, RunId, Timestamp, sometimes};
 use mainstay_engine::speculative::{self, Taker};
 use mainstay_engine::{EntityKey, Error};
 use mainstay_runtime::Runtime;
@@ -29,7 +29,8 @@ use crate::unreadable;
 const SCHEDULE_TO_START: Duration = Duration::from_secs(5);
 
 /// When a look at a run or a time-out failed, it is repeated after this time.
-const LOOK_AGAIN_AFTER: Duration = Duration::from_secs(1);
+const LOOK_AGAIN_AFTER: Knob<Duration> =
+    Knob::near("entities speculative tasks: look again after", Duration::from_secs(1));
 
 /// Request id of a task that is started with the completion of the one before.
 const INLINE_REQUEST_ID: &str = "request-from-RespondWorkflowTaskCompleted";
@@ -45,7 +46,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
                 failed = true;
             }
         }
-        let wait = if failed { LOOK_AGAIN_AFTER } else { LOOK_AGAIN_AFTER * 60 };
+        let wait = if failed { LOOK_AGAIN_AFTER.get() } else { LOOK_AGAIN_AFTER.get() * 60 };
         node.sleep_or_wake(wait, changed).await;
     }
 }
@@ -199,7 +200,7 @@ fn expire<R: Runtime>(node: &Node<R>, entity: &EntityKey, run: RunId, task: &Wor
             let Err(Error::Unavailable(_) | Error::DiscardPending | Error::ResourceExhausted { .. }) = outcome else {
                 return;
             };
-            node.sleep(LOOK_AGAIN_AFTER).await;
+            node.sleep(LOOK_AGAIN_AFTER.get()).await;
         }
     });
 }

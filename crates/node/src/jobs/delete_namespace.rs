@@ -31,7 +31,7 @@ use crate::state::slots::Place;
 use crate::unreadable;
 
 /// How often the node looks for deleted namespaces.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const LOOK_EVERY: Knob<Duration> = Knob::near("jobs delete namespace: look every", Duration::from_secs(5));
 
 /// How many rows of one list are deleted before the next list is looked at: at least and at most.
 const ROWS: Knob<[usize; 2]> = Knob::new("namespace deletion: rows of a batch", [4, 256], &[[1, 1], [2, 4]]);
@@ -96,7 +96,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
             }
         }
         if !more {
-            node.sleep(LOOK_EVERY).await;
+            node.sleep(LOOK_EVERY.get()).await;
         }
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use mainstay_api::log::change_deployment::Change;
 use mainstay_api::log::{ChangeDeployment, Command, LookForPinned, command::Op};
 use mainstay_api::record::{DeploymentDrainage, DeploymentRecord, DeploymentVersionRecord};
+use mainstay_base::Knob;
 use mainstay_base::{EntityKind, Timestamp};
 use mainstay_deployments::{Settings, Version};
 use mainstay_engine::Error;
@@ -17,13 +18,17 @@ use crate::node::Node;
 use crate::routing::propose;
 
 /// The longest rest between two looks, and the shortest.
-const REST: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(10)];
+const REST: Knob<[Duration; 2]> = Knob::new(
+    "jobs drainage: rest",
+    [Duration::from_millis(100), Duration::from_secs(10)],
+    &[[Duration::from_millis(20), Duration::from_secs(1)]],
+);
 
 /// Runs until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     while !node.is_stopped() {
         let changed = node.state().deployments.changed();
-        let mut rest = REST[1];
+        let mut rest = REST.get()[1];
         if node.state().leads(METADATA_GROUP) {
             for deployment in node.state().deployments.all() {
                 for version in &deployment.versions {
@@ -37,8 +42,8 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
                 }
             }
         }
-        let rested = R::Instant::now() + REST[0];
-        node.sleep_or_wake(rest.max(REST[0]), changed).await;
+        let rested = R::Instant::now() + REST.get()[0];
+        node.sleep_or_wake(rest.max(REST.get()[0]), changed).await;
         node.sleep_until(rested).await;
     }
 }

@@ -2,10 +2,11 @@
 //! clients wait. The size follows from how long the last entries took, including their own wait: the busier the shard,
 //! the smaller the entries.
 
+use mainstay_base::Knob;
 use std::time::Duration;
 
 /// How long an entry should take at most.
-const GOAL: Duration = Duration::from_millis(20);
+const GOAL: Knob<Duration> = Knob::near("leader batch size: goal", Duration::from_millis(20));
 
 /// A size between two bounds that adapts to the load.
 #[derive(Debug)]
@@ -32,9 +33,9 @@ impl BatchSize {
 
     /// Adapts the size to how long an entry of the full size took.
     pub(crate) fn took(&mut self, time: Duration) {
-        if time > GOAL {
+        if time > GOAL.get() {
             self.size = (self.size / 2).max(self.least);
-        } else if time < GOAL / 4 {
+        } else if time < GOAL.get() / 4 {
             self.size = (self.size * 2).min(self.most);
         }
     }

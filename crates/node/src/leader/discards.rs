@@ -9,7 +9,7 @@ use mainstay_api::log::command::Op;
 use mainstay_api::log::{Command, ConfirmDiscards};
 use mainstay_api::peer::{ReadDiscards, ReplicaDiscards, call};
 use mainstay_api::record::DiscardsRecord;
-use mainstay_base::Backoff;
+use mainstay_base::{Backoff, Knob};
 use mainstay_consensus::{LogPin, is_being_replaced};
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime, select2};
@@ -22,8 +22,12 @@ use crate::routing::leader_calls;
 use crate::routing::propose::{self, Proposal};
 use crate::{groups, unreadable};
 
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(2));
-const ASK_WITHIN: Duration = Duration::from_secs(1);
+const BACKOFF: Knob<Backoff> = Knob::new(
+    "leader discards: backoff",
+    Backoff::new(Duration::from_millis(10), Duration::from_secs(2)),
+    &[Backoff::new(Duration::from_millis(5), Duration::from_millis(100))],
+);
+const ASK_WITHIN: Knob<Duration> = Knob::near("leader discards: ask within", Duration::from_secs(1));
 
 /// What another replica made of the entries that this one discarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +41,7 @@ enum Opinion {
 /// Runs until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>, group: u32) {
     let Some(state) = node.state().group(group) else { return };
-    let mut backoff = BACKOFF;
+    let mut backoff = BACKOFF.get();
     while !node.is_stopped() {
         if state.discards.take_resumed()
             && state.leads()
@@ -47,7 +51,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>, group: u32) {
         }
         let changed = state.discards.changed.notified();
         if settle(&node, group).await == Ok(true) {
-            backoff = BACKOFF;
+            backoff = BACKOFF.get();
             select2(changed, node.stopping()).await;
         } else if node.within(R::Instant::now() + backoff.delay(), changed).await.is_none() {
             backoff.advance();
@@ -100,7 +104,7 @@ async fn settle<R: Runtime>(node: &Node<R>, group: u32) -> Result<bool, Error> {
 
 async fn ask<R: Runtime>(node: &Node<R>, other: u64, group: u32) -> Option<ReplicaDiscards> {
     let call = call::Call::ReadDiscards(ReadDiscards { group });
-    leader_calls::call_node(node, other, (SHARED_NAME, Role::History), call, ASK_WITHIN).await.ok()?.result().ok()
+    leader_calls::call_node(node, other, (SHARED_NAME, Role::History), call, ASK_WITHIN.get()).await.ok()?.result().ok()
 }
 
 /// The first difference decides. Behind it an entry may have been refused for a hold on one replica, which is neither applied nor discarded.

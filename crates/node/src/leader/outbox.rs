@@ -28,8 +28,13 @@ use crate::state::outbox::Batch;
 const BATCH_BYTES: Knob<usize> = Knob::new("outbox: bytes of a batch", 1 << 20, &[64, 1_024]);
 
 /// If there are no messages, low-water marks are sent after this pause.
-const LOW_WATER_MARKS_AFTER: Duration = Duration::from_secs(10);
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(5));
+const LOW_WATER_MARKS_AFTER: Knob<Duration> =
+    Knob::near("leader outbox: low water marks after", Duration::from_secs(10));
+const BACKOFF: Knob<Backoff> = Knob::new(
+    "leader outbox: backoff",
+    Backoff::new(Duration::from_millis(20), Duration::from_secs(5)),
+    &[Backoff::new(Duration::from_millis(5), Duration::from_millis(100))],
+);
 
 /// What delivery needs to know of a message after it was sent.
 struct Envelope {
@@ -58,19 +63,19 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>, source: u32) {
         for destination in state.outbox.begin(tell_low_water_marks) {
             R::spawn_supervised("outbox delivery", drain(node.clone(), source, destination, tell_low_water_marks));
         }
-        tell_low_water_marks = node.within(R::Instant::now() + LOW_WATER_MARKS_AFTER, added).await.is_none();
+        tell_low_water_marks = node.within(R::Instant::now() + LOW_WATER_MARKS_AFTER.get(), added).await.is_none();
     }
 }
 
 /// Delivers to one group until nothing is left.
 async fn drain<R: Runtime>(node: Node<R>, source: u32, destination: u32, tell_low_water_marks: bool) {
-    let mut backoff = BACKOFF;
+    let mut backoff = BACKOFF.get();
     while !node.is_stopped() {
         let Some(state) = node.state().group(source) else { return };
         let Some(batch) = state.outbox.next(destination, tell_low_water_marks) else { return };
         match exchange(&node, source, destination, batch).await {
             Ok(()) => {
-                backoff = BACKOFF;
+                backoff = BACKOFF.get();
                 continue;
             }
             Err(error) => tracing::warn!(
@@ -101,7 +106,7 @@ async fn exchange<R: Runtime>(node: &Node<R>, source: u32, destination: u32, bat
     {
         sometimes!("outbox: start waits for room on the disk");
         drop(messages);
-        node.sleep(full_disks::RETRY_AFTER).await;
+        node.sleep(full_disks::RETRY_AFTER.get()).await;
         return Ok(());
     }
     let operations: Vec<_> = messages.iter().map(|message| message_operation(message.body.as_ref())).collect();

@@ -31,10 +31,10 @@ const RUNS: Knob<[usize; 2]> = Knob::new("timers: runs of a batch", [32, 256], &
 const ROWS_MAX: Knob<usize> = Knob::new("timers: rows of a batch", 1_024, &[16, 64]);
 /// Bounds one read of the index when it passes over timers.
 const DEFERRED_MAX: usize = 4_096;
-const RETRY_AFTER: Duration = Duration::from_millis(50);
+const RETRY_AFTER: Knob<Duration> = Knob::near("leader timers: retry after", Duration::from_millis(50));
 
 /// A sleep is never longer than this, since clocks may jump.
-const SLEEP_MAX: Duration = Duration::from_secs(10);
+const SLEEP_MAX: Knob<Duration> = Knob::near("leader timers: sleep max", Duration::from_secs(10));
 
 /// Fires the timers of a shard until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>, group: u32) {
@@ -58,10 +58,10 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>, group: u32) {
                 timer.armed_ns.store(next_ns, Ordering::Release);
                 until(&node, next_ns)
             }
-            Err(_) if is_repeated => RETRY_AFTER,
+            Err(_) if is_repeated => RETRY_AFTER.get(),
             Err(error) => {
                 tracing::warn!(component = "timers", "shard-id" = group, %error, "timers did not fire, and will be retried");
-                RETRY_AFTER
+                RETRY_AFTER.get()
             }
         };
         if timer.lowest_ns.load(Ordering::Acquire) < timer.armed_ns.load(Ordering::Acquire) {
@@ -115,7 +115,7 @@ async fn step<R: Runtime>(
         sometimes!(due.deferred_ns != i64::MAX, "timers: due timer waits for room on the disk");
         cursors.while_full_ns = due.next_ns;
         if due.rows.is_empty() {
-            return Ok(Step::Idle((node.now() + admission::nanos(full_disks::RETRY_AFTER)).as_nanos()));
+            return Ok(Step::Idle((node.now() + admission::nanos(full_disks::RETRY_AFTER.get())).as_nanos()));
         }
         return fire(node, group, due, batch_size).await.map(|()| Step::Fired);
     }
@@ -212,14 +212,14 @@ async fn fire<R: Runtime>(
 
 fn until<R: Runtime>(node: &Node<R>, next_ns: i64) -> Duration {
     let nanos = next_ns.saturating_sub(node.now().as_nanos()).max(0);
-    Duration::from_nanos(nanos.unsigned_abs()).min(SLEEP_MAX)
+    Duration::from_nanos(nanos.unsigned_abs()).min(SLEEP_MAX.get())
 }
 
 /// Tells the task queues that time has passed: rate limits refill, and sticky queues lose their workers.
 pub(crate) async fn run_matching<R: Runtime>(node: Node<R>) {
     while !node.is_stopped() {
         let next = node.state().dispatch.tick(node.now());
-        let wait = next.map_or(SLEEP_MAX, |next| until(&node, next.as_nanos()));
+        let wait = next.map_or(SLEEP_MAX.get(), |next| until(&node, next.as_nanos()));
         let moved = node.state().dispatch.deadline_moved.notified();
         node.sleep_or_wake(wait, moved).await;
     }

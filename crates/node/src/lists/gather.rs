@@ -15,7 +15,7 @@ use futures_util::future::{try_join, try_join_all};
 use mainstay_api::peer::{self, RowRead, RowsRead, call, read_rows};
 use mainstay_api::temporal::workflowservice::v1::CountWorkflowExecutionsResponse;
 use mainstay_base::limits::LIST_PAGE_SIZE_MAX;
-use mainstay_base::sometimes;
+use mainstay_base::{Knob, sometimes};
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::METADATA_GROUP;
@@ -34,7 +34,7 @@ use crate::routing::reads;
 use crate::state::slots::Place;
 
 /// When a replica here cannot be used any more, the read starts again after this time.
-const RETRY_AFTER: Duration = Duration::from_millis(20);
+const RETRY_AFTER: Knob<Duration> = Knob::near("lists gather: retry after", Duration::from_millis(20));
 
 /// Which shards are read here, and which at their leaders.
 struct Reach {
@@ -47,7 +47,7 @@ pub(crate) async fn gather_rows<R: Runtime>(node: &Node<R>, ask: ListRequest) ->
     loop {
         match gather_page(node, ask.clone()).await {
             // This node has just lost a replica that it was reading.
-            Err(Error::Moved) if !node.is_stopped() => R::sleep(RETRY_AFTER).await,
+            Err(Error::Moved) if !node.is_stopped() => R::sleep(RETRY_AFTER.get()).await,
             gathered => return gathered,
         }
     }
@@ -122,7 +122,7 @@ pub(crate) async fn gather_counts<R: Runtime>(
 ) -> Result<CountWorkflowExecutionsResponse, Error> {
     loop {
         match gather_count(node, ask.clone()).await {
-            Err(Error::Moved) if !node.is_stopped() => R::sleep(RETRY_AFTER).await,
+            Err(Error::Moved) if !node.is_stopped() => R::sleep(RETRY_AFTER.get()).await,
             gathered => return gathered,
         }
     }

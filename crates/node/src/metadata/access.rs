@@ -13,6 +13,7 @@ use bytes::Bytes;
 use mainstay_api::log::{Command, PutAccess, command::Op, put_access::Row};
 use mainstay_api::peer::{self, Empty, call};
 use mainstay_api::record::{AccessRecord, KeyRecord};
+use mainstay_base::Knob;
 use mainstay_base::time::NANOS_PER_DAY;
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
@@ -29,13 +30,13 @@ use crate::state::slots::Place;
 /// For so long after a renewal, a node trusts its copy of the keys.
 const LEASE: Duration = Duration::from_secs(10);
 /// How often a node renews its lease, and the timeout of a renewal.
-const RENEW_EVERY: Duration = Duration::from_secs(2);
-const RENEW_WITHIN: Duration = Duration::from_secs(3);
-const RENEW_AGAIN_AFTER: Duration = Duration::from_millis(250);
+const RENEW_EVERY: Knob<Duration> = Knob::near("metadata access: renew every", Duration::from_secs(2));
+const RENEW_WITHIN: Knob<Duration> = Knob::near("metadata access: renew within", Duration::from_secs(3));
+const RENEW_AGAIN_AFTER: Knob<Duration> = Knob::near("metadata access: renew again after", Duration::from_millis(250));
 
 /// The pause between two writes of a key's last use, and after one that failed.
-const USE_PAUSE: Duration = Duration::from_millis(100);
-const USE_PAUSE_FAILED: Duration = Duration::from_secs(5);
+const USE_PAUSE: Knob<Duration> = Knob::near("metadata access: use pause", Duration::from_millis(100));
+const USE_PAUSE_FAILED: Knob<Duration> = Knob::near("metadata access: use pause failed", Duration::from_secs(5));
 
 /// Attempts to change a row that others change, too.
 const CHANGE_TRIES: usize = 8;
@@ -49,7 +50,8 @@ pub(crate) fn is_current<R: Runtime>(node: &Node<R>) -> bool {
 /// Whether at least one renewal has timed out since the last that succeeded.
 pub(crate) fn is_renewal_overdue<R: Runtime>(node: &Node<R>) -> bool {
     let renewed_at = *lock(&node.0.access_lease.renewed_at);
-    !node.is_single_node() && renewed_at.is_none_or(|renewed_at| renewed_at.elapsed() > RENEW_EVERY + 2 * RENEW_WITHIN)
+    !node.is_single_node()
+        && renewed_at.is_none_or(|renewed_at| renewed_at.elapsed() > RENEW_EVERY.get() + 2 * RENEW_WITHIN.get())
 }
 
 /// Returns when this node knows every change that was acknowledged before this call.
@@ -69,13 +71,13 @@ pub(crate) async fn renew_lease<R: Runtime>(node: &Node<R>) -> Result<(), Error>
         *lock(&lease.renewed_at) = Some(begun);
         Ok(())
     };
-    R::timeout(RENEW_WITHIN, renewing).await.unwrap_or_else(|_| Err(unknown()))
+    R::timeout(RENEW_WITHIN.get(), renewing).await.unwrap_or_else(|_| Err(unknown()))
 }
 
 /// Renews the lease until the node stops.
 pub(crate) async fn keep_current<R: Runtime>(node: Node<R>) {
     while !node.is_stopped() {
-        let pause = if renew_lease(&node).await.is_ok() { RENEW_EVERY } else { RENEW_AGAIN_AFTER };
+        let pause = if renew_lease(&node).await.is_ok() { RENEW_EVERY.get() } else { RENEW_AGAIN_AFTER.get() };
         node.sleep(pause).await;
     }
 }
@@ -169,7 +171,8 @@ pub(crate) async fn note_use<R: Runtime>(node: Node<R>) {
     while !node.is_stopped() {
         let more = node.state().access.used_more.notified();
         let Some(id) = node.state().access.next_used() else {
-            node.sleep_or_wake(Duration::from_secs(3_600), more).await;
+            node.sleep_or_wake(Knob::near("metadata access: wait in note use", Duration::from_secs(3_600)).get(), more)
+                .await;
             continue;
         };
         let (day, access) = (today(&node), node.state().access.now());
@@ -181,7 +184,7 @@ pub(crate) async fn note_use<R: Runtime>(node: Node<R>) {
         let put = command(PutAccess { row: Some(Row::Key(used)) });
         // If it fails, the next use of the key tries again.
         let is_noted = propose::propose(&node, METADATA_GROUP, put).await.is_ok();
-        node.sleep(if is_noted { USE_PAUSE } else { USE_PAUSE_FAILED }).await;
+        node.sleep(if is_noted { USE_PAUSE.get() } else { USE_PAUSE_FAILED.get() }).await;
     }
 }
 

@@ -8,7 +8,7 @@ use mainstay_api::log::{ChangeDeployment, Command, DeploymentChanged, Deployment
 use mainstay_api::peer::{Named, Names, call};
 use mainstay_api::record::DeploymentRecord;
 use mainstay_api::temporal::enums::v1::TaskQueueType;
-use mainstay_base::features;
+use mainstay_base::{Knob, features};
 use mainstay_deployments::Version;
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
@@ -18,7 +18,7 @@ use crate::node::Node;
 use crate::routing::{metadata, reads};
 
 /// A poll of a version that is one too many is held for so long before it is refused: its worker asks again at once.
-const REFUSAL_DELAY: Duration = Duration::from_secs(5);
+const REFUSAL_DELAY: Knob<Duration> = Knob::near("metadata deployments: refusal delay", Duration::from_secs(5));
 
 /// Changes a deployment of a namespace.
 pub(crate) async fn change<R: Runtime>(
@@ -75,7 +75,7 @@ pub(crate) async fn find<R: Runtime>(
     if node.state().deployments.get(namespace_id, name).is_none() {
         caught_up.await?;
     } else {
-        let _caught_up = node.within(R::Instant::now() + metadata::APPLIED_WITHIN, caught_up).await;
+        let _caught_up = node.within(R::Instant::now() + metadata::APPLIED_WITHIN.get(), caught_up).await;
     }
     Ok(node.state().deployments.get(namespace_id, name))
 }
@@ -115,7 +115,7 @@ pub(crate) async fn register<R: Runtime>(
     match registered.await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(error @ Error::ResourceExhausted { .. })) => {
-            node.sleep(REFUSAL_DELAY).await;
+            node.sleep(REFUSAL_DELAY.get()).await;
             Err(error)
         }
         Ok(Err(_)) | Err(_) => Err(Error::Unavailable(

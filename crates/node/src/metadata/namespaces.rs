@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use mainstay_api::peer::call;
 use mainstay_api::record::NamespaceRecord;
-use mainstay_base::{RunId, features};
+use mainstay_base::{Knob, RunId, features};
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::METADATA_GROUP;
@@ -20,8 +20,8 @@ use crate::service::Namespace;
 use crate::state::slots::Place;
 
 /// How long a node waits for a revision that the leader has stored.
-const KNOWN_WITHIN: Duration = Duration::from_millis(500);
-const KNOWN_PAUSE: Duration = Duration::from_millis(5);
+const KNOWN_WITHIN: Knob<Duration> = Knob::near("metadata namespaces: known within", Duration::from_millis(500));
+const KNOWN_PAUSE: Knob<Duration> = Knob::near("metadata namespaces: known pause", Duration::from_millis(5));
 
 /// Creates or replaces a namespace, at the metadata group's leader.
 pub(crate) async fn change_namespace<R: Runtime>(
@@ -122,12 +122,12 @@ pub(crate) async fn put_into_shards<R: Runtime>(node: &Node<R>, record: &Namespa
 
 /// Returns when this node knows this revision of a namespace.
 pub(crate) async fn await_namespace<R: Runtime>(node: &Node<R>, record: &NamespaceRecord) -> Result<(), Error> {
-    let deadline = R::Instant::now() + KNOWN_WITHIN;
+    let deadline = R::Instant::now() + KNOWN_WITHIN.get();
     while node.state().registry.by_id(&record.id).is_none_or(|known| known.revision < record.revision) {
         if R::Instant::now() >= deadline {
             return Err(Error::DeadlineExceeded("the namespace is not known yet".into()));
         }
-        R::sleep(KNOWN_PAUSE).await;
+        R::sleep(KNOWN_PAUSE.get()).await;
     }
     Ok(())
 }

@@ -38,7 +38,7 @@ pub(super) async fn deliver<R: Runtime>(
     }
     sometimes!("nexus: callback sent over HTTP");
     match completion::write_request(&target.url, &target.header, &completion, close_ns) {
-        Ok(request) => match send(node, with_credentials(request), RESPONSE_SIZE_MAX, CALL_TIMEOUT).await {
+        Ok(request) => match send(node, with_credentials(request), RESPONSE_SIZE_MAX, CALL_TIMEOUT.get()).await {
             Ok(response) => completion::read_response(&response),
             Err(error) => completion::undelivered(error.to_string()),
         },

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mainstay_api::log::nexus_result::Result as Outcome;
+use mainstay_base::Knob;
 use mainstay_nexus::failure::final_call_error;
 use mainstay_runtime::Runtime;
 use mainstay_runtime::http_client::{CallShares, HttpError};
@@ -22,7 +23,7 @@ use crate::resources::Resources;
 use crate::routing::limits;
 
 /// The time for one call.
-const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+const CALL_TIMEOUT: Knob<Duration> = Knob::near("nexus: call timeout", Duration::from_secs(10));
 /// The memory of a call besides its message: a connection, and a task.
 const CALL_OVERHEAD_BYTES: usize = 16 << 10;
 
@@ -31,21 +32,28 @@ fn result_size_max<R: Runtime>(node: &Node<R>, namespace_id: &str) -> usize {
     usize::try_from(limits::of_namespace(node, namespace_id, node.level().now()).blob_size).unwrap_or(usize::MAX)
 }
 
+fn size_of(outcome: Option<&Outcome>) -> usize {
+    match outcome {
+        Some(Outcome::Completed(payload)) => payload.encoded_len(),
+        Some(Outcome::Failed(failure) | Outcome::Canceled(failure) | Outcome::Retryable(failure)) => {
+            failure.encoded_len()
+        }
+        Some(Outcome::Started(_) | Outcome::Accepted(_) | Outcome::TimedOut(_)) | None => 0,
+    }
+}
+
 /// A result that is too large fails its operation, and a failure is truncated.
 fn limit_size(outcome: &mut Option<Outcome>, max: usize) {
+    let size = size_of(outcome.as_ref());
     match outcome {
-        Some(Outcome::Completed(payload)) if payload.encoded_len() > max => {
-            let size = payload.encoded_len();
-            *outcome = Some(final_call_error(format!(
-                "the result has {size} bytes, and the limit of this namespace is {max}"
-            )));
-        }
-        Some(Outcome::Failed(failure) | Outcome::Canceled(failure) | Outcome::Retryable(failure))
-            if failure.encoded_len() > max =>
-        {
+        _ if size <= max => {}
+        Some(Outcome::Failed(failure) | Outcome::Canceled(failure) | Outcome::Retryable(failure)) => {
             *failure = mainstay_engine::failures::truncated(failure);
         }
-        _ => {}
+        _ => {
+            *outcome =
+                Some(final_call_error(format!("the result has {size} bytes, and the limit of this namespace is {max}")))
+        }
     }
 }
 

@@ -66,10 +66,12 @@ async fn target_of<R: Runtime>(
         return Ok(Err(Outcome::Failed(handler_error(UNAUTHORIZED, text))));
     }
     let Some((due_ns, kind)) = outbound::next_timeout(record) else {
-        return Ok(Ok(Target { endpoint, timeout: CALL_TIMEOUT }));
+        return Ok(Ok(Target { endpoint, timeout: CALL_TIMEOUT.get() }));
     };
     let left = span(due_ns.saturating_sub(node.now().as_nanos())).filter(|left| *left >= CALL_TIMEOUT_MIN);
-    Ok(left.map(|left| Target { endpoint, timeout: left.min(CALL_TIMEOUT) }).ok_or(Outcome::TimedOut(kind as i32)))
+    Ok(left
+        .map(|left| Target { endpoint, timeout: left.min(CALL_TIMEOUT.get()) })
+        .ok_or(Outcome::TimedOut(kind as i32)))
 }
 
 /// `back`: the link to the caller.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use mainstay_api::log::command::Op;
 use mainstay_api::log::nexus_result::Result as Outcome;
 use mainstay_api::log::{Command, EndNexusAttempt, NexusResult};
-use mainstay_base::{Backoff, sometimes};
+use mainstay_base::{Backoff, Knob, sometimes};
 use mainstay_engine::Error;
 use mainstay_engine::outbound::{self, Call};
 use mainstay_nexus::address::SYSTEM_CALLBACK;
@@ -24,9 +24,10 @@ use crate::routing::{full_disks, leader_calls, reads};
 use crate::state::nexus::call_queues::QueuedCall;
 use crate::unreadable;
 
-const PROPOSE_AGAIN_FIRST: Duration = Duration::from_millis(50);
+const PROPOSE_AGAIN_FIRST: Knob<Duration> =
+    Knob::near("nexus outbound: propose again first", Duration::from_millis(50));
 /// Also how long a call pauses that could not be made.
-const PROPOSE_AGAIN_MAX: Duration = Duration::from_secs(3);
+const PROPOSE_AGAIN_MAX: Knob<Duration> = Knob::near("nexus outbound: propose again max", Duration::from_secs(3));
 
 /// Runs until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
@@ -47,7 +48,7 @@ async fn carry_out<R: Runtime>(node: Node<R>, call: QueuedCall) {
     let queues = &node.state().nexus.calls;
     if queues.ended(&call) && attempted.is_err() {
         sometimes!("nexus: call put off without a result");
-        node.sleep(PROPOSE_AGAIN_MAX).await;
+        node.sleep(PROPOSE_AGAIN_MAX.get()).await;
         if node.state().leads(call.group) {
             queues.add(call.group, call.row);
         }
@@ -81,7 +82,7 @@ async fn read_in_turn<R: Runtime>(
     call: &QueuedCall,
 ) -> Result<Option<(Call, [Reservation; 2])>, Error> {
     while !call.is_callback() && !full_disks::has_room(node, || call.group) {
-        R::sleep(full_disks::RETRY_AFTER).await;
+        R::sleep(full_disks::RETRY_AFTER.get()).await;
     }
     let read = || {
         ensure_served(node, call)?;
@@ -138,7 +139,7 @@ fn note_response<R: Runtime>(node: &Node<R>, call: &QueuedCall, namespace: &str,
 
 /// Retries the proposal and not the call, whose handler may not be idempotent.
 async fn propose_result<R: Runtime>(node: &Node<R>, call: &QueuedCall, mut result: NexusResult) -> Result<(), Error> {
-    let (row, mut backoff) = (&call.row, Backoff::new(PROPOSE_AGAIN_FIRST, PROPOSE_AGAIN_MAX));
+    let (row, mut backoff) = (&call.row, Backoff::new(PROPOSE_AGAIN_FIRST.get(), PROPOSE_AGAIN_MAX.get()));
     while node.state().nexus.calls.is_wanted(call) {
         let (kind, run_id, id, attempt) = (row.kind, row.run_id.clone(), row.scheduled_event_id, row.attempt);
         let command = Command {

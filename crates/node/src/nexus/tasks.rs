@@ -8,7 +8,7 @@ use mainstay_api::peer::handler_reply::Reply;
 use mainstay_api::peer::{AnswerNexusTask, HandlerReply, MaybeNexusRequest, QueryOffer, TakeNexusTask, call::Call};
 use mainstay_api::temporal::enums::v1::ResourceExhaustedCause;
 use mainstay_api::temporal::nexus::v1::{Request, request::Variant};
-use mainstay_base::{RunId, features, sometimes};
+use mainstay_base::{Knob, RunId, features, sometimes};
 use mainstay_engine::Error;
 use mainstay_matching::{QueueKey, QueueKind};
 use mainstay_nexus::header;
@@ -24,7 +24,7 @@ use crate::state::matching::queries::OfferedQuery;
 use crate::state::nexus::pending_tasks::PendingRequest;
 
 /// Of the caller's time, so much is kept for the way back.
-const RESPONSE_TIME: Duration = Duration::from_secs(1);
+const RESPONSE_TIME: Knob<Duration> = Knob::near("nexus tasks: response time", Duration::from_secs(1));
 /// The Java SDK reads the timeout under this name.
 const OLDER_REQUEST_TIMEOUT: &str = "Request-Timeout";
 
@@ -80,7 +80,7 @@ pub(super) async fn dispatch<R: Runtime>(
     for pattern in &node.config().nexus.settings.get().hidden_headers {
         request.header.retain(|name, _| !mainstay_base::wildcard::matches(pattern, name));
     }
-    let wait = timeout - RESPONSE_TIME.min(timeout / 2);
+    let wait = timeout - RESPONSE_TIME.get().min(timeout / 2);
     let (since, until) = (node.now(), R::Instant::now() + wait);
     let (seconds, nanos) = since.to_parts();
     request.scheduled_time = Some(prost_types::Timestamp { seconds, nanos });
@@ -119,7 +119,7 @@ pub(crate) async fn take<R: Runtime>(node: &Node<R>, offer: &QueryOffer) -> Opti
         take_here(node, &offer.id)
     } else {
         let call = Call::TakeNexusTask(TakeNexusTask { id: offer.id.clone() });
-        leader_calls::call_node(node, offer.node, (SHARED_NAME, Role::Matching), call, ASK_WITHIN)
+        leader_calls::call_node(node, offer.node, (SHARED_NAME, Role::Matching), call, ASK_WITHIN.get())
             .await
             .ok()?
             .result()
@@ -172,7 +172,8 @@ pub(crate) async fn answer<R: Runtime>(node: &Node<R>, token: TaskToken, reply: 
         return Err(expired());
     }
     let operation = ("RespondNexusTaskCompleted", Role::Matching);
-    let answered = leader_calls::call_node(node, caller, operation, Call::AnswerNexusTask(answer), ASK_WITHIN).await;
+    let answered =
+        leader_calls::call_node(node, caller, operation, Call::AnswerNexusTask(answer), ASK_WITHIN.get()).await;
     answered
         .map_err(|error| Error::Unavailable(format!("the node of the task's caller does not respond: {error}")))?
         .result()

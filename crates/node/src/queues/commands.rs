@@ -5,8 +5,8 @@ use std::time::Duration;
 use mainstay_api::temporal::common::v1::Payload;
 use mainstay_api::temporal::nexus::v1::{Request, StartOperationRequest, request::Variant};
 use mainstay_api::temporal::worker::v1::{CancelActivityCommand, WorkerCommand, worker_command};
-use mainstay_base::RunId;
 use mainstay_base::seal::SealKey;
+use mainstay_base::{Knob, RunId};
 use mainstay_runtime::Runtime;
 use prost::Message;
 
@@ -20,9 +20,9 @@ const OPERATION: &str = "ExecuteCommands";
 const REQUEST_TYPE: &str = "temporal.api.nexusservices.workerservice.v1.ExecuteCommandsRequest";
 
 const TRIES: usize = 3;
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const ANSWER_WITHIN: Knob<Duration> = Knob::near("queues commands: answer within", Duration::from_secs(10));
 /// The commands that one entry causes are sent together.
-const GATHER_FOR: Duration = Duration::from_millis(5);
+const GATHER_FOR: Knob<Duration> = Knob::near("queues commands: gather for", Duration::from_millis(5));
 /// A token holds several ids, and a task must fit into a message.
 const COMMANDS_MAX: usize = 200;
 
@@ -36,8 +36,12 @@ struct ExecuteCommandsRequest {
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     let (unwanted, key) = (&node.state().unwanted_attempts, SealKey::new(&node.config().cluster_id));
     while !node.is_stopped() {
-        node.sleep_or_wake(Duration::from_secs(60), unwanted.added.notified()).await;
-        R::sleep(GATHER_FOR).await;
+        node.sleep_or_wake(
+            Knob::near("queues commands: wait in run", Duration::from_secs(60)).get(),
+            unwanted.added.notified(),
+        )
+        .await;
+        R::sleep(GATHER_FOR.get()).await;
         let released_ns = node.state().restored.released_ns();
         for (queue, tokens) in unwanted.take() {
             for some in tokens.chunks(COMMANDS_MAX) {
@@ -81,7 +85,7 @@ fn cancellation<R: Runtime>(key: SealKey, released_ns: i64, tokens: &[Attempt]) 
 async fn send<R: Runtime>(node: Node<R>, (namespace_id, queue): (String, String), request: Request) {
     let Some(namespace) = node.state().registry.by_id(&namespace_id) else { return };
     for _ in 0..TRIES {
-        let sent = tasks::dispatch_inbound(&node, &namespace, &queue, request.clone(), ANSWER_WITHIN).await;
+        let sent = tasks::dispatch_inbound(&node, &namespace, &queue, request.clone(), ANSWER_WITHIN.get()).await;
         if !matches!(sent, Ok(None)) || node.is_stopped() {
             return;
         }

@@ -5,14 +5,14 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use mainstay_api::peer::{WorkerHeartbeats, call::Call};
 use mainstay_api::temporal::worker::v1::WorkerHeartbeat;
-use mainstay_base::features;
+use mainstay_base::{Knob, features};
 use mainstay_runtime::Runtime;
 
 use crate::metrics::{Role, SHARED_NAME};
 use crate::node::Node;
 use crate::routing::leader_calls;
 
-const TELL_WITHIN: Duration = Duration::from_secs(1);
+const TELL_WITHIN: Knob<Duration> = Knob::near("queues heartbeats: tell within", Duration::from_secs(1));
 
 pub(crate) async fn record<R: Runtime>(node: &Node<R>, namespace_id: &str, heartbeats: Vec<WorkerHeartbeat>) {
     let all = WorkerHeartbeats { namespace_id: namespace_id.into(), heartbeats };
@@ -24,7 +24,7 @@ pub(crate) async fn record<R: Runtime>(node: &Node<R>, namespace_id: &str, heart
     // A node that this does not reach learns of the worker with its next heartbeat.
     let told = mainstay_shard::live(&cluster).filter(|member| member.node_id != node.id()).map(|member| {
         let call = Call::WorkerHeartbeats(all.clone());
-        leader_calls::call_node::<_, ()>(node, member.node_id, (SHARED_NAME, Role::Matching), call, TELL_WITHIN)
+        leader_calls::call_node::<_, ()>(node, member.node_id, (SHARED_NAME, Role::Matching), call, TELL_WITHIN.get())
     });
     let _told = join_all(told).await;
 }

@@ -11,7 +11,7 @@ use mainstay_api::log::command::Op;
 use mainstay_api::log::{AbandonAttempt, Command};
 use mainstay_api::peer::{Named, WorkerSilence, call::Call};
 use mainstay_api::record::{TaskRow, task_row::Kind};
-use mainstay_base::sometimes;
+use mainstay_base::{Knob, sometimes};
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::slot_of_task;
 
@@ -21,9 +21,9 @@ use crate::routing::propose::{self, Proposal};
 use crate::routing::{leader_calls, queue_calls};
 use crate::service::Namespace;
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const LOOK_EVERY: Knob<Duration> = Knob::near("queues lost workers: look every", Duration::from_secs(1));
 /// If a rest takes this much longer, the node itself has stood still.
-const STALL: Duration = Duration::from_secs(2);
+const STALL: Knob<Duration> = Knob::near("queues lost workers: stall", Duration::from_secs(2));
 /// A worker is never lost before it has missed so many heartbeats.
 const MISSED_MIN: u32 = 3;
 /// Between the heartbeats of an SDK, by default and at most.
@@ -46,10 +46,10 @@ type Watchlist<I> = BTreeMap<(String, String), WatchedWorker<I>>;
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     let (mut watched, mut epoch) = (Watchlist::<R::Instant>::new(), 0);
     while node.until_released().await {
-        let due = R::Instant::now() + LOOK_EVERY;
+        let due = R::Instant::now() + LOOK_EVERY.get();
         node.sleep_until(due).await;
         let earlier_epoch = std::mem::replace(&mut epoch, node.state().members.now().epoch);
-        if epoch != earlier_epoch || R::Instant::now() > due + STALL || leader_calls::is_any_cut_off(&node) {
+        if epoch != earlier_epoch || R::Instant::now() > due + STALL.get() || leader_calls::is_any_cut_off(&node) {
             watched.values_mut().for_each(|worker| worker.silent_since = R::Instant::now());
         }
         let mut earlier = std::mem::take(&mut watched);
@@ -124,7 +124,7 @@ async fn is_lost<R: Runtime>(
             member.node_id,
             (SHARED_NAME, Role::Matching),
             call,
-            queue_calls::ASK_WITHIN,
+            queue_calls::ASK_WITHIN.get(),
         );
         asked.await.ok()?.result().ok()
     });

@@ -18,12 +18,12 @@ use crate::routing::propose;
 use crate::state::matching::concurrency::Tenure;
 use crate::state::matching::ledger::{Ledger, is_same_session};
 
-const TICK: Duration = Duration::from_millis(250);
+const TICK: Knob<Duration> = Knob::near("queues permits: tick", Duration::from_millis(250));
 /// A grant that has not started an attempt after so many ticks is voided.
 const TICKS_TO_START: Knob<usize> = Knob::new("permits: ticks to start an attempt", 4, &[2]);
 /// So often the shards that hold permits are asked although nothing seems wrong.
 const TICKS_TO_AUDIT: u32 = 120;
-const RETRY_AFTER: Duration = Duration::from_millis(50);
+const RETRY_AFTER: Knob<Duration> = Knob::near("queues permits: retry after", Duration::from_millis(50));
 
 /// Runs until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
@@ -32,7 +32,11 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
         for tenure in dispatch.new_tenures() {
             R::spawn_supervised("permit count", keep_count(node.clone(), tenure));
         }
-        node.sleep_or_wake(Duration::from_secs(60), dispatch.limits_changed.notified()).await;
+        node.sleep_or_wake(
+            Knob::near("queues permits: wait in run", Duration::from_secs(60)).get(),
+            dispatch.limits_changed.notified(),
+        )
+        .await;
     }
 }
 
@@ -52,7 +56,7 @@ async fn keep_count<R: Runtime>(node: Node<R>, tenure: Tenure) {
             }
             Err(later_term) => {
                 term = term.max(later_term);
-                node.sleep(RETRY_AFTER).await;
+                node.sleep(RETRY_AFTER.get()).await;
             }
         }
     }
@@ -93,7 +97,7 @@ async fn reconcile<R: Runtime>(node: &Node<R>, tenure: &Tenure, founding: &Place
     // The number of the next grant at each of the last ticks.
     let mut marks = VecDeque::from(vec![0; TICKS_TO_START.get()]);
     for tick in (1..=TICKS_TO_AUDIT).cycle() {
-        node.sleep(TICK).await;
+        node.sleep(TICK.get()).await;
         let overdue = marks.pop_front().unwrap_or_default();
         let asking = dispatch.reconciliations(tenure, founding, overdue, tick == TICKS_TO_AUDIT);
         let Some((questions, next_number)) = asking.filter(|_| !node.is_stopped()) else { return };

@@ -9,7 +9,7 @@ use mainstay_api::temporal::enums::v1::ResourceExhaustedCause::PersistenceStorag
 use mainstay_api::temporal::enums::v1::TaskQueueKind;
 use mainstay_api::temporal::taskqueue::v1::{PollerScalingDecision, TaskQueue};
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_base::{Timestamp, features};
+use mainstay_base::{Knob, Timestamp, features};
 use mainstay_engine::Error;
 use mainstay_matching::{Poller, QueueKey, QueueKind, WorkerDetails};
 use mainstay_runtime::{Instant, Runtime};
@@ -121,7 +121,7 @@ pub(crate) async fn poll<R: Runtime, P: PollRequest>(
             PollOutcome::Given(given) => match Box::pin(start(node, &namespace, &request, *given, deadline)).await {
                 // The task was given back. To its worker the queue looks empty until there is room for the result.
                 Err(Error::ResourceExhausted { cause: PersistenceStorageLimit, .. }) => {
-                    node.sleep_until(deadline.min(R::Instant::now() + full_disks::RETRY_AFTER)).await;
+                    node.sleep_until(deadline.min(R::Instant::now() + full_disks::RETRY_AFTER.get())).await;
                     if node.is_stopped() || R::Instant::now() >= deadline {
                         break;
                     }
@@ -178,7 +178,10 @@ async fn works_in_time<R: Runtime>(node: &Node<R>, deadline: R::Instant) -> bool
 /// Whether all nodes know a kind of queue before a poll ends. Older ones would take a Nexus queue for a workflow queue.
 async fn is_known_in_time<R: Runtime>(node: &Node<R>, kind: QueueKind, deadline: R::Instant) -> bool {
     while kind == QueueKind::Nexus && node.level().now() < features::NEXUS {
-        node.sleep_until(deadline.min(R::Instant::now() + Duration::from_secs(1))).await;
+        node.sleep_until(deadline.min(
+            R::Instant::now() + Knob::near("queues poll: wait in is known in time", Duration::from_secs(1)).get(),
+        ))
+        .await;
         if node.is_stopped() || R::Instant::now() >= deadline {
             return false;
         }

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use mainstay_api::peer::{Offers, call};
-use mainstay_base::sometimes;
+use mainstay_base::{Knob, sometimes};
 use mainstay_runtime::Runtime;
 
 use crate::metrics::Role;
 use crate::node::Node;
 use crate::routing::leader_calls;
 
-const SEND_WITHIN: Duration = Duration::from_secs(3);
-const RETRY_AFTER: Duration = Duration::from_millis(100);
+const SEND_WITHIN: Knob<Duration> = Knob::near("queues send offers: send within", Duration::from_secs(3));
+const RETRY_AFTER: Knob<Duration> = Knob::near("queues send offers: retry after", Duration::from_millis(100));
 
 /// Runs until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
@@ -20,7 +20,11 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
         for (to, offers) in outbox.take() {
             R::spawn_supervised("offer delivery", send(node.clone(), to, offers));
         }
-        node.sleep_or_wake(Duration::from_secs(10), outbox.ready.notified()).await;
+        node.sleep_or_wake(
+            Knob::near("queues send offers: wait in run", Duration::from_secs(10)).get(),
+            outbox.ready.notified(),
+        )
+        .await;
     }
 }
 
@@ -30,14 +34,14 @@ async fn send<R: Runtime>(node: Node<R>, to: u64, offers: Offers) {
         to,
         ("AddTasks", Role::Matching),
         call::Call::Offers(offers.clone()),
-        SEND_WITHIN,
+        SEND_WITHIN.get(),
     )
     .await;
     let unsent = if sent.is_ok() {
         None
     } else {
         sometimes!("matching: offers sent again");
-        R::sleep(RETRY_AFTER).await;
+        R::sleep(RETRY_AFTER.get()).await;
         Some(offers)
     };
     node.state().dispatch.outbox.done(to, unsent);

@@ -288,7 +288,7 @@ pub(crate) async fn describe_queue<R: Runtime>(
         owner,
         ("DescribeTaskQueue", Role::Matching),
         call::Call::DescribeQueue(asked),
-        ASK_WITHIN,
+        ASK_WITHIN.get(),
     )
     .await;
     answer.map_err(|error| Error::Unavailable(error.to_string()))?.result()

@@ -7,7 +7,7 @@ use mainstay_api::log::{ActivityTaskStarted, Command, StartActivityTask, StartWo
 use mainstay_api::peer::{BeginTask, TakeSpeculative, call};
 use mainstay_api::record::TaskRow;
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_base::{RunId, sometimes};
+use mainstay_base::{Knob, RunId, sometimes};
 use mainstay_engine::{EntityKey, Error, not_permitted};
 use mainstay_runtime::{Quota, Reservation, Runtime};
 
@@ -23,7 +23,7 @@ use crate::state::matching::matched_task::MatchedTask;
 use crate::state::slots::Place;
 
 /// Before a poll goes on whose task was not permitted to start.
-const REFUSED_PAUSE: Duration = Duration::from_millis(50);
+const REFUSED_PAUSE: Knob<Duration> = Knob::near("queues task starts: refused pause", Duration::from_millis(50));
 
 /// Offers a task again if the poll ends before the task's start was proposed.
 struct ReofferGuard<'a, R: Runtime> {
@@ -218,7 +218,7 @@ pub(super) async fn start_activity_task<R: Runtime>(
             match start_row(node, group, row, Op::StartActivityTask(start), BeginActivityTask).await {
                 // The task was given back. The queue's owner is about to learn what the shard knows, or the shard what the owner knows.
                 Err(error) if error == not_permitted() => {
-                    R::sleep(REFUSED_PAUSE).await;
+                    R::sleep(REFUSED_PAUSE.get()).await;
                     None
                 }
                 started => started?.0,

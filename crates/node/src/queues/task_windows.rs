@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use mainstay_api::record::{TaskRow, task_row::Kind};
-use mainstay_base::sometimes;
+use mainstay_base::{Knob, sometimes};
 use mainstay_matching::{QueueKey, QueueKind};
 use mainstay_runtime::{Instant, Runtime};
 
@@ -12,10 +12,11 @@ use crate::groups;
 use crate::node::Node;
 use crate::state::task_windows::{CLASSIFIED_MAX, Sequences};
 
-const REPORT_EVERY: Duration = Duration::from_millis(500);
-const IDLE_FOR: Duration = Duration::from_secs(60);
+const REPORT_EVERY: Knob<Duration> = Knob::near("queues task windows: report every", Duration::from_millis(500));
+const IDLE_FOR: Knob<Duration> =
+    Knob::new("queues task windows: idle for", Duration::from_secs(60), &[Duration::from_secs(5)]);
 /// Lets other tasks run while a long overflow is read.
-const CLASSIFY_PAUSE: Duration = Duration::from_millis(1);
+const CLASSIFY_PAUSE: Knob<Duration> = Knob::near("queues task windows: classify pause", Duration::from_millis(1));
 /// Offered tasks of a group that are compared with their rows at each report.
 const VERIFIED_MAX: usize = 128;
 /// Tasks of a class that are offered at each report if their queue may no longer spill.
@@ -30,14 +31,14 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
         if next_report.is_none_or(|at| at <= R::Instant::now()) {
             let spilling = report(&node);
             spilling.iter().for_each(|group| verify(&node, *group, verified_until.entry(*group).or_default()));
-            next_report = (!spilling.is_empty()).then(|| R::Instant::now() + REPORT_EVERY);
+            next_report = (!spilling.is_empty()).then(|| R::Instant::now() + REPORT_EVERY.get());
         }
         let classified: usize = windows.unclassified().into_iter().map(|tasks| classify(&node, tasks)).sum();
         if classified >= CLASSIFIED_MAX {
-            node.sleep(CLASSIFY_PAUSE).await;
+            node.sleep(CLASSIFY_PAUSE.get()).await;
             continue;
         }
-        let until = next_report.unwrap_or_else(|| R::Instant::now() + IDLE_FOR);
+        let until = next_report.unwrap_or_else(|| R::Instant::now() + IDLE_FOR.get());
         let _woken = node.within(until, windows.changed.notified()).await;
     }
 }

@@ -53,8 +53,14 @@ pub(crate) async fn take_query<R: Runtime>(
 /// Asks another node for a task in its memory. None if it does not answer: then a query's caller asks again, and a
 /// speculative task times out.
 async fn take_at<R: Runtime>(node: &Node<R>, owner: u64, take: call::Call) -> Result<Option<WorkflowTask>, Error> {
-    match leader_calls::call_node::<_, Maybe<WorkflowTask>>(node, owner, (SHARED_NAME, Role::History), take, ASK_WITHIN)
-        .await
+    match leader_calls::call_node::<_, Maybe<WorkflowTask>>(
+        node,
+        owner,
+        (SHARED_NAME, Role::History),
+        take,
+        ASK_WITHIN.get(),
+    )
+    .await
     {
         Ok(asked) => asked.result().map(|task| task.0),
         Err(_) => Ok(None),

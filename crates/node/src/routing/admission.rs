@@ -8,7 +8,7 @@ use std::time::Duration;
 use mainstay_api::log::Command;
 use mainstay_api::operations::OpSpec;
 use mainstay_api::temporal::enums::v1::ResourceExhaustedCause;
-use mainstay_base::{Duration as Nanos, Timestamp, sometimes};
+use mainstay_base::{Duration as Nanos, Knob, Timestamp, sometimes};
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::METADATA_GROUP;
@@ -19,10 +19,10 @@ use crate::state::admission::{Acquisition, Completion, Permit};
 
 /// A call that has been queued for so long is rejected. SDKs mostly give a call ten seconds, which leaves time for a
 /// retry, and for hearing why that was rejected too.
-const QUEUE_TIMEOUT: Duration = Duration::from_secs(4);
+const QUEUE_TIMEOUT: Knob<Duration> = Knob::near("routing admission: queue timeout", Duration::from_secs(4));
 /// The shortest queue timeout that is sent to a leader. Calls between nodes count in milliseconds, and 0 means that
 /// there is none.
-const QUEUE_TIMEOUT_MIN: Duration = Duration::from_millis(10);
+const QUEUE_TIMEOUT_MIN: Knob<Duration> = Knob::near("routing admission: queue timeout min", Duration::from_millis(10));
 
 /// Fractions of the caller's timeout. After the first, a call no longer leaves the pre-decode queue, since the rest may
 /// not suffice for the limiter and the log. After the second it is rejected wherever it waits. That is so late because
@@ -30,7 +30,7 @@ const QUEUE_TIMEOUT_MIN: Duration = Duration::from_millis(10);
 const PRE_DECODE_WITHIN: f64 = 0.8;
 const REJECT_AFTER: f64 = 0.95;
 /// Those times are rounded down to whole steps of the clock, so that many rejections share one wake-up and one write.
-const STEP: Duration = Duration::from_millis(200);
+const STEP: Knob<Duration> = Knob::near("routing admission: step", Duration::from_millis(200));
 
 /// Why a call is rejected: the metric's label, and the text for the caller.
 const TIMED_OUT: (&str, &str) = ("waited", "the call timed out in the admission queue");
@@ -46,7 +46,7 @@ pub(crate) fn with_deadline<R: Runtime>(node: &Node<R>, timeout: Duration) -> No
 pub(crate) fn queue_timeout<R: Runtime>(node: &Node<R>) -> Duration {
     let left =
         node.queue_deadline().map(|until| Duration::from_nanos((until - node.now()).as_nanos().max(0).unsigned_abs()));
-    left.filter(|left| *left < QUEUE_TIMEOUT).map_or(Duration::ZERO, |left| left.max(QUEUE_TIMEOUT_MIN))
+    left.filter(|left| *left < QUEUE_TIMEOUT.get()).map_or(Duration::ZERO, |left| left.max(QUEUE_TIMEOUT_MIN.get()))
 }
 
 /// A time span as state machines count it.
@@ -67,7 +67,7 @@ pub(crate) async fn acquire_for_command<R: Runtime>(
         return Ok(None);
     }
     let acquisition = node.state().command_limiter.acquire(&command.namespace_id, bytes);
-    let timeout = if queue_timeout.is_zero() { QUEUE_TIMEOUT } else { queue_timeout.min(QUEUE_TIMEOUT) };
+    let timeout = if queue_timeout.is_zero() { QUEUE_TIMEOUT.get() } else { queue_timeout.min(QUEUE_TIMEOUT.get()) };
     let permit = Arc::new(await_permit(node, &command.namespace_id, acquisition, timeout).await?);
     if let Some(pace) = permit.pace() {
         // Pacing does not delay this caller's response, only the next permit.
@@ -85,7 +85,7 @@ pub(crate) async fn acquire_for_command<R: Runtime>(
 pub(crate) async fn acquire_for_list<R: Runtime>(node: &Node<R>, namespace_id: &str) -> Result<Permit, Error> {
     let lists = &node.state().list_limiter;
     lists.scale_with(&node.state().command_limiter);
-    await_permit(node, namespace_id, lists.acquire(namespace_id, 0), QUEUE_TIMEOUT).await
+    await_permit(node, namespace_id, lists.acquire(namespace_id, 0), QUEUE_TIMEOUT.get()).await
 }
 
 /// The wait of a call in the pre-decode queue, if it has to wait. `timeout`: the time until the caller's deadline.
@@ -113,8 +113,8 @@ pub(crate) fn pre_decode_wait<R: Runtime>(
 /// Shortens a wait so that it ends on a step of the clock, unless it is so short that this would take much of it.
 fn round_to_step(now: Timestamp, wait: Duration) -> Duration {
     let end = Duration::from_nanos(now.as_nanos().unsigned_abs()) + wait;
-    let beyond = Duration::from_nanos((end.as_nanos() % STEP.as_nanos()) as u64);
-    if wait < 10 * STEP { wait } else { wait - beyond }
+    let beyond = Duration::from_nanos((end.as_nanos() % STEP.get().as_nanos()) as u64);
+    if wait < 10 * STEP.get() { wait } else { wait - beyond }
 }
 
 async fn await_permit<R: Runtime>(

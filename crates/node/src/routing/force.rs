@@ -5,7 +5,7 @@ use std::time::Duration;
 use mainstay_api::log::command::Op;
 use mainstay_api::log::{Command, Reply};
 use mainstay_api::temporal::workflowservice::v1::TerminateWorkflowExecutionRequest;
-use mainstay_base::Backoff;
+use mainstay_base::{Backoff, Knob};
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
 
@@ -13,8 +13,12 @@ use crate::node::Node;
 use crate::routing::propose::Execute;
 
 /// How long a command waits for the replicas to confirm an earlier discard.
-const VERDICT_WAIT_MAX: Duration = Duration::from_secs(10);
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
+const VERDICT_WAIT_MAX: Knob<Duration> = Knob::near("routing force: verdict wait max", Duration::from_secs(10));
+const BACKOFF: Knob<Backoff> = Knob::new(
+    "routing force: backoff",
+    Backoff::new(Duration::from_millis(10), Duration::from_secs(1)),
+    &[Backoff::new(Duration::from_millis(5), Duration::from_millis(100))],
+);
 
 /// Proposes a command that ends its entity, by force if the usual way fails.
 pub(super) async fn end_entity<R: Runtime>(node: &Node<R>, mut call: Execute) -> Result<Reply, Error> {
@@ -39,12 +43,12 @@ pub(super) async fn end_entity<R: Runtime>(node: &Node<R>, mut call: Execute) ->
 }
 
 async fn after_verdict<R: Runtime>(node: &Node<R>, call: &mut Execute) -> Result<Reply, Error> {
-    let (begun, mut backoff) = (R::Instant::now(), BACKOFF);
+    let (begun, mut backoff) = (R::Instant::now(), BACKOFF.get());
     loop {
         let answer = call.clone().submit_once(node).await;
         call.proposal.may_repeat = true;
         match answer {
-            Err(Error::DiscardPending) if R::Instant::now() - begun < VERDICT_WAIT_MAX => {
+            Err(Error::DiscardPending) if R::Instant::now() - begun < VERDICT_WAIT_MAX.get() => {
                 R::sleep(backoff.advance()).await
             }
             answer => return answer,

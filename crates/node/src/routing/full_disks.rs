@@ -11,7 +11,7 @@ use mainstay_api::log::Command;
 use mainstay_api::operations::OpSpec;
 use mainstay_api::peer::{DiskFull, call};
 use mainstay_api::temporal::enums::v1::ResourceExhaustedCause;
-use mainstay_base::{features, sometimes};
+use mainstay_base::{Knob, features, sometimes};
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::{live, replicas_of};
@@ -22,9 +22,10 @@ use crate::metrics::{Role, SHARED_NAME};
 use crate::node::Node;
 use crate::routing::leader_calls;
 
-const TELL_EVERY: Duration = Duration::from_secs(1);
+const TELL_EVERY: Knob<Duration> = Knob::near("routing full disks: tell every", Duration::from_secs(1));
 /// How often work that waits for room looks again.
-pub(crate) const RETRY_AFTER: Duration = Duration::from_millis(500);
+pub(crate) const RETRY_AFTER: Knob<Duration> =
+    Knob::near("routing full disks: retry after", Duration::from_millis(500));
 /// Thousands of such commands fit into the reserve.
 const SMALL_COMMAND_BYTES: usize = 4 << 10;
 
@@ -57,14 +58,14 @@ pub(crate) async fn tell<R: Runtime>(node: Node<R>) {
                 R::spawn_supervised("full disk notice", tell_one(node.clone(), member.node_id));
             }
         }
-        R::sleep(TELL_EVERY).await;
+        R::sleep(TELL_EVERY.get()).await;
     }
 }
 
 async fn tell_one<R: Runtime>(node: Node<R>, to: u64) {
     let call = call::Call::DiskFull(DiskFull { node_id: node.id() });
     // It is said again in a second.
-    let _told = leader_calls::call_node::<_, ()>(&node, to, (SHARED_NAME, Role::History), call, TELL_EVERY).await;
+    let _told = leader_calls::call_node::<_, ()>(&node, to, (SHARED_NAME, Role::History), call, TELL_EVERY.get()).await;
 }
 
 /// Whether a group can take new work.

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use mainstay_api::peer::{self, Answer, Call, answer, call};
 use mainstay_api::temporal::enums::v1::ResourceExhaustedCause;
-use mainstay_base::{features, sometimes};
+use mainstay_base::{Knob, features, sometimes};
 use mainstay_consensus::PeerError;
 use mainstay_consensus::peer::WAIT_SERVICE;
 use mainstay_engine::Error;
@@ -30,22 +30,22 @@ use crate::state::slots::Place;
 pub(crate) const SERVICE: u16 = 3;
 
 /// How much longer than its own wait limit a call looks for a leader.
-const SEEK_WITHIN: Duration = Duration::from_secs(10);
+const SEEK_WITHIN: Knob<Duration> = Knob::near("routing leader calls: seek within", Duration::from_secs(10));
 
 /// This node is cut off if no majority has answered it for the first time, and still has not after the second.
-const CUT_OFF_AFTER: Duration = Duration::from_secs(2);
-const CUT_OFF_FOR: Duration = Duration::from_secs(1);
+const CUT_OFF_AFTER: Knob<Duration> = Knob::near("routing leader calls: cut off after", Duration::from_secs(2));
+const CUT_OFF_FOR: Knob<Duration> = Knob::near("routing leader calls: cut off for", Duration::from_secs(1));
 
 /// Between two attempts.
-const PAUSE: Duration = Duration::from_millis(25);
+const PAUSE: Knob<Duration> = Knob::near("routing leader calls: pause", Duration::from_millis(25));
 /// The same for a long poll that finds no room on a connection: there are thousands of them then.
-const CROWDED_PAUSE: Duration = Duration::from_millis(250);
+const CROWDED_PAUSE: Knob<Duration> = Knob::near("routing leader calls: crowded pause", Duration::from_millis(250));
 /// Below [`features::LONG_POLL_SERVICE`], long polls may take so many percent of a connection's calls.
 const LONG_POLLS_PERCENT: usize = 50;
 /// Workers' polls that find no room then are made as short polls, up to this share: the callers who fill the connection
 /// may be waiting for those very workers.
 const SHORT_POLLS_PERCENT: usize = 75;
-const SHORT_POLL: Duration = Duration::from_millis(5);
+const SHORT_POLL: Knob<Duration> = Knob::near("routing leader calls: short poll", Duration::from_millis(5));
 /// Redirects that are followed at once. More of them mean that nodes name each other.
 const PROMPT_REDIRECTS: usize = 3;
 
@@ -141,7 +141,7 @@ async fn cut_off<R: Runtime>(node: &Node<R>, place: Place) {
     loop {
         node.state().health.cut_off.notified().await;
         if is_cut_off(node, node.group_at(place)) {
-            R::sleep(CUT_OFF_FOR).await;
+            R::sleep(CUT_OFF_FOR.get()).await;
             if is_cut_off(node, node.group_at(place)) {
                 return;
             }
@@ -161,7 +161,7 @@ pub(crate) fn is_any_cut_off<R: Runtime>(node: &Node<R>) -> bool {
 /// Whether a node has answered this one lately.
 pub(crate) fn reaches<R: Runtime>(node: &Node<R>, id: u64) -> bool {
     let answered = || node.peers().and_then(|peers| peers.contact(id).answered);
-    id == node.id() || answered().is_some_and(|answered| answered.elapsed() <= CUT_OFF_AFTER)
+    id == node.id() || answered().is_some_and(|answered| answered.elapsed() <= CUT_OFF_AFTER.get())
 }
 
 /// Whether this node and those that it reaches have no majority of a group's voters, or it gets no entries at all.
@@ -203,7 +203,7 @@ async fn seek<R: Runtime, C: LeaderCall>(node: &Node<R>, call: &C, within: Durat
                 result => return outcome::<C>(result, may_repeat),
             }
         } else if let Some(leader) = leader.filter(|leader| *leader != me) {
-            let (within, is_long_poll) = (left + SEEK_WITHIN, C::WAITS && !left.is_zero());
+            let (within, is_long_poll) = (left + SEEK_WITHIN.get(), C::WAITS && !left.is_zero());
             let options =
                 CallOptions { group, place, within, is_long_poll, ..CallOptions::for_node(C::NAME, C::ROLE, left) };
             let asked = call_group::<_, C::Response>(node, leader, call.message(), options);
@@ -223,7 +223,7 @@ async fn seek<R: Runtime, C: LeaderCall>(node: &Node<R>, call: &C, within: Durat
                 }
             }
         }
-        if R::Instant::now() - begun >= within + SEEK_WITHIN || node.is_stopped() {
+        if R::Instant::now() - begun >= within + SEEK_WITHIN.get() || node.is_stopped() {
             sometimes!("routing: no leader answered in time");
             return Err(Error::Unavailable(format!("shard {group} has no leader that answers; try again")));
         }
@@ -263,9 +263,9 @@ fn somebody<R: Runtime>(node: &Node<R>, tries: usize) -> Option<u64> {
 /// Waits a little, or until the leader changes.
 async fn pause<R: Runtime>(node: &Node<R>, group: u32) {
     match node.group(group) {
-        Ok(group) => drop(select2(group.leadership_changed(), R::sleep(PAUSE)).await),
+        Ok(group) => drop(select2(group.leadership_changed(), R::sleep(PAUSE.get())).await),
         // The group is being opened.
-        Err(_) => R::sleep(PAUSE).await,
+        Err(_) => R::sleep(PAUSE.get()).await,
     }
 }
 
@@ -322,11 +322,13 @@ pub(crate) async fn poll_at_node<R: Runtime>(
     may_wait: Duration,
 ) -> Result<PeerReply<peer::Given>, PeerError> {
     let is_short = (LONG_POLLS_PERCENT..SHORT_POLLS_PERCENT).contains(&shared_percent_in_use(node, to));
-    let may_wait = if is_short { may_wait.min(SHORT_POLL) } else { may_wait };
+    let may_wait = if is_short { may_wait.min(SHORT_POLL.get()) } else { may_wait };
     let options = CallOptions::for_node("PollTaskQueue", Role::Matching, may_wait);
-    let options = CallOptions { within: may_wait + SEEK_WITHIN, is_long_poll: !is_short, ..options };
+    let options = CallOptions { within: may_wait + SEEK_WITHIN.get(), is_long_poll: !is_short, ..options };
     match call_group(node, to, call::Call::Poll(poll), options).await? {
-        PeerReply::Done(Ok(peer::Given { offer: None })) if is_short => Err(delay_long_poll::<R>(CROWDED_PAUSE).await),
+        PeerReply::Done(Ok(peer::Given { offer: None })) if is_short => {
+            Err(delay_long_poll::<R>(CROWDED_PAUSE.get()).await)
+        }
         answer => Ok(answer),
     }
 }
@@ -387,7 +389,7 @@ fn call_group<R: Runtime, T: Wire>(
     async move {
         let Some(peers) = node.peers() else { return Err(PeerError::Unreachable("this node has no cluster".into())) };
         let answer = if is_long_poll && shared_percent_in_use(node, to) >= LONG_POLLS_PERCENT {
-            Err(delay_long_poll::<R>(CROWDED_PAUSE.min(may_wait)).await)
+            Err(delay_long_poll::<R>(CROWDED_PAUSE.get().min(may_wait)).await)
         } else {
             peers.call(to, service, call, within).await
         };

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join, join_all};
 use mainstay_api::log::{Command, Reply};
 use mainstay_api::peer::{ReadIndex, call::Call};
-use mainstay_base::features;
+use mainstay_base::{Knob, features};
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::METADATA_GROUP;
@@ -20,7 +20,8 @@ use crate::peer_messages::Wire;
 use crate::routing::{leader_calls, propose, reads};
 
 /// How long a write waits for nodes that lag.
-pub(crate) const APPLIED_WITHIN: Duration = Duration::from_secs(1);
+pub(crate) const APPLIED_WITHIN: Knob<Duration> =
+    Knob::near("routing metadata: applied within", Duration::from_secs(1));
 
 /// Commits a command in the metadata group, and waits until the live nodes have applied it.
 pub(crate) async fn commit<R: Runtime>(node: &Node<R>, command: Command) -> Result<Reply, Error> {
@@ -42,7 +43,7 @@ pub(crate) fn await_live_nodes<R: Runtime>(node: &Node<R>) -> BoxFuture<'_, ()> 
     };
     Box::pin(async {
         if !node.is_single_node() {
-            node.within(R::Instant::now() + APPLIED_WITHIN, applied).await;
+            node.within(R::Instant::now() + APPLIED_WITHIN.get(), applied).await;
         }
     })
 }
@@ -57,7 +58,7 @@ pub(crate) async fn broadcast<R: Runtime, T: Wire + Send + 'static>(node: &Node<
             member.node_id,
             (SHARED_NAME, Role::History),
             call.clone(),
-            APPLIED_WITHIN,
+            APPLIED_WITHIN.get(),
         )
     });
     join_all(calls).await.into_iter().filter_map(|response| response.ok()?.result().ok()).collect()

@@ -6,7 +6,7 @@ use futures_util::FutureExt;
 use futures_util::future::join_all;
 use mainstay_api::peer::offer::What;
 use mainstay_api::peer::{self, Flag, PermitUsage, call};
-use mainstay_base::features;
+use mainstay_base::{Knob, features};
 use mainstay_engine::Error;
 use mainstay_matching::{Poller, QueueKey};
 use mainstay_runtime::{Instant, Runtime, Select2, select2};
@@ -18,10 +18,10 @@ use crate::routing::leader_calls;
 use crate::state::leaving_workers::PollOf;
 use crate::state::matching::matched_task::MatchedTask;
 
-pub(crate) const ASK_WITHIN: Duration = Duration::from_secs(2);
+pub(crate) const ASK_WITHIN: Knob<Duration> = Knob::near("routing queue calls: ask within", Duration::from_secs(2));
 /// The completion of a workflow task waits for this answer.
-const LIMIT_WITHIN: Duration = Duration::from_millis(250);
-const PAUSE: Duration = Duration::from_millis(25);
+const LIMIT_WITHIN: Knob<Duration> = Knob::near("routing queue calls: limit within", Duration::from_millis(250));
+const PAUSE: Knob<Duration> = Knob::near("routing queue calls: pause", Duration::from_millis(25));
 
 /// Waits for the next task for a poll. None if the time is up, or if the worker shuts down.
 pub(crate) async fn next_match<R: Runtime>(
@@ -53,7 +53,7 @@ pub(crate) async fn next_match<R: Runtime>(
             let assigned_epoch = node.state().members.queues_assigned_after(owners.epoch);
             match node.within(deadline, select2(select2(asked, assigned_epoch), worker.ends())).await? {
                 Select2::First(Select2::First(Ok(matched))) => return matched,
-                Select2::First(Select2::First(Err(_))) => R::sleep(PAUSE).await,
+                Select2::First(Select2::First(Err(_))) => R::sleep(PAUSE.get()).await,
                 Select2::First(Select2::Second(())) => {}
                 Select2::Second(()) => return None,
             }
@@ -103,7 +103,7 @@ pub(crate) async fn has_recent_poller<R: Runtime>(node: &Node<R>, queue: &QueueK
         owner,
         (SHARED_NAME, Role::History),
         call::Call::HasPoller(peer_messages::queue(queue)),
-        ASK_WITHIN,
+        ASK_WITHIN.get(),
     )
     .await;
     asked.is_ok_and(|asked| asked.result().is_ok_and(|flag| flag.yes))
@@ -120,7 +120,8 @@ pub(crate) async fn is_rate_limited<R: Runtime>(node: &Node<R>, queue: QueueKey)
         return cached;
     }
     let call = call::Call::IsRateLimited(peer_messages::queue(&queue));
-    let asked = leader_calls::call_node::<_, Flag>(node, owner, (SHARED_NAME, Role::History), call, LIMIT_WITHIN).await;
+    let asked =
+        leader_calls::call_node::<_, Flag>(node, owner, (SHARED_NAME, Role::History), call, LIMIT_WITHIN.get()).await;
     let is_limited = !asked.is_ok_and(|asked| asked.result().is_ok_and(|flag| !flag.yes));
     cache.put(queue, is_limited);
     is_limited
@@ -132,7 +133,7 @@ pub(crate) async fn permit_usage<R: Runtime>(node: &Node<R>, queue: &QueueKey) -
         return Ok(node.state().dispatch.permit_usage(queue));
     }
     let call = call::Call::DescribePermits(peer_messages::queue(queue));
-    let asked = leader_calls::call_node(node, owner, (SHARED_NAME, Role::Matching), call, ASK_WITHIN).await;
+    let asked = leader_calls::call_node(node, owner, (SHARED_NAME, Role::Matching), call, ASK_WITHIN.get()).await;
     asked
         .map_err(|error| Error::Unavailable(format!("the node that owns the task queue does not respond: {error}")))?
         .result()
@@ -147,7 +148,8 @@ pub(crate) async fn forget_poller<R: Runtime>(node: &Node<R>, queue: QueueKey, i
         let forget = peer::ForgetPoller { queue: Some(peer_messages::queue(&queue)), identity: identity.into() };
         let call = call::Call::ForgetPoller(forget);
         // If the call is lost, the worker is described for five more minutes.
-        let _told = leader_calls::call_node::<_, ()>(node, owner, (SHARED_NAME, Role::History), call, ASK_WITHIN).await;
+        let _told =
+            leader_calls::call_node::<_, ()>(node, owner, (SHARED_NAME, Role::History), call, ASK_WITHIN.get()).await;
     }
 }
 
@@ -163,13 +165,13 @@ pub(crate) async fn unload<R: Runtime>(node: &Node<R>, queue: QueueKey) {
             owner,
             (SHARED_NAME, Role::History),
             call::Call::Unload(peer_messages::queue(&queue)),
-            ASK_WITHIN,
+            ASK_WITHIN.get(),
         )
         .await;
     }
 }
 
-const TELL_WITHIN: Duration = Duration::from_secs(2);
+const TELL_WITHIN: Knob<Duration> = Knob::near("routing queue calls: tell within", Duration::from_secs(2));
 
 /// Ends all polls of a worker that shuts down, on every node.
 pub(crate) async fn end_polls_of<R: Runtime>(node: &Node<R>, key: WorkerKey) {
@@ -179,7 +181,7 @@ pub(crate) async fn end_polls_of<R: Runtime>(node: &Node<R>, key: WorkerKey) {
     // A node that this call does not reach answers the polls when their time is up.
     let told = others.map(|member| {
         let call = call::Call::Unload(peer_messages::queue_of_worker(&key));
-        leader_calls::call_node::<_, ()>(node, member.node_id, (SHARED_NAME, Role::History), call, TELL_WITHIN)
+        leader_calls::call_node::<_, ()>(node, member.node_id, (SHARED_NAME, Role::History), call, TELL_WITHIN.get())
     });
     let _told = join_all(told).await;
 }

@@ -20,8 +20,8 @@ use crate::service::Namespace;
 use crate::state::slots::Place;
 
 /// How long a read waits for the replica here.
-const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(10);
-const LOOK_EVERY: Duration = Duration::from_millis(2);
+const CAUGHT_UP_WITHIN: Knob<Duration> = Knob::near("routing reads: caught up within", Duration::from_secs(10));
+const LOOK_EVERY: Knob<Duration> = Knob::near("routing reads: look every", Duration::from_millis(2));
 
 /// A replica that misses more entries is not waited for.
 const LAG_MAX: Knob<u64> = Knob::new("reads: entries that the local replica may lack", 1_000, &[0, 4]);
@@ -32,7 +32,7 @@ pub(crate) async fn catch_up<R: Runtime>(node: &Node<R>, group: u32) -> Result<(
         return Ok(());
     }
     while node.group(group).is_err() && group <= node.state().slots.placement().shards() && !node.is_stopped() {
-        R::sleep(LOOK_EVERY).await;
+        R::sleep(LOOK_EVERY.get()).await;
     }
     if await_applied(node, group, committed_at_leader(node, group).await?).await? {
         return Ok(());
@@ -78,13 +78,13 @@ impl LeaderCall for CommittedIndex {
 
 /// Waits until the replica here has applied this entry. Returns whether it did so in time.
 pub(crate) async fn await_applied<R: Runtime>(node: &Node<R>, group: u32, index: u64) -> Result<bool, Error> {
-    let deadline = R::Instant::now() + CAUGHT_UP_WITHIN;
+    let deadline = R::Instant::now() + CAUGHT_UP_WITHIN.get();
     while node.applied(group)? < index || groups::is_quarantined(node, group) {
         if R::Instant::now() >= deadline || !node.has_replica(group) {
             sometimes!("reads: gave up waiting for the local replica");
             return Ok(false);
         }
-        R::sleep(LOOK_EVERY).await;
+        R::sleep(LOOK_EVERY.get()).await;
     }
     Ok(true)
 }

@@ -5,13 +5,14 @@ use std::sync::Mutex;
 
 use mainstay_api::log::InvalidInput;
 use mainstay_api::temporal::workflowservice::v1::RespondWorkflowTaskCompletedRequest;
-use mainstay_base::{Duration, Timestamp};
+use mainstay_base::{Duration, Knob, Timestamp};
 use prost::Message;
 
 use crate::lock;
 
 /// How long a completion waits for its next page.
-const KEPT: Duration = Duration::from_secs(120);
+const KEPT: Knob<Duration> =
+    Knob::new("state completion pages: kept", Duration::from_secs(120), &[Duration::from_secs(30)]);
 /// What a page counts beside its content, so that empty ones are bounded too.
 const PAGE_OVERHEAD: usize = 1 << 10;
 
@@ -47,7 +48,7 @@ impl CompletionPages {
     /// Keeps a page. Returns the size of its completion so far.
     pub(crate) fn add(&self, token: Vec<u8>, page: Page, now: Timestamp) -> usize {
         let mut all = lock(&self.by_token);
-        all.retain(|_, completion| completion.last_page_at + KEPT >= now);
+        all.retain(|_, completion| completion.last_page_at + KEPT.get() >= now);
         while all.values().map(|completion| completion.bytes).sum::<usize>() + page.size()
             > self.bytes_max.unwrap_or(usize::MAX)
             && let Some(oldest) = all.iter().min_by_key(|(_, it)| it.last_page_at).map(|(token, _)| token.clone())

@@ -7,14 +7,16 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
-use mainstay_base::{Duration, Timestamp};
+use mainstay_base::{Duration, Knob, Timestamp};
 
 use crate::lock;
 
 /// Sticky tasks may wait for so long: far from their usual time-out, and enough of them that the worker never runs out of work.
-const TOLERATED: Duration = Duration::from_millis(250);
+const TOLERATED: Knob<Duration> =
+    Knob::new("state lagging workers: tolerated", Duration::from_millis(250), &[Duration::from_millis(50)]);
 /// However far behind a worker is, each of its polls gets new work after this time.
-const PAUSE_MAX: Duration = Duration::from_millis(500);
+const PAUSE_MAX: Knob<Duration> =
+    Knob::new("state lagging workers: pause max", Duration::from_millis(500), &[Duration::from_millis(100)]);
 
 /// A worker's namespace, common queue and identity.
 pub(crate) type Worker<'a> = [&'a str; 3];
@@ -26,11 +28,11 @@ pub(crate) struct LaggingWorkers(Mutex<BTreeMap<[String; 3], Timestamp>>);
 impl LaggingWorkers {
     /// A worker got a task of its sticky queue, which had waited for so long.
     pub(crate) fn took(&self, worker: Worker<'_>, waited: Duration, now: Timestamp) {
-        if waited <= TOLERATED {
+        if waited <= TOLERATED.get() {
             return;
         }
         // A pause shows in waits only later. With all of the excess it would swing between too long and none.
-        let pause = Duration::from_nanos((waited.as_nanos() - TOLERATED.as_nanos()) / 4).min(PAUSE_MAX);
+        let pause = Duration::from_nanos((waited.as_nanos() - TOLERATED.get().as_nanos()) / 4).min(PAUSE_MAX.get());
         let mut all = lock(&self.0);
         if all.insert(worker.map(str::to_owned), now + pause).is_none() {
             all.retain(|_, until| *until > now);
@@ -61,7 +63,7 @@ mod tests {
         let (lagging, slow, other) = (LaggingWorkers::default(), ["n", "q", "slow"], ["n", "q", "other"]);
         let at = |ms: i64| Timestamp::from_nanos(ms * 1_000_000);
         let pause = |worker, ms| lagging.pause(worker, at(ms)).map(|pause| pause.as_millis());
-        lagging.took(other, TOLERATED, at(0));
+        lagging.took(other, TOLERATED.get(), at(0));
         lagging.took(slow, Duration::from_millis(650), at(0));
         assert_eq!(
             [pause(slow, 0), pause(slow, 60), pause(slow, 101), pause(other, 0)],

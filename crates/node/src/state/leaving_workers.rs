@@ -8,14 +8,18 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use mainstay_base::Timestamp;
+use mainstay_base::{Knob, Timestamp};
 use tokio::sync::Notify;
 
 use crate::lock;
 use crate::peer_messages::WorkerKey;
 
 /// How long a worker's shutdown is remembered. No poll is on its way for longer.
-const REMEMBERED: mainstay_base::Duration = mainstay_base::Duration::from_secs(70);
+const REMEMBERED: Knob<mainstay_base::Duration> = Knob::new(
+    "state leaving workers: remembered",
+    mainstay_base::Duration::from_secs(70),
+    &[mainstay_base::Duration::from_secs(10)],
+);
 
 /// Shutdowns remembered. The oldest are forgotten first.
 const REMEMBERED_MAX: usize = 100_000;
@@ -62,7 +66,9 @@ impl LeavingWorkers {
             known.gone.push_back((now, key));
         }
         worker.told.notify_waiters();
-        while known.gone.front().is_some_and(|(at, _)| now - *at > REMEMBERED) || known.gone.len() > REMEMBERED_MAX {
+        while known.gone.front().is_some_and(|(at, _)| now - *at > REMEMBERED.get())
+            || known.gone.len() > REMEMBERED_MAX
+        {
             let Some((_, key)) = known.gone.pop_front() else { break };
             known.workers.remove(&key);
         }

@@ -23,8 +23,8 @@ use crate::lock;
 /// What one batch holds at most. A message that is too large for a batch travels by itself.
 const BATCH_MESSAGES: Knob<usize> = Knob::new("outbox: messages of a batch", 256, &[1, 3]);
 const BATCH_LOW_WATER_MARKS: Knob<usize> = Knob::new("outbox: low-water marks of a batch", 1_024, &[1, 3]);
-const PARKED_FIRST: Duration = Duration::from_millis(20);
-const PARKED_MAX: Duration = Duration::from_secs(5);
+const PARKED_FIRST: Knob<Duration> = Knob::near("state outbox: parked first", Duration::from_millis(20));
+const PARKED_MAX: Knob<Duration> = Knob::near("state outbox: parked max", Duration::from_secs(5));
 
 /// The outbox of one shard, as far as delivery needs it.
 #[derive(Default)]
@@ -195,7 +195,7 @@ impl Outbox {
         let is_first = parked.messages.is_empty() && parked.receivers.is_empty();
         parked.messages.insert(pending.take(&(id.sequence, id.source_slot))?);
         parked.receivers.extend(receiver);
-        is_first.then(|| parked.backoff.get_or_insert(Backoff::new(PARKED_FIRST, PARKED_MAX)).advance())
+        is_first.then(|| parked.backoff.get_or_insert(Backoff::new(PARKED_FIRST.get(), PARKED_MAX.get())).advance())
     }
 
     /// The receivers whose messages must be parked instead of sent.
@@ -292,7 +292,7 @@ mod tests {
         outbox.added(id(7, 10), 1);
         outbox.added(id(7, 20), 1);
         let receiver = EntityKey { namespace_id: "n".into(), workflow_id: "w".into() };
-        assert_eq!(outbox.park(1, id(7, 10), Some(receiver.clone())), Some(PARKED_FIRST));
+        assert_eq!(outbox.park(1, id(7, 10), Some(receiver.clone())), Some(PARKED_FIRST.get()));
         assert_eq!(outbox.blocked(1), [receiver].into());
         assert_eq!(outbox.next(1, false).expect("the other is pending").ids, [id(7, 20)]);
         outbox.removed(id(7, 20));
@@ -301,7 +301,7 @@ mod tests {
         outbox.unpark(1);
         assert_eq!(outbox.begin(false), [1]);
         assert_eq!(outbox.next(1, false).expect("it is tried again").ids, [id(7, 10)]);
-        assert_eq!((outbox.blocked(1).len(), outbox.park(1, id(7, 10), None)), (0, Some(PARKED_FIRST * 2)));
+        assert_eq!((outbox.blocked(1).len(), outbox.park(1, id(7, 10), None)), (0, Some(PARKED_FIRST.get() * 2)));
     }
 
     #[test]

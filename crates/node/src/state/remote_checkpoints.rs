@@ -5,13 +5,14 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use mainstay_base::{Duration, Timestamp};
+use mainstay_base::{Duration, Knob, Timestamp};
 use mainstay_storage::StateView;
 
 use crate::lock;
 
 /// The node that takes a backup renews its leases more often than this.
-pub(crate) const LEASE: Duration = Duration::from_secs(120);
+pub(crate) const LEASE: Knob<Duration> =
+    Knob::new("state remote checkpoints: lease", Duration::from_secs(120), &[Duration::from_secs(45)]);
 
 struct Lease {
     checkpoint: Arc<dyn StateView>,
@@ -29,14 +30,14 @@ pub(crate) struct RemoteCheckpoints {
 
 impl RemoteCheckpoints {
     pub(crate) fn insert(&self, backup: u64, checkpoint: Arc<dyn StateView>, now: Timestamp) {
-        let before = lock(&self.leases).insert(backup, Lease { checkpoint, until: now + LEASE });
+        let before = lock(&self.leases).insert(backup, Lease { checkpoint, until: now + LEASE.get() });
         debug_assert!(before.is_none(), "groups of one backup would have two checkpoints");
     }
 
     /// The checkpoint for a backup. Renews its lease.
     pub(crate) fn renew(&self, backup: u64, now: Timestamp) -> Option<Arc<dyn StateView>> {
         lock(&self.leases).get_mut(&backup).map(|lease| {
-            lease.until = now + LEASE;
+            lease.until = now + LEASE.get();
             Arc::clone(&lease.checkpoint)
         })
     }

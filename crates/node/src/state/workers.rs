@@ -8,7 +8,7 @@ use mainstay_api::temporal::enums::v1::WorkerStatus;
 use mainstay_api::temporal::worker::v1::{WorkerHeartbeat, WorkerInfo, WorkerListInfo};
 use mainstay_api::temporal::workflowservice::v1::{CountWorkersRequest, ListWorkersRequest, ListWorkersResponse};
 use mainstay_base::limits::LIST_PAGE_SIZE_MAX;
-use mainstay_base::{Duration, Timestamp};
+use mainstay_base::{Duration, Knob, Timestamp};
 use mainstay_engine::Error;
 use mainstay_visibility::WorkerQuery;
 use prost::Message;
@@ -16,7 +16,7 @@ use prost::Message;
 use crate::lock;
 
 /// A worker that has not reported for this long is forgotten.
-const KEPT: Duration = Duration::from_secs(300);
+const KEPT: Knob<Duration> = Knob::new("state workers: kept", Duration::from_secs(300), &[Duration::from_secs(90)]);
 
 /// Workers remembered. The one that has been silent the longest is forgotten first.
 const WORKERS_MAX: usize = 100_000;
@@ -50,7 +50,7 @@ impl WorkerIndex {
 
     fn forget_old(&mut self, now: Timestamp) {
         while let Some(((at, key), ())) = self.by_age.first_key_value() {
-            if *at + KEPT >= now
+            if *at + KEPT.get() >= now
                 && self.workers.len() <= WORKERS_MAX
                 && self.bytes_max.is_none_or(|most| self.bytes <= most)
             {

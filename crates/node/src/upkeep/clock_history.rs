@@ -26,7 +26,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
         // Takes a reading.
         let _ = node.retention_time();
         save::<R>(Arc::clone(&node.config().clock_history), node.0.retention_clock.history()).await;
-        node.sleep_or_wake(SAVE_EVERY, node.0.retention_clock.must_save.notified()).await;
+        node.sleep_or_wake(SAVE_EVERY.get(), node.0.retention_clock.must_save.notified()).await;
     }
 }
 

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use mainstay_base::Knob;
 use mainstay_consensus::Group;
 use mainstay_runtime::{Instant, Runtime, select2};
 use mainstay_storage::{StorageError, StoreFigures};
@@ -12,7 +13,7 @@ use crate::node::Node;
 use crate::routing::full_disks;
 use crate::state::disk_space::StoreUsage;
 
-const SAMPLE_EVERY: Duration = Duration::from_secs(1);
+const SAMPLE_EVERY: Knob<Duration> = Knob::near("upkeep disk space: sample every", Duration::from_secs(1));
 /// An idle node does not compact a store for less.
 const GARBAGE_BYTES_MIN: u64 = 8 << 20;
 /// After a compaction, a node with room pauses so many times as long as it took.
@@ -26,7 +27,7 @@ pub(crate) async fn watch<R: Runtime>(node: Node<R>) {
         if std::mem::replace(&mut was_full, is_full) != is_full {
             report(&node, is_full);
         }
-        node.sleep_or_wake(SAMPLE_EVERY, node.0.disk.changed.notified()).await;
+        node.sleep_or_wake(SAMPLE_EVERY.get(), node.0.disk.changed.notified()).await;
         sample(&node).await;
     }
 }
@@ -91,7 +92,7 @@ pub(crate) async fn reclaim<R: Runtime>(node: Node<R>) {
         }
         node.0.disk.changed.notify_one();
         let next = R::Instant::now() + begun.elapsed() * PAUSE_FACTOR;
-        while R::Instant::now() < next && !full_disks::is_full(&node) && node.every(SAMPLE_EVERY).await {}
+        while R::Instant::now() < next && !full_disks::is_full(&node) && node.every(SAMPLE_EVERY.get()).await {}
     }
 }
 

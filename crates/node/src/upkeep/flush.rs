@@ -15,9 +15,10 @@ use crate::upkeep::disk_space;
 /// Most rows of a workflow that takes less than this are overwritten or deleted before they reach the store.
 const WRITE_BACK_EVERY: Knob<Duration> =
     Knob::new("write-back: time between two", Duration::from_secs(2), &[Duration::ZERO, Duration::from_secs(20)]);
-const TICK: Duration = Duration::from_secs(1);
+const TICK: Knob<Duration> = Knob::near("upkeep flush: tick", Duration::from_secs(1));
 /// So that deletions free space soon.
-const FLUSH_EVERY_WHILE_FULL: Duration = Duration::from_secs(3);
+const FLUSH_EVERY_WHILE_FULL: Knob<Duration> =
+    Knob::near("upkeep flush: flush every while full", Duration::from_secs(3));
 /// A node that has applied less since its last flush is idle, and gives space back.
 const IDLE_BYTES: u64 = 1 << 20;
 /// What each log keeps in any case, and on a node that is idle or full.
@@ -32,7 +33,8 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     let (mut last_flush, mut last_write_back) = (R::Instant::now(), R::Instant::now());
     let (mut log_bytes, mut may_have_garbage) = (0, true);
     loop {
-        let is_wanted = node.within(R::Instant::now() + TICK, node.state().flush_wanted.notified()).await.is_some();
+        let is_wanted =
+            node.within(R::Instant::now() + TICK.get(), node.state().flush_wanted.notified()).await.is_some();
         if node.is_stopped() {
             return;
         }
@@ -45,7 +47,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
             write_back(&node).await;
         }
         let is_full = full_disks::is_full(&node);
-        let every = if is_full { FLUSH_EVERY_WHILE_FULL } else { node.config().flush_every };
+        let every = if is_full { FLUSH_EVERY_WHILE_FULL.get() } else { node.config().flush_every };
         if node.is_stopped() || !is_wanted && last_flush.elapsed() < every {
             continue;
         }

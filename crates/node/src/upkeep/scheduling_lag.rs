@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use mainstay_base::Knob;
 use mainstay_runtime::{Instant, Runtime};
 
 use crate::node::Node;
@@ -12,9 +13,9 @@ use crate::routing::admission::nanos;
 use crate::state::admission::Workers;
 use crate::state::admission::lag::Lag;
 
-const SLEEP: Duration = Duration::from_millis(10);
+const SLEEP: Knob<Duration> = Knob::near("upkeep scheduling lag: sleep", Duration::from_millis(10));
 /// How often the probe checks whether it is needed.
-const CHECK_EVERY: Duration = Duration::from_millis(250);
+const CHECK_EVERY: Knob<Duration> = Knob::near("upkeep scheduling lag: check every", Duration::from_millis(250));
 /// The log is busy with so many syncs between two checks.
 const BUSY_SYNCS: u64 = 20;
 
@@ -23,7 +24,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     let log = &node.0.opening.log;
     let (mut lag, mut syncs) = (Lag::default(), 0);
     while !node.is_stopped() {
-        let next_check = R::Instant::now() + CHECK_EVERY;
+        let next_check = R::Instant::now() + CHECK_EVERY.get();
         let before = std::mem::replace(&mut syncs, log.figures().syncs);
         let is_log_busy = syncs - before >= BUSY_SYNCS;
         log.set_cpu_saturated(is_log_busy && lag.is_cpu_saturated());
@@ -34,7 +35,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
             continue;
         }
         while R::Instant::now() < next_check && !node.is_stopped() {
-            let due = R::Instant::now() + SLEEP;
+            let due = R::Instant::now() + SLEEP.get();
             node.sleep_until(due).await;
             let late = nanos(R::Instant::now().saturating_duration_since(due));
             lag.record(late);

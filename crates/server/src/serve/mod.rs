@@ -233,7 +233,7 @@ fn frontend_config(settings: &Settings, sockets: &Sockets) -> frontend::Config {
     let (address, callers) = (sockets.address, &sockets.callers);
     frontend::Config {
         resources: sockets.resources.clone(),
-        shutdown_timeout: DRAIN_WITHIN,
+        shutdown_timeout: DRAIN_WITHIN.get(),
         address: settings.cluster.as_ref().map_or_else(|| address.to_string(), |own| advertised(own, address)),
         ui_address: sockets.ui.as_ref().map(|socket| socket.address()).unwrap_or_default(),
         http_address: sockets.http.as_ref().map(|http| http.address().to_string()).unwrap_or_default(),

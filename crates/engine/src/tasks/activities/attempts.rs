@@ -13,7 +13,7 @@ use mainstay_api::temporal::common::v1::{ActivityType, Priority};
 use mainstay_api::temporal::enums::v1::TimeoutType;
 use mainstay_api::temporal::workflowservice::v1::PollActivityTaskQueueResponse;
 use mainstay_base::limits::ATTEMPT_TIME_MIN_NS;
-use mainstay_base::time::NANOS_PER_SECOND;
+
 use mainstay_base::{features, sometimes};
 
 use crate::ApplyResult;

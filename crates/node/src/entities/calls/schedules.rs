@@ -5,7 +5,7 @@ use std::time::Duration;
 use mainstay_api::peer;
 use mainstay_api::peer::call::Call;
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_base::{EntityKind, Timestamp};
+use mainstay_base::{EntityKind, Knob, Timestamp};
 use mainstay_engine::{Error, schedule};
 use mainstay_runtime::{Instant, Runtime};
 
@@ -17,8 +17,9 @@ use crate::routing::reads;
 use crate::state::slots::Place;
 
 /// How long a description waits for actions that are being started.
-const STARTED_WITHIN: Duration = Duration::from_millis(500);
-const STARTED_PAUSE: Duration = Duration::from_millis(5);
+const STARTED_WITHIN: Knob<Duration> =
+    Knob::near("entities calls schedules: started within", Duration::from_millis(500));
+const STARTED_PAUSE: Knob<Duration> = Knob::near("entities calls schedules: started pause", Duration::from_millis(5));
 
 /// Names a schedule.
 #[derive(Clone)]
@@ -39,10 +40,10 @@ impl LeaderCall for DescribeSchedule {
     async fn run<R: Runtime>(self, node: &Node<R>, _: Attempt) -> Result<Self::Response, Error> {
         let namespace = reads::named_namespace(node, &self.0.namespace_id).await?;
         // A client that has just triggered the schedule wants to see the result.
-        let deadline = R::Instant::now() + STARTED_WITHIN;
+        let deadline = R::Instant::now() + STARTED_WITHIN.get();
         while R::Instant::now() < deadline && shown::read_schedule(node, &namespace, &self.0.id, schedule::is_starting)?
         {
-            R::sleep(STARTED_PAUSE).await;
+            R::sleep(STARTED_PAUSE.get()).await;
         }
         let now = node.now();
         shown::read_schedule(node, &namespace, &self.0.id, |store, entity| schedule::describe(store, entity, now))

@@ -42,8 +42,8 @@ const REPORTS_PER_SECOND: f32 = 5.0;
 const TARGETS_MAX: Knob<f32> = Knob::new("batch job: targets of a step", 100.0, &[1.0, 3.0]);
 
 /// How often the node looks for jobs, besides when one starts.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
-const RETRY_AFTER: Duration = Duration::from_millis(200);
+const LOOK_EVERY: Knob<Duration> = Knob::near("jobs batches: look every", Duration::from_secs(10));
+const RETRY_AFTER: Knob<Duration> = Knob::near("jobs batches: retry after", Duration::from_millis(200));
 
 /// How often a busy target is tried before it counts as failed, as with Temporal.
 const TRIES_MAX: u32 = 50;
@@ -62,7 +62,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
                 });
             }
         }
-        node.sleep_or_wake(LOOK_EVERY, node.state().batches.changed.notified()).await;
+        node.sleep_or_wake(LOOK_EVERY.get(), node.state().batches.changed.notified()).await;
     }
 }
 
@@ -85,13 +85,13 @@ async fn work<R: Runtime>(node: &Node<R>, namespace: &Namespace, job_id: &str) {
                 match propose::run_command(node, command).await {
                     Ok(_) => {}
                     Err(Error::FailedPrecondition(_) | Error::NotFound(_)) => return,
-                    Err(_) => node.sleep(RETRY_AFTER).await,
+                    Err(_) => node.sleep(RETRY_AFTER.get()).await,
                 }
             }
             Err(error) => {
                 // Only a busy target counts as a try. Other problems are waited for as long as they last.
                 tries += u32::from(is_busy(&error));
-                node.sleep(RETRY_AFTER).await;
+                node.sleep(RETRY_AFTER.get()).await;
             }
         }
     }
@@ -127,7 +127,7 @@ async fn step<R: Runtime>(
     if found.targets.is_empty() {
         report.state = State::Completed as i32;
     }
-    let pause = Duration::from_secs_f32(1.0 / rate);
+    let pause = Duration::from_secs_f32(rate.recip());
     for target in found.targets {
         let began = R::Instant::now();
         match operations::operate(node, namespace, job, &target.execution).await {

@@ -4,10 +4,11 @@
 //! The latency of a node's own commands does not show it. That includes the disk, and in a cluster it leaves out the
 //! node's work as a follower: there even a lone command is slow, and the node would take that for its unloaded latency.
 
-use mainstay_base::Duration;
+use mainstay_base::{Duration, Knob};
 
 /// Timers count in milliseconds, so on an idle machine a task is up to two of them late.
-const LATE_FROM: Duration = Duration::from_millis(3);
+const LATE_FROM: Knob<Duration> =
+    Knob::new("state admission lag: late from", Duration::from_millis(3), &[Duration::from_millis(4)]);
 /// The CPU is saturated if this fraction of about so many recent wake-ups was late. How late does not count: one stall
 /// is not saturation.
 const SATURATED_FROM: f64 = 0.25;
@@ -22,7 +23,7 @@ pub(crate) struct Lag {
 impl Lag {
     /// Records that a task ran this long after it was due.
     pub(crate) fn record(&mut self, after: Duration) {
-        self.late_fraction += (f64::from(after >= LATE_FROM) - self.late_fraction) / LAST_WAKE_UPS;
+        self.late_fraction += (f64::from(after >= LATE_FROM.get()) - self.late_fraction) / LAST_WAKE_UPS;
     }
 
     pub(crate) fn is_cpu_saturated(self) -> bool {

@@ -14,10 +14,12 @@
 use mainstay_base::{Duration, Knob, Timestamp};
 
 /// A command is slow if it takes longer than this queueing delay plus a multiple of the unloaded latency.
-const QUEUEING_MAX: Duration = Duration::from_millis(5);
+const QUEUEING_MAX: Knob<Duration> =
+    Knob::new("state admission window: queueing max", Duration::from_millis(5), &[Duration::from_millis(10)]);
 const SLOW_FACTOR: i64 = 2;
 /// The length of a sample, after which the window changes, and the fewest completions that make it significant.
-const SAMPLE_PERIOD: Duration = Duration::from_millis(200);
+const SAMPLE_PERIOD: Knob<Duration> =
+    Knob::new("state admission window: sample period", Duration::from_millis(200), &[Duration::from_millis(100)]);
 const COMPLETIONS_MIN: u32 = 4;
 /// A busy server admits one new command for so many others: while tasks wait for workers, and while workers wait for
 /// tasks. A workflow of a few activities takes about as many commands.
@@ -147,7 +149,7 @@ impl Window {
         latencies.count += 1;
         latencies.slow += u32::from(is_slow);
         latencies.total_ns = latencies.total_ns.saturating_add(latency.as_nanos());
-        if now - self.sample.since >= SAMPLE_PERIOD {
+        if now - self.sample.since >= SAMPLE_PERIOD.get() {
             self.adjust(now, workers());
             self.sample = Sample { since: now, ..Sample::default() };
         }
@@ -156,7 +158,7 @@ impl Window {
     /// A command with a higher latency has queued somewhere.
     fn slow_from(&self) -> Duration {
         let unloaded = self.unloaded_latency.unwrap_or_default();
-        Duration::from_nanos(QUEUEING_MAX.as_nanos() + SLOW_FACTOR * unloaded.as_nanos())
+        Duration::from_nanos(QUEUEING_MAX.get().as_nanos() + SLOW_FACTOR * unloaded.as_nanos())
     }
 
     fn adjust(&mut self, now: Timestamp, workers: Workers) {
@@ -188,7 +190,7 @@ impl Window {
         self.pace = is_paced.then(|| {
             // Workers may be busy with the tasks of other leaders.
             let mean_latency = others.average().or(new_work.average()).unwrap_or_default();
-            Duration::from_nanos((mean_latency * self.size() as f64 / self.size) as i64).min(SAMPLE_PERIOD)
+            Duration::from_nanos((mean_latency * self.size() as f64 / self.size) as i64).min(SAMPLE_PERIOD.get())
         });
         if self.size < SIZE_INITIAL.get() {
             let (size, pace, slow_from) = (self.size, self.pace, self.slow_from());

@@ -8,15 +8,17 @@
 
 use std::collections::BTreeMap;
 
-use mainstay_base::{Duration, Timestamp};
+use mainstay_base::{Duration, Knob, Timestamp};
 
 /// A task is late if it has waited for so long. Up to twice of that may go unnoticed.
-const LATE_FROM: Duration = Duration::from_millis(500);
+const LATE_FROM: Knob<Duration> =
+    Knob::new("state matching late tasks: late from", Duration::from_millis(500), &[Duration::from_millis(100)]);
 /// Workers are behind if this part of about so many last tasks was late. Often only the first task of a workflow waits.
 const BEHIND_FROM: f64 = 1.0 / 16.0;
 const LAST_TASKS: f64 = 64.0;
 /// For how long after a late task.
-const BEHIND_FOR: Duration = Duration::from_millis(1_000);
+const BEHIND_FOR: Knob<Duration> =
+    Knob::new("state matching late tasks: behind for", Duration::from_millis(1_000), &[Duration::from_millis(200)]);
 
 /// What the last tasks have shown.
 #[derive(Debug, Default)]
@@ -47,7 +49,7 @@ impl LateTasks {
         let is_late = sequence <= self.sequences(group, now).late;
         self.part += (f64::from(is_late) - self.part) / LAST_TASKS;
         if is_late && self.part >= BEHIND_FROM {
-            self.behind_until = now + BEHIND_FOR;
+            self.behind_until = now + BEHIND_FOR.get();
         }
     }
 
@@ -57,7 +59,7 @@ impl LateTasks {
 
     fn sequences(&mut self, group: u32, now: Timestamp) -> &mut Sequences {
         let sequences = self.groups.entry(group).or_default();
-        if now - sequences.marked_at >= LATE_FROM {
+        if now - sequences.marked_at >= LATE_FROM.get() {
             (sequences.late, sequences.marked, sequences.marked_at) = (sequences.marked, sequences.newest, now);
         }
         sequences

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use mainstay_api::peer::offer::What;
 use mainstay_api::peer::{Offer, Spilled, spilled::Count};
 use mainstay_api::record::TaskRow;
-use mainstay_base::{Duration, Timestamp};
+use mainstay_base::{Duration, Knob, Timestamp};
 use mainstay_matching::{QueueInfo, QueueKey, VersionKey};
 
 use crate::state::matching::matched_task::MatchedTask;
@@ -14,7 +14,8 @@ use crate::state::task_windows::SpillReport;
 use crate::{lock, peer_messages};
 
 /// Leaders repeat their reports. One that is this old is of a leader that is gone, or for an earlier owner.
-const VALID_FOR: Duration = Duration::from_secs(5);
+const VALID_FOR: Knob<Duration> =
+    Knob::new("state matching spilled: valid for", Duration::from_secs(5), &[Duration::from_secs(2)]);
 /// As long as the window of the rates that the growth is added to.
 const GROWTH_WINDOW_S: f64 = 30.0;
 
@@ -44,12 +45,12 @@ impl SpilledTasks {
     }
 
     pub(super) fn expire(&mut self, now: Timestamp) {
-        self.0.values_mut().for_each(|reports| reports.retain(|_, report| now - report.at < VALID_FOR));
+        self.0.values_mut().for_each(|reports| reports.retain(|_, report| now - report.at < VALID_FOR.get()));
         self.0.retain(|_, reports| !reports.is_empty());
     }
 
     fn of(&self, queue: &QueueKey, now: Timestamp) -> impl Iterator<Item = &Report> {
-        self.0.get(queue).into_iter().flat_map(BTreeMap::values).filter(move |report| now - report.at < VALID_FOR)
+        self.0.get(queue).into_iter().flat_map(BTreeMap::values).filter(move |report| now - report.at < VALID_FOR.get())
     }
 
     pub(super) fn count(&self, queue: &QueueKey, now: Timestamp) -> usize {

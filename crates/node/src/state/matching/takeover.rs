@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use mainstay_api::peer::{Offer, offer::What};
-use mainstay_base::{Duration, Timestamp, features, sometimes};
+use mainstay_base::{Duration, Knob, Timestamp, features, sometimes};
 use mainstay_matching::{Event, Task, TaskId};
 
 use crate::feature_level::FeatureLevel;
@@ -13,7 +13,8 @@ use crate::lock;
 use crate::state::matching::{Dispatch, Inner};
 
 /// Longer than a failover. A shard that stays down must not stop the tasks of the others.
-const HOLD_MAX: Duration = Duration::from_secs(5);
+const HOLD_MAX: Knob<Duration> =
+    Knob::new("state matching takeover: hold max", Duration::from_secs(5), &[Duration::from_secs(6)]);
 
 #[derive(Default)]
 pub(super) struct Takeover {
@@ -40,7 +41,7 @@ impl Takeover {
     /// False if the task may go to its queue now.
     pub(super) fn hold(&mut self, task: Task, now: Timestamp) -> bool {
         if self.is_holding {
-            self.until.get_or_insert(now + HOLD_MAX);
+            self.until.get_or_insert(now + HOLD_MAX.get());
             self.held.insert(task.id, task);
         }
         self.is_holding

@@ -19,7 +19,8 @@ use crate::lock;
 /// Calls to one destination that a node makes at a time.
 const CONCURRENCY: Knob<usize> = Knob::new("nexus: concurrent calls to a destination", 128, &[1, 4]);
 /// A destination that has had no call for this long is forgotten, with its failures.
-const IDLE_FOR: Duration = Duration::from_secs(600);
+const IDLE_FOR: Knob<Duration> =
+    Knob::new("state nexus call queues: idle for", Duration::from_secs(600), &[Duration::from_secs(5)]);
 
 /// An endpoint or the origin of callbacks, as one namespace calls it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -144,11 +145,11 @@ impl CallQueues {
             }
             sometimes!(!queue.waiting.is_empty(), "nexus: call waits for its destination");
         }
-        if now >= *swept + IDLE_FOR {
+        if now >= *swept + IDLE_FOR.get() {
             *swept = now;
-            queues.retain(|_, queue| !queue.is_idle() || now < queue.used + IDLE_FOR);
+            queues.retain(|_, queue| !queue.is_idle() || now < queue.used + IDLE_FOR.get());
         }
-        (started, due.first().map_or(IDLE_FOR, |(from, _)| *from - now))
+        (started, due.first().map_or(IDLE_FOR.get(), |(from, _)| *from - now))
     }
 
     /// The destination has responded to a call, or has failed to. Returns whether that has opened its breaker.
