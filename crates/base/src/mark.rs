@@ -47,8 +47,35 @@ macro_rules! measure {
     };
 }
 
+/// What production code tells the simulator at an inner boundary.
+#[derive(Clone, Copy, Debug)]
+#[allow(missing_docs, reason = "each variant explains its fields")]
+pub enum Fact {
+    /// A node has read its clock.
+    Clock { ns: i64 },
+    /// A replica has applied a command.
+    Applied { group: u32, index: u64 },
+    /// A replica at this index is taken as up to date for a read that began so long ago.
+    Read { group: u32, index: u64, waited: std::time::Duration },
+    /// A message has reached its receiver.
+    Delivered { slot: u16, sequence: u64 },
+    /// Its sender takes it as delivered.
+    Acknowledged { slot: u16, sequence: u64 },
+}
+
+/// Tells a fact to the simulator's oracles. Elsewhere it is not evaluated.
+#[inline]
+pub fn tell(fact: impl FnOnce() -> Fact) {
+    #[cfg(feature = "simulation")]
+    if let Some(observer) = simulated::FACT_OBSERVER.get() {
+        observer(fact());
+    }
+    #[cfg(not(feature = "simulation"))]
+    let _ = fact;
+}
+
 #[cfg(feature = "simulation")]
-pub use simulated::{Mark, all, observe, observe_bytes, reach, record, submit};
+pub use simulated::{Mark, all, observe, observe_bytes, observe_facts, reach, record, submit};
 
 #[cfg(feature = "simulation")]
 mod simulated {
@@ -72,6 +99,7 @@ mod simulated {
 
     thread_local! {
         static OBSERVER: Cell<fn(&'static str)> = const { Cell::new(|_| ()) };
+        pub(super) static FACT_OBSERVER: Cell<Option<fn(super::Fact)>> = const { Cell::new(None) };
         static BYTES_OBSERVER: Cell<fn(&'static str, usize)> = const { Cell::new(|_, _| ()) };
     }
 
@@ -91,6 +119,11 @@ mod simulated {
     /// Sets who is told what this thread [measures](crate::measure).
     pub fn observe_bytes(observer: fn(&'static str, usize)) {
         BYTES_OBSERVER.set(observer);
+    }
+
+    /// Sets who is [told](super::tell) the facts of this thread.
+    pub fn observe_facts(observer: Option<fn(super::Fact)>) {
+        FACT_OBSERVER.set(observer);
     }
 
     #[doc(hidden)]

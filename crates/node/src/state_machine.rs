@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use mainstay_api::log::Reply;
 use mainstay_api::record::RunDetails;
+use mainstay_base::mark::{self, Fact};
 use mainstay_base::{Knob, RunId};
 use mainstay_consensus::{Entry, Machine, StateRange};
 use mainstay_engine::{EntityKey, Error};
@@ -98,6 +99,10 @@ impl Machine for ShardMachine {
             self.state.learn_restored(self.shard.restored()?);
         }
         let (now, count) = ((self.clock)(), entries_with(applied.len()));
+        mark::tell(|| Fact::Clock { ns: now.as_nanos() });
+        if let Some((index, _)) = batch[..applied.len()].last() {
+            mark::tell(|| Fact::Applied { group: self.group, index: *index });
+        }
         let mut replies = applied.into_iter().map(|one| {
             self.report_discard(&one.effects);
             self.admit_started(&one.effects);

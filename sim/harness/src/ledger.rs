@@ -67,7 +67,7 @@ pub struct Promises {
     /// What timers may be early.
     pub tolerance: Duration,
     /// When the last fault was over.
-    pub quiet_since: Timestamp,
+    pub quiet_since: Duration,
 }
 
 /// An attempt of an activity, and what decides when it may time out.

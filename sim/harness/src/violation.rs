@@ -71,6 +71,8 @@ pub enum Invariant {
     CalmCallsSucceed,
     /// Responses are those of a reference model, and what it says must happen does.
     ModelsHold,
+    /// A message is acknowledged only after its delivery, and a replica is read only when it is up to date.
+    ContractsHold,
     /// No entry fails in apply, unless a fault makes it.
     EntriesApply,
     /// A node stops itself only for a reason that the disk gave.

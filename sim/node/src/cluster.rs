@@ -37,6 +37,8 @@ pub struct Cluster {
     pub level: u32,
     /// A deliberate bug: nodes do not lock out older releases.
     pub forgets_locks: bool,
+    /// The dynamic configuration of single namespaces.
+    pub overrides: mainstay_frontend::NamespaceOverrides,
 
     /// The seed of the faults that the nodes inject into workflows, as under `mainstay test`, and who sees its calls.
     pub chaos: Option<(u64, Arc<dyn Interceptor>)>,
@@ -55,7 +57,10 @@ impl Cluster {
     #[must_use]
     pub fn new(size: u8, config: Config) -> Self {
         let (machines, level) = (size, features::NEWEST);
+        let mut overrides = mainstay_frontend::NamespaceOverrides::default();
+        overrides.limits = config.namespace_limits.clone();
         Self {
+            overrides,
             size,
             machines,
             config,

@@ -75,7 +75,7 @@ pub(crate) async fn run(machine: Arc<Machine>, termination: Arc<Termination>) {
         switches: mainstay_frontend::Switches::ALL.into(),
         ..mainstay_frontend::Config::default()
     };
-    settings.overrides.limits = machine.cluster.config.namespace_limits.clone();
+    settings.overrides = machine.cluster.overrides.clone();
 
     if let Some((seed, observer)) = machine.cluster.chaos.clone() {
         let mut plan = Plan::of_seed(seed);

@@ -26,12 +26,19 @@ fn reached(name: &'static str) {
     BREAKPOINTS.with_borrow_mut(|all| all.retain_mut(|(mark, action)| mark != name || !action(madsim::plugin::node())));
 }
 
+/// The machine whose task runs.
+#[must_use]
+pub fn machine() -> NodeId {
+    madsim::plugin::node()
+}
+
 pub(crate) fn begin() {
     mainstay_base::mark::observe(reached);
 }
 
 pub(crate) fn end() -> Counts {
     mainstay_base::mark::observe(|_| ());
+    mainstay_base::mark::observe_facts(None);
     drop(BREAKPOINTS.take());
     COUNTS.take()
 }

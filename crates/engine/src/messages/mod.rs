@@ -26,6 +26,7 @@ use std::collections::BTreeMap;
 
 use mainstay_api::log::{self, Reply, reply};
 use mainstay_api::record::{EntityMessage, MessageOutcome, entity_message::Body};
+use mainstay_base::mark::{self, Fact};
 use mainstay_base::{features, sometimes};
 
 use crate::relations::{self, children};
@@ -69,6 +70,7 @@ pub(crate) fn deliver(tx: &mut Transaction<'_>, command: &log::DeliverMessages) 
         }
         for (id, at) in messages {
             let outcome = receive(tx, &command.messages[at])?;
+            mark::tell(|| Fact::Delivered { slot: id.source_slot, sequence: id.sequence });
             tx.put_outcome(id, outcome.clone());
             outcomes[at] = outcome;
         }
@@ -129,6 +131,7 @@ pub(crate) fn acknowledge(tx: &mut Transaction<'_>, command: &log::AcknowledgeMe
     for (source, messages) in settled {
         tx.switch(source);
         for (id, (message, outcome)) in messages {
+            mark::tell(|| Fact::Acknowledged { slot: id.source_slot, sequence: id.sequence });
             tx.remove_message(id);
             settle(tx, &message, &outcome)?;
         }

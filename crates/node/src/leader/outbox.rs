@@ -125,6 +125,7 @@ async fn exchange<R: Runtime>(node: &Node<R>, source: u32, destination: u32, bat
     let Some(reply::Reply::MessageOutcomes(answered)) = reply.reply else {
         return Err(Error::Internal("unexpected response to a delivery".into()));
     };
+    debug_assert_eq!(answered.outcomes.len(), envelopes.len(), "an outcome is found by the place of its message");
     // A message without an outcome did not fit into the entry, which the first one always does. Or it belongs to another shard now, or
     // soon. The table of slots tells where to send it next.
     let moved = answered.outcomes.first().is_some_and(|outcome| outcome.outcome.is_none());

@@ -14,6 +14,7 @@ use std::time::Duration;
 use mainstay_api::log::command::Op;
 use mainstay_api::log::{Command, FireTimers};
 use mainstay_api::record::{TimerRow, timer_row::Kind};
+use mainstay_base::mark::{self, Fact};
 use mainstay_base::{Knob, sometimes};
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
@@ -107,6 +108,7 @@ async fn step<R: Runtime>(
         return Ok(Step::Idle(i64::MAX));
     }
     let now_ns = node.now().as_nanos().max(node.shard(group)?.now().map_err(crate::unreadable)?);
+    mark::tell(|| Fact::Clock { ns: now_ns });
     let retention_ns = node.retention_time().as_nanos();
     let retention_ns = if now_ns.saturating_sub(retention_ns) > AHEAD_MAX_NS { retention_ns } else { now_ns };
     if !full_disks::has_room(node, || group) || node.0.disk.expects_result() {
@@ -191,6 +193,8 @@ async fn fire<R: Runtime>(
     DueTimers { rows, runs, .. }: DueTimers,
     batch_size: &mut BatchSize,
 ) -> Result<(), Error> {
+    debug_assert!(!rows.is_empty() && rows.len() <= ROWS_MAX.get(), "a batch of timers is within its limit");
+    debug_assert!(rows.is_sorted_by_key(|row| row.due_ns), "the engine takes the first timer for the oldest");
     let due: Vec<_> = rows.iter().map(|row| (timer_operation(row.kind()), row.due_ns)).collect();
     let command =
         Command { op: Some(Op::FireTimers(FireTimers { rows, ..FireTimers::default() })), ..Command::default() };

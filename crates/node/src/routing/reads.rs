@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use mainstay_api::peer::{Empty, ReadIndex, call};
+use mainstay_base::mark::{self, Fact};
 use mainstay_base::{Knob, features, sometimes};
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
@@ -34,7 +35,9 @@ pub(crate) async fn catch_up<R: Runtime>(node: &Node<R>, group: u32) -> Result<(
     while node.group(group).is_err() && group <= node.state().slots.placement().shards() && !node.is_stopped() {
         R::sleep(LOOK_EVERY.get()).await;
     }
+    let began = R::Instant::now();
     if await_applied(node, group, committed_at_leader(node, group).await?).await? {
+        tell_read(node, group, began);
         return Ok(());
     }
     Err(Error::Unavailable(format!("the replica of shard {group} here is behind; try again")))
@@ -97,13 +100,27 @@ pub(crate) async fn is_at_hand<R: Runtime>(node: &Node<R>, group: u32) -> Result
     if !node.has_replica(group) || node.group(group).is_err() || stands_still {
         return Ok(false);
     }
+    let began = R::Instant::now();
     let index = committed_at_leader(node, group).await?;
     let is_near = |at: u64| at + LAG_MAX.get() >= index;
     if !is_near(node.applied(group)?) || groups::is_quarantined(node, group) {
         sometimes!("lists: local replica too far behind to be read");
         return Ok(false);
     }
-    Ok(await_applied(node, group, index).await? && groups::ensure_confirmed(node, group, &*node.0.stores.state).is_ok())
+    let is_usable = await_applied(node, group, index).await?
+        && groups::ensure_confirmed(node, group, &*node.0.stores.state).is_ok();
+    if is_usable {
+        tell_read(node, group, began);
+    }
+    Ok(is_usable)
+}
+
+fn tell_read<R: Runtime>(node: &Node<R>, group: u32, began: R::Instant) {
+    mark::tell(|| Fact::Read {
+        group,
+        index: node.applied(group).unwrap_or(u64::MAX),
+        waited: R::Instant::now() - began,
+    });
 }
 
 /// Finds a namespace that another node or a stored record names. This node may have started a moment ago and know less,

@@ -125,6 +125,7 @@ impl OfGroup {
             window.classes.remove(&id);
         }
         if window.classes.is_empty() {
+            debug_assert_eq!((window.offered, window.spilled), (0, 0), "every task of a window is in a class");
             self.windows.remove(&queue);
         }
         makes_room

@@ -7,12 +7,20 @@ use std::time::Duration;
 use mainstay_base::sometimes;
 use mainstay_sim_runtime::trace;
 
+use crate::fault::recent;
 use crate::fault::timeline::{Period, Timeline};
 use crate::violation::{Invariant, ensure};
 
 /// A probe's step takes no longer, counted from when the last fault began or ended: 5 s for a failover, and a call that
 /// the fault has swallowed and a task that must time out.
 pub const BOUND: Duration = Duration::from_secs(10);
+/// The bounds of kinds of faults that must cost less. With several of them the largest counts.
+const BOUNDS: [(Duration, &[&str]); 2] = [
+    // Nothing has to be detected: leaders and queues are handed over, or not touched.
+    (Duration::from_secs(3), &["planned-stop", "drain", "move", "join", "worker-link", "workers-die", "store-outage"]),
+    // One node is silent to all others.
+    (Duration::from_secs(8), &["boot", "crash", "crash-in-disk", "crash-in-start", "new-address", "pause", "release"]),
+];
 /// Without faults, a task reaches a waiting poll within this time.
 const DISPATCH_WITHIN: Duration = Duration::from_millis(1_500);
 
@@ -29,10 +37,21 @@ pub struct Observation {
     pub content_since: Option<Duration>,
 }
 
+/// The bound for a step that began then, by the faults that the cluster may not have recovered from.
+fn bound_since(began: Duration) -> Duration {
+    let has_only = |last: &usize| {
+        !recent::any_since(began.saturating_sub(BOUND), |fault| {
+            !BOUNDS[..=*last].iter().any(|(_, kinds)| kinds.contains(&fault))
+        })
+    };
+    (0..BOUNDS.len()).find(has_only).map_or(BOUND, |last| BOUNDS[last].0)
+}
+
 /// Judges the probes of the cluster's members, each with its node's number.
 pub fn check(period: &Period, probes: &[(usize, Observation)]) {
     let lasted = |since: Duration| trace::now().saturating_sub(since.max(period.since));
-    let stalled = probes.iter().filter(|(_, seen)| seen.waits.is_some_and(|(_, since)| lasted(since) > BOUND));
+    let stalled =
+        probes.iter().filter(|(_, seen)| seen.waits.is_some_and(|(_, since)| lasted(since) > bound_since(since)));
     let stalled: Vec<_> = stalled.collect();
     if stalled.is_empty() {
         return;
@@ -44,7 +63,7 @@ pub fn check(period: &Period, probes: &[(usize, Observation)]) {
         Invariant::MajorityServes,
         || {
             format!(
-                "since {:?} the faults are {:?}, and for {BOUND:?} these nodes wait: {stalled:?}",
+                "since {:?} the faults are {:?}, and these nodes wait beyond their bound: {stalled:?}",
                 period.since, period.faults
             )
         },

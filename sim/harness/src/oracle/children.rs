@@ -11,9 +11,8 @@ use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::enums::v1::{ParentClosePolicy, WorkflowExecutionStatus as Status};
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::temporal::history::v1::history_event::Attributes as Event;
-use mainstay_base::Timestamp;
 
-use super::{Remembered, Run};
+use super::{Remembered, Run, server_time};
 use crate::conventions::text;
 use crate::violation::{Invariant, ensure};
 
@@ -34,7 +33,7 @@ struct Told {
 ///
 /// # Panics
 /// If they differ.
-pub fn check(runs: &[Run], quiet_since: Option<Timestamp>) {
+pub fn check(runs: &[Run], quiet_since: Option<Duration>) {
     let mut begun: BTreeMap<(String, i64), Vec<&Run>> = BTreeMap::new();
     for run in runs {
         let Some(Event::WorkflowExecutionStartedEventAttributes(it)) = first(run) else { continue };
@@ -145,15 +144,18 @@ fn time(event: &HistoryEvent) -> i64 {
 }
 
 /// A child that outlived its parent for long, once faults were over, was not told of its end.
-fn policy(parent: &Run, told: &Told, child: &Run, quiet_since: Timestamp) {
+fn policy(parent: &Run, told: &Told, child: &Run, quiet_since: Duration) {
     let close = |run: &Run| run.events.last().map_or(0, time);
     let must_end = matches!(told.policy, ParentClosePolicy::Terminate | ParentClosePolicy::RequestCancel);
     if must_end && told.end.is_none() {
-        let latest = close(parent).max(quiet_since.as_nanos()) + WITHIN.as_nanos() as i64;
+        let latest = server_time::latest(close(parent)).max(quiet_since) + WITHIN;
         // Who was asked to cancel ends when its workers see to it, and those may forget their tasks.
         let asked = told.policy == ParentClosePolicy::RequestCancel
-            && child.events.iter().any(|event| is_cancel_request(event) && time(event) <= latest);
-        must(asked || close(child) <= latest, || {
+            && child
+                .events
+                .iter()
+                .any(|event| is_cancel_request(event) && server_time::earliest(time(event)) <= latest);
+        must(asked || server_time::earliest(close(child)) <= latest, || {
             let policy = told.policy;
             format!("{:?} went on after the end of {:?}, against {policy:?}", child.execution, parent.execution)
         });

@@ -8,6 +8,7 @@ use mainstay_api::temporal::history::v1::history_event::Attributes as Event;
 use mainstay_api::temporal::workflowservice::v1 as api;
 
 use super::Run;
+use super::server_time::{earliest, latest};
 use crate::conventions::signal_name;
 use crate::engine_panic::has_struck;
 use crate::ledger::BegunJob;
@@ -21,10 +22,10 @@ pub struct Job {
     pub described: api::DescribeBatchOperationResponse,
 }
 
-/// Nanoseconds by which the clocks of a job's node and a run's may differ.
-const APART: i64 = 500_000_000;
+/// An event has the time at which it was proposed.
+const MARGIN: std::time::Duration = std::time::Duration::from_millis(100);
 
-/// Holds jobs against the histories; that none is left out, only if servers' clocks did not jump.
+/// Holds jobs against the histories; that none is left out, only in the cluster whose clocks were watched.
 ///
 /// # Panics
 /// If they differ.
@@ -60,7 +61,9 @@ fn signals(id: &str, job: &Job, runs: &[Run], told_times: bool) {
         let time = |event: Option<&HistoryEvent>| nanos(event.and_then(|event| event.event_time));
         // Its first event has the time at which it was proposed; by its first task it is there for sure.
         let there = run.events.iter().find(|event| event.event_type() == EventType::WorkflowTaskStarted);
-        let open = there.is_some() && time(there) < from - APART && time(run.events.last()) > to + APART;
+        let open = there.is_some()
+            && latest(time(there)) + MARGIN < earliest(from)
+            && earliest(time(run.events.last())) > latest(to) + MARGIN;
         // What is paused is not running.
         let paused = run.events.iter().any(|event| event.event_type() == EventType::WorkflowExecutionPaused);
         // What was reset began by another's history.

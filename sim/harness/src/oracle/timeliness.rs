@@ -9,12 +9,12 @@ use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::temporal::history::v1::history_event::Attributes as Event;
 use mainstay_api::temporal::workflowservice::v1::PollActivityTaskQueueResponse;
 use mainstay_base::sometimes;
-use mainstay_runtime::Runtime;
-use mainstay_sim_runtime::{SimRuntime, trace};
 
-use super::Run;
+use mainstay_sim_runtime::trace;
+
 use super::availability::BOUND;
 use super::never_early::TOLERANCE;
+use super::{Run, server_time};
 use crate::engine_panic;
 use crate::fault::timeline::Timeline;
 use crate::ledger::{Attempt, Ledger};
@@ -107,22 +107,15 @@ fn timer(started: &HistoryEvent) -> Option<Duration> {
 }
 
 /// Holds the time at which each timer fired against the faults that were active when it was due.
-pub fn check_timers(ledger: &Ledger, timeline: &Timeline, nodes: usize, runs: &[Run]) {
-    // How far the times in histories may be from the true ones of the timeline.
-    let jumps = ledger.promises().tolerance - TOLERANCE;
-    let began = Duration::from_nanos(SimRuntime::wall_clock().as_nanos() as u64) - trace::now();
+pub fn check_timers(timeline: &Timeline, nodes: usize, runs: &[Run]) {
     for run in runs.iter().filter(|run| !engine_panic::has_struck(&run.execution.workflow_id)) {
         let was_paused = run.events.iter().any(|event| event.event_type() == EventType::WorkflowExecutionPaused);
         for fired in run.events.iter().filter(|_| !was_paused && run.reset.is_none()) {
             let Some(Event::TimerFiredEventAttributes(it)) = &fired.attributes else { continue };
             let started = &run.events[(it.started_event_id - 1) as usize];
-            let due = (since_epoch(started.event_time) + timer(started).unwrap_or_default()).saturating_sub(began);
-            let fired = since_epoch(fired.event_time).saturating_sub(began);
-            let late = due + jumps..fired.saturating_sub(jumps);
-            sometimes!(
-                fired > due + LATE_MAX && !jumps.is_zero(),
-                "excuse: a timer may be later by the jumps of clocks"
-            );
+            let due = since_epoch(started.event_time) + timer(started).unwrap_or_default();
+            let due = server_time::latest(due.as_nanos() as i64);
+            let late = due..server_time::earliest(since_epoch(fired.event_time).as_nanos() as i64);
             let with_majority = timeline.longest(&late, |period| period.has_majority(nodes) && !period.is_slow());
             let calm = timeline.longest(&late, |period| period.faults.is_empty() && period.since + BOUND < due);
             ensure(with_majority <= BOUND && calm <= LATE_MAX, Invariant::TimersAreOnTime, || {

@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::{Either, join, join_all, select};
 use mainstay_base::{failpoint, features, sometimes};
-use mainstay_runtime::{AsyncRuntime, Runtime};
+use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_node::SimNode;
 use mainstay_sim_runtime::{Crash, Outcome, Settings, SimRuntime, draw, fatals, run, trace};
 
@@ -128,6 +128,7 @@ fn needless(shape: &Shape, reason: &str) -> Option<String> {
 async fn judge(shape: Shape, kept: Kept) -> Report {
     usage::begin();
     let report = cluster(shape.clone(), kept).await;
+    oracle::contracts::check();
     if let Some(needless) = fatals().iter().find_map(|fatal| needless(&shape, &fatal.reason)) {
         panic!("{needless}");
     }
@@ -148,6 +149,7 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
 
     let journal = Arc::new(Journal::default());
     let world = World::boot(&shape, &ledger);
+    oracle::contracts::begin(world.nodes.iter().map(|node| node.handle.id()).collect());
     if shape.access {
         access::begin(&world).await;
     }
@@ -215,7 +217,7 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
         return Report { runs, faults: shape.faults.len(), tries: journal.all().len(), ..Report::default() };
     }
     trace::event("no more faults");
-    ledger.promises().quiet_since = SimRuntime::wall_clock();
+    ledger.promises().quiet_since = trace::now();
     let mut report = Report { faults: shape.faults.len(), ..Report::default() };
     let done = async {
         let mut clients = pin!(join_all(working));
@@ -247,7 +249,7 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
     };
     if !shape.beyond && shape.disks.is_none() {
         probing::check_recovery(&shape, &world).await;
-        oracle::timeliness::check_timers(&ledger, &world.timeline, world.nodes.len(), &end.runs);
+        oracle::timeliness::check_timers(&world.timeline, world.nodes.len(), &end.runs);
     }
     if verify(&shape, &world, &ledger, &journal, &end).await.is_none() {
         return report.stopped();
@@ -356,11 +358,7 @@ async fn verify(shape: &Shape, world: &World, ledger: &Arc<Ledger>, journal: &Ar
     let runs = &end.runs[..];
     verify_histories(ledger, journal, runs);
     oracle::linearizable::check(&journal.all(), runs);
-    // Servers whose clocks jumped tell other times.
-    let quiet_since = ledger.promises().quiet_since;
-    let told = ledger.promises().tolerance == oracle::never_early::TOLERANCE;
-    sometimes!(!told, "excuse: parent close policies and the targets of batch jobs are not judged after a clock jump");
-    oracle::children::check(runs, told.then_some(quiet_since));
+    oracle::children::check(runs, Some(ledger.promises().quiet_since));
     oracle::external::check(runs);
     if shape.habits.versioned {
         oracle::versions::check(runs);
@@ -372,7 +370,7 @@ async fn verify(shape: &Shape, world: &World, ledger: &Arc<Ledger>, journal: &Ar
     }
     let apart = if world.nodes.len() > 1 { ledger.promises().tolerance } else { Duration::ZERO };
     oracle::schedules::check(ledger, runs, apart);
-    oracle::jobs::check(&end.jobs, runs, told);
+    oracle::jobs::check(&end.jobs, runs, true);
     verify_stored(shape, world, ledger, runs).await
 }
 

@@ -25,6 +25,7 @@ use crate::ledger::Ledger;
 use crate::mutants::Mutant;
 use crate::oracle::{slots, state_follows_history};
 use crate::shape::Shape;
+use crate::workload::tenants::models::configuration;
 use crate::{mutants, worker};
 use bucket::Bucket;
 
@@ -82,7 +83,7 @@ impl World {
                 ..config.deployments.get()
             });
         }
-        config.namespace_limits.set(shape.tenants.iter().filter_map(|tenant| tenant.own_limits()).collect());
+
         let around = mutants::store::around(shape.mutant);
         // Deliberate bugs in the store stand for bugs in apply, so they must meet every row, also a short-lived one.
         config.writes_back = around.is_none();
@@ -107,6 +108,10 @@ impl World {
             archivist_bug,
             ..Cluster::new(founders as u8, config)
         };
+        configuration::begin(
+            &cluster.overrides,
+            shape.tenants.iter().filter_map(|tenant| tenant.own_limits()).collect(),
+        );
         let boot = |(number, clock): (u8, &(i64, i64))| {
             let clock = if shape.mutant == Some(Mutant::FastClock) { (clock.0, 250_000) } else { *clock };
             let node = SimNode::boot(number, &cluster, clock);

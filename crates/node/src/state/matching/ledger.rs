@@ -113,6 +113,9 @@ impl Ledger {
         let next = self.next.as_mut()?;
         let permit = *next;
         next.number += 1;
+        debug_assert!(!self.limit.is_paused, "a paused queue starts no task");
+        let is_below = |count: usize, max: u32| max == 0 || count < max as usize;
+        debug_assert!(is_below(self.in_use.len(), self.limit.running_max), "a permit is within the queue's limit");
         self.in_use.insert(id_of(&permit), InUse { key, slot, is_taken: false });
         Some(permit)
     }

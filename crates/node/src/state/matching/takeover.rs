@@ -81,6 +81,7 @@ impl Dispatch {
         for task in held {
             let Some(offered) = inner.tasks.offered.get(&task.id) else { continue };
             sometimes!("matching: task held during a takeover");
+            debug_assert_eq!(offered.version, task.version, "a held task would go to workers of an earlier version");
             let outputs = inner.matching.handle(Event::Offer { queue: offered.queue.clone(), task }, now);
             self.carry_out(inner, outputs, now);
         }

@@ -15,7 +15,7 @@ mod invalid_operations;
 mod large_inputs;
 mod life_cycle;
 mod limits;
-mod models;
+pub(crate) mod models;
 pub(super) mod moving_slots;
 mod namespace;
 mod nexus;

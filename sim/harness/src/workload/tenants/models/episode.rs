@@ -11,6 +11,7 @@ use tonic::{Code, Status};
 
 use crate::client::{CALL_TIMEOUT, is_calm_since, passing};
 use crate::descriptors::METHODS;
+use crate::fault::recent;
 use crate::violation::{Invariant, ensure, violated};
 use crate::workload::tenants::namespace::{Namespace, back_off};
 
@@ -91,6 +92,15 @@ impl<'a> Episode<'a> {
 
     pub(super) fn is_calm(&self) -> bool {
         is_calm_since(self.began)
+    }
+
+    /// Whether there was more than one fault, or one that can delay the offers of a shard for seconds.
+    pub(super) fn may_have_lost_a_shard(&self) -> bool {
+        let since = self.began.saturating_sub(EFFECT_WITHIN);
+        recent::count_since(since, |fault| fault != "boot") > 1
+            || recent::any_since(since, |fault| {
+                !["boot", "planned-stop", "drain", "move", "join", "crash"].contains(&fault)
+            })
     }
 
     /// Ends the episode for a reason that only a fault explains.

@@ -5,7 +5,9 @@
 
 mod activity;
 mod batch;
+pub mod configuration;
 mod episode;
+mod fairness;
 mod nexus;
 mod schedule;
 mod settings;
@@ -37,10 +39,14 @@ pub enum Model {
     Nexus,
     /// Those of a namespace and a task queue.
     Settings,
+    /// The dynamic configuration of a namespace.
+    Configuration,
+    /// The order of the tasks of one fairness key.
+    Fairness,
 }
 
 impl Model {
-    pub(super) const ALL: [Self; 7] = [
+    pub(super) const ALL: [Self; 9] = [
         Self::Activity,
         Self::StandaloneActivity,
         Self::Workflow,
@@ -48,6 +54,8 @@ impl Model {
         Self::Batch,
         Self::Nexus,
         Self::Settings,
+        Self::Configuration,
+        Self::Fairness,
     ];
 
     pub(super) fn name(self) -> &'static str {
@@ -59,6 +67,8 @@ impl Model {
             Self::Batch => "batch-model",
             Self::Nexus => "nexus-model",
             Self::Settings => "settings-model",
+            Self::Configuration => "configuration-model",
+            Self::Fairness => "fairness-model",
         }
     }
 
@@ -76,6 +86,8 @@ impl Model {
                 Self::Batch => batch::play(episode).await,
                 Self::Nexus => nexus::play(episode).await,
                 Self::Settings => settings::play(episode).await,
+                Self::Configuration => configuration::play(episode).await,
+                Self::Fairness => fairness::play(episode).await,
             };
             sometimes!(ended.is_some(), "model: episode completed");
             sometimes!(ended.is_none(), "excuse: a model gives up after a call of unknown outcome");

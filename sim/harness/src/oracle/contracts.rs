@@ -1,0 +1,68 @@
+//! Contracts at inner boundaries, checked with what no node knows: what was really delivered, and how far each group has come.
+//!
+//! A mistake is found where it is made, without the second coincidence that its harm may need.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use mainstay_base::mark::{self, Fact};
+use mainstay_sim_runtime::{NodeId, marks, trace};
+
+use super::server_time;
+use crate::violation::{Invariant, violated};
+
+#[derive(Default)]
+struct Facts {
+    machines: Vec<NodeId>,
+    /// When an entry of a group was first applied, anywhere.
+    applied: BTreeMap<(u32, u64), Duration>,
+    delivered: BTreeSet<(u16, u64)>,
+    /// Kept for [`check`], since a node would take a panic in apply for a bug of the engine.
+    breach: Option<String>,
+}
+
+thread_local! {
+    static FACTS: RefCell<Facts> = RefCell::default();
+}
+
+/// Watches the nodes of one cluster.
+pub fn begin(machines: Vec<NodeId>) {
+    FACTS.set(Facts { machines, ..Facts::default() });
+    mark::observe_facts(Some(|fact| {
+        FACTS.with_borrow_mut(|facts| {
+            let Some(node) = facts.machines.iter().position(|id| *id == marks::machine()) else { return };
+            if !facts.admits(node, fact) {
+                facts.breach.get_or_insert_with(|| format!("at {:?} node {node} is wrong: {fact:?}", trace::now()));
+            }
+        })
+    }));
+}
+
+impl Facts {
+    fn admits(&mut self, node: usize, fact: Fact) -> bool {
+        match fact {
+            Fact::Clock { ns } => server_time::note(node, ns),
+            Fact::Applied { group, index } => _ = self.applied.entry((group, index)).or_insert_with(trace::now),
+            Fact::Delivered { slot, sequence } => _ = self.delivered.insert((slot, sequence)),
+            Fact::Acknowledged { slot, sequence } => return self.delivered.contains(&(slot, sequence)),
+            Fact::Read { group, index, waited } => {
+                // The node's clock drifts.
+                let began = trace::now().saturating_sub(waited + waited / 1_000);
+                return self
+                    .applied
+                    .range((group, index.saturating_add(1))..(group + 1, 0))
+                    .all(|(_, at)| *at >= began);
+            }
+        }
+        true
+    }
+}
+
+/// # Panics
+/// If a contract was broken.
+pub fn check() {
+    if let Some(breach) = FACTS.with_borrow_mut(|facts| facts.breach.take()) {
+        violated(Invariant::ContractsHold, breach);
+    }
+}
