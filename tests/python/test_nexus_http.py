@@ -196,3 +196,16 @@ def test_a_deep_failure_of_another_server_leaves_the_history_readable(w: Wire) -
     assert w.callback(header, failure, "failed")[0] == 200
     assert w.await_event(run, "NEXUS_OPERATION_FAILED")
     w.turn(commands.complete())
+
+
+def test_input_and_failure_obey_the_limit_of_their_receiver(tmp_path: Path) -> None:
+    (file := tmp_path / "dynamic.yaml").write_text("limit.blobSize.error: [{value: 10000, constraints: {namespace: small}}]")
+    with Server("--namespace", "small", "--dynamic-config-file", str(file)) as server, wire_to(server) as w, wire_to(server) as small:
+        small.namespace = "small"
+        runs = [(w, w.start()), (small, small.start())]
+        w.turn(w.operation("x" * 20_000, endpoint=small.endpoint()))
+        small.turn(small.operation(endpoint=w.endpoint()))
+        w.fail_operation(w.poll_nexus(), commands.failure("long " * 4_000))
+        refused, cut = (wire.await_event(run, "NEXUS_OPERATION_FAILED").nexus_operation_failed_event_attributes.failure.cause for wire, run in runs)
+        assert refused.nexus_handler_failure_info.type == "BAD_REQUEST" and "10000" in refused.message
+        assert cut.message.startswith("long long") and cut.application_failure_info.type == "Boom"

@@ -25,6 +25,7 @@ pub fn run_all() -> Result<(), Failure> {
     let mut deployed = in_venv(&PYTEST);
     deployed.args(["tests/packages/test_kubernetes.py", "tests/packages/test_manual.py::test_cluster"]);
     deployed.args(["tests/python/cluster/test_disk_space.py", "tests/python/cluster/test_disaster.py"]);
+    deployed.arg("tests/counterparts");
     deployed.arg("tests/python/test_nexus.py::test_a_java_handler_serves_a_python_caller");
     deployed.args(["tests/python/test_archive_stores.py", "tests/python/cluster/test_large_payloads.py"]);
     run(deployed.env("MAINSTAY_BIN", &binary).env("MAINSTAY_CLUSTER_LONG", "1"), WITHIN)?;

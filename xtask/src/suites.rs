@@ -119,7 +119,7 @@ impl Suite {
 ///
 /// Those of the workspace follow each other. Cargo does one thing at a time in a build directory, and a compiler of low
 /// priority that held its lock would make a suite wait in the place of one that could run.
-pub const SUITES: [Suite; 25] = [
+pub const SUITES: [Suite; 26] = [
     Suite::of_workspace("simulator", simulator).low_priority(),
     Suite::of_workspace("compile rust", |_| Ok(compile(&rust_tests::BUILD)))
         .prepares(&["rust", "simulator sample"])
@@ -159,6 +159,7 @@ pub const SUITES: [Suite; 25] = [
     .after(&["typescript"]),
     Suite::of_server("released", with_releases).after(&["compile released"]),
     Suite::of_server("testing", |server, counts| pytest(server, &["tests/testing"], counts)),
+    Suite::of_server("counterparts", |server, counts| pytest(server, &["tests/counterparts"], counts)),
     Suite::of_server("go", go),
     Suite::of_server("conformance of a cluster", |server, counts| {
         conformance(server, &["--cluster"], &["signal", "query", "close", "update", "reset", "nexus"], counts)
