@@ -37,7 +37,7 @@ fn read(log: &GroupLog, after: Option<u64>, upto: u64) -> Result<Option<LogPart>
     // The first entry of all, 0, says who the members are.
     let (mut out, mut next) = (BytesMut::new(), after.unwrap_or_default() + 1);
     while next <= upto && out.len() < PART_BYTES.get() {
-        let entries = log.read_chunk(next..upto + 1)?;
+        let entries = log.read_chunk(next..upto + 1, PART_BYTES.get() - out.len())?;
         // What is purged is left out.
         if entries.first().is_none_or(|first| first.log_id.index != next) {
             return Ok(None);

@@ -104,8 +104,8 @@ impl GroupLog {
     }
 
     /// The first entries of a range that the log has: few enough to hold in memory, and at least one. May block.
-    pub fn read_chunk(&self, range: Range<u64>) -> Result<Vec<LogEntry>, StorageError> {
-        self.read(first_chunk(range), CHUNK_BYTES.get())
+    pub fn read_chunk(&self, range: Range<u64>, wanted_bytes: usize) -> Result<Vec<LogEntry>, StorageError> {
+        self.read(first_chunk(range), CHUNK_BYTES.get().min(wanted_bytes))
     }
 
     /// The same for a task: only what is in memory is read on its thread.
@@ -114,7 +114,7 @@ impl GroupLog {
         if parts.stored.is_empty() {
             return Ok(within(parts.held, CHUNK_BYTES.get()));
         }
-        R::disk(move || self.read_chunk(range)).await
+        R::disk(move || self.read_chunk(range, usize::MAX)).await
     }
 
     /// Reads the sizes of the entries that an earlier process has left. That is not done at the start, which it would delay.
