@@ -44,6 +44,13 @@ pub(crate) fn measure() {
     }
 }
 
+/// Sets the gauges of what the allocators keep, from the bytes that Rust code uses, and the C library's total and free bytes.
+pub fn measure_heaps(allocated: f64, malloc: Option<(f64, f64)>) {
+    let (Some(status), Some((total, free))) = (Status::read(), malloc) else { return };
+    gauge!("mainstay_memory_used_bytes", "part" => "malloc_free").set(free);
+    gauge!("mainstay_memory_used_bytes", "part" => "heap_free").set((status.anonymous - total - allocated).max(0.0));
+}
+
 #[derive(Default)]
 struct Status {
     resident: f64,

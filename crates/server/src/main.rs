@@ -2,8 +2,10 @@
 
 use std::process::ExitCode;
 
+use mainstay_storage_rocksdb::Allocator;
+
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: Allocator = Allocator;
 
 fn main() -> ExitCode {
     mainstay_server::main()

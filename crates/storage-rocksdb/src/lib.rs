@@ -4,6 +4,7 @@
 //! Both begin small: a development server uses a few megabytes of memory, and more with its load. This crate does not
 //! decide whether a store may grow. `usage` reports the sizes, and the node refuses commands before the disk is full.
 
+mod allocator;
 mod figures;
 mod log;
 mod malloc;
@@ -12,8 +13,9 @@ mod state;
 mod tail;
 mod usage;
 
+pub use allocator::{Allocator, allocated_bytes};
 pub use log::RocksLog;
-pub use malloc::{allocator_free_bytes, tune_allocator};
+pub use malloc::{malloc_bytes, tune_allocator};
 pub use pair::{Pair, Place};
 pub use state::{RocksState, open_for_reading};
 

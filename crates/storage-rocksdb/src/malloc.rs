@@ -1,7 +1,5 @@
 //! The C library's allocator, which only RocksDB uses much, and mimalloc, which the rest of the server uses.
 
-use mimalloc as _;
-
 #[expect(unsafe_code, reason = "this function takes only a flag")]
 unsafe extern "C" {
     safe fn mi_collect(force: bool);
@@ -21,7 +19,10 @@ mod glibc {
 
     #[repr(C)]
     pub struct Mallinfo {
-        before: [c_int; 8],
+        pub arena: c_uint,
+        counts: [c_int; 3],
+        pub hblkhd: c_uint,
+        small_and_used: [c_int; 3],
         pub fordblks: c_uint,
         keepcost: c_int,
     }
@@ -45,11 +46,11 @@ pub fn tune_allocator() {
     }
 }
 
-/// The bytes that were freed and that the allocator keeps. 0 where that is not known.
+/// The bytes that the C library has from the system, and how many of them are free. `None` where that is not known.
 #[must_use]
-pub fn allocator_free_bytes() -> u32 {
+pub fn malloc_bytes() -> Option<(f64, f64)> {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
-    return glibc::mallinfo().fordblks;
+    return Some(glibc::mallinfo()).map(|info| (f64::from(info.arena) + f64::from(info.hblkhd), info.fordblks.into()));
     #[cfg(not(all(target_os = "linux", target_env = "gnu")))]
-    0
+    None
 }

@@ -15,6 +15,7 @@ use mainstay_node_tokio::Router;
 use mainstay_ops::{Admission, Check, Host, Readiness, Recorder, Version};
 use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime;
+use mainstay_storage_rocksdb::{allocated_bytes, malloc_bytes};
 use mainstay_tls::Port;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -146,8 +147,7 @@ impl Host for Probes {
     fn measure(&self) {
         if let Some(node) = self.node.get() {
             node.set_gauges();
-            metrics::gauge!("mainstay_memory_used_bytes", "part" => "malloc_free")
-                .set(mainstay_storage_rocksdb::allocator_free_bytes());
+            mainstay_ops::measure_heaps(allocated_bytes(), malloc_bytes());
         }
     }
 
