@@ -54,6 +54,13 @@ def test_reset_restores_the_start_delay(w: Wire) -> None:
     assert w.no_activity_task() is None
 
 
+def test_start_delay_is_ignored_for_the_activity_of_a_workflow(w: Wire) -> None:
+    run = w.start()
+    w.turn(w.activity("a"))
+    w.call("UpdateActivityOptions", execution=run, id="a", activity_options={"start_delay": 3_600}, update_mask={"paths": ["start_delay"]})
+    assert w.poll_activity().activity_id == "a"
+
+
 def test_waiting_nexus_tasks_ask_for_more_pollers(w: Wire) -> None:
     w.start()
     w.turn(*[w.operation() for _ in range(20)])

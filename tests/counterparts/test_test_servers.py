@@ -9,7 +9,7 @@ from functools import cache
 from pathlib import Path
 
 import pytest
-from support import binary
+from support import binary, until
 from temporalio import activity, workflow
 from temporalio.api.enums.v1 import IndexedValueType
 from temporalio.api.operatorservice.v1 import AddSearchAttributesRequest
@@ -92,3 +92,12 @@ async def test_workflow_that_waits_for_ever_times_out(client: Client) -> None:
     with pytest.raises(WorkflowFailureError) as failed:
         await run(client, "wait")
     assert isinstance(failed.value.cause, WorkflowTimeoutError)
+
+
+async def test_log_names_what_holds_the_clock(capfd: pytest.CaptureFixture[str]) -> None:
+    async with await WorkflowEnvironment.start_time_skipping(test_server_existing_path=binary()) as env:
+        result = asyncio.create_task(run(env.client, "sleep"))
+        line = await asyncio.to_thread(until, lambda: capfd.readouterr().err, lambda text: "time does not skip" in text)
+        assert QUEUE in line and "sleep" in line
+        async with worker(env.client):
+            assert await result == 30

@@ -76,6 +76,14 @@ async def test_what_is_unknown_is_left_out_with_a_warning(bring: Import, client:
     assert first.workflow_execution_started_event_attributes.input.payloads[0].data == b'"Ada"'
 
 
+async def test_unknown_event_that_workers_may_ignore_is_imported(bring: Import, client: Client, workflow_id: str) -> None:
+    history = old_history()
+    time = history["events"][-1]["eventTime"]
+    history["events"].append({"eventId": "3", "eventTime": time, "eventType": "MoonRose", "workerMayIgnore": True, "moonRoseEventAttributes": {}})
+    done(bring(history, "-w", workflow_id))
+    assert (await client.get_workflow_handle(workflow_id).fetch_history()).events[2].worker_may_ignore
+
+
 def test_what_would_be_misread_is_refused(bring: Import) -> None:
     history = old_history()
     history["events"].append({"eventId": "3", "eventType": "MoonRose", "moonRoseEventAttributes": {}})

@@ -10,6 +10,7 @@ from support import Server, binary, until
 from temporalio.api.workflowservice.v1 import CountWorkflowExecutionsRequest, DescribeNamespaceRequest
 from temporalio.client import Client
 from temporalio.service import RPCError, RPCStatusCode
+from wire_calls import wire_to
 
 LOGGED_WITHIN_S = 40.0
 DYNAMIC = """\
@@ -159,3 +160,9 @@ async def test_each_namespace_can_have_its_own_rate_limit(tmp_path: Path) -> Non
             return False
 
         assert [await is_limited(name) for name in ("default", "free", "fast")] == [True, False, False]
+
+
+def test_file_turns_time_skipping_off_in_a_development_server(tmp_path: Path) -> None:
+    (file := tmp_path / "dynamic.yaml").write_text("frontend.WorkflowTimeSkippingEnabled: [{value: false}]")
+    with Server("--dynamic-config-file", str(file)) as server, wire_to(server) as w:
+        assert "not enabled" in w.start(time_skipping_config={"enabled": True}, may_fail=True).message

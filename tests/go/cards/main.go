@@ -5,6 +5,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log"
 	"log/slog"
@@ -47,7 +48,7 @@ func Shop(ctx workflow.Context, endpoint string) (lines string, _ error) {
 	for _, call := range [][2]string{{"check", "good"}, {"check", "invalid"}, {"check", "stolen"}, {"charge", "good"}, {"charge", "empty"}} {
 		var result string
 		err := workflow.NewNexusClient(endpoint, "Cards").ExecuteOperation(ctx, call[0], call[1], options).Get(ctx, &result)
-		lines += fmt.Sprintln(result, err)
+		lines += fmt.Sprintln(result, err, errors.Unwrap(errors.Unwrap(err)))
 	}
 	return lines, nil
 }

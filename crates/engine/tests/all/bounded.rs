@@ -3,7 +3,7 @@
 use mainstay_api::log::{FireTimers, command::Op};
 use mainstay_api::record::ScheduleRecord;
 use mainstay_api::temporal::common::v1::{Payload, Payloads};
-use mainstay_api::temporal::enums::v1::ScheduleOverlapPolicy::AllowAll;
+use mainstay_api::temporal::enums::v1::ScheduleOverlapPolicy::{self, AllowAll, BufferAll};
 use mainstay_api::temporal::schedule::v1::{BackfillRequest, SchedulePatch, schedule_action::Action};
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::EntityKind::{Activity, Schedule};
@@ -20,8 +20,13 @@ fn payloads(bytes: usize) -> Option<Payloads> {
 }
 
 fn create(machine: &mut Machine, id: &str, input_bytes: usize, backfilled: i64) {
-    let mut schedule = schedules::definition(AllowAll, None, false);
+    create_with(machine, id, input_bytes, backfilled, AllowAll);
+}
+
+fn create_with(machine: &mut Machine, id: &str, input_bytes: usize, backfilled: i64, policy: ScheduleOverlapPolicy) {
+    let mut schedule = schedules::definition(policy, None, false);
     let Action::StartWorkflow(workflow) = schedule.action.as_mut().unwrap().action.as_mut().unwrap();
+    workflow.workflow_id = id.into();
     (workflow.input, workflow.workflow_run_timeout) = (payloads(input_bytes), None);
     let [start_time, end_time] =
         [1, backfilled].map(|times| Some(prost_types::Timestamp { seconds: 10 * times, nanos: 0 }));
@@ -89,6 +94,25 @@ fn timers_that_write_much_fire_over_several_entries_and_the_first_listed_in_each
     assert_eq!(senders, ["0", "1", "2", "9"].map(|id| Schedule.entity_id(id)));
     while fire(&mut machine) {}
     assert_eq!(machine.store.messages.len(), 10);
+}
+
+#[test]
+fn small_messages_that_cause_large_writes_are_delivered_over_several_entries() {
+    let mut machine = Machine::new();
+    (0..10).for_each(|id| create_with(&mut machine, &id.to_string(), 1_500_000, 2, BufferAll));
+    while let Some(message) = machine.outbox().into_iter().next() {
+        let (outcomes, _) = machine.deliver(vec![message.clone()], true);
+        machine.acknowledge(&[message], &outcomes);
+    }
+    for id in 0..10 {
+        machine.apply(&format!("{id}-1970-01-01T00:00:10Z"), Op::Terminate(Default::default())).0.unwrap();
+    }
+    let closings = machine.outbox();
+    let starts = [(); 4].map(|()| {
+        machine.deliver(closings.clone(), false);
+        machine.store.messages.len() - closings.len()
+    });
+    assert_eq!(starts, [3, 6, 9, 10]);
 }
 
 #[test]
