@@ -18,10 +18,11 @@ use crate::resources::APPLY_BATCH_BYTES;
 
 impl<R: Runtime> Node<R> {
     /// Sets every gauge to what is true now. Takes milliseconds; for whoever is about to read them.
-    pub fn set_gauges(&self) {
+    /// `allocated` is what the Rust code of the process has on the heap, in bytes.
+    pub fn set_gauges(&self, allocated: f64) {
         set_groups(self);
         set_queues(self);
-        set_stores(self);
+        set_stores(self, allocated);
         let members = self.state().members.now();
         let alive = members.members.iter().filter(|member| member.alive && !member.removed).count();
         gauge!("mainstay_cluster_members_alive").set(if self.is_single_node() { 1.0 } else { alive as f64 });
@@ -85,10 +86,10 @@ fn set_queues<R: Runtime>(node: &Node<R>) {
     gauge!("mainstay_matching_pollers").set(pollers as f64);
 }
 
-fn set_stores<R: Runtime>(node: &Node<R>) {
+fn set_stores<R: Runtime>(node: &Node<R>, allocated: f64) {
     let figures = [node.0.stores.log.figures(), node.0.stores.state.figures()];
     ["log", "state"].into_iter().zip(&figures).for_each(|(store, figures)| set_store(store, figures));
-    set_resources(node, &figures);
+    set_resources(node, &figures, allocated);
     let room = node.0.disk.room();
     gauge!("mainstay_disk_room_bytes").set(if room == i64::MAX { f64::INFINITY } else { room as f64 });
     gauge!("mainstay_disk_used_bytes").set(node.0.disk.usage().both().used as f64);
@@ -120,7 +121,7 @@ fn set_store(store: &'static str, figures: &StoreFigures) {
 }
 
 /// `stores`: the figures of the log and of the state.
-fn set_resources<R: Runtime>(node: &Node<R>, stores: &[StoreFigures; 2]) {
+fn set_resources<R: Runtime>(node: &Node<R>, stores: &[StoreFigures; 2], allocated: f64) {
     let (resources, state, caches) = (node.resources(), node.state(), node.resources().caches());
     let of_stores = |figure: fn(&StoreFigures) -> u64| stores.iter().map(figure).sum::<u64>() as usize;
     let (dirty, dirty_max) = node.0.write_back.bytes_and_limit();
@@ -140,7 +141,10 @@ fn set_resources<R: Runtime>(node: &Node<R>, stores: &[StoreFigures; 2]) {
         ),
         ("write_buffers", of_stores(|it| it.buffer_bytes), None),
     ];
-    for (part, used, share) in quotas.into_iter().chain(others) {
+    let counted: usize = quotas.iter().chain(&others).map(|(_, used, _)| used).sum();
+    let of_rocksdb = of_stores(|it| it.cache_bytes + it.readers_bytes + it.buffer_bytes);
+    let rest = ("heap_other", (allocated as usize + of_rocksdb).saturating_sub(counted), None);
+    for (part, used, share) in quotas.into_iter().chain(others).chain([rest]) {
         gauge!("mainstay_memory_used_bytes", "part" => part).set(used as f64);
         share.inspect(|share| gauge!("mainstay_memory_share_bytes", "part" => part).set(*share as f64));
     }

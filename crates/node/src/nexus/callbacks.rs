@@ -5,6 +5,7 @@ use mainstay_api::log::nexus_result::Result as Outcome;
 use mainstay_api::temporal::common::v1::{Payload, callback};
 use mainstay_base::sometimes;
 use mainstay_nexus::address::SYSTEM_CALLBACK;
+use mainstay_nexus::failure::final_call_error;
 use mainstay_nexus::failure::{BAD_REQUEST, handler_error};
 use mainstay_nexus::server::{Refusal, Route, bad_request, check_token};
 use mainstay_nexus::{completion, content, header};
@@ -68,6 +69,9 @@ async fn deliver_here<R: Runtime>(
     let outcome = &mut completion.outcome.get_or_insert_default().result;
 
     // The handler's namespace may have a higher limit. If the completion were refused, the caller would wait for ever.
-    limit_size(outcome, result_size_max(node, &operation.namespace_id));
+    let max = result_size_max(node, &operation.namespace_id);
+    limit_size(outcome, max, |size| {
+        final_call_error(format!("the result has {size} bytes, and the limit of this namespace is {max}"))
+    });
     completions::complete(node, operation, completion).await.map_err(completions::refusal_of)
 }

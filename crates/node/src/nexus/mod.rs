@@ -13,7 +13,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use mainstay_api::log::nexus_result::Result as Outcome;
 use mainstay_base::Knob;
-use mainstay_nexus::failure::final_call_error;
 use mainstay_runtime::Runtime;
 use mainstay_runtime::http_client::{CallShares, HttpError};
 use prost::Message;
@@ -43,17 +42,14 @@ fn size_of(outcome: Option<&Outcome>) -> usize {
 }
 
 /// A result that is too large fails its operation, and a failure is truncated.
-fn limit_size(outcome: &mut Option<Outcome>, max: usize) {
+fn limit_size(outcome: &mut Option<Outcome>, max: usize, too_large: impl FnOnce(usize) -> Outcome) {
     let size = size_of(outcome.as_ref());
     match outcome {
         _ if size <= max => {}
         Some(Outcome::Failed(failure) | Outcome::Canceled(failure) | Outcome::Retryable(failure)) => {
             *failure = mainstay_engine::failures::truncated(failure);
         }
-        _ => {
-            *outcome =
-                Some(final_call_error(format!("the result has {size} bytes, and the limit of this namespace is {max}")))
-        }
+        _ => *outcome = Some(too_large(size)),
     }
 }
 

@@ -160,6 +160,11 @@ async fn call<R: Runtime>(
     header.insert(header::USER_AGENT.into(), header::SERVER_AGENT.into());
     header.insert(header::REQUEST_TIMEOUT.into(), header::write_timeout(*timeout));
     let mut request = Request { header, variant: Some(variant), ..Request::default() };
+    // The workflow gets Temporal's message, which names no limit.
+    let too_large = || {
+        tracing::warn!(component = "nexus", namespace = %caller.name, size_max, "a Nexus result is above limit.blobSize.error");
+        final_call_error(HttpError::TooLarge.to_string())
+    };
     let mut outcome = if endpoint.url.is_empty() {
         if let Some(request::Variant::StartOperation(StartOperationRequest { payload: Some(input), .. })) =
             &request.variant
@@ -188,9 +193,9 @@ async fn call<R: Runtime>(
         match send(node, sent, size_max, *timeout).await {
             Ok(response) => client::read_response(&response, is_start),
             Err(HttpError::Transport(why)) => return result(call_error(why)),
-            Err(error @ HttpError::TooLarge) => return result(final_call_error(error.to_string())),
+            Err(HttpError::TooLarge) => return result(too_large()),
         }
     };
-    limit_size(&mut outcome.result, size_max);
+    limit_size(&mut outcome.result, size_max, |_| too_large());
     outcome
 }

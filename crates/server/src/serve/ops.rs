@@ -146,7 +146,7 @@ impl Probes {
 impl Host for Probes {
     fn measure(&self) {
         if let Some(node) = self.node.get() {
-            node.set_gauges();
+            node.set_gauges(allocated_bytes());
             mainstay_ops::measure_heaps(allocated_bytes(), malloc_bytes());
         }
     }
