@@ -9,15 +9,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use mainstay_api::record::{ListSpace as Space, VisibilityRecord};
-use mainstay_base::{SLOT_COUNT, Slot};
+use mainstay_base::{EntityKind, SLOT_COUNT, Slot};
+use mainstay_engine::EntityKey;
 use mainstay_storage::{StateView, StorageError};
 use mainstay_visibility::index;
 use prost::Message;
 
-use crate::corrupt;
 use crate::index::{ListPosition, ListSpace};
 use crate::keys::{Keys, after};
 use crate::overlay::Overlay;
+use crate::{corrupt, decode};
 
 /// Slots that share counters.
 pub(crate) const SLOTS_COUNTED: u16 = 256;
@@ -46,6 +47,25 @@ pub(crate) fn remove(overlay: &mut Overlay<'_>, row: &VisibilityRecord) -> Resul
     overlay.delete(pointer);
     overlay.delete(keys.listed_run_of_workflow(row));
     reindex(overlay, old.as_ref(), None)
+}
+
+/// The entity that a row shows. That of a batch job has the job's id.
+pub(crate) fn entity_of(row: &VisibilityRecord) -> EntityKey {
+    let kind = if ListSpace::of(row) == ListSpace::Batches { EntityKind::BatchJob } else { EntityKind::Workflow };
+    EntityKey { namespace_id: row.namespace_id.clone(), workflow_id: kind.entity_id(&row.workflow_id) }
+}
+
+/// Removes the rows of an entity that is no workflow. No index leads to them, so their lists are scanned.
+pub(crate) fn remove_unindexed(overlay: &mut Overlay<'_>, entity: &EntityKey) -> Result<(), StorageError> {
+    let mut shown = Vec::new();
+    for space in [ListSpace::Schedules, ListSpace::Batches, ListSpace::NexusOperations, ListSpace::Activities] {
+        let from = overlay.keys.list_space(&entity.namespace_id, space);
+        overlay.visit(&from, &after(&from), &mut |_, value| {
+            shown.extend(decode("a list row", &value).ok().filter(|row| entity_of(row) == *entity));
+            true
+        })?;
+    }
+    shown.iter().try_for_each(|row| remove(overlay, row))
 }
 
 /// The row that a pointer leads to. It is removed, unless it is at `place`, where another is about to be written.

@@ -82,12 +82,17 @@ fn standalone_run(
 
 fn timers(auditor: &mut Auditor<'_>) {
     let shard = auditor.shard;
+    let mut of_jobs = 0;
     let read = shard.timers_from(i64::MIN, &mut |row| {
+        of_jobs += u64::from(row.kind() == timer_row::Kind::Batch);
         auditor.count();
         let stranger = || (About::Work, format!("workflow {} has a timer that it never set", row.workflow_id));
         note(auditor, is_set(shard, &row).map(|is_set| (!is_set).then(stranger)));
         true
     });
+    if read.is_ok() && of_jobs < auditor.closed_jobs {
+        auditor.found.add(About::Work, "a closed batch job has no timer for the end of its retention".into());
+    }
     auditor.read(read);
 }
 
@@ -201,7 +206,7 @@ fn find_damage(auditor: &mut Auditor<'_>, value: &[u8]) {
     if !is_suspect || auditor.found.damaged.len() >= DAMAGED_MAX {
         return;
     }
-    let entity = EntityKey { namespace_id: row.namespace_id, workflow_id: row.workflow_id };
+    let entity = listed::entity_of(&row);
     if auditor.shard.rows_of(&entity, &mut |_| {}).is_err() {
         auditor.found.damaged.insert((entity.namespace_id, entity.workflow_id));
     }

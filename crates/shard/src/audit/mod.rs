@@ -78,6 +78,8 @@ struct Auditor<'a> {
     found: Audit,
     /// Slots in which entities have rows that cannot be read.
     damaged_slots: BTreeSet<u16>,
+    /// Their records do not say when their timers are due, so only the numbers are compared.
+    closed_jobs: u64,
     /// Is told the number of rows now and then.
     progress: &'a mut dyn FnMut(u64),
 }
@@ -102,7 +104,8 @@ impl Shard {
     /// Reads and compares all rows of the shard. In the middle of a split there are rows that belong to nobody yet, so then they are only
     /// read.
     pub fn audit(&self, progress: &mut dyn FnMut(u64)) -> Audit {
-        let mut auditor = Auditor { shard: self, found: Audit::default(), damaged_slots: BTreeSet::new(), progress };
+        let mut auditor =
+            Auditor { shard: self, found: Audit::default(), damaged_slots: BTreeSet::new(), closed_jobs: 0, progress };
         runs::check(&mut auditor);
         indexes::check(&mut auditor);
         if !self.serving().is_ok_and(|serving| serving.serves_all()) {

@@ -127,6 +127,7 @@ impl Shard {
                 &VisibilityRecord { namespace_id, workflow_id, run_id, ..VisibilityRecord::default() },
             )?;
         }
+        listed::remove_unindexed(&mut overlay, entity)?;
         let mut batch = overlay.into_batch();
         let from = keys.entity(entity);
         batch.delete_range(from.clone(), after(&from));
@@ -180,7 +181,7 @@ impl Shard {
             match decode::<VisibilityRecord>("a list row", value) {
                 Ok(row) => {
                     let reached = slots.get(&slot_of_row(&row));
-                    let entity = EntityKey { namespace_id: row.namespace_id, workflow_id: row.workflow_id };
+                    let entity = listed::entity_of(&row);
                     if reached.is_some_and(|reached| self.keys().entity(&entity) > *reached) {
                         found.insert(entity);
                     }

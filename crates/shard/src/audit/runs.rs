@@ -2,8 +2,8 @@
 
 use mainstay_api::RawHistory;
 use mainstay_api::record::{
-    ActivityRecord, CallbackRecord, NexusOperationRecord, RunRecord, ScheduleRecord, StandaloneActivityRecord, TaskRow,
-    TimerRow, UserTimerRecord, task_row, timer_row,
+    ActivityRecord, BatchRecord, CallbackRecord, NexusOperationRecord, RunRecord, ScheduleRecord,
+    StandaloneActivityRecord, StandaloneOperationRecord, TaskRow, TimerRow, UserTimerRecord, task_row, timer_row,
 };
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::wire::NamedMessage;
@@ -37,8 +37,9 @@ pub(super) fn check(auditor: &mut Auditor<'_>) {
         let Some(id) = row.run else {
             if row.is_schedule() {
                 check_schedule(auditor, &entity, &value);
-            } else if row.table == Table::StandaloneActivity {
-                check_standalone_activity(auditor, entity, &value);
+            } else {
+                let checked = check_other_entity(auditor, entity, row.table, &value);
+                auditor.read(checked);
             }
             return;
         };
@@ -56,18 +57,44 @@ pub(super) fn check(auditor: &mut Auditor<'_>) {
     failures.into_iter().for_each(|error| auditor.read(Err(error)));
 }
 
-fn check_standalone_activity(auditor: &mut Auditor<'_>, entity: EntityKey, value: &[u8]) {
-    let checked = decode::<StandaloneActivityRecord>("an activity", value).and_then(|record| {
-        let id = record.run_id.parse().map_err(|_| corrupt("an activity", "its run id is invalid"))?;
-        let mut run = Run::new(entity, id);
-        run.check_activity(auditor.shard, &record.activity.unwrap_or_default())?;
-        record.callbacks.iter().try_for_each(|callback| run.check_callback(auditor.shard, callback))?;
-        run.problems
-            .into_iter()
-            .for_each(|(about, text)| auditor.found.add(about, format!("standalone run {id}: {text}")));
-        Ok(())
-    });
-    auditor.read(checked);
+/// A standalone activity or operation, or a batch job.
+fn check_other_entity(
+    auditor: &mut Auditor<'_>,
+    entity: EntityKey,
+    table: Table,
+    value: &[u8],
+) -> Result<(), StorageError> {
+    let shard = auditor.shard;
+    let run_of = |id: &str| {
+        id.parse().map(|id| Run::new(entity, id)).map_err(|_| corrupt("a standalone run", "its run id is invalid"))
+    };
+    let (mut run, retention, due_ns) = match table {
+        Table::StandaloneActivity => {
+            let record: StandaloneActivityRecord = decode("an activity", value)?;
+            let mut run = run_of(&record.run_id)?;
+            run.check_activity(shard, &record.activity.unwrap_or_default())?;
+            record.callbacks.iter().try_for_each(|callback| run.check_callback(shard, callback))?;
+            (run, timer_row::Kind::Retention, record.retention_timer_ns)
+        }
+        Table::StandaloneOperation => {
+            let record: StandaloneOperationRecord = decode("an operation", value)?;
+            let mut run = run_of(&record.run_id)?;
+            run.check_operation(shard, &record.operation.unwrap_or_default())?;
+            (run, timer_row::Kind::StandaloneRetention, record.retention_timer_ns)
+        }
+        Table::Batch => {
+            auditor.closed_jobs += u64::from(decode::<BatchRecord>("a batch job", value)?.close_ns != 0);
+            return Ok(());
+        }
+        _ => return Ok(()),
+    };
+    if due_ns != 0 {
+        run.expect_timer(shard, retention, 0, due_ns, "the end of its retention")?;
+    }
+    for (about, text) in run.problems {
+        auditor.found.add(about, format!("standalone run {}: {text}", run.id));
+    }
+    Ok(())
 }
 
 /// A schedule without its timer would never act again.
@@ -232,6 +259,15 @@ impl Run {
         if let Some(claim) = &activity.permit {
             self.expect_task(shard, task_row::Kind::Permit, &claim.task_queue, claim.sequence, &what)?;
         }
+        if activity.worker_sequence != 0 {
+            self.expect_task(
+                shard,
+                task_row::Kind::Worker,
+                &activity.worker_instance_key,
+                activity.worker_sequence,
+                &what,
+            )?;
+        }
         if activity.timer_ns != 0 {
             let (kind, id) = (timer_row::Kind::Activity, activity.scheduled_event_id);
             self.expect_timer(shard, kind, id, activity.timer_ns, &what)?;
@@ -241,7 +277,10 @@ impl Run {
 
     fn check_operation(&mut self, shard: &Shard, operation: &NexusOperationRecord) -> Result<(), StorageError> {
         let id = operation.scheduled_event_id;
-        let what = format!("the Nexus operation of event {id}");
+        let (timer, what) = match id {
+            0 => (timer_row::Kind::StandaloneOperation, "its Nexus operation".into()),
+            _ => (timer_row::Kind::NexusOperation, format!("the Nexus operation of event {id}")),
+        };
         let cancel = operation.cancellation.as_ref().and_then(|cancellation| cancellation.attempts.as_ref());
         for (kind, attempts) in
             [(task_row::Kind::NexusStart, operation.start.as_ref()), (task_row::Kind::NexusCancel, cancel)]
@@ -251,7 +290,7 @@ impl Run {
             }
         }
         if operation.timer_ns != 0 {
-            self.expect_timer(shard, timer_row::Kind::NexusOperation, id, operation.timer_ns, &what)?;
+            self.expect_timer(shard, timer, id, operation.timer_ns, &what)?;
         }
         Ok(())
     }

@@ -7,12 +7,11 @@ use bytes::Bytes;
 use mainstay_api::log::{Command, command::Op};
 use mainstay_api::record::{ExecutionRecord, TaskRow, TimerRow, VisibilityRecord, task_row, timer_row};
 use mainstay_api::wire::NamedMessage;
-use mainstay_base::{EntityKind, RunId, features};
+use mainstay_base::{RunId, features};
 use mainstay_engine::{EntityKey, Table, activity_input_row, standalone, standalone_activity};
 use mainstay_storage::StorageError;
 
 use crate::apply::Effect;
-use crate::index::ListSpace;
 use crate::keys::after;
 use crate::overlay::Overlay;
 use crate::{decode, listed};
@@ -141,22 +140,14 @@ fn whole(
     is_narrow: bool,
     effects: &mut Vec<Effect>,
 ) -> Result<bool, StorageError> {
-    let (keys, id) = (overlay.keys, &entity.workflow_id);
+    let keys = overlay.keys;
     let own = [Table::Schedule, Table::ScheduleDefinition, Table::Batch, Table::BatchRequest];
     let rows = if is_narrow { rows_of(overlay, entity, &own)? } else { rows_below(overlay, &keys.entity(entity))? };
     let found = !rows.is_empty();
     rows.into_iter().for_each(|(key, _)| overlay.delete(key));
     let is_own = |timer: &TimerRow| matches!(timer.kind(), timer_row::Kind::Schedule | timer_row::Kind::Batch);
     remove_work(overlay, entity, |_| !is_narrow, |timer| !is_narrow || is_own(timer), effects)?;
-    let list = |space| keys.list_space(&entity.namespace_id, space);
-    let mut shown = find(overlay, &list(ListSpace::Schedules), |row: &VisibilityRecord| row.workflow_id == *id)?;
-    shown.extend(find(overlay, &list(ListSpace::Batches), |row: &VisibilityRecord| {
-        EntityKind::BatchJob.entity_id(&row.workflow_id) == *id
-    })?);
-    for space in [ListSpace::NexusOperations, ListSpace::Activities] {
-        shown.extend(find(overlay, &list(space), |row: &VisibilityRecord| row.workflow_id == *id)?);
-    }
-    shown.iter().try_for_each(|row| listed::remove(overlay, row))?;
+    listed::remove_unindexed(overlay, entity)?;
     Ok(found)
 }
 
