@@ -204,8 +204,13 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         change: impl Fn(&mut NamespaceRecord) -> CallResult<()>,
     ) -> CallResult<Namespace> {
         let (mut tries, gone) = (CHANGE_TRIES, || self.service.no_namespace(&read.name));
+        let mut proposed = None;
         loop {
             let found = self.namespace_with_id(&read.id).ok_or_else(gone)?;
+            // Its response was lost. A second removal would be refused, since there is nothing left to remove.
+            if proposed.as_ref() == Some(&*found) {
+                return Ok(found);
+            }
             let mut record = (*found).clone();
             change(&mut record)?;
             if record == *found {
@@ -225,6 +230,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 check_size(&record)?;
             }
             tries -= 1;
+            proposed = Some(NamespaceRecord { revision: record.revision + 1, ..record.clone() });
             match self.service.put_namespace(record).await {
                 Err(Error::Unavailable(_) | Error::DiscardPending) if tries > 0 => R::sleep(CHANGE_PAUSE.get()).await,
                 answer => return Ok(answer?),
