@@ -153,8 +153,17 @@ impl DynamicConfig {
             .ok_or_else(|| format!("{key} is {value}, and must be at least 1"))
     }
 
-    /// What to tell about keys that mean nothing here, or not all that they say.
+    /// What to tell about keys that need no obeying.
     pub fn remarks(&self) -> Vec<String> {
+        let harmless = self
+            .ignored
+            .iter()
+            .filter(|(key, value)| !matches!(others::judge(key, Some(value)), Verdict::NotObeyed(_)));
+        harmless.map(|(key, _)| format!("dynamic config value {key} is not needed here")).collect()
+    }
+
+    /// What to tell about keys that are not obeyed, or only in part.
+    pub fn warnings(&self) -> Vec<String> {
         let ignored = self.ignored.iter().filter_map(|(key, value)| match others::judge(key, Some(value)) {
             Verdict::NotObeyed(why) => Some(format!("dynamic config value {key} is ignored: {why}")),
             _ => None,
@@ -226,7 +235,7 @@ mod tests {
         assert_eq!((blob_size, transaction_size, history_size), (16 << 20, 20 << 20, 256 << 20));
         let said =
             "dynamic config value limit.historySize.error: this limit can be at most 268435456, which applies instead";
-        assert_eq!(config.remarks(), [said]);
+        assert_eq!(config.warnings(), [said]);
     }
 
     #[test]
@@ -238,7 +247,7 @@ mod tests {
     #[test]
     fn wrong_value_that_a_release_ignored_is_only_reported() {
         let remarks =
-            parse(&["activity.enableStandalone=maybe", "matching.priorityLevels=0"]).expect("starts").remarks();
+            parse(&["activity.enableStandalone=maybe", "matching.priorityLevels=0"]).expect("starts").warnings();
         assert!(
             remarks[0].contains("must be true or false") && remarks[1].contains("must be at least 1"),
             "{remarks:?}"

@@ -117,7 +117,7 @@ impl Settings {
     /// From the flags of `server start-dev`.
     fn dev(global: &Global, flags: StartDev) -> Result<Self, Failure> {
         let dynamic = DynamicConfig::parse(&flags.dynamic_config_value)?;
-        let mut remarks = dynamic.remarks();
+        let (mut remarks, warnings) = (dynamic.remarks(), dynamic.warnings());
         remarks.extend(flags.ignored.given().iter().map(|flag| format!("{flag} has no effect so far")));
         let listen = resolve(&flags.ip, flags.port)?;
         let ui = if flags.headless { None } else { Some(UiSettings::dev(&flags.ui, listen)?) };
@@ -148,7 +148,7 @@ impl Settings {
             reminders: Vec::new(),
             log_all: flags.log_config,
             remarks,
-            warnings: Vec::new(),
+            warnings,
             reload: Reload::default(),
         })
     }
@@ -205,7 +205,7 @@ impl Settings {
             reminders,
             log_all: false,
             remarks: dynamic.remarks(),
-            warnings,
+            warnings: [warnings, dynamic.warnings()].concat(),
             dynamic_values: flags.dynamic_config_value,
             dynamic_defaults: Vec::new(),
             dynamic_file: flags.dynamic_config_file,

@@ -95,7 +95,7 @@ impl TestServer {
     ) -> Result<Self, Failure> {
         let tuning = Tuning::default();
         let dynamic = DynamicConfig::parse(&[development_defaults(), flags.dynamic_config_value.clone()].concat())?;
-        dynamic.remarks().iter().for_each(|remark| tracing::warn!(component = "settings", "{remark}"));
+        dynamic.warnings().iter().for_each(|warning| tracing::warn!(component = "settings", "{warning}"));
         tuning.set(&dynamic);
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let listener = TokioRuntime::bind(address).await.map_err(|error| not_bound(address, &error))?;
