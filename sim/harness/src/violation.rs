@@ -31,6 +31,8 @@ pub enum Invariant {
     Linearizable,
     /// Mutable state is what its history says, and every index row has an owner.
     StateFollowsHistory,
+    /// Checks of stored data find what is lost, and repairs change only what they are asked to.
+    RepairsAreExact,
     /// Lists and counts say what the histories say.
     ListsFollowHistories,
     /// A query sees every signal that was acknowledged before it was asked.

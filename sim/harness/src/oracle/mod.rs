@@ -14,6 +14,7 @@ pub mod linearizable;
 pub mod lists_follow_histories;
 pub mod never_early;
 mod remembered;
+mod repairs;
 pub mod replicas_agree;
 pub mod restore_points;
 mod runs;

@@ -111,6 +111,8 @@ fn check_shards(state: &Arc<dyn StateStore>, table: &Placement) -> BTreeMap<u32,
         ensure(problems.is_empty(), Invariant::StateFollowsHistory, || {
             format!("group {group} of a dead node: {}", problems.join("; "))
         });
+        let repaired = super::repairs::check(group, &shard);
+        ensure(repaired.is_ok(), Invariant::RepairsAreExact, || format!("group {group}: {repaired:?}"));
         stores.insert(group, (shard, store));
     }
     for message in stores.values().flat_map(|(_, store)| store.messages.values()) {

@@ -12,22 +12,29 @@ use mainstay_api::temporal::enums::v1::{CommandType, IndexedValueType};
 use mainstay_base::Prng;
 use mainstay_sim_runtime::draw;
 
-use super::namespace::{Namespace, ids, json, named_queue, sorted_ids};
+use super::namespace::{Namespace, ids, json, named_queue, pick, sorted_ids};
 use crate::client::TASK_QUEUE;
 use crate::coverage;
 use crate::violation::{Invariant, ensure};
 use crate::worker::commands::complete;
 
-const ATTRIBUTES: [(&str, IndexedValueType); 4] = [
+const ATTRIBUTES: [(&str, IndexedValueType); 7] = [
     ("Color", IndexedValueType::Keyword),
     ("Size", IndexedValueType::Int),
     ("Urgent", IndexedValueType::Bool),
     ("Tags", IndexedValueType::KeywordList),
+    ("Due", IndexedValueType::Datetime),
+    ("Weight", IndexedValueType::Double),
+    ("Note", IndexedValueType::Text),
 ];
 /// One is a prefix of another, as index keys must keep apart.
 const WORDS: [&str; 4] = ["blue", "green", "red", "reddish"];
 /// The index keeps integers as floats, in which the last two are equal.
 const SIZES: [i64; 7] = [-20, -1, 0, 2, 10, 1 << 53, (1 << 53) + 1];
+/// In the order of time, which is not that of their texts.
+const TIMES: [&str; 4] =
+    ["1999-12-31T23:59:59Z", "2024-03-01T01:00:00+02:00", "2024-02-29T23:30:00Z", "2024-02-29T23:30:00.5Z"];
+const WEIGHTS: [f64; 4] = [-1.5, 0.0, 0.25, 3.0];
 /// The task queue of the workflows that no worker takes.
 const IDLE_QUEUE: &str = "idle";
 
@@ -49,6 +56,9 @@ struct Row {
     size: Option<i64>,
     urgent: Option<bool>,
     tags: Vec<&'static str>,
+    /// An index into [`TIMES`].
+    due: Option<usize>,
+    weight: Option<f64>,
 }
 
 /// What becomes of a workflow.
@@ -72,6 +82,9 @@ enum Filter {
     SizeBetween(i64, i64),
     Urgent(bool),
     Tag(&'static str),
+    DueFrom(usize),
+    WeightUpTo(f64),
+    Word(&'static str),
     Status(&'static str),
     And(Box<Filter>, Box<Filter>),
     Or(Box<Filter>, Box<Filter>),
@@ -81,11 +94,8 @@ enum Filter {
 enum Column {
     Color,
     Size,
+    Due,
     WorkflowId,
-}
-
-fn pick<T: Copy>(all: &[T]) -> T {
-    all[draw(0..all.len() as u64) as usize]
 }
 
 fn mostly<T: Copy>(all: &[T]) -> Option<T> {
@@ -102,6 +112,8 @@ impl Row {
             size: mostly(&SIZES),
             urgent: mostly(&[false, true]),
             tags,
+            due: mostly(&[0, 1, 2, 3]),
+            weight: mostly(&WEIGHTS),
         }
     }
 
@@ -112,6 +124,9 @@ impl Row {
             self.size.map(|size| size.to_string()),
             self.urgent.map(|urgent| urgent.to_string()),
             Some(format!("{:?}", self.tags)),
+            self.due.map(|due| format!("{:?}", TIMES[due])),
+            self.weight.map(|weight| weight.to_string()),
+            Some(format!("\"Tags: {}.\"", self.tags.join(", "))),
         ];
         let fields = ATTRIBUTES.iter().zip(values);
         let fields = fields.map(|((name, _), value)| (name.to_string(), json(value.unwrap_or("null".into()))));
@@ -132,7 +147,7 @@ impl Row {
 impl Filter {
     fn draw(depth: u32) -> Self {
         let operand = || Box::new(Self::draw(depth - 1));
-        match draw(0..if depth == 0 { 10 } else { 18 }) {
+        match draw(0..if depth == 0 { 13 } else { 21 }) {
             0 => Self::Color(pick(&WORDS)),
             1 => Self::ColorIn(pick(&WORDS), pick(&WORDS)),
             2 => Self::ColorStartsWith(pick(&WORDS)),
@@ -143,7 +158,10 @@ impl Filter {
             7 => Self::Urgent(pick(&[false, true])),
             8 => Self::Tag(pick(&WORDS)),
             9 => Self::Status(pick(&["Running", "Completed", "Terminated"])),
-            10..14 => Self::And(operand(), operand()),
+            10 => Self::DueFrom(pick(&[0, 1, 2, 3])),
+            11 => Self::WeightUpTo(pick(&WEIGHTS)),
+            12 => Self::Word(pick(&WORDS)),
+            13..17 => Self::And(operand(), operand()),
             _ => Self::Or(operand(), operand()),
         }
     }
@@ -159,6 +177,9 @@ impl Filter {
             Self::SizeAbove(size) => format!("Size > {size}"),
             Self::SizeBetween(from, to) => format!("Size BETWEEN {from} AND {to}"),
             Self::Urgent(urgent) => format!("Urgent = {urgent}"),
+            Self::DueFrom(due) => format!("Due >= '{}'", TIMES[*due]),
+            Self::WeightUpTo(weight) => format!("Weight <= {weight}"),
+            Self::Word(word) => format!("Note = '{word}'"),
             Self::Tag(tag) => format!("Tags = '{tag}'"),
             Self::Status(status) => format!("ExecutionStatus = '{status}'"),
             Self::And(one, other) => format!("({} AND {})", one.text(), other.text()),
@@ -177,7 +198,9 @@ impl Filter {
             Self::SizeAbove(above) => row.size.is_some_and(|size| size > *above),
             Self::SizeBetween(from, to) => row.size.is_some_and(|size| (*from..=*to).contains(&size)),
             Self::Urgent(urgent) => row.urgent == Some(*urgent),
-            Self::Tag(tag) => row.tags.contains(tag),
+            Self::DueFrom(due) => row.due >= Some(*due),
+            Self::WeightUpTo(most) => row.weight.is_some_and(|weight| weight <= *most),
+            Self::Tag(tag) | Self::Word(tag) => row.tags.contains(tag),
             Self::Status(status) => row.status == *status,
             Self::And(one, other) => one.matches(row) && other.matches(row),
             Self::Or(one, other) => one.matches(row) || other.matches(row),
@@ -195,6 +218,7 @@ impl Column {
         match self {
             Self::Color => by(descends, one.color, other.color),
             Self::Size => by(descends, one.size, other.size),
+            Self::Due => by(descends, one.due, other.due),
             Self::WorkflowId => by(descends, Some(&one.id), Some(&other.id)),
         }
     }
@@ -247,6 +271,7 @@ impl SearchAttributes {
             let matching: Vec<&Row> = rows.iter().filter(|row| filter.matches(row)).collect();
             let usual = check_list(namespace, &filter.text(), &matching).await;
             check_order(namespace, &filter.text(), usual).await;
+            check_time_order(namespace, &filter.text(), &matching).await;
             check_counts(namespace, &filter.text(), &matching).await;
         }
     }
@@ -269,7 +294,7 @@ async fn check_list<'a>(namespace: &Namespace, filter: &str, matching: &[&'a Row
 /// `rows` are in the default order, which ties keep.
 async fn check_order(namespace: &Namespace, filter: &str, mut rows: Vec<&Row>) {
     coverage::met("list-in-order");
-    let mut columns = vec![Column::Color, Column::Size, Column::WorkflowId];
+    let mut columns = vec![Column::Color, Column::Size, Column::Due, Column::WorkflowId];
     let mut key = |_| (columns.remove(draw(0..columns.len() as u64) as usize), pick(&[false, true]));
     let keys: Vec<(Column, bool)> = (0..draw(1..3)).map(&mut key).collect();
     for (column, descends) in keys.iter().rev() {
@@ -282,6 +307,21 @@ async fn check_order(namespace: &Namespace, filter: &str, mut rows: Vec<&Row>) {
     let query = format!("{filter} ORDER BY {}", terms.join(", "));
     let listed = namespace.list(query.trim(), draw(1..5) as i32).await;
     must_equal(&query, &ids(&listed), &rows.iter().map(|row| row.id.clone()).collect(), &rows);
+}
+
+/// The model has no times, so the list is compared with its own.
+async fn check_time_order(namespace: &Namespace, filter: &str, matching: &[&Row]) {
+    let (column, (direction, sign)) = (pick(&["StartTime", "CloseTime"]), pick(&[("ASC", 1), ("DESC", -1)]));
+    let query = format!("{filter} ORDER BY {column} {direction}");
+    let listed = namespace.list(query.trim(), draw(1..5) as i32).await;
+    must_equal(&query, &sorted_ids(&listed), &matching.iter().map(|row| row.id.clone()).collect(), matching);
+    let times: Vec<_> =
+        listed.iter().map(|row| if column == "StartTime" { row.start_time } else { row.close_time }).collect();
+    let mut sorted = times.clone();
+    sorted.sort_by_key(|time| {
+        sign * time.map_or(i64::MAX, |time| time.seconds * 1_000_000 + i64::from(time.nanos) / 1_000)
+    });
+    must_equal(&query, &times, &sorted, matching);
 }
 
 async fn check_counts(namespace: &Namespace, filter: &str, matching: &[&Row]) {

@@ -1,0 +1,178 @@
+//! The tools for damaged data, tried on a copy of a sound shard at whatever entry its node died.
+//!
+//! A salvage changes no row. `mainstay data check` notices a lost row. Removing an entity, offline or by force, leaves nothing of it and
+//! all of the others.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use mainstay_api::log::{Command, Entry, command::Op};
+use mainstay_api::record::VisibilityRecord;
+use mainstay_api::temporal::common::v1::WorkflowExecution;
+use mainstay_api::temporal::workflowservice::v1 as api;
+use mainstay_base::{EntityKind, Prng, features, sometimes};
+use mainstay_engine::EntityKey;
+use mainstay_shard::{ListSpace, Shard, kind_of_row};
+use mainstay_storage::{MemoryState, StateBatch, StateStore, StorageError};
+use prost::Message;
+
+use crate::violation::{Invariant, ensure};
+
+/// Each check reads all rows several times.
+const ONE_IN: u64 = 4;
+const LISTS: [ListSpace; 6] = [
+    ListSpace::Open,
+    ListSpace::Closed,
+    ListSpace::Schedules,
+    ListSpace::Batches,
+    ListSpace::NexusOperations,
+    ListSpace::Activities,
+];
+/// Kinds of rows without which a workflow hangs, or is shown wrongly.
+const NEEDED: [&str; 4] = ["a task", "a timer", "a part of a history", "an entry of a list"];
+
+type Checked<T = ()> = Result<T, StorageError>;
+
+/// Its choices follow from the shard's time, so that they leave the run's random numbers alone.
+pub(super) fn check(group: u32, shard: &Shard) -> Checked {
+    let mut prng = Prng::new(shard.now()?.unsigned_abs().into());
+    if prng.below(ONE_IN) != 0 || !shard.discards()?.unconfirmed.is_empty() {
+        return Ok(());
+    }
+    let state: Arc<dyn StateStore> = Arc::new(MemoryState::default());
+    shard.salvage(&state)?;
+    let copy = Shard::new(group, state);
+    let (rows, salvaged) = (raw_rows(shard)?, raw_rows(&copy)?);
+    let changed = rows.keys().chain(salvaged.keys()).find(|key| rows.get(*key) != salvaged.get(*key));
+    ensure(changed.is_none(), Invariant::RepairsAreExact, || {
+        format!("a salvage changes {:?}", changed.map(|key| (kind_of_row(key), key, rows.get(key), salvaged.get(key))))
+    });
+    let kind = NEEDED[prng.below(NEEDED.len() as u64) as usize];
+    if let Some((key, value)) = pick(&mut prng, rows.into_iter().filter(|(key, _)| kind_of_row(key) == kind).collect())
+    {
+        check_loss(&copy, &key, value)?;
+    }
+    for space in LISTS {
+        if let Some(row) = pick(&mut prng, listed(&copy, space)?) {
+            check_removal(&copy, space, &row, &mut prng)?;
+        }
+    }
+    let alarms = copy.audit(&mut |_| {}).problems;
+    ensure(alarms.is_empty(), Invariant::RepairsAreExact, || format!("after removals: {alarms:?}"));
+    Ok(())
+}
+
+fn pick<T>(prng: &mut Prng, mut all: Vec<T>) -> Option<T> {
+    (!all.is_empty()).then(|| all.swap_remove(prng.below(all.len() as u64) as usize))
+}
+
+fn raw_rows(shard: &Shard) -> Checked<BTreeMap<Bytes, Bytes>> {
+    let ((store, from, to, _), mut rows) = (shard.range(), BTreeMap::new());
+    store.scan(&from, &to, &mut |key, value| {
+        rows.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)).is_none()
+    })?;
+    Ok(rows)
+}
+
+fn check_loss(shard: &Shard, key: &Bytes, value: Bytes) -> Checked {
+    let (store, mut loss, mut restore) = (shard.range().0, StateBatch::new(), StateBatch::new());
+    loss.delete(&key[..]);
+    store.write(loss)?;
+    sometimes!("repair: lost row is looked for");
+    ensure(!shard.audit(&mut |_| {}).problems.is_empty(), Invariant::RepairsAreExact, || {
+        format!("data check does not miss {}: {key:?} = {value:?}", kind_of_row(key))
+    });
+    restore.put(&key[..], value);
+    store.write(restore)
+}
+
+fn listed(shard: &Shard, space: ListSpace) -> Checked<Vec<VisibilityRecord>> {
+    let (mut namespaces, mut rows) = (BTreeSet::new(), Vec::new());
+    shard.namespaces(&mut |namespace| namespaces.insert(namespace.id))?;
+    for namespace_id in namespaces {
+        shard.list(&namespace_id, space, None, &mut |mut row| {
+            if space == ListSpace::Batches {
+                row.workflow_id = EntityKind::BatchJob.entity_id(&row.workflow_id);
+            }
+            rows.push(row);
+            true
+        })?;
+    }
+    Ok(rows)
+}
+
+/// A row, task, timer or list row: its entity, its run if it names one, what it is, and its value.
+type Item = (EntityKey, String, String, Vec<u8>);
+
+fn items(shard: &Shard) -> Checked<BTreeSet<Item>> {
+    let mut all = BTreeSet::new();
+    let mut add = |kind: &str, value, namespace_id, workflow_id, run_id| {
+        all.insert((EntityKey { namespace_id, workflow_id }, run_id, kind.to_owned(), value));
+        true
+    };
+    shard.rows(&mut |entity, row, value| {
+        let run_id = row.run.map(|run| run.to_string()).unwrap_or_default();
+        add(&format!("{:?} {:?}", row.table, row.id), value.to_vec(), entity.namespace_id, entity.workflow_id, run_id);
+    })?;
+    shard.tasks(&mut |row| add("task", row.encode_to_vec(), row.namespace_id, row.workflow_id, row.run_id))?;
+    shard.timers_from(i64::MIN, &mut |row| {
+        add("timer", row.encode_to_vec(), row.namespace_id, row.workflow_id, row.run_id)
+    })?;
+    for space in LISTS {
+        for row in listed(shard, space)? {
+            add(&format!("{space:?} list"), row.encode_to_vec(), row.namespace_id, row.workflow_id, row.run_id);
+        }
+    }
+    Ok(all)
+}
+
+/// What ends a listed run by force.
+fn forced(space: ListSpace, row: &VisibilityRecord, prng: &mut Prng) -> Op {
+    let run_id = row.run_id.clone();
+    let workflow_execution = Some(WorkflowExecution { workflow_id: row.workflow_id.clone(), run_id: run_id.clone() });
+    match space {
+        ListSpace::Open if prng.below(2) == 0 => {
+            Op::Terminate(api::TerminateWorkflowExecutionRequest { workflow_execution, ..Default::default() })
+        }
+        ListSpace::Open | ListSpace::Closed => {
+            Op::Delete(api::DeleteWorkflowExecutionRequest { workflow_execution, ..Default::default() })
+        }
+        ListSpace::Schedules => Op::DeleteSchedule(Default::default()),
+        ListSpace::Batches => Op::EraseEntity(Default::default()),
+        ListSpace::NexusOperations => {
+            Op::DeleteNexusOperation(api::DeleteNexusOperationExecutionRequest { run_id, ..Default::default() })
+        }
+        ListSpace::Activities => {
+            Op::DeleteStandaloneActivity(api::DeleteActivityExecutionRequest { run_id, ..Default::default() })
+        }
+    }
+}
+
+fn check_removal(shard: &Shard, space: ListSpace, row: &VisibilityRecord, prng: &mut Prng) -> Checked {
+    let entity = EntityKey { namespace_id: row.namespace_id.clone(), workflow_id: row.workflow_id.clone() };
+    let (before, version) = (items(shard)?, shard.level()?);
+    let op = (version >= features::NARROW_FORCE && prng.below(3) != 0).then(|| forced(space, row, prng));
+    let mut refusal = None;
+    if op.is_some() {
+        sometimes!("repair: entity ended by force");
+        let EntityKey { namespace_id, workflow_id } = entity.clone();
+        let command = Some(Command { namespace_id, workflow_id, op: op.clone(), force: true, ..Command::default() });
+        let entry = Entry { version, command, ..Entry::default() }.encode_to_vec().into();
+        let index = u64::from(u32::MAX) + space as u64;
+        refusal = shard.apply(&[(index, entry)], Bytes::new())?.pop().and_then(|outcome| outcome.reply.err());
+    } else {
+        shard.drop_entity(&entity)?;
+    }
+    let is_whole = op.is_none() || matches!(space, ListSpace::Schedules | ListSpace::Batches);
+    let is_meant = |(of, run_id, ..): &Item| *of == entity && (is_whole || *run_id == row.run_id);
+    let must_go = |item: &&Item| is_meant(item) && (!matches!(op, Some(Op::Terminate(_))) || item.2 == "Open list");
+    let must_stay = |item: &&Item| !is_meant(item) && (item.0 != entity || !item.1.is_empty());
+    let after = items(shard)?;
+    let [left, lost] = [after.iter().find(must_go), before.difference(&after).find(must_stay)]
+        .map(|item| item.map(|it| (&it.0, &it.1, &it.2)));
+    ensure(left.is_none() && lost.is_none(), Invariant::RepairsAreExact, || {
+        format!("removing {entity:?} by {op:?} leaves {left:?} and loses {lost:?}; refusal: {refusal:?}")
+    });
+    Ok(())
+}
