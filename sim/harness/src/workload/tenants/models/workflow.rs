@@ -17,7 +17,11 @@ struct Run {
     /// Ids of what has not ended.
     updates: Vec<Value>,
     timers: Vec<Value>,
+    /// Ids of the updates whose callbacks are not due yet.
+    callbacks: Vec<Value>,
     memo: Value,
+    /// An update that a reset brought was rejected. Its event stays, so another reset would bring it again.
+    has_rejected: bool,
 }
 
 struct Workflow<'a> {
@@ -67,7 +71,7 @@ impl Workflow<'_> {
 
     async fn step(&mut self) -> Option<()> {
         match draw(0..10) {
-            0 | 1 => self.reset().await?,
+            0 | 1 if !self.run.has_rejected => self.reset().await?,
             2 => {
                 let (key, payload) = (draw(0..2).to_string(), json!({"data": unique()}));
                 self.send("modify_workflow_properties", json!({"upserted_memo": {"fields": {&key: payload}}})).await?;
@@ -96,7 +100,8 @@ impl Workflow<'_> {
     }
 
     async fn request_update(&self, id: &Value) -> Option<Value> {
-        let request = json!({"meta": {"update_id": id}, "input": {"name": "update"}});
+        let callbacks = json!([{"nexus": {"url": "temporal://system", "header": {"update": id}}}]);
+        let request = json!({"meta": {"update_id": id}, "input": {"name": "update"}, "request_id": id, "completion_callbacks": callbacks});
         let request =
             json!({"workflow_execution": self.execution, "request": request, "wait_policy": stage("ACCEPTED")});
         self.episode.call("UpdateWorkflowExecution", request).await
@@ -120,6 +125,7 @@ impl Workflow<'_> {
         expect(&told, &json!({"outcome": rejects.then_some(failure)}));
         if !rejects {
             self.run.accepted.push(json!({"protocol_instance_id": id}));
+            self.run.callbacks.push(id.clone());
             self.run.updates.push(id);
         }
         Some(())
@@ -131,6 +137,7 @@ impl Workflow<'_> {
         let response = merged(json!({"meta": {"update_id": id}}), outcome.clone());
         self.decide(json!({"messages": [message(&id, "Response", response.clone())]})).await?;
         self.run.completed.push(response);
+        self.run.callbacks.retain(|waiting| *waiting != id);
         let poll = json!({"update_ref": {"workflow_execution": self.execution, "update_id": id}, "wait_policy": stage("COMPLETED")});
         self.episode.eventually("PollWorkflowExecutionUpdate", &poll, &outcome).await;
         expect(&self.request_update(&id).await?, &outcome);
@@ -150,7 +157,14 @@ impl Workflow<'_> {
         let admitted: Value =
             self.run.updates.iter().map(|id| json!({"request": {"meta": {"update_id": id}}})).collect();
         expect(&events(&episode.history(&episode.id).await, "workflow_execution_update_admitted"), &admitted);
-        self.decide(json!({"messages": Value::from_iter(self.run.updates.iter().map(acceptance))})).await.map(drop)
+        let rejected = self.run.updates.pop_if(|_| one_in(3));
+        self.run.accepted.truncate(self.run.updates.len());
+        self.run.callbacks = old.callbacks.into_iter().filter(|id| self.run.updates.contains(id)).collect();
+        let rejection = rejected.map(|id| message(&id, "Rejection", json!({"failure": {"message": unique()}})));
+        self.run.has_rejected = rejection.is_some();
+        self.decide(json!({"messages": Value::from_iter(self.run.updates.iter().map(acceptance).chain(rejection))}))
+            .await
+            .map(drop)
     }
 
     async fn compare(&self) {
@@ -167,5 +181,7 @@ impl Workflow<'_> {
         let info = json!({"memo": {"fields": run.memo}, "history_length": items(&history).len()});
         let described = self.episode.read("DescribeWorkflowExecution", &json!({"execution": self.execution})).await;
         expect(&described, &json!({"workflow_execution_info": info, "pending_workflow_task": null}));
+        let waiting = items(&described["callbacks"]).iter().filter(|it| it["state"] == "CALLBACK_STATE_STANDBY");
+        expect(&waiting.map(|it| it["callback"]["nexus"]["header"]["update"].clone()).collect(), &json!(run.callbacks));
     }
 }
