@@ -37,6 +37,9 @@ def is_refused(call: Callable[[], object], text: str = "disk is full") -> bool:
     try:
         call()
     except grpc.RpcError as error:
+        # A leader whose disk fills hands its shard over, perhaps during the call. SDKs retry that.
+        if error.code() == grpc.StatusCode.UNAVAILABLE and "an earlier attempt may have taken effect" in error.details():
+            return is_refused(call, text)
         assert error.code() == grpc.StatusCode.RESOURCE_EXHAUSTED and text in error.details(), error
         return True
     return False
@@ -48,13 +51,13 @@ class PlainClient:
 
     def call(self, method: str, timeout_s: float = 60, **fields: object) -> Message:
         request = getattr(api, f"{method}Request")(namespace=self.namespace, **fields)
-        if hasattr(request, "request_id"):
+        if hasattr(request, "request_id") and not request.request_id:
             request.request_id = str(uuid.uuid4())
         return getattr(self.stub, method)(request, timeout=timeout_s, wait_for_ready=True, metadata=[("temporal-namespace", self.namespace)])
 
-    def start(self, workflow_id: str = "", size: int = 1, queue: str = "nobody", kind: str = "Any") -> None:
+    def start(self, workflow_id: str = "", size: int = 1, queue: str = "nobody", kind: str = "Any", request_id: str = "") -> None:
         self.call("StartWorkflowExecution", workflow_id=workflow_id or str(uuid.uuid4()), workflow_type={"name": kind}, task_queue={"name": queue},
-                  input=payloads(size))
+                  input=payloads(size), request_id=request_id)
 
     def history(self, workflow_id: str) -> Sequence[Message]:
         return self.call("GetWorkflowExecutionHistory", execution={"workflow_id": workflow_id}).history.events

@@ -134,13 +134,13 @@ def test_follower_that_is_full_of_deleted_workflows_makes_room_for_its_snapshot(
     with on_small_disks(tmp_path, 3, 400, lambda command: [*command, "--shards", "1", "--disk-budget", "64MiB"]) as (servers, disks):
         client, away = PlainClient(servers[0]), servers[2]
         for number in range(20):
-            until(lambda number=number: not is_refused(lambda: client.start(f"w{number}", 1_000_000)))
+            until(lambda number=number: not is_refused(lambda: client.start(f"w{number}", 1_000_000, request_id=str(number))))
         until(lambda: PlainClient(away).count("Any") == 20)
         away.stop()
         # More than the log keeps for a peer.
         for number in range(20, 130):
             client.delete(f"w{number - 20}")
-            until(lambda number=number: not is_refused(lambda: client.start(f"w{number}", 1_000_000)))
+            until(lambda number=number: not is_refused(lambda: client.start(f"w{number}", 1_000_000, request_id=str(number))))
         for number in range(110, 127):
             client.delete(f"w{number}")
         # Even without its log, it has less than the 128 MiB that replication leaves free.
