@@ -26,6 +26,7 @@ struct Run {
     has_ended: bool,
     activities: i64,
     timers: i64,
+    buffered: i64,
     problems: Vec<(About, String)>,
 }
 
@@ -143,6 +144,7 @@ impl Run {
             has_ended: false,
             activities: 0,
             timers: 0,
+            buffered: 0,
             problems: Vec::new(),
         }
     }
@@ -160,6 +162,7 @@ impl Run {
                 self.check_run(shard, &record)?;
             }
             Table::History => self.take_batch(&row.id, &decode("a batch of history", value)?)?,
+            Table::Buffered => self.buffered += 1,
             Table::Activity => {
                 self.activities += 1;
                 let activity: ActivityRecord = decode("an activity", value)?;
@@ -219,6 +222,7 @@ impl Run {
         must((record.close_ns != 0) == self.has_ended, "its record and its history disagree on whether it has ended");
         must(record.activity_count == self.activities, "it has not as many activities as its record says");
         must(record.timer_count == self.timers, "it has not as many timers as its record says");
+        must(record.buffered_count == self.buffered, "it has not as many buffered events as its record says");
     }
 
     /// The tasks and timers of the run itself.
