@@ -109,6 +109,7 @@ impl World {
             ..Cluster::new(founders as u8, config)
         };
         configuration::begin(
+            shape.level,
             &cluster.overrides,
             shape.tenants.iter().filter_map(|tenant| tenant.own_limits()).collect(),
         );

@@ -1,9 +1,9 @@
 //! Model of the dynamic configuration of a namespace: its values are set, changed and taken back while the cluster runs.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
-use mainstay_base::Limits;
+use mainstay_base::{Limits, features};
 use mainstay_frontend::{NamespaceOverrides, NamespaceSettings, Switches};
 use serde_json::json;
 use tonic::Code;
@@ -14,12 +14,19 @@ use crate::workload::tenants::namespace::pick;
 thread_local! {
     /// What all nodes read, and the limits that other tenants have there.
     static FILE: RefCell<(NamespaceOverrides, BTreeMap<String, Limits>)> = RefCell::default();
+    static LEVEL: Cell<u32> = const { Cell::new(features::NEWEST) };
 }
 
 /// Gives the model the configuration of the run's cluster.
-pub fn begin(overrides: &NamespaceOverrides, limits: BTreeMap<String, Limits>) {
+pub fn begin(level: u32, overrides: &NamespaceOverrides, limits: BTreeMap<String, Limits>) {
+    LEVEL.set(level);
     overrides.limits.set(limits.clone());
     FILE.set((overrides.clone(), limits));
+}
+
+/// Whether the feature level of the run's cluster has a feature.
+pub(super) fn has(feature: u32) -> bool {
+    LEVEL.get() >= feature
 }
 
 fn configure(namespace: &str, limits: Limits, switches: Switches) {
@@ -96,8 +103,9 @@ async fn check(episode: &Episode<'_>, limits: Limits, Switches { disabled, .. }:
         episode.take("Workflow").await?;
     }
     let history = episode.history(&episode.id).await;
+    let defaults = if has(features::CONFIGURED_DEFAULTS) { limits } else { Limits::default() };
     let (timeout, skips) =
-        (if limits.task_timeout_ns == 0 { "10s" } else { "90s" }, if limits.session_skips == 0 { 200 } else { 7 });
+        (if defaults.task_timeout_ns == 0 { "10s" } else { "90s" }, if defaults.session_skips == 0 { 200 } else { 7 });
     expect(
         &events(&history, "workflow_execution_started"),
         &json!([{"workflow_task_timeout": timeout, "time_skipping_config": {"max_session_skip_count": skips}}]),

@@ -1,6 +1,7 @@
 //! Model of one workflow's updates, signals, timers and memo, through resets to its first task.
 
 use futures_util::future::join;
+use mainstay_base::features;
 use mainstay_sim_runtime::draw;
 use serde_json::{Value, json};
 
@@ -159,7 +160,10 @@ impl Workflow<'_> {
         expect(&events(&episode.history(&episode.id).await, "workflow_execution_update_admitted"), &admitted);
         let rejected = self.run.updates.pop_if(|_| one_in(3));
         self.run.accepted.truncate(self.run.updates.len());
-        self.run.callbacks = old.callbacks.into_iter().filter(|id| self.run.updates.contains(id)).collect();
+        // At earlier levels they wait until the run closes.
+        let ends_others = super::configuration::has(features::CALLBACKS_COME_WITH_UPDATES);
+        self.run.callbacks =
+            old.callbacks.into_iter().filter(|id| !ends_others || self.run.updates.contains(id)).collect();
         let rejection = rejected.map(|id| message(&id, "Rejection", json!({"failure": {"message": unique()}})));
         self.run.has_rejected = rejection.is_some();
         self.decide(json!({"messages": Value::from_iter(self.run.updates.iter().map(acceptance).chain(rejection))}))
