@@ -2,6 +2,7 @@
 
 pub(crate) mod check;
 pub(crate) mod clock_check;
+mod departures;
 pub(crate) mod forming;
 pub(crate) mod gauges;
 pub(crate) mod joining;

@@ -14,12 +14,14 @@ use mainstay_api::log::{Command, PutMember};
 use mainstay_api::record::{ClusterRecord, MemberRecord, ShardReplicas};
 use mainstay_base::{Knob, sometimes};
 use mainstay_consensus::Members;
-use mainstay_runtime::Runtime;
+use mainstay_runtime::{Runtime, select2};
 use mainstay_shard::METADATA_GROUP;
 use mainstay_shard::replicas_of;
 
+use crate::cluster::departures::Departures;
 use crate::cluster::members::leader_of_able;
 use crate::cluster::{member_keys, replica_planner};
+use crate::groups;
 use crate::node::Node;
 use crate::routing::propose;
 use crate::state::cluster::is_replaced;
@@ -39,6 +41,7 @@ enum Step {
 
 /// Runs until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
+    let mut departures = Departures::<R>::default();
     while node.every(LOOK_EVERY.get()).await {
         let cluster = node.state().members.now();
         for number in 0..node.group_count() {
@@ -81,7 +84,12 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
                     Ok(())
                 }
                 Some(Step::AddLearner(id, address)) => group.add_learner(id, address).await,
-                Some(Step::Voters(voters)) => group.change_voters(voters).await,
+                Some(Step::Voters(voters)) => {
+                    // What makes a departure safe holds only until another node leads.
+                    select2(groups::lost(&node, number), departures.change_voters(&node, number, cluster, voters))
+                        .await;
+                    Ok(())
+                }
                 Some(Step::Remove(gone)) => group.remove_learners(gone).await,
             };
         }

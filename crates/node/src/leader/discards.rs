@@ -102,6 +102,17 @@ async fn settle<R: Runtime>(node: &Node<R>, group: u32) -> Result<bool, Error> {
     Ok(false)
 }
 
+/// Whether a voter may have applied an entry that has failed here and has no verdict yet. None if that matters, and it does not answer.
+pub(crate) async fn may_have_applied<R: Runtime>(node: &Node<R>, group: u32, voter: u64) -> Option<bool> {
+    let own = of_replica(node, group).ok()?.discards?;
+    if own.unconfirmed.is_empty() {
+        return Some(false);
+    }
+    let theirs = ask(node, voter, group).await?;
+    // Nobody is rebuilt from a replica that is not usable.
+    Some(theirs.discards.is_some() && opinion(&own, &theirs) != Opinion::Agrees(own.unconfirmed.len()))
+}
+
 async fn ask<R: Runtime>(node: &Node<R>, other: u64, group: u32) -> Option<ReplicaDiscards> {
     let call = call::Call::ReadDiscards(ReadDiscards { group });
     leader_calls::call_node(node, other, (SHARED_NAME, Role::History), call, ASK_WITHIN.get()).await.ok()?.result().ok()

@@ -56,8 +56,13 @@ impl Members {
 
 /// Whether this member has left, is to leave, or lost its disk and came back under another id.
 pub(crate) fn is_replaced(cluster: &ClusterRecord, member: &MemberRecord) -> bool {
+    member.removed || member.leaving || has_lost_disk(cluster, member)
+}
+
+/// Whether this member came back under another id.
+pub(crate) fn has_lost_disk(cluster: &ClusterRecord, member: &MemberRecord) -> bool {
     let same = |other: &MemberRecord| other.name == member.name && other.node_id != member.node_id;
-    member.removed || member.leaving || (!member.alive && mainstay_shard::live(cluster).any(same))
+    !member.alive && mainstay_shard::live(cluster).any(same)
 }
 
 /// Which nodes have replicas of which shards, as the metadata group decided.

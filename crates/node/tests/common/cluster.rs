@@ -12,6 +12,7 @@ use mainstay_api::temporal::common::v1::{ActivityType, WorkflowExecution, Workfl
 use mainstay_api::temporal::enums::v1::CommandType;
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1 as api;
+use mainstay_base::Failpoint;
 use mainstay_consensus::Peers;
 use mainstay_node::service::{HistoryQuery, Namespace, WorkflowTask};
 use mainstay_node::{ClusterContext, Config, FeatureLevel, Node, REPLICAS, Service, Stores};
@@ -28,8 +29,16 @@ pub(crate) struct Host {
     log: Arc<MemoryLog>,
     pub(crate) state: Arc<MemoryState>,
     pub(crate) damage: Damage,
+    pub(crate) failpoint: Failpoint,
     pub(crate) address: std::net::SocketAddr,
     pub(crate) node: Option<Node<Rt>>,
+}
+
+impl Host {
+    fn new(id: u64, address: std::net::SocketAddr) -> Self {
+        let (log, state) = (Arc::default(), Arc::default());
+        Self { id, log, state, damage: Damage::default(), failpoint: Failpoint::default(), address, node: None }
+    }
 }
 
 pub(crate) struct Cluster {
@@ -65,8 +74,7 @@ impl Cluster {
             let address = Rt::local_address(&listener).expect("is bound");
             founders.push(member(number, &address.to_string(), number));
             listeners.push(listener);
-            let (log, state) = (Arc::<MemoryLog>::default(), Arc::<MemoryState>::default());
-            hosts.push(Host { id: number, log, state, damage: Damage::default(), address, node: None });
+            hosts.push(Host::new(number, address));
         }
         let mut cluster = Self { hosts, founders, replicas, row_takes, peers: BTreeMap::new() };
         let mut starting = Vec::new();
@@ -98,7 +106,8 @@ impl Cluster {
         let state = Faulty { disk: host.state.clone(), damage: host.damage.clone(), row_takes: self.row_takes };
         let stores = Stores { log: host.log.clone(), state: Arc::new(state) };
         let writes_back = self.row_takes.is_zero();
-        let config = Config { cluster_id: "c".into(), replicas: self.replicas, writes_back, ..Config::default() };
+        let (replicas, failpoint) = (self.replicas, host.failpoint.clone());
+        let config = Config { cluster_id: "c".into(), replicas, writes_back, failpoint, ..Config::default() };
         async move {
             peers.serve(listener);
             host::start_in(config, stores, clustering).await.expect("starts")
@@ -157,8 +166,7 @@ impl Cluster {
     pub(crate) async fn join(&mut self, at: usize, id: u64) {
         let listener = Rt::bind("127.0.0.1:0".parse().expect("an address")).await.expect("binds");
         let address = Rt::local_address(&listener).expect("is bound");
-        let (log, state) = (Arc::<MemoryLog>::default(), Arc::<MemoryState>::default());
-        let host = Host { id, log, state, damage: Damage::default(), address, node: None };
+        let host = Host::new(id, address);
         if at < self.hosts.len() {
             self.hosts[at] = host;
         } else {

@@ -11,6 +11,7 @@ mod host;
 
 mod access;
 mod backups;
+mod departures;
 mod deployments;
 mod failover;
 mod namespaces;
