@@ -4,26 +4,18 @@
 //! new replica is first a learner, which gets everything and has no vote.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
-use mainstay_base::{Knob, sometimes};
-use mainstay_runtime::{Instant, Runtime, Select2, select2};
+use mainstay_runtime::Runtime;
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, Fatal, RaftError};
-use openraft::raft::{ClientWriteResponse, VoteRequest};
+use openraft::raft::ClientWriteResponse;
 
-use crate::timing::elections::ELECTION_SYNCS;
-use crate::wire::types::{Address, Types, Vote};
+use crate::wire::types::{Address, Types};
 use crate::{Error, Group, Leadership, Machine};
 
 /// What came of a change.
 type ChangeResult<C> = Result<ClientWriteResponse<C>, RaftError<C, ClientWriteError<C>>>;
-
-/// How many entries the next leader may lack when the hand-over begins.
-const TRANSFER_LAG_MAX: Knob<u64> = Knob::new("leader transfer: entries that the target may lack", 1000, &[8]);
-/// The group takes no proposals while these are sent.
-const TRANSFER_LAG_BYTES_MAX: u64 = 2 << 20;
 
 /// Who belongs to a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -200,76 +192,6 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(_))) => Err(Error::Unknown),
             Err(RaftError::APIError(error)) => Err(Error::Members(error.to_string())),
             Err(RaftError::Fatal(fatal)) => Err(self.fatal(fatal)),
-        }
-    }
-
-    /// Hands leadership over to a voter. Returns when this node does not lead any more. Meanwhile proposals are refused
-    /// with the next leader as hint; those that were accepted before go on.
-    ///
-    /// # Errors
-    /// [`Error::NotLeader`]; [`Error::Members`] if the node is no voter, is too far behind, or did not take over in time.
-    pub async fn transfer_leader(&self, to: u64) -> Result<(), Error> {
-        let term = self.leadership().term;
-        if !self.is_leader() {
-            return Err(Error::NotLeader { leader: self.leader() });
-        }
-        if self.0.node == to {
-            return Ok(());
-        }
-        if !self.members().voters.contains(&to) {
-            return Err(Error::Members(format!("node {to} is no voter")));
-        }
-        self.wake().await?;
-        let deadline =
-            R::Instant::now() + 2 * self.0.config.election.1 + ELECTION_SYNCS * self.0.node_log.syncs().take();
-        self.wait_for_lag(to, deadline).await?;
-        self.0.quiescence.hand_over(term);
-        self.0.raft.trigger().transfer_leader(to).await.map_err(|fatal| self.fatal(fatal))?;
-        loop {
-            let changed = self.leadership_changed();
-            if !self.is_leader() || self.leadership().term != term {
-                sometimes!("leader transfer: leader stepped down");
-                return Ok(());
-            }
-            if let Select2::Second(()) = select2(changed, R::sleep_until(deadline)).await {
-                sometimes!("leader transfer: target did not take over in time");
-                self.step_down(term, to).await?;
-                return Err(Error::Members(format!("node {to} did not take over in time")));
-            }
-        }
-    }
-
-    /// Ends a term in which a transfer has failed. openraft cannot abort one: its leader would refuse proposals, send no
-    /// heartbeats and never stand again, which stops the group if no other voter can stand. The vote that the target would
-    /// have asked for makes this node a follower.
-    async fn step_down(&self, term: u64, target: u64) -> Result<(), Error> {
-        let last_log_id = self.0.log.tail().last();
-        let request = VoteRequest { vote: Vote::new(term + 1, target), last_log_id, leadership_transfer: true };
-        match self.0.raft.vote(request).await {
-            Err(RaftError::Fatal(fatal)) => Err(self.fatal(fatal)),
-            Ok(_) | Err(RaftError::APIError(_)) => Ok(()),
-        }
-    }
-
-    /// Waits until a node is not far behind.
-    async fn wait_for_lag(&self, node: u64, deadline: R::Instant) -> Result<(), Error> {
-        loop {
-            let positions = self.positions()?;
-            let matched = positions.peers.get(&node).copied().flatten();
-            let last = positions.last.unwrap_or(0);
-            let least = {
-                let tail = self.0.log.tail();
-                tail.sizes().cut_to(last, TRANSFER_LAG_BYTES_MAX).max(tail.purged().map_or(0, |purged| purged.index))
-            };
-            if matched >= Some(least.max(last.saturating_sub(TRANSFER_LAG_MAX.get()))) {
-                return Ok(());
-            }
-            if R::Instant::now() >= deadline {
-                sometimes!("leader transfer: target too far behind");
-                return Err(Error::Members(format!("node {node} is at {matched:?}, and the log at {last}")));
-            }
-            R::sleep(Knob::near("consensus group members: wait in wait for lag", Duration::from_millis(20)).get())
-                .await;
         }
     }
 

@@ -8,6 +8,7 @@ pub(crate) mod compare;
 mod divergence;
 mod dormant;
 mod lazy_apply;
+mod leader_transfer;
 pub(crate) mod members;
 mod network;
 mod peer_calls;

@@ -327,11 +327,15 @@ async fn hand_over_to<R: Runtime>(node: &Node<R>, others: impl Fn(u32) -> Vec<u6
         let Ok(group) = node.group(number).cloned() else { continue };
         let voters = group.members().voters;
         let able: Vec<u64> = others(number).into_iter().filter(|id| *id != node.id() && voters.contains(id)).collect();
-        if let Some(to) = leader_of_able(number, able.iter()).copied() {
-            // If a handover fails, the others elect a leader by themselves.
-            handing
-                .push(R::spawn_joinable("leadership transfer", async move { group.transfer_leader(to).await.is_ok() }));
-        }
+        let Some(first) = leader_of_able(number, able.iter()).copied() else { continue };
+        // If all refuse, they elect a leader by themselves when this node is gone.
+        handing.push(R::spawn_joinable("leadership transfer", async move {
+            for to in std::iter::once(first).chain(able.into_iter().filter(|id| *id != first)) {
+                if group.transfer_leader(to).await.is_ok() {
+                    return;
+                }
+            }
+        }));
     }
     for one in handing {
         let _handed = one.await;

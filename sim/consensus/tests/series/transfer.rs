@@ -26,3 +26,19 @@ fn a_leader_goes_on_if_its_successor_can_vote_but_not_stand() {
         assert!(committed.await.is_ok(), "the group has no leader");
     });
 }
+
+#[test]
+fn transfer_to_a_replica_without_its_state_does_not_stop_the_group() {
+    play(1..=3, || async {
+        let cluster = Cluster::of(3, 3, Config::default()).await;
+        cluster.propose("before").await;
+        cluster.agree().await;
+        let leader = cluster.leader().await;
+        let (successor, group) = (leader % 3 + 1, cluster.group(leader));
+        cluster.group(successor).make_dormant().await.expect("gives up its state");
+        let before = group.leadership();
+        group.transfer_leader(successor).await.expect_err("it cannot lead");
+        assert_eq!(group.leadership(), before);
+        group.propose("after".into()).await.expect("it still leads");
+    });
+}
