@@ -5,15 +5,13 @@
 
 use std::time::Duration;
 
-/// A constant with alternatives for simulation.
-#[derive(Debug)]
+/// A constant with alternatives for simulation. It is not `Debug`, so that no message shows it in place of its value.
 pub struct Knob<T: 'static> {
     name: &'static str,
     production: T,
     alternatives: Alternatives<T>,
 }
 
-#[derive(Debug)]
 enum Alternatives<T: 'static> {
     Listed(&'static [T]),
     Near([T; 2]),

@@ -332,7 +332,7 @@ impl<R: Runtime> Link<R> {
         }
         match ended {
             Select2::First(Select2::First(())) => "the connection was closed".into(),
-            Select2::First(Select2::Second(())) => format!("nothing was heard for {SILENCE_MAX:?}"),
+            Select2::First(Select2::Second(())) => format!("nothing was heard for {:?}", SILENCE_MAX.get()),
             Select2::Second(Select2::First(Ok(()))) => "the connection was closed".into(),
             Select2::Second(Select2::First(Err(error)) | Select2::Second(Err::<(), _>(error))) => error.to_string(),
             Select2::Second(Select2::Second(Ok(()))) => "the connection ended".into(),
@@ -385,7 +385,7 @@ async fn connect<R: Runtime>(peers: &Weak<Inner<R>>, address: &str, node: u64) -
         Ok(Err(error)) => return Err(PeerError::Unreachable(format!("{address}: {error}"))),
         Err(_) => {
             sometimes!("peer: connecting timed out");
-            return Err(PeerError::Unreachable(format!("{address}: no answer within {CONNECT_WITHIN:?}")));
+            return Err(PeerError::Unreachable(format!("{address}: no answer within {:?}", CONNECT_WITHIN.get())));
         }
     };
     let certificate = R::certificate(reader.stream());
