@@ -9,7 +9,7 @@ use mainstay_api::temporal::failure::v1::{CanceledFailureInfo, Failure, failure:
 use mainstay_api::temporal::update::v1::outcome::Value;
 use mainstay_base::EntityKind;
 
-pub use crate::nexus::callbacks::destination;
+pub use crate::nexus::callbacks::{AFTER_DELETION_NS, destination};
 pub use crate::nexus::describe::{show_blocked, show_blocked_standalone};
 pub use crate::nexus::operation::next_timeout;
 use crate::nexus::{callbacks, in_workflow, standalone};

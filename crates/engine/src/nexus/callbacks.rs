@@ -22,7 +22,7 @@ use crate::state::transaction::{Transaction, numbered};
 use crate::{ApplyResult, Error};
 
 /// How long a deleted run stays for its callbacks to be delivered.
-pub(crate) const AFTER_DELETION_NS: i64 = 600 * NANOS_PER_SECOND;
+pub const AFTER_DELETION_NS: i64 = 600 * NANOS_PER_SECOND;
 
 /// The scheme and authority of a callback's URL. Calls to one destination share a queue and a circuit breaker.
 #[must_use]

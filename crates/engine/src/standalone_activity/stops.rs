@@ -8,6 +8,7 @@ use mainstay_api::temporal::failure::v1::{CanceledFailureInfo, Failure, Terminat
 use mainstay_api::temporal::workflowservice::v1::{
     RequestCancelActivityExecutionRequest, TerminateActivityExecutionRequest,
 };
+use mainstay_base::features;
 
 use crate::nexus::callbacks::{self, AFTER_DELETION_NS};
 use crate::standalone_activity::run::{ActivityRun, State};
@@ -83,7 +84,9 @@ pub(crate) fn delete(tx: &mut Transaction<'_>, run_id: &str) -> ApplyResult<Repl
     if run.is_open() && !run.record.callbacks.is_empty() {
         close_terminated(tx, &mut run, "Delete activity execution", "")?;
     }
-    if run.record.callbacks.iter().any(callbacks::is_under_way) && tx.namespace()?.state() != NamespaceState::Deleted {
+    if run.record.callbacks.iter().any(callbacks::is_under_way)
+        && (tx.has(features::CALLBACKS_OUTLIVE_NAMESPACES) || tx.namespace()?.state() != NamespaceState::Deleted)
+    {
         run.hide(tx)?;
         run.keep_for(tx, AFTER_DELETION_NS);
         run.save(tx);

@@ -1,6 +1,7 @@
 //! Brings calls and commands to the nodes that carry them out: the leaders of groups, and the owners of task queues.
 
 pub(crate) mod admission;
+mod deleted_activities;
 pub(crate) mod force;
 pub(crate) mod full_disks;
 pub(crate) mod leader_calls;

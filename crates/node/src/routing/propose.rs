@@ -25,7 +25,7 @@ use tracing::{Instrument, Span};
 use crate::node::Node;
 use crate::routing::admission::{self, InFlight};
 use crate::routing::leader_calls::{self, Attempt, LeaderCall};
-use crate::routing::{force, full_disks, limits, reads, reserved_polls, version_facts};
+use crate::routing::{deleted_activities, force, full_disks, limits, reads, reserved_polls, version_facts};
 use crate::state::slots::Place;
 
 /// The target of spans that belong to traces.
@@ -229,6 +229,8 @@ async fn propose_as_leader<R: Runtime>(
             _ => {}
         }
         admit_level(node, &command)?;
+    } else if let Some(Op::RemoveNamespace(removed)) = &command.op {
+        Box::pin(deleted_activities::ensure_none(node, group, &removed.namespace_id)).await?;
     } else if !command.workflow_id.is_empty() {
         command.principal = node.principal().cloned();
     }
