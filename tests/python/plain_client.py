@@ -33,13 +33,13 @@ def metric(port: int, name: str, label: str = "") -> float:
     return sum(float(line.rsplit(" ", 1)[1]) for line in lines)
 
 
-def is_refused(call: Callable[[], object], text: str = "disk is full") -> bool:
+def is_refused(call: Callable[[], object], text: str = "disk is full", retries: int = 3) -> bool:
     try:
         call()
     except grpc.RpcError as error:
         # A leader whose disk fills hands its shard over, perhaps during the call. SDKs retry that.
-        if error.code() == grpc.StatusCode.UNAVAILABLE and "an earlier attempt may have taken effect" in error.details():
-            return is_refused(call, text)
+        if error.code() == grpc.StatusCode.UNAVAILABLE and "an earlier attempt may have taken effect" in error.details() and retries:
+            return is_refused(call, text, retries - 1)
         assert error.code() == grpc.StatusCode.RESOURCE_EXHAUSTED and text in error.details(), error
         return True
     return False

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
+import grpc
 import pytest
 from billing import create_endpoint
 from google.protobuf.message import Message
@@ -22,6 +23,7 @@ from test_resource_bounds import OPERATIONS, server_in, start_operations
 SIZE, CALLS = 2_000_000, 24
 SHARE = 16 << 20
 """Of one namespace, at the smallest budget."""
+UPDATES_SHARE = 22 << 20
 
 
 @pytest.fixture
@@ -59,6 +61,33 @@ def test_large_reads_beyond_their_share_are_shed(small: Server, ports: dict[str,
         assert is_refused(lambda: client.history("large"), "large responses")
         assert client.history("small") and other.history("large")
     until(lambda: not is_refused(lambda: client.history("large"), "large responses"))
+
+
+def abandon_update(client: PlainClient, name: str) -> None:
+    """Of a new workflow without a worker. The call ends once the server has the update."""
+    client.start(name, queue=name)
+    update = {"meta": {"update_id": "u"}, "input": {"name": "u", "args": payloads(SIZE)}}
+    call = client.stub.UpdateWorkflowExecution.future(api.UpdateWorkflowExecutionRequest(
+        namespace=client.namespace, workflow_execution={"workflow_id": name}, request=update,
+        wait_policy={"lifecycle_stage": "UPDATE_WORKFLOW_EXECUTION_LIFECYCLE_STAGE_ACCEPTED"}), timeout=60)
+
+    def is_admitted() -> bool:
+        assert not call.done(), call.exception()
+        with contextlib.suppress(grpc.RpcError):
+            return bool(client.call("PollWorkflowExecutionUpdate", update_ref={"workflow_execution": {"workflow_id": name}, "update_id": "u"}))
+        return False
+
+    until(is_admitted)
+    assert call.cancel()
+
+
+def test_updates_whose_callers_have_gone_make_room(small: Server, ports: dict[str, int]) -> None:
+    client, names = PlainClient(small), [str(number) for number in range(CALLS)]
+    for name in names:
+        abandon_update(client, name)
+    kept = [name for name in names if client.call("PollWorkflowTaskQueue", task_queue={"name": name}).messages]
+    assert names[-1] in kept and len(kept) * SIZE <= UPDATES_SHARE
+    assert metric(ports["metrics"], "mainstay_memory_used_bytes", '"updates"') >= len(kept) * SIZE
 
 
 @pytest.mark.parametrize("kind", ["Activity", "Workflow"])

@@ -168,6 +168,8 @@ pub const ACTIVITY_INPUT_ROWS: u32 = 4;
 pub const FENCES_END_WITH_LIMITS: u32 = 4;
 /// The deletion of a namespace waits for undelivered callbacks, as that of a workflow does.
 pub const CALLBACKS_OUTLIVE_NAMESPACES: u32 = 4;
+/// The configurations of task queues are deleted with their namespace.
+pub const QUEUE_CONFIGS_END_WITH_NAMESPACES: u32 = 4;
 /// Callbacks are attached by the entry that accepts their update, and fail if a reset drops it or has it rejected.
 pub const CALLBACKS_COME_WITH_UPDATES: u32 = 4;
 /// A search attribute keeps the type that its client has named.

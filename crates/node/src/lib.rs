@@ -6,7 +6,7 @@
 //!
 //! Each folder uses only those below it:
 //!
-//! 1. `start`, `shutdown`, `salvage`
+//! 1. `start`, `shutdown`, `salvage`, `memory_audit`
 //! 2. `service_impl` and `peer_server`: calls of the frontend and of other nodes
 //! 3. `calls`: the dispatch of other nodes' calls
 //! 4. `cluster`, `jobs`, `upkeep`
@@ -32,6 +32,7 @@ mod groups;
 mod jobs;
 mod leader;
 mod lists;
+mod memory_audit;
 mod metadata;
 pub mod metrics;
 mod namespace_registry;
@@ -70,6 +71,7 @@ pub use resources::Resources;
 pub use salvage::salvage_state;
 pub use service::Service;
 pub use shutdown::DRAIN_WITHIN;
+pub use state::audit::MemoryAudit;
 
 use mainstay_base::sync::lock;
 

@@ -61,6 +61,9 @@ impl Registry {
             // A replica may apply this after the metadata group's has forgotten the namespace.
             if let Some(groups) = known.revisions.get_mut(id) {
                 groups.remove(&group);
+                if groups.is_empty() {
+                    known.revisions.remove(id);
+                }
             }
             return;
         }

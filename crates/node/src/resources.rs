@@ -1,7 +1,7 @@
 //! How a node shares out its memory and its outbound connections.
 
 use mainstay_api::temporal::enums::v1::ResourceExhaustedCause;
-use mainstay_base::limits::TRANSACTION_SIZE_CEILING;
+use mainstay_base::limits::{TRANSACTION_SIZE_CEILING, UPDATES_IN_FLIGHT_BYTES_MAX};
 use mainstay_base::{Knob, sometimes};
 use mainstay_engine::Error;
 use mainstay_runtime::Quota;
@@ -13,6 +13,7 @@ pub(crate) const APPLY_BATCH_BYTES: Knob<usize> = Knob::new("apply: bytes of row
 /// What a scan is assumed to hold: a page, and what its cursors have read ahead.
 pub(crate) const SCAN_BYTES: usize = 4 << 20;
 const CALL_BYTES_MAX: Knob<usize> = Knob::new("nexus: bytes of outbound calls", usize::MAX, &[256 << 10]);
+const UPDATE_BYTES_MAX: Knob<usize> = Knob::new("memory: bytes of waiting updates", usize::MAX, &[16 << 10]);
 const CONNECTIONS_MAX: Knob<usize> = Knob::new("nexus: outbound connections", usize::MAX, &[16]);
 
 /// The shares of a node. Clones count together.
@@ -40,6 +41,8 @@ pub struct Resources {
     pub(crate) outbound_calls: Quota,
     /// Nexus requests of other servers that wait for a worker, by task queue.
     pub(crate) nexus_requests: Quota,
+    /// Updates of any size that no worker has accepted yet, by namespace.
+    pub(crate) updates: Quota,
     /// Connections for calls to other servers, by destination.
     pub(crate) outbound_connections: Quota,
 }
@@ -80,6 +83,11 @@ impl Resources {
             scans: Quota::new(part(16).max(4 * SCAN_BYTES), 1),
             outbound_calls: Quota::new(part(16).min(CALL_BYTES_MAX.get()), 3),
             nexus_requests: Quota::new(part(16), 3),
+            // One run must be able to reach its own limit.
+            updates: Quota::new(
+                part(16).max(2 * UPDATES_IN_FLIGHT_BYTES_MAX + (4 << 20)).min(UPDATE_BYTES_MAX.get()),
+                1,
+            ),
             outbound_connections: Quota::new(outbound_connections.min(CONNECTIONS_MAX.get()), 7),
         }
     }
@@ -97,7 +105,7 @@ impl Resources {
     }
 
     /// With the label that each has in metrics.
-    pub(crate) fn memory_shares(&self) -> [(&'static str, &Quota); 9] {
+    pub(crate) fn memory_shares(&self) -> [(&'static str, &Quota); 10] {
         [
             ("requests", &self.requests),
             ("results", &self.results),
@@ -108,6 +116,7 @@ impl Resources {
             ("scans", &self.scans),
             ("outbound_calls", &self.outbound_calls),
             ("nexus_requests", &self.nexus_requests),
+            ("updates", &self.updates),
         ]
     }
 }

@@ -478,6 +478,11 @@ fn apply_in_engine(
         sometimes!("namespace deletion: removed from a shard");
         effects.extend(deployments::remove_all(overlay, &removed.namespace_id)?);
         permits::remove_fences(overlay, &removed.namespace_id, [])?;
+        if context.version >= features::QUEUE_CONFIGS_END_WITH_NAMESPACES {
+            let entity = EntityKey { namespace_id: removed.namespace_id.clone(), workflow_id: String::new() };
+            let configs = isolation::rows_below(overlay, &overlay.keys.rows(&entity, Table::TaskQueueConfig, None))?;
+            configs.into_iter().for_each(|(key, _)| overlay.delete(key));
+        }
     }
     Ok(outcome.reply)
 }

@@ -18,7 +18,7 @@ use prost::Message;
 use crate::index::{ListPosition, ListSpace};
 use crate::keys::{Keys, after};
 use crate::overlay::Overlay;
-use crate::{corrupt, decode};
+use crate::{corrupt, isolation};
 
 /// Slots that share counters.
 pub(crate) const SLOTS_COUNTED: u16 = 256;
@@ -60,10 +60,7 @@ pub(crate) fn remove_unindexed(overlay: &mut Overlay<'_>, entity: &EntityKey) ->
     let mut shown = Vec::new();
     for space in [ListSpace::Schedules, ListSpace::Batches, ListSpace::NexusOperations, ListSpace::Activities] {
         let from = overlay.keys.list_space(&entity.namespace_id, space);
-        overlay.visit(&from, &after(&from), &mut |_, value| {
-            shown.extend(decode("a list row", &value).ok().filter(|row| entity_of(row) == *entity));
-            true
-        })?;
+        shown.extend(isolation::find(overlay, &from, |row| entity_of(row) == *entity)?);
     }
     shown.iter().try_for_each(|row| remove(overlay, row))
 }

@@ -32,6 +32,8 @@ pub struct Shape {
     pub seed: u64,
     /// Shards of the cluster.
     pub shards: u32,
+    /// Replicas of each shard.
+    pub replicas: u32,
     /// For each node: its wall clock's distance from true time in nanoseconds, and the drift of its clocks in parts of
     /// a million.
     pub clocks: Vec<(i64, i64)>,
@@ -92,6 +94,7 @@ impl Default for Shape {
         Self {
             seed: 0,
             shards: 4,
+            replicas: mainstay_node::REPLICAS,
             clocks: vec![(0, 0)],
             joiners: 0,
             loss: 0,
@@ -134,6 +137,23 @@ pub struct Purges {
 }
 
 impl Shape {
+    /// Whether every group has five sound voters throughout, so that the cluster serves while any two nodes fail.
+    #[must_use]
+    pub fn tolerates_two(&self) -> bool {
+        let takes_replica = |fault: &Fault| {
+            matches!(
+                fault.kind,
+                Kind::LostDisk
+                    | Kind::FailingDisk(_)
+                    | Kind::DamagedBlock
+                    | Kind::EngineBug(_)
+                    | Kind::Remove
+                    | Kind::Join
+            )
+        };
+        self.replicas == 5 && self.clocks.len() == 5 && !self.faults.iter().any(takes_replica)
+    }
+
     /// One node with a random workload over `span`, and no faults: what the scenarios start from.
     pub(crate) fn of(prng: &mut Prng, seed: u64, span: Duration) -> Self {
         let clients = 1 + prng.below(5);

@@ -81,6 +81,10 @@ pub enum Invariant {
     NoNeedlessStop,
     /// A full disk refuses new work. It accepts results, and does not stop the node.
     FullDiskRefuses,
+    /// What a node caches is what its rows say, and exactly the tasks that leaders offer are in queues.
+    MemoryFollowsRows,
+    /// Nothing stays in a node's memory or in its shares when all callers have gone.
+    MemoryIsReleased,
     /// Entries, batches, logs and reads of logs stay within their limits in bytes.
     WorkIsBounded,
     /// Replicas are equal at equal positions.

@@ -18,5 +18,7 @@ pub use directory::SavedDirectory;
 pub use http::http_origin;
 /// How a node is set up.
 pub use mainstay_node::Config;
+/// What a node finds when it compares its memory with its rows.
+pub use mainstay_node::MemoryAudit;
 pub use node::{SimNode, USUAL_DISK};
 pub use process::RESERVE_BYTES;

@@ -7,10 +7,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use mainstay_base::sync::lock;
+use mainstay_node::MemoryAudit;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{
     Attach, Crash, Disk, FATAL, Handle, NodeHandle, SimRuntime, set_clock, set_disk_delay, trace,
 };
+use tokio::sync::{Notify, oneshot};
 
 use crate::cluster::{Cluster, PORT, address};
 use crate::directory::{Directory, SavedDirectory};
@@ -72,6 +75,8 @@ impl SimNode {
             disk: disk.clone(),
             directory: Directory::new(number.into(), Release::new(cluster.level, cluster.forgets_locks)),
             has_moved: AtomicBool::new(false),
+            auditor: Mutex::default(),
+            audit_asked: Notify::new(),
         });
         let termination = Current::default();
         let (own_machine, own_termination) = (machine.clone(), termination.clone());
@@ -172,6 +177,14 @@ impl SimNode {
     #[must_use]
     pub fn is_up(&self) -> bool {
         self.up.get()
+    }
+
+    /// Has the process compare its memory with its rows. None if it does not serve, or cannot read them.
+    pub async fn audit_memory(&self) -> Option<MemoryAudit> {
+        let (auditor, audit) = oneshot::channel();
+        *lock(&self.machine.auditor) = Some(auditor);
+        self.machine.audit_asked.notify_one();
+        SimRuntime::timeout(Duration::from_millis(1), audit).await.ok()?.ok()
     }
 
     /// Lets the process freeze, as a stopped virtual machine does.

@@ -2,23 +2,24 @@
 
 use std::future::pending;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use mainstay_base::features;
+use mainstay_base::sync::lock;
 use mainstay_chaos::{Chaos, Kind, Plan};
 use mainstay_consensus::Salvage;
 
 use mainstay_node::{
-    ClusterContext, Config, DRAIN_WITHIN, FeatureLevel, JoinConfig, JoinError, NexusConfig, Node, StartError, Stores,
-    salvage_state,
+    ClusterContext, Config, DRAIN_WITHIN, FeatureLevel, JoinConfig, JoinError, MemoryAudit, NexusConfig, Node,
+    StartError, Stores, salvage_state,
 };
 use mainstay_runtime::{AsyncRuntime, Runtime, Select2, select2};
 use mainstay_sim_runtime::{Disk, Listener, SimRuntime, close_sockets, trace};
 use mainstay_storage::{Budget, MemoryState, StateStore, StorageError};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 
 use crate::archiver;
 use crate::cluster::{Cluster, PEER_PORTS, PORT, address};
@@ -47,6 +48,9 @@ pub(crate) struct Machine {
     pub(crate) directory: Directory,
     /// Whether the next process listens on the second of the peer ports.
     pub(crate) has_moved: AtomicBool,
+    /// Who waits for an audit of the running process's memory.
+    pub(crate) auditor: Mutex<Option<oneshot::Sender<MemoryAudit>>>,
+    pub(crate) audit_asked: Notify,
 }
 
 /// One process, until it is killed or has stopped in order.
@@ -86,7 +90,8 @@ pub(crate) async fn run(machine: Arc<Machine>, termination: Arc<Termination>) {
     }
     let stop = termination.asked.notified();
     let router = mainstay_frontend::Router::new(node.clone(), settings);
-    let beside = select2(archiving, Box::pin(http::serve(http_listener, router.clone())));
+    let beside =
+        select2(select2(archiving, machine.answer_audits(&node)), Box::pin(http::serve(http_listener, router.clone())));
     select2(mainstay_frontend::serve_router::<SimRuntime, _>(listener, router, stop), beside).await;
     node.shut_down().await;
     termination.done.notify_one();
@@ -96,6 +101,15 @@ impl Machine {
     /// Where the next process listens for other nodes.
     pub(crate) fn peer_address(&self) -> SocketAddr {
         address(self.number, PEER_PORTS[usize::from(self.has_moved.load(Ordering::Relaxed))])
+    }
+
+    async fn answer_audits(&self, node: &Node<SimRuntime>) {
+        loop {
+            self.audit_asked.notified().await;
+            if let (Some(auditor), Ok(audit)) = (lock(&self.auditor).take(), node.audit_memory()) {
+                let _gone = auditor.send(audit);
+            }
+        }
     }
 
     async fn start_alone(&self) -> Node<SimRuntime> {

@@ -130,6 +130,7 @@ fn set_resources<R: Runtime>(node: &Node<R>, stores: &[StoreFigures; 2], allocat
         ("log_cache", node.groups().map(Group::cached_log_bytes).sum(), Some(caches.log)),
         ("row_cache", node.0.row_cache.bytes(), Some(caches.rows)),
         ("task_windows", state.task_windows.bytes(), Some(caches.tasks)),
+        ("waiting_calls", state.nexus.calls.bytes(), None),
         ("workers", state.workers.bytes(), Some(caches.workers)),
         ("completion_pages", state.completion_pages.bytes(), Some(caches.completion_pages)),
         ("dirty_rows", dirty, Some(dirty_max)),

@@ -13,7 +13,8 @@ use mainstay_api::log::{Command, ForgetRun, TaskToken};
 use mainstay_api::record::{BroughtBack, RunRecord, UpdateRecord};
 use mainstay_api::temporal::common::v1::{Link, WorkflowExecution, link};
 use mainstay_api::temporal::enums::v1::{
-    EventType, UpdateWorkflowExecutionLifecycleStage as Stage, WorkflowExecutionStatus as Status,
+    EventType, ResourceExhaustedCause, UpdateWorkflowExecutionLifecycleStage as Stage,
+    WorkflowExecutionStatus as Status,
 };
 use mainstay_api::temporal::failure::v1::failure::FailureInfo;
 use mainstay_api::temporal::failure::v1::{ApplicationFailureInfo, Failure};
@@ -38,6 +39,8 @@ use crate::unreadable;
 
 /// An update fails at once if the workflow task has failed this often.
 const FAILING_FROM_ATTEMPT: i32 = 3;
+/// What an update takes beside its request, with its speculative task.
+const OVERHEAD_BYTES: usize = 2 << 10;
 const REJECTION: &str = "/temporal.api.update.v1.Rejection";
 
 /// An update that a caller waits for.
@@ -127,7 +130,7 @@ pub(crate) fn follow_update<R: Runtime>(
         if known.accepted_event_id == 0 && record.close_ns == 0 {
             let Some(sent_ns) = brought_with(&record) else { return Ok(None) };
             let meta = Some(Meta { update_id: id.to_string(), ..Meta::default() });
-            let followed = Update::new(Request { meta, ..Request::default() });
+            let followed = Update::new(Request { meta, ..Request::default() }, None);
             node.state().updates.follow(node.route(&entity), &entity, run, Arc::clone(&followed), sent_ns);
             update = Some(followed);
         }
@@ -142,7 +145,7 @@ pub(crate) async fn admit_update<R: Runtime>(
     run: RunId,
     request: Request,
 ) -> Result<AwaitedUpdate, Error> {
-    let admitted = find_or_admit(node, &entity, run, Update::new(request));
+    let admitted = find_or_admit(node, &entity, run, request);
     if admitted.is_err() {
         if check_open(&history::read_record(node, node.route(&entity), &entity, run)?).is_err() {
             forget_run(node, &entity, run).await?;
@@ -175,12 +178,14 @@ fn find_or_admit<R: Runtime>(
     node: &Node<R>,
     entity: &EntityKey,
     run: RunId,
-    update: Arc<Update>,
+    request: Request,
 ) -> Result<AwaitedUpdate, Error> {
     let updates = &node.state().updates;
-    {
+    let update = {
         let _settling = updates.settling(run);
-        if let Some(known) = follow_update(node, entity.clone(), run, &update.id)? {
+        if let Some(known) =
+            follow_update(node, entity.clone(), run, request.meta.as_ref().map_or("", |meta| &meta.update_id))?
+        {
             sometimes!("update: repeated request joins the first");
             return Ok(known);
         }
@@ -188,10 +193,29 @@ fn find_or_admit<R: Runtime>(
         let record = history::read_record(node, group, entity, run)?;
         check_open(&record)?;
         full_disks::ensure_room(node, || group)?;
+        let update = counted(node, &entity.namespace_id, request)?;
         updates.admit(group, entity, run, &record, Arc::clone(&update))?;
-    }
+        update
+    };
     speculative_tasks::settle(node, entity, run)?;
     Ok(AwaitedUpdate { entity: entity.clone(), run, id: update.id.clone(), update: Some(update) })
+}
+
+/// An update within its namespace's share of memory. It outlives its call, so the share of requests does not bound it.
+pub(crate) fn counted<R: Runtime>(node: &Node<R>, namespace_id: &str, request: Request) -> Result<Arc<Update>, Error> {
+    let reserve = || node.resources().updates.try_reserve(namespace_id, request.encoded_len() + OVERHEAD_BYTES);
+    let evict = |of| {
+        node.state().updates.evict_abandoned(of);
+        reserve()
+    };
+    let Some(memory) = reserve().or_else(|| evict(Some(namespace_id))).or_else(|| evict(None)) else {
+        sometimes!("memory: update shed");
+        return Err(Error::ResourceExhausted {
+            cause: ResourceExhaustedCause::SystemOverloaded,
+            message: "updates that wait for workers have used their share of --memory-budget; try again later".into(),
+        });
+    };
+    Ok(Update::new(request, Some(memory)))
 }
 
 /// The update that was admitted with the start of its run.

@@ -185,7 +185,8 @@ async fn start_with<R: Runtime>(
     start: api::StartWorkflowExecutionRequest,
     request: Request,
 ) -> Result<(AwaitedUpdate, api::StartWorkflowExecutionResponse), MultiError> {
-    let (update, request_id) = (Update::new(request.clone()), start.request_id.clone());
+    let update = update::counted(node, &entity.namespace_id, request.clone()).map_err(MultiError::Whole)?;
+    let request_id = start.request_id.clone();
     let updates = &node.state().updates;
     updates.expect_start(entity, &start.request_id, Arc::clone(&update));
     let expected = UpdateGuard { updates, update: &update };

@@ -57,6 +57,8 @@ async fn carry_out<R: Runtime>(node: Node<R>, call: QueuedCall) {
 
 /// An error if the row is to be looked at again.
 async fn attempt<R: Runtime>(node: &Node<R>, call: &QueuedCall) -> Result<(), Error> {
+    let Some(row) = node.shard(call.group)?.task(&call.row).map_err(unreadable)? else { return Ok(()) };
+    let call = &call.with_row(row);
     let Some((due, _reservations)) = read_in_turn(node, call).await? else { return Ok(()) };
     let namespace = match reads::named_namespace(node, &call.row.namespace_id).await {
         Err(Error::NamespaceNotFound(_)) => return Ok(()),

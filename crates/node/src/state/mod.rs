@@ -8,6 +8,7 @@
 
 pub(crate) mod access;
 pub(crate) mod admission;
+pub(crate) mod audit;
 pub(crate) mod cluster;
 pub(crate) mod completion_pages;
 pub(crate) mod deployments;
@@ -23,6 +24,7 @@ pub(crate) mod matching;
 pub(crate) mod nexus;
 pub(crate) mod outbox;
 pub(crate) mod queries;
+pub(crate) mod queue_configs;
 pub(crate) mod remote_checkpoints;
 pub(crate) mod remote_limits;
 pub(crate) mod restored;
@@ -35,28 +37,23 @@ pub(crate) mod updates;
 pub(crate) mod version_polls;
 pub(crate) mod workers;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex};
 
-use bytes::Bytes;
 use mainstay_api::record::split_record::Phase;
 use mainstay_api::record::task_row::Kind;
-use mainstay_api::record::{NamespaceRecord, RestoredRecord, SetAsideRecord, SplitRecord, TaskRow, VisibilityRecord};
-use mainstay_api::temporal::enums::v1::{NamespaceState, TaskQueueType};
-use mainstay_api::temporal::taskqueue::v1::TaskQueueConfig;
+use mainstay_api::record::{RestoredRecord, SetAsideRecord, SplitRecord, TaskRow, VisibilityRecord};
 use mainstay_base::{RunId, Timestamp, features};
-use mainstay_engine::{EntityKey, MessageId, Note, Table, is_claim, outbound, task_queue_config};
-use mainstay_matching::{QueueKey, QueueKind};
+use mainstay_engine::{EntityKey, MessageId, Note, is_claim, outbound};
+use mainstay_matching::QueueKey;
 use mainstay_nexus::token::SigningKey;
 use mainstay_shard::METADATA_GROUP;
 use mainstay_shard::{Effect, Placement, ServedSlots, Shard};
 use mainstay_storage::StorageError;
-use prost::Message;
 use tokio::sync::Notify;
 
 use crate::feature_level::FeatureLevel;
-use crate::lock;
 use crate::metrics::{Meter, Queues};
 use crate::namespace_registry::Registry;
 use crate::resources::CacheShares;
@@ -91,7 +88,7 @@ pub(crate) struct NodeState {
     pub(crate) updates: Updates,
     pub(crate) registry: Arc<Registry>,
     pub(crate) meter: Meter,
-    pub(crate) configured: QueueConfigs,
+    pub(crate) configured: queue_configs::QueueConfigs,
     pub(crate) remote_limits: remote_limits::RemoteLimits,
     pub(crate) workers: Workers,
     pub(crate) unwanted_attempts: unwanted_attempts::UnwantedAttempts,
@@ -149,7 +146,7 @@ impl NodeState {
             updates: Updates::default(),
             registry,
             meter: Meter::default(),
-            configured: QueueConfigs::default(),
+            configured: queue_configs::QueueConfigs::default(),
             remote_limits: remote_limits::RemoteLimits::default(),
             workers: Workers::default(),
             unwanted_attempts: unwanted_attempts::UnwantedAttempts::default(),
@@ -263,7 +260,7 @@ impl NodeState {
         self.registry.loaded(group, namespaces);
         if group == METADATA_GROUP {
             for deleted in earlier.iter().filter(|namespace| self.registry.by_id(&namespace.id).is_none()) {
-                self.dispatch.set_limits(&deleted.id, &BTreeMap::new(), Timestamp::from_nanos(shard.now()?));
+                self.forget_queues(&deleted.id, Timestamp::from_nanos(shard.now()?));
             }
             self.load_queue_configurations(shard)?;
             self.members.applied(shard.members()?);
@@ -332,7 +329,7 @@ impl NodeState {
                 }
                 Effect::NamespaceRemoved(id) => {
                     if group == METADATA_GROUP {
-                        self.dispatch.set_limits(&id, &BTreeMap::new(), now);
+                        self.forget_queues(&id, now);
                     }
                     self.registry.removed(group, &id);
                 }
@@ -446,51 +443,6 @@ impl NodeState {
     }
 }
 
-/// Configurations of task queues, by namespace id, type and name of the queue.
-#[derive(Default)]
-pub(crate) struct QueueConfigs(Mutex<BTreeMap<(String, i32, String), TaskQueueConfig>>);
-
-impl QueueConfigs {
-    pub(crate) fn get(&self, namespace_id: &str, kind: i32, name: &str) -> Option<TaskQueueConfig> {
-        lock(&self.0).get(&(namespace_id.to_string(), kind, name.to_string())).cloned()
-    }
-}
-
-impl NodeState {
-    fn load_queue_configurations(&self, metadata: &Shard) -> Result<(), StorageError> {
-        let now = Timestamp::from_nanos(metadata.now()?);
-        for namespace in self.registry.all() {
-            self.limit_queues(&namespace, now);
-            let entity = EntityKey { namespace_id: namespace.id.clone(), workflow_id: String::new() };
-            for (row_id, config) in metadata.records_of::<TaskQueueConfig>(&entity, Table::TaskQueueConfig, None)? {
-                self.configure_queue(&namespace.id, &row_id, config.encode_to_vec().into(), now);
-            }
-        }
-        Ok(())
-    }
-
-    /// Nobody counts the permits of a deleted namespace: that would put it back into shards that have removed it.
-    fn limit_queues(&self, namespace: &NamespaceRecord, now: Timestamp) {
-        let none = BTreeMap::new();
-        let limits = if namespace.state() == NamespaceState::Deleted { &none } else { &namespace.queue_limits };
-        self.dispatch.set_limits(&namespace.id, limits, now);
-    }
-
-    /// Takes the configuration of a task queue that the metadata group's log changed, or that its rows have.
-    fn configure_queue(&self, namespace_id: &str, row_id: &[u8], value: Bytes, now: Timestamp) {
-        let Some((kind, name)) = task_queue_config::of_row_id(row_id) else { return };
-        let Ok(config) = TaskQueueConfig::decode(value) else { return };
-        let queue = |kind| QueueKey { namespace_id: namespace_id.to_string(), name: name.clone(), kind };
-        match TaskQueueType::try_from(kind) {
-            Ok(TaskQueueType::Workflow) => self.dispatch.configure(&queue(QueueKind::Workflow), &config, now),
-            Ok(TaskQueueType::Activity) => self.dispatch.configure(&queue(QueueKind::Activity), &config, now),
-            Ok(TaskQueueType::Nexus) => self.dispatch.configure(&queue(QueueKind::Nexus), &config, now),
-            _ => {}
-        }
-        lock(&self.configured.0).insert((namespace_id.to_string(), kind, name), config);
-    }
-}
-
 /// The batch jobs that a task of this node works on.
 #[derive(Default)]
 pub(crate) struct Jobs {
@@ -510,7 +462,7 @@ mod tests {
     use bytes::Bytes;
     use mainstay_api::log::command::Op;
     use mainstay_api::log::{BeginArrival, Command, EndArrival, Entry};
-    use mainstay_api::record::SplitsRecord;
+    use mainstay_api::record::{NamespaceRecord, SplitsRecord};
     use mainstay_shard::Shard;
     use mainstay_storage::MemoryState;
     use prost::Message;

@@ -204,6 +204,13 @@ impl Outbox {
         channels.by_group.get(&group).map(|channel| channel.parked.receivers.clone()).unwrap_or_default()
     }
 
+    /// All messages that are pending or parked.
+    pub(super) fn ids(&self) -> BTreeSet<MessageId> {
+        let channels = lock(&self.channels);
+        let keys = channels.by_group.values().flat_map(|it| it.pending.iter().chain(&it.parked.messages));
+        keys.map(|(sequence, source_slot)| MessageId { source_slot: *source_slot, sequence: *sequence }).collect()
+    }
+
     /// Has the parked messages tried again.
     pub(crate) fn unpark(&self, group: u32) {
         if let Some(channel) = lock(&self.channels).by_group.get_mut(&group) {

@@ -70,6 +70,10 @@ impl SparePolls {
         }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        lock(&self.0).is_empty()
+    }
+
     /// Ends the spare polls of a queue.
     pub(crate) fn end(&self, queue: &QueueKey) {
         if let Some(polls) = lock(&self.0).get_mut(queue) {

@@ -328,6 +328,14 @@ impl TaskWindows {
         offered.take(most).map(|(sequence, (queue, _))| (*sequence, Arc::clone(queue))).collect()
     }
 
+    /// The offered and the spilled tasks of a group.
+    pub(super) fn sequences(&self, group: u32) -> (BTreeSet<u64>, BTreeSet<u64>) {
+        let groups = lock(&self.groups);
+        let Some(own) = groups.get(&group) else { return Default::default() };
+        let spilled = own.windows.values().flat_map(|window| window.classes.values()).flat_map(|class| &class.spilled);
+        (own.offered.keys().copied().collect(), spilled.copied().collect())
+    }
+
     pub(crate) fn remove_group(&self, group: u32) {
         lock(&self.groups).remove(&group);
     }

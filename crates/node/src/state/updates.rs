@@ -20,8 +20,9 @@ use mainstay_api::temporal::failure::v1::Failure;
 use mainstay_api::temporal::protocol::v1::Message;
 use mainstay_api::temporal::protocol::v1::message::SequencingId;
 use mainstay_api::temporal::update::v1::Request;
-use mainstay_base::{RunId, limits};
+use mainstay_base::{RunId, limits, sometimes};
 use mainstay_engine::{EntityKey, Error, speculative};
+use mainstay_runtime::Reservation;
 use prost::Message as _;
 use tokio::sync::Notify;
 
@@ -41,12 +42,13 @@ pub(crate) struct Update {
     pub(crate) id: String,
     pub(crate) request: Request,
     fate: Mutex<Option<Fate>>,
+    _memory: Option<Reservation>,
 }
 
 impl Update {
-    pub(crate) fn new(request: Request) -> Arc<Self> {
+    pub(crate) fn new(request: Request, memory: Option<Reservation>) -> Arc<Self> {
         let id = request.meta.as_ref().map(|meta| meta.update_id.clone()).unwrap_or_default();
-        Arc::new(Self { id, request, fate: Mutex::default() })
+        Arc::new(Self { id, request, fate: Mutex::default(), _memory: memory })
     }
 
     pub(crate) fn fate(&self) -> Option<Fate> {
@@ -194,6 +196,21 @@ impl Updates {
         of_run.group = group;
         of_run.waiting.push(QueuedUpdate::admitted(update));
         Ok(())
+    }
+
+    /// Forgets the updates that neither a caller nor a worker has, of one namespace or of all. As on Temporal, nothing was promised of them.
+    pub(crate) fn evict_abandoned(&self, namespace_id: Option<&str>) {
+        let UpdateIndex { runs, touched, .. } = &mut *lock(&self.tracked);
+        let is_meant = |entity: &EntityKey| namespace_id.is_none_or(|id| id == entity.namespace_id);
+        for (key, of_run) in runs.iter_mut().filter(|((entity, _), of_run)| is_meant(entity) && of_run.held == 0) {
+            let is_abandoned =
+                |it: &mut QueuedUpdate| it.sent_ns == 0 && !it.in_history && Arc::strong_count(&it.update) == 1;
+            if of_run.waiting.extract_if(.., is_abandoned).count() > 0 {
+                sometimes!("update: evicted after its caller has gone");
+                touched.insert(key.clone());
+                self.changed.notify_one();
+            }
+        }
     }
 
     /// Keeps an update that a reset brought back, for a caller that waits for it. `sent_ns`: the start time of the task
@@ -574,7 +591,7 @@ mod tests {
 
     fn update(id: &str) -> Arc<Update> {
         let meta = Some(Meta { update_id: id.into(), ..Meta::default() });
-        Update::new(Request { meta, ..Request::default() })
+        Update::new(Request { meta, ..Request::default() }, None)
     }
 
     #[test]

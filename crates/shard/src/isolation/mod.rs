@@ -15,4 +15,4 @@ pub use purge::takes_force;
 
 pub(crate) use discard::{confirm, discards, guard};
 pub(crate) use isolated::{DEFERRED, admit, finish};
-pub(crate) use purge::rows_below;
+pub(crate) use purge::{find, rows_below};

@@ -183,7 +183,7 @@ fn remove_work(
 }
 
 /// The rows of an index that are wanted.
-fn find<M: NamedMessage>(
+pub(crate) fn find<M: NamedMessage>(
     overlay: &Overlay<'_>,
     prefix: &[u8],
     wanted: impl Fn(&M) -> bool,

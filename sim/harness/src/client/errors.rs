@@ -66,7 +66,12 @@ pub(super) fn check_retryable(method: &str, status: &Status, began: Duration) {
     match status.code() {
         Code::DeadlineExceeded if awaits_worker => sometimes!("excuse: no worker answers a query or an update in time"),
         Code::ResourceExhausted
-            if says_any(&["query buffer is full", "Max concurrent batch", "admission queue is full"]) =>
+            if says_any(&[
+                "query buffer is full",
+                "Max concurrent batch",
+                "admission queue is full",
+                "updates that wait",
+            ]) =>
         {
             sometimes!("excuse: callers exceed a limit of concurrent work");
         }

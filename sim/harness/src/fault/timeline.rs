@@ -1,7 +1,7 @@
 //! Which faults were active when. Oracles with time bounds ask it what the cluster owed its clients.
 //!
 //! The promise is that of three replicas: the cluster serves while all that is wrong can be blamed on one node. A lost
-//! link can be blamed on either of its ends.
+//! link can be blamed on either of its ends. Five replicas bear two such nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -39,11 +39,17 @@ impl Period {
     /// Whether all faults can be blamed on this node, so that all others must serve.
     #[must_use]
     pub fn blames(&self, node: usize) -> bool {
+        self.blames_any_of(&[node])
+    }
+
+    /// Whether each fault can be blamed on one of these nodes.
+    #[must_use]
+    pub fn blames_any_of(&self, nodes: &[usize]) -> bool {
         !self.faults.is_empty()
             && self.faults.iter().all(|scope| match scope {
-                Scope::Node(own) | Scope::SlowNode(own) => *own == node,
-                Scope::Links(links) => links.iter().all(|(from, to)| *from == node || *to == node),
-                Scope::SlowLink(one, other) => *one == node || *other == node,
+                Scope::Node(own) | Scope::SlowNode(own) => nodes.contains(own),
+                Scope::Links(links) => links.iter().all(|(from, to)| nodes.contains(from) || nodes.contains(to)),
+                Scope::SlowLink(one, other) => nodes.contains(one) || nodes.contains(other),
                 Scope::Cluster => false,
             })
     }

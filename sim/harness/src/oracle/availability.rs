@@ -47,8 +47,8 @@ fn bound_since(began: Duration) -> Duration {
     (0..BOUNDS.len()).find(has_only).map_or(BOUND, |last| BOUNDS[last].0)
 }
 
-/// Judges the probes of the cluster's members, each with its node's number.
-pub fn check(period: &Period, probes: &[(usize, Observation)]) {
+/// Judges the probes of the cluster's members, each with its node's number. `pairs`: those on which the faults can be blamed, where two may fail.
+pub fn check(period: &Period, pairs: &[[usize; 2]], probes: &[(usize, Observation)]) {
     let lasted = |since: Duration| trace::now().saturating_sub(since.max(period.since));
     let stalled =
         probes.iter().filter(|(_, seen)| seen.waits.is_some_and(|(_, since)| lasted(since) > bound_since(since)));
@@ -57,9 +57,12 @@ pub fn check(period: &Period, probes: &[(usize, Observation)]) {
         return;
     }
     let has_majority = period.faults.is_empty() || (probes.len() >= 3 && period.has_majority(8));
-    sometimes!(!has_majority, "excuse: a probe waits while faults cannot be blamed on one node");
+    let is_owed = has_majority || !pairs.is_empty();
+    sometimes!(!is_owed, "excuse: a probe waits while more nodes fail than the replicas bear");
     ensure(
-        !has_majority || matches!(stalled[..], [(node, _)] if period.blames(*node)),
+        !is_owed
+            || matches!(stalled[..], [(node, _)] if period.blames(*node))
+            || pairs.iter().any(|pair| stalled.iter().all(|(node, _)| pair.contains(node))),
         Invariant::MajorityServes,
         || {
             format!(

@@ -12,6 +12,7 @@ pub mod external;
 pub mod jobs;
 pub mod linearizable;
 pub mod lists_follow_histories;
+pub mod memory;
 pub mod never_early;
 mod remembered;
 mod repairs;

@@ -5,10 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mainstay_api::admin::{GetClusterStatusResponse, GroupStatus};
 use mainstay_api::record::ClusterRecord;
-use mainstay_node::REPLICAS;
 
 /// What is lacking in a cluster whose nodes have these ids, if anything is.
-pub fn check(status: &GetClusterStatusResponse, ids: &BTreeSet<u64>) -> Result<(), String> {
+pub fn check(status: &GetClusterStatusResponse, ids: &BTreeSet<u64>, replicas: u32) -> Result<(), String> {
     let answering = status.nodes.iter().filter(|node| node.answers).filter_map(|node| node.member.as_ref());
     let answering: BTreeSet<u64> = answering.map(|member| member.node_id).collect();
     if answering != *ids || status.nodes.len() != ids.len() {
@@ -21,7 +20,7 @@ pub fn check(status: &GetClusterStatusResponse, ids: &BTreeSet<u64>) -> Result<(
                 && node.groups.iter().any(|own| own.group == group && own.voter && own.fenced.is_empty())
         });
         let usable = usable.count();
-        if usable < voters.len().max(ids.len().min(REPLICAS as usize)) {
+        if usable < voters.len().max(ids.len().min(replicas as usize)) {
             return Err(format!(
                 "group {group} has the voters {voters:?}, {usable} of them usable; the nodes are {ids:?}"
             ));

@@ -234,6 +234,9 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
             operated.await.expect("the operator lives");
         }
         trace::event("all clients are done");
+        if !shape.beyond {
+            oracle::memory::check_follows_rows(&world.nodes, !shape.faults.is_empty()).await;
+        }
         let untidy = shape.tenants.iter().filter(|tenant| tenant.leaves_work());
         if untidy.clone().next().is_some() {
             world.nodes.iter().filter(|node| node.is_up()).for_each(|node| world.check_rows(node));
@@ -256,6 +259,10 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
     }
     if !shape.beyond {
         report.bytes = byte_bounds::check(&shape, &world).await;
+        let _gone = recent::begin("workers-die");
+        world.kill_workers();
+        oracle::memory::check_is_released(&world.nodes, !shape.faults.is_empty()).await;
+        world.restart_workers();
     }
     // What was shown is still there after another power loss.
     drop(recent::begin("crash"));

@@ -36,8 +36,11 @@ pub async fn during<T>(world: &World, workflows: u64, work: impl Future<Output =
     let working = pin!(async {
         let done = work.await;
         is_over.store(true, Ordering::Relaxed);
-        let is_owed = |node: &usize| world.nodes[*node].is_up() && !world.timeline.now().blames(*node);
-        let has_majority = || world.timeline.now().has_majority(world.members().len());
+        let is_blamed =
+            |node: &usize| world.timeline.now().blames(*node) || world.blamed_pairs().concat().contains(node);
+        let is_owed = |node: &usize| world.nodes[*node].is_up() && !is_blamed(node);
+        let has_majority =
+            || world.timeline.now().has_majority(world.members().len()) || !world.blamed_pairs().is_empty();
         while has_majority() && world.members().into_iter().filter(is_owed).any(|node| !tasks[node][0].is_finished()) {
             SimRuntime::sleep(LOOK_EVERY).await;
         }
@@ -55,7 +58,7 @@ pub async fn during<T>(world: &World, workflows: u64, work: impl Future<Output =
                 continue;
             }
             let seen: Vec<_> = world.members().into_iter().map(|node| (node, probes[node].observation())).collect();
-            availability::check(&period, &seen);
+            availability::check(&period, &world.blamed_pairs(), &seen);
         }
     });
     let (Either::Left((done, _)) | Either::Right((done, _))) = select(working, judging).await;
@@ -79,13 +82,18 @@ pub async fn check_recovery(shape: &Shape, world: &World) {
     world.clients.spawn(check_health(probe, shape.probes)).await.expect("the probe lives");
     if members.len() >= 3 {
         trace::event("the next failure");
-        let _impairment = (world.timeline.begin(Scope::Node(victim)), recent::begin("crash"));
-        world.kill(&world.nodes[victim], Crash::Power);
-        if let Some(survivor) = members.iter().find(|node| **node != victim).filter(|_| draw(0..2) == 0) {
+        let second = world.tolerates_two.then(|| (victim + 1 + draw(0..4) as usize) % members.len());
+        let victims: Vec<usize> = [victim].into_iter().chain(second).collect();
+        let scopes: Vec<_> = victims.iter().map(|victim| world.timeline.begin(Scope::Node(*victim))).collect();
+        let _impairment = (scopes, recent::begin("crash"));
+        victims.iter().for_each(|victim| world.kill(&world.nodes[*victim], Crash::Power));
+        if let Some(survivor) = members.iter().find(|node| !victims.contains(node)).filter(|_| draw(0..2) == 0) {
             membership::await_leaders(world, *survivor).await;
         }
         during(world, 2, async {}).await;
-        world.restart(victim).await;
+        for victim in victims {
+            world.restart(victim).await;
+        }
     }
 }
 

@@ -119,6 +119,7 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     }
     add_damaged_block(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 3), span);
     add_full_laggard(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 13), span);
+    add_five_replicas(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 14), span);
     if shape.faults.iter().any(|fault| fault.kind.fills_disk()) {
         // The simulated reserve is a megabyte, where a real one holds a second of the largest commands.
         shape.tenants.retain(|tenant| !tenant.writes_megabytes());
@@ -146,6 +147,21 @@ fn add_damaged_block(shape: &mut Shape, prng: &mut Prng, span: Duration) {
     if founders > 1 && !has_engine_bug(shape) && !shape.loses_majority && one_in(prng, 8) {
         let node = prng.below(founders as u64) as usize;
         shape.faults.push(Fault { kind: Kind::DamagedBlock, node, ..Fault::crash(prng, span) });
+    }
+}
+
+/// In half of these runs a second node fails beside a lasting fault.
+fn add_five_replicas(shape: &mut Shape, prng: &mut Prng, span: Duration) {
+    if shape.clocks.len() - shape.joiners < 5 || one_in(prng, 2) {
+        return;
+    }
+    shape.replicas = 5;
+    // An old copy comes back after all other faults.
+    let is_old_copy =
+        |it: &Fault| matches!(it.kind, Kind::OldCopy | Kind::OldCopyBesideLaggard | Kind::OldCopyDuringRestarts);
+    if shape.probes && !shape.faults.iter().any(is_old_copy) && one_in(prng, 2) {
+        let at = shape.faults.iter().max_by_key(|fault| fault.lasts).map_or(span, |longest| longest.at);
+        shape.faults.push(Fault { at, ..Fault::lasting(prng, 5, span) });
     }
 }
 

@@ -44,7 +44,7 @@ pub async fn await_full_voters(world: &World, own: usize) {
         let members = world.members();
         let ids: BTreeSet<u64> = members.iter().map(|node| world.nodes[*node].id()).collect();
         let status = status(world).await.ok_or_else(|| "no node tells its status".to_owned());
-        let Err(lack) = status.and_then(|status| voters::check(&status, &ids)) else { return };
+        let Err(lack) = status.and_then(|status| voters::check(&status, &ids, world.config.replicas)) else { return };
         let calm = trace::now() - world.timeline.now().since.max(began);
         ensure(world.timeline.transient() > own || calm < WHOLE_WITHIN, Invariant::GroupsHaveAllVoters, || {
             format!("{WHOLE_WITHIN:?} after the last fault: {lack}")

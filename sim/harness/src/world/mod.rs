@@ -44,6 +44,8 @@ pub struct World {
     pub shards: u32,
     /// Whether more is damaged than the server promises to bear.
     pub beyond: bool,
+    /// See [`Shape::tolerates_two`].
+    pub tolerates_two: bool,
     /// Where the cluster archives itself, if it does.
     pub bucket: Option<Arc<Bucket>>,
     /// The archivers of its nodes.
@@ -69,7 +71,7 @@ impl World {
     #[must_use]
     pub fn boot(shape: &Shape, ledger: &Arc<Ledger>) -> Self {
         let cluster_id = "00000000-0000-4000-8000-000000000001".into();
-        let mut config = Config { cluster_id, shards: shape.shards, ..Config::default() };
+        let mut config = Config { cluster_id, shards: shape.shards, replicas: shape.replicas, ..Config::default() };
         if let Some(purges) = shape.purges {
             config.flush_every = purges.every;
             (config.keep_entries, config.hold_entries) = (purges.keep, purges.hold);
@@ -134,6 +136,7 @@ impl World {
         let archivers = cluster.archivers;
         Self {
             beyond: shape.beyond,
+            tolerates_two: shape.tolerates_two(),
             bucket,
             archivers,
             founders,
@@ -152,6 +155,7 @@ impl World {
             clients,
             shards: config.shards,
             beyond: false,
+            tolerates_two: false,
             bucket: None,
             archivers: Arc::default(),
             config,
@@ -241,6 +245,14 @@ impl World {
     #[must_use]
     pub fn members(&self) -> Vec<usize> {
         (0..self.nodes.len()).filter(|node| !self.is_removed(*node) && !self.unborn.borrow().contains(node)).collect()
+    }
+
+    /// The pairs of nodes on which all faults can be blamed now, if one node is not enough and the cluster must bear two.
+    #[must_use]
+    pub fn blamed_pairs(&self) -> Vec<[usize; 2]> {
+        let (period, nodes) = (self.timeline.now(), self.nodes.len());
+        let pairs = (0..nodes).flat_map(|one| (0..one).map(move |other| [other, one]));
+        pairs.filter(|pair| self.tolerates_two && !period.has_majority(nodes) && period.blames_any_of(pair)).collect()
     }
 
     /// The node so many places further, if that is another one.

@@ -150,6 +150,12 @@ impl Limiter {
         lock(&self.0).window.is_cpu_saturated = is_saturated;
     }
 
+    /// Whether no call is in flight or queued.
+    pub(super) fn is_idle(&self) -> bool {
+        let inner = lock(&self.0);
+        inner.in_flight + inner.queue.len() + inner.pre_decode.len() == 0
+    }
+
     /// The number of queued calls, and the concurrency limit.
     pub(crate) fn queued_and_limit(&self) -> (usize, usize) {
         let inner = lock(&self.0);

@@ -11,7 +11,11 @@ impl Dispatch {
     /// Tasks that already wait keep their order and their weight.
     pub(crate) fn configure(&self, queue: &QueueKey, config: &TaskQueueConfig, now: Timestamp) {
         let mut inner = lock(&self.inner);
-        inner.weights.insert(queue.clone(), config.fairness_weight_overrides.clone());
+        if config.fairness_weight_overrides.is_empty() {
+            inner.weights.remove(queue);
+        } else {
+            inner.weights.insert(queue.clone(), config.fairness_weight_overrides.clone());
+        }
         if queue.kind == QueueKind::Workflow {
             return;
         }

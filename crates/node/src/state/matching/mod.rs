@@ -7,6 +7,7 @@
 //! queues go to the outbox (`offers`). An owner offers a task again if a poller took it and the task's leader does not
 //! report its start in time.
 
+mod audit;
 pub(crate) mod concurrency;
 mod configuration;
 mod late_tasks;

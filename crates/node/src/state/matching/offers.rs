@@ -36,6 +36,11 @@ impl OfferOutbox {
         self.ready.notify_one();
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        let lists = lock(&self.lists);
+        lists.busy.is_empty() && lists.waiting.values().all(VecDeque::is_empty)
+    }
+
     /// Drops all offers, because the queues may have other owners now.
     pub(crate) fn clear(&self, epoch: u64) {
         let mut lists = lock(&self.lists);

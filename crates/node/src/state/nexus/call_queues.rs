@@ -18,6 +18,8 @@ use crate::lock;
 
 /// Calls to one destination that a node makes at a time.
 const CONCURRENCY: Knob<usize> = Knob::new("nexus: concurrent calls to a destination", 128, &[1, 4]);
+/// A waiting call has 24 bytes in each of two trees, whose nodes are half full.
+const CALL_BYTES: usize = 100;
 /// A destination that has had no call for this long is forgotten, with its failures.
 const IDLE_FOR: Knob<Duration> =
     Knob::new("state nexus call queues: idle for", Duration::from_secs(600), &[Duration::from_secs(5)]);
@@ -45,12 +47,24 @@ impl Destination {
 #[derive(Clone, Debug)]
 pub(crate) struct QueuedCall {
     pub(crate) group: u32,
+    /// Only the fields of its key, until [`Self::with_row`].
     pub(crate) row: TaskRow,
     /// Its place in the order of arrival. A row that is added again gets another.
     ticket: u64,
 }
 
+/// What stays in memory of a call that waits: with its destination, the key of its row.
+struct WaitingCall {
+    group: u32,
+    kind: i32,
+    sequence: u64,
+}
+
 impl QueuedCall {
+    pub(crate) fn with_row(&self, row: TaskRow) -> Self {
+        Self { row, ..*self }
+    }
+
     pub(crate) fn destination(&self) -> Destination {
         Destination::new(&self.row.namespace_id, &self.row.task_queue)
     }
@@ -62,7 +76,7 @@ impl QueuedCall {
 
 #[derive(Default)]
 struct Queue {
-    waiting: BTreeMap<u64, QueuedCall>,
+    waiting: BTreeMap<u64, WaitingCall>,
     running: usize,
     breaker: Breaker,
     used: Duration,
@@ -100,10 +114,11 @@ impl CallQueues {
             return;
         }
         inner.last_ticket += 1;
-        let call = QueuedCall { group, row, ticket: inner.last_ticket };
-        inner.tickets.insert((group, call.row.sequence), call.ticket);
-        inner.due.insert((Duration::ZERO, call.destination()));
-        inner.queues.entry(call.destination()).or_default().waiting.insert(call.ticket, call);
+        let (ticket, TaskRow { namespace_id, task_queue, kind, sequence, .. }) = (inner.last_ticket, row);
+        let destination = Destination { namespace_id, name: task_queue };
+        inner.tickets.insert((group, sequence), ticket);
+        inner.due.insert((Duration::ZERO, destination.clone()));
+        inner.queues.entry(destination).or_default().waiting.insert(ticket, WaitingCall { group, kind, sequence });
         self.changed.notify_one();
     }
 
@@ -124,6 +139,16 @@ impl CallQueues {
         inner.queues.values_mut().for_each(|queue| queue.waiting.retain(|_, call| call.group != group));
     }
 
+    /// An estimate.
+    pub(crate) fn bytes(&self) -> usize {
+        lock(&self.inner).tickets.len() * CALL_BYTES
+    }
+
+    /// The sequences of a group's rows whose calls wait or are under way.
+    pub(crate) fn sequences(&self, group: u32) -> BTreeSet<u64> {
+        lock(&self.inner).tickets.range((group, 0)..=(group, u64::MAX)).map(|((_, sequence), _)| *sequence).collect()
+    }
+
     /// Whether anything waits for the result of a call.
     pub(crate) fn is_wanted(&self, call: &QueuedCall) -> bool {
         lock(&self.inner).tickets.get(&(call.group, call.row.sequence)) == Some(&call.ticket)
@@ -134,14 +159,15 @@ impl CallQueues {
         let (mut inner, now, mut started) = (lock(&self.inner), monotonic(now), Vec::new());
         let Inner { queues, due, swept, .. } = &mut *inner;
         while due.first().is_some_and(|(from, _)| *from <= now) {
-            let Some(queue) = due.pop_first().and_then(|(_, destination)| queues.get_mut(&destination)) else {
-                continue;
-            };
+            let Some((_, destination)) = due.pop_first() else { break };
+            let Some(queue) = queues.get_mut(&destination) else { continue };
             while queue.running < queue.breaker.calls_max(CONCURRENCY.get(), now)
-                && let Some((_, call)) = queue.waiting.pop_first()
+                && let Some((ticket, WaitingCall { group, kind, sequence })) = queue.waiting.pop_first()
             {
                 queue.running += 1;
-                started.push(call);
+                let Destination { namespace_id, name: task_queue } = destination.clone();
+                let row = TaskRow { namespace_id, task_queue, kind, sequence, ..TaskRow::default() };
+                started.push(QueuedCall { group, row, ticket });
             }
             sometimes!(!queue.waiting.is_empty(), "nexus: call waits for its destination");
         }

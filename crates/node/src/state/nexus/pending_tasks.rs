@@ -43,6 +43,10 @@ impl PendingTasks {
         TaskGuard { tasks: self, id, reply }
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        lock(&self.0).is_empty()
+    }
+
     /// The request, for the first poller that asks.
     pub(crate) fn take(&self, id: &str) -> Option<PendingRequest> {
         lock(&self.0).get_mut(id)?.request.take()

@@ -1,0 +1,37 @@
+//! What `state::audit` asks of the task queues.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mainstay_api::record::QueueLimit;
+use mainstay_matching::QueueKey;
+
+use crate::lock;
+use crate::state::matching::matched_task::Weights;
+use crate::state::matching::{Dispatch, Inner};
+
+impl Dispatch {
+    /// The rows that wait in this node's queues, or whose start a poller has yet to report.
+    pub(crate) fn queued_rows(&self) -> BTreeSet<(u32, u64)> {
+        let Inner { tasks, .. } = &*lock(&self.inner);
+        tasks.by_row.keys().chain(tasks.unstarted.keys()).copied().collect()
+    }
+
+    /// What operators have set.
+    pub(crate) fn settings(&self) -> (BTreeMap<QueueKey, Weights>, BTreeMap<QueueKey, QueueLimit>) {
+        let Inner { weights, ledgers, .. } = &*lock(&self.inner);
+        let limits = ledgers.iter().map(|(queue, ledger)| (queue.clone(), ledger.limit.clone()));
+        (weights.clone().into_iter().collect(), limits.collect())
+    }
+
+    /// Whether each is in use.
+    pub(crate) fn usage(&self) -> [(&'static str, bool); 5] {
+        let Inner { tasks, matching, .. } = &*lock(&self.inner);
+        [
+            ("polls", !tasks.pollers.is_empty() || matching.poller_count() > 0),
+            ("tasks that a poller has not started", !tasks.unstarted.is_empty()),
+            ("speculative tasks at other nodes", !tasks.lent.is_empty()),
+            ("tasks outside their queue", tasks.offered.len() != matching.task_count()),
+            ("offers to other nodes", !self.outbox.is_empty()),
+        ]
+    }
+}

@@ -1,0 +1,70 @@
+//! A node's memory is a cache of its rows, and nothing stays in it behind a call.
+//!
+//! A forgotten removal changes no response, and a forgotten addition only with a second coincidence. Both show here. Calls and entries are
+//! under way meanwhile, so a finding counts only if every look has it.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use mainstay_base::sometimes;
+use mainstay_runtime::AsyncRuntime;
+use mainstay_sim_node::{MemoryAudit, SimNode};
+use mainstay_sim_runtime::{SimRuntime, trace};
+
+use crate::violation::{Invariant, ensure};
+
+/// Longer than the long poll of a worker that is gone.
+const GONE_WITHIN: Duration = Duration::from_secs(90);
+const LOOK_EVERY: Duration = Duration::from_millis(700);
+
+type Audits<'a> = [(&'a str, MemoryAudit)];
+
+/// While workers still work.
+pub async fn check_follows_rows(nodes: &[SimNode], had_faults: bool) {
+    check(nodes, Invariant::MemoryFollowsRows, &|audits| differences(audits, had_faults)).await;
+}
+
+/// When all clients and workers have gone.
+pub async fn check_is_released(nodes: &[SimNode], had_faults: bool) {
+    check(nodes, Invariant::MemoryIsReleased, &|audits| {
+        let held =
+            audits.iter().flat_map(|(name, audit)| audit.in_use.iter().map(move |it| format!("{name} has {it}")));
+        held.chain(differences(audits, had_faults)).collect()
+    })
+    .await;
+}
+
+fn differences(audits: &Audits<'_>, had_faults: bool) -> BTreeSet<String> {
+    let queued: BTreeSet<_> = audits.iter().flat_map(|(_, audit)| &audit.queued).collect();
+    let offered: BTreeSet<_> = audits.iter().flat_map(|(_, audit)| &audit.offered).collect();
+    let own = audits.iter().flat_map(|(name, audit)| audit.differences.iter().map(move |it| format!("{name}: {it}")));
+    let lost = offered.difference(&queued).map(|task| format!("task {task:?} is in no queue"));
+    // The notice that a task is gone is lost with its leader. The task then stays until a poller tries to start it.
+    let is_excused = had_faults && audits.len() > 1;
+    sometimes!(
+        is_excused && !queued.is_subset(&offered),
+        "excuse: a task that is gone stays in its queue after a fault"
+    );
+    let stale = queued.difference(&offered).filter(|_| !is_excused);
+    own.chain(lost).chain(stale.map(|task| format!("task {task:?} is in a queue, and no leader offers it"))).collect()
+}
+
+async fn check(nodes: &[SimNode], invariant: Invariant, find: &dyn Fn(&Audits<'_>) -> BTreeSet<String>) {
+    let (began, mut lasting) = (trace::now(), None::<BTreeSet<String>>);
+    loop {
+        let audit = async |node: &SimNode| node.audit_memory().await;
+        let up: Vec<&SimNode> = nodes.iter().filter(|node| node.is_up()).collect();
+        let audits = join_all(up.iter().copied().map(audit)).await;
+        let audits: Vec<_> =
+            up.iter().zip(audits).filter_map(|(node, audit)| Some((node.name.as_str(), audit?))).collect();
+        let found = find(&audits);
+        let left = lasting.map_or_else(|| found.clone(), |before| &before & &found);
+        if left.is_empty() {
+            return;
+        }
+        ensure(trace::now() < began + GONE_WITHIN, invariant, || format!("for {GONE_WITHIN:?}: {left:?}"));
+        lasting = Some(left);
+        SimRuntime::sleep(LOOK_EVERY).await;
+    }
+}
