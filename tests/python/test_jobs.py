@@ -85,3 +85,15 @@ async def test_a_deleted_namespace_is_reclaimed(own_server):
         except RPCError as error:
             return error.status == RPCStatusCode.NOT_FOUND
     await eventually(gone)
+
+
+async def test_batch_with_a_tiny_rate_does_not_stop_the_server(own_server):
+    client = await Client.connect(own_server.address)
+    target = await client.start_workflow("Nobody", id="target", task_queue="nobody")
+    await client.workflow_service.start_batch_operation(StartBatchOperationRequest(
+        namespace=client.namespace, job_id="slow", reason="hear", visibility_query="WorkflowId = 'target'",
+        max_operations_per_second=1e-30, signal_operation=BatchOperationSignal(signal="heard", identity="test")))
+
+    async def is_signalled():
+        return any(event.event_type == EventType.EVENT_TYPE_WORKFLOW_EXECUTION_SIGNALED for event in (await target.fetch_history()).events)
+    await eventually(is_signalled)

@@ -89,6 +89,7 @@ impl Machine for ShardMachine {
         let entries_with = |commands: usize| {
             batch.get(commands).map_or(entries.len(), |(next, _)| entries.partition_point(|entry| entry.index < *next))
         };
+        debug_assert!(entries.is_sorted_by(|one, next| one.index < next.index), "entries are applied in order, once");
         let _applying = self.state.applying.clone();
         let applied = self
             .shard
@@ -109,12 +110,14 @@ impl Machine for ShardMachine {
             self.state.carry_out(self.group, one.effects, now);
             one.reply
         });
-        let replies = entries[..count].iter().map(|entry| entry.data.as_ref().and_then(|_| replies.next())).collect();
+        let answers = entries[..count].iter().map(|entry| entry.data.as_ref().and_then(|_| replies.next())).collect();
+        debug_assert_eq!(replies.len(), 0, "the effects of an applied entry would not be carried out");
+        debug_assert!(count > 0 || entries.is_empty(), "every batch makes progress");
         let unflushed = self.state.unflushed_bytes.fetch_add(bytes as u64, Ordering::Relaxed) + bytes as u64;
         if unflushed > FLUSH_AFTER_BYTES.get() {
             self.state.flush_wanted.notify_one();
         }
-        Ok(replies)
+        Ok(answers)
     }
 
     fn flush(&self) -> Result<(), StorageError> {

@@ -40,31 +40,31 @@ pub fn allocated_bytes() -> f64 {
     ALLOCATED.load(Relaxed) as f64
 }
 
-/// mimalloc, with a count.
+/// mimalloc, with a count. Inlined, the count would be repeated at every place that allocates or frees.
 pub struct Allocator;
 
 // SAFETY: each method passes its arguments and its result through, and counting neither uses this allocator nor unwinds.
 #[expect(unsafe_code, unsafe_op_in_unsafe_fn, reason = "an allocator's interface is unsafe")]
 unsafe impl GlobalAlloc for Allocator {
-    #[inline]
+    #[inline(never)]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count(layout.size().cast_signed());
         MiMalloc.alloc(layout)
     }
 
-    #[inline]
+    #[inline(never)]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         count(layout.size().cast_signed());
         MiMalloc.alloc_zeroed(layout)
     }
 
-    #[inline]
+    #[inline(never)]
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         count(size.cast_signed() - layout.size().cast_signed());
         MiMalloc.realloc(pointer, layout, size)
     }
 
-    #[inline]
+    #[inline(never)]
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
         count(-layout.size().cast_signed());
         MiMalloc.dealloc(pointer, layout);

@@ -26,6 +26,12 @@ fn reached(name: &'static str) {
     BREAKPOINTS.with_borrow_mut(|all| all.retain_mut(|(mark, action)| mark != name || !action(madsim::plugin::node())));
 }
 
+/// Whether this run has reached a mark.
+#[must_use]
+pub fn was_reached(mark: &str) -> bool {
+    COUNTS.with_borrow(|counts| counts.contains_key(mark))
+}
+
 /// The machine whose task runs.
 #[must_use]
 pub fn machine() -> NodeId {

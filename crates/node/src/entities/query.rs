@@ -30,6 +30,7 @@ use crate::entities::history;
 use crate::node::Node;
 use crate::routing::{propose, queue_calls};
 use crate::service::Namespace;
+use crate::state::matching::queries::OfferedQuery;
 use crate::state::queries::{OfRun, PendingQuery, QueryEvent, QueryOutcome};
 use crate::state::slots::Place;
 
@@ -55,6 +56,32 @@ const NOT_SCHEDULED: &str = "Workflow task is not scheduled yet.";
 const FAILING: &str = "Unable to query workflow due to Workflow Task in failed state.";
 
 type QueryEvents = mpsc::UnboundedReceiver<QueryEvent>;
+
+/// Takes a query out of its queue, also when its caller goes away. Without workers it would stay there for good.
+struct OfferGuard<'a, R: Runtime> {
+    node: &'a Node<R>,
+    id: &'a str,
+    offered: Option<OfferedQuery>,
+}
+
+impl<'a, R: Runtime> OfferGuard<'a, R> {
+    fn offer(node: &'a Node<R>, pending: &'a Arc<PendingQuery>, queue: QueueKey, sticky: bool) -> Self {
+        let offered = Some(node.state().dispatch.offer_query(Arc::clone(pending), queue, sticky, node.now()));
+        Self { node, id: &pending.id, offered }
+    }
+
+    /// Returns whether no poller had taken it, as far as this node knows.
+    fn retract(&mut self) -> bool {
+        let dispatch = &self.node.state().dispatch;
+        self.offered.take().is_some_and(|offered| dispatch.retract_query(&offered, self.id, self.node.now()))
+    }
+}
+
+impl<R: Runtime> Drop for OfferGuard<'_, R> {
+    fn drop(&mut self) {
+        self.retract();
+    }
+}
 
 pub(crate) async fn ask<R: Runtime>(
     node: &Node<R>,
@@ -186,14 +213,14 @@ async fn ask_directly<R: Runtime>(
     if remembered && queue_calls::has_recent_poller(node, &sticky).await {
         let wait_limit = Duration::from_nanos(record.sticky_timeout_ns.max(0).unsigned_abs());
         let until = deadline.min(R::Instant::now() + wait_limit);
-        let task = node.state().dispatch.offer_query(Arc::clone(pending), sticky, true, node.now());
+        let mut task = OfferGuard::offer(node, pending, sticky, true);
         let taken = node.within(until, news_of_task(heard)).await;
         match taken.flatten() {
             Some(QueryEvent::Taken) => return hear_answer(node, heard, deadline).await,
             Some(QueryEvent::Answered(answer)) => return Ok(answer),
             _ => {}
         }
-        if !node.state().dispatch.retract_query(&task, &pending.id, node.now()) && taken_late(heard) {
+        if !task.retract() && taken_late(heard) {
             return hear_answer(node, heard, deadline).await;
         }
         sometimes!("query: sticky worker did not take it");
@@ -202,7 +229,7 @@ async fn ask_directly<R: Runtime>(
     let normal = queue(&record.task_queue);
     loop {
         let epoch = node.state().dispatch.owners().epoch;
-        let task = node.state().dispatch.offer_query(Arc::clone(pending), normal.clone(), false, node.now());
+        let _task = OfferGuard::offer(node, pending, normal.clone(), false);
         let answered = async {
             if let Some(version) = drained_version(node, pending).filter(|_| !pending.is_taken()) {
                 match node.within(deadline.min(R::Instant::now() + DRAINED_WITHIN.get()), news_of_task(heard)).await {
@@ -214,7 +241,6 @@ async fn ask_directly<R: Runtime>(
             hear_answer(node, heard, deadline).await
         };
         let heard = select2(answered, node.state().members.queues_assigned_after(epoch)).await;
-        node.state().dispatch.retract_query(&task, &pending.id, node.now());
         if let Select2::First(answer) = heard {
             return answer;
         }

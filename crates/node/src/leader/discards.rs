@@ -94,6 +94,7 @@ async fn settle<R: Runtime>(node: &Node<R>, group: u32) -> Result<bool, Error> {
     let is_own = indexes.first().is_some_and(|first| state.discards.is_own(*first, state.leadership_epoch()));
     let quorum = if is_own { voters.len() / 2 + 1 } else { voters.len().max(1) };
     indexes.truncate(agreed.get(quorum - 1).copied().unwrap_or_default());
+    debug_assert!(indexes.iter().all(|index| *index > own.confirmed_through), "an entry gets one verdict");
     if !indexes.is_empty() {
         let set_aside = state.discards.failing();
         let op = Some(Op::ConfirmDiscards(ConfirmDiscards { indexes, set_aside }));

@@ -356,6 +356,7 @@ fn stamped<R: Runtime>(node: &Node<R>, command: Command, proposal: Proposal) -> 
         Some(Op::RaiseLevel(raise)) => raise.level,
         _ => node.level().now(),
     };
+    debug_assert!(version <= node.level().newest(), "this node could not apply its own entry");
     let limits = limits::of_namespace(node, &command.namespace_id, version);
     let entry = Entry {
         command_id: proposal.command_id,

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use mainstay_api::record::task_row::Kind;
 use mainstay_base::SLOT_COUNT;
-use mainstay_engine::{MessageId, is_claim, outbound};
+use mainstay_engine::{EntityKey, MessageId, is_claim, outbound};
 use mainstay_shard::{METADATA_GROUP, Shard, slot_of_task};
 use mainstay_storage::StorageError;
 
@@ -24,7 +25,7 @@ pub struct MemoryAudit {
     pub in_use: BTreeSet<&'static str>,
     /// The tasks that this node has offered as a leader.
     pub offered: BTreeSet<TaskKey>,
-    /// The tasks that it has as the owner of their queue.
+    /// The tasks that it has as the owner of their queue, and activities that are offered anew when their run has changed its version.
     pub queued: BTreeSet<TaskKey>,
 }
 
@@ -90,7 +91,7 @@ impl NodeState {
     /// A leader has all tasks, calls and messages of its rows, and a follower has none.
     fn audit_work(&self, group: u32, shard: &Shard, audit: &mut MemoryAudit) -> Result<(), StorageError> {
         let (mut tasks, mut calls, mut messages) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-        let serving = self.serving(group);
+        let (serving, mut activities) = (self.serving(group), Vec::new());
         if self.leads(group) {
             shard.tasks(&mut |row| {
                 match () {
@@ -99,6 +100,7 @@ impl NodeState {
                     () if row.sticky => _ = audit.offered.insert((group, row.sequence)),
                     () => _ = tasks.insert(row.sequence),
                 }
+                activities.extend((row.kind() == Kind::Activity).then_some(row));
                 true
             })?;
             shard.messages(&mut |message| {
@@ -109,7 +111,14 @@ impl NodeState {
         }
         let (offered, spilled) = self.task_windows.sequences(group);
         audit.expect(group, "task", &tasks, &(&offered | &spilled));
-        audit.offered.extend(offered.into_iter().map(|sequence| (group, sequence)));
+        audit.offered.extend(offered.iter().map(|sequence| (group, *sequence)));
+        for row in activities.into_iter().filter(|row| offered.contains(&row.sequence)) {
+            let entity = EntityKey { namespace_id: row.namespace_id, workflow_id: row.workflow_id };
+            let record = row.run_id.parse().map_or(Ok(None), |run| shard.run(&entity, run))?;
+            if record.and_then(|record| record.versioning).is_some_and(|it| it.transition.is_some()) {
+                audit.queued.insert((group, row.sequence));
+            }
+        }
         audit.expect(group, "call", &calls, &self.nexus.calls.sequences(group));
         audit.expect(group, "message", &messages, &self.group(group).map(|it| it.outbox.ids()).unwrap_or_default());
         Ok(())

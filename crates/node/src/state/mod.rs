@@ -378,6 +378,7 @@ impl NodeState {
 
     /// Queues a task row: for workers, or for this node if it is a call. Does nothing if it is queued already.
     pub(crate) fn task_added(&self, group: u32, row: TaskRow, now: Timestamp) {
+        debug_assert_ne!(row.sequence, 0, "records take the sequence 0 for no task");
         if outbound::is_call(&row) {
             self.nexus.calls.add(group, row);
         } else if !is_claim(&row) && (row.sticky || self.task_windows.admit(group, &row, |queue| self.may_spill(queue)))
@@ -437,6 +438,7 @@ impl NodeState {
 
     /// The group's outbox has a new message for an entity in this slot.
     pub(crate) fn message_added(&self, group: u32, id: MessageId, slot: u16) {
+        debug_assert_ne!(group, METADATA_GROUP, "only entities send messages, and they are in shards");
         if let Some(state) = self.group(group) {
             state.outbox.added(id, self.slots.placement().group_of(slot));
         }

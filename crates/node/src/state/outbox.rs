@@ -84,6 +84,8 @@ impl Channel {
             self.pending.insert((id.sequence, id.source_slot));
         }
         self.slots.entry(id.source_slot).or_default().pending.insert(id.sequence);
+        // Entries are applied while a leader loads its outbox, so an acknowledgement may have set a mark beyond this message.
+        self.low_water_marks.entry(id.source_slot).and_modify(|mark| *mark = id.sequence.min(*mark));
     }
 
     fn remove(&mut self, id: MessageId) {
@@ -165,6 +167,10 @@ impl Outbox {
             channel.pending.len() + channel.parked.messages.len(),
             channel.slots.values().map(|slot| slot.pending.len()).sum::<usize>(),
             "exactly the pending and the parked messages hold back low-water marks"
+        );
+        debug_assert!(
+            channel.slots.iter().all(|(number, slot)| channel.low_water_marks.get(number) <= slot.pending.first()),
+            "the destination would ignore a message below its low-water mark"
         );
         // Only here, between two batches: no later message is under way that could overtake them.
         if std::mem::take(&mut channel.parked.is_over) {
@@ -254,6 +260,16 @@ mod tests {
         assert_eq!(outbox.begin(false), [1]);
         let batch = outbox.next(1, false).expect("two are pending");
         assert_eq!(batch.ids, [id(7, 5), id(7, 100)]);
+    }
+
+    #[test]
+    fn low_water_mark_passes_no_message_that_is_loaded_after_an_acknowledgement() {
+        let outbox = Outbox::default();
+        [100, 5].into_iter().for_each(|sequence| outbox.added(id(7, sequence), 1));
+        outbox.removed(id(7, 5));
+        outbox.added(id(7, 6), 1);
+        outbox.loaded();
+        assert_eq!(floors(&outbox.next(1, false).expect("two are pending")), [(7, 6)]);
     }
 
     #[test]

@@ -514,6 +514,7 @@ impl Updates {
             of_run.task = open.and_then(|record| speculative::schedule(record, id, look.now));
             consequence.offer.clone_from(&of_run.task);
         }
+        debug_assert!(open.is_some() || of_run.task.is_none(), "a closed run has no speculative task");
         if of_run.waiting.is_empty() && of_run.task.is_none() && of_run.held == 0 {
             tracked.runs.remove(&key);
         }

@@ -13,7 +13,7 @@ use mainstay_api::temporal::history::v1::history_event::Attributes as Event;
 
 /// Nanoseconds of a message's time or span.
 fn nanos(seconds: i64, nanos: i32) -> i64 {
-    seconds * 1_000_000_000 + i64::from(nanos)
+    seconds.saturating_mul(1_000_000_000).saturating_add(nanos.into())
 }
 
 fn time(event: &HistoryEvent) -> i64 {
@@ -230,7 +230,7 @@ impl<'a> Walk<'a> {
             Event::TimerStartedEventAttributes(it) => {
                 self.is(it.workflow_task_completed_event_id, EventType::WorkflowTaskCompleted)?;
                 let span = it.start_to_fire_timeout.as_ref().map_or(0, |span| nanos(span.seconds, span.nanos));
-                self.timers.insert(id, (&it.timer_id, self.at + span));
+                self.timers.insert(id, (&it.timer_id, self.at.saturating_add(span)));
                 Ok(())
             }
             Event::TimerFiredEventAttributes(it) => {

@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use mainstay_base::sometimes;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_node::{MemoryAudit, SimNode};
-use mainstay_sim_runtime::{SimRuntime, trace};
+use mainstay_sim_runtime::{SimRuntime, marks, trace};
 
 use crate::violation::{Invariant, ensure};
 
@@ -40,12 +40,10 @@ fn differences(audits: &Audits<'_>, had_faults: bool) -> BTreeSet<String> {
     let offered: BTreeSet<_> = audits.iter().flat_map(|(_, audit)| &audit.offered).collect();
     let own = audits.iter().flat_map(|(name, audit)| audit.differences.iter().map(move |it| format!("{name}: {it}")));
     let lost = offered.difference(&queued).map(|task| format!("task {task:?} is in no queue"));
-    // The notice that a task is gone is lost with its leader. The task then stays until a poller tries to start it.
-    let is_excused = had_faults && audits.len() > 1;
-    sometimes!(
-        is_excused && !queued.is_subset(&offered),
-        "excuse: a task that is gone stays in its queue after a fault"
-    );
+    // The notice that a task is gone may be lost with its leader, or come before a poll that has ended gives the task back. The task then
+    // stays until a poller tries to start it.
+    let is_excused = (had_faults && audits.len() > 1) || marks::was_reached("matching: task given back unstarted");
+    sometimes!(is_excused && !queued.is_subset(&offered), "excuse: a task that is gone stays in its queue");
     let stale = queued.difference(&offered).filter(|_| !is_excused);
     own.chain(lost).chain(stale.map(|task| format!("task {task:?} is in a queue, and no leader offers it"))).collect()
 }

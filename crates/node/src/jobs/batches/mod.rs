@@ -36,6 +36,8 @@ const JOBS_TOGETHER: Knob<usize> = Knob::new("batch job: jobs on a page", 200, &
 
 /// Operations per second, if the job does not name a rate.
 const RATE_DEFAULT: f32 = 50.0;
+/// One in 31 years. The pause of a much lower rate would not fit a duration.
+const RATE_MIN: f32 = 1e-9;
 
 /// About how often a job reports its progress.
 const REPORTS_PER_SECOND: f32 = 5.0;
@@ -106,7 +108,7 @@ async fn step<R: Runtime>(
     mut given_up: bool,
 ) -> Result<AdvanceBatch, Error> {
     let asked = job.request.max_operations_per_second;
-    let rate = if asked > 0.0 { asked } else { RATE_DEFAULT };
+    let rate = if asked > 0.0 { asked.max(RATE_MIN) } else { RATE_DEFAULT };
     let size = (rate / REPORTS_PER_SECOND).clamp(1.0, TARGETS_MAX.get()) as usize;
     let mut report = AdvanceBatch {
         run_id: job.record.run_id.clone(),

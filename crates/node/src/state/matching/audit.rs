@@ -6,7 +6,7 @@ use mainstay_api::record::QueueLimit;
 use mainstay_matching::QueueKey;
 
 use crate::lock;
-use crate::state::matching::matched_task::Weights;
+use crate::state::matching::matched_task::{MatchedTask, Weights};
 use crate::state::matching::{Dispatch, Inner};
 
 impl Dispatch {
@@ -24,11 +24,12 @@ impl Dispatch {
     }
 
     /// Whether each is in use.
-    pub(crate) fn usage(&self) -> [(&'static str, bool); 5] {
+    pub(crate) fn usage(&self) -> [(&'static str, bool); 6] {
         let Inner { tasks, matching, .. } = &*lock(&self.inner);
         [
             ("polls", !tasks.pollers.is_empty() || matching.poller_count() > 0),
             ("tasks that a poller has not started", !tasks.unstarted.is_empty()),
+            ("queries in queues", tasks.offered.values().any(|it| matches!(it.matched, MatchedTask::Query(_)))),
             ("speculative tasks at other nodes", !tasks.lent.is_empty()),
             ("tasks outside their queue", tasks.offered.len() != matching.task_count()),
             ("offers to other nodes", !self.outbox.is_empty()),

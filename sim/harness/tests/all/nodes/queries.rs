@@ -213,3 +213,20 @@ fn a_query_outlives_one_failure() {
         node.stop().await;
     });
 }
+
+#[test]
+fn query_leaves_its_queue_when_its_caller_goes_away() {
+    simulate(async {
+        let node = alone().await;
+        start_workflow(&node, "w").await;
+        complete(&node, workflow_task(&node).await, Vec::new()).await;
+        let is_queued = || node.audit_memory().expect("reads").in_use.contains("queries in queues");
+        let asked = ask(&node, "w", WAIT);
+        Rt::sleep(Duration::from_secs(1)).await;
+        assert!(is_queued());
+        asked.abort();
+        Rt::sleep(Duration::from_secs(1)).await;
+        assert!(!is_queued());
+        node.stop().await;
+    });
+}

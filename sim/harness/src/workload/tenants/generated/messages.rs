@@ -11,8 +11,8 @@ use prost::Message;
 use prost::encoding::{double, float, sfixed64, uint64};
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, ReflectMessage, Value};
 
-use super::Generated;
 use super::vocabulary::{self, NEVER, REQUIRED, has};
+use super::{Generated, extremes};
 use crate::workload::tenants::namespace::{json, pick};
 
 const DEPTH_MAX: u32 = 7;
@@ -109,6 +109,10 @@ impl<'a> Generator<'a> {
     }
 
     fn field(&self, field: &FieldDescriptor, depth: u32, encoded: &mut Vec<u8>) {
+        let percent = self.tenant.extreme_percent;
+        if percent > 0 && draw(0..100) < percent && extremes::encode(field, encoded) {
+            return;
+        }
         let (number, remembered) = (field.number(), self.memory.0.get(&Memory::key(self.method, field.name())));
         let content = match (field.kind(), remembered) {
             (Kind::Message(kind), _) => self.nested(field, &kind, depth + 1),

@@ -3,6 +3,7 @@
 //! No model says what they must return. But none may fail inside the server, rows must follow histories, closed histories
 //! must obey the grammar, replicas must agree, and the namespace can be deleted whatever is in it.
 
+mod extremes;
 mod messages;
 mod vocabulary;
 
@@ -83,6 +84,12 @@ pub struct Generated {
     /// Whether requests have callbacks, which nobody answers.
     #[serde(default)]
     pub has_callbacks: bool,
+    /// How many of a hundred numbers, durations and times are extreme.
+    #[serde(default)]
+    pub extreme_percent: u64,
+    /// Whether callers give up some calls long before their deadline.
+    #[serde(default)]
+    pub cancels: bool,
 }
 
 struct Caller<'a> {
@@ -94,7 +101,9 @@ struct Caller<'a> {
 impl Generated {
     pub(super) fn draw(prng: &mut Prng) -> Self {
         let (lasts, topic) = (Duration::from_secs(8 + prng.below(12)), prng.below(TOPICS.len() as u64) as usize);
-        Self { lasts, topic, optional_percent: 5 + prng.below(25), has_callbacks: prng.below(3) == 0 }
+        let (optional_percent, has_callbacks) = (5 + prng.below(25), prng.below(3) == 0);
+        let (extreme_percent, cancels) = ([0, 0, 3, 15][prng.below(4) as usize], prng.below(2) == 0);
+        Self { lasts, topic, optional_percent, has_callbacks, extreme_percent, cancels }
     }
 
     pub(super) async fn work(&self, namespace: &Namespace) {
@@ -104,7 +113,9 @@ impl Generated {
         caller().call("CreateNexusEndpoint", &[]).await;
         let callers = (0..CALLERS).map(|_| caller()).map(|caller| async move {
             while trace::now() < until {
-                caller.call(pick(methods), &[]).await;
+                let (call, cancels) = (caller.call(pick(methods), &[]), self.cancels && draw(0..8) == 0);
+                let patience = if cancels { Duration::from_millis(draw(1..200)) } else { 2 * DEADLINE };
+                let _cancelled = SimRuntime::timeout(patience, call).await;
                 SimRuntime::sleep(Duration::from_millis(draw(1..150))).await;
             }
         });
