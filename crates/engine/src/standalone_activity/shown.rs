@@ -134,7 +134,7 @@ pub fn description(
         close_time: time(record.close_ns),
         last_failure,
         last_worker_identity: a.last_worker_identity,
-        current_retry_interval: duration(a.attempt_scheduled_ns - a.last_attempt_complete_ns)
+        current_retry_interval: duration(a.attempt_scheduled_ns.saturating_sub(a.last_attempt_complete_ns))
             .filter(|_| waits && a.attempt > 1),
         last_attempt_complete_time: time(a.last_attempt_complete_ns),
         next_attempt_schedule_time: time(a.attempt_scheduled_ns).filter(|_| waits),

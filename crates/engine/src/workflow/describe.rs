@@ -206,7 +206,7 @@ fn activity_info(run: &Run, a: &ActivityRecord) -> PendingActivityInfo {
         last_worker_deployment_version: a.last_version.as_ref().map(versioning::in_one).unwrap_or_default(),
         last_deployment_version: a.last_version.clone(),
         current_retry_interval: if backing_off {
-            duration(a.attempt_scheduled_ns - a.last_attempt_complete_ns)
+            duration(a.attempt_scheduled_ns.saturating_sub(a.last_attempt_complete_ns))
         } else {
             None
         },
