@@ -38,13 +38,6 @@ sys.path.insert(0, str(HERE.parent))
 from conformance import registry  # noqa: E402
 from support import Server, TimeSkippingServer, free_port  # noqa: E402 (the line above makes it importable)
 
-SEARCH_ATTRIBUTES = {
-    "CustomKeywordField": "Keyword", "CustomTextField": "Text", "CustomIntField": "Int",
-    "CustomDatetimeField": "Datetime", "CustomDoubleField": "Double", "CustomBoolField": "Bool",
-    "CustomKeywordListField": "KeywordList",
-}
-"""What Temporal had when it was recorded."""
-
 DYNAMIC_CONFIG = {
     "frontend.WorkflowTimeSkippingEnabled": "false",
     "matching.maxDeployments": "10000",
@@ -119,7 +112,7 @@ def add_search_attributes(address: str) -> None:
     """As an operator does: a node of a cluster has no flag for them."""
     from conformance.proto import message
 
-    kinds = {name: "KEYWORD_LIST" if kind == "KeywordList" else kind.upper() for name, kind in SEARCH_ATTRIBUTES.items()}
+    kinds = {name: "KEYWORD_LIST" if kind == "KeywordList" else kind.upper() for name, kind in registry.SEARCH_ATTRIBUTES.items()}
     request = message("temporal.api.operatorservice.v1.AddSearchAttributesRequest",
                       namespace="default", search_attributes=kinds)
     with grpc.insecure_channel(address) as channel:
@@ -159,7 +152,7 @@ def start(stack: ExitStack, args: argparse.Namespace, scratch: Path, switches: d
     flags = dynamic_config(DYNAMIC_CONFIG | template | switches)
     if args.cluster:
         return stack.enter_context(cluster(scratch, flags, http_flags)).address, http
-    flags += [word for name, kind in SEARCH_ATTRIBUTES.items() for word in ("--search-attribute", f"{name}={kind}")]
+    flags += [word for name, kind in registry.SEARCH_ATTRIBUTES.items() for word in ("--search-attribute", f"{name}={kind}")]
     return stack.enter_context(Server(*flags, *http_flags, data_dir=scratch / "data", log=log)).address, http
 
 
