@@ -15,6 +15,7 @@ import pytest
 from billing import create_endpoint
 from nexusrpc.handler import StartOperationContext, service_handler, sync_operation
 from servers import KINDS, Counterpart
+from support import building
 from temporalio import nexus, workflow
 from temporalio.api.common.v1 import Payload
 from temporalio.client import Client
@@ -96,7 +97,8 @@ async def test_python(pairing: tuple[str, str, str]) -> None:
 
 
 @pytest.mark.skipif(not shutil.which("go"), reason="there is no Go here")
-def test_go(pairing: tuple[str, str, str]) -> None:
-    done = subprocess.run(["go", "run", "./cards", *pairing], cwd=Path(__file__).parents[1] / "go", capture_output=True, text=True, timeout=900, check=False)
+def test_go(pairing: tuple[str, str, str], tmp_path: Path) -> None:
+    building.build("go", "build", "-o", tmp_path / "cards", "./cards", inside=Path(__file__).parents[1] / "go")
+    done = subprocess.run([tmp_path / "cards", *pairing], capture_output=True, text=True, timeout=900, check=False)
     lines = done.stdout.splitlines()
     assert len(lines) == len(EXPECTED) and all(text in line for text, line in zip(EXPECTED, lines, strict=True)), done.stdout + done.stderr

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support import Server, binary
+from support import Server, binary, building
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 README = (EXAMPLES / "README.md").read_text()
@@ -21,8 +21,6 @@ COMMANDS = {heading: block.strip().splitlines() for heading, block in re.findall
 """The lines of each language."""
 
 RUNS_WITHIN_S = 120
-BUILDS_WITHIN_S = 3_000
-"""The Rust SDK brings some hundred crates."""
 
 SDK_LOG = re.compile(r"^\d{4}/\d\d/\d\d [\d:]+ (DEBUG|INFO|WARN|ERROR) .*$", re.M)
 """Go's SDK logs to the standard output."""
@@ -55,7 +53,7 @@ def folder(request: pytest.FixtureRequest, environment: dict[str, str]) -> Path:
     if not shutil.which(tool):
         pytest.skip(f"there is no `{tool}` here")
     if preparation := PREPARATIONS.get(language):
-        subprocess.run(preparation, cwd=EXAMPLES / language, env=environment, check=True, timeout=BUILDS_WITHIN_S)
+        building.build(*preparation, inside=EXAMPLES / language, env=environment)
     return EXAMPLES / language
 
 

@@ -170,6 +170,8 @@ async def test_deep_failures_are_shortened_and_stay_readable(servers: Servers, t
 
 async def with_a_bug(servers: Servers, task_queue: str, monkeypatch: pytest.MonkeyPatch) -> Client:
     """Two workflows tick. Then a release comes whose engine panics for one of them, until that one is set aside."""
+    if b"development, not for measuring" not in await asyncio.to_thread(Path(binary()).read_bytes):
+        pytest.skip("a release build has no failpoint")
     client = await servers.restart()
     async with a_worker(client, task_queue, [Ticking], [], max_cached_workflows=0):
         for name in ("struck", "spared"):

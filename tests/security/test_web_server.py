@@ -11,7 +11,7 @@ from collections.abc import Iterator
 import pytest
 import work
 from secured import Site, Way
-from support import free_port, until
+from support import building, free_port, until
 
 READY_WITHIN_S = 30.0
 # What every page asks for, and then the pages of workflows.
@@ -45,7 +45,7 @@ def port(site: Site, tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
     if not shutil.which("go"):
         pytest.skip("there is no Go here to build it")
     program, port = tmp_path_factory.mktemp("web") / "webserver", free_port()
-    subprocess.run(["go", "build", "-o", program, "."], cwd=work.TESTS / "webserver", check=True, timeout=work.BUILD_WITHIN_S)
+    building.build("go", "build", "-o", program, ".", inside=work.TESTS / "webserver")
     with subprocess.Popen([program, str(port)], env=work.surroundings(site.way()), stdin=subprocess.PIPE) as process:
         try:
             await_ready(port)

@@ -14,11 +14,11 @@ from datetime import timedelta
 from pathlib import Path
 
 from secured import Way
+from support import building
 from temporalio import activity, workflow
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 TESTS = Path(__file__).resolve().parents[1]
-BUILD_WITHIN_S = 600.0
 WITHIN_S = 90.0
 OUTCOME = ["Hello, Ada!", 3, True, 3]
 
@@ -135,8 +135,7 @@ def surroundings(way: Way) -> dict[str, str]:
 
 
 async def build(*words: str, inside: Path) -> None:
-    process = await asyncio.create_subprocess_exec(*words, cwd=inside)
-    assert await asyncio.wait_for(process.wait(), BUILD_WITHIN_S) == 0, f"{words} failed"
+    await asyncio.to_thread(building.build, *words, inside=inside)
 
 
 async def go(scratch: Path) -> Program | str:

@@ -8,10 +8,9 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from support import binary
+from support import binary, building
 
 TESTS = Path(__file__).resolve().parents[1]
-BUILD_WITHIN_S = 600
 JAVA = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
 """Tuned for short runs."""
 
@@ -39,10 +38,10 @@ def python(name: str) -> list[str]:
     return [sys.executable, str(TESTS / "testing" / f"{name}.py")]
 
 
-def build(*words: object, inside: Path, within_s: float = BUILD_WITHIN_S) -> None:
+def build(*words: object, inside: Path) -> None:
     if not shutil.which(str(words[0])):
         pytest.skip(f"there is no {words[0]} here")
-    subprocess.run(list(map(str, words)), cwd=inside, check=True, timeout=within_s)
+    building.build(*words, inside=inside)
 
 
 def java_libraries(project: Path, scratch: Path) -> str:

@@ -28,7 +28,6 @@ CASES = [
 ]
 # Compiled programs mostly wait; the others need the CPU to start.
 JOBS = {"python": 8, "go": 25, "typescript": 6, "java": 6, "rust": 25}
-RUST_BUILDS_WITHIN_S = 3_000
 
 
 def python(name: str, _: Path) -> list[str]:
@@ -66,7 +65,7 @@ def rust(name: str, _: Path) -> list[str]:
     target = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "mainstay" / "examples"
     # What is set for the server's own build is not for others.
     unset = [word for variable in os.environ if variable.startswith(("CARGO", "RUST")) for word in ("-u", variable)]
-    build("env", *unset, f"CARGO_TARGET_DIR={target}", "cargo", "build", inside=EXAMPLES / "rust", within_s=RUST_BUILDS_WITHIN_S)
+    build("env", *unset, f"CARGO_TARGET_DIR={target}", "cargo", "build", inside=EXAMPLES / "rust")
     return [str(target / "debug" / name)]
 
 

@@ -7,8 +7,9 @@ import asyncio
 import shutil
 from pathlib import Path
 
+from support import building
+
 SOURCE = Path(__file__).resolve().parents[2] / "go"
-BUILD_WITHIN_S = 600.0
 CONNECTS_WITHIN_S = 30.0
 REPLAYS_WITHIN_S = 300.0
 
@@ -21,9 +22,7 @@ def is_possible() -> bool:
 async def build(scratch: Path) -> Path:
     """Builds the program and returns where it is."""
     program = scratch / "steps"
-    building = await asyncio.create_subprocess_exec("go", "build", "-o", str(program), "./steps", cwd=SOURCE)
-    if await asyncio.wait_for(building.wait(), BUILD_WITHIN_S):
-        raise RuntimeError("the worker of the Go SDK does not build")
+    await asyncio.to_thread(building.build, "go", "build", "-o", program, "./steps", inside=SOURCE)
     return program
 
 
