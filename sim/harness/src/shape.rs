@@ -84,6 +84,8 @@ pub struct Shape {
     pub access: bool,
     /// How nodes flush their state and purge their log, if not as usual.
     pub purges: Option<Purges>,
+    /// The part of the recorded conformance scenarios that is played in place of all other work.
+    pub conformance_part: Option<u64>,
     /// A deliberate bug.
     pub mutant: Option<Mutant>,
 }
@@ -120,6 +122,7 @@ impl Default for Shape {
             loses_majority: false,
             access: false,
             purges: None,
+            conformance_part: None,
             mutant: None,
         }
     }

@@ -71,6 +71,8 @@ pub enum Invariant {
     NoInternalErrors,
     /// Without a fault, no call fails with a retryable error.
     CalmCallsSucceed,
+    /// Responses are those that were recorded from Temporal.
+    ResponsesAsRecorded,
     /// Responses are those of a reference model, and what it says must happen does.
     ModelsHold,
     /// A message is acknowledged only after its delivery, and a replica is read only when it is up to date.

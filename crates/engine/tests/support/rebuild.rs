@@ -739,8 +739,8 @@ impl Rebuilt {
             A::WorkflowExecutionUnpausedEventAttributes(_) => self.paused = false,
             A::WorkflowPropertiesModifiedEventAttributes(a) => {
                 for (name, value) in a.upserted_memo.clone().unwrap_or_default().fields {
-                    let null = value.metadata.get("encoding").is_some_and(|e| e.as_ref() == b"binary/null");
-                    if null {
+                    let encoding = value.metadata.get("encoding").map_or(&[][..], AsRef::as_ref);
+                    if encoding == b"binary/null" || (encoding == b"json/plain" && value.data == "null") {
                         self.memo.remove(&name)
                     } else {
                         self.memo.insert(name, value)

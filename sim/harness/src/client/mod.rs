@@ -153,6 +153,13 @@ impl Client {
         Self { raw, stub: Stub::with_origin(channel, origin), admin, health, operator, identity: identity.into() }
     }
 
+    /// Sends an encoded request, which may be denied.
+    pub(crate) async fn send(&self, path: &str, mut request: Request<Frame>) -> Result<Response<Bytes>, Status> {
+        request.extensions_mut().insert(credentials::MayBeDenied);
+        let mut grpc = self.raw.clone().max_decoding_message_size(usize::MAX);
+        grpc.unary(request, path.parse().expect("a valid path"), BytesCodec).await
+    }
+
     /// One call of any method.
     pub(crate) async fn call_encoded(
         &self,
@@ -160,13 +167,8 @@ impl Client {
         request: &[u8],
         deadline: Duration,
     ) -> Result<DynamicMessage, Status> {
-        let path = format!("/{}/{}", method.parent_service().full_name(), method.name()).parse().expect("a valid path");
-        let mut grpc = self.raw.clone();
-        let send = |mut request: Request<Frame>| async move {
-            request.extensions_mut().insert(credentials::MayBeDenied);
-            grpc.unary(request, path, BytesCodec).await
-        };
-        let response = call(deadline, Frame::of_encoded(request), send).await?;
+        let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
+        let response = call(deadline, Frame::of_encoded(request), |request| self.send(&path, request)).await?;
         Ok(DynamicMessage::decode(method.output(), response).expect("a response decodes"))
     }
 

@@ -25,7 +25,7 @@ use crate::ledger::Ledger;
 use crate::oracle::{self, Remembered, Run};
 use crate::scenario::backup::{self, Source};
 use crate::scenario::versions::{self, retirement};
-use crate::scenario::{access, archive, lost_majority, upgrade};
+use crate::scenario::{access, archive, conformance, lost_majority, upgrade};
 use crate::shape::Shape;
 use crate::violation::{Invariant, ensure, violated};
 use crate::worker::plan::Plan;
@@ -150,6 +150,10 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
     let journal = Arc::new(Journal::default());
     let world = World::boot(&shape, &ledger);
     oracle::contracts::begin(world.nodes.iter().map(|node| node.handle.id()).collect());
+    if let Some(part) = shape.conformance_part {
+        conformance::play(&world, &ledger, shape.seed, part).await;
+        return Report::default();
+    }
     if shape.access {
         access::begin(&world).await;
     }

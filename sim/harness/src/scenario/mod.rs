@@ -4,6 +4,7 @@ pub mod access;
 pub mod archive;
 pub mod backup;
 mod cluster;
+pub(crate) mod conformance;
 mod engine_bug;
 pub mod lost_majority;
 mod members;
@@ -62,6 +63,8 @@ pub enum Scenario {
     LostMajority,
     /// All kinds of work on one node at a released feature level.
     OldLevel,
+    /// Responses are compared with those recorded from Temporal. It needs a checkout and Python.
+    Conformance,
     /// As `faults`, on one or three nodes, with workers of three versions that are ramped up and made current one after
     /// the other.
     Versions,
@@ -96,6 +99,7 @@ impl Shape {
             Scenario::Archive => archive::draw_shape,
             Scenario::LostMajority => lost_majority::draw_shape,
             Scenario::OldLevel => old_level::draw_shape,
+            Scenario::Conformance => conformance::draw_shape,
             Scenario::Versions => versions::draw_shape,
             Scenario::EngineBug => engine_bug::draw_shape,
             Scenario::WrongClock => wrong_clock::draw_shape,

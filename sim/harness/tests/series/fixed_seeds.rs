@@ -10,9 +10,13 @@ fn passes(scenario: Scenario, seed: u64) -> u128 {
     outcome.trace.hash
 }
 
+fn is_long() -> bool {
+    std::env::var_os("MAINSTAY_CLUSTER_LONG").is_some()
+}
+
 /// The gate plays every fourth seed, and `cargo xtask test --long` all.
 fn all_pass(scenario: Scenario, seeds: RangeInclusive<u64>) {
-    let step = if std::env::var_os("MAINSTAY_CLUSTER_LONG").is_some() { 1 } else { 4 };
+    let step = if is_long() { 1 } else { 4 };
     seeds.step_by(step).for_each(|seed| _ = passes(scenario, seed));
 }
 
@@ -50,6 +54,13 @@ fn work_with_crashes_passes() {
 #[test]
 fn work_with_every_fault_passes() {
     all_pass(Scenario::Faults, 6..=30);
+}
+
+/// A hundred seeds have all recorded scenarios.
+#[test]
+fn conformance_passes_and_repeats() {
+    assert_eq!(passes(Scenario::Conformance, 1), passes(Scenario::Conformance, 1));
+    all_pass(Scenario::Conformance, 2..=if is_long() { 100 } else { 14 });
 }
 
 #[test]

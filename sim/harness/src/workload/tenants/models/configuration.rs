@@ -29,6 +29,13 @@ pub(super) fn has(feature: u32) -> bool {
     LEVEL.get() >= feature
 }
 
+/// Turns everything on or off that is off by default. Other namespaces of a simulated cluster have it on.
+pub(crate) fn switch_optional_features(namespaces: &[String], is_on: bool) {
+    let switches = if is_on { Switches::ALL } else { Switches::default() };
+    let settings = NamespaceSettings { rps: 0, deployment_reads: 0, workflow_pause: is_on, switches };
+    FILE.with_borrow(|(overrides, _)| overrides.set(namespaces.iter().map(|name| (name.clone(), settings)).collect()));
+}
+
 fn configure(namespace: &str, limits: Limits, switches: Switches) {
     FILE.with_borrow_mut(|(overrides, all)| {
         all.insert(namespace.into(), limits);
