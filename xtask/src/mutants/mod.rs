@@ -197,7 +197,7 @@ fn in_parallel<T>(
 
 fn result(Verdict { found, clean, changed, .. }: &Verdict) -> String {
     match found {
-        Some((seed, invariant)) => format!("{}: seed {seed}, {invariant}", sample::FOUND),
+        Some((seed, invariant)) => format!("{}: seed {}, {invariant}", sample::FOUND, simulator::arguments(*seed)),
         None => format!("{}: {changed} of {clean} traces changed", sample::SURVIVED),
     }
 }

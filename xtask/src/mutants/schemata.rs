@@ -12,6 +12,9 @@ pub const VARIABLE: &str = "MAINSTAY_MUTANT";
 /// Begins the line that a process prints when it first reaches a mutant, whether that is on or not.
 pub const REACHED: &str = "reached mutant ";
 
+/// Follows the name in a second such line, when a condition first differs from the constant that would replace it.
+pub const DIFFERS: &str = " differs";
+
 /// The text of each file that has mutants, with all of them in it. The failure lists those that no longer fit the code.
 pub fn rewrite_all(top: &Path, mutants: &[Mutant]) -> Result<BTreeMap<String, String>, Failure> {
     let mut by_file: BTreeMap<&str, Vec<&Mutant>> = BTreeMap::new();
@@ -57,7 +60,16 @@ fn switch(Mutant { name, original, replacement, .. }: &Mutant) -> String {
     let is_on = format!(
         "{{ static ON: ::std::sync::LazyLock<bool> = ::std::sync::LazyLock::new(|| {{ {tell}; {is_named} }}); *ON }}"
     );
-    let choice = format!("if {is_on} {{ {replacement} }} else {{ {original} }}");
+    let observed = if ["true", "false"].contains(&replacement.as_str()) {
+        let once = "static TOLD: ::std::sync::Once = ::std::sync::Once::new()";
+        let tell = format!("TOLD.call_once(|| ::std::println!(\"{REACHED}{name}{DIFFERS}\"))");
+        format!(
+            "let value = ::std::convert::identity({original}); if value != {replacement} {{ {once}; {tell} }} value"
+        )
+    } else {
+        original.clone()
+    };
+    let choice = format!("if {is_on} {{ {replacement} }} else {{ {observed} }}");
     // A call binds as tightly as parentheses, and is not warned of where they would be needless.
     if original.ends_with(';') { choice } else { format!("::std::convert::identity({choice})") }
 }
@@ -75,8 +87,13 @@ mod tests {
 
     #[test]
     fn the_variable_switches_one_mutant_on() {
-        let source = "fn main() {\n    let mut n = 1;\n    n += 10;\n    print!(\"{}\", 2 * n.min(100));\n}\n";
-        let mutants = [&mutant("wrong", "n.min(100)", "n + 1"), &mutant("forgotten", "n += 10;", "")];
+        let source = "fn main() {\n    let mut n = 1;\n    if n > 0 && n < 9 { n += 10; }\n    print!(\"{}\", 2 * n.min(100));\n}\n";
+        let mutants = [
+            &mutant("wrong", "n.min(100)", "n + 1"),
+            &mutant("forgotten", "n += 10;", ""),
+            &mutant("never", "n > 0", "false"),
+            &mutant("always", "n < 9", "true"),
+        ];
         let text = rewrite(source, &mutants).expect("rewritten");
         assert_eq!(text.lines().count(), source.lines().count());
         let scratch = std::env::temp_dir().join(format!("xtask-schemata-{}", std::process::id()));
@@ -89,7 +106,9 @@ mod tests {
         });
         fs::remove_dir_all(scratch).expect("removed");
         assert!(compiled.expect("rustc starts").success());
-        assert_eq!(printed, ["22", "24", "2"].map(|sum| format!("{REACHED}forgotten\n{REACHED}wrong\n{sum}")));
+        let reached =
+            ["never", "never differs", "always", "forgotten", "wrong"].map(|name| format!("{REACHED}{name}\n"));
+        assert_eq!(printed, ["22", "24", "2"].map(|sum| reached.concat() + sum));
     }
 
     #[test]

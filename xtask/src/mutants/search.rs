@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use super::schemata::DIFFERS;
 use super::simulator::{Ending, OVER_TIME};
 use crate::Failure;
 
@@ -41,7 +42,7 @@ impl<'a> Search<'a> {
 
     pub fn decide(&self, mutant: &str) -> Result<Verdict, Failure> {
         let mut verdict = Verdict::default();
-        for &seed in self.controls.keys() {
+        for seed in self.order(mutant) {
             if verdict.cpu >= self.budget {
                 break;
             }
@@ -69,6 +70,15 @@ impl<'a> Search<'a> {
             }
         }
         Ok(verdict)
+    }
+
+    /// Most seeds reach a guard, and few need it. Those that are known to come first.
+    fn order(&self, mutant: &str) -> Vec<u64> {
+        let (line, mut seeds) = (format!("{mutant}{DIFFERS}"), Vec::from_iter(self.controls.keys().copied()));
+        seeds.sort_by_key(
+            |seed| !matches!(self.controls[seed].get(), Some(Ok(Ending::Clean(it))) if it.reached.contains(&line)),
+        );
+        seeds
     }
 
     /// How one of the seeds ends without a mutant.
@@ -119,6 +129,16 @@ mod tests {
         assert_eq!(search.decide("harmless"), Ok(Verdict { found: None, cpu: 10 * RUN, clean: 10, changed: 1 }));
         assert_eq!(search.decide("unreached"), Ok(Verdict::default()));
         assert_eq!(*controls.lock().expect("locked"), Vec::from_iter(1..20), "each once");
+    }
+
+    #[test]
+    fn order_of_seeds_begins_where_a_condition_differs() {
+        let play = |_: Option<&str>, seed: u64, _: Duration| {
+            Ok((reaching(if seed == 3 { &["bug", "bug differs"] } else { &["bug"] }), RUN))
+        };
+        let search = Search::new(&play, 1..5, RUN);
+        (1..5).for_each(|seed| _ = search.control(seed));
+        assert_eq!([search.order("bug"), search.order("other")], [[3, 1, 2, 4], [1, 2, 3, 4]]);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Plays one seed of `swarm` in a process of its own, so that a mutant that aborts or spins ends nothing else.
+//! Plays one seed in a process of its own, so that a mutant that aborts or spins ends nothing else.
 
 use std::io::Read;
 use std::path::Path;
@@ -34,12 +34,17 @@ pub enum Ending {
     Killed,
 }
 
+/// The arguments of `replay` for a seed of the search. Every fifth one stands for a seed of `conformance`.
+pub fn arguments(seed: u64) -> String {
+    if seed.is_multiple_of(5) { format!("{} --scenario conformance", seed / 5) } else { seed.to_string() }
+}
+
 /// Plays a seed with at most so much CPU time, and says how much it took.
 pub fn play(binary: &Path, mutant: Option<&str>, seed: u64, limit: Duration) -> Result<(Ending, Duration), Failure> {
     let failed = |error| format!("{}: {error}", binary.display());
     let mut command = Command::new(binary);
     // Not `run`, whose child process would be neither measured nor ended.
-    command.args(["replay", &seed.to_string(), "--scenario", "swarm", "--quiet"]);
+    command.args(["replay", "--quiet"]).args(arguments(seed).split(' '));
     command.env(VARIABLE, mutant.unwrap_or_default()).stdout(Stdio::piped()).stderr(Stdio::null());
     let (began, mut child) = (Instant::now(), command.spawn().map_err(failed)?);
     let mut output = child.stdout.take().ok_or("the simulator has no output")?;
