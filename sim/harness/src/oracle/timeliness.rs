@@ -47,8 +47,11 @@ pub fn attempt_begins(ledger: &Ledger, execution: &WorkflowExecution, task: &Pol
     let key = (execution.run_id.clone(), task.activity_id.clone());
     let before = ledger.promises().attempts.insert(key, attempt);
     let Some(before) = before.filter(|before| before.number < task.attempt && !before.has_failed) else { return };
-    // The servers' time may run a tenth slower while it goes back to a corrected clock.
-    let silent = before.heartbeat_timeout.map(|timeout| before.heartbeat_after * 9 / 10 + timeout);
+    // The heartbeat's time is true time. The servers' time may run a tenth slower while it goes back to a corrected clock, and a
+    // shard's stands still after a leader whose clock was ahead by too little to be outvoted.
+    let trusted_jump = ledger.promises().tolerance.saturating_sub(TOLERANCE);
+    let heartbeat_after = (before.heartbeat_after * 9 / 10).saturating_sub(trusted_jump);
+    let silent = before.heartbeat_timeout.map(|timeout| heartbeat_after + timeout);
     let due = before.started + silent.map_or(before.start_to_close, |silent| silent.min(before.start_to_close));
     if started + TOLERANCE < due && ledger.promises().given_up.contains(&before.token) {
         return sometimes!("excuse: chaos has given up an attempt");
