@@ -4,6 +4,7 @@ import os
 import signal
 import subprocess
 import sys
+from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
 
@@ -59,7 +60,12 @@ class Machine:
         self._first = 0
 
     def __enter__(self) -> "Machine":
-        self.boot()
+        try:
+            self.boot()
+        except BaseException:
+            if self._process:
+                self.shut_down()
+            raise
         return self
 
     def __exit__(self, kind: type | None, error: BaseException | None, trace: TracebackType | None) -> None:
@@ -79,8 +85,10 @@ class Machine:
         assert self._process and self._process.poll() is None, "systemd-nspawn ended"
         pid = self._process.pid
         for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split():
-            if Path(f"/proc/{child}/comm").read_text().strip() == "systemd":
-                self._first = int(child)
+            # The child that prepares the namespaces exits at about this time.
+            with suppress(FileNotFoundError, ProcessLookupError):
+                if Path(f"/proc/{child}/comm").read_text().strip() == "systemd":
+                    self._first = int(child)
         return self._first > 0
 
     def shut_down(self) -> None:
