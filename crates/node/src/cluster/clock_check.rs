@@ -93,11 +93,13 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
 async fn compare<R: Runtime>(node: &Node<R>, agreed: &AgreedTime<R>) -> Option<(Reading<R>, bool)> {
     let voters: Vec<BTreeSet<u64>> = node.groups().map(|group| group.members().voters).collect();
     let needed = voters.iter().filter(|voters| voters.contains(&node.id())).map(|voters| voters.len() / 2 + 1).min();
+    let is_voter = needed.is_some();
     // A node without a vote leads nothing, but needs the time for its task queues.
     let needed = needed.unwrap_or(2);
     let mut others: BTreeSet<u64> = voters.into_iter().flatten().collect();
     others.remove(&node.id());
-    let majority = node.group(METADATA_GROUP).ok()?.members().voters.len() / 2 + 1;
+    // A node that joins may know the voters of a shard before those of the metadata group, and must not be a majority by itself.
+    let majority = (node.group(METADATA_GROUP).ok()?.members().voters.len() / 2 + 1).max(needed);
     let ask =
         async |node_id| (node_id, status::status_of(node, &MemberRecord { node_id, ..MemberRecord::default() }).await);
     let all = others.len();
@@ -121,7 +123,7 @@ async fn compare<R: Runtime>(node: &Node<R>, agreed: &AgreedTime<R>) -> Option<(
                 answering.push(id);
             }
             Some(_) => {}
-            None if found.is_none() || readings.len() >= all || agreeing > readings.len() => return found,
+            None if found.is_none() || is_voter && readings.len() >= all || agreeing > readings.len() => return found,
             None => {
                 if let Some(time) = agreed.here_or_at(node, &answering).await {
                     sometimes!("clock: an earlier agreement decides between two clocks");
