@@ -48,7 +48,6 @@ const USAGE: u8 = 2;
 
 /// Does what the command line says.
 pub fn main() -> ExitCode {
-    mainstay_storage_rocksdb::tune_allocator();
     let mut typed: Vec<OsString> = std::env::args_os().collect();
     // How the SDKs start their time-skipping server.
     if typed.get(1).and_then(|word| word.to_str()).is_some_and(|word| word.parse::<u16>().is_ok()) {
@@ -62,6 +61,10 @@ pub fn main() -> ExitCode {
         Ok(read) => read,
         Err(refused) => return refused.print(&Cli::command()),
     };
+    // A restore writes on one thread, so glibc keeps little. Mapping each buffer anew would cost it a fifth more time.
+    if !matches!(cli.command, Command::Backup { .. }) {
+        mainstay_storage_rocksdb::tune_allocator();
+    }
     if let Command::Query(flags) = &cli.command {
         return query::run(&cli.global, flags);
     }
