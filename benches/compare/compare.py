@@ -10,6 +10,7 @@ A second table counts what Mainstay does for one workflow, in one further run fo
 import argparse
 import itertools
 import json
+import os
 import shutil
 import subprocess
 import sys
@@ -26,7 +27,7 @@ sys.path.insert(0, str(HERE.parent))
 
 import counts
 from load import ACTIVITIES, CACHE, KINDS, Figures, build, machine, measure, spread
-from servers import Subject, listens, mainstay, running, secured, until
+from servers import Subject, cpu_and_memory, listens, mainstay, running, secured, until
 from support import free_port
 
 RESTATE = ["@restatedev/restate-server@1", "@restatedev/restate-sdk@1"]
@@ -99,6 +100,21 @@ def install(peers: list[str]) -> Path:
     return load
 
 
+@contextmanager
+def relative_cpu(subject: Subject, ratios: list[float]) -> Iterator[None]:
+    """Adds the server's CPU time in the block, divided by that of clients and workers. A machine that changes its speed changes both."""
+
+    def seconds() -> tuple[float, float]:
+        server, everything = (cpu_and_memory(roots)[0] for roots in ([process.pid for process in subject.processes], [os.getpid()]))
+        own = os.times()
+        return server, everything - server - own.user - own.system
+
+    before = seconds()
+    yield
+    server, load = (end - begin for begin, end in zip(before, seconds(), strict=True))
+    ratios.append(server / load)
+
+
 def table(found: dict[tuple[int, str], list[Figures]]) -> Iterator[str]:
     yield "| clients | server | processor ms a workflow | times Mainstay's | workflows a second | median ms | 99 % within ms | MiB |"
     yield "|---|---|---|---|---|---|---|---|"
@@ -126,6 +142,7 @@ def main() -> None:
     peers = [peer for peer in peers if given.load == "steps" or peer != "restate"]
     load = install(peers)
     found: dict[tuple[int, str], list[Figures]] = {}
+    relative: dict[tuple[int, str], list[float]] = {}
     counted: dict[tuple[int, str], counts.Counts] = {}
     with tempfile.TemporaryDirectory(prefix="mainstay-compare-") as scratch:
         for number, clients in itertools.product(range(given.rounds), given.clients):
@@ -139,11 +156,13 @@ def main() -> None:
                 starts["temporal"] = temporal
             if "restate" in peers:
                 starts["restate"] = lambda data: restate(given.nodes, data)
-            for name, start in starts.items():
+            # None is always the first.
+            for name, start in reversed(starts.items()) if number % 2 else starts.items():
                 data = Path(scratch) / f"{number}-{clients}-{name.replace(' ', '-')}"
                 data.mkdir()
                 with start(data) as subject:
-                    figures = measure(subject, load, clients, given.seconds, kind=given.load)
+                    observer = relative_cpu(subject, relative.setdefault((clients, name), []))
+                    figures = measure(subject, load, clients, given.seconds, observer=observer, kind=given.load)
                 shutil.rmtree(data, ignore_errors=True)
                 found.setdefault((clients, name), []).append(figures)
                 print(f"round {number + 1}, {clients} clients, {name}: {figures.cpu_ms:.2f} ms, {figures.per_second:.0f} a second", flush=True)
@@ -153,6 +172,9 @@ def main() -> None:
                 counted[clients, name] = counts.count(binary, given.nodes, Path(own), load, clients, given.seconds, given.load)
     print(f"\n{given.nodes} node(s), load {given.load}, {ACTIVITIES} activities or children a workflow; {machine()}; medians of {given.rounds}\n")
     print("\n".join([*table(found), "", *counts.table(counted)]))
+    for clients in given.clients if given.before else []:
+        changes = [now / before for now, before in zip(relative[clients, "mainstay"], relative[clients, "before"], strict=True)]
+        print(f"{clients} clients: {spread(changes, 2)} times the CPU of --before, each relative to its clients and workers")
 
 
 if __name__ == "__main__":
