@@ -211,7 +211,8 @@ impl LogStore for RocksLog {
     fn write(&self, ops: &[LogOp]) -> Result<(), StorageError> {
         let mut known = self.lock();
         let mut changed: BTreeMap<u32, LogBounds> = BTreeMap::new();
-        let mut batch = WriteBatch::default();
+        // Growing it would copy it. The extra is for keys and lengths.
+        let mut batch = WriteBatch::with_capacity_bytes(ops.iter().map(|op| op.size() as usize + 256).sum());
         for op in ops {
             let before = match changed.remove(&op.group()) {
                 Some(bounds) => bounds,

@@ -1,4 +1,4 @@
-//! The allocator of the server's Rust code, and a count of the bytes in use, which mimalloc keeps only in its debug builds.
+//! mimalloc, and a count of the bytes in use, which it keeps only in its debug builds.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
@@ -34,18 +34,17 @@ fn count(change: isize) {
     }
 }
 
-/// What Rust code has allocated and not freed.
+/// What Rust code has allocated and not freed, and what the thread caches hold.
 #[must_use]
 pub fn allocated_bytes() -> f64 {
     ALLOCATED.load(Relaxed) as f64
 }
 
-/// mimalloc, with a count. Inlined, the count would be repeated at every place that allocates or frees.
-pub struct Allocator;
+/// Its methods are not inlined, so that the path through the thread cache stays short.
+pub(super) struct CountedHeap;
 
 // SAFETY: each method passes its arguments and its result through, and counting neither uses this allocator nor unwinds.
-#[expect(unsafe_code, unsafe_op_in_unsafe_fn, reason = "an allocator's interface is unsafe")]
-unsafe impl GlobalAlloc for Allocator {
+unsafe impl GlobalAlloc for CountedHeap {
     #[inline(never)]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count(layout.size().cast_signed());
