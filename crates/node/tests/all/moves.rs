@@ -24,7 +24,9 @@ async fn settled(node: &Node<TokioRuntime>, shards: usize) -> GetClusterStatusRe
         let status = node.cluster_status().await;
         let is_placed = status.replicas.len() == shards && status.replicas.iter().all(|known| known.placed);
         let held = |node: &mainstay_api::admin::NodeStatus| node.groups.iter().all(|one| one.voter || one.group == 0);
-        if is_placed && status.next_move.is_empty() && status.nodes.iter().all(held) {
+        // No move to a member is planned while it counts as dead, as it may for a moment on a busy machine.
+        let are_alive = status.nodes.iter().flat_map(|node| &node.member).all(|member| member.alive);
+        if is_placed && are_alive && status.next_move.is_empty() && status.nodes.iter().all(held) {
             return status;
         }
         assert!(begun.elapsed() < SETTLED_WITHIN, "it does not settle: {status:#?}");
