@@ -130,23 +130,34 @@ def test_result_that_a_full_disk_has_refused_is_awaited_before_its_timeout(tmp_p
         client.call("RespondActivityTaskCompleted", **result)
 
 
-def test_follower_that_is_full_of_deleted_workflows_makes_room_for_its_snapshot(tmp_path: Path) -> None:
+@pytest.mark.parametrize("leader", ["same", "new"])
+def test_follower_that_is_full_of_deleted_workflows_makes_room_for_its_snapshot(tmp_path: Path, leader: str) -> None:
     with on_small_disks(tmp_path, 3, 400, lambda command: [*command, "--shards", "1", "--disk-budget", "64MiB"]) as (servers, disks):
         client, away = PlainClient(servers[0]), servers[2]
-        for number in range(20):
+        # Their space must cover the snapshot and the 26 MiB that RocksDB preallocates.
+        for number in range(42):
             until(lambda number=number: not is_refused(lambda: client.start(f"w{number}", 1_000_000, request_id=str(number))))
-        until(lambda: PlainClient(away).count("Any") == 20)
+        until(lambda: PlainClient(away).count("Any") == 42)
         away.stop()
+        for number in range(22):
+            client.delete(f"w{number}")
         # More than the log keeps for a peer.
-        for number in range(20, 130):
+        for number in range(42, 152):
             client.delete(f"w{number - 20}")
             until(lambda number=number: not is_refused(lambda: client.start(f"w{number}", 1_000_000, request_id=str(number))))
-        for number in range(110, 127):
+        for number in range(132, 149):
             client.delete(f"w{number}")
         # Even without its log, it has less than the 128 MiB that replication leaves free.
         (disks[2] / "filler").write_bytes(bytes(int(400 - size_mib(disks[2] / "data" / "state") - 124) << 20))
-        away.start()
-        servers[1].kill()
-        until(lambda: client.history("w129"), ignoring=grpc.RpcError, within_s=90)
-        client.delete("w129")
+        if leader == "same":
+            away.start()
+            servers[1].kill()
+        else:
+            # It has to find out that the follower needs a snapshot.
+            servers[1].kill()
+            servers[0].kill()
+            servers[0].spawn()
+            away.start()
+        until(lambda: client.history("w151"), ignoring=grpc.RpcError, within_s=90)
+        client.delete("w151")
         servers[1].start()
