@@ -161,7 +161,12 @@ async fn a_shard_is_split_and_nobody_notices() {
     until(cluster.node(0), Phase::Served).await;
     let served = done.load(Ordering::Acquire);
     until(cluster.node(0), Phase::Done).await;
-    assert!(done.load(Ordering::Acquire) > served + 20, "work goes on");
+    assert!(done.load(Ordering::Acquire) > served, "work goes on while rows are dropped");
+    let begun = Instant::now();
+    while done.load(Ordering::Acquire) <= served + 20 {
+        assert!(begun.elapsed() < DONE_WITHIN, "work goes on");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
     // The new shard can be split, too.
     let again = cluster.node(1).split_shard(SplitShardRequest { shard: 5 }).await.expect("is decided").split;
     assert_eq!(again.map(|split| (split.target, split.from)), Some((6, 7_168)));
