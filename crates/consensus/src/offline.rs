@@ -151,7 +151,7 @@ pub fn replay(
 /// If that cannot be read.
 pub fn set_aside(group: u32, range: &StateRange) -> Result<Option<String>, StorageError> {
     if crate::state::install::is_dormant(group, range)? {
-        return Ok(Some("this node is no member of the group any more".into()));
+        return Ok(Some("this node is no member of the group any more, or has made room for a snapshot".into()));
     }
     if crate::state::install::interrupted(group, range)?.is_some() {
         return Ok(Some(

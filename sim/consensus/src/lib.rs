@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use mainstay_consensus::{Config, Error, Log, LogLimits, Peers};
+use mainstay_consensus::{Config, DiskReserve, Error, Log, LogLimits, Peers};
 use mainstay_runtime::{AsyncRuntime, Instant, Runtime};
 use mainstay_sim_runtime::net::{self, Effect, Rule, RuleId};
 use mainstay_sim_runtime::{
@@ -90,6 +90,7 @@ struct Process {
     /// Until then it accepts connections, and has no replica.
     may_open: AtomicBool,
     started: Mutex<Option<Group>>,
+    disk_reserve: Mutex<Arc<DiskReserve>>,
 }
 
 /// A machine.
@@ -138,7 +139,9 @@ async fn run_process(id: u64, nodes: u64, disk: Arc<Disk>, process: Arc<Process>
     }
     let config = process.config.lock().expect("not poisoned").clone();
     let machine = Arc::new(Rows::new(GROUP, state));
-    let group = Group::start(GROUP.into(), id, Log::start(log), machine, config, Some(peers)).await;
+    let log = Log::start(log);
+    *process.disk_reserve.lock().expect("not poisoned") = log.disk_reserve().clone();
+    let group = Group::start(GROUP.into(), id, log, machine, config, Some(peers)).await;
     *process.started.lock().expect("not poisoned") = Some(group.expect("starts"));
     std::future::pending().await
 }
@@ -229,6 +232,11 @@ impl Cluster {
     #[must_use]
     pub fn disk(&self, id: u64) -> Arc<Disk> {
         self.hosts[&id].disk.clone()
+    }
+
+    /// Sets how many more bytes a running node stores of what its leader sends.
+    pub fn set_room(&self, id: u64, bytes: u64) {
+        self.hosts[&id].process.disk_reserve.lock().expect("not poisoned").set(bytes);
     }
 
     /// Whether a node has stopped itself.

@@ -7,7 +7,7 @@
 
 use mainstay_runtime::Runtime;
 
-use crate::state::quarantine::NO_MEMBER;
+use crate::state::quarantine::{NO_MEMBER, ROWS_DELETED};
 use crate::{Error, Group, Machine};
 
 impl<R: Runtime, M: Machine> Group<R, M> {
@@ -33,7 +33,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     /// Why the replica here is in quarantine, unless it only is dormant, or was so and waits for its state.
     #[must_use]
     pub fn fault(&self) -> Option<String> {
-        self.quarantined().filter(|reason| reason != NO_MEMBER)
+        self.quarantined().filter(|reason| reason != NO_MEMBER && reason != ROWS_DELETED)
     }
 
     /// Whether the replica here is dormant.

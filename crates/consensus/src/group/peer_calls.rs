@@ -351,16 +351,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         let (vote, prev) = (append.vote, append.prev);
         let last = append.entries.last().map(|entry| entry.log_id).or(prev);
         let is_heartbeat = append.entries.is_empty();
-        // openraft remembers a commit also from an append that does not match, and would apply it to the log of the
-        // next leader if this one turns out to have diverged.
-        let may_match = {
-            let tail = self.log.tail();
-            prev <= tail.last() || tail.committed().is_none_or(|own| self.confirmed.has(vote.leader_id, own))
-        };
         if !is_heartbeat && let Err(full) = self.disk_reserve.take(bytes) {
-            if may_match {
-                return Err(full);
-            }
             // A new leader finds the end of this log by conflicts. Only then does it send the snapshot that makes room.
             let probe = Append { entries: Vec::new(), commit: None, ..append };
             return match self.raft.append_entries(probe.into()).await.map_err(said)? {
@@ -368,6 +359,12 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
                 _ => Err(full),
             };
         }
+        // openraft remembers a commit also from an append that does not match, and would apply it to the log of the
+        // next leader if this one turns out to have diverged.
+        let may_match = {
+            let tail = self.log.tail();
+            prev <= tail.last() || tail.committed().is_none_or(|own| self.confirmed.has(vote.leader_id, own))
+        };
         let is_passed = may_match && self.pacer.passes(R::Instant::now(), !is_heartbeat, last, append.commit);
         let append = Append { commit: append.commit.min(last).filter(|_| is_passed), ..append };
         let mut answer = pin!(self.raft.append_entries(append.into()));

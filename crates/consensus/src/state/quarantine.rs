@@ -14,6 +14,8 @@ use tokio::sync::Notify;
 
 /// The reason of a dormant replica.
 pub(crate) const NO_MEMBER: &str = "this node is no member of the group";
+/// The same once it is needed again.
+pub(crate) const ROWS_DELETED: &str = "its rows were deleted, and it waits for those of the leader";
 
 /// Requests for a state that are remembered. One is repeated twice a second while the leader is still sending an earlier one.
 const REQUESTS_KEPT: usize = 2_048;
@@ -84,7 +86,9 @@ impl Quarantine {
 
     /// The node is to be a member again: a dormant replica is rebuilt now.
     pub fn end_dormancy(&self) {
-        if std::mem::take(&mut self.lock().dormant) {
+        let mut state = self.lock();
+        if state.dormant {
+            *state = State { reason: Some(ROWS_DELETED.to_owned()), dormant: false };
             self.begun.notify_one();
         }
     }

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use mainstay_consensus::Config;
+use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_consensus::ledger::Ledger;
 use mainstay_sim_consensus::{Client, Cluster, play, sleep, until};
-use mainstay_sim_runtime::draw;
+use mainstay_sim_runtime::{SimRuntime, draw};
 
 /// A log that is purged at once.
 fn short_log() -> Config {
@@ -125,5 +126,45 @@ fn crashes_during_an_install_do_no_harm() {
             cluster.start(behind).await;
             ledger.check(&cluster.agree().await);
         }
+    });
+}
+
+#[test]
+fn full_follower_makes_room_although_its_last_entry_is_of_a_later_term_than_the_probe() {
+    play(1..=4, || async {
+        let mut cluster = Cluster::of(3, 3, short_log()).await;
+        let ledger = Ledger::default();
+        write(&cluster, &ledger, 1, 20).await;
+        cluster.agree().await;
+        let leader = cluster.leader().await;
+        let mut others = [leader % 3 + 1, (leader + 1) % 3 + 1];
+        // Full nodes vote and store no entries, so each of two leaders ends with entries that only it has.
+        others.iter().for_each(|id| cluster.set_room(*id, 0));
+        for number in 0..40 {
+            let group = cluster.group(leader).clone();
+            drop(SimRuntime::spawn(async move { drop(group.propose(format!("2.{number}").into()).await) }));
+        }
+        sleep(Duration::from_millis(200)).await;
+        cluster.kill(leader).await;
+        until("nobody is elected", || others.iter().any(|id| cluster.group(*id).is_leader())).await;
+        others.sort_by_key(|id| cluster.group(*id).is_leader());
+        let [third, full] = others;
+        sleep(Duration::from_millis(200)).await;
+        cluster.kill(full).await;
+        sleep(Duration::from_millis(200)).await;
+        cluster.set_room(third, u64::MAX);
+        cluster.start(leader).await;
+        write(&cluster, &ledger, 3, 1).await;
+        compact(&cluster, leader, 40).await;
+
+        cluster.start(full).await;
+        cluster.set_room(full, 0);
+        until("the stale rows are not deleted", || {
+            cluster.group(full).quarantined().is_some_and(|reason| reason.contains("waits for those of the leader"))
+        })
+        .await;
+        assert!(cluster.group(full).machine().all().is_empty() && cluster.group(full).fault().is_none());
+        cluster.set_room(full, u64::MAX);
+        ledger.check(&cluster.agree().await);
     });
 }
