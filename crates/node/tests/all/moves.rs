@@ -4,14 +4,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use mainstay_api::admin::{GetClusterStatusResponse, MoveShardRequest};
 use mainstay_base::EntityKind;
 use mainstay_node::{Node, Service};
 use mainstay_runtime_tokio::TokioRuntime;
 
-use crate::cluster::{Cluster, events, namespace, start_workflow};
+use crate::cluster::{Cluster, events, eventually, namespace, start_workflow};
 use crate::splits::{check, look, work};
 
 const SETTLED_WITHIN: Duration = Duration::from_secs(90);
@@ -19,19 +19,19 @@ const SHARDS: usize = 4;
 
 /// Waits until no replica moves or is to move, and every replica is up to date.
 async fn settled(node: &Node<TokioRuntime>, shards: usize) -> GetClusterStatusResponse {
-    let begun = Instant::now();
-    loop {
+    eventually(SETTLED_WITHIN, async || {
         let status = node.cluster_status().await;
         let is_placed = status.replicas.len() == shards && status.replicas.iter().all(|known| known.placed);
         let held = |node: &mainstay_api::admin::NodeStatus| node.groups.iter().all(|one| one.voter || one.group == 0);
         // No move to a member is planned while it counts as dead, as it may for a moment on a busy machine.
         let are_alive = status.nodes.iter().flat_map(|node| &node.member).all(|member| member.alive);
         if is_placed && are_alive && status.next_move.is_empty() && status.nodes.iter().all(held) {
-            return status;
+            Ok(status)
+        } else {
+            Err(Box::new(status))
         }
-        assert!(begun.elapsed() < SETTLED_WITHIN, "it does not settle: {status:#?}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    })
+    .await
 }
 
 /// Replicas of shards by node.
@@ -126,11 +126,7 @@ async fn replicas_are_kept_through_deaths_and_splits() {
     let status = settled(cluster.node(2), SHARDS).await;
     assert!(loads(&status).values().all(|load| (2..=3).contains(load)), "{status:#?}");
     let request = mainstay_api::admin::SplitShardRequest { shard: 2 };
-    let begun = Instant::now();
-    while let Err(error) = cluster.node(4).split_shard(request).await {
-        assert!(begun.elapsed() < SETTLED_WITHIN, "{error}");
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
+    eventually(SETTLED_WITHIN, async || cluster.node(4).split_shard(request).await).await;
     crate::splits::until_done(cluster.node(3)).await;
     settled(cluster.node(3), SHARDS + 1).await;
     for at in 0..5 {

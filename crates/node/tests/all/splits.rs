@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use mainstay_api::admin::SplitShardRequest;
 use mainstay_api::log::{self, command::Op};
@@ -16,7 +16,7 @@ use mainstay_base::EntityKind;
 use mainstay_node::{Node, Service};
 use mainstay_runtime_tokio::TokioRuntime;
 
-use crate::cluster::{Cluster, close, command, complete, events, execute, namespace, start_workflow};
+use crate::cluster::{Cluster, close, command, complete, events, eventually, execute, namespace, start_workflow};
 
 const WAIT: Duration = Duration::from_secs(20);
 const DONE_WITHIN: Duration = Duration::from_secs(90);
@@ -119,11 +119,11 @@ async fn phase(node: &Node<TokioRuntime>) -> Option<Phase> {
 }
 
 async fn until(node: &Node<TokioRuntime>, wanted: Phase) {
-    let begun = Instant::now();
-    while phase(node).await.is_none_or(|phase| phase < wanted) {
-        assert!(begun.elapsed() < DONE_WITHIN, "{:?}", node.cluster_status().await.splits);
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    eventually(DONE_WITHIN, async || {
+        let phase = phase(node).await;
+        (phase >= Some(wanted)).then_some(()).ok_or(phase)
+    })
+    .await;
 }
 
 pub(crate) async fn until_done(node: &Node<TokioRuntime>) {
@@ -162,19 +162,19 @@ async fn a_shard_is_split_and_nobody_notices() {
     let served = done.load(Ordering::Acquire);
     until(cluster.node(0), Phase::Done).await;
     assert!(done.load(Ordering::Acquire) > served, "work goes on while rows are dropped");
-    let begun = Instant::now();
-    while done.load(Ordering::Acquire) <= served + 20 {
-        assert!(begun.elapsed() < DONE_WITHIN, "work goes on");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    eventually(DONE_WITHIN, async || {
+        (done.load(Ordering::Acquire) > served + 20).then_some(()).ok_or("work has stopped")
+    })
+    .await;
     // The new shard can be split, too.
     let again = cluster.node(1).split_shard(SplitShardRequest { shard: 5 }).await.expect("is decided").split;
     assert_eq!(again.map(|split| (split.target, split.from)), Some((6, 7_168)));
-    let begun = Instant::now();
-    while cluster.node(1).cluster_status().await.splits.len() < 2 || phase(cluster.node(1)).await != Some(Phase::Done) {
-        assert!(begun.elapsed() < DONE_WITHIN, "the second split does not end");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    eventually(DONE_WITHIN, async || {
+        let splits = cluster.node(1).cluster_status().await.splits;
+        (splits.len() >= 2).then_some(()).ok_or(splits)
+    })
+    .await;
+    until(cluster.node(1), Phase::Done).await;
     ends.store(true, Ordering::Release);
     let mut numbers = Vec::new();
     for client in clients {

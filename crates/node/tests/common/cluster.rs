@@ -328,9 +328,20 @@ pub(crate) async fn events(node: &Node<Rt>, workflow_id: &str) -> usize {
 
 /// Waits until something is so.
 pub(crate) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
+    eventually(WAIT, async || holds().then_some(()).ok_or(what)).await;
+}
+
+/// Repeats an attempt until it succeeds. Panics with its last error.
+pub(crate) async fn eventually<T, E: std::fmt::Debug>(
+    within: Duration,
+    mut attempt: impl AsyncFnMut() -> Result<T, E>,
+) -> T {
     let begun = Instant::now();
-    while !holds() {
-        assert!(begun.elapsed() < WAIT, "{what}");
+    loop {
+        match attempt().await {
+            Ok(value) => return value,
+            Err(error) => assert!(begun.elapsed() < within, "{error:#?}"),
+        }
         Rt::sleep(Duration::from_millis(20)).await;
     }
 }
