@@ -156,7 +156,7 @@ def main() -> None:
                 starts["temporal"] = temporal
             if "restate" in peers:
                 starts["restate"] = lambda data: restate(given.nodes, data)
-            # None is always the first.
+            # The order alternates, so that no server always runs first.
             for name, start in reversed(starts.items()) if number % 2 else starts.items():
                 data = Path(scratch) / f"{number}-{clients}-{name.replace(' ', '-')}"
                 data.mkdir()
