@@ -1,9 +1,11 @@
 """Callers that are slow to send or to read hold no more than their share of a node's memory."""
 
 import contextlib
+import os
 import socket
 import struct
 import threading
+import time
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
@@ -114,6 +116,33 @@ def test_results_beyond_their_share_are_shed_and_can_be_sent_again(small: Server
         assert is_refused(lambda: client.call("RespondActivityTaskCompleted", **result), "large results")
         client.start(size=SIZE)
     until(lambda: not is_refused(lambda: client.call("RespondActivityTaskCompleted", **result), "large results"))
+
+
+def test_shed_result_holds_back_the_activities_of_its_namespace(small: Server, ports: dict[str, int]) -> None:
+    client, other = PlainClient(small), PlainClient(small, "other")
+    for owner, name in [(client, "a"), (client, "next"), (other, "next")]:
+        owner.schedule_activity(name, payloads(1))
+    result = {"task_token": client.poll_activity("a").task_token, "result": payloads(SIZE)}
+    with stalled_calls(small, "RespondActivityTaskCompleted", None):
+        await_share(ports, "results")
+        sent = time.monotonic()
+        assert is_refused(lambda: client.call("RespondActivityTaskCompleted", **result), "large results")
+        assert other.poll_activity("next").task_token and client.poll_activity("next").task_token
+        assert time.monotonic() - sent > 1.2, "the first pause of an SDK"
+
+
+def test_compressed_results_wait_for_their_share(small: Server, ports: dict[str, int]) -> None:
+    client = PlainClient(small)
+    client.schedule_activity("a", payloads(1))
+    result = api.RespondActivityTaskCompletedRequest(
+        namespace="default", task_token=client.poll_activity("a").task_token, result={"payloads": [{"data": os.urandom(SIZE // 2).hex().encode()}]})
+    with stalled_calls(small, "RespondActivityTaskCompleted", None):
+        await_share(ports, "results")
+        call = client.stub.RespondActivityTaskCompleted.future(result, 120, [("temporal-namespace", "default")], compression=grpc.Compression.Gzip)
+        until(lambda: call.done() or metric(ports["metrics"], "mainstay_memory_used_bytes", '"requests"') > SIZE // 2)
+        assert not call.done(), call.exception()
+    call.result()
+    assert any(event.HasField("activity_task_completed_event_attributes") for event in client.history("a"))
 
 
 @pytest.mark.usefixtures("small")

@@ -4,6 +4,7 @@
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue};
+use mainstay_base::Timestamp;
 use mainstay_node::Resources;
 use mainstay_runtime::{Quota, Reservation};
 use tonic::Status;
@@ -18,26 +19,57 @@ pub(crate) struct CallMemory<'a> {
     policy: Option<&'a Policy>,
     namespace: Option<HeaderValue>,
     request: Option<Reservation>,
+    clock: fn() -> Timestamp,
 }
 
 impl<'a> CallMemory<'a> {
-    pub(crate) fn new(resources: &'a Resources, policy: Option<&'a Policy>, headers: &HeaderMap) -> Self {
-        Self { resources, policy, namespace: headers.get("temporal-namespace").cloned(), request: None }
+    pub(crate) fn new(
+        resources: &'a Resources,
+        policy: Option<&'a Policy>,
+        headers: &HeaderMap,
+        clock: fn() -> Timestamp,
+    ) -> Self {
+        Self { resources, policy, namespace: headers.get("temporal-namespace").cloned(), request: None, clock }
     }
 
     fn tenant(&self) -> &str {
         self.namespace.as_ref().and_then(|name| str::from_utf8(name.as_bytes()).ok()).unwrap_or_default()
     }
 
+    fn is_result(&self) -> bool {
+        self.policy.is_some_and(|policy| !policy.is_limited)
+    }
+
     /// To be called before a buffer is allocated that replaces the last one.
-    pub(crate) fn reserve_request(&mut self, bytes: usize) -> Result<(), Status> {
-        if Quota::counts(bytes) {
-            let is_result = self.policy.is_some_and(|policy| !policy.is_limited);
-            let (part, quota) =
-                if is_result { ("results", &self.resources.results) } else { ("requests", &self.resources.requests) };
-            self.request = None;
-            self.request = Some(quota.try_reserve(self.tenant(), bytes).ok_or_else(|| refusal(part))?);
+    pub(crate) fn reserve_request(&mut self, bytes: usize, is_compressed: bool) -> Result<(), Status> {
+        if !Quota::counts(bytes) {
+            return Ok(());
         }
+        let Resources { requests, results, shed_results, .. } = self.resources;
+        self.request = None;
+        self.request = match (self.is_result(), is_compressed) {
+            (false, _) => requests.try_reserve(self.tenant(), bytes),
+            (true, false) => results.try_reserve(self.tenant(), bytes),
+            // It will wait for the share of results, and would deadlock if it held a part of that.
+            (true, true) => requests.try_reserve(&format!("/results/{}", self.tenant()), bytes),
+        };
+        if self.request.is_some() {
+            Ok(())
+        } else if self.is_result() {
+            shed_results.record(self.tenant(), (self.clock)());
+            Err(refusal("results"))
+        } else {
+            Err(refusal("requests"))
+        }
+    }
+
+    /// The same before a message is decompressed. It has been read, so a result can wait.
+    pub(crate) async fn reserve_decompressed(&mut self, bytes: usize) -> Result<(), Status> {
+        if !self.is_result() {
+            return self.reserve_request(bytes, false);
+        }
+        let reserved = self.resources.results.reserve_if_large(self.tenant(), bytes).await;
+        self.request = reserved.or(self.request.take());
         Ok(())
     }
 

@@ -43,8 +43,7 @@ impl<'a> Exchange<'a> {
     /// Answers with one message.
     pub(crate) async fn unary(mut self, handler: Handler<'_, Frame>) -> Response<Body> {
         let (mut tonic, compress) = (self.tonic(), self.compress);
-        let mut reserve = |bytes| self.memory.reserve_request(bytes);
-        let reply = match message::receive(self.request, self.size_max, &mut reserve).await {
+        let reply = match message::receive(self.request, self.size_max, Some(&mut self.memory)).await {
             ReceivedRequest::Whole(head, framed) if !compress => {
                 let metadata = MetadataMap::from_headers(head.headers);
                 handler(tonic::Request::from_parts(metadata, head.extensions, framed.slice(HEADER_BYTES..)))

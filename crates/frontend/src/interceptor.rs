@@ -134,7 +134,7 @@ pub(crate) async fn intercept(
     request: Request<Body>,
     size_max: usize,
 ) -> Response<Body> {
-    let (mut head, message) = match message::receive(request, size_max, &mut |_| Ok(())).await {
+    let (mut head, message) = match message::receive(request, size_max, None).await {
         ReceivedRequest::Whole(head, framed) => (head, framed.slice(HEADER_BYTES..)),
         ReceivedRequest::Odd(request) => return server(request).await,
     };

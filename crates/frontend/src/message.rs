@@ -16,6 +16,7 @@ use mainstay_api::grpc::HEADER_BYTES;
 use tonic::Status;
 use tonic::body::Body;
 
+use crate::call_memory::CallMemory;
 use crate::framing::{declared_length, one_message};
 
 /// Deflate makes no more bytes than this of one.
@@ -42,9 +43,13 @@ impl ReceivedRequest {
     }
 }
 
-/// Reads a body, but no further than one message of at most `size_max` bytes. A request for which `reserve` finds no
-/// memory ends in that error.
-pub(crate) async fn receive(request: Request<Body>, size_max: usize, reserve: Reserve<'_>) -> ReceivedRequest {
+/// Reads a body, but no further than one message of at most `size_max` bytes. A request for which `memory` has no
+/// room ends in that error.
+pub(crate) async fn receive(
+    request: Request<Body>,
+    size_max: usize,
+    mut memory: Option<&mut CallMemory<'_>>,
+) -> ReceivedRequest {
     let (head, mut rest) = request.into_parts();
     let is_gzip = match head.headers.get("grpc-encoding").map(http::HeaderValue::as_bytes) {
         Some(b"gzip") => true,
@@ -63,7 +68,9 @@ pub(crate) async fn receive(request: Request<Body>, size_max: usize, reserve: Re
             let mut header = [0; HEADER_BYTES];
             let known = header.iter_mut().zip(read.iter().chain(&piece)).map(|(to, byte)| *to = *byte).count();
             if let Some(length) = declared_length(&header[..known]).filter(|length| *length <= size_max) {
-                if let Err(refusal) = reserve(length) {
+                if let Some(memory) = &mut memory
+                    && let Err(refusal) = memory.reserve_request(length, header[0] == 1)
+                {
                     return refused(head, refusal, rest).await;
                 }
                 read.reserve(HEADER_BYTES + length - read.len());
@@ -78,7 +85,9 @@ pub(crate) async fn receive(request: Request<Body>, size_max: usize, reserve: Re
         Some((0, _)) => return ReceivedRequest::Whole(head, read.freeze()),
         Some((1, packed)) if is_gzip => {
             let size = packed.last_chunk().map_or(0, |size| u32::from_le_bytes(*size) as usize);
-            if let Err(refusal) = reserve(size.min(size_max)) {
+            if let Some(memory) = memory
+                && let Err(refusal) = memory.reserve_decompressed(size.min(size_max)).await
+            {
                 return refused(head, refusal, Body::empty()).await;
             }
             decompressed(packed, size_max)
@@ -109,8 +118,6 @@ pub(crate) async fn with_first_piece(request: Request<Body>, change: impl FnOnce
     replayed(head, first, rest)
 }
 
-/// Gets the size of the buffer that a request needs.
-type Reserve<'a> = &'a mut (dyn FnMut(usize) -> Result<(), Status> + Send);
 type Piece = Result<Frame<Bytes>, Status>;
 
 fn data(read: BytesMut) -> Piece {
@@ -169,7 +176,7 @@ mod tests {
     /// The whole message. If there is none, the library must get the body as it was, however it was cut.
     fn whole(encoding: &str, body: &[u8]) -> Option<Bytes> {
         let [first, second] = [3, usize::MAX].map(|size| {
-            match receive(request(encoding, pieces(body, size)), SIZE_MAX, &mut |_| Ok(())).now_or_never().unwrap() {
+            match receive(request(encoding, pieces(body, size)), SIZE_MAX, None).now_or_never().unwrap() {
                 ReceivedRequest::Whole(_, framed) => Some(framed),
                 ReceivedRequest::Odd(left) => {
                     assert_eq!(left.into_body().collect().now_or_never().unwrap().unwrap().to_bytes(), body);
@@ -215,13 +222,13 @@ mod tests {
     fn a_message_that_is_too_large_is_not_waited_for() {
         let header = &framed(0, &[7; SIZE_MAX + 1])[..HEADER_BYTES];
         let endless = request("gzip", pieces(header, 2).chain(stream::pending()));
-        assert!(matches!(receive(endless, SIZE_MAX, &mut |_| Ok(())).now_or_never(), Some(ReceivedRequest::Odd(_))));
+        assert!(matches!(receive(endless, SIZE_MAX, None).now_or_never(), Some(ReceivedRequest::Odd(_))));
     }
 
     #[test]
     fn a_stream_that_breaks_after_its_message_is_no_request() {
         let broken = pieces(&framed(0, b"a request"), 99).chain(stream::iter([Err(Status::cancelled("reset"))]));
-        let received = receive(request("gzip", broken), SIZE_MAX, &mut |_| Ok(())).now_or_never().unwrap();
+        let received = receive(request("gzip", broken), SIZE_MAX, None).now_or_never().unwrap();
         assert!(received.into_request().into_body().collect().now_or_never().unwrap().is_err());
     }
 }

@@ -174,7 +174,8 @@ impl<R: Runtime, S: Service> Router<R, S> {
         let compress = gzip && self.config().compress_responses;
 
         let found = find(Frontend::METHODS, method).filter(|_| service == WORKFLOW_SERVICE);
-        let memory = CallMemory::new(self.resources(), found.map(|found| &found.policy), request.headers());
+        let memory =
+            CallMemory::new(self.resources(), found.map(|found| &found.policy), request.headers(), R::wall_clock);
         let Some(found) = found else {
             // Boxed, so that the calls of workflows have no room for these.
             return self.call_other(service, method, Exchange { request, size_max, compress, memory }).boxed().await;

@@ -46,6 +46,7 @@ mod routing;
 mod salvage;
 pub mod service;
 mod service_impl;
+mod shed_results;
 mod shutdown;
 mod start;
 mod state;
@@ -70,6 +71,7 @@ pub use queues::fencing::fenced;
 pub use resources::Resources;
 pub use salvage::salvage_state;
 pub use service::Service;
+pub use shed_results::ShedResults;
 pub use shutdown::DRAIN_WITHIN;
 pub use state::audit::MemoryAudit;
 

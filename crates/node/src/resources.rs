@@ -2,9 +2,11 @@
 
 use mainstay_api::temporal::enums::v1::ResourceExhaustedCause;
 use mainstay_base::limits::{TRANSACTION_SIZE_CEILING, UPDATES_IN_FLIGHT_BYTES_MAX};
-use mainstay_base::{Knob, sometimes};
+use mainstay_base::{Knob, Timestamp, sometimes};
 use mainstay_engine::Error;
 use mainstay_runtime::Quota;
+
+use crate::shed_results::ShedResults;
 
 /// What is assumed where nothing limits the process.
 const DEFAULT_MEMORY: Knob<u64> = Knob::new("memory: budget of a node", 2 << 30, &[2 << 20, 16 << 20]);
@@ -27,6 +29,8 @@ pub struct Resources {
     pub requests: Quota,
     /// The same for results and heartbeats of tasks, which new work must not crowd out.
     pub results: Quota,
+    /// The namespaces that have exceeded that share.
+    pub shed_results: ShedResults,
     /// Large responses until they are sent, by namespace or peer.
     pub responses: Quota,
     /// Large commands from their proposal to their outcome, by group.
@@ -76,6 +80,7 @@ impl Resources {
             memory,
             requests: Quota::new(part(8), 1),
             results: Quota::new(part(8), 1),
+            shed_results: ShedResults::default(),
             responses: Quota::new(part(8), 1),
             proposals: Quota::new(part(32), 1),
             replication: Quota::new(part(16), 2),
@@ -90,6 +95,11 @@ impl Resources {
             ),
             outbound_connections: Quota::new(outbound_connections.min(CONNECTIONS_MAX.get()), 7),
         }
+    }
+
+    /// Whether results of a namespace wait for memory, here or in their workers. It then gets no more activities.
+    pub(crate) fn are_results_waiting(&self, namespace: &str, now: Timestamp) -> bool {
+        self.results.has_waiters(namespace) || self.shed_results.retry_within(namespace, now).is_some()
     }
 
     /// The shares of what is evicted, and so makes nobody wait.

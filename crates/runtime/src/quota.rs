@@ -108,6 +108,12 @@ impl Quota {
         lock(&self.0.usage).total
     }
 
+    /// Whether a reservation of this tenant waits.
+    #[must_use]
+    pub fn has_waiters(&self, tenant: &str) -> bool {
+        lock(&self.0.usage).tenants.get(tenant).is_some_and(|own| own.first_waiter.try_lock().is_err())
+    }
+
     /// None if the tenant has its share, or others of its reservations wait.
     #[must_use]
     pub fn try_reserve(&self, tenant: &str, amount: usize) -> Option<Reservation> {
@@ -254,6 +260,7 @@ mod tests {
         let (quota, mut context) = (Quota::new(10, 1), Context::from_waker(Waker::noop()));
         let (small, mut large) = (quota.force("a", 1), Box::pin(quota.reserve("a", 50)));
         assert!(large.as_mut().poll(&mut context).is_pending() && quota.try_reserve("a", 1).is_none());
+        assert!(quota.has_waiters("a") && !quota.has_waiters("b"));
         drop(small);
         assert!(large.as_mut().poll(&mut context).is_ready());
     }

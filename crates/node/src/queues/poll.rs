@@ -9,10 +9,10 @@ use mainstay_api::temporal::enums::v1::ResourceExhaustedCause::PersistenceStorag
 use mainstay_api::temporal::enums::v1::TaskQueueKind;
 use mainstay_api::temporal::taskqueue::v1::{PollerScalingDecision, TaskQueue};
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_base::{Knob, Timestamp, features};
+use mainstay_base::{Knob, Timestamp, features, sometimes};
 use mainstay_engine::Error;
 use mainstay_matching::{Poller, QueueKey, QueueKind, WorkerDetails};
-use mainstay_runtime::{Instant, Runtime};
+use mainstay_runtime::{Instant, Runtime, select2};
 
 use crate::node::Node;
 use crate::peer_messages::{self, WorkerKey};
@@ -20,6 +20,7 @@ use crate::queues::sticky_polls::{self, PollOutcome};
 use crate::queues::task_starts::{await_memory, start_activity_task, start_nexus_task, start_workflow_task};
 use crate::routing::full_disks;
 use crate::service::{Namespace, NexusTask, Sdk, WorkflowTask};
+use crate::state::leaving_workers::PollOf;
 use crate::state::matching::matched_task::MatchedTask;
 
 /// What all poll requests have.
@@ -113,6 +114,9 @@ pub(crate) async fn poll<R: Runtime, P: PollRequest>(
     {
         R::sleep(pause.min(timeout / 2)).await;
     }
+    if P::KIND == QueueKind::Activity && node.resources().are_results_waiting(&namespace.name, R::wall_clock()) {
+        Box::pin(await_results(node, &namespace.name, &worker, timeout / 2)).await;
+    }
     let mut since = node.now();
     while let Some(matched) = sticky_polls::next_task(node, &key, sticky, &poller, &worker, deadline).await {
         let scaling = scaling(node, &key, &mut since);
@@ -145,6 +149,18 @@ pub(crate) async fn poll<R: Runtime, P: PollRequest>(
     }
     node.state().dispatch.queues.of(&key, sticky).timed_out();
     Ok(None)
+}
+
+/// Waits behind the results that lack memory. `limit` keeps a worker that never stops retrying from blocking its namespace.
+async fn await_results<R: Runtime>(node: &Node<R>, namespace: &str, worker: &PollOf<'_>, limit: Duration) {
+    sometimes!("memory: activity poll waits behind results");
+    let accepted = async {
+        while let Some(pause) = node.resources().shed_results.retry_within(namespace, R::wall_clock()) {
+            R::sleep(pause).await;
+        }
+        drop(node.resources().results.reserve(namespace, 1).await);
+    };
+    node.within(R::Instant::now() + limit, select2(accepted, worker.ends())).await;
 }
 
 /// None if the task is gone, or the poll has ended before the node had memory for it.

@@ -96,7 +96,8 @@ impl Channel {
         let response = sender.send_request(request).await.map_err(|e| unavailable("call", e))?;
         let method = path.rsplit('/').next().unwrap_or_default();
         let refusal = Status::from_header_map(response.headers()).filter(|status| status.code() != Code::Ok);
-        let message = framed.get().and_then(|framed| framed.get(HEADER_BYTES..)).unwrap_or_default();
+        let uncompressed = framed.get().filter(|framed| framed.first() == Some(&0));
+        let message = uncompressed.and_then(|framed| framed.get(HEADER_BYTES..)).unwrap_or_default();
         usage::record(method, message, if refusal.is_some() { Use::Refused } else { Use::Accepted });
         refusal.iter().for_each(|status| errors::check_retryable(method, status, began));
         if !may_be_denied {

@@ -75,6 +75,9 @@ pub(super) fn check_retryable(method: &str, status: &Status, began: Duration) {
         {
             sometimes!("excuse: callers exceed a limit of concurrent work");
         }
+        Code::ResourceExhausted if method == "RespondActivityTaskCompleted" && says(status, "large results") => {
+            sometimes!("excuse: large results exceed their share of memory");
+        }
         _ if says_any(&["workflow is closing", "aborted by closing workflow"]) => {
             sometimes!("excuse: a call meets a closing workflow")
         }

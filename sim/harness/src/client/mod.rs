@@ -27,6 +27,7 @@ use mainstay_sim_runtime::{SimRuntime, draw};
 use prost::Message;
 use prost_reflect::{DynamicMessage, MethodDescriptor};
 use tonic::client::Grpc;
+use tonic::codec::CompressionEncoding::Gzip;
 use tonic::{Request, Response, Status};
 
 use channel::Channel;
@@ -151,6 +152,11 @@ impl Client {
         let operator = OperatorServiceClient::with_origin(channel.clone(), origin.clone());
         let raw = Grpc::with_origin(channel.clone(), origin.clone());
         Self { raw, stub: Stub::with_origin(channel, origin), admin, health, operator, identity: identity.into() }
+    }
+
+    /// The same connection, on which [`Self::send`] compresses.
+    pub(crate) fn with_gzip(&self) -> Self {
+        Self { raw: self.raw.clone().send_compressed(Gzip), ..self.clone() }
     }
 
     /// Sends an encoded request, which may be denied.

@@ -87,7 +87,7 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
         shape.tenants.extend(one_in(own, 3).then(|| Tenant::draw_activities(own, span, shape.level)));
     }
     add_workflow_testing(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 2), span);
-    add_large_inputs(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 9), span);
+    add_large_payloads(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 9), span);
     add_generated_calls(&mut shape, &mut Prng::new(u128::from(seed) << 64 | 10), span);
     // Models know the newest behaviour, and count attempts.
     if shape.level == features::NEWEST && !shape.has_chaos {
@@ -191,9 +191,10 @@ fn add_workflow_testing(shape: &mut Shape, prng: &mut Prng, span: Duration) {
     }
 }
 
-fn add_large_inputs(shape: &mut Shape, prng: &mut Prng, span: Duration) {
-    if shape.level >= features::STANDALONE_ACTIVITIES && !shape.has_chaos && !has_engine_bug(shape) && one_in(prng, 8) {
-        shape.tenants.push(Tenant::draw_large_inputs(prng, span));
+fn add_large_payloads(shape: &mut Shape, prng: &mut Prng, span: Duration) {
+    if shape.level >= features::STANDALONE_ACTIVITIES && !shape.has_chaos && !has_engine_bug(shape) {
+        shape.tenants.extend(one_in(prng, 8).then(|| Tenant::draw_large_inputs(prng, span)));
+        shape.tenants.extend(one_in(prng, 6).then(|| Tenant::draw_large_results(prng, span)));
     }
 }
 

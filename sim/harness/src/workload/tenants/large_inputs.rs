@@ -26,7 +26,7 @@ pub struct LargeInputs {
     pub times: i64,
 }
 
-fn input(bytes: usize) -> Option<Payloads> {
+pub(super) fn input(bytes: usize) -> Option<Payloads> {
     let data = (0..bytes).map(|at| at as u8).collect();
     Some(Payloads { payloads: vec![Payload { data, ..Payload::default() }] })
 }

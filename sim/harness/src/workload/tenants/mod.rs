@@ -13,6 +13,7 @@ mod exactly_once;
 mod generated;
 mod invalid_operations;
 mod large_inputs;
+mod large_results;
 mod life_cycle;
 mod limits;
 pub(crate) mod models;
@@ -103,6 +104,8 @@ pub enum Kind {
     TimeSkipping(TimeSkipping),
     /// A long backfill and a retried activity, with inputs of a drawn size.
     LargeInputs(LargeInputs),
+    /// Large results of activities that arrive together.
+    LargeResults,
     /// Calls of all methods, generated from their descriptors.
     Generated(Generated),
     /// Random steps on one kind of entity, each compared with a reference model.
@@ -139,6 +142,7 @@ impl Kind {
 
             Self::TimeSkipping(_) => "time-skipping",
             Self::LargeInputs(_) => "large-inputs",
+            Self::LargeResults => "large-results",
             Self::Generated(_) => generated::NAMESPACE,
             Self::Model(model) => model.name(),
         }
@@ -201,6 +205,11 @@ impl Tenant {
         }
     }
 
+    /// The tenant of large results.
+    pub fn draw_large_results(prng: &mut Prng, span: Duration) -> Self {
+        Self { at: Duration::from_micros(prng.below(span.as_micros() as u64)), kind: Kind::LargeResults }
+    }
+
     /// The tenant of generated calls.
     pub fn draw_generated(prng: &mut Prng, span: Duration) -> Self {
         Self {
@@ -242,10 +251,10 @@ impl Tenant {
         }
     }
 
-    /// Whether one of its commands is larger than the reserve that a full disk has in the simulator.
+    /// Whether its commands may exceed the reserve that a full disk has in the simulator.
     #[must_use]
     pub fn writes_megabytes(&self) -> bool {
-        matches!(&self.kind, Kind::Limits(limits) if limits.writes_megabytes())
+        self.kind == Kind::LargeResults || matches!(&self.kind, Kind::Limits(limits) if limits.writes_megabytes())
     }
 
     /// Its namespace with the limits that the nodes must have for it, if those are not the defaults.
@@ -296,6 +305,7 @@ impl Tenant {
             Kind::Activities(it) => it.work(&namespace).await,
 
             Kind::LargeInputs(it) => it.work(&namespace).await,
+            Kind::LargeResults => large_results::work(&namespace).await,
             Kind::TimeSkipping(it) => it.work(&namespace).await,
             Kind::Generated(it) => return it.work(&namespace).await,
             Kind::Model(it) => return it.work(&namespace).await,

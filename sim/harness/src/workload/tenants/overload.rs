@@ -128,7 +128,7 @@ impl Overload {
 }
 
 /// Names the namespace as SDKs do. Only such calls wait in the pre-decode queue.
-fn with_header<T>(namespace: &Namespace, mut request: Request<T>) -> Request<T> {
+pub(super) fn with_header<T>(namespace: &Namespace, mut request: Request<T>) -> Request<T> {
     request.metadata_mut().insert("temporal-namespace", MetadataValue::from_static(namespace.name));
     request
 }
