@@ -263,9 +263,16 @@ async def test_batch(cli, start, workflow_id):
     assert (await cli.refused("StopBatchOperation", job_id=f"no-{job}", reason="r")).status == RPCStatusCode.NOT_FOUND
 
 
-@pytest.mark.usefixtures("worker")
-async def test_activity(cli, client, start, workflow_id):
-    await cli("StartWorkflowExecution", **start("CancelledActivity"))
+async def test_activity(cli, client, start, task_queue, workflow_id):
+    # An SDK's worker would end the activity whenever a heartbeat meets the pause or the reset.
+    queue = {"name": task_queue}
+    async def decide(kind, **attributes):
+        token = (await cli("PollWorkflowTaskQueue", task_queue=queue)).task_token
+        command = {"command_type": f"COMMAND_TYPE_{kind.upper()}", f"{kind}_command_attributes": attributes}
+        await cli("RespondWorkflowTaskCompleted", task_token=token, commands=[command])
+    await cli("StartWorkflowExecution", **start())
+    await decide("schedule_activity_task", activity_id="1", activity_type={"name": "a"}, task_queue=queue, start_to_close_timeout=Duration(seconds=600))
+    await cli("PollActivityTaskQueue", task_queue=queue)
     async def pending():
         info = await cli("DescribeWorkflowExecution", execution=execution(workflow_id))
         return info.pending_activities[0] if info.pending_activities else None
@@ -281,6 +288,8 @@ async def test_activity(cli, client, start, workflow_id):
     await cli("UpdateActivityExecutionOptions", **which, activity_options={"heartbeat_timeout": Duration(seconds=30)},
               update_mask={"paths": ["heartbeat_timeout"]})  # activity update-options
     await cli("RespondActivityTaskCompletedById", **which, result=payloads("by hand"))  # activity complete
+    assert await pending() is None
+    await decide("complete_workflow_execution")
     assert await closed_status(cli, workflow_id) == "COMPLETED"
 
 
