@@ -148,6 +148,7 @@ pub const SUITES: [Suite; 26] = [
     }),
     Suite::of_server("python", python),
     Suite::of_server("conformance", |server, counts| conformance(server, &[], &["--rest"], counts)),
+    Suite::of_server("testing", |server, counts| pytest(server, &["tests/testing"], counts)),
     Suite::of_server("browser", browser),
     Suite::of_server("typescript", typescript_sample),
     // These two use the SDK that `typescript` installs, and the first compiles into the same folder.
@@ -158,7 +159,6 @@ pub const SUITES: [Suite; 26] = [
     })
     .after(&["typescript"]),
     Suite::of_server("released", with_releases).after(&["compile released"]),
-    Suite::of_server("testing", |server, counts| pytest(server, &["tests/testing"], counts)),
     Suite::of_server("counterparts", |server, counts| pytest(server, &["tests/counterparts"], counts)),
     Suite::of_server("go", go),
     Suite::of_server("conformance of a cluster", |server, counts| {
