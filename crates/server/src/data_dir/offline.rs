@@ -148,6 +148,14 @@ impl Rows {
         found.filter(|_| read.is_ok()).unwrap_or_else(|| namespace_id.to_owned())
     }
 
+    /// The settings that a repair would lose, in words.
+    pub fn damaged_settings(&self) -> Option<String> {
+        // Without the namespaces no repair succeeds.
+        let ids = self.shard(METADATA_GROUP).damaged_queue_settings().ok().filter(|ids| !ids.is_empty())?;
+        let names: Vec<String> = ids.iter().map(|id| self.name_of(id)).collect();
+        Some(format!("rate limits and fairness weights of task queues in the namespaces {names:?}"))
+    }
+
     /// The namespace of this name.
     pub fn namespace(&self, name: &str) -> Result<NamespaceRecord, Failure> {
         let (mut found, mut names) = (None, Vec::new());

@@ -6,14 +6,14 @@ use mainstay_api::record::{
     ActivityRecord, BatchRecord, CallbackRecord, ListSpace as Space, NexusOperationRecord, RunRecord, ScheduleRecord,
     StandaloneActivityRecord, TaskRow, TimerRow, VisibilityRecord, task_row, timer_row,
 };
-use mainstay_base::EntityKind;
+use mainstay_base::{EntityKind, Slot};
 use mainstay_engine::{EntityKey, Row, Table, is_claim, outbound, standalone, standalone_activity};
 use mainstay_storage::StorageError;
 use mainstay_visibility::index::is_counted;
 
 use super::{About, Auditor, DAMAGED_MAX};
 use crate::keys::after;
-use crate::{Shard, decode, listed, slot_of_row};
+use crate::{Shard, decode, listed};
 
 pub(super) fn check(auditor: &mut Auditor<'_>) {
     tasks(auditor);
@@ -86,6 +86,10 @@ fn timers(auditor: &mut Auditor<'_>) {
     let read = shard.timers_from(i64::MIN, &mut |row| {
         of_jobs += u64::from(row.kind() == timer_row::Kind::Batch);
         auditor.count();
+        // A deleted schedule is in no list.
+        find_damage(auditor, || {
+            Some(EntityKey { namespace_id: row.namespace_id.clone(), workflow_id: row.workflow_id.clone() })
+        });
         let stranger = || (About::Work, format!("workflow {} has a timer that it never set", row.workflow_id));
         note(auditor, is_set(shard, &row).map(|is_set| (!is_set).then(stranger)));
         true
@@ -163,7 +167,7 @@ fn lists(auditor: &mut Auditor<'_>) {
     let from = shard.keys().lists();
     let read = shard.store().scan(&from, &after(&from), &mut |key, value| {
         auditor.count();
-        find_damage(auditor, value);
+        find_damage(auditor, || Some(listed::entity_of(&decode("a list row", value).ok()?)));
         let looked = list_row(shard, key, value, &mut listed);
         note(auditor, looked.map(|text| text.map(|text| (About::Lists, text))));
         true
@@ -199,14 +203,14 @@ fn lists(auditor: &mut Auditor<'_>) {
     }
 }
 
-/// Notes the workflow of a list's row if something of it cannot be read.
-fn find_damage(auditor: &mut Auditor<'_>, value: &[u8]) {
-    let Ok(row) = decode::<VisibilityRecord>("a list row", value) else { return };
-    let is_suspect = !auditor.damaged_slots.is_empty() && auditor.damaged_slots.contains(&slot_of_row(&row));
-    if !is_suspect || auditor.found.damaged.len() >= DAMAGED_MAX {
+/// Notes the entity that a row names if something of it cannot be read.
+fn find_damage(auditor: &mut Auditor<'_>, named: impl FnOnce() -> Option<EntityKey>) {
+    if auditor.damaged_slots.is_empty() || auditor.found.damaged.len() >= DAMAGED_MAX {
         return;
     }
-    let entity = listed::entity_of(&row);
+    let is_suspect =
+        |it: &EntityKey| auditor.damaged_slots.contains(&Slot::of(&it.namespace_id, &it.workflow_id).get());
+    let Some(entity) = named().filter(is_suspect) else { return };
     if auditor.shard.rows_of(&entity, &mut |_| {}).is_err() {
         auditor.found.damaged.insert((entity.namespace_id, entity.workflow_id));
     }

@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mainstay_api::record::{ListSpace as Space, RunDetails, RunRecord, VisibilityRecord};
-use mainstay_base::{RunId, SLOT_COUNT};
+use mainstay_base::{RunId, SLOT_COUNT, Slot};
 use mainstay_engine::{EntityKey, Row, Table, listed_run};
 use mainstay_storage::{StateBatch, StateStore, StorageError};
 
 use crate::keys::after;
 use crate::overlay::Overlay;
-use crate::{Shard, decode, listed, slot_of_row};
+use crate::{METADATA_GROUP, Shard, decode, listed};
 
 /// Rows that are written together.
 const TOGETHER: usize = 500;
@@ -173,24 +173,43 @@ impl Shard {
         Ok(copied.rows)
     }
 
-    /// The entities that come after the given key of their slot. A scan cannot get past damage to find them, but lists
-    /// name them all.
+    /// The entities that come after the given key of their slot. A scan cannot get past damage to find them, but lists name most,
+    /// timers the deleted schedules, and namespaces their settings.
     fn entities_behind(&self, slots: &BTreeMap<u16, Vec<u8>>) -> Result<BTreeSet<EntityKey>, StorageError> {
-        let (from, mut found, mut failed) = (self.keys().lists(), BTreeSet::new(), None);
-        self.store().scan(&from, &after(&from), &mut |_, value| {
-            match decode::<VisibilityRecord>("a list row", value) {
-                Ok(row) => {
-                    let reached = slots.get(&slot_of_row(&row));
-                    let entity = listed::entity_of(&row);
-                    if reached.is_some_and(|reached| self.keys().entity(&entity) > *reached) {
-                        found.insert(entity);
-                    }
-                }
-                Err(error) => failed = Some(error),
+        let (from, mut found) = (self.keys().lists(), BTreeSet::new());
+        let mut consider = |entity: EntityKey| {
+            let reached = slots.get(&Slot::of(&entity.namespace_id, &entity.workflow_id).get());
+            if reached.is_some_and(|reached| self.keys().entity(&entity) > *reached) {
+                found.insert(entity);
             }
-            failed.is_none()
+            true
+        };
+        self.records("a list row", &from, &after(&from), &mut |row| consider(listed::entity_of(&row)))?;
+        self.timers_from(i64::MIN, &mut |row| {
+            consider(EntityKey { namespace_id: row.namespace_id, workflow_id: row.workflow_id })
         })?;
-        failed.map_or(Ok(found), Err)
+        self.queue_settings()?.into_iter().for_each(|entity| _ = consider(entity));
+        Ok(found)
+    }
+
+    fn queue_settings(&self) -> Result<Vec<EntityKey>, StorageError> {
+        let mut all = Vec::new();
+        if self.keys().0 == METADATA_GROUP {
+            self.namespaces(&mut |namespace| {
+                all.push(EntityKey { namespace_id: namespace.id, workflow_id: String::new() });
+                true
+            })?;
+        }
+        Ok(all)
+    }
+
+    /// The ids of the namespaces of which [`Shard::salvage`] may leave out settings of task queues.
+    ///
+    /// # Errors
+    /// If the namespaces cannot be read.
+    pub fn damaged_queue_settings(&self) -> Result<Vec<String>, StorageError> {
+        let damaged = self.queue_settings()?.into_iter().filter(|entity| self.rows_of(entity, &mut |_| {}).is_err());
+        Ok(damaged.map(|entity| entity.namespace_id).collect())
     }
 
     /// Whether [`Shard::salvage`] can read what it must.
@@ -246,7 +265,6 @@ mod tests {
     use mainstay_api::record::NamespaceRecord;
     use mainstay_api::temporal::taskqueue::v1::TaskQueue;
     use mainstay_api::temporal::workflowservice::v1::StartWorkflowExecutionRequest;
-    use mainstay_base::Slot;
     use mainstay_storage::{MemoryState, StateView};
     use prost::Message;
 

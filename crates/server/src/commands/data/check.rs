@@ -227,7 +227,15 @@ fn check_state(rows: &Rows, advice: &Advice, found: &mut Findings) {
 fn tell_damaged(rows: &Rows, damaged: Vec<(String, String)>, advice: &Advice, found: &mut Findings) {
     let is_alone = advice.node.is_none();
     let can_be_salvaged = || rows.groups().all(|group| rows.shard(group).can_be_salvaged());
-    if is_alone && damaged.is_empty() && !rows.groups().all(|group| rows.shard(group).is_whole()) && can_be_salvaged() {
+    if let Some(settings) = rows.damaged_settings().filter(|_| is_alone && can_be_salvaged()) {
+        let repair = if damaged.is_empty() { advice.rebuild_lists() } else { "the repair of the workflows".into() };
+        let next = format!("if there is no copy, set them again after {repair}");
+        found.add(Severity::Damage, format!("some {settings} cannot be read"), next);
+    } else if is_alone
+        && damaged.is_empty()
+        && !rows.groups().all(|group| rows.shard(group).is_whole())
+        && can_be_salvaged()
+    {
         let next = format!("if there is no copy, make it again, which loses nothing: {}", advice.rebuild_lists());
         return found.add(Severity::Damage, "what is damaged is only what lists are made from", next);
     }

@@ -16,7 +16,7 @@ use mainstay_storage_rocksdb::{Place, RocksLog, RocksState};
 use super::findings::number;
 use super::{RepairFlags, Repairs, copy};
 use crate::Failure;
-use crate::data_dir::offline::{OfflineDirectory, catch_up};
+use crate::data_dir::offline::{OfflineDirectory, Rows, catch_up};
 use crate::data_dir::stores;
 use crate::output::{printable, say, tell};
 
@@ -149,13 +149,20 @@ fn go_on(held: &OfflineDirectory) -> Result<String, Failure> {
     Ok("the node starts again with what is left".into())
 }
 
+fn lost_settings(rows: &Rows) -> Option<String> {
+    Some(format!(" Some {} are lost: set them again.", rows.damaged_settings()?))
+}
+
 fn lists(held: &OfflineDirectory) -> Result<Plan, Failure> {
     let log = held.log().map_err(failed)?;
     let rows = held.rows(Some(&log as &dyn LogStore)).map_err(failed)?;
     let groups = rows.groups();
     let is_damaged = !rows.behind.is_empty() || groups.clone().any(|group| !rows.shard(group).is_whole());
     Ok(Plan {
-        loses: "Lists, counts and filters are made again from the workflows. Nothing is lost.".into(),
+        loses: format!(
+            "Lists, counts and filters are made again from the workflows.{}",
+            lost_settings(&rows).unwrap_or(" Nothing is lost.".into())
+        ),
         act: Box::new(move |held| {
             if is_damaged {
                 return rewrite(held, &DroppedWorkflows::new());
@@ -209,9 +216,10 @@ fn drop_workflows(held: &OfflineDirectory, namespace: &str, workflow_ids: &[Stri
     Ok(Plan {
         loses: format!(
             "From namespace {namespace} these workflows are removed with all of their runs and histories ({} rows{unreadable}): {}. \
-             A parent that waits for one of them will wait for ever.",
+             A parent that waits for one of them will wait for ever.{}",
             number(count),
-            workflow_ids.join(", ")
+            workflow_ids.join(", "),
+            lost_settings(&rows).filter(|_| is_damaged).unwrap_or_default()
         ),
         act: Box::new(move |held| {
             if is_damaged {
