@@ -193,3 +193,11 @@ async def test_results_of_an_external_endpoint_wait_unread_beyond_their_share(sm
         await_share(ports, "results")
         goes_on.set()
         until(lambda: client.call("CountNexusOperationExecutions", query="ExecutionStatus = 'Completed'").count == CALLS, within_s=120)
+
+
+def test_tasks_that_fault_injection_remembers_hold_no_share(tmp_path: Path, ports: dict[str, int]) -> None:
+    with server_in(tmp_path, "--chaos", "1", f"--metrics-port={ports['metrics']}") as server:
+        client = PlainClient(server)
+        until(lambda: client.start(size=SIZE, queue="q") is None, ignoring=grpc.RpcError)
+        until(lambda: client.call("PollWorkflowTaskQueue", task_queue={"name": "q"}).task_token, ignoring=grpc.RpcError)
+        until(lambda: metric(ports["metrics"], "mainstay_memory_used_bytes", '"responses"'), lambda used: used == 0)

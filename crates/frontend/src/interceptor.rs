@@ -117,8 +117,8 @@ impl Next {
                 Err(Status::with_details(status.code(), status.message(), Bytes::copy_from_slice(status.details())))
             }
             _ => {
-                let framed = body.to_bytes();
-                Ok(framed.slice(HEADER_BYTES.min(framed.len())..))
+                // A copy, since an interceptor that keeps a token would otherwise keep the response's share of memory.
+                Ok(Bytes::copy_from_slice(body.to_bytes().get(HEADER_BYTES..).unwrap_or_default()))
             }
         }
     }
