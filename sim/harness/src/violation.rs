@@ -91,6 +91,10 @@ pub enum Invariant {
     WorkIsBounded,
     /// Replicas are equal at equal positions.
     ReplicasAgree,
+    /// The rows of a replica are those that its log gives, whatever the batches and caches.
+    StateFollowsLog,
+    /// An operation whose read or write fails says so, or ends as it would have without.
+    IoErrorsAreReported,
     /// A child starts once, ends as its parent is told, and its parent's end does to it what was agreed.
     ChildrenFollowParents,
     /// A signal or cancel request from one workflow to another arrives once if its sender is told so, and else never.

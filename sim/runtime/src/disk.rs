@@ -263,6 +263,12 @@ impl Disk {
         inner.live_state.clone().map_or_else(|| inner.media.state.clone() as Arc<dyn StateStore>, |live| live.0)
     }
 
+    /// The stored rows, below the caches of a process and without faults.
+    #[must_use]
+    pub fn stored_state(&self) -> Arc<dyn StateStore> {
+        self.inner().media.state.clone()
+    }
+
     /// Until the next crash, [`Disk::state`] answers what `over` makes of the stored rows: a process has newer ones in memory.
     pub fn show_state(&self, over: impl FnOnce(Arc<dyn StateStore>) -> Arc<dyn StateStore>) {
         let mut inner = self.inner();

@@ -32,6 +32,14 @@ pub fn was_reached(mark: &str) -> bool {
     COUNTS.with_borrow(|counts| counts.contains_key(mark))
 }
 
+/// Runs production code for an oracle: its marks neither count nor trigger a breakpoint.
+pub fn unobserved<T>(work: impl FnOnce() -> T) -> T {
+    mainstay_base::mark::observe(|_| ());
+    let result = work();
+    begin();
+    result
+}
+
 /// The machine whose task runs.
 #[must_use]
 pub fn machine() -> NodeId {

@@ -1,4 +1,6 @@
 //! `cargo xtask sim regions ARGUMENTS…`: runs an instrumented simulator, and reports the region coverage of each production crate.
+//!
+//! A `+` separates commands whose coverage is added up.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -20,7 +22,8 @@ pub fn measure(arguments: &[String]) -> Result<(), Failure> {
     fs::create_dir_all(&raw)
         .and_then(|()| fs::rename(Profile::Optimised.directory().join("mainstay-sim"), &simulator))
         .map_err(failed)?;
-    let played = run(Command::new(&simulator).args(arguments).env("LLVM_PROFILE_FILE", raw.join("%m")));
+    let play = |words| run(Command::new(&simulator).args(words).env("LLVM_PROFILE_FILE", raw.join("%m")));
+    let played = arguments.split(|word| word == "+").map(play).collect::<Vec<_>>();
     run(Command::new(profdata).args(["merge", "--sparse", "-o"]).args([&profile, &raw]))?;
     let llvm_cov = |task: &str| {
         let mut command = Command::new(&cov);
@@ -34,7 +37,7 @@ pub fn measure(arguments: &[String]) -> Result<(), Failure> {
         println!("{name:<14}{all:>9}{:>7} %", 100 * (all - missed) / all.max(1));
     }
     println!("each line: {}", pages.join("index.html").display());
-    played
+    played.into_iter().collect()
 }
 
 /// All regions and the missed ones, from lines such as `engine/src/lib.rs 120 7 …`.

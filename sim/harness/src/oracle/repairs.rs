@@ -1,7 +1,7 @@
 //! The tools for damaged data, tried on a copy of a sound shard at whatever entry its node died.
 //!
-//! A salvage changes no row. `mainstay data check` notices a lost row. Removing an entity, offline or by force, leaves nothing of it and
-//! all of the others.
+//! A salvage changes no row. `mainstay data check` notices a lost row, and names the entity of a damaged one.
+//! Removing an entity, offline or by force, leaves nothing of it and all of the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,10 +14,12 @@ use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::{EntityKind, Prng, features, sometimes};
 use mainstay_engine::EntityKey;
 use mainstay_shard::{ListSpace, Shard, kind_of_row};
-use mainstay_storage::{MemoryState, StateBatch, StateStore, StorageError};
+use mainstay_storage::{MemoryState, StateBatch, StateStore, StateView, StorageError};
 use prost::Message;
 
-use crate::violation::{Invariant, ensure};
+use super::io_errors::{self, Defect, DefectiveState};
+use super::readers;
+use crate::violation::{Invariant, ensure, violated};
 
 /// Each check reads all rows several times.
 const ONE_IN: u64 = 4;
@@ -43,16 +45,21 @@ pub(super) fn check(group: u32, shard: &Shard) -> Checked {
     let state: Arc<dyn StateStore> = Arc::new(MemoryState::default());
     shard.salvage(&state)?;
     let copy = Shard::new(group, state);
-    let (rows, salvaged) = (raw_rows(shard)?, raw_rows(&copy)?);
-    let changed = rows.keys().chain(salvaged.keys()).find(|key| rows.get(*key) != salvaged.get(*key));
-    ensure(changed.is_none(), Invariant::RepairsAreExact, || {
-        format!("a salvage changes {:?}", changed.map(|key| (kind_of_row(key), key, rows.get(key), salvaged.get(key))))
-    });
-    let kind = NEEDED[prng.below(NEEDED.len() as u64) as usize];
-    if let Some((key, value)) = pick(&mut prng, rows.into_iter().filter(|(key, _)| kind_of_row(key) == kind).collect())
-    {
-        check_loss(&copy, &key, value)?;
+    ensure_same(Invariant::RepairsAreExact, "a salvage", shard, &copy)?;
+    let rows = raw_rows(shard)?;
+    let mut kinds: BTreeMap<_, Vec<&Bytes>> = BTreeMap::new();
+    rows.keys().for_each(|key| kinds.entry((kind_of_row(key), key[4])).or_default().push(key));
+    // A rare kind of row is drawn as often as a common one.
+    let mut draw_row = |among: &dyn Fn(&str) -> bool| {
+        let keys = pick(&mut prng, kinds.iter().filter(|((kind, _), _)| among(kind)).collect())?.1;
+        pick(&mut prng, keys.clone())
+    };
+    draw_row(&|kind| NEEDED.contains(&kind)).map_or(Ok(()), |key| check_loss(group, &copy, key))?;
+    draw_row(&|_| true).map_or(Ok(()), |key| check_damage(group, &copy, key))?;
+    if prng.below(ONE_IN) == 0 {
+        check_io_errors(group, &copy, &mut prng)?;
     }
+    readers::check(group, &copy, &mut prng)?;
     for space in LISTS {
         if let Some(row) = pick(&mut prng, listed(&copy, space)?) {
             check_removal(&copy, space, &row, &mut prng)?;
@@ -75,16 +82,74 @@ fn raw_rows(shard: &Shard) -> Checked<BTreeMap<Bytes, Bytes>> {
     Ok(rows)
 }
 
-fn check_loss(shard: &Shard, key: &Bytes, value: Bytes) -> Checked {
-    let (store, mut loss, mut restore) = (shard.range().0, StateBatch::new(), StateBatch::new());
+pub(super) fn ensure_same(invariant: Invariant, what: &str, original: &Shard, copy: &Shard) -> Checked {
+    if original.digest()? == copy.digest()? {
+        return Ok(());
+    }
+    let (rows, copied) = (raw_rows(original)?, raw_rows(copy)?);
+    let changed = rows.keys().chain(copied.keys()).find(|key| rows.get(*key) != copied.get(*key));
+    violated(
+        invariant,
+        format!("{what} changes {:?}", changed.map(|key| (kind_of_row(key), key, rows.get(key), copied.get(key)))),
+    )
+}
+
+fn check_loss(group: u32, sound: &Shard, key: &Bytes) -> Checked {
+    let (store, mut loss) = (DefectiveState::over(&*sound.range().0, Defect::None), StateBatch::new());
+    let value = store.get(key)?;
     loss.delete(&key[..]);
     store.write(loss)?;
     sometimes!("repair: lost row is looked for");
-    ensure(!shard.audit(&mut |_| {}).problems.is_empty(), Invariant::RepairsAreExact, || {
+    ensure(!Shard::new(group, store).audit(&mut |_| {}).problems.is_empty(), Invariant::RepairsAreExact, || {
         format!("data check does not miss {}: {key:?} = {value:?}", kind_of_row(key))
     });
-    restore.put(&key[..], value);
-    store.write(restore)
+    Ok(())
+}
+
+/// The steps of `mainstay data repair` for a row that cannot be read. Only the entities that it names may be lost.
+fn check_damage(group: u32, sound: &Shard, key: &Bytes) -> Checked {
+    let shard = Shard::new(group, DefectiveState::over(&*sound.range().0, Defect::Row(key.clone())));
+    let (state, what) = (Arc::new(MemoryState::default()) as Arc<dyn StateStore>, kind_of_row(key));
+    let salvaged = shard.salvage(&state);
+    ensure(!shard.is_whole() && shard.can_be_salvaged() == salvaged.is_ok(), Invariant::RepairsAreExact, || {
+        format!("{what} is damaged, and against the forecast its salvage gives {salvaged:?}")
+    });
+    if salvaged.is_err() {
+        return Ok(());
+    }
+    let (repaired, mut expected) = (Shard::new(group, state), items(sound)?);
+    let mut named = shard.audit(&mut |_| {}).damaged;
+    named.extend(shard.damaged_queue_settings()?.into_iter().map(|namespace_id| (namespace_id, String::new())));
+    for (namespace_id, workflow_id) in named.clone() {
+        sometimes!("repair: damaged entity dropped");
+        let entity = EntityKey { namespace_id, workflow_id };
+        repaired.drop_entity(&entity)?;
+        expected.retain(|item| item.0 != entity);
+    }
+    let left = items(&repaired)?;
+    let changed = left.symmetric_difference(&expected).next().map(|it| (&it.0, &it.1, &it.2));
+    ensure(changed.is_none() && named.len() <= 1, Invariant::RepairsAreExact, || {
+        format!("{what} is damaged ({key:?}); the repair names {named:?} and changes {changed:?}")
+    });
+    Ok(())
+}
+
+fn check_io_errors(group: u32, shard: &Shard, prng: &mut Prng) -> Checked {
+    let (state, tool) = (shard.range().0, prng.below(4));
+    let entity = pick(prng, items(shard)?.into_iter().map(|item| item.0).collect());
+    io_errors::check(&format!("repair tool {tool}"), &*state, prng, &|state| {
+        let shard = Shard::new(group, state);
+        match (tool, &entity) {
+            (0, _) => shard.rebuild_lists(),
+            (1, _) => shard.salvage(&(Arc::new(MemoryState::default()) as Arc<dyn StateStore>)),
+            (2, Some(entity)) => shard.drop_entity(entity).map(|()| 0),
+            _ => {
+                let mut audit = shard.audit(&mut |_| {});
+                audit.problems.pop().map_or(Ok(audit.rows), |(_, text)| Err(StorageError::Io(text)))
+            }
+        }
+    });
+    Ok(())
 }
 
 fn listed(shard: &Shard, space: ListSpace) -> Checked<Vec<VisibilityRecord>> {

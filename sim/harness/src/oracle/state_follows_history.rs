@@ -95,25 +95,29 @@ pub fn check_restore_point(state: &Arc<dyn StateStore>, table: &Placement) {
     ensure(problems.is_empty(), Invariant::ChildrenFollowParents, || format!("in a backup: {}", problems.join("; ")));
 }
 
+/// One shard at any entry. None in the middle of a split.
+pub(super) fn check_shard(group: u32, shard: &Shard, when: &str) -> Option<MemStore> {
+    shard.serving().ok().filter(|serving| serving.serves_all())?;
+    let (store, mut problems) = load(shard);
+    problems.extend(rebuild::check_all(&store).into_iter().filter(|it| !ELSEWHERE.iter().any(|end| it.ends_with(end))));
+    ensure(problems.is_empty(), Invariant::StateFollowsHistory, || {
+        format!("group {group} {when}: {}", problems.join("; "))
+    });
+    let repaired = super::repairs::check(group, shard);
+    ensure(repaired.is_ok(), Invariant::RepairsAreExact, || format!("group {group} {when}: {repaired:?}"));
+    Some(store)
+}
+
 /// Answers the shards that could be checked.
 fn check_shards(state: &Arc<dyn StateStore>, table: &Placement) -> BTreeMap<u32, (Shard, MemStore)> {
     let mut stores = BTreeMap::new();
     for group in 1..=table.shards() {
         let shard = Shard::new(group, Arc::clone(state));
-        if is_being_replaced(state, group) || !shard.serving().is_ok_and(|serving| serving.serves_all()) {
-            continue;
+        if !is_being_replaced(state, group)
+            && let Some(store) = check_shard(group, &shard, "of a dead node")
+        {
+            stores.insert(group, (shard, store));
         }
-        let (store, problems) = load(&shard);
-        let found = rebuild::check_all(&store)
-            .into_iter()
-            .filter(|problem| !ELSEWHERE.iter().any(|end| problem.ends_with(end)));
-        let problems: Vec<String> = problems.into_iter().chain(found).collect();
-        ensure(problems.is_empty(), Invariant::StateFollowsHistory, || {
-            format!("group {group} of a dead node: {}", problems.join("; "))
-        });
-        let repaired = super::repairs::check(group, &shard);
-        ensure(repaired.is_ok(), Invariant::RepairsAreExact, || format!("group {group}: {repaired:?}"));
-        stores.insert(group, (shard, store));
     }
     for message in stores.values().flat_map(|(_, store)| store.messages.values()) {
         let entity = EntityKey { namespace_id: message.namespace_id.clone(), workflow_id: message.workflow_id.clone() };

@@ -1,6 +1,7 @@
 //! One run from its boot to its verdict.
 
 pub mod byte_bounds;
+mod divergence;
 mod probing;
 mod recorded_log;
 mod settle;
@@ -263,9 +264,11 @@ async fn cluster(shape: Shape, kept: Kept) -> Report {
     }
     if !shape.beyond {
         report.bytes = byte_bounds::check(&shape, &world).await;
+        oracle::log_replay::check(&Vec::from_iter(world.nodes.iter().filter(|node| node.is_up())), world.groups());
         let _gone = recent::begin("workers-die");
         world.kill_workers();
         oracle::memory::check_is_released(&world.nodes, !shape.faults.is_empty()).await;
+        divergence::check(&shape, &world).await;
         world.restart_workers();
     }
     // What was shown is still there after another power loss.

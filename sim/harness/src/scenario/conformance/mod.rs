@@ -26,7 +26,7 @@ use self::lockstep::{Call, Command, Driver};
 use crate::client::{Client, NAMESPACE};
 use crate::fault::recent;
 use crate::ledger::Ledger;
-use crate::oracle::{memory, replicas_agree, slots};
+use crate::oracle::{log_replay, memory, replicas_agree, slots};
 use crate::shape::Shape;
 use crate::violation::{Invariant, ensure};
 use crate::workload::tenants::models::configuration;
@@ -72,6 +72,7 @@ pub(crate) async fn play(world: &World, ledger: &Ledger, seed: u64, part: u64) {
     memory::check_follows_rows(&world.nodes, false).await;
     world.nodes.iter().for_each(|node| world.check_rows(node));
     replicas_agree::check(&Vec::from_iter(&world.nodes), world.groups()).await;
+    log_replay::check(&Vec::from_iter(&world.nodes), world.groups());
     world.nodes.iter().for_each(|node| slots::check(ledger, node, world.shards));
     memory::check_is_released(&world.nodes, false).await;
 }

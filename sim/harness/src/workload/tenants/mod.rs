@@ -16,6 +16,7 @@ mod large_inputs;
 mod large_results;
 mod life_cycle;
 mod limits;
+mod list_filters;
 pub(crate) mod models;
 pub(super) mod moving_slots;
 mod namespace;

@@ -9,11 +9,13 @@ use mainstay_api::temporal::command::v1::command::Attributes;
 use mainstay_api::temporal::command::v1::{Command, UpsertWorkflowSearchAttributesCommandAttributes};
 use mainstay_api::temporal::common::v1::{self as common, WorkflowExecution};
 use mainstay_api::temporal::enums::v1::{CommandType, IndexedValueType};
+use mainstay_api::temporal::workflow::v1::WorkflowExecutionInfo;
 use mainstay_base::Prng;
 use mainstay_sim_runtime::draw;
 
-use super::namespace::{Namespace, ids, json, named_queue, pick, sorted_ids};
-use crate::client::TASK_QUEUE;
+use super::list_filters::{Cells, Filter, Value};
+use super::namespace::{Namespace, ids, json, named_queue, nanos, pick, sorted_ids};
+use crate::client::{TASK_QUEUE, WORKFLOW_TYPE};
 use crate::coverage;
 use crate::violation::{Invariant, ensure};
 use crate::worker::commands::complete;
@@ -37,6 +39,9 @@ const TIMES: [&str; 4] =
 const WEIGHTS: [f64; 4] = [-1.5, 0.0, 0.25, 3.0];
 /// The task queue of the workflows that no worker takes.
 const IDLE_QUEUE: &str = "idle";
+
+/// So many more filters are only listed, which costs little.
+const UNORDERED_FILTERS: usize = 10;
 
 /// The parameters of this tenant.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -70,26 +75,6 @@ enum Change {
     UpsertAndComplete,
 }
 
-#[derive(Clone, Debug)]
-enum Filter {
-    All,
-    Color(&'static str),
-    ColorIn(&'static str, &'static str),
-    ColorStartsWith(&'static str),
-    NoColor,
-    Size(i64),
-    SizeAbove(i64),
-    SizeBetween(i64, i64),
-    Urgent(bool),
-    Tag(&'static str),
-    DueFrom(usize),
-    WeightUpTo(f64),
-    Word(&'static str),
-    Status(&'static str),
-    And(Box<Filter>, Box<Filter>),
-    Or(Box<Filter>, Box<Filter>),
-}
-
 #[derive(Clone, Copy, Debug)]
 enum Column {
     Color,
@@ -108,7 +93,7 @@ impl Row {
         Self {
             id,
             status: "Running",
-            color: mostly(&WORDS),
+            color: mostly(&[&WORDS[..], &["red's 1_%"]].concat()),
             size: mostly(&SIZES),
             urgent: mostly(&[false, true]),
             tags,
@@ -133,6 +118,35 @@ impl Row {
         common::SearchAttributes { indexed_fields: fields.collect() }
     }
 
+    /// What the server has chosen comes from its unfiltered list.
+    fn cells(&self, listed: &WorkflowExecutionInfo) -> Cells {
+        let keyword = |text: &str| Some(Value::Keyword(text.into()));
+        let number = |number: i64| Value::Ordered(number, vec![number.to_string()]);
+        let cells = [
+            ("Color", self.color.and_then(keyword)),
+            ("Size", self.size.map(number)),
+            ("Urgent", self.urgent.map(|urgent| Value::Constant(urgent.to_string()))),
+            ("Tags", (!self.tags.is_empty()).then(|| Value::Keywords(self.tags.clone()))),
+            ("Note", Some(Value::Words([&["tags"], &self.tags[..]].concat()))),
+            ("Due", self.due.map(|due| time(TIMES[due].parse().expect("it is a time")))),
+            (
+                "Weight",
+                self.weight.map(|it| Value::Ordered((it * 100.0) as i64, vec![it.to_string(), format!("{it:e}")])),
+            ),
+            ("ExecutionStatus", Some(Value::Constant(format!("'{}'", self.status)))),
+            ("WorkflowId", keyword(&self.id)),
+            ("WorkflowType", keyword(WORKFLOW_TYPE)),
+            ("RunId", listed.execution.as_ref().and_then(|run| keyword(&run.run_id))),
+            ("TaskQueue", keyword(&listed.task_queue)),
+            ("StartTime", listed.start_time.map(time)),
+            ("ExecutionTime", listed.execution_time.map(time)),
+            ("CloseTime", Some(listed.close_time.map_or(Value::Never, time))),
+            ("ExecutionDuration", listed.execution_duration.map(duration)),
+            ("HistoryLength", listed.close_time.map(|_| number(listed.history_length))),
+        ];
+        cells.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
+    }
+
     /// Draws new values. `Urgent` is not named, and so must stay.
     fn upsert(&mut self) -> Command {
         *self = Self { urgent: self.urgent, ..Self::draw(self.id.clone()) };
@@ -144,68 +158,23 @@ impl Row {
     }
 }
 
-impl Filter {
-    fn draw(depth: u32) -> Self {
-        let operand = || Box::new(Self::draw(depth - 1));
-        match draw(0..if depth == 0 { 13 } else { 21 }) {
-            0 => Self::Color(pick(&WORDS)),
-            1 => Self::ColorIn(pick(&WORDS), pick(&WORDS)),
-            2 => Self::ColorStartsWith(pick(&WORDS)),
-            3 => Self::NoColor,
-            4 => Self::Size(pick(&SIZES)),
-            5 => Self::SizeAbove(pick(&SIZES)),
-            6 => Self::SizeBetween(pick(&SIZES[..4]), pick(&SIZES[2..])),
-            7 => Self::Urgent(pick(&[false, true])),
-            8 => Self::Tag(pick(&WORDS)),
-            9 => Self::Status(pick(&["Running", "Completed", "Terminated"])),
-            10 => Self::DueFrom(pick(&[0, 1, 2, 3])),
-            11 => Self::WeightUpTo(pick(&WEIGHTS)),
-            12 => Self::Word(pick(&WORDS)),
-            13..17 => Self::And(operand(), operand()),
-            _ => Self::Or(operand(), operand()),
-        }
-    }
+fn time(time: prost_types::Timestamp) -> Value {
+    let micros = nanos(Some(time)) / 1_000;
+    let time = jiff::Timestamp::from_microsecond(micros).expect("it is near");
+    let in_zone = |minutes: i32| {
+        format!(
+            "'{}'",
+            time.display_with_offset(jiff::tz::Offset::from_seconds(minutes * 60).expect("it is less than a day"))
+        )
+    };
+    Value::Ordered(micros, vec![format!("'{time}'"), in_zone(-210), in_zone(345), format!("{micros}000")])
+}
 
-    fn text(&self) -> String {
-        match self {
-            Self::All => String::new(),
-            Self::Color(color) => format!("Color = '{color}'"),
-            Self::ColorIn(one, other) => format!("Color IN ('{one}', '{other}')"),
-            Self::ColorStartsWith(prefix) => format!("Color STARTS_WITH '{prefix}'"),
-            Self::NoColor => "Color IS NULL".into(),
-            Self::Size(size) => format!("Size = {size}"),
-            Self::SizeAbove(size) => format!("Size > {size}"),
-            Self::SizeBetween(from, to) => format!("Size BETWEEN {from} AND {to}"),
-            Self::Urgent(urgent) => format!("Urgent = {urgent}"),
-            Self::DueFrom(due) => format!("Due >= '{}'", TIMES[*due]),
-            Self::WeightUpTo(weight) => format!("Weight <= {weight}"),
-            Self::Word(word) => format!("Note = '{word}'"),
-            Self::Tag(tag) => format!("Tags = '{tag}'"),
-            Self::Status(status) => format!("ExecutionStatus = '{status}'"),
-            Self::And(one, other) => format!("({} AND {})", one.text(), other.text()),
-            Self::Or(one, other) => format!("({} OR {})", one.text(), other.text()),
-        }
-    }
-
-    fn matches(&self, row: &Row) -> bool {
-        match self {
-            Self::All => true,
-            Self::Color(color) => row.color == Some(color),
-            Self::ColorIn(one, other) => row.color == Some(one) || row.color == Some(other),
-            Self::ColorStartsWith(prefix) => row.color.is_some_and(|color| color.starts_with(prefix)),
-            Self::NoColor => row.color.is_none(),
-            Self::Size(size) => row.size == Some(*size),
-            Self::SizeAbove(above) => row.size.is_some_and(|size| size > *above),
-            Self::SizeBetween(from, to) => row.size.is_some_and(|size| (*from..=*to).contains(&size)),
-            Self::Urgent(urgent) => row.urgent == Some(*urgent),
-            Self::DueFrom(due) => row.due >= Some(*due),
-            Self::WeightUpTo(most) => row.weight.is_some_and(|weight| weight <= *most),
-            Self::Tag(tag) | Self::Word(tag) => row.tags.contains(tag),
-            Self::Status(status) => row.status == *status,
-            Self::And(one, other) => one.matches(row) && other.matches(row),
-            Self::Or(one, other) => one.matches(row) || other.matches(row),
-        }
-    }
+fn duration(span: prost_types::Duration) -> Value {
+    let prost_types::Duration { seconds, nanos } = span;
+    let (all, minutes, seconds) = (seconds * 1_000_000_000 + i64::from(nanos), seconds / 60, seconds % 60);
+    let units = format!("'{minutes}m{seconds}s{}ms{}us{}ns'", nanos / 1_000_000, nanos / 1_000 % 1_000, nanos % 1_000);
+    Value::Ordered(all, vec![all.to_string(), if all < 0 { format!("'{all}ns'") } else { units }])
 }
 
 impl Column {
@@ -266,13 +235,22 @@ impl SearchAttributes {
     }
 
     async fn check(&self, namespace: &Namespace, rows: &[Row]) {
-        let filters: Vec<Filter> = (0..self.filters).map(|_| Filter::draw(2)).chain([Filter::All]).collect();
-        for filter in filters {
-            let matching: Vec<&Row> = rows.iter().filter(|row| filter.matches(row)).collect();
-            let usual = check_list(namespace, &filter.text(), &matching).await;
-            check_order(namespace, &filter.text(), usual).await;
-            check_time_order(namespace, &filter.text(), &matching).await;
-            check_counts(namespace, &filter.text(), &matching).await;
+        let (mut listed, all) = (namespace.list("", 100).await, Vec::from_iter(rows));
+        must_equal("", &sorted_ids(&listed), &rows.iter().map(|row| row.id.clone()).collect(), &all);
+        listed.sort_by_key(|info| info.execution.clone().map(|run| run.workflow_id));
+        let cells: Vec<Cells> = rows.iter().zip(&listed).map(|(row, info)| row.cells(info)).collect();
+        let mut filters = vec![(String::new(), all)];
+        for _ in 0..self.filters + UNORDERED_FILTERS {
+            let Filter { text, matches } = Filter::draw(&cells, 2);
+            filters.push((text, rows.iter().zip(matches).filter_map(|(row, is_in)| is_in?.then_some(row)).collect()));
+        }
+        for (number, (filter, matching)) in filters.iter().enumerate() {
+            let usual = check_list(namespace, filter, matching).await;
+            if number <= self.filters {
+                check_order(namespace, filter, usual).await;
+                check_time_order(namespace, filter, matching).await;
+                check_counts(namespace, filter, matching).await;
+            }
         }
     }
 }

@@ -5,6 +5,7 @@
 
 mod activity;
 mod batch;
+mod calendar;
 pub mod configuration;
 mod episode;
 mod fairness;
@@ -43,10 +44,12 @@ pub enum Model {
     Configuration,
     /// The order of the tasks of one fairness key.
     Fairness,
+    /// The times of a schedule.
+    Calendar,
 }
 
 impl Model {
-    pub(super) const ALL: [Self; 9] = [
+    pub(super) const ALL: [Self; 10] = [
         Self::Activity,
         Self::StandaloneActivity,
         Self::Workflow,
@@ -56,6 +59,7 @@ impl Model {
         Self::Settings,
         Self::Configuration,
         Self::Fairness,
+        Self::Calendar,
     ];
 
     pub(super) fn name(self) -> &'static str {
@@ -69,6 +73,7 @@ impl Model {
             Self::Settings => "settings-model",
             Self::Configuration => "configuration-model",
             Self::Fairness => "fairness-model",
+            Self::Calendar => "calendar-model",
         }
     }
 
@@ -88,6 +93,7 @@ impl Model {
                 Self::Settings => settings::play(episode).await,
                 Self::Configuration => configuration::play(episode).await,
                 Self::Fairness => fairness::play(episode).await,
+                Self::Calendar => calendar::play(episode).await,
             };
             sometimes!(ended.is_some(), "model: episode completed");
             sometimes!(ended.is_none(), "excuse: a model gives up after a call of unknown outcome");

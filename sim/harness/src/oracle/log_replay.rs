@@ -1,0 +1,99 @@
+//! A log that is applied one entry at a time, to a store without caches, gives the rows that its replicas have.
+//!
+//! Replicas share their mistakes in batches and caches, and so agree. The replay also shows the states between two batches to the oracles of rows.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use mainstay_api::log::Entry;
+use mainstay_api::operations::OpSpec;
+use mainstay_base::{Prng, sometimes};
+use mainstay_consensus::{StateRange, offline};
+use mainstay_shard::{Shard, confirmed_by};
+use mainstay_sim_node::SimNode;
+use mainstay_sim_runtime::{Disk, marks};
+use mainstay_storage::{MemoryState, StateStore, StorageError};
+use prost::Message;
+
+use super::{io_errors, repairs, replicas_agree, state_follows_history};
+use crate::violation::{Invariant, ensure};
+
+/// Each look reads all rows of the shard.
+const LOOKS_AT_ROWS: u64 = 3;
+
+/// An operation, and how many effects it had.
+type Case = (&'static str, usize);
+
+/// Replays each group of which some node still has the whole log.
+pub fn check(nodes: &[&SimNode], groups: u32) {
+    let mut tried = BTreeSet::new();
+    for group in 0..groups {
+        let has_all = |node: &&SimNode| node.disk.log().entries(group, 0..1).is_ok_and(|first| !first.is_empty());
+        let holders = replicas_agree::holders(group, nodes);
+        for node in &holders {
+            let problem = offline_problem(&node.disk, group);
+            ensure(problem == Ok(None), Invariant::StateFollowsLog, || {
+                format!("group {group} of {}: {problem:?}", node.name)
+            });
+        }
+        let Some(node) = holders.into_iter().find(has_all) else { continue };
+        sometimes!("replay: whole log applied again");
+        let replayed = marks::unobserved(|| replay(&node.disk, group, &mut tried));
+        ensure(replayed.is_ok(), Invariant::StateFollowsLog, || format!("group {group}: {replayed:?}"));
+    }
+}
+
+/// What `mainstay data check` would find wrong with a replica's log.
+fn offline_problem(disk: &Disk, group: u32) -> Result<Option<String>, StorageError> {
+    let (log, shard) = (disk.log(), Shard::new(group, disk.state()));
+    let (stand, applied) = (offline::stand(&*log, group)?, offline::applied(shard.applied()?)?);
+    let count = offline::read(&*log, group)?;
+    let stored = log.entries(group, 0..u64::MAX)?.len() as u64;
+    if count != stored || stand.last.max(stand.purged) < applied.index || stand.vote.is_none() {
+        return Ok(Some(format!("{count} of {stored} entries are read; {stand:?}, {applied:?}")));
+    }
+    let (store, from, to, mark) = shard.range();
+    let range = StateRange { store, from, to, mark };
+    Ok(offline::quarantined(group, &range)?.or(offline::set_aside(group, &range)?))
+}
+
+fn replay(disk: &Disk, group: u32, tried: &mut BTreeSet<Case>) -> Result<(), StorageError> {
+    let replica = Shard::new(group, disk.state());
+    let Some(position) = replica.applied()? else { return Ok(()) };
+    let (mut entries, mut is_reached) = (Vec::new(), false);
+    offline::replay(&*disk.log(), group, None, &mut |read, after| {
+        entries.extend(read.into_iter().filter(|_| !is_reached).filter_map(|entry| Some((entry.index, entry.data?))));
+        is_reached |= after == position;
+        Ok(())
+    })?;
+    ensure(is_reached, Invariant::StateFollowsLog, || {
+        format!("the log of group {group} does not lead to {position:?}")
+    });
+    let discards: BTreeSet<u64> = entries.iter().flat_map(|(_, entry)| confirmed_by(entry)).collect();
+    let apply = |state: Arc<dyn StateStore>, entries: &[(u64, Bytes)]| {
+        let outcomes = Shard::new(group, state).discarding(discards.clone()).apply(entries, position.clone())?;
+        Ok(Vec::from_iter(outcomes.into_iter().map(|outcome| (outcome.reply, outcome.effects))))
+    };
+    // The second stays behind, since only the outcome tells whether a case is new.
+    let [state, before] = [(); 2].map(|()| Arc::new(MemoryState::default()) as Arc<dyn StateStore>);
+    let (shard, prng) = (Shard::new(group, Arc::clone(&state)), &mut Prng::new(replica.digest()?.into()));
+    let mut behind = 0;
+    for (at, (index, encoded)) in entries.iter().enumerate() {
+        let entry = &entries[at..=at];
+        let effects = apply(Arc::clone(&state), entry)?.pop().map_or(0, |(_, effects)| effects.len());
+        let op = Entry::decode(encoded.clone()).ok().and_then(|entry| entry.command?.op);
+        let name = OpSpec::of(op.as_ref()).metric;
+        if tried.insert((name, effects)) {
+            apply(Arc::clone(&before), &entries[std::mem::replace(&mut behind, at)..at])?;
+            let what = format!("entry {index} of group {group} ({name})");
+            // A NaN in a reply differs from itself.
+            io_errors::check(&what, &*before, prng, &|state| Ok(format!("{:?}", apply(state, entry)?)));
+        }
+        if prng.below(entries.len() as u64) < LOOKS_AT_ROWS {
+            state_follows_history::check_shard(group, &shard, &format!("at entry {index}"));
+        }
+    }
+    apply(state, &[])?;
+    repairs::ensure_same(Invariant::StateFollowsLog, &format!("a replay of group {group}"), &replica, &shard)
+}

@@ -1,0 +1,52 @@
+//! One replica gets a row that no entry wrote, and no read fails. The periodic comparison must find that replica, and rebuild it.
+
+use std::time::Duration;
+
+use mainstay_base::{features, knob, sometimes};
+use mainstay_runtime::AsyncRuntime;
+use mainstay_shard::Shard;
+use mainstay_sim_node::SimNode;
+use mainstay_sim_runtime::{SimRuntime, draw, trace};
+use mainstay_storage::StateBatch;
+
+use crate::fault::recent;
+use crate::oracle::replicas_agree;
+use crate::shape::Shape;
+use crate::violation::{Invariant, ensure};
+use crate::world::World;
+
+/// Without these knobs the next comparison is a day away.
+const KNOBS: [&str; 2] = ["digests: time between comparisons", "digests: time between comparisons of an idle group"];
+/// Three comparisons and a rebuild.
+const REBUILT_WITHIN: Duration = Duration::from_secs(120);
+/// No kind of row has this key space.
+const UNUSED_SPACE: u8 = 200;
+
+pub async fn check(shape: &Shape, world: &World) {
+    // A backup of that replica would have the row.
+    let is_copied = shape.archives || shape.backups.is_some();
+    if is_copied || shape.level < features::NEWEST || !KNOBS.iter().all(|name| knob::changed().contains_key(name)) {
+        return;
+    }
+    let nodes: Vec<&SimNode> = world.nodes.iter().filter(|node| node.is_up()).collect();
+    let group = draw(0..world.groups().into()) as u32;
+    let holders = replicas_agree::holders(group, &nodes);
+    if holders.len() < 3 {
+        return;
+    }
+    let (victim, _damage) = (holders[draw(0..holders.len() as u64) as usize], recent::begin("damage"));
+    trace::event(format!("{}: the replica of group {group} diverges", victim.name));
+    let (key, mut batch) = ([&group.to_be_bytes()[..], &[UNUSED_SPACE]].concat(), StateBatch::new());
+    batch.put(key.clone(), "wrong");
+    victim.disk.stored_state().write(batch).expect("the disk is sound");
+    let until = trace::now() + REBUILT_WITHIN;
+    let digest = |node: &SimNode| Shard::new(group, node.disk.state()).digest();
+    let is_wrong = |node: &SimNode| node.disk.state().get(&key) != Ok(None) || digest(node) != digest(holders[0]);
+    while let Some(node) = holders.iter().find(|node| is_wrong(node)) {
+        ensure(trace::now() < until, Invariant::ReplicasAgree, || {
+            format!("{} still differs in group {group}", node.name)
+        });
+        SimRuntime::sleep(Duration::from_secs(1)).await;
+    }
+    sometimes!("digests: diverged replica rebuilt");
+}
