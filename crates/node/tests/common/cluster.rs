@@ -328,7 +328,12 @@ pub(crate) async fn events(node: &Node<Rt>, workflow_id: &str) -> usize {
 
 /// Waits until something is so.
 pub(crate) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    eventually(WAIT, async || holds().then_some(()).ok_or(what)).await;
+    // Not through `eventually`: the compiler cannot prove its future `Send`, which simulated tests need.
+    let begun = Instant::now();
+    while !holds() {
+        assert!(begun.elapsed() < WAIT, "{what}");
+        Rt::sleep(Duration::from_millis(20)).await;
+    }
 }
 
 /// Repeats an attempt until it succeeds. Panics with its last error.
