@@ -57,7 +57,7 @@ mod tests {
         let shed = ShedResults::default();
         let waits = [100, 101, 103, 107, 115, 130].map(|second| {
             shed.record("a", at(second));
-            shed.retry_within("a", at(second)).unwrap().as_millis()
+            shed.retry_within("a", at(second)).expect("it was shed").as_millis()
         });
         assert_eq!(waits, [1_500, 2_750, 5_250, 10_250, 12_000, 1_500]);
         assert_eq!(
