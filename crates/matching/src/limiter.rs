@@ -6,6 +6,9 @@
 use mainstay_base::time::NANOS_PER_SECOND as SECOND;
 use mainstay_base::{Duration, Timestamp};
 
+/// Threads read the clock before they take their turn, so their times are a little out of order.
+const SKEW_MAX_NS: i64 = 10 * SECOND;
+
 /// What the last poller asked for.
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Rate {
@@ -74,9 +77,11 @@ impl Limiter {
             Rate::Paused => Ready::Never,
             Rate::Every { interval, ahead } => {
                 let at = self.spent_until + Duration::from_nanos(-ahead);
-                // A clock that went back must not stretch the wait beyond one interval.
-                let at = at.min(now + Duration::from_nanos(interval));
-                if at <= now { Ready::Now } else { Ready::At(at) }
+                // No task can leave a debt beyond one interval, so the clock went back or a step of it was counted twice.
+                let latest = now + Duration::from_nanos(interval);
+                let is_void = (at - latest).as_nanos() > SKEW_MAX_NS;
+                let at = at.min(latest);
+                if at <= now || is_void { Ready::Now } else { Ready::At(at) }
             }
         }
     }
@@ -152,6 +157,15 @@ mod tests {
         assert_eq!(passed(&mut limiter, 0, 1), 10);
         limiter.clock_stepped(Duration::from_secs(5));
         assert_eq!(limiter.ready(at(5_001)), Ready::At(at(5_100)));
+    }
+
+    #[test]
+    fn token_spent_between_a_step_and_its_notice_does_not_stop_the_queue() {
+        let (mut limiter, day) = (Limiter::new(), 86_400_000);
+        limiter.set(Some(1.0), at(0));
+        limiter.spend(at(day));
+        limiter.clock_stepped(Duration::from_millis(day));
+        assert_eq!(passed(&mut limiter, day, day + 3_000), 3);
     }
 
     #[test]

@@ -298,7 +298,7 @@ fn begin_shard<R: Runtime>(node: &Node<R>, group: u32) {
 async fn open_group<R: Runtime>(node: &Node<R>, group: u32) -> Result<(), StartError> {
     assert_eq!(group, node.group_count(), "groups are opened in the order of their numbers");
     let started = node.0.opening.group(group)?.await.map_err(|source| StartError::Group { group, source })?;
-    node.state().load(group, &started.machine().shard)?;
+    node.state().load(group, &started.machine().shard, node.now())?;
     if let Some(place) = node.0.groups.get(group as usize) {
         let _first = place.set(started);
     }
@@ -311,7 +311,7 @@ async fn open_group<R: Runtime>(node: &Node<R>, group: u32) -> Result<(), StartE
 /// Fills the memory that every replica has from the groups' rows.
 fn load<R: Runtime>(node: &Node<R>) -> Result<(), StorageError> {
     for (group, started) in (0..).zip(node.groups()) {
-        node.state().load(group, &started.machine().shard)?;
+        node.state().load(group, &started.machine().shard, node.now())?;
         node.has_seen(started.machine().shard.now()?);
     }
     Ok(())

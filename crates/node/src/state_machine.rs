@@ -139,6 +139,6 @@ impl Machine for ShardMachine {
     /// The rows were replaced by the leader's. This replica does not lead, so only what every replica remembers is read
     /// again.
     fn replaced(&self) -> Result<(), StorageError> {
-        self.state.load(self.group, &self.shard)
+        self.state.load(self.group, &self.shard, (self.clock)())
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use mainstay_api::record::task_row::Kind;
-use mainstay_base::SLOT_COUNT;
+use mainstay_base::{SLOT_COUNT, Timestamp};
 use mainstay_engine::{EntityKey, MessageId, is_claim, outbound};
 use mainstay_shard::{METADATA_GROUP, Shard, slot_of_task};
 use mainstay_storage::StorageError;
@@ -48,7 +48,7 @@ impl NodeState {
         // What a start would read now.
         let loaded = Self::new(self.groups.len() as u32, shards, 0, false, Arc::default());
         for (group, shard) in replicas {
-            loaded.load(*group, shard)?;
+            loaded.load(*group, shard, Timestamp::from_nanos(0))?;
             self.audit_work(*group, shard, &mut audit)?;
             let revisions = |state: &Self| -> Vec<bool> {
                 let namespaces = loaded.registry.all();

@@ -249,8 +249,9 @@ impl NodeState {
         self.meter.outcomes.closed(&self.registry, row);
     }
 
-    /// Reads from a group's rows what every replica of the group remembers.
-    pub(crate) fn load(&self, group: u32, shard: &Shard) -> Result<(), StorageError> {
+    /// Reads from a group's rows what every replica of the group remembers. `now` is of the node's clock, which the task queues go by:
+    /// the time of the rows may be years ahead of it at a node that joins.
+    pub(crate) fn load(&self, group: u32, shard: &Shard, now: Timestamp) -> Result<(), StorageError> {
         let mut namespaces = Vec::new();
         shard.namespaces(&mut |record| {
             namespaces.push(record);
@@ -260,14 +261,14 @@ impl NodeState {
         self.registry.loaded(group, namespaces);
         if group == METADATA_GROUP {
             for deleted in earlier.iter().filter(|namespace| self.registry.by_id(&namespace.id).is_none()) {
-                self.forget_queues(&deleted.id, Timestamp::from_nanos(shard.now()?));
+                self.forget_queues(&deleted.id, now);
             }
-            self.load_queue_configurations(shard)?;
+            self.load_queue_configurations(shard, now)?;
             self.members.applied(shard.members()?);
             self.replica_assignments.applied(shard.replicas()?);
             self.access.loaded(shard.access_keys()?, shard.access_settings()?);
             let rerouted = self.deployments.loaded(shard.deployments()?);
-            self.dispatch.reroute(&rerouted, Timestamp::from_nanos(shard.now()?));
+            self.dispatch.reroute(&rerouted, now);
             let (endpoints, key) = shard.nexus_endpoints()?;
             self.nexus.loaded(endpoints, &key);
             self.slots.applied(&shard.splits()?);

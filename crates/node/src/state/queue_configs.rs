@@ -28,8 +28,7 @@ impl QueueConfigs {
 }
 
 impl NodeState {
-    pub(super) fn load_queue_configurations(&self, metadata: &Shard) -> Result<(), StorageError> {
-        let now = Timestamp::from_nanos(metadata.now()?);
+    pub(super) fn load_queue_configurations(&self, metadata: &Shard, now: Timestamp) -> Result<(), StorageError> {
         for namespace in self.registry.all() {
             self.limit_queues(&namespace, now);
             let entity = EntityKey { namespace_id: namespace.id.clone(), workflow_id: String::new() };
