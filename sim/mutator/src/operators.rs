@@ -34,6 +34,9 @@ const SWAPS: [(&str, &str); 22] = [
     ("all", "any"),
 ];
 
+/// A module of tests that other crates run against their implementations of a trait.
+const SHARED_TESTS: &str = "suite";
+
 #[derive(Debug)]
 pub struct Mutation {
     /// In bytes.
@@ -104,7 +107,7 @@ fn is_mutated(attributes: &[Attribute], signature: &Signature) -> bool {
 impl<'ast> Visit<'ast> for Finder<'_> {
     fn visit_item(&mut self, item: &'ast syn::Item) {
         match item {
-            syn::Item::Mod(it) if is_conditional(&it.attrs) => {}
+            syn::Item::Mod(it) if is_conditional(&it.attrs) || it.ident == SHARED_TESTS => {}
             syn::Item::Mod(it) if it.content.is_none() => self.found.modules.push(it.ident.to_string()),
             syn::Item::Fn(it) if is_mutated(&it.attrs, &it.sig) => self.visit_block(&it.block),
             syn::Item::Impl(it) if !is_conditional(&it.attrs) => self.visit_item_impl(it),
@@ -177,7 +180,8 @@ mod tests {
 
     #[test]
     fn operators_skip_tests_constants_and_macros() {
-        let source = "const A: u8 = 1 + 1; const fn b() { c(); } fn d() { log!(1 + 1); } #[cfg(test)] mod e; mod f;";
+        let source =
+            "const A: u8 = 1 + 1; const fn b() { c(); } fn d() { log!(1 + 1); } #[cfg(test)] mod e; mod f; mod suite;";
         assert_eq!(mutations(source), [""; 0]);
         assert_eq!(find(source).expect("it parses").modules, ["f"]);
     }

@@ -98,6 +98,11 @@ impl Channel {
         let refusal = Status::from_header_map(response.headers()).filter(|status| status.code() != Code::Ok);
         let uncompressed = framed.get().filter(|framed| framed.first() == Some(&0));
         let message = uncompressed.and_then(|framed| framed.get(HEADER_BYTES..)).unwrap_or_default();
+        tracing::trace!(
+            "{began:?}..{:?} {method} {:.200}: {refusal:?}",
+            trace::now(),
+            message.escape_ascii().to_string()
+        );
         usage::record(method, message, if refusal.is_some() { Use::Refused } else { Use::Accepted });
         refusal.iter().for_each(|status| errors::check_retryable(method, status, began));
         if !may_be_denied {

@@ -17,6 +17,8 @@ use crate::world::World;
 
 /// Without these knobs the next comparison is a day away.
 const KNOBS: [&str; 2] = ["digests: time between comparisons", "digests: time between comparisons of an idle group"];
+/// A replica that restarts during a comparison never answers it, and its leader begins no other until that one times out.
+const TIMEOUT: (&str, Duration) = ("digests: time for a comparison", Duration::from_secs(300));
 /// Three comparisons and a rebuild.
 const REBUILT_WITHIN: Duration = Duration::from_secs(120);
 /// No kind of row has this key space.
@@ -39,7 +41,8 @@ pub async fn check(shape: &Shape, world: &World) {
     let (key, mut batch) = ([&group.to_be_bytes()[..], &[UNUSED_SPACE]].concat(), StateBatch::new());
     batch.put(key.clone(), "wrong");
     victim.disk.stored_state().write(batch).expect("the disk is sound");
-    let until = trace::now() + REBUILT_WITHIN;
+    let pending = if knob::changed().contains_key(TIMEOUT.0) { Duration::ZERO } else { TIMEOUT.1 };
+    let until = trace::now() + pending + REBUILT_WITHIN;
     let digest = |node: &SimNode| Shard::new(group, node.disk.state()).digest();
     let is_wrong = |node: &SimNode| node.disk.state().get(&key) != Ok(None) || digest(node) != digest(holders[0]);
     while let Some(node) = holders.iter().find(|node| is_wrong(node)) {

@@ -175,7 +175,9 @@ impl Nexus {
         let callers = Namespace::new(CALLERS, addresses);
         let request = ListNexusEndpointsRequest::default();
         let endpoints = insist!(callers.client.operator, CALL_TIMEOUT, list_nexus_endpoints, request.clone());
-        if self.has_partner() || endpoints.expect("endpoints can be listed").endpoints.is_empty() {
+        // Other tenants create endpoints, too.
+        let mut specs = endpoints.expect("endpoints can be listed").endpoints.into_iter().filter_map(|it| it.spec);
+        if self.has_partner() || !specs.any(|spec| spec.name == LOCAL) {
             return;
         }
         let side = Side { handlers: callers.sibling(HANDLERS), callers };
